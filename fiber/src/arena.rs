@@ -4,6 +4,7 @@
 //! looked at after its fiber has ended: a worker looks ahead in its queue, from which others steal.
 
 use crate::lock::Lock;
+use crate::sys;
 use core::ops::Range;
 use core::ptr::{self, NonNull};
 
@@ -18,21 +19,11 @@ pub(crate) fn take(bytes: usize, alignment: usize) -> Option<NonNull<u8>> {
     let mut fresh = FRESH.lock();
     let mut start = fresh.start.next_multiple_of(alignment);
     if start + bytes > fresh.end {
-        *fresh = map()?;
-        start = fresh.start;
+        start = sys::map(MAPPING_BYTES)?.as_ptr().expose_provenance();
+        fresh.end = start + MAPPING_BYTES;
     }
     fresh.start = start + bytes;
     NonNull::new(ptr::with_exposed_provenance_mut(start))
-}
-
-fn map() -> Option<Range<usize>> {
-    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
-    // SAFETY: a new anonymous mapping at an address of the kernel's choice aliases nothing.
-    let address = unsafe {
-        libc::mmap(ptr::null_mut(), MAPPING_BYTES, libc::PROT_READ | libc::PROT_WRITE, flags, -1, 0)
-    };
-    let start = address.expose_provenance();
-    (address != libc::MAP_FAILED).then_some(start..start + MAPPING_BYTES)
 }
 
 #[cfg(test)]

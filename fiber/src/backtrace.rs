@@ -1,36 +1,29 @@
 //! Where fibers stand: the chain of calls on a fiber's stack, from what it does now out to the function that was spawned.
 //!
-//! A fiber that does not run has left its instruction and frame pointers on its stack when it switched away; one that runs is
-//! interrupted by a signal (`probe.rs`). From there the chain of frame pointers leads to `squall_fiber_root`, which ends it. The
-//! build keeps frame pointers, and so does std; where C code without them is on the stack, the chain is taken up again at the next
-//! frame from which the root can be reached, so at worst some of the frames of such code are missing.
+//! A fiber notes its registers before it suspends; a signal reads those of a running fiber
+//! (`probe.rs`). From there `unwind.rs` finds each caller, up to `squall_fiber_root`.
 //!
 //! This file reads stacks and names addresses. It never writes to a stack, and reads only within the bounds of one: stacks are
 //! never unmapped, so that is safe even while the fiber runs on, which [`Trace::capture`] notices.
 
-use crate::arch::{self, Saved};
+use crate::arch;
+use crate::unwind::{Step, UnwindRegisters, Unwinder};
 use core::fmt;
 use core::mem::offset_of;
-use core::sync::atomic::{AtomicPtr, AtomicU64, AtomicUsize, Ordering, fence};
+use core::ops::Range;
+use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-/// A place in running code.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Standpoint {
-    pub(crate) pc: usize,
-    pub(crate) fp: usize,
-    pub(crate) sp: usize,
-}
-
-/// Where a fiber stands while it does not run, noted by the switch away from it, for the worker that resumes it and for those who look at
-/// it from outside.
+/// The registers of a suspended fiber, for backtraces and debuggers.
 ///
 /// `runs` is the version of a sequence lock: it changes before the fiber's stack can change.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
-    /// Null while the fiber runs, and before and after its life.
-    stands: AtomicPtr<Saved>,
+    /// 0 while the fiber runs, and before and after its life.
+    sp: AtomicUsize,
+    pc: AtomicUsize,
+    fp: AtomicUsize,
     /// How often the fiber was resumed.
     runs: AtomicU64,
     /// The highest address of its stack, exclusive; 0 before the start.
@@ -40,37 +33,36 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    pub(crate) const STANDS_OFFSET: usize = offset_of!(Trace, stands);
+    pub(crate) const SP_OFFSET: usize = offset_of!(Trace, sp);
+    pub(crate) const PC_OFFSET: usize = offset_of!(Trace, pc);
+    pub(crate) const FP_OFFSET: usize = offset_of!(Trace, fp);
     pub(crate) const RUNS_OFFSET: usize = offset_of!(Trace, runs);
     pub(crate) const STACK_TOP_OFFSET: usize = offset_of!(Trace, stack_top);
     pub(crate) const SINCE_OFFSET: usize = offset_of!(Trace, since_ms);
 
     /// Called by the worker that gives the fiber its stack.
-    pub(crate) fn prepared(&self, stack_top: usize, stands: *mut Saved) {
+    pub(crate) fn prepared(&self, stack_top: usize) {
         self.stack_top.store(stack_top, Ordering::Relaxed);
-        self.stands.store(stands, Ordering::Relaxed);
     }
 
-    /// Called by the worker right before it switches to where this says.
+    /// Called by the worker right before it resumes the fiber.
     #[inline(always)]
-    pub(crate) fn resumed(&self) -> *mut Saved {
-        let stands = self.stands.load(Ordering::Relaxed);
-        self.runs.store(self.runs.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
-        self.stands.store(core::ptr::null_mut(), Ordering::Relaxed);
+    pub(crate) fn resumed(&self) {
+        self.sp.store(0, Ordering::Relaxed);
+        // Release: a reader that sees the new count must not see the old stack pointer.
+        self.runs.store(self.runs.load(Ordering::Relaxed) + 1, Ordering::Release);
         // What the fiber writes to its stack from here on is seen later than the new count.
         fence(Ordering::Release);
-        stands
     }
 
-    /// Where the switch away from the fiber has to note it.
+    /// Notes the calling frame. Called by the fiber right before it suspends.
     #[inline(always)]
-    pub(crate) fn stands(&self) -> *mut *mut Saved {
-        self.stands.as_ptr()
-    }
-
-    /// Called by the worker after the fiber has ended, before its stack is another's.
-    pub(crate) fn ended(&self) {
-        self.stands.store(core::ptr::null_mut(), Ordering::Relaxed);
+    pub(crate) fn suspends(&self) {
+        let registers = arch::own_registers();
+        self.pc.store(registers.pc, Ordering::Relaxed);
+        self.fp.store(registers.fp, Ordering::Relaxed);
+        // Release: a reader that sees the stack pointer also sees the frames above it.
+        self.sp.store(registers.sp, Ordering::Release);
     }
 
     /// Called by the worker right after the fiber has switched away to wait.
@@ -91,7 +83,7 @@ impl Trace {
 
     /// Whether it is switched away.
     pub(crate) fn is_suspended(&self) -> bool {
-        !self.stands.load(Ordering::Relaxed).is_null()
+        self.sp.load(Ordering::Relaxed) != 0
     }
 
     pub(crate) fn since_ms(&self) -> u64 {
@@ -104,7 +96,7 @@ impl Trace {
 
     /// Bytes of stack in use as of the last switch; 0 while it runs.
     pub(crate) fn stack_depth(&self) -> usize {
-        match self.stands.load(Ordering::Relaxed) as usize {
+        match self.sp.load(Ordering::Relaxed) {
             0 => 0,
             sp => self.stack_top().saturating_sub(sp),
         }
@@ -114,16 +106,15 @@ impl Trace {
     /// its stack that may be read.
     pub(crate) fn capture(&self, stack_low: usize) -> Option<Chain> {
         let runs = self.runs.load(Ordering::Acquire);
-        let stands = self.stands.load(Ordering::Acquire);
-        let top = self.stack_top();
-        if stack_low == 0 || !(stack_low..top).contains(&(stands as usize).wrapping_add(size_of::<Saved>())) {
+        let sp = self.sp.load(Ordering::Acquire);
+        let stack = stack_low..self.stack_top();
+        if stack_low == 0 || !stack.contains(&sp) {
             return None;
         }
-        // SAFETY: it lies within a stack.
-        let at = unsafe { arch::standpoint(stands) };
+        let (pc, fp) = (self.pc.load(Ordering::Relaxed), self.fp.load(Ordering::Relaxed));
         let mut chain = Chain::new();
-        // SAFETY: `at.sp` lies within a stack, which stays mapped.
-        unsafe { chain.walk(at, top) };
+        // SAFETY: stacks stay mapped.
+        unsafe { chain.walk(UnwindRegisters { pc, sp, fp, link: 0 }, false, stack) };
         fence(Ordering::Acquire);
         (self.runs.load(Ordering::Relaxed) == runs).then_some(chain)
     }
@@ -133,7 +124,6 @@ impl Trace {
 const INNERMOST: usize = 192;
 /// How many of the outermost are, so that even an endless recursion says where it began.
 const OUTERMOST: usize = 64;
-const WORD: usize = size_of::<usize>();
 
 /// Return addresses from the innermost call outwards. Made without allocating: in signal handlers, too.
 #[derive(Debug, Clone)]
@@ -185,97 +175,27 @@ impl Chain {
         })
     }
 
-    /// As [`Chain::walk`], from where a signal has interrupted the code.
+    /// Adds `frame` and its callers. `is_interrupted`: a signal has stopped the code at `frame`.
     ///
     /// # Safety
-    /// As for [`Chain::walk`], and `at` is where the code was interrupted.
-    pub(crate) unsafe fn walk_interrupted(&mut self, at: Standpoint, top: usize) {
-        self.push(at.pc);
-        if at.sp + 2 * WORD <= top
-            // SAFETY: two words may be read, as just checked.
-            && let Some(caller) = unsafe { arch::return_address_without_frame(at) }
-        {
-            self.push(caller);
-        }
+    /// As for [`Unwinder::new`].
+    pub(crate) unsafe fn walk(
+        &mut self,
+        mut frame: UnwindRegisters,
+        mut is_interrupted: bool,
+        stack: Range<usize>,
+    ) {
         // SAFETY: by the contract.
-        unsafe { self.follow(at, top) };
-    }
-
-    /// Follows the frame records from `at` outwards, in a stack that ends below `top`.
-    ///
-    /// # Safety
-    /// `at.sp..top` is readable. It may change meanwhile; then the chain is nonsense, but nothing worse happens.
-    pub(crate) unsafe fn walk(&mut self, at: Standpoint, top: usize) {
-        self.push(at.pc);
-        // SAFETY: by the contract.
-        unsafe { self.follow(at, top) };
-    }
-
-    /// # Safety
-    /// As for [`Chain::walk`].
-    unsafe fn follow(&mut self, at: Standpoint, top: usize) {
-        let low = at.sp.next_multiple_of(WORD);
-        // SAFETY: by the contract.
-        let start = if unsafe { leads_to_root(at.fp, low, top) } {
-            Some(at.fp)
-        } else {
-            // SAFETY: by the contract.
-            unsafe { find_frame(low, top) }
-        };
-        self.complete = start.is_some();
-        // Without a way to the root, as far as the records make sense.
-        let mut frame = start.unwrap_or(at.fp);
-        let mut low = low;
-        // SAFETY: `read_record` checks the bounds that the contract gives.
-        while let Some((next, return_address)) = unsafe { read_record(frame, low, top) } {
-            if return_address == 0 {
-                return;
+        let mut unwinder = unsafe { Unwinder::new(stack) };
+        self.complete = loop {
+            self.push(frame.pc);
+            match unwinder.step(frame, is_interrupted) {
+                Step::Caller(caller) => (frame, is_interrupted) = (caller, false),
+                Step::Root => break true,
+                Step::Lost => break false,
             }
-            self.push(return_address);
-            (low, frame) = (frame + 2 * WORD, next);
-        }
+        };
     }
-}
-
-/// The record at `frame`, (next frame, return address), if one can be there.
-///
-/// # Safety
-/// `low..top` is readable.
-unsafe fn read_record(frame: usize, low: usize, top: usize) -> Option<(usize, usize)> {
-    if frame < low || frame >= top.saturating_sub(2 * WORD - 1) || !frame.is_multiple_of(WORD) {
-        return None;
-    }
-    // SAFETY: in bounds and aligned. Volatile, because another thread may be running on that stack.
-    Some(unsafe { ((frame as *const usize).read_volatile(), (frame as *const usize).add(1).read_volatile()) })
-}
-
-/// Whether the records from `frame` on end at the function under every fiber.
-///
-/// # Safety
-/// `low..top` is readable.
-unsafe fn leads_to_root(mut frame: usize, mut low: usize, top: usize) -> bool {
-    // SAFETY: by the contract.
-    while let Some((next, return_address)) = unsafe { read_record(frame, low, top) } {
-        if next == 0 {
-            return return_address == arch::root_return_address();
-        }
-        (low, frame) = (frame + 2 * WORD, next);
-    }
-    false
-}
-
-/// The innermost frame whose address somebody has saved and from which the root can be reached: what is left when the code that was
-/// interrupted, or that called the hook, uses the frame pointer's register for something else.
-///
-/// # Safety
-/// `low..top` is readable.
-unsafe fn find_frame(low: usize, top: usize) -> Option<usize> {
-    (low..top).step_by(WORD).find_map(|address| {
-        // SAFETY: in bounds and aligned, since `low` is.
-        let saved = unsafe { (address as *const usize).read_volatile() };
-        // SAFETY: by the contract.
-        unsafe { leads_to_root(saved, address + WORD, top) }.then_some(saved)
-    })
 }
 
 /// The calls on a fiber's stack, innermost first.
@@ -371,7 +291,7 @@ impl Backtrace {
             }
         }
         if !self.complete {
-            writeln!(out, "    ... (the rest has no frame pointers)")?;
+            writeln!(out, "    ... (the rest has no unwind tables)")?;
         }
         Ok(())
     }
@@ -401,7 +321,8 @@ impl Frame {
     fn is_of_runtime(&self) -> bool {
         let sources = Path::new(file!()).parent().expect("a source file is in a folder");
         let in_sources = |file: &PathBuf| file.ancestors().any(|folder| folder.ends_with(sources));
-        self.file.as_ref().is_some_and(in_sources) || self.function.as_deref() == Some("squall_fiber_root")
+        self.file.as_ref().is_some_and(in_sources)
+            || self.name_starts_with(&["squall_fiber::", "squall_fiber_root"])
     }
 
     /// Of the crates between libc's names and this one.
@@ -412,6 +333,13 @@ impl Frame {
             file.ancestors().any(|folder| folder.ends_with(&sources))
         };
         self.file.as_ref().is_some_and(|file| in_crate(file, "hook") || in_crate(file, "iomanager"))
+            || self.name_starts_with(&["squall_hook::", "squall_iomanager::"])
+    }
+
+    /// For programs without line tables.
+    fn name_starts_with(&self, prefixes: &[&str]) -> bool {
+        let name = self.function.as_deref().unwrap_or_default().trim_start_matches('<');
+        prefixes.iter().any(|prefix| name.starts_with(prefix))
     }
 
     fn is_of_std(&self) -> bool {
@@ -490,39 +418,7 @@ mod tests {
         }
     }
 
-    /// A stack of frames made by hand: `[next, return address]` pairs at the given places, the last one the root's.
-    fn walk(words: &mut [usize], frames: &[usize], first: usize) -> (Vec<usize>, bool) {
-        let base = words.as_ptr() as usize;
-        let address = |index: usize| base + index * WORD;
-        for (number, place) in frames.iter().enumerate() {
-            let next = frames.get(number + 1);
-            words[*place] = next.map_or(0, |next| address(*next));
-            words[place + 1] = next.map_or(arch::root_return_address(), |_| 1000 + number);
-        }
-        let at =
-            Standpoint { pc: 999, fp: if first == usize::MAX { 12345 } else { address(first) }, sp: base };
-        let mut chain = Chain::new();
-        // SAFETY: the words are readable.
-        unsafe { chain.walk(at, base + words.len() * WORD) };
-        (chain.innermost(usize::MAX).collect(), chain.complete)
-    }
-
-    #[test]
-    fn frames_are_followed_to_the_root() {
-        let (addresses, complete) = walk(&mut [0; 64], &[4, 10, 62], 4);
-        assert_eq!(addresses, [999, 1000, 1001, arch::root_return_address()]);
-        assert!(complete);
-    }
-
-    #[test]
-    fn a_lost_frame_pointer_is_found_again_where_it_was_saved() {
-        let mut words = [0; 64];
-        // Saved by a function that uses the register for something else, in no frame of its own.
-        words[2] = words.as_ptr() as usize + 10 * WORD;
-        let (addresses, complete) = walk(&mut words, &[10, 20, 40], usize::MAX);
-        assert_eq!(addresses, [999, 1000, 1001, arch::root_return_address()]);
-        assert!(complete);
-    }
+    const WORD: usize = size_of::<usize>();
 
     #[test]
     fn nonsense_ends_the_walk() {
@@ -533,9 +429,10 @@ mod tests {
             words[4] = if next == 1 { base + 12 * WORD + 1 } else { base + next * WORD };
             words[5] = 7;
             std::hint::black_box(&words);
+            let frame = UnwindRegisters { pc: 999, fp: base + 4 * WORD, sp: base, link: 0 };
             let mut chain = Chain::new();
             // SAFETY: the words are readable.
-            unsafe { chain.walk(Standpoint { pc: 999, fp: base + 4 * WORD, sp: base }, base + 64 * WORD) };
+            unsafe { chain.walk(frame, false, base..base + 64 * WORD) };
             assert!(!chain.complete);
             assert_eq!(chain.innermost(9).collect::<Vec<_>>(), [999, 7]);
         }

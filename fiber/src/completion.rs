@@ -3,13 +3,16 @@
 use crate::context::with_current;
 use crate::fiber::{WaitKind, Wake, Waker};
 use crate::future::wake_task;
+use crate::heap;
 use crate::lock::Lock;
+use crate::sys;
 use core::sync::atomic::{AtomicU32, Ordering};
 use core::task;
 
 enum Waiter {
     Fiber(Waker),
-    Thread(std::thread::Thread),
+    /// Sleeps on the state.
+    Thread,
     /// At most one.
     Task(task::Waker),
 }
@@ -33,7 +36,7 @@ pub(crate) struct Completion {
 /// The usual one waiter takes no allocation.
 struct Waiters {
     first: Option<Waiter>,
-    others: Vec<Waiter>,
+    others: heap::Vec<Waiter>,
 }
 
 impl Waiters {
@@ -52,7 +55,7 @@ impl Waiters {
 
 impl Completion {
     pub(crate) const fn new() -> Self {
-        Self { state: AtomicU32::new(0), waiters: Lock::new(Waiters { first: None, others: Vec::new() }) }
+        Self { state: AtomicU32::new(0), waiters: Lock::new(Waiters { first: None, others: heap::vec() }) }
     }
 
     pub(crate) fn is_done(&self) -> bool {
@@ -81,14 +84,14 @@ impl Completion {
     fn wake_all(&self) {
         let (first, others) = {
             let mut waiters = self.waiters.lock();
-            (waiters.first.take(), core::mem::take(&mut waiters.others))
+            (waiters.first.take(), core::mem::replace(&mut waiters.others, heap::vec()))
         };
         for waiter in first.into_iter().chain(others) {
             match waiter {
                 Waiter::Fiber(waker) => {
                     waker.wake(Wake::Ready);
                 }
-                Waiter::Thread(thread) => thread.unpark(),
+                Waiter::Thread => sys::futex_wake(&self.state, u32::MAX >> 1),
                 Waiter::Task(waker) => wake_task(waker),
             }
         }
@@ -107,9 +110,10 @@ impl Completion {
                     }
                 }
                 _ => {
-                    if self.add(|| Waiter::Thread(std::thread::current())) {
+                    let expected = (self.state.load(Ordering::Relaxed) | AWAITED) & !DONE;
+                    if self.add(|| Waiter::Thread) {
                         // Spurious returns only lead to one more registration.
-                        std::thread::park();
+                        sys::futex_wait(&self.state, expected, None);
                     }
                 }
             });

@@ -4,9 +4,9 @@
 //! Nothing here is read by the runtime itself. What is in the table and how it is laid out is agreed with the script by the number in
 //! [`Table::magic`].
 
-use crate::arch::Saved;
 use crate::backtrace::Trace;
 use crate::fiber::{Inner, WaitKind};
+use crate::heap;
 use crate::lock::Lock;
 use crate::state::State;
 use core::mem::offset_of;
@@ -29,9 +29,9 @@ static LINKS: Lock<()> = Lock::new(());
 
 impl Chunk {
     /// With empty slots. Listed until it is dropped.
-    pub(crate) fn new() -> Box<Self> {
+    pub(crate) fn new() -> heap::Box<Self> {
         let empty = || AtomicPtr::new(ptr::null_mut());
-        let mut chunk = Box::new(Self {
+        let mut chunk = heap::boxed(Self {
             next: empty(),
             previous: empty(),
             slots: [const { AtomicPtr::new(ptr::null_mut()) }; CHUNK],
@@ -81,7 +81,10 @@ struct Table {
     fiber_stack_bytes: usize,
     fiber_guard_end: usize,
     fiber_stack_top: usize,
-    fiber_stands: usize,
+    /// The registers of a suspended fiber. The stack pointer of any other is 0.
+    fiber_sp: usize,
+    fiber_pc: usize,
+    fiber_fp: usize,
     fiber_runs: usize,
     fiber_since_ms: usize,
     /// The lowest two bits are 0 unless it waits.
@@ -89,12 +92,6 @@ struct Table {
     /// One byte, which counts in `wait_kinds`.
     fiber_wait_kind: usize,
     fiber_wait_detail: usize,
-    /// Where a fiber stands: the instruction, the frame pointer, one more register that it expects back, and how much of its
-    /// stack all that takes.
-    saved_pc: usize,
-    saved_fp: usize,
-    saved_register: usize,
-    saved_bytes: usize,
     /// Names, with a space after each.
     wait_kinds: [u8; 256],
 }
@@ -103,7 +100,7 @@ struct Table {
 #[used]
 #[unsafe(no_mangle)]
 static SQUALL_DEBUGGER: Table = Table {
-    magic: *b"SQUALL01",
+    magic: *b"SQUALL02",
     first_chunk: AtomicPtr::new(ptr::null_mut()),
     chunk_next: offset_of!(Chunk, next),
     chunk_slots: offset_of!(Chunk, slots),
@@ -114,16 +111,14 @@ static SQUALL_DEBUGGER: Table = Table {
     fiber_stack_bytes: offset_of!(Inner, stack_bytes),
     fiber_guard_end: offset_of!(Inner, guard_end),
     fiber_stack_top: offset_of!(Inner, trace) + Trace::STACK_TOP_OFFSET,
-    fiber_stands: offset_of!(Inner, trace) + Trace::STANDS_OFFSET,
+    fiber_sp: offset_of!(Inner, trace) + Trace::SP_OFFSET,
+    fiber_pc: offset_of!(Inner, trace) + Trace::PC_OFFSET,
+    fiber_fp: offset_of!(Inner, trace) + Trace::FP_OFFSET,
     fiber_runs: offset_of!(Inner, trace) + Trace::RUNS_OFFSET,
     fiber_since_ms: offset_of!(Inner, trace) + Trace::SINCE_OFFSET,
     fiber_state: offset_of!(Inner, state) + State::WORD_OFFSET,
     fiber_wait_kind: Inner::WAIT_KIND_OFFSET,
     fiber_wait_detail: Inner::WAIT_DETAIL_OFFSET,
-    saved_pc: Saved::PC_OFFSET,
-    saved_fp: Saved::FP_OFFSET,
-    saved_register: Saved::REGISTER_OFFSET,
-    saved_bytes: size_of::<Saved>(),
     wait_kinds: wait_kinds(),
 };
 
@@ -155,21 +150,6 @@ mod tests {
             assert_eq!(kind as usize, number);
             assert!(!WaitKind::NAMES[number].contains(' '));
         }
-    }
-
-    #[test]
-    fn a_name_is_laid_out_as_the_table_says() {
-        let words = |name: &Option<Box<str>>| {
-            assert_eq!(size_of_val(name), size_of::<[usize; 2]>());
-            // SAFETY: two words, as just checked; the second may be uninitialised only if there is no name.
-            unsafe { ptr::from_ref(name).cast::<[core::mem::MaybeUninit<usize>; 2]>().read() }
-        };
-        let name: Option<Box<str>> = Some("somebody".into());
-        let address = name.as_ref().map_or(0, |name| name.as_ptr() as usize);
-        // SAFETY: there is a name.
-        assert_eq!(words(&name).map(|word| unsafe { word.assume_init() }), [address, 8]);
-        // SAFETY: the first word tells that there is none.
-        assert_eq!(unsafe { words(&None)[0].assume_init() }, 0);
     }
 
     #[test]

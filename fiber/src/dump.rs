@@ -64,12 +64,12 @@ pub struct FiberInfo {
 
 /// When the waits of a scheduler's fibers end by themselves, by the fibers' ids.
 fn deadlines(shared: &Shared) -> HashMap<u64, Instant> {
-    let timers = shared.workers.iter().map(|worker| worker.timers.lock());
-    timers
-        .flat_map(|timers| {
-            timers.iter().map(|(deadline, waker)| (waker.fiber_id(), deadline)).collect::<Vec<_>>()
-        })
-        .collect()
+    let of_worker = |worker: &crate::worker::Worker| {
+        crate::heap::collect(
+            worker.timers.lock().iter().map(|(deadline, waker)| (waker.fiber_id(), deadline)),
+        )
+    };
+    shared.workers.iter().flat_map(of_worker).collect()
 }
 
 impl FiberInfo {

@@ -10,13 +10,16 @@
 //! 4. `limits` and `locals` belong to the fiber itself.
 //! 5. `scheduler` is alive as long as the fiber is: until it has ended.
 
-use crate::arch::{self, Saved};
+use crate::arch;
 use crate::backtrace::Trace;
 use crate::completion::Completion;
 use crate::context;
+use crate::coroutine::{Coroutine, Yielder};
+use crate::heap;
 use crate::interrupt::Limits;
 use crate::local::Locals;
 use crate::metrics::HookCounts;
+use crate::name::Name;
 use crate::reference::FiberRef;
 use crate::register::Slot;
 use crate::scheduler::Shared;
@@ -158,6 +161,7 @@ pub(crate) enum Suspend {
 pub(crate) struct Body {
     pub(crate) stack: Option<FiberStack>,
     pub(crate) tls: Option<TlsBlock>,
+    pub(crate) coroutine: Option<Coroutine>,
 }
 
 /// What a fiber and its worker tell each other by a switch. Written by the side that leaves, in memory that the fiber has in common with
@@ -165,6 +169,8 @@ pub(crate) struct Body {
 pub(crate) struct Passing {
     /// The worker that runs the fiber, or ran it last.
     pub(crate) worker: Cell<*const Worker>,
+    /// Set by the fiber when it starts.
+    yielder: Cell<*const Yielder>,
     /// Why the fiber has switched away.
     pub(crate) suspend: Cell<Suspend>,
     /// Its errno, if it has no thread-locals of its own to keep it in.
@@ -196,7 +202,7 @@ pub(crate) struct Inner {
     pub(crate) timer: UnsafeCell<Option<(usize, TimerId)>>,
     // The rest.
     pub(crate) id: u64,
-    pub(crate) name: Option<Box<str>>,
+    pub(crate) name: Option<Name>,
     pub(crate) stack_bytes: usize,
     /// Its place in the register.
     pub(crate) slot: Slot,
@@ -208,7 +214,7 @@ pub(crate) struct Inner {
     unpark_token: AtomicBool,
     /// The generation of the wait inside `park`, 0 when there is none.
     park_generation: AtomicU64,
-    pub(crate) locals: OnceCell<Box<Locals>>,
+    pub(crate) locals: OnceCell<heap::Box<Locals>>,
 }
 
 // SAFETY: the fields that are not atomics are handed from thread to thread by the rules at the top of this file; what they
@@ -221,7 +227,7 @@ unsafe impl Sync for Inner {}
 /// What a new fiber is made of.
 pub(crate) struct NewFiber {
     pub(crate) id: u64,
-    pub(crate) name: Option<Box<str>>,
+    pub(crate) name: Option<Name>,
     pub(crate) stack_bytes: usize,
     pub(crate) tls: Tls,
     pub(crate) pinned: bool,
@@ -253,6 +259,7 @@ impl Inner {
             task: new.task,
             passing: Passing {
                 worker: Cell::new(core::ptr::null()),
+                yielder: Cell::new(core::ptr::null()),
                 suspend: Cell::new(Suspend::End),
                 errno: Cell::new(0),
             },
@@ -283,7 +290,7 @@ impl Inner {
     /// The address is that of a fiber, which may have ended: its memory stays mapped.
     #[inline(always)]
     pub(crate) unsafe fn prefetch_what_it_runs_on(fiber: *const Inner) {
-        const STANDS: usize = offset_of!(Inner, trace) + Trace::STANDS_OFFSET;
+        const STANDS: usize = offset_of!(Inner, trace) + Trace::SP_OFFSET;
         const THREAD_POINTER: usize = offset_of!(Inner, body) + offset_of!(Body, tls);
         // SAFETY: two words of the fiber; volatile, because another worker may run it, or another fiber be there by now. Then something is
         // fetched that nobody needs, and that is all.
@@ -291,7 +298,8 @@ impl Inner {
         let (stands, thread_pointer) = (word(STANDS), word(THREAD_POINTER));
         // Null before its first turn.
         if !stands.is_null() {
-            (0..8).for_each(|line| arch::prefetch(stands.wrapping_byte_add(line * 64)));
+            (0..8).for_each(|line| arch::prefetch(stands.wrapping_byte_add(line * 64).wrapping_byte_sub(32)));
+            arch::prefetch(word(offset_of!(Inner, body) + offset_of!(Body, coroutine)));
         }
         if !thread_pointer.is_null() {
             (0..3).for_each(|line| arch::prefetch(thread_pointer.wrapping_byte_sub(line * 64)));
@@ -366,7 +374,7 @@ impl Inner {
         }
     }
 
-    /// Switches to the next fiber, or to the worker's loop. Returns when the fiber's turn has come again, perhaps on another worker.
+    /// Switches to the worker. Returns when the fiber's turn has come again, perhaps on another worker.
     ///
     /// Inlined into its callers, down to the API: each return above a switch is one that the processor predicts wrongly.
     ///
@@ -374,61 +382,44 @@ impl Inner {
     /// Called by the fiber itself.
     #[inline(always)]
     unsafe fn suspend(&self, how: Suspend) {
-        // SAFETY: this is the fiber that runs; what is next stands there and waits for this.
-        unsafe {
-            let next = match how {
-                Suspend::Yield => Worker::leave_to_yield(self),
-                _ => Worker::leave_to_wait(self, how),
-            };
-            arch::switch(self.trace.stands(), next.stands, next.thread_pointer);
-            Worker::arrive(self);
-        }
+        self.passing.suspend.set(how);
+        self.trace.suspends();
+        // SAFETY: the yielder lies on the stack that runs.
+        unsafe { &*self.passing.yielder.get() }.suspend(NonNull::from(self));
     }
 
-    /// Lays out a stack so that the first switch to where this says starts the fiber on it.
-    ///
-    /// # Safety
-    /// Nothing runs on the stack, and it stays until the fiber has ended.
-    pub(crate) unsafe fn prepare(&self, stack: &FiberStack) -> *mut Saved {
-        // SAFETY: by the caller's contract, and `main` does not return.
-        unsafe { arch::prepare_stack(stack.top(), Self::main, core::ptr::from_ref(self).cast()) }
-    }
-
-    /// Gives a new fiber what it runs on. `stands`: where it begins, null if it is about to go on there.
+    /// Gives a new fiber what it runs on.
     ///
     /// # Safety
     /// The fiber is in hand.
-    pub(crate) unsafe fn take_body(&self, body: Body, stands: *mut Saved) {
+    pub(crate) unsafe fn take_body(&self, body: Body) {
         if let Some(stack) = &body.stack {
             let guard = stack.guard_range();
             self.guard_start.store(guard.start, Ordering::Relaxed);
             self.guard_end.store(guard.end, Ordering::Relaxed);
-            self.trace.prepared(stack.top(), stands);
+            self.trace.prepared(stack.top());
         }
         // SAFETY: by the caller's contract.
         unsafe { *self.body.get() = body };
     }
 
-    /// The function at the bottom of every fiber's stack. Does not return: what called it is no function.
+    /// Runs this fiber, then each new fiber that reuses its stack. Returns the last of them.
     ///
     /// # Safety
-    /// `this` is the fiber, which the register keeps until after it has ended, and the caller is its root.
-    unsafe extern "C" fn main(this: *const c_void) {
-        // SAFETY: by the caller's contract.
-        let mut inner = unsafe { &*this.cast::<Inner>() };
-        inner.begin_thread();
+    /// The caller is the root of this fiber's coroutine, and returns to the worker immediately.
+    #[inline(always)]
+    pub(crate) unsafe fn main(&self, yielder: &Yielder) -> &Self {
+        let mut fiber = self;
+        fiber.begin_thread();
         loop {
-            inner.live();
+            fiber.passing.yielder.set(yielder);
+            fiber.live();
             // SAFETY: this is the fiber, and it has ended.
-            match unsafe { Worker::succeed(inner) } {
-                Some(next) => inner = next,
-                None => {
-                    // SAFETY: as above.
-                    unsafe { inner.suspend(Suspend::End) };
-                    unreachable!("a fiber that has ended is not resumed");
-                }
-            }
+            let Some(next) = (unsafe { Worker::reuse_stack(fiber) }) else { break };
+            fiber = next;
         }
+        fiber.passing.suspend.set(Suspend::End);
+        fiber
     }
 
     /// What comes first on a fiber's stack, and on its thread-locals.
@@ -443,6 +434,9 @@ impl Inner {
     /// All that a fiber does, from its first call to the last destructor. Called by the fiber, once.
     #[inline(always)]
     fn live(&self) {
+        if let (Some(name), Tls::Private) = (&self.name, self.tls) {
+            name.publish_to_std();
+        }
         // The task catches the panics of the function it runs. What can still unwind is the destructor of a result that nobody wants.
         // SAFETY: this is the fiber, and it starts once.
         or_abort("a fiber's result panicked while it was dropped", || unsafe { Task::run(self) });

@@ -2,6 +2,7 @@
 
 use crate::context::with_current;
 use crate::fiber::{Current, Fiber, Tls, WaitKind};
+use crate::name::Name;
 use crate::reference::FiberRef;
 use crate::scheduler;
 use crate::stack::STACK_BYTES_DEFAULT;
@@ -21,7 +22,7 @@ use std::time::{Duration, Instant};
 /// ```
 #[derive(Clone)]
 pub struct Builder {
-    pub(crate) name: Option<String>,
+    pub(crate) name: Option<Name>,
     pub(crate) stack_bytes: usize,
     pub(crate) tls: Tls,
     pub(crate) worker: Option<usize>,
@@ -31,7 +32,7 @@ pub struct Builder {
 impl fmt::Debug for Builder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Builder")
-            .field("name", &self.name)
+            .field("name", &self.name.as_deref())
             .field("stack_bytes", &self.stack_bytes)
             .field("tls", &self.tls)
             .field("worker", &self.worker)
@@ -57,9 +58,10 @@ impl Builder {
         }
     }
 
-    /// A name for lists of fibers and overflow reports.
+    /// Names the fiber in lists and overflow reports. With private thread-locals,
+    /// `std::thread::current().name()` and panic messages have the name too.
     pub fn name(mut self, name: impl Into<String>) -> Self {
-        self.name = Some(name.into());
+        self.name = Some(Name::new(&name.into()));
         self
     }
 

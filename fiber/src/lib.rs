@@ -1,6 +1,6 @@
 //! Stackful fibers that are threads to every crate and to libc.
 //!
-//! This crate owns stacks, the context switch, private thread-local storage, the scheduler with its timers, and the blocking pool.
+//! This crate owns stacks, private thread-local storage, the scheduler with its timers, and the blocking pool.
 //! It does no I/O: `squall-iomanager` adds the reactor, `squall-hook` makes ordinary libc calls suspend fibers.
 //!
 //! ```
@@ -29,16 +29,19 @@ mod barrier;
 mod blocking;
 mod completion;
 mod context;
+mod coroutine;
 mod debugger;
 mod driver;
 mod dump;
 mod fiber;
 mod future;
 mod handle;
+pub mod heap;
 mod interrupt;
 mod local;
 pub mod lock;
 mod metrics;
+mod name;
 mod overflow;
 mod probe;
 mod profile;
@@ -54,6 +57,7 @@ pub mod sys;
 mod task;
 mod timer;
 mod tls;
+mod unwind;
 mod watchdog;
 mod worker;
 

@@ -5,6 +5,7 @@
 
 use crate::blocking;
 use crate::context;
+use crate::heap;
 use crate::lock::Lock;
 use crate::scheduler::Shared;
 use crate::stack;
@@ -87,18 +88,21 @@ pub(crate) fn coarse_now_ms() -> u64 {
     now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000
 }
 
-static SCHEDULERS: Lock<Vec<Weak<Shared>>> = Lock::new(Vec::new());
+static SCHEDULERS: Lock<heap::Vec<Weak<Shared>>> = Lock::new(heap::vec());
 
 /// Makes a scheduler known to those who look at the whole process.
 pub(crate) fn register(shared: &Arc<Shared>) {
     let mut schedulers = SCHEDULERS.lock();
-    schedulers.retain(|scheduler| scheduler.strong_count() != 0);
+    // The last weak reference frees memory, so it is dropped after the lock.
+    let before = core::mem::replace(&mut *schedulers, heap::vec());
+    schedulers.extend(before.iter().filter(|scheduler| scheduler.strong_count() != 0).cloned());
     schedulers.push(Arc::downgrade(shared));
+    drop(schedulers);
 }
 
 /// The schedulers of the process, in the order in which they were made.
-pub(crate) fn schedulers() -> Vec<Arc<Shared>> {
-    SCHEDULERS.lock().iter().filter_map(Weak::upgrade).collect()
+pub(crate) fn schedulers() -> heap::Vec<Arc<Shared>> {
+    heap::collect(SCHEDULERS.lock().iter().filter_map(Weak::upgrade))
 }
 
 /// Counters of one worker since its start, and how long its queues are now.

@@ -5,7 +5,7 @@
 //! observer needs. If so, the report has addresses instead.
 
 use crate::arch;
-use crate::backtrace::{Backtrace, Chain, Names, Standpoint};
+use crate::backtrace::{Backtrace, Chain, Names};
 use crate::context::{is_forked_child, with_current};
 use crate::sys;
 use crate::watchdog;
@@ -83,12 +83,11 @@ extern "C" fn on_fault(_signal: c_int, info: *mut libc::siginfo_t, context: *mut
         }
         let top = fiber.trace.stack_top();
         // SAFETY: the kernel has passed the context.
-        let at = unsafe { arch::interrupted_standpoint(context) };
-        let at = Standpoint { sp: at.sp.max(guard.end), ..at };
+        let at = unsafe { arch::interrupted_registers(context) };
         // SAFETY: the state says that the chain is this handler's; from above the guard up to its top the stack is readable.
         let chain = unsafe {
             let chain = &mut *REPORT.chain.get();
-            chain.walk_interrupted(at, top);
+            chain.walk(at, true, guard.end..top);
             &*chain
         };
         write_stderr(b"\nfiber '");
@@ -191,7 +190,7 @@ pub(crate) struct AlternateStack {
     memory: *mut c_void,
 }
 
-const ALTERNATE_STACK_BYTES: usize = 64 * 1024;
+const ALTERNATE_STACK_BYTES: usize = 256 * 1024;
 
 impl AlternateStack {
     /// Puts one in place until the value is dropped. Without memory for it, the one that is there stays.

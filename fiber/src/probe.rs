@@ -173,7 +173,7 @@ extern "C" fn on_question(_signal: c_int, _info: *mut libc::siginfo_t, context: 
     // SAFETY: the state says that the answer is this handler's to write.
     let answer = unsafe { &mut *QUESTION.answer.get() };
     // SAFETY: the kernel has passed the context.
-    let at = unsafe { arch::interrupted_standpoint(context) };
+    let at = unsafe { arch::interrupted_registers(context) };
     answer.fiber = 0;
     with_current(|current| {
         let Some(fiber) = current.map(|current| current.inner()) else { return };
@@ -191,8 +191,8 @@ extern "C" fn on_question(_signal: c_int, _info: *mut libc::siginfo_t, context: 
         answer.runs = fiber.trace.runs();
         answer.stack_depth = top - at.sp;
         answer.chain.clear();
-        // SAFETY: the fiber's own stack, from where it stands to its top.
-        unsafe { answer.chain.walk_interrupted(at, top) };
+        // SAFETY: the fiber's own stack.
+        unsafe { answer.chain.walk(at, true, low..top) };
     });
     QUESTION.state.store(ANSWERED, Ordering::Release);
     sys::futex_wake(&QUESTION.state, 1);

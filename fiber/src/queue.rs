@@ -15,6 +15,7 @@ use core::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 #[cfg(loom)]
 use loom::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 
+use crate::heap;
 use core::cell::UnsafeCell;
 
 /// Slots of the first ring: a worker with fewer ready fibers than this never allocates.
@@ -23,13 +24,13 @@ const SLOTS_FIRST: usize = if cfg!(loom) { 2 } else { 256 };
 const STEAL_MAX: usize = 64;
 
 struct Ring<T> {
-    slots: Box<[AtomicPtr<T>]>,
+    slots: heap::Vec<AtomicPtr<T>>,
 }
 
 impl<T> Ring<T> {
     fn new(slots: usize) -> Self {
         debug_assert!(slots.is_power_of_two());
-        Self { slots: (0..slots).map(|_| AtomicPtr::new(core::ptr::null_mut())).collect() }
+        Self { slots: heap::collect((0..slots).map(|_| AtomicPtr::new(core::ptr::null_mut()))) }
     }
 
     fn at(&self, index: usize) -> &AtomicPtr<T> {
@@ -49,11 +50,8 @@ pub(crate) struct StealQueue<T> {
     /// Somebody may steal.
     has_thieves: bool,
     /// Every ring there has been, the current one last. The owner's.
-    #[expect(
-        clippy::vec_box,
-        reason = "thieves hold the rings' addresses, so the rings stay where they are"
-    )]
-    rings: UnsafeCell<Vec<Box<Ring<T>>>>,
+    /// Boxed, because thieves hold their addresses.
+    rings: UnsafeCell<heap::Vec<heap::Box<Ring<T>>>>,
 }
 
 // SAFETY: the queue hands pointers from thread to thread and never follows them; `rings` is the owner's (see `push`).
@@ -64,14 +62,14 @@ unsafe impl<T> Sync for StealQueue<T> {}
 impl<T> StealQueue<T> {
     /// `has_thieves`: whether [`StealQueue::steal_into`] will ever be called; if not, nothing needs a read-modify-write.
     pub(crate) fn new(has_thieves: bool) -> Self {
-        let first = Box::new(Ring::new(SLOTS_FIRST));
+        let first = heap::boxed(Ring::new(SLOTS_FIRST));
         let ring = AtomicPtr::new(core::ptr::from_ref(&*first).cast_mut());
         Self {
             head: AtomicUsize::new(0),
             tail: AtomicUsize::new(0),
             ring,
             has_thieves,
-            rings: UnsafeCell::new(vec![first]),
+            rings: UnsafeCell::new(heap::collect([first])),
         }
     }
 
@@ -119,7 +117,7 @@ impl<T> StealQueue<T> {
     #[cold]
     unsafe fn grow(&self, head: usize, tail: usize) -> &Ring<T> {
         let old = self.ring(Ordering::Relaxed);
-        let new = Box::new(Ring::new(old.slots.len() * 2));
+        let new = heap::boxed(Ring::new(old.slots.len() * 2));
         let mut index = head;
         while index != tail {
             new.at(index).store(old.at(index).load(Ordering::Relaxed), Ordering::Relaxed);

@@ -7,6 +7,7 @@
 use crate::arena;
 use crate::context;
 use crate::fiber::Inner;
+use crate::heap;
 use crate::lock::Lock;
 use core::alloc::Layout;
 use core::mem::ManuallyDrop;
@@ -22,7 +23,7 @@ pub(crate) struct Spare(NonNull<Inner>);
 unsafe impl Send for Spare {}
 
 /// What no worker keeps for itself.
-static SPARES: Lock<Vec<ManuallyDrop<Spare>>> = Lock::new(Vec::new());
+static SPARES: Lock<heap::Vec<ManuallyDrop<Spare>>> = Lock::new(heap::vec());
 
 impl Spare {
     fn take() -> Self {

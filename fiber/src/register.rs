@@ -15,6 +15,7 @@
 use crate::barrier;
 use crate::debugger::{CHUNK, Chunk};
 use crate::fiber::Inner;
+use crate::heap;
 use crate::lock::Lock;
 use crate::reference::FiberRef;
 use core::ptr::{self, NonNull};
@@ -32,7 +33,7 @@ pub(crate) struct Entries {
     entered: AtomicU64,
     retired: AtomicU64,
     /// Free slots.
-    free: core::cell::UnsafeCell<Vec<Slot>>,
+    free: core::cell::UnsafeCell<heap::Vec<Slot>>,
 }
 
 // SAFETY: `free` is touched by the worker's own thread only (see `enter` and `retire`); slots are shared memory.
@@ -47,8 +48,8 @@ struct Outside {
     /// Promises of fibers to come.
     holds: u64,
     is_closed: bool,
-    free: Vec<Slot>,
-    chunks: Vec<Box<Chunk>>,
+    free: heap::Vec<Slot>,
+    chunks: heap::Vec<heap::Box<Chunk>>,
 }
 
 // SAFETY: slots are shared memory, and the vector is behind a lock.
@@ -67,7 +68,7 @@ impl Register {
         let entries = || Entries {
             entered: AtomicU64::new(0),
             retired: AtomicU64::new(0),
-            free: core::cell::UnsafeCell::default(),
+            free: core::cell::UnsafeCell::new(heap::vec()),
         };
         Self {
             workers: (0..workers).map(|_| entries()).collect(),
@@ -75,8 +76,8 @@ impl Register {
                 entered: 0,
                 holds: 0,
                 is_closed: false,
-                free: Vec::new(),
-                chunks: Vec::new(),
+                free: heap::vec(),
+                chunks: heap::vec(),
             }),
             listers: AtomicU32::new(0),
         }
@@ -97,7 +98,7 @@ impl Register {
     }
 
     #[cold]
-    fn refill(&self, free: &mut Vec<Slot>) -> Slot {
+    fn refill(&self, free: &mut heap::Vec<Slot>) -> Slot {
         let mut outside = self.outside.lock();
         outside.make_free();
         let keep = outside.free.len().saturating_sub(CHUNK);
@@ -200,9 +201,9 @@ impl Register {
     ///
     /// # Blocking
     /// Workers on which a fiber ends wait meanwhile.
-    pub(crate) fn all(&self) -> Vec<FiberRef> {
+    pub(crate) fn all(&self) -> heap::Vec<FiberRef> {
         let outside = self.outside.lock();
-        let mut all = Vec::with_capacity(self.count(&outside) as usize);
+        let mut all = heap::vec();
         self.listers.store(1, Ordering::SeqCst);
         barrier::heavy();
         for slot in outside.chunks.iter().flat_map(|chunk| &chunk.slots) {

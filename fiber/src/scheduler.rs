@@ -6,6 +6,7 @@ use crate::driver::{Driver, ThreadDriver};
 use crate::dump::{self, FiberInfo};
 use crate::fiber::{Inner, NewFiber, Ready, Tls, WaitKind};
 use crate::handle::{Builder, JoinHandle};
+use crate::heap::Queue;
 use crate::lock::Lock;
 use crate::metrics::{self, SchedulerMetrics};
 use crate::overflow;
@@ -20,9 +21,8 @@ use core::fmt;
 use core::ops::Range;
 use core::ptr;
 use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Once, Weak};
+use std::sync::{Arc, Once};
 use std::thread;
 
 /// How a scheduler is built.
@@ -64,11 +64,10 @@ impl fmt::Debug for SchedulerConfig {
 
 /// What the workers and fibers of one scheduler share.
 pub(crate) struct Shared {
-    own: Weak<Shared>,
     pub(crate) workers: Box<[Worker]>,
     extension: Option<&'static (dyn Any + Send + Sync)>,
     /// Ready fibers that no worker has: those spawned from outside.
-    injected: Lock<VecDeque<Ready>>,
+    injected: Lock<Queue<Ready>>,
     injected_len: AtomicUsize,
     /// Workers that sleep.
     pub(crate) sleepers: AtomicUsize,
@@ -107,11 +106,6 @@ impl Shared {
                 _ => own.workers[home].push_remote(fiber),
             }
         });
-    }
-
-    /// A reference that keeps the scheduler.
-    pub(crate) fn keep(&self) -> Arc<Self> {
-        self.own.upgrade().expect("a scheduler that has live fibers is kept by its workers")
     }
 
     /// Cancels the fiber's timer, if it has one.
@@ -168,7 +162,7 @@ impl Shared {
         let mut injected = self.injected.lock();
         // A fair share, so that the first who comes does not take what the others would have to steal back.
         let count = injected.len().div_ceil(self.workers.len()).min(INJECTED_BATCH);
-        for fiber in injected.drain(..count) {
+        for fiber in core::iter::from_fn(|| injected.pop_front()).take(count) {
             // SAFETY: by the caller's contract.
             unsafe { worker.push_local(fiber) };
         }
@@ -256,7 +250,7 @@ impl Shared {
                 self,
                 NewFiber {
                     id,
-                    name: builder.name.map(String::into_boxed_str),
+                    name: builder.name,
                     stack_bytes: builder.stack_bytes,
                     tls,
                     pinned: wanted.is_some(),
@@ -374,6 +368,7 @@ impl Scheduler {
         }
         static ANNOUNCE: Once = Once::new();
         ANNOUNCE.call_once(|| {
+            crate::unwind::prepare();
             overflow::install_handler();
             context::install_fork_handler();
             if let Err(reason) = tls::support() {
@@ -386,11 +381,10 @@ impl Scheduler {
         let workers: Box<[Worker]> = (0..config.threads)
             .map(|index| Ok(Worker::new(index, config.threads > 1, (config.driver)(index)?)))
             .collect::<io::Result<_>>()?;
-        let shared = Arc::new_cyclic(|own| Shared {
-            own: own.clone(),
+        let shared = Arc::new(Shared {
             workers,
             extension: config.extension,
-            injected: Lock::new(VecDeque::new()),
+            injected: Lock::new(Queue::new()),
             injected_len: AtomicUsize::new(0),
             sleepers: AtomicUsize::new(0),
             searchers: AtomicUsize::new(0),

@@ -12,6 +12,7 @@
 //! microseconds on a virtual machine. Slabs are never unmapped. What a fiber with an unusually deep stack has touched is given back
 //! to the kernel when a look at its stack finds it.
 
+use crate::heap;
 use crate::lock::Lock;
 use crate::sys;
 use core::sync::atomic::{AtomicUsize, Ordering};
@@ -114,7 +115,7 @@ impl FiberStack {
 }
 
 /// What no worker keeps for itself, by size class: class `n` holds stacks of `STACK_BYTES_MIN << n` bytes.
-static POOLS: [Lock<Vec<FiberStack>>; CLASSES] = [const { Lock::new(Vec::new()) }; CLASSES];
+static POOLS: [Lock<heap::Vec<FiberStack>>; CLASSES] = [const { Lock::new(heap::vec()) }; CLASSES];
 const CLASSES: usize = (STACK_BYTES_MAX / STACK_BYTES_MIN).trailing_zeros() as usize + 1;
 
 fn class_of(bytes: usize) -> usize {
@@ -125,7 +126,7 @@ fn class_of(bytes: usize) -> usize {
 /// One worker's free stacks: taken and given back without a lock, most recently used first. What is missing or too much comes from
 /// and goes to the pools that all workers share.
 pub(crate) struct StackCache {
-    classes: [Vec<FiberStack>; CLASSES],
+    classes: [heap::Vec<FiberStack>; CLASSES],
     uses: u32,
     /// How deep stacks were used, as a moving average of the samples.
     usual_depth_bytes: usize,
@@ -153,7 +154,7 @@ pub fn stack_high_water_bytes() -> usize {
 
 impl StackCache {
     pub(crate) const fn new() -> Self {
-        Self { classes: [const { Vec::new() }; CLASSES], uses: 0, usual_depth_bytes: KEPT_BYTES_MIN / 2 }
+        Self { classes: [const { heap::vec() }; CLASSES], uses: 0, usual_depth_bytes: KEPT_BYTES_MIN / 2 }
     }
 
     /// A stack of at least `bytes`.
@@ -240,7 +241,7 @@ pub(crate) fn mapped() -> (usize, usize) {
 }
 
 /// Maps a slab and adds its stacks to `free`.
-fn map_slab(class: usize, free: &mut Vec<FiberStack>) -> io::Result<()> {
+fn map_slab(class: usize, free: &mut heap::Vec<FiberStack>) -> io::Result<()> {
     let stack_bytes = STACK_BYTES_MIN << class;
     let slab_bytes = SLAB_BYTES.max(stack_bytes);
     let slab = map(slab_bytes)?;
@@ -259,9 +260,9 @@ fn map_slab(class: usize, free: &mut Vec<FiberStack>) -> io::Result<()> {
 /// Installs all guards of a slab by one call, at half the price. False if the kernel does not take advice for several ranges, or not all of
 /// it.
 fn install_guards(bottoms: impl Iterator<Item = usize>) -> bool {
-    let pages: Vec<_> = bottoms
-        .map(|bottom| libc::iovec { iov_base: bottom as *mut libc::c_void, iov_len: page_bytes() })
-        .collect();
+    let pages = heap::collect(
+        bottoms.map(|bottom| libc::iovec { iov_base: bottom as *mut libc::c_void, iov_len: page_bytes() }),
+    );
     // SAFETY: the process advises itself, about pages of stacks that were just mapped and are not in use; the descriptor is closed here.
     unsafe {
         let process = sys::raw_syscall(libc::SYS_pidfd_open, [libc::getpid().into(), 0, 0, 0, 0, 0]);

@@ -3,6 +3,8 @@
 //! Must stay free of allocation, logging and thread-locals: hooks call in here before anything is initialised.
 
 use crate::arch;
+use core::ffi::{CStr, c_void};
+use core::ptr::NonNull;
 use core::sync::atomic::AtomicU32;
 use std::time::Duration;
 
@@ -63,4 +65,29 @@ pub(crate) fn thread_id() -> i32 {
 pub(crate) fn yield_thread() {
     // SAFETY: the call takes nothing.
     unsafe { raw_syscall(libc::SYS_sched_yield, [0; 6]) };
+}
+
+/// Maps `bytes` of zeroed private memory; `None` if the kernel refuses. Allocators such as tcmalloc
+/// interpose libc's `mmap`.
+pub(crate) fn map(bytes: usize) -> Option<NonNull<u8>> {
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
+    // SAFETY: a new anonymous mapping aliases nothing.
+    let address =
+        unsafe { raw_syscall(libc::SYS_mmap, [0, bytes as i64, access.into(), flags.into(), -1, 0]) };
+    NonNull::new(usize::try_from(address).ok()? as *mut u8)
+}
+
+/// # Safety
+/// The memory came from [`map`] and is not in use.
+pub(crate) unsafe fn unmap(memory: NonNull<u8>, bytes: usize) {
+    // SAFETY: by the contract.
+    unsafe { raw_syscall(libc::SYS_munmap, [memory.as_ptr() as i64, bytes as i64, 0, 0, 0, 0]) };
+}
+
+/// Looks up a symbol that not every glibc has. For start-up only: `dlsym` may allocate.
+pub(crate) fn symbol(name: &CStr) -> Option<*mut c_void> {
+    // SAFETY: `name` is a C string; dlsym only looks it up.
+    let address = unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) };
+    (!address.is_null()).then_some(address)
 }

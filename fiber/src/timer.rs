@@ -4,6 +4,7 @@
 //! request until its timeout passes), equal deadlines fire in the order they were set, and nothing is allocated once the
 //! vectors have grown. The worker that owns them keeps them under a lock: whoever ends a wait cancels its timer.
 
+use crate::heap;
 use std::time::Instant;
 
 /// A timer that was set. It may have fired since.
@@ -33,15 +34,15 @@ const NONE: u32 = u32::MAX;
 
 /// Timers ordered by deadline, each with a payload.
 pub(crate) struct Timers<T> {
-    heap: Vec<Entry>,
-    slots: Vec<Slot<T>>,
+    heap: heap::Vec<Entry>,
+    slots: heap::Vec<Slot<T>>,
     free: u32,
     order: u64,
 }
 
 impl<T> Timers<T> {
     pub(crate) const fn new() -> Self {
-        Self { heap: Vec::new(), slots: Vec::new(), free: NONE, order: 0 }
+        Self { heap: heap::vec(), slots: heap::vec(), free: NONE, order: 0 }
     }
 
     /// How many are set.

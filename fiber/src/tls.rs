@@ -22,6 +22,7 @@
 
 use crate::arch;
 use crate::arena;
+use crate::heap;
 use crate::lock::Lock;
 use crate::sys;
 use core::ffi::{CStr, c_char, c_int, c_void};
@@ -247,7 +248,7 @@ pub(crate) struct TlsBlock {
 const _: () = assert!(size_of::<Option<TlsBlock>>() == size_of::<usize>());
 
 /// What no worker keeps for itself.
-static POOL: Lock<Vec<TlsBlock>> = Lock::new(Vec::new());
+static POOL: Lock<heap::Vec<TlsBlock>> = Lock::new(heap::vec());
 /// Blocks that move between a worker and the pool at a time.
 const BATCH: usize = 64;
 /// The most free blocks that a worker keeps.
@@ -257,13 +258,13 @@ const THREAD_IDS: i32 = 256;
 
 /// One worker's free blocks and unused thread ids, taken without a lock.
 pub(crate) struct TlsCache {
-    blocks: Vec<TlsBlock>,
+    blocks: heap::Vec<TlsBlock>,
     thread_ids: Range<i32>,
 }
 
 impl TlsCache {
     pub(crate) const fn new() -> Self {
-        Self { blocks: Vec::new(), thread_ids: 0..0 }
+        Self { blocks: heap::vec(), thread_ids: 0..0 }
     }
 
     /// A block as a new thread would find it, reused or fresh. `None` without [`support`] or without memory.

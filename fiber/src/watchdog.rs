@@ -62,8 +62,9 @@ pub(crate) fn start() {
         dump::listen_as_the_environment_says();
         profile::start_as_the_environment_says();
         probe::signal();
-        if let Err(error) = thread::Builder::new().name("squall-observer".into()).spawn(observe) {
-            log::warn!("no thread for the watchdog: {error}");
+        match thread::Builder::new().name("squall-observer".into()).spawn(observe) {
+            Ok(watchdog) => crate::name::measure(watchdog.thread()),
+            Err(error) => log::warn!("no thread for the watchdog: {error}"),
         }
     });
     ring();

@@ -1,14 +1,17 @@
-//! One worker: its queues of ready fibers, timers, a driver, and the loop that runs fibers. How it switches to them and they to each other is in
-//! `relay.rs`.
+//! One worker: its queues of ready fibers, timers, a driver, and the loop that runs fibers.
+//! `switch.rs` has how it switches to them.
 //!
 //! `Worker` is shared; the part marked as the owner's is touched only by the thread that runs the loop, which includes
 //! the fibers running on it. Others hand fibers in through the inbox, and steal from the queue.
 
-mod relay;
+mod chain;
+mod switch;
 
 use crate::context;
+use crate::coroutine::Coroutine;
 use crate::driver::{Driver, Unpark};
 use crate::fiber::{AbortOnUnwind, Body, Inner, Ready, Tls, Wake, Waker};
+use crate::heap::{self, Queue};
 use crate::lock::Lock;
 use crate::metrics::WorkerStats;
 use crate::overflow::AlternateStack;
@@ -24,10 +27,9 @@ use crate::watchdog;
 use core::cell::UnsafeCell;
 use core::ops::Range;
 use core::sync::atomic::{AtomicI32, AtomicU8, AtomicU64, AtomicUsize, Ordering};
-use relay::Relay;
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use switch::SwitchState;
 
 /// After so many fibers the worker looks at its timers, its driver and the shared queue, so that a flood of ready fibers
 /// starves neither I/O nor sleepers nor fibers that nobody has taken yet.
@@ -55,18 +57,18 @@ const WOKEN_TO_SEARCH: u8 = 2;
 /// What only the thread that runs the loop may touch, which includes the fibers that run on it.
 struct Owned {
     /// Ready fibers that must run here while others steal from `queue`, each with the turn at which everything that was in `queue` before it has been taken.
-    pinned: VecDeque<(Turn, Ready)>,
+    pinned: Queue<(Turn, Ready)>,
     stacks: StackCache,
     blocks: TlsCache,
     ids: Range<u64>,
     /// Memory for fibers to come.
-    spares: Vec<Spare>,
+    spares: heap::Vec<Spare>,
 }
 
 pub(crate) struct Worker {
     pub(crate) index: usize,
     owned: UnsafeCell<Owned>,
-    relay: Relay,
+    switch: SwitchState,
     /// Ready fibers that any worker may run. Pushed and popped by the owner.
     queue: StealQueue<Inner>,
     /// A lock, because whoever ends a wait cancels its timer.
@@ -77,7 +79,9 @@ pub(crate) struct Worker {
     /// The scheduler has more workers than this one.
     has_others: bool,
     unparker: Arc<dyn Unpark>,
-    inbox: Lock<Vec<Ready>>,
+    inbox: Lock<Queue<Ready>>,
+    /// Threads inside `push_remote`. The worker, and so its scheduler, outlives them.
+    pushers: AtomicUsize,
     inbox_len: AtomicUsize,
     /// `SLEEPING` from before the last look at the queues until the driver's poll has returned or somebody has unparked it.
     sleep: AtomicU8,
@@ -89,7 +93,7 @@ pub(crate) struct Worker {
     thread_id: AtomicI32,
 }
 
-// SAFETY: `owned`, `relay` and `driver` are touched only on the thread that runs this worker's loop (see `owned()`); the rest is made
+// SAFETY: `owned`, `switch` and `driver` are touched only on the thread that runs this worker's loop (see `owned()`); the rest is made
 // to be shared.
 unsafe impl Sync for Worker {}
 // SAFETY: the worker is built on one thread and run on another; nothing in it is bound to a thread.
@@ -100,20 +104,21 @@ impl Worker {
         Self {
             index,
             owned: UnsafeCell::new(Owned {
-                pinned: VecDeque::new(),
+                pinned: Queue::new(),
                 stacks: StackCache::new(),
                 blocks: TlsCache::new(),
                 ids: 0..0,
-                spares: Vec::new(),
+                spares: heap::vec(),
             }),
-            relay: Relay::new(),
+            switch: SwitchState::new(),
             queue: StealQueue::new(has_others),
             timers: Lock::new(Timers::new()),
             unparker: driver.unparker(),
             driver_picks: driver.picks(),
             has_others,
             driver: UnsafeCell::new(driver),
-            inbox: Lock::new(Vec::new()),
+            inbox: Lock::new(Queue::new()),
+            pushers: AtomicUsize::new(0),
             inbox_len: AtomicUsize::new(0),
             sleep: AtomicU8::new(AWAKE),
             switches: AtomicU64::new(0),
@@ -188,22 +193,24 @@ impl Worker {
 
     /// Hands a ready fiber over from another thread.
     pub(crate) fn push_remote(&self, fiber: Ready) {
-        // SAFETY: the fiber is in hand, so it has not ended. Kept here, because it may run and end, and its scheduler with it, while this
-        // worker is still being woken.
-        let scheduler = unsafe { fiber.scheduler().keep() };
+        // Counted, because the fiber may run and end while this worker is still being woken.
+        self.pushers.fetch_add(1, Ordering::Relaxed);
+        // SAFETY: the fiber has not ended, and after that the count keeps the scheduler.
+        let scheduler = unsafe { &*core::ptr::from_ref(fiber.scheduler()) };
         {
             let mut inbox = self.inbox.lock();
-            inbox.push(fiber);
+            inbox.push_back(fiber);
             self.inbox_len.store(inbox.len(), Ordering::SeqCst);
         }
-        self.unpark(&scheduler, false);
+        self.unpark(scheduler, false);
+        self.pushers.fetch_sub(1, Ordering::Release);
     }
 
     /// Queues a ready fiber here.
     ///
     /// # Safety
     /// The caller is on the thread that runs this worker.
-    #[inline]
+    #[inline(always)]
     pub(crate) unsafe fn push_local(&self, fiber: Ready) {
         // SAFETY: on the owner's thread, with the fiber in hand; nothing inside switches fibers.
         unsafe {
@@ -262,8 +269,8 @@ impl Worker {
         self.thread_id.store(sys::thread_id(), Ordering::SeqCst);
         watchdog::worker_woke();
         context::set_worker(Arc::as_ptr(shared), self);
-        self.relay.begin();
-        let runs_left = &self.relay.runs_left;
+        self.switch.begin();
+        let runs_left = &self.switch.runs_left;
         let mut spin = Spin::new();
         // It was woken to look for work and has not found any yet.
         let mut searching = false;
@@ -279,7 +286,7 @@ impl Worker {
                 shared.wake_thief_for(self);
             }
             self.drain_inbox();
-            let next = self.relay.due.take().or_else(|| {
+            let next = self.switch.due.take().or_else(|| {
                 runs_left.set(runs_left.get() - 1);
                 self.next(shared)
             });
@@ -303,6 +310,9 @@ impl Worker {
                     runs_left.set(RUNS_BETWEEN_POLLS - 1);
                 }
             }
+        }
+        while self.pushers.load(Ordering::Acquire) != 0 {
+            sys::yield_thread();
         }
         // SAFETY: on the owner's thread, and no fiber runs any more.
         unsafe {
@@ -347,19 +357,17 @@ impl Worker {
 
     /// Takes the fiber that has been ready longest, of either queue: if they took turns, the only fiber of one would run as often as all of the
     /// other together.
-    #[inline]
+    #[inline(always)]
     fn next_local(&self) -> Option<Ready> {
         // SAFETY: on the owner's thread; the queue holds what `push_local` put there.
         unsafe {
-            let is_due = |pinned: &mut (Turn, Ready)| self.queue.has_reached(pinned.0);
-            if let Some((_, fiber)) = self.owned(|owned| owned.pinned.pop_front_if(is_due)) {
-                return Some(fiber);
-            }
+            let pop = || self.queue.pop().map(|raw| Ready::from_raw(raw));
+            let Some(turn) = self.owned(|owned| owned.pinned.get(0).map(|(turn, _)| *turn)) else {
+                return pop();
+            };
             // Not due means that the queue had something; thieves may have taken it since.
-            match self.queue.pop() {
-                Some(raw) => Some(Ready::from_raw(raw)),
-                None => self.owned(|owned| owned.pinned.pop_front()).map(|(_, fiber)| fiber),
-            }
+            let earlier = if self.queue.has_reached(turn) { None } else { pop() };
+            earlier.or_else(|| self.owned(|owned| owned.pinned.pop_front()).map(|(_, fiber)| fiber))
         }
     }
 
@@ -399,8 +407,7 @@ impl Worker {
         }
         let mut inbox = self.inbox.lock();
         // SAFETY: what is in an inbox is in the hand of whoever holds its lock.
-        let index = inbox.iter().position(|fiber| unsafe { fiber.may_move() })?;
-        let fiber = inbox.remove(index);
+        let fiber = inbox.remove_first(|fiber| unsafe { fiber.may_move() })?;
         self.inbox_len.store(inbox.len(), Ordering::SeqCst);
         Some(fiber)
     }
@@ -409,12 +416,9 @@ impl Worker {
         if self.inbox_len.load(Ordering::SeqCst) == 0 {
             return;
         }
-        let fibers = {
-            let mut inbox = self.inbox.lock();
-            self.inbox_len.store(0, Ordering::SeqCst);
-            core::mem::take(&mut *inbox)
-        };
-        for fiber in fibers {
+        let mut inbox = self.inbox.lock();
+        self.inbox_len.store(0, Ordering::SeqCst);
+        while let Some(fiber) = inbox.pop_front() {
             // SAFETY: on the owner's thread.
             unsafe { self.push_local(fiber) };
         }
@@ -566,8 +570,8 @@ impl Worker {
         let tls = tls.map(|block| block.expect("no memory for a fiber's thread-local storage"));
         // SAFETY: the fiber is in hand and new; the stack stays in its body until it has ended.
         unsafe {
-            let stands = fiber.prepare(&stack);
-            fiber.take_body(Body { stack: Some(stack), tls }, stands);
+            let coroutine = Some(Coroutine::new(&stack, fiber));
+            fiber.take_body(Body { stack: Some(stack), tls, coroutine });
         }
     }
 
@@ -576,7 +580,6 @@ impl Worker {
         // SAFETY: the body is this worker's, as in `run_fiber`.
         let body = unsafe { &mut *fiber.body.get() };
         let (stack, tls) = (body.stack.take(), body.tls.take());
-        fiber.trace.ended();
         // SAFETY: on the owner's thread.
         unsafe {
             self.owned(|owned| {

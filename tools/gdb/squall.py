@@ -22,15 +22,16 @@ import gdb
 import gdb.unwinder
 
 WORD = 8
-# pc, sp, frame pointer, and the one other register that a switch saves.
-REGISTERS = {"i386:x86-64": ("rip", "rsp", "rbp", "rbx"), "aarch64": ("pc", "sp", "x29", "x19")}
+# pc, sp, frame pointer.
+REGISTERS = {"i386:x86-64": ("rip", "rsp", "rbp"), "aarch64": ("pc", "sp", "x29")}
 WORDS = (
-    "first_chunk chunk_next chunk_slots chunk_slot_count id name home stack_bytes guard_end stack_top stands runs since_ms state "
-    "wait_kind wait_detail saved_pc saved_fp saved_register saved_bytes"
+    "first_chunk chunk_next chunk_slots chunk_slot_count id name home stack_bytes guard_end stack_top sp pc fp runs since_ms state "
+    "wait_kind wait_detail"
 ).split()
 # Waits whose detail is an address.
 AT = {"futex", "lock", "condvar", "semaphore", "barrier", "wait-group", "once", "send", "receive"}
 FRAMES_MAX = 64
+ROOT = "squall_fiber_root"
 
 
 def memory(address, length):
@@ -54,7 +55,7 @@ class Table:
             magic = memory(address, 8)
         except gdb.MemoryError as error:
             raise gdb.GdbError("the program does not run yet") from error
-        if magic != b"SQUALL01":
+        if magic != b"SQUALL02":
             raise gdb.GdbError("this script is for another version of squall: its table begins with %r" % magic)
         for index, name in enumerate(WORDS):
             setattr(self, name, word(address + 8 + WORD * index))
@@ -74,7 +75,7 @@ class Table:
         return sorted(found, key=lambda fiber: fiber.id)
 
 
-FIELDS = "id name home stack_bytes guard_end stack_top stands runs since_ms state wait_kind wait_detail".split()
+FIELDS = "id name home stack_bytes guard_end stack_top sp pc fp runs since_ms state wait_kind wait_detail".split()
 
 
 class Fiber:
@@ -98,7 +99,7 @@ class Fiber:
 
     @property
     def is_running(self):
-        return not self.is_new and self.stands == 0
+        return not self.is_new and self.sp == 0
 
     def status(self):
         if self.is_new:
@@ -126,27 +127,20 @@ class Fiber:
         return "%.1f s" % max(seconds, 0)
 
     def registers(self):
-        """As they will be when it goes on: pc, sp, frame pointer, one more."""
-        at = self.stands
-        table = self.table
-        return (
-            word(at + table.saved_pc),
-            at + table.saved_bytes,
-            word(at + table.saved_fp),
-            word(at + table.saved_register),
-        )
+        """As the fiber noted them before it suspended."""
+        return self.pc, self.sp, self.fp
 
     def calls(self):
         """Return addresses along the frame pointers, innermost first."""
-        pc, low, frame, _ = self.registers()
+        pc, low, frame = self.registers()
         yield pc
         for _ in range(FRAMES_MAX):
             if not low <= frame <= self.stack_top - 2 * WORD or frame % WORD:
                 return
             low, pc, frame = frame + 2 * WORD, word(frame + WORD), word(frame)
-            if frame == 0:
-                return
             yield pc
+            if ROOT in function_at(pc - 1):
+                return
 
     def place(self):
         """The innermost function that is neither the runtime's nor a library's."""
@@ -271,7 +265,7 @@ class FiberUnwinder(gdb.unwinder.Unwinder):
         type = architecture.integer_type(64, False)
         value = lambda number: gdb.Value(number).cast(type)
         # Below the fiber's own frames, or gdb takes its stack for a corrupt one.
-        info = pending.create_unwind_info(FrameId(value(self.fiber.stands - 2 * WORD), value(at[0])))
+        info = pending.create_unwind_info(FrameId(value(self.fiber.sp - 2 * WORD), value(at[0])))
         for name, number in zip(names, self.fiber.registers()):
             info.add_saved_register(name, value(number))
         return info
@@ -289,7 +283,15 @@ class FiberFrames:
     def filter(self, frames):
         if UNWINDER.fiber is not None:
             frames = itertools.islice(frames, thread_frame()[1], None)
-        return frames
+        return up_to_root(frames)
+
+
+def up_to_root(frames):
+    """Beyond the root is the stack of the worker that resumed the fiber last."""
+    for frame in frames:
+        yield frame
+        if ROOT in (frame.inferior_frame().name() or ""):
+            return
 
 
 UNWINDER = FiberUnwinder()

@@ -8,11 +8,9 @@
 //!                    ^ tpidr_el0
 //! ```
 
-use crate::backtrace::Standpoint;
-use core::arch::{asm, global_asm};
+use crate::unwind::UnwindRegisters;
+use core::arch::asm;
 use core::ffi::c_void;
-use core::mem::offset_of;
-use core::num::NonZeroUsize;
 
 /// Whether this machine lets user space move its thread pointer: always, by the architecture.
 pub(crate) fn can_set_thread_pointer() -> bool {
@@ -31,10 +29,10 @@ pub(crate) fn thread_pointer() -> usize {
 /// Moves the thread pointer.
 ///
 /// # Safety
-/// `value` is the address of an initialised TCB (see `tls.rs`) that no other thread is running on. Until the old value
+/// `value` is the address of an initialised TCB (see `tls/`) that no other thread is running on. Until the old value
 /// is back, the caller's function touches no thread-local: the compiler may have read the old address already.
 #[inline(always)]
-unsafe fn set_thread_pointer(value: usize) {
+pub(crate) unsafe fn set_thread_pointer(value: usize) {
     // SAFETY: the caller vouches for `value`; writing tpidr_el0 is permitted at EL0.
     unsafe { asm!("msr tpidr_el0, {}", in(reg) value, options(nostack, preserves_flags)) };
 }
@@ -61,141 +59,37 @@ pub(crate) unsafe fn raw_syscall(number: i64, args: [i64; 6]) -> i64 {
     result
 }
 
-/// What lies on a stack on which nothing runs: stored by the switch away, loaded by the switch back.
-#[repr(C)]
-pub(crate) struct Saved {
-    x19: usize,
-    x29: usize,
-    resume_at: usize,
-    unused: usize,
-}
+/// DWARF numbers of the stack pointer and the frame pointer.
+pub(crate) const DWARF_SP: gimli::Register = gimli::AArch64::SP;
+pub(crate) const DWARF_FP: gimli::Register = gimli::AArch64::X29;
 
-impl Saved {
-    pub(crate) const PC_OFFSET: usize = offset_of!(Saved, resume_at);
-    pub(crate) const FP_OFFSET: usize = offset_of!(Saved, x29);
-    pub(crate) const REGISTER_OFFSET: usize = offset_of!(Saved, x19);
-}
-
-// Where a new fiber begins; see x86_64.rs for why it is written by hand.
-global_asm!(
-    ".pushsection .text.squall_fiber_root,\"ax\",@progbits",
-    ".balign 16",
-    ".globl squall_fiber_root",
-    ".hidden squall_fiber_root",
-    ".type squall_fiber_root,@function",
-    "squall_fiber_root:",
-    ".cfi_startproc",
-    ".cfi_undefined x30",
-    "ldr x0, [sp]",
-    "ldr x9, [sp, #8]",
-    "add sp, sp, #32",
-    "mov x29, #0",
-    "mov x30, #0",
-    "blr x9",
-    ".globl squall_fiber_root_return",
-    ".hidden squall_fiber_root_return",
-    "squall_fiber_root_return:",
-    "brk #1",
-    ".cfi_endproc",
-    ".size squall_fiber_root, . - squall_fiber_root",
-    ".popsection",
-);
-
-unsafe extern "C" {
-    fn squall_fiber_root();
-    static squall_fiber_root_return: u8;
-}
-
-/// Lays out a new stack so that the first switch to it calls `function(argument)`. Returns its stack pointer.
-///
-/// # Safety
-/// `base` is the high end of a stack that nothing runs on, aligned to 16 bytes; `function` does not return.
-pub(crate) unsafe fn prepare_stack(
-    base: usize,
-    function: unsafe extern "C" fn(*const c_void),
-    argument: *const c_void,
-) -> *mut Saved {
-    // Read by the root, which leaves the stack pointer at `base`; x19 and x29 are loaded only where a switch returns.
-    let words = (base as *mut usize).wrapping_sub(4);
-    // SAFETY: by the caller's contract the words are the new stack's own.
-    unsafe {
-        words.write(argument as usize);
-        words.add(1).write(function as *const () as usize);
-        words.add(2).write(squall_fiber_root as *const () as usize);
-    }
-    words.cast()
-}
-
-/// Leaves the running stack and goes on where `to` stands; see x86_64.rs.
-///
-/// # Safety
-/// As there.
+/// Reads the registers of the calling function. The program counter follows an instruction, as a
+/// return address does.
 #[inline(always)]
-pub(crate) unsafe fn switch(from: *mut *mut Saved, to: *mut Saved, thread_pointer: Option<NonZeroUsize>) {
-    if let Some(thread_pointer) = thread_pointer {
-        // SAFETY: by the caller's contract. Nothing between here and the switch touches a thread-local.
-        unsafe { set_thread_pointer(thread_pointer.get()) };
-    }
-    // SAFETY: by the caller's contract. x19 and x29 cannot be named as clobbered and are saved by hand; everything else that a
-    // function must keep is, the low halves of v8 to v15 among it.
+pub(crate) fn own_registers() -> UnwindRegisters {
+    let (pc, sp, fp);
+    // SAFETY: only copies registers. The output in x30 makes the function save its return address.
     unsafe {
-        asm!(
-            "stp x19, x29, [sp, #-32]!",
-            "adr x9, 2f",
-            "str x9, [sp, #16]",
-            "mov x9, sp",
-            "str x9, [x0]",
-            "mov sp, x1",
-            "ldr x9, [sp, #16]",
-            "br x9",
-            "2:",
-            "ldp x19, x29, [sp], #32",
-            inlateout("x0") from => _,
-            inlateout("x1") to => _,
-            lateout("x20") _, lateout("x21") _, lateout("x22") _, lateout("x23") _, lateout("x24") _,
-            lateout("x25") _, lateout("x26") _, lateout("x27") _, lateout("x28") _, lateout("x30") _,
-            lateout("v8") _, lateout("v9") _, lateout("v10") _, lateout("v11") _,
-            lateout("v12") _, lateout("v13") _, lateout("v14") _, lateout("v15") _,
-            clobber_abi("C"),
-        );
+        asm!("mov x9, sp", "mov x10, x29", "adr x30, .", out("x9") sp, out("x10") fp, out("x30") pc,
+            options(nomem, preserves_flags));
     }
+    UnwindRegisters { pc, sp, fp, link: 0 }
 }
 
-/// The return address by which the last frame of a fiber's chain is known.
-pub(crate) fn root_return_address() -> usize {
-    &raw const squall_fiber_root_return as usize
-}
-
-/// Where a fiber stands that has switched away.
-///
-/// # Safety
-/// `saved` lies within a stack. If the fiber runs meanwhile, the answer is nonsense.
-pub(crate) unsafe fn standpoint(saved: *const Saved) -> Standpoint {
-    // SAFETY: stacks stay mapped; volatile, because another thread may be writing there.
-    unsafe {
-        Standpoint {
-            pc: (&raw const (*saved).resume_at).read_volatile(),
-            fp: (&raw const (*saved).x29).read_volatile(),
-            sp: saved as usize,
-        }
-    }
-}
-
-/// Where the code stands that a signal has interrupted.
+/// Reads the registers of the code that a signal has interrupted.
 ///
 /// # Safety
 /// `context` is what the kernel has passed to a handler with SA_SIGINFO.
-pub(crate) unsafe fn interrupted_standpoint(context: *const c_void) -> Standpoint {
+pub(crate) unsafe fn interrupted_registers(context: *const c_void) -> UnwindRegisters {
     // SAFETY: by the contract.
-    let registers = unsafe { &(*context.cast::<libc::ucontext_t>()).uc_mcontext };
-    Standpoint { pc: registers.pc as usize, fp: registers.regs[29] as usize, sp: registers.sp as usize }
+    let saved = unsafe { &(*context.cast::<libc::ucontext_t>()).uc_mcontext };
+    let [pc, sp, fp, link] = [saved.pc, saved.sp, saved.regs[29], saved.regs[30]].map(|value| value as usize);
+    UnwindRegisters { pc, sp, fp, link }
 }
 
-/// The address to which the function returns that a signal has interrupted, if that function has no frame of its own just then. Here
-/// that is in a register whose content a look at the code does not tell: such a caller is missing from the chain.
-///
-/// # Safety
-/// None; unsafe where the stack has to be read for it.
-pub(crate) unsafe fn return_address_without_frame(_at: Standpoint) -> Option<usize> {
-    None
+/// Removes the pointer-authentication code that `-mbranch-protection` puts into a return address.
+pub(crate) fn strip_signature(mut return_address: usize) -> usize {
+    // SAFETY: `hint #7` is `xpaclri`. It changes only x30, and does nothing on older processors.
+    unsafe { asm!("hint #7", inout("x30") return_address, options(nomem, nostack, preserves_flags)) };
+    return_address
 }

@@ -1,9 +1,7 @@
-//! What differs between processors: the switch between stacks, the thread pointer and the system-call instruction. Assembly only; no
-//! policy.
+//! What differs between processors: the thread pointer, the system-call instruction and the
+//! registers that a backtrace starts from. No policy and no stack switch: see `coroutine.rs`.
 //!
-//! Every target file supplies the same items: [`prepare_stack`] and [`switch`] for `fiber.rs`, [`thread_pointer`] and
-//! [`can_set_thread_pointer`] for `tls.rs`, [`raw_syscall`] for `sys.rs`, [`prefetch`]; [`root_return_address`], [`standpoint`],
-//! [`interrupted_standpoint`] and [`return_address_without_frame`] for `backtrace.rs` and those who ask it.
+//! Every target file supplies the same items.
 
 #[cfg(target_arch = "aarch64")]
 mod aarch64;

@@ -1,0 +1,202 @@
+//! The steps by which a worker switches to a fiber and back; `chain.rs` has their order.
+//!
+//! The worker returns to its loop when nothing is ready, when a poll is due, and when a fiber needs
+//! or frees its memory. A new fiber that follows an ended one reuses its stack without a switch.
+//! Only the worker's own thread calls this file.
+
+use super::Worker;
+use super::chain::{self, Carrier};
+use crate::arch;
+use crate::context;
+use crate::fiber::{Body, Inner, Ready, Suspend};
+use core::cell::Cell;
+use core::ffi::c_int;
+use core::ptr;
+use core::sync::atomic::Ordering;
+
+pub(super) struct SwitchState {
+    /// A fiber that has left the queue and that only the loop can run.
+    pub(super) due: Cell<Option<Ready>>,
+    /// Turns until the next poll.
+    pub(super) runs_left: Cell<u32>,
+    thread: Cell<Thread>,
+}
+
+/// Addresses in the worker's own thread-locals, for use under any thread pointer.
+#[derive(Clone, Copy)]
+struct Thread {
+    pointer: usize,
+    errno: *mut c_int,
+    /// Its `context::CURRENT`.
+    current: *mut *const Inner,
+}
+
+impl SwitchState {
+    pub(super) fn new() -> Self {
+        Self {
+            due: Cell::new(None),
+            runs_left: Cell::new(0),
+            thread: Cell::new(Thread { pointer: 0, errno: ptr::null_mut(), current: ptr::null_mut() }),
+        }
+    }
+
+    /// Called by the worker's thread before it runs the first fiber.
+    pub(super) fn begin(&self) {
+        self.thread.set(Thread {
+            pointer: arch::thread_pointer(),
+            // SAFETY: only asks for the address.
+            errno: unsafe { libc::__errno_location() },
+            current: context::place_of_current(),
+        });
+    }
+}
+
+/// # Safety
+/// As for [`arch::set_thread_pointer`].
+#[inline(always)]
+unsafe fn use_thread_pointer(value: usize) {
+    if value != arch::thread_pointer() {
+        // SAFETY: by the contract.
+        unsafe { arch::set_thread_pointer(value) };
+    }
+}
+
+impl Carrier for Worker {
+    type Fiber = Ready;
+
+    #[inline(always)]
+    fn enter(&self, fiber: &Ready) {
+        if self.has_crowd() {
+            self.prefetch_next();
+        }
+        if !ptr::eq(fiber.passing.worker.get(), self) {
+            self.adopt(fiber);
+        }
+        self.switches.store(self.switches.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+        fiber.trace.resumed();
+        // SAFETY: access to the fiber is exclusive, and the two words are this thread's.
+        unsafe {
+            if let Some(tls) = &(*fiber.body.get()).tls {
+                return use_thread_pointer(tls.thread_pointer());
+            }
+            let thread = self.switch.thread.get();
+            *thread.current = fiber.as_ptr();
+            *thread.errno = fiber.passing.errno.get();
+            use_thread_pointer(thread.pointer);
+        }
+    }
+
+    #[inline(always)]
+    fn resume(&self, fiber: Ready) -> Ready {
+        // SAFETY: an entered fiber has a coroutine. Exclusive access returns with the suspension.
+        unsafe {
+            let last = Ready::new((*fiber.body.get()).coroutine.unwrap_unchecked().resume().as_ref());
+            // Only a fiber with shared thread-locals needs this, but a test would cost more.
+            last.passing.errno.set(*self.switch.thread.get().errno);
+            last
+        }
+    }
+
+    #[inline(always)]
+    fn pick_next(&self, last: &Ready) -> Option<Ready> {
+        match last.passing.suspend.get() {
+            Suspend::Yield | Suspend::Wait { .. } => self.next_if(|_, body| body.coroutine.is_some()),
+            _ => None,
+        }
+    }
+
+    #[inline(always)]
+    fn leave(&self) {
+        let thread = self.switch.thread.get();
+        // SAFETY: both belong to this thread.
+        unsafe {
+            *thread.current = ptr::null();
+            use_thread_pointer(thread.pointer);
+        }
+    }
+
+    #[inline(always)]
+    fn release(&self, fiber: Ready) {
+        match fiber.passing.suspend.get() {
+            // SAFETY: on the owner's thread.
+            Suspend::Yield => unsafe { self.push_local(fiber) },
+            Suspend::Wait { deadline } => self.park(fiber, deadline),
+            Suspend::End => self.finish(fiber),
+        }
+    }
+}
+
+impl Worker {
+    /// The worker that runs a fiber.
+    ///
+    /// # Safety
+    /// Called by the fiber itself.
+    #[inline(always)]
+    pub(crate) unsafe fn of_running(fiber: &Inner) -> &Self {
+        // SAFETY: a fiber that runs has a worker, which its scheduler keeps.
+        unsafe { &*fiber.passing.worker.get() }
+    }
+
+    /// Runs a fiber and its successors until the loop must run.
+    ///
+    /// Inlined into the loop: the processor mispredicts each return that follows a switch.
+    #[inline(always)]
+    pub(super) fn run_fiber(&self, fiber: Ready) {
+        // SAFETY: access to the fiber is exclusive.
+        if unsafe { (*fiber.body.get()).coroutine.is_none() } {
+            self.start(&fiber);
+        }
+        chain::run(self, fiber);
+    }
+
+    /// Becomes the home of a fiber that is new or comes from another worker.
+    #[inline(always)]
+    fn adopt(&self, fiber: &Ready) {
+        fiber.passing.worker.set(self);
+        fiber.home.store(self.index, Ordering::Relaxed);
+    }
+
+    /// Takes the next fiber unless the loop must run. The loop gets a fiber that does not `fit`.
+    #[inline(always)]
+    fn next_if(&self, fit: impl FnOnce(&Inner, &Body) -> bool) -> Option<Ready> {
+        let runs_left = &self.switch.runs_left;
+        if runs_left.get() == 0 || self.inbox_len.load(Ordering::Relaxed) != 0 || self.driver_picks {
+            return None;
+        }
+        let next = self.next_local()?;
+        runs_left.set(runs_left.get() - 1);
+        // SAFETY: access to the fiber is exclusive.
+        if fit(&next, unsafe { &*next.body.get() }) {
+            return Some(next);
+        }
+        self.switch.due.set(Some(next));
+        None
+    }
+
+    /// Starts the next fiber on the stack and the reset thread-locals of one that has ended, if it
+    /// is new and needs the same.
+    ///
+    /// # Safety
+    /// Called by the ended fiber from its root. The caller continues as the returned fiber.
+    #[inline(never)]
+    pub(crate) unsafe fn reuse_stack(ended: &Inner) -> Option<&Inner> {
+        // SAFETY: by the contract.
+        let worker = unsafe { Self::of_running(ended) };
+        let next = worker.next_if(|next, body| {
+            body.coroutine.is_none() && next.tls == ended.tls && next.stack_bytes == ended.stack_bytes
+        })?;
+        // SAFETY: access to both fibers is exclusive, on the owner's thread.
+        unsafe {
+            let body = core::mem::take(&mut *ended.body.get());
+            worker.owned(|owned| {
+                body.stack.iter().for_each(|stack| owned.stacks.note_use(stack));
+                body.tls.iter().for_each(|tls| owned.blocks.renew(tls));
+            });
+            next.take_body(body);
+            worker.enter(&next);
+            next.begin_thread();
+            worker.finish(Ready::new(ended));
+            Some(&*next.as_ptr())
+        }
+    }
+}
