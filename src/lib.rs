@@ -70,6 +70,8 @@
 
 #![forbid(unsafe_code)]
 
+pub mod thread;
+
 pub use squall_fiber::{
     Backtrace, BlockingMetrics, Builder, Dump, Fiber, FiberInfo, FiberLocal, FiberState, Frame, GuardMethod,
     Interrupt, JoinHandle, Metrics, Profile, SchedulerMetrics, Scope, ScopedJoinHandle, Tls, WaitKind,

@@ -133,7 +133,7 @@ fn what_cannot_be_preloaded_is_not_run() {
     let mut bytes = fs::read("/bin/true").expect("every system has it");
     let name = b"/lib64/ld-linux-x86-64.so.2";
     let Some(at) = bytes.windows(name.len()).position(|window| window == name) else {
-        eprintln!("SKIPPED: /bin/true has another dynamic linker here");
+        squall_test_support::skip!("/bin/true has another dynamic linker here");
         return;
     };
     bytes[at..at + name.len()].copy_from_slice(b"/lib/ld-musl-x86_64.so.1\0\0\0");

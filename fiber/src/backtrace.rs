@@ -146,7 +146,7 @@ impl Chain {
         (self.count, self.complete) = (0, false);
     }
 
-    fn push(&mut self, address: usize) {
+    pub(crate) fn push(&mut self, address: usize) {
         match self.innermost.get_mut(self.count) {
             Some(place) => *place = address,
             None => self.outermost[(self.count - INNERMOST) % OUTERMOST] = address,

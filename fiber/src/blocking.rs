@@ -1,48 +1,81 @@
 //! Threads for calls that nothing can make non-blocking: file sync, name resolution, joining a thread.
 //!
-//! A fiber hands over a call and waits; the worker goes on. Threads are started when all are busy, up to a limit, and end
-//! after ten idle seconds. Calls beyond the limit wait in a queue.
+//! A fiber submits a call and waits; its worker continues. Each kind of call has its own lane of
+//! threads. A lane starts threads on demand up to a limit, and queues further calls. If none of its
+//! calls returns for a while, the watchdog doubles its threads: the calls may wait for a queued one.
 
 use crate::context::with_current;
 use crate::fiber::{WaitKind, Wake, Waker};
-use crate::lock::Lock;
+use crate::heap::Queue;
+use crate::lock::{Guard, Lock};
 use crate::metrics::BlockingMetrics;
 use crate::sys;
 use core::panic::AssertUnwindSafe;
 use core::sync::atomic::{AtomicU32, Ordering};
-use std::collections::VecDeque;
 use std::panic::{catch_unwind, resume_unwind};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// More than any disk or resolver answers at once, few enough to be harmless.
+/// The limit of a lane that makes progress: more than a disk or a resolver serves in parallel.
 const THREADS_MAX: usize = 128;
 const IDLE_TIME: Duration = Duration::from_secs(10);
+const STALL_TIME: Duration = Duration::from_millis(50);
+
+/// A kind of blocking call. Calls of one kind never queue behind those of another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Lane {
+    /// Reads, writes and syncs of files.
+    Disk,
+    /// Name lookups.
+    Names,
+    /// Starts of child processes. These threads never end, because the kernel sends a child its
+    /// parent-death signal when the thread ends that started it.
+    Spawn,
+    /// Everything else, such as waits for other threads and processes.
+    Other,
+}
+
+const LANES: [Lane; 4] = [Lane::Disk, Lane::Names, Lane::Spawn, Lane::Other];
 
 struct Job {
     run: unsafe fn(*mut ()),
     data: *mut (),
+    waker: Waker,
 }
 
 // SAFETY: the job's data is a `Call` whose parts are `Send` (see `run_blocking`), used by one thread, once.
 unsafe impl Send for Job {}
 
 struct Pool {
-    jobs: VecDeque<Job>,
+    jobs: Queue<Job>,
     threads: usize,
-    idle: usize,
+    /// Calls that are admitted and have not returned.
+    pending: usize,
     calls: u64,
+    /// For how long calls have queued while none returned.
+    stalled: Duration,
+    /// Of the workers. Children inherit it from the pool's threads, and the watchdog has another.
+    signal_mask: u64,
 }
 
-static POOL: Lock<Pool> = Lock::new(Pool { jobs: VecDeque::new(), threads: 0, idle: 0, calls: 0 });
+static POOLS: [Lock<Pool>; LANES.len()] = [const {
+    Lock::new(Pool {
+        jobs: Queue::new(),
+        threads: 0,
+        pending: 0,
+        calls: 0,
+        stalled: Duration::ZERO,
+        signal_mask: 0,
+    })
+}; LANES.len()];
 /// Changes with every job, so that a thread that saw an empty queue does not sleep past a new one.
-static BELL: AtomicU32 = AtomicU32::new(0);
+static WAKEUPS: [AtomicU32; LANES.len()] = [const { AtomicU32::new(0) }; LANES.len()];
 
 /// One call, on the stack of the fiber that waits for it.
 struct Call<F, R> {
     f: Option<F>,
     result: Option<thread::Result<R>>,
-    waker: Waker,
 }
 
 /// Runs `f` on the pool while the calling fiber waits; outside a fiber, runs it right here.
@@ -59,93 +92,143 @@ where
     F: FnOnce() -> R + Send,
     R: Send,
 {
-    with_current(|current| {
-        let Some(current) = current.filter(|current| current.may_suspend()) else { return f() };
-        let wait = current.begin_wait(WaitKind::Blocking, 0);
-        let mut call = Call { f: Some(f), result: None, waker: wait.waker() };
-        submit(Job { run: run_call::<F, R>, data: (&raw mut call).cast() });
-        wait.block(None);
-        match call.result.take().expect("the wait ends when the result is there") {
-            Ok(result) => result,
-            Err(payload) => resume_unwind(payload),
-        }
-    })
+    Lane::Other.run(f)
 }
 
 /// # Safety
-/// `data` is a `Call<F, R>` that lives until its waker has fired.
+/// `data` is a `Call<F, R>` whose fiber waits.
 unsafe fn run_call<F: FnOnce() -> R, R>(data: *mut ()) {
-    // SAFETY: by the contract; the fiber does not touch it before the waker has fired.
+    // SAFETY: by the contract.
     let call = unsafe { &mut *data.cast::<Call<F, R>>() };
     let f = call.f.take().expect("a job runs once");
     call.result = Some(catch_unwind(AssertUnwindSafe(f)));
-    // Cloned, because the call is gone as soon as the fiber runs.
-    let waker = call.waker.clone();
-    waker.wake(Wake::Ready);
 }
 
-fn submit(job: Job) {
-    let start_thread = {
-        let mut pool = POOL.lock();
-        pool.jobs.push_back(job);
-        pool.calls += 1;
-        let start = pool.idle < pool.jobs.len() && pool.threads < THREADS_MAX;
-        pool.threads += usize::from(start);
-        start
-    };
-    if start_thread {
-        let started = thread::Builder::new().name("squall-blocking".into()).spawn(serve);
-        if started.is_err() {
-            let lone_job = {
-                let mut pool = POOL.lock();
-                pool.threads -= 1;
-                // With other threads the job is served by one of them, later; with none, by this one, now.
-                if pool.threads == 0 { pool.jobs.pop_back() } else { None }
+impl Lane {
+    /// Runs `f` as [`run_blocking`] does, on a thread of this lane.
+    ///
+    /// ```
+    /// let fiber = squall_fiber::spawn(|| squall_fiber::Lane::Disk.run(|| std::fs::exists("/")));
+    /// assert!(fiber.join().unwrap().unwrap());
+    /// ```
+    ///
+    /// # Panics
+    /// With `f`'s own panic.
+    ///
+    /// # Blocking
+    /// Suspends the fiber until `f` has returned. Blocks the thread if the lane cannot get one.
+    pub fn run<F: FnOnce() -> R + Send, R: Send>(self, f: F) -> R {
+        with_current(|current| {
+            // Before the wait begins: a new thread allocates, and the allocator may wait too.
+            let Some(current) = current.filter(|current| current.can_free_worker() && self.admit()) else {
+                return f();
             };
-            if let Some(job) = lone_job {
-                // SAFETY: the job was made by `run_blocking` and taken out of the queue once.
-                unsafe { (job.run)(job.data) };
-            }
+            let wait = current.begin_wait(WaitKind::Blocking, 0);
+            let mut call = Call { f: Some(f), result: None };
+            self.submit(Job { run: run_call::<F, R>, data: (&raw mut call).cast(), waker: wait.waker() });
+            wait.block(None);
+            call.result
+                .expect("the wait ends when the result is there")
+                .unwrap_or_else(|panic| resume_unwind(panic))
+        })
+    }
+
+    fn pool(self) -> Guard<'static, Pool> {
+        POOLS[self as usize].lock()
+    }
+
+    /// Counts a call, and starts a thread for it if needed. False if the lane has no thread.
+    fn admit(self) -> bool {
+        let mut pool = self.pool();
+        pool.calls += 1;
+        pool.pending += 1;
+        if pool.threads >= pool.pending.min(THREADS_MAX) {
+            return true;
+        }
+        pool.signal_mask = sys::set_signal_mask(None);
+        drop(pool);
+        self.start_thread();
+        let mut pool = self.pool();
+        pool.pending -= usize::from(pool.threads == 0);
+        pool.threads != 0
+    }
+
+    fn start_thread(self) {
+        self.pool().threads += 1;
+        if thread::Builder::new().name("squall-blocking".into()).spawn(move || self.serve()).is_err() {
+            self.pool().threads -= 1;
         }
     }
-    BELL.fetch_add(1, Ordering::Release);
-    sys::futex_wake(&BELL, 1);
+
+    fn submit(self, job: Job) {
+        self.pool().jobs.push_back(job);
+        WAKEUPS[self as usize].fetch_add(1, Ordering::Release);
+        sys::futex_wake(&WAKEUPS[self as usize], 1);
+    }
+
+    fn serve(self) {
+        let signal_mask = self.pool().signal_mask;
+        sys::set_signal_mask(Some(signal_mask));
+        while let Some(job) = self.next_job() {
+            // SAFETY: `run` has made the job, and its fiber waits for the waker.
+            unsafe { (job.run)(job.data) };
+            let mut pool = self.pool();
+            (pool.pending, pool.stalled) = (pool.pending - 1, Duration::ZERO);
+            drop(pool);
+            job.waker.wake(Wake::Ready);
+        }
+    }
+
+    /// Waits for a job. `None` if the calling thread is to end.
+    fn next_job(self) -> Option<Job> {
+        let (wakeups, idle_since) = (&WAKEUPS[self as usize], Instant::now());
+        let idle_time = (self != Lane::Spawn).then_some(IDLE_TIME);
+        loop {
+            let seen = wakeups.load(Ordering::Acquire);
+            let mut pool = self.pool();
+            if let Some(job) = pool.jobs.pop_front() {
+                return Some(job);
+            }
+            if pool.threads > pool.pending && idle_time.is_some_and(|time| idle_since.elapsed() >= time) {
+                pool.threads -= 1;
+                return None;
+            }
+            drop(pool);
+            sys::futex_wait(wakeups, seen, idle_time);
+        }
+    }
 }
 
-fn serve() {
-    let mut idle_since = None;
-    loop {
-        let bell = BELL.load(Ordering::Acquire);
-        let job = {
-            let mut pool = POOL.lock();
-            let job = pool.jobs.pop_front();
-            match (&job, idle_since) {
-                (Some(_), Some(_)) => pool.idle -= 1,
-                (None, None) => pool.idle += 1,
-                (None, Some(since)) if std::time::Instant::elapsed(&since) >= IDLE_TIME => {
-                    pool.idle -= 1;
-                    pool.threads -= 1;
-                    return;
-                }
-                _ => {}
-            }
-            job
-        };
-        match job {
-            Some(job) => {
-                idle_since = None;
-                // SAFETY: the job was made by `run_blocking` and taken out of the queue once.
-                unsafe { (job.run)(job.data) };
-            }
-            None => {
-                idle_since.get_or_insert_with(std::time::Instant::now);
-                sys::futex_wait(&BELL, bell, Some(IDLE_TIME));
-            }
+impl Pool {
+    /// Calls without a thread.
+    fn backlog(&self) -> usize {
+        self.pending.saturating_sub(self.threads)
+    }
+}
+
+/// Whether the watchdog must stay awake for the pool.
+pub(crate) fn has_backlog() -> bool {
+    LANES.iter().any(|lane| lane.pool().backlog() != 0)
+}
+
+/// Doubles the threads of each stalled lane. `elapsed`: the time from the watchdog's last call.
+pub(crate) fn grow_stalled(elapsed: Duration) {
+    for lane in LANES {
+        let mut pool = lane.pool();
+        pool.stalled = if pool.backlog() == 0 { Duration::ZERO } else { pool.stalled + elapsed };
+        if pool.stalled >= STALL_TIME {
+            pool.stalled = Duration::ZERO;
+            let missing = pool.backlog().min(pool.threads.max(1));
+            drop(pool);
+            (0..missing).for_each(|_| lane.start_thread());
         }
     }
 }
 
 pub(crate) fn metrics() -> BlockingMetrics {
-    let pool = POOL.lock();
-    BlockingMetrics { queued: pool.jobs.len(), threads: pool.threads, calls: pool.calls }
+    LANES.iter().map(|lane| lane.pool()).fold(BlockingMetrics::default(), |sum, pool| BlockingMetrics {
+        queued: sum.queued + pool.jobs.len(),
+        threads: sum.threads + pool.threads,
+        calls: sum.calls + pool.calls,
+    })
 }

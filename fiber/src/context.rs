@@ -33,10 +33,14 @@ pub fn is_forked_child() -> bool {
 pub(crate) fn install_fork_handler() {
     unsafe extern "C" fn in_child() {
         IS_FORKED_CHILD.store(true, Ordering::Relaxed);
+        if let Some(carrier) = with_current(|current| current.map(|current| current.carrier())) {
+            // SAFETY: this is the child's only thread.
+            unsafe { crate::tls::keep_carrier(carrier) };
+        }
         set_current(ptr::null());
         set_worker(ptr::null(), ptr::null());
     }
-    // SAFETY: the handler only stores. Fails only without memory; forked children are then not told apart.
+    // SAFETY: the handler takes no lock. Fails only without memory; forked children are then not told apart.
     unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
 }
 
@@ -79,8 +83,10 @@ pub(crate) fn set_worker(shared: *const Shared, worker: *const Worker) {
 pub(crate) fn with_worker<R>(f: impl FnOnce(Option<(&Shared, &Worker)>) -> R) -> R {
     let pointer = CURRENT.get();
     if !pointer.is_null() {
-        // SAFETY: as in `with_current`; a fiber that runs has not ended, and has a worker.
-        return f(Some(unsafe { ((*pointer).scheduler(), Worker::of_running(&*pointer)) }));
+        // SAFETY: as in `with_current`; a fiber that runs has a worker or a dedicated thread.
+        let (fiber, worker) =
+            unsafe { (&*pointer, || ((*pointer).scheduler(), Worker::of_running(&*pointer))) };
+        return f((!fiber.dedicated.is_active.get()).then(worker));
     }
     let (shared, worker) = WORKER.get();
     if shared.is_null() {
@@ -88,4 +94,11 @@ pub(crate) fn with_worker<R>(f: impl FnOnce(Option<(&Shared, &Worker)>) -> R) ->
     }
     // SAFETY: the worker's loop keeps it for as long as WORKER is set.
     f(Some(unsafe { (&*shared, &*worker) }))
+}
+
+/// The scheduler of the calling fiber or worker.
+#[inline]
+pub(crate) fn with_scheduler<R>(f: impl FnOnce(Option<&Shared>) -> R) -> R {
+    // SAFETY: as in `with_worker`.
+    f(unsafe { CURRENT.get().as_ref().map(|fiber| fiber.scheduler()).or_else(|| WORKER.get().0.as_ref()) })
 }

@@ -293,7 +293,7 @@ fn list_with(shared: &Shared, look: impl Fn(&Inner) -> FiberInfo) -> Vec<FiberIn
 
 /// The live fibers of the scheduler that the caller runs in, by id, without backtraces; empty outside a fiber.
 pub fn fibers() -> Vec<FiberInfo> {
-    context::with_worker(|worker| worker.map_or_else(Vec::new, |(shared, _)| list(shared)))
+    context::with_scheduler(|shared| shared.map_or_else(Vec::new, list))
 }
 
 const SIGNAL_VARIABLE: &str = "SQUALL_DUMP_SIGNAL";

@@ -15,6 +15,7 @@ use crate::backtrace::Trace;
 use crate::completion::Completion;
 use crate::context;
 use crate::coroutine::{Coroutine, Yielder};
+use crate::dedicated::Dedicated;
 use crate::heap;
 use crate::interrupt::Limits;
 use crate::local::Locals;
@@ -26,6 +27,7 @@ use crate::scheduler::Shared;
 use crate::stack::FiberStack;
 use crate::state::{State, Woken};
 use crate::task::Task;
+use crate::thread_state::ThreadState;
 use crate::timer::TimerId;
 use crate::tls::{self, TlsBlock};
 use crate::worker::Worker;
@@ -150,8 +152,12 @@ impl WaitKind {
 pub(crate) enum Suspend {
     /// Run me again after the others.
     Yield,
+    /// Poll, then run me again after the others: my budget is spent.
+    Preempt,
     /// Run me when my wait has ended.
     Wait { deadline: Option<Instant> },
+    /// Pass me to the thread that is assigned to me.
+    Dedicate,
     /// I have ended: nothing runs on my stack any more.
     End,
 }
@@ -191,16 +197,20 @@ pub(crate) struct Inner {
     pub(crate) home: AtomicUsize,
     scheduler: NonNull<Shared>,
     wait_detail: AtomicU64,
+    pub(crate) dedicated: Dedicated,
     // Switching.
     pub(crate) trace: Trace,
     pub(crate) body: UnsafeCell<Body>,
     pub(crate) passing: Passing,
+    pub(crate) thread_state: ThreadState,
     pub(crate) hooks: HookCounts,
     pub(crate) extension: Option<&'static (dyn Any + Send + Sync)>,
     pub(crate) limits: Cell<Limits>,
     /// The timer of the wait that the fiber is parked in, and the worker that keeps it.
     pub(crate) timer: UnsafeCell<Option<(usize, TimerId)>>,
     // The rest.
+    /// The thread that runs it, or ran it last.
+    pub(crate) carrier: Cell<libc::pthread_t>,
     pub(crate) id: u64,
     pub(crate) name: Option<Name>,
     pub(crate) stack_bytes: usize,
@@ -267,6 +277,9 @@ impl Inner {
             completion: Completion::new(),
             guard_start: AtomicUsize::new(0),
             guard_end: AtomicUsize::new(0),
+            dedicated: Dedicated::default(),
+            thread_state: ThreadState::inherit(),
+            carrier: Cell::new(0),
             trace: Trace::default(),
             hooks: HookCounts::default(),
             unpark_token: AtomicBool::new(false),
@@ -281,7 +294,8 @@ impl Inner {
     /// Starts to fetch what a switch to the fiber touches of it.
     #[inline(always)]
     pub(crate) fn prefetch(fiber: *const Inner) {
-        (0..4).for_each(|line| arch::prefetch(fiber.wrapping_byte_add(line * 64).cast()));
+        (0..offset_of!(Inner, carrier).div_ceil(64))
+            .for_each(|line| arch::prefetch(fiber.wrapping_byte_add(line * 64).cast()));
     }
 
     /// Starts to fetch what the fiber touches when it goes on: the top of its stack, and the thread-locals of the runtime, std and libc.
@@ -338,7 +352,7 @@ impl Inner {
     }
 
     #[inline]
-    fn wake(&self, generation: u64, reason: Wake) -> bool {
+    pub(crate) fn wake(&self, generation: u64, reason: Wake) -> bool {
         let woken = self.state.wake(generation, reason);
         self.after(woken);
         woken != Woken::Late
@@ -381,7 +395,8 @@ impl Inner {
     /// # Safety
     /// Called by the fiber itself.
     #[inline(always)]
-    unsafe fn suspend(&self, how: Suspend) {
+    pub(crate) unsafe fn suspend(&self, how: Suspend) {
+        debug_assert!(!crate::lock::is_held(), "a fiber suspends under a lock of the runtime");
         self.passing.suspend.set(how);
         self.trace.suspends();
         // SAFETY: the yielder lies on the stack that runs.
@@ -434,6 +449,10 @@ impl Inner {
     /// All that a fiber does, from its first call to the last destructor. Called by the fiber, once.
     #[inline(always)]
     fn live(&self) {
+        if self.dedicated.is_inherited.get() {
+            // SAFETY: this is the fiber, and its spawner has assigned a thread to it.
+            unsafe { self.suspend(Suspend::Dedicate) };
+        }
         if let (Some(name), Tls::Private) = (&self.name, self.tls) {
             name.publish_to_std();
         }
@@ -444,11 +463,17 @@ impl Inner {
             // As in a thread that forked: it was the child's only one, and the worker it would return to is the parent's.
             std::process::exit(0);
         }
+        // A destructor may unmap the signal stack and leave it installed.
+        self.thread_state.disable_signal_stack();
         if let Some(locals) = self.locals.get() {
             or_abort("a fiber-local panicked while it was dropped", || locals.drop_all());
         }
         if self.tls == Tls::Private {
             tls::finish_thread();
+        }
+        if self.dedicated.is_active.get() {
+            // SAFETY: this is the fiber. Its thread returns it to a worker.
+            unsafe { self.suspend(Suspend::End) };
         }
     }
 }
@@ -629,6 +654,11 @@ impl<'a> Current<'a> {
 
     /// Makes the fiber stay on the worker that it runs on; says which that is.
     pub(crate) fn stay(self) -> usize {
+        assert!(
+            !self.inner.dedicated.is_active.get(),
+            "a fiber with a dedicated thread has no worker to share"
+        );
+        self.inner.dedicated.is_forbidden.set(true);
         self.inner.pinned.set(true);
         self.inner.home.load(Ordering::Relaxed)
     }
@@ -660,10 +690,10 @@ impl<'a> Current<'a> {
     }
 
     /// Whether it may switch away now. Not while it unwinds a panic on thread-locals that it shares: the next fiber of the
-    /// worker would find itself panicking.
+    /// worker would find itself panicking. Nor in a signal handler.
     #[inline]
     pub fn may_suspend(self) -> bool {
-        self.has_private_tls() || !std::thread::panicking()
+        (self.has_private_tls() || !std::thread::panicking()) && !self.is_in_signal_handler()
     }
 
     /// What [`crate::Builder::extension`] attached to this fiber or to the one that spawned it, else what the creator of the

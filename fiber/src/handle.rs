@@ -112,7 +112,7 @@ impl Builder {
     /// As [`spawn_local`], with what this builder sets but for the worker, which is the caller's.
     ///
     /// # Panics
-    /// Outside a fiber.
+    /// Outside a fiber, and in a fiber with a dedicated thread.
     ///
     /// # Blocking
     /// Never.
@@ -124,6 +124,10 @@ impl Builder {
         // What the two share must not be used by two threads at once, so neither of them may leave this one.
         let worker = with_current(|current| current.map(Current::stay));
         self.worker = Some(worker.expect("a local fiber is spawned by a fiber"));
+        let f = move || {
+            with_current(|current| current.map(Current::stay));
+            f()
+        };
         let fiber = scheduler::spawn_here(self, Task::new(f));
         // SAFETY: the task was just made of `f`.
         unsafe { JoinHandle::new(fiber) }
@@ -165,7 +169,7 @@ impl Builder {
 /// ```
 ///
 /// # Panics
-/// Outside a fiber.
+/// Outside a fiber, and in a fiber with a dedicated thread.
 ///
 /// # Blocking
 /// Never.

@@ -3,6 +3,7 @@
 //! Why not std's: a contended std mutex makes a futex call, and futex calls are hooked. A runtime lock that suspended the
 //! fiber which holds the scheduler's own state would deadlock the worker. This one sleeps the thread by a raw system call.
 //! Critical sections are a few instructions, must not suspend a fiber, and must not call user code.
+//! The program's allocator is user code: see [`crate::heap`].
 
 use crate::sys;
 use core::cell::UnsafeCell;
@@ -14,6 +15,26 @@ const LOCKED: u32 = 1;
 const CONTENDED: u32 = 2;
 /// How often a waiter looks again before it sleeps: about a microsecond, longer than any critical section here.
 const SPINS: u32 = 100;
+
+thread_local! {
+    static HELD: core::cell::Cell<i32> = const { core::cell::Cell::new(0) };
+}
+
+#[inline(always)]
+pub(crate) fn count_held(change: i32) {
+    if cfg!(debug_assertions) {
+        HELD.set(HELD.get() + change);
+    }
+}
+
+/// Whether the caller holds one of the runtime's locks. For tests: false without debug assertions.
+///
+/// ```
+/// assert!(!squall_fiber::lock::is_held());
+/// ```
+pub fn is_held() -> bool {
+    HELD.get() != 0
+}
 
 /// A futex mutex after Drepper, "Futexes Are Tricky", section 6 (mutex 3). Never suspends a fiber.
 ///
@@ -48,6 +69,7 @@ impl<T> Lock<T> {
         if self.state.compare_exchange(UNLOCKED, LOCKED, Ordering::Acquire, Ordering::Relaxed).is_err() {
             self.lock_contended();
         }
+        count_held(1);
         Guard { lock: self }
     }
 
@@ -91,6 +113,7 @@ impl<T> DerefMut for Guard<'_, T> {
 impl<T> Drop for Guard<'_, T> {
     #[inline]
     fn drop(&mut self) {
+        count_held(-1);
         if self.lock.state.swap(UNLOCKED, Ordering::Release) == CONTENDED {
             sys::futex_wake(&self.lock.state, 1);
         }

@@ -72,7 +72,7 @@ impl HookCounts {
     }
 }
 
-/// Rare: in fibers that unwind a panic on thread-locals that they share.
+/// In signal handlers, on dedicated threads, and during a panic on shared thread-locals.
 static HOOK_BYPASSES: AtomicU64 = AtomicU64::new(0);
 
 #[cold]
@@ -238,5 +238,5 @@ pub fn metrics() -> Metrics {
 
 /// The counters of the scheduler that the caller runs in; zeroes outside a fiber.
 pub fn current_metrics() -> SchedulerMetrics {
-    context::with_worker(|worker| worker.map_or_else(Default::default, |(shared, _)| of_scheduler(shared)))
+    context::with_scheduler(|shared| shared.map_or_else(Default::default, of_scheduler))
 }

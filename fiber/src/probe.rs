@@ -191,6 +191,10 @@ extern "C" fn on_question(_signal: c_int, _info: *mut libc::siginfo_t, context: 
         answer.runs = fiber.trace.runs();
         answer.stack_depth = top - at.sp;
         answer.chain.clear();
+        if fiber.thread_state.has_signal_stack() {
+            // The program's signal stack may be too small for the unwinder.
+            return answer.chain.push(at.pc);
+        }
         // SAFETY: the fiber's own stack.
         unsafe { answer.chain.walk(at, true, low..top) };
     });

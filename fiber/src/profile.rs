@@ -168,7 +168,7 @@ impl Sampler {
     }
 
     fn ask_workers(&mut self, shared: &Shared) {
-        for worker in shared.workers.iter().filter(|worker| worker.is_awake()) {
+        for worker in shared.workers.iter().filter(|worker| worker.is_awake(shared)) {
             let place = match probe::ask(worker.thread_id()) {
                 Answer::Fiber(running) => Place {
                     fiber: group(running.name().as_deref()),

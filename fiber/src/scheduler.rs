@@ -2,6 +2,7 @@
 
 use crate::completion::Completion;
 use crate::context;
+use crate::dedicated::{self, DedicatedThread};
 use crate::driver::{Driver, ThreadDriver};
 use crate::dump::{self, FiberInfo};
 use crate::fiber::{Inner, NewFiber, Ready, Tls, WaitKind};
@@ -15,7 +16,7 @@ use crate::register::Register;
 use crate::task::Task;
 use crate::tls;
 use crate::watchdog;
-use crate::worker::Worker;
+use crate::worker::{Sleepers, Worker};
 use core::any::Any;
 use core::fmt;
 use core::ops::Range;
@@ -69,11 +70,7 @@ pub(crate) struct Shared {
     /// Ready fibers that no worker has: those spawned from outside.
     injected: Lock<Queue<Ready>>,
     injected_len: AtomicUsize,
-    /// Workers that sleep.
-    pub(crate) sleepers: AtomicUsize,
-    /// Workers that were woken to look for work and have not found any yet. While there is one, nobody wakes another: it would find the
-    /// same work, and waking costs a system call here and tens of microseconds there.
-    pub(crate) searchers: AtomicUsize,
+    pub(crate) sleepers: Sleepers,
     pub(crate) register: Register,
     stopping: AtomicBool,
     stopped: Completion,
@@ -88,6 +85,9 @@ impl Shared {
     /// It goes to the caller's worker because whoever ends a wait has usually just written what the fiber will read, and because a sleeping
     /// worker takes tens of microseconds to wake. If the caller goes on for long, the fiber is stolen.
     pub(crate) fn make_runnable(fiber: Ready) {
+        if fiber.dedicated.is_active.get() {
+            return dedicated::pass(fiber);
+        }
         // SAFETY: the fiber is in hand.
         unsafe { fiber.scheduler().forget_timer(&fiber) };
         let home = fiber.home.load(Ordering::Relaxed);
@@ -125,19 +125,15 @@ impl Shared {
     /// A sleeper that goes to sleep in this very moment may be missed: the owner looks again every few dozen fibers, and the watchdog for an owner
     /// that does not.
     pub(crate) fn wake_thief_for(&self, worker: &Worker) {
-        if self.sleepers.load(Ordering::Relaxed) != 0 && worker.stealable_len() > 1 {
+        if self.sleepers.any() && worker.stealable_len() > 1 {
             self.wake_searcher();
         }
     }
 
     /// Wakes a sleeping worker to look for work, unless one is looking already.
     pub(crate) fn wake_searcher(&self) {
-        if self.sleepers.load(Ordering::SeqCst) == 0 || self.searchers.load(Ordering::SeqCst) != 0 {
-            return;
-        }
-        self.searchers.fetch_add(1, Ordering::SeqCst);
-        if !self.workers.iter().any(|worker| worker.unpark(self, true)) {
-            self.searchers.fetch_sub(1, Ordering::SeqCst);
+        if let Some(index) = self.sleepers.claim_searcher() {
+            self.workers[index].unparker.unpark();
         }
     }
 
@@ -215,7 +211,7 @@ impl Shared {
 
     pub(crate) fn unpark_all(&self) {
         for worker in &self.workers {
-            worker.unpark(self, false);
+            worker.unpark(self);
         }
     }
 
@@ -229,6 +225,14 @@ impl Shared {
             unsafe { task.discard() };
             panic!("{NO_FIBERS_IN_CHILD}");
         }
+        let thread = (here.is_none() && dedicated::is_inherited()).then(|| {
+            DedicatedThread::start().unwrap_or_else(|error| {
+                // SAFETY: it will not run.
+                unsafe { task.discard() };
+                panic!("no thread for a fiber that an isolated fiber spawns: {error}")
+            })
+        });
+        let tls = if thread.is_some() { Tls::Private } else { tls };
         let wanted = builder.worker.map(|worker| worker % self.workers.len());
         let inherited = || here.and_then(|_| context::with_current(|current| current?.extension()));
         let home = wanted.or(here).unwrap_or(0);
@@ -261,6 +265,10 @@ impl Shared {
                 },
             )
         });
+        if let Some(thread) = thread {
+            fiber.dedicated.is_inherited.set(true);
+            thread.assign(fiber.clone());
+        }
         // SAFETY: slots live as long as the register, and this one is the fiber's.
         unsafe { slot.as_ref() }.store(fiber.as_ptr().cast_mut(), Ordering::Release);
         // SAFETY: the fiber is new, so it is in this function's hand.
@@ -275,7 +283,7 @@ impl Shared {
                 // SAFETY: as above.
                 unsafe { self.workers[index].push_local(queued) };
                 // Even a single one: behind a fiber that computes for long this worker may not come to it for as long.
-                if self.sleepers.load(Ordering::Relaxed) != 0 {
+                if self.sleepers.any() {
                     self.wake_searcher();
                 }
             }
@@ -386,8 +394,7 @@ impl Scheduler {
             extension: config.extension,
             injected: Lock::new(Queue::new()),
             injected_len: AtomicUsize::new(0),
-            sleepers: AtomicUsize::new(0),
-            searchers: AtomicUsize::new(0),
+            sleepers: Sleepers::new(config.threads),
             register: Register::new(config.threads),
             stopping: AtomicBool::new(false),
             stopped: Completion::new(),
@@ -456,7 +463,7 @@ impl Scheduler {
     /// Blocks the thread.
     pub fn stop(&self) {
         let inside =
-            context::with_worker(|worker| worker.is_some_and(|(shared, _)| ptr::eq(shared, &*self.shared)));
+            context::with_scheduler(|shared| shared.is_some_and(|shared| ptr::eq(shared, &*self.shared)));
         assert!(!inside, "a scheduler cannot be stopped from one of its own fibers");
         if context::is_forked_child() {
             return; // There is nobody to wait for.
@@ -556,8 +563,8 @@ pub fn with_driver<R>(f: impl FnOnce(&dyn Driver) -> R) -> Option<R> {
 
 /// Spawns where the caller runs: in its fiber's scheduler, or in the process's default one.
 pub(crate) fn spawn_here(builder: Builder, task: Task) -> FiberRef {
-    context::with_worker(|worker| match worker {
-        Some((shared, _)) => shared.spawn(builder, task),
+    context::with_scheduler(|shared| match shared {
+        Some(shared) => shared.spawn(builder, task),
         None => default_scheduler().shared.spawn(builder, task),
     })
 }

@@ -55,7 +55,7 @@ fn reason_of(word: u64) -> Wake {
 
 /// Loom takes sequentially consistent accesses for acquire and release; it knows such fences, though, which say the same.
 #[inline(always)]
-fn sequentially_consistent_for_loom() {
+pub(crate) fn sequentially_consistent_for_loom() {
     #[cfg(loom)]
     loom::sync::atomic::fence(Ordering::SeqCst);
 }

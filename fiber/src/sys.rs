@@ -91,3 +91,17 @@ pub(crate) fn symbol(name: &CStr) -> Option<*mut c_void> {
     let address = unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) };
     (!address.is_null()).then_some(address)
 }
+
+/// Replaces the calling thread's signal mask if one is given. Returns the previous mask.
+pub(crate) fn set_signal_mask(mask: Option<u64>) -> u64 {
+    let mut previous = 0u64;
+    let mask = mask.as_ref().map_or(0, |mask| core::ptr::from_ref(mask) as i64);
+    // SAFETY: the kernel's signal set has 8 bytes.
+    unsafe {
+        raw_syscall(
+            libc::SYS_rt_sigprocmask,
+            [libc::SIG_SETMASK.into(), mask, &raw mut previous as i64, 8, 0, 0],
+        )
+    };
+    previous
+}

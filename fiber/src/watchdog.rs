@@ -2,6 +2,7 @@
 //!
 //! - It finds a fiber that keeps its worker for too long, says so once, with the fiber's backtrace, counts it, and says when it is over.
 //! - It sees that what waits behind such a fiber is not forgotten ([`Shared::rescue`]).
+//! - It adds threads to a lane of the blocking pool in which no call returns.
 //! - It writes the list of fibers when a signal asks for it, and the names of the functions on a stack that has overflowed: both
 //!   need locks and memory, which a signal handler must not take.
 //!
@@ -9,6 +10,7 @@
 //! a worker are atomics that exist anyway: a worker pays one load per sleep for it.
 
 use crate::backtrace::{Backtrace, Chain, Names};
+use crate::blocking;
 use crate::dump;
 use crate::metrics;
 use crate::overflow;
@@ -98,7 +100,8 @@ pub(crate) fn ask_for_dump() {
 }
 
 fn observe() {
-    block_signals();
+    // Signals to the process are for the program's own threads.
+    sys::set_signal_mask(Some(u64::MAX));
     let mut watches: Vec<SchedulerWatch> = Vec::new();
     let mut last = Instant::now();
     loop {
@@ -111,31 +114,20 @@ fn observe() {
         // If the whole process stood still, or this thread got no processor, nobody else can be blamed for it.
         let elapsed = now.duration_since(last).min(2 * TICK);
         last = now;
+        blocking::grow_stalled(elapsed);
         adopt_new_schedulers(&mut watches);
         watches.retain_mut(|watch| watch.look(elapsed));
-        if watches.iter().any(SchedulerWatch::is_awake) {
+        if blocking::has_backlog() || watches.iter().any(SchedulerWatch::is_awake) {
             sys::futex_wait(&BELL, bell, Some(TICK));
             continue;
         }
         ASLEEP.store(true, Ordering::SeqCst);
         // A worker that woke before the line above did not see it; one that wakes later does.
-        if !watches.iter().any(SchedulerWatch::is_awake) {
+        if !watches.iter().any(SchedulerWatch::is_awake) && !blocking::has_backlog() {
             sys::futex_wait(&BELL, bell, None);
         }
         ASLEEP.store(false, Ordering::SeqCst);
         last = Instant::now();
-    }
-}
-
-/// Signals of the process are for threads of the program's own.
-fn block_signals() {
-    let all = u64::MAX;
-    // SAFETY: the kernel's own signal set is 8 bytes; only this thread's mask changes.
-    unsafe {
-        sys::raw_syscall(
-            libc::SYS_rt_sigprocmask,
-            [libc::SIG_SETMASK as i64, (&raw const all) as i64, 0, size_of::<u64>() as i64, 0, 0],
-        );
     }
 }
 
@@ -164,7 +156,9 @@ impl SchedulerWatch {
     }
 
     fn is_awake(&self) -> bool {
-        self.shared.upgrade().is_some_and(|shared| shared.workers.iter().any(Worker::is_awake))
+        self.shared
+            .upgrade()
+            .is_some_and(|shared| shared.workers.iter().any(|worker| worker.is_awake(&shared)))
     }
 }
 
@@ -187,7 +181,7 @@ struct Incident {
 impl WorkerWatch {
     fn look(&mut self, shared: &Shared, worker: &Worker, elapsed: Duration) {
         let switches = worker.switches.load(Ordering::Relaxed);
-        if switches != self.switches || !worker.is_awake() {
+        if switches != self.switches || !worker.is_awake(shared) {
             if let Some(incident) = self.incident.take() {
                 log::warn!(
                     "fiber {}{} has let go of worker {} after {} ms",

@@ -4,9 +4,14 @@
 //! `Worker` is shared; the part marked as the owner's is touched only by the thread that runs the loop, which includes
 //! the fibers running on it. Others hand fibers in through the inbox, and steal from the queue.
 
+mod budget;
 mod chain;
+mod sleep;
 mod switch;
 
+pub(crate) use sleep::Sleepers;
+
+use crate::arch;
 use crate::context;
 use crate::coroutine::Coroutine;
 use crate::driver::{Driver, Unpark};
@@ -24,9 +29,10 @@ use crate::sys;
 use crate::timer::Timers;
 use crate::tls::TlsCache;
 use crate::watchdog;
+use budget::Budget;
 use core::cell::UnsafeCell;
 use core::ops::Range;
-use core::sync::atomic::{AtomicI32, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use core::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use switch::SwitchState;
@@ -47,13 +53,6 @@ const SLEEPS_WITHOUT_SPIN_MAX: u32 = 256;
 /// How many turns before its own a fiber is fetched. While fewer are ready, all that they need is in the caches anyway.
 const PREFETCH_DISTANCE: usize = 4;
 
-/// Runs fibers or looks for some.
-const AWAKE: u8 = 0;
-/// Asleep, or about to be: who queues something for it must wake it.
-const SLEEPING: u8 = 1;
-/// As awake, and `Shared::searchers` counts it until it has found something to run, or nothing.
-const WOKEN_TO_SEARCH: u8 = 2;
-
 /// What only the thread that runs the loop may touch, which includes the fibers that run on it.
 struct Owned {
     /// Ready fibers that must run here while others steal from `queue`, each with the turn at which everything that was in `queue` before it has been taken.
@@ -69,6 +68,7 @@ pub(crate) struct Worker {
     pub(crate) index: usize,
     owned: UnsafeCell<Owned>,
     switch: SwitchState,
+    budget: Budget,
     /// Ready fibers that any worker may run. Pushed and popped by the owner.
     queue: StealQueue<Inner>,
     /// A lock, because whoever ends a wait cancels its timer.
@@ -78,13 +78,11 @@ pub(crate) struct Worker {
     driver_picks: bool,
     /// The scheduler has more workers than this one.
     has_others: bool,
-    unparker: Arc<dyn Unpark>,
+    pub(crate) unparker: Arc<dyn Unpark>,
     inbox: Lock<Queue<Ready>>,
     /// Threads inside `push_remote`. The worker, and so its scheduler, outlives them.
     pushers: AtomicUsize,
     inbox_len: AtomicUsize,
-    /// `SLEEPING` from before the last look at the queues until the driver's poll has returned or somebody has unparked it.
-    sleep: AtomicU8,
     pub(crate) switches: AtomicU64,
     pub(crate) parks: AtomicU64,
     pub(crate) steals: AtomicU64,
@@ -93,7 +91,7 @@ pub(crate) struct Worker {
     thread_id: AtomicI32,
 }
 
-// SAFETY: `owned`, `switch` and `driver` are touched only on the thread that runs this worker's loop (see `owned()`); the rest is made
+// SAFETY: `owned`, `switch`, `budget` and `driver` are touched only on the thread that runs this worker's loop (see `owned()`); the rest is made
 // to be shared.
 unsafe impl Sync for Worker {}
 // SAFETY: the worker is built on one thread and run on another; nothing in it is bound to a thread.
@@ -111,6 +109,7 @@ impl Worker {
                 spares: heap::vec(),
             }),
             switch: SwitchState::new(),
+            budget: Budget::new(),
             queue: StealQueue::new(has_others),
             timers: Lock::new(Timers::new()),
             unparker: driver.unparker(),
@@ -120,7 +119,6 @@ impl Worker {
             inbox: Lock::new(Queue::new()),
             pushers: AtomicUsize::new(0),
             inbox_len: AtomicUsize::new(0),
-            sleep: AtomicU8::new(AWAKE),
             switches: AtomicU64::new(0),
             parks: AtomicU64::new(0),
             steals: AtomicU64::new(0),
@@ -202,7 +200,7 @@ impl Worker {
             inbox.push_back(fiber);
             self.inbox_len.store(inbox.len(), Ordering::SeqCst);
         }
-        self.unpark(scheduler, false);
+        self.unpark(scheduler);
         self.pushers.fetch_sub(1, Ordering::Release);
     }
 
@@ -246,18 +244,11 @@ impl Worker {
         self.queue.len()
     }
 
-    /// Ends the worker's sleep, if it sleeps. True if it did. `to_search`: `Shared::searchers` has counted it.
-    pub(crate) fn unpark(&self, shared: &Shared, to_search: bool) -> bool {
-        // A worker that is awake looks at its inbox before it sleeps: no system call needed.
-        let woken = if to_search { WOKEN_TO_SEARCH } else { AWAKE };
-        if self.sleep.load(Ordering::SeqCst) != SLEEPING
-            || self.sleep.compare_exchange(SLEEPING, woken, Ordering::SeqCst, Ordering::SeqCst).is_err()
-        {
-            return false;
+    /// Ends the worker's sleep. A worker that is awake checks its inbox before it sleeps.
+    pub(crate) fn unpark(&self, shared: &Shared) {
+        if shared.sleepers.claim(self.index) {
+            self.unparker.unpark();
         }
-        shared.sleepers.fetch_sub(1, Ordering::SeqCst);
-        self.unparker.unpark();
-        true
     }
 
     /// Runs fibers on the calling thread until the scheduler stops and the last fiber has ended.
@@ -267,6 +258,8 @@ impl Worker {
         let _alternate_stack = AlternateStack::install();
         probe::listen();
         self.thread_id.store(sys::thread_id(), Ordering::SeqCst);
+        let float_control = arch::float_control();
+        arch::set_float_control(arch::FLOAT_CONTROL_DEFAULT);
         watchdog::worker_woke();
         context::set_worker(Arc::as_ptr(shared), self);
         self.switch.begin();
@@ -276,14 +269,7 @@ impl Worker {
         let mut searching = false;
         loop {
             if runs_left.get() == 0 {
-                runs_left.set(RUNS_BETWEEN_POLLS);
-                self.poll(Some(Duration::ZERO));
-                // SAFETY: on the owner's thread.
-                unsafe { shared.take_injected(self) };
-                if shared.has_injected() {
-                    shared.wake_searcher();
-                }
-                shared.wake_thief_for(self);
+                self.collect_work(shared);
             }
             self.drain_inbox();
             let next = self.switch.due.take().or_else(|| {
@@ -292,7 +278,7 @@ impl Worker {
             });
             if searching {
                 searching = false;
-                shared.searchers.fetch_sub(1, Ordering::SeqCst);
+                shared.sleepers.end_search();
                 // While this one searched nobody else was woken, and where it has found something there may be more.
                 if next.is_some() && (shared.has_injected() || self.stealable_len() > 0) {
                     shared.wake_searcher();
@@ -323,7 +309,32 @@ impl Worker {
             });
         }
         context::set_worker(core::ptr::null(), core::ptr::null());
+        arch::set_float_control(float_control);
         self.thread_id.store(0, Ordering::SeqCst);
+    }
+
+    /// Queues the fibers that events, timers and other threads have made ready.
+    fn collect_work(&self, shared: &Shared) {
+        self.switch.runs_left.set(RUNS_BETWEEN_POLLS);
+        self.poll(Some(Duration::ZERO));
+        // SAFETY: on the owner's thread.
+        unsafe { shared.take_injected(self) };
+        if shared.has_injected() {
+            shared.wake_searcher();
+        }
+        shared.wake_thief_for(self);
+    }
+
+    /// Queues a fiber that has spent its budget behind all that have waited for it.
+    #[cold]
+    fn preempt(&self, fiber: Ready) {
+        // SAFETY: the loop keeps the scheduler.
+        let shared = unsafe { &*core::ptr::from_ref(fiber.scheduler()) };
+        self.collect_work(shared);
+        self.drain_inbox();
+        // SAFETY: on the owner's thread.
+        unsafe { self.push_local(fiber) };
+        shared.wake_thief_for(self);
     }
 
     /// The kernel's id of its thread; 0 if it has none.
@@ -332,8 +343,8 @@ impl Worker {
     }
 
     /// Whether it runs fibers or looks for some.
-    pub(crate) fn is_awake(&self) -> bool {
-        self.thread_id() != 0 && self.sleep.load(Ordering::SeqCst) != SLEEPING
+    pub(crate) fn is_awake(&self, shared: &Shared) -> bool {
+        self.thread_id() != 0 && !shared.sleepers.is_sleeping(self.index)
     }
 
     /// Fibers that are ready to run here, but for pinned ones that have come since the worker looked last.
@@ -424,8 +435,7 @@ impl Worker {
         }
     }
 
-    /// Whether there is anything that this worker could run or must look at. Called with `sleep` set before it sleeps: whoever queued
-    /// something before that is seen here; whoever does so after it sees `SLEEPING`.
+    /// Whether there is anything that this worker could run or must look at.
     fn has_work(&self, shared: &Shared) -> bool {
         self.inbox_len.load(Ordering::SeqCst) != 0
             || shared.has_injected()
@@ -442,21 +452,17 @@ impl Worker {
                 return false;
             }
         }
-        shared.sleepers.fetch_add(1, Ordering::SeqCst);
-        self.sleep.store(SLEEPING, Ordering::SeqCst);
-        if self.has_work(shared) || shared.is_finished() {
-            self.poll(Some(Duration::ZERO));
-        } else {
-            self.parks.fetch_add(1, Ordering::Relaxed);
-            let next = self.timers.lock().next_deadline();
-            self.poll(next.map(|deadline| deadline.saturating_duration_since(self.now())));
-        }
-        let sleep = self.sleep.swap(AWAKE, Ordering::SeqCst);
+        let searches = shared.sleepers.sleep(self.index, || {
+            if self.has_work(shared) || shared.is_finished() {
+                self.poll(Some(Duration::ZERO));
+            } else {
+                self.parks.fetch_add(1, Ordering::Relaxed);
+                let next = self.timers.lock().next_deadline();
+                self.poll(next.map(|deadline| deadline.saturating_duration_since(self.now())));
+            }
+        });
         watchdog::worker_woke();
-        if sleep == SLEEPING {
-            shared.sleepers.fetch_sub(1, Ordering::SeqCst);
-        }
-        sleep == WOKEN_TO_SEARCH
+        searches
     }
 
     /// Looks for work for a while. False if there was none.

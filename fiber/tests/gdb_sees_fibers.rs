@@ -79,14 +79,14 @@ fn gdb(commands: &[&str], target: &[&str]) -> Option<String> {
     let output = match gdb.arg("--args").args(target).env(CHILD, "1").output() {
         Ok(output) => output,
         Err(error) => {
-            eprintln!("SKIPPED: gdb cannot be run: {error}");
+            squall_test_support::skip!("gdb cannot be run: {error}");
             return None;
         }
     };
     let text =
         [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
     if text.contains("Operation not permitted") || text.contains("not compiled with Python") {
-        eprintln!("SKIPPED: {text}");
+        squall_test_support::skip!("{text}");
         return None;
     }
     Some(text)
@@ -183,7 +183,7 @@ fn the_fibers_of_a_core_file() {
         .expect("this program can be run");
     let cores: Vec<_> = std::fs::read_dir(&folder).expect("it was made above").flatten().collect();
     let [core] = cores.as_slice() else {
-        eprintln!("SKIPPED: the system leaves no core file here ({})", child.status);
+        squall_test_support::skip!("the system leaves no core file here ({})", child.status);
         return;
     };
     let load = format!("core-file {}", core.path().display());

@@ -49,11 +49,14 @@ fn perf_sees_up_to_the_function_that_was_spawned() {
     match recorded {
         Ok(output) if output.status.success() => {}
         Ok(output) => {
-            eprintln!("SKIPPED: perf may not observe: {}", String::from_utf8_lossy(&output.stderr).trim());
+            squall_test_support::skip!(
+                "perf may not observe: {}",
+                String::from_utf8_lossy(&output.stderr).trim()
+            );
             return;
         }
         Err(error) => {
-            eprintln!("SKIPPED: perf cannot be run: {error}");
+            squall_test_support::skip!("perf cannot be run: {error}");
             return;
         }
     }

@@ -109,7 +109,7 @@ fn a_fiber_moves_with_its_thread_locals_and_errno() {
         static MARK: Cell<u64> = const { Cell::new(0) };
     }
     if squall_fiber::private_tls_support().is_err() {
-        eprintln!("skipped: no private thread-locals here");
+        squall_test_support::skip!("no private thread-locals here");
         return;
     }
     let scheduler = workers(2);

@@ -15,9 +15,9 @@ use crate::kernel;
 use crate::os::Os;
 use core::ffi::{c_int, c_long};
 use core::sync::atomic::{AtomicU8, AtomicU32, AtomicUsize, Ordering, compiler_fence};
+use squall_fiber::heap::Queue;
 use squall_fiber::lock::Lock;
 use squall_fiber::{Current, WaitKind, Wake, Waker};
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 const BUCKETS: usize = 256;
@@ -35,11 +35,11 @@ struct Bucket {
     /// Fibers that are in the queue or about to enter it.
     announced: AtomicUsize,
     /// In the order of arrival.
-    queue: Lock<VecDeque<Waiter>>,
+    queue: Lock<Queue<Waiter>>,
 }
 
 static TABLE: [Bucket; BUCKETS] =
-    [const { Bucket { announced: AtomicUsize::new(0), queue: Lock::new(VecDeque::new()) } }; BUCKETS];
+    [const { Bucket { announced: AtomicUsize::new(0), queue: Lock::new(Queue::new()) } }; BUCKETS];
 
 fn bucket(address: usize) -> &'static Bucket {
     // Fibonacci hashing of the word's number; futex words are aligned to 4 bytes.
@@ -119,7 +119,10 @@ pub(crate) fn wait(
     }
     let is_over = || word.load(Ordering::SeqCst) != expected;
     match wait_unless(current, word.as_ptr() as usize, bits, is_over, |_| deadline) {
-        None => Err(Errno::AGAIN),
+        None => {
+            current.spend_budget();
+            Err(Errno::AGAIN)
+        }
         Some(Wake::TimedOut) => Err(Errno::TIMEDOUT),
         Some(_) => Ok(0),
     }
@@ -183,12 +186,11 @@ pub(crate) fn wake_first_or_crowd(address: usize, crowd: u32) {
     wake_from(&mut queue, address, count, bits);
 }
 
-fn wake_from(queue: &mut VecDeque<Waiter>, address: usize, count: usize, bits: u32) -> usize {
+fn wake_from(queue: &mut Queue<Waiter>, address: usize, count: usize, bits: u32) -> usize {
     let mut woken = 0;
     while woken < count
-        && let Some(place) =
-            queue.iter().position(|waiter| waiter.address == address && (waiter.bits & bits) != 0)
-        && let Some(waiter) = queue.remove(place)
+        && let Some(waiter) =
+            queue.remove_first(|waiter| waiter.address == address && (waiter.bits & bits) != 0)
     {
         // False: its time was up first. It takes itself for timed out, so the wake-up is for the next.
         woken += usize::from(waiter.waker.wake(Wake::Ready));

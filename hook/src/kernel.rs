@@ -48,6 +48,7 @@ macro_rules! calls {
 
 calls! {
     read = SYS_read(fd: RawFd, buffer: *mut c_void, length: size_t);
+    lseek = SYS_lseek(fd: RawFd, offset: off_t, whence: c_int);
     readv = SYS_readv(fd: RawFd, vectors: *const iovec, count: c_int);
     write = SYS_write(fd: RawFd, buffer: *const c_void, length: size_t);
     writev = SYS_writev(fd: RawFd, vectors: *const iovec, count: c_int);

@@ -26,13 +26,16 @@
 //! assert_eq!(&server.join().unwrap(), b"hello");
 //! ```
 
+mod allocator;
 mod clock;
 pub mod doctor;
 mod errno;
 mod futex;
 mod kernel;
+mod modules;
 mod objects;
 mod os;
+mod per_thread;
 mod real;
 mod real_os;
 mod symbols;
@@ -58,6 +61,7 @@ use squall_fiber::{Scheduler, SchedulerConfig};
 static CONSTRUCTOR: extern "C" fn() = {
     extern "C" fn construct() {
         real::resolve_all();
+        allocator::unhook();
         futex::prepare();
         real_os::accept::watch_forks();
         objects::find_attributes();

@@ -30,9 +30,9 @@ use libc::{
     clockid_t, pthread_cond_t, pthread_mutex_t, pthread_once_t, pthread_rwlock_t, pthread_spinlock_t, sem_t,
     timespec,
 };
+use squall_fiber::heap::{self, Queue};
 use squall_fiber::lock::Lock;
 use squall_fiber::{Current, WaitKind, Wake, Waker, is_forked_child};
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 /// How long whoever is on watch waits before it looks again. Each time it is longer, since by then it is less likely that there is
@@ -115,6 +115,15 @@ fn wake_waiters(address: usize, next: Next) {
         Next::One => drop(futex::wake_fibers(address, 1, ANY_BIT)),
         Next::OneOrReaders => futex::wake_first_or_crowd(address, READER),
         Next::All => drop(futex::wake_fibers(address, usize::MAX, ANY_BIT)),
+    }
+}
+
+/// Spends from the budget before a lock is taken, so that a loop that polls under a lock lets the
+/// others run. Not on shared thread-locals: an allocator may be in the middle of using them.
+#[inline(always)]
+pub(crate) fn spend_budget(current: Current<'_>) {
+    if current.has_private_tls() {
+        current.spend_budget();
     }
 }
 
@@ -453,9 +462,9 @@ struct Entry {
 
 const QUEUES: usize = 64;
 /// In the order of arrival.
-static SLEEPERS: [Lock<VecDeque<Entry>>; QUEUES] = [const { Lock::new(VecDeque::new()) }; QUEUES];
+static SLEEPERS: [Lock<Queue<Entry>>; QUEUES] = [const { Lock::new(Queue::new()) }; QUEUES];
 
-fn queue(condition: usize) -> &'static Lock<VecDeque<Entry>> {
+fn queue(condition: usize) -> &'static Lock<Queue<Entry>> {
     let hash = (condition >> 3).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     &SLEEPERS[hash >> (usize::BITS - QUEUES.trailing_zeros())]
 }
@@ -480,8 +489,7 @@ fn signal_queue(condition: usize, count: usize) -> usize {
     let mut woken = 0;
     let mut queue = queue(condition).lock();
     while woken < count
-        && let Some(place) = queue.iter().position(|entry| entry.condition == condition)
-        && let Some(entry) = queue.remove(place)
+        && let Some(entry) = queue.remove_first(|entry| entry.condition == condition)
     {
         woken += match entry.sleeper {
             // False: its time was up first, so the signal is for the next.
@@ -614,7 +622,7 @@ const ONCE_RUNNING: u32 = 1;
 const ONCE_DONE: u32 = 2;
 
 /// The initialisations that fibers run now.
-static INITIALISING: Lock<Vec<usize>> = Lock::new(Vec::new());
+static INITIALISING: Lock<heap::Vec<usize>> = Lock::new(heap::vec());
 
 /// `pthread_once` in a fiber: an initialisation may wait, and whoever needs it meanwhile waits as a fiber, too.
 ///

@@ -346,7 +346,7 @@ where
 {
     with_current(|current| {
         let current = current?;
-        if !current.may_suspend() {
+        if !current.can_free_worker() {
             current.count_hook_bypass();
             return None;
         }

@@ -7,12 +7,12 @@ use core::ffi::{CStr, c_char, c_int, c_long, c_uint, c_ulong, c_void};
 use core::sync::atomic::{AtomicPtr, Ordering};
 use libc::{
     FILE, addrinfo, clockid_t, hostent, id_t, idtype_t, iovec, mode_t, mqd_t, msghdr, nfds_t, off_t, pid_t,
-    pollfd, pthread_barrier_t, pthread_cond_t, pthread_key_t, pthread_mutex_t, pthread_once_t,
-    pthread_rwlock_t, pthread_spinlock_t, pthread_t, rusage, sem_t, siginfo_t, sigset_t, size_t, sockaddr,
-    socklen_t, ssize_t, timespec, useconds_t,
+    pollfd, pthread_barrier_t, pthread_cond_t, pthread_mutex_t, pthread_once_t, pthread_rwlock_t,
+    pthread_spinlock_t, pthread_t, rusage, sem_t, siginfo_t, sigset_t, size_t, sockaddr, socklen_t, ssize_t,
+    timespec, useconds_t,
 };
 
-fn next_symbol(name: &CStr) -> *mut c_void {
+pub(crate) fn next_symbol(name: &CStr) -> *mut c_void {
     // SAFETY: `name` is a C string; dlsym only looks it up.
     unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr()) }
 }
@@ -199,8 +199,23 @@ real_functions! {
     fn sem_timedwait(semaphore: *mut sem_t, time: *const timespec) -> c_int;
     fn sem_clockwait(semaphore: *mut sem_t, clock: clockid_t, time: *const timespec) -> c_int;
     fn sem_post(semaphore: *mut sem_t) -> c_int;
-    fn pthread_key_create(key: *mut pthread_key_t, destructor: Option<unsafe extern "C" fn(*mut c_void)>) -> c_int;
-    fn pthread_key_delete(key: pthread_key_t) -> c_int;
+    fn sigaction(signal: c_int, new: *const libc::sigaction, old: *mut libc::sigaction) -> c_int;
+    fn signal(signal: c_int, handler: usize) -> usize;
+    fn sysv_signal(signal: c_int, handler: usize) -> usize;
+    fn sigset(signal: c_int, handler: usize) -> usize;
+    fn sigaltstack(new: *const libc::stack_t, old: *mut libc::stack_t) -> c_int;
+    fn nice(increment: c_int) -> c_int;
+    fn pthread_detach(thread: pthread_t) -> c_int;
+    fn pthread_getattr_np(thread: pthread_t, attributes: *mut libc::pthread_attr_t) -> c_int;
+    fn pthread_getaffinity_np(thread: pthread_t, bytes: usize, set: *mut libc::cpu_set_t) -> c_int;
+    fn pthread_setaffinity_np(thread: pthread_t, bytes: usize, set: *const libc::cpu_set_t) -> c_int;
+    fn pthread_getschedparam(thread: pthread_t, policy: *mut c_int, priority: *mut libc::sched_param) -> c_int;
+    fn pthread_setschedparam(thread: pthread_t, policy: c_int, priority: *const libc::sched_param) -> c_int;
+    fn pthread_setschedprio(thread: pthread_t, priority: c_int) -> c_int;
+    fn pthread_getcpuclockid(thread: pthread_t, clock: *mut clockid_t) -> c_int;
+    fn pthread_sigqueue(thread: pthread_t, signal: c_int, value: libc::sigval) -> c_int;
+    fn pthread_getname_np(thread: pthread_t, name: *mut c_char, bytes: usize) -> c_int;
+    fn pthread_setname_np(thread: pthread_t, name: *const c_char) -> c_int;
 }
 
 /// libc's own `pthread_once`, through which C++ may throw.

@@ -123,7 +123,7 @@ fn thread_locals_of_libraries_loaded_later_start_afresh_too() {
     // SAFETY: the library has no constructor that minds.
     let library = unsafe { libc::dlopen(c"libstdc++.so.6".as_ptr(), libc::RTLD_NOW) };
     if library.is_null() {
-        eprintln!("SKIPPED: libstdc++ is not installed");
+        squall_test_support::skip!("libstdc++ is not installed");
         return;
     }
     // SAFETY: the C++ ABI's function of that name takes nothing and returns the address of a pointer and an int.

@@ -33,7 +33,7 @@ fn direct_writes_wake_their_fibers() {
         let file = match options {
             Ok(file) => file,
             Err(error) if error.kind() == ErrorKind::InvalidInput => {
-                println!("SKIPPED: this file system knows no O_DIRECT");
+                squall_test_support::skip!("this file system knows no O_DIRECT");
                 return sender.send(None).unwrap();
             }
             Err(error) => panic!("{error}"),

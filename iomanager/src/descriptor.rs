@@ -26,7 +26,7 @@
 use crate::reactor::Reactor;
 use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, AtomicU32, Ordering};
 use squall_fiber::lock::Lock;
-use squall_fiber::{WaitKind, Wake, Waker, with_current};
+use squall_fiber::{Builder, Hold, WaitKind, Wake, Waker, heap, with_current};
 use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
@@ -54,10 +54,19 @@ impl Direction {
 
 /// Something to run once when a direction becomes ready.
 pub(crate) struct Callback {
-    /// Runs, with the reason; it must be quick.
-    pub(crate) run: Box<dyn FnOnce(Wake) + Send>,
+    pub(crate) function: Arc<dyn Fn() + Send + Sync>,
+    pub(crate) scheduler: Hold,
     /// Where the descriptor is to be registered; lives at least until the callback has run.
     pub(crate) reactor: Arc<Reactor>,
+}
+
+impl Callback {
+    /// Runs the function in a new fiber if the descriptor is ready.
+    pub(crate) fn fire(self, reason: Wake) {
+        if reason == Wake::Ready {
+            self.scheduler.spawn(Builder::new(), move || (self.function)());
+        }
+    }
 }
 
 /// What happens when a direction becomes ready.
@@ -74,7 +83,7 @@ impl Waiter {
             Waiter::Fiber(waker) => {
                 waker.wake(reason);
             }
-            Waiter::Callback(callback) => (callback.run)(reason),
+            Waiter::Callback(callback) => callback.fire(reason),
         }
     }
 }
@@ -84,15 +93,15 @@ impl Waiter {
 struct Waiters {
     /// The fiber that has waited longest.
     first: Option<Waker>,
-    #[expect(clippy::box_collection, reason = "a slot without a crowd stays small")]
-    more: Option<Box<Vec<Waiter>>>,
+    /// Boxed, so that a slot stays small.
+    more: Option<heap::Box<heap::Vec<Waiter>>>,
 }
 
 impl Waiters {
     fn push(&mut self, waiter: Waiter) {
         match waiter {
             Waiter::Fiber(waker) if self.first.is_none() => self.first = Some(waker),
-            waiter => self.more.get_or_insert_default().push(waiter),
+            waiter => self.more.get_or_insert_with(|| heap::boxed(heap::vec())).push(waiter),
         }
     }
 
@@ -104,7 +113,7 @@ impl Waiters {
         if let Some(waker) = self.first {
             waker.wake(reason);
         }
-        for waiter in self.more.into_iter().flat_map(|more| *more) {
+        for waiter in self.more.into_iter().flat_map(heap::Box::into_inner) {
             waiter.fire(reason);
         }
     }
@@ -210,28 +219,26 @@ pub fn known(first: u32, last: u32) -> impl Iterator<Item = RawFd> {
 
 #[cold]
 fn allocate_chunk(chunk: &AtomicPtr<Slot>, first_fd: usize) -> *mut Slot {
-    let slots: Box<[Slot]> = (first_fd..first_fd + CHUNK)
-        .map(|fd| Slot {
-            fd: fd as RawFd,
-            generation: AtomicU32::new(0),
-            edges: [AtomicU32::new(0), AtomicU32::new(0)],
-            drained_at: AtomicU32::new(0),
-            has_end: AtomicBool::new(false),
-            note: AtomicU8::new(0),
-            is_shared: AtomicBool::new(false),
-            settings: AtomicU32::new(1),
-            unconditional_since: [AtomicU32::new(0), AtomicU32::new(0)],
-            state: Lock::new(State::default()),
-        })
-        .collect();
-    let made = Box::into_raw(slots).cast::<Slot>();
-    match chunk.compare_exchange(core::ptr::null_mut(), made, Ordering::AcqRel, Ordering::Acquire) {
-        Ok(_) => made,
-        Err(theirs) => {
-            // SAFETY: `made` came from `into_raw` above with this length, and nobody has seen it.
-            drop(unsafe { Box::from_raw(core::ptr::slice_from_raw_parts_mut(made, CHUNK)) });
-            theirs
-        }
+    let mut slots = heap::collect((first_fd..first_fd + CHUNK).map(|fd| Slot {
+        fd: fd as RawFd,
+        generation: AtomicU32::new(0),
+        edges: [AtomicU32::new(0), AtomicU32::new(0)],
+        drained_at: AtomicU32::new(0),
+        has_end: AtomicBool::new(false),
+        note: AtomicU8::new(0),
+        is_shared: AtomicBool::new(false),
+        settings: AtomicU32::new(1),
+        unconditional_since: [AtomicU32::new(0), AtomicU32::new(0)],
+        state: Lock::new(State::default()),
+    }));
+    match chunk.compare_exchange(
+        core::ptr::null_mut(),
+        slots.as_mut_ptr(),
+        Ordering::AcqRel,
+        Ordering::Acquire,
+    ) {
+        Ok(_) => slots.leak().as_mut_ptr(),
+        Err(theirs) => theirs,
     }
 }
 
@@ -385,13 +392,16 @@ impl Slot {
         directions: impl Iterator<Item = Direction>,
         mut callback: impl FnMut() -> Callback,
     ) -> io::Result<()> {
-        let callbacks: Vec<_> = directions.map(|direction| (direction, callback())).collect();
+        // Dropped after the lock.
+        let mut callbacks: Vec<_> = directions.map(|direction| (direction, callback())).collect();
         let mut state = self.state.lock();
         if callbacks.iter().any(|(direction, _)| state.waiters[*direction as usize].has_callback()) {
             return Err(io::Error::from(io::ErrorKind::AlreadyExists));
         }
-        for (direction, callback) in callbacks {
+        if let Some((_, callback)) = callbacks.first() {
             self.register(&mut state, || Some(Arc::clone(&callback.reactor)))?;
+        }
+        for (direction, callback) in callbacks.drain(..) {
             state.waiters[direction as usize].push(Waiter::Callback(callback));
         }
         Ok(())
@@ -417,7 +427,7 @@ impl Slot {
     /// The reactor that the descriptor may be registered with has ended: whoever waits here would wait for ever.
     fn leave_reactor(&self, gone: &Arc<Reactor>) {
         let mut fibers = [Waiters::default(), Waiters::default()];
-        let mut lost = Vec::new();
+        let mut lost = heap::vec();
         {
             let mut state = self.state.lock();
             if state.registered_with.take_if(|reactor| Arc::ptr_eq(reactor, gone)).is_none() {

@@ -7,6 +7,7 @@
 //!
 //! Edge-triggered, one registration per descriptor: see [`descriptor`] for how no event is lost and no stale one obeyed.
 
+mod alarm;
 pub mod descriptor;
 mod manager;
 mod reactor;

@@ -156,25 +156,18 @@ impl IoManager {
         callback: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<()> {
         let slot = descriptor::slot(fd).ok_or_else(|| io::Error::from_raw_os_error(libc::EBADF))?;
-        let callback = Arc::new(callback);
-        slot.add_callbacks(events.directions(), || {
-            let hold = self.hold();
-            let callback = Arc::clone(&callback);
-            Callback {
-                run: Box::new(move |reason| {
-                    if reason == Wake::Ready {
-                        hold.spawn(Builder::new(), move || callback());
-                    }
-                }),
-                reactor: Arc::clone(&self.reactor),
-            }
+        let function: Arc<dyn Fn() + Send + Sync> = Arc::new(callback);
+        slot.add_callbacks(events.directions(), || Callback {
+            function: Arc::clone(&function),
+            scheduler: self.hold(),
+            reactor: Arc::clone(&self.reactor),
         })?;
         // Edge-triggered: an event that came before the waiter makes no new edge.
         for direction in events.directions() {
             if is_ready(fd, direction)
                 && let Some(callback) = slot.take_callback(direction)
             {
-                (callback.run)(Wake::Ready);
+                callback.fire(Wake::Ready);
             }
         }
         Ok(())
@@ -194,7 +187,7 @@ impl IoManager {
         let callbacks = self.take(fd, events);
         let any = !callbacks.is_empty();
         for callback in callbacks {
-            (callback.run)(Wake::Ready);
+            callback.fire(Wake::Ready);
         }
         any
     }

@@ -2,6 +2,7 @@
 //!
 //! `ReactorDriver` is owned by the worker and waits; `Reactor` is what the descriptor table keeps of it to register with.
 
+use crate::alarm::{Alarm, Unparker};
 use crate::descriptor;
 use crate::ring::Ring;
 use core::any::Any;
@@ -11,7 +12,7 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Registry, Token};
 use squall_fiber::{Driver, Unpark, with_driver};
 use std::io;
-use std::os::fd::RawFd;
+use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,14 +74,12 @@ fn token(fd: RawFd, generation: u32) -> Token {
 pub(crate) struct ReactorDriver {
     poll: Poll,
     events: Events,
-    waker: Arc<MioWaker>,
+    waker: Arc<Unparker>,
+    alarm: Alarm,
     reactor: Arc<Reactor>,
     /// Borrowed for moments in which no fiber is switched to.
     ring: RefCell<Ring>,
 }
-
-#[derive(Debug)]
-struct MioWaker(mio::Waker);
 
 impl ReactorDriver {
     pub(crate) fn reactor(&self) -> &Arc<Reactor> {
@@ -99,14 +98,17 @@ impl ReactorDriver {
 
     pub(crate) fn new() -> io::Result<Self> {
         let poll = Poll::new()?;
-        let waker = Arc::new(MioWaker(mio::Waker::new(poll.registry(), WAKE_TOKEN)?));
+        let (waker, alarm) = (Arc::new(Unparker::new()?), Alarm::new()?);
+        for fd in [&waker.0, &alarm.fd] {
+            poll.registry().register(&mut SourceFd(&fd.as_raw_fd()), WAKE_TOKEN, Interest::READABLE)?;
+        }
         let reactor = Arc::new(Reactor {
             registry: poll.registry().try_clone()?,
             alive: AtomicBool::new(true),
             in_use: AtomicBool::new(false),
         });
         let (events, ring) = (Events::with_capacity(EVENTS_PER_POLL), RefCell::default());
-        Ok(Self { poll, events, waker, reactor, ring })
+        Ok(Self { poll, events, waker, alarm, reactor, ring })
     }
 }
 
@@ -117,8 +119,10 @@ impl Driver for ReactorDriver {
             (Some(least), Some(timeout)) => Some(least.min(timeout)),
             (least, timeout) => least.or(timeout),
         };
-        // mio rounds the timeout up to a whole millisecond, so a sleeper is never woken early only to spin.
-        let polled = self.poll.poll(&mut self.events, timeout);
+        if let Some(timeout) = timeout.filter(|timeout| !timeout.is_zero()) {
+            self.alarm.ring_within(timeout);
+        }
+        let polled = self.poll.poll(&mut self.events, timeout.filter(Duration::is_zero));
         // Also after an interruption: that is how the kernel tells a thread that a call of its ring has ended.
         ring.collect();
         match polled {
@@ -143,7 +147,7 @@ impl Driver for ReactorDriver {
     }
 
     fn unparker(&self) -> Arc<dyn Unpark> {
-        Arc::<MioWaker>::clone(&self.waker)
+        Arc::<Unparker>::clone(&self.waker)
     }
 
     fn as_any(&self) -> &dyn Any {
@@ -157,14 +161,5 @@ impl Driver for ReactorDriver {
     fn close(&mut self) {
         self.reactor.alive.store(false, Ordering::Release);
         descriptor::leave_reactor(&self.reactor);
-    }
-}
-
-impl Unpark for MioWaker {
-    fn unpark(&self) {
-        if let Err(error) = self.0.wake() {
-            // An eventfd of our own whose counter is full is as good as woken; anything else is a bug.
-            assert_eq!(error.kind(), io::ErrorKind::WouldBlock, "waking a worker failed: {error}");
-        }
     }
 }

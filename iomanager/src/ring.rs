@@ -8,7 +8,7 @@
 use crate::reactor::ReactorDriver;
 use core::ffi::c_int;
 use io_uring::{IoUring, opcode, types};
-use squall_fiber::{Current, WaitKind, Wake, Waker, with_driver};
+use squall_fiber::{Current, WaitKind, Wake, Waker, heap, with_driver};
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(crate) enum Ring {
     /// The kernel has none, or forbids it.
     Missing,
     Ready {
-        ring: Box<IoUring>,
+        ring: heap::Box<IoUring>,
         calls: u32,
     },
 }
@@ -57,7 +57,7 @@ impl Ring {
         let ring =
             IoUring::builder().setup_coop_taskrun().build(CALLS_MAX).or_else(|_| IoUring::new(CALLS_MAX))?;
         register(ring.as_raw_fd())?;
-        Ok(Ring::Ready { ring: Box::new(ring), calls: 0 })
+        Ok(Ring::Ready { ring: heap::boxed(ring), calls: 0 })
     }
 
     /// Whether it takes another call.

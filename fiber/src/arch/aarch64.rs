@@ -93,3 +93,21 @@ pub(crate) fn strip_signature(mut return_address: usize) -> usize {
     unsafe { asm!("hint #7", inout("x30") return_address, options(nomem, nostack, preserves_flags)) };
     return_address
 }
+
+/// Round to nearest with all exceptions masked.
+pub(crate) const FLOAT_CONTROL_DEFAULT: u32 = 0;
+
+/// Reads rounding, flush-to-zero and exception masks.
+#[inline(always)]
+pub(crate) fn float_control() -> u32 {
+    let control: u64;
+    // SAFETY: only reads the register.
+    unsafe { asm!("mrs {}, fpcr", out(reg) control, options(nomem, nostack, preserves_flags)) };
+    control as u32
+}
+
+/// Sets what [`float_control`] has read.
+pub(crate) fn set_float_control(control: u32) {
+    // SAFETY: the register has had this value.
+    unsafe { asm!("msr fpcr, {}", in(reg) u64::from(control), options(nomem, nostack)) };
+}

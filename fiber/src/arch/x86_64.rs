@@ -12,6 +12,7 @@
 use crate::unwind::UnwindRegisters;
 use core::arch::asm;
 use core::ffi::c_void;
+use core::mem::MaybeUninit;
 
 /// Bit in `AT_HWCAP2`: the kernel lets user space execute `wrfsbase`.
 const HWCAP2_FSGSBASE: u64 = 1 << 1;
@@ -98,4 +99,26 @@ pub(crate) unsafe fn interrupted_registers(context: *const c_void) -> UnwindRegi
 /// Return addresses carry no signature on this processor.
 pub(crate) fn strip_signature(return_address: usize) -> usize {
     return_address
+}
+
+/// Round to nearest with all exceptions masked: the x87 control word above MXCSR.
+pub(crate) const FLOAT_CONTROL_DEFAULT: u32 = 0x037F_1F80;
+
+/// Reads rounding, precision, flush-to-zero and exception masks, without the status flags.
+#[inline(always)]
+pub(crate) fn float_control() -> u32 {
+    let (mut sse, mut x87) = (MaybeUninit::<u32>::uninit(), MaybeUninit::<u16>::uninit());
+    // SAFETY: the instructions fill the two variables.
+    unsafe {
+        asm!("stmxcsr [{}]", "fnstcw [{}]", in(reg) sse.as_mut_ptr(), in(reg) x87.as_mut_ptr(),
+            options(nostack, preserves_flags));
+        (u32::from(x87.assume_init()) << 16) | (sse.assume_init() & 0xFFC0)
+    }
+}
+
+/// Sets what [`float_control`] has read.
+pub(crate) fn set_float_control(control: u32) {
+    let (sse, x87) = (control & 0xFFFF, (control >> 16) as u16);
+    // SAFETY: reads the two variables. `fnclex` keeps another fiber's x87 flag from trapping here.
+    unsafe { asm!("ldmxcsr [{}]", "fnclex", "fldcw [{}]", in(reg) &sse, in(reg) &x87, options(nostack)) };
 }

@@ -7,6 +7,7 @@
 //!
 //! The same rules hold for those who have it: a few instructions, no suspension, no user code.
 
+use crate::lock::count_held;
 use crate::sys;
 use core::cell::UnsafeCell;
 use core::hint;
@@ -45,6 +46,7 @@ impl<T> Latch<T> {
         if self.state.swap(HELD, Ordering::Acquire) != FREE {
             self.lock_contended();
         }
+        count_held(1);
         LatchGuard { latch: self }
     }
 
@@ -90,6 +92,7 @@ impl<T> DerefMut for LatchGuard<'_, T> {
 impl<T> Drop for LatchGuard<'_, T> {
     #[inline(always)]
     fn drop(&mut self) {
+        count_held(-1);
         self.latch.state.store(FREE, Ordering::Release);
     }
 }

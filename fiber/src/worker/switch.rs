@@ -9,6 +9,7 @@ use super::chain::{self, Carrier};
 use crate::arch;
 use crate::context;
 use crate::fiber::{Body, Inner, Ready, Suspend};
+use crate::tls::MallocCache;
 use core::cell::Cell;
 use core::ffi::c_int;
 use core::ptr;
@@ -20,12 +21,14 @@ pub(super) struct SwitchState {
     /// Turns until the next poll.
     pub(super) runs_left: Cell<u32>,
     thread: Cell<Thread>,
+    malloc_cache: Cell<Option<MallocCache>>,
 }
 
 /// Addresses in the worker's own thread-locals, for use under any thread pointer.
 #[derive(Clone, Copy)]
 struct Thread {
     pointer: usize,
+    pthread: libc::pthread_t,
     errno: *mut c_int,
     /// Its `context::CURRENT`.
     current: *mut *const Inner,
@@ -36,14 +39,23 @@ impl SwitchState {
         Self {
             due: Cell::new(None),
             runs_left: Cell::new(0),
-            thread: Cell::new(Thread { pointer: 0, errno: ptr::null_mut(), current: ptr::null_mut() }),
+            malloc_cache: Cell::new(None),
+            thread: Cell::new(Thread {
+                pointer: 0,
+                pthread: 0,
+                errno: ptr::null_mut(),
+                current: ptr::null_mut(),
+            }),
         }
     }
 
     /// Called by the worker's thread before it runs the first fiber.
     pub(super) fn begin(&self) {
+        self.malloc_cache.set(MallocCache::of_this_thread());
         self.thread.set(Thread {
             pointer: arch::thread_pointer(),
+            // SAFETY: only reads the thread pointer.
+            pthread: unsafe { libc::pthread_self() },
             // SAFETY: only asks for the address.
             errno: unsafe { libc::__errno_location() },
             current: context::place_of_current(),
@@ -73,7 +85,9 @@ impl Carrier for Worker {
             self.adopt(fiber);
         }
         self.switches.store(self.switches.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+        self.budget.refill();
         fiber.trace.resumed();
+        fiber.thread_state.install();
         // SAFETY: access to the fiber is exclusive, and the two words are this thread's.
         unsafe {
             if let Some(tls) = &(*fiber.body.get()).tls {
@@ -93,6 +107,7 @@ impl Carrier for Worker {
             let last = Ready::new((*fiber.body.get()).coroutine.unwrap_unchecked().resume().as_ref());
             // Only a fiber with shared thread-locals needs this, but a test would cost more.
             last.passing.errno.set(*self.switch.thread.get().errno);
+            last.thread_state.remove();
             last
         }
     }
@@ -121,6 +136,8 @@ impl Carrier for Worker {
             // SAFETY: on the owner's thread.
             Suspend::Yield => unsafe { self.push_local(fiber) },
             Suspend::Wait { deadline } => self.park(fiber, deadline),
+            Suspend::Preempt => self.preempt(fiber),
+            Suspend::Dedicate => crate::dedicated::pass(fiber),
             Suspend::End => self.finish(fiber),
         }
     }
@@ -153,7 +170,14 @@ impl Worker {
     #[inline(always)]
     fn adopt(&self, fiber: &Ready) {
         fiber.passing.worker.set(self);
+        fiber.carrier.set(self.switch.thread.get().pthread);
         fiber.home.store(self.index, Ordering::Relaxed);
+        // SAFETY: access to the fiber is exclusive, and every other worker adopts it first.
+        unsafe {
+            if let (Some(cache), Some(tls)) = (self.switch.malloc_cache.get(), &(*fiber.body.get()).tls) {
+                cache.lend_to(tls);
+            }
+        }
     }
 
     /// Takes the next fiber unless the loop must run. The loop gets a fiber that does not `fit`.
@@ -192,6 +216,7 @@ impl Worker {
                 body.stack.iter().for_each(|stack| owned.stacks.note_use(stack));
                 body.tls.iter().for_each(|tls| owned.blocks.renew(tls));
             });
+            ended.thread_state.remove();
             next.take_body(body);
             worker.enter(&next);
             next.begin_thread();

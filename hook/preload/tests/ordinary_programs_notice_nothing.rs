@@ -24,7 +24,7 @@ fn library() -> PathBuf {
 /// Says so in a line of its own, which the test runner does not swallow.
 fn skip(what: &str) {
     // It is no use to fail because nobody reads it.
-    let _ = writeln!(std::io::stderr(), "SKIPPED: {what}");
+    squall_test_support::skip!("{what}");
 }
 
 fn is_installed(program: &str) -> bool {

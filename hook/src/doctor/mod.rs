@@ -10,6 +10,7 @@ mod symbols;
 mod trials;
 
 use core::fmt::{self, Write as _};
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 /// How grave a finding is.
@@ -185,14 +186,24 @@ impl fmt::Display for Report {
         let live = self.symbols.iter().filter(|symbol| symbol.is_live).count();
         writeln!(f, "hooks: {live} of {} functions are live", self.symbols.len())?;
         let all = f.alternate();
+        let mut advised = BTreeSet::new();
         for symbol in self.symbols.iter().filter(|symbol| all || !symbol.is_healthy()) {
+            // One cause can affect every hook.
+            let is_new_cause = symbol.advice.is_empty() || advised.insert(&symbol.advice);
+            if !is_new_cause && !all {
+                continue;
+            }
             let level = if symbol.is_healthy() { Level::Good } else { Level::Bad };
             write!(f, "  {level:<5}{:<26}{}", symbol.name, symbol.resolves_to)?;
             if !symbol.callers.is_empty() {
                 write!(f, "; called by {}", symbol.callers.join(", "))?;
             }
             writeln!(f)?;
-            if !symbol.advice.is_empty() {
+            if !symbol.advice.is_empty() && is_new_cause {
+                let affected = self.symbols.iter().filter(|other| other.advice == symbol.advice).count();
+                if affected > 1 {
+                    writeln!(f, "       and {} more functions", affected - 1)?;
+                }
                 writeln!(f, "       -> {}", symbol.advice)?;
             }
             for module in &symbol.bypassed_by {
@@ -237,7 +248,10 @@ pub fn examine() -> Report {
 /// # Blocking
 /// A fraction of a second if all is well, two seconds for each family that is dead: suspends the fiber, or blocks the thread.
 pub fn doctor() -> Report {
-    Report { trials: trials::run(), ..examine() }
+    let report = examine();
+    // Without a live hook every trial would repeat the same finding.
+    let has_hooks = report.symbols.iter().any(|symbol| symbol.is_live);
+    Report { trials: if has_hooks { trials::run() } else { Vec::new() }, ..report }
 }
 
 const VARIABLE: &str = "SQUALL_DOCTOR";

@@ -22,7 +22,7 @@ use crate::os::AddressMut;
 use crate::real;
 use core::ffi::c_int;
 use core::sync::atomic::{AtomicBool, Ordering};
-use squall_fiber::{Current, is_forked_child};
+use squall_fiber::{Current, Lane, is_forked_child};
 use squall_iomanager::descriptor::Direction;
 use std::os::fd::RawFd;
 
@@ -72,7 +72,7 @@ fn accept_if_ready(current: Current<'_>, fd: RawFd, peer: &AddressMut, flags: c_
     drop(threads_accepting);
     // SAFETY: the address is the caller's, which waits.
     unsafe {
-        on_pool(current, (peer.address, peer.length), |(address, length)| {
+        on_pool(current, Lane::Other, (peer.address, peer.length), |(address, length)| {
             call(fd, &AddressMut { address, length }, flags)
         })
     }

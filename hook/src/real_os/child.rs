@@ -10,7 +10,7 @@ use crate::errno::{Errno, Result};
 use crate::real;
 use core::ffi::{c_int, c_long};
 use libc::pid_t;
-use squall_fiber::{Current, Wake};
+use squall_fiber::{Current, Lane, Wake};
 use squall_iomanager::descriptor::{Direction, slot};
 use std::os::fd::RawFd;
 
@@ -25,6 +25,7 @@ pub(crate) unsafe fn wait_for(
     options: c_int,
     call: impl Fn(c_int) -> Result<pid_t>,
 ) -> Result<pid_t> {
+    current.spend_budget();
     // A pidfd tells of the end of one process, not that it was stopped.
     let ending = pid.filter(|_| (options & (libc::WSTOPPED | libc::WCONTINUED)) == 0);
     loop {
@@ -38,7 +39,7 @@ pub(crate) unsafe fn wait_for(
         }
     }
     // SAFETY: by the contract.
-    unsafe { on_pool(current, &raw const call, |call| (*call)(options)) }
+    unsafe { on_pool(current, Lane::Other, &raw const call, |call| (*call)(options)) }
 }
 
 /// Waits in the reactor until the process has ended. False where that cannot be done: a kernel before 5.3, no room for a

@@ -1,6 +1,7 @@
 //! Files on disks. They are always ready, as far as `poll` and epoll can tell, and still a call may wait for the disk.
 //!
 //! - Reading: what the page cache has is read at once (`RWF_NOWAIT`), the rest on the blocking pool.
+//!   A read that moves the file position is one system call: other readers may share the position.
 //! - Writing goes to the page cache, directly; but to a file that was opened with O_SYNC or O_DSYNC it goes to the disk, and so happens on the
 //!   pool. With O_DIRECT, and at an offset, the worker's io_uring does it, with no thread in between.
 //! - Opening, and all else that only deals with names and inodes, is done directly: a kernel that has them in memory answers faster than a
@@ -15,7 +16,7 @@ use crate::{kernel, real};
 use core::ffi::{CStr, c_int};
 use core::mem::MaybeUninit;
 use libc::{iovec, mode_t, off_t};
-use squall_fiber::Current;
+use squall_fiber::{Current, Lane};
 use squall_iomanager::ring;
 use std::os::fd::RawFd;
 use std::time::Duration;
@@ -47,17 +48,24 @@ pub(crate) unsafe fn read(
     match kind::file(fd) {
         Some(Kind::File) => {}
         // SAFETY: by the contract.
-        Some(_) => return unsafe { on_pool(current, (vectors, count), direct) },
+        Some(_) => return unsafe { on_pool(current, Lane::Disk, (vectors, count), direct) },
         None => return direct((vectors, count)),
     }
-    // SAFETY: by the contract.
-    match unsafe { kernel::preadv2(fd, vectors, count, offset, libc::RWF_NOWAIT) } {
+    let attempt = match offset {
+        WHERE_IT_STANDS => match probe_cache(fd, size) {
+            Ok(()) => return direct((vectors, count)),
+            Err(errno) => Err(errno),
+        },
+        // SAFETY: by the contract.
+        _ => unsafe { kernel::preadv2(fd, vectors, count, offset, libc::RWF_NOWAIT) },
+    };
+    match attempt {
         // Nothing at all is the end of the file.
         Ok(read) if read == size || read == 0 => Ok(read),
         // SAFETY: by the contract.
         Ok(read) => unsafe { read_on(current, fd, vectors, count, read, offset) },
         // SAFETY: by the contract.
-        Err(Errno::AGAIN) => unsafe { on_pool(current, (vectors, count), direct) },
+        Err(Errno::AGAIN) => unsafe { on_pool(current, Lane::Disk, (vectors, count), direct) },
         // A file system that does not tell: most of them, like /proc, have no disk.
         Err(Errno::OPNOTSUPP) => {
             kind::is_direct(fd);
@@ -67,7 +75,30 @@ pub(crate) unsafe fn read(
     }
 }
 
-/// After a short read: the end of the file, or of what the page cache has.
+/// Samples whether the page cache has the next `size` bytes. If the samples miss a page, the worker
+/// waits for the disk.
+///
+/// # Errors
+/// `EAGAIN` if a page is missing; `EOPNOTSUPP` if the file system does not tell.
+fn probe_cache(fd: RawFd, size: usize) -> Result<()> {
+    const STEP_BYTES: usize = 32 << 10;
+    // SAFETY: no memory is involved.
+    let position = unsafe { kernel::lseek(fd, 0, libc::SEEK_CUR) }.map_err(|_| Errno::OPNOTSUPP)?;
+    let mut byte = 0u8;
+    let sample = iovec { iov_base: (&raw mut byte).cast(), iov_len: 1 };
+    for offset in (position..position.saturating_add(size)).step_by(STEP_BYTES) {
+        // SAFETY: fills the live byte.
+        match unsafe { kernel::preadv2(fd, &sample, 1, offset as off_t, libc::RWF_NOWAIT) } {
+            Ok(1) => {}
+            Err(errno @ (Errno::AGAIN | Errno::OPNOTSUPP)) => return Err(errno),
+            // The read itself reports the end of the file, or the error.
+            _ => break,
+        }
+    }
+    Ok(())
+}
+
+/// After a short read at an offset: the end of the file, or of what the page cache has.
 ///
 /// # Safety
 /// As for [`read`].
@@ -96,18 +127,14 @@ unsafe fn read_on(
         };
         let rest =
             iovec { iov_base: vector.iov_base.wrapping_byte_add(skip), iov_len: vector.iov_len - skip };
-        let here = if offset == WHERE_IT_STANDS { offset } else { offset + read as off_t };
+        let here = offset + read as off_t;
         // SAFETY: what is left of the caller's own vector.
         let answer = match unsafe { kernel::preadv2(fd, &rest, 1, here, libc::RWF_NOWAIT) } {
             Err(Errno::AGAIN) => {
                 // SAFETY: as above, and the fiber waits meanwhile.
                 unsafe {
-                    on_pool(current, (rest.iov_base, rest.iov_len), |(base, length)| {
-                        if here == WHERE_IT_STANDS {
-                            kernel::read(fd, base, length)
-                        } else {
-                            kernel::pread(fd, base, length, here)
-                        }
+                    on_pool(current, Lane::Disk, (rest.iov_base, rest.iov_len), |(base, length)| {
+                        kernel::pread(fd, base, length, here)
                     })
                 }
             }
@@ -143,7 +170,7 @@ pub(crate) unsafe fn write(
     };
     match kind::file(fd) {
         // SAFETY: by the contract.
-        Some(Kind::SyncedFile) => unsafe { on_pool(current, (vectors, count), direct) },
+        Some(Kind::SyncedFile) => unsafe { on_pool(current, Lane::Disk, (vectors, count), direct) },
         // A ring leaves the position where it is.
         Some(Kind::UncachedFile) if offset != WHERE_IT_STANDS => {
             refuse_if_interrupted(current)?;
@@ -151,12 +178,12 @@ pub(crate) unsafe fn write(
             match unsafe { ring::write(current, fd, vectors, count, offset) } {
                 Some(written @ 0..) => Ok(written as usize),
                 // SAFETY: by the contract.
-                None | Some(NOT_DONE) => unsafe { on_pool(current, (vectors, count), direct) },
+                None | Some(NOT_DONE) => unsafe { on_pool(current, Lane::Disk, (vectors, count), direct) },
                 Some(error) => Err(Errno(-error)),
             }
         }
         // SAFETY: by the contract.
-        Some(Kind::UncachedFile) => unsafe { on_pool(current, (vectors, count), direct) },
+        Some(Kind::UncachedFile) => unsafe { on_pool(current, Lane::Disk, (vectors, count), direct) },
         _ => direct((vectors, count)),
     }
 }
@@ -174,12 +201,13 @@ pub(crate) fn open(
 ) -> Result<RawFd> {
     // SAFETY: the path is a C string.
     let open = |()| check_int(unsafe { real::openat(directory, path.as_ptr(), flags, mode) });
+    current.spend_budget();
     let waits_for_the_other_end = (flags & (libc::O_NONBLOCK | libc::O_PATH | libc::O_DIRECTORY)) == 0
         && (flags & libc::O_ACCMODE) != libc::O_RDWR
         && is_fifo(directory, path);
     let fd = if waits_for_the_other_end {
         // SAFETY: the fiber waits meanwhile.
-        unsafe { on_pool(current, (), open)? }
+        unsafe { on_pool(current, Lane::Other, (), open)? }
     } else {
         open(())?
     };
@@ -204,6 +232,7 @@ fn is_fifo(directory: RawFd, path: &CStr) -> bool {
 /// # Errors
 /// `ECANCELED` or `ETIMEDOUT` if the fiber was interrupted; those of the call but for the one that says that another has the lock.
 pub(crate) fn lock<T>(current: Current<'_>, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    current.spend_budget();
     let mut pauses = Pauses::up_to(Duration::from_millis(50));
     loop {
         match attempt() {

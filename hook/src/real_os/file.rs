@@ -3,6 +3,7 @@
 use super::disk;
 use super::kind::{self, Kind};
 use super::poll::{has_error, is_ready};
+use super::reopen;
 use super::socket::{VectorWindow, retry_receive, send_all, send_on_socket, total};
 use super::wait::{is_nonblocking, retry, retry_stream};
 use super::window::without_blocking;
@@ -37,7 +38,7 @@ fn read_as_known(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> 
     let vectors: *mut libc::iovec = buffers.as_mut_ptr().cast();
     let count = buffers.len() as c_int;
     let size = total(buffers.iter().map(BufferMut::len));
-    let direct = || {
+    let direct = |fd| {
         // SAFETY: a BufferMut has the layout of an iovec, and its memory is the caller's.
         unsafe {
             if count == 1 {
@@ -49,7 +50,7 @@ fn read_as_known(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> 
     };
     match kind::pollable(fd) {
         // Reading nothing never waits, on sockets neither, unlike receiving nothing. Nor does reading more than there can be.
-        _ if size == 0 || size > SIZE_MAX => direct(),
+        _ if size == 0 || size > SIZE_MAX => direct(fd),
         Some((kind, slot)) if kind.is_socket() => {
             let attempt = || {
                 // SAFETY: as above.
@@ -85,14 +86,15 @@ fn read_as_known(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> 
                     return Err(Errno::AGAIN);
                 }
                 // Somebody else may take what there is before this thread does.
-                match without_blocking(fd, direct)? {
+                // SAFETY: the buffers are the caller's, which waits.
+                match unsafe { reopen::attempt(current, fd, direct) } {
                     // A terminal that was hung up meanwhile: to calls that come later it has ended, but those that it finds waiting fail.
                     Ok(0) if has_waited && has_error(fd) => Err(Errno(libc::EIO)),
                     answer => answer,
                 }
             })
         }
-        None if fd == libc::STDIN_FILENO => read_standard_input(direct),
+        None if fd == libc::STDIN_FILENO => read_standard_input(|| direct(fd)),
         // SAFETY: as above.
         None => unsafe { disk::read(current, fd, vectors, count, size, disk::WHERE_IT_STANDS) },
     }
@@ -127,7 +129,7 @@ fn write_as_known(current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result
     let vectors: *const libc::iovec = buffers.as_ptr().cast();
     let count = buffers.len() as c_int;
     let size = total(buffers.iter().map(Buffer::len));
-    let direct = || {
+    let direct = |fd| {
         // SAFETY: a Buffer has the layout of an iovec, and its memory is the caller's.
         unsafe {
             if count == 1 {
@@ -138,7 +140,7 @@ fn write_as_known(current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result
         }
     };
     match kind::pollable(fd) {
-        _ if size > SIZE_MAX => direct(),
+        _ if size > SIZE_MAX => direct(fd),
         Some((kind, slot)) if kind.is_socket() => {
             let mut window = VectorWindow::new();
             send_on_socket(fd, kind, slot, buffers.len(), size, 0, |sent, flags| {
@@ -161,28 +163,51 @@ fn write_as_known(current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result
         }
         // What an eventfd says of its room is about a value of 1.
         Some((Kind::Anonymous, slot)) if !is_nonblocking(fd)? => {
-            retry(fd, slot, Direction::Write, || without_blocking(fd, direct)?)
+            let adds_one = matches!(buffers, [value] if is_one(value));
+            retry(fd, slot, Direction::Write, || match adds_one {
+                true if is_ready(fd, Direction::Write) => direct(fd),
+                true => Err(Errno::AGAIN),
+                false => without_blocking(fd, || direct(fd))?,
+            })
         }
         Some((kind, slot)) if size > 0 && !is_nonblocking(fd)? => {
-            write_waitable(fd, kind, slot, buffers, size)
+            write_waitable(current, fd, kind, slot, buffers, size)
         }
         // SAFETY: the vectors are the caller's.
         None => unsafe { disk::write(current, fd, vectors, count, disk::WHERE_IT_STANDS) },
-        Some(_) => direct(),
+        Some(_) => direct(fd),
     }
 }
 
+/// Whether the buffer is the number 1. The kernel reads it, because its address may be invalid.
+fn is_one(buffer: &Buffer) -> bool {
+    let mut value = 0u64;
+    let target = libc::iovec { iov_base: (&raw mut value).cast(), iov_len: size_of::<u64>() };
+    // SAFETY: fills the live value. A Buffer has the layout of an iovec.
+    let bytes = unsafe {
+        libc::process_vm_readv(libc::getpid(), &target, 1, core::ptr::from_ref(buffer).cast(), 1, 0)
+    };
+    (bytes, value) == (8, 1)
+}
+
 /// A blocking write to a pipe or the like: everything, in order.
-fn write_waitable(fd: RawFd, kind: Kind, slot: &Slot, buffers: &[Buffer], size: usize) -> Result<usize> {
+fn write_waitable(
+    current: Current<'_>,
+    fd: RawFd,
+    kind: Kind,
+    slot: &Slot,
+    buffers: &[Buffer],
+    size: usize,
+) -> Result<usize> {
     let mut window = VectorWindow::new();
     let mut kind = kind;
     // Short for another reason than a full buffer, and not a socket.
     send_all(fd, kind, slot, size, 0, |sent| {
         let (start, count) = window.after(iovecs(buffers), sent);
+        // All of them at first: a pipe takes a short write in one piece, whatever its vectors.
+        let whole = (buffers.as_ptr().cast::<libc::iovec>(), buffers.len());
+        let (start, count) = if sent == 0 { whole } else { (start.cast_const(), count) };
         if kind == Kind::NoWait {
-            // All of them at first: what is short enough for a pipe goes in one piece, whatever pieces it comes in.
-            let whole = (buffers.as_ptr().cast::<libc::iovec>(), buffers.len());
-            let (start, count) = if sent == 0 { whole } else { (start.cast_const(), count) };
             // SAFETY: the vectors are the caller's, or a window into them; offset -1 means "where the file stands".
             match unsafe { kernel::pwritev2(fd, start, count as c_int, -1, libc::RWF_NOWAIT) } {
                 Err(Errno::OPNOTSUPP) => {
@@ -197,29 +222,31 @@ fn write_waitable(fd: RawFd, kind: Kind, slot: &Slot, buffers: &[Buffer], size: 
         }
         // A terminal that polls writable takes a part, and without O_NONBLOCK would keep the thread for the rest.
         // SAFETY: as above.
-        without_blocking(fd, || unsafe { kernel::writev(fd, start, count as c_int) })?
+        unsafe { reopen::attempt(current, fd, |fd| kernel::writev(fd, start, count as c_int)) }
     })
 }
 
-/// `sendfile` has no flag that keeps it from waiting, so O_NONBLOCK is set for the length of the call.
+/// `sendfile` has no flag that keeps it from waiting, so a socket has O_NONBLOCK for the length of the call.
 pub(super) fn send_file(
+    current: Current<'_>,
     out: RawFd,
     input: RawFd,
-    mut offset: Option<&mut i64>,
+    offset: Option<&mut i64>,
     count: usize,
 ) -> Result<usize> {
-    let mut call = |count| {
-        let offset = offset.as_deref_mut().map_or(core::ptr::null_mut(), |offset| offset as *mut i64);
-        // SAFETY: the offset is null or live.
-        check(unsafe { real::sendfile(out, input, offset, count) })
-    };
+    let offset = offset.map_or(core::ptr::null_mut(), core::ptr::from_mut);
+    // SAFETY: the offset is null or live.
+    let call_on = |out, count| check(unsafe { real::sendfile(out, input, offset, count) });
+    let call = |count| call_on(out, count);
     let Some((kind, slot)) = kind::pollable(out) else { return call(count) };
     if is_nonblocking(out)? {
         return call(count);
     }
     if !kind.is_socket() {
         // A pipe is filled once.
-        return retry(out, slot, Direction::Write, || without_blocking(out, || call(count))?);
+        // SAFETY: the offset is the caller's, which waits.
+        let attempt = || unsafe { reopen::attempt(current, out, |out| call_on(out, count)) };
+        return retry(out, slot, Direction::Write, attempt);
     }
     let mut sent_all = 0;
     // A short count may be the input's doing: as on a socket of any kind.

@@ -56,6 +56,7 @@ fn in_slices(
     timeout: Option<Duration>,
     mut look: impl FnMut(timespec) -> Result<usize> + Send,
 ) -> Result<usize> {
+    current.spend_budget();
     // A timeout beyond the end of the clock never comes.
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     loop {
@@ -101,6 +102,7 @@ pub(crate) fn wait_events(
     mask: Mask,
 ) -> Result<usize> {
     let capacity = events.len().min(c_int::MAX as usize) as c_int;
+    current.spend_budget();
     // A timeout beyond the end of the clock never comes.
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     loop {

@@ -18,6 +18,7 @@ pub(crate) mod linger;
 pub(crate) mod masked;
 mod poll;
 pub(crate) mod pool;
+mod reopen;
 mod socket;
 pub(crate) mod splice;
 pub(crate) mod wait;
@@ -29,7 +30,7 @@ use crate::real;
 use core::ffi::{c_int, c_ulong};
 use core::mem::MaybeUninit;
 use core::sync::atomic::{AtomicBool, Ordering};
-use squall_fiber::{Current, WaitKind, run_blocking};
+use squall_fiber::{Current, Lane, WaitKind, run_blocking};
 use squall_iomanager::descriptor;
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
@@ -44,10 +45,12 @@ impl Os for RealOs {
     }
 
     fn connect(&self, current: Current<'_>, fd: RawFd, address: &[u8]) -> Result<()> {
+        current.spend_budget();
         connect::connect(current, fd, address)
     }
 
     fn accept(&self, current: Current<'_>, fd: RawFd, peer: AddressMut, flags: i32) -> Result<RawFd> {
+        current.spend_budget();
         accept::accept(current, fd, peer, flags)
     }
 
@@ -55,57 +58,73 @@ impl Os for RealOs {
     #[inline(always)]
     fn receive(
         &self,
-        _: Current<'_>,
+        current: Current<'_>,
         fd: RawFd,
         buffer: BufferMut,
         flags: i32,
         from: Option<AddressMut>,
     ) -> Result<usize> {
+        current.spend_budget();
         socket::receive(fd, buffer, flags, from)
     }
 
     #[inline(always)]
     fn send(
         &self,
-        _: Current<'_>,
+        current: Current<'_>,
         fd: RawFd,
         buffer: Buffer,
         flags: i32,
         to: Option<&[u8]>,
     ) -> Result<usize> {
+        current.spend_budget();
         socket::send(fd, buffer, flags, to)
     }
 
     fn receive_message(
         &self,
-        _: Current<'_>,
+        current: Current<'_>,
         fd: RawFd,
         message: &mut libc::msghdr,
         flags: i32,
     ) -> Result<usize> {
+        current.spend_budget();
         socket::receive_message(fd, message, flags)
     }
 
     fn receive_messages(
         &self,
-        _: Current<'_>,
+        current: Current<'_>,
         fd: RawFd,
         messages: &mut [libc::mmsghdr],
         flags: i32,
         timeout: Option<Duration>,
     ) -> Result<usize> {
+        current.spend_budget();
         socket::receive_messages(fd, messages, flags, timeout)
     }
 
-    fn send_message(&self, _: Current<'_>, fd: RawFd, message: &libc::msghdr, flags: i32) -> Result<usize> {
+    fn send_message(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        message: &libc::msghdr,
+        flags: i32,
+    ) -> Result<usize> {
+        current.spend_budget();
         socket::send_message(fd, message, flags)
     }
 
     fn read(&self, current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> Result<usize> {
+        current.spend_budget();
         file::read(current, fd, buffers)
     }
 
     fn write(&self, current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result<usize> {
+        // A write to a standard stream never suspends: see `Kind::Direct`.
+        if fd > libc::STDERR_FILENO {
+            current.spend_budget();
+        }
         file::write(current, fd, buffers)
     }
 
@@ -115,28 +134,31 @@ impl Os for RealOs {
         entries: &mut [PollEntry],
         timeout: Option<Duration>,
     ) -> Result<usize> {
+        current.spend_budget();
         poll::poll(current, entries, timeout)
     }
 
     fn wait_events(
         &self,
-        _: Current<'_>,
+        current: Current<'_>,
         epoll: RawFd,
         events: &mut [MaybeUninit<libc::epoll_event>],
         timeout: Option<Duration>,
     ) -> Result<usize> {
+        current.spend_budget();
         poll::wait_events(epoll, events, timeout)
     }
 
     fn send_file(
         &self,
-        _: Current<'_>,
+        current: Current<'_>,
         out: RawFd,
         input: RawFd,
         offset: Option<&mut i64>,
         count: usize,
     ) -> Result<usize> {
-        file::send_file(out, input, offset, count)
+        current.spend_budget();
+        file::send_file(current, out, input, offset, count)
     }
 
     fn control(&self, current: Current<'_>, fd: RawFd, command: c_int, argument: c_ulong) -> Result<c_int> {
@@ -154,7 +176,7 @@ impl Os for RealOs {
     fn sync_file(&self, current: Current<'_>, fd: RawFd, data_only: bool) -> Result<()> {
         // SAFETY: no memory is involved.
         unsafe {
-            pool::on_pool(current, (), |()| {
+            pool::on_pool(current, Lane::Disk, (), |()| {
                 check_int(if data_only { real::fdatasync(fd) } else { real::fsync(fd) }).map(drop)
             })
         }

@@ -132,8 +132,11 @@ fn each_slot(
 
 fn add_wakers(entries: &[PollEntry], waker: &Waker) -> Result<()> {
     each_slot(entries, |slot, direction| {
-        slot.add_waker(direction, waker.clone())
-            .map_err(|error| Errno(error.raw_os_error().unwrap_or(libc::ENOMEM)))
+        match slot.add_waker(direction, waker.clone()).map_err(|error| error.raw_os_error()) {
+            // epoll refuses a file whose readiness never changes.
+            Ok(()) | Err(Some(libc::EPERM)) => Ok(()),
+            Err(errno) => Err(Errno(errno.unwrap_or(libc::ENOMEM))),
+        }
     })
 }
 

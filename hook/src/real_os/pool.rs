@@ -2,7 +2,7 @@
 
 use super::wait::refuse_if_interrupted;
 use crate::errno::{Errno, Result};
-use squall_fiber::{Current, run_blocking};
+use squall_fiber::{Current, Lane};
 
 /// Moves the caller's pointers to the thread that makes the call for it.
 struct Borrowed<A>(A);
@@ -23,12 +23,13 @@ unsafe impl<A> Send for Borrowed<A> {}
 /// Suspends the fiber until the call is over.
 pub(crate) unsafe fn on_pool<A: Copy, R: Send>(
     current: Current<'_>,
+    lane: Lane,
     arguments: A,
     call: impl Fn(A) -> Result<R> + Send,
 ) -> Result<R> {
     refuse_if_interrupted(current)?;
     let arguments = Borrowed(arguments);
-    run_blocking(move || {
+    lane.run(move || {
         // The whole, not the pointers inside, which are not `Send`.
         let arguments = arguments;
         loop {

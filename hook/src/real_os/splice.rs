@@ -51,6 +51,7 @@ pub(crate) fn transfer(
     flags: c_uint,
     mut transfer: impl FnMut(c_uint) -> Result<usize>,
 ) -> Result<usize> {
+    current.spend_budget();
     let mut ends = [
         input.and_then(|fd| End::new(fd, Direction::Read)),
         output.and_then(|fd| End::new(fd, Direction::Write)),

@@ -4,8 +4,7 @@
 use super::{descriptors, files, multiplex, signals, sockets, threads, time};
 use core::ffi::{c_int, c_ulong, c_void};
 use libc::{
-    fd_set, nfds_t, pid_t, pollfd, pthread_key_t, sigset_t, size_t, sockaddr, socklen_t, ssize_t, timespec,
-    timeval,
+    fd_set, nfds_t, pid_t, pollfd, sigset_t, size_t, sockaddr, socklen_t, ssize_t, timespec, timeval,
 };
 
 macro_rules! aliases {
@@ -33,7 +32,6 @@ aliases! {
     __sched_yield = time::sched_yield() -> c_int;
     __select = multiplex::select(limit: c_int, read: *mut fd_set, write: *mut fd_set, except: *mut fd_set, timeout: *mut timeval) -> c_int;
     __sigsuspend = signals::sigsuspend(mask: *const sigset_t) -> c_int;
-    __pthread_key_create = threads::pthread_key_create(key: *mut pthread_key_t, destructor: Option<unsafe extern "C" fn(*mut c_void)>) -> c_int;
     __wait = threads::wait(status: *mut c_int) -> pid_t;
     __waitpid = threads::waitpid(pid: pid_t, status: *mut c_int, options: c_int) -> pid_t;
 }

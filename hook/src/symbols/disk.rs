@@ -96,6 +96,7 @@ unsafe fn read_at(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t)
                 (_, Err(_)) => Err(Errno::INVAL),
                 (Some(world), Ok(offset)) => world.read_at(current, fd, buffers, offset),
                 (None, Ok(_)) => {
+                    current.spend_budget();
                     let size = buffers.iter().map(BufferMut::len).fold(0, usize::saturating_add);
                     // SAFETY: as above.
                     unsafe { disk::read(current, fd, vectors, count, size, offset) }
@@ -121,7 +122,10 @@ unsafe fn write_at(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t
                     world.write_at(current, fd, buffers, offset)
                 }
                 // SAFETY: as above.
-                (None, Ok(_)) => unsafe { disk::write(current, fd, vectors, count, offset) },
+                (None, Ok(_)) => unsafe {
+                    current.spend_budget();
+                    disk::write(current, fd, vectors, count, offset)
+                },
             })
         },
         // SAFETY: the caller's own arguments.
@@ -240,9 +244,12 @@ pub(super) unsafe extern "C" fn pwritev2(
             _ => in_fiber_or!(
                 |current, os| match os.world() {
                     Some(world) => answer_size(Err(world.refuse(current, "pwritev2 with flags"))),
-                    None => answer_size(crate::real_os::pool::on_pool(current, vectors, |vectors| {
-                        check(real::pwritev2(fd, vectors, count, offset, flags))
-                    })),
+                    None => answer_size(crate::real_os::pool::on_pool(
+                        current,
+                        squall_fiber::Lane::Disk,
+                        vectors,
+                        |vectors| { check(real::pwritev2(fd, vectors, count, offset, flags)) }
+                    )),
                 },
                 || call()
             ),

@@ -8,6 +8,8 @@ mod aliases;
 mod descriptors;
 mod disk;
 mod files;
+mod handlers;
+mod identity;
 mod multiplex;
 mod pooled;
 mod pthread;
@@ -28,14 +30,19 @@ macro_rules! list {
 
 /// Every hooked symbol, with the address of the definition here.
 pub(crate) fn hooked() -> impl Iterator<Item = Symbol> {
-    let list: [Symbol; _] = list! {
-        aliases: __close __connect __dup2 __fcntl __nanosleep __poll __poll_chk __ppoll_chk __pthread_key_create __read __read_chk __recv_chk
+    let list = list! {
+        aliases: __close __connect __dup2 __fcntl __nanosleep __poll __poll_chk __ppoll_chk __read __read_chk __recv_chk
             __recvfrom_chk __sched_yield __select __send __sigsuspend __wait __waitpid __write;
         descriptors: close close_range closefrom dup dup2 dup3 fclose fcntl fcntl64 freopen freopen64 ioctl pipe pipe2;
         disk: __open __open64 __open64_2 __open_2 __openat64_2 __openat_2 __pread64 __pread64_chk __pread_chk __pwrite64
             creat creat64 flock lockf lockf64 open open64 openat openat64 pread pread64 preadv preadv2 preadv64 preadv64v2
             pwrite pwrite64 pwritev pwritev2 pwritev64 pwritev64v2 splice tee vmsplice;
         files: fdatasync fsync poll ppoll read readv sendfile sendfile64 write writev;
+        handlers: __sysv_signal bsd_signal sigaction sigaltstack signal sigset sysv_signal;
+        identity: capset nice personality prctl pthread_detach pthread_getaffinity_np pthread_getattr_np
+            pthread_getcpuclockid pthread_getname_np pthread_getschedparam pthread_setaffinity_np
+            pthread_setname_np pthread_setschedparam pthread_setschedprio pthread_sigqueue sched_setaffinity
+            sched_setparam sched_setscheduler setfsgid setfsuid setns setpriority thrd_detach unshare;
         multiplex: epoll_pwait epoll_pwait2 epoll_wait pselect select;
         sockets: accept accept4 connect getsockopt recv recvfrom recvmmsg recvmsg send sendmmsg sendmsg sendto setsockopt
             shutdown socket socketpair;
@@ -52,10 +59,11 @@ pub(crate) fn hooked() -> impl Iterator<Item = Symbol> {
             sem_timedwait sem_wait thrd_join thrd_sleep thrd_yield;
         queues: mq_receive mq_send mq_timedreceive mq_timedsend;
         signals: sigsuspend sigtimedwait sigwait sigwaitinfo;
-        threads: getaddrinfo pthread_key_create pthread_key_delete syscall wait wait3 wait4 waitid waitpid;
+        threads: getaddrinfo syscall wait wait3 wait4 waitid waitpid;
         time: clock_nanosleep nanosleep sched_yield sleep usleep;
     };
-    list.into_iter()
+    // On aarch64 glibc has `__send` only for old programs, so no new one exports it.
+    list.into_iter().filter(|(name, _)| cfg!(target_arch = "x86_64") || *name != "__send")
 }
 
 #[cfg(test)]
@@ -101,7 +109,8 @@ mod tests {
 
     #[test]
     fn the_list_has_all_definitions_and_nothing_else() {
-        let listed: BTreeSet<String> = super::hooked().map(|(name, _)| name.to_owned()).collect();
+        let listed: BTreeSet<String> =
+            super::hooked().map(|(name, _)| name).chain(["__send"]).map(str::to_owned).collect();
         assert_eq!(listed, defined());
     }
 

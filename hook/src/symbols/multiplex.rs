@@ -124,6 +124,20 @@ const ANSWERS: [c_short; 3] = [
     libc::POLLPRI,
 ];
 
+/// The kernel ignores bits beyond its table of descriptors. Programs rely on that when they pass
+/// `getdtablesize()` with a plain `fd_set`.
+fn examined_descriptors(limit: c_int) -> c_int {
+    const SET_SIZE: c_int = libc::FD_SETSIZE as c_int;
+    // SAFETY: F_GETFD takes no argument.
+    if limit <= SET_SIZE || unsafe { real::fcntl(limit - 1, libc::F_GETFD, 0) } >= 0 {
+        return limit;
+    }
+    let status = crate::in_world_or(|_, _| None, || std::fs::read_to_string("/proc/self/status").ok());
+    let table =
+        status.and_then(|status| status.split_once("FDSize:")?.1.split_whitespace().next()?.parse().ok());
+    limit.min(table.unwrap_or(SET_SIZE))
+}
+
 /// `select` by way of `poll`.
 ///
 /// # Safety
@@ -139,10 +153,13 @@ unsafe fn select_in_fiber(
     if limit < 0 {
         return answer_int(Err(Errno::INVAL));
     }
-    let limit = limit.min(libc::FD_SETSIZE as c_int);
+    let limit = examined_descriptors(limit);
+    // Not `FD_ISSET` and `FD_CLR`: a set may be larger or smaller than an `fd_set`.
+    let word = |set: *mut fd_set, fd: c_int| set.cast::<c_ulong>().wrapping_add(fd as usize / 64);
+    let bit = |fd: c_int| 1 << (fd % 64);
     let asked = |fd: c_int| -> c_short {
         // SAFETY: by the contract, and `fd` is below the limit.
-        let is_in = |set: *mut fd_set| !set.is_null() && unsafe { libc::FD_ISSET(fd, set) };
+        let is_in = |set: *mut fd_set| !set.is_null() && unsafe { (*word(set, fd) & bit(fd)) != 0 };
         sets.iter().zip(ASKS).filter(|(set, _)| is_in(**set)).fold(0, |events, (_, ask)| events | ask)
     };
     let mut entries: Vec<PollEntry> = (0..limit)
@@ -159,7 +176,7 @@ unsafe fn select_in_fiber(
     for set in sets.into_iter().filter(|set| !set.is_null()) {
         for fd in limit..(limit as c_uint).next_multiple_of(c_ulong::BITS) as c_int {
             // SAFETY: the set is not null, and the words have room for these bits.
-            unsafe { libc::FD_CLR(fd, set) };
+            unsafe { *word(set, fd) &= !bit(fd) };
         }
     }
     let mut ready = 0;
@@ -172,7 +189,7 @@ unsafe fn select_in_fiber(
                 ready += 1;
             } else {
                 // SAFETY: the set is not null, since it asked for this descriptor.
-                unsafe { libc::FD_CLR(entry.fd, set) };
+                unsafe { *word(set, entry.fd) &= !bit(entry.fd) };
             }
         }
     }

@@ -1,6 +1,5 @@
 //! Calls that wait for something no fiber can wait for by itself: they run on the blocking pool, where the calling thread makes no
-//! difference to them. The pool has few threads (see [`squall_fiber::run_blocking`]): many of these that wait for each other may wait
-//! for ever.
+//! difference to them.
 
 use crate::errno::{Result, answer_int, answer_size, check, check_int};
 use crate::os::in_fiber_or;
@@ -9,11 +8,11 @@ use crate::real_os::pool::on_pool;
 use crate::real_os::wait::refuse_if_interrupted;
 use core::ffi::{c_char, c_int, c_long, c_uint, c_void};
 use libc::{FILE, hostent, off_t, pid_t, size_t, sockaddr, socklen_t, ssize_t, timespec};
-use squall_fiber::{Current, run_blocking};
+use squall_fiber::{Current, Lane, run_blocking};
 
 /// Defines functions that fail with -1 and errno.
 macro_rules! pooled {
-    ($($name:ident = pooled::call($($argument:ident: $type:ty),*) -> $result:ty, $check:ident, $answer:ident;)*) => {
+    ($($name:ident = Lane::$lane:ident($($argument:ident: $type:ty),*) -> $result:ty, $check:ident, $answer:ident;)*) => {
         $(
             #[unsafe(no_mangle)]
             pub(super) unsafe extern "C" fn $name($($argument: $type),*) -> $result {
@@ -24,7 +23,7 @@ macro_rules! pooled {
                         }
                         // SAFETY: the caller's own arguments, valid while it waits.
                         $answer(unsafe {
-                            on_pool(current, ($($argument,)*), |($($argument,)*)| $check(real::$name($($argument),*)))
+                            on_pool(current, Lane::$lane, ($($argument,)*), |($($argument,)*)| $check(real::$name($($argument),*)))
                         })
                     },
                     // SAFETY: the caller's own arguments.
@@ -36,16 +35,16 @@ macro_rules! pooled {
 }
 
 pooled! {
-    copy_file_range = pooled::call(input: c_int, input_offset: *mut off_t, output: c_int, output_offset: *mut off_t, length: size_t, flags: c_uint) -> ssize_t, check, answer_size;
-    syncfs = pooled::call(fd: c_int) -> c_int, check_int, answer_int;
-    sync_file_range = pooled::call(fd: c_int, offset: off_t, length: off_t, flags: c_uint) -> c_int, check_int, answer_int;
-    fallocate = pooled::call(fd: c_int, mode: c_int, offset: off_t, length: off_t) -> c_int, check_int, answer_int;
-    msync = pooled::call(address: *mut c_void, length: size_t, flags: c_int) -> c_int, check_int, answer_int;
-    msgsnd = pooled::call(queue: c_int, message: *const c_void, size: size_t, flags: c_int) -> c_int, check_int, answer_int;
-    msgrcv = pooled::call(queue: c_int, message: *mut c_void, size: size_t, kind: c_long, flags: c_int) -> ssize_t, check, answer_size;
-    semop = pooled::call(set: c_int, operations: *mut c_void, count: size_t) -> c_int, check_int, answer_int;
-    semtimedop = pooled::call(set: c_int, operations: *mut c_void, count: size_t, timeout: *const timespec) -> c_int, check_int, answer_int;
-    system = pooled::call(command: *const c_char) -> c_int, check_int, answer_int;
+    copy_file_range = Lane::Disk(input: c_int, input_offset: *mut off_t, output: c_int, output_offset: *mut off_t, length: size_t, flags: c_uint) -> ssize_t, check, answer_size;
+    syncfs = Lane::Disk(fd: c_int) -> c_int, check_int, answer_int;
+    sync_file_range = Lane::Disk(fd: c_int, offset: off_t, length: off_t, flags: c_uint) -> c_int, check_int, answer_int;
+    fallocate = Lane::Disk(fd: c_int, mode: c_int, offset: off_t, length: off_t) -> c_int, check_int, answer_int;
+    msync = Lane::Disk(address: *mut c_void, length: size_t, flags: c_int) -> c_int, check_int, answer_int;
+    msgsnd = Lane::Other(queue: c_int, message: *const c_void, size: size_t, flags: c_int) -> c_int, check_int, answer_int;
+    msgrcv = Lane::Other(queue: c_int, message: *mut c_void, size: size_t, kind: c_long, flags: c_int) -> ssize_t, check, answer_size;
+    semop = Lane::Other(set: c_int, operations: *mut c_void, count: size_t) -> c_int, check_int, answer_int;
+    semtimedop = Lane::Other(set: c_int, operations: *mut c_void, count: size_t, timeout: *const timespec) -> c_int, check_int, answer_int;
+    system = Lane::Other(command: *const c_char) -> c_int, check_int, answer_int;
 }
 
 #[unsafe(no_mangle)]
@@ -56,7 +55,7 @@ pub(super) unsafe extern "C" fn fallocate64(fd: c_int, mode: c_int, offset: off_
 
 /// Defines functions that return an error's number.
 macro_rules! pooled_with_number {
-    ($($name:ident = pooled::number($($argument:ident: $type:ty),*) -> c_int;)*) => {
+    ($($name:ident = Lane::$lane:ident($($argument:ident: $type:ty),*) -> c_int;)*) => {
         $(
             #[unsafe(no_mangle)]
             #[allow(clippy::too_many_arguments, reason = "libc's own signatures")]
@@ -68,7 +67,7 @@ macro_rules! pooled_with_number {
                         }
                         // SAFETY: the caller's own arguments, valid while it waits.
                         let answer = unsafe {
-                            on_pool(current, ($($argument,)*), |($($argument,)*)| Ok(real::$name($($argument),*)))
+                            on_pool(current, Lane::$lane, ($($argument,)*), |($($argument,)*)| Ok(real::$name($($argument),*)))
                         };
                         answer.unwrap_or_else(|errno| errno.0)
                     },
@@ -81,9 +80,9 @@ macro_rules! pooled_with_number {
 }
 
 pooled_with_number! {
-    posix_fallocate = pooled::number(fd: c_int, offset: off_t, length: off_t) -> c_int;
-    posix_spawn = pooled::number(pid: *mut pid_t, path: *const c_char, actions: *const c_void, attributes: *const c_void, arguments: *const *mut c_char, environment: *const *mut c_char) -> c_int;
-    posix_spawnp = pooled::number(pid: *mut pid_t, file: *const c_char, actions: *const c_void, attributes: *const c_void, arguments: *const *mut c_char, environment: *const *mut c_char) -> c_int;
+    posix_fallocate = Lane::Disk(fd: c_int, offset: off_t, length: off_t) -> c_int;
+    posix_spawn = Lane::Spawn(pid: *mut pid_t, path: *const c_char, actions: *const c_void, attributes: *const c_void, arguments: *const *mut c_char, environment: *const *mut c_char) -> c_int;
+    posix_spawnp = Lane::Spawn(pid: *mut pid_t, file: *const c_char, actions: *const c_void, attributes: *const c_void, arguments: *const *mut c_char, environment: *const *mut c_char) -> c_int;
 }
 
 #[unsafe(no_mangle)]
@@ -110,7 +109,7 @@ impl<T> Borrowed<T> {
 pub(super) unsafe extern "C" fn sync() {
     in_fiber_or!(
         // SAFETY: no arguments.
-        |_, _| run_blocking(|| unsafe { real::sync() }),
+        |_, _| Lane::Disk.run(|| unsafe { real::sync() }),
         // SAFETY: as above.
         || unsafe { real::sync() }
     );
@@ -141,7 +140,7 @@ pub(super) unsafe extern "C" fn getnameinfo(
                 return libc::EAI_SYSTEM;
             }
             let arguments = Borrowed((address, host, service));
-            let (answer, errno) = run_blocking(move || {
+            let (answer, errno) = Lane::Names.run(move || {
                 let (address, host, service) = arguments.get();
                 (call(address, host, service), real::errno())
             });
@@ -176,7 +175,7 @@ unsafe fn look_up(current: Current<'_>, call: impl Fn() -> *mut hostent) -> *mut
         return core::ptr::null_mut();
     }
     let call = Borrowed(&call);
-    let (host, error) = run_blocking(move || {
+    let (host, error) = Lane::Names.run(move || {
         let host = (call.get())();
         // SAFETY: this thread's own place.
         (Borrowed(host), unsafe { *host_error() })
@@ -212,9 +211,9 @@ lookups! {
 }
 
 pooled_with_number! {
-    gethostbyname_r = pooled::number(name: *const c_char, host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
-    gethostbyname2_r = pooled::number(name: *const c_char, family: c_int, host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
-    gethostbyaddr_r = pooled::number(address: *const c_void, address_length: socklen_t, family: c_int, host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
+    gethostbyname_r = Lane::Names(name: *const c_char, host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
+    gethostbyname2_r = Lane::Names(name: *const c_char, family: c_int, host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
+    gethostbyaddr_r = Lane::Names(address: *const c_void, address_length: socklen_t, family: c_int, host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
 }
 
 /// Starting a shell waits until it has started.
@@ -226,7 +225,7 @@ pub(super) unsafe extern "C" fn popen(command: *const c_char, mode: *const c_cha
         return call(command, mode);
     }
     let arguments = Borrowed((command, mode));
-    let (stream, errno) = run_blocking(move || {
+    let (stream, errno) = Lane::Spawn.run(move || {
         let (command, mode) = arguments.get();
         let stream = call(command, mode);
         (Borrowed(stream), real::errno())

@@ -1,6 +1,6 @@
 //! pthread's locks, condition variables, semaphores and the like, and C11's names for them.
 //!
-//! Signal masks, cancellation and attributes are untouched.
+//! Signal masks and cancellation are untouched.
 
 use super::time;
 use crate::errno::answer_int;
@@ -32,6 +32,7 @@ macro_rules! waits {
                 in_fiber_or!(
                     |$current, _| {
                         let $limit = Limit::NONE;
+                        objects::spend_budget($current);
                         // SAFETY: the caller's own arguments.
                         unsafe { $wait }
                     },
@@ -46,6 +47,7 @@ macro_rules! waits {
                     |$current, _| {
                         // SAFETY: the caller passes a timespec.
                         let $limit = unsafe { Limit::at(REALTIME, time) };
+                        objects::spend_budget($current);
                         // SAFETY: the caller's own arguments.
                         unsafe { $wait }
                     },
@@ -68,6 +70,7 @@ macro_rules! waits {
                         }
                         // SAFETY: the caller passes a timespec.
                         let $limit = unsafe { Limit::at(clock, time) };
+                        objects::spend_budget($current);
                         // SAFETY: the caller's own arguments.
                         unsafe { $wait }
                     },
@@ -209,7 +212,7 @@ pub(super) unsafe extern "C" fn pthread_cond_broadcast(condition: *mut pthread_c
     unsafe { real::pthread_cond_broadcast(condition) }
 }
 
-/// On the blocking pool: a barrier for more fibers than the pool has threads never opens.
+/// On the blocking pool, which grows until the barrier opens.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn pthread_barrier_wait(barrier: *mut pthread_barrier_t) -> c_int {
     in_fiber_or!(
@@ -297,7 +300,7 @@ const THRD_ERROR: c_int = 2;
 const THRD_NOMEM: c_int = 3;
 const THRD_TIMEDOUT: c_int = 4;
 
-fn in_c11(error: c_int) -> c_int {
+pub(super) fn in_c11(error: c_int) -> c_int {
     match error {
         0 => THRD_SUCCESS,
         libc::EBUSY => THRD_BUSY,

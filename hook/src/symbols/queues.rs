@@ -32,6 +32,7 @@ unsafe fn transfer(
     if unsafe { time::timeout(time) }.is_err() {
         return attempt(time);
     }
+    current.spend_budget();
     let Some(slot) = slot(queue) else { return attempt(time) };
     // SAFETY: as above.
     let deadline = unsafe { time.as_ref() }.and_then(|time| deadline_on(libc::CLOCK_REALTIME, time));

@@ -7,8 +7,8 @@ use crate::real_os::wait::refuse_if_interrupted;
 use crate::world::{World, in_world_or};
 use crate::{futex, real};
 use core::ffi::{CStr, c_char, c_int, c_long, c_void};
-use libc::{addrinfo, id_t, idtype_t, pid_t, pthread_key_t, rusage, siginfo_t};
-use squall_fiber::{Current, run_blocking};
+use libc::{addrinfo, id_t, idtype_t, pid_t, rusage, siginfo_t};
+use squall_fiber::{Current, Lane};
 use std::ffi::CString;
 
 /// Variadic in C: the arguments travel in the same registers as these.
@@ -39,7 +39,7 @@ unsafe fn hooked_syscall(number: c_long, arguments: [c_long; 6]) -> c_long {
             // SAFETY: by the contract.
             |current, world| unsafe { syscall_in_world(current, world, number, arguments) },
             // SAFETY: as above.
-            || unsafe { real::syscall(number, arguments) },
+            || unsafe { super::identity::system_call("syscall", number, arguments) },
         );
     }
     in_fiber_or!(
@@ -107,7 +107,7 @@ pub(super) unsafe extern "C" fn getaddrinfo(
                 return unsafe { getaddrinfo_in_world(current, world, node, service, hints, result) };
             }
             let arguments = Borrowed((node, service, hints, result));
-            let (answer, errno) = run_blocking(move || {
+            let (answer, errno) = Lane::Names.run(move || {
                 let (node, service, hints, result) = arguments.get();
                 // SAFETY: the caller's own arguments, valid while it waits.
                 (unsafe { real::getaddrinfo(node, service, hints, result) }, real::errno())
@@ -217,25 +217,4 @@ pub(super) unsafe extern "C" fn waitid(
         // SAFETY: as above.
         || unsafe { real::waitid(kind, id, info, options) },
     )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_key_create(
-    key: *mut pthread_key_t,
-    destructor: Option<unsafe extern "C" fn(*mut c_void)>,
-) -> c_int {
-    // SAFETY: the caller's own arguments.
-    let result = unsafe { real::pthread_key_create(key, destructor) };
-    if result == 0 {
-        // SAFETY: the call has filled it.
-        squall_fiber::note_pthread_key(unsafe { *key }, destructor);
-    }
-    result
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_key_delete(key: pthread_key_t) -> c_int {
-    squall_fiber::forget_pthread_key(key);
-    // SAFETY: no memory is involved.
-    unsafe { real::pthread_key_delete(key) }
 }

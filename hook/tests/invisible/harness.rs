@@ -10,39 +10,107 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// What a case has seen.
 pub type Notes = Vec<String>;
 
 /// How long a case lets the others run: long enough that whoever is to wait by then waits.
 pub fn pause() -> Duration {
-    Duration::from_millis(20) * SLOWNESS.load(Ordering::Relaxed)
+    PAUSE * SLOWNESS.load(Ordering::Relaxed)
 }
+
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// How much longer the pauses are while some case is run again.
 static SLOWNESS: AtomicU32 = AtomicU32::new(1);
 
 /// Runs a case in every way. `waits` says whether it has to wait somewhere.
 ///
-/// On a machine that is busy otherwise a pause may be too short for a companion to get where the case means it to be, on the plain
-/// thread as well as in the fiber. So a difference counts if it shows with pauses of any length; a case that had to be run again says so.
+/// A difference fails the case, unless plain threads vary by themselves: in the note that differs,
+/// or in their sleeps, by more than the case's pauses allow. Then the case runs again, slower.
 pub fn differ(waits: bool, case: fn(&mut Notes)) {
-    let mut answer = compare(waits, case);
-    for slowness in [4, 16] {
-        let Err(difference) = &answer else { return };
-        println!("once more, slower, since {difference}");
-        SLOWNESS.store(slowness, Ordering::Relaxed);
-        answer = compare(waits, case);
-        SLOWNESS.store(1, Ordering::Relaxed);
-    }
-    if let Err(difference) = answer {
-        panic!("{difference}");
+    for slowness in [1, 4, 16] {
+        SLOWNESS.fetch_add(slowness - 1, Ordering::Relaxed);
+        let (result, has_overslept) = beside_a_sleeper(PAUSE * slowness / 2, || compare(waits, case));
+        SLOWNESS.fetch_sub(slowness - 1, Ordering::Relaxed);
+        let Err(difference) = result else { return };
+        let is_excused =
+            (has_overslept && !difference.has_foreign_error()) || difference.varies_on_threads(case);
+        assert!(is_excused && slowness < 16, "{difference:#?}");
+        println!("again, slower, because threads vary too: {difference:?}");
     }
 }
 
+/// Also returns whether a plain thread slept longer than `limit` meanwhile, in place of 1 ms.
+fn beside_a_sleeper<T>(limit: Duration, f: impl FnOnce() -> T) -> (T, bool) {
+    let stop = StopOnDrop(Arc::default());
+    let done = Arc::clone(&stop.0);
+    let sleeper = thread::spawn(move || {
+        let mut last = Instant::now();
+        while last.elapsed() < limit && !done.load(Ordering::SeqCst) {
+            last = Instant::now();
+            thread::sleep(Duration::from_millis(1));
+        }
+        last.elapsed() >= limit
+    });
+    let result = f();
+    drop(stop);
+    (result, sleeper.join().unwrap())
+}
+
+#[derive(Debug)]
+struct Difference {
+    #[expect(dead_code, reason = "for the message")]
+    way: Way,
+    plain: Notes,
+    hooked: Notes,
+}
+
+impl Difference {
+    fn varies_on_threads(&self, case: fn(&mut Notes)) -> bool {
+        let first = self.plain.iter().zip(&self.hooked).take_while(|(plain, hooked)| plain == hooked).count();
+        (0..10).any(|_| {
+            let mut again = Notes::new();
+            case(&mut again);
+            again.get(first) != self.plain.get(first)
+        })
+    }
+
+    /// Whether only the fiber has noted an errno that no change of timing can cause.
+    fn has_foreign_error(&self) -> bool {
+        let has = |notes: &Notes, errno| notes.iter().any(|note| note.contains(&format!("Some({errno}))")));
+        let of_timing = [
+            libc::EAGAIN,
+            libc::EINTR,
+            libc::ETIMEDOUT,
+            libc::EINPROGRESS,
+            libc::EALREADY,
+            libc::EPIPE,
+            libc::ECONNRESET,
+            libc::EBADF,
+        ];
+        (1..=libc::EHWPOISON)
+            .any(|errno| !of_timing.contains(&errno) && has(&self.hooked, errno) && !has(&self.plain, errno))
+    }
+}
+
+#[test]
+#[should_panic(expected = "connect: Err")]
+fn one_wrong_result_fails_the_case() {
+    static HAS_FAILED: AtomicBool = AtomicBool::new(false);
+    differ(false, |notes| {
+        let fails = squall_fiber::in_fiber() && !HAS_FAILED.swap(true, Ordering::SeqCst);
+        kind(
+            notes,
+            "connect",
+            if fails { Err(std::io::Error::from_raw_os_error(libc::EIO)) } else { Ok(()) },
+        );
+    });
+}
+
 /// Runs a case in all ways at the same time: nearly all of its time are pauses.
-fn compare(waits: bool, case: fn(&mut Notes)) -> Result<(), String> {
+fn compare(waits: bool, case: fn(&mut Notes)) -> Result<(), Difference> {
     let (plain, in_fibers) = thread::scope(|scope| {
         let ways = [Way::Private, Way::PrivateOnTwo, Way::Shared];
         let in_fibers = ways.map(|way| (way, scope.spawn(move || in_fiber(way, case))));
@@ -54,13 +122,13 @@ fn compare(waits: bool, case: fn(&mut Notes)) -> Result<(), String> {
         });
         (plain, in_fibers)
     });
-    for (way, hooked, went_on) in in_fibers {
-        if hooked != plain {
-            return Err(format!("plain and hooked ({way:?}) differ:\n  {plain:?}\n  {hooked:?}"));
-        }
+    for (way, mut hooked, went_on) in in_fibers {
         // With two workers the counting fiber may be with the other.
         if waits && !went_on && way != Way::PrivateOnTwo {
-            return Err(format!("the wait blocked the worker ({way:?})"));
+            hooked.push("the wait blocked the worker".into());
+        }
+        if hooked != plain {
+            return Err(Difference { way, plain, hooked });
         }
     }
     Ok(())

@@ -6,6 +6,7 @@
 
 use core::alloc::{GlobalAlloc, Layout};
 use core::ptr::null_mut;
+use squall_fiber::heap;
 use squall_fiber::lock::Lock;
 use std::alloc::System;
 
@@ -69,11 +70,9 @@ impl Free {
         let bytes = bytes_of(class);
         if self.rest_bytes < bytes {
             // What was left of the former block is lost: less than a piece, once in a mebibyte.
-            // SAFETY: the layout is not empty, and its alignment a power of two.
-            let block = unsafe { System.alloc(Layout::from_size_align_unchecked(BLOCK_BYTES, STEP_BYTES)) };
-            if block.is_null() {
-                return block;
-            }
+            // Not from malloc, because the lock is held.
+            let block = heap::Vec::<u128>::with_capacity_in(BLOCK_BYTES / STEP_BYTES, heap::Heap);
+            let block = core::mem::ManuallyDrop::new(block).as_mut_ptr().cast();
             (self.rest, self.rest_bytes) = (block, BLOCK_BYTES);
         }
         let piece = self.rest;

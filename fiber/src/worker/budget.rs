@@ -1,0 +1,89 @@
+//! Ends the turn of a fiber whose calls always succeed immediately. The hooks spend the budget.
+//!
+//! The budget is time, because a fiber may compute for any time between two calls. A clock read
+//! costs 20 ns, so a short turn makes none, and a fast caller makes one in 16 calls.
+
+use super::Worker;
+use crate::fiber::{Current, Suspend};
+use crate::tls;
+use core::cell::Cell;
+use std::time::{Duration, Instant};
+
+const TURN: Duration = Duration::from_micros(500);
+/// Calls before the clock starts: a request and its reply fit.
+const FREE_CALLS: u16 = 3;
+const STRIDE_MAX: u16 = 16;
+/// The stride doubles while two clock reads are closer than this.
+const FAST: Duration = Duration::from_micros(50);
+
+/// The budget of the fiber that runs on one worker.
+pub(super) struct Budget {
+    /// Calls until the next clock read.
+    calls_left: Cell<u16>,
+    /// Calls between two clock reads; 0 before the first.
+    stride: Cell<u16>,
+    started: Cell<Instant>,
+    checked: Cell<Instant>,
+}
+
+impl Budget {
+    pub(super) fn new() -> Self {
+        let now = Cell::new(Instant::now());
+        Self { calls_left: Cell::new(FREE_CALLS), stride: Cell::new(0), started: now.clone(), checked: now }
+    }
+
+    #[inline(always)]
+    pub(super) fn refill(&self) {
+        self.calls_left.set(FREE_CALLS);
+        self.stride.set(0);
+    }
+
+    /// Reads the clock, and returns how long the turn has taken.
+    fn check(&self) -> Duration {
+        let now = Instant::now();
+        if self.stride.get() == 0 {
+            self.started.set(now);
+        }
+        let is_fast = now - self.checked.replace(now) < FAST;
+        self.stride.set(if is_fast { (2 * self.stride.get()).clamp(1, STRIDE_MAX) } else { 1 });
+        self.calls_left.set(self.stride.get() - 1);
+        now - self.started.get()
+    }
+}
+
+impl Current<'_> {
+    /// Counts a call that might wait. After 0.5 ms without a wait the worker polls for events and
+    /// runs its other fibers first. The caller has not begun a wait.
+    ///
+    /// ```
+    /// squall_fiber::with_current(|current| current.map(|current| current.spend_budget()));
+    /// ```
+    ///
+    /// # Blocking
+    /// May suspend the fiber.
+    #[inline(always)]
+    pub fn spend_budget(self) {
+        if !self.can_free_worker() {
+            return;
+        }
+        // SAFETY: `Current` exists only inside the fiber that it names.
+        let calls_left = &unsafe { Worker::of_running(self.inner()) }.budget.calls_left;
+        match calls_left.get() {
+            0 => self.check_budget(),
+            left => calls_left.set(left - 1),
+        }
+    }
+
+    #[cold]
+    fn check_budget(self) {
+        // SAFETY: as above.
+        let worker = || unsafe { Worker::of_running(self.inner()) };
+        // A driver that picks is a simulation, which must not depend on real time.
+        if !worker().driver_picks && worker().budget.check() >= TURN && !tls::holds_loader_lock() {
+            // SAFETY: as above.
+            unsafe { self.inner().suspend(Suspend::Preempt) };
+            // This fiber gets no free calls.
+            worker().budget.check();
+        }
+    }
+}
