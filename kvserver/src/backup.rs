@@ -19,7 +19,6 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use squall_raft::core::Membership;
 use squall_raft::core::types::{Index, NodeId, SnapshotMeta, Term};
 use squall_raft::snapshot::{SnapshotError, SnapshotOptions, SnapshotReader, SnapshotStore};
 use squall_raft::wal::Identity;
@@ -223,7 +222,7 @@ pub fn restore(
     let mut machine = KvMachine::read_snapshot(options, &mut reader)
         .map_err(|source| BackupError::Content { file: file.to_owned(), source })?;
     machine.skip_revisions(REVISIONS_SKIPPED);
-    let members = Membership::founding(config.nodes.iter().map(|node| (node.id, node.to_member_address())));
+    let members = config.initial_members();
     let write = || {
         for (node_id, dir) in &dirs {
             let identity = Identity { cluster_id: cluster_id.to_be_bytes(), node_id: *node_id };

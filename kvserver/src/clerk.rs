@@ -8,8 +8,8 @@ use bytes::Bytes;
 use squall_rpc::proto::kv::{MembersRequest, MembersResponse};
 use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, RpcError, proto};
 
-use crate::config::{ClusterConfig, NodeConfig};
-use crate::node::{self, ExecuteFailure, Request, address_from_wire, call};
+use crate::config::{ClusterConfig, MemberAddress, NodeConfig};
+use crate::node::{self, ExecuteFailure, Request, call};
 use crate::resp::Reply;
 use crate::session::SessionError;
 
@@ -99,7 +99,7 @@ impl Clerk {
             backoff_max: Duration::from_millis(200),
             ..ClientConfig::default()
         };
-        let client = |node: &NodeConfig| Ok((node.id, connect(node, &rpc, local)?));
+        let client = |node: &NodeConfig| Ok((node.id, connect(&config.address(node), &rpc, local)?));
         let clients = config.nodes.iter().map(client).collect::<Result<_, RpcError>>()?;
         let session = Mutex::new(Session { clients, client_id: 0, seq: 0, leader: 0 });
         Ok(Self { local, rpc, timeout: Duration::from_secs(10), session })
@@ -194,7 +194,8 @@ impl Clerk {
     ) -> Result<Vec<Reply>, ClerkError> {
         let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
         if read_only {
-            return self.attempt(&mut session, &Request { trace, ..Request::new(None, commands, read_only) });
+            return self
+                .attempt(&mut session, &mut Request { trace, ..Request::new(None, commands, read_only) });
         }
         let commands = Arc::new(commands);
         // The cluster forgets a session that has been idle for long. The request was not executed then: a new session asks for it again.
@@ -214,21 +215,21 @@ impl Clerk {
             let mut id = [0; 16];
             getrandom::fill(&mut id).map_err(|error| ClerkError::Random(error.to_string()))?;
             let client_id = u128::from_be_bytes(id).max(1);
-            // An empty first request opens the session: it is harmless to repeat, and from the second on the cluster refuses a
+            // An empty first request opens the session: from the second on the cluster refuses a
             // session that it has forgotten instead of taking a late retry for a new request.
-            let open = Request::new(Some((client_id, 1)), Vec::new(), false);
-            self.attempt(session, &open)?;
-            (session.client_id, session.seq) = (client_id, 1);
+            let mut open = Request::new(Some((client_id, 1)), Vec::new(), false);
+            self.attempt(session, &mut open)?;
+            (session.client_id, session.seq) = open.session.unwrap_or_default();
         }
         session.seq += 1;
-        let request = Request {
+        let mut request = Request {
             session: Some((session.client_id, session.seq)),
             commands: Arc::clone(commands),
             read_only: false,
             received: Instant::now(),
             trace,
         };
-        let result = self.attempt(session, &request);
+        let result = self.attempt(session, &mut request);
         if result.is_err() {
             // Its number may still be under way somewhere: a later request must not follow in the same session.
             session.client_id = 0;
@@ -245,7 +246,7 @@ impl Clerk {
         }
     }
 
-    fn attempt(&self, session: &mut Session, request: &Request) -> Result<Vec<Reply>, ClerkError> {
+    fn attempt(&self, session: &mut Session, request: &mut Request) -> Result<Vec<Reply>, ClerkError> {
         let started = Instant::now();
         let mut in_doubt = None;
         let mut failures = 0;
@@ -258,6 +259,10 @@ impl Clerk {
                 Ok(executed) => return Ok(executed.replies),
                 Err(failure) => failure,
             };
+            if request.opens_session() {
+                request.session =
+                    request.session.map(|(client_id, seq)| (client_id.wrapping_add(1).max(1), seq));
+            }
             if asked.elapsed() >= attempt_timeout {
                 attempt_timeout *= 2;
             }
@@ -320,7 +325,7 @@ impl Clerk {
         };
         for member in response.members {
             let id = member.node_id;
-            let node = member.address.and_then(|address| address_from_wire(id, &address));
+            let node = member.address.and_then(|address| MemberAddress::from_wire(id, &address));
             let is_known = session.clients.iter().any(|(known, _)| *known == id);
             if let Some(Ok(client)) =
                 node.filter(|_| !is_known).map(|node| connect(&node, &self.rpc, self.local))
@@ -331,9 +336,9 @@ impl Clerk {
     }
 }
 
-fn connect(node: &NodeConfig, rpc: &ClientConfig, local: LocalIdentity) -> Result<Client, RpcError> {
-    let rpc = ClientConfig { expected_node_id: Some(node.id), ..rpc.clone() };
-    Client::new(node.rpc_address(), rpc, local)
+fn connect(address: &MemberAddress, rpc: &ClientConfig, local: LocalIdentity) -> Result<Client, RpcError> {
+    let rpc = ClientConfig { expected_node_id: Some(address.node.id), ..rpc.clone() };
+    Client::to(address.rpc_endpoint(), rpc, local)
 }
 
 fn unexpected(reply: Reply) -> ClerkError {

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::config::ClusterConfig;
+
 /// What a node exits with when starting it again would fail in the same way.
 pub const EXIT_PERMANENT: i32 = 2;
 /// What a node exits with that the cluster has no place for: the others go on without it.
@@ -33,7 +35,8 @@ pub enum SupervisorError {
         /// What the system says.
         source: io::Error,
     },
-    /// A node ended with an error that a restart does not mend; it has said which.
+    /// A node ended with an error that a restart does not mend, and no majority is left or one of
+    /// its ports is taken.
     #[error("node {id} cannot run ({status}); its message is above")]
     Permanent {
         /// The node.
@@ -84,6 +87,7 @@ pub fn supervise(
     };
     let mut nodes: Vec<Supervised> = ids.iter().map(|id| Supervised::new(*id)).collect();
     let mut result = Ok(());
+    let mut failed = 0;
     for node in &mut nodes {
         result = result.and_then(|()| node.start(arguments(node.id), sender));
     }
@@ -104,7 +108,15 @@ pub fn supervise(
                 let Some(node) = nodes.iter_mut().find(|node| node.id == id) else { continue };
                 let pause = node.ended();
                 if status.code() == Some(EXIT_PERMANENT) {
-                    result = Err(SupervisorError::Permanent { id, status });
+                    node.restart_at = None;
+                    let is_first_start = node.starts == 1;
+                    failed += 1;
+                    // A taken port means that the command is wrong, not that one node has failed.
+                    if 2 * failed >= ids.len() || (is_first_start && !has_free_ports(config_file, id)) {
+                        result = Err(SupervisorError::Permanent { id, status });
+                    } else {
+                        log::error!("node {id} cannot run ({status}); the other nodes continue without it");
+                    }
                 } else if status.code() == Some(EXIT_EVICTED) {
                     log::warn!("node {id} does not belong to the cluster; it is not started again");
                     node.restart_at = None;
@@ -118,8 +130,17 @@ pub fn supervise(
     result
 }
 
+fn has_free_ports(config_file: &Path, id: u64) -> bool {
+    let Ok(config) = ClusterConfig::load(config_file) else { return false };
+    config.node(id).is_ok_and(|node| {
+        let is_free = |port| std::net::TcpListener::bind((config.bind_ip(node), port)).is_ok();
+        [node.rpc_port, node.redis_port, node.admin_port].into_iter().all(is_free)
+    })
+}
+
 struct Supervised {
     id: u64,
+    starts: u64,
     /// Closing it stops the node.
     lifeline: Option<std::process::ChildStdin>,
     pid: Option<u32>,
@@ -132,6 +153,7 @@ impl Supervised {
     fn new(id: u64) -> Self {
         Self {
             id,
+            starts: 0,
             lifeline: None,
             pid: None,
             started: Instant::now(),
@@ -145,6 +167,7 @@ impl Supervised {
         let mut child: Child = command.spawn().map_err(|source| SupervisorError::Start { id, source })?;
         self.lifeline = child.stdin.take();
         self.pid = Some(child.id());
+        self.starts += 1;
         (self.started, self.restart_at) = (Instant::now(), None);
         let events = events.clone();
         let watch = move || {

@@ -8,10 +8,19 @@
 //! Whoever adds to what is replicated raises [`LEVEL`], gives the feature a constant here, and asks for it where it is used.
 
 /// What this release can do.
-pub const LEVEL: u32 = 2;
+pub const LEVEL: u32 = 3;
 
 /// The level of clusters that were founded by releases without levels, and of new ones until their members have found each other.
 pub const LEVEL_FIRST: u32 = 1;
 
 /// From this level on a log entry may carry the number under which its request is traced through the cluster.
 pub const TRACED_ENTRIES: u32 = 2;
+
+/// From this level on the store remembers the versions of removed keys, for `WATCH`.
+pub const REMOVED_VERSIONS: u32 = 3;
+
+/// From this level on log time may differ from Unix time by a replicated skew.
+pub const CLOCK_SKEW: u32 = 3;
+
+/// From this level on a full session table keeps the sessions whose clients may still retry.
+pub const RETAINED_SESSIONS: u32 = 3;

@@ -19,6 +19,7 @@
 //! - [`backup`]: backups as files, and new clusters made from them;
 //! - [`clerk`]: the cluster's own client, exactly once across failovers;
 //! - [`operator`]: the operator's client: who the members are, and changes of that;
+//! - [`status`]: the client of a node's admin port;
 //! - [`cluster`]: the supervisor that runs a process per node.
 
 #![forbid(unsafe_code)]
@@ -38,6 +39,7 @@ pub mod node;
 pub mod operator;
 pub mod resp;
 pub mod session;
+pub mod status;
 pub mod store;
 
 /// The message of an error for people, with its causes. Most errors of this workspace already say what caused them; a

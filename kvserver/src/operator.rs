@@ -11,8 +11,7 @@ use squall_rpc::proto::kv::{MembersRequest, MembersResponse};
 use squall_rpc::tls::Tls;
 use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, RpcError, proto};
 
-use crate::config::{ClusterConfig, NodeConfig};
-use crate::node::{address_from_wire, address_to_wire};
+use crate::config::{ClusterConfig, MemberAddress, NodeConfig};
 
 /// The pause before all nodes are asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -109,7 +108,7 @@ pub struct MemberInfo {
 
 /// A client for operators.
 pub struct Operator {
-    nodes: BTreeMap<u64, NodeConfig>,
+    nodes: BTreeMap<u64, MemberAddress>,
     clients: BTreeMap<u64, Client>,
     local: LocalIdentity,
     tls: Option<Tls>,
@@ -122,7 +121,7 @@ impl Operator {
     pub fn new(config: &ClusterConfig, timeout: Duration) -> Self {
         let cluster_id = config.settings.handshake_id();
         let local = LocalIdentity { cluster_id, node_id: 0, feature_level: 0 };
-        let nodes = config.nodes.iter().map(|node| (node.id, node.clone())).collect();
+        let nodes = config.nodes.iter().map(|node| (node.id, config.address(node))).collect();
         Self { nodes, clients: BTreeMap::new(), local, tls: config.settings.tls.clone(), timeout }
     }
 
@@ -167,8 +166,25 @@ impl Operator {
     /// # Blocking
     /// Until the cluster has agreed, or the timeout.
     pub fn add(&mut self, node: &NodeConfig) -> Result<Vec<MemberInfo>, OperatorError> {
-        let address = Some(address_to_wire(node));
-        self.nodes.insert(node.id, node.clone());
+        let known = self.nodes.get(&node.id).filter(|known| known.node.ip == node.ip);
+        self.add_named(node, known.and_then(|known| known.name.clone()))
+    }
+
+    /// Adds a node as a learner. If it has a host name, the members reach it by that.
+    ///
+    /// # Errors
+    /// [`OperatorError`].
+    ///
+    /// # Blocking
+    /// Until the cluster has agreed, or the timeout.
+    pub fn add_named(
+        &mut self,
+        node: &NodeConfig,
+        name: Option<String>,
+    ) -> Result<Vec<MemberInfo>, OperatorError> {
+        let member = MemberAddress { node: node.clone(), name };
+        let address = Some(member.to_wire());
+        self.nodes.insert(node.id, member);
         // If it does not run yet, the first disk that is heard under its id will be taken for its own.
         let asked = self.ask(node.id, &MembersRequest::default(), JOIN_TIMEOUT);
         let incarnation = asked.map_or(0, |response| response.incarnation);
@@ -384,7 +400,7 @@ impl Operator {
                 backoff_max: Duration::from_millis(200),
                 ..ClientConfig::default()
             };
-            self.clients.insert(id, Client::new(node.rpc_address(), rpc, self.local)?);
+            self.clients.insert(id, Client::to(node.rpc_endpoint(), rpc, self.local)?);
         }
         let answer = self.clients[&id].call(method, proto::encode(request), timeout, 0)?;
         proto::decode(answer).map_err(RpcError::Remote)
@@ -392,9 +408,14 @@ impl Operator {
 
     /// Members that the configuration file does not know.
     fn learn(&mut self, response: &MembersResponse) {
-        for info in infos(response) {
-            if let (Some(node), None) = (info.node, self.clients.get(&info.id)) {
-                self.nodes.insert(info.id, node);
+        for member in &response.members {
+            let id = member.node_id;
+            let address = member.address.as_ref().and_then(|address| MemberAddress::from_wire(id, address));
+            if let Some(address) = address
+                && self.nodes.insert(id, address.clone()) != Some(address)
+            {
+                // The node has moved.
+                self.clients.remove(&id);
             }
         }
     }
@@ -416,7 +437,11 @@ fn infos(response: &MembersResponse) -> Vec<MemberInfo> {
         part: member.part.clone(),
         leads: member.node_id == response.leader_id,
         incarnation: member.incarnation,
-        node: member.address.as_ref().and_then(|address| address_from_wire(member.node_id, address)),
+        node: member
+            .address
+            .as_ref()
+            .and_then(|address| MemberAddress::from_wire(member.node_id, address))
+            .map(|address| address.node),
         matched: member.matched,
         recently_active: member.recently_active,
     };

@@ -15,6 +15,10 @@
 //! in log time, the least recently active session is forgotten. A request numbered 1 cannot be told from the
 //! first of a new session then, so a client that must be exact even past that opens its session with an empty
 //! batch as request 1: that is harmless to repeat, and every later request of a forgotten session is refused.
+//!
+//! From feature level 3 on a session stays beyond the bounds while its client may still retry: for
+//! a quarter of the idle time, and up to 64 times the number. If the replies take too much memory
+//! then, the oldest long ones go and their sessions stay.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -37,7 +41,12 @@ const STALE_TURNS_MAX: usize = 1024;
 /// So much is kept of one request's replies; beyond, it is kept only that there were some. A burst of reads beside one write could make any number
 /// of bytes otherwise, on every replica, and push out all other sessions.
 const KEPT_BYTES_MAX: u64 = 4 << 20;
-const NOT_KEPT: Reply = Reply::Error(Cow::Borrowed(
+/// Recent sessions may exceed [`SessionLimits::sessions_max`] by this factor.
+const RECENT_SESSIONS_FACTOR: usize = 64;
+/// Replies up to this size stay as long as their session.
+const SHORT_REPLY_BYTES_MAX: u64 = 1024;
+
+pub(crate) const NOT_KEPT: Reply = Reply::Error(Cow::Borrowed(
     "ERR the command was executed, but its reply was lost on the way and is too long to have been kept",
 ));
 
@@ -121,6 +130,9 @@ pub struct Sessions {
     /// Invariants: the latest turn of each client of `by_client` is here; the first is not stale.
     turns: VecDeque<(u64, u128)>,
     next_turn: u64,
+    retains_recent: bool,
+    /// No session before this turn has long replies. Saves time only, so snapshots lack it.
+    shortened_to: u64,
     /// Invariant: the sum of the sessions' reply bytes.
     reply_bytes: u64,
 }
@@ -128,7 +140,15 @@ pub struct Sessions {
 impl Sessions {
     /// An empty table.
     pub fn new(limits: SessionLimits) -> Self {
-        Self { limits, by_client: BTreeMap::new(), turns: VecDeque::new(), next_turn: 0, reply_bytes: 0 }
+        Self {
+            limits,
+            by_client: BTreeMap::new(),
+            turns: VecDeque::new(),
+            next_turn: 0,
+            retains_recent: false,
+            shortened_to: 0,
+            reply_bytes: 0,
+        }
     }
 
     /// How many sessions are remembered.
@@ -176,8 +196,44 @@ impl Sessions {
         self.put(client_id, seq, now_ms, Arc::new(replies.iter().map(keep).collect()));
         while self.len() > 1
             && (self.len() > self.limits.sessions_max || self.reply_bytes > self.limits.reply_bytes_max)
+            && !self.retains_oldest(now_ms)
         {
             self.forget_oldest();
+        }
+        if self.reply_bytes > self.limits.reply_bytes_max {
+            self.drop_long_replies();
+        }
+    }
+
+    /// Keeps recent sessions beyond the bounds from here on.
+    pub(crate) fn retain_recent(&mut self) {
+        self.retains_recent = true;
+    }
+
+    fn retains_oldest(&self, now_ms: u64) -> bool {
+        let is_recent = |(_, client_id): &(u64, u128)| {
+            now_ms.saturating_sub(self.by_client[client_id].last_active_ms) < self.limits.idle_ms_max / 4
+        };
+        self.retains_recent
+            && self.len() <= self.limits.sessions_max.saturating_mul(RECENT_SESSIONS_FACTOR)
+            && self.turns.front().is_some_and(is_recent)
+    }
+
+    /// Drops long replies, oldest first, until the rest fits. Those of the latest request stay.
+    fn drop_long_replies(&mut self) {
+        let first = self.turns.partition_point(|(turn, _)| *turn < self.shortened_to);
+        for (turn, client_id) in self.turns.range(first..self.turns.len() - 1) {
+            if self.reply_bytes <= self.limits.reply_bytes_max {
+                return;
+            }
+            self.shortened_to = *turn;
+            if let Some(session) = self.by_client.get_mut(client_id)
+                && session.turn == *turn
+                && session.reply_bytes > SHORT_REPLY_BYTES_MAX
+            {
+                self.reply_bytes -= std::mem::take(&mut session.reply_bytes);
+                session.replies = Arc::default();
+            }
         }
     }
 

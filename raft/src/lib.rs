@@ -19,4 +19,5 @@ mod spawn;
 pub mod wal;
 
 pub use error::RaftError;
+pub use spawn::offload_if;
 pub(crate) use spawn::{JoinHandle, spawn};

@@ -4,7 +4,7 @@
 //! somebody wants to say something, by an activity of its own that then reads the answers until the
 //! connection ends; there is nothing to keep running for a peer that nobody talks to.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::config::{ClientConfig, TIMEOUT_CEILING};
+use crate::endpoint::Endpoint;
 use crate::error::{CloseReason, RpcError, Status};
 use crate::frame::{FrameReader, HEADER_BYTES, Header, Kind};
 use crate::handshake::{self, LocalIdentity, Opening, Refusal};
@@ -34,7 +35,8 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Shared {
-    addr: SocketAddr,
+    /// Never empty. The next connection tries the first; one that fails moves to the end.
+    endpoints: Mutex<VecDeque<Endpoint>>,
     config: ClientConfig,
     local: LocalIdentity,
     slots: Box<[Slot]>,
@@ -77,20 +79,37 @@ impl Client {
     /// # Errors
     /// [`RpcError::BadConfig`].
     pub fn new(addr: SocketAddr, config: ClientConfig, local: LocalIdentity) -> Result<Client, RpcError> {
+        Client::to(Endpoint::Address(addr), config, local)
+    }
+
+    /// Makes a client of the peer at `endpoint`. Nothing is resolved or connected yet.
+    ///
+    /// # Errors
+    /// [`RpcError::BadConfig`].
+    pub fn to(endpoint: Endpoint, config: ClientConfig, local: LocalIdentity) -> Result<Client, RpcError> {
         config.validate()?;
+        let endpoints = Mutex::new(VecDeque::from([endpoint]));
         let slots = (0..config.connections)
             .map(|_| {
                 let state = SlotState { phase: Phase::Idle, failures: 0, running: Vec::new() };
                 Slot { state: Mutex::new(state), changed: Condvar::new() }
             })
             .collect();
-        let shared = Arc::new(Shared { addr, config, local, slots, turn: AtomicUsize::new(0) });
+        let shared = Arc::new(Shared { endpoints, config, local, slots, turn: AtomicUsize::new(0) });
         Ok(Client { shared })
     }
 
-    /// The peer's address.
+    /// The peer's address. For a name, the unspecified address with the port.
     pub fn addr(&self) -> SocketAddr {
-        self.shared.addr
+        self.shared.endpoint().unresolved()
+    }
+
+    /// Sets the places that new connections try, in turn until one works. Connections that exist
+    /// stay. An empty list has no effect.
+    pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
+        if !endpoints.is_empty() {
+            *self.shared.endpoints() = endpoints.into();
+        }
     }
 
     /// What happened so far.
@@ -221,6 +240,28 @@ const WANTED_INTERVAL: Duration = Duration::from_millis(50);
 const NOTIFICATION_SLOT: usize = 0;
 
 impl Shared {
+    fn endpoints(&self) -> MutexGuard<'_, VecDeque<Endpoint>> {
+        self.endpoints.lock().expect("nothing panics while it holds the endpoints")
+    }
+
+    fn endpoint(&self) -> Endpoint {
+        self.endpoints()[0].clone()
+    }
+
+    /// Connects to the first address of an endpoint that accepts.
+    fn dial(&self, endpoint: &Endpoint) -> Result<(TcpStream, SocketAddr), End> {
+        let mut kind = std::io::ErrorKind::NotFound;
+        let unresolved =
+            |error: std::io::Error| End { reason: CloseReason::Io(kind), words: error.to_string() };
+        for addr in endpoint.resolve().map_err(unresolved)? {
+            match TcpStream::connect_timeout(&addr, self.config.connect_timeout) {
+                Ok(stream) => return Ok((stream, addr)),
+                Err(error) => kind = error.kind(),
+            }
+        }
+        Err(CloseReason::Io(kind).into())
+    }
+
     fn slot_for_calls(&self) -> usize {
         match self.slots.len() {
             1 => 0,
@@ -295,7 +336,14 @@ impl Shared {
     /// A connection's activity: connects, reads until the end, cleans up.
     fn run(&self, index: usize, connection: &Arc<Connection>) {
         let began = Instant::now();
-        let end = self.converse(connection);
+        let endpoint = self.endpoint();
+        let end = self.converse(connection, &endpoint);
+        if !connection.was_opened() {
+            let mut endpoints = self.endpoints();
+            if endpoints[0] == endpoint {
+                endpoints.rotate_left(1);
+            }
+        }
         let reason = connection.link.close_reason().unwrap_or(end.reason);
         self.config.metrics.count_closed(reason);
 
@@ -317,14 +365,14 @@ impl Shared {
         }
         let failures = state.failures;
         drop(state);
-        self.log_end(reason, &end.words, failures);
+        Self::log_end(&endpoint, reason, &end.words, failures);
         connection.end(reason);
 
         slot.lock().running.retain(|running| !Arc::ptr_eq(running, connection));
         slot.changed.notify_all();
     }
 
-    fn log_end(&self, reason: CloseReason, words: &str, failures: u32) {
+    fn log_end(endpoint: &Endpoint, reason: CloseReason, words: &str, failures: u32) {
         let level = match reason {
             CloseReason::Local => log::Level::Debug,
             _ if reason.is_misbehaviour() => log::Level::Warn,
@@ -335,7 +383,7 @@ impl Shared {
         };
         // The words are the peer's; escaped, they cannot pose as lines of this log.
         let (colon, words) = (if words.is_empty() { "" } else { ": " }, words.escape_debug());
-        log::log!(level, "rpc: connection to {} ended: {reason}{colon}{words}", self.addr);
+        log::log!(level, "rpc: connection to {endpoint} ended: {reason}{colon}{words}");
     }
 
     /// The pause after the `failures`-th failure in a row.
@@ -350,8 +398,8 @@ impl Shared {
     }
 
     /// Connects, introduces itself, reads answers; returns why it ended.
-    fn converse(&self, connection: &Arc<Connection>) -> End {
-        let (mut reader, heartbeat_interval) = match self.connect(connection) {
+    fn converse(&self, connection: &Arc<Connection>, endpoint: &Endpoint) -> End {
+        let (mut reader, heartbeat_interval) = match self.connect(connection, endpoint) {
             Ok(opened) => opened,
             Err(end) => return end,
         };
@@ -371,20 +419,28 @@ impl Shared {
         reason.into()
     }
 
-    fn connect(&self, connection: &Connection) -> Result<(FrameReader<TimedStream>, Duration), End> {
+    fn connect(
+        &self,
+        connection: &Connection,
+        endpoint: &Endpoint,
+    ) -> Result<(FrameReader<TimedStream>, Duration), End> {
         let config = &self.config;
         let io_reason = |error: std::io::Error| CloseReason::Io(error.kind());
-        let stream = TcpStream::connect_timeout(&self.addr, config.connect_timeout).map_err(io_reason)?;
+        let (stream, addr) = self.dial(endpoint)?;
         // Connecting to a local port on which nobody listens can pick that very port as the local end and so
         // succeed, with itself; the port would then be in use when the real peer starts.
-        if stream.local_addr().map_err(io_reason)? == self.addr {
+        if stream.local_addr().map_err(io_reason)? == addr {
             return Err(CloseReason::Io(std::io::ErrorKind::ConnectionRefused).into());
         }
         let stream = TimedStream::new(stream, config.idle_timeout, config.write_stall_timeout)?;
         connection.link.attach(stream.clone());
 
         let deadline = Instant::now() + config.handshake_timeout;
-        stream.connect(config.tls.as_ref(), self.addr.ip(), deadline)?;
+        let tls = config.tls.clone().map(|tls| match endpoint {
+            Endpoint::Name(name, _) => tls.with_name(addr.ip(), name),
+            Endpoint::Address(_) => tls,
+        });
+        stream.connect(tls.as_ref(), addr.ip(), deadline)?;
         handshake::send_hello(&stream, &self.local, config.idle_timeout)?;
         let mut reader = FrameReader::new(stream.clone(), config.body_bytes_max);
         let hello = match handshake::receive_opening(&mut reader, deadline, config.body_bytes_max)? {
@@ -393,15 +449,14 @@ impl Shared {
                 return Err(End { reason: CloseReason::Refused(goaway.code()), words: goaway.message });
             }
         };
-        let judged = handshake::judge(&self.local, &hello, self.addr).and_then(|peer| {
-            match self.config.expected_node_id {
+        let judged =
+            handshake::judge(&self.local, &hello, addr).and_then(|peer| match self.config.expected_node_id {
                 Some(expected) if expected != peer.node_id => Err(Refusal::new(
                     Code::WrongNode,
                     format!("node {expected} was expected, not {}", peer.node_id),
                 )),
                 _ => Ok(()),
-            }
-        });
+            });
         if let Err(refusal) = judged {
             handshake::send_goaway(&stream, &refusal)?;
             return Err(End { reason: CloseReason::PeerRefused(refusal.code), words: refusal.message });
@@ -422,7 +477,7 @@ impl Shared {
             let answer = match header.kind {
                 Kind::Heartbeat => continue,
                 Kind::Goaway => {
-                    log::debug!("rpc: {} is going away", self.addr);
+                    log::debug!("rpc: {} is going away", self.endpoint());
                     connection.go_away();
                     continue;
                 }

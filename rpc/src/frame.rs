@@ -52,6 +52,19 @@ const READ_BYTES: usize = 16 * 1024;
 /// The first step in which memory for a long body grows; then it doubles with what has arrived.
 const BODY_STEP_BYTES: usize = 64 * 1024;
 
+/// Other fibers run after each slice of a long body.
+const SLICE_BYTES: usize = 2 << 20;
+
+fn body_crc(body: &[u8]) -> u32 {
+    if body.len() <= SLICE_BYTES {
+        return crc32c::crc32c(body);
+    }
+    body.chunks(SLICE_BYTES).fold(0, |crc, slice| {
+        std::thread::yield_now();
+        crc32c::crc32c_append(crc, slice)
+    })
+}
+
 /// What a frame is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
@@ -119,7 +132,7 @@ impl Header {
             deadline_ms: 0,
             trace_id: 0,
             body_bytes: u32::try_from(body.len()).expect("body_bytes_max is below 4 GiB"),
-            body_crc: crc32c::crc32c(body),
+            body_crc: body_crc(body),
         }
     }
 
@@ -253,7 +266,7 @@ impl<R: Read> FrameReader<R> {
         let expected = header.body_bytes as usize;
         let body =
             if expected <= READ_BYTES { self.read_short(expected)? } else { self.read_long(expected)? };
-        let computed = crc32c::crc32c(&body);
+        let computed = body_crc(&body);
         if computed != header.body_crc {
             return Err(CloseReason::CorruptBody { computed, announced: header.body_crc });
         }
@@ -280,10 +293,14 @@ impl<R: Read> FrameReader<R> {
         let mut got = buffered;
         while got < expected {
             if got == body.len() {
-                let step = got.max(BODY_STEP_BYTES).min(expected - got);
-                // Exactly, so that a body that is kept long does not keep the slack of amortised growth.
-                body.reserve_exact(step);
-                body.resize(got + step, 0);
+                if got == body.capacity() {
+                    // Exactly, so that a body that is kept long does not keep the slack of amortised growth.
+                    body.reserve_exact(got.max(BODY_STEP_BYTES).min(expected - got));
+                }
+                body.resize(body.capacity().min(expected).min(got + SLICE_BYTES), 0);
+                if got >= SLICE_BYTES {
+                    std::thread::yield_now();
+                }
             }
             match read_some(&mut self.source, &mut body[got..])? {
                 0 => return Err(CloseReason::Truncated { got, expected }),

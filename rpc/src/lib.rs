@@ -44,6 +44,7 @@
 
 mod client;
 mod config;
+mod endpoint;
 mod error;
 pub mod frame;
 mod handshake;
@@ -58,6 +59,7 @@ pub mod tls;
 
 pub use client::Client;
 pub use config::{BODY_BYTES_MAX_DEFAULT, ClientConfig, ServerConfig};
+pub use endpoint::Endpoint;
 pub use error::{CloseReason, RpcError, Status, StatusCode};
 pub use handshake::{LocalIdentity, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, PeerIdentity};
 pub use method::Method;

@@ -3,6 +3,7 @@
 //! Owns the certificates and the encryption of a byte stream; knows nothing of frames. The one thing that blocks is the socket: nobody waits for
 //! the peer while he holds the encryption's state, so a connection is read and written at the same time as without it.
 
+use std::collections::BTreeMap;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{IpAddr, Shutdown, TcpStream};
 use std::path::{Path, PathBuf};
@@ -55,6 +56,7 @@ pub struct Tls {
     for_members: Arc<ServerConfig>,
     for_anybody: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    names: BTreeMap<IpAddr, String>,
 }
 
 impl std::fmt::Debug for Tls {
@@ -123,7 +125,15 @@ impl Tls {
             for_members: Arc::new(for_members),
             for_anybody: Arc::new(for_anybody),
             client: Arc::new(client),
+            names: BTreeMap::new(),
         })
+    }
+
+    /// Expects the server at `ip` to have a certificate for `name`, not for its address.
+    #[must_use]
+    pub fn with_name(mut self, ip: IpAddr, name: &str) -> Tls {
+        self.names.insert(ip, name.to_owned());
+        self
     }
 }
 
@@ -203,7 +213,10 @@ impl Stream {
     /// # Blocking
     /// As [`Stream::accept`].
     pub fn connect(&self, tls: &Tls, peer: IpAddr, deadline: Instant) -> io::Result<()> {
-        let name = ServerName::IpAddress(peer.into());
+        let name = match tls.names.get(&peer) {
+            Some(name) => ServerName::try_from(name.clone()).map_err(io::Error::other)?,
+            None => ServerName::IpAddress(peer.into()),
+        };
         let connection = ClientConnection::new(Arc::clone(&tls.client), name).map_err(io::Error::other)?;
         self.agree(connection.into(), deadline)
     }

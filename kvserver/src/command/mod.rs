@@ -6,6 +6,7 @@
 //! deterministic function: the store before it, the [`Context`] and the arguments decide the reply and the
 //! store after it, on every replica alike. The texts of errors are those of Redis 7.
 
+mod cost;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -17,7 +18,9 @@ use bytes::Bytes;
 use crate::resp::{Limits, Refusal, Reply};
 use crate::store::Store;
 
+pub(crate) use cost::{LONG_COST, are_large, cost, is_large_message, size_cost};
 pub use read::{Range, Read};
+pub(crate) use transaction::absent_since;
 pub use transaction::transaction;
 pub use write::Write;
 
@@ -121,6 +124,11 @@ impl Spec {
             Keys::All => (1, -1, 1),
             Keys::EveryOther => (1, -1, 2),
         }
+    }
+
+    /// Whether it reads keys that its arguments do not name.
+    pub(crate) fn reads_all_keys(&self) -> bool {
+        self.keys == Keys::None && self.kind() == Kind::Read && self.name != "revision"
     }
 
     fn is_key(&self, argument: usize) -> bool {

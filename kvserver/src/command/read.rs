@@ -31,7 +31,7 @@ pub struct Range<'a> {
     from: Bound<&'a [u8]>,
     /// The last key, or the first if `reverse`.
     to: RangeEnd<'a>,
-    limit: usize,
+    pub(super) limit: usize,
     reverse: bool,
     with_values: bool,
     with_versions: bool,
@@ -122,7 +122,7 @@ impl Read<'_> {
             Read::TimeToLive(key, unit) => {
                 expiry(store, key, now_ms, unit, |expires_at_ms| expires_at_ms.saturating_sub(now_ms))
             }
-            Read::ExpireTime(key, unit) => expiry(store, key, now_ms, unit, |expires_at_ms| expires_at_ms),
+            Read::ExpireTime(key, unit) => expiry(store, key, now_ms, unit, |at_ms| store.to_unix_ms(at_ms)),
             Read::Scan { cursor, count, pattern, strings } => {
                 let mut page = store.scan(cursor, count, pattern, now_ms);
                 if !strings {

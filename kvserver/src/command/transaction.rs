@@ -7,6 +7,9 @@
 //! `guards` is how many keys with versions follow. If one of the keys does not have its version (0: does not exist), nothing is executed and the
 //! reply is nil. Then come the commands, each after the number of its arguments, its name among them; the reply is the array of
 //! theirs. The front end makes one of what a client queues between `MULTI` and `EXEC`.
+//!
+//! A guard made by `absent_since` names a revision: the absent keys after it must not have existed
+//! since then. To a node below feature level 3 it is the guard of an absent key, which holds.
 
 use bytes::Bytes;
 
@@ -29,10 +32,17 @@ pub fn transaction(guards: &[(Bytes, u64)], commands: Vec<Vec<Bytes>>) -> Vec<By
     arguments
 }
 
+const ABSENT_SINCE: &[u8] = b"\0squall\0absent-since\0";
+
+/// Makes the guard that says at which revision the following keys were seen absent.
+pub(crate) fn absent_since(revision: u64) -> (Bytes, u64) {
+    ([ABSENT_SINCE, &revision.to_le_bytes()].concat().into(), 0)
+}
+
 /// A parsed transaction.
 pub(super) struct Transaction<'a> {
     guards: Vec<(&'a Bytes, u64)>,
-    commands: Vec<&'a [Bytes]>,
+    pub commands: Vec<&'a [Bytes]>,
 }
 
 pub(super) fn parse(arguments: &[Bytes]) -> Result<Transaction<'_>, Reply> {
@@ -70,8 +80,16 @@ impl Transaction<'_> {
     }
 
     pub fn run(&self, store: &mut Store, context: &Context) -> Reply {
+        let mut since = u64::MAX;
         let holds = |(key, version): &(&Bytes, u64)| {
-            store.get(key, context.now_ms).map_or(0, Record::version) == *version
+            if let Some(Ok(revision)) = key.strip_prefix(ABSENT_SINCE).map(<[u8; 8]>::try_from) {
+                since = u64::from_le_bytes(revision);
+                return store.get(key, context.now_ms).map_or(0, Record::version) == *version;
+            }
+            match store.get(key, context.now_ms) {
+                Some(record) => record.version() == *version,
+                None => *version == 0 && !store.may_have_existed_after(key, since),
+            }
         };
         if !self.guards.iter().all(holds) && !planted(Mistake::GuardsIgnored) {
             return Reply::Nil;

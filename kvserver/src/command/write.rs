@@ -148,10 +148,10 @@ pub enum Write<'a> {
 }
 
 impl Deadline {
-    /// The time in milliseconds since the Unix epoch, which may lie before it.
-    fn resolve(&self, now_ms: u64) -> Result<i64, Reply> {
+    /// Returns the time in milliseconds of log time, which may be negative.
+    fn resolve(&self, store: &Store, now_ms: u64) -> Result<i64, Reply> {
         if !self.relative {
-            return Ok(self.amount_ms);
+            return Ok(self.amount_ms.saturating_add(store.skew_ms()));
         }
         i64::try_from(now_ms)
             .ok()
@@ -162,12 +162,12 @@ impl Deadline {
 
 impl SetExpiry {
     /// When the key will expire, which has been `current` so far.
-    fn resolve(&self, current: Option<&Record>, now_ms: u64) -> Result<Option<u64>, Reply> {
+    fn resolve(&self, store: &Store, current: Option<&Record>, now_ms: u64) -> Result<Option<u64>, Reply> {
         Ok(match self {
             SetExpiry::Clear => None,
             SetExpiry::Keep => current.and_then(Record::expires_at_ms),
             // A time before the epoch is as past as the epoch itself.
-            SetExpiry::At(deadline) => Some(deadline.resolve(now_ms)?.max(0) as u64),
+            SetExpiry::At(deadline) => Some(deadline.resolve(store, now_ms)?.max(0) as u64),
         })
     }
 }
@@ -207,7 +207,7 @@ impl Write<'_> {
                     SetReply::Version if holds => Reply::Integer((store.revision() + 1) as i64),
                     SetReply::Version => Reply::Nil,
                 };
-                let expires_at_ms = match expiry.resolve(current, now_ms) {
+                let expires_at_ms = match expiry.resolve(store, current, now_ms) {
                     Ok(expires_at_ms) => expires_at_ms,
                     Err(error) => return error,
                 };
@@ -266,7 +266,7 @@ impl Write<'_> {
                         Reply::Integer(current.version() as i64),
                     ]),
                 };
-                let expires_at_ms = match expiry.resolve(Some(current), now_ms) {
+                let expires_at_ms = match expiry.resolve(store, Some(current), now_ms) {
                     Ok(expires_at_ms) => expires_at_ms,
                     Err(error) => return error,
                 };
@@ -297,7 +297,7 @@ impl Write<'_> {
                 Reply::Integer(removed.count() as i64)
             }
             Write::Expire(key, deadline, condition) => {
-                let at_ms = match deadline.resolve(now_ms) {
+                let at_ms = match deadline.resolve(store, now_ms) {
                     Ok(at_ms) => at_ms,
                     Err(error) => return error,
                 };

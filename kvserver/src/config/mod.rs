@@ -8,23 +8,29 @@
 //! in `.toml`. The settings have the same names in both; [`ClusterConfig::write_default`] writes each with
 //! its explanation.
 
+mod address;
+mod identity;
 mod password;
 mod raw;
 mod write;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io;
+use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
+use squall_raft::core::Membership;
+use squall_rpc::Endpoint;
 use squall_rpc::tls::Tls;
 
 use crate::features;
 use crate::resp::Limits;
+use crate::session::SessionLimits;
 use crate::store::hash;
 
+pub(crate) use address::MemberAddress;
+use address::{UNRESOLVED, is_host_name};
 pub use password::Password;
 use raw::{Malformed, RawSetting};
 
@@ -100,7 +106,8 @@ impl<T: fmt::Display> fmt::Display for Shown<'_, T> {
 pub struct NodeConfig {
     /// The node's id, from 1. Node 1 is `node0` in the file.
     pub id: u64,
-    /// Where the others and the clients reach it.
+    /// Where the others and the clients reach it. For a node with a name, what the name resolved to
+    /// when the file was read, or the unspecified address.
     pub ip: IpAddr,
     /// The port for the other nodes and for clerks.
     pub rpc_port: u16,
@@ -111,20 +118,6 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// The node's addresses as its cluster remembers them: `IP RPC-PORT REDIS-PORT ADMIN-PORT`.
-    pub(crate) fn to_member_address(&self) -> Bytes {
-        let Self { ip, rpc_port, redis_port, admin_port, .. } = self;
-        format!("{ip} {rpc_port} {redis_port} {admin_port}").into()
-    }
-
-    /// What [`to_member_address`](Self::to_member_address) wrote.
-    pub(crate) fn from_member_address(id: u64, address: &[u8]) -> Option<Self> {
-        let mut parts = std::str::from_utf8(address).ok()?.split(' ');
-        let ip = parts.next()?.parse().ok()?;
-        let mut port = || parts.next()?.parse().ok();
-        Some(Self { id, ip, rpc_port: port()?, redis_port: port()?, admin_port: port()? })
-    }
-
     /// Where the other nodes and clerks reach it.
     pub fn rpc_address(&self) -> SocketAddr {
         SocketAddr::new(self.ip, self.rpc_port)
@@ -147,7 +140,7 @@ pub struct Settings {
     /// Tells this cluster from any other. Part of everything on disk and of every handshake. It also keys the
     /// hash of the store, so the whole of it should not be shown to clients.
     pub cluster_id: u128,
-    /// The file does not name an id: it was made of the nodes' addresses, and changes with them.
+    /// The file does not name an id: it was made of the nodes' addresses at the founding.
     pub cluster_id_is_derived: bool,
     /// What clients must authenticate with, if anything. Without it only this machine may connect.
     pub password: Option<Password>,
@@ -186,6 +179,18 @@ pub struct Settings {
     pub slowlog_entries_max: u64,
     /// Features of higher levels are not used.
     pub feature_level_max: u64,
+    /// A Redis client that sends nothing for this long is disconnected; 0 for never.
+    pub timeout_seconds: u64,
+    /// After this much silence TCP probes a Redis client's host; 0 for never.
+    pub tcp_keepalive_seconds: u64,
+    /// The pause between two passes that verify a node's files; 0 for none.
+    pub scrub_interval_ms: u64,
+    /// The names of the nodes that have one in place of an address, by id.
+    pub host_names: BTreeMap<u64, String>,
+    /// Further names that the admin port answers to.
+    pub admin_hosts: Vec<String>,
+    /// The bounds of the session table. No file sets them: they must be equal on all nodes.
+    pub sessions: SessionLimits,
 }
 
 impl Settings {
@@ -234,6 +239,12 @@ impl Settings {
             slowlog_threshold_us: 0,
             slowlog_entries_max: 0,
             feature_level_max: 0,
+            timeout_seconds: 0,
+            tcp_keepalive_seconds: 0,
+            scrub_interval_ms: 0,
+            host_names: BTreeMap::new(),
+            admin_hosts: Vec::new(),
+            sessions: SessionLimits::DEFAULT,
         };
         for number in NUMBERS {
             *(number.field)(&mut settings) = number.default;
@@ -338,6 +349,30 @@ static NUMBERS: &[Number] = &[
         field: |settings| &mut settings.connections_max,
     },
     Number {
+        name: "timeout",
+        default: 0,
+        min: 0,
+        max: 31_536_000,
+        meaning: &["A Redis client that sends nothing for this many seconds is disconnected; 0 for never."],
+        field: |settings| &mut settings.timeout_seconds,
+    },
+    Number {
+        name: "tcp_keepalive",
+        default: 300,
+        min: 0,
+        max: 32_767,
+        meaning: &["Seconds of silence after which TCP probes a Redis client's host; 0 for never."],
+        field: |settings| &mut settings.tcp_keepalive_seconds,
+    },
+    Number {
+        name: "scrub_interval_ms",
+        default: 3_600_000,
+        min: 0,
+        max: 31_536_000_000,
+        meaning: &["The pause between two passes that verify a node's files at 16 MiB/s; 0 for none."],
+        field: |settings| &mut settings.scrub_interval_ms,
+    },
+    Number {
         name: "output_bytes_max",
         default: 64 * MIB,
         min: 64 * KIB,
@@ -416,9 +451,11 @@ impl ClusterConfig {
     /// # Blocking
     /// On the file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path)
+        let mut bytes = Vec::new();
+        std::fs::File::open(path)
+            .and_then(|file| file.take(raw::FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
             .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        Self::parse(path, &text)
+        Ok(Self::check(path, &bytes)?.resolved())
     }
 
     /// Checks the text of the file `path`, whose name tells its form.
@@ -427,9 +464,45 @@ impl ClusterConfig {
     /// [`ConfigError::Invalid`] with the place and the remedy.
     ///
     /// # Blocking
-    /// On the certificates, if the text names any.
+    /// On the certificates and the resolver, if the text names certificates or hosts.
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
-        let raw = if is_toml(path) { raw::parse_toml(text) } else { raw::parse_lines(text) };
+        Ok(Self::check(path, text.as_bytes())?.resolved())
+    }
+
+    /// Resolves the nodes' names. A name may have no address while its host is down.
+    fn resolved(mut self) -> Self {
+        for node in &mut self.nodes {
+            let Some(name) = self.settings.host_names.get(&node.id) else { continue };
+            let found = Endpoint::Name(name.clone(), node.rpc_port).resolve().unwrap_or_default();
+            node.ip = found.first().map_or(UNRESOLVED, SocketAddr::ip);
+            self.settings.tls = self.settings.tls.take().map(|tls| tls.with_name(node.ip, name));
+        }
+        self
+    }
+
+    pub(crate) fn address(&self, node: &NodeConfig) -> MemberAddress {
+        MemberAddress { node: node.clone(), name: self.settings.host_names.get(&node.id).cloned() }
+    }
+
+    /// Returns the initial members: the same bytes on every node, whatever its resolver says.
+    pub(crate) fn initial_members(&self) -> Membership {
+        Membership::founding(self.nodes.iter().map(|node| {
+            let mut address = self.address(node);
+            if address.name.is_some() {
+                address.node.ip = UNRESOLVED;
+            }
+            (node.id, address.encode())
+        }))
+    }
+
+    /// Checks the content of a file, and resolves no name.
+    pub(crate) fn check(path: &Path, bytes: &[u8]) -> Result<Self, ConfigError> {
+        let raw = raw::decode(bytes).and_then(if is_toml(path) { raw::parse_toml } else { raw::parse_lines });
+        for setting in raw.iter().flatten() {
+            if let Some(warning) = setting.warning {
+                log::warn!("{}:{}: {}: {warning}", path.display(), setting.line, setting.key);
+            }
+        }
         let folder = path.parent().unwrap_or(Path::new(""));
         raw.and_then(|raw| validate(&raw, is_toml(path), folder)).map_err(|malformed| ConfigError::Invalid {
             path: path.to_owned(),
@@ -508,6 +581,7 @@ fn validate(raw: &[RawSetting], is_toml: bool, folder: &Path) -> Result<ClusterC
                         Some(Password::new(&setting.value).ok_or_else(|| malformed(setting, problem))?);
                 }
                 "listen" => settings.listen = Some(parse_ip(setting)?),
+                "admin_hosts" => settings.admin_hosts = parse_names(setting)?,
                 "tls_certificate" => tls_files[0] = Some(setting),
                 "tls_key" => tls_files[1] = Some(setting),
                 "tls_authority" => tls_files[2] = Some(setting),
@@ -551,10 +625,11 @@ fn validate(raw: &[RawSetting], is_toml: bool, folder: &Path) -> Result<ClusterC
     }
 
     settings.tls = load_tls(tls_files, folder)?;
-    let nodes = validate_nodes(&raw_nodes, is_toml)?;
+    let nodes = validate_nodes(&raw_nodes, is_toml, &mut settings.host_names)?;
     settings.cluster_id_is_derived = cluster_id.is_none();
-    settings.cluster_id = cluster_id.unwrap_or_else(|| derived_cluster_id(&nodes));
-    Ok(ClusterConfig { nodes, settings })
+    let mut config = ClusterConfig { nodes, settings };
+    config.settings.cluster_id = cluster_id.unwrap_or_else(|| derived_cluster_id(&config));
+    Ok(config)
 }
 
 /// The certificates, if the file names them. Paths are relative to it.
@@ -573,6 +648,7 @@ fn load_tls(files: [Option<&RawSetting>; TLS_KEYS.len()], folder: &Path) -> Resu
 fn validate_nodes(
     raw_nodes: &BTreeMap<usize, RawNode<'_>>,
     is_toml: bool,
+    host_names: &mut BTreeMap<u64, String>,
 ) -> Result<Vec<NodeConfig>, Malformed> {
     let key = |index: usize, name: &str| match is_toml {
         true => format!("node[{index}].{name}"),
@@ -588,7 +664,7 @@ fn validate_nodes(
         });
     };
     let mut nodes = Vec::new();
-    let mut taken: BTreeMap<SocketAddr, String> = BTreeMap::new();
+    let mut taken: BTreeMap<(String, u16), String> = BTreeMap::new();
     for index in 0..=last {
         let missing = |name: &str| Malformed {
             line: None,
@@ -597,8 +673,16 @@ fn validate_nodes(
         };
         let raw = raw_nodes.get(&index).ok_or_else(|| missing("ip"))?;
         let raw_ip = raw.ip.ok_or_else(|| missing("ip"))?;
-        let ip = parse_ip(raw_ip)?;
-        if ip.is_unspecified() || ip.is_multicast() {
+        let has_name = is_host_name(&raw_ip.value);
+        let (ip, host) = if has_name {
+            host_names.insert(index as u64 + 1, raw_ip.value.to_ascii_lowercase());
+            (UNRESOLVED, raw_ip.value.to_ascii_lowercase())
+        } else {
+            let ip = parse_ip(raw_ip)
+                .map_err(|error| Malformed { problem: error.problem + ", nor a host name", ..error })?;
+            (ip, ip.to_string())
+        };
+        if !has_name && (ip.is_unspecified() || ip.is_multicast()) {
             let problem =
                 "an address at which the others reach the node is needed; `listen` sets what to bind to";
             return Err(malformed(raw_ip, problem));
@@ -622,9 +706,10 @@ fn validate_nodes(
             ("admin_port", raw.admin_port, admin_port),
         ] {
             let owner = key(index, name);
-            if let Some(other) = taken.insert(SocketAddr::new(ip, port), owner.clone()) {
+            if let Some(other) = taken.insert((host.clone(), port), owner.clone()) {
                 let at_fault = given.unwrap_or(raw_port);
-                let problem = format!("{owner} is {port}, and so is {other} at {ip}; give each its own port");
+                let problem =
+                    format!("{owner} is {port}, and so is {other} at {host}; give each its own port");
                 return Err(malformed(at_fault, problem));
             }
         }
@@ -643,7 +728,7 @@ fn unknown_key(setting: &RawSetting, is_toml: bool) -> Malformed {
     };
     let numbers: Vec<&str> = NUMBERS.iter().map(|number| number.name).collect();
     let problem = format!(
-        "unknown; the keys are {node_keys}, cluster_id, password, listen, reads, {}, {}",
+        "unknown; the keys are {node_keys}, cluster_id, password, listen, admin_hosts, reads, {}, {}",
         TLS_KEYS.join(", "),
         numbers.join(", ")
     );
@@ -666,6 +751,14 @@ fn parse_ip(setting: &RawSetting) -> Result<IpAddr, Malformed> {
     value
         .parse()
         .map_err(|_| malformed(setting, format!("`{value}` is not an IP address such as 127.0.0.1 or ::1")))
+}
+
+fn parse_names(setting: &RawSetting) -> Result<Vec<String>, Malformed> {
+    let check = |name: &str| match is_host_name(name) {
+        true => Ok(name.to_owned()),
+        false => Err(malformed(setting, format!("`{name}` is not a host name; separate names by commas"))),
+    };
+    setting.value.split(',').map(str::trim).map(check).collect()
 }
 
 /// Whether leases are used.
@@ -693,8 +786,9 @@ fn parse_cluster_id(setting: &RawSetting) -> Result<u128, Malformed> {
 }
 
 /// The id of a cluster whose file has none: made of the nodes' addresses, so that all nodes find the same.
-fn derived_cluster_id(nodes: &[NodeConfig]) -> u128 {
-    let addresses: Vec<String> = nodes.iter().map(|node| node.rpc_address().to_string()).collect();
+fn derived_cluster_id(config: &ClusterConfig) -> u128 {
+    let addresses: Vec<String> =
+        config.nodes.iter().map(|node| config.address(node).rpc_endpoint().to_string()).collect();
     let text = addresses.join(",");
     let half = |key| u128::from(hash::siphash_1_3(key, 0, text.as_bytes()));
     half(0) << 64 | half(1)

@@ -15,6 +15,8 @@ pub(super) struct RawSetting {
     /// The name without the node.
     pub(super) name: String,
     pub(super) value: String,
+    /// Why the value may not be the intended one.
+    pub(super) warning: Option<&'static str>,
 }
 
 /// What keeps a file from being read at all.
@@ -25,30 +27,75 @@ pub(super) struct Malformed {
     pub(super) problem: String,
 }
 
-/// Reads the form of one `key=value` a line: `node0ip=127.0.0.1`. A `#` at the start of a line, or after a
-/// space, begins a comment.
+/// The largest file.
+pub(super) const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// Returns the text of a file, without a byte order mark.
+pub(super) fn decode(bytes: &[u8]) -> Result<&str, Malformed> {
+    let fault = |line, problem: &str| Malformed { line, key: None, problem: problem.into() };
+    if bytes.len() > FILE_BYTES_MAX {
+        return Err(fault(None, "the file is larger than 1 MiB; name the cluster's configuration file"));
+    }
+    if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..]) {
+        return Err(fault(Some(1), "the file is in UTF-16; save it as UTF-8 (iconv -f UTF-16 -t UTF-8)"));
+    }
+    let text = std::str::from_utf8(bytes).map_err(|error| {
+        let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
+        fault(
+            Some(line),
+            "the line is not UTF-8, perhaps Latin-1; save the file as UTF-8 (iconv -f LATIN1 -t UTF-8)",
+        )
+    })?;
+    Ok(text.trim_start_matches('\u{feff}'))
+}
+
+const BAD_QUOTES: &str = "the value begins with a quote but is no TOML string; close the quote, put only \
+ a comment after it, and use '…' around a value that contains \" or \\";
+const AMBIGUOUS_HASH: &str = "` #` may begin a comment or belong to the value; put the value in quotes";
+const QUOTES_REMOVED: &str = "the quotes are not part of the password; if clients send them, write '\"…\"'";
+const COMMENT_REMOVED: &str = "the text from ` #` on is a comment; if it belongs to the password, use quotes";
+
+/// Takes quotes and comment off what follows a `=`. Returns the value and a warning.
+fn parse_value(key: &str, text: &str) -> Result<(String, Option<&'static str>), &'static str> {
+    // A wrong value of any other key is reported when it is checked.
+    let is_password = key == "password";
+    if text.trim_start().starts_with(['"', '\'']) {
+        let line = format!("value={text}");
+        let table = DeTable::parse(&line).map_err(|_| BAD_QUOTES)?;
+        let value = table.get_ref().values().find_map(|value| value.get_ref().as_str()).ok_or(BAD_QUOTES)?;
+        return Ok((value.to_owned(), is_password.then_some(QUOTES_REMOVED)));
+    }
+    let comment = [" #", "\t#"].iter().filter_map(|mark| text.find(mark)).min();
+    let Some(comment) = comment else { return Ok((text.trim().to_owned(), None)) };
+    if is_password && !text[comment + 2..].starts_with([' ', '\t']) {
+        return Err(AMBIGUOUS_HASH);
+    }
+    Ok((text[..comment].trim().to_owned(), is_password.then_some(COMMENT_REMOVED)))
+}
+
+/// Reads the form of one `key=value` a line: `node0ip=127.0.0.1`. A value in quotes is a TOML
+/// string. Outside quotes a `#` at the start of a line, or after a space, begins a comment.
 pub(super) fn parse_lines(text: &str) -> Result<Vec<RawSetting>, Malformed> {
     let mut settings = Vec::new();
-    for (line, content) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+    for (line, content) in (1..).zip(text.lines()) {
         let content = content.trim();
         if content.is_empty() || content.starts_with('#') {
             continue;
         }
         let Some((key, value)) = content.split_once('=') else {
-            let problem = format!("expected `key=value`, found `{content}`");
+            let remedy =
+                if content.starts_with('[') { "; the name of a TOML file must end in .toml" } else { "" };
+            let problem = format!("expected `key=value`, found `{content}`{remedy}");
             return Err(Malformed { line: Some(line), key: None, problem });
         };
         let key = key.trim();
-        let comment = value.find(" #").or_else(|| value.find("\t#"));
-        let value = value[..comment.unwrap_or(value.len())].trim();
+        let (value, warning) = parse_value(key, value).map_err(|problem| Malformed {
+            line: Some(line),
+            key: Some(key.to_owned()),
+            problem: problem.into(),
+        })?;
         let (node, name) = split_node_key(key);
-        settings.push(RawSetting {
-            line,
-            key: key.to_owned(),
-            node,
-            name: name.to_owned(),
-            value: value.to_owned(),
-        });
+        settings.push(RawSetting { line, key: key.to_owned(), node, name: name.to_owned(), value, warning });
     }
     Ok(settings)
 }
@@ -65,11 +112,14 @@ fn split_node_key(key: &str) -> (Option<usize>, &str) {
 
 /// Reads TOML: the settings of the cluster as top-level keys, and a `[[node]]` for each node.
 pub(super) fn parse_toml(text: &str) -> Result<Vec<RawSetting>, Malformed> {
-    let line_of = |offset: usize| 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
-    let document = DeTable::parse(text).map_err(|error| Malformed {
-        line: error.span().map(|span| line_of(span.start)),
-        key: None,
-        problem: error.message().to_owned(),
+    let line_ends: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
+    let line_of = |offset: usize| 1 + line_ends.partition_point(|end| *end < offset);
+    let document = DeTable::parse(text).map_err(|error| {
+        let mut problem = error.message().to_owned();
+        if text.lines().any(|line| split_node_key(line.trim_start()).0.is_some()) {
+            problem += "; a .toml file is read as TOML: for `node0ip=…` lines, rename it to end in .conf";
+        }
+        Malformed { line: error.span().map(|span| line_of(span.start)), key: None, problem }
     })?;
     let mut settings = Vec::new();
     for (key, value) in document.get_ref() {
@@ -112,7 +162,7 @@ fn toml_setting(
             return Err(Malformed { line: Some(line), key: Some(key), problem });
         }
     };
-    Ok(RawSetting { line, key, node, name: name.to_owned(), value })
+    Ok(RawSetting { line, key, node, name: name.to_owned(), value, warning: None })
 }
 
 #[cfg(test)]

@@ -17,9 +17,9 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use crate::command::{self, Context};
-use crate::features::LEVEL_FIRST;
+use crate::features::{self, LEVEL_FIRST};
 use crate::resp::Reply;
-use crate::session::{Admission, SessionError, SessionLimits, Sessions};
+use crate::session::{Admission, NOT_KEPT, SessionError, SessionLimits, Sessions};
 use crate::store::{Change, SnapshotError, Store};
 use squall_raft::planted::{Mistake, planted};
 
@@ -30,6 +30,9 @@ pub use snapshot::{MachineView, SnapshotSummary};
 /// expiry to one key at most and has more arguments than one, so removal keeps pace with any traffic.
 const PURGED_PER_ENTRY: usize = 64;
 const PURGED_PER_ARGUMENT: usize = 1;
+
+/// Prefetching more keys than this would only push the first ones out of the caches.
+const FETCHED_KEYS_MAX: usize = 512;
 
 /// What must be the same on all replicas of a cluster, or they diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,12 +129,12 @@ impl KvMachine {
 
     /// To be called before entries are applied, a handful at a time: has the memory that they need fetched for all of them at once. Changes nothing.
     pub fn expect<'a>(&self, entries: impl Iterator<Item = &'a Bytes>) {
-        self.store.fetch(entries.flat_map(|entry| Proposal::keys(entry)));
+        self.store.fetch(entries.flat_map(|entry| Proposal::keys(entry)).take(FETCHED_KEYS_MAX));
     }
 
     /// The same for commands that are answered next.
     pub fn expect_queries<'a>(&self, commands: impl Iterator<Item = &'a Vec<Bytes>>) {
-        self.store.fetch(commands.filter_map(|arguments| Some(&**arguments.get(1)?)));
+        self.store.fetch(commands.filter_map(|arguments| Some(&**arguments.get(1)?)).take(FETCHED_KEYS_MAX));
     }
 
     /// Applies a committed entry and returns a reply for each of its commands.
@@ -139,7 +142,36 @@ impl KvMachine {
     /// # Errors
     /// [`ApplyError`]: no command was executed.
     pub fn apply(&mut self, entry: &Bytes) -> Result<Vec<Reply>, ApplyError> {
-        let proposal = Proposal::decode(entry)?;
+        self.apply_decoded(&Proposal::decode(entry)?)
+    }
+
+    /// Estimates what commands cost at `now_ms`; see [`command::cost`].
+    pub(crate) fn cost(&self, now_ms: u64, commands: &[Vec<Bytes>]) -> usize {
+        commands
+            .iter()
+            .map(|arguments| command::cost(&self.store, now_ms.max(self.log_time_ms), arguments))
+            .fold(1, usize::saturating_add)
+    }
+
+    /// Whether reads at `now_ms` would show an expiry that log time has not reached. A write with
+    /// an earlier stamp, or the next leader, could still find that key.
+    pub(crate) fn shows_unlogged_expiry(&self, now_ms: u64, commands: &[Vec<Bytes>]) -> bool {
+        let expires = |key: &Bytes| {
+            self.store.get(key, self.log_time_ms).is_some() && self.store.get(key, now_ms).is_none()
+        };
+        let shows = |arguments: &Vec<Bytes>| {
+            command::find(arguments)
+                .is_ok_and(|spec| spec.reads_all_keys() || arguments[1..].iter().any(expires))
+        };
+        self.store.has_expiry_between(self.log_time_ms, now_ms) && commands.iter().any(shows)
+    }
+
+    /// Returns log time minus Unix time, in milliseconds.
+    pub(crate) fn skew_ms(&self) -> i64 {
+        self.store.skew_ms()
+    }
+
+    pub(crate) fn apply_decoded(&mut self, proposal: &Proposal) -> Result<Vec<Reply>, ApplyError> {
         self.trace = proposal.trace;
         let mut now_ms = proposal.now_ms;
         if planted(Mistake::ExpiryByOwnClock) {
@@ -148,6 +180,16 @@ impl KvMachine {
         self.log_time_ms = self.log_time_ms.max(now_ms);
         // Two leaders may have proposed to raise it, the later one less far.
         self.level = self.level.max(proposal.level.unwrap_or(LEVEL_FIRST));
+        if self.level >= features::REMOVED_VERSIONS {
+            self.store.track_removals();
+        }
+        if self.level >= features::RETAINED_SESSIONS {
+            self.sessions.retain_recent();
+        }
+        if let Some(skew_ms) = proposal.skew_ms().filter(|_| self.level >= features::CLOCK_SKEW) {
+            self.store.set_skew_ms(skew_ms);
+            return Ok(vec![Reply::OK]);
+        }
         let context = Context { now_ms: self.log_time_ms, value_bytes_max: proposal.value_bytes_max };
         // Counted in arguments, because a transaction is a command with others in it.
         let arguments = proposal.commands.iter().map(Vec::len).sum::<usize>();
@@ -155,13 +197,16 @@ impl KvMachine {
         self.store.purge_expired(context.now_ms, purged_max);
         self.store.free_cleared();
 
-        self.run(&proposal, &context)
+        self.run(proposal, &context)
     }
 
     fn run(&mut self, proposal: &Proposal, context: &Context) -> Result<Vec<Reply>, ApplyError> {
         if let Some((client_id, seq)) = proposal.session
-            && let Admission::Repeat(replies) = self.sessions.admit(client_id, seq, context.now_ms)?
+            && let Admission::Repeat(mut replies) = self.sessions.admit(client_id, seq, context.now_ms)?
         {
+            if replies.is_empty() {
+                replies.resize(proposal.commands.len(), NOT_KEPT);
+            }
             return Ok(replies);
         }
         let run = |arguments: &Vec<Bytes>| command::execute(&mut self.store, context, arguments);
@@ -192,8 +237,13 @@ impl KvMachine {
 
     /// Figures about the state at `now_ms`.
     pub fn stats(&self, now_ms: u64) -> MachineStats {
+        MachineStats { keys: self.store.len(now_ms.max(self.log_time_ms)) as u64, ..self.stored_stats() }
+    }
+
+    /// Returns the figures in constant time: expired keys count until they are removed.
+    pub(crate) fn stored_stats(&self) -> MachineStats {
         MachineStats {
-            keys: self.store.len(now_ms.max(self.log_time_ms)) as u64,
+            keys: self.store.stored_len() as u64,
             expiring_keys: self.store.expiring_len() as u64,
             store_bytes: self.store.bytes(),
             sessions: self.sessions.len() as u64,

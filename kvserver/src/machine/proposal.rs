@@ -28,6 +28,9 @@ const VERSION: u8 = 1;
 const HAS_SESSION: u8 = 1;
 const HAS_TRACE: u8 = 2;
 const HAS_LEVEL: u8 = 4;
+
+/// The command that sets the skew of log time. It is not in the table, so no client can send it.
+const SET_SKEW: &[u8] = b"\0skew";
 /// Leaves room to add any relative time to it without leaving the range of `i64`.
 const NOW_MS_MAX: u64 = 1 << 62;
 
@@ -67,6 +70,19 @@ impl Proposal {
     /// A proposal that does nothing but carry the time, and so removes some expired keys.
     pub fn tick(now_ms: u64) -> Self {
         Self { now_ms, ..Self::default() }
+    }
+
+    /// Makes a proposal that sets by how many milliseconds log time is ahead of Unix time.
+    pub(crate) fn set_skew(skew_ms: i64, now_ms: u64) -> Self {
+        let command = vec![Bytes::from_static(SET_SKEW), Bytes::from(skew_ms.to_string())];
+        Self { now_ms, commands: vec![command], ..Self::default() }
+    }
+
+    pub(super) fn skew_ms(&self) -> Option<i64> {
+        match self.commands.first()?.as_slice() {
+            [name, skew_ms] if name == SET_SKEW => crate::resp::parse_integer(skew_ms),
+            _ => None,
+        }
     }
 
     /// A proposal to raise the cluster's level.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! magic      "SQUALLKV"
-//! version    u32, little-endian: 2 while the cluster has the first level of features, then 3
+//! version    u32, little-endian: 2 at feature level 1, 3 at level 2, then 4
 //! level      varint; not in version 2
 //! log time   varint, milliseconds since the Unix epoch
 //! records    see store/snapshot.rs
@@ -16,14 +16,15 @@ use std::io::{self, BufRead, BufWriter, Read, Write};
 
 use super::{KvMachine, MachineOptions};
 use crate::codec;
-use crate::features::LEVEL_FIRST;
+use crate::features::{LEVEL_FIRST, REMOVED_VERSIONS};
 use crate::session::{Sessions, SessionsView};
 use crate::store::{SnapshotError, Store, StoreView};
 use squall_raft::planted::{Mistake, planted};
 
 const MAGIC: [u8; 8] = *b"SQUALLKV";
 const VERSION_FIRST_LEVEL: u32 = 2;
-const VERSION: u32 = 3;
+const VERSION_WITHOUT_TRAILER: u32 = 3;
+const VERSION: u32 = 4;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// The state as it was at one moment. See [`KvMachine::view`].
@@ -54,7 +55,8 @@ impl MachineView {
         if self.level == LEVEL_FIRST {
             header.extend_from_slice(&VERSION_FIRST_LEVEL.to_le_bytes());
         } else {
-            header.extend_from_slice(&VERSION.to_le_bytes());
+            let version = if self.level < REMOVED_VERSIONS { VERSION_WITHOUT_TRAILER } else { VERSION };
+            header.extend_from_slice(&version.to_le_bytes());
             codec::put_varint(&mut header, self.level.into());
         }
         codec::put_varint(&mut header, self.log_time_ms);
@@ -80,7 +82,10 @@ impl KvMachine {
             ChecksumReader { input, buffer: vec![0; BUFFER_BYTES], start: 0, end: 0, summed: 0, checksum: 0 };
         let (level, log_time_ms) = read_header(&mut input)?;
         let mut word = [0; 4];
-        let store = Store::read_records(options.hash_key, &mut input)?;
+        let mut store = Store::read_records(options.hash_key, &mut input)?;
+        if level >= REMOVED_VERSIONS {
+            store.read_trailer(&mut input)?;
+        }
         let mut sessions = Sessions::read(options.sessions, &mut input)?;
         if planted(Mistake::SessionsLostInSnapshot) {
             sessions = Sessions::new(options.sessions);
@@ -110,10 +115,10 @@ fn read_header(input: &mut impl Read) -> Result<(u32, u64), SnapshotError> {
     let found = u32::from_le_bytes(version);
     let level = match found {
         VERSION_FIRST_LEVEL => LEVEL_FIRST,
-        VERSION => {
+        VERSION_WITHOUT_TRAILER | VERSION => {
             let level = u32::try_from(codec::read_varint(input)?).ok();
             level
-                .filter(|level| *level > LEVEL_FIRST)
+                .filter(|level| *level > LEVEL_FIRST && (*level >= REMOVED_VERSIONS) == (found == VERSION))
                 .ok_or(SnapshotError::Damaged("a level out of range"))?
         }
         _ => return Err(SnapshotError::UnknownVersion { found, known: VERSION }),

@@ -2,7 +2,7 @@
 //!
 //! It only reads; a profile makes it do so for a while. Requests are `GET` with an empty body; a connection serves one request.
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -25,16 +25,17 @@ use squall_rpc::RpcMetrics;
 use squall_rpc::tls::{Admission, Stream};
 
 use super::check::Check;
+use super::clock::{self, Clock};
+use super::http::{self, Request, Response};
 use super::machine::{Gauges, ReplicatedMachine};
 use super::members::part_name;
 use super::role_name;
 use super::traces::Traces;
+use super::transport::Peers;
 use crate::config::{ClusterConfig, NodeConfig, Password};
 use crate::latency::{Histogram, Latencies};
 use crate::resp::{FrontEnd, protected_mode_refusal};
 
-const REQUEST_BYTES_MAX: usize = 8 * 1024;
-const HEADERS_MAX: usize = 64;
 /// How long a client may take to ask, and to read the answer.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 const PROFILE_SECONDS_MAX: u64 = 600;
@@ -45,6 +46,8 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 pub(super) struct Admin {
     pub config: ClusterConfig,
     pub node: NodeConfig,
+    pub peers: Arc<Peers>,
+    pub clock: Arc<Clock>,
     pub group: GroupHandle<ReplicatedMachine>,
     pub gauges: Arc<Gauges>,
     pub front_end: Arc<FrontEnd>,
@@ -103,31 +106,9 @@ impl AdminServer {
     }
 }
 
-struct Request {
-    path: String,
-    /// The password that the client presents, if it does.
-    bearer: Option<Vec<u8>>,
-}
-
-struct Response {
-    status: &'static str,
-    content_type: &'static str,
-    body: String,
-}
-
-impl Response {
-    fn text(status: &'static str, body: impl Into<String>) -> Self {
-        Self { status, content_type: "text/plain; charset=utf-8", body: body.into() }
-    }
-
-    fn json(value: &Value) -> Self {
-        Self { status: "200 OK", content_type: "application/json", body: format!("{value:#}\n") }
-    }
-}
-
 const HELP: &str = "\
 /status   this node and its view of the cluster, as JSON
-/metrics  counters and gauges, in Prometheus' text format
+/metrics  counters and gauges, in Prometheus' text format or, if accepted, OpenMetrics
 /latency  where the time of the writes went that this node led, as JSON
 /trace?id=HEX   what this node did with a traced request (`kvctl trace`), as JSON
 /fibers   the live fibers, what each waits for, and on which worker; /fibers?backtraces=1 tells where they stand, too
@@ -139,46 +120,60 @@ Flame graphs, taken while you wait; &folded=1 gives the stacks as text:
 
 impl Admin {
     fn serve(&self, socket: TcpStream, peer: SocketAddr) -> io::Result<()> {
-        socket.set_write_timeout(Some(CLIENT_TIMEOUT))?;
-        let mut stream = Stream::new(socket);
-        if let Some(tls) = &self.config.settings.tls {
-            stream.accept(tls, Admission::Anybody, Instant::now() + CLIENT_TIMEOUT)?;
-        }
-        stream.socket().set_read_timeout(Some(CLIENT_TIMEOUT))?;
-        let response = match protected_mode_refusal(peer.ip(), self.config.settings.password.is_some()) {
-            Some(_) => Response::text("403 Forbidden", "without a password only this machine may connect\n"),
-            None => match read_request(&mut stream)? {
-                Ok(request) if self.may_ask(peer.ip(), &request) => self.answer(&request.path),
-                Ok(_) => Response::text(
-                    "401 Unauthorized",
-                    "from another machine say `Authorization: Bearer …` with the password\n",
-                ),
-                Err(problem) => problem,
-            },
+        let stream = Arc::new(Stream::new(socket));
+        let request = http::within(CLIENT_TIMEOUT, &stream, |stream| {
+            if let Some(tls) = &self.config.settings.tls {
+                stream.accept(tls, Admission::Anybody, Instant::now() + CLIENT_TIMEOUT)?;
+            }
+            http::read_request(stream)
+        })?;
+        let response = match request {
+            Ok(request) => self.refusal(peer.ip(), &request).unwrap_or_else(|| self.answer(&request)),
+            Err(problem) => problem,
         };
-        let head = format!(
-            "HTTP/1.1 {}\r\nContent-Type: {}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
-            response.status,
-            response.content_type,
-            response.body.len()
-        );
-        stream.write_all(head.as_bytes())?;
-        stream.write_all(response.body.as_bytes())?;
-        stream.end()
+        http::within(CLIENT_TIMEOUT, &stream, |stream| response.write_to(stream))
     }
 
-    fn may_ask(&self, peer: IpAddr, request: &Request) -> bool {
+    fn refusal(&self, peer: IpAddr, request: &Request) -> Option<Response> {
+        let settings = &self.config.settings;
+        if protected_mode_refusal(peer, settings.password.is_some()).is_some() {
+            return Some(Response::text(
+                "403 Forbidden",
+                "without a password only this machine may connect\n",
+            ));
+        }
         let knows = |password: &Password| {
             request.bearer.as_ref().is_some_and(|presented| password.matches(presented))
         };
-        peer.to_canonical().is_loopback() || self.config.settings.password.as_ref().is_none_or(knows)
+        if settings.password.as_ref().is_some_and(knows) {
+            return None;
+        }
+        if !peer.to_canonical().is_loopback() {
+            let remedy = "from another machine say `Authorization: Bearer …` with the password\n";
+            return Some(Response::text("401 Unauthorized", remedy));
+        }
+        // A web page whose name points at this machine could read the response (DNS rebinding).
+        let name = request.host_name.as_ref()?.trim_end_matches('.');
+        let own = settings.admin_hosts.iter().chain(settings.host_names.get(&self.node.id));
+        let is_own = own
+            .map(|own| own.trim_end_matches('.'))
+            .chain(["localhost"])
+            .any(|own| own.eq_ignore_ascii_case(name));
+        let remedy = "Host is not a name of this node; use its address, or add the name to admin_hosts\n";
+        (!is_own).then(|| Response::text("403 Forbidden", remedy))
     }
 
-    fn answer(&self, path: &str) -> Response {
+    fn answer(&self, request: &Request) -> Response {
+        let path = request.path.as_str();
         match path.split('?').next().unwrap_or(path) {
             "/" => Response::text("200 OK", HELP),
             "/status" => Response::json(&self.status()),
             "/metrics" => match self.metrics() {
+                Ok(body) if !request.wants_open_metrics => Response {
+                    status: "200 OK",
+                    content_type: "text/plain; version=0.0.4; charset=utf-8",
+                    body: to_text_format(&body),
+                },
                 Ok(body) => Response {
                     status: "200 OK",
                     content_type: "application/openmetrics-text; version=1.0.0; charset=utf-8",
@@ -235,6 +230,9 @@ impl Admin {
 
     fn status(&self) -> Value {
         let machine = self.gauges.stats();
+        let settings = &self.config.settings;
+        let derived_id = settings.cluster_id_is_derived.then(|| format!("{:032x}", settings.cluster_id));
+        let clock_offset_ms = self.clock.offset_ms(self.gauges.skew_ms());
         let mut status = json!({
             "cluster_id": self.config.settings.cluster_id_short(),
             "node_id": self.node.id,
@@ -253,6 +251,12 @@ impl Admin {
             "sessions": machine.sessions,
             "feature_level": machine.level,
             "feature_level_max": self.config.settings.feature_level_max,
+            "derived_cluster_id": derived_id,
+            "clock_offset_ms": clock_offset_ms,
+            "clock_is_off": clock::is_off(clock_offset_ms),
+            "clock_jumps": self.clock.jumps(),
+            "scrubs": self.group.scrubs(),
+            "damaged_files": self.group.damaged_files(),
             "role": "stopped",
             "check": self.gauges.check().map(Check::to_json),
         });
@@ -275,7 +279,7 @@ impl Admin {
                 .membership
                 .iter()
                 .map(|(id, member, part)| {
-                    let node = NodeConfig::from_member_address(id, &member.address);
+                    let node = self.peers.address(id).map(|address| address.node);
                     json!({
                         "node_id": id,
                         "part": part_name(part),
@@ -359,9 +363,14 @@ impl Admin {
         gauge("blocking_jobs", "Calls that wait for a thread of the blocking pool", blocking.queued as u64);
         gauge("blocking_threads", "Threads of the blocking pool", blocking.threads as u64);
 
+        let offset = ConstGauge::new(self.clock.offset_ms(self.gauges.skew_ms()) as f64 / 1000.0);
+        registry.register("clock_offset_seconds", "The wall clock minus the cluster's time", offset);
         let rpc = &self.rpc_metrics;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         for (name, help, value) in [
+            ("clock_jumps", "Jumps of the wall clock by more than a second", self.clock.jumps()),
+            ("scrubs", "Passes that verified all files", self.group.scrubs()),
+            ("damaged_files", "Damaged files found while running", self.group.damaged_files()),
             ("redis_commands", "Redis commands taken on", self.front_end.commands_total()),
             ("redis_connections", "Redis connections ever made", self.front_end.clients().total()),
             ("fiber_switches", "Switches into a fiber", fibers.switches),
@@ -437,46 +446,21 @@ fn latencies(latencies: &Latencies) -> Value {
     latencies.iter().map(stage).collect()
 }
 
-/// Reads the head of a request. The inner error is the answer to a bad one.
-fn read_request(stream: &mut impl Read) -> io::Result<Result<Request, Response>> {
-    let mut head = Vec::new();
-    let mut buffer = [0; 1024];
-    loop {
-        let count = stream.read(&mut buffer)?;
-        if count == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+/// Converts OpenMetrics to Prometheus' text format, which declares a counter with its `_total`.
+fn to_text_format(open_metrics: &str) -> String {
+    let mut text = String::with_capacity(open_metrics.len());
+    let mut lines =
+        open_metrics.lines().filter(|line| !line.starts_with("# UNIT ") && *line != "# EOF").peekable();
+    while let Some(line) = lines.next() {
+        // A family's HELP comes right before its TYPE.
+        let declaration = if line.starts_with("# HELP ") { lines.peek().copied() } else { Some(line) };
+        match declaration.and_then(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")) {
+            Some(name) => text += &line.replacen(name, &format!("{name}_total"), 1),
+            None => text += line,
         }
-        head.extend_from_slice(&buffer[..count]);
-        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-        let mut request = httparse::Request::new(&mut headers);
-        match request.parse(&head) {
-            Ok(httparse::Status::Complete(_)) => {
-                return Ok(match (request.method, request.path) {
-                    (Some("GET"), Some(path)) => {
-                        Ok(Request { path: path.to_owned(), bearer: bearer(request.headers) })
-                    }
-                    _ => Err(Response::text("405 Method Not Allowed", "only GET is served\n")),
-                });
-            }
-            Ok(httparse::Status::Partial) if head.len() < REQUEST_BYTES_MAX => {}
-            Ok(httparse::Status::Partial) => {
-                return Ok(Err(Response::text(
-                    "431 Request Header Fields Too Large",
-                    "the request is too long\n",
-                )));
-            }
-            Err(error) => {
-                return Ok(Err(Response::text("400 Bad Request", format!("not an HTTP request: {error}\n"))));
-            }
-        }
+        text.push('\n');
     }
-}
-
-/// What an `Authorization: Bearer` header presents.
-fn bearer(headers: &[httparse::Header<'_>]) -> Option<Vec<u8>> {
-    let header = headers.iter().find(|header| header.name.eq_ignore_ascii_case("authorization"))?;
-    let (scheme, presented) = header.value.split_at_checked("Bearer ".len())?;
-    scheme.eq_ignore_ascii_case(b"Bearer ").then(|| presented.to_owned())
+    text
 }
 
 /// The value of a key in the query of a path; empty if there is only the key.

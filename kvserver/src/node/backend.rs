@@ -1,6 +1,10 @@
 //! The Redis front end's way into the cluster.
+//!
+//! A session matters only while a write is in progress, so connections borrow sessions from a pool.
+//! The replicated table then grows with concurrent writes, not with clients, and an idle client has
+//! nothing that the cluster could forget.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -19,6 +23,8 @@ pub(super) struct NodeBackend {
     gauges: Arc<Gauges>,
     history: Arc<History>,
     started: Instant,
+    /// Open sessions with their last request's number; the most recently used is last.
+    sessions: Mutex<Vec<(u128, u64)>>,
 }
 
 impl NodeBackend {
@@ -37,45 +43,72 @@ impl NodeBackend {
             gauges,
             history,
             started,
+            sessions: Mutex::default(),
         }
     }
 
-    /// Writes with a session of the connection's own, so that a retry after a failover cannot run twice.
+    /// Writes within a session, so that a retry after a failover cannot run twice.
     fn write(
         &self,
         session: &mut ClientSession,
         commands: Vec<Vec<Bytes>>,
     ) -> Result<Executed, ExecuteFailure> {
-        if session.client_id == 0 {
-            open_session(session)?;
-        }
-        session.seq += 1;
         let mut request = Request {
-            session: Some((session.client_id, session.seq)),
+            session: None,
             commands: commands.into(),
             read_only: false,
             received: session.received,
             trace: None,
         };
-        let result = self.executor.execute(&request);
-        if !matches!(result, Err(ExecuteFailure::Session(_))) {
-            return result;
+        if session.client_id == 0 {
+            (session.client_id, session.seq) = self.sessions().pop().unwrap_or_default();
         }
-        // Forgotten because others were more active; this request was certainly not executed. Begin anew.
-        open_session(session)?;
-        session.seq = 1;
-        request.session = Some((session.client_id, session.seq));
-        self.executor.execute(&request)
+        loop {
+            let is_new = session.client_id == 0;
+            if is_new {
+                (session.client_id, session.seq) = self.open_session()?;
+                request.received = Instant::now();
+            }
+            session.seq += 1;
+            request.session = Some((session.client_id, session.seq));
+            match self.executor.execute(&request) {
+                Ok(executed) => {
+                    self.sessions().push((std::mem::take(&mut session.client_id), session.seq));
+                    return Ok(executed);
+                }
+                // The session was idle for too long, and the request was not executed.
+                Err(ExecuteFailure::Session(_)) if !is_new => session.client_id = 0,
+                Err(ExecuteFailure::Session(error)) => {
+                    return Err(ExecuteFailure::Overloaded(error.to_string()));
+                }
+                // The connection keeps the session: its next write makes a late attempt stale.
+                Err(failure) => return Err(failure),
+            }
+        }
     }
-}
 
-fn open_session(session: &mut ClientSession) -> Result<(), ExecuteFailure> {
-    let mut id = [0; 16];
-    getrandom::fill(&mut id)
-        .map_err(|error| ExecuteFailure::Refused(format!("no random numbers: {error}")))?;
-    session.client_id = u128::from_be_bytes(id).max(1);
-    session.seq = 0;
-    Ok(())
+    /// Opens a session with an empty request. The cluster cannot tell the first request of a
+    /// forgotten session from that of a new one, so it must not carry a client's commands.
+    #[cold]
+    fn open_session(&self) -> Result<(u128, u64), ExecuteFailure> {
+        let mut request = Request::new(None, Vec::new(), false);
+        loop {
+            let mut id = [0; 16];
+            getrandom::fill(&mut id)
+                .map_err(|error| ExecuteFailure::Refused(format!("no random numbers: {error}")))?;
+            let session = *request.session.insert((u128::from_be_bytes(id).max(1), 1));
+            match self.executor.execute(&request) {
+                Err(ExecuteFailure::Indefinite(_))
+                    if request.received.elapsed() < self.executor.no_leader_wait => {}
+                Err(ExecuteFailure::Indefinite(_)) => return Err(ExecuteFailure::NotLeader { leader: None }),
+                result => return result.map(|_| session),
+            }
+        }
+    }
+
+    fn sessions(&self) -> MutexGuard<'_, Vec<(u128, u64)>> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Backend for NodeBackend {
@@ -103,7 +136,10 @@ impl Backend for NodeBackend {
             ExecuteFailure::Indefinite(reason) => BackendError::Uncertain(reason),
             ExecuteFailure::Overloaded(reason) => BackendError::Overloaded(reason),
             ExecuteFailure::Session(error) => BackendError::Refused(error.to_string()),
-            ExecuteFailure::Refused(reason) => BackendError::Refused(reason),
+            // The leader's refusal of a forwarded command is a whole error reply.
+            ExecuteFailure::Refused(reason) => {
+                BackendError::Refused(reason.trim_start_matches("ERR ").to_owned())
+            }
             ExecuteFailure::OutOfMemory(reason) => BackendError::OutOfMemory(reason),
             ExecuteFailure::DiskFull(reason) => BackendError::DiskFull(reason),
             ExecuteFailure::Stopped => BackendError::Stopping,

@@ -15,7 +15,6 @@ use squall_raft::group::GroupHandle;
 use squall_rpc::proto::kv::{BackupRequest, BackupResponse, CompactResponse};
 use squall_rpc::{Status, StatusCode};
 
-use super::executor::now_ms;
 use super::machine::{Query, ReplicatedMachine};
 
 /// Bytes of the file in one answer.
@@ -68,7 +67,7 @@ impl Backups {
         self.open().forget_idle()?;
         if !any_node {
             // Everything that was acknowledged before the request came is to be in it.
-            group.read(Query { now_ms: now_ms(), commands: Arc::default() }).map_err(failed)?;
+            group.read(Query::default()).map_err(failed)?;
         }
         group.take_snapshot().map_err(failed)?;
         let (snapshot, file, total_bytes) = group.open_snapshot().map_err(failed)?;

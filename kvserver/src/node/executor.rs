@@ -8,18 +8,21 @@
 use std::borrow::Cow;
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use squall_raft::core::types::{Index, NodeId};
 use squall_raft::group::{self, GroupHandle, ProposeError, ReadError, Timeline};
+use squall_raft::offload_if;
 use squall_raft::planted::{Mistake, planted};
 use squall_rpc::proto::kv::execute_error::Kind;
 use squall_rpc::proto::kv::{Command, ExecuteError, ExecuteRequest, ExecuteResponse};
 use squall_rpc::{Client, Method, RpcError, proto};
 
 use super::answer;
+use super::clock::Clock;
 use super::follower_reads::{FollowerReads, Moment};
+use super::levels::Levels;
 use super::machine::{Gauges, Output, Query, ReplicatedMachine};
 use super::room::Room;
 use super::traces::{Step, Traces};
@@ -53,6 +56,12 @@ pub struct Request {
 }
 
 impl Request {
+    /// Whether it only opens a session. Each attempt at that needs a new id: a late copy would
+    /// revive a forgotten session, in which an old request could run again.
+    pub(crate) fn opens_session(&self) -> bool {
+        self.commands.is_empty() && matches!(self.session, Some((_, 1)))
+    }
+
     /// A request that arrives now.
     pub fn new(session: Option<(u128, u64)>, commands: Vec<Vec<Bytes>>, read_only: bool) -> Self {
         Self { session, commands: commands.into(), read_only, received: Instant::now(), trace: None }
@@ -112,6 +121,8 @@ pub(super) struct Executor {
     pub value_bytes_max: u64,
     pub no_leader_wait: Duration,
     pub room: Arc<Room>,
+    pub clock: Arc<Clock>,
+    pub levels: Arc<Levels>,
     pub memory: MemoryLimit,
     pub timeline: Arc<Timeline>,
     pub latencies: Arc<Latencies>,
@@ -139,12 +150,49 @@ impl MemoryLimit {
     }
 }
 
-pub(super) fn now_ms() -> u64 {
-    // A clock before 1970 counts as 1970: expiry is the only use, and log time never goes back.
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
-}
-
 impl Executor {
+    /// Returns log time in milliseconds.
+    ///
+    /// # Blocking
+    /// If the log clock is not set, until this node as the leader has applied all earlier entries.
+    pub fn now_ms(&self) -> Result<u64, ExecuteFailure> {
+        self.clock.now_ms().map_or_else(|| self.start_clock(), Ok)
+    }
+
+    #[cold]
+    fn start_clock(&self) -> Result<u64, ExecuteFailure> {
+        self.group.read(Query::default()).map_err(from_read_error)?;
+        let gauges = &self.memory.gauges;
+        Ok(self.clock.start(&self.room.members(), gauges.stats().log_time_ms, gauges.skew_ms()))
+    }
+
+    /// Returns the feature level that all members have, if the cluster's is lower.
+    pub fn level_to_raise(&self) -> Option<u32> {
+        let level = self.memory.gauges.level();
+        if level >= self.levels.own() {
+            return None;
+        }
+        let members = self.room.members();
+        self.levels.common(members.ids()).filter(|common| *common > level && !members.is_empty())
+    }
+
+    fn query(&self, request: &Request, now_ms: u64) -> Query {
+        // On full disks a tick may never commit, and reads must continue.
+        Query { is_strict: self.room.has_quorum(), now_ms, commands: Arc::clone(&request.commands) }
+    }
+
+    /// Repeats a read after log time has reached its time.
+    #[cold]
+    fn read_after_tick(&self, request: &Request, now_ms: u64) -> Result<Output, ExecuteFailure> {
+        self.group.propose(Proposal::tick(now_ms).encode()).map_err(|error| {
+            match from_propose_error(error) {
+                ExecuteFailure::Indefinite(_) => ExecuteFailure::NotLeader { leader: None },
+                failure => failure,
+            }
+        })?;
+        self.group.read(self.query(request, now_ms)).map_err(from_read_error)
+    }
+
     /// Executes a request on this node, as its leader.
     ///
     /// # Blocking
@@ -155,8 +203,9 @@ impl Executor {
         let is_timed = !request.read_only || request.trace.is_some();
         let now = || if is_timed { Instant::now() } else { request.received };
         let parsed = now();
+        let now_ms = self.now_ms()?;
         if request.read_only {
-            let query = Query { now_ms: now_ms(), commands: Arc::clone(&request.commands) };
+            let query = self.query(request, now_ms);
             self.group.read_with(query, move |result| {
                 sender.send((result.map_err(from_read_error), parsed));
             });
@@ -172,18 +221,23 @@ impl Executor {
             let proposal = Proposal {
                 session: request.session,
                 trace: request.trace.filter(|_| self.memory.gauges.level() >= features::TRACED_ENTRIES),
-                level: None,
-                now_ms: now_ms(),
+                // The first writes of a new cluster come before the first round of upkeep.
+                level: self.level_to_raise(),
+                now_ms,
                 value_bytes_max: self.value_bytes_max,
                 commands: Arc::clone(&request.commands),
             };
-            self.group.propose_with(proposal.encode(), move |result| {
+            let entry = offload_if(command::are_large(&request.commands), || proposal.encode());
+            self.group.propose_with(entry, move |result| {
                 sender.send((result.map_err(from_propose_error), Instant::now()));
             });
         }
         let proposed = now();
         let (output, applied) = answer.wait().ok_or(ExecuteFailure::Stopped)?;
-        let Output { index, result } = output?;
+        let Output { index, result, .. } = match output? {
+            Output { needs_tick: true, .. } => self.read_after_tick(request, now_ms)?,
+            output => output,
+        };
         let replies = from_result(result)?;
         if let Some(trace) = request.trace {
             let now = Instant::now();
@@ -228,10 +282,17 @@ impl Executor {
         };
         witness.saw(index);
         let (sender, answer) = answer::pair();
-        self.group.read_at(index, Query { now_ms, commands: Arc::clone(&request.commands) }, move |result| {
-            sender.send(result.map_err(from_read_error));
-        });
+        self.group.read_at(
+            index,
+            Query { is_strict: true, now_ms, commands: Arc::clone(&request.commands) },
+            move |result| {
+                sender.send(result.map_err(from_read_error));
+            },
+        );
         let output = answer.wait().unwrap_or(Err(ExecuteFailure::Stopped))?;
+        if output.needs_tick {
+            return self.forward(leader, request);
+        }
         Ok(Executed { replies: from_result(output.result)?, times: None })
     }
 
@@ -243,7 +304,8 @@ impl Executor {
     /// # Blocking
     /// As long as a leader is found and works on the request.
     pub fn execute(&self, request: &Request) -> Result<Executed, ExecuteFailure> {
-        let may_repeat = request.read_only || request.session.is_some();
+        let may_repeat = request.read_only || (request.session.is_some() && !request.opens_session());
+        let received = request.received;
         let mut request = Cow::Borrowed(request);
         let mut in_doubt: Option<ExecuteFailure> = None;
         let mut hint = None;
@@ -268,7 +330,7 @@ impl Executor {
                 ExecuteFailure::Session(_) => return Err(in_doubt.unwrap_or(failure)),
                 _ => return Err(in_doubt.unwrap_or(failure)),
             }
-            if request.received.elapsed() >= self.no_leader_wait {
+            if received.elapsed() >= self.no_leader_wait {
                 return Err(in_doubt.unwrap_or(failure));
             }
             if in_doubt.is_some() && planted(Mistake::RetryWithoutSession) {
@@ -279,6 +341,8 @@ impl Executor {
                 self.group.rouse();
                 std::thread::sleep(RETRY_PAUSE);
             }
+            // The wait for a leader belongs to no stage of the write.
+            request.to_mut().received = Instant::now();
         }
     }
 
@@ -341,18 +405,18 @@ pub(crate) fn call(
         Some((client_id, seq)) => (Bytes::copy_from_slice(&client_id.to_be_bytes()), seq),
         None => (Bytes::new(), 0),
     };
-    let commands = request.commands.iter().map(|args| Command { args: args.clone() }).collect();
-    let body = proto::encode(&ExecuteRequest {
-        client_id,
-        seq,
-        commands,
-        read_only: request.read_only,
-        forwarded,
-        deadline_ms: 0,
+    let body = offload_if(command::are_large(&request.commands), || {
+        let commands = request.commands.iter().map(|args| Command { args: args.clone() }).collect();
+        let read_only = request.read_only;
+        proto::encode(&ExecuteRequest { client_id, seq, commands, read_only, forwarded, deadline_ms: 0 })
     });
     let trace_id = request.trace.map_or(0, NonZeroU64::get);
     let answer =
         client.call_while(Method::KV_EXECUTE, body, timeout, trace_id, is_wanted).map_err(from_rpc_error)?;
+    offload_if(command::is_large_message(answer.len()), || response_from_wire(answer))
+}
+
+fn response_from_wire(answer: Bytes) -> Result<Executed, ExecuteFailure> {
     let undecodable = || ExecuteFailure::Indefinite("the answer cannot be understood".into());
     let response: ExecuteResponse = proto::decode(answer).map_err(|_| undecodable())?;
     if let Some(error) = response.error {

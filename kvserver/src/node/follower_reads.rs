@@ -16,8 +16,8 @@ use squall_rpc::{Method, RpcError, StatusCode, proto};
 
 use super::answer;
 use super::executor::{
-    ExecuteFailure, REQUEST_TIMEOUT, failure_from_wire, failure_to_wire, from_read_error, from_rpc_error,
-    leads, now_ms,
+    ExecuteFailure, Executor, REQUEST_TIMEOUT, failure_from_wire, failure_to_wire, from_read_error,
+    from_rpc_error, leads,
 };
 use super::machine::{Query, ReplicatedMachine};
 use super::transport::Peers;
@@ -105,7 +105,7 @@ fn ask(group: &GroupHandle<ReplicatedMachine>, peers: &Peers) -> Answer {
 /// Waits until this node has applied `index`, for a while.
 fn catches_up(group: &GroupHandle<ReplicatedMachine>, index: Index) -> bool {
     let (sender, reached) = mpsc::sync_channel(1);
-    group.read_at(index, Query { now_ms: 0, commands: Arc::default() }, move |result| {
+    group.read_at(index, Query::default(), move |result| {
         let _ = sender.send(result.is_ok());
     });
     reached.recv_timeout(CATCH_UP_MAX).unwrap_or(false)
@@ -115,11 +115,12 @@ fn catches_up(group: &GroupHandle<ReplicatedMachine>, index: Index) -> bool {
 ///
 /// # Blocking
 /// Until it is sure that it leads, or that it does not.
-pub(super) fn answer(group: &GroupHandle<ReplicatedMachine>) -> ReadIndexResponse {
-    match group.read_index() {
-        Ok(index) => ReadIndexResponse { index, now_ms: now_ms(), error: None },
+pub(super) fn answer(executor: &Executor) -> ReadIndexResponse {
+    let index = executor.group.read_index().map_err(from_read_error);
+    match index.and_then(|index| Ok((index, executor.now_ms()?))) {
+        Ok((index, now_ms)) => ReadIndexResponse { index, now_ms, error: None },
         Err(error) => {
-            let error = failure_to_wire(&from_read_error(error));
+            let error = failure_to_wire(&error);
             ReadIndexResponse { error: Some(error), ..ReadIndexResponse::default() }
         }
     }

@@ -19,6 +19,10 @@ impl Levels {
         Self { own: (node, level), heard: Mutex::default() }
     }
 
+    pub fn own(&self) -> u32 {
+        self.own.1
+    }
+
     /// Notes what a node says. One that says nothing is of a release without levels.
     pub fn hear(&self, node: NodeId, level: u32) {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner).insert(node, level.max(LEVEL_FIRST));

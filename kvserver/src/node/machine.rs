@@ -1,25 +1,30 @@
 //! The state machine as Raft drives it, and the figures about it that others may read without asking.
 
 use std::io::{self, Read, Write};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_raft::core::types::{Index, Term};
 use squall_raft::group::{SnapshotView, StateMachine};
+use squall_raft::offload_if;
 
 use super::check::Check;
 use super::traces::Traces;
+use crate::command::{self, LONG_COST};
 use crate::history::History;
-use crate::machine::{ApplyError, KvMachine, MachineOptions, MachineStats, MachineView};
+use crate::machine::{ApplyError, KvMachine, MachineOptions, MachineStats, MachineView, Proposal};
 use crate::resp::Reply;
 
 /// How often somebody who waits for a node to start hears from it.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A linearizable read of several commands, as of the reader's time.
+#[derive(Default)]
 pub(super) struct Query {
+    /// An expiry that is not in the log must not be shown; see [`Output::needs_tick`].
+    pub is_strict: bool,
     pub now_ms: u64,
     pub commands: Arc<Vec<Vec<Bytes>>>,
 }
@@ -27,6 +32,8 @@ pub(super) struct Query {
 /// Replies in the order of the commands, or why none was executed, and by which entry; 0 for reads.
 pub(super) struct Output {
     pub index: Index,
+    /// The read was not executed: log time must first reach the reader's time.
+    pub needs_tick: bool,
     pub result: Result<Vec<Reply>, ApplyError>,
 }
 
@@ -39,6 +46,7 @@ pub(super) struct Gauges {
     sessions: AtomicU64,
     log_time_ms: AtomicU64,
     level: AtomicU32,
+    skew_ms: AtomicI64,
     /// From when on the machine wants a tick; `u64::MAX` if it does not.
     tick_due_ms: AtomicU64,
     /// The latest sum over the state.
@@ -62,6 +70,11 @@ impl Gauges {
         self.level.load(Ordering::Relaxed)
     }
 
+    /// Log time minus Unix time, in milliseconds.
+    pub fn skew_ms(&self) -> i64 {
+        self.skew_ms.load(Ordering::Relaxed)
+    }
+
     /// The memory accounted to keys and values, in bytes.
     pub fn store_bytes(&self) -> u64 {
         self.store_bytes.load(Ordering::Relaxed)
@@ -78,7 +91,8 @@ impl Gauges {
     }
 
     fn publish(&self, machine: &KvMachine) {
-        let stats = machine.stats(0);
+        let stats = machine.stored_stats();
+        self.skew_ms.store(machine.skew_ms(), Ordering::Relaxed);
         self.keys.store(stats.keys, Ordering::Relaxed);
         self.expiring_keys.store(stats.expiring_keys, Ordering::Relaxed);
         self.store_bytes.store(stats.store_bytes, Ordering::Relaxed);
@@ -97,6 +111,8 @@ pub(super) struct ReplicatedMachine {
     /// What this node can do.
     level_max: u32,
     traces: Arc<Traces>,
+    /// The cost of the commands since other fibers last ran.
+    spent: usize,
 }
 
 impl ReplicatedMachine {
@@ -109,7 +125,17 @@ impl ReplicatedMachine {
     ) -> Self {
         let machine = KvMachine::new(options);
         gauges.publish(&machine);
-        Self { machine, gauges, history, level_max, traces }
+        Self { machine, gauges, history, level_max, traces, spent: 0 }
+    }
+
+    /// Runs commands of this cost so that consensus does not wait for them.
+    fn run<R: Send>(&mut self, cost: usize, commands: impl FnOnce(&mut Self) -> R + Send) -> R {
+        self.spent = self.spent.saturating_add(cost);
+        if self.spent >= LONG_COST {
+            self.spent = 0;
+            std::thread::yield_now();
+        }
+        offload_if(cost >= LONG_COST, || commands(self))
     }
 
     /// Whether this node can do all that its cluster does.
@@ -145,7 +171,7 @@ impl StateMachine for ReplicatedMachine {
     type Output = Output;
 
     fn expect<'a>(&mut self, commands: impl Iterator<Item = &'a Bytes>) {
-        self.machine.expect(commands);
+        self.machine.expect(commands.filter(|entry| !command::is_large_message(entry.len())));
     }
 
     fn expect_queries<'a>(&mut self, queries: impl Iterator<Item = &'a Query>) {
@@ -153,12 +179,25 @@ impl StateMachine for ReplicatedMachine {
     }
 
     fn apply(&mut self, index: Index, _: Term, command: &Bytes) -> io::Result<Output> {
-        let result = self.machine.apply(command);
-        if let Err(ApplyError::Proposal(error)) = result {
-            return Err(io::Error::other(error));
-        }
+        let is_large = command::is_large_message(command.len());
+        let (proposal, cost) = offload_if(is_large, || {
+            let proposal = Proposal::decode(command).map_err(io::Error::other)?;
+            let cost = self.machine.cost(proposal.now_ms, &proposal.commands);
+            io::Result::Ok((proposal, cost))
+        })?;
+        let level = self.machine.level();
+        let result = self.run(cost, move |this| {
+            let result = this.machine.apply_decoded(&proposal);
+            this.history.record(this.machine.take_changes());
+            result
+        });
         self.check_level()?;
-        self.history.record(self.machine.take_changes());
+        if self.machine.level() > level {
+            log::info!(
+                "every member has the features of level {}; they are used from now on",
+                self.machine.level()
+            );
+        }
         if let Some(number) = self.machine.take_check() {
             self.sum_up(number, index);
         }
@@ -166,11 +205,17 @@ impl StateMachine for ReplicatedMachine {
         if let Some(trace) = self.machine.trace() {
             self.traces.applied(trace, index);
         }
-        Ok(Output { index, result })
+        Ok(Output { index, needs_tick: false, result })
     }
 
     fn query(&mut self, query: Query) -> Output {
-        Output { index: 0, result: Ok(self.machine.query(query.now_ms, &query.commands)) }
+        let Query { is_strict, now_ms, commands } = query;
+        let cost = if commands.len() >= LONG_COST { LONG_COST } else { self.machine.cost(now_ms, &commands) };
+        self.run(cost, |this| {
+            let needs_tick = is_strict && this.machine.shows_unlogged_expiry(now_ms, &commands);
+            let replies = if needs_tick { Vec::new() } else { this.machine.query(now_ms, &commands) };
+            Output { index: 0, needs_tick, result: Ok(replies) }
+        })
     }
 
     fn snapshot(&mut self) -> Box<dyn SnapshotView> {

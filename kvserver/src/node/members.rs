@@ -5,10 +5,11 @@ use squall_raft::core::{ChangeError, MemberChange, Membership, Part, TransferErr
 use squall_raft::group::{GroupStatus, MemberError};
 use squall_rpc::proto::kv::members_error::Kind;
 use squall_rpc::proto::kv::members_request::Action;
-use squall_rpc::proto::kv::{Member, MembersError, MembersRequest, MembersResponse, NodeAddress};
+use squall_rpc::proto::kv::{Member, MembersError, MembersRequest, MembersResponse};
 
 use super::executor::Executor;
-use crate::config::NodeConfig;
+use super::transport::Peers;
+use crate::config::MemberAddress;
 
 /// A part's name, as the wire, `/status` and `kvctl` spell it.
 pub(super) fn part_name(part: Part) -> &'static str {
@@ -18,28 +19,6 @@ pub(super) fn part_name(part: Part) -> &'static str {
         Part::Incoming => "incoming",
         Part::Outgoing => "outgoing",
     }
-}
-
-/// A node's addresses as they are sent.
-pub(crate) fn address_to_wire(node: &NodeConfig) -> NodeAddress {
-    NodeAddress {
-        ip: node.ip.to_string(),
-        rpc_port: node.rpc_port.into(),
-        redis_port: node.redis_port.into(),
-        admin_port: node.admin_port.into(),
-    }
-}
-
-/// Addresses that arrived; `None` if they are none.
-pub(crate) fn address_from_wire(id: NodeId, address: &NodeAddress) -> Option<NodeConfig> {
-    let port = |port: u32| u16::try_from(port).ok().filter(|port| *port != 0);
-    Some(NodeConfig {
-        id,
-        ip: address.ip.parse().ok()?,
-        rpc_port: port(address.rpc_port)?,
-        redis_port: port(address.redis_port)?,
-        admin_port: port(address.admin_port)?,
-    })
 }
 
 /// Carries out a request on this node.
@@ -54,9 +33,9 @@ pub(super) fn serve(executor: &Executor, request: &MembersRequest) -> MembersRes
         Ok(Action::List) if group.status().is_none() => Err((Kind::NotLeader, "the node is stopping".into())),
         Ok(Action::List) => Ok(()),
         Ok(Action::Add) => {
-            match request.address.as_ref().and_then(|address| address_from_wire(id, address)) {
+            match request.address.as_ref().and_then(|address| MemberAddress::from_wire(id, address)) {
                 Some(node) => {
-                    let (address, incarnation) = (node.to_member_address(), request.incarnation);
+                    let (address, incarnation) = (node.encode(), request.incarnation);
                     change(MemberChange::AddLearner { id, address, incarnation }).map_err(error_to_wire)
                 }
                 None => Err((Kind::Refused, "an address has an IP and three ports".into())),
@@ -76,7 +55,7 @@ pub(super) fn serve(executor: &Executor, request: &MembersRequest) -> MembersRes
         return MembersResponse { error, ..MembersResponse::default() };
     };
     MembersResponse {
-        members: list(&status, &status.raft.membership),
+        members: list(&status, &status.raft.membership, &executor.peers),
         leader_id: status.raft.leader.unwrap_or(0),
         last_index: status.raft.last_index,
         incarnation: status.raft.incarnation,
@@ -84,7 +63,7 @@ pub(super) fn serve(executor: &Executor, request: &MembersRequest) -> MembersRes
     }
 }
 
-fn list(status: &GroupStatus, members: &Membership) -> Vec<Member> {
+fn list(status: &GroupStatus, members: &Membership, peers: &Peers) -> Vec<Member> {
     let raft = &status.raft;
     let member = |(id, member, part): (NodeId, &squall_raft::core::Member, Part)| {
         let peer = raft.peers.iter().find(|peer| peer.id == id);
@@ -93,7 +72,7 @@ fn list(status: &GroupStatus, members: &Membership) -> Vec<Member> {
             node_id: id,
             part: part_name(part).into(),
             incarnation: member.incarnation,
-            address: NodeConfig::from_member_address(id, &member.address).as_ref().map(address_to_wire),
+            address: peers.address(id).as_ref().map(MemberAddress::to_wire),
             matched: peer.map_or(if own { raft.persisted } else { 0 }, |peer| peer.matched),
             recently_active: own || peer.is_some_and(|peer| peer.recent_active),
         }

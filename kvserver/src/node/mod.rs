@@ -8,15 +8,19 @@ mod answer;
 mod backend;
 mod backup;
 mod check;
+mod clock;
 mod executor;
 mod follower_reads;
+pub(crate) mod http;
 mod levels;
 mod machine;
 mod members;
+mod peer;
 mod room;
 mod service;
 mod traces;
 mod transport;
+mod upkeep;
 mod wire;
 
 use std::io;
@@ -29,25 +33,24 @@ use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{Membership, Role};
 use squall_raft::group::{DiskSpace, Group, GroupConfig, GroupHandle, Observer, Reads, Storage, Timeline};
-use squall_raft::snapshot::SnapshotOptions;
-use squall_raft::wal::{Identity, WalOptions};
+use squall_raft::snapshot::SnapshotError;
+use squall_raft::wal::{Identity, WalError, WalOptions};
 use squall_rpc::tls::Tls;
 use squall_rpc::{ClientConfig, LocalIdentity, RpcError, RpcMetrics, Server, ServerConfig};
 
 pub use executor::{ExecuteFailure, Executed, Request};
 
 pub(crate) use executor::call;
-pub(crate) use members::{address_from_wire, address_to_wire};
 
 use crate::config::{ClusterConfig, ConfigError, NodeConfig};
 use crate::history::History;
 use crate::latency::Latencies;
-use crate::machine::{MachineOptions, Proposal};
-use crate::resp::{FrontEnd, FrontEndOptions, Limits, RedisServer};
-use crate::session::SessionLimits;
+use crate::machine::MachineOptions;
+use crate::resp::{FrontEnd, FrontEndOptions, Limits, NodeLimits, RedisServer};
 use admin::{Admin, AdminServer};
 use backend::NodeBackend;
 use backup::Backups;
+use clock::Clock;
 use executor::{Executor, MemoryLimit};
 use follower_reads::FollowerReads;
 use levels::Levels;
@@ -57,8 +60,6 @@ use service::Service;
 use traces::Traces;
 use transport::Peers;
 
-/// How often a leader looks for expired keys that no write has removed, and whether all members can do more than the cluster does.
-const UPKEEP_INTERVAL: Duration = Duration::from_millis(250);
 /// How many election timeouts pass between two heartbeats while nobody writes.
 const REST_TIMEOUTS: u64 = 4;
 /// A batch of pipelined commands may be this much larger than the largest request.
@@ -128,7 +129,27 @@ pub enum NodeError {
 impl NodeError {
     /// Whether starting the node again, with nothing changed, would fail in the same way.
     pub fn is_permanent(&self) -> bool {
-        !matches!(self, NodeError::System { .. })
+        let error = match self {
+            NodeError::System { .. } => return false,
+            NodeError::Listen { .. } | NodeError::Config(_) | NodeError::Rpc { .. } => return true,
+            // A start repairs what it can, and judges the rest.
+            NodeError::Stopped { source, .. } => {
+                return matches!(**source, RaftError::Evicted | RaftError::Apply { .. });
+            }
+            NodeError::Data { source, .. } => source,
+        };
+        match error {
+            RaftError::Log(WalError::Io { source, .. })
+            | RaftError::Snapshot(SnapshotError::Io { source, .. }) => {
+                use io::ErrorKind::{AlreadyExists, NotADirectory, NotFound, PermissionDenied};
+                matches!(source.kind(), AlreadyExists | NotADirectory | NotFound | PermissionDenied)
+            }
+            RaftError::Log(WalError::NoSpace { .. })
+            | RaftError::Snapshot(SnapshotError::NoSpace { .. })
+            | RaftError::Spawn(_)
+            | RaftError::Random(_) => false,
+            _ => true,
+        }
     }
 
     /// Whether the node had to stop because the cluster has no place for it.
@@ -210,6 +231,12 @@ impl Node {
         let settings = &config.settings;
         // First the ports: a second start of the same node must not get as far as its data.
         let ip = config.bind_ip(node);
+        if let Some(name) =
+            settings.host_names.get(&id).filter(|_| ip.is_unspecified() && settings.listen.is_none())
+        {
+            let problem = format!("its name {name} cannot be resolved; correct the name, or set `listen`");
+            return Err(NodeError::System { id, source: io::Error::other(problem) });
+        }
         let redis_listener = listen(id, SocketAddr::new(ip, node.redis_port), "Redis clients")?;
         let admin_listener = listen(id, SocketAddr::new(ip, node.admin_port), "administration")?;
 
@@ -222,11 +249,14 @@ impl Node {
         let local = LocalIdentity { cluster_id: settings.handshake_id(), node_id: id, feature_level };
         let disk_space = Arc::new(DiskSpace::default());
         let room = Arc::new(Room::new(id, disk_space.clone()));
+        let clock = Arc::new(Clock::new(id));
         let peers = Peers::new(
             config,
+            config.address(node),
             local,
             &client_config(body_bytes_max, settings.tls.clone(), &metrics),
             room.clone(),
+            clock.clone(),
         )
         .map_err(|source| NodeError::Rpc { id, source })?;
         let peers = Arc::new(peers);
@@ -234,15 +264,15 @@ impl Node {
         let dir = self::data_dir(data_dir, id);
         let data_error = |source| NodeError::Data { id, dir: dir.clone(), source };
         let identity = Identity { cluster_id, node_id: id };
-        let storage = Storage::open(
+        let storage = Storage::open_replica(
             &dir,
             identity,
             wal_options(settings.snapshot_log_bytes),
-            SnapshotOptions::default(),
+            config.nodes.len() > 2,
         )
         .map_err(data_error)?;
         let gauges = Arc::new(Gauges::default());
-        let options = MachineOptions { hash_key: settings.cluster_id, sessions: SessionLimits::DEFAULT };
+        let options = MachineOptions { hash_key: settings.cluster_id, sessions: settings.sessions };
         let history_bytes_max = usize::try_from(settings.watch_history_bytes).unwrap_or(usize::MAX);
         let history = Arc::new(History::new(history_bytes_max));
         let (timeline, latencies) = (Arc::<Timeline>::default(), Arc::<Latencies>::default());
@@ -270,15 +300,15 @@ impl Node {
             value_bytes_max: settings.value_bytes_max,
             no_leader_wait: Duration::from_millis(settings.no_leader_wait_ms),
             room,
+            clock,
+            levels: Arc::new(Levels::new(id, feature_level)),
             memory: MemoryLimit { bytes_max: settings.memory_bytes_max, gauges: gauges.clone() },
             timeline: timeline.clone(),
             latencies: latencies.clone(),
             traces: traces.clone(),
         };
-        let levels = Arc::new(Levels::new(id, feature_level));
         let service = Service {
             executor: executor.clone(),
-            levels: levels.clone(),
             limits,
             backups: Backups::default(),
             answer_bytes_max: body_bytes_max,
@@ -306,9 +336,15 @@ impl Node {
         };
 
         let started = Instant::now();
-        let backend =
-            Arc::new(NodeBackend::new(executor, node, settings, gauges.clone(), history.clone(), started));
-        let front_end = Arc::new(FrontEnd::new(
+        let backend = Arc::new(NodeBackend::new(
+            executor.clone(),
+            node,
+            settings,
+            gauges.clone(),
+            history.clone(),
+            started,
+        ));
+        let mut front_end = FrontEnd::new(
             backend,
             FrontEndOptions {
                 password: settings.password.clone(),
@@ -319,8 +355,16 @@ impl Node {
                 slowlog_threshold: Duration::from_micros(settings.slowlog_threshold_us),
                 slowlog_entries_max: settings.slowlog_entries_max as usize,
             },
-        ));
+        );
+        front_end.node_limits = NodeLimits {
+            idle_timeout_seconds: settings.timeout_seconds,
+            keepalive_seconds: settings.tcp_keepalive_seconds,
+            memory_bytes_max: settings.memory_bytes_max,
+        };
+        let front_end = Arc::new(front_end);
         let admin = Admin {
+            peers: peers.clone(),
+            clock: executor.clock.clone(),
             config: config.clone(),
             node: node.clone(),
             group: group.clone(),
@@ -332,8 +376,9 @@ impl Node {
             started,
         };
         let system = |source| NodeError::System { id, source };
-        let led = group.clone();
-        crate::spawn(format!("upkeep-{id}"), move || keep_up(&led, &gauges, &levels)).map_err(system)?;
+        let for_upkeep = executor.clone();
+        crate::spawn(format!("upkeep-{id}"), move || upkeep::run(&for_upkeep)).map_err(system)?;
+        crate::spawn(format!("free-space-{id}"), move || upkeep::free_space(&executor)).map_err(system)?;
         let redis = RedisServer::start(redis_listener, front_end).map_err(system)?;
         let admin = AdminServer::start(admin_listener, admin).map_err(system)?;
         log::info!(
@@ -439,9 +484,9 @@ fn group_config(config: &ClusterConfig, id: NodeId, join: bool, command_bytes_ma
     };
     let drift_percent = settings.clock_drift_percent as u32;
     let defaults = GroupConfig::new(raft);
-    let founders = config.nodes.iter().map(|node| (node.id, node.to_member_address()));
     GroupConfig {
-        founders: if join { Membership::default() } else { Membership::founding(founders) },
+        founders: if join { Membership::default() } else { config.initial_members() },
+        scrub_interval: Duration::from_millis(settings.scrub_interval_ms),
         tick: Duration::from_millis(tick_ms),
         reads: if settings.lease_reads { Reads::Lease { drift_percent } } else { Reads::Quorum },
         command_bytes_max,
@@ -451,31 +496,6 @@ fn group_config(config: &ClusterConfig, id: NodeId, join: bool, command_bytes_ma
         log_keep_bytes: settings.snapshot_log_bytes.min(defaults.log_keep_bytes),
         log_keep_lagging_bytes: settings.snapshot_log_bytes.min(defaults.log_keep_lagging_bytes),
         ..defaults
-    }
-}
-
-/// What a leader does by itself. It removes expired keys while nobody writes: without writes log time would stand still, and they would
-/// stay for ever. And it raises the cluster's level of features.
-fn keep_up(group: &GroupHandle<ReplicatedMachine>, gauges: &Gauges, levels: &Levels) {
-    loop {
-        std::thread::sleep(UPKEEP_INTERVAL);
-        let Some(status) = group.status() else { return };
-        if status.raft.leader != Some(group.id()) {
-            continue;
-        }
-        // A refusal means that another node leads by now, and does the same.
-        let now_ms = executor::now_ms();
-        if gauges.is_tick_due(now_ms) {
-            let _ = group.propose(Proposal::tick(now_ms).encode());
-        }
-        let common = levels.common(status.raft.membership.iter().map(|(id, _, _)| id));
-        if let Some(level) = common.filter(|level| *level > gauges.level()) {
-            log::info!(
-                "node {}: every member has the features of level {level}; they are used from now on",
-                group.id()
-            );
-            let _ = group.propose(Proposal::raise(level, now_ms).encode());
-        }
     }
 }
 

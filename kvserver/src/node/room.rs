@@ -45,6 +45,20 @@ impl Room {
         self.own.is_short()
     }
 
+    /// Whether this node or a member that it receives messages from is short of space.
+    pub fn is_any_short(&self) -> bool {
+        self.own.is_short()
+            || (self.is_any_short.load(Ordering::Relaxed) && self.members().ids().any(|id| self.is_short(id)))
+    }
+
+    pub fn is_short(&self, peer: NodeId) -> bool {
+        self.lock().heard.get(&peer).is_some_and(|(at, is_short)| *is_short && at.elapsed() < SILENCE_MAX)
+    }
+
+    pub fn members(&self) -> Membership {
+        self.lock().members.clone()
+    }
+
     pub fn members_changed(&self, members: &Membership) {
         self.lock().members = members.clone();
     }
@@ -71,8 +85,25 @@ impl Room {
 
     /// Refuses commands that may take room if too few disks have any.
     pub fn check(&self, commands: &[Vec<Bytes>]) -> Result<(), ExecuteFailure> {
-        if !self.own.is_short() && !self.is_any_short.load(Ordering::Relaxed) {
+        let Some(short) = self.blocking_nodes() else { return Ok(()) };
+        if !commands.iter().any(|command| command::may_grow(command)) {
             return Ok(());
+        }
+        Err(ExecuteFailure::DiskFull(format!(
+            "no room on the disk of node {}: delete keys, or make room there; reads go on",
+            short.join(", ")
+        )))
+    }
+
+    /// Whether a quorum of disks has free space.
+    pub fn has_quorum(&self) -> bool {
+        self.blocking_nodes().is_none()
+    }
+
+    /// Names the nodes without free space, if the others are no quorum.
+    fn blocking_nodes(&self) -> Option<Vec<String>> {
+        if !self.own.is_short() && !self.is_any_short.load(Ordering::Relaxed) {
+            return None;
         }
         let peers = self.lock();
         let has_room = |id: NodeId| match peers.heard.get(&id) {
@@ -80,15 +111,8 @@ impl Room {
             Some((at, is_short)) => !is_short && at.elapsed() < SILENCE_MAX,
             None => !self.is_any_short.load(Ordering::Relaxed) || peers.since.elapsed() < SILENCE_MAX,
         };
-        if peers.members.has_quorum(has_room) || !commands.iter().any(|command| command::may_grow(command)) {
-            return Ok(());
-        }
-        let short: Vec<String> =
-            peers.members.ids().filter(|id| !has_room(*id)).map(|id| id.to_string()).collect();
-        Err(ExecuteFailure::DiskFull(format!(
-            "no room on the disk of node {}: delete keys, or make room there; reads go on",
-            short.join(", ")
-        )))
+        let short = peers.members.ids().filter(|id| !has_room(*id)).map(|id| id.to_string());
+        (!peers.members.has_quorum(has_room)).then(|| short.collect())
     }
 
     fn lock(&self) -> MutexGuard<'_, Peers> {

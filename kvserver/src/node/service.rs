@@ -1,25 +1,23 @@
 //! What a node does when another node, or a clerk, asks it something.
 
 use std::num::NonZeroU64;
-use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use squall_raft::group::{IncomingError, SnapshotHeader};
+use squall_raft::offload_if;
 use squall_rpc::proto::kv::{ExecuteRequest, MembersRequest};
 use squall_rpc::proto::raft::{MessageBatch, SnapshotChunkRequest, SnapshotChunkResponse};
 use squall_rpc::{CallContext, Handler, Method, PeerIdentity, Status, StatusCode, proto};
 
 use super::backup::{self, Backups};
 use super::executor::{ExecuteFailure, Executed, Executor, Request, response_to_wire};
-use super::levels::Levels;
 use super::{follower_reads, members, wire};
 use crate::command::{self, Kind};
 use crate::resp::{Limits, Reply};
 
 pub(super) struct Service {
     pub executor: Executor,
-    pub levels: Arc<Levels>,
     pub limits: Limits,
     pub backups: Backups,
     /// The longest answer that the RPC layer passes on.
@@ -36,7 +34,7 @@ impl Handler for Service {
             if peer.node_id == self.executor.group.id() {
                 return Err(format!("this is node {} itself", peer.node_id));
             }
-            self.levels.hear(peer.node_id, peer.feature_level);
+            self.executor.levels.hear(peer.node_id, peer.feature_level);
             return Ok(());
         }
         let local = peer.addr.ip().to_canonical().is_loopback();
@@ -50,7 +48,7 @@ impl Handler for Service {
         match context.method {
             Method::KV_EXECUTE => self.execute(context.trace_id, body),
             Method::KV_MEMBERS => self.members(body),
-            Method::KV_READ_INDEX => Ok(proto::encode(&follower_reads::answer(&self.executor.group))),
+            Method::KV_READ_INDEX => Ok(proto::encode(&follower_reads::answer(&self.executor))),
             Method::KV_COMPACT => Ok(proto::encode(&backup::compact(&self.executor.group)?)),
             Method::KV_BACKUP => {
                 let request = proto::decode(body)?;
@@ -76,6 +74,9 @@ impl Handler for Service {
         };
         self.executor.peers.introduce(from, &batch.sender_address);
         self.executor.room.note(from, batch.disk_full);
+        let state = self.executor.group.soft_state();
+        let leads = (state.leader == Some(from)).then_some(state.term);
+        self.executor.clock.receive(from, batch.wall_ms, batch.log_time_ms, leads);
         for message in batch.messages {
             match wire::from_wire(message) {
                 Some(message) => self.executor.group.receive(from, message),
@@ -88,20 +89,25 @@ impl Handler for Service {
 impl Service {
     fn execute(&self, trace_id: u64, body: Bytes) -> Result<Bytes, Status> {
         let received = Instant::now();
-        let request: ExecuteRequest = proto::decode(body)?;
-        let result = self
-            .request(request, received, NonZeroU64::new(trace_id))
-            .and_then(|request| self.executor.execute_here(&request));
-        let count = result.as_ref().map_or(0, |executed| executed.replies.len());
-        let answer = proto::encode(&response_to_wire(result));
-        if answer.len() <= self.answer_bytes_max {
-            return Ok(answer);
+        let request = offload_if(command::is_large_message(body.len()), || {
+            proto::decode(body).map(|request| self.request(request, received, NonZeroU64::new(trace_id)))
+        })?;
+        let result = request.and_then(|request| self.executor.execute_here(&request));
+        let replies = result.as_ref().map_or(&[][..], |executed| &executed.replies);
+        // Counted first: replies share their values, so their encoding can be of any size.
+        let (count, mut bytes) = (replies.len(), replies.iter().map(Reply::encoded_bytes_min).sum());
+        if bytes <= self.answer_bytes_max {
+            let answer =
+                offload_if(command::is_large_message(bytes), || proto::encode(&response_to_wire(result)));
+            bytes = answer.len();
+            if bytes <= self.answer_bytes_max {
+                return Ok(answer);
+            }
         }
         // A failure would pass for one that is worth another attempt, with the same end.
         let text = format!(
             "ERR executed, but the replies have {} bytes together, and nodes pass on {} at most: ask for less at once, or connect to the leader",
-            answer.len(),
-            self.answer_bytes_max
+            bytes, self.answer_bytes_max
         );
         let replies = vec![Reply::Error(text.into()); count];
         Ok(proto::encode(&response_to_wire(Ok(Executed { replies, times: None }))))

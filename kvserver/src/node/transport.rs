@@ -2,6 +2,7 @@
 //! to the leader. Follows the members as they come and go.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
@@ -11,11 +12,13 @@ use squall_raft::core::types::NodeId;
 use squall_raft::core::{Membership, Message};
 use squall_raft::group::{Sent, SnapshotTransfer, Transport};
 use squall_rpc::proto::raft::{MessageBatch, SnapshotChunkRequest, SnapshotChunkResponse};
-use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, RpcError, proto};
+use squall_rpc::{Client, ClientConfig, Endpoint, LocalIdentity, Method, RpcError, proto};
 
+use super::clock::Clock;
+use super::peer::Peer;
 use super::room::Room;
 use super::wire;
-use crate::config::{ClusterConfig, NodeConfig};
+use crate::config::{ClusterConfig, MemberAddress};
 
 /// Bytes of a snapshot in one request, at most.
 const CHUNK_BYTES_MAX: u64 = 1 << 20;
@@ -27,18 +30,39 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A transfer that gets no further for so long is given up. The leader begins another one, with its latest snapshot.
 const STALL_MAX: Duration = Duration::from_secs(120);
 
-/// The clients of all peers: of those in the configuration file, and of the cluster's members. A node that joins knows its
-/// leader from the file; where file and cluster differ, the cluster is right.
+/// After this many refusals the leader begins again, and verifies its latest snapshot for that.
+const REFUSALS_MAX: u32 = 5;
+
+/// All peers: the nodes of the configuration file, and the cluster's members.
 pub(super) struct Peers {
-    id: NodeId,
-    /// Where this node is reached, as its peers are told.
-    own_address: Bytes,
+    own: MemberAddress,
+    /// `own`, as messages carry it.
+    own_encoded: Bytes,
     rpc: ClientConfig,
     local: LocalIdentity,
     room: Arc<Room>,
+    clock: Arc<Clock>,
     chunk_bytes: usize,
-    /// One that is no member any more keeps its client: it costs nothing unless it is used.
-    clients: RwLock<BTreeMap<NodeId, (NodeConfig, Arc<Client>)>>,
+    /// A node that is no member any more stays: it costs nothing unless it is used.
+    known: RwLock<BTreeMap<NodeId, Known>>,
+}
+
+/// Where an address was learned. Connections try the addresses in this order, and the handshake
+/// shows which is right.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    /// The peer's own messages.
+    Announced,
+    File,
+    /// The members in the log, as of the peer's joining.
+    Log,
+}
+
+struct Known {
+    peer: Arc<Peer>,
+    addresses: BTreeMap<Source, MemberAddress>,
+    /// The latest announcement, so that an equal one is not parsed.
+    announced: Vec<u8>,
 }
 
 impl Peers {
@@ -46,56 +70,79 @@ impl Peers {
     /// The settings do not fit the RPC layer.
     pub fn new(
         config: &ClusterConfig,
+        own: MemberAddress,
         local: LocalIdentity,
         rpc: &ClientConfig,
         room: Arc<Room>,
+        clock: Arc<Clock>,
     ) -> Result<Self, RpcError> {
         // Who has small snapshots has small pieces of them.
         let chunk_bytes = (config.settings.snapshot_log_bytes / 4).clamp(1, CHUNK_BYTES_MAX) as usize;
-        let (id, rpc, clients) = (local.node_id, rpc.clone(), RwLock::default());
-        let own = config.nodes.iter().find(|node| node.id == id);
-        let own_address = own.map_or_else(Bytes::new, NodeConfig::to_member_address);
-        let peers = Self { id, own_address, rpc, local, room, chunk_bytes, clients };
-        config.nodes.iter().try_for_each(|node| peers.learn(node.clone()))?;
+        let (own_encoded, rpc, known) = (own.encode(), rpc.clone(), RwLock::default());
+        let peers = Self { own, own_encoded, rpc, local, room, clock, chunk_bytes, known };
+        config.nodes.iter().try_for_each(|node| peers.learn(Source::File, config.address(node)))?;
         Ok(peers)
     }
 
+    fn with<R>(&self, id: NodeId, read: impl FnOnce(&Known) -> R) -> Option<R> {
+        self.known.read().unwrap_or_else(PoisonError::into_inner).get(&id).map(read)
+    }
+
     pub fn get(&self, id: NodeId) -> Option<Arc<Client>> {
-        let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
-        clients.get(&id).map(|(_, client)| client.clone())
+        self.with(id, |known| known.peer.client.clone())
     }
 
-    /// Where a node is reached.
-    pub fn address(&self, id: NodeId) -> Option<NodeConfig> {
-        let clients = self.clients.read().unwrap_or_else(PoisonError::into_inner);
-        clients.get(&id).map(|(node, _)| node.clone())
+    /// Returns where a node is most likely reached.
+    pub fn address(&self, id: NodeId) -> Option<MemberAddress> {
+        if id == self.own.node.id {
+            return Some(self.own.clone());
+        }
+        self.with(id, |known| known.addresses.values().next().cloned())?
     }
 
-    /// A member has said where it is reached. What is known already stays: the cluster and the file are more than its word.
+    /// Sends this node's address to the members.
+    pub fn announce(&self, members: &Membership) {
+        members.ids().for_each(|id| _ = self.send(id, Vec::new()));
+    }
+
+    /// Notes the address in a peer's message.
     pub fn introduce(&self, id: NodeId, address: &[u8]) {
-        if self.address(id).is_none()
-            && let Some(node) = NodeConfig::from_member_address(id, address)
-            && let Err(error) = self.learn(node)
-        {
-            log::warn!("node {id} cannot be answered: {error}");
+        if self.with(id, |known| known.announced == address) != Some(true) {
+            self.learn_encoded(Source::Announced, id, address);
+            if let Some(known) = self.known.write().unwrap_or_else(PoisonError::into_inner).get_mut(&id) {
+                known.announced = address.to_vec();
+            }
         }
     }
 
-    fn learn(&self, node: NodeConfig) -> Result<(), RpcError> {
-        let known = self.address(node.id);
-        if node.id == self.id || known.as_ref() == Some(&node) {
+    fn learn_encoded(&self, source: Source, id: NodeId, address: &[u8]) {
+        match MemberAddress::decode(id, address).map(|address| self.learn(source, address)) {
+            Some(Ok(())) => {}
+            Some(Err(error)) => log::warn!("node {id} cannot be reached: {error}"),
+            None => log::warn!("an address of node {id} cannot be understood"),
+        }
+    }
+
+    fn learn(&self, source: Source, address: MemberAddress) -> Result<(), RpcError> {
+        let (id, endpoint) = (address.node.id, address.rpc_endpoint());
+        if id == self.own.node.id {
             return Ok(());
         }
-        // The first connection is for Raft's messages alone: a heartbeat must not queue behind a large
-        // request.
-        let rpc = ClientConfig { connections: 2, expected_node_id: Some(node.id), ..self.rpc.clone() };
-        let client = Arc::new(Client::new(node.rpc_address(), rpc, self.local)?);
-        let mut clients = self.clients.write().unwrap_or_else(PoisonError::into_inner);
-        let before = clients.insert(node.id, (node, client));
-        drop(clients);
-        if let Some((_, client)) = before {
-            // It takes a while, and a failure to start the activity leaves only an idle connection behind.
-            let _ = crate::spawn("close-client", move || client.close());
+        let mut all = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let known = match all.entry(id) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(place) => {
+                let peer = Arc::new(Peer::new(id, endpoint.clone(), &self.rpc, self.local)?);
+                place.insert(Known { peer, addresses: BTreeMap::new(), announced: Vec::new() })
+            }
+        };
+        let before = known.endpoints();
+        known.addresses.insert(source, address);
+        let endpoints = known.endpoints();
+        if endpoints != before && !before.is_empty() {
+            let list: Vec<_> = endpoints.iter().map(Endpoint::to_string).collect();
+            log::info!("node {id} has changed its address; connections try {}", list.join(", then "));
+            known.peer.set_endpoints(endpoints);
         }
         Ok(())
     }
@@ -103,37 +150,37 @@ impl Peers {
     /// # Blocking
     /// Until the activities of all clients have ended.
     pub fn close(&self) {
-        let clients = std::mem::take(&mut *self.clients.write().unwrap_or_else(PoisonError::into_inner));
-        clients.values().for_each(|(_, client)| client.close());
+        let known = std::mem::take(&mut *self.known.write().unwrap_or_else(PoisonError::into_inner));
+        known.values().for_each(|known| known.peer.close());
+    }
+}
+
+impl Known {
+    fn endpoints(&self) -> Vec<Endpoint> {
+        let mut endpoints: Vec<_> = self.addresses.values().map(MemberAddress::rpc_endpoint).collect();
+        endpoints.dedup();
+        endpoints
     }
 }
 
 impl Transport for Peers {
     fn members_changed(&self, members: &Membership) {
         self.room.members_changed(members);
-        for (id, member, _) in members.iter() {
-            let learned = match NodeConfig::from_member_address(id, &member.address) {
-                Some(node) => self.learn(node).map_err(|error| error.to_string()),
-                None => Err("its address cannot be understood".into()),
-            };
-            if let Err(error) = learned {
-                log::warn!("node {id} cannot be reached: {error}");
-            }
-        }
+        members.iter().for_each(|(id, member, _)| self.learn_encoded(Source::Log, id, &member.address));
+    }
+
+    fn is_disk_full(&self, peer: NodeId) -> bool {
+        self.room.is_short(peer)
     }
 
     fn send(&self, to: NodeId, messages: Vec<Message>) -> Sent {
-        let Some(client) = self.get(to) else { return Sent::Dropped };
-        let messages = messages.into_iter().map(wire::to_wire).collect();
-        let (disk_full, sender_address) = (self.room.is_own_short(), self.own_address.clone());
-        let batch = MessageBatch { group: 0, messages, disk_full, sender_address };
-        match client.notify(Method::RAFT_MESSAGES, proto::encode(&batch)) {
-            Ok(()) => Sent::Queued,
-            Err(error) => {
-                log::debug!("messages to node {to} are dropped: {error}");
-                Sent::Dropped
-            }
-        }
+        let Some(peer) = self.with(to, |known| known.peer.clone()) else { return Sent::Dropped };
+        let (disk_full, sender_address) = (self.room.is_own_short(), self.own_encoded.clone());
+        let (wall_ms, log_time_ms) = self.clock.readings();
+        peer.send(
+            MessageBatch { disk_full, sender_address, wall_ms, log_time_ms, ..MessageBatch::default() },
+            messages,
+        )
     }
 
     fn send_snapshot(&self, to: NodeId, transfer: SnapshotTransfer) {
@@ -173,6 +220,7 @@ enum SendError {
 fn send_file(client: &Client, transfer: SnapshotTransfer, chunk_bytes: usize) -> Result<u64, SendError> {
     let header = transfer.header;
     let total = header.total_bytes;
+    let mut refusals = 0;
     // An empty chunk asks where to begin.
     let (mut offset, mut data) = (0, Bytes::new());
     let (mut stored, mut progress_at, mut pause) = (0, Instant::now(), RETRY_PAUSE_MIN);
@@ -189,9 +237,14 @@ fn send_file(client: &Client, transfer: SnapshotTransfer, chunk_bytes: usize) ->
             data,
         };
         let answer = client.call(Method::RAFT_SNAPSHOT_CHUNK, proto::encode(&chunk), CHUNK_TIMEOUT, 0);
+        refusals += u32::from(matches!(answer, Err(RpcError::Remote(_))));
         let answer: SnapshotChunkResponse = match answer {
             Ok(answer) => proto::decode(answer).map_err(|_| SendError::Undecodable)?,
-            Err(error) if error == RpcError::Closed || progress_at.elapsed() > STALL_MAX => {
+            Err(error)
+                if error == RpcError::Closed
+                    || refusals == REFUSALS_MAX
+                    || progress_at.elapsed() > STALL_MAX =>
+            {
                 return Err(error.into());
             }
             Err(error) => {

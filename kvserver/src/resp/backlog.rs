@@ -12,6 +12,7 @@ use std::net::Shutdown;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use memmap2::MmapMut;
 use squall_rpc::tls::Stream;
 
 use super::clients::lock;
@@ -20,6 +21,17 @@ use super::clients::lock;
 const PATIENCE: Duration = Duration::from_millis(20);
 /// A client that takes no byte for so long is cut off.
 const STALL_MAX: Duration = Duration::from_secs(60);
+
+/// How often a stalled client is tried again, unless it takes bytes.
+const STALL_INTERVAL: Duration = Duration::from_secs(1);
+const CHUNK_BYTES: usize = 256 * 1024;
+
+/// A part of the backlog in pages of its own. The allocator would keep freed memory for itself.
+#[derive(Debug)]
+struct Chunk {
+    pages: MmapMut,
+    used: usize,
+}
 
 /// Writes to a socket, by way of a backlog when the client does not keep up.
 ///
@@ -41,7 +53,7 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct Backlog {
-    chunks: VecDeque<Vec<u8>>,
+    chunks: VecDeque<Chunk>,
     /// Invariant: the bytes of the chunks and of the one being written.
     bytes: usize,
     /// Whether an activity is writing the backlog out. If not, it is empty.
@@ -79,14 +91,20 @@ impl BacklogWriter {
         if let Some(kind) = backlog.failed {
             return Err(kind.into());
         }
-        backlog.chunks.push_back(bytes.to_vec());
-        backlog.bytes += bytes.len();
+        if backlog.chunks.back().is_none_or(|chunk| chunk.used == CHUNK_BYTES) {
+            backlog.chunks.push_back(Chunk { pages: MmapMut::map_anon(CHUNK_BYTES)?, used: 0 });
+        }
+        let chunk = backlog.chunks.back_mut().expect("there is one with free space");
+        let taken = (&mut chunk.pages[chunk.used..]).write(bytes)?;
+        chunk.used += taken;
+        backlog.bytes += taken;
         if !backlog.active {
+            self.shared.stream.socket().set_write_timeout(Some(STALL_INTERVAL))?;
             let shared = self.shared.clone();
             crate::spawn("redis-backlog", move || shared.write_out())?;
             backlog.active = true;
         }
-        Ok(bytes.len())
+        Ok(taken)
     }
 }
 
@@ -120,15 +138,18 @@ impl Shared {
                 match backlog.chunks.pop_front() {
                     Some(chunk) => chunk,
                     None => {
+                        // If this fails the connection is gone, which the next write reports.
+                        let _ = self.stream.socket().set_write_timeout(Some(PATIENCE));
                         backlog.active = false;
                         self.changed.notify_all();
                         return;
                     }
                 }
             };
-            let result = self.write_patiently(&chunk);
+            let result = self.write_patiently(&chunk.pages[..chunk.used]);
+            std::thread::yield_now();
             let mut backlog = lock(&self.backlog);
-            backlog.bytes -= chunk.len();
+            backlog.bytes -= chunk.used;
             if let Err(error) = result {
                 *backlog = Backlog { failed: Some(error.kind()), ..Backlog::default() };
                 // Wakes the reader, which would otherwise wait for requests that it could not answer. An

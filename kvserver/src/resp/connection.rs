@@ -4,18 +4,20 @@
 //! [`Backend`] as one batch, and writes the replies in order, once per burst. Memory is bounded: the parser
 //! limits a request, the batch is limited here, and replies go out as they are made.
 
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use squall_raft::offload_if;
 use squall_rpc::tls::Tls;
 
 use super::changes;
 use super::clients::{Client, Registration};
 use super::info::REDIS_VERSION;
+use super::output::Output;
 use super::slowlog::{SlowLog, Summary};
 use super::transaction::{Pending, Ready};
 use super::{Clients, Limits, Protocol, Reply, Request, RequestParser, ServerInfo, parse_integer};
@@ -28,8 +30,8 @@ use crate::store::glob;
 /// A batch is handed over when it reaches either of these, though more requests have arrived.
 const BATCH_COMMANDS_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// Replies are collected up to this size before they are written.
-const OUTPUT_BUFFER_BYTES: usize = 16 * 1024;
+/// Other fibers run after a read of this size: a client that keeps sending never suspends its own.
+const YIELD_AFTER_BYTES: usize = 32 * 1024;
 
 const NO_AUTH: Reply = Reply::error("NOAUTH Authentication required.");
 const WRONG_PASS: Reply = Reply::error("WRONGPASS invalid username-password pair or user is disabled.");
@@ -148,6 +150,14 @@ impl Default for FrontEndOptions {
     }
 }
 
+/// The node's settings that the front end applies to sockets, or reports. 0 turns each off.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct NodeLimits {
+    pub idle_timeout_seconds: u64,
+    pub keepalive_seconds: u64,
+    pub memory_bytes_max: u64,
+}
+
 /// What all Redis connections of a node have in common.
 pub struct FrontEnd {
     backend: Arc<dyn Backend>,
@@ -155,13 +165,21 @@ pub struct FrontEnd {
     clients: Clients,
     commands_total: AtomicU64,
     slow_log: SlowLog,
+    pub(crate) node_limits: NodeLimits,
 }
 
 impl FrontEnd {
     /// A front end to `backend`.
     pub fn new(backend: Arc<dyn Backend>, options: FrontEndOptions) -> Self {
         let slow_log = SlowLog::new(options.slowlog_threshold, options.slowlog_entries_max);
-        Self { backend, options, clients: Clients::default(), commands_total: AtomicU64::new(0), slow_log }
+        Self {
+            backend,
+            options,
+            clients: Clients::default(),
+            commands_total: AtomicU64::new(0),
+            slow_log,
+            node_limits: NodeLimits::default(),
+        }
     }
 
     /// The settings.
@@ -213,7 +231,7 @@ pub fn protected_mode_refusal(peer: IpAddr, has_password: bool) -> Option<&'stat
 struct Connection<'a, W: Write> {
     front: &'a FrontEnd,
     registration: Registration<'a>,
-    out: BufWriter<W>,
+    out: Output<W>,
     parser: RequestParser,
     session: ClientSession,
     protocol: Protocol,
@@ -238,7 +256,7 @@ impl<'a, W: Write> Connection<'a, W> {
         Self {
             front,
             registration,
-            out: BufWriter::with_capacity(OUTPUT_BUFFER_BYTES, writer),
+            out: Output::new(writer),
             parser,
             session,
             protocol: Protocol::Resp2,
@@ -255,7 +273,12 @@ impl<'a, W: Write> Connection<'a, W> {
         while !self.closing {
             match self.parser.read_from(reader) {
                 Ok(0) => break,
-                Ok(_) => self.session.received = Instant::now(),
+                Ok(count) => {
+                    self.session.received = Instant::now();
+                    if count >= YIELD_AFTER_BYTES {
+                        std::thread::yield_now();
+                    }
+                }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => break,
                 Err(error) => return Err(error),
@@ -301,23 +324,30 @@ impl<'a, W: Write> Connection<'a, W> {
                 return self.reply(&reply);
             }
         };
+        use ConnectionCommand::{Discard, Exec, Multi, Quit, Reset, Watch};
+        let is_immediate =
+            |kind| matches!(kind, Kind::Connection(Discard | Exec | Multi | Quit | Reset | Watch));
         match spec.kind() {
-            Kind::Connection(command) => {
-                self.run_batch()?;
-                self.front.commands_total.fetch_add(1, Ordering::Relaxed);
-                let reply = self.answer(command, &arguments).unwrap_or_else(|error| error);
-                self.reply(&reply)
-            }
-            kind if self.transaction.is_queueing() => {
+            kind if self.transaction.is_queueing() && !is_immediate(kind) => {
                 let bytes_max = self.front.options.limits.request_bytes_max;
                 let reply = match spec.name() {
-                    "transaction" => {
+                    "transaction" | "changes" => {
                         self.transaction.note_error();
                         Reply::error("ERR Command not allowed inside a transaction")
                     }
-                    _ => self.transaction.push(arguments, kind == Kind::Write, bytes_max),
+                    _ => self.transaction.push(arguments, kind, bytes_max),
                 };
                 self.reply(&reply)
+            }
+            Kind::Connection(command) => {
+                self.run_batch()?;
+                self.front.commands_total.fetch_add(1, Ordering::Relaxed);
+                match self.answer(command, &arguments).unwrap_or_else(|error| error) {
+                    Reply::Nil if command == Exec && self.protocol == Protocol::Resp2 => {
+                        self.out.write_all(b"*-1\r\n")
+                    }
+                    reply => self.reply(&reply),
+                }
             }
             kind => {
                 self.batch_read_only &= kind == Kind::Read;
@@ -339,7 +369,8 @@ impl<'a, W: Write> Connection<'a, W> {
         {
             return Err(NO_AUTH);
         }
-        command::validate(arguments, &self.front.options.limits)
+        let limits = &self.front.options.limits;
+        offload_if(arguments.len() >= command::LONG_COST, || command::validate(arguments, limits))
     }
 
     /// Has the batch executed and writes its replies.
@@ -386,29 +417,38 @@ impl<'a, W: Write> Connection<'a, W> {
 
     /// Executes what was queued since `MULTI`.
     fn execute_transaction(&mut self) -> Result<Reply, Reply> {
-        match self.transaction.take()? {
-            Ready::Command(command) => Ok(self.execute(vec![command], false).remove(0)),
-            Ready::Reads(commands) if commands.is_empty() => Ok(Reply::Array(Vec::new())),
-            Ready::Reads(commands) => Ok(Reply::Array(self.execute(commands, true))),
+        let (ready, local) = self.transaction.take()?;
+        let stored = match ready {
+            Ready::Command(command) => match self.execute(vec![command], false).remove(0) {
+                Reply::Array(replies) => replies,
+                nil_or_error => return Ok(nil_or_error),
+            },
+            Ready::Reads(commands) if commands.is_empty() => Vec::new(),
+            Ready::Reads(commands) => self.execute(commands, true),
+        };
+        let (mut stored, mut replies) = (stored.into_iter(), Vec::new());
+        for queued in local {
+            replies.extend(stored.by_ref().take(queued.position - replies.len()));
+            replies.push(self.answer(queued.command, &queued.arguments).unwrap_or_else(|error| error));
+            std::thread::yield_now();
         }
+        replies.extend(stored);
+        Ok(Reply::Array(replies))
     }
 
     fn watch(&mut self, keys: &[Bytes]) -> Result<Reply, Reply> {
-        self.transaction.may_watch()?;
+        self.transaction.may_watch(self.front.options.limits.request_bytes_max)?;
         let mut command = vec![Bytes::from_static(b"VERSION")];
         command.extend_from_slice(keys);
-        match self.execute(vec![command], true).remove(0) {
-            Reply::Array(versions) => {
-                let version = |reply: &Reply| match reply {
-                    Reply::Integer(version) => *version as u64,
-                    _ => 0,
-                };
-                self.transaction.watch(keys, versions.iter().map(version));
-                Ok(Reply::OK)
-            }
+        let mut replies = self.execute(vec![command, vec![Bytes::from_static(b"REVISION")]], true);
+        let [Reply::Array(versions), revision] = &replies[..] else {
             // An error, for example that there is no leader.
-            reply => Err(reply),
-        }
+            return Err(replies.remove(0));
+        };
+        let number = |reply: &Reply| if let Reply::Integer(number) = reply { *number as u64 } else { 0 };
+        let watch = || self.transaction.watch(keys, versions.iter().map(number), number(revision));
+        offload_if(command::size_cost(keys) >= command::LONG_COST, watch);
+        Ok(Reply::OK)
     }
 
     /// Writes a reply, after those of the batch.
@@ -417,21 +457,14 @@ impl<'a, W: Write> Connection<'a, W> {
         reply.write_to(self.protocol, &mut self.out)
     }
 
+    // Inlined, its large frame would deepen the stack of every connection.
+    #[inline(never)]
     fn answer(&mut self, command: ConnectionCommand, arguments: &[Bytes]) -> Result<Reply, Reply> {
-        use ConnectionCommand::{Discard, Exec, Multi, Quit, Reset, Unwatch, Watch};
-        if self.transaction.is_queueing()
-            && !matches!(command, Discard | Exec | Multi | Quit | Reset | Unwatch | Watch)
-        {
-            self.transaction.note_error();
-            return Err(Reply::error("ERR Command not allowed inside a transaction"));
-        }
         match command {
             ConnectionCommand::Multi => self.transaction.begin(),
             ConnectionCommand::Exec => self.execute_transaction(),
             ConnectionCommand::Discard => self.transaction.discard(),
             ConnectionCommand::Watch => self.watch(&arguments[1..]),
-            // Within a transaction the watched keys still count, as in Redis.
-            ConnectionCommand::Unwatch if self.transaction.is_queueing() => Ok(Reply::OK),
             ConnectionCommand::Unwatch => {
                 self.transaction.unwatch();
                 Ok(Reply::OK)
@@ -470,15 +503,22 @@ impl<'a, W: Write> Connection<'a, W> {
             ConnectionCommand::Auth => self.auth(arguments),
             ConnectionCommand::Hello => self.hello(&arguments[1..]),
             ConnectionCommand::Client => self.client_command(arguments),
-            ConnectionCommand::Command => command_command(arguments),
-            ConnectionCommand::Config => self.config_command(arguments),
+            ConnectionCommand::Command => {
+                offload_if(arguments.len() >= BATCH_COMMANDS_MAX, || command_command(arguments))
+            }
+            ConnectionCommand::Config => {
+                let front = self.front;
+                offload_if(command::size_cost(arguments) >= BATCH_COMMANDS_MAX, || {
+                    Self::config_command(front, arguments)
+                })
+            }
             ConnectionCommand::Info => {
                 let sections: Vec<String> = arguments[1..]
                     .iter()
                     .map(|name| String::from_utf8_lossy(name).to_ascii_lowercase())
                     .collect();
                 let info = self.front.backend.info();
-                Ok(Reply::bulk(info.render(&sections, &self.front.clients, self.front.commands_total())))
+                Ok(Reply::bulk(info.render(&sections, self.front)))
             }
         }
     }
@@ -602,19 +642,20 @@ impl<'a, W: Write> Connection<'a, W> {
         }
     }
 
-    fn config_command(&self, arguments: &[Bytes]) -> Result<Reply, Reply> {
+    fn config_command(front: &FrontEnd, arguments: &[Bytes]) -> Result<Reply, Reply> {
         match arguments[1].to_ascii_lowercase().as_slice() {
             b"get" if arguments.len() > 2 => {
-                let limits = &self.front.options.limits;
+                let limits = &front.options.limits;
                 // What benchmarks and client libraries ask for.
                 let settings = [
                     ("appendonly", "yes".to_owned()),
                     ("databases", "1".to_owned()),
-                    ("maxclients", self.front.options.connections_max.to_string()),
-                    ("maxmemory", "0".to_owned()),
+                    ("maxclients", front.options.connections_max.to_string()),
+                    ("maxmemory", front.node_limits.memory_bytes_max.to_string()),
                     ("proto-max-bulk-len", limits.value_bytes_max.to_string()),
                     ("save", String::new()),
-                    ("timeout", "0".to_owned()),
+                    ("tcp-keepalive", front.node_limits.keepalive_seconds.to_string()),
+                    ("timeout", front.node_limits.idle_timeout_seconds.to_string()),
                 ];
                 let wanted = |name: &str| {
                     arguments[2..]

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::Clients;
+use super::FrontEnd;
 use crate::machine::MachineStats;
 
 /// The version of Redis whose behaviour is followed; client libraries look at it.
@@ -43,7 +43,8 @@ pub struct ServerInfo {
 
 impl ServerInfo {
     /// The sections asked for, in lower case; all of them if none is named.
-    pub(super) fn render(&self, sections: &[String], clients: &Clients, commands_total: u64) -> String {
+    pub(super) fn render(&self, sections: &[String], front: &FrontEnd) -> String {
+        let (clients, commands_total) = (front.clients(), front.commands_total());
         let all = sections.is_empty()
             || sections.iter().any(|section| matches!(section.as_str(), "all" | "everything" | "default"));
         let leader = self.raft_leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string());
@@ -74,8 +75,17 @@ impl ServerInfo {
                 ("uptime_in_days", &(self.uptime_seconds / 86_400)),
             ],
         );
-        section("Clients", &[("connected_clients", &clients.connected())]);
-        section("Memory", &[("used_memory_dataset", &machine.store_bytes), ("maxmemory", &0)]);
+        section(
+            "Clients",
+            &[("connected_clients", &clients.connected()), ("maxclients", &front.options().connections_max)],
+        );
+        section(
+            "Memory",
+            &[
+                ("used_memory_dataset", &machine.store_bytes),
+                ("maxmemory", &front.node_limits.memory_bytes_max),
+            ],
+        );
         section(
             "Stats",
             &[

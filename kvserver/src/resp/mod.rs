@@ -10,6 +10,7 @@ mod client;
 mod clients;
 mod connection;
 mod info;
+mod output;
 mod parser;
 mod reply;
 mod server;
@@ -19,6 +20,7 @@ mod transaction;
 pub use backlog::BacklogWriter;
 pub use client::RespClient;
 pub use clients::Clients;
+pub(crate) use connection::NodeLimits;
 pub use connection::{
     Backend, BackendError, ClientSession, FrontEnd, FrontEndOptions, protected_mode_refusal,
 };

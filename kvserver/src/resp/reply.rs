@@ -69,6 +69,16 @@ impl Reply {
         matches!(self, Reply::Error(_))
     }
 
+    /// Returns a lower bound of the bytes of its encoding.
+    pub(crate) fn encoded_bytes_min(&self) -> usize {
+        3 + match self {
+            Reply::Status(text) | Reply::Error(text) => text.len(),
+            Reply::Bulk(bytes) => bytes.len(),
+            Reply::Array(items) => items.iter().map(Reply::encoded_bytes_min).sum(),
+            Reply::Integer(_) | Reply::Nil | Reply::Map(_) => 0,
+        }
+    }
+
     /// Writes the reply in `protocol`.
     ///
     /// # Errors

@@ -178,6 +178,16 @@ fn encrypt(stream: &Stream, front_end: &FrontEnd) -> io::Result<()> {
 fn serve(stream: &Arc<Stream>, peer: SocketAddr, front_end: &FrontEnd) -> io::Result<()> {
     // Replies are written in whole bursts, so waiting for more to send could only delay them.
     stream.socket().set_nodelay(true)?;
+    let seconds = |seconds: u64| (seconds > 0).then(|| Duration::from_secs(seconds));
+    if let Some(time) = seconds(front_end.node_limits.keepalive_seconds) {
+        // As in Redis: a silent host is given up after twice this time.
+        let interval = (time / 3).max(Duration::from_secs(1));
+        let keepalive = socket2::TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(3);
+        socket2::SockRef::from(stream.socket()).set_tcp_keepalive(&keepalive)?;
+    }
+    if let Some(timeout) = seconds(front_end.node_limits.idle_timeout_seconds) {
+        stream.socket().set_read_timeout(Some(timeout))?;
+    }
     let local = stream.socket().local_addr()?;
     let mut writer = BacklogWriter::new(stream.clone(), front_end.options().output_bytes_max)?;
     let result = front_end.serve(&mut &**stream, &mut writer, peer, local);
@@ -190,7 +200,8 @@ fn serve(stream: &Arc<Stream>, peer: SocketAddr, front_end: &FrontEnd) -> io::Re
 fn linger(stream: &Stream) {
     let give_up_at = Instant::now() + LINGER;
     let mut discarded = 0;
-    let mut buffer = [0; 4096];
+    // Not on the stack, where it would cost every connection a page.
+    let mut buffer = vec![0; 4096];
     // Errors mean that the connection is gone, which is what is wanted.
     let ended = stream.end().and_then(|()| stream.socket().set_read_timeout(Some(LINGER)));
     while ended.is_ok() && discarded < LINGER_BYTES_MAX && Instant::now() < give_up_at {

@@ -16,6 +16,8 @@ use crate::latency::StageTimes;
 const ARGUMENT_BYTES_MAX: usize = 128;
 /// How many entries are told unless more are asked for.
 const GET_DEFAULT: usize = 10;
+/// The time that a write took to reach a leader is shown from this length on.
+const LEADER_WAIT_MIN: Duration = Duration::from_millis(10);
 
 const HELP: [&str; 7] = [
     "SLOWLOG <subcommand> [<arg>]. Subcommands are:",
@@ -157,7 +159,10 @@ impl Entry {
     fn to_reply(&self) -> Reply {
         let us = |time: Duration| Reply::Integer(time.as_micros() as i64);
         let at = self.at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64);
-        let stages = self.times.iter().flat_map(StageTimes::iter);
+        let stages = self.times.iter().flat_map(StageTimes::iter).map(|(stage, time)| (stage.name(), time));
+        let waited = self.times.map(|times| self.took.saturating_sub(times.total()));
+        let waited = waited.filter(|waited| *waited >= LEADER_WAIT_MIN).map(|waited| ("leader", waited));
+        let stages = stages.chain(waited);
         Reply::Array(vec![
             Reply::Integer(self.id),
             Reply::Integer(at),
@@ -165,7 +170,7 @@ impl Entry {
             Reply::Array(self.arguments.iter().map(|text| Reply::bulk(text.clone())).collect()),
             Reply::bulk(self.peer.to_string()),
             Reply::bulk(self.client_name.clone()),
-            Reply::Array(stages.flat_map(|(stage, time)| [Reply::bulk(stage.name()), us(time)]).collect()),
+            Reply::Array(stages.flat_map(|(stage, time)| [Reply::bulk(stage), us(time)]).collect()),
         ])
     }
 }

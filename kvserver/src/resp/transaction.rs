@@ -2,18 +2,27 @@
 //! [`crate::command::transaction`]: the versions of the watched keys are checked where the commands are executed, so nothing
 //! needs to be remembered about a client anywhere else, and a failover in between does no harm.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
+use squall_raft::offload_if;
 
 use super::Reply;
-use crate::command;
+use crate::command::{self, ConnectionCommand, Kind, LONG_COST};
+
+/// What an argument counts beside its bytes, so that empty ones reach the limit, too.
+const ARGUMENT_OVERHEAD_BYTES: usize = 1;
+/// The same for a watched key, whose guard carries a version.
+const WATCH_OVERHEAD_BYTES: usize = 32;
 
 const ABORTED: Reply = Reply::error("EXECABORT Transaction discarded because of previous errors.");
 
 /// The state of a connection's transaction.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
-    /// Watched keys with the versions that they had.
-    watched: Vec<(Bytes, u64)>,
+    /// Watched keys, each with its version and the store's revision at that time.
+    watched: BTreeMap<Bytes, (u64, u64)>,
+    watched_bytes: usize,
     queued: Option<Queue>,
 }
 
@@ -23,6 +32,16 @@ struct Queue {
     bytes: usize,
     has_writes: bool,
     has_errors: bool,
+    local: Vec<LocalCommand>,
+}
+
+/// A queued command that the connection answers, if the transaction takes place.
+#[derive(Debug)]
+pub(super) struct LocalCommand {
+    /// Its place among the replies of `EXEC`.
+    pub position: usize,
+    pub command: ConnectionCommand,
+    pub arguments: Vec<Bytes>,
 }
 
 /// What is to be executed for an `EXEC`.
@@ -55,14 +74,14 @@ impl Pending {
         }
     }
 
-    /// Queues a validated command of the store.
-    pub fn push(&mut self, command: Vec<Bytes>, is_write: bool, bytes_max: u64) -> Reply {
+    /// Queues a validated command.
+    pub fn push(&mut self, command: Vec<Bytes>, kind: Kind, bytes_max: u64) -> Reply {
         let queue = self.queued.get_or_insert_default();
-        queue.bytes += command.iter().map(Bytes::len).sum::<usize>();
+        queue.bytes += command.iter().map(|argument| argument.len() + ARGUMENT_OVERHEAD_BYTES).sum::<usize>();
         if queue.bytes as u64 > bytes_max {
             queue.has_errors = true;
             // It is not executed any more; what is queued takes memory for nothing.
-            queue.commands.clear();
+            (queue.commands, queue.local) = Default::default();
             let bytes = queue.bytes;
             return Reply::Error(
                 format!(
@@ -71,8 +90,14 @@ impl Pending {
                 .into(),
             );
         }
-        queue.has_writes |= is_write;
-        queue.commands.push(command);
+        queue.has_writes |= kind == Kind::Write;
+        let position = queue.commands.len() + queue.local.len();
+        match kind {
+            Kind::Connection(local) => {
+                queue.local.push(LocalCommand { position, command: local, arguments: command })
+            }
+            Kind::Read | Kind::Write => queue.commands.push(command),
+        }
         Reply::Status("QUEUED".into())
     }
 
@@ -84,37 +109,63 @@ impl Pending {
         Ok(Reply::OK)
     }
 
-    pub fn may_watch(&self) -> Result<(), Reply> {
-        if self.is_queueing() { Err(Reply::error("ERR WATCH inside MULTI is not allowed")) } else { Ok(()) }
+    pub fn may_watch(&self, bytes_max: u64) -> Result<(), Reply> {
+        if self.is_queueing() {
+            return Err(Reply::error("ERR WATCH inside MULTI is not allowed"));
+        }
+        let bytes = self.watched_bytes as u64;
+        if bytes > bytes_max {
+            let text =
+                format!("ERR watched keys are {bytes} bytes, the limit is {bytes_max} (request_bytes_max)");
+            return Err(Reply::Error(text.into()));
+        }
+        Ok(())
     }
 
-    /// Watches keys that have these versions now. A key that is already watched keeps its first.
-    pub fn watch(&mut self, keys: &[Bytes], versions: impl Iterator<Item = u64>) {
+    /// Watches keys that have these versions at `revision`. A watched key keeps its first version.
+    pub fn watch(&mut self, keys: &[Bytes], versions: impl Iterator<Item = u64>, revision: u64) {
         for (key, version) in keys.iter().zip(versions) {
-            if self.watched.iter().all(|(watched, _)| watched != key) {
-                self.watched.push((key.clone(), version));
-            }
+            self.watched.entry(key.clone()).or_insert_with(|| {
+                self.watched_bytes += key.len() + WATCH_OVERHEAD_BYTES;
+                (version, revision)
+            });
         }
     }
 
     pub fn unwatch(&mut self) {
         self.watched.clear();
+        self.watched_bytes = 0;
     }
 
     /// Ends the transaction, to be executed.
-    pub fn take(&mut self) -> Result<Ready, Reply> {
+    pub fn take(&mut self) -> Result<(Ready, Vec<LocalCommand>), Reply> {
         let Some(queue) = self.queued.take() else {
             return Err(Reply::error("ERR EXEC without MULTI"));
         };
         let watched = std::mem::take(&mut self.watched);
+        self.unwatch();
         if queue.has_errors {
             return Err(ABORTED);
         }
         if watched.is_empty() && !queue.has_writes {
-            return Ok(Ready::Reads(queue.commands));
+            return Ok((Ready::Reads(queue.commands), queue.local));
         }
-        Ok(Ready::Command(command::transaction(&watched, queue.commands)))
+        let is_long = watched.len() >= LONG_COST || command::are_large(&queue.commands);
+        let command = offload_if(is_long, || command::transaction(&guards(watched), queue.commands));
+        Ok((Ready::Command(command), queue.local))
     }
+}
+
+fn guards(watched: BTreeMap<Bytes, (u64, u64)>) -> Vec<(Bytes, u64)> {
+    let mut guards = Vec::with_capacity(watched.len() + 1);
+    let mut since = None;
+    for (key, (version, revision)) in watched {
+        if version == 0 && since.replace(revision) != Some(revision) {
+            guards.push(command::absent_since(revision));
+        }
+        guards.push((key, version));
+    }
+    guards
 }
 
 #[cfg(test)]
@@ -128,28 +179,33 @@ mod tests {
     #[test]
     fn what_was_queued_becomes_one_command_that_checks_the_watched_keys() {
         let mut pending = Pending::default();
-        pending.watch(&words("a b"), [7, 0].into_iter());
-        pending.watch(&words("a"), [9].into_iter());
+        pending.watch(&words("a b"), [7, 0].into_iter(), 9);
+        pending.watch(&words("a"), [9].into_iter(), 9);
         assert_eq!(pending.begin(), Ok(Reply::OK));
-        assert_eq!(pending.push(words("SET a 1"), true, 100), Reply::Status("QUEUED".into()));
-        pending.push(words("GET b"), false, 100);
-        let expected = words("TRANSACTION 2 a 7 b 0 3 SET a 1 2 GET b");
-        assert_eq!(pending.take(), Ok(Ready::Command(expected)));
-        assert_eq!(pending.take(), Err(Reply::error("ERR EXEC without MULTI")));
+        assert_eq!(pending.push(words("SET a 1"), Kind::Write, 100), Reply::Status("QUEUED".into()));
+        pending.push(words("GET b"), Kind::Read, 100);
+        let mut expected = words("TRANSACTION 3 a 7 since 0 b 0 3 SET a 1 2 GET b");
+        expected[4] = command::absent_since(9).0;
+        assert_eq!(pending.take().map(|(ready, _)| ready), Ok(Ready::Command(expected)));
+        assert_eq!(pending.take().map(|(ready, _)| ready), Err(Reply::error("ERR EXEC without MULTI")));
         pending.begin().unwrap();
-        pending.push(words("GET b"), false, 100);
-        assert_eq!(pending.take(), Ok(Ready::Reads(vec![words("GET b")])), "nothing is watched any more");
+        pending.push(words("GET b"), Kind::Read, 100);
+        assert_eq!(
+            pending.take().map(|(ready, _)| ready),
+            Ok(Ready::Reads(vec![words("GET b")])),
+            "nothing is watched any more"
+        );
     }
 
     #[test]
     fn an_error_and_too_much_end_in_an_abort() {
         let mut pending = Pending::default();
         pending.begin().unwrap();
-        pending.push(words("SET a 1"), true, 100);
+        pending.push(words("SET a 1"), Kind::Write, 100);
         pending.note_error();
-        assert_eq!(pending.take(), Err(ABORTED));
+        assert_eq!(pending.take().map(|(ready, _)| ready), Err(ABORTED));
         pending.begin().unwrap();
-        assert!(pending.push(words("SET a 1"), true, 4).is_error());
-        assert_eq!(pending.take(), Err(ABORTED));
+        assert!(pending.push(words("SET a 1"), Kind::Write, 4).is_error());
+        assert_eq!(pending.take().map(|(ready, _)| ready), Err(ABORTED));
     }
 }

@@ -22,6 +22,7 @@ mod change;
 pub(crate) mod glob;
 pub(crate) mod hash;
 mod load;
+mod removed;
 mod snapshot;
 
 use std::collections::BTreeSet;
@@ -31,6 +32,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 pub use change::{Change, ChangeKind};
+use removed::RemovedVersions;
 pub use snapshot::SnapshotError;
 
 /// Buckets take the upper bits of a position.
@@ -66,7 +68,7 @@ impl Record {
         &self.value
     }
 
-    /// When the record expires, in milliseconds since the Unix epoch.
+    /// When the record expires, in milliseconds of log time; see [`Store::to_unix_ms`].
     pub fn expires_at_ms(&self) -> Option<u64> {
         self.expires_at_ms
     }
@@ -142,6 +144,10 @@ pub struct Store {
     /// The check that was asked for last, and that nobody has taken yet.
     check: Option<u64>,
     cleared: Cleared,
+    /// `None` before the cluster's feature level has them.
+    removed: Option<RemovedVersions>,
+    /// Log time minus Unix time, in milliseconds.
+    skew_ms: i64,
 }
 
 /// What was taken out by [`Store::clear`]. Freeing a million records at once would stop everything for a
@@ -168,12 +174,53 @@ impl Store {
             changes: Vec::new(),
             check: None,
             cleared: Cleared::default(),
+            removed: None,
+            skew_ms: 0,
         }
     }
 
     /// How many records are visible at `now_ms`. Takes time proportional to those expired but not yet purged.
     pub fn len(&self, now_ms: u64) -> usize {
         self.len - self.expiries.iter().take_while(|(expires_at_ms, _)| *expires_at_ms <= now_ms).count()
+    }
+
+    /// Returns how many records are in memory, expired ones included.
+    pub(crate) fn stored_len(&self) -> usize {
+        self.len
+    }
+
+    /// Converts log time to milliseconds since the Unix epoch. The two differ only after the
+    /// clocks of most nodes were set.
+    pub fn to_unix_ms(&self, log_time_ms: u64) -> u64 {
+        log_time_ms.saturating_add_signed(self.skew_ms.saturating_neg())
+    }
+
+    pub(crate) fn skew_ms(&self) -> i64 {
+        self.skew_ms
+    }
+
+    pub(crate) fn set_skew_ms(&mut self, skew_ms: i64) {
+        self.skew_ms = skew_ms;
+    }
+
+    /// Starts to remember the versions of removed keys, if it does not yet.
+    pub(crate) fn track_removals(&mut self) {
+        self.removed.get_or_insert_with(|| RemovedVersions::new(self.revision));
+    }
+
+    /// Whether an absent key may have existed after `revision`. False unless removals are tracked.
+    pub(crate) fn may_have_existed_after(&self, key: &[u8], revision: u64) -> bool {
+        let Some(removed) = &self.removed else { return false };
+        let (bucket, index) = self.find(hash::position(self.hash_key, key), key);
+        let expired = index.map_or(0, |index| self.buckets[bucket][index].record.version());
+        removed.highest(bucket).max(expired) > revision
+    }
+
+    /// Whether any record expires after `from_ms` and no later than `to_ms`.
+    pub(crate) fn has_expiry_between(&self, from_ms: u64, to_ms: u64) -> bool {
+        let next = || self.expiries.range((from_ms.saturating_add(1), Arc::default())..).next();
+        self.next_expiry_ms().is_some_and(|first_ms| first_ms <= to_ms)
+            && next().is_some_and(|(at_ms, _)| *at_ms <= to_ms)
     }
 
     /// Whether no record is visible at `now_ms`.
@@ -228,6 +275,7 @@ impl Store {
         if is_new {
             self.keys.insert(key.clone());
         }
+        let expires_at_ms = expires_at_ms.map(|at_ms| self.to_unix_ms(at_ms));
         self.note(ChangeKind::Set { key, value: noted, expires_at_ms });
     }
 
@@ -265,6 +313,7 @@ impl Store {
         if let Some(expires_at_ms) = expires_at_ms {
             self.expiries.insert((expires_at_ms, key.clone()));
         }
+        let expires_at_ms = expires_at_ms.map(|at_ms| self.to_unix_ms(at_ms));
         self.note(ChangeKind::Expiry { key, expires_at_ms });
     }
 
@@ -283,6 +332,9 @@ impl Store {
         let (bucket, index) = self.find(hash::position(self.hash_key, key), key);
         let record = self.buckets[bucket].make_mut().remove(index.ok()?).record;
         self.len -= 1;
+        if let Some(removed) = &mut self.removed {
+            removed.note(bucket, record.version());
+        }
         self.bytes -= record.bytes();
         if let Some(expires_at_ms) = record.expires_at_ms {
             self.expiries.remove(&(expires_at_ms, record.key.clone()));
@@ -298,6 +350,8 @@ impl Store {
 
     /// Leaves out so many numbers.
     pub fn skip_revisions(&mut self, count: u64) {
+        // The buckets were those of another hash key.
+        self.removed = self.removed.as_ref().map(|_| RemovedVersions::new(self.revision));
         self.revision = self.revision.saturating_add(count);
     }
 
@@ -328,6 +382,8 @@ impl Store {
             revision: self.revision,
             changes: std::mem::take(&mut self.changes),
             check: self.check,
+            removed: self.removed.as_ref().map(|_| RemovedVersions::new(self.revision)),
+            skew_ms: self.skew_ms,
             ..Self::new(self.hash_key)
         };
         let old = std::mem::replace(self, new);
@@ -432,7 +488,12 @@ impl Store {
 
     /// A view of all records as they are now, for another activity. Costs one pointer per bucket.
     pub fn view(&self) -> StoreView {
-        StoreView { buckets: self.buckets.clone(), len: self.len, revision: self.revision }
+        StoreView {
+            buckets: self.buckets.clone(),
+            len: self.len,
+            revision: self.revision,
+            trailer: self.encode_trailer(),
+        }
     }
 
     /// Visits the records from position `start` on, in order, until `visit` breaks with a result.
@@ -509,6 +570,8 @@ pub struct StoreView {
     buckets: Vec<Bucket>,
     len: usize,
     revision: u64,
+    /// What follows the records in a snapshot.
+    trailer: Vec<u8>,
 }
 
 impl StoreView {

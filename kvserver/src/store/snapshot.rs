@@ -10,10 +10,13 @@
 //! in the store's order. The order is not relied on when reading, so a snapshot can seed a cluster with
 //! another hash key. The frame around this (version, sessions, checksum) is the state machine's, see
 //! [`crate::machine`].
+//!
+//! From format 4 on a trailer follows the records: the skew of log time (i64, little-endian) and
+//! the versions of removed keys (`removed.rs`).
 
 use std::io::{self, BufRead, Write};
 
-use super::{Slot, Store, StoreView, load};
+use super::{RemovedVersions, Slot, Store, StoreView, load};
 use crate::codec;
 
 /// No key or value is longer: it is what a single bulk string of the protocol can carry.
@@ -51,7 +54,8 @@ pub enum SnapshotError {
 }
 
 impl StoreView {
-    pub(crate) fn write_records(self, out: &mut impl Write) -> io::Result<()> {
+    pub(crate) fn write_records(mut self, out: &mut impl Write) -> io::Result<()> {
+        let trailer = std::mem::take(&mut self.trailer);
         let mut header = Vec::with_capacity(64);
         codec::put_varint(&mut header, self.revision);
         codec::put_varint(&mut header, self.len as u64);
@@ -70,11 +74,27 @@ impl StoreView {
                 out.write_all(&record.value)?;
             }
         }
-        Ok(())
+        out.write_all(&trailer)
     }
 }
 
 impl Store {
+    /// Encodes the trailer; empty before the feature level that has it.
+    pub(super) fn encode_trailer(&self) -> Vec<u8> {
+        let Some(removed) = &self.removed else { return Vec::new() };
+        let mut trailer = self.skew_ms.to_le_bytes().to_vec();
+        removed.encode(&mut trailer);
+        trailer
+    }
+
+    pub(crate) fn read_trailer(&mut self, input: &mut impl BufRead) -> Result<(), SnapshotError> {
+        let mut skew_ms = [0; 8];
+        input.read_exact(&mut skew_ms)?;
+        self.skew_ms = i64::from_le_bytes(skew_ms);
+        self.removed = Some(RemovedVersions::read(input)?);
+        Ok(())
+    }
+
     /// Reads records into a new store.
     pub(crate) fn read_records(hash_key: u128, input: &mut impl BufRead) -> Result<Self, SnapshotError> {
         let mut store = Self::new(hash_key);

@@ -25,6 +25,9 @@ use crate::planted::{Mistake, planted};
 /// to catch up first would make the quorum wait for it.
 const PROMOTION_LAG_MAX: u64 = 4096;
 
+/// A leader's disk gets one more tick for each so many bytes that it has to write.
+const DISK_BYTES_PER_TICK: usize = 512 << 10;
+
 /// Only the leader can do this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not the leader")]
@@ -1101,11 +1104,19 @@ impl Raft {
         if enough { self.config.rest_ticks } else { 0 }
     }
 
+    /// How long the disk may take for the entries up to `index`. A large entry is no slow disk.
+    fn write_ticks_max(&self, index: Index) -> u32 {
+        let (entries, _) = self.log.slice(self.log.persisted + 1, usize::MAX);
+        let bytes: usize =
+            entries.iter().take_while(|entry| entry.index <= index).map(|entry| entry.data.len()).sum();
+        self.config.election_ticks.saturating_add((bytes / DISK_BYTES_PER_TICK) as u32)
+    }
+
     /// A leader whose disk takes longer for an entry than an election, while somebody else has had it on disk for as
     /// long, is in the way: every entry it applies waits for its own disk.
     fn watch_disk(&mut self) {
         self.slow_write = match self.slow_write {
-            Some((index, ticks)) if self.log.persisted < index && ticks < self.config.election_ticks => {
+            Some((index, ticks)) if self.log.persisted < index && ticks < self.write_ticks_max(index) => {
                 Some((index, ticks + 1))
             }
             Some((index, _)) if self.log.persisted < index => {

@@ -152,7 +152,8 @@ impl<M: StateMachine> Applier<M> {
     fn restore(&mut self, snapshot: SnapshotMeta) -> Result<(), RaftError> {
         let mut content = self.snapshots.open_reader(snapshot)?;
         let index = snapshot.index;
-        self.machine.restore(&mut content).map_err(|source| RaftError::Restore { index, source })?;
+        crate::offload_if(true, || self.machine.restore(&mut content))
+            .map_err(|source| RaftError::Restore { index, source })?;
         self.members = content.members().clone();
         content.finish()?;
         self.applied = snapshot;

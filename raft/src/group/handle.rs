@@ -14,19 +14,20 @@ use super::applier::{Applier, ApplyJob};
 use super::disk_space::DiskSpace;
 use super::incoming::{Incoming, IncomingError, SnapshotHeader};
 use super::lease::Lease;
-use super::log_writer::{Batch, LogWriter, Waiting};
+use super::log_writer::{Batch, Extent, LogWriter, Waiting};
 use super::owner::{Channels, Owner, PendingRead};
 use super::recovery::{self, Restart, Storage};
 use super::reply::{
     InFlight, MemberError, Permit, ProposeError, ProposeReply, ReadError, ReadReply, TakeSnapshotError,
 };
 use super::schedule::SnapshotReply;
+use super::scrubber::{Damage, Scrubber};
 use super::snapshots::SnapshotKeeper;
 use super::traits::{Found, Observer, StateMachine, Transport, Witness};
 use crate::core::types::{Index, NodeId, SnapshotMeta};
 use crate::core::{Body, MemberChange, Membership, Message, Raft, Role, SoftState, Status};
 use crate::error::RaftError;
-use crate::snapshot::SnapshotStore;
+use crate::snapshot::{SnapshotError, SnapshotStore};
 use crate::{JoinHandle, spawn};
 
 /// What a proposal takes of the memory in flight besides its command.
@@ -64,6 +65,15 @@ pub(super) enum Event<M: StateMachine> {
         to: NodeId,
         ok: bool,
     },
+    /// A file is damaged.
+    Damaged(Damage),
+    /// The disk lacks `bytes` for the leader's snapshot at `offered`.
+    NoSpace {
+        offered: Index,
+        bytes: u64,
+    },
+    /// From the log writer: the member's data are gone from the disk.
+    Discarded,
     /// An activity had to stop.
     Died(RaftError),
     Shutdown,
@@ -78,6 +88,12 @@ pub(super) struct Shared {
     pub applied: AtomicU64,
     pub lease: Lease,
     pub log_disk_bytes: AtomicU64,
+    pub scrubs: AtomicU64,
+    pub damaged_files: AtomicU64,
+    /// The log writer has discarded the member's data, and writes nothing before a snapshot is durable.
+    pub lacks_snapshot: AtomicBool,
+    /// A chunk of a snapshot was stored since this was last reset.
+    pub receives_snapshot: AtomicBool,
     pub disk_space: Arc<DiskSpace>,
     observer: Option<(NodeId, Arc<dyn Observer>)>,
     /// Asks long work to end early.
@@ -176,6 +192,7 @@ impl Group {
             observer.recovers(config.raft.id, Found { hard_state, incarnation, joins, promised });
             observer.writes(config.raft.id, 0, Some(snapshot), &entries);
         }
+        let first_index = entries.first().map_or(log_snapshot + 1, |entry| entry.index);
         let mut core = Raft::new(config.raft.clone(), hard_state, snapshot, members.clone(), entries)?;
         core.promise(promised);
         if core.lacks_entries() && core.membership().has_quorum(|voter| voter == id) {
@@ -193,6 +210,10 @@ impl Group {
             in_flight: Arc::default(),
             applied: AtomicU64::new(snapshot.index),
             lease: Lease::default(),
+            scrubs: AtomicU64::new(0),
+            damaged_files: AtomicU64::new(0),
+            lacks_snapshot: AtomicBool::new(false),
+            receives_snapshot: AtomicBool::new(false),
             log_disk_bytes: AtomicU64::new(log.size_bytes()),
             disk_space: Arc::clone(&config.disk_space),
             observer: observer.clone(),
@@ -213,8 +234,19 @@ impl Group {
         };
 
         let name = format!("raft-{}", core.id());
+        let (stop_scrubber, stop) = mpsc::channel();
+        let scrubber = Scrubber {
+            interval: config.scrub_interval,
+            log: log.location(),
+            snapshots: Arc::clone(&snapshots),
+            events: events.clone(),
+            shared: Arc::clone(&shared),
+            stop,
+        };
         let writer = LogWriter {
             log,
+            extent: Extent { snapshot: log_snapshot, first: first_index, last: core.status().last_index },
+            snapshots: Arc::clone(&snapshots),
             hard_state,
             jobs: log_queue,
             events: events.clone(),
@@ -245,11 +277,14 @@ impl Group {
             transport: Arc::clone(&transport),
             shared: Arc::clone(&shared),
         };
-        let activities = vec![
+        let mut activities = vec![
             start_activity(&name, "log writer", events.clone(), move || writer.run())?,
             start_activity(&name, "applier", events.clone(), move || applier.run())?,
-            start_activity(&name, "snapshot keeper", events, move || keeper.run())?,
+            start_activity(&name, "snapshot keeper", events.clone(), move || keeper.run())?,
         ];
+        if !scrubber.interval.is_zero() {
+            activities.push(start_activity(&name, "scrubber", events, move || scrubber.run())?);
+        }
         let last_job = LastJob(apply_jobs.clone());
         let channels = Channels { mailbox, log_jobs, apply_jobs, snapshot_jobs };
         let owner = Owner::new(core, config, channels, transport, Arc::clone(&shared), seed, log_snapshot);
@@ -259,7 +294,7 @@ impl Group {
             let last_job = last_job;
             let result = owner.run();
             // The owner is gone, and with it the queues: now the others run dry.
-            drop(last_job);
+            drop((last_job, stop_scrubber));
             end.shared.stopping.store(true, Ordering::Relaxed);
             for activity in activities {
                 let _ = activity.join(); // Its panic was reported as it died.
@@ -598,6 +633,30 @@ impl<M: StateMachine> GroupHandle<M> {
     /// # Errors
     /// [`TakeSnapshotError`]; nothing is lost.
     pub fn take_snapshot(&self) -> Result<SnapshotMeta, TakeSnapshotError> {
+        let snapshot = self.request_snapshot()?;
+        // An idle member returns the snapshot that it has, which may be old.
+        let verified = self.snapshots.upgrade().map(|snapshots| snapshots.verify(snapshot));
+        if !matches!(verified, Some(Err(SnapshotError::Corrupt { .. }))) {
+            return Ok(snapshot);
+        }
+        log::error!("the snapshot at {} is corrupt; a new one replaces it", snapshot.index);
+        let _ = self.events.send(Event::Damaged(Damage::Snapshot));
+        self.request_snapshot()
+    }
+
+    /// Returns how many passes of the scrubber have ended.
+    #[must_use]
+    pub fn scrubs(&self) -> u64 {
+        self.shared.scrubs.load(Ordering::Relaxed)
+    }
+
+    /// Returns how often the running member has found a damaged file.
+    #[must_use]
+    pub fn damaged_files(&self) -> u64 {
+        self.shared.damaged_files.load(Ordering::Relaxed)
+    }
+
+    fn request_snapshot(&self) -> Result<SnapshotMeta, TakeSnapshotError> {
         let (reply, answer) = mpsc::channel();
         let _ = self.events.send(Event::TakeSnapshot(reply));
         answer.recv().unwrap_or(Err(TakeSnapshotError::Stopped))
@@ -666,7 +725,15 @@ impl<M: StateMachine> GroupHandle<M> {
     /// # Errors
     /// [`IncomingError`]; the sender gives up.
     pub fn begin_snapshot(&self, header: SnapshotHeader) -> Result<u64, IncomingError> {
-        self.incoming.begin(header)
+        self.incoming.begin(header).inspect_err(|error| self.note_refusal(&header, 0, error))
+    }
+
+    fn note_refusal(&self, header: &SnapshotHeader, stored: u64, error: &IncomingError) {
+        if matches!(error, IncomingError::Snapshot(SnapshotError::NoSpace { .. })) {
+            self.shared.receives_snapshot.store(false, Ordering::Relaxed);
+            let bytes = header.total_bytes.saturating_sub(stored);
+            let _ = self.events.send(Event::NoSpace { offered: header.snapshot.index, bytes });
+        }
     }
 
     /// A part of the snapshot announced by `header`; `crc` is its CRC-32C. Returns the offset wanted next.
@@ -683,7 +750,10 @@ impl<M: StateMachine> GroupHandle<M> {
         bytes: &[u8],
         crc: u32,
     ) -> Result<u64, IncomingError> {
-        self.incoming.chunk(header, offset, bytes, crc)
+        self.shared.receives_snapshot.store(true, Ordering::Relaxed);
+        self.incoming
+            .chunk(header, offset, bytes, crc)
+            .inspect_err(|error| self.note_refusal(header, offset, error))
     }
 
     /// The snapshot announced by `header` is complete: it is verified, made durable, and installed.

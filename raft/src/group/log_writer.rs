@@ -1,11 +1,11 @@
 //! The log writer: turns whatever waits into one sync. The only activity that touches the log.
 
 use std::collections::VecDeque;
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
-use std::{mem, thread};
 
 use super::handle::{Event, Shared};
 use super::owner::send_messages;
@@ -16,7 +16,11 @@ use crate::core::Message;
 use crate::core::types::{Entry, HardState, Index, NodeId, SnapshotMeta};
 use crate::error::RaftError;
 use crate::planted::{Mistake, planted};
+use crate::snapshot::SnapshotStore;
 use crate::wal::WalError;
+
+/// Copying and summing this many bytes of entries would delay the heartbeats.
+const OFFLOAD_BYTES_MIN: usize = 4 << 20;
 
 /// Writes in a row that share a sync: what a group can have under way is bounded by its peers' windows and its
 /// clients, this only bounds how long a peer waits for the first of them.
@@ -25,16 +29,59 @@ const JOBS_MAX: usize = 1024;
 /// Work for the log writer, done in order.
 pub(super) enum LogJob {
     /// The persistent part of a `Ready`.
-    Write {
-        seq: u64,
-        hard_state: Option<HardState>,
-        snapshot: Option<SnapshotMeta>,
-        entries: Vec<Entry>,
-        /// Sent when this and everything before is durable.
-        messages: Vec<Message>,
-    },
+    Write(Write),
     /// The entries before `keep_from` are no longer needed: `snapshot` is durable.
     Compact { snapshot: SnapshotMeta, keep_from: Index },
+    /// The current segment may be damaged, and must become removable.
+    CloseSegment,
+    /// A snapshot did not fit.
+    ReleaseSpace,
+    /// This snapshot is durable, and can replace entries that wait for space.
+    Received(SnapshotMeta),
+    /// The disk lacks `bytes` for the leader's snapshot at `offered`.
+    Discard { applied: SnapshotMeta, offered: Index, bytes: u64 },
+}
+
+#[derive(Default)]
+pub(super) struct Write {
+    pub seq: u64,
+    pub hard_state: Option<HardState>,
+    pub snapshot: Option<SnapshotMeta>,
+    pub entries: Vec<Entry>,
+    /// Sent when this and everything before is durable.
+    pub messages: Vec<Message>,
+}
+
+impl Write {
+    /// Adds the next write: the result leaves the same log as both.
+    fn merge(&mut self, next: Write) {
+        if next.snapshot.is_some() {
+            self.snapshot = next.snapshot;
+            self.entries.clear();
+        }
+        if let Some(first) = next.entries.first() {
+            self.entries.truncate(self.entries.partition_point(|entry| entry.index < first.index));
+        }
+        self.seq = next.seq;
+        self.hard_state = next.hard_state.or(self.hard_state);
+        self.entries.extend(next.entries);
+        self.messages.extend(next.messages);
+    }
+
+    /// Replaces the entries up to a snapshot by it, if this write has any of them.
+    fn skip_to(&mut self, snapshot: SnapshotMeta) {
+        if self.entries.first().is_some_and(|first| first.index <= snapshot.index) {
+            self.snapshot = Some(snapshot);
+            self.entries.retain(|entry| entry.index > snapshot.index);
+        }
+    }
+}
+
+/// What the log on disk covers.
+pub(super) struct Extent {
+    pub snapshot: Index,
+    pub first: Index,
+    pub last: Index,
 }
 
 /// How often a full disk is tried again, by what waits for it and for a new reserve.
@@ -43,6 +90,8 @@ const RESERVE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct LogWriter<M: StateMachine> {
     pub log: Box<dyn LogStore>,
+    pub extent: Extent,
+    pub snapshots: Arc<SnapshotStore>,
     pub hard_state: HardState,
     pub jobs: Receiver<LogJob>,
     pub events: Sender<Event<M>>,
@@ -68,62 +117,98 @@ pub(super) struct Batch {
 /// For when the disk is full.
 #[derive(Default)]
 pub(super) struct Waiting {
-    /// Jobs that were taken from the queue and are still to be done, before all others.
-    jobs: VecDeque<LogJob>,
+    /// Writes that did not fit, and those behind them.
+    writes: VecDeque<Write>,
+    /// A compaction that did not fit, or that waits for one of the writes.
+    compaction: Option<(SnapshotMeta, Index)>,
     /// When the log was last asked to make a new reserve.
     reserve_wanted: Option<Instant>,
-    /// Something is tried again and again. Then there is no room, whatever the log has in reserve.
-    lacks_room: bool,
+}
+
+impl Waiting {
+    fn is_empty(&self) -> bool {
+        self.writes.is_empty() && self.compaction.is_none()
+    }
+
+    /// Merges all writes into one, so that a snapshot does not wait behind what it replaces.
+    fn merge_writes(&mut self) -> Option<&mut Write> {
+        let mut merged = self.writes.pop_front()?;
+        self.writes.drain(..).for_each(|next| merged.merge(next));
+        self.writes.push_back(merged);
+        self.writes.back_mut()
+    }
+}
+
+/// Returns whether an action of the log found space. Without space it had no effect.
+fn fits(result: Result<(), WalError>) -> Result<bool, RaftError> {
+    match result {
+        Err(WalError::NoSpace { .. }) => Ok(planted(Mistake::FullDiskIgnored)),
+        result => Ok(result.map(|()| true)?),
+    }
 }
 
 impl<M: StateMachine> LogWriter<M> {
     /// Works until the owner hangs up.
     pub fn run(mut self) -> Result<(), RaftError> {
         self.shared.disk_space.set_log(!self.log.has_reserve());
-        while let Some(first) = self.wait_for_job()? {
+        loop {
+            let first = if !self.waiting.is_empty() {
+                self.jobs.recv_timeout(ROOM_PAUSE)
+            } else if self.shared.disk_space.log_is_short() {
+                self.jobs.recv_timeout(RESERVE_INTERVAL)
+            } else {
+                self.jobs.recv().map_err(RecvTimeoutError::from)
+            };
+            let mut next = match first {
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+                first => first.ok(),
+            };
             let mut jobs = 0;
-            let mut next = Some(first);
             while let Some(job) = next {
                 self.carry_out(job)?;
                 jobs += 1;
-                next = if jobs < JOBS_MAX { self.next_job() } else { None };
+                next = if jobs < JOBS_MAX { self.jobs.try_recv().ok() } else { None };
             }
+            self.retry()?;
             self.end_batch()?;
+        }
+    }
+
+    /// Does a job, or leaves it waiting for space. To its peers a member without space is one whose
+    /// disk is slow: it acknowledges nothing, and as the leader it transfers leadership.
+    fn carry_out(&mut self, job: LogJob) -> Result<(), RaftError> {
+        match job {
+            LogJob::Write(mut write) => {
+                if !self.waiting.writes.is_empty() || !self.write(&mut write)? {
+                    let has_snapshot = write.snapshot.is_some();
+                    self.waiting.writes.push_back(write);
+                    if has_snapshot {
+                        self.waiting.merge_writes();
+                    }
+                }
+            }
+            // It frees space, so it overtakes the writes that wait.
+            LogJob::Compact { snapshot, keep_from } => self.compact(snapshot, keep_from)?,
+            LogJob::ReleaseSpace => self.log.release_space()?,
+            LogJob::CloseSegment => drop(fits(self.log.close_segment())?),
+            LogJob::Received(snapshot) => {
+                if let Some(write) = self.waiting.merge_writes() {
+                    write.skip_to(snapshot);
+                }
+            }
+            LogJob::Discard { applied, offered, bytes } => self.discard(applied, offered, bytes)?,
         }
         Ok(())
     }
 
-    fn next_job(&mut self) -> Option<LogJob> {
-        self.waiting.jobs.pop_front().or_else(|| self.jobs.try_recv().ok())
-    }
-
-    fn wait_for_job(&mut self) -> Result<Option<LogJob>, RaftError> {
-        loop {
-            if let Some(job) = self.waiting.jobs.pop_front() {
-                return Ok(Some(job));
-            }
-            if !self.shared.disk_space.log_is_short() {
-                return Ok(self.jobs.recv().ok());
-            }
-            match self.jobs.recv_timeout(RESERVE_INTERVAL) {
-                Ok(job) => return Ok(Some(job)),
-                Err(RecvTimeoutError::Timeout) => self.look_for_room()?,
-                Err(RecvTimeoutError::Disconnected) => return Ok(None),
-            }
+    fn retry(&mut self) -> Result<(), RaftError> {
+        if let Some((snapshot, keep_from)) = self.waiting.compaction {
+            self.compact(snapshot, keep_from)?;
         }
-    }
-
-    fn carry_out(&mut self, job: LogJob) -> Result<(), RaftError> {
-        match job {
-            LogJob::Write { seq, hard_state, snapshot, entries, messages } => {
-                self.write(hard_state, snapshot, &entries)?;
-                self.batch.last_index = entries.last().map(|entry| entry.index).or(self.batch.last_index);
-                self.batch.written = seq;
-                self.batch.messages.extend(messages);
-            }
-            LogJob::Compact { snapshot, keep_from } => {
-                self.with_room(|log| log.compact(snapshot, keep_from))?;
-                self.batch.compacted = true;
+        while let Some(mut write) = self.waiting.writes.pop_front() {
+            if !self.write(&mut write)? {
+                self.waiting.writes.push_front(write);
+                break;
             }
         }
         Ok(())
@@ -149,12 +234,15 @@ impl<M: StateMachine> LogWriter<M> {
         }
         if compacted {
             // Only now: before, the log on disk still began after an older snapshot.
-            let _ = self.snapshot_jobs.send(SnapshotJob::Purge);
+            let _ = self.snapshot_jobs.send(SnapshotJob::Purge(self.extent.snapshot));
         }
-        if !self.log.has_reserve() {
+        if !self.log.has_reserve() || !self.waiting.is_empty() {
             self.shared.disk_space.set_log(true);
         }
         if self.shared.disk_space.log_is_short() {
+            if compacted {
+                self.log.release_space()?;
+            }
             let wanted = self.waiting.reserve_wanted;
             if compacted || wanted.is_none_or(|wanted| wanted.elapsed() >= RESERVE_INTERVAL) {
                 self.look_for_room()?;
@@ -163,76 +251,99 @@ impl<M: StateMachine> LogWriter<M> {
         Ok(())
     }
 
-    fn write(
-        &mut self,
-        hard_state: Option<HardState>,
-        snapshot: Option<SnapshotMeta>,
-        entries: &[Entry],
-    ) -> Result<(), RaftError> {
-        self.hard_state = hard_state.unwrap_or(self.hard_state);
-        match snapshot {
-            Some(snapshot) => {
-                let hard_state = self.hard_state;
-                self.with_room(|log| log.reset(snapshot, hard_state))?;
-                self.with_room(|log| log.append(None, entries))
+    /// Returns false if the write, or what is left of it, has to wait.
+    fn write(&mut self, write: &mut Write) -> Result<bool, RaftError> {
+        self.hard_state = write.hard_state.unwrap_or(self.hard_state);
+        if let Some(snapshot) = write.snapshot {
+            // A crash may come before the entries that a later commit index speaks of.
+            if !fits(self.log.reset(snapshot, HardState { commit: snapshot.index, ..self.hard_state }))? {
+                return Ok(false);
             }
-            None => self.with_room(|log| log.append(hard_state.as_ref(), entries)),
+            self.extent =
+                Extent { snapshot: snapshot.index, first: snapshot.index + 1, last: snapshot.index };
+            self.shared.lacks_snapshot.store(false, Ordering::Relaxed);
+            self.batch.compacted = true;
+            (write.snapshot, write.hard_state) = (None, None);
         }
+        if let (Some(hard_state), Some(first)) = (&mut write.hard_state, write.entries.first()) {
+            hard_state.commit = hard_state.commit.min(first.index - 1);
+        }
+        let is_large = write.entries.iter().map(|entry| entry.data.len()).sum::<usize>() >= OFFLOAD_BYTES_MIN;
+        let append = || self.log.append(write.hard_state.as_ref(), &write.entries);
+        if self.shared.lacks_snapshot.load(Ordering::Relaxed) || !fits(crate::offload_if(is_large, append))? {
+            return Ok(false);
+        }
+        if let Some(last) = write.entries.last() {
+            self.extent.last = last.index;
+            self.batch.last_index = Some(last.index);
+        }
+        self.batch.written = write.seq;
+        self.batch.messages.append(&mut write.messages);
+        Ok(true)
     }
 
-    // A full disk.
-
-    /// Does something that takes room. If there is none, it has had no effect, and is repeated until there is: to the others this node
-    /// is one whose disk is slow. It acknowledges nothing, and if it leads, hands over to one that has the entry.
-    fn with_room(
-        &mut self,
-        mut action: impl FnMut(&mut dyn LogStore) -> Result<(), WalError>,
-    ) -> Result<(), RaftError> {
-        loop {
-            match action(&mut *self.log) {
-                Err(WalError::NoSpace { .. }) if planted(Mistake::FullDiskIgnored) => return Ok(()),
-                Err(error @ WalError::NoSpace { .. }) => {
-                    if self.shared.stopping.load(Ordering::Relaxed) {
-                        return Err(error.into());
-                    }
-                    self.shared.disk_space.set_log(true);
-                    self.waiting.lacks_room = true;
-                    self.wait_for_room()?;
-                }
-                result => {
-                    self.waiting.lacks_room = false;
-                    return Ok(result?);
-                }
-            }
+    fn compact(&mut self, snapshot: SnapshotMeta, keep_from: Index) -> Result<(), RaftError> {
+        self.waiting.compaction = None;
+        let lacks_snapshot = self.shared.lacks_snapshot.load(Ordering::Relaxed);
+        if snapshot.index < self.extent.snapshot
+            || (lacks_snapshot && !self.snapshots.list()?.contains(&snapshot))
+        {
+            return Ok(());
         }
-    }
-
-    fn wait_for_room(&mut self) -> Result<(), RaftError> {
-        // Whatever came before the one that does not fit is not held up by it.
-        self.end_batch()?;
-        // A compaction makes room, and would wait behind the very entry that needs it. It may overtake: its snapshot is of entries that
-        // were durable before it was taken, so none of them is among those that wait.
-        while let Ok(job) = self.jobs.try_recv() {
-            match job {
-                LogJob::Compact { snapshot, keep_from } => match self.log.compact(snapshot, keep_from) {
-                    Ok(()) => {
-                        self.batch.compacted = true;
-                        return self.end_batch();
-                    }
-                    Err(WalError::NoSpace { .. }) => self.waiting.jobs.push_back(job),
-                    Err(error) => return Err(error.into()),
-                },
-                LogJob::Write { .. } => self.waiting.jobs.push_back(job),
-            }
+        let first = keep_from.max(self.extent.first);
+        if self.waits_for_reset() || !fits(self.log.compact(snapshot, first))? {
+            self.waiting.compaction = Some((snapshot, keep_from));
+            return Ok(());
         }
-        thread::sleep(ROOM_PAUSE);
+        (self.extent.snapshot, self.extent.first) = (snapshot.index, first);
+        self.shared.lacks_snapshot.store(false, Ordering::Relaxed);
+        self.batch.compacted = true;
         Ok(())
+    }
+
+    /// Whether the state in memory is ahead of the log on disk, by an installed snapshot.
+    fn waits_for_reset(&self) -> bool {
+        self.waiting.writes.front().is_some_and(|write| write.snapshot.is_some())
+    }
+
+    /// Removes the member's snapshots and applied entries, if the leader's snapshot fits then.
+    ///
+    /// Entry `offered` is committed and was never on this disk, so a majority of other members has
+    /// all that is removed. The member acknowledges nothing until it has a snapshot again. After a
+    /// crash it starts empty and keeps its last position as a promise (`recovery.rs`).
+    fn discard(&mut self, applied: SnapshotMeta, offered: Index, bytes: u64) -> Result<(), RaftError> {
+        self.log.release_space()?;
+        let own_bytes = self.log.size_bytes() + self.snapshots.size_bytes()?;
+        let Extent { snapshot, last, .. } = self.extent;
+        let is_redundant = last < offered && (snapshot..=last).contains(&applied.index);
+        if !is_redundant || own_bytes < bytes || self.waits_for_reset() {
+            return Ok(());
+        }
+        self.end_batch()?;
+        if let Some((node, observer)) = &self.observer {
+            observer.discards(*node, offered);
+        }
+        log::warn!(
+            "the disk is full: the data up to entry {} make way for the leader's snapshot at {offered}",
+            applied.index
+        );
+        self.shared.lacks_snapshot.store(true, Ordering::Relaxed);
+        if let Err(error) = self.snapshots.remove_before(applied.index + 1) {
+            log::warn!("cannot remove old snapshots: {error}");
+        }
+        fits(self.log.close_segment())?;
+        if fits(self.log.compact(applied, applied.index + 1))? {
+            (self.extent.snapshot, self.extent.first) = (applied.index, applied.index + 1);
+        }
+        let _ = self.events.send(Event::Discarded);
+        Ok(self.log.release_space()?)
     }
 
     fn look_for_room(&mut self) -> Result<(), RaftError> {
         self.waiting.reserve_wanted = Some(Instant::now());
-        let has_reserve = self.log.make_reserve()?;
-        self.shared.disk_space.set_log(!has_reserve || self.waiting.lacks_room);
+        // The space that a discard has freed is the snapshot's.
+        let has_reserve = !self.shared.lacks_snapshot.load(Ordering::Relaxed) && self.log.make_reserve()?;
+        self.shared.disk_space.set_log(!has_reserve || !self.waiting.is_empty());
         Ok(())
     }
 }

@@ -16,6 +16,7 @@
 //! - The **applier** owns the state machine, applies in log order and answers proposals and reads.
 //! - The **snapshot keeper** writes snapshots out while the applier goes on, opens them to be sent, and
 //!   removes old ones.
+//! - The **scrubber** reads all files at intervals, and has damaged ones replaced.
 //!
 //! They share nothing but channels and a few counters. Nothing is acknowledged before a quorum has synced it.
 //!
@@ -32,6 +33,7 @@ mod owner;
 mod recovery;
 mod reply;
 mod schedule;
+mod scrubber;
 mod snapshots;
 mod timeline;
 mod traits;
@@ -93,6 +95,8 @@ pub struct GroupConfig {
     pub log_keep_bytes: u64,
     /// But on the leader, for a follower that is heard from and lacks them, at most so many bytes of entries. Default 64 MiB.
     pub log_keep_lagging_bytes: u64,
+    /// The pause between two passes that verify all files; zero for none. Default 1 hour.
+    pub scrub_interval: Duration,
     /// Where the group notes when its log gets how far.
     pub timeline: Arc<Timeline>,
     /// Where the group tells whether its disk has room. Default one that nobody else reads.
@@ -116,6 +120,7 @@ impl GroupConfig {
             log_keep_entries: 10_000,
             log_keep_bytes: 16 << 20,
             log_keep_lagging_bytes: 64 << 20,
+            scrub_interval: Duration::from_secs(3600),
             timeline: Arc::default(),
             disk_space: Arc::default(),
             observer: None,

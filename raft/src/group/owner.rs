@@ -13,9 +13,10 @@ use super::GroupConfig;
 use super::applier::ApplyJob;
 use super::handle::{Event, GroupStatus, MemberReply, Shared};
 use super::lease;
-use super::log_writer::LogJob;
+use super::log_writer::{LogJob, Write};
 use super::reply::{MemberError, ProposeError, ProposeReply, ReadError, ReadReply, TakeSnapshotError};
 use super::schedule::{Schedule, SnapshotReply};
+use super::scrubber::Damage;
 use super::snapshots::SnapshotJob;
 use super::timeline::Stage;
 use super::traits::{Observer, Sent, StateMachine, Transport, Witness};
@@ -33,6 +34,9 @@ const SPARING_IDLE_MAX: Duration = Duration::from_millis(1);
 const SPARING_MAX: Duration = Duration::from_millis(5);
 /// So many proposals are a batch worth its messages and syncs, whatever else is under way.
 const BATCH_MIN: usize = 1024;
+/// A member that has discarded its data leaves the space to the leader's snapshot for this long,
+/// and then tries a snapshot of its own.
+const DISCARD_GRACE: Duration = Duration::from_secs(5);
 
 /// A command of this node's clients that is in the log.
 pub(super) struct PendingProposal<M: StateMachine> {
@@ -105,6 +109,10 @@ pub(super) struct Owner<M: StateMachine> {
     schedule: Schedule,
     /// The snapshot after which the log on disk begins.
     log_snapshot: Index,
+    /// The log is damaged up to this entry: compactions keep nothing until they have passed it.
+    damaged_to: Option<Index>,
+    /// A snapshot that arrived in this batch of events.
+    received: Option<SnapshotMeta>,
     messages_refused: u64,
     soft_state: SoftState,
 }
@@ -137,6 +145,8 @@ impl<M: StateMachine> Owner<M> {
             change: None,
             transfers: Vec::new(),
             log_snapshot,
+            damaged_to: None,
+            received: None,
             messages_refused: 0,
         }
     }
@@ -202,6 +212,10 @@ impl<M: StateMachine> Owner<M> {
                 }
             }
             sparing_since = sparing_since.or(Some(now)).filter(|_| self.core.is_sparing());
+            self.report_received()?;
+            if self.lacks_snapshot() && self.shared.receives_snapshot.swap(false, Ordering::Relaxed) {
+                self.schedule.retry_at(now + DISCARD_GRACE);
+            }
             if self.schedule.begin(now) {
                 self.apply(ApplyJob::Snapshot)?;
             }
@@ -220,7 +234,13 @@ impl<M: StateMachine> Owner<M> {
                 // Who asks will wait for the entries.
                 self.core.tell_all();
             }
+            Event::Discarded => self.schedule.retry_at(Instant::now() + DISCARD_GRACE),
+            Event::Damaged(damage) => self.repair(damage)?,
+            Event::NoSpace { offered, bytes } => self.make_space(offered, bytes)?,
             Event::Receive(message) => {
+                if let Body::InstallSnapshot { snapshot, .. } = message.body {
+                    self.received = Some(snapshot);
+                }
                 if let Err(error) = self.core.step(message) {
                     self.messages_refused += 1;
                     log::warn!("node {}: refused a message: {error}", self.core.id());
@@ -389,11 +409,12 @@ impl<M: StateMachine> Owner<M> {
         if seq != 0 {
             self.log_snapshot = snapshot.map_or(self.log_snapshot, |s| s.index);
             let messages = messages_after_persist;
-            self.write(LogJob::Write { seq, hard_state, snapshot, entries, messages })?;
+            self.write(LogJob::Write(Write { seq, hard_state, snapshot, entries, messages }))?;
         }
         if let Some(snapshot) = snapshot {
             log::info!("node {}: installs the snapshot at {}", self.core.id(), snapshot.index);
             self.schedule.installed();
+            self.shared.disk_space.set_snapshots(false);
             self.apply(ApplyJob::Restore(snapshot))?;
         }
         if let Some(last) = committed.last() {
@@ -471,7 +492,7 @@ impl<M: StateMachine> Owner<M> {
         let (applied, latest) = (self.shared.applied.load(Ordering::Acquire), self.core.snapshot());
         if applied == 0 {
             let _ = reply.send(Err(TakeSnapshotError::Nothing));
-        } else if applied == latest.index && self.log_snapshot == applied {
+        } else if applied == latest.index && self.log_snapshot == applied && self.schedule.is_idle() {
             let _ = reply.send(Ok(latest));
         } else {
             self.schedule.ask(applied, reply);
@@ -484,9 +505,13 @@ impl<M: StateMachine> Owner<M> {
             let GroupConfig { log_keep_entries, log_keep_bytes, log_keep_lagging_bytes, .. } = self.config;
             let keep_from =
                 self.core.keep_from(snapshot.index, log_keep_entries, log_keep_bytes, log_keep_lagging_bytes);
+            let keep_from =
+                self.keep_from_on_full_disks(snapshot.index).map_or(keep_from, |from| from.max(keep_from));
             self.core.compacted(snapshot, keep_from);
             // One from the leader may have overtaken it.
-            if self.core.snapshot() == snapshot && snapshot.index > self.log_snapshot {
+            if self.core.snapshot() == snapshot && snapshot.index >= self.log_snapshot {
+                let keep_from = if self.damaged_to.is_some() { snapshot.index + 1 } else { keep_from };
+                self.damaged_to.take_if(|last| *last <= snapshot.index);
                 self.log_snapshot = snapshot.index;
                 self.write(LogJob::Compact { snapshot, keep_from })?;
             }
@@ -494,12 +519,65 @@ impl<M: StateMachine> Owner<M> {
         match &result {
             Ok(_) => self.shared.disk_space.set_snapshots(false),
             Err(TakeSnapshotError::Failed { disk_full: true, .. }) => {
-                self.shared.disk_space.set_snapshots(true)
+                self.shared.disk_space.set_snapshots(true);
+                self.write(LogJob::ReleaseSpace)?;
             }
             Err(_) => {}
         }
-        self.schedule.ended(&result, Instant::now());
+        let now = Instant::now();
+        self.schedule.ended(&result, now);
+        // Also after a success: the discard may have removed that very file.
+        if self.lacks_snapshot() {
+            self.schedule.retry_at(now + DISCARD_GRACE);
+        }
         Ok(())
+    }
+
+    /// If any disk is full, returns the first entry that an active peer with free space needs.
+    fn keep_from_on_full_disks(&self, snapshot: Index) -> Option<Index> {
+        let (full, others): (Vec<_>, Vec<_>) =
+            self.core.status().peers.into_iter().partition(|peer| self.transport.is_disk_full(peer.id));
+        let matched = others
+            .iter()
+            .filter(|peer| peer.recent_active)
+            .map(|peer| peer.matched)
+            .fold(snapshot, Index::min);
+        (!full.is_empty() || self.shared.disk_space.is_short()).then_some(matched + 1)
+    }
+
+    fn lacks_snapshot(&self) -> bool {
+        self.shared.lacks_snapshot.load(Ordering::Relaxed)
+    }
+
+    /// Has a damaged file replaced by a snapshot of the state in memory.
+    fn repair(&mut self, damage: Damage) -> Result<(), RaftError> {
+        self.shared.damaged_files.fetch_add(1, Ordering::Relaxed);
+        if damage == Damage::Log {
+            self.damaged_to = Some(self.core.status().last_index);
+            self.write(LogJob::CloseSegment)?;
+        }
+        if self.shared.applied.load(Ordering::Acquire) > 0 {
+            self.schedule.force();
+        }
+        Ok(())
+    }
+
+    /// Offers this member's data in exchange for the leader's snapshot; the log writer decides.
+    fn make_space(&mut self, offered: Index, bytes: u64) -> Result<(), RaftError> {
+        let index = self.shared.applied.load(Ordering::Acquire);
+        let Some(term) = self.core.entry_term(index) else { return Ok(()) };
+        if index == 0 || self.schedule.is_running() || self.lacks_snapshot() {
+            return Ok(());
+        }
+        self.write(LogJob::Discard { applied: SnapshotMeta { index, term }, offered, bytes })
+    }
+
+    /// Tells the log writer of a snapshot that the core did not install because it has the entries
+    /// in memory. They may not fit on the disk.
+    fn report_received(&mut self) -> Result<(), RaftError> {
+        let Some(snapshot) = self.received.take() else { return Ok(()) };
+        let is_in_log = (self.core.snapshot().index + 1..=self.core.committed()).contains(&snapshot.index);
+        if is_in_log { self.write(LogJob::Received(snapshot)) } else { Ok(()) }
     }
 
     // The other activities.

@@ -38,6 +38,24 @@ impl Storage {
         let snapshots = Arc::new(SnapshotStore::open(&dir.join("snapshots"), identity, snapshots)?);
         Ok(Storage { log: Box::new(log), recovered, snapshots })
     }
+
+    /// Opens the storage as [`Storage::open`] does, with the log of [`Wal::open_replica`].
+    ///
+    /// # Blocking
+    /// Reads the whole log.
+    ///
+    /// # Errors
+    /// [`RaftError::Log`], [`RaftError::Snapshot`].
+    pub fn open_replica(
+        dir: &Path,
+        identity: Identity,
+        wal: WalOptions,
+        peers_have_quorum: bool,
+    ) -> Result<Storage, RaftError> {
+        let (log, recovered) = Wal::open_replica(&dir.join("wal"), identity, wal, peers_have_quorum)?;
+        let snapshots = SnapshotStore::open(&dir.join("snapshots"), identity, SnapshotOptions::default())?;
+        Ok(Storage { log: Box::new(log), recovered, snapshots: Arc::new(snapshots) })
+    }
 }
 
 /// Where a member goes on.
@@ -105,7 +123,7 @@ pub(super) fn restart(
     }
     if recovered.entries_after(0).is_none() {
         let first_index = recovered.entries.first().map_or(log_snapshot + 1, |entry| entry.index);
-        if !others_have_it(&recovered, snapshots, id) {
+        if !others_have_it(&recovered, snapshots, founders, id) {
             let newest = damaged.into_iter().next();
             return Err(newest.map_or(RaftError::SnapshotMissing { first_index }, |(_, error)| {
                 RaftError::Snapshot(error)
@@ -162,7 +180,12 @@ fn load(
 }
 
 /// Whether a state that is lost here can be had from others: the latest configuration that can be read has another voter.
-fn others_have_it(recovered: &Recovered, snapshots: &SnapshotStore, id: NodeId) -> bool {
+fn others_have_it(
+    recovered: &Recovered,
+    snapshots: &SnapshotStore,
+    founders: &Membership,
+    id: NodeId,
+) -> bool {
     let in_log = recovered.entries.iter().rev().find(|entry| entry.kind == EntryKind::Members);
     let in_log = in_log.and_then(|entry| Membership::decode(&entry.data));
     // A damaged snapshot may still tell whose it is: that stands at its beginning.
@@ -170,8 +193,9 @@ fn others_have_it(recovered: &Recovered, snapshots: &SnapshotStore, id: NodeId) 
         let metas = snapshots.list().ok()?;
         metas.into_iter().find_map(|meta| Some(snapshots.open_reader(meta).ok()?.members().clone()))
     };
-    let members = in_log.or_else(in_snapshot).unwrap_or_default();
-    members.ids().any(|other| other != id && members.is_voter(other))
+    let members = in_log.or_else(in_snapshot).unwrap_or_else(|| founders.clone());
+    // A member without founders has joined other members.
+    members.is_empty() || members.ids().any(|other| other != id && members.is_voter(other))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

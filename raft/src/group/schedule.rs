@@ -25,6 +25,8 @@ pub(super) struct Schedule {
     bytes: u64,
     entries: u64,
     running: bool,
+    /// A file must be replaced, however short the log is.
+    forced: bool,
     /// Who wants one that has everything up to an index.
     waiting: Vec<(Index, SnapshotReply)>,
     /// The last one failed: when the next one is due, and how long that was waited for.
@@ -39,6 +41,7 @@ impl Schedule {
             bytes: 0,
             entries: 0,
             running: false,
+            forced: false,
             waiting: Vec::new(),
             retry: None,
         }
@@ -59,6 +62,21 @@ impl Schedule {
         (self.bytes, self.entries) = (0, 0);
     }
 
+    /// Makes a snapshot due. After a failure it still waits for the next retry.
+    pub fn force(&mut self) {
+        self.forced = true;
+    }
+
+    /// Sets when the next snapshot is due, in place of any earlier plan.
+    pub fn retry_at(&mut self, at: Instant) {
+        self.retry = Some((at, Duration::ZERO));
+    }
+
+    /// Whether no snapshot is in progress, forced or to be retried.
+    pub fn is_idle(&self) -> bool {
+        !self.running && !self.forced && self.retry.is_none()
+    }
+
     /// Somebody wants a snapshot that has everything up to `index`.
     pub fn ask(&mut self, index: Index, reply: SnapshotReply) {
         self.waiting.push((index, reply));
@@ -69,14 +87,14 @@ impl Schedule {
         let is_long = self.bytes >= self.log_bytes_max || self.entries >= self.log_entries_max;
         let is_due = match self.retry {
             Some((at, _)) => now >= at,
-            None => is_long,
+            None => is_long || self.forced,
         };
         let is_wanted = is_due || !self.waiting.is_empty();
         if self.running || !is_wanted {
             return false;
         }
         (self.bytes, self.entries) = (0, 0);
-        self.running = true;
+        (self.running, self.forced) = (true, false);
         true
     }
 
@@ -85,7 +103,8 @@ impl Schedule {
         self.running = false;
         let waited = self.retry.take().map(|(_, waited)| waited);
         if result.is_err() {
-            let wait = waited.map_or(RETRY_AFTER_MIN, |waited| (waited * 2).min(RETRY_AFTER_MAX));
+            let wait =
+                waited.map_or(RETRY_AFTER_MIN, |waited| (waited * 2).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX));
             self.retry = Some((now + wait, wait));
         }
         // Who has come after it began may want more than is in it.

@@ -8,12 +8,13 @@ use std::sync::mpsc::{Receiver, Sender};
 use super::handle::{Event, Shared};
 use super::incoming::SnapshotHeader;
 use super::reply::TakeSnapshotError;
+use super::scrubber::Damage;
 use super::traits::{SnapshotTransfer, SnapshotView, StateMachine, Transport};
 use crate::core::Membership;
-use crate::core::types::{NodeId, SnapshotMeta, Term};
+use crate::core::types::{Index, NodeId, SnapshotMeta, Term};
 use crate::error::RaftError;
 use crate::planted::{Mistake, planted};
-use crate::snapshot::SnapshotStore;
+use crate::snapshot::{SnapshotError, SnapshotStore};
 
 /// Work for the snapshot keeper, done in order.
 pub(super) enum SnapshotJob {
@@ -21,8 +22,8 @@ pub(super) enum SnapshotJob {
     Write { snapshot: SnapshotMeta, members: Membership, view: Box<dyn SnapshotView> },
     /// Send `snapshot`, or a newer one, as the leader `from` of `term`.
     Send { from: NodeId, to: NodeId, term: Term, snapshot: SnapshotMeta },
-    /// The newest snapshot is the one that the log begins after: the older ones go.
-    Purge,
+    /// The log begins after the snapshot at this index: the older ones go.
+    Purge(Index),
 }
 
 pub(super) struct SnapshotKeeper<M: StateMachine> {
@@ -60,8 +61,10 @@ impl<M: StateMachine> SnapshotKeeper<M> {
                     let _ = self.events.send(Event::SnapshotTaken(taken));
                 }
                 SnapshotJob::Send { from, to, term, snapshot } => self.send(from, to, term, snapshot),
-                SnapshotJob::Purge => {
-                    if let Err(error) = self.snapshots.purge_older(1) {
+                SnapshotJob::Purge(index) => {
+                    // The applier may still have to restore one that it has not reached.
+                    let unapplied = self.shared.applied.load(Ordering::Acquire) + 1;
+                    if let Err(error) = self.snapshots.remove_before(index.min(unapplied)) {
                         log::warn!("cannot remove old snapshots: {error}");
                     }
                 }
@@ -91,14 +94,25 @@ impl<M: StateMachine> SnapshotKeeper<M> {
         // The newest on disk, which may be newer than what the core asked for: one received from an earlier leader,
         // or one taken since. Any snapshot is of committed state, so it serves as well.
         let newest = self.snapshots.list().map(|metas| metas.first().copied().unwrap_or(snapshot));
-        match newest.and_then(|newest| Ok((newest, self.snapshots.raw_reader(newest)?))) {
+        let verified = newest.and_then(|newest| self.snapshots.verify(newest).map(|()| newest));
+        match verified.and_then(|newest| Ok((newest, self.snapshots.raw_reader(newest)?))) {
             Ok((snapshot, (file, total_bytes))) => {
                 let header = SnapshotHeader { from, to, term, snapshot, total_bytes };
                 self.transport.send_snapshot(to, SnapshotTransfer::new(header, file, report));
             }
             Err(error) => {
+                let index = snapshot.index;
+                let is_lost = match &error {
+                    SnapshotError::Io { source, .. } => source.kind() == ErrorKind::NotFound,
+                    error => matches!(error, SnapshotError::Corrupt { .. }),
+                };
+                if is_lost {
+                    log::error!("the snapshot at {index} is corrupt or missing; node {to} gets a new one");
+                    let _ = self.events.send(Event::Damaged(Damage::Snapshot));
+                } else {
+                    log::warn!("cannot send the snapshot at {index} to node {to}: {error}");
+                }
                 // The leader asks again.
-                log::warn!("cannot send the snapshot at {} to node {to}: {error}", snapshot.index);
                 report(false);
             }
         }

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,12 +10,15 @@ use bytes::Bytes;
 use super::incoming::SnapshotHeader;
 use crate::core::types::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 use crate::core::{Membership, Message, SoftState};
-use crate::wal::{Wal, WalError};
+use crate::wal::{Identity, Wal, WalError};
 
 /// The replicated state. It is owned by one activity, which calls it in log order.
 ///
 /// The state must be a function of the commands applied, and of nothing else: no clock, no randomness, no
 /// iteration order that differs between processes.
+///
+/// A call that can compute for more than a few milliseconds must do so in
+/// [`offload_if`](crate::offload_if). The group does that for [`restore`](Self::restore).
 pub trait StateMachine: Send + 'static {
     /// A read.
     type Query: Send + 'static;
@@ -85,6 +89,13 @@ pub trait Transport: Send + Sync + 'static {
     /// Must not.
     fn members_changed(&self, members: &Membership) {
         let _ = members;
+    }
+
+    /// Whether a peer has reported a full disk. The log keeps no entries for it: a snapshot may be
+    /// smaller. Default: false.
+    fn is_disk_full(&self, peer: NodeId) -> bool {
+        let _ = peer;
+        false
     }
 
     /// Starts to send a snapshot file; the receiver is given the header, the chunks, and the end
@@ -178,6 +189,12 @@ pub trait Observer: std::fmt::Debug + Send + Sync {
     /// A member's disk has all writes up to this number, it says. Default: nothing.
     fn synced(&self, node: NodeId, seq: u64) {
         let _ = (node, seq);
+    }
+
+    /// Reports that a member removes its data to make space for the snapshot at `offered`.
+    /// Default: nothing.
+    fn discards(&self, node: NodeId, offered: Index) {
+        let _ = (node, offered);
     }
 
     /// A member takes the entries up to `index` for committed.
@@ -287,6 +304,27 @@ pub trait LogStore: Send + 'static {
 
     /// Bytes on disk.
     fn size_bytes(&self) -> u64;
+
+    /// Continues in a new file, so that a compaction can remove the current one. Default: nothing.
+    ///
+    /// # Errors
+    /// The write failed.
+    fn close_segment(&mut self) -> Result<(), WalError> {
+        Ok(())
+    }
+
+    /// Frees space that the log holds for later writes. Default: nothing.
+    ///
+    /// # Errors
+    /// The removal failed.
+    fn release_space(&mut self) -> Result<(), WalError> {
+        Ok(())
+    }
+
+    /// Returns the directory and owner of a [`Wal`] that is to be scrubbed. Default: none.
+    fn location(&self) -> Option<(PathBuf, Identity)> {
+        None
+    }
 }
 
 impl LogStore for Wal {
@@ -320,5 +358,17 @@ impl LogStore for Wal {
 
     fn size_bytes(&self) -> u64 {
         Wal::size_bytes(self)
+    }
+
+    fn close_segment(&mut self) -> Result<(), WalError> {
+        Wal::close_segment(self)
+    }
+
+    fn release_space(&mut self) -> Result<(), WalError> {
+        Wal::release_space(self)
+    }
+
+    fn location(&self) -> Option<(PathBuf, Identity)> {
+        Some(Wal::location(self))
     }
 }

@@ -61,7 +61,8 @@ use crate::core::Membership;
 use crate::core::types::SnapshotMeta;
 use crate::planted::{Mistake, planted};
 use crate::wal::Identity;
-use crate::wal::disk::{DirLock, Disk, DiskFault, OsDisk, create_dir_durably, file_names};
+use crate::wal::disk::{Access, DirLock, Disk, DiskFault, OsDisk, create_dir_durably, file_names};
+use crate::wal::reader::{Reader, is_unreadable};
 pub use error::SnapshotError;
 use format::{BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, Bad, Decoder, Encoder, Header};
 
@@ -230,6 +231,29 @@ impl SnapshotStore {
         self.open_reader(meta)?.finish()
     }
 
+    /// Verifies a snapshot past the page cache. `pace` gets each block's bytes, and ends the pass
+    /// with false.
+    pub(crate) fn scrub(
+        &self,
+        meta: SnapshotMeta,
+        pace: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<(), SnapshotError> {
+        let path = self.path(meta);
+        let file = Reader::open(&path, Access::Direct).map_err(DiskFault::of("open", &path))?;
+        let mut decoder = Decoder::new(file).map_err(|bad| bad_file(bad, &path))?;
+        let mut block = Vec::new();
+        while decoder.next_block(&mut block).map_err(|bad| bad_file(bad, &path))? && pace(block.len() as u64)
+        {
+            block.clear();
+        }
+        Ok(())
+    }
+
+    /// Removes the snapshots before `index`.
+    pub(crate) fn remove_before(&self, index: u64) -> Result<(), SnapshotError> {
+        self.list()?.into_iter().filter(|meta| meta.index < index).try_for_each(|meta| self.remove(meta))
+    }
+
     /// Opens a snapshot's content, verified block by block as it is read.
     ///
     /// # Errors
@@ -334,8 +358,8 @@ fn list(dir: &Path) -> Result<Vec<SnapshotMeta>, DiskFault> {
 }
 
 /// Opens a file and checks that its header is that of the snapshot at `meta`.
-fn open_file(path: &Path, identity: &Identity, meta: SnapshotMeta) -> Result<Decoder<File>, SnapshotError> {
-    let file = File::open(path).map_err(DiskFault::of("open", path))?;
+fn open_file(path: &Path, identity: &Identity, meta: SnapshotMeta) -> Result<Decoder<Reader>, SnapshotError> {
+    let file = Reader::open(path, Access::Cached).map_err(DiskFault::of("open", path))?;
     let decoder = Decoder::new(file).map_err(|bad| bad_file(bad, path))?;
     let header = decoder.header();
     if header.writer.cluster_id != identity.cluster_id {
@@ -353,6 +377,9 @@ fn bad_file(bad: Bad, path: &Path) -> SnapshotError {
     match bad {
         Bad::Version(version) => SnapshotError::Unsupported { file, version },
         Bad::Damaged(offset, reason) => SnapshotError::Corrupt { file, offset, reason },
+        Bad::Io(error) if is_unreadable(&error) => {
+            SnapshotError::Corrupt { file, offset: 0, reason: "the disk cannot read a part of it" }
+        }
         Bad::Io(error) => DiskFault::of("read", path)(error).into(),
     }
 }
@@ -516,7 +543,7 @@ impl Write for SnapshotFileWriter {
 pub struct SnapshotReader {
     path: PathBuf,
     members: Membership,
-    decoder: Decoder<File>,
+    decoder: Decoder<Reader>,
     block: Vec<u8>,
     /// How much of the block was handed out.
     taken: usize,
@@ -530,7 +557,7 @@ impl SnapshotReader {
     ///
     /// [`SnapshotError::Corrupt`], [`SnapshotError::Unsupported`], [`SnapshotError::Io`].
     pub fn open(path: &Path) -> Result<SnapshotReader, SnapshotError> {
-        let file = File::open(path).map_err(DiskFault::of("open", path))?;
+        let file = Reader::open(path, Access::Cached).map_err(DiskFault::of("open", path))?;
         SnapshotReader::begin(path.to_path_buf(), Decoder::new(file).map_err(|bad| bad_file(bad, path))?)
     }
 
@@ -547,7 +574,7 @@ impl SnapshotReader {
     }
 
     /// Reads up to where the state begins.
-    fn begin(path: PathBuf, decoder: Decoder<File>) -> Result<SnapshotReader, SnapshotError> {
+    fn begin(path: PathBuf, decoder: Decoder<Reader>) -> Result<SnapshotReader, SnapshotError> {
         let members = Membership::default();
         let mut reader = SnapshotReader { path, members, decoder, block: Vec::new(), taken: 0, ended: false };
         let mut length = [0; 4];
@@ -598,6 +625,8 @@ impl SnapshotReader {
     pub fn finish(mut self) -> Result<(), SnapshotError> {
         while !self.ended {
             self.next_block()?;
+            // A cached file never suspends the fiber.
+            thread::yield_now();
         }
         Ok(())
     }

@@ -115,6 +115,18 @@ pub enum WalError {
     },
 }
 
+impl WalError {
+    /// Whether the disk cannot deliver a part of the log.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        matches!(self, WalError::Io { action: "read", source, .. } if super::reader::is_unreadable(source))
+    }
+
+    /// Whether a part of the log is corrupt or unreadable.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, WalError::Corrupt { .. }) || self.is_unreadable()
+    }
+}
+
 impl From<DiskFault> for WalError {
     fn from(fault: DiskFault) -> WalError {
         let full = fault.is_full();

@@ -12,6 +12,7 @@
 //! | `NNN.spare` | a segment taken out of use, whose blocks the next new segment will use |
 //! | `wal.reserve` | zeroes: room for some more records when the disk is full |
 //! | `wal.synced` | a note of how far the last segment was synced |
+//! | `wal.term` | a copy of the term, for when the last segment is unreadable (`term_copy.rs`) |
 //! | `NNN.damaged` | a segment of a log that was damaged, kept until the member has everything again |
 //! | `NNN.wal.tmp` | a segment that was being created when the process died; removed at the next open |
 //!
@@ -79,6 +80,7 @@
 //! | a damaged record, with a later genuine header whose `synced_to` lies behind it, or with a later segment | | **corrupt**: cut there, with a promise to get the rest from the other members (`salvage.rs` says why that is safe) |
 //! | a damaged segment header, a missing segment | | **corrupt**, as above: headers and names are durable before they are used |
 //! | the same, and the last term or vote may be lost with it | | [`WalError::Corrupt`], nothing is changed: the member must be replaced |
+//! | an unreadable sector | EIO, eight times in a row | **corrupt**, as above; in the last segment see [`Wal::open_replica`] |
 //! | a bit flipped behind the end | | harmless |
 //!
 //! The verdict needs the header of any later record, or the note, whose checksums do not depend on the damaged one.
@@ -109,9 +111,12 @@ mod codec;
 pub(crate) mod disk;
 mod error;
 pub mod inspect;
+pub(crate) mod reader;
 mod recovery;
 mod salvage;
+pub(crate) mod scrub;
 mod segment;
+mod term_copy;
 
 #[cfg(test)]
 pub(crate) mod crash_disk;
@@ -229,10 +234,15 @@ pub struct Wal {
     buffer: Vec<u8>,
     state: LogState,
     poison: Option<String>,
+    /// The term in `wal.term`; `None` if the log keeps no copy.
+    copied_term: Option<u64>,
     _lock: DirLock,
 }
 
 const LOCK_NAME: &str = "wal.lock";
+
+/// What entries leave free in a log without a reserve, for the record of a compaction.
+const COMPACTION_SPACE_BYTES: usize = 256;
 /// The buffer is written out when it has grown to this size, and is not kept much larger.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -271,6 +281,67 @@ impl Wal {
         Wal::open_on(Arc::new(OsDisk), dir, identity, options, true)
     }
 
+    /// Opens a log as [`Wal::open_or_mend`] does, and keeps a second copy of the term.
+    ///
+    /// `peers_have_quorum` says that the other members can elect a leader without this one. Then a
+    /// log whose last segment is unreadable starts empty in the next term.
+    ///
+    /// # Blocking
+    ///
+    /// As [`Wal::open`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Wal::open`].
+    pub fn open_replica(
+        dir: &Path,
+        identity: Identity,
+        options: WalOptions,
+        peers_have_quorum: bool,
+    ) -> Result<(Wal, Recovered), WalError> {
+        let (mut wal, recovered) = match Wal::open_or_mend(dir, identity, options) {
+            Err(error) if error.is_unreadable() && peers_have_quorum => {
+                let path = dir.join(LOCK_NAME);
+                let lock = DirLock::acquire(&path)?.ok_or(WalError::Locked { path })?;
+                let Some(plan) = term_copy::plan_empty_log(dir, &identity)? else { return Err(error) };
+                let store = SegmentStore::new(
+                    Arc::new(OsDisk),
+                    dir,
+                    identity,
+                    Some(plan.incarnation),
+                    options,
+                    Vec::new(),
+                )?;
+                Wal::mend(store, lock, plan, &error)?
+            }
+            opened => opened?,
+        };
+        wal.copy_term()?;
+        Ok((wal, recovered))
+    }
+
+    fn copy_term(&mut self) -> Result<(), WalError> {
+        let term = self.state.hard_state.term;
+        self.copied_term = Some(term);
+        self.store.copy_term(term).map_err(|fault| self.fatal(fault))
+    }
+
+    /// Returns whose log is in `dir`; `None` if no segment header can be read.
+    ///
+    /// # Blocking
+    ///
+    /// Reads segment headers.
+    #[must_use]
+    pub fn stored_identity(dir: &Path) -> Option<Identity> {
+        let none = Identity { cluster_id: [0; 16], node_id: 0 };
+        salvage::segment_files(dir).ok()?.into_iter().find_map(|(sequence, path)| {
+            match recovery::read_segment_header(path, sequence, &none) {
+                Err(WalError::WrongIdentity { found, .. }) => Some(found),
+                _ => None,
+            }
+        })
+    }
+
     pub(crate) fn open_on(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -282,20 +353,19 @@ impl Wal {
         if !lock_path.exists() {
             // A copied directory has no lock file yet: not even that may be added to another node's data.
             match recovery::list(dir, &identity) {
-                Err(WalError::Corrupt { .. }) if mends => {}
+                Err(error) if mends && error.is_damage() => {}
                 listed => drop(listed?),
             }
             create_dir_durably(&*disk, dir)?;
         }
         let lock = DirLock::acquire(&lock_path)?.ok_or(WalError::Locked { path: lock_path })?;
         // Read again before anything is given up: a disk may return the wrong bytes once.
-        let is_corrupt = |error: &WalError| matches!(error, WalError::Corrupt { .. });
         let read = match recovery::read(dir, &identity) {
-            Err(error) if is_corrupt(&error) => recovery::read(dir, &identity),
+            Err(error) if error.is_damage() => recovery::read(dir, &identity),
             read => read,
         };
         let (listing, recovery) = match read {
-            Err(error) if mends && is_corrupt(&error) => {
+            Err(error) if mends && error.is_damage() => {
                 let Some(salvage) = salvage::salvage(dir, &identity)? else { return Err(error) };
                 let incarnation = Some(salvage.incarnation);
                 let store = SegmentStore::new(disk, dir, identity, incarnation, options, Vec::new())?;
@@ -340,7 +410,16 @@ impl Wal {
         let incarnation = store.incarnation;
         let LogState { snapshot, promised, .. } = state;
         let recovered = Recovered { hard_state, snapshot, entries, promised, incarnation, torn_tail };
-        let wal = Wal { store, closed, active, buffer: Vec::new(), state, poison: None, _lock: lock };
+        let wal = Wal {
+            store,
+            closed,
+            active,
+            buffer: Vec::new(),
+            state,
+            poison: None,
+            copied_term: None,
+            _lock: lock,
+        };
         Ok((wal, recovered))
     }
 
@@ -356,6 +435,8 @@ impl Wal {
         let last_index = snapshot.index + entries.len() as u64;
         if let WalError::Corrupt { file, offset, reason, .. } = damage {
             log::error!("{} is corrupt at byte {offset}: {reason}", file.display());
+        } else {
+            log::error!("{damage}");
         }
         if last_index < promised.index {
             log::error!(
@@ -376,7 +457,7 @@ impl Wal {
         let draft = store.draft(last_sequence + 1, Tail { end: 0, link: 0 }, state, true)?;
         let active = store.publish(draft)?;
         let (closed, buffer, poison) = (VecDeque::new(), Vec::new(), None);
-        let mut wal = Wal { store, closed, active, buffer, state, poison, _lock: lock };
+        let mut wal = Wal { store, closed, active, buffer, state, poison, copied_term: None, _lock: lock };
         wal.append(None, &entries)?;
         wal.sync()?;
         // Only now: until here a crash may leave the damaged log alone, from which the same is made again.
@@ -412,7 +493,8 @@ impl Wal {
         if bytes == 0 {
             return Ok(());
         }
-        self.make_room(bytes)?;
+        let spared = if entries.is_empty() || self.has_reserve() { 0 } else { COMPACTION_SPACE_BYTES };
+        self.make_room(bytes + spared)?;
         if let Some(payload) = hard_state_payload {
             self.push(&payload)?;
         }
@@ -446,6 +528,9 @@ impl Wal {
     pub fn sync(&mut self) -> Result<(), WalError> {
         self.check_poison()?;
         self.flush()?;
+        if self.copied_term.is_some_and(|term| term != self.state.hard_state.term) {
+            self.copy_term()?;
+        }
         self.store.note(&mut self.active).map_err(|fault| self.fatal(fault))
     }
 
@@ -518,6 +603,21 @@ impl Wal {
         let hard_state = HardState { commit: 0, ..self.state.hard_state };
         self.roll(LogState { hard_state, promised, ..LogState::EMPTY }, true)?;
         self.drop_closed(|_| true)
+    }
+
+    /// Continues in a new segment, so that a compaction can remove the current one.
+    pub(crate) fn close_segment(&mut self) -> Result<(), WalError> {
+        self.check_poison()?;
+        self.roll(self.state, false)
+    }
+
+    pub(crate) fn release_space(&mut self) -> Result<(), WalError> {
+        self.check_poison()?;
+        self.store.release_space(&mut self.active).map_err(|fault| self.fatal(fault))
+    }
+
+    pub(crate) fn location(&self) -> (PathBuf, Identity) {
+        (self.store.dir.clone(), self.store.identity)
     }
 
     /// Whether the log has its reserve. It lacks it when the disk is full, or was.

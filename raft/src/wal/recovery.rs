@@ -3,9 +3,7 @@
 //! Reads only. Whatever it returns, no byte on disk has changed, so a refusal leaves the evidence as it was, and
 //! the log itself applies the verdict when there is one. Called by `Wal::open` only.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -14,7 +12,8 @@ use super::codec::{
     self, ALIGN, BadHeader, BadPayload, Chain, Decoded, HEADER_BYTES, Kind, LogState, RECORD_HEADER_BYTES,
     RecordHeader, SegmentHeader, Tail,
 };
-use super::disk::{BLOCK_BYTES, DiskFault, file_names};
+use super::disk::{Access, BLOCK_BYTES, DiskFault, file_names};
+use super::reader::{Reader, is_unreadable};
 use super::segment::{NOTE_BYTES, NOTE_NAME};
 use super::{Identity, TornTail, WalError};
 use crate::core::types::{Entry, Index};
@@ -100,8 +99,8 @@ pub(super) fn list(dir: &Path, identity: &Identity) -> Result<Listing, WalError>
     Ok(listing)
 }
 
-/// How often the end of a log is read before it is believed. Twice is not enough: the simulation has a disk that mistakes the same address
-/// twice in a row.
+/// How often the end of a log is read before it is believed, each time past the page cache. A disk
+/// can mistake the same address twice in a row.
 pub(super) const READS: usize = 3;
 
 /// The number and the kind of a file of ours. Others may lie in the directory, and are left alone.
@@ -116,8 +115,8 @@ pub(super) fn read_segment_header(
     sequence: u64,
     identity: &Identity,
 ) -> Result<FoundSegment, WalError> {
-    let file = File::open(&path).map_err(DiskFault::of("open", &path))?;
-    let file_bytes = file.metadata().map_err(DiskFault::of("look at", &path))?.len();
+    let mut file = Reader::open(&path, Access::Direct).map_err(DiskFault::of("open", &path))?;
+    let file_bytes = file.len().map_err(DiskFault::of("look at", &path))?;
     let mut block = [0; HEADER_BYTES];
     let decoded = match file.read_exact_at(&mut block, 0) {
         Ok(()) => SegmentHeader::decode(&block),
@@ -157,7 +156,11 @@ pub(super) fn read(dir: &Path, identity: &Identity) -> Result<(Listing, Recovery
 pub(super) fn recover(dir: &Path, mut listed: Vec<FoundSegment>) -> Result<Recovery, WalError> {
     // Segments are taken out of use oldest first, but a file system may make the later of two removals durable
     // first. So the log is the newest unbroken run; whether the run is all that is needed is checked below.
-    let gap = listed.windows(2).rposition(|pair| pair[0].header.sequence + 1 != pair[1].header.sequence);
+    // A restart ends a run, too: a crash in a repair leaves the damaged segments before it.
+    let is_break = |pair: &[FoundSegment]| {
+        pair[0].header.sequence + 1 != pair[1].header.sequence || pair[1].header.restarts
+    };
+    let gap = listed.windows(2).rposition(is_break);
     let run = listed.split_off(gap.map_or(0, |before| before + 1));
 
     let mut replay = Replay { segments: run, state: LogState::EMPTY, entries: Vec::new() };
@@ -366,9 +369,12 @@ fn read_again(path: &Path, chain: Chain, limit: u64, from: u64) -> Result<Again,
 pub(super) fn noted_end(segment: &Path, chain: Chain) -> Result<u64, WalError> {
     let path = segment.with_file_name(NOTE_NAME);
     for _ in 0..READS {
-        let note = match std::fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
-            note => note.map_err(DiskFault::of("read", &path))?,
+        let mut note = [0; BLOCK_BYTES];
+        let read =
+            Reader::open(&path, Access::Direct).and_then(|mut file| io::Read::read(&mut file, &mut note));
+        let note = match read {
+            Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => return Ok(0),
+            count => &note[..count.map_err(DiskFault::of("read", &path))?],
         };
         let genuine = note.chunks_exact(NOTE_BYTES).find_map(|copy| {
             let (end, seal) = copy.split_at(8);
@@ -407,7 +413,7 @@ pub(super) struct Later {
 
 /// Reads a file front to back through a buffer that follows.
 pub(super) struct Window {
-    file: File,
+    file: Reader,
     path: PathBuf,
     /// Nothing is read at or after this offset.
     limit: u64,
@@ -417,7 +423,7 @@ pub(super) struct Window {
 
 impl Window {
     pub(super) fn open(path: PathBuf, limit: u64) -> Result<Window, WalError> {
-        let file = File::open(&path).map_err(DiskFault::of("open", &path))?;
+        let file = Reader::open(&path, Access::Direct).map_err(DiskFault::of("open", &path))?;
         Ok(Window { file, path, limit, start: 0, bytes: Vec::new() })
     }
 

@@ -59,7 +59,8 @@ pub(super) fn salvage(dir: &Path, identity: &Identity) -> Result<Option<Salvage>
     Ok(first)
 }
 
-fn read(dir: &Path, identity: &Identity) -> Result<Option<Salvage>, WalError> {
+/// The segments' files with their sequence numbers, oldest first.
+pub(super) fn segment_files(dir: &Path) -> Result<Vec<(u64, PathBuf)>, WalError> {
     let mut files: Vec<(u64, PathBuf)> = Vec::new();
     for name in file_names(dir)? {
         if let Some((sequence, "wal")) = parse_name(&name) {
@@ -67,11 +68,16 @@ fn read(dir: &Path, identity: &Identity) -> Result<Option<Salvage>, WalError> {
         }
     }
     files.sort_unstable();
+    Ok(files)
+}
+
+fn read(dir: &Path, identity: &Identity) -> Result<Option<Salvage>, WalError> {
+    let files = segment_files(dir)?;
     let mut segments = Vec::new();
     for (sequence, path) in &files {
         match read_segment_header(path.clone(), *sequence, identity) {
             Ok(segment) => segments.push(Some(segment)),
-            Err(WalError::Corrupt { .. }) => segments.push(None),
+            Err(error) if error.is_damage() => segments.push(None),
             Err(error) => return Err(error),
         }
     }
@@ -87,7 +93,10 @@ fn read(dir: &Path, identity: &Identity) -> Result<Option<Salvage>, WalError> {
             Some(segment) if segment.header.incarnation != incarnation => return Ok(None),
             Some(segment) => {
                 let next = segments.get(at + 1);
-                scan.segment(segment, next.map(|next| next.as_ref().map(|next| next.header.previous)))?;
+                match scan.segment(segment, next.map(|next| next.as_ref().map(|next| next.header.previous))) {
+                    Err(error) if error.is_unreadable() => scan.lose(0, true),
+                    scanned => scanned?,
+                }
             }
             // The next header says again how things stand.
             None => scan.lose(0, true),

@@ -84,8 +84,8 @@ impl ActiveSegment {
 /// The segments' directory.
 pub(super) struct SegmentStore {
     disk: Arc<dyn Disk>,
-    dir: PathBuf,
-    identity: Identity,
+    pub(super) dir: PathBuf,
+    pub(super) identity: Identity,
     /// Of the log; see [`SegmentHeader`].
     pub(super) incarnation: u64,
     pub(super) options: WalOptions,
@@ -376,6 +376,26 @@ impl SegmentStore {
         } else {
             self.remove(&segment.path)
         }
+    }
+
+    /// Gives large spares and the far end of the active segment back, for a snapshot to use. The
+    /// log keeps enough for votes and deletions, in case another program takes the space.
+    pub(super) fn release_space(&mut self, active: &mut ActiveSegment) -> Result<(), DiskFault> {
+        const KEPT_BYTES: u64 = 1 << 20;
+        let is_large = |spare: &mut PathBuf| fs::metadata(spare).is_ok_and(|file| file.len() > KEPT_BYTES);
+        for spare in self.spares.extract_if(.., is_large).collect::<Vec<_>>() {
+            self.remove(&spare)?;
+        }
+        let length = (active.tail.end + KEPT_BYTES).next_multiple_of(BLOCK);
+        if active.zeroed_to > length {
+            active.file.set_len(length).map_err(DiskFault::of("shorten", &active.path))?;
+            active.zeroed_to = length;
+        }
+        Ok(())
+    }
+
+    pub(super) fn copy_term(&self, term: u64) -> Result<(), DiskFault> {
+        super::term_copy::write(&*self.disk, &self.dir, self.identity, self.incarnation, term)
     }
 
     /// Takes a damaged segment out of the log without removing it. Not durable before [`SegmentStore::sync_dir`].

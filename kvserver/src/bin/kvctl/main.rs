@@ -54,7 +54,7 @@ Exit codes: 0 done, 1 no such key, the condition does not hold, the nodes differ
 
 /// Reads and writes keys of a Squall cluster, watches them, shows its status, and measures it.
 #[derive(Parser)]
-#[command(version, after_help = AFTER_HELP)]
+#[command(name = "kvctl", version, after_help = AFTER_HELP)]
 struct Arguments {
     /// The cluster's configuration file.
     #[arg(short, default_value = "squall-data/cluster.conf", value_name = "FILE", global = true)]
@@ -153,8 +153,13 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
     if let Action::Wal(wal) = &arguments.action {
         return wal.run(arguments.json);
     }
+    let mut config = load_config(&arguments.file)?;
+    // A restore makes a new cluster.
+    if !matches!(arguments.action, Action::Snapshot(snapshot::Snapshot::Restore { .. })) {
+        config.adopt_running_id();
+    }
     let cluster = Cluster {
-        config: load_config(&arguments.file)?,
+        config,
         timeout: Duration::from_secs(arguments.timeout),
         json: arguments.json,
         clerk: OnceCell::new(),
@@ -215,7 +220,14 @@ impl Cluster {
     /// The nodes that belong to the cluster now, which the file may not know; those in the file if nobody can be asked.
     fn members(&self) -> Vec<NodeConfig> {
         let members = Operator::new(&self.config, self.timeout).members().unwrap_or_default();
-        let members: Vec<_> = members.into_iter().filter_map(|member| member.node).collect();
+        // A name may resolve to another address here than on the node.
+        let resolved = |node: NodeConfig| match self.config.node(node.id) {
+            Ok(own) if self.config.settings.host_names.contains_key(&node.id) => {
+                NodeConfig { ip: own.ip, ..node }
+            }
+            _ => node,
+        };
+        let members: Vec<_> = members.into_iter().filter_map(|member| member.node).map(resolved).collect();
         if members.is_empty() { self.config.nodes.clone() } else { members }
     }
 

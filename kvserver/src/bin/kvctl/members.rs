@@ -1,6 +1,6 @@
 //! Who belongs to the cluster, changes of that, and who leads.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -24,12 +24,12 @@ pub enum Member {
     Add {
         /// The node's id; not one in use.
         id: u64,
-        /// IP and port where the other nodes reach it; by default as the configuration file says.
-        address: Option<SocketAddr>,
-        /// Its port for Redis clients; by default 1000 above the other.
+        /// HOST:PORT where the other nodes reach it; by default as the configuration file says.
+        address: Option<String>,
+        /// Its port for Redis clients; by default as the file says, or 1000 above the other.
         #[arg(long, requires = "address")]
         redis_port: Option<u16>,
-        /// Its port for status and metrics; by default 2000 above the other.
+        /// Its port for status and metrics; by default as the file says, or 2000 above the other.
         #[arg(long, requires = "address")]
         admin_port: Option<u16>,
     },
@@ -52,17 +52,29 @@ impl Member {
             Member::List => operator.members()?,
             Member::Add { id, address: None, .. } => operator.add(cluster.config.node(id)?)?,
             Member::Add { id, address: Some(address), redis_port, admin_port } => {
+                let name = address
+                    .rsplit_once(':')
+                    .filter(|_| address.parse::<SocketAddr>().is_err())
+                    .map(|(name, _)| name.to_owned());
+                let found = address
+                    .to_socket_addrs()
+                    .with_context(|| format!("cannot resolve {address} as HOST:PORT"))?;
+                let address = found.min_by_key(SocketAddr::is_ipv6).context("the host has no address")?;
+                let in_file = cluster.config.node(id).ok().filter(|node| node.rpc_port == address.port());
+                let redis_port = redis_port.or(in_file.map(|node| node.redis_port));
+                let admin_port = admin_port.or(in_file.map(|node| node.admin_port));
                 let above = |given: Option<u16>, offset| {
                     let port = given.or_else(|| address.port().checked_add(offset));
                     port.with_context(|| format!("{} + {offset} is above 65535", address.port()))
                 };
-                operator.add(&NodeConfig {
+                let node = NodeConfig {
                     id,
                     ip: address.ip(),
                     rpc_port: address.port(),
                     redis_port: above(redis_port, REDIS_PORT_OFFSET).context("give --redis-port")?,
                     admin_port: above(admin_port, ADMIN_PORT_OFFSET).context("give --admin-port")?,
-                })?
+                };
+                operator.add_named(&node, name)?
             }
             Member::Promote { id } => operator.promote(id)?,
             Member::Remove { id } => operator.remove(id)?,

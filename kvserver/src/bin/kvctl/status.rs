@@ -1,20 +1,16 @@
 //! How every node is.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
 use serde_json::{Value, json};
 use squall_kvserver::config::NodeConfig;
 use squall_kvserver::explain;
-use squall_rpc::tls::Stream;
 
 use crate::output::say;
 use crate::{Cluster, FAILED};
 
-const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args)]
@@ -90,6 +86,20 @@ fn print_table(members: &[NodeConfig], nodes: &[Value]) {
         let (id, error) = (&status["node_id"], status["error"].as_str().unwrap_or_default());
         eprintln!("kvctl: node {id}: {error}");
     }
+    for status in nodes {
+        let id = &status["node_id"];
+        if status["clock_is_off"] == true {
+            eprintln!(
+                "kvctl: node {id}: its clock is {} ms off the cluster's time",
+                status["clock_offset_ms"]
+            );
+        }
+        for (field, what) in [("clock_jumps", "jumps of its clock"), ("damaged_files", "damaged files")] {
+            if status[field].as_u64() > Some(0) {
+                eprintln!("kvctl: node {id}: {what} since its start: {}", status[field]);
+            }
+        }
+    }
     for status in nodes.iter().filter(|status| status["disk_full"] == true) {
         eprintln!("kvctl: node {}: its disk is full; it takes only what makes room", status["node_id"]);
     }
@@ -97,24 +107,5 @@ fn print_table(members: &[NodeConfig], nodes: &[Value]) {
 
 /// What a node answers at its administrative port.
 pub fn get_json(cluster: &Cluster, address: SocketAddr, path: &str) -> anyhow::Result<Value> {
-    let socket = TcpStream::connect_timeout(&address, ADMIN_TIMEOUT)
-        .with_context(|| format!("cannot reach {address}"))?;
-    socket.set_write_timeout(Some(ADMIN_TIMEOUT))?;
-    let mut stream = Stream::new(socket);
-    if let Some(tls) = &cluster.config.settings.tls {
-        let agreed = stream.connect(tls, address.ip(), Instant::now() + ADMIN_TIMEOUT);
-        agreed.with_context(|| format!("no encrypted connection to {address}"))?;
-    }
-    stream.socket().set_read_timeout(Some(ADMIN_TIMEOUT))?;
-    let mut request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n").into_bytes();
-    if let Some(password) = &cluster.config.settings.password {
-        request.extend([b"Authorization: Bearer ", password.expose(), b"\r\n"].concat());
-    }
-    request.extend(b"\r\n");
-    stream.write_all(&request)?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).with_context(|| format!("{address} does not answer"))?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("the answer is not HTTP")?;
-    anyhow::ensure!(head.starts_with("HTTP/1.1 200"), "{}", body.trim());
-    serde_json::from_str(body).context("the answer is not JSON")
+    Ok(squall_kvserver::status::get_json(&cluster.config.settings, address, path)?)
 }

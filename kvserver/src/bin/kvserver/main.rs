@@ -2,19 +2,25 @@
 
 #![forbid(unsafe_code)]
 
+mod logger;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
-use signal_hook::consts::{SIGINT, SIGTERM, SIGUSR1};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
 use signal_hook::iterator::Signals;
 use squall_kvserver::cluster::{self, EXIT_EVICTED, EXIT_PERMANENT};
 use squall_kvserver::config::{ClusterConfig, ConfigError};
 use squall_kvserver::explain;
 use squall_kvserver::node::{self, Node, NodeError, NodeOptions};
+
+/// Signals within this time of each other are one request: wrappers and process groups repeat them.
+const SIGNAL_REPEAT: Duration = Duration::from_secs(1);
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -34,7 +40,7 @@ Exit codes: 0 stopped on request, 1 failed while running, 2 cannot run as config
 
 /// A replicated, linearizable, durable key-value store that any Redis client can use.
 #[derive(Parser)]
-#[command(version, after_help = AFTER_HELP)]
+#[command(name = "kvserver", version, after_help = AFTER_HELP)]
 struct Arguments {
     #[command(subcommand)]
     command: Option<Action>,
@@ -85,6 +91,17 @@ enum Action {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    let origin = match arguments.command {
+        Some(Action::Node { id, .. }) => format!("node-{id}"),
+        _ => "cluster".into(),
+    };
+    let logger = match logger::Logger::start(origin) {
+        Ok(logger) => logger,
+        Err(error) => {
+            eprintln!("kvserver: cannot start the log: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
     let result = match arguments.command {
         None => run_default(),
         Some(Action::Cluster { n, file, data }) => run_cluster(n, &file, &data),
@@ -96,10 +113,11 @@ fn main() -> ExitCode {
             Ok(())
         }
     };
+    let failure = result.as_ref().err().map(|error| format!("kvserver: {}\n", explain(error.as_ref())));
+    logger.finish(failure.unwrap_or_default());
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("kvserver: {}", explain(error.as_ref()));
             let permanent = error.downcast_ref::<NodeError>().is_some_and(NodeError::is_permanent)
                 || error.downcast_ref::<ConfigError>().is_some()
                 || error.downcast_ref::<cluster::SupervisorError>().is_some();
@@ -116,17 +134,6 @@ fn main() -> ExitCode {
     }
 }
 
-/// Log lines on standard error, with the node they are from.
-fn start_log(origin: String) {
-    env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("info"))
-        .format(move |out, record| {
-            use std::io::Write;
-            let (time, level) = (out.timestamp_millis(), record.level());
-            writeln!(out, "{time} {level:5} {origin} {}", record.args())
-        })
-        .init();
-}
-
 fn run_default() -> anyhow::Result<()> {
     let data = cluster::default_data_dir();
     std::fs::create_dir_all(&data).with_context(|| format!("cannot create {}", data.display()))?;
@@ -134,7 +141,6 @@ fn run_default() -> anyhow::Result<()> {
 }
 
 fn run_cluster(nodes: usize, file: &Path, data: &Path) -> anyhow::Result<()> {
-    start_log("cluster".into());
     if !file.exists() {
         ClusterConfig::write_default(file, nodes)?;
         log::info!("wrote {}", file.display());
@@ -165,20 +171,9 @@ fn run_node(
     workers: u16,
     supervised: bool,
 ) -> anyhow::Result<()> {
-    start_log(format!("node-{id}"));
     squall_fiber::dump_on_signal(SIGUSR1).context("SIGUSR1 cannot be handled")?;
-    let config = ClusterConfig::load(file)?;
-    if join && config.settings.cluster_id_is_derived {
-        // Made of the addresses in the file, to which the new node's own was added: no other node has that id.
-        let problem = "a node joins a cluster by its id; add cluster_id=… as `kvctl member list` shows it";
-        return Err(ConfigError::Invalid {
-            path: file.to_owned(),
-            line: None,
-            key: Some("cluster_id".into()),
-            problem: problem.into(),
-        }
-        .into());
-    }
+    let mut config = ClusterConfig::load(file)?;
+    let join = find_cluster(&mut config, id, file, data, join)?;
     squall_hook::set_workers(workers.into());
     let (sender, events) = mpsc::channel();
     let stop = sender.clone();
@@ -219,13 +214,60 @@ fn run_node(
     }
 }
 
-/// Calls `stop` for each SIGINT and SIGTERM, as long as it returns true; after that, or when stopping takes too long for the
-/// user, a further signal ends the process at once.
+/// Finds the id of a cluster whose file names none. Returns whether the node is to join.
+fn find_cluster(
+    config: &mut ClusterConfig,
+    id: u64,
+    file: &Path,
+    data: &Path,
+    join: bool,
+) -> Result<bool, ConfigError> {
+    let of_addresses = config.settings.cluster_id;
+    let has_data = config.adopt_stored_id(data, id);
+    let is_found = has_data
+        || (1..=config.nodes.len() as u64).any(|other| config.adopt_stored_id(data, other))
+        || config.adopt_running_id();
+    if join && config.settings.cluster_id_is_derived && !is_found {
+        let problem = "no node of the file answers with the cluster's id; add cluster_id=… as `kvctl member list` shows it";
+        let (path, key) = (file.to_owned(), Some("cluster_id".into()));
+        return Err(ConfigError::Invalid { path, line: None, key, problem: problem.into() });
+    }
+    let cluster_id = config.settings.cluster_id;
+    if cluster_id == of_addresses {
+        return Ok(join);
+    }
+    log::warn!(
+        "{}: the cluster was founded with other addresses and keeps its id; add cluster_id={cluster_id:032x}",
+        file.display()
+    );
+    if !has_data {
+        log::info!("node {id} is new, and waits for `kvctl member add {id}`");
+    }
+    // These are not the initial members: to found the cluster with them would make a second one.
+    Ok(true)
+}
+
+/// Whether the process was started by `nohup`.
+fn ignores_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & 1 << (SIGHUP - 1) != 0)
+}
+
+/// Calls `stop` for each request by SIGINT, SIGTERM or SIGHUP. The third request, or one for which
+/// `stop` returns false, ends the process immediately.
 fn on_stop_signal(stop: impl Fn() -> bool + Send + 'static) -> anyhow::Result<()> {
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let mut signals =
+        Signals::new([SIGINT, SIGTERM].into_iter().chain((!ignores_hangup()).then_some(SIGHUP)))?;
     thread::Builder::new().name("signals".into()).spawn(move || {
-        for (count, _) in signals.forever().enumerate() {
-            if count >= 2 || !stop() {
+        let mut requests: Vec<Instant> = Vec::new();
+        for _ in signals.forever() {
+            if requests.last().is_some_and(|at| at.elapsed() < SIGNAL_REPEAT) {
+                continue;
+            }
+            requests.push(Instant::now());
+            if requests.len() > 2 || !stop() {
                 std::process::exit(130);
             }
         }

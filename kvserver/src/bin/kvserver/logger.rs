@@ -1,0 +1,68 @@
+//! The program's log: lines go to standard error through a bounded queue and a thread of its own.
+//!
+//! A full pipe then costs lines, and stops no node.
+
+use std::io::{self, Write};
+use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::time::Duration;
+
+const QUEUED_LINES_MAX: usize = 4096;
+/// How long the program waits for its last lines when it exits.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Ends the log.
+pub struct Logger {
+    /// `None` ends the thread.
+    lines: SyncSender<Option<Vec<u8>>>,
+    ended: Receiver<()>,
+}
+
+struct Queue {
+    lines: SyncSender<Option<Vec<u8>>>,
+    dropped: u64,
+}
+
+impl Logger {
+    /// Starts the log; each line names `origin`.
+    pub fn start(origin: String) -> io::Result<Logger> {
+        let (lines, queued) = mpsc::sync_channel::<Option<Vec<u8>>>(QUEUED_LINES_MAX);
+        let (running, ended) = mpsc::channel();
+        std::thread::Builder::new().name("log".into()).spawn(move || {
+            while let Ok(Some(line)) = queued.recv() {
+                let _ = io::stderr().write_all(&line);
+            }
+            drop(running);
+        })?;
+        env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("info"))
+            .format(move |out, record| {
+                let (time, level) = (out.timestamp_millis(), record.level());
+                writeln!(out, "{time} {level:5} {origin} {}", record.args())
+            })
+            .target(env_logger::Target::Pipe(Box::new(Queue { lines: lines.clone(), dropped: 0 })))
+            .init();
+        Ok(Logger { lines, ended })
+    }
+
+    /// Writes what is queued and `last_words`, if standard error takes them in time.
+    pub fn finish(self, last_words: String) {
+        let _ = self.lines.try_send(Some(last_words.into_bytes()));
+        let _ = self.lines.try_send(None);
+        let _ = self.ended.recv_timeout(FLUSH_TIMEOUT);
+    }
+}
+
+impl Write for Queue {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let mut text = Vec::new();
+        if self.dropped > 0 {
+            writeln!(text, "kvserver: {} log lines were dropped: standard error was blocked", self.dropped)?;
+        }
+        text.extend_from_slice(line);
+        self.dropped = if self.lines.try_send(Some(text)).is_ok() { 0 } else { self.dropped + 1 };
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,77 @@
+//! Where a member is reached, in the forms that the log and the wire have for it.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use bytes::Bytes;
+use squall_rpc::Endpoint;
+use squall_rpc::proto::kv::NodeAddress;
+
+use super::NodeConfig;
+
+/// The `ip` of a node whose name is not resolved.
+pub(super) const UNRESOLVED: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct MemberAddress {
+    pub node: NodeConfig,
+    /// With a name, `node.ip` is only what the name resolved to at some time.
+    pub name: Option<String>,
+}
+
+impl MemberAddress {
+    pub fn rpc_endpoint(&self) -> Endpoint {
+        match &self.name {
+            Some(name) => Endpoint::Name(name.clone(), self.node.rpc_port),
+            None => Endpoint::Address(self.node.rpc_address()),
+        }
+    }
+
+    /// Encodes `IP RPC-PORT REDIS-PORT ADMIN-PORT [NAME]`. Releases without names ignore the last.
+    pub fn encode(&self) -> Bytes {
+        let NodeConfig { ip, rpc_port, redis_port, admin_port, .. } = self.node;
+        let name = self.name.as_ref().map_or_else(String::new, |name| format!(" {name}"));
+        format!("{ip} {rpc_port} {redis_port} {admin_port}{name}").into()
+    }
+
+    pub fn decode(id: u64, address: &[u8]) -> Option<Self> {
+        let mut parts = std::str::from_utf8(address).ok()?.split(' ');
+        let ip = parts.next()?.parse().ok()?;
+        let mut port = || parts.next()?.parse().ok();
+        let node = NodeConfig { id, ip, rpc_port: port()?, redis_port: port()?, admin_port: port()? };
+        Some(Self { node, name: parts.next().filter(|name| is_host_name(name)).map(str::to_owned) })
+    }
+
+    pub fn to_wire(&self) -> NodeAddress {
+        NodeAddress {
+            ip: self.node.ip.to_string(),
+            rpc_port: self.node.rpc_port.into(),
+            redis_port: self.node.redis_port.into(),
+            admin_port: self.node.admin_port.into(),
+            host: self.name.clone().unwrap_or_default(),
+        }
+    }
+
+    pub fn from_wire(id: u64, address: &NodeAddress) -> Option<Self> {
+        let port = |port: u32| u16::try_from(port).ok().filter(|port| *port != 0);
+        let node = NodeConfig {
+            id,
+            ip: address.ip.parse().ok()?,
+            rpc_port: port(address.rpc_port)?,
+            redis_port: port(address.redis_port)?,
+            admin_port: port(address.admin_port)?,
+        };
+        Some(Self { node, name: Some(address.host.clone()).filter(|name| is_host_name(name)) })
+    }
+}
+
+/// Whether `text` has the form of a host name. A numeric last label is a mistyped address.
+pub(super) fn is_host_name(text: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    let mut labels = text.strip_suffix('.').unwrap_or(text).rsplit('.');
+    text.len() <= 254
+        && labels.clone().all(is_label)
+        && labels.next().is_some_and(|last| !last.bytes().all(|byte| byte.is_ascii_digit()))
+}
