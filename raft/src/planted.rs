@@ -127,6 +127,28 @@ mistakes! {
     UncertainReportedAsRefused = "uncertain-reported-as-refused",
     /// Each replica looks at its own clock to see what has expired.
     ExpiryByOwnClock = "expiry-by-own-clock",
+    /// A request of a forgotten session runs as the first of a new one.
+    ForgottenSessionRuns = "forgotten-session-runs",
+    /// A configuration stays in force after its entry was cut from the log.
+    CutConfigurationStays = "cut-configuration-stays",
+    /// A follower that installs a snapshot keeps its old configuration.
+    InstallKeepsMembers = "install-keeps-members",
+    /// Snapshots after an installed one record the members from before it.
+    SnapshotOfOldMembers = "snapshot-of-old-members",
+    /// A snapshot's name is not synced.
+    SnapshotNameNotSynced = "snapshot-name-not-synced",
+    /// A segment is reused before the removal of its old name is synced.
+    RecycledNameNotSynced = "recycled-name-not-synced",
+    /// A compaction removes the segment that has the first entry to keep.
+    NeededSegmentRemoved = "needed-segment-removed",
+    /// A leader is not told that a snapshot did not arrive.
+    FailedSnapshotUnreported = "failed-snapshot-unreported",
+    /// A watched key that was created and deleted counts as unchanged.
+    DeletionUnwatched = "deletion-unwatched",
+    /// Keys expire by the leader's wall clock.
+    ExpiryByWallClock = "expiry-by-wall-clock",
+    /// A read shows an expiry that is not in the log.
+    UnloggedExpiryShown = "unlogged-expiry-shown",
 }
 
 /// Whether the mistake is to be made.

@@ -435,33 +435,17 @@ impl ProcessOs {
         if !readable {
             return Err(Errno::BADF);
         }
-        let faults = state.hosts[self.host].disk.faults;
-        if faults.read_error > 0.0 && state.draw_disk_fault(faults.read_error) {
-            state.note(Some(self.host), format!("a read fails with EIO (file {inode})"));
-            state.count_fault("disk read error");
-            return Err(Errno(libc::EIO));
-        }
-        let Kind::File { offset, .. } = state.object(self.id, fd)?.kind else { return Err(Errno::BADF) };
-        let start = at.unwrap_or(offset) as usize;
-        let State { hosts, random, .. } = state;
-        let misdirected = hosts[self.host].disk.mistakes(&mut random.disk);
-        if misdirected {
-            state.note(Some(self.host), format!("a read gets what stands elsewhere (file {inode})"));
-            state.count_fault("misdirected read");
-        }
+        let Kind::File { offset, direct, .. } = state.object(self.id, fd)?.kind else {
+            return Err(Errno::BADF);
+        };
+        let length = buffers.iter_mut().map(|buffer| buffer.as_mut_slice().len()).sum();
+        let bytes = state.read_file(self.host, inode, at.unwrap_or(offset) as usize, length, direct)?;
         let mut taken = 0;
         for buffer in buffers {
-            let room = buffer.as_mut_slice();
-            let State { hosts, random, .. } = state;
-            let disk = &hosts[self.host].disk;
-            let bytes = disk.read(inode, start + taken, room.len())?;
-            if misdirected {
-                let other = disk.read_elsewhere(bytes.len(), &mut random.disk);
-                room[..bytes.len()].write_copy_of_slice(&other);
-            } else {
-                room[..bytes.len()].write_copy_of_slice(bytes);
+            for (place, byte) in buffer.as_mut_slice().iter_mut().zip(&bytes[taken..]) {
+                place.write(*byte);
+                taken += 1;
             }
-            taken += bytes.len();
         }
         if at.is_none()
             && let Kind::File { offset, .. } = &mut state.object(self.id, fd)?.kind
@@ -489,7 +473,7 @@ impl ProcessOs {
             state.count_fault("disk write error");
             return Err(Errno(libc::EIO));
         }
-        let Kind::File { offset, append, .. } = state.object(self.id, fd)?.kind else {
+        let Kind::File { offset, append, direct, .. } = state.object(self.id, fd)?.kind else {
             return Err(Errno::BADF);
         };
         let now = state.now;
@@ -512,6 +496,7 @@ impl ProcessOs {
             }
             end += buffer.len();
         }
+        disk.pages(inode)?.written(&(start..end), direct);
         if at.is_none()
             && let Kind::File { offset, .. } = &mut state.object(self.id, fd)?.kind
         {

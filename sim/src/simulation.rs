@@ -423,11 +423,12 @@ impl Host {
         });
     }
 
-    /// Sets what goes wrong on its disk from now on.
+    /// Sets what goes wrong on its disk from now on. The next read of each page reaches the disk.
     pub fn set_disk_faults(&self, faults: DiskFaults) {
         self.world.state(|state| {
             state.note(Some(self.id), format!("{faults:?}"));
             state.hosts[self.id].disk.faults = faults;
+            state.hosts[self.id].disk.evict_pages();
         });
     }
 
@@ -450,6 +451,19 @@ impl Host {
     pub fn files(&self, directory: &str) -> Vec<String> {
         let files = self.world.state(|state| state.hosts[self.id].disk.files(directory.as_bytes()));
         files.into_iter().map(|path| String::from_utf8_lossy(&path).into_owned()).collect()
+    }
+
+    /// Makes a sector of a file, drawn from the seed, fail with EIO until it is written. Returns
+    /// false if the file is missing or empty.
+    pub fn break_sector(&self, path: &str) -> bool {
+        self.world.state(|state| {
+            let is_broken = state.break_sector(self.id, path.as_bytes());
+            if is_broken {
+                state.note(Some(self.id), format!("a sector of {path} is unreadable"));
+                state.count_fault("unreadable sector");
+            }
+            is_broken
+        })
     }
 
     /// Flips a bit of a file, drawn from the seed. False if there is no such file, or nothing in it that is on the disk.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::membership::Membership;
 use super::message::POSITION_MAX;
 use super::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
+use crate::planted::{Mistake, planted};
 
 /// The log recovered from disk cannot be one that this crate wrote.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -272,7 +273,10 @@ impl Log {
             write.covers = write.covers.min(keep);
         }
         // A configuration that is cut away is no longer in force. The first one is never cut: it is committed.
-        while self.memberships.len() > 1 && self.membership().0 > keep {
+        while self.memberships.len() > 1
+            && self.membership().0 > keep
+            && !planted(Mistake::CutConfigurationStays)
+        {
             self.memberships.pop();
         }
         for entry in iter::once(first).chain(entries) {

@@ -1348,6 +1348,8 @@ impl Raft {
                 if planted(Mistake::VoteLostOnInstall) {
                     self.vote = None;
                 }
+                let members =
+                    if planted(Mistake::InstallKeepsMembers) { (*self.membership).clone() } else { members };
                 self.log.restore(snapshot, members);
                 self.adopt_membership();
             }

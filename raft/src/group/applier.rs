@@ -154,7 +154,9 @@ impl<M: StateMachine> Applier<M> {
         let index = snapshot.index;
         crate::offload_if(true, || self.machine.restore(&mut content))
             .map_err(|source| RaftError::Restore { index, source })?;
-        self.members = content.members().clone();
+        if !planted(Mistake::SnapshotOfOldMembers) {
+            self.members = content.members().clone();
+        }
         content.finish()?;
         self.applied = snapshot;
         if let Some((node, observer)) = &self.observer {

@@ -261,6 +261,7 @@ impl<M: StateMachine> Owner<M> {
             Event::Persisted(seq) => self.core.persisted(seq),
             Event::TakeSnapshot(reply) => self.take_snapshot(reply),
             Event::SnapshotTaken(result) => self.snapshot_taken(result)?,
+            Event::SnapshotSent { ok: false, .. } if planted(Mistake::FailedSnapshotUnreported) => {}
             Event::SnapshotSent { to, ok } => self.core.report_snapshot(to, ok),
             Event::Status(reply) => {
                 let _ = reply.send(self.status());
@@ -394,6 +395,7 @@ impl<M: StateMachine> Owner<M> {
         if let Some(observer) = &self.config.observer {
             if snapshot.is_some() || !entries.is_empty() {
                 observer.writes(self.core.id(), seq, snapshot, &entries);
+                observer.uses_members(self.core.id(), self.core.membership());
             }
             observer.commits(self.core.id(), self.core.committed());
         }

@@ -197,6 +197,11 @@ pub trait Observer: std::fmt::Debug + Send + Sync {
         let _ = (node, offered);
     }
 
+    /// Reports the configuration in force after a write to the log. Default: nothing.
+    fn uses_members(&self, node: NodeId, members: &Membership) {
+        let _ = (node, members);
+    }
+
     /// A member takes the entries up to `index` for committed.
     fn commits(&self, node: NodeId, index: Index);
 

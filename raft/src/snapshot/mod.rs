@@ -432,7 +432,7 @@ impl Draft {
             let disk = &draft.directory.disk;
             disk.rename(&draft.path, &path).map_err(DiskFault::of("rename", &draft.path))?;
             draft.state = DraftState::Finished;
-            draft.directory.sync()
+            if planted(Mistake::SnapshotNameNotSynced) { Ok(()) } else { draft.directory.sync() }
         })?;
         Ok(path)
     }

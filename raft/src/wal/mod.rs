@@ -131,6 +131,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::core::types::{Entry, HardState, Index, SnapshotMeta};
+use crate::planted::{Mistake, planted};
 use codec::{ENTRY_BYTES_MAX, HEADER_BYTES, LogState, Payload, RECORD_HEADER_BYTES, RecordHeader, Tail};
 use disk::{DirLock, Disk, DiskFault, OsDisk, create_dir_durably};
 pub use error::WalError;
@@ -560,7 +561,9 @@ impl Wal {
         self.push(&payload)?;
         self.sync()?;
         self.state = state;
-        self.drop_closed(|segment| segment.last_live < keep_from)
+        self.drop_closed(|segment| {
+            segment.last_live < keep_from + u64::from(planted(Mistake::NeededSegmentRemoved))
+        })
     }
 
     /// Starts the log anew behind `snapshot`, which was installed and is durable: all entries are given up.
@@ -771,7 +774,7 @@ impl Wal {
             self.store.retire(&segment).map_err(|fault| self.fatal(fault))?;
             dropped = true;
         }
-        if dropped {
+        if dropped && !planted(Mistake::RecycledNameNotSynced) {
             // Before a spare's header may be overwritten: after a crash it must not be found under its old name.
             self.store.sync_dir().map_err(|fault| self.fatal(fault))?;
         }

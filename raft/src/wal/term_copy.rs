@@ -1,4 +1,7 @@
-//! `wal.term`: a second copy of the member's term and incarnation, in the form of a segment header.
+//! `wal.term`: a second copy of the member's term and incarnation.
+//!
+//! Its 52 bytes lie in one sector: magic `SQUALTRM`, cluster id, node id, incarnation, term, and a
+//! CRC-32C of these. Numbers are little-endian.
 //!
 //! Called by the log only. With the copy a member can continue whose last segment is unreadable.
 //! The copy is durable before the member votes or acknowledges in a term. If it holds term `T`:
@@ -9,14 +12,30 @@
 
 use std::path::Path;
 
-use super::codec::{LogState, SegmentHeader, Tail};
-use super::disk::{Disk, DiskFault};
-use super::recovery::read_segment_header;
+use super::codec::LogState;
+use super::disk::{Access, Disk, DiskFault};
+use super::reader::Reader;
 use super::salvage::{Salvage, segment_files};
 use super::{Identity, WalError};
 use crate::core::types::{HardState, SnapshotMeta, Term};
 
 const NAME: &str = "wal.term";
+
+fn encode(identity: &Identity, incarnation: u64, term: Term) -> Vec<u8> {
+    let numbers = [identity.node_id, incarnation, term].map(u64::to_le_bytes);
+    let mut bytes = [b"SQUALTRM", &identity.cluster_id[..], numbers.as_flattened()].concat();
+    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    bytes
+}
+
+/// Returns incarnation and term of a valid copy.
+fn read(dir: &Path, identity: &Identity) -> Option<(u64, Term)> {
+    let mut bytes = [0; 52];
+    Reader::open(&dir.join(NAME), Access::Direct).ok()?.read_exact_at(&mut bytes, 0).ok()?;
+    let (words, _) = bytes.as_chunks();
+    let (incarnation, term) = (u64::from_le_bytes(words[4]), u64::from_le_bytes(words[5]));
+    (encode(identity, incarnation, term) == bytes).then_some((incarnation, term))
+}
 
 /// Writes the copy durably. A full disk leaves none: an outdated one would permit a second vote.
 pub(super) fn write(
@@ -27,18 +46,14 @@ pub(super) fn write(
     term: Term,
 ) -> Result<(), DiskFault> {
     let path = dir.join(NAME);
-    let state = LogState { hard_state: HardState { term, ..HardState::default() }, ..LogState::EMPTY };
-    let previous = Tail { end: 0, link: 0 };
-    let (block, _) =
-        SegmentHeader { identity, incarnation, sequence: 0, salt: 1, restarts: true, previous, state }
-            .encode();
+    let bytes = encode(&identity, incarnation, term);
     let write = || {
         let Ok(file) = std::fs::OpenOptions::new().write(true).open(&path) else {
             let file = disk.create(&path)?;
-            disk.write_at(&file, &block[..], 0)?;
+            disk.write_at(&file, &bytes, 0)?;
             return disk.sync_data(&file).and_then(|()| disk.sync_dir(dir));
         };
-        disk.write_at(&file, &block[..], 0)?;
+        disk.write_at(&file, &bytes, 0)?;
         disk.sync_data(&file)
     };
     match write().map_err(DiskFault::of("write", &path)) {
@@ -52,14 +67,14 @@ pub(super) fn write(
 
 /// Plans an empty log from the copy; `None` without a valid one.
 pub(super) fn plan_empty_log(dir: &Path, identity: &Identity) -> Result<Option<Salvage>, WalError> {
-    let Ok(copy) = read_segment_header(dir.join(NAME), 0, identity) else { return Ok(None) };
-    let term = copy.header.state.hard_state.term.saturating_add(1);
+    let Some((incarnation, term)) = read(dir, identity) else { return Ok(None) };
+    let term = term.saturating_add(1);
     let hard_state = HardState { term, ..HardState::default() };
     let files = segment_files(dir)?;
     Ok(Some(Salvage {
         state: LogState { hard_state, promised: SnapshotMeta { index: 1, term }, ..LogState::EMPTY },
         entries: Vec::new(),
-        incarnation: copy.header.incarnation,
+        incarnation,
         last_sequence: files.last().map_or(0, |(sequence, _)| *sequence),
         files: files.into_iter().map(|(_, path)| path).collect(),
     }))

@@ -43,11 +43,11 @@ impl Traffic {
         }
     }
 
-    fn token(&self) -> Token {
+    pub(crate) fn token(&self) -> Token {
         self.tokens.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn complain(&self, text: String) {
+    pub(crate) fn complain(&self, text: String) {
         self.nonsense.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(text);
     }
 }
@@ -92,6 +92,10 @@ enum Fate {
     Nonsense(String),
 }
 
+pub(crate) fn is_night(world: &World) -> bool {
+    world.now().as_secs() % DAY.as_secs() >= (DAY - NIGHT).as_secs()
+}
+
 /// Works until told to stop. `with_redis` says by which means.
 pub(crate) fn work(traffic: &Arc<Traffic>, world: &World, client: usize, with_redis: bool) {
     let mut random = world.random(&format!("client {client}"));
@@ -102,10 +106,18 @@ pub(crate) fn work(traffic: &Arc<Traffic>, world: &World, client: usize, with_re
     let pause = random.duration(Duration::from_millis(5)..Duration::from_millis(120));
     // Some write more than they read. Some only read: they alone go on asking a leader that cannot write any more.
     let reads = *random.choice(&[0.4, 0.4, 0.7, 1.0]);
+    // Some stand for many short clients, each with a connection and a session of its own.
+    let leaves = *random.choice(&[0.0, 0.0, 0.02, 0.2]);
     while !traffic.stop.load(Ordering::Relaxed) {
         std::thread::sleep(random.duration(Duration::ZERO..pause * 2));
-        if world.now().as_secs() % DAY.as_secs() >= (DAY - NIGHT).as_secs() {
+        if is_night(world) {
             continue;
+        }
+        if random.chance(leaves) {
+            match &mut means {
+                Means::Clerk(clerk) => *clerk = new_clerk(traffic, &mut random),
+                Means::Redis { connection, .. } => *connection = None,
+            }
         }
         let epoch = world.now().as_secs() / KEYS_LAST.as_secs();
         let epoch = if random.chance(0.1) { epoch.saturating_sub(1) } else { epoch };
@@ -300,7 +312,7 @@ fn both(one: Fate, other: Fate) -> Fate {
     }
 }
 
-fn words<const N: usize>(words: [&str; N]) -> Vec<Bytes> {
+pub(crate) fn words<const N: usize>(words: [&str; N]) -> Vec<Bytes> {
     words.into_iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }
 
@@ -330,7 +342,9 @@ fn by_clerk(clerk: &Clerk, key: &str, wish: &Wish) -> Fate {
     let replies = match clerk.execute(vec![command], *wish == Wish::Get) {
         Ok(replies) => replies,
         Err(ClerkError::Uncertain(_)) => return Fate::Unknown,
-        Err(ClerkError::NoLeader { .. } | ClerkError::Refused(_)) => return Fate::Refused,
+        Err(ClerkError::NoLeader { .. } | ClerkError::Refused(_) | ClerkError::SessionForgotten) => {
+            return Fate::Refused;
+        }
         Err(error) => return Fate::Nonsense(error.to_string()),
     };
     let get = |reply: &Reply| match reply {
@@ -360,7 +374,7 @@ fn by_clerk(clerk: &Clerk, key: &str, wish: &Wish) -> Fate {
     }
 }
 
-fn connect(traffic: &Traffic, node: usize) -> redis::RedisResult<redis::Connection> {
+pub(crate) fn connect(traffic: &Traffic, node: usize) -> redis::RedisResult<redis::Connection> {
     let nodes = &traffic.config.nodes;
     let address = nodes[node % nodes.len()].redis_address();
     let client = redis::Client::open(format!("redis://:{}@{address}/", traffic.password))?;

@@ -11,6 +11,7 @@ mod clients;
 pub mod history;
 mod members;
 pub mod plan;
+mod probes;
 pub mod run;
 pub mod shrink;
 pub mod watch;

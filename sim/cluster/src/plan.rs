@@ -68,7 +68,8 @@ pub enum Fault {
     FailingReads(Target, Duration),
     /// `misdirected-reads NODE for TIME`: some reads get what stands elsewhere on the disk. It is killed, so that it reads.
     MisdirectedReads(Target, Duration),
-    /// `rot NODE`: it is killed, and a bit of its log or of a snapshot is another one when it starts again.
+    /// `rot NODE`: a bit of its log or of a snapshot flips, or a sector becomes unreadable. Usually
+    /// the node is killed, too.
     Rot(Target),
     /// `clock NODE AHEAD ms DRIFT ppm`: from then on.
     Clock(Target, i64, i64),
@@ -257,9 +258,31 @@ pub fn draw(profile: Profile, nodes: u64, length: Duration, random: &mut Random)
     let mut at = random.duration(Duration::ZERO..pause * 2);
     while at < length {
         let kind = *random.choice(&kinds);
-        steps.push(Step { at, fault: draw_fault(kind, machines, random) });
+        let fault = draw_fault(kind, machines, random);
+        match fault {
+            // The change reaches the leader's log alone, and the next leader cuts it.
+            Fault::Add(_) | Fault::Remove(_) if random.chance(0.25) => {
+                steps.push(Step { at, fault: Fault::Mute(Target::Leader, Duration::from_secs(3)) });
+            }
+            // The moments between a change of names and its sync are short, so they get more tries.
+            Fault::UnplugInCall(target, ..) => {
+                for _ in 0..random.below(5) {
+                    let fault = Fault::UnplugInCall(
+                        target,
+                        random.below(12),
+                        Counted::NameCalls,
+                        Duration::from_millis(20),
+                    );
+                    steps.push(Step { at, fault });
+                    at += Duration::from_millis(random.below(2_000));
+                }
+            }
+            _ => {}
+        }
+        steps.push(Step { at, fault });
         at += random.duration(Duration::from_millis(50)..pause * 2);
     }
+    steps.retain(|step| step.at < length);
     steps
 }
 
@@ -304,7 +327,9 @@ fn draw_fault(kind: Kind, nodes: u64, random: &mut Random) -> Fault {
         Kind::Rot => Fault::Rot(target),
         Kind::Clock => {
             let sign = if random.chance(0.5) { 1 } else { -1 };
-            Fault::Clock(target, sign * random.below(100_000) as i64, sign * random.below(500) as i64)
+            // Right again, seconds off, or up to twenty years.
+            let off_ms_max = *random.choice(&[1, 3_000, 100_000, 20 * 365 * 86_400_000]);
+            Fault::Clock(target, sign * random.below(off_ms_max) as i64, sign * random.below(500) as i64)
         }
         Kind::Transfer => Fault::Transfer(other),
         Kind::Add => Fault::Add(other),

@@ -2,12 +2,13 @@
 //! in the end everything that was seen is checked.
 
 use crate::clients::{Traffic, read_all, watch, work};
-use crate::members;
 use crate::plan::{Fault, NODES, Profile, SPARES, Step, Target, draw};
 use crate::watch::Watch;
+use crate::{members, probes};
 use squall_kvserver::clerk::Clerk;
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::node::{Node, NodeError, NodeOptions};
+use squall_kvserver::session::SessionLimits;
 use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::Observer;
@@ -15,12 +16,19 @@ use squall_raft::snapshot::SnapshotError;
 use squall_raft::wal::WalError;
 use squall_sim::{Conditions, Counted, DiskFaults, Host, Line, Process, Random, Simulation, World};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 const PASSWORD: &str = "secret";
+
+/// With these limits sessions are forgotten while their clients still retry.
+const TINY_SESSIONS: SessionLimits =
+    SessionLimits { sessions_max: 2, idle_ms_max: 2_000, reply_bytes_max: 200 };
+/// A clock within this many milliseconds cannot expire a key that has a day to live.
+const CLOCK_NEAR_MS: RangeInclusive<i64> = -100_000..=100_000;
 /// How long a majority may take to do a write once nothing goes wrong any more: some elections, and the clients' own pauses.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 /// How long all nodes together may take to be at the same entry.
@@ -105,6 +113,8 @@ pub fn run(seed: u64, options: &Options) -> Report {
         append_bytes_max: *random.choice(&[None, None, Some(0), Some(200)]),
         log_keep_bytes: *random.choice(&[None, Some(0)]),
         lease_reads: random.chance(0.5),
+        has_tiny_limits: random.chance(0.4),
+        scrub_interval_ms: *random.choice(&[0, 3_000]),
     };
     let simulation = Simulation::new(seed).conditions(conditions);
     let simulation = if options.detailed { simulation.detailed() } else { simulation };
@@ -234,6 +244,9 @@ pub(crate) struct Cluster {
     pub(crate) operator: Mutex<bool>,
     /// What the plan expected and did not come.
     unexpected: Mutex<Vec<String>>,
+    /// The clocks that were ever far off: each node with whether its clock was ahead.
+    far_clocks: Mutex<Vec<(NodeId, bool)>>,
+    has_lasting_key: AtomicBool,
 }
 
 /// What differs between the clusters of two seeds.
@@ -243,6 +256,8 @@ struct Tuning {
     append_bytes_max: Option<usize>,
     log_keep_bytes: Option<u64>,
     lease_reads: bool,
+    has_tiny_limits: bool,
+    scrub_interval_ms: u64,
 }
 
 fn make_config(hosts: &[Host], tuning: Tuning) -> ClusterConfig {
@@ -257,6 +272,13 @@ fn make_config(hosts: &[Host], tuning: Tuning) -> ClusterConfig {
     // Below what a file may say: snapshots and compaction must happen all the time.
     config.settings.snapshot_log_bytes = tuning.snapshot_log_bytes;
     config.settings.lease_reads = tuning.lease_reads;
+    config.settings.scrub_interval_ms = tuning.scrub_interval_ms;
+    if tuning.has_tiny_limits {
+        config.settings.sessions = TINY_SESSIONS;
+        config.settings.watch_history_bytes = 2_000;
+        config.settings.output_bytes_max = 64;
+        config.settings.slowlog_entries_max = 1;
+    }
     config
 }
 
@@ -281,6 +303,8 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         calm: AtomicBool::new(false),
         operator: Mutex::new(false),
         unexpected: Mutex::default(),
+        far_clocks: Mutex::default(),
+        has_lasting_key: AtomicBool::new(false),
     });
     for member in &cluster.members {
         let (cluster, member) = (Arc::clone(&cluster), Arc::clone(member));
@@ -300,6 +324,11 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         })
         .collect();
 
+    let probed = Arc::clone(&cluster);
+    let prober = world.add_host("prober").start("prober", move || {
+        let has_lasting_key = probes::probe(&probed.traffic, &probed.watch, &probed.world);
+        probed.has_lasting_key.store(has_lasting_key, Ordering::Relaxed);
+    });
     for step in steps {
         std::thread::sleep(step.at.saturating_sub(world.now()));
         make(&cluster, step.fault);
@@ -308,11 +337,20 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
 
     let mut failures = calm_down(&cluster);
     cluster.traffic.stop.store(true, Ordering::Relaxed);
-    for client in clients.iter().chain(&watchers) {
+    for client in clients.iter().chain(&watchers).chain([&prober]) {
         client.wait();
     }
     if failures.is_empty() && !read_all(&cluster.traffic, world, CLIENTS) {
         failures.push("after everything had calmed down, a key could not be read".into());
+    }
+    if failures.is_empty() {
+        // After a restart of all nodes a clock that is behind may set the time; one that is ahead never does.
+        let far = cluster.far_clocks.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let is_outvoted = far.iter().all(|clock| nodes >= NODES && *clock == (far[0].0, true));
+        probes::check_lifetimes(
+            &cluster.traffic,
+            is_outvoted && cluster.has_lasting_key.load(Ordering::Relaxed),
+        );
     }
     failures.extend(cluster.unexpected.lock().unwrap_or_else(PoisonError::into_inner).drain(..));
     failures.extend(cluster.watch.violations());
@@ -592,13 +630,15 @@ impl Cluster {
     }
 
     fn rot(&self, member: &Member) {
-        if let Some(process) = member.process() {
+        let mut random = self.world.random(&format!("rot at {:?}", self.world.now()));
+        // A node that keeps running meets the damage when it scrubs, or sends a snapshot.
+        if let Some(process) = member.process().filter(|_| random.chance(0.7)) {
             process.kill();
         }
-        let mut random = self.world.random(&format!("rot at {:?}", self.world.now()));
+        let harm = if random.chance(0.3) { Host::break_sector } else { Host::rot };
         let is_data = |path: &String| path.ends_with(".wal") || path.ends_with(".snap");
         let files: Vec<String> = member.host.files("/data").into_iter().filter(is_data).collect();
-        if !files.is_empty() && member.host.rot(random.choice::<String>(&files)) {
+        if !files.is_empty() && harm(&member.host, random.choice::<String>(&files)) {
             member.rotten.store(true, Ordering::Relaxed);
         }
     }
@@ -720,7 +760,17 @@ fn make(cluster: &Arc<Cluster>, fault: Fault) {
         Fault::Add(node) => members::add(cluster, cluster.find(node)),
         Fault::Remove(node) => members::remove(cluster, cluster.find(node)),
         Fault::Wipe(node) => members::wipe(cluster, node),
-        Fault::Clock(node, ahead_ms, drift_ppm) => cluster.find(node).host.set_clock(ahead_ms, drift_ppm),
+        Fault::Clock(node, ahead_ms, drift_ppm) => {
+            let member = cluster.find(node);
+            if !CLOCK_NEAR_MS.contains(&ahead_ms) {
+                cluster
+                    .far_clocks
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push((member.id, ahead_ms > 0));
+            }
+            member.host.set_clock(ahead_ms, drift_ppm);
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use squall_raft::core::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use squall_raft::core::{Membership, Role, SoftState};
 use squall_raft::group::{Found, Observer};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -37,6 +37,10 @@ struct Seen {
     memberships: BTreeMap<(Index, Term), Membership>,
     /// The last entry that anybody takes for committed, and its term.
     committed: (Index, Term),
+    /// The highest feature level in an applied entry.
+    level: u32,
+    /// Nodes that have discarded their data, and synced nothing since.
+    discarded: BTreeSet<NodeId>,
     violations: Vec<String>,
 }
 
@@ -86,6 +90,15 @@ impl Watch {
         let before = seen.members.remove(&node).unwrap_or_default();
         let Member { kept, owes, is_harmed, disk, found, .. } = before;
         seen.members.insert(node, Member { kept, owes, is_harmed, disk, found, ..Member::default() });
+        if seen.discarded.remove(&node) {
+            drop(seen);
+            self.may_lack_entries(node);
+        }
+    }
+
+    /// Returns the feature level that the cluster has reached.
+    pub fn level(&self) -> u32 {
+        self.seen().level
     }
 
     /// A node's disk was harmed: it may lack what it had, until the others have given it back.
@@ -98,7 +111,9 @@ impl Watch {
 
     /// Whether a node still lacks what its disk had when it was harmed.
     pub fn lacks_entries(&self, node: NodeId) -> bool {
-        self.seen().members.get(&node).is_some_and(|member| member.kept < member.owes)
+        let seen = self.seen();
+        seen.discarded.contains(&node)
+            || seen.members.get(&node).is_some_and(|member| member.kept < member.owes)
     }
 
     /// A node has lost its disk, and with it whatever it has promised.
@@ -349,8 +364,31 @@ impl Observer for Watch {
         }
     }
 
+    /// A node gives up its data only for a committed state that its disk has not reached.
+    fn discards(&self, node: NodeId, offered: Index) {
+        let seen = &mut *self.seen();
+        let (_, last) = position(&seen.members.entry(node).or_default().disk);
+        if offered <= last || offered > seen.committed.0 {
+            seen.violations
+                .push(format!("node {node} discards entries up to {last} for a snapshot at {offered}"));
+        }
+        seen.discarded.insert(node);
+    }
+
+    /// The configuration in force is the latest in the node's log.
+    fn uses_members(&self, node: NodeId, members: &Membership) {
+        let seen = &mut *self.seen();
+        let in_log = seen.members.get(&node).and_then(|member| seen.membership_of(&member.log));
+        if let Some(in_log) = in_log.filter(|in_log| *in_log != members) {
+            let text =
+                format!("node {node} uses another configuration ({members}) than its log has ({in_log})");
+            seen.violations.push(text);
+        }
+    }
+
     fn synced(&self, node: NodeId, seq: u64) {
         let mut seen = self.seen();
+        seen.discarded.remove(&node);
         let member = seen.members.entry(node).or_default();
         while let Some(done) = member.writes.pop_front_if(|write| write.seq <= seq) {
             write(&mut member.disk, done.snapshot, &done.entries);
@@ -450,6 +488,12 @@ impl Observer for Watch {
         }
         member.applied = Some(entry.index);
         member.kept = member.kept.max(entry.index);
+        if entry.kind == EntryKind::Command && seen.level < squall_kvserver::features::LEVEL {
+            let raised = squall_kvserver::machine::Proposal::decode(&entry.data)
+                .ok()
+                .and_then(|proposal| proposal.level);
+            seen.level = seen.level.max(raised.unwrap_or(0));
+        }
         if entry.kind == EntryKind::Members
             && seen.membership.as_ref().is_none_or(|(known, _)| *known < entry.index)
         {

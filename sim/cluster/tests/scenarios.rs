@@ -51,14 +51,17 @@ macro_rules! scenarios {
 scenarios! {
     chained;
     churn;
+    clock_years_ahead;
     clocks;
     constrained_election;
     crashes_between_names;
+    cut_configuration;
     damaged_log;
     deposed_leaders;
     everybody_loses_power;
     failing_reads;
     failing_syncs;
+    full_disk_behind_the_log;
     full_disks;
     gray_disk;
     handing_over;
@@ -72,6 +75,7 @@ scenarios! {
     late_requests;
     leases;
     lost_disk;
+    lost_names;
     members_come_and_go;
     misdirected_reads;
     one_way_links;

@@ -1,9 +1,10 @@
 //! A disk with a page cache: what programs see, what would survive a power loss, and the changes in between.
 //!
 //! A file's changes are kept in order since the last sync. Losing power keeps any of them, none, or parts of them, sector by sector; a
-//! directory's changes are kept up to some point, because file systems journal names in order. A rename within a directory is one change.
+//! directory's changes are kept in any combination, but in order for each name. A rename within a directory is one change.
 //! Syncing a file says nothing about its name: that is the directory's.
 
+use super::cache::Pages;
 use crate::random::Random;
 use squall_hook::{Errno, Result};
 use std::collections::BTreeMap;
@@ -34,6 +35,7 @@ pub(crate) struct File {
     settled: u64,
     /// When it was last changed.
     modified: u64,
+    pages: Pages,
 }
 
 type Names = BTreeMap<Vec<u8>, Inode>;
@@ -57,7 +59,7 @@ enum Node {
 /// What goes wrong on a disk, as the scenario has set it.
 #[derive(Debug, Clone, Copy)]
 pub struct DiskFaults {
-    /// The probability that a read fails with EIO.
+    /// The probability that a read which reaches the disk fails with EIO.
     pub read_error: f64,
     /// The probability that a read gets what stands elsewhere on the disk. The next few reads are right then: of a disk that lies every
     /// time nothing can be known.
@@ -281,6 +283,19 @@ impl Disk {
 
     // Content.
 
+    pub(crate) fn pages(&mut self, inode: Inode) -> Result<&mut Pages> {
+        Ok(&mut self.file_mut(inode)?.pages)
+    }
+
+    /// Makes the next read of every page reach the disk.
+    pub(crate) fn evict_pages(&mut self) {
+        for node in &mut self.nodes {
+            if let Node::File(file) = node {
+                file.pages.evict();
+            }
+        }
+    }
+
     /// The bytes from `offset`, at most `length`.
     pub(crate) fn read(&self, inode: Inode, offset: usize, length: usize) -> Result<&[u8]> {
         let bytes = &self.file(inode)?.bytes;
@@ -409,19 +424,21 @@ impl Disk {
                     file.bytes.clone_from(&file.durable);
                 }
                 Node::Directory(directory) => {
-                    let kept = match loss {
-                        Loss::All => 0,
-                        Loss::None => directory.pending.len(),
-                        Loss::Some => random.index(directory.pending.len() + 1),
-                    };
                     directory.settled += directory.pending.len() as u64;
-                    for step in directory.pending.drain(..).take(kept) {
-                        apply_names(&mut directory.durable, &step);
+                    let mut lost_names = Vec::new();
+                    for step in directory.pending.drain(..) {
+                        let is_kept = loss == Loss::None || (loss == Loss::Some && random.chance(0.6));
+                        if is_kept && !step.iter().any(|(name, _)| lost_names.contains(name)) {
+                            apply_names(&mut directory.durable, &step);
+                        } else {
+                            lost_names.extend(step.into_iter().map(|(name, _)| name));
+                        }
                     }
                     directory.names.clone_from(&directory.durable);
                 }
             }
         }
+        self.evict_pages();
         self.used_bytes = self.count_used();
     }
 

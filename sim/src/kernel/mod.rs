@@ -4,6 +4,7 @@
 //! free. Nothing in here waits: what a call has to wait for, it says (`Stop::Wait`), and `os.rs` waits.
 
 pub(crate) mod address;
+mod cache;
 pub(crate) mod datagrams;
 pub(crate) mod disk;
 pub(crate) mod epoll;
@@ -122,6 +123,7 @@ pub(crate) enum Kind {
         readable: bool,
         writable: bool,
         durable: bool,
+        direct: bool,
     },
     Directory {
         inode: Inode,
@@ -458,6 +460,47 @@ impl State {
 
     pub(crate) fn draw_disk_fault(&mut self, probability: f64) -> bool {
         self.random.disk.chance(probability)
+    }
+
+    pub(crate) fn break_sector(&mut self, host: HostId, path: &[u8]) -> bool {
+        let State { hosts, random, .. } = self;
+        let disk = &mut hosts[host].disk;
+        let Some(inode) = disk.find(path).ok().filter(|inode| disk.length(*inode) > 0) else { return false };
+        let page = random.disk.index(disk.length(inode)) / cache::PAGE_BYTES;
+        disk.pages(inode).map(|pages| pages.break_page(page)).is_ok()
+    }
+
+    /// Reads up to `length` bytes of a file, past the page cache if `direct`.
+    pub(crate) fn read_file(
+        &mut self,
+        host: HostId,
+        inode: Inode,
+        start: usize,
+        length: usize,
+        direct: bool,
+    ) -> squall_hook::Result<Vec<u8>> {
+        let disk = &mut self.hosts[host].disk;
+        let (mut bytes, read_error) = (disk.read(inode, start, length)?.to_vec(), disk.faults.read_error);
+        let pages = disk.pages(inode)?;
+        let missing = pages.missing(&(start..start + bytes.len()), direct);
+        let is_broken = missing.iter().any(|page| pages.is_unreadable(*page));
+        if is_broken || (!missing.is_empty() && read_error > 0.0 && self.draw_disk_fault(read_error)) {
+            self.note(Some(host), format!("a read fails with EIO (file {inode})"));
+            self.count_fault("disk read error");
+            return Err(Errno(libc::EIO));
+        }
+        let (disk, random) = (&mut self.hosts[host].disk, &mut self.random.disk);
+        let is_misdirected = !missing.is_empty() && disk.mistakes(random);
+        let wrong = is_misdirected.then(|| disk.read_elsewhere(missing.len() * cache::PAGE_BYTES, random));
+        let mut uncached = cache::Pages::default();
+        let pages = if direct { &mut uncached } else { disk.pages(inode)? };
+        pages.fill(&missing, wrong.as_deref());
+        pages.overlay(start, &mut bytes);
+        if is_misdirected {
+            self.note(Some(host), format!("a read gets what stands elsewhere (file {inode})"));
+            self.count_fault("misdirected read");
+        }
+        Ok(bytes)
     }
 
     pub(crate) fn rot(&mut self, host: HostId, path: &[u8]) -> bool {

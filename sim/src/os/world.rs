@@ -300,9 +300,10 @@ impl World for ProcessOs {
             }
             let append = (flags & libc::O_APPEND) != 0;
             let durable = (flags & libc::O_DSYNC) != 0;
+            let direct = (flags & libc::O_DIRECT) != 0;
             Ok(state.install(
                 self.id,
-                Kind::File { inode, offset: 0, append, readable, writable, durable },
+                Kind::File { inode, offset: 0, append, readable, writable, durable, direct },
                 false,
             ))
         };

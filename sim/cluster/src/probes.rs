@@ -1,0 +1,87 @@
+//! Short sequences on private keys whose right results need no search: `WATCH` and expiry.
+//!
+//! None bounds when a key expires while faults last: a delayed message may delay log time.
+//! Called by the run.
+
+use crate::clients::{Traffic, connect};
+use crate::watch::Watch;
+use redis::{Connection, RedisResult, Value, cmd};
+use squall_kvserver::features;
+use squall_sim::{Random, World};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Probes through changing nodes until told to stop. Returns whether `lasting` was set.
+pub(crate) fn probe(traffic: &Traffic, watch: &Watch, world: &World) -> bool {
+    let mut random = world.random("probes");
+    let mut has_lasting = false;
+    while !traffic.stop.load(Ordering::Relaxed) {
+        std::thread::sleep(random.duration(Duration::from_millis(100)..Duration::from_secs(1)));
+        if crate::clients::is_night(world) {
+            continue;
+        }
+        let Ok(mut connection) = connect(traffic, random.index(100)) else { continue };
+        has_lasting =
+            has_lasting || cmd("SETEX").arg("lasting").arg(86_400).arg(1).exec(&mut connection).is_ok();
+        let key = format!("probe-{}", traffic.token());
+        // An error leaves the outcome open, and the key is never used again.
+        let _ = if random.chance(0.5) && watch.level() >= features::REMOVED_VERSIONS {
+            watch_absent(traffic, &mut connection, &key, &mut random)
+        } else {
+            expire(traffic, &mut connection, &key, &mut random)
+        };
+    }
+    has_lasting
+}
+
+fn watch_absent(
+    traffic: &Traffic,
+    connection: &mut Connection,
+    key: &str,
+    random: &mut Random,
+) -> RedisResult<()> {
+    cmd("WATCH").arg(key).exec(connection)?;
+    cmd("PSETEX").arg(key).arg(random.below(200) + 1).arg(1).exec(connection)?;
+    if random.chance(0.5) {
+        cmd("DEL").arg(key).exec(connection)?;
+    }
+    std::thread::sleep(random.duration(Duration::ZERO..Duration::from_millis(600)));
+    if redis::pipe().atomic().cmd("DEL").arg(key).query::<Value>(connection)? != Value::Nil {
+        traffic.complain(format!("a transaction ran though {key} was written after WATCH"));
+    }
+    Ok(())
+}
+
+/// Reads a key while a `PERSIST` races with its expiry.
+fn expire(traffic: &Traffic, connection: &mut Connection, key: &str, random: &mut Random) -> RedisResult<()> {
+    let mut other = connect(traffic, random.index(100))?;
+    cmd("PSETEX").arg(key).arg(50).arg(1).exec(connection)?;
+    std::thread::sleep(random.duration(Duration::from_millis(25)..Duration::from_millis(50)));
+    other.send_packed_command(&cmd("PERSIST").arg(key).get_packed_command())?;
+    let mut was_gone = false;
+    for _ in 0..5 {
+        let exists: bool = cmd("EXISTS").arg(key).query(connection)?;
+        if was_gone && exists {
+            traffic.complain(format!("{key} had expired, and exists again"));
+        }
+        was_gone = !exists;
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    cmd("DEL").arg(key).exec(connection)
+}
+
+/// Checks, without faults, that a key expires and that one with a day to live is still there.
+pub(crate) fn check_lifetimes(traffic: &Traffic, expects_lasting: bool) {
+    let Ok(clerk) = squall_kvserver::clerk::Clerk::new(&traffic.config) else { return };
+    if expects_lasting && matches!(clerk.get("lasting"), Ok(None)) {
+        traffic.complain("a key with a day to live has expired, though most clocks were right".into());
+    }
+    let _ = clerk.execute(vec![crate::clients::words(["PSETEX", "brief", "100", "1"])], false);
+    let has_expired = |_| {
+        std::thread::sleep(Duration::from_millis(200));
+        matches!(clerk.get("brief"), Ok(None))
+    };
+    if !(0..300).any(has_expired) {
+        traffic.complain("without faults a key with 100 ms to live has not expired in a minute".into());
+    }
+}
