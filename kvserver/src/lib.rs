@@ -31,6 +31,8 @@ mod codec;
 pub mod command;
 pub mod config;
 pub mod features;
+#[cfg(test)]
+mod fuzz;
 pub mod history;
 pub mod latency;
 pub mod load;

@@ -168,7 +168,11 @@ impl Sessions {
     pub fn admit(&mut self, client_id: u128, seq: u64, now_ms: u64) -> Result<Admission, SessionError> {
         self.forget_idle(now_ms);
         let Some(session) = self.by_client.get(&client_id) else {
-            return if seq <= 1 { Ok(Admission::Execute) } else { Err(SessionError::Expired { seq }) };
+            return if seq <= 1 || planted(Mistake::ForgottenSessionRuns) {
+                Ok(Admission::Execute)
+            } else {
+                Err(SessionError::Expired { seq })
+            };
         };
         if seq < session.seq && !planted(Mistake::StaleRequestRuns) {
             return Err(SessionError::Stale { seq, last_seq: session.seq });

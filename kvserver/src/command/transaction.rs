@@ -88,7 +88,10 @@ impl Transaction<'_> {
             }
             match store.get(key, context.now_ms) {
                 Some(record) => record.version() == *version,
-                None => *version == 0 && !store.may_have_existed_after(key, since),
+                None => {
+                    *version == 0
+                        && (!store.may_have_existed_after(key, since) || planted(Mistake::DeletionUnwatched))
+                }
             }
         };
         if !self.guards.iter().all(holds) && !planted(Mistake::GuardsIgnored) {

@@ -299,8 +299,8 @@ static NUMBERS: &[Number] = &[
         min: 0,
         max: 50,
         meaning: &[
-            "With reads=lease: by how much the clocks of two nodes may differ in speed. Leases are shorter than an election",
-            "timeout by that. Clocks that are kept by NTP differ by less than a tenth of a percent.",
+            "With reads=lease: by how much the clocks of two nodes may differ in speed. Leases are shorter than an",
+            "election timeout by that. Clocks that are kept by NTP differ by less than a tenth of a percent.",
         ],
         field: |settings| &mut settings.clock_drift_percent,
     },
@@ -866,7 +866,7 @@ mod tests {
             ("node0foo=1", "test.conf:5: node0foo: unknown; the keys are"),
             ("nonsense", "test.conf:5: expected `key=value`, found `nonsense`"),
             ("node0ip=127.0.0.2", "test.conf:5: node0ip: set twice, first on line 1; remove one"),
-            ("node2ip=localhost", "test.conf:5: node2ip: `localhost` is not an IP address"),
+            ("node2ip=10.0.0.256", "test.conf:5: node2ip: `10.0.0.256` is not an IP address"),
             (
                 "node2ip=0.0.0.0",
                 "test.conf:5: node2ip: an address at which the others reach the node is needed",

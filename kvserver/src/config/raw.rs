@@ -30,7 +30,7 @@ pub(super) struct Malformed {
 /// The largest file.
 pub(super) const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// Returns the text of a file, without a byte order mark.
+/// Returns the text of a file.
 pub(super) fn decode(bytes: &[u8]) -> Result<&str, Malformed> {
     let fault = |line, problem: &str| Malformed { line, key: None, problem: problem.into() };
     if bytes.len() > FILE_BYTES_MAX {
@@ -39,14 +39,13 @@ pub(super) fn decode(bytes: &[u8]) -> Result<&str, Malformed> {
     if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..]) {
         return Err(fault(Some(1), "the file is in UTF-16; save it as UTF-8 (iconv -f UTF-16 -t UTF-8)"));
     }
-    let text = std::str::from_utf8(bytes).map_err(|error| {
+    std::str::from_utf8(bytes).map_err(|error| {
         let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
         fault(
             Some(line),
             "the line is not UTF-8, perhaps Latin-1; save the file as UTF-8 (iconv -f LATIN1 -t UTF-8)",
         )
-    })?;
-    Ok(text.trim_start_matches('\u{feff}'))
+    })
 }
 
 const BAD_QUOTES: &str = "the value begins with a quote but is no TOML string; close the quote, put only \
@@ -77,7 +76,7 @@ fn parse_value(key: &str, text: &str) -> Result<(String, Option<&'static str>), 
 /// string. Outside quotes a `#` at the start of a line, or after a space, begins a comment.
 pub(super) fn parse_lines(text: &str) -> Result<Vec<RawSetting>, Malformed> {
     let mut settings = Vec::new();
-    for (line, content) in (1..).zip(text.lines()) {
+    for (line, content) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
         let content = content.trim();
         if content.is_empty() || content.starts_with('#') {
             continue;
@@ -168,6 +167,44 @@ fn toml_setting(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn quoted_values_are_those_of_toml() {
+        for (text, value) in
+            [(r#""my secret #1" # note"#, "my secret #1"), (r#"'"a\b"'"#, r#""a\b""#), (r#" "a\tb""#, "a\tb")]
+        {
+            for line in [format!("password={text}"), format!("reads={text}")] {
+                assert_eq!(parse_lines(&line).unwrap()[0].value, value);
+                assert_eq!(parse_toml(&line).unwrap()[0].value, value);
+            }
+        }
+    }
+
+    #[test]
+    fn doubtful_passwords_are_reported() {
+        assert_eq!(parse_value("password", "a#b\"c"), Ok(("a#b\"c".into(), None)));
+        assert_eq!(parse_value("password", "a # note"), Ok(("a".into(), Some(COMMENT_REMOVED))));
+        assert_eq!(parse_value("password", "\"a\""), Ok(("a".into(), Some(QUOTES_REMOVED))));
+        for (text, problem) in
+            [("my secret #1", AMBIGUOUS_HASH), ("\"open", BAD_QUOTES), ("'a'b", BAD_QUOTES)]
+        {
+            let error = parse_lines(&format!("\npassword={text}")).unwrap_err();
+            assert_eq!((error.line, error.problem.as_str()), (Some(2), problem));
+        }
+    }
+
+    #[test]
+    fn other_encodings_and_forms_get_a_line_and_a_remedy() {
+        let cases: [(&[u8], _, _); 3] = [
+            (b"\xff\xfea\0", 1, "UTF-16"),
+            (b"a=1\n# caf\xe9\n", 2, "Latin-1"),
+            (b"\nnode0ip=127.0.0.1", 2, ".conf"),
+        ];
+        for (bytes, line, remedy) in cases {
+            let error = decode(bytes).and_then(parse_toml).unwrap_err();
+            assert!(error.line == Some(line) && error.problem.contains(remedy), "{error:?}");
+        }
+    }
 
     fn shown(settings: Result<Vec<RawSetting>, Malformed>) -> Vec<String> {
         let show = |setting: RawSetting| {

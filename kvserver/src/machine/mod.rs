@@ -163,7 +163,9 @@ impl KvMachine {
             command::find(arguments)
                 .is_ok_and(|spec| spec.reads_all_keys() || arguments[1..].iter().any(expires))
         };
-        self.store.has_expiry_between(self.log_time_ms, now_ms) && commands.iter().any(shows)
+        self.store.has_expiry_between(self.log_time_ms, now_ms)
+            && commands.iter().any(shows)
+            && !planted(Mistake::UnloggedExpiryShown)
     }
 
     /// Returns log time minus Unix time, in milliseconds.
@@ -305,6 +307,44 @@ mod tests {
         machine.query(now_ms, &[command]).remove(0)
     }
 
+    fn at_level(level: u32) -> KvMachine {
+        let mut machine = KvMachine::new(OPTIONS);
+        machine.apply(&Proposal::raise(level, 0).encode()).unwrap();
+        machine
+    }
+
+    #[test]
+    fn watch_of_an_absent_key_sees_each_way_to_vanish_also_in_a_snapshot() {
+        let commits = |level, between: &[&str]| {
+            let mut machine = at_level(level);
+            machine.apply(&entry(None, 1, &["SET key expired PXAT 1"])).unwrap();
+            let guards = [command::absent_since(machine.revision()), ("key".into(), 0)];
+            machine.apply(&entry(None, 2, between)).unwrap();
+            let exec =
+                Proposal { commands: vec![command::transaction(&guards, Vec::new())], ..Proposal::tick(9) };
+            restore(&snapshot(&machine)).unwrap().apply_decoded(&exec).unwrap() != [Reply::Nil]
+        };
+        assert!(commits(3, &["DEL key", "SET other 1", "DEL other"]));
+        for vanish in ["DEL key", "GETDEL key", "PEXPIRE key 1", "FLUSHALL"] {
+            assert!(!commits(3, &["SET key 1", vanish]), "{vanish}");
+            assert!(commits(2, &["SET key 1", vanish]), "replicas of the earlier release commit");
+        }
+    }
+
+    #[test]
+    fn full_table_keeps_recent_sessions_and_drops_long_replies() {
+        let mut machine = at_level(3);
+        let set = format!("SET long {}", "x".repeat(2000));
+        let requests = [entry(Some((1, 1)), 0, &["INCR count"]), entry(Some((2, 1)), 0, &[&set, "GET long"])];
+        requests.iter().for_each(|request| drop(machine.apply(request)));
+        (3..100).for_each(|client| drop(machine.apply(&entry(Some((client, 1)), 10, &[]))));
+        let mut machine = restore(&snapshot(&machine)).unwrap();
+        assert_eq!(machine.apply(&requests[0]), Ok(vec![Reply::Integer(1)]));
+        assert_eq!(machine.apply(&requests[1]), Ok(vec![NOT_KEPT; 2]));
+        machine.apply(&entry(Some((100, 1)), 500, &[])).unwrap();
+        assert_eq!(machine.stats(0).sessions, 4);
+    }
+
     #[test]
     fn a_batch_is_executed_in_order() {
         let mut machine = KvMachine::new(OPTIONS);
@@ -342,7 +382,7 @@ mod tests {
         machine.apply(&Proposal::raise(2, 0).encode()).unwrap();
         assert_eq!(machine.stats(0).level, 3);
         let after = snapshot(&machine);
-        assert_eq!(after[8], 3, "it does not");
+        assert_eq!(after[8], 4, "it does not");
         machine.restore(&mut &after[..]).unwrap();
         assert_eq!((machine.stats(0).level, snapshot(&machine)), (3, after));
         machine.restore(&mut &before[..]).unwrap();

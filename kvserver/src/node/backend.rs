@@ -4,10 +4,12 @@
 //! The replicated table then grows with concurrent writes, not with clients, and an idle client has
 //! nothing that the cluster could forget.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use squall_raft::group::ProposeError;
 
 use super::executor::{ExecuteFailure, Executed, Executor, Request};
 use super::machine::Gauges;
@@ -25,6 +27,9 @@ pub(super) struct NodeBackend {
     started: Instant,
     /// Open sessions with their last request's number; the most recently used is last.
     sessions: Mutex<Vec<(u128, u64)>>,
+    /// Bytes of the writes that wait for a new session. They count as proposals in flight.
+    waiting_bytes: AtomicUsize,
+    proposal_bytes_max: usize,
 }
 
 impl NodeBackend {
@@ -44,6 +49,8 @@ impl NodeBackend {
             history,
             started,
             sessions: Mutex::default(),
+            waiting_bytes: AtomicUsize::new(0),
+            proposal_bytes_max: super::PROPOSED_COMMANDS_MAX * super::command_bytes_max(&settings.limits()),
         }
     }
 
@@ -66,7 +73,7 @@ impl NodeBackend {
         loop {
             let is_new = session.client_id == 0;
             if is_new {
-                (session.client_id, session.seq) = self.open_session()?;
+                (session.client_id, session.seq) = self.open_session_for(&request)?;
                 request.received = Instant::now();
             }
             session.seq += 1;
@@ -87,9 +94,26 @@ impl NodeBackend {
         }
     }
 
+    #[cold]
+    fn open_session_for(&self, request: &Request) -> Result<(u128, u64), ExecuteFailure> {
+        // On full disks the session may never open, and the refusal must not wait for that.
+        self.executor.check_room(request)?;
+        let (bytes, limit) =
+            (request.commands.iter().flatten().map(Bytes::len).sum(), self.proposal_bytes_max);
+        let in_flight_bytes =
+            self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + self.executor.group.proposal_bytes();
+        let opened = match in_flight_bytes + bytes <= limit {
+            true => self.open_session(),
+            false => Err(ExecuteFailure::Overloaded(
+                ProposeError::Overloaded { in_flight_bytes, limit }.to_string(),
+            )),
+        };
+        self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        opened
+    }
+
     /// Opens a session with an empty request. The cluster cannot tell the first request of a
     /// forgotten session from that of a new one, so it must not carry a client's commands.
-    #[cold]
     fn open_session(&self) -> Result<(u128, u64), ExecuteFailure> {
         let mut request = Request::new(None, Vec::new(), false);
         loop {

@@ -156,6 +156,9 @@ impl Executor {
     /// # Blocking
     /// If the log clock is not set, until this node as the leader has applied all earlier entries.
     pub fn now_ms(&self) -> Result<u64, ExecuteFailure> {
+        if planted(Mistake::ExpiryByWallClock) {
+            return Ok(self.clock.readings().0);
+        }
         self.clock.now_ms().map_or_else(|| self.start_clock(), Ok)
     }
 
@@ -174,6 +177,18 @@ impl Executor {
         }
         let members = self.room.members();
         self.levels.common(members.ids()).filter(|common| *common > level && !members.is_empty())
+    }
+
+    /// Refuses a write that needs disk space if this node leads and too few disks have any.
+    pub fn check_room(&self, request: &Request) -> Result<(), ExecuteFailure> {
+        match self.room.check(&request.commands) {
+            Err(refusal) if self.group.soft_state().leader == Some(self.group.id()) => {
+                // A quiesced group would not learn that there is space again.
+                self.group.rouse();
+                Err(refusal)
+            }
+            _ => Ok(()),
+        }
     }
 
     fn query(&self, request: &Request, now_ms: u64) -> Query {
@@ -211,13 +226,7 @@ impl Executor {
             });
         } else {
             self.memory.check(&request.commands)?;
-            if let Err(refusal) = self.room.check(&request.commands)
-                && self.group.soft_state().leader == Some(self.group.id())
-            {
-                // In a group that rests nobody would hear that there is room again.
-                self.group.rouse();
-                return Err(refusal);
-            }
+            self.check_room(request)?;
             let proposal = Proposal {
                 session: request.session,
                 trace: request.trace.filter(|_| self.memory.gauges.level() >= features::TRACED_ENTRIES),
@@ -245,8 +254,11 @@ impl Executor {
                 [(Step::Received, request.received), (Step::Proposed, proposed), (Step::Answered, now)];
             self.traces.note(trace, &steps);
         }
-        let times =
-            if request.read_only { None } else { self.times(request, index, parsed, proposed, applied) };
+        let times = if request.read_only || request.opens_session() {
+            None
+        } else {
+            self.times(request, index, parsed, proposed, applied)
+        };
         Ok(Executed { replies, times })
     }
 

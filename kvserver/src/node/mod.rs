@@ -21,7 +21,7 @@ mod service;
 mod traces;
 mod transport;
 mod upkeep;
-mod wire;
+pub(crate) mod wire;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -69,6 +69,8 @@ const BATCH_SLACK_BYTES: usize = 2 << 20;
 const BACKLOG: i32 = 4096;
 /// What an append message may carry besides its largest entry.
 const APPEND_BYTES_MAX: usize = 1 << 20;
+/// Proposals in flight may have the size of this many of the largest.
+const PROPOSED_COMMANDS_MAX: usize = 4;
 
 /// Why a node cannot start, or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -490,7 +492,7 @@ fn group_config(config: &ClusterConfig, id: NodeId, join: bool, command_bytes_ma
         tick: Duration::from_millis(tick_ms),
         reads: if settings.lease_reads { Reads::Lease { drift_percent } } else { Reads::Quorum },
         command_bytes_max,
-        proposal_bytes_max: 4 * command_bytes_max,
+        proposal_bytes_max: PROPOSED_COMMANDS_MAX * command_bytes_max,
         snapshot_log_bytes: settings.snapshot_log_bytes,
         // Who wants a short log wants no long rest of it, either.
         log_keep_bytes: settings.snapshot_log_bytes.min(defaults.log_keep_bytes),

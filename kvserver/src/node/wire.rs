@@ -7,7 +7,7 @@ use squall_rpc::proto::raft as wire;
 use squall_rpc::proto::raft::message::Body as WireBody;
 
 /// A message as it is sent.
-pub(super) fn to_wire(message: Message) -> wire::Message {
+pub(crate) fn to_wire(message: Message) -> wire::Message {
     let Message { from, to, incarnation, term, body } = message;
     let vote = |last_index, last_term, transfer| wire::VoteRequest { last_index, last_term, transfer };
     let body = match body {
@@ -42,7 +42,7 @@ pub(super) fn to_wire(message: Message) -> wire::Message {
 }
 
 /// A message that arrived; `None` if a peer of another release sent what this one does not know, or a snapshot without its file.
-pub(super) fn from_wire(message: wire::Message) -> Option<Message> {
+pub(crate) fn from_wire(message: wire::Message) -> Option<Message> {
     let wire::Message { from, to, term, body, incarnation } = message;
     let body = match body? {
         WireBody::PreVote(vote) => Body::PreVote { last_index: vote.last_index, last_term: vote.last_term },

@@ -914,7 +914,7 @@ mod tests {
         );
         assert_eq!(*fixture.backend.batches.lock().unwrap(), [(1, false), (1, false)]);
         let output = fixture.talk(
-            "MULTI\nGET a\nGET a\nEXEC\nMULTI\nEXEC\nMULTI\nPING\nEXEC\nMULTI\nMULTI\nSET c\nEXEC\nGET c\n",
+            "MULTI\nGET a\nGET a\nEXEC\nMULTI\nEXEC\nMULTI\nCHANGES 0\nEXEC\nMULTI\nMULTI\nSET c\nEXEC\nGET c\n",
         );
         assert_eq!(
             output,
@@ -931,7 +931,7 @@ mod tests {
         let fixture = Fixture::new(None);
         let transaction = "MULTI\nSET b 1\nEXEC\n";
         let done = "+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n";
-        let prevented = "+OK\r\n+QUEUED\r\n$-1\r\n";
+        let prevented = "+OK\r\n+QUEUED\r\n*-1\r\n";
         assert_eq!(fixture.talk(&format!("WATCH a\n{transaction}")), format!("+OK\r\n{done}"));
         assert_eq!(
             fixture.talk(&format!("WATCH a\nSET a 1\n{transaction}{transaction}")),

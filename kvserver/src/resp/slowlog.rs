@@ -17,7 +17,7 @@ const ARGUMENT_BYTES_MAX: usize = 128;
 /// How many entries are told unless more are asked for.
 const GET_DEFAULT: usize = 10;
 /// The time that a write took to reach a leader is shown from this length on.
-const LEADER_WAIT_MIN: Duration = Duration::from_millis(10);
+const LEADER_WAIT_MIN: Duration = Duration::from_millis(50);
 
 const HELP: [&str; 7] = [
     "SLOWLOG <subcommand> [<arg>]. Subcommands are:",

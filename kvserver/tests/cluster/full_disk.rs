@@ -51,13 +51,6 @@ fn fill(path: &Path) {
     while file.write_all(&[1; 4096]).is_ok() {}
 }
 
-fn clients_of(cluster: &Cluster) -> Clients {
-    let clients =
-        Clients::start(&cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>());
-    clients.wait_for_operations(100);
-    clients
-}
-
 fn value(key: usize) -> String {
     format!("{key} {}", "x".repeat(VALUE_BYTES))
 }
@@ -71,7 +64,7 @@ fn when_all_disks_are_full_reads_and_deletes_go_on_and_deletes_make_room() {
         cluster.start_node(id);
     }
     let leader = cluster.wait_for_leader();
-    let clients = clients_of(&cluster);
+    let clients = Clients::of(&cluster, None);
     let mut redis = cluster.redis(leader);
     let mut written = 0;
     let refusal = loop {
@@ -129,7 +122,11 @@ fn when_all_disks_are_full_reads_and_deletes_go_on_and_deletes_make_room() {
 
 #[test]
 fn a_follower_with_a_full_disk_waits_and_catches_up() {
-    let mut cluster = Cluster::prepare(SETTINGS);
+    ["reads=quorum", "reads=lease"].into_iter().for_each(follower_waits_and_catches_up);
+}
+
+fn follower_waits_and_catches_up(reads: &str) {
+    let mut cluster = Cluster::prepare(&[SETTINGS, &[reads]].concat());
     let id = 2;
     let Some(_disks) = SmallDisks::mount(&[cluster.node_dir(id)]) else { return };
     for id in cluster.ids() {
@@ -139,7 +136,7 @@ fn a_follower_with_a_full_disk_waits_and_catches_up() {
         assert!(cluster.kvctl(&["transfer", "1"]).status.success());
     }
     let leader = cluster.wait_for_other_leader(id);
-    let clients = clients_of(&cluster);
+    let clients = Clients::of(&cluster, None);
     let foreign = cluster.node_dir(id).join("somebody else's");
     fill(&foreign);
     let mut redis = cluster.redis(leader);
@@ -158,4 +155,41 @@ fn a_follower_with_a_full_disk_waits_and_catches_up() {
     cluster.wait_until_replicas_agree();
     eventually("it says that it has room", || (cluster.status(id)?["disk_full"] == false).then_some(()));
     assert!(!cluster.log("node-2").contains("the raft group stops"));
+}
+
+/// Overfills the disk of node 3, restarts it without a free byte, and deletes everything.
+fn follower_recovers_when_the_data_shrink(settings: &[&str]) {
+    let mut cluster = Cluster::prepare(settings);
+    let Some(_disks) = SmallDisks::mount(&[cluster.node_dir(3)]) else { return };
+    cluster.start_all();
+    cluster.make_leader(1);
+    let mut redis = cluster.redis(1);
+    for key in 0..700 {
+        assert_eq!(redis.call(&["SET", &key.to_string(), &value(key)]), Reply::ok());
+    }
+    let is_full =
+        |cluster: &Cluster, is_full: bool| (cluster.status(3)?["disk_full"] == is_full).then_some(());
+    eventually("the disk is full", || is_full(&cluster, true));
+    cluster.kill_node(3);
+    let foreign = cluster.node_dir(3).join("foreign");
+    fill(&foreign);
+    cluster.start_node(3);
+    eventually("the node starts", || cluster.status(3));
+    // What the node had just given up for a snapshot is not the test's to keep.
+    if fs::metadata(&foreign).unwrap().len() > 4 << 20 {
+        fs::remove_file(foreign).unwrap();
+    }
+    assert_eq!(redis.call(&["FLUSHALL"]), Reply::ok());
+    cluster.wait_until_replicas_agree();
+    eventually("the disk has free space", || is_full(&cluster, false));
+}
+
+#[test]
+fn follower_full_of_snapshots_recovers_when_the_data_shrink() {
+    follower_recovers_when_the_data_shrink(SETTINGS);
+}
+
+#[test]
+fn follower_full_of_log_recovers_when_the_data_shrink() {
+    follower_recovers_when_the_data_shrink(&["no_leader_wait_ms=30000"]);
 }

@@ -12,16 +12,9 @@ const ROUNDS: usize = 3;
 /// Above an election timeout and a lease, so that another leader has taken over when the old one goes on.
 const PAUSE: Duration = Duration::from_secs(2);
 
-fn clients_of(cluster: &Cluster) -> Clients {
-    let clients =
-        Clients::start(&cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>());
-    clients.wait_for_operations(100);
-    clients
-}
-
 fn while_leaders_are_killed(reads: &str) {
     let mut cluster = Cluster::start_supervised(&[reads]);
-    let clients = clients_of(&cluster);
+    let clients = Clients::of(&cluster, None);
     for _ in 0..ROUNDS {
         let leader = cluster.wait_for_leader();
         // It starts again at once, and may be elected again.
@@ -33,7 +26,7 @@ fn while_leaders_are_killed(reads: &str) {
 
 fn while_leaders_are_frozen(reads: &str) {
     let cluster = Cluster::start(&[reads]);
-    let clients = clients_of(&cluster);
+    let clients = Clients::of(&cluster, None);
     for _ in 0..ROUNDS {
         let leader = cluster.wait_for_leader();
         let frozen = Frozen::new(&cluster, leader);

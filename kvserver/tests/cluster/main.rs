@@ -6,27 +6,33 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 
+mod addresses;
 mod auth;
 mod backup;
 mod bad_input;
 mod basics;
 mod clerk_exactly_once;
+mod clocks;
 mod damaged_disk;
 mod encryption;
 mod expiry;
+mod failing_disk;
 mod failover;
 mod fibers;
 mod full_disk;
 mod kvctl;
 mod limits;
 mod linearizable;
+mod long_commands;
 mod members;
 mod no_quorum;
 mod observe;
+mod operations;
 mod partition;
 mod pause;
 mod restart;
 mod rolling;
 mod stop;
+mod stored;
 mod transactions;
 mod watch;

@@ -58,7 +58,8 @@ fn requests_over_the_threshold_are_told_with_the_time_of_each_stage() {
             Reply::Array(["SET", "key 4", "... (1 more arguments)"].map(Reply::bulk).to_vec())
         );
         let Reply::Array(stages) = &entry[6] else { panic!("{entry:?}") };
-        let names: Vec<String> = stages.iter().step_by(2).map(Reply::text).collect();
+        let names: Vec<String> =
+            stages.iter().step_by(2).map(Reply::text).filter(|name| name != "leader").collect();
         assert_eq!(names, STAGES);
         let us: Vec<i64> = stages.iter().skip(1).step_by(2).map(Reply::integer).collect();
         let whole = us.iter().sum::<i64>() - us[3];

@@ -1,7 +1,6 @@
 //! The network fails: wholly, in one direction, or between some nodes only. Clients reach every node throughout, and what they are told must
 //! be linearizable.
 
-use std::net::SocketAddr;
 use std::thread;
 use std::time::Duration;
 
@@ -16,9 +15,7 @@ const SEVERAL_ELECTIONS: Duration = Duration::from_secs(5);
 
 fn start(nodes: usize, reads: &str) -> Option<(Cluster, Clients)> {
     let cluster = Cluster::start_in_network(nodes, &[IMPATIENT, reads])?;
-    let addresses: Vec<SocketAddr> = cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect();
-    let clients = Clients::start_as(&addresses, Some(PASSWORD));
-    clients.wait_for_operations(100);
+    let clients = Clients::of(&cluster, Some(PASSWORD));
     Some((cluster, clients))
 }
 

@@ -76,7 +76,7 @@ fn a_rolling_upgrade_fails_no_request_and_new_features_wait_for_the_last_node() 
             restart(cluster, id);
         }
         for id in cluster.ids() {
-            eventually("the new features are used", || level(cluster, id).filter(|level| *level == 2));
+            eventually("the new features are used", || level(cluster, id).filter(|level| *level == 3));
         }
     });
 
@@ -86,7 +86,7 @@ fn a_rolling_upgrade_fails_no_request_and_new_features_wait_for_the_last_node() 
     let (code, message) = cluster.run_node_to_its_end(2);
     assert_eq!(code, Some(2), "{message}");
     assert!(
-        message.contains("the cluster uses features of level 2, and this node has those up to 1"),
+        message.contains("the cluster uses features of level 3, and this node has those up to 1"),
         "{message}"
     );
     cluster.write_config("127.0.0.1", &[]);

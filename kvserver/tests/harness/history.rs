@@ -1,5 +1,5 @@
-//! Clients that read, write, and compare and set a few registers through any node, and remember when each operation was called and returned, so
-//! that the whole can be checked for linearizability.
+//! Clients that read, write, delete, watch and let expire a few registers through any node. They
+//! record when each operation was called and returned, for the check of linearizability.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::linearizability::{Entry, Model, Verdict, check};
-use super::{Redis, Reply, eventually};
+use super::{Cluster, Redis, Reply, eventually};
 
 const CLIENTS: usize = 6;
 /// So few that operations on one of them overlap all the time.
@@ -29,83 +29,142 @@ enum Operation {
         value: u64,
         held: Option<bool>,
     },
+    /// Writes a value that may vanish at any later time, and never returns.
+    WriteExpiring(u64),
+    /// Whether there was a value, if that is known.
+    Delete(Option<bool>),
+    Watch {
+        client: u64,
+    },
+    /// A transaction that was not aborted: nothing was written since the client's `WATCH`.
+    Commit {
+        client: u64,
+        value: u64,
+    },
 }
 
 struct Register;
 
-impl Model for Register {
-    type State = Option<u64>;
-    type Operation = Operation;
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
+struct State {
+    value: Option<u64>,
+    expires: bool,
+    /// A bit for each client that has watched since the last write.
+    watchers: u8,
+}
 
-    fn initial(&self) -> Option<u64> {
-        None
-    }
-
-    fn step(&self, state: &Option<u64>, operation: &Operation) -> Option<Option<u64>> {
+impl State {
+    fn step(self, operation: Operation) -> Option<State> {
+        let written = |value| State { value, ..State::default() };
+        let if_held = |held: Option<bool>, holds: bool, value| {
+            held.is_none_or(|held| held == holds).then_some(if holds { written(value) } else { self })
+        };
         match operation {
-            Operation::Write(value) => Some(Some(*value)),
-            Operation::Read(seen) => (seen == state).then_some(*state),
+            Operation::Write(value) => Some(written(Some(value))),
+            Operation::WriteExpiring(value) => Some(State { expires: true, ..written(Some(value)) }),
+            Operation::Read(seen) => (seen == self.value).then_some(self),
             Operation::Replace { expected, value, held } => {
-                let holds = *state == Some(*expected);
-                held.is_none_or(|held| held == holds).then_some(if holds { Some(*value) } else { *state })
+                if_held(held, self.value == Some(expected), Some(value))
+            }
+            Operation::Delete(held) => if_held(held, self.value.is_some(), None),
+            Operation::Watch { client } => Some(State { watchers: self.watchers | 1 << client, ..self }),
+            Operation::Commit { client, value } => {
+                (self.watchers & 1 << client != 0).then_some(written(Some(value)))
             }
         }
     }
+}
+
+impl Model for Register {
+    type State = State;
+    type Operation = Operation;
+
+    fn initial(&self) -> State {
+        State::default()
+    }
+
+    fn step(&self, state: &State, operation: &Operation) -> Option<State> {
+        let expired = state.expires.then_some(State { value: None, expires: false, ..*state });
+        state.step(*operation).or_else(|| expired?.step(*operation))
+    }
+}
+
+#[test]
+fn model_rejects_a_missed_deletion_and_a_revived_key() {
+    use Operation::{Commit, Delete, Read, Watch, Write, WriteExpiring};
+    let is_legal = |history: &[Operation]| {
+        history.iter().try_fold(State::default(), |state, next| Register.step(&state, next)).is_some()
+    };
+    let (watch, commit) = (Watch { client: 1 }, Commit { client: 1, value: 9 });
+    assert!(is_legal(&[WriteExpiring(1), watch, Read(None), Delete(Some(false)), commit]));
+    assert!(!is_legal(&[watch, Write(1), Delete(Some(true)), commit]));
+    assert!(!is_legal(&[WriteExpiring(1), Read(None), Read(Some(1))]));
 }
 
 type Histories = BTreeMap<u64, Vec<Entry<Operation>>>;
 
 /// Clients at work.
 pub struct Clients {
-    nodes: Arc<Mutex<Vec<SocketAddr>>>,
-    stopping: Arc<AtomicBool>,
-    done: Arc<AtomicU64>,
-    errors: Arc<Mutex<Vec<String>>>,
+    shared: Arc<Shared>,
     threads: Vec<JoinHandle<Histories>>,
 }
 
+#[derive(Default)]
+struct Shared {
+    nodes: Mutex<Vec<SocketAddr>>,
+    password: Option<&'static str>,
+    /// `WATCH` of an absent key needs a feature level.
+    watches: bool,
+    stopping: AtomicBool,
+    done: AtomicU64,
+    errors: Mutex<Vec<String>>,
+}
+
 impl Clients {
-    /// Starts clients of these nodes.
+    /// Starts clients of these nodes, of any feature level.
     pub fn start(nodes: &[SocketAddr]) -> Clients {
-        Clients::start_as(nodes, None)
+        Clients::spawn(Shared { nodes: nodes.to_vec().into(), ..Shared::default() })
     }
 
-    /// The same, with a password if there is one.
-    pub fn start_as(nodes: &[SocketAddr], password: Option<&'static str>) -> Clients {
-        let nodes = Arc::new(Mutex::new(nodes.to_vec()));
-        let (stopping, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let errors = Arc::new(Mutex::new(Vec::new()));
-        let started = Instant::now();
+    /// Starts clients of all nodes, which also use `WATCH`, and waits until they make progress.
+    pub fn of(cluster: &Cluster, password: Option<&'static str>) -> Clients {
+        cluster.wait_for_all_features();
+        let nodes = Mutex::new(cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect());
+        let clients = Clients::spawn(Shared { nodes, password, watches: true, ..Shared::default() });
+        clients.wait_for_operations(100);
+        clients
+    }
+
+    fn spawn(shared: Shared) -> Clients {
+        let (shared, started) = (Arc::new(shared), Instant::now());
         let client = |number: usize| {
-            let (nodes, stopping) = (nodes.clone(), stopping.clone());
-            let (done, errors) = (done.clone(), errors.clone());
-            thread::spawn(move || work(number as u64, &nodes, password, started, &stopping, &done, &errors))
+            let shared = shared.clone();
+            thread::spawn(move || work(number as u64, &shared, started))
         };
-        let threads = (0..CLIENTS).map(client).collect();
-        Clients { nodes, stopping, done, errors, threads }
+        Clients { threads: (0..CLIENTS).map(client).collect(), shared }
     }
 
     /// From now on the clients know these nodes; who is connected to another one changes over.
     pub fn use_nodes(&self, nodes: &[SocketAddr]) {
-        *self.nodes.lock().unwrap() = nodes.to_vec();
+        *self.shared.nodes.lock().unwrap() = nodes.to_vec();
     }
 
     /// What nodes have answered instead of a result. A connection that ends between two requests, as one to a node that stops, is none.
     pub fn errors(&self) -> Vec<String> {
-        self.errors.lock().unwrap().clone()
+        self.shared.errors.lock().unwrap().clone()
     }
 
     /// Waits until so many more operations have succeeded.
     #[track_caller]
     pub fn wait_for_operations(&self, more: u64) {
-        let goal = self.done.load(Ordering::SeqCst) + more;
-        eventually("the clients get on", || (self.done.load(Ordering::SeqCst) >= goal).then_some(()));
+        let goal = self.shared.done.load(Ordering::SeqCst) + more;
+        eventually("the clients get on", || (self.shared.done.load(Ordering::SeqCst) >= goal).then_some(()));
     }
 
     /// Stops the clients and checks what they have seen. Returns how many operations have succeeded.
     #[track_caller]
     pub fn check(self) -> u64 {
-        self.stopping.store(true, Ordering::SeqCst);
+        self.shared.stopping.store(true, Ordering::SeqCst);
         let mut histories = Histories::new();
         for thread in self.threads {
             for (register, operations) in thread.join().unwrap() {
@@ -128,19 +187,14 @@ impl Clients {
                 }
             }
         }
-        self.done.load(Ordering::SeqCst)
+        self.shared.done.load(Ordering::SeqCst)
     }
 }
 
-fn work(
-    number: u64,
-    nodes: &Mutex<Vec<SocketAddr>>,
-    password: Option<&str>,
-    started: Instant,
-    stopping: &AtomicBool,
-    done: &AtomicU64,
-    errors: &Mutex<Vec<String>>,
-) -> Histories {
+fn work(number: u64, shared: &Shared, started: Instant) -> Histories {
+    let Shared { nodes, password, watches, stopping, done, errors } = shared;
+    let mut random = fastrand::Rng::with_seed(number);
+    let mut watched = None;
     let now = || started.elapsed().as_nanos() as u64;
     let mut histories = Histories::new();
     let mut seen: BTreeMap<u64, u64> = BTreeMap::new();
@@ -153,31 +207,45 @@ fn work(
         connection = connection.filter(|(address, _)| known.contains(address));
         if connection.is_none() {
             let address = known[(number + round) as usize % known.len()];
-            connection = Redis::connect_as(address, password).ok().map(|redis| (address, redis));
+            connection = Redis::connect_as(address, *password).ok().map(|redis| (address, redis));
+            watched = None;
         }
         let Some((_, redis)) = &mut connection else {
             thread::sleep(RETRY_PAUSE);
             continue;
         };
-        let register = (number + round) % REGISTERS;
+        let commits = watched.take_if(|_| random.u8(..6) == 0);
+        let register = commits.unwrap_or(random.u64(..REGISTERS));
         let key = format!("history:{register}");
         let value = round * CLIENTS as u64 + number;
         // A value that was there lately: often still the right one.
         let expected = seen.get(&register).copied();
-        let (command, begun) = match ((number + round / REGISTERS) % 3, expected) {
-            (0, _) => (vec!["SET".into(), key, value.to_string()], Operation::Write(value)),
-            (1, Some(expected)) => (
-                vec!["SET".into(), key, value.to_string(), "IFEQ".into(), expected.to_string()],
+        let (lines, begun) = match (random.u8(..9), expected) {
+            _ if commits.is_some() => {
+                (format!("MULTI\nSET {key} {value}\nEXEC"), Operation::Commit { client: number, value })
+            }
+            (0, _) => (format!("SET {key} {value}"), Operation::Write(value)),
+            (1, _) => (format!("SET {key} {value} PX {}", random.u8(1..40)), Operation::WriteExpiring(value)),
+            (2, _) => (format!("DEL {key}"), Operation::Delete(None)),
+            (3 | 4, Some(expected)) => (
+                format!("SET {key} {value} IFEQ {expected}"),
                 Operation::Replace { expected, value, held: None },
             ),
-            _ => (vec!["GET".into(), key], Operation::Read(None)),
+            (5 | 6, _) if *watches && watched.is_none() => {
+                watched = Some(register);
+                (format!("WATCH {key}"), Operation::Watch { client: number })
+            }
+            _ => (format!("GET {key}"), Operation::Read(None)),
         };
+        let commands: Vec<Vec<String>> =
+            lines.lines().map(|line| line.split(' ').map(str::to_owned).collect()).collect();
         let called = now();
-        let reply = redis.pipeline(&[command]).ok().and_then(|replies| replies.into_iter().next());
+        let reply = redis.pipeline(&commands).ok().and_then(|mut replies| replies.pop());
         let returned = now();
         let refused = |text: &str| text.starts_with("CLUSTERDOWN") || text.starts_with("DISKFULL");
         let operation = match (&reply, begun) {
-            (None | Some(Reply::Error(_)), Operation::Read(_)) => None,
+            (None | Some(Reply::Error(_)), Operation::Read(_) | Operation::Watch { .. }) => None,
+            (Some(Reply::Nil), Operation::Commit { .. }) => None,
             (Some(Reply::Error(text)), _) if refused(text) => None,
             (None | Some(Reply::Error(_)), begun) => Some((begun, None)),
             (Some(reply), Operation::Read(_)) => {
@@ -185,11 +253,14 @@ fn work(
                 seen.extend(value.map(|value| (register, value)));
                 Some((Operation::Read(value), Some(returned)))
             }
-            (Some(_), Operation::Write(_)) => Some((begun, Some(returned))),
+            (Some(reply), Operation::Delete(_)) => {
+                Some((Operation::Delete(Some(reply.integer() == 1)), Some(returned)))
+            }
             (Some(reply), Operation::Replace { expected, value, .. }) => {
                 let held = Some(*reply != Reply::Nil);
                 Some((Operation::Replace { expected, value, held }, Some(returned)))
             }
+            (Some(_), _) => Some((begun, Some(returned))),
         };
         if let Some((operation, returned)) = operation {
             done.fetch_add(u64::from(returned.is_some()), Ordering::SeqCst);

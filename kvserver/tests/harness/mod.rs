@@ -168,6 +168,48 @@ impl Cluster {
         // Its standard input is a pipe that ends with the test, so the node cannot outlive it.
         let mut command = self.kvserver(&["node", "--supervised", "--id", &id.to_string()]);
         command.args(options);
+        self.spawn_node(id, command);
+    }
+
+    /// Starts one node by a program that becomes it, such as `env`.
+    pub fn start_node_under(&mut self, id: u64, prefix: &[&str]) {
+        let node = self.kvserver(&["node", "--supervised", "--id", &id.to_string()]);
+        let mut command = Command::new(prefix[0]);
+        command.args(&prefix[1..]).arg(KVSERVER).args(node.get_args()).env("RUST_LOG", "info");
+        self.spawn_node(id, command);
+    }
+
+    /// Starts all nodes of the file, and waits for a leader.
+    pub fn start_all(&mut self) -> u64 {
+        self.config().nodes.iter().for_each(|node| self.start_node(node.id));
+        self.wait_for_leader()
+    }
+
+    pub fn kill_all(&mut self) {
+        self.running().into_iter().for_each(|id| self.kill_node(id));
+    }
+
+    pub fn wait_for_all_features(&self) {
+        let has_all = |id| self.number(id, "feature_level") == Some(squall_kvserver::features::LEVEL.into());
+        eventually("the feature level is raised", || self.ids().into_iter().all(has_all).then_some(()));
+    }
+
+    pub fn make_leader(&self, id: u64) {
+        eventually("leadership is transferred", || {
+            self.kvctl(&["transfer", &id.to_string()]);
+            self.leader().filter(|leader| *leader == id)
+        });
+    }
+
+    /// Runs kvctl, which must succeed, and returns both of its outputs.
+    #[track_caller]
+    pub fn kvctl_ok(&self, arguments: &[&str]) -> String {
+        let output = self.kvctl(&[arguments, &["--timeout", "50"]].concat());
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    }
+
+    fn spawn_node(&mut self, id: u64, mut command: Command) {
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(self.open_log(&format!("node-{id}")));
         let _there = self.network.as_ref().map(|network| network.visit(id));
         let previous = self.nodes.insert(id, command.spawn().unwrap());

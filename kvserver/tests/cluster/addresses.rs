@@ -1,0 +1,47 @@
+//! Clusters whose files name no id move to other addresses, use names, and grow.
+
+use crate::harness::{Cluster, Ports, Reply, free_ports};
+
+const SETTINGS: &[&str] = &["password=secret", "no_leader_wait_ms=30000"];
+
+fn move_node(cluster: &mut Cluster, id: u64, host: &str) {
+    let free = free_ports(3);
+    cluster.ports[id as usize - 1] = Ports { rpc: free[0], redis: free[1], admin: free[2] };
+    cluster.write_config(host, SETTINGS);
+}
+
+#[test]
+fn cluster_moves_node_by_node_and_all_together() {
+    let mut cluster = Cluster::start(SETTINGS);
+    cluster.kvctl_ok(&["status", "--wait"]);
+    for id in cluster.ids() {
+        cluster.stop_node(id);
+        move_node(&mut cluster, id, "127.0.0.1");
+        cluster.start_node(id);
+        cluster.kvctl_ok(&["append", "moved", &id.to_string()]);
+        cluster.kvctl_ok(&["status", "--wait"]);
+    }
+    cluster.kill_all();
+    cluster.ids().into_iter().for_each(|id| move_node(&mut cluster, id, "localhost"));
+    cluster.start_all();
+    cluster.kvctl_ok(&["status", "--wait"]);
+    assert_eq!(cluster.kvctl_ok(&["get", "moved"]).trim(), "123");
+    assert!(cluster.log("node-1").contains("node 2 has changed its address"));
+}
+
+#[test]
+fn nodes_added_to_the_file_join_and_found_no_second_cluster() {
+    let mut cluster = Cluster::prepare_to_grow(3, 1, &[]);
+    cluster.start_all();
+    cluster.kvctl_ok(&["put", "key", "value"]);
+    cluster.kill_all();
+    cluster.write_config_of(3, &[]);
+    assert_eq!(cluster.start_all(), 1);
+    for id in 2..=3 {
+        let address = format!("localhost:{}", cluster.rpc_address(id).port());
+        cluster.kvctl_ok(&["member", "add", &id.to_string(), &address]);
+        cluster.kvctl_ok(&["member", "promote", &id.to_string()]);
+        assert_eq!(cluster.redis(id).call(&["GET", "key"]), Reply::bulk("value"));
+    }
+    cluster.kvctl_ok(&["status", "--wait"]);
+}
