@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use bytes::{Buf, BufMut, Bytes};
 
 /// A varint of a `u64` takes at most this many bytes.
-const VARINT_BYTES_MAX: usize = 10;
+pub(crate) const VARINT_BYTES_MAX: usize = 10;
 
 /// How much may be reserved on the word of a length field alone.
 const TRUSTED_BYTES_MAX: usize = 64 * 1024;
@@ -58,7 +58,12 @@ pub(crate) fn take_bytes(input: &mut Bytes) -> Option<Bytes> {
 }
 
 /// The same from a slice.
+#[inline]
 pub(crate) fn take_slice<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    if let [length @ ..0x80, rest @ ..] = *input {
+        *input = rest;
+        return input.split_off(..usize::from(*length));
+    }
     let length = usize::try_from(take_varint(input)?).ok()?;
     input.split_off(..length)
 }

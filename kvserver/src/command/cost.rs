@@ -43,7 +43,7 @@ pub(crate) fn cost(store: &Store, now_ms: u64, arguments: &[Bytes]) -> usize {
             parsed.commands.iter().map(|command| cost(store, now_ms, command)).fold(0, usize::saturating_add)
         }),
         (_, "append") => {
-            store.get(&arguments[1], now_ms).map_or(0, |record| record.value().len() / BYTES_PER_UNIT)
+            store.get(&arguments[1], now_ms).map_or(0, |record| record.value_slice().len() / BYTES_PER_UNIT)
         }
         (_, "flushall" | "flushdb") => FLUSH_COST,
         _ => 0,

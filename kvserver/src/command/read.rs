@@ -92,8 +92,7 @@ pub enum Read<'a> {
 impl Read<'_> {
     pub(super) fn run(&self, store: &Store, context: &Context) -> Reply {
         let now_ms = context.now_ms;
-        let value =
-            |key: &[u8]| Reply::bulk_or_nil(store.get(key, now_ms).map(|record| record.value().clone()));
+        let value = |key: &[u8]| Reply::bulk_or_nil(store.get(key, now_ms).map(|record| record.to_value()));
         let keys = |keys: Vec<Bytes>| Reply::Array(keys.into_iter().map(Reply::Bulk).collect());
         match *self {
             Read::Range(ref range) => range.run(store, now_ms),
@@ -103,15 +102,12 @@ impl Read<'_> {
                 Reply::Array(keys.iter().map(|key| Reply::Integer(version(key) as i64)).collect())
             }
             Read::GetVersioned(key) => store.get(key, now_ms).map_or(Reply::Nil, |record| {
-                Reply::Array(vec![
-                    Reply::Bulk(record.value().clone()),
-                    Reply::Integer(record.version() as i64),
-                ])
+                Reply::Array(vec![Reply::Bulk(record.to_value()), Reply::Integer(record.version() as i64)])
             }),
             Read::Get(key) => value(key),
             Read::Mget(keys) => Reply::Array(keys.iter().map(|key| value(key)).collect()),
             Read::Strlen(key) => {
-                Reply::Integer(store.get(key, now_ms).map_or(0, |record| record.value().len() as i64))
+                Reply::Integer(store.get(key, now_ms).map_or(0, |record| record.value_slice().len() as i64))
             }
             Read::Exists(keys) => {
                 Reply::Integer(keys.iter().filter(|key| store.get(key, now_ms).is_some()).count() as i64)
@@ -222,8 +218,8 @@ impl Range<'_> {
             found.push(Reply::Bulk(Bytes::copy_from_slice(record.key())));
             bytes += record.key().len();
             if self.with_values {
-                found.push(Reply::Bulk(record.value().clone()));
-                bytes += record.value().len();
+                found.push(Reply::Bulk(record.to_value()));
+                bytes += record.value_slice().len();
             }
             if self.with_versions {
                 found.push(Reply::Integer(record.version() as i64));

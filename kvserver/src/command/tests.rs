@@ -11,7 +11,7 @@ struct Client {
 
 impl Client {
     fn new() -> Self {
-        Self { store: Store::new(1), now_ms: 1_000_000 }
+        Self { store: Store::packed(1), now_ms: 1_000_000 }
     }
 
     fn words(line: &str) -> Vec<Bytes> {

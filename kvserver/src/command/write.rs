@@ -31,7 +31,7 @@ pub enum Expected<'a> {
 impl Expected<'_> {
     fn matches(&self, record: &Record) -> bool {
         match *self {
-            Expected::Value(value) => record.value() == value,
+            Expected::Value(value) => record.value_slice() == value,
             Expected::Version(version) => record.version() == version,
         }
     }
@@ -192,7 +192,7 @@ impl Write<'_> {
                     SetCondition::Always => true,
                     SetCondition::Absent => current.is_none(),
                     SetCondition::Present => current.is_some(),
-                    SetCondition::Value(value) => current.is_some_and(|record| record.value() == value),
+                    SetCondition::Value(value) => current.is_some_and(|record| record.value_slice() == value),
                 };
                 if let (Some(record), Some(version)) = (current, version)
                     && record.version() != version
@@ -203,7 +203,7 @@ impl Write<'_> {
                     SetReply::Status if holds => Reply::OK,
                     SetReply::Status => Reply::Nil,
                     SetReply::Integer => Reply::Integer(holds.into()),
-                    SetReply::Previous => Reply::bulk_or_nil(current.map(|record| record.value().clone())),
+                    SetReply::Previous => Reply::bulk_or_nil(current.map(|record| record.to_value())),
                     SetReply::Version if holds => Reply::Integer((store.revision() + 1) as i64),
                     SetReply::Version => Reply::Nil,
                 };
@@ -226,7 +226,7 @@ impl Write<'_> {
                 if if_all_absent { Reply::Integer(1) } else { Reply::OK }
             }
             Write::Append(key, suffix) => {
-                let bytes = store.get(key, now_ms).map(|record| record.value().len() as u64);
+                let bytes = store.get(key, now_ms).map(|record| record.value_slice().len() as u64);
                 let new_bytes = bytes.unwrap_or(0) + suffix.len() as u64;
                 if new_bytes > context.value_bytes_max {
                     return value_too_long(new_bytes, context.value_bytes_max);
@@ -241,7 +241,8 @@ impl Write<'_> {
             Write::Increment(key, by) => {
                 let current = store.get(key, now_ms);
                 let expires_at_ms = current.and_then(|record| record.expires_at_ms());
-                let Some(number) = current.map_or(Some(0), |record| parse_integer(record.value())) else {
+                let Some(number) = current.map_or(Some(0), |record| parse_integer(record.value_slice()))
+                else {
                     return NOT_AN_INTEGER;
                 };
                 let Some(number) = number.checked_add(by) else {
@@ -262,7 +263,7 @@ impl Write<'_> {
                     ]),
                     Expected::Version(_) => Reply::Array(vec![
                         Reply::Status("CAS_FAILED".into()),
-                        Reply::Bulk(current.value().clone()),
+                        Reply::Bulk(current.to_value()),
                         Reply::Integer(current.version() as i64),
                     ]),
                 };
@@ -284,7 +285,7 @@ impl Write<'_> {
                 Reply::Integer(holds.into())
             }
             Write::GetRemove(key) => {
-                let value = store.get(key, now_ms).map(|record| record.value().clone());
+                let value = store.get(key, now_ms).map(|record| record.to_value());
                 store.remove(key, now_ms);
                 Reply::bulk_or_nil(value)
             }

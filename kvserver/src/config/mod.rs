@@ -397,7 +397,7 @@ static NUMBERS: &[Number] = &[
         min: 0,
         max: 1024 * 1024 * GIB,
         meaning: &[
-            "Above this many bytes of keys and values (with 160 bytes for each key) writes that may take memory are refused",
+            "Above this many bytes of keys and values (with their places in the indexes) writes that may take memory are refused",
             "with OOM, until keys are deleted or expire; 0 for no limit. The process takes somewhat more.",
         ],
         field: |settings| &mut settings.memory_bytes_max,

@@ -88,7 +88,7 @@ impl KvMachine {
     pub fn new(options: MachineOptions) -> Self {
         Self {
             options,
-            store: Store::new(options.hash_key),
+            store: Store::packed(options.hash_key),
             sessions: Sessions::new(options.sessions),
             log_time_ms: 0,
             level: LEVEL_FIRST,

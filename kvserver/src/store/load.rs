@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 
 use super::snapshot::{BYTES_MAX, SnapshotError};
-use super::{Bucket, Record, Slot, Store, bucket_of, hash};
+use super::{Bucket, KeyIndex, Record, Store, Value, bucket_of, hash};
 use crate::codec;
 
 /// Threads beyond the second gain little: the stream itself is read and checked by one.
@@ -38,10 +38,10 @@ struct Rules {
 /// What one thread has made.
 #[derive(Default)]
 struct Made {
-    /// The slots of each piece, by its number.
-    slots: Vec<(usize, Vec<Slot>)>,
+    /// The records of each piece, by its number.
+    records: Vec<(usize, Vec<Record>)>,
     /// All keys, sorted, each behind its first bytes: most are told apart without a look at the key itself, which is not in the cache.
-    keys: Vec<(u128, Arc<[u8]>)>,
+    keys: Vec<(u128, Record)>,
 }
 
 /// In the order of the keys, as far as it goes.
@@ -50,6 +50,10 @@ fn first_bytes(key: &[u8]) -> u128 {
     let count = key.len().min(first.len());
     first[..count].copy_from_slice(&key[..count]);
     u128::from_be_bytes(first)
+}
+
+fn by_key(a: &(u128, Record), b: &(u128, Record)) -> std::cmp::Ordering {
+    a.0.cmp(&b.0).then_with(|| a.1.key().cmp(b.1.key()))
 }
 
 /// Reads `count` records into an empty store.
@@ -153,80 +157,74 @@ fn copy_record(input: &mut impl BufRead, out: &mut Vec<u8>) -> Result<(), Snapsh
 impl Made {
     fn take(&mut self, piece: Piece, rules: Rules) -> Result<(), SnapshotError> {
         let mut rest = &piece.bytes[..];
-        let mut slots = Vec::new();
+        let (mut records, mut scratch) = (Vec::new(), Vec::new());
         while rest.has_remaining() {
-            let record =
-                take_record(&mut rest).ok_or(SnapshotError::Damaged("a record cannot be understood"))?;
-            if !(1..=rules.revision).contains(&record.version) {
+            let record = take_record(&mut rest, rules, &mut scratch)
+                .ok_or(SnapshotError::Damaged("a record cannot be understood"))?;
+            if !(1..=rules.revision).contains(&record.version()) {
                 return Err(SnapshotError::Damaged("a version that the store has not reached"));
             }
-            self.keys.push((first_bytes(&record.key), record.key.clone()));
-            slots.push(Slot {
-                position: hash::position(rules.hash_key, &record.key),
-                record: Arc::new(record),
-            });
+            self.keys.push((first_bytes(record.key()), record.clone()));
+            records.push(record);
         }
-        self.slots.push((piece.number, slots));
+        self.records.push((piece.number, records));
         Ok(())
     }
 
     fn sorted(mut self) -> Self {
-        self.keys.sort_unstable();
+        self.keys.sort_unstable_by(by_key);
         self
     }
 }
 
-fn take_record(bytes: &mut &[u8]) -> Option<Record> {
+fn take_record(bytes: &mut &[u8], rules: Rules, scratch: &mut Vec<u8>) -> Option<Record> {
     let version = codec::take_varint(bytes)?;
     let expires_at_ms = codec::take_varint(bytes)?.checked_sub(1);
-    let mut take = || {
-        let length = usize::try_from(codec::take_varint(bytes)?).ok()?;
-        bytes.split_off(..length)
-    };
-    // Copies: a slice would keep the whole piece in memory.
-    let key = Arc::from(take()?);
-    let value = Bytes::copy_from_slice(take()?);
-    Some(Record { key, value, expires_at_ms, version })
+    let (key, value) = (codec::take_slice(bytes)?, codec::take_slice(bytes)?);
+    Some(Record::new(
+        hash::position(rules.hash_key, key),
+        key,
+        Value::copy(value, true),
+        expires_at_ms,
+        version,
+        scratch,
+    ))
 }
 
 fn assemble(store: &mut Store, made: Vec<Made>) -> Result<(), SnapshotError> {
     let mut pieces = Vec::new();
     let mut keys = Vec::new();
     for made in made {
-        pieces.extend(made.slots);
+        pieces.extend(made.records);
         keys.extend(made.keys);
     }
     pieces.sort_unstable_by_key(|(number, _)| *number);
-    let mut slots: Vec<Slot> = Vec::with_capacity(keys.len());
-    pieces.into_iter().for_each(|(_, piece)| slots.extend(piece));
-    let order = |slot: &Slot| (slot.position, slot.record.key.clone());
+    let mut records: Vec<Record> = Vec::with_capacity(keys.len());
+    pieces.into_iter().for_each(|(_, piece)| records.extend(piece));
+    let order = |a: &Record, b: &Record| a.position().cmp(&b.position()).then_with(|| a.key().cmp(b.key()));
     // Those of a cluster with another hash key are in another order.
-    if !slots.is_sorted_by(|a, b| (a.position, &a.record.key) < (b.position, &b.record.key)) {
-        slots.sort_by_cached_key(order);
-    }
-    let same =
-        |pair: &[Slot]| pair[0].position == pair[1].position && pair[0].record.key == pair[1].record.key;
-    if slots.windows(2).any(same) {
+    records.sort_unstable_by(order);
+    if records.windows(2).any(|pair| order(&pair[0], &pair[1]).is_eq()) {
         return Err(SnapshotError::Damaged("a key occurs twice"));
     }
-    store.len = slots.len();
-    let mut slots = slots.into_iter().peekable();
+    store.len = records.len();
+    let mut records = records.into_iter().peekable();
     let mut expiries = Vec::new();
-    while let Some(first) = slots.next() {
-        let index = bucket_of(first.position);
+    while let Some(first) = records.next() {
+        let index = bucket_of(first.position());
         let mut bucket = vec![first];
-        bucket.extend(std::iter::from_fn(|| slots.next_if(|slot| bucket_of(slot.position) == index)));
+        bucket.extend(std::iter::from_fn(|| records.next_if(|next| bucket_of(next.position()) == index)));
         bucket.shrink_to_fit();
-        for Slot { record, .. } in &bucket {
+        for record in &bucket {
             store.bytes += record.bytes();
-            expiries.extend(record.expires_at_ms.map(|expires_at_ms| (expires_at_ms, record.key.clone())));
+            expiries.extend(record.expires_at_ms().map(|at_ms| (at_ms, Arc::from(record.key()))));
         }
         store.buckets[index] = Bucket(Some(Arc::new(bucket)));
     }
     // Sorted runs are merged, and the sets are built at once: a fraction of the time of a million insertions.
     store.expiries = expiries.into_iter().collect();
-    keys.sort();
-    store.keys = keys.into_iter().map(|(_, key)| key).collect();
+    keys.sort_by(by_key);
+    store.keys = KeyIndex::from_sorted(keys.iter().map(|(_, record)| record.key()));
     Ok(())
 }
 
@@ -238,7 +236,7 @@ mod tests {
 
     /// Records of many sizes, some larger than a piece.
     fn filled(keys: u32) -> (Store, Vec<u8>) {
-        let mut store = Store::new(7);
+        let mut store = Store::packed(7);
         for key in 0..keys {
             let value = vec![key as u8; if key % 500 == 0 { PIECE_BYTES + 10 } else { key as usize % 700 }];
             let expires_at_ms = (key % 3 == 0).then_some(u64::from(key) + 1);
@@ -252,7 +250,7 @@ mod tests {
     fn load(bytes: &[u8], hash_key: u128, parallel: bool) -> Result<Store, SnapshotError> {
         // A small buffer, so that records often go beyond it.
         let mut input = io::BufReader::with_capacity(1000, bytes);
-        let mut store = Store::new(hash_key);
+        let mut store = Store::packed(hash_key);
         store.revision = codec::read_varint(&mut input)?;
         let count = codec::read_varint(&mut input)?;
         let rules = Rules { hash_key, revision: store.revision };

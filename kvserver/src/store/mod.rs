@@ -7,7 +7,7 @@
 //!
 //! **Views.** The positions are cut into 16,384 buckets, each a sorted vector behind an [`Arc`], of records
 //! behind `Arc`s. [`Store::view`] clones the bucket pointers; later changes copy the bucket (pointers only)
-//! and the record they touch, once. So a snapshot can be written by another activity while changes go on.
+//! once, and replace the record. So a snapshot can be written by another activity while changes go on.
 //!
 //! **Ranges.** The keys alone are also kept in the order of their bytes, for ranges and prefixes. Values are looked up by position.
 //!
@@ -21,10 +21,13 @@
 mod change;
 pub(crate) mod glob;
 pub(crate) mod hash;
+mod index;
 mod load;
+mod record;
 mod removed;
 mod snapshot;
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -32,6 +35,9 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 pub use change::{Change, ChangeKind};
+use index::KeyIndex;
+pub use record::Record;
+use record::{PACKED_BYTES_MAX, Value};
 use removed::RemovedVersions;
 pub use snapshot::SnapshotError;
 
@@ -45,74 +51,25 @@ const FREED_RECORDS_MAX: usize = 1024;
 /// Values from this size on are shared with the changes that tell of them, smaller ones copied.
 const SHARED_BYTES_MIN: usize = 4 * 1024;
 
-/// What a record is counted for beside its key and value: its place, its header, and the allocator's share.
-const RECORD_OVERHEAD_BYTES: u64 = 160;
-
-/// A key with its value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
-    key: Arc<[u8]>,
-    value: Bytes,
-    expires_at_ms: Option<u64>,
-    version: u64,
-}
-
-impl Record {
-    /// The key.
-    pub fn key(&self) -> &[u8] {
-        &self.key
-    }
-
-    /// The value.
-    pub fn value(&self) -> &Bytes {
-        &self.value
-    }
-
-    /// When the record expires, in milliseconds of log time; see [`Store::to_unix_ms`].
-    pub fn expires_at_ms(&self) -> Option<u64> {
-        self.expires_at_ms
-    }
-
-    /// The revision of the last change to it, at least 1.
-    pub fn version(&self) -> u64 {
-        self.version
-    }
-
-    /// Whether the record is visible at `now_ms`.
-    fn is_live(&self, now_ms: u64) -> bool {
-        self.expires_at_ms.is_none_or(|expires_at_ms| now_ms < expires_at_ms)
-    }
-
-    fn bytes(&self) -> u64 {
-        self.key.len() as u64 + self.value.len() as u64 + RECORD_OVERHEAD_BYTES
-    }
-}
-
-#[derive(Clone, Debug)]
-struct Slot {
-    position: u64,
-    record: Arc<Record>,
-}
-
 /// Some records next to each other, to be shared with views. An empty one costs neither memory nor, in a view, a counted reference: most
 /// are empty in a small store.
 ///
 /// Invariant: sorted by position, then key; no key twice.
 #[derive(Clone, Debug, Default)]
-struct Bucket(Option<Arc<Vec<Slot>>>);
+struct Bucket(Option<Arc<Vec<Record>>>);
 
 impl Bucket {
     /// For a change: copies the pointers if a view has them, too.
-    fn make_mut(&mut self) -> &mut Vec<Slot> {
+    fn make_mut(&mut self) -> &mut Vec<Record> {
         Arc::make_mut(self.0.get_or_insert_default())
     }
 }
 
 impl std::ops::Deref for Bucket {
-    type Target = [Slot];
+    type Target = [Record];
 
-    fn deref(&self) -> &[Slot] {
-        self.0.as_ref().map_or(&[], |slots| slots.as_slice())
+    fn deref(&self) -> &[Record] {
+        self.0.as_ref().map_or(&[], |records| records.as_slice())
     }
 }
 
@@ -136,7 +93,7 @@ pub struct Store {
     /// Invariant: exactly the records with an expiry, by time and key.
     expiries: BTreeSet<(u64, Arc<[u8]>)>,
     /// Invariant: the keys of all records.
-    keys: BTreeSet<Arc<[u8]>>,
+    keys: KeyIndex,
     /// How many changes there have been.
     revision: u64,
     /// Those that nobody has taken yet.
@@ -148,6 +105,9 @@ pub struct Store {
     removed: Option<RemovedVersions>,
     /// Log time minus Unix time, in milliseconds.
     skew_ms: i64,
+    /// Short values share their record's allocation, where [`Record::value`] cannot reach them.
+    packs: bool,
+    scratch: Vec<u8>,
 }
 
 /// What was taken out by [`Store::clear`]. Freeing a million records at once would stop everything for a
@@ -156,7 +116,7 @@ pub struct Store {
 struct Cleared {
     buckets: Vec<Bucket>,
     expiries: Vec<BTreeSet<(u64, Arc<[u8]>)>>,
-    keys: Vec<BTreeSet<Arc<[u8]>>>,
+    keys: Vec<KeyIndex>,
 }
 
 impl Store {
@@ -169,14 +129,21 @@ impl Store {
             len: 0,
             bytes: 0,
             expiries: BTreeSet::new(),
-            keys: BTreeSet::new(),
+            keys: KeyIndex::default(),
             revision: 0,
             changes: Vec::new(),
             check: None,
             cleared: Cleared::default(),
             removed: None,
             skew_ms: 0,
+            packs: false,
+            scratch: Vec::new(),
         }
+    }
+
+    /// Makes an empty store that packs short values: that of the state machine.
+    pub(crate) fn packed(hash_key: u128) -> Self {
+        Self { packs: true, ..Self::new(hash_key) }
     }
 
     /// How many records are visible at `now_ms`. Takes time proportional to those expired but not yet purged.
@@ -212,7 +179,7 @@ impl Store {
     pub(crate) fn may_have_existed_after(&self, key: &[u8], revision: u64) -> bool {
         let Some(removed) = &self.removed else { return false };
         let (bucket, index) = self.find(hash::position(self.hash_key, key), key);
-        let expired = index.map_or(0, |index| self.buckets[bucket][index].record.version());
+        let expired = index.map_or(0, |index| self.buckets[bucket][index].version());
         removed.highest(bucket).max(expired) > revision
     }
 
@@ -228,7 +195,7 @@ impl Store {
         self.len(now_ms) == 0
     }
 
-    /// The memory accounted to the records, in bytes: keys, values, and 160 bytes for each record.
+    /// The memory accounted to the records, in bytes: keys, values, and their places in the indexes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -246,19 +213,20 @@ impl Store {
     /// Brings what there is of several keys into the processor's caches. One after the other, each would wait for memory four times, for a
     /// place that only the one before tells; together they wait four times in all.
     pub fn fetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        let buckets: Vec<&Bucket> =
-            keys.map(|key| &self.buckets[bucket_of(hash::position(self.hash_key, key))]).collect();
-        let slots: Vec<&Slot> = buckets.iter().filter_map(|bucket| bucket.first()).collect();
-        let records: Vec<&Record> = slots.iter().map(|slot| &*slot.record).collect();
-        let bytes = records.iter().map(|record| (record.key.first(), record.value.first()));
-        bytes.for_each(|(key, value)| _ = std::hint::black_box((key.copied(), value.copied())));
+        let positions: Vec<u64> = keys.map(|key| hash::position(self.hash_key, key)).collect();
+        let buckets: Vec<&[Record]> =
+            positions.iter().map(|position| &*self.buckets[bucket_of(*position)]).collect();
+        let places = || buckets.iter().zip(&positions);
+        places().for_each(|(bucket, position)| {
+            _ = std::hint::black_box(bucket.get(guess(bucket, *position)).map(Record::position))
+        });
+        let records = places().filter_map(|(bucket, position)| bucket.get(lower_bound(bucket, *position)));
+        records.for_each(|record| _ = std::hint::black_box(record.encoded().last().copied()));
     }
 
     /// The record of `key`, if visible at `now_ms`.
     pub fn get(&self, key: &[u8], now_ms: u64) -> Option<&Record> {
-        let (bucket, index) = self.find(hash::position(self.hash_key, key), key);
-        let record = &self.buckets[bucket][index.ok()?].record;
-        record.is_live(now_ms).then_some(record)
+        self.stored(key).filter(|record| record.is_live(now_ms))
     }
 
     /// Sets `key` to a copy of `value`, replacing what was there.
@@ -266,80 +234,72 @@ impl Store {
     /// It is a copy because arguments are slices of whole requests and log entries, which a small value would
     /// otherwise keep in memory as long as it lives.
     pub fn set(&mut self, key: &[u8], value: &[u8], expires_at_ms: Option<u64>) {
-        let stored = Bytes::copy_from_slice(value);
+        let stored = Value::copy(value, self.packs);
         // Shared, a value has a counter in memory of its own, which whoever replaces it must fetch. Not worth it for a small one.
-        let noted =
-            if value.len() < SHARED_BYTES_MIN { Bytes::copy_from_slice(value) } else { stored.clone() };
-        let version = self.revision + 1;
-        let (key, is_new) = self.insert(key, stored, expires_at_ms, version);
-        if is_new {
-            self.keys.insert(key.clone());
-        }
+        let noted = match &stored {
+            Value::Shared(stored) if value.len() >= SHARED_BYTES_MIN => stored.clone(),
+            _ => Bytes::copy_from_slice(value),
+        };
+        self.insert(key, stored, expires_at_ms);
         let expires_at_ms = expires_at_ms.map(|at_ms| self.to_unix_ms(at_ms));
-        self.note(ChangeKind::Set { key, value: noted, expires_at_ms });
+        self.note(ChangeKind::Set { key: key.into(), value: noted, expires_at_ms });
     }
 
     /// Appends `suffix` to the value of the record of `key`, keeping its expiry, and returns the new length;
     /// `None` if no such record is in memory.
     pub fn append(&mut self, key: &[u8], suffix: &[u8]) -> Option<usize> {
-        let version = self.revision + 1;
-        let record = self.record_mut(key)?;
-        record.version = version;
-        let key = record.key.clone();
-        // The value grows in place unless a view or a reply still holds it.
-        let mut value = std::mem::take(&mut record.value).try_into_mut().unwrap_or_else(|shared| {
-            let mut copy = BytesMut::with_capacity(shared.len() + suffix.len());
-            copy.extend_from_slice(&shared);
-            copy
-        });
-        value.extend_from_slice(suffix);
-        record.value = value.freeze();
-        let length = record.value.len();
-        self.bytes += suffix.len() as u64;
-        self.note(ChangeKind::Appended { key, suffix: Bytes::copy_from_slice(suffix) });
+        let (value, expires_at_ms) =
+            self.stored(key).map(|record| (record.to_value(), record.expires_at_ms()))?;
+        let length = value.len() + suffix.len();
+        if length <= PACKED_BYTES_MAX {
+            self.insert(key, Value::copy(&[&value, suffix].concat(), self.packs), expires_at_ms);
+        } else {
+            // Without its record the value grows in place, unless a view or a reply still holds it.
+            self.insert(key, Value::Shared(Bytes::new()), expires_at_ms);
+            let mut value = value.try_into_mut().unwrap_or_else(|shared| {
+                let mut copy = BytesMut::with_capacity(length);
+                copy.extend_from_slice(&shared);
+                copy
+            });
+            value.extend_from_slice(suffix);
+            self.insert(key, Value::Shared(value.freeze()), expires_at_ms);
+        }
+        self.note(ChangeKind::Appended { key: key.into(), suffix: Bytes::copy_from_slice(suffix) });
         Some(length)
     }
 
     /// Changes when the record of `key` expires; does nothing if there is none in memory.
     pub fn set_expiry(&mut self, key: &[u8], expires_at_ms: Option<u64>) {
-        let version = self.revision + 1;
-        let Some(record) = self.record_mut(key) else { return };
-        record.version = version;
-        let previous = std::mem::replace(&mut record.expires_at_ms, expires_at_ms);
-        let key = record.key.clone();
-        if let Some(previous) = previous {
-            self.expiries.remove(&(previous, key.clone()));
-        }
-        if let Some(expires_at_ms) = expires_at_ms {
-            self.expiries.insert((expires_at_ms, key.clone()));
-        }
+        let Some(record) = self.stored(key).cloned() else { return };
+        let value = record.shared().cloned().map_or(Value::Packed(record.value_slice()), Value::Shared);
+        self.insert(key, value, expires_at_ms);
         let expires_at_ms = expires_at_ms.map(|at_ms| self.to_unix_ms(at_ms));
-        self.note(ChangeKind::Expiry { key, expires_at_ms });
+        self.note(ChangeKind::Expiry { key: key.into(), expires_at_ms });
     }
 
     /// Removes the record of `key`, whether visible at `now_ms` or not, and returns it.
     pub fn remove(&mut self, key: &[u8], now_ms: u64) -> Option<Arc<Record>> {
         let record = self.take_out(key)?;
-        let key = record.key.clone();
+        let key = key.into();
         self.note(match record.is_live(now_ms) {
             true => ChangeKind::Removed { key },
             false => ChangeKind::Expired { key },
         });
-        Some(record)
+        Some(Arc::new(record))
     }
 
-    fn take_out(&mut self, key: &[u8]) -> Option<Arc<Record>> {
+    fn take_out(&mut self, key: &[u8]) -> Option<Record> {
         let (bucket, index) = self.find(hash::position(self.hash_key, key), key);
-        let record = self.buckets[bucket].make_mut().remove(index.ok()?).record;
+        let record = index.ok().map(|index| self.buckets[bucket].make_mut().remove(index))?;
         self.len -= 1;
         if let Some(removed) = &mut self.removed {
             removed.note(bucket, record.version());
         }
         self.bytes -= record.bytes();
-        if let Some(expires_at_ms) = record.expires_at_ms {
-            self.expiries.remove(&(expires_at_ms, record.key.clone()));
+        if let Some(expires_at_ms) = record.expires_at_ms() {
+            self.expiries.remove(&(expires_at_ms, key.into()));
         }
-        self.keys.remove(&record.key);
+        self.keys.remove(key);
         Some(record)
     }
 
@@ -384,6 +344,7 @@ impl Store {
             check: self.check,
             removed: self.removed.as_ref().map(|_| RemovedVersions::new(self.revision)),
             skew_ms: self.skew_ms,
+            packs: self.packs,
             ..Self::new(self.hash_key)
         };
         let old = std::mem::replace(self, new);
@@ -413,7 +374,10 @@ impl Store {
             freed += bucket.len();
         }
         free_some(&mut self.cleared.expiries);
-        free_some(&mut self.cleared.keys);
+        self.cleared.keys.pop_if(|keys| {
+            keys.free_leaves(FREED_RECORDS_MAX);
+            keys.is_empty()
+        });
     }
 
     /// Removes up to `records_max` records that have expired at `now_ms`, the longest expired first.
@@ -435,17 +399,15 @@ impl Store {
         let mut keys = Vec::new();
         let mut seen = 0;
         let mut last_position = None;
-        let next = self.visit_from(cursor, |slot| {
+        let next = self.visit_from(cursor, |record| {
             // Keys of one position are never split between pages, because a cursor cannot point between them.
-            if seen >= count && last_position != Some(slot.position) {
-                return ControlFlow::Break(slot.position);
+            if seen >= count && last_position != Some(record.position()) {
+                return ControlFlow::Break(record.position());
             }
             seen += 1;
-            last_position = Some(slot.position);
-            if slot.record.is_live(now_ms)
-                && pattern.is_none_or(|pattern| glob::matches(pattern, &slot.record.key))
-            {
-                keys.push(Bytes::copy_from_slice(&slot.record.key));
+            last_position = Some(record.position());
+            if record.is_live(now_ms) && pattern.is_none_or(|pattern| glob::matches(pattern, record.key())) {
+                keys.push(Bytes::copy_from_slice(record.key()));
             }
             ControlFlow::Continue(())
         });
@@ -467,7 +429,7 @@ impl Store {
             }
             _ => false,
         };
-        let keys = (!is_empty).then(|| self.keys.range::<[u8], _>((from, to)));
+        let keys = (!is_empty).then(|| self.keys.range(from, to));
         keys.into_iter().flatten().filter_map(move |key| self.get(key, now_ms))
     }
 
@@ -479,8 +441,8 @@ impl Store {
     /// A visible key chosen by `seed`: the same for the same seed and records.
     pub fn random_key(&self, seed: u64, now_ms: u64) -> Option<Bytes> {
         let start = hash::position(self.hash_key, &seed.to_le_bytes());
-        let live = |slot: &Slot| match slot.record.is_live(now_ms) {
-            true => ControlFlow::Break(Bytes::copy_from_slice(&slot.record.key)),
+        let live = |record: &Record| match record.is_live(now_ms) {
+            true => ControlFlow::Break(Bytes::copy_from_slice(record.key())),
             false => ControlFlow::Continue(()),
         };
         self.visit_from(start, live).or_else(|| self.visit_from(0, live))
@@ -497,15 +459,15 @@ impl Store {
     }
 
     /// Visits the records from position `start` on, in order, until `visit` breaks with a result.
-    fn visit_from<R>(&self, start: u64, mut visit: impl FnMut(&Slot) -> ControlFlow<R>) -> Option<R> {
+    fn visit_from<R>(&self, start: u64, mut visit: impl FnMut(&Record) -> ControlFlow<R>) -> Option<R> {
         if start >> hash::POSITION_BITS != 0 {
             return None;
         }
         let first = bucket_of(start);
-        let skipped = self.buckets[first].partition_point(|slot| slot.position < start);
+        let skipped = self.buckets[first].partition_point(|record| record.position() < start);
         let rest = self.buckets[first + 1..].iter().flat_map(|bucket| bucket.iter());
-        for slot in self.buckets[first][skipped..].iter().chain(rest) {
-            if let ControlFlow::Break(result) = visit(slot) {
+        for record in self.buckets[first][skipped..].iter().chain(rest) {
+            if let ControlFlow::Break(result) = visit(record) {
                 return Some(result);
             }
         }
@@ -515,53 +477,69 @@ impl Store {
     /// The bucket of a key, and its index there or the index where it would be inserted.
     fn find(&self, position: u64, key: &[u8]) -> (usize, Result<usize, usize>) {
         let bucket = bucket_of(position);
-        let index = self.buckets[bucket]
-            .binary_search_by(|slot| slot.position.cmp(&position).then_with(|| (*slot.record.key).cmp(key)));
-        (bucket, index)
+        let records = &*self.buckets[bucket];
+        let mut index = lower_bound(records, position);
+        while let Some(record) = records.get(index).filter(|record| record.position() == position) {
+            match record.key().cmp(key) {
+                Ordering::Less => index += 1,
+                Ordering::Equal => return (bucket, Ok(index)),
+                Ordering::Greater => break,
+            }
+        }
+        (bucket, Err(index))
     }
 
-    fn record_mut(&mut self, key: &[u8]) -> Option<&mut Record> {
+    /// Returns the record of `key`, also if it has expired.
+    fn stored(&self, key: &[u8]) -> Option<&Record> {
         let (bucket, index) = self.find(hash::position(self.hash_key, key), key);
-        Some(Arc::make_mut(&mut self.buckets[bucket].make_mut()[index.ok()?].record))
+        Some(&self.buckets[bucket][index.ok()?])
     }
 
-    /// Puts a record in place, and returns its key and whether that is new and must be put into `keys`.
-    fn insert(
-        &mut self,
-        key: &[u8],
-        value: Bytes,
-        expires_at_ms: Option<u64>,
-        version: u64,
-    ) -> (Arc<[u8]>, bool) {
+    /// Puts a record in place, with the version of the next change.
+    fn insert(&mut self, key: &[u8], value: Value<'_>, expires_at_ms: Option<u64>) {
         let position = hash::position(self.hash_key, key);
+        let record = Record::new(position, key, value, expires_at_ms, self.revision + 1, &mut self.scratch);
+        self.bytes += record.bytes();
         let (bucket, index) = self.find(position, key);
         let bucket = self.buckets[bucket].make_mut();
-        let (index, is_new) = match index {
+        let expired_at_ms = match index {
             Ok(index) => {
-                let record = Arc::make_mut(&mut bucket[index].record);
-                self.bytes -= record.bytes();
-                if let Some(previous) = record.expires_at_ms {
-                    self.expiries.remove(&(previous, record.key.clone()));
-                }
-                record.value = value;
-                record.expires_at_ms = expires_at_ms;
-                record.version = version;
-                (index, false)
+                let replaced = std::mem::replace(&mut bucket[index], record);
+                self.bytes -= replaced.bytes();
+                replaced.expires_at_ms()
             }
             Err(index) => {
-                let record = Record { key: key.into(), value, expires_at_ms, version };
-                bucket.insert(index, Slot { position, record: Arc::new(record) });
+                if bucket.len() == bucket.capacity() {
+                    // All buckets fill alike, so doubling would waste up to half of their memory.
+                    bucket.reserve_exact(bucket.len() / 8 + 2);
+                }
+                bucket.insert(index, record);
+                self.keys.insert(key);
                 self.len += 1;
-                (index, true)
+                None
             }
         };
-        let record = &bucket[index].record;
-        self.bytes += record.bytes();
-        if let Some(expires_at_ms) = expires_at_ms {
-            self.expiries.insert((expires_at_ms, record.key.clone()));
+        if expired_at_ms != expires_at_ms {
+            if let Some(at_ms) = expired_at_ms {
+                self.expiries.remove(&(at_ms, key.into()));
+            }
+            self.expiries.extend(expires_at_ms.map(|at_ms| (at_ms, key.into())));
         }
-        (record.key.clone(), is_new)
     }
+}
+
+/// Estimates where a position is in its bucket: positions are evenly distributed.
+fn guess(bucket: &[Record], position: u64) -> usize {
+    const BITS: u32 = hash::POSITION_BITS - BUCKET_BITS;
+    ((position % (1 << BITS) * bucket.len() as u64) >> BITS) as usize
+}
+
+/// Returns the index of the first record at or after `position`. A walk from the estimate reads
+/// adjacent cache lines, where a binary search waits for each of its own.
+fn lower_bound(bucket: &[Record], position: u64) -> usize {
+    let (before, after) = bucket.split_at(guess(bucket, position));
+    before.len() + after.iter().take_while(|record| record.position() < position).count()
+        - before.iter().rev().take_while(|record| record.position() >= position).count()
 }
 
 /// All records of a store as they were at one moment. See [`Store::view`].
@@ -592,7 +570,7 @@ impl StoreView {
 
     /// The records by position, then key.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
-        self.buckets.iter().flat_map(|bucket| bucket.iter()).map(|slot| &*slot.record)
+        self.buckets.iter().flat_map(|bucket| bucket.iter())
     }
 }
 
@@ -628,18 +606,19 @@ mod tests {
 
     /// Checks everything that can be recomputed from the records.
     pub(super) fn check_invariants(store: &Store) {
-        let records: Vec<&Slot> = store.buckets.iter().flat_map(|bucket| bucket.iter()).collect();
-        assert!(records.is_sorted_by(|a, b| (a.position, &a.record.key) < (b.position, &b.record.key)));
+        let records: Vec<&Record> = store.buckets.iter().flat_map(|bucket| bucket.iter()).collect();
+        assert!(records.is_sorted_by(|a, b| (a.position(), a.key()) < (b.position(), b.key())));
         for (index, bucket) in store.buckets.iter().enumerate() {
-            assert!(bucket.iter().all(|slot| bucket_of(slot.position) == index));
+            assert!(bucket.iter().all(|record| bucket_of(record.position()) == index));
         }
         assert_eq!(store.len, records.len());
-        assert_eq!(store.bytes, records.iter().map(|slot| slot.record.bytes()).sum::<u64>());
+        assert_eq!(store.bytes, records.iter().map(|record| record.bytes()).sum::<u64>());
         let expiries =
-            records.iter().filter_map(|slot| Some((slot.record.expires_at_ms?, slot.record.key.clone())));
+            records.iter().filter_map(|record| Some((record.expires_at_ms()?, Arc::from(record.key()))));
         assert_eq!(store.expiries, expiries.collect());
-        assert_eq!(store.keys, records.iter().map(|slot| slot.record.key.clone()).collect());
-        assert!(records.iter().all(|slot| (1..=store.revision).contains(&slot.record.version)));
+        let keys: BTreeSet<_> = records.iter().map(|record| record.key()).collect();
+        assert!(store.keys.range(Bound::Unbounded, Bound::Unbounded).eq(keys));
+        assert!(records.iter().all(|record| (1..=store.revision).contains(&record.version())));
     }
 
     fn scan_all(store: &Store, count: usize, now_ms: u64) -> Vec<Bytes> {
@@ -761,8 +740,8 @@ mod tests {
         for key in 0..10_000_u32 {
             store.set(&key.to_le_bytes(), b"", Some(u64::from(key)));
         }
-        let record =
-            Arc::downgrade(&store.buckets.iter().find(|bucket| !bucket.is_empty()).unwrap()[0].record);
+        store.set(b"held", b"value", None);
+        let value = store.get(b"held", 0).unwrap().value().clone();
         store.clear();
         store.set(b"new", b"", Some(1));
         let mut calls = 0;
@@ -771,7 +750,7 @@ mod tests {
             calls += 1;
         }
         assert!((8..=12).contains(&calls), "{calls}");
-        assert!(record.upgrade().is_none());
+        assert!(value.is_unique());
         check_invariants(&store);
         assert_eq!(store.len(0), 1);
     }
@@ -788,7 +767,7 @@ mod tests {
     }
 
     fn actions() -> impl Strategy<Value = Vec<Action>> {
-        let bytes = || prop::collection::vec(any::<u8>(), 0..6);
+        let bytes = || prop::collection::vec(any::<u8>(), 0..300);
         let time = || prop::option::of(0_u64..20);
         let action = prop_oneof![
             8 => (0_u8..12, bytes(), time()).prop_map(|(key, value, expiry)| Action::Set(key, value, expiry)),
@@ -805,7 +784,7 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_a_naive_map(actions in actions(), hash_key in 0_u128..2) {
-            let mut store = Store::new(hash_key);
+            let mut store = Store::packed(hash_key);
             let mut model: BTreeMap<u8, (Vec<u8>, Option<u64>)> = BTreeMap::new();
             let mut views = Vec::new();
             for action in actions {
@@ -858,13 +837,13 @@ mod tests {
                     prop_assert_eq!(&keys, &expected);
                 }
                 for (key, (value, expiry)) in &model {
-                    let found = store.get(&[*key], now_ms).map(|record| (record.value().to_vec(), record.expires_at_ms()));
+                    let found = store.get(&[*key], now_ms).map(|record| (record.value_slice().to_vec(), record.expires_at_ms()));
                     prop_assert_eq!(found, live(*expiry).then(|| (value.clone(), *expiry)));
                 }
             }
             for (view, model) in views {
                 let records: BTreeMap<u8, (Vec<u8>, Option<u64>)> =
-                    view.records().map(|record| (record.key()[0], (record.value().to_vec(), record.expires_at_ms()))).collect();
+                    view.records().map(|record| (record.key()[0], (record.value_slice().to_vec(), record.expires_at_ms()))).collect();
                 prop_assert_eq!(records, model);
             }
         }

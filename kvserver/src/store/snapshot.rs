@@ -16,7 +16,7 @@
 
 use std::io::{self, BufRead, Write};
 
-use super::{RemovedVersions, Slot, Store, StoreView, load};
+use super::{RemovedVersions, Store, StoreView, load};
 use crate::codec;
 
 /// No key or value is longer: it is what a single bulk string of the protocol can carry.
@@ -61,17 +61,18 @@ impl StoreView {
         codec::put_varint(&mut header, self.len as u64);
         out.write_all(&header)?;
         for bucket in self.into_buckets() {
-            for Slot { record, .. } in bucket.iter() {
+            for record in bucket.iter() {
                 header.clear();
-                codec::put_varint(&mut header, record.version);
+                codec::put_varint(&mut header, record.version());
                 codec::put_varint(
                     &mut header,
-                    record.expires_at_ms.map_or(0, |at_ms| at_ms.saturating_add(1)),
+                    record.expires_at_ms().map_or(0, |at_ms| at_ms.saturating_add(1)),
                 );
-                codec::put_bytes(&mut header, &record.key);
-                codec::put_varint(&mut header, record.value.len() as u64);
+                codec::put_bytes(&mut header, record.key());
+                let value = record.value_slice();
+                codec::put_varint(&mut header, value.len() as u64);
                 out.write_all(&header)?;
-                out.write_all(&record.value)?;
+                out.write_all(value)?;
             }
         }
         out.write_all(&trailer)
@@ -97,7 +98,7 @@ impl Store {
 
     /// Reads records into a new store.
     pub(crate) fn read_records(hash_key: u128, input: &mut impl BufRead) -> Result<Self, SnapshotError> {
-        let mut store = Self::new(hash_key);
+        let mut store = Self::packed(hash_key);
         store.revision = codec::read_varint(input)?;
         let count = codec::read_varint(input)?;
         load::read(&mut store, count, input)?;

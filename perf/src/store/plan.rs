@@ -169,7 +169,8 @@ pub const LOADS: [Load; 9] = [
             etcd(Figure::Rate, 5.0),
             etcd(Figure::P99, 1.0),
             etcd(Figure::ServerCpu, 0.2),
-            redis(Figure::Rate, 1.0),
+            redis(Figure::Rate, 0.8),
+            redis(Figure::ServerCpu, 1.9),
         ],
         ..WRITE
     },
@@ -185,7 +186,7 @@ pub const LOADS: [Load; 9] = [
         title: "writes, 64 B, 64 clients, 16 at once each",
         pipeline: 16,
         peers: &[Kind::Redis],
-        targets: &[redis(Figure::Rate, 0.7)],
+        targets: &[redis(Figure::Rate, 0.75)],
         ..WRITE
     },
     Load {
@@ -207,7 +208,7 @@ pub const LOADS: [Load; 9] = [
     Load {
         key: "read-64",
         title: "linearizable reads, 64 B, 64 clients",
-        targets: &[etcd(Figure::Rate, 10.0), redis(Figure::Rate, 0.8)],
+        targets: &[etcd(Figure::Rate, 10.0), redis(Figure::Rate, 0.85), redis(Figure::ServerCpu, 1.4)],
         ..READ
     },
 ];
