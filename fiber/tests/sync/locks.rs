@@ -1,7 +1,7 @@
 //! Mutex, RwLock, Once and OnceCell.
 
 use super::*;
-use squall_fiber::sync::{Mutex, Once, OnceCell, RwLock, WaitError};
+use squall_fiber::sync::{Barrier, Mutex, Once, OnceCell, RwLock, WaitError};
 use squall_fiber::{Interrupt, WaitKind, shield, with_deadline};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -112,7 +112,7 @@ fn only_the_interruptible_wait_for_a_lock_is_interrupted() {
     });
     until_it_waits(&scheduler, fiber.fiber(), WaitKind::Lock);
     fiber.cancel();
-    thread::sleep(SHORT);
+    until_it_waits(&scheduler, fiber.fiber(), WaitKind::Lock);
     assert!(!fiber.is_finished());
     drop(held);
     assert_eq!(fiber.join().unwrap(), (Err(Interrupt::Cancelled), 1, Ok(1)));
@@ -210,10 +210,12 @@ fn a_shared_fiber_that_unwinds_waits_with_its_thread() {
 fn readers_read_together_and_writers_write_alone() {
     for workers in [1, 3] {
         let lock = Arc::new(RwLock::new((0u64, 0u64)));
-        let (readers, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-        let theirs = (Arc::clone(&lock), Arc::clone(&readers), Arc::clone(&most));
+        let theirs = (Arc::clone(&lock), Arc::new(AtomicUsize::new(0)), Arc::new(Barrier::new(12)));
         mixture(workers, 12, &KINDS, move |n| {
-            let (lock, readers, most) = &theirs;
+            let (lock, readers, barrier) = &theirs;
+            let guard = lock.read();
+            barrier.wait_timeout(FOREVER).expect("all members read together");
+            drop(guard);
             for round in 0..300 {
                 if (round + n) % 5 == 0 {
                     let mut guard = lock.write();
@@ -223,7 +225,7 @@ fn readers_read_together_and_writers_write_alone() {
                     guard.1 += 1;
                 } else {
                     let guard = lock.read();
-                    most.fetch_max(readers.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+                    readers.fetch_add(1, Ordering::SeqCst);
                     assert_eq!(guard.0, guard.1);
                     if round % 3 == 0 {
                         pause();
@@ -233,7 +235,6 @@ fn readers_read_together_and_writers_write_alone() {
             }
         });
         assert_eq!(*lock.read(), (12 * 60, 12 * 60));
-        assert!(most.load(Ordering::SeqCst) > 1, "nobody ever read together");
     }
 }
 
@@ -361,7 +362,9 @@ fn one_of_many_initialises_and_the_others_wait_for_it() {
 
 #[test]
 fn an_initialisation_that_fails_or_panics_is_tried_again() {
-    let scheduler = scheduler(1);
+    // No fiber runs before `stop`, so a late one cannot overtake those that wait.
+    let scheduler =
+        Scheduler::new(SchedulerConfig { threads: 1, use_caller: true, ..Default::default() }).unwrap();
     let cell = Arc::new(OnceCell::new());
     let fibers: Vec<_> = (0..6)
         .map(|n| {
@@ -379,6 +382,7 @@ fn an_initialisation_that_fails_or_panics_is_tried_again() {
             })
         })
         .collect();
+    scheduler.stop();
     let results: Vec<_> = fibers.into_iter().map(|fiber| fiber.join()).collect();
     assert!(matches!(results[0], Ok(Err(0))) && matches!(results[1], Ok(Err(1))) && results[2].is_err());
     assert!(results[3..].iter().all(|result| matches!(result, Ok(Ok(3)))));
