@@ -81,19 +81,15 @@ pub(crate) fn set_worker(shared: *const Shared, worker: *const Worker) {
 /// The worker that the caller runs on, in a fiber or in the worker's own loop, and its scheduler.
 #[inline]
 pub(crate) fn with_worker<R>(f: impl FnOnce(Option<(&Shared, &Worker)>) -> R) -> R {
-    let pointer = CURRENT.get();
-    if !pointer.is_null() {
-        // SAFETY: as in `with_current`; a fiber that runs has a worker or a dedicated thread.
-        let (fiber, worker) =
-            unsafe { (&*pointer, || ((*pointer).scheduler(), Worker::of_running(&*pointer))) };
-        return f((!fiber.dedicated.is_active.get()).then(worker));
-    }
-    let (shared, worker) = WORKER.get();
-    if shared.is_null() {
-        return f(None);
-    }
-    // SAFETY: the worker's loop keeps it for as long as WORKER is set.
-    f(Some(unsafe { (&*shared, &*worker) }))
+    // SAFETY: as in `with_current`; a fiber that runs has a worker or a dedicated thread. A worker's
+    // loop keeps it for as long as WORKER is set.
+    f(unsafe {
+        match CURRENT.get().as_ref() {
+            Some(fiber) if fiber.dedicated.is_active.get() => None,
+            Some(fiber) => Some((fiber.scheduler(), Worker::of_running(fiber))),
+            None => WORKER.get().0.as_ref().zip(WORKER.get().1.as_ref()),
+        }
+    })
 }
 
 /// The scheduler of the calling fiber or worker.

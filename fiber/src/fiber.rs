@@ -149,13 +149,14 @@ impl WaitKind {
 
 /// What a fiber tells its worker as it switches away.
 #[derive(Clone, Copy)]
+#[repr(u8)]
 pub(crate) enum Suspend {
     /// Run me again after the others.
     Yield,
-    /// Poll, then run me again after the others: my budget is spent.
-    Preempt,
     /// Run me when my wait has ended.
     Wait { deadline: Option<Instant> },
+    /// Poll, then run me again after the others: my budget is spent.
+    Preempt,
     /// Pass me to the thread that is assigned to me.
     Dedicate,
     /// I have ended: nothing runs on my stack any more.
@@ -252,6 +253,7 @@ impl Inner {
     pub(crate) const WAIT_DETAIL_OFFSET: usize = offset_of!(Inner, wait_detail);
 
     /// Its count is for the register and for whoever asked for it.
+    #[inline(always)]
     pub(crate) fn new(scheduler: &Shared, new: NewFiber) -> Self {
         Self {
             id: new.id,

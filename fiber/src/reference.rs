@@ -55,6 +55,7 @@ unsafe impl Sync for FiberRef {}
 impl FiberRef {
     /// A new fiber in `memory`, whose count says two: the reference returned, and one that the caller makes with
     /// [`FiberRef::from_raw`].
+    #[inline(always)]
     pub(crate) fn new_pair(memory: Option<Spare>, fiber: impl FnOnce() -> Inner) -> Self {
         let memory = ManuallyDrop::new(memory.unwrap_or_else(Spare::take)).0;
         // SAFETY: spare memory is nobody else's, and made for this.

@@ -157,7 +157,7 @@ pub(crate) fn wait_unless(
             drop(queue);
             let wake = wait.block(deadline);
             if wake == Wake::TimedOut {
-                bucket.queue.lock().retain(|waiter| !waiter.waker.is_same(&waker));
+                bucket.queue.lock().remove_first(|waiter| waiter.waker.is_same(&waker));
             }
             Some(wake)
         }

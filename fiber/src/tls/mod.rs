@@ -71,10 +71,9 @@ fn mechanism() -> Result<&'static Mechanism, &'static str> {
 /// Whether the caller runs inside `dlopen`, `dlclose` or `dl_iterate_phdr`. A fiber that needs one
 /// of their locks blocks its worker.
 pub(crate) fn holds_loader_lock() -> bool {
+    let Ok(Mechanism { glibc, .. }) = mechanism() else { return false };
     // SAFETY: every block has the field.
-    mechanism().is_ok_and(|Mechanism { glibc, .. }| {
-        glibc.threads.is_loader_locked_by(unsafe { *glibc::own(glibc.thread_id) })
-    })
+    glibc.threads.is_loader_locked_by(unsafe { *glibc::own(glibc.thread_id) })
 }
 
 /// Keeps the stack and the control block of the thread that carried a fiber into a forked child.

@@ -8,7 +8,7 @@ use super::Worker;
 use super::chain::{self, Carrier};
 use crate::arch;
 use crate::context;
-use crate::fiber::{Body, Inner, Ready, Suspend};
+use crate::fiber::{Body, Inner, Ready, Suspend, Tls};
 use crate::tls::MallocCache;
 use core::cell::Cell;
 use core::ffi::c_int;
@@ -105,8 +105,9 @@ impl Carrier for Worker {
         // SAFETY: an entered fiber has a coroutine. Exclusive access returns with the suspension.
         unsafe {
             let last = Ready::new((*fiber.body.get()).coroutine.unwrap_unchecked().resume().as_ref());
-            // Only a fiber with shared thread-locals needs this, but a test would cost more.
-            last.passing.errno.set(*self.switch.thread.get().errno);
+            if last.tls == Tls::Shared {
+                last.passing.errno.set(*self.switch.thread.get().errno);
+            }
             last.thread_state.remove();
             last
         }
@@ -136,9 +137,7 @@ impl Carrier for Worker {
             // SAFETY: on the owner's thread.
             Suspend::Yield => unsafe { self.push_local(fiber) },
             Suspend::Wait { deadline } => self.park(fiber, deadline),
-            Suspend::Preempt => self.preempt(fiber),
-            Suspend::Dedicate => crate::dedicated::pass(fiber),
-            Suspend::End => self.finish(fiber),
+            _ => self.release_in_loop(fiber),
         }
     }
 }
@@ -164,6 +163,16 @@ impl Worker {
             self.start(&fiber);
         }
         chain::run(self, fiber);
+    }
+
+    /// The rare cases of `release`. Apart, so that the common ones take no jump table.
+    #[inline(never)]
+    fn release_in_loop(&self, fiber: Ready) {
+        match fiber.passing.suspend.get() {
+            Suspend::End => self.finish(fiber),
+            Suspend::Dedicate => crate::dedicated::pass(fiber),
+            _ => self.preempt(fiber),
+        }
     }
 
     /// Becomes the home of a fiber that is new or comes from another worker.

@@ -11,11 +11,14 @@ use core::ffi::{c_char, c_int, c_long, c_uint, c_ulong, c_void};
 use libc::{clockid_t, cpu_set_t, pid_t, pthread_attr_t, pthread_t, sched_param};
 use squall_fiber::{Current, with_current};
 
+pub(super) fn is_caller(thread: pthread_t) -> bool {
+    // SAFETY: only reads the thread pointer.
+    thread == unsafe { libc::pthread_self() }
+}
+
 /// Calls `own` if `thread` is the calling fiber, else `other`.
 fn if_own(thread: pthread_t, own: impl FnOnce(Current<'_>) -> c_int, other: impl FnOnce() -> c_int) -> c_int {
-    // SAFETY: only reads the thread pointer.
-    let is_caller = thread == unsafe { libc::pthread_self() };
-    with_current(|current| current.filter(|_| is_caller).map_or_else(other, own))
+    with_current(|current| current.filter(|_| is_caller(thread)).map_or_else(other, own))
 }
 
 fn query(_: Current<'_>, _: &str) -> crate::Result<()> {

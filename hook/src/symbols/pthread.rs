@@ -2,6 +2,7 @@
 //!
 //! Signal masks and cancellation are untouched.
 
+use super::identity::is_caller;
 use super::time;
 use crate::errno::answer_int;
 use crate::objects::{self, Hold, Limit, Next};
@@ -236,15 +237,17 @@ pub(super) unsafe extern "C-unwind" fn pthread_once(
     )
 }
 
+/// glibc must not see a fiber join itself: version 2.43 takes the fiber for ended and frees it.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn pthread_join(thread: pthread_t, value: *mut *mut c_void) -> c_int {
     in_fiber_or!(
         // SAFETY: the caller's own arguments, valid while it waits.
         |_, _| unsafe {
+            if is_caller(thread) {
+                return libc::EDEADLK;
+            }
             // Not with one of the pool's few threads, if the other has ended.
             match real::pthread_tryjoin_np(thread, value) {
-                // The thread that would join it on the fiber's behalf is another, and would wait for ever.
-                libc::EBUSY if thread == libc::pthread_self() => libc::EDEADLK,
                 libc::EBUSY => {
                     objects::on_pool((thread, value), |(thread, value)| real::pthread_join(thread, value))
                 }
@@ -265,6 +268,9 @@ pub(super) unsafe extern "C" fn pthread_timedjoin_np(
     in_fiber_or!(
         // SAFETY: the caller's own arguments, valid while it waits.
         |_, _| unsafe {
+            if is_caller(thread) {
+                return libc::EDEADLK;
+            }
             objects::on_pool((thread, value, time), |(thread, value, time)| {
                 real::pthread_timedjoin_np(thread, value, time)
             })
@@ -284,6 +290,9 @@ pub(super) unsafe extern "C" fn pthread_clockjoin_np(
     in_fiber_or!(
         // SAFETY: the caller's own arguments, valid while it waits.
         |_, _| unsafe {
+            if is_caller(thread) {
+                return libc::EDEADLK;
+            }
             objects::on_pool((thread, value, clock, time), |(thread, value, clock, time)| {
                 real::pthread_clockjoin_np(thread, value, clock, time)
             })
