@@ -11,5 +11,6 @@
 #![forbid(unsafe_code)]
 
 pub mod flame;
+mod inlined;
 pub mod node;
 pub mod perf;

@@ -1,5 +1,6 @@
 //! The system's sampler, `perf`: sees every thread of a program and, where that is permitted, the kernel.
 
+use crate::inlined::{self, LIBRARY_MARK};
 use inferno::collapse::Collapse;
 use inferno::collapse::perf::{Folder, Options};
 use std::io;
@@ -35,7 +36,7 @@ pub fn record(data: &Path, rate_hz: u32) -> Command {
 /// `perf script` fails, or writes what nobody expects.
 pub fn fold(data: &Path) -> io::Result<String> {
     let script = Command::new("perf")
-        // The names of inlined functions would take minutes. Without the periods, each sample counts for one.
+        // Without the periods, each sample counts for one.
         .args(["script", "--no-inline", "--fields", "comm,pid,tid,time,event,ip,sym,dso", "--input"])
         .arg(data)
         .stderr(Stdio::null())
@@ -46,7 +47,8 @@ pub fn fold(data: &Path) -> io::Result<String> {
     let mut folded = Vec::new();
     let mut options = Options::default();
     options.annotate_kernel = true;
-    Folder::from(options).collapse(script.stdout.as_slice(), &mut folded)?;
+    let script = inlined::expand(&String::from_utf8_lossy(&script.stdout));
+    Folder::from(options).collapse(script.as_bytes(), &mut folded)?;
     Ok(String::from_utf8_lossy(&folded).lines().map(|line| tidy(line) + "\n").collect())
 }
 
@@ -56,14 +58,17 @@ fn tidy(line: &str) -> String {
     let mut kept: Vec<&str> = Vec::new();
     let mut above_root = false;
     for name in stack.split(';').map(without_hash) {
-        above_root |= name == ROOT;
+        if name == ROOT {
+            // corosensei links a fiber's stack to its worker's. Only the thread's name stays.
+            kept.truncate(1);
+        }
         let is_startup = above_root && name != ROOT && is_of_runtime_or_std(name);
         above_root = name == ROOT || is_startup;
         // Code without frame pointers now and then leads perf astray, through a hundred addresses that belong to nothing. Drawn one above the
         // other, those few samples would make a graph that is nearly empty.
         let is_astray = name == NAMELESS && kept.last() == Some(&NAMELESS);
         if !is_startup && !is_astray {
-            kept.push(name);
+            kept.push(name.trim_start_matches(LIBRARY_MARK));
         }
     }
     format!("{} {count}", kept.join(";"))
@@ -77,7 +82,9 @@ const NAMELESS: &str = "[unknown]";
 
 fn is_of_runtime_or_std(name: &str) -> bool {
     let name = name.trim_start_matches(['<', '&', '*', '(']);
-    ["squall_fiber::", "std::", "core::", "alloc::", "__rust_"].iter().any(|start| name.starts_with(start))
+    ["squall_fiber::", "std::", "core::", "alloc::", "__rust_", LIBRARY_MARK]
+        .iter()
+        .any(|start| name.starts_with(start))
 }
 
 /// Without the hash that tells apart functions of one name.
@@ -102,7 +109,7 @@ mod tests {
 
     #[test]
     fn the_start_of_a_fiber_is_left_out_and_nothing_else() {
-        let line = "squall-0;squall_fiber_root;squall_fiber::fiber::Inner::main::h0123456789abcdef;\
+        let line = "squall-0;run;squall_fiber_root;library@live;squall_fiber::fiber::Inner::main::h0123456789abcdef;\
                     std::panicking::catch_unwind;__rust_try;<core::panic::AssertUnwindSafe<F> as X>::call_once;\
                     app::serve::{{closure}}::hfedcba9876543210;std::io::Read::read;recv 17";
         assert_eq!(

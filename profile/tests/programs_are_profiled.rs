@@ -43,7 +43,11 @@ fn child_that_is_profiled() {
             })
             .collect();
         let computing = squall::Builder::new().name("computer").spawn(|| {
-            function_that_computes(Duration::from_secs(1));
+            #[inline(always)]
+            fn inlined_caller() {
+                function_that_computes(Duration::from_secs(1));
+            }
+            inlined_caller();
             black_box(());
         });
         computing.join().expect("it does not panic");
@@ -177,14 +181,15 @@ fn a_program_that_goes_on_is_ended_in_time() {
 #[test]
 fn perf_sees_the_function_that_was_spawned() {
     if let Some(reason) = squall_profile::perf::objection() {
-        eprintln!("SKIPPED: {reason}");
+        squall_test_support::skip!("{reason}");
         return;
     }
     for arguments in [&["--sampler", "perf"][..], &["--sampler", "perf", "--seconds", "2"]] {
         let how = if arguments.len() == 2 { "ends" } else { "goes on" };
         let profiled = run(arguments, how);
         assert_eq!(profiled.status, Some(0), "{}", profiled.said);
-        let computes = line(&profiled.folded, &["squall_fiber_root;", "function_that_computes"]);
+        let computes =
+            line(&profiled.folded, &["squall_fiber_root;", "inlined_caller;", "function_that_computes"]);
         let position = |name| computes.find(name).unwrap_or_else(|| panic!("no {name}: {computes}"));
         assert!(
             position("squall_fiber_root") < position("child_that_is_profiled::{{closure}}"),
