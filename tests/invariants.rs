@@ -4,6 +4,7 @@
 //! Every check says what it has scanned (`--nocapture`), and fails if that is suspiciously little: a moved folder must not turn a
 //! check into one that passes on nothing.
 
+use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -167,35 +168,115 @@ fn nothing_below_the_server_brings_an_event_loop_along() {
     assert!(seen.len() > 20, "only {} packages", seen.len());
 }
 
+/// The tokens of a source with the brackets of its groups. A path separator is one token.
+fn tokens(source: &str) -> Vec<String> {
+    fn flatten(stream: TokenStream, all: &mut Vec<String>) {
+        let mut joins = false;
+        for tree in stream {
+            match &tree {
+                TokenTree::Group(group) => {
+                    all.push("{".into());
+                    flatten(group.stream(), all);
+                    all.push("}".into());
+                }
+                // A lifetime is one token too.
+                _ if joins => *all.last_mut().unwrap() += &tree.to_string(),
+                _ => all.push(tree.to_string()),
+            }
+            joins = !joins
+                && matches!(&tree, TokenTree::Punct(sign) if "':".contains(sign.as_char()) && sign.spacing() == proc_macro2::Spacing::Joint);
+        }
+    }
+    let mut all = Vec::new();
+    flatten(source.parse().expect("it is Rust"), &mut all);
+    all
+}
+
+/// All that the core of Raft may use from outside itself. A list of forbidden words would miss a
+/// clock under another name.
+const PURE: [&str; 19] = [
+    "bytes",
+    "thiserror",
+    "crate::core",
+    "crate::planted",
+    "std::array",
+    "std::cmp",
+    "std::collections::BTreeMap",
+    "std::collections::BTreeSet",
+    "std::collections::VecDeque",
+    "std::convert",
+    "std::fmt",
+    "std::iter",
+    "std::mem",
+    "std::num",
+    "std::ops",
+    "std::result",
+    "std::slice",
+    "std::str",
+    "std::sync::Arc",
+];
+const IMPURE_MACROS: [&str; 7] = ["print", "println", "eprint", "eprintln", "dbg", "thread_local", "include"];
+
+/// The paths that begin at the first token: one, or those of a `use` tree.
+fn paths(tokens: &[String]) -> Vec<String> {
+    if tokens[0] == "{" {
+        let (mut depth, mut all) = (0, Vec::new());
+        for (at, token) in tokens.iter().enumerate() {
+            depth += i32::from(token == "{") - i32::from(token == "}");
+            match (depth, token.as_str()) {
+                (0, _) => break,
+                (1, "{" | ",") if tokens[at + 1] != "}" => all.extend(paths(&tokens[at + 1..])),
+                _ => {}
+            }
+        }
+        return all;
+    }
+    match tokens {
+        [first, separator, rest @ ..] if separator == "::" => {
+            paths(rest).iter().map(|rest| format!("{first}::{rest}")).collect()
+        }
+        _ => vec![tokens[0].clone()],
+    }
+}
+
+/// What a file uses beyond [`PURE`]. `outside`: the paths that leave the core from this file.
+fn impurities(source: &str, outside: &[&str]) -> Vec<String> {
+    let is_below = |path: &str, roots: &[&str]| {
+        roots.iter().any(|root| format!("{path}::").starts_with(&format!("{root}::")))
+    };
+    let tokens = tokens(&format!("; ; {source} ;"));
+    let mut found = Vec::new();
+    for (at, window) in tokens.windows(4).enumerate() {
+        let [parent, before, token, after] = [0, 1, 2, 3].map(|index| window[index].as_str());
+        let continues_a_path = before == "::" && parent != "use" && parent.starts_with(char::is_alphabetic);
+        if (after == "::" || before == "use") && !continues_a_path {
+            found.extend(
+                paths(&tokens[at + 2..])
+                    .into_iter()
+                    .filter(|path| is_below(path, outside) && !is_below(path, &PURE)),
+            );
+        }
+        if token == "extern" || (after == "!" && IMPURE_MACROS.contains(&token)) {
+            found.push(token.to_owned());
+        }
+    }
+    found
+}
+
 #[test]
 fn the_core_of_raft_is_pure() {
     let scanned = sources("raft/src/core");
     report("raft/src/core", &scanned, 5);
-    for (path, code) in &scanned {
-        // A shared value that nobody can change is as pure as a copy.
-        let code = &code.replace("std::sync::Arc;", "");
-        // `std::net`, `use std::{io, net}`, `core::time`: whatever follows is looked at up to the end of the statement.
-        for library in ["std::", "core::", "alloc::"] {
-            for (at, _) in code.match_indices(library) {
-                let path_part = code[at..].split([';', '(', '<', '!', ' ', ')']).next().unwrap_or("");
-                let group = code[at..].split(';').next().unwrap_or("");
-                let looked_at = if group.contains('{') && group[library.len()..].starts_with('{') {
-                    group
-                } else {
-                    path_part
-                };
-                for banned in ["net", "fs", "io", "thread", "time", "sync", "env", "process", "os"] {
-                    assert!(!words(looked_at).contains(banned), "{}: `{looked_at}`", path.display());
-                }
-            }
-        }
-        for banned in ["getrandom", "println", "eprintln", "Instant", "SystemTime", "log_enabled"] {
-            assert!(!words(code).contains(banned), "{}: `{banned}`", path.display());
-        }
-        for level in ["error", "warn", "info", "debug", "trace", "log"] {
-            assert!(!code.contains(&format!("log::{level}!")), "{}: writes a log line", path.display());
-        }
-        assert!(!code.lines().any(|line| line.trim().starts_with("use log::")), "{}", path.display());
+    let crates = dependencies(&read(&root().join("raft/Cargo.toml")));
+    for (path, _) in &scanned {
+        let is_top = path.ends_with("core/mod.rs");
+        let mut outside =
+            vec!["std", "core", "alloc", "crate", if is_top { "super" } else { "super::super" }];
+        // In the top file `log` is the core's own module.
+        outside.extend(crates.iter().map(String::as_str).filter(|name| !is_top || *name != "log"));
+        let source = read(path);
+        let shipped = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        assert_eq!(impurities(shipped, &outside), [""; 0], "{}", path.display());
     }
 }
 
@@ -282,15 +363,24 @@ fn the_replicated_state_is_shared_with_nobody() {
     }
 }
 
-/// The statics of a source that can change: several nodes of one process would share them.
-fn mutable_statics(code: &str) -> Vec<&str> {
-    let is_static = |line: &str| {
-        let line = line.trim_start().trim_start_matches("pub ").trim_start_matches("pub(crate) ");
-        line.starts_with("static ") || line.starts_with("thread_local!")
-    };
-    let can_change =
-        |line: &str| line.contains("static mut ") || SHARING.iter().any(|name| words(line).contains(name));
-    code.lines().filter(|line| is_static(line) && can_change(line)).collect()
+/// The statics of the server, each known to be constant. A type's name does not tell whether it can
+/// change, so a new static needs a line here.
+const CONSTANT_STATICS: &[&str] = &[
+    "COMMANDS:&{Spec}",
+    "LETTERS:{u8;27}",
+    "NUMBERS:&{Number}",
+    "ZEROES:Zeroes",
+    // The planted bug of a test build, read once from the environment.
+    "CHOSEN:std::sync::LazyLock<Option<Mistake>>",
+];
+
+/// The name and type of every other static, also inside functions and macros.
+fn mutable_statics(source: &str) -> Vec<String> {
+    let declaration =
+        |rest: &[String]| rest.iter().take_while(|token| *token != "=").cloned().collect::<String>();
+    let tokens = tokens(source);
+    let all = tokens.split(|token| token == "static").skip(1).map(declaration);
+    all.filter(|found| !CONSTANT_STATICS.contains(&found.as_str())).collect()
 }
 
 /// Invariant 3: no global mutable state above the hooks.
@@ -299,18 +389,25 @@ fn the_server_keeps_no_global_state() {
     for folder in SERVER {
         let scanned = sources(&format!("{folder}/src"));
         report(folder, &scanned, 3);
-        // Which mistake a test build makes is the same for all nodes of a process, and never changes.
-        for (path, code) in scanned.iter().filter(|(path, _)| !path.ends_with("raft/src/planted.rs")) {
-            assert_eq!(mutable_statics(code), Vec::<&str>::new(), "{}", path.display());
+        for (path, _) in &scanned {
+            assert_eq!(mutable_statics(&read(path)), [""; 0], "{}", path.display());
         }
     }
 }
 
 #[test]
 fn the_checks_would_notice() {
-    assert_eq!(mutable_statics("pub static NEXT: AtomicU64 = AtomicU64::new(0);").len(), 1);
-    assert_eq!(mutable_statics("    static mut X: u32 = 0;\nstatic NAMES: [&str; 1] = [\"a\"];").len(), 1);
-    assert_eq!(mutable_statics("thread_local! {").len(), 1);
+    assert_eq!(mutable_statics("fn f(_: &'static str) { static\nNEXT: Counter = NEW; }"), ["NEXT:Counter"]);
+    assert_eq!(mutable_statics("thread_local! { static A: u8 = 0 }"), ["A:u8"]);
+    for (source, found) in [
+        ("fn tick() { squall_hook::uptime(); }", "squall_hook::uptime"),
+        ("use std::{fmt, time::{UNIX_EPOCH as ZERO}};", "std::time::UNIX_EPOCH"),
+        ("use std as library;", "std"),
+        ("assert!(::std::env::args().len() > 0)", "std::env::args"),
+        ("crate::group::now()", "crate::group::now"),
+    ] {
+        assert_eq!(impurities(source, &["std", "crate", "squall_hook"]), [found]);
+    }
     let notices = |text: &str, word| words(&code(text)).contains(word);
     assert!(notices("use mio::Poll;", "mio"));
     assert!(notices("let x = unsafe { y };", "unsafe"));
