@@ -4,7 +4,7 @@ PROGRAMS = kvserver kvctl test_hook test_iomanager test_scheduler simple_stress_
 	runtime_bench store_bench micro_bench bench_squall bench_threads bench_epoll bench_load bench_store_load squall-doctor \
 	squall-profile comprehensive_performance_test sim planted
 
-.PHONY: all run test compat differential million connections models sim planted bench bench-runtime bench-store instructions perf clean
+.PHONY: all run test compat differential million connections models arm64 allocators glibc soak sim planted bench bench-runtime bench-store instructions perf clean
 
 all:
 	cargo build --release --workspace
@@ -38,6 +38,19 @@ connections:
 # The lock-free parts, checked by loom in every order of events.
 models:
 	RUSTFLAGS="--cfg loom" cargo test --release -p squall-fiber --lib --target-dir target/loom loom
+
+# On x86_64 Debian: lints and builds for ARM64, and tests in virtual machines with Linux 5.10 and 6.1.
+arm64:
+	tools/arm64/run
+
+# The runtime's tests with jemalloc, tcmalloc and mimalloc preloaded, or on newer versions of glibc.
+allocators glibc:
+	tools/runtime-tests $@
+
+# An hour of mixed load under jemalloc (Debian's libjemalloc2). Fails if memory or descriptors grow.
+soak:
+	cargo build -p squall-hook --example soak
+	LD_PRELOAD=libjemalloc.so.2 target/debug/examples/soak
 
 # Whole clusters with faults, each in a deterministic world: the same seeds every time, then seeds that nobody has run. `make sim SIM="--time 3600s"`.
 SIM = --time 120s
