@@ -4,6 +4,7 @@
 //! threads. A lane starts threads on demand up to a limit, and queues further calls. If none of its
 //! calls returns for a while, the watchdog doubles its threads: the calls may wait for a queued one.
 
+use crate::arch;
 use crate::context::with_current;
 use crate::fiber::{WaitKind, Wake, Waker};
 use crate::heap::Queue;
@@ -169,6 +170,8 @@ impl Lane {
     fn serve(self) {
         let signal_mask = self.pool().signal_mask;
         sys::set_signal_mask(Some(signal_mask));
+        // The thread has inherited the mode of one fiber, and serves all.
+        arch::set_float_control(arch::FLOAT_CONTROL_DEFAULT);
         while let Some(job) = self.next_job() {
             // SAFETY: `run` has made the job, and its fiber waits for the waker.
             unsafe { (job.run)(job.data) };
