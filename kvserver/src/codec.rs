@@ -27,6 +27,7 @@ pub(crate) fn put_bytes(out: &mut impl BufMut, bytes: &[u8]) {
 }
 
 /// Decodes a varint from a source of bytes; `None` when it is not a minimal `u64`.
+#[inline]
 fn decode_varint<E>(mut next: impl FnMut() -> Result<u8, E>) -> Result<Option<u64>, E> {
     let mut value = 0_u64;
     for index in 0..VARINT_BYTES_MAX {
@@ -47,7 +48,12 @@ fn decode_varint<E>(mut next: impl FnMut() -> Result<u8, E>) -> Result<Option<u6
 }
 
 /// Takes a varint off the front; `None` when the input is too short or not a minimal encoding.
+#[inline]
 pub(crate) fn take_varint(input: &mut impl Buf) -> Option<u64> {
+    if let [short @ ..0x80, ..] = *input.chunk() {
+        input.advance(1);
+        return Some(short.into());
+    }
     decode_varint(|| if input.has_remaining() { Ok(input.get_u8()) } else { Err(()) }).ok().flatten()
 }
 
@@ -60,10 +66,6 @@ pub(crate) fn take_bytes(input: &mut Bytes) -> Option<Bytes> {
 /// The same from a slice.
 #[inline]
 pub(crate) fn take_slice<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
-    if let [length @ ..0x80, rest @ ..] = *input {
-        *input = rest;
-        return input.split_off(..usize::from(*length));
-    }
     let length = usize::try_from(take_varint(input)?).ok()?;
     input.split_off(..length)
 }

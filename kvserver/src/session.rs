@@ -130,6 +130,8 @@ pub struct Sessions {
     /// Invariants: the latest turn of each client of `by_client` is here; the first is not stale.
     turns: VecDeque<(u64, u128)>,
     next_turn: u64,
+    /// No session was idle at this time. Saves time only, so snapshots lack it.
+    checked_ms: u64,
     retains_recent: bool,
     /// No session before this turn has long replies. Saves time only, so snapshots lack it.
     shortened_to: u64,
@@ -145,6 +147,7 @@ impl Sessions {
             by_client: BTreeMap::new(),
             turns: VecDeque::new(),
             next_turn: 0,
+            checked_ms: 0,
             retains_recent: false,
             shortened_to: 0,
             reply_bytes: 0,
@@ -283,12 +286,13 @@ impl Sessions {
         let turn = self.next_turn;
         self.next_turn += 1;
         let session = Session { seq, last_active_ms: now_ms, turn, replies, reply_bytes };
-        if let Some(previous) = self.by_client.insert(client_id, session) {
-            self.reply_bytes -= previous.reply_bytes;
-        }
         self.reply_bytes += reply_bytes;
         self.turns.push_back((turn, client_id));
-        self.pass_over_stale();
+        let Some(previous) = self.by_client.insert(client_id, session) else { return };
+        self.reply_bytes -= previous.reply_bytes;
+        if self.turns[0].0 == previous.turn || self.turns.len() > 2 * self.len() + STALE_TURNS_MAX {
+            self.pass_over_stale();
+        }
     }
 
     fn pass_over_stale(&mut self) {
@@ -304,6 +308,9 @@ impl Sessions {
     }
 
     fn forget_idle(&mut self, now_ms: u64) {
+        if std::mem::replace(&mut self.checked_ms, now_ms) == now_ms {
+            return;
+        }
         while let Some((_, client_id)) = self.turns.front()
             && now_ms.saturating_sub(self.by_client[client_id].last_active_ms) > self.limits.idle_ms_max
         {

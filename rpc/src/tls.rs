@@ -151,7 +151,8 @@ fn unusable(path: &Path, problem: &dyn std::fmt::Display) -> TlsError {
 #[derive(Debug)]
 pub struct Stream {
     socket: TcpStream,
-    session: OnceLock<Session>,
+    /// Boxed: it takes more than a kilobyte, which a plain connection should not pay.
+    session: OnceLock<Box<Session>>,
 }
 
 /// Invariant: who holds `connection` does not wait for the peer. `output` is locked before it.
@@ -232,7 +233,9 @@ impl Stream {
             input: Mutex::new(input),
             output: Mutex::default(),
         };
-        self.session.set(session).map_err(|_| io::Error::other("the connection is encrypted already"))
+        self.session
+            .set(Box::new(session))
+            .map_err(|_| io::Error::other("the connection is encrypted already"))
     }
 
     /// Whether bytes that [`Write::write`] has taken wait for the socket to take them: [`Write::flush`] tries again.

@@ -186,6 +186,18 @@ impl Write<'_> {
     pub(super) fn run(&self, store: &mut Store, context: &Context) -> Reply {
         let now_ms = context.now_ms;
         match *self {
+            // The most common write needs nothing of the old record.
+            Write::Set {
+                key,
+                value,
+                condition: SetCondition::Always,
+                version: None,
+                expiry: SetExpiry::Clear,
+                reply: SetReply::Status,
+            } => {
+                store.set(key, value, None);
+                Reply::OK
+            }
             Write::Set { key, value, condition, version, expiry, reply } => {
                 let current = store.get(key, now_ms);
                 let holds = match condition {

@@ -287,6 +287,7 @@ impl Executor {
     }
 
     /// Answers a read from this node's state, though another node leads.
+    #[inline(never)] // Its frame would deepen the stack of every connection.
     fn read_here(&self, leader: NodeId, request: &Request) -> Result<Executed, ExecuteFailure> {
         let witness = self.group.witness();
         let Some(Moment { index, now_ms }) = self.follower_reads.next_moment()? else {
@@ -358,6 +359,7 @@ impl Executor {
         }
     }
 
+    #[inline(never)] // As `read_here`.
     fn forward(&self, leader: NodeId, request: &Request) -> Result<Executed, ExecuteFailure> {
         let Some(client) = self.peers.get(leader) else {
             return Err(ExecuteFailure::NotLeader { leader: None });

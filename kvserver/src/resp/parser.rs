@@ -23,6 +23,8 @@ const UNAUTHENTICATED_BULK_BYTES_MAX: i64 = 16 * 1024;
 /// A read asks for this much at first, and doubles up to the second figure while the input keeps up.
 const READ_BYTES_MIN: usize = 4 * 1024;
 const READ_BYTES_MAX: usize = 256 * 1024;
+/// Until a read fills this much, a client has no larger buffer: most idle clients never need one.
+const FIRST_READ_BYTES: usize = 256;
 /// An idle connection keeps a buffer of at most this size.
 const IDLE_BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// Room for the places of so many arguments is kept for the next request.
@@ -167,7 +169,7 @@ impl RequestParser {
             limits,
             authenticated: true,
             read_bytes: READ_BYTES_MIN,
-            small_reads: vec![0; READ_BYTES_MIN].into(),
+            small_reads: vec![0; FIRST_READ_BYTES].into(),
         }
     }
 
@@ -199,6 +201,9 @@ impl RequestParser {
             result
         };
         let received = *result.as_ref().unwrap_or(&0);
+        if received == FIRST_READ_BYTES && self.small_reads.len() == FIRST_READ_BYTES {
+            self.small_reads = vec![0; READ_BYTES_MIN].into();
+        }
         self.read_bytes = match received {
             _ if received == self.read_bytes => (2 * self.read_bytes).min(READ_BYTES_MAX),
             _ if received < self.read_bytes / 4 => (self.read_bytes / 2).max(READ_BYTES_MIN),

@@ -169,6 +169,7 @@ fn accept(stream: TcpStream, peer: SocketAddr, front_end: &Arc<FrontEnd>, shared
 }
 
 /// Encrypts the connection, if the cluster's are.
+#[inline(never)] // Its frame would deepen the stack of every connection.
 fn encrypt(stream: &Stream, front_end: &FrontEnd) -> io::Result<()> {
     let Some(tls) = &front_end.options().tls else { return Ok(()) };
     stream.accept(tls, Admission::Anybody, Instant::now() + HANDSHAKE_MAX)?;

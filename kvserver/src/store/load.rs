@@ -38,8 +38,8 @@ struct Rules {
 /// What one thread has made.
 #[derive(Default)]
 struct Made {
-    /// The records of each piece, by its number.
-    records: Vec<(usize, Vec<Record>)>,
+    /// In one block, which returns to the system. Small ones would leave holes between the records.
+    records: Vec<Record>,
     /// All keys, sorted, each behind its first bytes: most are told apart without a look at the key itself, which is not in the cache.
     keys: Vec<(u128, Record)>,
 }
@@ -157,7 +157,7 @@ fn copy_record(input: &mut impl BufRead, out: &mut Vec<u8>) -> Result<(), Snapsh
 impl Made {
     fn take(&mut self, piece: Piece, rules: Rules) -> Result<(), SnapshotError> {
         let mut rest = &piece.bytes[..];
-        let (mut records, mut scratch) = (Vec::new(), Vec::new());
+        let mut scratch = Vec::new();
         while rest.has_remaining() {
             let record = take_record(&mut rest, rules, &mut scratch)
                 .ok_or(SnapshotError::Damaged("a record cannot be understood"))?;
@@ -165,9 +165,8 @@ impl Made {
                 return Err(SnapshotError::Damaged("a version that the store has not reached"));
             }
             self.keys.push((first_bytes(record.key()), record.clone()));
-            records.push(record);
+            self.records.push(record);
         }
-        self.records.push((piece.number, records));
         Ok(())
     }
 
@@ -192,18 +191,15 @@ fn take_record(bytes: &mut &[u8], rules: Rules, scratch: &mut Vec<u8>) -> Option
 }
 
 fn assemble(store: &mut Store, made: Vec<Made>) -> Result<(), SnapshotError> {
-    let mut pieces = Vec::new();
+    let mut records = Vec::new();
     let mut keys = Vec::new();
     for made in made {
-        pieces.extend(made.records);
+        records.extend(made.records);
         keys.extend(made.keys);
     }
-    pieces.sort_unstable_by_key(|(number, _)| *number);
-    let mut records: Vec<Record> = Vec::with_capacity(keys.len());
-    pieces.into_iter().for_each(|(_, piece)| records.extend(piece));
     let order = |a: &Record, b: &Record| a.position().cmp(&b.position()).then_with(|| a.key().cmp(b.key()));
-    // Those of a cluster with another hash key are in another order.
-    records.sort_unstable_by(order);
+    // Merges the threads' runs; only those of a cluster with another hash key need more.
+    records.sort_by(order);
     if records.windows(2).any(|pair| order(&pair[0], &pair[1]).is_eq()) {
         return Err(SnapshotError::Damaged("a key occurs twice"));
     }
