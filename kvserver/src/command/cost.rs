@@ -57,7 +57,10 @@ fn read_cost(store: &Store, now_ms: u64, read: Result<Read<'_>, Reply>) -> usize
     match read {
         Ok(Read::Keys(_)) => LONG_COST,
         Ok(Read::Scan { pattern: Some(pattern), .. }) if pattern.len() > SHORT_PATTERN_BYTES_MAX => LONG_COST,
-        Ok(Read::Scan { count, pattern, .. }) => count.saturating_mul(1 + pattern.map_or(0, <[u8]>::len)),
+        Ok(Read::Scan { count, pattern, .. }) => {
+            let record_cost = 1 + store.bytes() as usize / store.stored_len().max(1) / BYTES_PER_UNIT;
+            count.saturating_mul(1 + pattern.map_or(0, <[u8]>::len) * record_cost)
+        }
         Ok(Read::Range(range)) => range.limit.saturating_add(skipped),
         _ => skipped,
     }

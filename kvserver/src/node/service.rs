@@ -103,6 +103,8 @@ impl Service {
             if bytes <= self.answer_bytes_max {
                 return Ok(answer);
             }
+        } else {
+            offload_if(true, || drop(result));
         }
         // A failure would pass for one that is worth another attempt, with the same end.
         let text = format!(

@@ -346,7 +346,11 @@ impl<'a, W: Write> Connection<'a, W> {
                     Reply::Nil if command == Exec && self.protocol == Protocol::Resp2 => {
                         self.out.write_all(b"*-1\r\n")
                     }
-                    reply => self.reply(&reply),
+                    reply => {
+                        let written = self.reply(&reply);
+                        reply.free();
+                        written
+                    }
                 }
             }
             kind => {
@@ -384,7 +388,9 @@ impl<'a, W: Write> Connection<'a, W> {
         self.batch_bytes = 0;
         let replies = self.execute(batch, read_only);
         debug_assert_eq!(replies.len(), commands);
-        replies.iter().try_for_each(|reply| reply.write_to(self.protocol, &mut self.out))
+        let written = replies.iter().try_for_each(|reply| reply.write_to(self.protocol, &mut self.out));
+        replies.into_iter().for_each(Reply::free);
+        written
     }
 
     /// As many replies as commands.
@@ -474,6 +480,8 @@ impl<'a, W: Write> Connection<'a, W> {
                 // What was answered before must not wait for the next change.
                 self.out.flush().map_err(|error| Reply::Error(format!("ERR {error}").into()))?;
                 let page = self.front.backend.changes(query.seen, &query.filter, query.count_max, query.wait);
+                // It may have searched all kept changes, and more such requests may follow.
+                std::thread::yield_now();
                 // What was sent behind it has not been slow.
                 self.session.received = Instant::now();
                 Ok(page.map_or_else(changes::compacted, changes::reply))

@@ -69,6 +69,13 @@ impl Reply {
         matches!(self, Reply::Error(_))
     }
 
+    /// Frees the reply. Millions of items take long enough to delay consensus.
+    pub(crate) fn free(self) {
+        let is_large =
+            matches!(self, Reply::Array(_)) && crate::command::is_large_message(self.encoded_bytes_min() / 8);
+        squall_raft::offload_if(is_large, || drop(self));
+    }
+
     /// Returns a lower bound of the bytes of its encoding.
     pub(crate) fn encoded_bytes_min(&self) -> usize {
         3 + match self {

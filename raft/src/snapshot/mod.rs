@@ -150,6 +150,10 @@ impl SnapshotStore {
                 disk.remove(&path).map_err(DiskFault::of("remove", &path))?;
             }
         }
+        // A process that was killed may have left a name unsynced, on which the log is about to rely.
+        if !list(dir)?.is_empty() {
+            disk.sync_dir(dir).map_err(DiskFault::of("sync the directory", dir))?;
+        }
         let block_bytes = options.block_bytes.clamp(1, BLOCK_BYTES_MAX);
         Ok(SnapshotStore {
             directory: Arc::new(Directory { path: dir.to_path_buf(), disk, _lock: lock }),

@@ -178,6 +178,8 @@ pub(crate) struct Member {
     has_lost_power: AtomicBool,
     /// What it reads may be something else.
     misled: AtomicBool,
+    /// It was ever misled: files from a repair may remain.
+    was_misled: AtomicBool,
     /// It has refused its rotten data, or was refused without data; until somebody repairs it, it stays away.
     pub(crate) retired: AtomicBool,
 }
@@ -196,6 +198,7 @@ impl Member {
             rotten: no(),
             has_lost_power: no(),
             misled: no(),
+            was_misled: no(),
             retired: no(),
         }
     }
@@ -393,6 +396,7 @@ fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
             let started = Node::start_with(config, own.id, Path::new("/data"), options);
             let ended = started.and_then(|node| {
                 own.has_lost_power.store(false, Ordering::Relaxed);
+                inner.check_no_repair(&own);
                 node.wait()
             });
             if let Err(error) = ended {
@@ -444,6 +448,14 @@ impl Cluster {
             self.world.note(format!("node {} is retired", member.id));
         } else if !member.misled.load(Ordering::Relaxed) {
             self.complain(format!("node {} refuses data that nobody has harmed: {error}", member.id));
+        }
+    }
+
+    /// A crash alone never leaves a log that needs repair. A repair that loses nothing would hide it.
+    fn check_no_repair(&self, member: &Member) {
+        let is_excused = member.is_harmed() || member.was_misled.load(Ordering::Relaxed);
+        if !is_excused && member.host.files("/data").iter().any(|file| file.ends_with(".damaged")) {
+            self.complain(format!("node {} has repaired a log that no fault has damaged", member.id));
         }
     }
 
@@ -730,6 +742,7 @@ fn make(cluster: &Arc<Cluster>, fault: Fault) {
                 let faults = DiskFaults { misdirected_read: 0.05, ..DiskFaults::default() };
                 cluster.world.count_fault("misdirected reads");
                 member.misled.store(true, Ordering::Relaxed);
+                member.was_misled.store(true, Ordering::Relaxed);
                 cluster.restart_with(member, faults, time);
             }
         }
