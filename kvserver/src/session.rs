@@ -300,7 +300,9 @@ impl Sessions {
         let is_stale = |(turn, client_id): &mut (u64, u128)| {
             by_client.get(client_id).is_none_or(|session| session.turn != *turn)
         };
-        while turns.pop_front_if(is_stale).is_some() {}
+        while turns.front_mut().is_some_and(is_stale) {
+            turns.pop_front();
+        }
         // Behind a session that rests they would pile up.
         if turns.len() > 2 * by_client.len() + STALE_TURNS_MAX {
             turns.retain_mut(|turn| !is_stale(turn));

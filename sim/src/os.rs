@@ -225,7 +225,7 @@ impl ProcessOs {
                 let mut room = buffer.as_mut_slice();
                 for part in &mut rest {
                     let count = room.len().min(part.len());
-                    room[..count].write_copy_of_slice(&part[..count]);
+                    fill(&mut room[..count], &part[..count]);
                     *part = &part[count..];
                     room = &mut room[count..];
                     taken += count;
@@ -330,7 +330,7 @@ impl ProcessOs {
         });
         let value = self.record(&mut state, Call::Read, fd as u64, result, |value| *value)?;
         let buffer = buffers.first_mut().filter(|buffer| buffer.len() >= 8).ok_or(Errno::INVAL)?;
-        buffer.as_mut_slice()[..8].write_copy_of_slice(&value.to_ne_bytes());
+        fill(&mut buffer.as_mut_slice()[..8], &value.to_ne_bytes());
         Ok(8)
     }
 
@@ -382,7 +382,7 @@ impl ProcessOs {
         for buffer in buffers {
             let room = buffer.as_mut_slice();
             let count = room.len().min(rest.len());
-            room[..count].write_copy_of_slice(&rest[..count]);
+            fill(&mut room[..count], &rest[..count]);
             rest = &rest[count..];
         }
         if let Some(mut from) = from {
@@ -442,10 +442,7 @@ impl ProcessOs {
         let bytes = state.read_file(self.host, inode, at.unwrap_or(offset) as usize, length, direct)?;
         let mut taken = 0;
         for buffer in buffers {
-            for (place, byte) in buffer.as_mut_slice().iter_mut().zip(&bytes[taken..]) {
-                place.write(*byte);
-                taken += 1;
-            }
+            taken += fill(buffer.as_mut_slice(), &bytes[taken..]);
         }
         if at.is_none()
             && let Kind::File { offset, .. } = &mut state.object(self.id, fd)?.kind
@@ -506,6 +503,12 @@ impl ProcessOs {
     }
 }
 
+/// Copies bytes into a caller's buffer, as many as both have. Returns how many.
+fn fill(room: &mut [core::mem::MaybeUninit<u8>], bytes: &[u8]) -> usize {
+    room.iter_mut().zip(bytes).for_each(|(place, byte)| _ = place.write(*byte));
+    room.len().min(bytes.len())
+}
+
 fn content_of(buffers: &[Buffer]) -> u64 {
     buffers.iter().fold(0, |sum, buffer| sum ^ digest(buffer.as_slice()))
 }
@@ -524,7 +527,7 @@ fn decode_timeval(bytes: &[u8]) -> Result<Option<Duration>> {
 fn store(mut buffer: BufferMut, bytes: &[u8]) -> usize {
     let room = buffer.as_mut_slice();
     let count = room.len().min(bytes.len());
-    room[..count].write_copy_of_slice(&bytes[..count]);
+    fill(&mut room[..count], &bytes[..count]);
     count
 }
 

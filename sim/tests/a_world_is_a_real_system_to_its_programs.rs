@@ -1,5 +1,6 @@
 //! Ordinary code over std in a simulated world: sockets, files, clocks, randomness, and what faults look like from inside.
 
+use nix::fcntl::{Flock, FlockArg};
 use squall_sim::{Counted, DiskFaults, Exit, Simulation, World};
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};
@@ -327,8 +328,10 @@ fn files_behave_and_survive_a_kill_but_a_power_loss_only_if_they_were_synced() {
                     fs::read_dir("/data").unwrap().map(|entry| entry.unwrap().file_name()).collect();
                 names.sort();
                 assert_eq!(names, ["a", "c", "deep"]);
-                file.try_lock().unwrap();
-                assert!(File::open("/data/a").unwrap().try_lock().is_err());
+                let _held = Flock::lock(file, FlockArg::LockExclusiveNonblock).unwrap();
+                assert!(
+                    Flock::lock(File::open("/data/a").unwrap(), FlockArg::LockExclusiveNonblock).is_err()
+                );
                 loop {
                     sleep_ms(1000);
                 }
@@ -339,7 +342,7 @@ fn files_behave_and_survive_a_kill_but_a_power_loss_only_if_they_were_synced() {
             assert_eq!(program.wait(), Exit::Killed);
             let look = host.start("reader", || {
                 // The lock has gone with its owner, the page cache has not.
-                File::open("/data/a").unwrap().try_lock().unwrap();
+                Flock::lock(File::open("/data/a").unwrap(), FlockArg::LockExclusiveNonblock).unwrap();
                 assert_eq!(fs::read("/data/c").unwrap(), b"not synced");
             });
             assert_eq!(look.wait(), Exit::Returned);

@@ -106,7 +106,7 @@ impl Record {
     }
 
     pub(crate) fn value_slice(&self) -> &[u8] {
-        self.shared().map_or_else(|| self.number(2).1, |value| value)
+        if let Some(value) = self.shared() { value } else { self.number(2).1 }
     }
 
     /// Returns the value for a reply: a copy of a short one, a share of a long one.

@@ -157,27 +157,29 @@ fn follower_waits_and_catches_up(reads: &str) {
     assert!(!cluster.log("node-2").contains("the raft group stops"));
 }
 
-/// Overfills the disk of node 3, restarts it without a free byte, and deletes everything.
-fn follower_recovers_when_the_data_shrink(settings: &[&str]) {
+/// Overfills the disk of node 3, perhaps restarts it without a free byte, and deletes everything.
+fn follower_recovers_when_the_data_shrink(settings: &[&str], values: usize, restarts: bool) {
     let mut cluster = Cluster::prepare(settings);
     let Some(_disks) = SmallDisks::mount(&[cluster.node_dir(3)]) else { return };
     cluster.start_all();
     cluster.make_leader(1);
     let mut redis = cluster.redis(1);
-    for key in 0..700 {
+    for key in 0..values {
         assert_eq!(redis.call(&["SET", &key.to_string(), &value(key)]), Reply::ok());
     }
     let is_full =
         |cluster: &Cluster, is_full: bool| (cluster.status(3)?["disk_full"] == is_full).then_some(());
     eventually("the disk is full", || is_full(&cluster, true));
-    cluster.kill_node(3);
-    let foreign = cluster.node_dir(3).join("foreign");
-    fill(&foreign);
-    cluster.start_node(3);
-    eventually("the node starts", || cluster.status(3));
-    // What the node had just given up for a snapshot is not the test's to keep.
-    if fs::metadata(&foreign).unwrap().len() > 4 << 20 {
-        fs::remove_file(foreign).unwrap();
+    if restarts {
+        cluster.kill_node(3);
+        let foreign = cluster.node_dir(3).join("foreign");
+        fill(&foreign);
+        cluster.start_node(3);
+        eventually("the node starts", || cluster.status(3));
+        // What the node had just given up for a snapshot is not the test's to keep.
+        if fs::metadata(&foreign).unwrap().len() > 4 << 20 {
+            fs::remove_file(foreign).unwrap();
+        }
     }
     assert_eq!(redis.call(&["FLUSHALL"]), Reply::ok());
     cluster.wait_until_replicas_agree();
@@ -186,10 +188,20 @@ fn follower_recovers_when_the_data_shrink(settings: &[&str]) {
 
 #[test]
 fn follower_full_of_snapshots_recovers_when_the_data_shrink() {
-    follower_recovers_when_the_data_shrink(SETTINGS);
+    follower_recovers_when_the_data_shrink(SETTINGS, 700, true);
 }
 
 #[test]
 fn follower_full_of_log_recovers_when_the_data_shrink() {
-    follower_recovers_when_the_data_shrink(&["no_leader_wait_ms=30000"]);
+    follower_recovers_when_the_data_shrink(&["no_leader_wait_ms=30000"], 700, true);
+}
+
+#[test]
+fn follower_with_the_rest_of_the_log_in_memory_recovers_when_the_data_shrink() {
+    follower_recovers_when_the_data_shrink(&["no_leader_wait_ms=30000"], 520, false);
+}
+
+#[test]
+fn follower_on_its_reserve_recovers_when_the_data_shrink() {
+    follower_recovers_when_the_data_shrink(&["no_leader_wait_ms=30000"], 370, false);
 }

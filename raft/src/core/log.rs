@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::deque::TakeFront;
 use super::membership::Membership;
 use super::message::POSITION_MAX;
 use super::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
@@ -102,7 +103,7 @@ impl Log {
         let mut entries = VecDeque::from(entries);
         // The first entry of a log that reaches back behind the snapshot serves as the base: what precedes it is
         // gone, and with it the term that an append before it would have to name.
-        let base = match entries.pop_front_if(|first| first.index <= snapshot.index) {
+        let base = match entries.take_front_if(|first| first.index <= snapshot.index) {
             Some(Entry { index, term, .. }) => SnapshotMeta { index, term },
             None => snapshot,
         };
@@ -346,7 +347,7 @@ impl Log {
     /// Writes up to `seq` are durable. Returns the hard state that now is, if any write ended.
     pub fn end_writes(&mut self, seq: u64) -> Option<HardState> {
         let mut durable = None;
-        while let Some(write) = self.writes.pop_front_if(|w| w.seq <= seq) {
+        while let Some(write) = self.writes.take_front_if(|w| w.seq <= seq) {
             self.persisted = self.persisted.max(write.covers);
             durable = Some(write.hard_state);
         }

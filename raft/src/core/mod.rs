@@ -57,6 +57,7 @@
 //! `types` plain data; `config` the settings; `invariants` what must hold after every call.
 
 mod config;
+pub(crate) mod deque;
 mod invariants;
 mod log;
 mod membership;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::config::{Config, ConfigError};
+use super::deque::TakeFront;
 use super::invariants::Checkpoint;
 use super::log::{Log, LogError};
 use super::membership::{MemberChange, Membership, MembershipError};
@@ -1446,11 +1447,11 @@ impl Raft {
             false if planted(Mistake::ReadWithoutQuorum) => self.round,
             false => self.peers.get(&voter).map_or(0, |p| p.round),
         });
-        while let Some(read) = self.reads.pop_front_if(|read| read.round <= confirmed) {
+        while let Some(read) = self.reads.take_front_if(|read| read.round <= confirmed) {
             self.read_states.push(ReadState { context: read.context, index: read.index });
         }
         let latest = self.rounds.back().map(|(_, sent)| *sent);
-        while let Some((_, sent)) = self.rounds.pop_front_if(|(round, _)| *round <= confirmed) {
+        while let Some((_, sent)) = self.rounds.take_front_if(|(round, _)| *round <= confirmed) {
             self.lease_start = if planted(Mistake::LeaseFromAnswer) { latest } else { Some(sent) };
         }
     }

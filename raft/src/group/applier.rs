@@ -11,6 +11,7 @@ use super::reply::ProposeError;
 use super::snapshots::SnapshotJob;
 use super::traits::{Observer, StateMachine};
 use crate::core::Membership;
+use crate::core::deque::TakeFront;
 use crate::core::types::{Entry, EntryKind, Index, NodeId, SnapshotMeta};
 use crate::error::RaftError;
 use crate::planted::{Mistake, planted};
@@ -80,7 +81,7 @@ impl<M: StateMachine> Applier<M> {
             }
             let applied = self.applied.index;
             let may_answer = |index: Index| index <= applied || planted(Mistake::ReadBeforeApplied);
-            while let Some((_, reads)) = self.reads.pop_front_if(|(index, _)| may_answer(*index)) {
+            while let Some((_, reads)) = self.reads.take_front_if(|(index, _)| may_answer(*index)) {
                 let mut reads = reads.into_iter();
                 while !reads.as_slice().is_empty() {
                     let next = reads.as_slice().iter().take(EXPECTED_MAX);
@@ -136,11 +137,11 @@ impl<M: StateMachine> Applier<M> {
             };
             self.applied = SnapshotMeta { index, term };
             self.show_state();
-            while let Some(proposal) = proposals.pop_front_if(|p| p.index < index) {
+            while let Some(proposal) = proposals.take_front_if(|p| p.index < index) {
                 proposal.reply.answer(Err(ProposeError::Indefinite));
             }
             if let (Some(proposal), Some(output)) =
-                (proposals.pop_front_if(|p| p.index == index && p.term == term), output)
+                (proposals.take_front_if(|p| p.index == index && p.term == term), output)
             {
                 proposal.reply.answer(Ok(output));
             }

@@ -510,6 +510,12 @@ impl<M: StateMachine> Owner<M> {
             let keep_from =
                 self.keep_from_on_full_disks(snapshot.index).map_or(keep_from, |from| from.max(keep_from));
             self.core.compacted(snapshot, keep_from);
+            for peer in self.core.status().peers {
+                // It may hold all entries in memory, and would never be offered the snapshot.
+                if peer.matched + 1 < keep_from && self.transport.is_disk_full(peer.id) {
+                    self.core.report_unreachable(peer.id);
+                }
+            }
             // One from the leader may have overtaken it.
             if self.core.snapshot() == snapshot && snapshot.index >= self.log_snapshot {
                 let keep_from = if self.damaged_to.is_some() { snapshot.index + 1 } else { keep_from };

@@ -4,10 +4,13 @@
 //! of directories. Must not know any file format. Used by `wal` and `snapshot` only; tests put a faulty disk
 //! behind the seam, because a failed `fdatasync` or a full disk cannot be had on demand otherwise.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
 
 use crate::planted::{Mistake, planted};
 
@@ -144,7 +147,7 @@ impl DiskFault {
 
 /// Holds a directory for one owner until dropped, against other processes and against a second owner in this one.
 pub(crate) struct DirLock {
-    _file: File,
+    _file: Flock<File>,
 }
 
 impl DirLock {
@@ -157,10 +160,10 @@ impl DirLock {
             .truncate(false)
             .open(path)
             .map_err(DiskFault::of("open the lock file", path))?;
-        match file.try_lock() {
-            Ok(()) => Ok(Some(DirLock { _file: file })),
-            Err(TryLockError::WouldBlock) => Ok(None),
-            Err(TryLockError::Error(error)) => Err(DiskFault::of("lock", path)(error)),
+        match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+            Ok(file) => Ok(Some(DirLock { _file: file })),
+            Err((_, Errno::EWOULDBLOCK)) => Ok(None),
+            Err((_, errno)) => Err(DiskFault::of("lock", path)(errno.into())),
         }
     }
 }

@@ -130,6 +130,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::core::deque::TakeFront;
 use crate::core::types::{Entry, HardState, Index, SnapshotMeta};
 use crate::planted::{Mistake, planted};
 use codec::{ENTRY_BYTES_MAX, HEADER_BYTES, LogState, Payload, RECORD_HEADER_BYTES, RecordHeader, Tail};
@@ -770,7 +771,7 @@ impl Wal {
     /// Takes the oldest closed segments out of use for as long as `is_obsolete` says so.
     fn drop_closed(&mut self, is_obsolete: impl Fn(&ClosedSegment) -> bool) -> Result<(), WalError> {
         let mut dropped = false;
-        while let Some(segment) = self.closed.pop_front_if(|segment| is_obsolete(segment)) {
+        while let Some(segment) = self.closed.take_front_if(&is_obsolete) {
             self.store.retire(&segment).map_err(|fault| self.fatal(fault))?;
             dropped = true;
         }

@@ -241,6 +241,7 @@ fn new_clerk(traffic: &Traffic, random: &mut Random) -> Option<Clerk> {
     Clerk::new(&traffic.config).ok().map(|clerk| clerk.with_timeout(timeout))
 }
 
+#[expect(clippy::large_enum_variant, reason = "each client has one")]
 enum Means {
     Clerk(Option<Clerk>),
     /// Each begins with a node of its own, so that there is one on each side of a cut, and goes on to the next if that is not there.

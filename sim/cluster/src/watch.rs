@@ -390,7 +390,7 @@ impl Observer for Watch {
         let mut seen = self.seen();
         seen.discarded.remove(&node);
         let member = seen.members.entry(node).or_default();
-        while let Some(done) = member.writes.pop_front_if(|write| write.seq <= seq) {
+        for done in member.writes.drain(..member.writes.partition_point(|write| write.seq <= seq)) {
             write(&mut member.disk, done.snapshot, &done.entries);
         }
     }

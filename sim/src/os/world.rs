@@ -39,7 +39,7 @@ impl World for ProcessOs {
         let mut state = self.kernel.lock();
         for chunk in buffer.chunks_mut(8) {
             let bytes = state.random_of(self.id).bits().to_ne_bytes();
-            chunk.write_copy_of_slice(&bytes[..chunk.len()]);
+            super::fill(chunk, &bytes[..chunk.len()]);
         }
         state.record_call(self.id, Call::Random, buffer.len() as u64, Ok(0));
     }
