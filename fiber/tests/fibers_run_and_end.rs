@@ -181,7 +181,11 @@ fn sleepers_wake_in_the_order_of_their_deadlines() {
             .map(|ms| {
                 let order = Arc::clone(&order);
                 squall_fiber::spawn(move || {
-                    squall_fiber::sleep(Duration::from_millis(ms));
+                    // From one start, because a slow machine may pause between two fibers.
+                    let deadline = Some(started + Duration::from_millis(ms));
+                    squall_fiber::with_current(|current| {
+                        current.unwrap().begin_wait(squall_fiber::WaitKind::Sleep, 0).block(deadline)
+                    });
                     assert!(started.elapsed() >= Duration::from_millis(ms));
                     order.lock().unwrap().push(ms);
                 })
