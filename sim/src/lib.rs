@@ -29,3 +29,6 @@ pub use simulation::{Host, Outcome, Process, Simulation, World, log_to_timeline}
 pub use trace::Line;
 
 pub use squall_hook_world::SharedHeap;
+
+/// Counted among a run's faults: a write that a loss of power could leave under the file's old name.
+pub const WRITE_AFTER_UNSYNCED_RENAME: &str = "write after an unsynced rename";

@@ -494,6 +494,9 @@ impl ProcessOs {
             end += buffer.len();
         }
         disk.pages(inode)?.written(&(start..end), direct);
+        if disk.has_unsynced_rename(inode) {
+            state.count_fault(crate::WRITE_AFTER_UNSYNCED_RENAME);
+        }
         if at.is_none()
             && let Kind::File { offset, .. } = &mut state.object(self.id, fd)?.kind
         {

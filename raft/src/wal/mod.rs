@@ -387,6 +387,10 @@ impl Wal {
         for segment in &obsolete {
             store.remove(&segment.path)?;
         }
+        if end.as_ref().is_some_and(|end| end.torn.is_some() || end.synced_to < end.tail.end) {
+            // A killed process may have renamed the file that is written next.
+            store.sync_dir()?;
+        }
         let (closed, active) = store.resume(&segments, state, end.as_ref())?;
         let has_caught_up =
             entries.last().map_or(state.snapshot, |last| SnapshotMeta { index: last.index, term: last.term });

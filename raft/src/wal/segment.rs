@@ -367,7 +367,9 @@ impl SegmentStore {
 
     /// Takes a segment out of use: a spare, or gone. Not durable before [`SegmentStore::sync_dir`].
     pub(super) fn retire(&mut self, segment: &ClosedSegment) -> Result<(), DiskFault> {
-        let has_usual_size = segment.file_bytes <= self.options.segment_bytes.next_multiple_of(BLOCK);
+        // The smallest file has a header and one block of records.
+        let has_usual_size =
+            segment.file_bytes <= self.options.segment_bytes.next_multiple_of(BLOCK).max(2 * BLOCK);
         if has_usual_size && self.spares.len() < self.options.spare_segments_max {
             let spare = segment.path.with_extension("spare");
             self.disk.rename(&segment.path, &spare).map_err(DiskFault::of("rename", &segment.path))?;

@@ -133,6 +133,10 @@ pub fn run(seed: u64, options: &Options) -> Report {
         faults: outcome.faults,
         timeline: outcome.timeline,
     };
+    // The power would have to fail within a few calls to show the harm.
+    if report.faults.contains_key(squall_sim::WRITE_AFTER_UNSYNCED_RENAME) {
+        report.failures.push("a node wrote to a renamed file before it synced the directory".into());
+    }
     match outcome.result {
         Ok(seen) => {
             report.failures.extend(seen.failures);

@@ -36,6 +36,8 @@ pub(crate) struct File {
     /// When it was last changed.
     modified: u64,
     pages: Pages,
+    /// The directory of its latest rename, and the number of that change there.
+    renamed: Option<(Inode, u64)>,
 }
 
 type Names = BTreeMap<Vec<u8>, Inode>;
@@ -268,6 +270,10 @@ impl Disk {
                 (false, false) => self.used_bytes -= self.length(replaced) as u64,
             }
         }
+        let change = self.sync_mark(to_parent);
+        if let Node::File(file) = &mut self.nodes[inode] {
+            file.renamed = Some((to_parent, change));
+        }
         let (gone, there) = ((from_name.to_vec(), None), (to_name.to_vec(), Some(inode)));
         if from_parent == to_parent {
             self.change_names(to_parent, vec![gone, there])
@@ -285,6 +291,14 @@ impl Disk {
 
     pub(crate) fn pages(&mut self, inode: Inode) -> Result<&mut Pages> {
         Ok(&mut self.file_mut(inode)?.pages)
+    }
+
+    /// Whether a loss of power could give the file its earlier name back.
+    pub(crate) fn has_unsynced_rename(&self, inode: Inode) -> bool {
+        let renamed = self.file(inode).ok().and_then(|file| file.renamed);
+        renamed.is_some_and(|(parent, change)| {
+            self.directory(parent).is_ok_and(|parent| parent.settled <= change)
+        })
     }
 
     /// Makes the next read of every page reach the disk.
