@@ -149,7 +149,9 @@ fn log_entries() {
 fn state_with_a_right_checksum() {
     let state = state();
     let next = Proposal { session: Some((8, 1)), ..Proposal::decode(&entry()).unwrap() };
-    fuzz(2000, &[&state[..state.len() - 4]], |input| {
+    let session_ahead = [&b"SQUALLKV\x02\0\0\0\0\0\0\x01"[..], &[7; 16], b"\x01\x7f\0"].concat();
+    let last_revision = b"SQUALLKV\x02\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01\0\0";
+    fuzz(2000, &[&state[..state.len() - 4], &session_ahead, last_revision], |input| {
         let summed = [input, &crc32c::crc32c(input).to_le_bytes()].concat();
         if let Ok(mut machine) = KvMachine::read_snapshot(OPTIONS, &mut &summed[..]) {
             let (_, mut written) = (machine.apply_decoded(&next), Vec::new());

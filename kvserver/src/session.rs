@@ -212,6 +212,11 @@ impl Sessions {
         }
     }
 
+    /// Whether a session was active after `now_ms`.
+    pub(crate) fn is_ahead_of(&self, now_ms: u64) -> bool {
+        self.by_client.values().any(|session| session.last_active_ms > now_ms)
+    }
+
     /// Keeps recent sessions beyond the bounds from here on.
     pub(crate) fn retain_recent(&mut self) {
         self.retains_recent = true;

@@ -99,6 +99,10 @@ impl KvMachine {
         if input.read(&mut word)? != 0 {
             return Err(SnapshotError::Damaged("bytes after the end"));
         }
+        // The next snapshot of such a state could not be read.
+        if sessions.is_ahead_of(log_time_ms) || i64::try_from(store.revision()).is_err() {
+            return Err(SnapshotError::Damaged("a session's time or the revision is out of range"));
+        }
         Ok(Self { options, store, sessions, log_time_ms, level, trace: None })
     }
 }
