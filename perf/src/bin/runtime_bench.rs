@@ -42,12 +42,20 @@ struct Arguments {
     /// The processor to measure on; the last one if not said.
     #[arg(long)]
     cpu: Option<usize>,
+    /// Another build of bench_squall, which takes turns with this one.
+    #[arg(long, value_name = "PROGRAM", value_parser = absolute_path)]
+    against: Option<&'static str>,
     /// Count instructions under valgrind too, where it can run the program.
     #[arg(long)]
     instructions: bool,
     /// Write what was measured, every round of it, to a dated file in this folder.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
+}
+
+/// Static, as the programs of the plan are.
+fn absolute_path(path: &str) -> std::io::Result<&'static str> {
+    Ok(fs::canonicalize(path)?.display().to_string().leak())
 }
 
 struct Session {
@@ -76,6 +84,14 @@ impl Session {
         wanted && !self.missing.contains(contender.program)
     }
 
+    /// The contender, and after one of Squall's the same in the other build.
+    fn with_other_build(&self, own: Contender) -> impl Iterator<Item = Contender> {
+        let other =
+            |program| Contender { label: format!("{} (other build)", own.label).leak(), program, ..own };
+        std::iter::once(own)
+            .chain(self.arguments.against.filter(|_| own.program == plan::PRIVATE.program).map(other))
+    }
+
     fn rounds(&self, most: u16) -> u16 {
         if self.arguments.quick { 1 } else { self.arguments.rounds.min(most) }
     }
@@ -91,6 +107,9 @@ impl Session {
             .entries
             .iter()
             .filter(|entry| self.takes_part(&entry.contender, is_baseline(&entry.label())))
+            .flat_map(|entry| {
+                self.with_other_build(entry.contender).map(|contender| Entry { contender, ..*entry })
+            })
             .collect();
         let mut results: Vec<Rounds<Measured>> =
             entries.iter().map(|entry| Rounds::new(entry.label())).collect();
@@ -206,6 +225,7 @@ impl Session {
                 contender.program != "bench_open_coroutine"
                     || connections <= plan::OPEN_COROUTINE_CONNECTIONS_MAX
             })
+            .flat_map(|contender| self.with_other_build(*contender))
             .collect();
         let mut results: Vec<Rounds<Echo>> =
             contenders.iter().map(|contender| Rounds::new(contender.label.into())).collect();
