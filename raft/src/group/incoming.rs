@@ -79,7 +79,7 @@ impl Incoming {
     }
 
     /// Starts a transfer, or resumes the one with the same header; another one is given up, unless its leader is
-    /// of a later term. Returns the offset wanted first.
+    /// of a later term or its snapshot is newer. Returns the offset wanted first.
     pub fn begin(&self, header: SnapshotHeader) -> Result<u64, IncomingError> {
         if header.to != self.id || header.from == self.id {
             return Err(IncomingError::Misdelivered { header, id: self.id });
@@ -87,7 +87,12 @@ impl Incoming {
         let mut state = self.lock();
         match &state.transfer {
             Some(transfer) if transfer.header == header => return Ok(transfer.receiver.next_offset()),
-            Some(transfer) if transfer.header.term > header.term => return Err(IncomingError::NotBegun),
+            // Two transfers of one leader would otherwise restart each other for ever.
+            Some(Transfer { header: current, .. })
+                if (current.term, current.snapshot.index) > (header.term, header.snapshot.index) =>
+            {
+                return Err(IncomingError::NotBegun);
+            }
             _ => {}
         }
         state.transfer = None;
