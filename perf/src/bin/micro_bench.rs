@@ -58,7 +58,7 @@ const PARTS: [Part; 9] = [
     ("channel", "a round trip over two channels", Test::PingPong, 500_000, 20_000),
     ("futex", "a turn handed over by std's Mutex and Condvar", Test::HandOver, 500_000, 20_000),
     ("timer", "a sleep that is over at once", Test::Timer, 200_000, 10_000),
-    ("hook", "64 B written to a socket and read", Test::HookedCall, 200_000, 20_000),
+    ("hook", "64 B written to a socket and read, one yield", Test::HookedCall, 200_000, 20_000),
     ("rpc", "a remote call in one process", Test::RpcCall, 20_000, 2_000),
     ("wal", "an entry in the log, synced with 63 others", Test::WalAppend, 100_000, 10_000),
     ("raft", "a command committed by three members", Test::RaftCommit, 50_000, 5_000),

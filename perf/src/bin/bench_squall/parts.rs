@@ -36,6 +36,8 @@ pub fn hooked_calls(count: u64) -> Measured {
         for _ in 0..count {
             ours.write_all(&message).expect("the other side is open");
             theirs.read_exact(&mut buffer).expect("it was sent");
+            // Else the turn would end by the clock, and the count of instructions would vary.
+            squall::yield_now();
         }
     })
 }
