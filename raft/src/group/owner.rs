@@ -111,6 +111,8 @@ pub(super) struct Owner<M: StateMachine> {
     log_snapshot: Index,
     /// The log is damaged up to this entry: compactions keep nothing until they have passed it.
     damaged_to: Option<Index>,
+    /// The index of a snapshot from the leader that did not fit on the disk.
+    refused_snapshot: Option<Index>,
     /// A snapshot that arrived in this batch of events.
     received: Option<SnapshotMeta>,
     messages_refused: u64,
@@ -146,6 +148,7 @@ impl<M: StateMachine> Owner<M> {
             transfers: Vec::new(),
             log_snapshot,
             damaged_to: None,
+            refused_snapshot: None,
             received: None,
             messages_refused: 0,
         }
@@ -213,6 +216,9 @@ impl<M: StateMachine> Owner<M> {
             }
             sparing_since = sparing_since.or(Some(now)).filter(|_| self.core.is_sparing());
             self.report_received()?;
+            if self.refused_snapshot.take_if(|index| *index <= self.core.committed()).is_some() {
+                self.shared.disk_space.set_snapshots(false);
+            }
             if self.lacks_snapshot() && self.shared.receives_snapshot.swap(false, Ordering::Relaxed) {
                 self.schedule.retry_at(now + DISCARD_GRACE);
             }
@@ -572,6 +578,11 @@ impl<M: StateMachine> Owner<M> {
 
     /// Offers this member's data in exchange for the leader's snapshot; the log writer decides.
     fn make_space(&mut self, offered: Index, bytes: u64) -> Result<(), RaftError> {
+        if offered > self.core.committed() {
+            // The leader takes a smaller snapshot only for a member that reports a full disk.
+            self.refused_snapshot = Some(offered);
+            self.shared.disk_space.set_snapshots(true);
+        }
         let index = self.shared.applied.load(Ordering::Acquire);
         let Some(term) = self.core.entry_term(index) else { return Ok(()) };
         if index == 0 || self.schedule.is_running() || self.lacks_snapshot() {
