@@ -58,7 +58,7 @@ fn outside_address() -> Option<IpAddr> {
 #[test]
 fn without_a_password_another_machine_is_refused_with_a_message() {
     let Some(ip) = outside_address() else {
-        println!("SKIPPED: this machine has only a loopback address");
+        squall_test_support::skip!("this machine has only a loopback address");
         return;
     };
     let mut cluster = Cluster::start(&["listen=0.0.0.0"]);

@@ -142,7 +142,7 @@ fn kvctl_does_what_it_says_and_its_exit_codes_tell_how_it_went() {
 #[test]
 fn redis_cli_works_with_any_node() {
     if Command::new("redis-cli").arg("--version").output().is_err() {
-        println!("SKIPPED: redis-cli is not installed");
+        squall_test_support::skip!("redis-cli is not installed");
         return;
     }
     let cluster = Cluster::start(&[]);

@@ -36,7 +36,7 @@ fn done(output: &Output) -> String {
 #[test]
 fn all_connections_are_encrypted_and_strangers_are_no_members() {
     if Command::new("openssl").arg("version").output().is_err() {
-        println!("SKIPPED: openssl is not installed");
+        squall_test_support::skip!("openssl is not installed");
         return;
     }
     let mut cluster = Cluster::prepare(&[]);

@@ -33,7 +33,7 @@ fn start_failing(cluster: &mut Cluster, id: u64, file: &Path, calls: &str, first
 #[test]
 fn history_is_linearizable_while_writes_and_reads_of_a_disk_fail() {
     if !Command::new("strace").args(["-D", "true"]).output().is_ok_and(|output| output.status.success()) {
-        return println!("SKIPPED: strace is missing, or may not trace");
+        return squall_test_support::skip!("strace is missing, or may not trace");
     }
     for reads in ["reads=quorum", "reads=lease"] {
         let mut cluster = Cluster::start(&[reads]);

@@ -28,7 +28,7 @@ impl SmallDisks {
             match mount {
                 Ok(output) if output.status.success() => disks.0.push(dir.clone()),
                 other => {
-                    println!("SKIPPED: a small file system cannot be mounted: {other:?}");
+                    squall_test_support::skip!("a small file system cannot be mounted: {other:?}");
                     return None;
                 }
             }

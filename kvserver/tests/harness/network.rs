@@ -25,14 +25,14 @@ impl Network {
     /// not possible.
     pub fn enter(nodes: u64) -> Option<Network> {
         if Command::new("ip").arg("-V").output().is_err() {
-            println!("SKIPPED: ip is not installed (Debian package iproute2)");
+            squall_test_support::skip!("ip is not installed (Debian package iproute2)");
             return None;
         }
         let home = namespace();
         match unshare(CloneFlags::CLONE_NEWNET) {
             Ok(()) => {}
             Err(Errno::EPERM) => {
-                println!("SKIPPED: this user may not make network namespaces");
+                squall_test_support::skip!("this user may not make network namespaces");
                 return None;
             }
             Err(error) => panic!("cannot make a network namespace: {error}"),
