@@ -176,6 +176,8 @@ impl Programs {
                 .arg(&path)
                 .args(arguments(test, variant, count, 1))
                 .env("LD_LIBRARY_PATH", path.with_file_name("deps"))
+                // callgrind aborts when the watchdog sends its signal to a worker.
+                .env("SQUALL_WATCHDOG_MS", "0")
                 .output()
                 .context("starting valgrind")?;
             let text = String::from_utf8_lossy(&output.stderr);
