@@ -556,10 +556,9 @@ fn calls_on_the_blocking_pool_are_refused_and_close_is_not() {
             cancel_myself();
             assert_eq!(file.sync_data().unwrap_err().raw_os_error(), Some(libc::ECANCELED));
             shield(|| file.sync_data()).unwrap();
-            let fd = file.as_raw_fd();
-            drop(file);
-            // SAFETY: no memory is involved.
-            assert_eq!(unsafe { libc::fcntl(fd, libc::F_GETFD) }, -1);
+            // By its result: another test may get the same number immediately.
+            // SAFETY: this fiber owns the descriptor.
+            assert_eq!(unsafe { libc::close(std::os::fd::IntoRawFd::into_raw_fd(file)) }, 0);
         });
         fiber.join().unwrap();
     });
