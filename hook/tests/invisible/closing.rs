@@ -30,7 +30,7 @@ fn closing_wakes_the_fiber_that_waits_with_ebadf() {
 
 #[test]
 fn a_socket_that_lingers_holds_up_only_who_closes_it() {
-    differ(true, |notes| {
+    fn close_waits() -> bool {
         let (client, server) = tcp_pair();
         small_buffers(&client);
         small_buffers(&server);
@@ -40,8 +40,10 @@ fn a_socket_that_lingers_holds_up_only_who_closes_it() {
         let begin = Instant::now();
         // The peer never reads what is left.
         drop(client);
-        notes.push(format!("waited: {}", begin.elapsed() > patience / 2));
-    });
+        begin.elapsed() > patience / 2
+    }
+    // Only the last close lingers, and a child of another test may hold the socket for a moment.
+    differ(true, |notes| notes.push(format!("waited: {}", (0..3).any(|_| close_waits()))));
 }
 
 #[test]
@@ -134,7 +136,9 @@ fn a_descriptor_is_closed_once() {
     differ(false, |notes| {
         // Far above the numbers that other tests are given meanwhile.
         // SAFETY: no memory is involved.
-        let high = unsafe { libc::fcntl(duplicate(2).as_raw_fd(), libc::F_DUPFD_CLOEXEC, 800) };
+        let high = unsafe {
+            libc::fcntl(duplicate(2).as_raw_fd(), libc::F_DUPFD_CLOEXEC, crate::harness::own_number())
+        };
         raw(notes, "close", close(high));
         raw(notes, "again", close(high));
         raw(notes, "negative", close(-1));
@@ -260,7 +264,7 @@ fn a_number_closed_past_the_hooks_means_what_it_means_now() {
         send(theirs.as_raw_fd(), b"x");
         // SAFETY: the number is above what other tests are given, and the stream takes the descriptor over.
         unsafe {
-            let number = libc::fcntl(ours.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 700);
+            let number = libc::fcntl(ours.as_raw_fd(), libc::F_DUPFD_CLOEXEC, crate::harness::own_number());
             raw_size(notes, "a socket", read(number, &mut [0; 5]));
             let stream = libc::fdopen(number, c"r".as_ptr());
             // libc closes the descriptor inside itself.

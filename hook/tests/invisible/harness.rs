@@ -214,6 +214,13 @@ pub fn kind<T: std::fmt::Debug>(notes: &mut Notes, what: &str, result: std::io::
     notes.push(format!("{what}: {:?}", result.map_err(|error| (error.kind(), error.raw_os_error()))));
 }
 
+/// A high descriptor number for one run alone. The runs of a case are concurrent, and must not
+/// reuse a number that another one has just closed.
+pub fn own_number() -> RawFd {
+    static TAKEN: AtomicU32 = AtomicU32::new(0);
+    640 + (TAKEN.fetch_add(1, Ordering::Relaxed) % 200) as RawFd
+}
+
 /// Two ends of a TCP connection.
 pub fn tcp_pair() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -143,7 +143,8 @@ fn bad_arguments_are_refused_and_the_sets_left() {
         let null = std::ptr::null_mut();
         // Above the numbers of other tests, but not above the kernel's table, beyond which it does not look.
         // SAFETY: no memory is involved.
-        let bad = owned(unsafe { libc::fcntl(fd, libc::F_DUPFD_CLOEXEC, 640) }).as_raw_fd();
+        let bad = owned(unsafe { libc::fcntl(fd, libc::F_DUPFD_CLOEXEC, crate::harness::own_number()) })
+            .as_raw_fd();
         let mut read = set(&[fd, bad]);
         let mut times = [(0, -1), (-1, 0)].map(|(tv_sec, tv_usec)| libc::timeval { tv_sec, tv_usec });
         // SAFETY: live sets and times.
