@@ -280,7 +280,8 @@ fn space_and_syncing_judge_their_arguments() {
             raw(notes, "msync", libc::msync(at.wrapping_byte_add(1), 2000, libc::MS_SYNC));
             raw(notes, "msync", libc::msync(at, 2000, 99));
             libc::munmap(at, 2000);
-            raw(notes, "msync", libc::msync(at, 2000, libc::MS_SYNC));
+            // Not the address above, which a concurrent run may have mapped again.
+            raw(notes, "msync", libc::msync(std::ptr::null_mut(), 2000, libc::MS_SYNC));
         }
     });
 }
