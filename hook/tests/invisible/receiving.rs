@@ -322,9 +322,11 @@ fn keeps_datagrams_apart(notes: &mut Notes, receive: Receive) {
 fn reports_an_error_that_arrives_meanwhile(notes: &mut Notes, receive: Receive) {
     let ours = socket(libc::AF_INET, libc::SOCK_DGRAM);
     let fd = ours.as_raw_fd();
-    // A port that nobody has any more.
-    let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    raw(notes, "connect", connect(fd, nobody));
+    // Connected to itself, it refuses all others, and no concurrent run can take its port.
+    let refusing = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let address = refusing.local_addr().unwrap();
+    refusing.connect(address).unwrap();
+    raw(notes, "connect", connect(fd, address));
     let sender = companion(move || {
         thread::sleep(pause());
         send(fd, b"anybody there?");
