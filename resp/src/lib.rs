@@ -1,0 +1,24 @@
+//! Values of the Redis protocol, shared by the server and its script engine.
+//!
+//! Nothing here blocks, except as far as a writer passed in does.
+//!
+//! ```
+//! use squall_resp::{Frame, Protocol};
+//!
+//! let mut out = Vec::new();
+//! Frame::Double(1.5).write_to(Protocol::Resp2, &mut out)?;
+//! assert_eq!(out, b"$3\r\n1.5\r\n");
+//! # Ok::<(), std::io::Error>(())
+//! ```
+
+#![forbid(unsafe_code)]
+
+mod decode;
+mod encode;
+mod frame;
+pub mod glob;
+mod number;
+
+pub use decode::{DEPTH_MAX, DecodeError};
+pub use frame::{Aggregate, Bulks, Frame, Protocol};
+pub use number::{format_double, parse_double, parse_integer};

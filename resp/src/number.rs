@@ -1,0 +1,78 @@
+//! Numbers as Redis reads and prints them. The C library is not used: replicas must agree.
+
+/// Parses a decimal integer in its canonical form: no plus sign, leading zero or space.
+#[inline]
+pub fn parse_integer(text: &[u8]) -> Option<i64> {
+    let digits = text.strip_prefix(b"-").unwrap_or(text);
+    if !matches!(digits, [b'1'..=b'9', ..]) || digits.len() > 19 {
+        return (text == b"0").then_some(0);
+    }
+    let add = |sum: u64, digit: &u8| digit.is_ascii_digit().then(|| sum * 10 + u64::from(digit - b'0'));
+    let magnitude = digits.iter().try_fold(0, add)?;
+    if digits.len() < text.len() { 0_i64.checked_sub_unsigned(magnitude) } else { magnitude.try_into().ok() }
+}
+
+/// Parses a double. Refuses NaN, spaces, overflow, and underflow to zero.
+pub fn parse_double(text: &[u8]) -> Option<f64> {
+    let text = std::str::from_utf8(text).ok()?;
+    let Ok(number) = text.parse::<f64>() else { return parse_hexadecimal(text) };
+    let has_digits =
+        || text.bytes().take_while(|byte| !b"eE".contains(byte)).any(|byte| matches!(byte, b'1'..=b'9'));
+    let is_out_of_range = (number.is_infinite() || number == 0.0) && has_digits();
+    (!number.is_nan() && !is_out_of_range).then_some(number)
+}
+
+fn parse_hexadecimal(text: &str) -> Option<f64> {
+    let (sign, digits) = text.split_once("0x").or_else(|| text.split_once("0X"))?;
+    let magnitude = u128::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'))? as f64;
+    match sign {
+        "" | "+" => Some(magnitude),
+        "-" => Some(-magnitude),
+        _ => None,
+    }
+}
+
+/// Prints a double as C's `%.17g` does.
+pub fn format_double(number: f64) -> String {
+    if number.is_nan() {
+        return "nan".into();
+    }
+    if number == 0.0 || number.is_infinite() {
+        return number.to_string();
+    }
+    if number.abs() < 1e17 && number == (number as i64) as f64 {
+        return itoa::Buffer::new().format(number as i64).into();
+    }
+    let trimmed = |digits: &str| digits.trim_end_matches('0').trim_end_matches('.').to_owned();
+    let scientific = format!("{number:.16e}");
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
+    match exponent.parse::<i32>().unwrap_or_default() {
+        exponent @ -4..16 => trimmed(&format!("{number:.*}", (16 - exponent) as usize)),
+        exponent => format!("{}e{exponent:+03}", trimmed(mantissa)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn doubles_print_as_in_c() {
+        for text in
+            ["0", "-0", "3", "0.10000000000000001", "1.0000000000000001e-05", "1e+17", "-inf", "100.5"]
+        {
+            assert_eq!(format_double(parse_double(text.as_bytes()).unwrap()), text);
+        }
+    }
+
+    #[test]
+    fn numbers_out_of_range_or_form_are_refused() {
+        for text in ["", " 1", "1 ", "nan", "1e999", "1e-999", "0x"] {
+            assert_eq!(parse_double(text.as_bytes()), None, "{text}");
+        }
+        for text in ["", "-", "-0", "01", "+1", "1a", "9223372036854775808"] {
+            assert_eq!(parse_integer(text.as_bytes()), None, "{text}");
+        }
+        assert_eq!(parse_integer(b"-9223372036854775808"), Some(i64::MIN));
+    }
+}
