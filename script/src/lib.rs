@@ -27,9 +27,16 @@
 
 #![forbid(unsafe_code)]
 
+mod bytecode;
 mod catalog;
+mod convert;
 mod dump;
 mod engine;
+mod guard;
+mod interpreter;
+mod library;
+mod meter;
+mod native;
 mod query;
 mod shebang;
 

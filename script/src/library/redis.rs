@@ -1,0 +1,106 @@
+//! The parts of the table `redis` that do not need the host.
+
+use log::Level;
+use mlua::{Result, Table, Value};
+use squall_resp::Protocol;
+
+use crate::catalog::sha;
+use crate::convert::tagged;
+use crate::native::{Call, Context, refuse};
+use crate::one_line;
+
+const CONSTANTS: [(&str, u32); 10] = [
+    ("LOG_DEBUG", 0),
+    ("LOG_VERBOSE", 1),
+    ("LOG_NOTICE", 2),
+    ("LOG_WARNING", 3),
+    ("REPL_NONE", 0),
+    ("REPL_AOF", 1),
+    ("REPL_SLAVE", 2),
+    ("REPL_REPLICA", 2),
+    ("REPL_ALL", 3),
+    ("REDIS_VERSION_NUM", 0x07_00_0f),
+];
+const LOG_LINE_BYTES_MAX: usize = 4096;
+
+pub(super) fn install(context: Context, table: &Table) -> Result<()> {
+    CONSTANTS.into_iter().try_for_each(|(name, value)| table.raw_set(name, value))?;
+    table.raw_set("REDIS_VERSION", "7.0.15")?;
+    context.define(table, "log", log)?;
+    context.define(table, "status_reply", |call| reply(call, "ok", <[u8]>::to_vec))?;
+    context.define(table, "error_reply", |call| reply(call, "err", with_code))?;
+    context.define(table, "sha1hex", |call| {
+        if call.count() != 1 {
+            return refuse("ERR wrong number of arguments");
+        }
+        let text = call.coerce(call.value(1))?;
+        let text = text.as_deref().unwrap_or_default();
+        call.charge(50 + text.len() / 2)?;
+        call.string(sha(text))
+    })?;
+    context.define(table, "setresp", |call| {
+        call.state().protocol = match only_integer(call, "ERR redis.setresp() requires one argument.")? {
+            2 => Protocol::Resp2,
+            3 => Protocol::Resp3,
+            _ => return refuse("ERR RESP version must be 2 or 3."),
+        };
+        Ok(())
+    })?;
+    context.define(table, "set_repl", |call| {
+        match only_integer(call, "ERR redis.set_repl() requires two arguments.")? {
+            0..=3 => Ok(()),
+            _ => refuse("ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE."),
+        }
+    })
+}
+
+fn only_integer(call: &Call, wrong_count: &'static str) -> Result<i64> {
+    if call.count() == 1 { Ok(call.try_number(1)?.unwrap_or(0.0) as i64) } else { refuse(wrong_count) }
+}
+
+fn reply(call: &Call, tag: &str, prepare: fn(&[u8]) -> Vec<u8>) -> Result<Value> {
+    match call.value(1).as_string().map(|text| text.as_bytes()) {
+        Some(text) if call.count() == 1 => {
+            call.grow(0, text.len())?;
+            tagged(**call, tag, call.string(prepare(&text))?)
+        }
+        _ => tagged(**call, "err", "ERR wrong number or type of arguments"),
+    }
+}
+
+/// The first of several words is the error code. A single word gets `ERR`.
+fn with_code(text: &[u8]) -> Vec<u8> {
+    let text = text.strip_prefix(b"-").unwrap_or(text);
+    let (code, mut message) =
+        memchr::memchr(b' ', text).map_or((&b"ERR"[..], text), |at| (&text[..at], &text[at + 1..]));
+    while let [b'\r' | b'\n', rest @ ..] | [rest @ .., b'\r' | b'\n'] = message {
+        message = rest;
+    }
+    [code, message].join(&b' ')
+}
+
+fn log(call: &Call) -> Result<()> {
+    if call.count() < 2 {
+        return refuse("ERR redis.log() requires two arguments or more.");
+    }
+    let level = match call.try_number(1)?.map(|level| level as i64) {
+        Some(0) => Level::Trace,
+        Some(1) => Level::Debug,
+        Some(2) => Level::Info,
+        Some(3) => Level::Warn,
+        Some(_) => return refuse("ERR Invalid debug level."),
+        None => return refuse("ERR First argument must be a number (log level)."),
+    };
+    // The cost must not depend on the log level of this node.
+    call.charge(2000)?;
+    let mut line = Vec::new();
+    for position in 2..=call.count() {
+        if let Some(word) = call.coerce(call.value(position))? {
+            line.push(b' ');
+            call.append(&mut line, &word)?;
+        }
+    }
+    line.truncate(LOG_LINE_BYTES_MAX);
+    log::log!(level, "script:{}", one_line(&line));
+    Ok(())
+}
