@@ -32,7 +32,7 @@ impl Engine {
     ///
     /// # Blocking
     ///
-    /// Computes until the script ends, and calls [`std::thread::yield_now`] about every millisecond.
+    /// Computes until the script ends, and calls [`std::thread::yield_now`] about every 1 ms.
     /// Needs [`STACK_BYTES_MIN`](crate::STACK_BYTES_MIN) bytes of stack.
     pub fn execute(
         &mut self,

@@ -31,7 +31,7 @@ const JMP: u32 = 22;
 const EQ: u32 = 23;
 const LT: u32 = 24;
 const LE: u32 = 25;
-const TESTSET: u32 = 27;
+const TEST: u32 = 26;
 const CALL: u32 = 28;
 const TAILCALL: u32 = 29;
 const FORLOOP: u32 = 31;
@@ -48,16 +48,18 @@ const REGISTERS_MAX: u8 = 250;
 /// An index into [`ADDED`].
 enum Added {
     Nan,
-    String,
+    Compare,
+    Concat,
     Values,
     Key,
     Modulo,
     Power,
 }
 
-const ADDED: [Constant; 6] = [
+const ADDED: [Constant; 7] = [
     Constant::Number(NAN),
-    Constant::String(b"#string\0"),
+    Constant::String(b"#compare\0"),
+    Constant::String(b"#concat\0"),
     Constant::String(b"#values\0"),
     Constant::String(b"#key\0"),
     Constant::String(b"#modulo\0"),
@@ -145,18 +147,23 @@ impl Writer<'_> {
                 if operation >= MOD {
                     // The original runs only if the guard declines: for metamethods and errors.
                     self.call(if operation == MOD { Added::Modulo } else { Added::Power }, &[b, c]);
-                    self.code.extend([narrow(TESTSET, a, spare, 1), SKIP]);
+                    self.code.extend([
+                        narrow(TEST, spare, 0, 0),
+                        skip(2),
+                        narrow(MOVE, a, spare, 0),
+                        skip(1),
+                    ]);
                 }
-                self.code.extend([word, narrow(EQ, 1, a, a), SKIP, self.load(LOADK, a, Added::Nan)]);
+                self.code.extend([word, narrow(EQ, 1, a, a), skip(1), self.load(LOADK, a, Added::Nan)]);
                 return;
             }
             [CONCAT, a, ..] => {
                 self.code.push(word);
-                return self.call(Added::String, &[a]);
+                return self.call(Added::Concat, &[a]);
             }
             [TAILCALL, a, b, _] => return self.code.push(narrow(CALL, a, b, 0)),
             [LT | LE, _, b, c] if !self.is_number(b) && !self.is_number(c) => {
-                self.call(Added::String, &[b.max(c)])
+                self.call(Added::Compare, &[b.max(c)])
             }
             [SETTABLE, a, b @ ..FIRST_CONSTANT, _] => self.call(Added::Key, &[a, b]),
             [VARARG, _, 0, _] => self.code.extend([
@@ -191,8 +198,9 @@ impl Writer<'_> {
     }
 }
 
-/// Jumps over one instruction.
-const SKIP: u32 = wide(JMP, 0, JUMP_BIAS + 1);
+fn skip(instructions: u32) -> u32 {
+    wide(JMP, 0, JUMP_BIAS + instructions)
+}
 
 fn fields(word: u32) -> [u32; 4] {
     [word & 63, word >> 6 & 255, word >> 23, word >> 14 & 511]

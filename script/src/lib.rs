@@ -1,7 +1,7 @@
 //! Redis's Lua scripts and functions, with the same result on every replica.
 //!
-//! The reply and the calls of a run depend only on the command, the [`Catalog`], the [`Run`] and the
-//! replies of the [`Host`]. They do not depend on what the [`Engine`] has run before.
+//! The reply and the calls of a run depend only on the command, the [`Catalog`], the [`Run`] and
+//! the replies of the [`Host`]. They do not depend on what the [`Engine`] has run before.
 //! `docs/scripts.md` lists the exceptions and the differences from Redis.
 //!
 //! ```
@@ -58,7 +58,8 @@ pub trait Host {
     /// may have the types of RESP3 in both protocols.
     fn call(&mut self, arguments: Vec<Bytes>, protocol: Protocol, read_only: bool) -> Frame;
 
-    /// Returns the cost of the calls since the last time, equal on all replicas. A step is about 4 ns.
+    /// Returns the cost of the calls since the last time, equal on all replicas.
+    /// A step is about 4 ns.
     fn take_steps(&mut self) -> u64;
 
     /// Decides whether the script may start. A run calls it once.
@@ -98,7 +99,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// About 5 s of an endless loop, and 1 GiB.
+    /// 3 to 20 s of an endless loop, depending on its body, and 1 GiB.
     pub const DEFAULT: Limits = Limits { steps_max: 1_000_000_000, memory_bytes_max: 1 << 30 };
 }
 

@@ -14,7 +14,7 @@ use crate::Limits;
 pub(crate) const HOOK_STEPS: u32 = 1000;
 /// Bytes that are copied or compared in the time of a step.
 pub(crate) const STEP_BYTES: usize = 8;
-/// Less than 1 ms.
+/// Between 0.3 ms and about 1 ms.
 const YIELD_STEPS: u64 = 100_000;
 /// A run continues this far beyond its limit, and fails afterwards. Otherwise the steps that report
 /// a full warm heap could look like the end of the steps, which is final.

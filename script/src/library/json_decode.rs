@@ -112,7 +112,7 @@ impl Parser<'_> {
             _ if rest.starts_with(b"null") => (4, Token::Scalar(Value::NULL)),
             first => match number(rest, self.settings.decode_invalid == Switch::On) {
                 Some((length, number)) => (length, Token::Scalar(Value::Number(number))),
-                None if matches!(first, b'-' | b'0'..=b'9') => (0, Token::Invalid("invalid number")),
+                None if matches!(first, b'+' | b'-' | b'0'..=b'9') => (0, Token::Invalid("invalid number")),
                 None => (0, Token::Invalid("invalid token")),
             },
         };

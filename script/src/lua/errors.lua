@@ -19,9 +19,10 @@ local function to_text(problem)
 end
 
 function base.pcall(body, ...)
-  local count, arguments = select("#", ...), { ... }
-  -- `(nil or body)` keeps the variable's name out of "attempt to call a nil value".
-  return caught(xpcall(function() return (nil or body)(unpack(arguments, 1, count)) end, to_text))
+  local count = select("#", ...)
+  if count == 0 then return caught(xpcall(body, to_text)) end
+  local arguments = { ... }
+  return caught(xpcall(function() return body(unpack(arguments, 1, count)) end, to_text))
 end
 
 function base.xpcall(body, handler)

@@ -70,7 +70,7 @@ setmetatable(internal.environment, scope)
 local function finish(...)
   host, registered, wanted_name, wanted_callback = nil, nil, nil, nil
   for_scripts.KEYS, for_scripts.ARGV = false, false
-  internal.forget_ids()
+  internal.reset_sandbox()
   return ...
 end
 

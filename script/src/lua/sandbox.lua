@@ -27,6 +27,18 @@ local function charge_string(value)
 end
 internal.charge_string = charge_string
 
+-- Printing a number and interning a string cost far more than their instructions.
+local debt = 0
+
+local function charge_new_string(value)
+  debt = debt + 80 + (type(value) == "string" and #value / STEP_BYTES or 0)
+  if debt > 2000 then
+    charge(debt)
+    debt = 0
+  end
+  return value
+end
+
 -- Clamps an argument that C converts to an integer: x86 and ARM overflow differently.
 function internal.int(value)
   local number = type(value) == "number" and value or value and tonumber(charge_string(value))
@@ -56,7 +68,8 @@ internal.freeze, internal.contents, internal.refuse_write = freeze, contents, re
 -- Neither `ids` nor `unordered` is weak: their sizes would then depend on addresses.
 local ids, id_count = nil, 0
 
-function internal.forget_ids()
+function internal.reset_sandbox()
+  debt = 0
   if not ids then return end
   ids, id_count = nil, 0
   for t in next, unordered do unordered[t] = nil end
@@ -73,7 +86,7 @@ end
 
 local function metamethod(value, name)
   local metatable = getmetatable(value) ~= nil and internal.raw_metatable(value)
-  return metatable and rawget(metatable, name)
+  if metatable then return rawget(metatable, name) end
 end
 
 function base.tostring(...)
@@ -81,7 +94,7 @@ function base.tostring(...)
   if HAS_ADDRESS[type(value)] and metamethod(value, "__tostring") == nil then
     return string.format("%s: 0x%012x", type(value), id(value))
   end
-  return (tostring(...))
+  return charge_new_string(tostring(...))
 end
 
 function base.setmetatable(...)
@@ -161,7 +174,8 @@ end
 local function operand(value) return tonumber(charge_string(value)) end
 
 environment["#key"] = note_key
-environment["#string"] = charge_string
+environment["#compare"] = charge_string
+environment["#concat"] = charge_new_string
 
 environment["#values"] = function(...)
   local count = select("#", ...)
