@@ -20,6 +20,23 @@ test:
 compat:
 	cargo test --manifest-path compat/Cargo.toml
 
+# Comparisons with redis-server; see compat/redis/README.md. REDIS="..." passes options.
+.PHONY: redis-suite redis-py-suite redis-differential redis-applications redis-benchmark
+redis-suite: all
+	compat/redis/tcl_suite.py $(REDIS)
+
+redis-py-suite: all
+	compat/redis/py_suite.py $(REDIS)
+
+redis-differential: all
+	compat/redis/differential.py --seed $$(date +%s) --seconds 600 $(REDIS)
+
+redis-applications: all
+	compat/redis/applications.py $(REDIS)
+
+redis-benchmark: all
+	compat/redis/benchmark.py $(REDIS)
+
 # Every hooked call, on a thread without hooks and in fibers with them, compared.
 differential:
 	cargo test -p squall-hook --test invisible

@@ -1,0 +1,29 @@
+# A job for Sidekiq's own worker. As a program, it enqueues. applications.py describes the files.
+require "sidekiq"
+
+def record(file, job)
+  File.write(file, "#{job}\n", mode: "a")
+end
+
+class RecordedJob
+  include Sidekiq::Worker
+
+  def perform(job)
+    sleep 0.02
+    record("ran", job)
+  end
+end
+
+if $PROGRAM_NAME == __FILE__
+  (0..).each do |job|
+    break if File.exist?("stop")
+    begin
+      RecordedJob.perform_async(job)
+      record("acknowledged", job)
+    rescue => error
+      warn error
+      record("errors", job)
+    end
+    sleep(File.exist?("ran") ? 0.01 : 0.5)
+  end
+end

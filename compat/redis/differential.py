@@ -1,0 +1,247 @@
+#!/usr/bin/env python3
+"""Sends the same random commands to redis-server and to Squall, and compares the replies.
+
+Clients use RESP2 and RESP3, several databases, and all nodes. A round starts with empty databases,
+runs --steps steps from its own seed, and ends with a comparison of all data. A step is a command,
+a pipeline, a transaction, a script, or a group of clients that block and are woken.
+
+Examples:
+  differential.py                                   seeds 1, 2, ... for 20 s
+  differential.py --seed 17 --rounds 1              repeats the round that reported seed 17
+  differential.py --seconds 300 --keep-going        one example of each kind of difference
+  differential.py --server redis                    checks this tool: redis-server on both sides
+"""
+
+import contextlib
+import itertools
+import os
+import select
+import time
+from collections import Counter
+
+import replies
+import tool
+from generator import TYPES, Generator, can_block
+from resp import Command, Connection, Reply
+from servers import Server, Setup
+from twin import DifferenceError, History, Twin
+
+SCRIPTS = (
+    "return redis.call(unpack(ARGV))",
+    "return redis.pcall(unpack(ARGV))",
+    "redis.setresp(3) return redis.pcall(unpack(ARGV))",
+)
+# Commands that block on Q1, and a command that supplies enough for any one of them.
+QUEUES = (
+    (
+        "((BLPOP|BRPOP) [Q2] Q1 0|BRPOPLPUSH Q1 Q3 0|BLMOVE Q1 Q3 (LEFT|RIGHT) (LEFT|RIGHT) 99"
+        "|BLMPOP 0 2 Q2 Q1 (LEFT|RIGHT) [COUNT 2])",
+        "(LPUSH|RPUSH) Q1 many many",
+    ),
+    (
+        "((BZPOPMIN|BZPOPMAX) [Q2] Q1 0|BZMPOP 99 2 Q1 Q2 (MIN|MAX) [COUNT 2])",
+        "ZADD Q1 score millis score millis",
+    ),
+    (
+        "(XREAD BLOCK 0 STREAMS Q1 $"
+        "|XREADGROUP GROUP G consumer COUNT 1 BLOCK 0 [NOACK] STREAMS Q1 '>')",
+        "XADD Q1 1-* F many",
+    ),
+)
+READERS = {
+    "string": "GET {}",
+    "hll": "PFCOUNT {}",
+    "list": "LRANGE {} 0 -1",
+    "hash": "HGETALL {}",
+    "set": "SMEMBERS {}",
+    "zset": "ZRANGE {} 0 -1 WITHSCORES",
+    "stream": "XINFO STREAM {} FULL COUNT 0",
+}
+
+
+def blocked_clients(connection: Connection) -> int:
+    count = connection("INFO", "clients").text.partition("\nblocked_clients:")[2]
+    return int(count.partition("\r")[0] or 0)
+
+
+def wait_until_blocked(waiter: Connection, observer: Connection, before: int) -> bool:
+    def has_arrived() -> object:
+        return blocked_clients(observer) > before or select.select([waiter.socket], [], [], 0)[0]
+
+    return tool.eventually(has_arrived, 5, pause=0.001)
+
+
+class Round(contextlib.ExitStack):
+    def __init__(self, seed: int, reference: int, nodes: dict[int, int]) -> None:
+        super().__init__()
+        self.random = Generator(seed)
+        self.reference, self.nodes = reference, nodes
+        self.history = History(maxlen=5000)
+        self.steps = 0
+        # The count is the same for any number of nodes, so that a seed gives the same commands.
+        self.clients = [self.connect(number) for number in range(6)]
+        self.waiters = [self.connect(number) for number in range(6)]
+
+    def connect(self, number: int) -> Twin:
+        node, protocol = list(self.nodes)[number % len(self.nodes)], 2 + number % 2
+        reference = self.enter_context(Connection(self.reference))
+        subject = self.enter_context(Connection(self.nodes[node], timeout=15))
+        for connection in reference, subject:
+            connection("HELLO", str(protocol))
+        return Twin(f"node {node} RESP{protocol}", reference, subject, self.history)
+
+    def run(self, steps: int) -> None:
+        self.clients[0].send(["FLUSHALL"], ["SCRIPT", "FLUSH"], ["FUNCTION", "FLUSH"])
+        for _ in range(3):
+            self.clients[0].receive()
+        weights = {
+            self.command: 160,
+            self.pipeline: 6,
+            self.transaction: 12,
+            self.script: 12,
+            self.watch: 3,
+            self.restore_type: 10,
+            self.bulk: 2,
+            self.block: 1,
+        }
+        while self.steps < steps:
+            self.steps += 1
+            [step] = self.random.choices(list(weights), list(weights.values()))
+            step(self.random.choice(self.clients))
+        self.compare_data()
+
+    def batch(self, size: int, is_atomic: bool) -> list[Command]:
+        """Returns commands that need no further request to compare their replies."""
+        commands = (c for _ in range(size) for c in self.random.commands(is_atomic))
+        return [command for command in commands if not command[0].endswith(("SCAN", "SPOP"))]
+
+    def command(self, client: Twin) -> None:
+        for command in self.random.commands():
+            client(*command)
+
+    def pipeline(self, client: Twin) -> None:
+        client.pipeline(self.batch(8, is_atomic=False))
+
+    def transaction(self, client: Twin) -> None:
+        commands = self.batch(self.random.randrange(7), is_atomic=True)
+        client.transaction(commands, "DISCARD" if self.random.chance(0.05) else "EXEC")
+
+    def script(self, client: Twin) -> None:
+        for command in self.batch(1, is_atomic=True):
+            # RESP3 maps and sets become Lua tables, whose order is unspecified.
+            has_map = command[0] in ("XINFO", "XREAD", "XREADGROUP", "LCS")
+            if command[0] != "FLUSHDB":
+                client.script(self.random.choice(SCRIPTS[:2] if has_map else SCRIPTS), command)
+
+    def watch(self, client: Twin) -> None:
+        """Watches only keys that exist: Squall may abort without need for an absent key."""
+        commands = [c for c in self.batch(1, is_atomic=False) if not can_block(c)]
+        keys = [word for c in commands for word in c if word.partition(":")[0] in TYPES]
+        key = self.random.choice(keys or [self.random.one("key")])
+        if client("EXISTS", key).text == "1":
+            client("WATCH", key)
+            self.random.choice(self.clients).pipeline(commands)
+            client.transaction([["TYPE", key]])
+
+    def restore_type(self, client: Twin) -> None:
+        """Deletes a key whose type differs from its name, or most replies become WRONGTYPE."""
+        key = self.random.one("key")
+        if client("TYPE", key).text not in ("none", key.partition(":")[0]):
+            client("DEL", key)
+
+    def bulk(self, client: Twin) -> None:
+        client.pipeline(self.random.bulk())
+
+    def block(self, client: Twin) -> None:
+        pop, push = self.random.choice(QUEUES)
+        client("DEL", "Q1", "Q2", "Q3")
+        if push.startswith("XADD"):
+            client("XGROUP", "CREATE", "Q1", "G", "$", "MKSTREAM")
+        numbers = self.random.sample(range(len(self.waiters)), self.random.randint(1, 4))
+        waiting = {number: self.random.expand(pop)[0] for number in numbers}
+        for number, command in waiting.items():
+            self.waiters[number]("SELECT", client.database)
+            self.start_waiting(self.waiters[number], self.clients[number], command)
+        pushes = [self.random.expand(push)[0] for _ in waiting]
+        match self.random.randrange(3):
+            case 0:
+                client.transaction(pushes)
+            case 1:
+                for command in pushes:
+                    client.script(SCRIPTS[0], command)
+            case _:
+                for command in pushes:
+                    client(*command)
+        for number, command in waiting.items():
+            self.waiters[number].compare(command, *self.waiters[number].receive())
+        for key in "Q1", "Q3":
+            self.compare_key(client, key)
+
+    def start_waiting(self, waiter: Twin, observer: Twin, command: Command) -> None:
+        """Returns when both servers count the waiter as blocked. The observer uses its node."""
+        observer("DEL", "Q2")
+        before = blocked_clients(observer.reference), blocked_clients(observer.subject)
+        waiter.send(command)
+        wait_until_blocked(waiter.reference, observer.reference, before[0])
+        if not wait_until_blocked(waiter.subject, observer.subject, before[1]):
+            expected, actual = Reply("INFO counts a blocked client"), Reply("no change in 5 s")
+            raise DifferenceError(waiter, command, expected, actual)
+        # A write through the same node follows the waiter's entry in the log.
+        observer("DEL", "Q2")
+
+    def compare_key(self, client: Twin, key: str) -> None:
+        kind = client("TYPE", key).text
+        if kind == "string" and client.reference("GETRANGE", key, "0", "3").text == "HYLL":
+            kind = "hll"
+        if kind != "none":
+            client(*(word.format(key) for word in READERS[kind].split()))
+            client("PEXPIRETIME", key)
+
+    def compare_data(self) -> None:
+        for client, database in itertools.product(self.clients[: len(self.nodes)], range(16)):
+            client("SELECT", str(database))
+            for key in sorted(replies.leaves(client("KEYS", "*"))):
+                self.compare_key(client, key)
+
+
+def chosen_nodes(server: Server, at: str | None) -> dict[int, int]:
+    return {node: port for node, port in server.ports.items() if not at or port == server.port()}
+
+
+def main() -> bool:
+    parser = tool.parser(__doc__)
+    add = parser.add_argument
+    add("--seed", type=int, default=1, help="seed of the first round (default: 1)")
+    add("--seconds", type=float, default=20, help="start rounds for this long (default: 20)")
+    add("--rounds", type=int, help="run this many rounds, whatever time they take")
+    add("--steps", type=int, default=3000, help="steps per round (default: 3000)")
+    add("--keep-going", action="store_true", help="after a difference, start the next round")
+    Setup.add_options(parser, nodes=3, at="all nodes")
+    options = parser.parse_args()
+    # SORT ALPHA depends on redis-server's locale, and its timeouts are as precise as its hz.
+    os.environ["LC_ALL"] = "C"
+    reference_setup = Setup("redis", redis_options=("--hz", "500"))
+    setup = reference_setup if options.server == "redis" else Setup.from_options(options)
+    differences: Counter[tuple[str, ...]] = Counter()
+    steps = 0
+    with reference_setup.start() as reference, setup.start() as server:
+        deadline = time.monotonic() + options.seconds
+        for rounds, seed in enumerate(itertools.count(options.seed), 1):
+            with Round(seed, reference.port(), chosen_nodes(server, options.at)) as current:
+                try:
+                    current.run(options.steps)
+                except DifferenceError as error:
+                    if error.kind not in differences:
+                        print(f"seed {seed}, step {current.steps}, {error}\n", flush=True)
+                    differences[error.kind] += 1
+            steps += current.steps
+            is_last = rounds >= options.rounds if options.rounds else time.monotonic() > deadline
+            if is_last or server.dead_nodes() or (differences and not options.keep_going):
+                break
+        found = f"{differences.total()} differences of {len(differences)} kinds"
+        print(f"seeds {options.seed} to {seed}: {steps} steps, {found}")
+        return not differences and not server.dead_nodes()
+
+
+if __name__ == "__main__":
+    tool.run(main)

@@ -1,0 +1,108 @@
+"""Downloads third-party suites and packages, in pinned versions, to the user's cache."""
+
+import fcntl
+import getpass
+import hashlib
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+from tool import SetupError
+
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "squall" / "redis"
+REDIS = "7.0.15"
+REDIS_PY = "8.2.1"
+DEBIAN_SUITE = "bookworm"
+
+
+def digest(*parts: str) -> str:
+    return hashlib.sha256("\0".join(parts).encode()).hexdigest()[:12]
+
+
+def cached(name: str, fill: Callable[[Path], None]) -> Path:
+    """Returns a folder of the cache, and fills it first unless an earlier call completed."""
+    folder = CACHE / name
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with (CACHE / f"{name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / ".complete").exists():
+            print(f"downloading to {folder}", file=sys.stderr)
+            shutil.rmtree(folder, ignore_errors=True)
+            folder.mkdir()
+            fill(folder)
+            (folder / ".complete").touch()
+    return folder
+
+
+def execute(folder: Path, *command: str | Path) -> None:
+    try:
+        subprocess.run(command, cwd=folder, check=True, capture_output=True, text=True)
+    except FileNotFoundError:
+        raise SetupError(f"{command[0]} is not installed") from None
+    except subprocess.CalledProcessError as error:
+        raise SetupError(f"{command[0]} failed:\n{error.stdout}{error.stderr}") from None
+
+
+def python_with(*packages: str) -> Path:
+    """Returns the interpreter of a virtual environment that has these packages."""
+
+    def fill(folder: Path) -> None:
+        execute(folder, sys.executable, "-m", "venv", ".")
+        execute(folder, folder / "bin/python", "-m", "pip", "install", *packages)
+
+    return cached(f"python-{digest(sys.version, *packages)}", fill) / "bin/python"
+
+
+def node_modules(*packages: str) -> Path:
+    def fill(folder: Path) -> None:
+        execute(folder, "npm", "install", "--prefix=.", "--ignore-scripts", "--no-audit", *packages)
+
+    return cached(f"node-{digest(*packages)}", fill) / "node_modules"
+
+
+def debian_mirror() -> str:
+    if mirror := os.environ.get("DEBIAN_MIRROR"):
+        return mirror
+    apt = Path("/etc/apt")
+    for path in *apt.glob("sources.list"), *apt.glob("sources.list.d/*"):
+        if found := re.search(r"https?://\S+/debian/?(?!\S)", path.read_text()):
+            return found[0]
+    raise SetupError("set DEBIAN_MIRROR to the address of a Debian mirror")
+
+
+def redis_source() -> Path:
+    """Unpacks Debian's source package with its patches, which add tests for Debian's fixes."""
+
+    def fill(folder: Path) -> None:
+        (folder / "lists/partial").mkdir(parents=True)
+        (folder / "sources.list").write_text(
+            "deb-src [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg]"
+            f" {debian_mirror()} {DEBIAN_SUITE} main\n"
+        )
+        apt = (
+            "apt-get",
+            f"-oDir::Etc::sourcelist={folder}/sources.list",
+            "-oDir::Etc::sourceparts=/dev/null",
+            f"-oDir::State::Lists={folder}/lists",
+            f"-oDir::Cache={folder}",
+            f"-oAPT::Sandbox::User={getpass.getuser()}",
+        )
+        execute(folder, *apt, "update")
+        execute(folder, *apt, "source", "redis")
+        if not (folder / f"redis-{REDIS}").exists():
+            raise SetupError(f"Debian {DEBIAN_SUITE} does not have redis {REDIS}")
+
+    return cached(f"redis-{REDIS}", fill) / f"redis-{REDIS}"
+
+
+def redis_py_source(python: Path) -> Path:
+    def fill(folder: Path) -> None:
+        package = "--no-deps", "--no-binary=redis", f"redis=={REDIS_PY}"
+        execute(folder, python, "-m", "pip", "download", *package)
+        execute(folder, "tar", "xf", f"redis-{REDIS_PY}.tar.gz")
+
+    return cached(f"redis-py-{REDIS_PY}", fill) / f"redis-{REDIS_PY}"

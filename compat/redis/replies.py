@@ -1,0 +1,88 @@
+"""Decides whether two replies agree. Only what Redis leaves unspecified may differ."""
+
+from collections.abc import Iterable
+
+from generator import FIRST_DATE
+from resp import Command, Reply
+
+UNORDERED = {"KEYS", "HKEYS", "HVALS", "SMEMBERS", "SINTER", "SUNION", "SDIFF", "SCAN", "SSCAN"}
+UNORDERED_PAIRS = {"HGETALL", "HSCAN", "ZSCAN"}
+RANDOM = {"RANDOMKEY", "SPOP", "SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER"}
+UNITS_PER_SECOND = {"TTL": 1, "EXPIRETIME": 1, "PTTL": 1000, "PEXPIRETIME": 1000}
+TOLERANCE_SECONDS = 30
+VARYING_FIELDS = {"idle", "seen-time", "radix-tree-keys", "radix-tree-nodes"}
+
+
+def rebuild(reply: Reply, items: Iterable[Reply]) -> Reply:
+    return reply._replace(items=tuple(items))
+
+
+def pairs(reply: Reply) -> list[tuple[Reply, ...]]:
+    return [reply.items[i : i + 2] for i in range(0, len(reply.items), 2)]
+
+
+def leaves(reply: Reply) -> list[str]:
+    """Returns all strings and doubles of a reply, at any depth."""
+    if reply.kind in "$,":
+        return [reply.text]
+    return [text for item in reply.items for text in leaves(item)]
+
+
+def shape(reply: Reply) -> Reply:
+    return Reply(reply.kind, items=tuple(map(shape, reply.items)))
+
+
+def mask_pending(entries: Reply) -> Reply:
+    """Masks the time in each pending entry, which stands before the delivery count."""
+    masked = (
+        rebuild(entry, [*entry.items[:-2], *map(shape, entry.items[-2:-1]), *entry.items[-1:]])
+        for entry in entries.items
+    )
+    return rebuild(entries, masked)
+
+
+def mask_stream_info(reply: Reply, field: str = "") -> Reply:
+    if field in VARYING_FIELDS:
+        return shape(reply)
+    if field == "pending":
+        return mask_pending(reply)
+    fields = ["", *(item.text for item in reply.items)]
+    return rebuild(reply, map(mask_stream_info, reply.items, fields))
+
+
+def normalise(command: Command, reply: Reply) -> Reply:
+    name = command[0]
+    if reply.kind in "+-":
+        return reply
+    if name in RANDOM:
+        return shape(reply)
+    is_sorted = "ASC" in command or "DESC" in command or ("COUNT" in command) > ("ANY" in command)
+    if name in UNORDERED or (name.startswith(("GEORADIUS", "GEOSEARCH")) and not is_sorted):
+        return rebuild(reply, sorted(reply.items))
+    if name in UNORDERED_PAIRS:
+        return rebuild(reply, (item for pair in sorted(pairs(reply)) for item in pair))
+    if name == "XINFO":
+        return mask_stream_info(reply)
+    if name == "XPENDING" and len(command) > 3:
+        return mask_pending(reply)
+    return reply
+
+
+def agree(command: Command, expected: Reply, actual: Reply) -> bool:
+    if expected == actual:
+        return True
+    if (unit := UNITS_PER_SECOND.get(command[0])) and expected.kind == actual.kind == ":":
+        low, high = sorted([int(expected.text), int(actual.text)])
+        is_exact = low < 0 or (command[0].endswith("TIME") and low >= FIRST_DATE * unit)
+        return not is_exact and high - low <= TOLERANCE_SECONDS * unit
+    return normalise(command, expected) == normalise(command, actual)
+
+
+def first_difference(expected: Reply, actual: Reply) -> tuple[str, Reply, Reply]:
+    """Returns the path to the first items that differ, and these items."""
+    if expected.kind == actual.kind:
+        for index, (left, right) in enumerate(zip(expected.items, actual.items, strict=False)):
+            if left != right:
+                path, left, right = first_difference(left, right)
+                return f"[{index}]{path}", left, right
+    return "", expected, actual

@@ -1,0 +1,172 @@
+"""Starts a Squall cluster or a redis-server on free loopback ports, in a temporary folder."""
+
+import argparse
+import contextlib
+import http.client
+import json
+import os
+import secrets
+import socket
+import sys
+import tempfile
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+from resp import Connection
+from tool import ROOT, CheckError, Process, SetupError, eventually
+
+DURABLE = ("--appendonly", "yes", "--appendfsync", "always")
+
+
+@dataclass(frozen=True)
+class Setup:
+    """Which server to start, and which of its nodes clients use."""
+
+    server: str
+    nodes: int = 1
+    at: str = "leader"
+    data: Path | None = None
+    programs: Path = Path(os.environ.get("SQUALL_BIN", ROOT / "bin"))
+    settings: tuple[str, ...] = ()
+    redis_options: tuple[str, ...] = ()
+
+    @staticmethod
+    def add_options(parser: argparse.ArgumentParser, nodes: int, at: str = "leader") -> None:
+        add = parser.add_argument_group("server").add_argument
+        add("--server", choices=["squall", "redis"], default="squall", help="default: squall")
+        add("--nodes", type=int, choices=[1, 3], help=f"default: {nodes}; 3 with a follower")
+        add("--at", choices=["leader", "follower"], help=f"the clients' node (default: {at})")
+        add("--data", type=Path, metavar="DIR", help="where temporary data go, such as /dev/shm")
+        add("--set", action="append", default=[], metavar="KEY=VALUE", help="a kvserver setting")
+        parser.set_defaults(default_nodes=nodes)
+
+    @classmethod
+    def from_options(cls, options: argparse.Namespace) -> Self:
+        nodes = options.nodes or (3 if options.at == "follower" else options.default_nodes)
+        if options.at == "follower" and nodes == 1:
+            raise SetupError("--at follower needs --nodes 3")
+        if options.data and not options.data.is_dir():
+            raise SetupError(f"--data: {options.data} is not a folder")
+        at = options.at or "leader"
+        return cls(options.server, nodes, at, options.data, settings=tuple(options.set))
+
+    @contextlib.contextmanager
+    def start(self) -> Iterator["Server"]:
+        with contextlib.ExitStack() as stack:
+            folder = stack.enter_context(tempfile.TemporaryDirectory(None, "squall-", self.data))
+            kind = RedisServer if self.server == "redis" else Cluster
+            server = kind(self, Path(folder).resolve(), stack)
+            for node in server.ports:
+                server.start(node)
+            try:
+                server.wait_until_ready()
+                yield server
+            except Exception:
+                eventually(server.dead_nodes, 0.5)
+                server.report_deaths()
+                raise
+            server.report_deaths()
+
+
+class Server(ABC):
+    def __init__(self, setup: Setup, folder: Path, stack: contextlib.ExitStack, nodes: int) -> None:
+        self.setup, self.folder, self.stack = setup, folder, stack
+        self.ports = {node: self.reserve_port() for node in range(1, nodes + 1)}
+        self.processes: dict[int, Process] = {}
+
+    @abstractmethod
+    def command(self, node: int) -> list[object]: ...
+
+    @abstractmethod
+    def is_leader(self, node: int) -> bool: ...
+
+    def reserve_port(self) -> int:
+        """Binds a port without listening: a server can use it, the kernel assigns it no more."""
+        holder = self.stack.enter_context(socket.socket())
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        return int(holder.getsockname()[1])
+
+    def start(self, node: int) -> None:
+        process = Process(self.command(node), self.folder / f"node-{node}.log")
+        self.processes[node] = self.stack.enter_context(process)
+
+    def kill(self, node: int) -> None:
+        self.processes.pop(node).kill()
+
+    def leader(self) -> int:
+        while eventually(lambda: any(map(self.is_leader, self.processes)), 30):
+            for node in filter(self.is_leader, self.processes):
+                return node
+        raise CheckError("no leader after 30 s")
+
+    def port(self) -> int:
+        """Returns the Redis port of the node that `--at` selects."""
+        leader = self.leader()
+        return self.ports[leader if self.setup.at == "leader" else leader % len(self.ports) + 1]
+
+    def is_ready(self, node: int) -> bool:
+        if self.dead_nodes():
+            raise CheckError("a node exited during its start")
+        with contextlib.suppress(OSError), Connection(self.ports[node]) as connection:
+            return connection("DBSIZE").kind == ":"
+        return False
+
+    def wait_until_ready(self) -> None:
+        if not eventually(lambda: all(map(self.is_ready, self.processes)), 60):
+            raise CheckError("the server is not ready after 60 s")
+
+    def dead_nodes(self) -> list[int]:
+        return [node for node, process in self.processes.items() if not process.is_alive()]
+
+    def report_deaths(self) -> None:
+        for node in self.dead_nodes():
+            process = self.processes[node]
+            status = process.child.returncode
+            print(f"node {node} exited with status {status}:\n{process.tail()}", file=sys.stderr)
+
+
+class RedisServer(Server):
+    def __init__(self, setup: Setup, folder: Path, stack: contextlib.ExitStack) -> None:
+        super().__init__(setup, folder, stack, 1)
+
+    def command(self, node: int) -> list[object]:
+        address = "--bind", "127.0.0.1", "--port", self.ports[node]
+        options = "--save", "", "--enable-debug-command", "yes", *self.setup.redis_options
+        return ["redis-server", *address, *options]
+
+    def is_leader(self, node: int) -> bool:
+        return True
+
+
+class Cluster(Server):
+    def __init__(self, setup: Setup, folder: Path, stack: contextlib.ExitStack) -> None:
+        super().__init__(setup, folder, stack, setup.nodes)
+        self.program = setup.programs.resolve() / "kvserver"
+        if not self.program.exists():
+            raise SetupError(f"{self.program} is missing: run make, or set SQUALL_BIN")
+        self.admin_ports = {node: self.reserve_port() for node in self.ports}
+        lines = [f"cluster_id={secrets.token_hex(16)}", *setup.settings]
+        for node, port in self.ports.items():
+            lines += [
+                f"node{node - 1}ip=127.0.0.1",
+                f"node{node - 1}port={self.reserve_port()}",
+                f"node{node - 1}redisport={port}",
+                f"node{node - 1}adminport={self.admin_ports[node]}",
+            ]
+        (folder / "cluster.conf").write_text("\n".join(lines) + "\n")
+
+    def command(self, node: int) -> list[object]:
+        # A supervised node exits when its standard input closes, even if this tool is killed.
+        files = "-f", "cluster.conf", "--data", "data"
+        return [self.program, "node", "--supervised", "--id", node, *files]
+
+    def is_leader(self, node: int) -> bool:
+        admin = http.client.HTTPConnection("127.0.0.1", self.admin_ports[node], timeout=5)
+        with contextlib.suppress(OSError), contextlib.closing(admin):
+            admin.request("GET", "/status")
+            return bool(json.load(admin.getresponse()).get("role") == "leader")
+        return False
