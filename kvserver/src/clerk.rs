@@ -249,7 +249,8 @@ impl Clerk {
     fn attempt(&self, session: &mut Session, request: &mut Request) -> Result<Vec<Reply>, ClerkError> {
         let started = Instant::now();
         let mut in_doubt = None;
-        let mut failures = 0;
+        // Each node has its turn, whatever the hints say: stale ones can form a cycle.
+        let (mut turn, mut follows_hint, mut failures) = (session.leader, false, 0);
         let mut attempt_timeout = ATTEMPT_TIMEOUT_MIN;
         loop {
             let (_, client) = &session.clients[session.leader];
@@ -299,10 +300,13 @@ impl Clerk {
                 self.learn_members(session);
             }
             let hinted = hint.and_then(|id| position(session, id));
-            match hinted.filter(|position| *position != session.leader) {
+            let hinted = hinted.filter(|position| *position != session.leader && !follows_hint);
+            follows_hint = hinted.is_some();
+            match hinted {
                 Some(position) => session.leader = position,
                 None => {
-                    session.leader = (session.leader + 1) % session.clients.len();
+                    turn = (turn + 1) % session.clients.len();
+                    session.leader = turn;
                     failures += 1;
                     if failures % session.clients.len() == 0 {
                         std::thread::sleep(RETRY_PAUSE);
