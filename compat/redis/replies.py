@@ -50,10 +50,19 @@ def mask_stream_info(reply: Reply, field: str = "") -> Reply:
     return rebuild(reply, map(mask_stream_info, reply.items, fields))
 
 
+def by_value(reply: Reply) -> Reply:
+    """Redis prints coordinates with more digits than a double has."""
+    if reply.kind == ",":
+        return reply._replace(text=repr(float(reply.text)))
+    return rebuild(reply, map(by_value, reply.items))
+
+
 def normalise(command: Command, reply: Reply) -> Reply:
     name = command[0]
     if reply.kind in "+-":
         return reply
+    if name.startswith("GEO"):
+        reply = by_value(reply)
     if name in RANDOM:
         return shape(reply)
     is_sorted = "ASC" in command or "DESC" in command or ("COUNT" in command) > ("ANY" in command)

@@ -20,6 +20,31 @@ pub(crate) fn put_varint(out: &mut impl BufMut, mut value: u64) {
     out.put_u8(value as u8);
 }
 
+/// Receives an encoding piece by piece.
+pub(crate) type Sink<'a> = dyn FnMut(&[u8]) + 'a;
+
+/// The bytes of a varint, without an allocation.
+pub(crate) struct Varint([u8; VARINT_BYTES_MAX], usize);
+
+impl Varint {
+    #[inline]
+    pub fn new(value: u64) -> Self {
+        let mut bytes = [0; VARINT_BYTES_MAX];
+        let mut rest = &mut bytes[..];
+        put_varint(&mut rest, value);
+        let length = VARINT_BYTES_MAX - rest.len();
+        Self(bytes, length)
+    }
+}
+
+impl std::ops::Deref for Varint {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0[..self.1]
+    }
+}
+
 /// Appends a length and that many bytes.
 pub(crate) fn put_bytes(out: &mut impl BufMut, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
@@ -64,8 +89,15 @@ pub(crate) fn take_bytes(input: &mut Bytes) -> Option<Bytes> {
 }
 
 /// The same from a slice.
-#[inline]
+#[inline(always)] // It is the inner loop of every search in a leaf.
 pub(crate) fn take_slice<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let [length @ ..0x80, ref rest @ ..] = **input else { return take_long_slice(input) };
+    let (slice, rest) = rest.split_at_checked(length.into())?;
+    *input = rest;
+    Some(slice)
+}
+
+fn take_long_slice<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(take_varint(input)?).ok()?;
     input.split_off(..length)
 }

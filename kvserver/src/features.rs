@@ -8,7 +8,7 @@
 //! Whoever adds to what is replicated raises [`LEVEL`], gives the feature a constant here, and asks for it where it is used.
 
 /// What this release can do.
-pub const LEVEL: u32 = 3;
+pub const LEVEL: u32 = 4;
 
 /// The level of clusters that were founded by releases without levels, and of new ones until their members have found each other.
 pub const LEVEL_FIRST: u32 = 1;
@@ -24,3 +24,7 @@ pub const CLOCK_SKEW: u32 = 3;
 
 /// From this level on a full session table keeps the sessions whose clients may still retry.
 pub const RETAINED_SESSIONS: u32 = 3;
+
+/// From this level on the store has all of Redis's types, databases, scripts and blocked clients,
+/// and is ordered by slot. Log entries have format 2, and the state has format 5.
+pub const TYPES: u32 = 4;

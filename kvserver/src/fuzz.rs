@@ -30,7 +30,9 @@ const IDENTITY: Identity = Identity { cluster_id: [1; 16], node_id: 1 };
 
 const COMMANDS: &str = "SET a 1 PX 100 GET\nMSET b 2 c 3\nINCRBY b 7\nAPPEND c \"x\\x41\"\nEXPIREAT c 9 GT\n\
  EXSET d 1 VER 2 EXAT 5\nCAS b 9 1 EX 1\nRANGE [a (z REV LIMIT 2\nPREFIX a FROM (b\nTTL d\n\
-     SCAN 0 MATCH [^a-c]*\\? COUNT 5\nTRANSACTION 1 e 0 2 DEL b 2 PEXPIRETIME a\n";
+     SCAN 0 MATCH [^a-c]*\\? COUNT 5\nTRANSACTION 1 e 0 2 DEL b 2 PEXPIRETIME a\n\
+     RPUSH l a b\nLPOP l\nSADD s 1 a\nSPOP s\nHSET h f 1\nHEXPIRE h 9 FIELDS 1 f\nZADD z 1 a 2 b\nZREVRANK z a\n\
+     XADD x * f v\nXGROUP CREATE x g 0\nXREADGROUP GROUP g c STREAMS x >\nXINFO STREAM x FULL\nSORT z ALPHA\n";
 
 /// Values at the edges of numbers, lengths and syntax.
 const TOKENS: [&[u8]; 12] = [
@@ -125,21 +127,26 @@ fn redis_protocol() {
             Request::Command(arguments) if command::validate(&arguments, &limits).is_ok() => Some(arguments),
             _ => None,
         });
-        let proposal = Proposal { commands: valid.collect(), value_bytes_max: 40, ..Proposal::tick(10) };
-        KvMachine::new(OPTIONS).apply_decoded(&proposal).unwrap();
+        let proposal = Proposal {
+            commands: valid.collect(),
+            value_bytes_max: 40,
+            ..Proposal::raise(features::LEVEL, 10)
+        };
+        KvMachine::new(OPTIONS).apply(&proposal.encode()).unwrap();
     });
 }
 
 #[test]
 fn log_entries() {
     let next = entry();
-    fuzz(1000, &[&next, &Proposal::set_skew(5, 10).encode()], |input| {
+    let batch = Proposal::decode(&next).unwrap().commands.into();
+    let by_numbers = Proposal::tick(10).map(|_| &batch).encode_batch(false);
+    fuzz(1000, &[&next, &by_numbers, &Proposal::set_skew(5, 10).encode()], |input| {
         let (mut machine, input) = (KvMachine::new(OPTIONS), Bytes::copy_from_slice(input));
-        machine.apply_decoded(&Proposal::raise(features::LEVEL, 1)).unwrap();
+        machine.apply(&Proposal::raise(features::LEVEL, 1).encode()).unwrap();
         machine.expect([&input].into_iter());
         if let Ok(proposal) = Proposal::decode(&input) {
-            assert_eq!(proposal.encode(), input);
-            machine.cost(proposal.now_ms, &proposal.commands);
+            assert!(input[0] == 2 || proposal.encode() == input);
             let _ = (machine.apply(&input), machine.apply(&next));
         }
     });
@@ -154,7 +161,7 @@ fn state_with_a_right_checksum() {
     fuzz(2000, &[&state[..state.len() - 4], &session_ahead, last_revision], |input| {
         let summed = [input, &crc32c::crc32c(input).to_le_bytes()].concat();
         if let Ok(mut machine) = KvMachine::read_snapshot(OPTIONS, &mut &summed[..]) {
-            let (_, mut written) = (machine.apply_decoded(&next), Vec::new());
+            let (_, mut written) = (machine.apply(&next.encode()), Vec::new());
             machine.view().write_snapshot(&mut written).unwrap();
             KvMachine::read_snapshot(OPTIONS, &mut &written[..]).unwrap();
         }

@@ -60,6 +60,22 @@ pub fn explain(error: &(dyn std::error::Error + 'static)) -> String {
     text
 }
 
+/// Locks a value that is consistent at every step, so that a panic elsewhere leaves it usable.
+pub(crate) fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
+/// Lets other fibers run now and then during a long loop, so that consensus does not wait for it.
+pub(crate) fn paced<I: IntoIterator>(items: I) -> impl Iterator<Item = I::Item> {
+    let mut count = 0_usize;
+    items.into_iter().inspect(move |_| {
+        count += 1;
+        if count.is_multiple_of(2048) {
+            std::thread::yield_now();
+        }
+    })
+}
+
 /// Starts a concurrent activity. The one place where this crate does so.
 pub(crate) fn spawn<F>(name: impl Into<String>, body: F) -> std::io::Result<()>
 where

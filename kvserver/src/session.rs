@@ -20,15 +20,15 @@
 //! a quarter of the idle time, and up to 64 times the number. If the replies take too much memory
 //! then, the oldest long ones go and their sessions stay.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use squall_resp::Frame;
 
 use crate::codec;
-use crate::resp::{Protocol, Reply};
+use crate::resp::Reply;
 use crate::store::SnapshotError;
 use squall_raft::planted::{Mistake, planted};
 
@@ -46,9 +46,9 @@ const RECENT_SESSIONS_FACTOR: usize = 64;
 /// Replies up to this size stay as long as their session.
 const SHORT_REPLY_BYTES_MAX: u64 = 1024;
 
-pub(crate) const NOT_KEPT: Reply = Reply::Error(Cow::Borrowed(
+pub(crate) const NOT_KEPT: Frame = Frame::error(
     "ERR the command was executed, but its reply was lost on the way and is too long to have been kept",
-));
+);
 
 /// The replies of one request are never longer than this when encoded.
 const REPLIES_BYTES_MAX: u64 = 16 << 30;
@@ -115,7 +115,7 @@ struct Session {
     last_active_ms: u64,
     /// The session's place in the order of activity.
     turn: u64,
-    replies: Arc<Vec<Reply>>,
+    replies: Arc<[Frame]>,
     reply_bytes: u64,
 }
 
@@ -169,10 +169,21 @@ impl Sessions {
     /// # Errors
     /// [`SessionError`]; the request must not be executed.
     pub fn admit(&mut self, client_id: u128, seq: u64, now_ms: u64) -> Result<Admission, SessionError> {
+        let kept = self.kept(client_id, seq, now_ms)?;
+        Ok(kept.map_or(Admission::Execute, |kept| Admission::Repeat(Reply::all(kept))))
+    }
+
+    /// As [`Sessions::admit`]: returns the replies of a request that must not run again.
+    pub(crate) fn kept(
+        &mut self,
+        client_id: u128,
+        seq: u64,
+        now_ms: u64,
+    ) -> Result<Option<Vec<Frame>>, SessionError> {
         self.forget_idle(now_ms);
         let Some(session) = self.by_client.get(&client_id) else {
             return if seq <= 1 || planted(Mistake::ForgottenSessionRuns) {
-                Ok(Admission::Execute)
+                Ok(None)
             } else {
                 Err(SessionError::Expired { seq })
             };
@@ -181,18 +192,22 @@ impl Sessions {
             return Err(SessionError::Stale { seq, last_seq: session.seq });
         }
         if seq != session.seq || planted(Mistake::RepeatedRequestRuns) {
-            return Ok(Admission::Execute);
+            return Ok(None);
         }
         let replies = session.replies.clone();
         self.put(client_id, seq, now_ms, replies.clone());
-        Ok(Admission::Repeat(replies.to_vec()))
+        Ok(Some(replies.to_vec()))
     }
 
     /// Keeps the replies of an executed request, and forgets the oldest sessions if that takes the table over
     /// a bound.
     pub fn record(&mut self, client_id: u128, seq: u64, now_ms: u64, replies: &[Reply]) {
+        self.keep(client_id, seq, now_ms, &Vec::from_iter(replies.iter().cloned().map(Frame::from)));
+    }
+
+    pub(crate) fn keep(&mut self, client_id: u128, seq: u64, now_ms: u64, replies: &[Frame]) {
         let mut left = KEPT_BYTES_MAX;
-        let keep = |reply: &Reply| match left.checked_sub(reply_bytes(reply)) {
+        let keep = |reply: &Frame| match left.checked_sub(reply_bytes(reply)) {
             Some(rest) => {
                 left = rest;
                 reply.clone()
@@ -200,7 +215,7 @@ impl Sessions {
             None if reply_bytes(reply) <= reply_bytes(&NOT_KEPT) => reply.clone(),
             None => NOT_KEPT,
         };
-        self.put(client_id, seq, now_ms, Arc::new(replies.iter().map(keep).collect()));
+        self.put(client_id, seq, now_ms, replies.iter().map(keep).collect());
         while self.len() > 1
             && (self.len() > self.limits.sessions_max || self.reply_bytes > self.limits.reply_bytes_max)
             && !self.retains_oldest(now_ms)
@@ -274,19 +289,19 @@ impl Sessions {
             let mut encoded = Bytes::from(codec::read_bytes(input, REPLIES_BYTES_MAX)?);
             let mut replies = Vec::new();
             while !encoded.is_empty() {
-                let reply = Reply::decode(&mut encoded);
+                let reply = Frame::decode(&mut encoded);
                 replies.push(reply.map_err(|_| SnapshotError::Damaged("a malformed reply"))?);
             }
             if sessions.by_client.contains_key(&client_id) {
                 return Err(SnapshotError::Damaged("a session occurs twice"));
             }
-            sessions.put(client_id, seq, active_ms, Arc::new(replies));
+            sessions.put(client_id, seq, active_ms, replies.into());
         }
         Ok(sessions)
     }
 
     /// Puts a session at the end of the order.
-    fn put(&mut self, client_id: u128, seq: u64, now_ms: u64, replies: Arc<Vec<Reply>>) {
+    fn put(&mut self, client_id: u128, seq: u64, now_ms: u64, replies: Arc<[Frame]>) {
         let reply_bytes = replies.iter().map(reply_bytes).sum();
         let turn = self.next_turn;
         self.next_turn += 1;
@@ -347,8 +362,8 @@ impl SessionsView {
             buffer.extend_from_slice(&client_id.to_le_bytes());
             codec::put_varint(&mut buffer, session.seq);
             codec::put_varint(&mut buffer, session.last_active_ms);
-            let mut replies = BytesMut::new();
-            session.replies.iter().for_each(|reply| reply.encode(Protocol::Resp3, &mut replies));
+            let mut replies = Vec::new();
+            session.replies.iter().for_each(|reply| reply.encode_lossless(&mut replies));
             codec::put_bytes(&mut buffer, &replies);
             out.write_all(&buffer)?;
             buffer.clear();
@@ -357,13 +372,16 @@ impl SessionsView {
     }
 }
 
-fn reply_bytes(reply: &Reply) -> u64 {
+/// Invariant: a reply counts the same after a snapshot has stored it.
+fn reply_bytes(reply: &Frame) -> u64 {
     let content = match reply {
-        Reply::Status(text) | Reply::Error(text) => text.len() as u64,
-        Reply::Bulk(bytes) => bytes.len() as u64,
-        Reply::Array(items) => items.iter().map(reply_bytes).sum(),
-        Reply::Map(pairs) => pairs.iter().map(|(key, value)| reply_bytes(key) + reply_bytes(value)).sum(),
-        Reply::Integer(_) | Reply::Nil => 0,
+        Frame::Status(text) | Frame::Error(text) => text.len() as u64,
+        Frame::BigNumber(digits) => digits.len() as u64,
+        Frame::Bulk(bytes) | Frame::Verbatim(bytes) => bytes.len() as u64,
+        Frame::Array(items) | Frame::Set(items) | Frame::Push(items) => items.iter().map(reply_bytes).sum(),
+        Frame::Map(pairs) => pairs.iter().map(|(key, value)| reply_bytes(key) + reply_bytes(value)).sum(),
+        Frame::Bulks(_, bulks) => bulks.iter().map(|string| string.len() as u64 + REPLY_OVERHEAD_BYTES).sum(),
+        Frame::Integer(_) | Frame::Nil | Frame::NilArray | Frame::Double(_) | Frame::Boolean(_) => 0,
     };
     content + REPLY_OVERHEAD_BYTES
 }
@@ -414,7 +432,7 @@ mod tests {
         let repeated = sessions.admit(1, 1, 0);
         assert_eq!(
             repeated,
-            Ok(Admission::Repeat(vec![Reply::OK, long, NOT_KEPT, Reply::Integer(1), NOT_KEPT]))
+            Ok(Admission::Repeat(vec![Reply::OK, long, NOT_KEPT.into(), Reply::Integer(1), NOT_KEPT.into()]))
         );
     }
 

@@ -149,6 +149,16 @@ mistakes! {
     ExpiryByWallClock = "expiry-by-wall-clock",
     /// A read shows an expiry that is not in the log.
     UnloggedExpiryShown = "unlogged-expiry-shown",
+    /// A blocked move that is woken leaves the element in its source.
+    WokenMoveCopies = "woken-move-copies",
+    /// The session of a served waiter keeps a timeout, not the element.
+    WaiterReplyNotKept = "waiter-reply-not-kept",
+    /// A node that loads a snapshot forgets the blocked clients in it.
+    WaitersLostInSnapshot = "waiters-lost-in-snapshot",
+    /// A script that a limit stops keeps what it has written.
+    StoppedScriptKeepsWrites = "stopped-script-keeps-writes",
+    /// A consumer group advances only past the first entry of a delivery.
+    GroupStopsAtFirstEntry = "group-stops-at-first-entry",
 }
 
 /// Whether the mistake is to be made.

@@ -8,9 +8,10 @@ pub(crate) type JoinHandle = squall_hook::JoinHandle<()>;
 /// Starts `activity` as a fiber. It may block: it does so alone.
 pub(crate) fn spawn(
     name: impl Into<String>,
+    stack_bytes: usize,
     activity: impl FnOnce() + Send + 'static,
 ) -> io::Result<JoinHandle> {
-    Ok(squall_hook::Builder::new().name(name).spawn(activity))
+    Ok(squall_hook::Builder::new().name(name).stack_bytes(stack_bytes).spawn(activity))
 }
 
 /// Runs a computation: on a thread of the blocking pool if `is_long`, else in place.

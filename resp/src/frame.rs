@@ -66,6 +66,16 @@ pub struct Bulks {
 }
 
 impl Bulks {
+    /// Returns the strings.
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.encoded[..];
+        std::iter::from_fn(move || {
+            let line = rest.split_off(..=rest.iter().position(|byte| *byte == b'\n')?)?;
+            let length = crate::parse_integer(&line[1..line.len() - 2])? as usize;
+            Some(&rest.split_off(..length + 2)?[..length])
+        })
+    }
+
     /// Appends a string.
     #[inline]
     pub fn push(&mut self, string: &[u8]) {
@@ -150,8 +160,7 @@ impl Frame {
                 Frame::Map(pairs.into_iter().map(|(key, value)| (key.expand(), value.expand())).collect())
             }
             Frame::Bulks(aggregate, bulks) => {
-                let mut rest = Bytes::from(bulks.encoded);
-                let mut items = std::iter::from_fn(|| Frame::decode(&mut rest).ok());
+                let mut items = bulks.iter().map(Frame::bulk);
                 match aggregate {
                     Aggregate::Array => Frame::Array(items.collect()),
                     Aggregate::Set => Frame::Set(items.collect()),

@@ -24,6 +24,14 @@ impl Method {
     pub const KV_COMPACT: Method = Method(19);
     /// `kv::BackupRequest` → `kv::BackupResponse`.
     pub const KV_BACKUP: Method = Method(20);
+    /// Between nodes: `kv::BatchRequest` → `kv::ExecuteResponse`.
+    pub const KV_EXECUTE_BATCH: Method = Method(21);
+    /// Between nodes, also one-way: a RESP3 array of requests, such as published messages → an
+    /// array of results.
+    pub const KV_BROADCAST: Method = Method(22);
+    /// Between nodes: the 8 bytes that identify a run of the receiver, and 1 if the response is to
+    /// be delayed → 1 if this is that run.
+    pub const KV_PRESENCE: Method = Method(23);
 
     /// A name for logs and metrics; `unknown` for a number without one.
     pub const fn name(self) -> &'static str {
@@ -35,6 +43,9 @@ impl Method {
             Method::KV_READ_INDEX => "kv_read_index",
             Method::KV_COMPACT => "kv_compact",
             Method::KV_BACKUP => "kv_backup",
+            Method::KV_EXECUTE_BATCH => "kv_execute_batch",
+            Method::KV_BROADCAST => "kv_broadcast",
+            Method::KV_PRESENCE => "kv_presence",
             _ => "unknown",
         }
     }

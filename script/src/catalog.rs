@@ -182,6 +182,17 @@ pub struct CatalogStats {
 }
 
 impl Catalog {
+    /// Whether the script or function of a command may write: false if it declares `no-writes`.
+    /// `command` is `EVAL`, `EVALSHA` or `FCALL`, and `first` is its first argument.
+    pub fn may_write(&self, command: &[u8], first: &[u8]) -> bool {
+        let flags = match &command.to_ascii_lowercase()[..] {
+            b"eval" => crate::shebang::script_flags(first).ok(),
+            b"evalsha" => self.scripts.get(first).map(|script| script.flags),
+            _ => self.libraries.function(first).map(|(_, function)| function.flags.flags()),
+        };
+        flags.is_none_or(|flags| !flags.no_writes)
+    }
+
     /// Appends the state to `out`. Equal states are equal bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(VERSION);

@@ -21,6 +21,7 @@ const SYNTAX: Frame = Frame::error("ERR syntax error");
 #[derive(Debug, Default)]
 pub struct Engine {
     warm: Option<Interpreter>,
+    ran_out_of_steps: bool,
 }
 
 impl Engine {
@@ -41,9 +42,16 @@ impl Engine {
         run: Run,
         arguments: &[Bytes],
     ) -> Frame {
-        let reply = Command { warm: &mut self.warm, host, run }.dispatch(catalog, arguments);
+        let mut command = Command { warm: &mut self.warm, host, run, ran_out_of_steps: false };
+        let reply = command.dispatch(catalog, arguments);
+        self.ran_out_of_steps = command.ran_out_of_steps;
         self.warm.take_if(|warm| !warm.tidy(warm_bytes_max(run.limits) / 3));
         reply.unwrap_or_else(|error| error)
+    }
+
+    /// Whether the last command ran a script or function that exceeded [`Limits::steps_max`].
+    pub fn ran_out_of_steps(&self) -> bool {
+        self.ran_out_of_steps
     }
 }
 
@@ -51,6 +59,7 @@ struct Command<'a> {
     warm: &'a mut Option<Interpreter>,
     host: &'a mut dyn Host,
     run: Run,
+    ran_out_of_steps: bool,
 }
 
 impl Command<'_> {
@@ -218,6 +227,7 @@ impl Command<'_> {
                 .metered(run, || interpreter.invoke(chunk, host, &invocation))
                 .inspect_err(|_| host.roll_back())
         })?;
+        self.ran_out_of_steps = matches!(outcome, Err(Stop::Steps));
         outcome.map_err(|stop| stop.reply(run.limits))
     }
 }

@@ -11,7 +11,7 @@ struct Client {
 
 impl Client {
     fn new() -> Self {
-        Self { store: Store::packed(1), now_ms: 1_000_000 }
+        Self { store: Store::packed(1, true), now_ms: 1_000_000 }
     }
 
     fn words(line: &str) -> Vec<Bytes> {
@@ -85,8 +85,8 @@ fn show(reply: &Reply) -> String {
 fn the_table_is_sorted_so_that_it_can_be_searched() {
     assert!(table().is_sorted_by(|a, b| a.name < b.name));
     for spec in table() {
-        assert!(spec.name.bytes().all(|byte| byte.is_ascii_lowercase()));
-        assert!(std::ptr::eq(super::spec(spec.name.to_uppercase().as_bytes()).unwrap(), spec));
+        assert!(spec.name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'));
+        assert_eq!(Spec::named(spec.name.to_uppercase().as_bytes()).unwrap().number, spec.number);
         // No parser may look at an argument that the arity does not promise.
         let fewest = vec![Bytes::from_static(spec.name.as_bytes()); spec.arity.unsigned_abs() as usize];
         let _ = validate(&fewest, &Limits::DEFAULT);
@@ -401,7 +401,7 @@ fn scan_and_keys() {
          scan 0 type hash count 100 => [\"0\" []]
          scan 0 MATCH other TYPE string COUNT 100 => [\"0\" [\"other\"]]
          scan x => -ERR invalid cursor
-         scan -1 => -ERR invalid cursor
+         scan -1 => ["0" []]
          scan +1 => -ERR invalid cursor
          scan '' => -ERR invalid cursor
          scan 18446744073709551616 => -ERR invalid cursor

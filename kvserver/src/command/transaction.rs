@@ -8,15 +8,14 @@
 //! reply is nil. Then come the commands, each after the number of its arguments, its name among them; the reply is the array of
 //! theirs. The front end makes one of what a client queues between `MULTI` and `EXEC`.
 //!
-//! A guard made by `absent_since` names a revision: the absent keys after it must not have existed
-//! since then. To a node below feature level 3 it is the guard of an absent key, which holds.
+//! Two reserved prefixes make a guard a marker for those after it. `ABSENT_SINCE` names the
+//! revision from which absent keys must not have existed; to a node below feature level 3 it is
+//! the guard of an absent key, which holds. `IN_DATABASE` names the database of the keys.
 
-use bytes::Bytes;
-
-use super::{Action, Context, SYNTAX_ERROR, execute, integer, validate};
-use crate::resp::{Limits, Reply};
-use crate::store::{Record, Store};
 use squall_raft::planted::{Mistake, planted};
+
+use super::prelude::*;
+use super::{Call, Spec, flag};
 
 /// A transaction as a command, of keys with the versions that they must have and of commands.
 pub fn transaction(guards: &[(Bytes, u64)], commands: Vec<Vec<Bytes>>) -> Vec<Bytes> {
@@ -34,76 +33,98 @@ pub fn transaction(guards: &[(Bytes, u64)], commands: Vec<Vec<Bytes>>) -> Vec<By
 
 const ABSENT_SINCE: &[u8] = b"\0squall\0absent-since\0";
 
-/// Makes the guard that says at which revision the following keys were seen absent.
-pub(crate) fn absent_since(revision: u64) -> (Bytes, u64) {
-    ([ABSENT_SINCE, &revision.to_le_bytes()].concat().into(), 0)
+const IN_DATABASE: &[u8] = b"\0squall\0in-database\0";
+
+/// A watched key.
+pub(crate) struct Guard {
+    pub database: u8,
+    pub key: Bytes,
+    pub version: u64,
+    /// Of the store, when the key had that version.
+    pub revision: u64,
 }
 
-/// A parsed transaction.
-pub(super) struct Transaction<'a> {
-    guards: Vec<(&'a Bytes, u64)>,
-    pub commands: Vec<&'a [Bytes]>,
+/// Makes the transaction of an `EXEC` that begins in `database`.
+pub(crate) fn guarded(
+    mut database: u8,
+    guards: impl Iterator<Item = Guard>,
+    inner: Vec<Call>,
+) -> Parsed<Call> {
+    let marker = |prefix: &[u8], number: u64| ([prefix, &number.to_le_bytes()].concat().into(), 0);
+    let (mut pairs, mut since) = (Vec::new(), None);
+    for guard in guards {
+        if std::mem::replace(&mut database, guard.database) != guard.database {
+            pairs.push(marker(IN_DATABASE, database.into()));
+        }
+        if guard.version == 0 && since.replace(guard.revision) != Some(guard.revision) {
+            pairs.push(marker(ABSENT_SINCE, guard.revision));
+        }
+        pairs.push((guard.key, guard.version));
+    }
+    let args = transaction(&pairs, Vec::new());
+    Ok(Call { spec: Spec::of(&args)?, args, inner })
 }
 
-pub(super) fn parse(arguments: &[Bytes]) -> Result<Transaction<'_>, Reply> {
-    let mut rest = &arguments[1..];
-    let mut take = |count: usize| {
-        let (taken, left) = rest.split_at_checked(count)?;
-        rest = left;
-        Some(taken)
-    };
-    let number = |argument: &Bytes| usize::try_from(integer(argument)?).map_err(|_| SYNTAX_ERROR);
-    let guards = take(1).map_or(Err(SYNTAX_ERROR), |first| number(&first[0]))?;
-    let pairs = guards.checked_mul(2).and_then(&mut take).ok_or(SYNTAX_ERROR)?;
-    let version = |pair: &[Bytes]| u64::try_from(integer(&pair[1])?).map_err(|_| SYNTAX_ERROR);
-    let guards =
-        pairs.chunks_exact(2).map(|pair| Ok((&pair[0], version(pair)?))).collect::<Result<_, Reply>>()?;
-    let mut commands = Vec::new();
-    while let Some(count) = take(1) {
-        let command = take(number(&count[0])?).filter(|command| !command.is_empty()).ok_or(SYNTAX_ERROR)?;
-        if !matches!(super::find(command)?.action, Action::Read(_) | Action::Write(_)) {
-            return Err(Reply::error("ERR a transaction consists of reads and writes of keys"));
-        }
-        commands.push(command);
-    }
-    Ok(Transaction { guards, commands })
+pub(super) fn names_database(call: &Call) -> bool {
+    call.args.iter().any(|key| key.starts_with(IN_DATABASE))
 }
 
-impl Transaction<'_> {
-    /// Checks each command as if it came alone.
-    pub fn validate(&self, limits: &Limits) -> Result<(), Reply> {
-        self.commands.iter().try_for_each(|command| validate(command, limits).map(drop))
-    }
+fn number(argument: &[u8]) -> Parsed<usize> {
+    integer(argument)?.try_into().map_err(|_| SYNTAX_ERROR)
+}
 
-    pub fn may_grow(&self) -> bool {
-        self.commands.iter().any(|command| super::may_grow(command))
+/// Moves the commands out of the arguments.
+pub(super) fn unflatten(mut call: Call) -> Parsed<Call> {
+    let mut rest = Options(&call.args[2..]);
+    let guards = rest.values(2 * number(&call.args[1])?)?.len();
+    while let Ok(count) = rest.value() {
+        let args @ [_, ..] = rest.values(number(count)?)? else { return Err(SYNTAX_ERROR) };
+        let spec = Spec::of(args)?;
+        let is_allowed = spec.action.local.is_none() && !spec.has(flag::NO_MULTI | flag::LOOPBACK);
+        ensure!(is_allowed, "ERR a transaction consists of reads and writes of keys");
+        call.inner.push(Call::new(spec, args.to_vec())?);
     }
+    call.args.truncate(2 + guards);
+    Ok(call)
+}
 
-    pub fn run(&self, store: &mut Store, context: &Context) -> Reply {
-        let mut since = u64::MAX;
-        let holds = |(key, version): &(&Bytes, u64)| {
-            if let Some(Ok(revision)) = key.strip_prefix(ABSENT_SINCE).map(<[u8; 8]>::try_from) {
-                since = u64::from_le_bytes(revision);
-                return store.get(key, context.now_ms).map_or(0, Record::version) == *version;
+/// Checks the guards. The error is the nil reply.
+pub(super) fn guards(args: &[Bytes]) -> Parsed<impl Update> {
+    let guards = args[2..].as_chunks().0.iter().map(|[key, version]| Ok((key, number(version)? as u64)));
+    let guards: Vec<_> = guards.collect::<Parsed<_>>()?;
+    Ok(move |db: &mut Writer| {
+        let (mut database, mut since) = (db.store.selected(), u64::MAX);
+        for (key, version) in paced(guards) {
+            let marked = |prefix| Some(u64::from_le_bytes(key.strip_prefix(prefix)?.try_into().ok()?));
+            if let Some(index) = marked(IN_DATABASE) {
+                database = db.store.database(index as usize % crate::store::DATABASES);
+                continue;
             }
-            match store.get(key, context.now_ms) {
-                Some(record) => record.version() == *version,
-                None => {
-                    *version == 0
-                        && (!store.may_have_existed_after(key, since) || planted(Mistake::DeletionUnwatched))
-                }
-            }
-        };
-        if !self.guards.iter().all(holds) && !planted(Mistake::GuardsIgnored) {
-            return Reply::Nil;
+            since = marked(ABSENT_SINCE).unwrap_or(since);
+            let has_existed =
+                || marked(ABSENT_SINCE).is_none() && database.may_have_existed_after(key, since);
+            let holds = match database.get(key, db.now_ms) {
+                Some(record) => record.version() == version,
+                None => version == 0 && (!has_existed() || planted(Mistake::DeletionUnwatched)),
+            };
+            ensure!(holds || planted(Mistake::GuardsIgnored), Frame::Nil);
         }
-        let mut replies = Vec::with_capacity(self.commands.len());
-        for command in &self.commands {
-            replies.push(execute(store, context, command));
-            if planted(Mistake::TransactionEndsAtError) && replies.last().is_some_and(Reply::is_error) {
-                break;
-            }
+        Ok(Frame::OK)
+    })
+}
+
+pub(super) fn run(db: &mut Writer, call: &Call) -> Outcome {
+    guards(&call.args)?(db)?;
+    // A script in here cannot be postponed.
+    let (selected, script_steps) = (db.store.selected_index(), std::mem::take(&mut db.script_steps));
+    let mut replies = Vec::with_capacity(call.inner.len());
+    for inner in paced(&call.inner) {
+        replies.push(inner.run(db));
+        if planted(Mistake::TransactionEndsAtError) && replies.last().is_some_and(Frame::is_error) {
+            break;
         }
-        Reply::Array(replies)
     }
+    db.store.select(selected);
+    db.script_steps = script_steps;
+    Ok(Frame::Array(replies))
 }

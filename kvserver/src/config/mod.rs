@@ -324,7 +324,7 @@ static NUMBERS: &[Number] = &[
     },
     Number {
         name: "key_bytes_max",
-        default: 64 * KIB,
+        default: MIB,
         min: 1,
         max: 512 * MIB,
         meaning: &["The longest key."],
@@ -332,7 +332,7 @@ static NUMBERS: &[Number] = &[
     },
     Number {
         name: "value_bytes_max",
-        default: 64 * MIB,
+        default: 512 * MIB,
         min: 1,
         max: 512 * MIB,
         meaning: &["The longest value."],
@@ -404,7 +404,7 @@ static NUMBERS: &[Number] = &[
     },
     Number {
         name: "slowlog_threshold_us",
-        default: 100_000,
+        default: 10_000,
         min: 0,
         max: 3_600_000_000,
         meaning: &[

@@ -22,6 +22,10 @@ const EXPIRY: u8 = 2;
 const REMOVED: u8 = 3;
 const EXPIRED: u8 = 4;
 const CLEARED: u8 = 5;
+const MODIFIED: u8 = 6;
+const SWAPPED: u8 = 7;
+/// The database is in the bits above the kind.
+const KIND_BITS: u32 = 4;
 
 /// The latest changes, up to a number of bytes.
 #[derive(Debug)]
@@ -48,6 +52,7 @@ struct Piece {
 /// A kept change, of which only the key has been looked at.
 pub(super) struct Entry<'a> {
     pub revision: u64,
+    pub database: u8,
     /// `None` if it concerns all.
     pub key: Option<&'a [u8]>,
     kind: u8,
@@ -111,6 +116,7 @@ impl Piece {
         let out = &mut self.encoded;
         // The length is known in the end; most need one byte for it.
         out.put_u8(0);
+        let (database, kind) = kind.locate();
         match kind {
             ChangeKind::Set { key, value, expires_at_ms } => {
                 put_key(out, SET, key);
@@ -128,7 +134,13 @@ impl Piece {
             ChangeKind::Removed { key } => put_key(out, REMOVED, key),
             ChangeKind::Expired { key } => put_key(out, EXPIRED, key),
             ChangeKind::Cleared => out.put_u8(CLEARED),
+            ChangeKind::Modified { key, event } => {
+                put_key(out, MODIFIED, key);
+                out.put_slice(event.as_bytes());
+            }
+            ChangeKind::Swapped | ChangeKind::InDatabase(..) => out.put_u8(SWAPPED),
         }
+        out[before + 1] |= database << KIND_BITS;
         let length = out.len() - before - 1;
         if length < 0x80 {
             out[before] = length as u8;
@@ -149,14 +161,15 @@ impl Piece {
                 let mut change = take_slice(&mut rest);
                 let kind = change[0];
                 change = &change[1..];
-                let key = (kind != CLEARED).then(|| take_slice(&mut change));
+                let key = (!change.is_empty()).then(|| take_slice(&mut change));
                 (kind, key, change)
             })
         };
         (self.after + 1..).zip(std::iter::from_fn(next)).map(|(revision, (kind, key, rest))| Entry {
             revision,
             key,
-            kind,
+            database: kind >> KIND_BITS,
+            kind: kind % (1 << KIND_BITS),
             rest,
             shared: &self.shared,
         })
@@ -164,7 +177,7 @@ impl Piece {
 }
 
 impl Entry<'_> {
-    /// The change as it was.
+    /// Returns the change as a watcher of its database sees it.
     pub fn change(&self) -> Change {
         let key = || Arc::from(self.key.unwrap_or_default());
         let mut rest = self.rest;
@@ -177,6 +190,10 @@ impl Entry<'_> {
             EXPIRY => ChangeKind::Expiry { key: key(), expires_at_ms: take_time(&mut rest) },
             REMOVED => ChangeKind::Removed { key: key() },
             EXPIRED => ChangeKind::Expired { key: key() },
+            MODIFIED => {
+                ChangeKind::Modified { key: key(), event: String::from_utf8_lossy(rest).into_owned().into() }
+            }
+            SWAPPED => ChangeKind::Swapped,
             _ => ChangeKind::Cleared,
         };
         Change { revision: self.revision, kind }

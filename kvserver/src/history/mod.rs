@@ -86,7 +86,7 @@ struct Watcher {
 
 impl State {
     /// What follows `seen`, as far as it is here, but for changes that are not asked for.
-    fn read(&self, seen: u64, filter: &Filter, count_max: usize) -> Result<Page, Compacted> {
+    fn read(&self, database: u8, seen: u64, filter: &Filter, count_max: usize) -> Result<Page, Compacted> {
         let first_after = self.changes.first_after();
         if seen < first_after {
             return Err(Compacted { seen, first_after });
@@ -98,7 +98,7 @@ impl State {
                 return Ok(page);
             }
             page.seen = entry.revision;
-            if filter.matches(entry.key) {
+            if entry.database == database && filter.matches(entry.key) {
                 let change = entry.change();
                 bytes += change.bytes();
                 page.changes.push(change);
@@ -171,12 +171,23 @@ impl History {
         count_max: usize,
         wait: Duration,
     ) -> Result<Page, Compacted> {
+        self.read_in(0, seen, filter, count_max, wait)
+    }
+
+    /// As [`History::read`], for any database.
+    pub(crate) fn read_in(
+        &self,
+        database: u8,
+        mut seen: u64,
+        filter: &Filter,
+        count_max: usize,
+        wait: Duration,
+    ) -> Result<Page, Compacted> {
         let started = Instant::now();
-        let mut seen = seen;
         loop {
             let watcher = {
                 let mut state = self.lock();
-                let page = state.read(seen, filter, count_max)?;
+                let page = state.read(database, seen, filter, count_max)?;
                 if !page.changes.is_empty() || state.is_closed || started.elapsed() >= wait {
                     return Ok(page);
                 }

@@ -9,22 +9,28 @@
 //! applied, so the leader should propose [`Proposal::tick`] while [`KvMachine::is_tick_due`] says so.
 
 mod proposal;
+#[cfg(test)]
+mod replica_tests;
 mod snapshot;
+mod waiters;
 
 use std::io::Read;
 use std::num::NonZeroU64;
 
-use bytes::Bytes;
+use squall_script::Engine;
 
-use crate::command::{self, Context};
+use crate::command::prelude::*;
+use crate::command::{Batch, Blocking, Call, Context, PENDING, Random, ScriptObserver, Waiting, flag};
 use crate::features::{self, LEVEL_FIRST};
 use crate::resp::Reply;
-use crate::session::{Admission, NOT_KEPT, SessionError, SessionLimits, Sessions};
-use crate::store::{Change, SnapshotError, Store};
+use crate::session::{NOT_KEPT, SessionError, SessionLimits, Sessions};
+use crate::store::{Change, Message, SnapshotError, Store};
 use squall_raft::planted::{Mistake, planted};
 
+pub(crate) use proposal::Entry;
 pub use proposal::{Proposal, ProposalError};
 pub use snapshot::{MachineView, SnapshotSummary};
+pub(crate) use waiters::{Waiters, Wakeup};
 
 /// How many expired keys an entry removes, and how many more for each argument of its commands. A command gives an
 /// expiry to one key at most and has more arguments than one, so removal keeps pace with any traffic.
@@ -77,10 +83,13 @@ pub struct KvMachine {
     options: MachineOptions,
     store: Store,
     sessions: Sessions,
+    waiters: Waiters,
     log_time_ms: u64,
     level: u32,
     /// Of the entry that was applied last. Not part of the state.
     trace: Option<NonZeroU64>,
+    /// Not part of the state, either.
+    engine: Engine,
 }
 
 impl KvMachine {
@@ -88,7 +97,9 @@ impl KvMachine {
     pub fn new(options: MachineOptions) -> Self {
         Self {
             options,
-            store: Store::packed(options.hash_key),
+            store: Store::packed(options.hash_key, false),
+            waiters: Waiters::default(),
+            engine: Engine::default(),
             sessions: Sessions::new(options.sessions),
             log_time_ms: 0,
             level: LEVEL_FIRST,
@@ -129,7 +140,11 @@ impl KvMachine {
 
     /// To be called before entries are applied, a handful at a time: has the memory that they need fetched for all of them at once. Changes nothing.
     pub fn expect<'a>(&self, entries: impl Iterator<Item = &'a Bytes>) {
-        self.store.fetch(entries.flat_map(|entry| Proposal::keys(entry)).take(FETCHED_KEYS_MAX));
+        let mut entries = entries.peekable();
+        let (database, _) = entries.peek().and_then(|first| Entry::peek(first)).unwrap_or_default();
+        self.store
+            .database(database.into())
+            .fetch(entries.flat_map(|entry| Proposal::keys(entry)).take(FETCHED_KEYS_MAX));
     }
 
     /// The same for commands that are answered next.
@@ -142,29 +157,44 @@ impl KvMachine {
     /// # Errors
     /// [`ApplyError`]: no command was executed.
     pub fn apply(&mut self, entry: &Bytes) -> Result<Vec<Reply>, ApplyError> {
-        self.apply_decoded(&Proposal::decode(entry)?)
+        let replies = self.apply_entry(&Entry::decode(entry)?, (0, 0), None);
+        drop(self.take_news());
+        replies.map(Reply::all)
     }
 
-    /// Estimates what commands cost at `now_ms`; see [`command::cost`].
-    pub(crate) fn cost(&self, now_ms: u64, commands: &[Vec<Bytes>]) -> usize {
-        commands
-            .iter()
-            .map(|arguments| command::cost(&self.store, now_ms.max(self.log_time_ms), arguments))
-            .fold(1, usize::saturating_add)
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    pub(crate) fn waiters(&self) -> &Waiters {
+        &self.waiters
+    }
+
+    /// Takes what entries have produced for subscribers and for blocked clients.
+    pub(crate) fn take_news(&mut self) -> (Vec<Message>, Vec<Wakeup>) {
+        (std::mem::take(&mut self.store.messages), std::mem::take(&mut self.waiters.wakeups))
+    }
+
+    pub(crate) fn expect_batches<'a>(&self, batches: impl Iterator<Item = &'a Batch>) {
+        let mut batches = batches.peekable();
+        let database = self.store.database(batches.peek().map_or(0, |first| first.database.into()));
+        let keys = batches.flat_map(|batch| &batch.calls).filter_map(|call| Some(&**call.args.get(1)?));
+        database.fetch(keys.take(FETCHED_KEYS_MAX));
     }
 
     /// Whether reads at `now_ms` would show an expiry that log time has not reached. A write with
     /// an earlier stamp, or the next leader, could still find that key.
-    pub(crate) fn shows_unlogged_expiry(&self, now_ms: u64, commands: &[Vec<Bytes>]) -> bool {
-        let expires = |key: &Bytes| {
-            self.store.get(key, self.log_time_ms).is_some() && self.store.get(key, now_ms).is_none()
+    pub(crate) fn shows_unlogged_expiry(&self, now_ms: u64, batch: &Batch) -> bool {
+        let database = self.store.database(batch.database.into());
+        let expires = |record: &Record| {
+            record.expires_at_ms().into_iter().chain(record.field_expiry_ms()).any(|at_ms| at_ms <= now_ms)
         };
-        let shows = |arguments: &Vec<Bytes>| {
-            command::find(arguments)
-                .is_ok_and(|spec| spec.reads_all_keys() || arguments[1..].iter().any(expires))
+        let shows = |call: &Call| {
+            call.spec.has(flag::ALL_KEYS)
+                || call.keys().filter_map(|key| database.get(key, self.log_time_ms)).any(expires)
         };
-        self.store.has_expiry_between(self.log_time_ms, now_ms)
-            && commands.iter().any(shows)
+        database.has_expiry_between(self.log_time_ms, now_ms)
+            && batch.calls.iter().any(shows)
             && !planted(Mistake::UnloggedExpiryShown)
     }
 
@@ -173,7 +203,13 @@ impl KvMachine {
         self.store.skew_ms()
     }
 
-    pub(crate) fn apply_decoded(&mut self, proposal: &Proposal) -> Result<Vec<Reply>, ApplyError> {
+    pub(crate) fn apply_entry(
+        &mut self,
+        entry: &Entry,
+        (index, term): (u64, u64),
+        observer: Option<&dyn ScriptObserver>,
+    ) -> Result<Vec<Frame>, ApplyError> {
+        let (proposal, batch) = (&entry.proposal, &entry.proposal.commands);
         self.trace = proposal.trace;
         let mut now_ms = proposal.now_ms;
         if planted(Mistake::ExpiryByOwnClock) {
@@ -188,43 +224,49 @@ impl KvMachine {
         if self.level >= features::RETAINED_SESSIONS {
             self.sessions.retain_recent();
         }
-        if let Some(skew_ms) = proposal.skew_ms().filter(|_| self.level >= features::CLOCK_SKEW) {
+        if self.level >= features::TYPES && !self.store.has_types() {
+            offload_if(self.store.stored_len() >= LONG_COST, || self.store.enable_types());
+        }
+        if let Some(skew_ms) = entry.skew_ms().filter(|_| self.level >= features::CLOCK_SKEW) {
             self.store.set_skew_ms(skew_ms);
-            return Ok(vec![Reply::OK]);
+            return Ok(vec![Frame::OK]);
         }
         let context = Context { now_ms: self.log_time_ms, value_bytes_max: proposal.value_bytes_max };
-        // Counted in arguments, because a transaction is a command with others in it.
-        let arguments = proposal.commands.iter().map(Vec::len).sum::<usize>();
-        let purged_max = PURGED_PER_ENTRY + PURGED_PER_ARGUMENT * arguments;
-        self.store.purge_expired(context.now_ms, purged_max);
+        // Counted in arguments as a client sends them, as members of earlier releases do.
+        let arguments: usize =
+            batch.calls.iter().flat_map(Call::all).map(|call| call.args.len() + call.inner.len()).sum();
+        let seen = self.store.changes().len();
+        self.store.purge_expired(context.now_ms, PURGED_PER_ENTRY + PURGED_PER_ARGUMENT * arguments);
         self.store.free_cleared();
 
-        self.run(proposal, &context)
-    }
-
-    fn run(&mut self, proposal: &Proposal, context: &Context) -> Result<Vec<Reply>, ApplyError> {
-        if let Some((client_id, seq)) = proposal.session
-            && let Admission::Repeat(mut replies) = self.sessions.admit(client_id, seq, context.now_ms)?
-        {
-            if replies.is_empty() {
-                replies.resize(proposal.commands.len(), NOT_KEPT);
-            }
-            return Ok(replies);
-        }
-        let run = |arguments: &Vec<Bytes>| command::execute(&mut self.store, context, arguments);
-        let replies: Vec<Reply> = proposal.commands.iter().map(run).collect();
-        if let Some((client_id, seq)) = proposal.session {
-            self.sessions.record(client_id, seq, context.now_ms, &replies);
-        }
-        Ok(replies)
+        self.store.select(batch.database.into());
+        let Batch { protocol, script_steps, .. } = *batch;
+        let db = Writer {
+            protocol,
+            script_steps,
+            is_full: entry.is_full,
+            observer,
+            ..Writer::new(&mut self.store, &mut self.engine, &context, index)
+        };
+        let replies = Execution { db, sessions: &mut self.sessions, waiters: &mut self.waiters, term }
+            .run(proposal, seen);
+        self.store.select(0);
+        replies
     }
 
     /// Answers commands that only read, as of `now_ms` or the log's time, whichever is later. What an applied
     /// entry saw expire stays expired, even for a reader whose clock is behind.
     pub fn query(&self, now_ms: u64, commands: &[Vec<Bytes>]) -> Vec<Reply> {
-        // Reads append nothing, so the limit on values does not matter.
-        let context = Context { now_ms: self.log_time_ms.max(now_ms), value_bytes_max: 0 };
-        commands.iter().map(|arguments| command::query(&self.store, &context, arguments)).collect()
+        Reply::all(self.query_batch(now_ms, &commands.to_vec().into(), &mut Random(now_ms)))
+    }
+
+    pub(crate) fn query_batch(&self, now_ms: u64, batch: &Batch, random: &mut Random) -> Vec<Frame> {
+        let (store, now_ms, protocol) = (&self.store, self.log_time_ms.max(now_ms), batch.protocol);
+        let database = store.database(batch.database.into());
+        let query = |call: &Call| {
+            call.query(Reader { store, database, now_ms, protocol, random: Random(random.next()) })
+        };
+        batch.calls.iter().map(query).collect()
     }
 
     /// Whether keys that have expired at `now_ms`, or were cleared, are still in memory.
@@ -234,7 +276,10 @@ impl KvMachine {
 
     /// From when on [`KvMachine::is_tick_due`] says so, if nothing is written meanwhile; `None` if never.
     pub fn tick_due_ms(&self) -> Option<u64> {
-        if self.store.has_cleared() { Some(0) } else { self.store.next_expiry_ms() }
+        [self.store.has_cleared().then_some(0), self.store.next_expiry_ms(), self.waiters.next_end_ms()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Figures about the state at `now_ms`.
@@ -258,7 +303,7 @@ impl KvMachine {
     /// applied. Takes well under a millisecond for the store, and time proportional to the number of
     /// sessions.
     pub fn view(&self) -> MachineView {
-        MachineView::new(self.store.view(), self.sessions.view(), self.log_time_ms, self.level)
+        MachineView::new(self)
     }
 
     /// Replaces the state by that of a snapshot, or leaves it as it is if that cannot be read.
@@ -274,11 +319,78 @@ impl KvMachine {
     }
 }
 
+/// The state while the batch of one entry runs.
+struct Execution<'a> {
+    db: Writer<'a>,
+    sessions: &'a mut Sessions,
+    waiters: &'a mut Waiters,
+    term: u64,
+}
+
+impl Execution<'_> {
+    /// `seen` is the number of the store's changes before the entry.
+    fn run(&mut self, proposal: &Proposal<Batch>, seen: usize) -> Result<Vec<Frame>, ApplyError> {
+        let (batch, now_ms) = (&proposal.commands, self.db.now_ms);
+        let ticket = |waiters: &Waiters| waiters.ticket(proposal.session?);
+        self.waiters.expire(self.sessions, now_ms);
+        match (&batch.waiting, ticket(self.waiters)) {
+            (Waiting::Absent(owners), _) => self.waiters.confirm(owners, now_ms, self.term),
+            (Waiting::Cancel, Some(ticket)) => {
+                self.waiters.finish(ticket, Frame::NilArray, self.sessions, now_ms)
+            }
+            (_, Some(ticket)) => self.waiters.resume(ticket),
+            (_, None) => {}
+        }
+        self.waiters.serve(&mut self.db, seen, self.sessions, self.term);
+        // The session of a waiter may be forgotten meanwhile; it returns with the reply.
+        if ticket(self.waiters).is_some() {
+            return Ok(vec![PENDING]);
+        }
+        if let Some((client_id, seq)) = proposal.session
+            && let Some(mut replies) = self.sessions.kept(client_id, seq, now_ms)?
+        {
+            if replies.is_empty() {
+                replies.resize(batch.calls.len(), NOT_KEPT);
+            }
+            return Ok(replies);
+        }
+        let replies: Vec<Frame> = batch.calls.iter().map(|call| self.run_call(call, proposal)).collect();
+        if let Some((client_id, seq)) = proposal.session {
+            self.sessions.keep(client_id, seq, now_ms, &replies);
+        }
+        Ok(replies)
+    }
+
+    fn run_call(&mut self, call: &Call, proposal: &Proposal<Batch>) -> Frame {
+        let (db, batch) = (&mut self.db, &proposal.commands);
+        match batch.waiting {
+            // The request itself was lost or is late. The session now keeps it from running.
+            Waiting::Cancel => return Frame::NilArray,
+            Waiting::Allowed { .. } if batch.calls.len() == 1 && call.may_block() => {
+                db.blocking = Blocking::Allowed
+            }
+            _ if db.is_postponed => return PENDING,
+            _ => {}
+        }
+        let seen = db.store.changes().len();
+        let reply = call.run(db);
+        if let (Blocking::Waits(wait), Some(session)) =
+            (std::mem::replace(&mut db.blocking, Blocking::Never), proposal.session)
+        {
+            self.waiters.add(session, batch, wait, db.now_ms, self.term);
+            return PENDING;
+        }
+        self.waiters.serve(db, seen, self.sessions, self.term);
+        if db.is_postponed { PENDING } else { reply }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::command::{Guard, guarded};
 
     const OPTIONS: MachineOptions = MachineOptions {
         hash_key: 42,
@@ -318,15 +430,17 @@ mod tests {
         let commits = |level, between: &[&str]| {
             let mut machine = at_level(level);
             machine.apply(&entry(None, 1, &["SET key expired PXAT 1"])).unwrap();
-            let guards = [command::absent_since(machine.revision()), ("key".into(), 0)];
+            let guard = Guard { database: 0, key: "key".into(), version: 0, revision: machine.revision() };
             machine.apply(&entry(None, 2, between)).unwrap();
-            let exec =
-                Proposal { commands: vec![command::transaction(&guards, Vec::new())], ..Proposal::tick(9) };
-            restore(&snapshot(&machine)).unwrap().apply_decoded(&exec).unwrap() != [Reply::Nil]
+            let exec = Proposal {
+                commands: vec![guarded(0, [guard].into_iter(), Vec::new()).unwrap().flatten()],
+                ..Proposal::tick(9)
+            };
+            restore(&snapshot(&machine)).unwrap().apply(&exec.encode()).unwrap() != [Reply::Nil]
         };
         assert!(commits(3, &["DEL key", "SET other 1", "DEL other"]));
         for vanish in ["DEL key", "GETDEL key", "PEXPIRE key 1", "FLUSHALL"] {
-            assert!(!commits(3, &["SET key 1", vanish]), "{vanish}");
+            assert!(!commits(3, &["SET key 1", vanish]) && !commits(4, &["SET key 1", vanish]), "{vanish}");
             assert!(commits(2, &["SET key 1", vanish]), "replicas of the earlier release commit");
         }
     }
@@ -340,7 +454,7 @@ mod tests {
         (3..100).for_each(|client| drop(machine.apply(&entry(Some((client, 1)), 10, &[]))));
         let mut machine = restore(&snapshot(&machine)).unwrap();
         assert_eq!(machine.apply(&requests[0]), Ok(vec![Reply::Integer(1)]));
-        assert_eq!(machine.apply(&requests[1]), Ok(vec![NOT_KEPT; 2]));
+        assert_eq!(machine.apply(&requests[1]), Ok(vec![NOT_KEPT.into(); 2]));
         machine.apply(&entry(Some((100, 1)), 500, &[])).unwrap();
         assert_eq!(machine.stats(0).sessions, 4);
     }

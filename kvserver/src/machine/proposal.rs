@@ -1,8 +1,9 @@
 //! The format of a log entry.
 //!
 //! ```text
-//! version           u8       1
-//! flags             u8       bit 0: a session follows; bit 1: a trace; bit 2: a level; the others are 0
+//! version           u8       1, and 2 from feature level 4 on
+//! flags             u8       bit 0: a session follows; bit 1: a trace; bit 2: a level;
+//!                            bit 3, in format 2: the store is beyond its memory limit
 //! client id         16 bytes, little-endian; only with a session
 //! seq               varint, at least 1; only with a session
 //! trace             u64, little-endian, not 0; only with a trace
@@ -13,21 +14,26 @@
 //!   arguments       varint   their number, then for each: varint length, bytes
 //! ```
 //!
+//! Format 2 has a batch (`command/batch.rs`) in the place of the commands.
+//!
 //! The log's own records carry a checksum, so this one has none. What the flags add is written from the level on that [`crate::features`] has
 //! for it.
 
 use std::borrow::Borrow;
 use std::num::NonZeroU64;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 
 use crate::codec;
+use crate::command::Batch;
 use crate::features::LEVEL_FIRST;
 
-const VERSION: u8 = 1;
+const VERSION_WITH_NAMES: u8 = 1;
+const VERSION: u8 = 2;
 const HAS_SESSION: u8 = 1;
 const HAS_TRACE: u8 = 2;
 const HAS_LEVEL: u8 = 4;
+const IS_FULL: u8 = 8;
 
 /// The command that sets the skew of log time. It is not in the table, so no client can send it.
 const SET_SKEW: &[u8] = b"\0skew";
@@ -78,13 +84,6 @@ impl Proposal {
         Self { now_ms, commands: vec![command], ..Self::default() }
     }
 
-    pub(super) fn skew_ms(&self) -> Option<i64> {
-        match self.commands.first()?.as_slice() {
-            [name, skew_ms] if name == SET_SKEW => crate::resp::parse_integer(skew_ms),
-            _ => None,
-        }
-    }
-
     /// A proposal to raise the cluster's level.
     pub fn raise(level: u32, now_ms: u64) -> Self {
         Self { level: Some(level), now_ms, ..Self::default() }
@@ -97,13 +96,73 @@ impl<Commands: Borrow<Vec<Vec<Bytes>>>> Proposal<Commands> {
         let commands = self.commands.borrow();
         let arguments = commands.iter().flatten();
         let estimate = 64 + 4 * commands.len() + arguments.map(|argument| argument.len() + 4).sum::<usize>();
-        let mut out = BytesMut::with_capacity(estimate);
-        out.put_u8(VERSION);
+        let mut out = self.encode_head(VERSION_WITH_NAMES, false, estimate);
+        codec::put_varint(&mut out, commands.len() as u64);
+        for arguments in commands {
+            codec::put_varint(&mut out, arguments.len() as u64);
+            arguments.iter().for_each(|argument| codec::put_bytes(&mut out, argument));
+        }
+        out.into()
+    }
+}
+
+impl Proposal<&Batch> {
+    /// Encodes an entry of format 2.
+    pub(crate) fn encode_batch(&self, is_full: bool) -> Bytes {
+        let mut out = self.encode_head(VERSION, is_full, 64 + self.commands.bytes());
+        self.commands.encode(&mut out);
+        out.into()
+    }
+}
+
+/// A log entry of either format, ready to be applied.
+pub(crate) struct Entry {
+    pub proposal: Proposal<Batch>,
+    pub is_full: bool,
+}
+
+impl Entry {
+    pub fn decode(entry: &Bytes) -> Result<Self, ProposalError> {
+        if entry.first() != Some(&VERSION) {
+            return Proposal::decode(entry)
+                .map(|proposal| Self { proposal: proposal.map(Batch::from), is_full: false });
+        }
+        let mut rest = &entry[..];
+        let head = Proposal::take_head(&mut rest)?;
+        let batch = Batch::decode(entry, rest).ok_or(ProposalError::Malformed("a malformed batch"))?;
+        Ok(Self { proposal: head.map(|_| batch), is_full: entry[1] & IS_FULL != 0 })
+    }
+
+    pub(super) fn skew_ms(&self) -> Option<i64> {
+        match self.proposal.commands.calls.first()?.args.as_slice() {
+            [name, skew_ms] if name == SET_SKEW => squall_resp::parse_integer(skew_ms),
+            _ => None,
+        }
+    }
+
+    /// Returns the database of an encoded entry, and its commands from their number on.
+    pub(super) fn peek(entry: &[u8]) -> Option<(u8, &[u8])> {
+        let mut rest = entry;
+        Proposal::take_head(&mut rest).ok()?;
+        Some((if entry[0] == VERSION { Batch::take_head(&mut rest)?.database } else { 0 }, rest))
+    }
+}
+
+impl<Commands> Proposal<Commands> {
+    pub(crate) fn map<Other>(self, convert: impl FnOnce(Commands) -> Other) -> Proposal<Other> {
+        let Self { session, trace, level, now_ms, value_bytes_max, commands } = self;
+        Proposal { session, trace, level, now_ms, value_bytes_max, commands: convert(commands) }
+    }
+
+    fn encode_head(&self, version: u8, is_full: bool, capacity: usize) -> Vec<u8> {
+        let mut out = Vec::with_capacity(capacity);
+        out.put_u8(version);
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         out.put_u8(
             flag(self.session.is_some(), HAS_SESSION)
                 | flag(self.trace.is_some(), HAS_TRACE)
-                | flag(self.level.is_some(), HAS_LEVEL),
+                | flag(self.level.is_some(), HAS_LEVEL)
+                | flag(is_full, IS_FULL),
         );
         if let Some((client_id, seq)) = self.session {
             out.put_u128_le(client_id);
@@ -117,12 +176,7 @@ impl<Commands: Borrow<Vec<Vec<Bytes>>>> Proposal<Commands> {
         }
         codec::put_varint(&mut out, self.now_ms.min(NOW_MS_MAX));
         codec::put_varint(&mut out, self.value_bytes_max);
-        codec::put_varint(&mut out, commands.len() as u64);
-        for arguments in commands {
-            codec::put_varint(&mut out, arguments.len() as u64);
-            arguments.iter().for_each(|argument| codec::put_bytes(&mut out, argument));
-        }
-        out.freeze()
+        out
     }
 }
 
@@ -132,6 +186,9 @@ impl Proposal {
     /// # Errors
     /// [`ProposalError`] for anything that [`Proposal::encode`] does not produce.
     pub fn decode(entry: &Bytes) -> Result<Self, ProposalError> {
+        if entry.first() == Some(&VERSION) {
+            return Entry::decode(entry).map(|entry| entry.proposal.map(|batch| batch.flatten()));
+        }
         let mut rest = entry.clone();
         let proposal = Self::take_head(&mut rest)?;
         // The announced counts reserve next to nothing: each command and argument must be there to take memory.
@@ -154,11 +211,16 @@ impl Proposal {
 
     /// The first argument of each command in a log entry: a key, for nearly all commands. Fewer if it is not an entry.
     pub fn keys(entry: &[u8]) -> impl Iterator<Item = &[u8]> {
-        let mut rest = entry;
-        let commands = Self::take_head(&mut rest).and_then(|_| number(&mut rest)).unwrap_or(0);
-        (0..commands).map_while(move |_| {
-            let mut key = None;
-            for argument in 0..codec::take_varint(&mut rest)? {
+        let (_, mut rest) = Entry::peek(entry).unwrap_or_default();
+        (0..number(&mut rest).unwrap_or(0)).map_while(move |_| {
+            let (mut key, mut first) = (None, 0);
+            if entry[0] == VERSION {
+                // The commands within a transaction are not searched.
+                crate::command::Spec::numbered(codec::take_varint(&mut rest)?)
+                    .filter(|spec| spec.name != "transaction")?;
+                first = 1;
+            }
+            for argument in first..codec::take_varint(&mut rest)?.saturating_add(first) {
                 let bytes = codec::take_slice(&mut rest)?;
                 key = if argument == 1 { Some(bytes) } else { key };
             }
@@ -172,11 +234,11 @@ impl Proposal {
             return Err(ProposalError::Malformed("too short"));
         }
         let found = rest.get_u8();
-        if found != VERSION {
+        if found != VERSION && found != VERSION_WITH_NAMES {
             return Err(ProposalError::UnknownVersion { found });
         }
         let flags = rest.get_u8();
-        if flags & !(HAS_SESSION | HAS_TRACE | HAS_LEVEL) != 0 {
+        if flags & !(HAS_SESSION | HAS_TRACE | HAS_LEVEL | if found == VERSION { IS_FULL } else { 0 }) != 0 {
             return Err(ProposalError::Malformed("unknown flags"));
         }
         let too_short = |_| ProposalError::Malformed("too short");
@@ -215,6 +277,8 @@ fn number(rest: &mut impl Buf) -> Result<u64, ProposalError> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+
+    use bytes::BytesMut;
 
     use super::*;
 

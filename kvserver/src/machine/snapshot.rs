@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! magic      "SQUALLKV"
-//! version    u32, little-endian: 2 at feature level 1, 3 at level 2, then 4
+//! version    u32, little-endian: the feature level plus 1, up to 5
 //! level      varint; not in version 2
 //! log time   varint, milliseconds since the Unix epoch
 //! records    see store/snapshot.rs
 //! sessions   see session.rs
+//! waiters    from version 5 on: varint length, then see waiters.rs
 //! checksum   CRC-32C of all of the above, u32, little-endian
 //! ```
 //!
@@ -14,17 +15,16 @@
 
 use std::io::{self, BufRead, BufWriter, Read, Write};
 
-use super::{KvMachine, MachineOptions};
+use super::{KvMachine, MachineOptions, Waiters};
 use crate::codec;
-use crate::features::{LEVEL_FIRST, REMOVED_VERSIONS};
+use crate::features::{LEVEL_FIRST, REMOVED_VERSIONS, TYPES};
 use crate::session::{Sessions, SessionsView};
 use crate::store::{SnapshotError, Store, StoreView};
 use squall_raft::planted::{Mistake, planted};
 
 const MAGIC: [u8; 8] = *b"SQUALLKV";
 const VERSION_FIRST_LEVEL: u32 = 2;
-const VERSION_WITHOUT_TRAILER: u32 = 3;
-const VERSION: u32 = 4;
+const VERSION: u32 = 5;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// The state as it was at one moment. See [`KvMachine::view`].
@@ -32,13 +32,20 @@ const BUFFER_BYTES: usize = 64 * 1024;
 pub struct MachineView {
     store: StoreView,
     sessions: SessionsView,
+    waiters: Vec<u8>,
     log_time_ms: u64,
     level: u32,
 }
 
 impl MachineView {
-    pub(super) fn new(store: StoreView, sessions: SessionsView, log_time_ms: u64, level: u32) -> Self {
-        Self { store, sessions, log_time_ms, level }
+    pub(super) fn new(KvMachine { store, sessions, waiters, log_time_ms, level, .. }: &KvMachine) -> Self {
+        Self {
+            store: store.view(),
+            sessions: sessions.view(),
+            waiters: waiters.encode(),
+            log_time_ms: *log_time_ms,
+            level: *level,
+        }
     }
 
     /// Writes the snapshot, and lets go of the state as it is written.
@@ -51,18 +58,18 @@ impl MachineView {
     pub fn write_snapshot(self, out: &mut dyn Write) -> io::Result<()> {
         let mut buffered = BufWriter::with_capacity(BUFFER_BYTES, ChecksumWriter { out, checksum: 0 });
         buffered.write_all(&MAGIC)?;
-        let mut header = Vec::new();
-        if self.level == LEVEL_FIRST {
-            header.extend_from_slice(&VERSION_FIRST_LEVEL.to_le_bytes());
-        } else {
-            let version = if self.level < REMOVED_VERSIONS { VERSION_WITHOUT_TRAILER } else { VERSION };
-            header.extend_from_slice(&version.to_le_bytes());
+        let mut header = version_at(self.level).to_le_bytes().to_vec();
+        if self.level != LEVEL_FIRST {
             codec::put_varint(&mut header, self.level.into());
         }
         codec::put_varint(&mut header, self.log_time_ms);
         buffered.write_all(&header)?;
         self.store.write_records(&mut buffered)?;
         self.sessions.write(&mut buffered)?;
+        if self.level >= TYPES {
+            buffered.write_all(&codec::Varint::new(self.waiters.len() as u64))?;
+            buffered.write_all(&self.waiters)?;
+        }
         let ChecksumWriter { out, checksum } =
             buffered.into_inner().map_err(io::IntoInnerError::into_error)?;
         out.write_all(&checksum.to_le_bytes())
@@ -82,13 +89,18 @@ impl KvMachine {
             ChecksumReader { input, buffer: vec![0; BUFFER_BYTES], start: 0, end: 0, summed: 0, checksum: 0 };
         let (level, log_time_ms) = read_header(&mut input)?;
         let mut word = [0; 4];
-        let mut store = Store::read_records(options.hash_key, &mut input)?;
+        let mut store = Store::read_records(options.hash_key, level >= TYPES, &mut input)?;
         if level >= REMOVED_VERSIONS {
             store.read_trailer(&mut input)?;
         }
         let mut sessions = Sessions::read(options.sessions, &mut input)?;
         if planted(Mistake::SessionsLostInSnapshot) {
             sessions = Sessions::new(options.sessions);
+        }
+        let mut waiters = Waiters::default();
+        if level >= TYPES {
+            let decoded = Waiters::decode(&codec::read_bytes(&mut input, u64::MAX)?.into());
+            waiters = decoded.ok_or(SnapshotError::Damaged("a blocked client cannot be understood"))?;
         }
         let computed = input.checksum();
         input.read_exact(&mut word)?;
@@ -103,8 +115,12 @@ impl KvMachine {
         if sessions.is_ahead_of(log_time_ms) || i64::try_from(store.revision()).is_err() {
             return Err(SnapshotError::Damaged("a session's time or the revision is out of range"));
         }
-        Ok(Self { options, store, sessions, log_time_ms, level, trace: None })
+        Ok(Self { store, sessions, waiters, log_time_ms, level, ..Self::new(options) })
     }
+}
+
+fn version_at(level: u32) -> u32 {
+    level.saturating_add(1).min(VERSION)
 }
 
 /// Returns the level of features and the log time.
@@ -119,10 +135,10 @@ fn read_header(input: &mut impl Read) -> Result<(u32, u64), SnapshotError> {
     let found = u32::from_le_bytes(version);
     let level = match found {
         VERSION_FIRST_LEVEL => LEVEL_FIRST,
-        VERSION_WITHOUT_TRAILER | VERSION => {
+        3..=VERSION => {
             let level = u32::try_from(codec::read_varint(input)?).ok();
             level
-                .filter(|level| *level > LEVEL_FIRST && (*level >= REMOVED_VERSIONS) == (found == VERSION))
+                .filter(|level| version_at(*level) == found)
                 .ok_or(SnapshotError::Damaged("a level out of range"))?
         }
         _ => return Err(SnapshotError::UnknownVersion { found, known: VERSION }),

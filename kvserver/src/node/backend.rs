@@ -8,15 +8,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use squall_raft::group::ProposeError;
+use squall_resp::Frame;
 
+use super::broadcast::Broadcast;
 use super::executor::{ExecuteFailure, Executed, Executor, Request};
 use super::machine::Gauges;
 use super::role_name;
+use crate::command::{Batch, PENDING, Waiting};
 use crate::config::{NodeConfig, Settings};
 use crate::history::{Compacted, Filter, History, Page};
-use crate::resp::{Backend, BackendError, ClientSession, Reply, ServerInfo};
+use crate::resp::{BackendError, ClientSession, Cluster, ServerInfo, StoreFigures};
 
 pub(super) struct NodeBackend {
     executor: Executor,
@@ -30,6 +32,7 @@ pub(super) struct NodeBackend {
     /// Bytes of the writes that wait for a new session. They count as proposals in flight.
     waiting_bytes: AtomicUsize,
     proposal_bytes_max: usize,
+    broadcast: Broadcast,
 }
 
 impl NodeBackend {
@@ -49,6 +52,7 @@ impl NodeBackend {
             history,
             started,
             sessions: Mutex::default(),
+            broadcast: Broadcast::default(),
             waiting_bytes: AtomicUsize::new(0),
             proposal_bytes_max: super::PROPOSED_COMMANDS_MAX * super::command_bytes_max(&settings.limits()),
         }
@@ -58,29 +62,25 @@ impl NodeBackend {
     fn write(
         &self,
         session: &mut ClientSession,
-        commands: Vec<Vec<Bytes>>,
-    ) -> Result<Executed, ExecuteFailure> {
-        let mut request = Request {
-            session: None,
-            commands: commands.into(),
-            read_only: false,
-            received: session.received,
-            trace: None,
-        };
+        request: &mut Request<Batch>,
+    ) -> Result<Executed<Frame>, ExecuteFailure> {
         if session.client_id == 0 {
             (session.client_id, session.seq) = self.sessions().pop().unwrap_or_default();
         }
         loop {
             let is_new = session.client_id == 0;
             if is_new {
-                (session.client_id, session.seq) = self.open_session_for(&request)?;
+                (session.client_id, session.seq) = self.open_session_for(request)?;
                 request.received = Instant::now();
             }
             session.seq += 1;
             request.session = Some((session.client_id, session.seq));
-            match self.executor.execute(&request) {
+            match self.executor.execute(request) {
                 Ok(executed) => {
-                    self.sessions().push((std::mem::take(&mut session.client_id), session.seq));
+                    // A waiter keeps its session until it has its reply.
+                    if request.commands.waiting == Waiting::Never || executed.replies != [PENDING] {
+                        self.release(session);
+                    }
                     return Ok(executed);
                 }
                 // The session was idle for too long, and the request was not executed.
@@ -95,11 +95,10 @@ impl NodeBackend {
     }
 
     #[cold]
-    fn open_session_for(&self, request: &Request) -> Result<(u128, u64), ExecuteFailure> {
+    fn open_session_for(&self, request: &Request<Batch>) -> Result<(u128, u64), ExecuteFailure> {
         // On full disks the session may never open, and the refusal must not wait for that.
         self.executor.check_room(request)?;
-        let (bytes, limit) =
-            (request.commands.iter().flatten().map(Bytes::len).sum(), self.proposal_bytes_max);
+        let (bytes, limit) = (request.commands.bytes(), self.proposal_bytes_max);
         let in_flight_bytes =
             self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + self.executor.group.proposal_bytes();
         let opened = match in_flight_bytes + bytes <= limit {
@@ -115,7 +114,7 @@ impl NodeBackend {
     /// Opens a session with an empty request. The cluster cannot tell the first request of a
     /// forgotten session from that of a new one, so it must not carry a client's commands.
     fn open_session(&self) -> Result<(u128, u64), ExecuteFailure> {
-        let mut request = Request::new(None, Vec::new(), false);
+        let mut request = Request::of(None, Batch::default());
         loop {
             let mut id = [0; 16];
             getrandom::fill(&mut id)
@@ -135,27 +134,9 @@ impl NodeBackend {
     }
 }
 
-impl Backend for NodeBackend {
-    fn execute(
-        &self,
-        session: &mut ClientSession,
-        batch: Vec<Vec<Bytes>>,
-        read_only: bool,
-    ) -> Result<Vec<Reply>, BackendError> {
-        let result = if read_only {
-            let received = session.received;
-            self.executor.execute(&Request {
-                session: None,
-                commands: batch.into(),
-                read_only,
-                received,
-                trace: None,
-            })
-        } else {
-            self.write(session, batch)
-        };
-        session.times = result.as_ref().ok().and_then(|executed| executed.times);
-        result.map(|executed| executed.replies).map_err(|failure| match failure {
+impl From<ExecuteFailure> for BackendError {
+    fn from(failure: ExecuteFailure) -> Self {
+        match failure {
             ExecuteFailure::NotLeader { .. } | ExecuteFailure::Unreachable(_) => BackendError::NoLeader,
             ExecuteFailure::Indefinite(reason) => BackendError::Uncertain(reason),
             ExecuteFailure::Overloaded(reason) => BackendError::Overloaded(reason),
@@ -167,17 +148,75 @@ impl Backend for NodeBackend {
             ExecuteFailure::OutOfMemory(reason) => BackendError::OutOfMemory(reason),
             ExecuteFailure::DiskFull(reason) => BackendError::DiskFull(reason),
             ExecuteFailure::Stopped => BackendError::Stopping,
-        })
+        }
+    }
+}
+
+impl Cluster for NodeBackend {
+    fn execute(
+        &self,
+        session: &mut ClientSession,
+        commands: Arc<Batch>,
+        read_only: bool,
+    ) -> Result<Vec<Frame>, BackendError> {
+        let mut request =
+            Request { session: None, commands, read_only, received: session.received, trace: None };
+        let executed =
+            if read_only { self.executor.execute(&request) } else { self.write(session, &mut request) }?;
+        session.times = executed.times;
+        Ok(executed.replies)
+    }
+
+    fn repeat(&self, session: (u128, u64), batch: Arc<Batch>) -> Result<Option<Frame>, BackendError> {
+        match self.executor.execute(&Request::of(Some(session), batch)) {
+            Ok(mut executed) => Ok(executed.replies.pop()),
+            Err(ExecuteFailure::Session(_) | ExecuteFailure::Refused(_)) => Ok(None),
+            Err(_) if self.executor.group.status().is_none() => Err(BackendError::Stopping),
+            Err(failure) => Err(failure.into()),
+        }
+    }
+
+    fn release(&self, session: &mut ClientSession) {
+        self.sessions().push((std::mem::take(&mut session.client_id), session.seq));
     }
 
     fn changes(
         &self,
+        database: u8,
         seen: u64,
         filter: &Filter,
         count_max: usize,
         wait: Duration,
     ) -> Result<Page, Compacted> {
-        self.history.read(seen, filter, count_max, wait)
+        self.history.read_in(database, seen, filter, count_max, wait)
+    }
+
+    fn broadcast(&self, request: &Frame, waits: bool) -> Vec<Frame> {
+        self.broadcast.send(&self.executor, request, waits)
+    }
+
+    fn committed_index(&self) -> u64 {
+        let Executor { group, peers, .. } = &self.executor;
+        let of_leader = || Some(super::follower_reads::ask(group, peers).ok()??.index);
+        let index =
+            if group.soft_state().leader == Some(group.id()) { group.read_index().ok() } else { of_leader() };
+        index.or_else(|| Some(group.status()?.raft.committed)).unwrap_or(0)
+    }
+
+    fn figures(&self) -> StoreFigures {
+        self.gauges.figures()
+    }
+
+    fn memory_refusal(&self) -> Option<String> {
+        self.executor.memory.refusal()
+    }
+
+    fn has_leader(&self) -> bool {
+        self.executor.group.soft_state().leader.is_some()
+    }
+
+    fn save(&self) -> Result<(), String> {
+        self.executor.group.take_snapshot().map(drop).map_err(|error| error.to_string())
     }
 
     fn info(&self) -> ServerInfo {

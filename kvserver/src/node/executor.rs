@@ -10,14 +10,15 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use squall_raft::core::types::{Index, NodeId};
 use squall_raft::group::{self, GroupHandle, ProposeError, ReadError, Timeline};
 use squall_raft::offload_if;
 use squall_raft::planted::{Mistake, planted};
+use squall_resp::Frame;
 use squall_rpc::proto::kv::execute_error::Kind;
-use squall_rpc::proto::kv::{Command, ExecuteError, ExecuteRequest, ExecuteResponse};
-use squall_rpc::{Client, Method, RpcError, proto};
+use squall_rpc::proto::kv::{BatchRequest, Command, ExecuteError, ExecuteRequest, ExecuteResponse};
+use squall_rpc::{Client, Method, RpcError, StatusCode, proto};
 
 use super::answer;
 use super::clock::Clock;
@@ -27,11 +28,11 @@ use super::machine::{Gauges, Output, Query, ReplicatedMachine};
 use super::room::Room;
 use super::traces::{Step, Traces};
 use super::transport::Peers;
-use crate::command;
+use crate::command::{self, Batch, LONG_COST, Waiting, flag};
 use crate::features;
 use crate::latency::{Latencies, Moments, StageTimes};
 use crate::machine::{ApplyError, Proposal};
-use crate::resp::{Protocol, Reply};
+use crate::resp::{Hub, Limits, Reply, StoreFigures};
 use crate::session::SessionError;
 
 /// How long the leader may take for one request. Long, because a write of 64 MiB on a slow disk is legal.
@@ -39,14 +40,21 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before a request is tried again while leadership is settled.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
+/// How long a command waits for its feature level: the members of a new cluster connect in turn.
+const LEVEL_WAIT: Duration = Duration::from_secs(2);
+/// What members below feature level 4 accept in one entry with their default limits.
+const RELEASED_ENTRY_BYTES_MAX: usize = 67 << 20;
+const NEEDS_UPGRADE: &str = "this request needs feature level 4: start every member with a release that has it, and \
+                             set no lower feature_level_max";
+
 /// A batch of commands to be executed together.
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct Request<Commands = Vec<Vec<Bytes>>> {
     /// The client's session and the request's number in it; `None` if the client does not retry, and for
     /// reads.
     pub session: Option<(u128, u64)>,
     /// The commands, validated.
-    pub commands: Arc<Vec<Vec<Bytes>>>,
+    pub commands: Arc<Commands>,
     /// None of them writes.
     pub read_only: bool,
     /// When it arrived.
@@ -68,11 +76,22 @@ impl Request {
     }
 }
 
+impl Request<Batch> {
+    /// Makes a write that arrives now.
+    pub(super) fn of(session: Option<(u128, u64)>, batch: impl Into<Arc<Batch>>) -> Self {
+        Self { session, commands: batch.into(), read_only: false, received: Instant::now(), trace: None }
+    }
+
+    fn opens_session(&self) -> bool {
+        self.commands.calls.is_empty() && matches!(self.session, Some((_, 1)))
+    }
+}
+
 /// What a request has come to.
 #[derive(Debug)]
-pub struct Executed {
+pub struct Executed<R = Reply> {
     /// One for each command.
-    pub replies: Vec<Reply>,
+    pub replies: Vec<R>,
     /// How long the stages of a write took, if the leader still knew.
     pub times: Option<StageTimes>,
 }
@@ -127,6 +146,7 @@ pub(super) struct Executor {
     pub timeline: Arc<Timeline>,
     pub latencies: Arc<Latencies>,
     pub traces: Arc<Traces>,
+    pub hub: Arc<Hub>,
 }
 
 /// How much the store may take before writes that may take more are refused.
@@ -138,15 +158,16 @@ pub(super) struct MemoryLimit {
 }
 
 impl MemoryLimit {
-    fn check(&self, commands: &[Vec<Bytes>]) -> Result<(), ExecuteFailure> {
+    /// Returns why the store is full, if it is.
+    pub fn refusal(&self) -> Option<String> {
         let (bytes, bytes_max) = (self.gauges.store_bytes(), self.bytes_max);
-        if bytes_max == 0 || bytes <= bytes_max || !commands.iter().any(|command| command::may_grow(command))
-        {
-            return Ok(());
+        if (1..bytes).contains(&bytes_max) {
+            return Some(format!(
+                "the store has {bytes} bytes, the limit is {bytes_max} (memory_bytes_max): delete keys, or raise it on every node"
+            ));
         }
-        Err(ExecuteFailure::OutOfMemory(format!(
-            "the store has {bytes} bytes, the limit is {bytes_max} (memory_bytes_max): delete keys, or raise it on every node"
-        )))
+        let is_full = (1..bytes + StoreFigures::OVERHEAD_BYTES).contains(&self.gauges.memory_bytes_max());
+        is_full.then(|| "command not allowed when used memory > 'maxmemory'.".into())
     }
 }
 
@@ -180,7 +201,7 @@ impl Executor {
     }
 
     /// Refuses a write that needs disk space if this node leads and too few disks have any.
-    pub fn check_room(&self, request: &Request) -> Result<(), ExecuteFailure> {
+    pub fn check_room(&self, request: &Request<Batch>) -> Result<(), ExecuteFailure> {
         match self.room.check(&request.commands) {
             Err(refusal) if self.group.soft_state().leader == Some(self.group.id()) => {
                 // A quiesced group would not learn that there is space again.
@@ -191,14 +212,14 @@ impl Executor {
         }
     }
 
-    fn query(&self, request: &Request, now_ms: u64) -> Query {
+    fn query(&self, request: &Request<Batch>, now_ms: u64) -> Query {
         // On full disks a tick may never commit, and reads must continue.
         Query { is_strict: self.room.has_quorum(), now_ms, commands: Arc::clone(&request.commands) }
     }
 
     /// Repeats a read after log time has reached its time.
     #[cold]
-    fn read_after_tick(&self, request: &Request, now_ms: u64) -> Result<Output, ExecuteFailure> {
+    fn read_after_tick(&self, request: &Request<Batch>, now_ms: u64) -> Result<Output, ExecuteFailure> {
         self.group.propose(Proposal::tick(now_ms).encode()).map_err(|error| {
             match from_propose_error(error) {
                 ExecuteFailure::Indefinite(_) => ExecuteFailure::NotLeader { leader: None },
@@ -208,11 +229,49 @@ impl Executor {
         self.group.read(self.query(request, now_ms)).map_err(from_read_error)
     }
 
+    fn has_types(&self) -> bool {
+        self.level_to_raise().unwrap_or(self.memory.gauges.level()) >= features::TYPES
+    }
+
+    /// Admits a write, and encodes it in the format that all members read.
+    #[inline(never)] // As `read_here`.
+    fn entry(&self, request: &Request<Batch>, now_ms: u64) -> Result<Bytes, ExecuteFailure> {
+        let (batch, full) = (&*request.commands, self.memory.refusal());
+        let is_full = full.is_some();
+        // A waiter that repeats its request must get through. A blocking move needs no memory.
+        if let Some(reason) = full.filter(|_| batch.has(flag::DENYOOM) && batch.waiting == Waiting::Never) {
+            return Err(ExecuteFailure::OutOfMemory(reason));
+        }
+        self.check_room(request)?;
+        let needs_types = || {
+            batch.needs_types()
+                || (self.value_bytes_max == Limits::DEFAULT.value_bytes_max
+                    && batch.bytes() > RELEASED_ENTRY_BYTES_MAX)
+        };
+        while !self.has_types() && needs_types() && request.received.elapsed() < LEVEL_WAIT {
+            std::thread::sleep(RETRY_PAUSE);
+        }
+        let proposal = Proposal {
+            session: request.session,
+            trace: request.trace.filter(|_| self.memory.gauges.level() >= features::TRACED_ENTRIES),
+            // The first writes of a new cluster come before the first round of upkeep.
+            level: self.level_to_raise(),
+            now_ms,
+            value_bytes_max: self.value_bytes_max,
+            commands: batch,
+        };
+        offload_if(batch.cost() >= LONG_COST, || match proposal.level.unwrap_or(self.memory.gauges.level()) {
+            features::TYPES.. => Ok(proposal.encode_batch(is_full)),
+            _ if needs_types() => Err(ExecuteFailure::Refused(NEEDS_UPGRADE.into())),
+            _ => Ok(proposal.map(Batch::flatten).encode()),
+        })
+    }
+
     /// Executes a request on this node, as its leader.
     ///
     /// # Blocking
     /// Until it is applied, or known not to be, or in doubt.
-    pub fn execute_here(&self, request: &Request) -> Result<Executed, ExecuteFailure> {
+    pub fn execute_here(&self, request: &Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure> {
         let (sender, answer) = answer::pair();
         // Nobody asks where the time of a read went.
         let is_timed = !request.read_only || request.trace.is_some();
@@ -225,18 +284,7 @@ impl Executor {
                 sender.send((result.map_err(from_read_error), parsed));
             });
         } else {
-            self.memory.check(&request.commands)?;
-            self.check_room(request)?;
-            let proposal = Proposal {
-                session: request.session,
-                trace: request.trace.filter(|_| self.memory.gauges.level() >= features::TRACED_ENTRIES),
-                // The first writes of a new cluster come before the first round of upkeep.
-                level: self.level_to_raise(),
-                now_ms,
-                value_bytes_max: self.value_bytes_max,
-                commands: Arc::clone(&request.commands),
-            };
-            let entry = offload_if(command::are_large(&request.commands), || proposal.encode());
+            let entry = self.entry(request, now_ms)?;
             self.group.propose_with(entry, move |result| {
                 sender.send((result.map_err(from_propose_error), Instant::now()));
             });
@@ -265,7 +313,7 @@ impl Executor {
     /// Where the time of a write went that is done now; counts it.
     fn times(
         &self,
-        request: &Request,
+        request: &Request<Batch>,
         index: Index,
         parsed: Instant,
         proposed: Instant,
@@ -288,7 +336,7 @@ impl Executor {
 
     /// Answers a read from this node's state, though another node leads.
     #[inline(never)] // Its frame would deepen the stack of every connection.
-    fn read_here(&self, leader: NodeId, request: &Request) -> Result<Executed, ExecuteFailure> {
+    fn read_here(&self, leader: NodeId, request: &Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure> {
         let witness = self.group.witness();
         let Some(Moment { index, now_ms }) = self.follower_reads.next_moment()? else {
             return self.forward(leader, request);
@@ -316,7 +364,7 @@ impl Executor {
     ///
     /// # Blocking
     /// As long as a leader is found and works on the request.
-    pub fn execute(&self, request: &Request) -> Result<Executed, ExecuteFailure> {
+    pub fn execute(&self, request: &Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure> {
         let may_repeat = request.read_only || (request.session.is_some() && !request.opens_session());
         let received = request.received;
         let mut request = Cow::Borrowed(request);
@@ -360,11 +408,24 @@ impl Executor {
     }
 
     #[inline(never)] // As `read_here`.
-    fn forward(&self, leader: NodeId, request: &Request) -> Result<Executed, ExecuteFailure> {
+    fn forward(&self, leader: NodeId, request: &Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure> {
         let Some(client) = self.peers.get(leader) else {
             return Err(ExecuteFailure::NotLeader { leader: None });
         };
-        call(&client, request, true, REQUEST_TIMEOUT, &leads(&self.group, leader))
+        let (batch, read_only) = (&*request.commands, request.read_only);
+        let message = offload_if(batch.cost() >= LONG_COST, || {
+            if self.memory.gauges.level() < features::TYPES && !batch.needs_types() {
+                return by_names(request, batch.flatten(), true);
+            }
+            let ((client_id, seq), mut encoded) =
+                (session_to_wire(request.session), Vec::with_capacity(32 + batch.bytes()));
+            batch.encode(&mut encoded);
+            (
+                Method::KV_EXECUTE_BATCH,
+                proto::encode(&BatchRequest { client_id, seq, batch: encoded.into(), read_only }),
+            )
+        });
+        send(&client, message, request.trace, REQUEST_TIMEOUT, &leads(&self.group, leader))
     }
 }
 
@@ -380,7 +441,7 @@ pub(super) fn leads(group: &GroupHandle<ReplicatedMachine>, leader: NodeId) -> i
     }
 }
 
-fn from_result(result: Result<Vec<Reply>, ApplyError>) -> Result<Vec<Reply>, ExecuteFailure> {
+fn from_result(result: Result<Vec<Frame>, ApplyError>) -> Result<Vec<Frame>, ExecuteFailure> {
     result.map_err(|error| match error {
         ApplyError::Session(error) => ExecuteFailure::Session(error),
         error => ExecuteFailure::Refused(error.to_string()),
@@ -404,7 +465,7 @@ fn from_propose_error(error: ProposeError) -> ExecuteFailure {
     }
 }
 
-/// Asks another node to execute a request as its leader. Used by nodes that forward, and by clerks.
+/// Asks another node to execute a request as its leader. Used by clerks.
 ///
 /// # Blocking
 /// Until the answer, the timeout, or until `is_wanted` is false.
@@ -415,28 +476,48 @@ pub(crate) fn call(
     timeout: Duration,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<Executed, ExecuteFailure> {
-    let (client_id, seq) = match request.session {
-        Some((client_id, seq)) => (Bytes::copy_from_slice(&client_id.to_be_bytes()), seq),
-        None => (Bytes::new(), 0),
-    };
-    let body = offload_if(command::are_large(&request.commands), || {
-        let commands = request.commands.iter().map(|args| Command { args: args.clone() }).collect();
-        let read_only = request.read_only;
-        proto::encode(&ExecuteRequest { client_id, seq, commands, read_only, forwarded, deadline_ms: 0 })
-    });
-    let trace_id = request.trace.map_or(0, NonZeroU64::get);
-    let answer =
-        client.call_while(Method::KV_EXECUTE, body, timeout, trace_id, is_wanted).map_err(from_rpc_error)?;
+    let is_large = request.commands.iter().map(|args| command::size_cost(args)).sum::<usize>() >= LONG_COST;
+    let message = offload_if(is_large, || by_names(request, request.commands.to_vec(), forwarded));
+    let Executed { replies, times } = send(client, message, request.trace, timeout, is_wanted)?;
+    Ok(Executed { replies: Reply::all(replies), times })
+}
+
+fn session_to_wire(session: Option<(u128, u64)>) -> (Bytes, u64) {
+    session
+        .map(|(client_id, seq)| (Bytes::copy_from_slice(&client_id.to_be_bytes()), seq))
+        .unwrap_or_default()
+}
+
+/// Encodes a request in the form that every release understands.
+fn by_names<C>(request: &Request<C>, commands: Vec<Vec<Bytes>>, forwarded: bool) -> (Method, Bytes) {
+    let ((client_id, seq), read_only) = (session_to_wire(request.session), request.read_only);
+    let commands = commands.into_iter().map(|args| Command { args }).collect();
+    (
+        Method::KV_EXECUTE,
+        proto::encode(&ExecuteRequest { client_id, seq, commands, read_only, forwarded, deadline_ms: 0 }),
+    )
+}
+
+fn send(
+    client: &Client,
+    (method, body): (Method, Bytes),
+    trace: Option<NonZeroU64>,
+    timeout: Duration,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<Executed<Frame>, ExecuteFailure> {
+    let answer = client
+        .call_while(method, body, timeout, trace.map_or(0, NonZeroU64::get), is_wanted)
+        .map_err(from_rpc_error)?;
     offload_if(command::is_large_message(answer.len()), || response_from_wire(answer))
 }
 
-fn response_from_wire(answer: Bytes) -> Result<Executed, ExecuteFailure> {
+fn response_from_wire(answer: Bytes) -> Result<Executed<Frame>, ExecuteFailure> {
     let undecodable = || ExecuteFailure::Indefinite("the answer cannot be understood".into());
     let response: ExecuteResponse = proto::decode(answer).map_err(|_| undecodable())?;
     if let Some(error) = response.error {
         return Err(failure_from_wire(error));
     }
-    let decode = |mut bytes: Bytes| Reply::decode(&mut bytes).map_err(|_| undecodable());
+    let decode = |mut bytes: Bytes| Frame::decode(&mut bytes).map_err(|_| undecodable());
     let times = StageTimes::from_wire(&response.stage_us);
     Ok(Executed { replies: response.replies.into_iter().map(decode).collect::<Result<_, _>>()?, times })
 }
@@ -444,6 +525,9 @@ fn response_from_wire(answer: Bytes) -> Result<Executed, ExecuteFailure> {
 pub(super) fn from_rpc_error(error: RpcError) -> ExecuteFailure {
     match error {
         RpcError::BodyTooLong { .. } => ExecuteFailure::Refused(error.to_string()),
+        RpcError::Remote(status) if status.code == StatusCode::Unimplemented => {
+            ExecuteFailure::Refused(NEEDS_UPGRADE.into())
+        }
         RpcError::Closed => ExecuteFailure::Stopped,
         error if error.definitely_not_executed() => ExecuteFailure::Unreachable(error.to_string()),
         error => ExecuteFailure::Indefinite(error.to_string()),
@@ -451,16 +535,21 @@ pub(super) fn from_rpc_error(error: RpcError) -> ExecuteFailure {
 }
 
 /// What a node answers to [`call`].
-pub(super) fn response_to_wire(result: Result<Executed, ExecuteFailure>) -> ExecuteResponse {
+pub(super) fn response_to_wire(
+    result: Result<Executed<Frame>, ExecuteFailure>,
+    method: Method,
+) -> ExecuteResponse {
     match result {
         Ok(Executed { replies, times }) => {
-            let encode = |reply: &Reply| {
-                let mut out = BytesMut::new();
-                reply.encode(Protocol::Resp3, &mut out);
-                out.freeze()
+            let encode = |reply: Frame| {
+                // Clerks of every release know the types of `Reply`.
+                let reply = if method == Method::KV_EXECUTE { Reply::from(reply).into() } else { reply };
+                let mut out = Vec::with_capacity(reply.encoded_bytes_min() + 24);
+                reply.encode_lossless(&mut out);
+                Bytes::from(out)
             };
             ExecuteResponse {
-                replies: replies.iter().map(encode).collect(),
+                replies: replies.into_iter().map(encode).collect(),
                 error: None,
                 stage_us: times.map_or_else(Vec::new, StageTimes::to_wire),
             }

@@ -84,7 +84,7 @@ fn serve(
     }
 }
 
-fn ask(group: &GroupHandle<ReplicatedMachine>, peers: &Peers) -> Answer {
+pub(super) fn ask(group: &GroupHandle<ReplicatedMachine>, peers: &Peers) -> Answer {
     let leader = group.soft_state().leader;
     let Some((id, client)) = leader.and_then(|id| Some((id, peers.get(id)?))) else {
         return Err(ExecuteFailure::NotLeader { leader });

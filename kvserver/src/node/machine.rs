@@ -1,5 +1,6 @@
 //! The state machine as Raft drives it, and the figures about it that others may read without asking.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,16 +10,22 @@ use bytes::Bytes;
 use squall_raft::core::types::{Index, Term};
 use squall_raft::group::{SnapshotView, StateMachine};
 use squall_raft::offload_if;
+use squall_resp::Frame;
 
 use super::check::Check;
 use super::traces::Traces;
-use crate::command::{self, LONG_COST};
+use crate::command::{self, Batch, LONG_COST, Owner, Random, flag};
 use crate::history::History;
-use crate::machine::{ApplyError, KvMachine, MachineOptions, MachineStats, MachineView, Proposal};
-use crate::resp::Reply;
+use crate::lock;
+use crate::machine::{ApplyError, Entry, KvMachine, MachineOptions, MachineStats, MachineView};
+use crate::resp::{Hub, StoreFigures};
+use crate::store::{ChangeKind, Setting};
 
 /// How often somebody who waits for a node to start hears from it.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A script pauses by itself if it takes much longer than this.
+const SCRIPT_COST: usize = 64;
 
 /// A linearizable read of several commands, as of the reader's time.
 #[derive(Default)]
@@ -26,7 +33,7 @@ pub(super) struct Query {
     /// An expiry that is not in the log must not be shown; see [`Output::needs_tick`].
     pub is_strict: bool,
     pub now_ms: u64,
-    pub commands: Arc<Vec<Vec<Bytes>>>,
+    pub commands: Arc<Batch>,
 }
 
 /// Replies in the order of the commands, or why none was executed, and by which entry; 0 for reads.
@@ -34,7 +41,7 @@ pub(super) struct Output {
     pub index: Index,
     /// The read was not executed: log time must first reach the reader's time.
     pub needs_tick: bool,
-    pub result: Result<Vec<Reply>, ApplyError>,
+    pub result: Result<Vec<Frame>, ApplyError>,
 }
 
 /// Figures that the applier publishes after each entry.
@@ -49,11 +56,33 @@ pub(super) struct Gauges {
     skew_ms: AtomicI64,
     /// From when on the machine wants a tick; `u64::MAX` if it does not.
     tick_due_ms: AtomicU64,
+    /// The setting `maxmemory`.
+    memory_bytes_max: AtomicU64,
+    details: Mutex<Details>,
     /// The latest sum over the state.
     check: Mutex<Option<Check>>,
 }
 
+#[derive(Debug, Default)]
+struct Details {
+    figures: StoreFigures,
+    presence: (BTreeSet<Owner>, Term),
+}
+
 impl Gauges {
+    pub fn figures(&self) -> StoreFigures {
+        lock(&self.details).figures
+    }
+
+    /// See [`Waiters::presence`](crate::machine::Waiters::presence).
+    pub fn presence(&self) -> (BTreeSet<Owner>, Term) {
+        lock(&self.details).presence.clone()
+    }
+
+    pub fn memory_bytes_max(&self) -> u64 {
+        self.memory_bytes_max.load(Ordering::Relaxed)
+    }
+
     pub fn stats(&self) -> MachineStats {
         MachineStats {
             keys: self.keys.load(Ordering::Relaxed),
@@ -90,7 +119,14 @@ impl Gauges {
         self.tick_due_ms.load(Ordering::Relaxed) <= now_ms
     }
 
-    fn publish(&self, machine: &KvMachine) {
+    fn publish(&self, machine: &KvMachine, expired_keys: u64) {
+        let (store, (owners, term)) = (machine.store(), machine.waiters().presence());
+        let Details { figures, presence } = &mut *lock(&self.details);
+        figures.update(store, expired_keys);
+        if presence.1 != term || presence.0 != *owners {
+            *presence = (owners.clone(), term);
+        }
+        self.memory_bytes_max.store(store.settings.get(Setting::MemoryBytesMax), Ordering::Relaxed);
         let stats = machine.stored_stats();
         self.skew_ms.store(machine.skew_ms(), Ordering::Relaxed);
         self.keys.store(stats.keys, Ordering::Relaxed);
@@ -113,6 +149,9 @@ pub(super) struct ReplicatedMachine {
     traces: Arc<Traces>,
     /// The cost of the commands since other fibers last ran.
     spent: usize,
+    hub: Arc<Hub>,
+    /// For reads, which need not agree with other nodes.
+    random: Random,
 }
 
 impl ReplicatedMachine {
@@ -122,10 +161,11 @@ impl ReplicatedMachine {
         gauges: Arc<Gauges>,
         history: Arc<History>,
         traces: Arc<Traces>,
+        hub: Arc<Hub>,
     ) -> Self {
         let machine = KvMachine::new(options);
-        gauges.publish(&machine);
-        Self { machine, gauges, history, level_max, traces, spent: 0 }
+        gauges.publish(&machine, 0);
+        Self { machine, gauges, history, level_max, traces, spent: 0, random: Random(hub.owner.1), hub }
     }
 
     /// Runs commands of this cost so that consensus does not wait for them.
@@ -170,27 +210,36 @@ impl StateMachine for ReplicatedMachine {
     type Query = Query;
     type Output = Output;
 
+    fn stack_bytes() -> usize {
+        2 * squall_script::STACK_BYTES_MIN
+    }
+
     fn expect<'a>(&mut self, commands: impl Iterator<Item = &'a Bytes>) {
         self.machine.expect(commands.filter(|entry| !command::is_large_message(entry.len())));
     }
 
     fn expect_queries<'a>(&mut self, queries: impl Iterator<Item = &'a Query>) {
-        self.machine.expect_queries(queries.flat_map(|query| query.commands.iter()));
+        self.machine.expect_batches(queries.map(|query| &*query.commands));
     }
 
-    fn apply(&mut self, index: Index, _: Term, command: &Bytes) -> io::Result<Output> {
+    fn apply(&mut self, index: Index, term: Term, command: &Bytes) -> io::Result<Output> {
         let is_large = command::is_large_message(command.len());
-        let (proposal, cost) = offload_if(is_large, || {
-            let proposal = Proposal::decode(command).map_err(io::Error::other)?;
-            let cost = self.machine.cost(proposal.now_ms, &proposal.commands);
-            io::Result::Ok((proposal, cost))
-        })?;
-        let level = self.machine.level();
-        let result = self.run(cost, move |this| {
-            let result = this.machine.apply_decoded(&proposal);
-            this.history.record(this.machine.take_changes());
-            result
-        });
+        let entry = offload_if(is_large, || Entry::decode(command)).map_err(io::Error::other)?;
+        let (level, mut cost) = (self.machine.level(), 1 + entry.proposal.commands.cost());
+        if entry.proposal.commands.has(flag::LUA) {
+            // Lua needs this fiber's stack.
+            cost = (cost + SCRIPT_COST).min(LONG_COST - 1);
+        }
+        let result =
+            self.run(cost, move |this| this.machine.apply_entry(&entry, (index, term), Some(&*this.hub)));
+        let changes = self.machine.store().changes();
+        let expired_keys = changes
+            .iter()
+            .filter(|change| matches!(change.kind.locate().1, ChangeKind::Expired { .. }))
+            .count();
+        offload_if(changes.len() >= LONG_COST, || self.history.record(self.machine.take_changes()));
+        let (messages, wakeups) = self.machine.take_news();
+        self.hub.applied(index, messages, wakeups);
         self.check_level()?;
         if self.machine.level() > level {
             log::info!(
@@ -201,7 +250,7 @@ impl StateMachine for ReplicatedMachine {
         if let Some(number) = self.machine.take_check() {
             self.sum_up(number, index);
         }
-        self.gauges.publish(&self.machine);
+        self.gauges.publish(&self.machine, expired_keys as u64);
         if let Some(trace) = self.machine.trace() {
             self.traces.applied(trace, index);
         }
@@ -210,10 +259,13 @@ impl StateMachine for ReplicatedMachine {
 
     fn query(&mut self, query: Query) -> Output {
         let Query { is_strict, now_ms, commands } = query;
-        let cost = if commands.len() >= LONG_COST { LONG_COST } else { self.machine.cost(now_ms, &commands) };
-        self.run(cost, |this| {
+        self.run(1 + commands.cost(), |this| {
             let needs_tick = is_strict && this.machine.shows_unlogged_expiry(now_ms, &commands);
-            let replies = if needs_tick { Vec::new() } else { this.machine.query(now_ms, &commands) };
+            let replies = if needs_tick {
+                Vec::new()
+            } else {
+                this.machine.query_batch(now_ms, &commands, &mut this.random)
+            };
             Output { index: 0, needs_tick, result: Ok(replies) }
         })
     }
@@ -228,7 +280,8 @@ impl StateMachine for ReplicatedMachine {
         let (keys, mib, took) = (self.machine.stats(0).keys, content.bytes >> 20, content.started.elapsed());
         log::info!("loaded {keys} keys from a snapshot of {mib} MiB in {took:.1?}");
         self.check_level()?;
-        self.gauges.publish(&self.machine);
+        self.gauges.publish(&self.machine, 0);
+        self.hub.restored();
         self.history.restart(self.machine.revision());
         Ok(())
     }

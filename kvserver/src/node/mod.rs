@@ -7,6 +7,7 @@ mod admin;
 mod answer;
 mod backend;
 mod backup;
+mod broadcast;
 mod check;
 mod clock;
 mod executor;
@@ -16,6 +17,7 @@ mod levels;
 mod machine;
 mod members;
 mod peer;
+mod presence;
 mod room;
 mod service;
 mod traces;
@@ -46,7 +48,7 @@ use crate::config::{ClusterConfig, ConfigError, NodeConfig};
 use crate::history::History;
 use crate::latency::Latencies;
 use crate::machine::MachineOptions;
-use crate::resp::{FrontEnd, FrontEndOptions, Limits, NodeLimits, RedisServer};
+use crate::resp::{FrontEnd, FrontEndOptions, Hub, Limits, NodeLimits, RedisServer};
 use admin::{Admin, AdminServer};
 use backend::NodeBackend;
 use backup::Backups;
@@ -185,6 +187,7 @@ pub struct Node {
     redis: RedisServer,
     admin: AdminServer,
     history: Arc<History>,
+    hub: Arc<Hub>,
 }
 
 impl Node {
@@ -279,8 +282,17 @@ impl Node {
         let history = Arc::new(History::new(history_bytes_max));
         let (timeline, latencies) = (Arc::<Timeline>::default(), Arc::<Latencies>::default());
         let traces = Arc::new(Traces::new(id, timeline.clone()));
-        let machine =
-            ReplicatedMachine::new(options, feature_level, gauges.clone(), history.clone(), traces.clone());
+        let start = getrandom::u64()
+            .map_err(|error| NodeError::System { id, source: io::Error::other(error.to_string()) })?;
+        let hub = Arc::new(Hub::new((id, start)));
+        let machine = ReplicatedMachine::new(
+            options,
+            feature_level,
+            gauges.clone(),
+            history.clone(),
+            traces.clone(),
+            hub.clone(),
+        );
         let mut group_config = GroupConfig {
             observer,
             disk_space,
@@ -308,6 +320,7 @@ impl Node {
             timeline: timeline.clone(),
             latencies: latencies.clone(),
             traces: traces.clone(),
+            hub: hub.clone(),
         };
         let service = Service {
             executor: executor.clone(),
@@ -346,8 +359,9 @@ impl Node {
             history.clone(),
             started,
         ));
-        let mut front_end = FrontEnd::new(
+        let front_end = FrontEnd::of_cluster(
             backend,
+            hub.clone(),
             FrontEndOptions {
                 password: settings.password.clone(),
                 tls: settings.tls.clone(),
@@ -357,12 +371,13 @@ impl Node {
                 slowlog_threshold: Duration::from_micros(settings.slowlog_threshold_us),
                 slowlog_entries_max: settings.slowlog_entries_max as usize,
             },
+            NodeLimits {
+                data_dir: dir.display().to_string(),
+                idle_timeout_seconds: settings.timeout_seconds,
+                keepalive_seconds: settings.tcp_keepalive_seconds,
+                memory_bytes_max: settings.memory_bytes_max,
+            },
         );
-        front_end.node_limits = NodeLimits {
-            idle_timeout_seconds: settings.timeout_seconds,
-            keepalive_seconds: settings.tcp_keepalive_seconds,
-            memory_bytes_max: settings.memory_bytes_max,
-        };
         let front_end = Arc::new(front_end);
         let admin = Admin {
             peers: peers.clone(),
@@ -389,7 +404,7 @@ impl Node {
             rpc.local_addr(),
             admin.address()
         );
-        Ok(Self { id, group, peers, rpc, redis, admin, history })
+        Ok(Self { id, group, peers, rpc, redis, admin, history, hub })
     }
 
     /// Waits until the node has stopped: by [`Node::stop`], or because it had to.
@@ -416,6 +431,7 @@ impl Node {
             }
         }
         self.history.close();
+        self.hub.is_stopping.store(true, std::sync::atomic::Ordering::Relaxed);
         self.redis.stop();
         self.admin.stop();
         self.rpc.shutdown();

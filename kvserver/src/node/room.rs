@@ -8,13 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use squall_raft::core::Membership;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::DiskSpace;
 
 use super::executor::ExecuteFailure;
-use crate::command;
+use crate::command::{Batch, Waiting, flag};
 
 /// A node that was not heard for so long does not count as one that has room.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
@@ -84,9 +83,9 @@ impl Room {
     }
 
     /// Refuses commands that may take room if too few disks have any.
-    pub fn check(&self, commands: &[Vec<Bytes>]) -> Result<(), ExecuteFailure> {
+    pub fn check(&self, batch: &Batch) -> Result<(), ExecuteFailure> {
         let Some(short) = self.blocking_nodes() else { return Ok(()) };
-        if !commands.iter().any(|command| command::may_grow(command)) {
+        if !batch.has(flag::DENYOOM | flag::LUA) || batch.waiting == Waiting::Cancel {
             return Ok(());
         }
         Err(ExecuteFailure::DiskFull(format!(
@@ -128,7 +127,8 @@ mod tests {
     fn writes_are_refused_when_no_quorum_has_room_and_deletes_never() {
         let room = Room::new(1, Arc::default());
         room.members_changed(&Membership::of_voters([1, 2, 3]));
-        let command = |line: &str| vec![line.split(' ').map(|word| Bytes::from(word.to_owned())).collect()];
+        let command =
+            |line: &str| Batch::from(vec![line.split(' ').map(|word| word.to_owned().into()).collect()]);
         let (set, del) = (command("SET a 1"), command("DEL a"));
         assert_eq!(room.check(&set), Ok(()));
         room.note(2, true);

@@ -6,15 +6,16 @@ use std::time::Instant;
 use bytes::Bytes;
 use squall_raft::group::{IncomingError, SnapshotHeader};
 use squall_raft::offload_if;
-use squall_rpc::proto::kv::{ExecuteRequest, MembersRequest};
+use squall_resp::Frame;
+use squall_rpc::proto::kv::{BatchRequest, ExecuteRequest, MembersRequest};
 use squall_rpc::proto::raft::{MessageBatch, SnapshotChunkRequest, SnapshotChunkResponse};
 use squall_rpc::{CallContext, Handler, Method, PeerIdentity, Status, StatusCode, proto};
 
 use super::backup::{self, Backups};
 use super::executor::{ExecuteFailure, Executed, Executor, Request, response_to_wire};
-use super::{follower_reads, members, wire};
-use crate::command::{self, Kind};
-use crate::resp::{Limits, Reply};
+use super::{broadcast, follower_reads, members, presence, wire};
+use crate::command::{self, Batch, Call, Kind, flag};
+use crate::resp::Limits;
 
 pub(super) struct Service {
     pub executor: Executor,
@@ -45,8 +46,12 @@ impl Handler for Service {
     }
 
     fn call(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
+        let is_node = context.peer.node_id != 0;
         match context.method {
-            Method::KV_EXECUTE => self.execute(context.trace_id, body),
+            Method::KV_EXECUTE => self.execute(context, body),
+            Method::KV_EXECUTE_BATCH if is_node => self.execute(context, body),
+            Method::KV_BROADCAST if is_node => Ok(broadcast::encode(&self.receive_broadcast(body))),
+            Method::KV_PRESENCE if is_node => Ok(presence::respond(&self.executor, &body)),
             Method::KV_MEMBERS => self.members(body),
             Method::KV_READ_INDEX => Ok(proto::encode(&follower_reads::answer(&self.executor))),
             Method::KV_COMPACT => Ok(proto::encode(&backup::compact(&self.executor.group)?)),
@@ -61,6 +66,9 @@ impl Handler for Service {
 
     fn notify(&self, context: &CallContext, body: Bytes) {
         let from = context.peer.node_id;
+        if context.method == Method::KV_BROADCAST && from != 0 {
+            return drop(self.receive_broadcast(body));
+        }
         if context.method != Method::RAFT_MESSAGES || from == 0 {
             log::warn!("{} sent {}, which it may not", context.peer.addr, context.method);
             return;
@@ -87,18 +95,39 @@ impl Handler for Service {
 }
 
 impl Service {
-    fn execute(&self, trace_id: u64, body: Bytes) -> Result<Bytes, Status> {
-        let received = Instant::now();
-        let request = offload_if(command::is_large_message(body.len()), || {
-            proto::decode(body).map(|request| self.request(request, received, NonZeroU64::new(trace_id)))
+    fn receive_broadcast(&self, mut body: Bytes) -> Frame {
+        let request = offload_if(command::is_large_message(body.len()), || Frame::decode(&mut body));
+        request.map_or(Frame::EMPTY, |request| self.executor.hub.respond(&request))
+    }
+
+    fn execute(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
+        let (received, method, trace) = (Instant::now(), context.method, NonZeroU64::new(context.trace_id));
+        let (client_id, seq, read_only, batch) = offload_if(command::is_large_message(body.len()), || {
+            if method == Method::KV_EXECUTE {
+                let ExecuteRequest { client_id, seq, commands, read_only, .. } = proto::decode(body)?;
+                let calls = commands.into_iter().map(|command| self.admit_call(command.args, read_only));
+                let batch = calls.collect::<Result<_, _>>().map(|calls| Batch { calls, ..Batch::default() });
+                return Ok((client_id, seq, read_only, batch));
+            }
+            let BatchRequest { client_id, seq, batch, read_only } = proto::decode(body)?;
+            Ok::<_, Status>((
+                client_id,
+                seq,
+                read_only,
+                Batch::decode(&batch, &batch).ok_or_else(|| "a malformed batch".into()),
+            ))
         })?;
-        let result = request.and_then(|request| self.executor.execute_here(&request));
+        let request = session(&client_id, seq)
+            .and_then(|session| Ok(Request { session, commands: batch?.into(), read_only, received, trace }));
+        let result =
+            request.map_err(ExecuteFailure::Refused).and_then(|request| self.executor.execute_here(&request));
         let replies = result.as_ref().map_or(&[][..], |executed| &executed.replies);
         // Counted first: replies share their values, so their encoding can be of any size.
-        let (count, mut bytes) = (replies.len(), replies.iter().map(Reply::encoded_bytes_min).sum());
+        let (count, mut bytes) = (replies.len(), replies.iter().map(Frame::encoded_bytes_min).sum());
         if bytes <= self.answer_bytes_max {
-            let answer =
-                offload_if(command::is_large_message(bytes), || proto::encode(&response_to_wire(result)));
+            let answer = offload_if(command::is_large_message(bytes), || {
+                proto::encode(&response_to_wire(result, method))
+            });
             bytes = answer.len();
             if bytes <= self.answer_bytes_max {
                 return Ok(answer);
@@ -111,8 +140,8 @@ impl Service {
             "ERR executed, but the replies have {} bytes together, and nodes pass on {} at most: ask for less at once, or connect to the leader",
             bytes, self.answer_bytes_max
         );
-        let replies = vec![Reply::Error(text.into()); count];
-        Ok(proto::encode(&response_to_wire(Ok(Executed { replies, times: None }))))
+        let replies = vec![Frame::Error(text.into()); count];
+        Ok(proto::encode(&response_to_wire(Ok(Executed { replies, times: None }), method)))
     }
 
     fn members(&self, body: Bytes) -> Result<Bytes, Status> {
@@ -121,37 +150,16 @@ impl Service {
     }
 
     /// Checks what came from outside as the Redis front end does, so that nonsense never enters the log.
-    fn request(
-        &self,
-        request: ExecuteRequest,
-        received: Instant,
-        trace: Option<NonZeroU64>,
-    ) -> Result<Request, ExecuteFailure> {
-        let refused = |problem: String| ExecuteFailure::Refused(problem);
-        let session = match (&request.client_id[..], request.seq) {
-            ([], 0) => None,
-            ([], _) => return Err(refused("a request number without a client id".into())),
-            (_, 0) => return Err(refused("request numbers begin at 1".into())),
-            (id, seq) => {
-                let id = id.try_into().map_err(|_| refused("a client id has 16 bytes".into()))?;
-                Some((u128::from_be_bytes(id), seq))
-            }
-        };
-        let commands: Vec<Vec<Bytes>> = request.commands.into_iter().map(|command| command.args).collect();
-        for arguments in &commands {
-            let spec = command::validate(arguments, &self.limits).map_err(|reply| match reply {
-                Reply::Error(text) => refused(text.into_owned()),
-                _ => refused("invalid command".into()),
-            })?;
-            match spec.kind() {
-                Kind::Connection(_) => {
-                    return Err(refused(format!("'{}' concerns a connection only", spec.name())));
-                }
-                Kind::Write if request.read_only => return Err(refused(format!("'{}' writes", spec.name()))),
-                _ => {}
-            }
+    fn admit_call(&self, args: Vec<Bytes>, read_only: bool) -> Result<Call, String> {
+        let checked = Call::find(args)
+            .and_then(|call| call.check_limits(&self.limits).and_then(|()| call.check()).map(|()| call));
+        let call = checked
+            .map_err(|reply| if let Frame::Error(text) = reply { text } else { "invalid command".into() })?;
+        match call.spec.kind() {
+            Kind::Write if read_only => Err(format!("'{}' writes", call.spec.name)),
+            Kind::Read | Kind::Write if !call.spec.has(flag::LOOPBACK) => Ok(call),
+            _ => Err(format!("'{}' concerns a connection only", call.spec.word)),
         }
-        Ok(Request { session, commands: commands.into(), read_only: request.read_only, received, trace })
     }
 
     fn snapshot_chunk(&self, from: u64, body: Bytes) -> Result<Bytes, Status> {
@@ -192,5 +200,16 @@ impl Service {
             Status::new(StatusCode::Failed, error.to_string())
         })?;
         Ok(proto::encode(&response))
+    }
+}
+
+fn session(client_id: &[u8], seq: u64) -> Result<Option<(u128, u64)>, String> {
+    match (client_id, seq) {
+        ([], 0) => Ok(None),
+        ([], _) => Err("a request number without a client id".into()),
+        (_, 0) => Err("request numbers begin at 1".into()),
+        (id, seq) => {
+            Ok(Some((u128::from_be_bytes(id.try_into().map_err(|_| "a client id has 16 bytes")?), seq)))
+        }
     }
 }

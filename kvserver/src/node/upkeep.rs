@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::clock;
 use super::executor::Executor;
+use super::presence::Presence;
 use crate::features;
 use crate::machine::Proposal;
 
@@ -17,12 +18,16 @@ const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) fn run(executor: &Executor) {
     let (group, gauges) = (&executor.group, &executor.memory.gauges);
     let (id, mut was_off) = (group.id(), false);
+    let mut presence = Presence::default();
     loop {
         std::thread::sleep(INTERVAL);
         let Some(status) = group.status() else { return };
         match status.raft.leader {
             // A refusal means that another node leads, and does the same.
-            Some(leader) if leader == id => drop(lead(executor)),
+            Some(leader) if leader == id => {
+                presence.check(executor, status.raft.term);
+                lead(executor);
+            }
             Some(_) => {}
             // A learner that has moved would never send a message of its own.
             None => executor.peers.announce(&status.raft.membership),

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use memmap2::MmapMut;
 use squall_rpc::tls::Stream;
 
-use super::clients::lock;
+use crate::lock;
 
 /// How long a direct write waits before the backlog takes over.
 const PATIENCE: Duration = Duration::from_millis(20);

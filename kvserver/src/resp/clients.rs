@@ -1,13 +1,20 @@
-//! The clients connected to one node, as `CLIENT LIST` shows them.
+//! The clients connected to one node, as other connections see and reach them.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
-use std::net::SocketAddr;
+use std::net::{Shutdown, SocketAddr};
+use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-use super::Protocol;
+use squall_resp::{Frame, Protocol};
+use squall_rpc::tls::Stream;
+
+use super::waiting::Mailbox;
+use crate::lock;
+
+/// What a queued message counts besides its bytes.
+const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
 /// The connected clients of one node.
 #[derive(Debug, Default)]
@@ -17,23 +24,36 @@ pub struct Clients {
     total: AtomicU64,
 }
 
-/// What is known about one client.
 #[derive(Debug)]
 pub(super) struct Client {
-    pub(super) id: u64,
-    peer: SocketAddr,
-    local: SocketAddr,
+    pub id: u64,
+    pub peer: SocketAddr,
+    pub local: SocketAddr,
+    /// `None` if the connection is served over a plain reader and writer.
+    pub stream: Option<Arc<Stream>>,
+    pub mailbox: Mailbox,
+    message_bytes_max: usize,
     connected_at: Instant,
-    said: Mutex<Said>,
+    state: Mutex<ClientState>,
 }
 
-/// What a client told about itself.
+/// What `CLIENT LIST` shows.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Said {
-    pub(super) name: String,
-    pub(super) library_name: String,
-    pub(super) library_version: String,
-    pub(super) protocol: Protocol,
+pub(super) struct ClientState {
+    pub name: String,
+    pub library_name: String,
+    pub library_version: String,
+    pub protocol: Protocol,
+    pub database: u8,
+    pub command: &'static str,
+    pub active_at: Option<Instant>,
+    pub read_bytes: usize,
+    pub buffer_bytes: usize,
+    /// The commands and the bytes of a transaction.
+    pub queued: Option<(usize, usize)>,
+    pub subscriptions: [usize; 3],
+    pub is_monitor: bool,
+    pub is_blocked: bool,
 }
 
 impl Clients {
@@ -47,68 +67,106 @@ impl Clients {
         self.total.load(Ordering::Relaxed)
     }
 
-    pub(super) fn enter(&self, peer: SocketAddr, local: SocketAddr) -> Registration<'_> {
-        let id = self.total.fetch_add(1, Ordering::Relaxed) + 1;
+    pub(super) fn enter(
+        &self,
+        [peer, local]: [SocketAddr; 2],
+        stream: Option<Arc<Stream>>,
+        message_bytes_max: usize,
+    ) -> Arc<Client> {
+        let (id, connected_at) = (self.total.fetch_add(1, Ordering::Relaxed) + 1, Instant::now());
+        let state = Mutex::new(ClientState { command: "NULL", ..ClientState::default() });
         let client = Arc::new(Client {
             id,
             peer,
             local,
-            connected_at: Instant::now(),
-            said: Mutex::new(Said::default()),
+            stream,
+            mailbox: Mailbox::default(),
+            message_bytes_max,
+            connected_at,
+            state,
         });
         lock(&self.connected).insert(id, client.clone());
-        Registration { clients: self, client }
+        client
     }
 
-    /// One line for each client.
-    pub(super) fn list(&self) -> String {
-        let clients: Vec<Arc<Client>> = lock(&self.connected).values().cloned().collect();
-        clients.iter().map(|client| client.describe()).collect()
+    pub(super) fn leave(&self, client: &Client) {
+        lock(&self.connected).remove(&client.id);
+        if client.mailbox.close() {
+            client.shut_down(Shutdown::Read);
+        }
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<Client>> {
+        lock(&self.connected).values().cloned().collect()
     }
 }
 
 impl Client {
-    pub(super) fn said(&self) -> MutexGuard<'_, Said> {
-        lock(&self.said)
+    pub fn state(&self) -> MutexGuard<'_, ClientState> {
+        lock(&self.state)
     }
 
-    /// The line of `CLIENT LIST`, with the fields of Redis that mean something here.
-    pub(super) fn describe(&self) -> String {
-        let said = self.said().clone();
-        let resp = match said.protocol {
-            Protocol::Resp2 => 2,
-            Protocol::Resp3 => 3,
-        };
-        let mut line = String::new();
-        // Writing to a string cannot fail.
-        let _ = writeln!(
-            line,
-            "id={} addr={} laddr={} name={} age={} flags=N db=0 user=default lib-name={} lib-ver={} resp={resp}",
-            self.id,
-            self.peer,
-            self.local,
-            said.name,
+    pub fn shut_down(&self, how: Shutdown) {
+        // An error means that the connection is gone already.
+        self.stream.iter().for_each(|stream| _ = stream.socket().shutdown(how));
+    }
+
+    /// Queues a message. A client that falls too far behind is disconnected, as in Redis.
+    pub fn push(&self, message: &Arc<Frame>) {
+        let is_behind = self.mailbox.post(|mail| {
+            if mail.message_bytes > self.message_bytes_max {
+                return !std::mem::replace(&mut mail.is_closed, true);
+            }
+            mail.message_bytes += message.encoded_bytes_min() + MESSAGE_OVERHEAD_BYTES;
+            mail.messages.push(Arc::clone(message));
+            false
+        });
+        if is_behind {
+            log::warn!(
+                "subscriber {} has over {} unread bytes (output_bytes_max); disconnected",
+                self.peer,
+                self.message_bytes_max
+            );
+            self.shut_down(Shutdown::Both);
+        }
+    }
+
+    /// Returns the line of `CLIENT LIST`. The buffers that only Redis has are 0.
+    pub fn describe(&self) -> String {
+        let (Self { id, peer, local, .. }, state) = (self, self.state().clone());
+        let ClientState {
+            name,
+            library_name,
+            library_version,
+            database,
+            command,
+            read_bytes,
+            buffer_bytes,
+            ..
+        } = &state;
+        let (age, idle) = (
             self.connected_at.elapsed().as_secs(),
-            said.library_name,
-            said.library_version,
+            state.active_at.unwrap_or(self.connected_at).elapsed().as_secs(),
         );
-        line
+        let (fd, [sub, psub, ssub]) =
+            (self.stream.as_ref().map_or(-1, |stream| stream.socket().as_raw_fd()), state.subscriptions);
+        let flags = [
+            (state.is_monitor, 'O'),
+            (sub + psub + ssub > 0, 'P'),
+            (state.queued.is_some(), 'x'),
+            (state.is_blocked, 'b'),
+        ];
+        let flags: String = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, letter)| letter).collect();
+        let (multi, multi_bytes) = state.queued.map_or((-1, 0), |(count, bytes)| (count as i64, bytes));
+        let mail = lock(&self.mailbox.mail);
+        let (messages, message_bytes) = (mail.messages.len(), mail.message_bytes);
+        let (total_bytes, resp) = (buffer_bytes + multi_bytes + message_bytes, state.protocol as u8 + 2);
+        format!(
+            "id={id} addr={peer} laddr={local} fd={fd} name={name} age={age} idle={idle} flags={flags:N<1} \
+             db={database} sub={sub} psub={psub} ssub={ssub} multi={multi} qbuf={read_bytes} \
+             qbuf-free={buffer_bytes} argv-mem=0 multi-mem={multi_bytes} rbs=0 rbp=0 obl=0 oll={messages} \
+             omem={message_bytes} tot-mem={total_bytes} events=r cmd={command} user=default redir=-1 \
+             resp={resp} lib-name={library_name} lib-ver={library_version}\n"
+        )
     }
-}
-
-/// Keeps a client in the list until dropped.
-pub(super) struct Registration<'a> {
-    clients: &'a Clients,
-    pub(super) client: Arc<Client>,
-}
-
-impl Drop for Registration<'_> {
-    fn drop(&mut self) {
-        lock(&self.clients.connected).remove(&self.client.id);
-    }
-}
-
-/// The guarded values stay consistent at every step, so a panic elsewhere does not make them unusable.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

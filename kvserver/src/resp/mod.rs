@@ -4,28 +4,41 @@
 //! for a connection and hands the commands that need the store to a [`Backend`]. Nothing here knows what a
 //! command on keys means (see [`crate::command`]) or how it is replicated.
 
+mod backend;
 mod backlog;
-mod changes;
 mod client;
 mod clients;
 mod connection;
-mod info;
+mod front_end;
+mod hub;
+pub(crate) mod local;
 mod output;
 mod parser;
 mod reply;
 mod server;
-mod slowlog;
-mod transaction;
+mod subscribers;
+#[cfg(test)]
+mod tests;
+mod waiting;
 
+pub(crate) use backend::Cluster;
+pub use backend::{Backend, BackendError, ClientSession};
 pub use backlog::BacklogWriter;
 pub use client::RespClient;
 pub use clients::Clients;
-pub(crate) use connection::NodeLimits;
-pub use connection::{
-    Backend, BackendError, ClientSession, FrontEnd, FrontEndOptions, protected_mode_refusal,
-};
-pub use info::ServerInfo;
-pub(crate) use parser::parse_integer;
+pub(crate) use connection::Connection;
+pub(crate) use front_end::NodeLimits;
+pub use front_end::{FrontEnd, FrontEndOptions, protected_mode_refusal};
+pub(crate) use hub::Hub;
+pub use local::info::ServerInfo;
+pub(crate) use local::info::StoreFigures;
 pub use parser::{Limits, ProtocolError, Refusal, Request, RequestParser, split_inline};
-pub use reply::{DecodeError, Protocol, Reply};
+pub use reply::Reply;
 pub use server::RedisServer;
+pub use squall_resp::{DecodeError, Protocol};
+pub(crate) use subscribers::Topic;
+
+/// Returns this node's wall clock.
+fn unix_time() -> std::time::Duration {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
+}

@@ -24,6 +24,11 @@ impl<W: Write> Output<W> {
         Self { writer, collected: Vec::new(), sliced: 0 }
     }
 
+    /// Drops what was not written yet.
+    pub fn discard(&mut self) {
+        self.collected.clear();
+    }
+
     #[cold]
     fn overflow(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.writer.write_all(&self.collected)?;
@@ -50,6 +55,7 @@ impl<W: Write> Output<W> {
 }
 
 impl<W: Write> Write for Output<W> {
+    #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.collected.len() + bytes.len() <= COLLECTED_BYTES_MAX {
             self.collected.extend_from_slice(bytes);
@@ -57,6 +63,11 @@ impl<W: Write> Write for Output<W> {
             self.overflow(bytes)?;
         }
         Ok(bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.write(bytes).map(drop)
     }
 
     fn flush(&mut self) -> io::Result<()> {

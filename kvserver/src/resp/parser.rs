@@ -10,11 +10,12 @@ use std::io::{self, Read};
 use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
+use squall_resp::parse_integer;
 
 /// The longest bulk string Redis's protocol allows.
 const BULK_BYTES_MAX: i64 = 512 * 1024 * 1024;
-/// The most arguments in one request.
-const ARGUMENTS_MAX: i64 = 1024 * 1024;
+/// The most arguments that a request may announce. [`Limits::request_bytes_max`] is reached first.
+const ARGUMENTS_MAX: i64 = i32::MAX as i64;
 /// The longest line: an inline command or a length.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 /// Before it has authenticated, a client may send no more than these.
@@ -44,12 +45,9 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Keys of 64 KiB, values of 64 MiB, and requests with room for one such value beside 1 MiB.
-    pub const DEFAULT: Limits = Limits {
-        key_bytes_max: 64 * 1024,
-        value_bytes_max: 64 * 1024 * 1024,
-        request_bytes_max: 65 * 1024 * 1024,
-    };
+    /// Keys of 1 MiB, values of 512 MiB, and requests with space for both and 1 MiB.
+    pub const DEFAULT: Limits =
+        Limits { key_bytes_max: 1 << 20, value_bytes_max: 512 << 20, request_bytes_max: 514 << 20 };
 
     /// The longest argument of any kind.
     fn argument_bytes_max(&self) -> u64 {
@@ -95,7 +93,7 @@ pub enum ProtocolError {
     /// Something else stands where an argument should start.
     #[error("Protocol error: expected '$', got '{0}'")]
     ExpectedBulk(char),
-    /// An argument is not followed by a line end.
+    /// An argument is not followed by a line end. The parser accepts that, as Redis does.
     #[error("Protocol error: expected a line end after the bulk string")]
     ExpectedLineEnd,
     /// An inline command that does not end within 64 KiB.
@@ -212,6 +210,11 @@ impl RequestParser {
         result
     }
 
+    /// Returns the length and the capacity of the buffer.
+    pub(super) fn buffered(&self) -> (usize, usize) {
+        (self.buffer.len(), self.buffer.capacity())
+    }
+
     /// Adds bytes that were received by other means.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
@@ -254,6 +257,15 @@ impl RequestParser {
                 }
                 Some(_) => {
                     let Some(line) = self.take_line(ProtocolError::TooBigInline)? else { return Ok(None) };
+                    if self.buffer[line.clone()].contains(&0) {
+                        // For Redis such a line never ends. Binary noise then runs no command.
+                        (self.position, self.scanned) = (0, 0);
+                        return if self.buffer.len() > LINE_BYTES_MAX {
+                            Err(ProtocolError::TooBigInline)
+                        } else {
+                            Ok(None)
+                        };
+                    }
                     let words = split_inline(&self.buffer[line]).ok_or(ProtocolError::UnbalancedQuotes)?;
                     self.discard();
                     if !words.is_empty() {
@@ -292,9 +304,9 @@ impl RequestParser {
                 continue;
             };
             let end = self.position + bulk_bytes;
-            let Some(line_end) = self.buffer.get(end..end + 2) else { break };
-            if line_end != b"\r\n" {
-                return Err(ProtocolError::ExpectedLineEnd);
+            // Redis skips the two bytes of the line end without reading them.
+            if self.buffer.len() < end + 2 {
+                break;
             }
             multibulk.arguments.push(self.position..end);
             multibulk.bulk_bytes = None;
@@ -368,20 +380,6 @@ impl RequestParser {
             _ => Err(too_long),
         }
     }
-}
-
-/// A decimal number in its one canonical form, as Redis demands: no plus sign, no leading zeros, no spaces.
-pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let canonical = match digits {
-        [b'0'] => digits.len() == text.len(),
-        [b'1'..=b'9', rest @ ..] => rest.len() < 19 && rest.iter().all(u8::is_ascii_digit),
-        _ => false,
-    };
-    if !canonical {
-        return None;
-    }
-    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// Splits an inline command into words as a shell would: `"…"` with escapes, `'…'` literally but for `\'`.

@@ -1,25 +1,11 @@
-//! Replies: their value, their encoding in RESP2 and RESP3, and the decoding of the latter.
-//!
-//! Between nodes, in the session table and in snapshots a reply travels as RESP3, which loses nothing; a
-//! connection encodes it in the protocol its client chose.
+//! Replies as the Rust clients and the public functions have them: the types of RESP2, and maps.
+//! The server itself works with [`Frame`], which has all types of RESP3.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-
-/// Nesting beyond this is refused when decoding. No command of this server comes near it.
-const DEPTH_MAX: usize = 8;
-
-/// The version of the protocol a connection speaks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Protocol {
-    /// RESP2, in which every connection starts.
-    #[default]
-    Resp2,
-    /// RESP3, chosen with `HELLO 3`: maps and a null of its own.
-    Resp3,
-}
+use bytes::{BufMut, Bytes, BytesMut};
+use squall_resp::{DecodeError, Frame, Protocol, format_double};
 
 /// What a command answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,11 +25,6 @@ pub enum Reply {
     /// Pairs of keys and values; a flat array in RESP2.
     Map(Vec<(Reply, Reply)>),
 }
-
-/// The bytes are not a reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("malformed reply: {0}")]
-pub struct DecodeError(&'static str);
 
 impl Reply {
     /// The status `OK`.
@@ -69,21 +50,8 @@ impl Reply {
         matches!(self, Reply::Error(_))
     }
 
-    /// Frees the reply. Millions of items take long enough to delay consensus.
-    pub(crate) fn free(self) {
-        let is_large =
-            matches!(self, Reply::Array(_)) && crate::command::is_large_message(self.encoded_bytes_min() / 8);
-        squall_raft::offload_if(is_large, || drop(self));
-    }
-
-    /// Returns a lower bound of the bytes of its encoding.
-    pub(crate) fn encoded_bytes_min(&self) -> usize {
-        3 + match self {
-            Reply::Status(text) | Reply::Error(text) => text.len(),
-            Reply::Bulk(bytes) => bytes.len(),
-            Reply::Array(items) => items.iter().map(Reply::encoded_bytes_min).sum(),
-            Reply::Integer(_) | Reply::Nil | Reply::Map(_) => 0,
-        }
+    pub(crate) fn all(frames: Vec<Frame>) -> Vec<Reply> {
+        frames.into_iter().map(Reply::from).collect()
     }
 
     /// Writes the reply in `protocol`.
@@ -94,34 +62,7 @@ impl Reply {
     /// # Blocking
     /// As `out` does. Large bulk strings are written in one piece straight from the stored value.
     pub fn write_to(&self, protocol: Protocol, out: &mut impl Write) -> io::Result<()> {
-        match self {
-            Reply::Status(text) => write_line(out, b'+', text),
-            Reply::Error(text) => write_line(out, b'-', text),
-            Reply::Integer(number) => write_number(out, b':', *number),
-            Reply::Bulk(bytes) => {
-                write_number(out, b'$', bytes.len() as i64)?;
-                out.write_all(bytes)?;
-                out.write_all(b"\r\n")
-            }
-            Reply::Nil => out.write_all(match protocol {
-                Protocol::Resp2 => b"$-1\r\n".as_slice(),
-                Protocol::Resp3 => b"_\r\n".as_slice(),
-            }),
-            Reply::Array(items) => {
-                write_number(out, b'*', items.len() as i64)?;
-                items.iter().try_for_each(|item| item.write_to(protocol, out))
-            }
-            Reply::Map(pairs) => {
-                match protocol {
-                    Protocol::Resp2 => write_number(out, b'*', 2 * pairs.len() as i64)?,
-                    Protocol::Resp3 => write_number(out, b'%', pairs.len() as i64)?,
-                }
-                pairs.iter().try_for_each(|(key, value)| {
-                    key.write_to(protocol, out)?;
-                    value.write_to(protocol, out)
-                })
-            }
-        }
+        Frame::from(self.clone()).write_to(protocol, out)
     }
 
     /// Appends the reply to `out` in `protocol`.
@@ -135,90 +76,45 @@ impl Reply {
     /// [`DecodeError`] when the front of the input is not a whole reply; `input` is then in an unspecified
     /// position.
     pub fn decode(input: &mut Bytes) -> Result<Reply, DecodeError> {
-        Self::decode_nested(input, 0)
+        Frame::decode(input).map(Reply::from)
     }
+}
 
-    fn decode_nested(input: &mut Bytes, depth: usize) -> Result<Reply, DecodeError> {
-        if depth > DEPTH_MAX {
-            return Err(DecodeError("nested too deeply"));
-        }
-        let end = input.windows(2).position(|pair| pair == b"\r\n").ok_or(DecodeError("no end of line"))?;
-        let line = input.split_to(end);
-        input.advance(2);
-        let (kind, rest) = line.split_first().ok_or(DecodeError("an empty line"))?;
-        let text = || std::str::from_utf8(rest).map_err(|_| DecodeError("text that is not UTF-8"));
-        let number = || text()?.parse::<i64>().map_err(|_| DecodeError("a malformed number"));
-        // An element takes at least three bytes, so the input's length bounds what a count may reserve.
-        let count = |bytes_each: usize, input: &Bytes| match usize::try_from(number()?) {
-            Ok(count) if count <= input.len() / bytes_each => Ok(count),
-            _ => Err(DecodeError("a count beyond the input")),
-        };
-        match kind {
-            b'+' => Ok(Reply::Status(Cow::Owned(text()?.to_owned()))),
-            b'-' => Ok(Reply::Error(Cow::Owned(text()?.to_owned()))),
-            b':' => Ok(Reply::Integer(number()?)),
-            b'_' if rest.is_empty() => Ok(Reply::Nil),
-            b'$' | b'*' if rest == b"-1" => Ok(Reply::Nil),
-            b'$' => {
-                let length = count(1, input)?;
-                let bytes = input.split_to(length);
-                if !input.starts_with(b"\r\n") {
-                    return Err(DecodeError("a bulk string without an end"));
-                }
-                input.advance(2);
-                Ok(Reply::Bulk(bytes))
+impl From<Frame> for Reply {
+    fn from(frame: Frame) -> Reply {
+        match frame {
+            Frame::Status(text) => Reply::Status(text),
+            Frame::Error(text) => Reply::Error(text),
+            Frame::Integer(number) => Reply::Integer(number),
+            Frame::Bulk(bytes) => Reply::Bulk(bytes),
+            Frame::Nil | Frame::NilArray => Reply::Nil,
+            Frame::Array(items) | Frame::Set(items) | Frame::Push(items) => Reply::Array(Reply::all(items)),
+            Frame::Map(pairs) => {
+                Reply::Map(pairs.into_iter().map(|(key, value)| (key.into(), value.into())).collect())
             }
-            b'*' => {
-                let items = count(3, input)?;
-                (0..items)
-                    .map(|_| Self::decode_nested(input, depth + 1))
-                    .collect::<Result<_, _>>()
-                    .map(Reply::Array)
-            }
-            b'%' => (0..count(6, input)?)
-                .map(|_| Ok((Self::decode_nested(input, depth + 1)?, Self::decode_nested(input, depth + 1)?)))
-                .collect::<Result<_, _>>()
-                .map(Reply::Map),
-            _ => Err(DecodeError("an unknown type")),
+            Frame::Double(number) => Reply::bulk(format_double(number)),
+            Frame::Boolean(truth) => Reply::Integer(truth.into()),
+            Frame::BigNumber(digits) => Reply::bulk(digits),
+            Frame::Verbatim(bytes) => Reply::bulk(bytes.get(4..).unwrap_or_default()),
+            Frame::Bulks(..) => frame.expand().into(),
         }
     }
 }
 
-/// Writes a type byte and a line. A line break inside, which may stem from a client's bytes quoted in an
-/// error, becomes a space: it would let that client forge replies.
-fn write_line(out: &mut impl Write, kind: u8, text: &str) -> io::Result<()> {
-    out.write_all(&[kind])?;
-    if text.contains(['\r', '\n']) {
-        out.write_all(text.replace(['\r', '\n'], " ").as_bytes())?;
-    } else {
-        out.write_all(text.as_bytes())?;
-    }
-    out.write_all(b"\r\n")
-}
-
-/// Writes a type byte and a decimal number, without the formatting machinery: it runs once or twice per
-/// reply.
-fn write_number(out: &mut impl Write, kind: u8, number: i64) -> io::Result<()> {
-    // The kind, a sign, nineteen digits and the line's end.
-    let mut buffer = [0_u8; 23];
-    let mut start = buffer.len() - 2;
-    buffer[start..].copy_from_slice(b"\r\n");
-    let mut rest = number.unsigned_abs();
-    loop {
-        start -= 1;
-        buffer[start] = b'0' + (rest % 10) as u8;
-        rest /= 10;
-        if rest == 0 {
-            break;
+impl From<Reply> for Frame {
+    fn from(reply: Reply) -> Frame {
+        match reply {
+            Reply::Status(text) => Frame::Status(text),
+            Reply::Error(text) => Frame::Error(text),
+            Reply::Integer(number) => Frame::Integer(number),
+            Reply::Bulk(bytes) => Frame::Bulk(bytes),
+            Reply::Nil => Frame::Nil,
+            Reply::Array(items) => Frame::array(items),
+            Reply::Map(pairs) => {
+                Frame::Map(pairs.into_iter().map(|(key, value)| (key.into(), value.into())).collect())
+            }
         }
     }
-    if number < 0 {
-        start -= 1;
-        buffer[start] = b'-';
-    }
-    start -= 1;
-    buffer[start] = kind;
-    out.write_all(&buffer[start..])
 }
 
 #[cfg(test)]
@@ -303,6 +199,9 @@ mod tests {
             assert!(Reply::decode(&mut Bytes::from(bytes)).is_err(), "{bytes:?}");
         }
         let nested = "*1\r\n".repeat(100_000) + ":1\r\n";
-        assert_eq!(Reply::decode(&mut Bytes::from(nested)), Err(DecodeError("nested too deeply")));
+        assert_eq!(
+            Reply::decode(&mut Bytes::from(nested)).unwrap_err().to_string(),
+            "malformed reply: nested too deeply"
+        );
     }
 }

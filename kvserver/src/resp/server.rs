@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use squall_rpc::tls::{Admission, Stream};
 
-use super::clients::lock;
+use super::local::config::Tunable;
 use super::{BacklogWriter, FrontEnd, protected_mode_refusal};
+use crate::lock;
 
 /// How long to wait after a failed accept: the usual cause, too many open files, does not pass at once.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
@@ -141,12 +142,12 @@ fn accept(stream: TcpStream, peer: SocketAddr, front_end: &Arc<FrontEnd>, shared
         id
     };
     let connections = lock(&shared.state).connections.len();
-    let options = front_end.options();
+    let (options, connections_max) =
+        (front_end.options(), front_end.config.get(Tunable::ConnectionsMax) as usize);
     let refusal = match protected_mode_refusal(peer.ip(), options.password.is_some()) {
-        None if connections > options.connections_max => Some(format!(
-            "-ERR max number of clients reached: {} (connections_max)\r\n",
-            options.connections_max
-        )),
+        None if connections > connections_max => {
+            Some(format!("-ERR max number of clients reached: {connections_max} (connections_max)\r\n"))
+        }
         refusal => refusal.map(str::to_owned),
     };
     let (front_end, ending) = (front_end.clone(), shared.clone());
@@ -179,19 +180,21 @@ fn encrypt(stream: &Stream, front_end: &FrontEnd) -> io::Result<()> {
 fn serve(stream: &Arc<Stream>, peer: SocketAddr, front_end: &FrontEnd) -> io::Result<()> {
     // Replies are written in whole bursts, so waiting for more to send could only delay them.
     stream.socket().set_nodelay(true)?;
-    let seconds = |seconds: u64| (seconds > 0).then(|| Duration::from_secs(seconds));
-    if let Some(time) = seconds(front_end.node_limits.keepalive_seconds) {
+    let seconds = |tunable| {
+        Some(Duration::from_secs(front_end.config.get(tunable) as u64)).filter(|time| !time.is_zero())
+    };
+    if let Some(time) = seconds(Tunable::KeepaliveSeconds) {
         // As in Redis: a silent host is given up after twice this time.
         let interval = (time / 3).max(Duration::from_secs(1));
         let keepalive = socket2::TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(3);
         socket2::SockRef::from(stream.socket()).set_tcp_keepalive(&keepalive)?;
     }
-    if let Some(timeout) = seconds(front_end.node_limits.idle_timeout_seconds) {
+    if let Some(timeout) = seconds(Tunable::IdleTimeoutSeconds) {
         stream.socket().set_read_timeout(Some(timeout))?;
     }
     let local = stream.socket().local_addr()?;
     let mut writer = BacklogWriter::new(stream.clone(), front_end.options().output_bytes_max)?;
-    let result = front_end.serve(&mut &**stream, &mut writer, peer, local);
+    let result = front_end.connect(&mut writer, [peer, local], Some(stream.clone())).run(&mut &**stream);
     writer.finish();
     result
 }

@@ -1,8 +1,9 @@
-//! Where a key stands in the store: SipHash-1-3 of the key, keyed per cluster.
+//! Where a key stands in the store: its slot in Redis Cluster, then SipHash-1-3 of the key, keyed
+//! per cluster. Below feature level 4 the position is the hash alone.
 //!
-//! It is written out here because positions are part of the protocol: scan cursors and snapshots must mean
+//! The hash is written out here because positions are part of the protocol: scan cursors and snapshots must mean
 //! the same on every replica and in every release, which `std`'s hasher does not promise. The key is the
-//! cluster's secret enough that a client cannot pick keys which all fall into one bucket.
+//! cluster's secret enough that a client cannot pick keys which all fall into one piece of a bucket.
 
 /// Positions have this many bits: every client, also one that keeps numbers as doubles, carries a scan cursor
 /// of this size unharmed.
@@ -11,6 +12,49 @@ pub(super) const POSITION_BITS: u32 = 48;
 /// The position of `bytes` under the cluster's `hash_key`.
 pub(super) fn position(hash_key: u128, bytes: &[u8]) -> u64 {
     siphash_1_3(hash_key as u64, (hash_key >> 64) as u64, bytes) >> (u64::BITS - POSITION_BITS)
+}
+
+/// The lower bits of a position; the upper ones are the slot.
+pub(super) const HASH_BITS: u32 = 34;
+pub(super) const SLOTS: usize = 1 << (POSITION_BITS - HASH_BITS);
+
+static CRC16: crc::Crc<u16, crc::Table<16>> = crc::Crc::<u16, crc::Table<16>>::new(&crc::CRC_16_XMODEM);
+
+/// How the keys of a database, and the members of its collections, are ordered.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Order {
+    pub hash_key: u128,
+    /// Keys the hash of members.
+    pub seed: u64,
+    pub is_by_slot: bool,
+}
+
+impl Order {
+    pub fn new(hash_key: u128, is_by_slot: bool) -> Self {
+        Self { hash_key, seed: siphash_1_3((hash_key >> 64) as u64, hash_key as u64, b"members"), is_by_slot }
+    }
+
+    pub fn hash(&self, bytes: &[u8]) -> u64 {
+        position(self.hash_key, bytes)
+    }
+
+    pub fn position(&self, key: &[u8]) -> u64 {
+        let hash = self.hash(key);
+        if self.is_by_slot { (key_slot(key) as u64) << HASH_BITS | (hash % (1 << HASH_BITS)) } else { hash }
+    }
+}
+
+/// Returns the slot that Redis Cluster gives a key: that of its `{tag}`, if it has one.
+pub(crate) fn key_slot(key: &[u8]) -> usize {
+    let tag = memchr::memchr(b'{', key).and_then(|open| {
+        let rest = &key[open + 1..];
+        Some(&rest[..memchr::memchr(b'}', rest).filter(|close| *close > 0)?])
+    });
+    usize::from(CRC16.checksum(tag.unwrap_or(key))) % SLOTS
+}
+
+pub(super) fn slot_of(position: u64) -> usize {
+    (position >> HASH_BITS) as usize
 }
 
 /// SipHash with one round per block and three at the end (Aumasson and Bernstein, 2012).
@@ -60,6 +104,15 @@ mod tests {
     use std::hash::{DefaultHasher, Hasher};
 
     use super::*;
+
+    #[test]
+    fn slots_are_those_of_redis_cluster() {
+        assert_eq!(
+            ["foo", "a{foo}b{c}", "123456789"].map(|key| key_slot(key.as_bytes())),
+            [12182, 12182, 0x31c3]
+        );
+        assert_ne!(key_slot(b"{}{foo}"), 12182);
+    }
 
     #[test]
     fn agrees_with_the_hasher_of_std() {

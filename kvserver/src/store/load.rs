@@ -11,8 +11,11 @@ use std::thread;
 
 use bytes::Buf;
 
-use super::snapshot::{BYTES_MAX, SnapshotError};
-use super::{Bucket, KeyIndex, Record, Store, Value, bucket_of, hash};
+use super::hash::Order;
+use super::record::Value;
+use super::snapshot::{BYTES_MAX, SnapshotError, TYPE_BITS};
+use super::types::Collection;
+use super::{Database, KeyIndex, Record};
 use crate::codec;
 
 /// Threads beyond the second gain little: the stream itself is read and checked by one.
@@ -31,7 +34,7 @@ struct Piece {
 /// What every record is held against.
 #[derive(Clone, Copy)]
 struct Rules {
-    hash_key: u128,
+    order: Order,
     revision: u64,
 }
 
@@ -56,9 +59,14 @@ fn by_key(a: &(u128, Record), b: &(u128, Record)) -> std::cmp::Ordering {
     a.0.cmp(&b.0).then_with(|| a.1.key().cmp(b.1.key()))
 }
 
-/// Reads `count` records into an empty store.
-pub(super) fn read(store: &mut Store, count: u64, input: &mut impl BufRead) -> Result<(), SnapshotError> {
-    let rules = Rules { hash_key: store.hash_key, revision: store.revision };
+/// Reads `count` records into an empty database of a store at `revision`.
+pub(super) fn read(
+    database: &mut Database,
+    revision: u64,
+    count: u64,
+    input: &mut impl BufRead,
+) -> Result<(), SnapshotError> {
+    let rules = Rules { order: database.order, revision };
     let made = if count < PARALLEL_FROM {
         let mut made = Made::default();
         cut(count, input, |piece| made.take(piece, rules))?;
@@ -66,7 +74,7 @@ pub(super) fn read(store: &mut Store, count: u64, input: &mut impl BufRead) -> R
     } else {
         make_in_parallel(count, input, rules)?
     };
-    assemble(store, made)
+    assemble(database, made)
 }
 
 fn make_in_parallel(count: u64, input: &mut impl BufRead, rules: Rules) -> Result<Vec<Made>, SnapshotError> {
@@ -150,7 +158,12 @@ fn copy_record(input: &mut impl BufRead, out: &mut Vec<u8>) -> Result<(), Snapsh
     codec::put_varint(out, codec::read_varint(input)?);
     codec::put_varint(out, codec::read_varint(input)?);
     codec::put_bytes(out, &codec::read_bytes(input, BYTES_MAX)?);
-    codec::put_bytes(out, &codec::read_bytes(input, BYTES_MAX)?);
+    // A collection has no limit. Memory grows only with the bytes that arrive.
+    let length = codec::read_varint(input)?;
+    codec::put_varint(out, length);
+    if io::copy(&mut io::Read::take(input, length), out)? < length {
+        return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+    }
     Ok(())
 }
 
@@ -177,50 +190,46 @@ impl Made {
 }
 
 fn take_record(bytes: &mut &[u8], rules: Rules, scratch: &mut Vec<u8>) -> Option<Record> {
-    let version = codec::take_varint(bytes)?;
+    let (tagged, type_bits) =
+        (codec::take_varint(bytes)?, if rules.order.is_by_slot { TYPE_BITS } else { 0 });
+    let (version, type_number) = (tagged >> type_bits, (tagged % (1 << type_bits)) as u8);
     let expires_at_ms = codec::take_varint(bytes)?.checked_sub(1);
     let (key, value) = (codec::take_slice(bytes)?, codec::take_slice(bytes)?);
-    Some(Record::new(
-        hash::position(rules.hash_key, key),
-        key,
-        Value::copy(value, true),
-        expires_at_ms,
-        version,
-        scratch,
-    ))
+    let collection;
+    let value = if type_number == 0 {
+        Value::copy(value, true)
+    } else {
+        collection = Collection::decode(type_number, value, rules.order.seed)?;
+        Value::Collection(&collection)
+    };
+    Some(Record::new(rules.order.position(key), key, value, expires_at_ms, version, scratch))
 }
 
-fn assemble(store: &mut Store, made: Vec<Made>) -> Result<(), SnapshotError> {
+fn assemble(database: &mut Database, made: Vec<Made>) -> Result<(), SnapshotError> {
     let mut records = Vec::new();
     let mut keys = Vec::new();
     for made in made {
         records.extend(made.records);
         keys.extend(made.keys);
     }
-    let order = |a: &Record, b: &Record| a.position().cmp(&b.position()).then_with(|| a.key().cmp(b.key()));
     // Merges the threads' runs; only those of a cluster with another hash key need more.
-    records.sort_by(order);
-    if records.windows(2).any(|pair| order(&pair[0], &pair[1]).is_eq()) {
+    records.sort_by(Record::order);
+    if records.windows(2).any(|pair| pair[0].order(&pair[1]).is_eq()) {
         return Err(SnapshotError::Damaged("a key occurs twice"));
     }
-    store.len = records.len();
-    let mut records = records.into_iter().peekable();
+    database.len = records.len();
     let mut expiries = Vec::new();
-    while let Some(first) = records.next() {
-        let index = bucket_of(first.position());
-        let mut bucket = vec![first];
-        bucket.extend(std::iter::from_fn(|| records.next_if(|next| bucket_of(next.position()) == index)));
-        bucket.shrink_to_fit();
-        for record in &bucket {
-            store.bytes += record.bytes();
-            expiries.extend(record.expires_at_ms().map(|at_ms| (at_ms, Arc::from(record.key()))));
-        }
-        store.buckets[index] = Bucket(Some(Arc::new(bucket)));
+    for record in &records {
+        database.bytes += record.bytes();
+        let deadline = |at_ms| (at_ms, Arc::from(record.key()));
+        expiries.extend(record.expires_at_ms().map(deadline));
+        database.field_expiries.extend(record.field_expiry_ms().map(deadline));
     }
+    database.fill_buckets(records);
     // Sorted runs are merged, and the sets are built at once: a fraction of the time of a million insertions.
-    store.expiries = expiries.into_iter().collect();
+    database.expiries = expiries.into_iter().collect();
     keys.sort_by(by_key);
-    store.keys = KeyIndex::from_sorted(keys.iter().map(|(_, record)| record.key()));
+    database.keys = KeyIndex::from_sorted(keys.iter().map(|(_, record)| record.key()));
     Ok(())
 }
 
@@ -229,10 +238,11 @@ mod tests {
     use std::ops::Bound;
 
     use super::*;
+    use crate::store::Store;
 
     /// Records of many sizes, some larger than a piece.
     fn filled(keys: u32) -> (Store, Vec<u8>) {
-        let mut store = Store::packed(7);
+        let mut store = Store::packed(7, false);
         for key in 0..keys {
             let value = vec![key as u8; if key % 500 == 0 { PIECE_BYTES + 10 } else { key as usize % 700 }];
             let expires_at_ms = (key % 3 == 0).then_some(u64::from(key) + 1);
@@ -246,13 +256,13 @@ mod tests {
     fn load(bytes: &[u8], hash_key: u128, parallel: bool) -> Result<Store, SnapshotError> {
         // A small buffer, so that records often go beyond it.
         let mut input = io::BufReader::with_capacity(1000, bytes);
-        let mut store = Store::packed(hash_key);
+        let mut store = Store::packed(hash_key, false);
         store.revision = codec::read_varint(&mut input)?;
         let count = codec::read_varint(&mut input)?;
-        let rules = Rules { hash_key, revision: store.revision };
+        let rules = Rules { order: store.databases[0].order, revision: store.revision };
         match parallel {
-            true => assemble(&mut store, make_in_parallel(count, &mut input, rules)?)?,
-            false => read(&mut store, count, &mut input)?,
+            true => assemble(&mut store.databases[0], make_in_parallel(count, &mut input, rules)?)?,
+            false => read(&mut store.databases[0], store.revision, count, &mut input)?,
         }
         Ok(store)
     }

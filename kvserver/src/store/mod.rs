@@ -1,13 +1,14 @@
 //! The keys and values of one node, in memory.
 //!
-//! **Order.** Every key has a position, a keyed hash of 48 bits (see `hash.rs`), and all iteration goes by
+//! **Order.** Every key has a position, its slot and a keyed hash (see `hash.rs`), and all iteration goes by
 //! position and then by key. The order is therefore the same on every replica and independent of history, and
 //! a scan cursor is nothing but the position to go on from: a key present throughout a scan is returned
 //! exactly once, no matter what is added, removed or restarted meanwhile.
 //!
-//! **Views.** The positions are cut into 16,384 buckets, each a sorted vector behind an [`Arc`], of records
-//! behind `Arc`s. [`Store::view`] clones the bucket pointers; later changes copy the bucket (pointers only)
-//! once, and replace the record. So a snapshot can be written by another activity while changes go on.
+//! **Views.** Buckets, records and the nodes of collections are shared until they are written.
+//! [`Store::view`] clones one pointer for each slot, and a snapshot is written while changes continue.
+//!
+//! **Databases.** There are 16. The public functions act on database 0.
 //!
 //! **Ranges.** The keys alone are also kept in the order of their bytes, for ranges and prefixes. Values are looked up by position.
 //!
@@ -18,60 +19,43 @@
 //! such a time, and stays in memory until [`Store::purge_expired`]; which records are there at all is a
 //! function of the calls made, so replicas that apply the same log hold the same records.
 
+mod bucket;
 mod change;
-pub(crate) mod glob;
+mod database;
+mod events;
 pub(crate) mod hash;
 mod index;
 mod load;
 mod record;
 mod removed;
+mod settings;
 mod snapshot;
+mod tree;
+pub(crate) mod types;
+mod undo;
+mod write;
 
-use std::cmp::Ordering;
-use std::collections::BTreeSet;
-use std::ops::{Bound, ControlFlow};
-use std::sync::Arc;
+use std::ops::Bound;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use squall_script::Catalog;
 
+use bucket::Bucket;
 pub use change::{Change, ChangeKind};
+pub(crate) use database::Database;
+pub(crate) use events::{Event, Message};
+use hash::Order;
 use index::KeyIndex;
 pub use record::Record;
-use record::{PACKED_BYTES_MAX, Value};
 use removed::RemovedVersions;
+pub(crate) use settings::{Setting, Settings, parse_amount};
 pub use snapshot::SnapshotError;
 
-/// Buckets take the upper bits of a position.
-const BUCKET_BITS: u32 = 14;
-const BUCKETS: usize = 1 << BUCKET_BITS;
+pub(crate) const DATABASES: usize = 16;
 
-/// How many records that a clear has taken out are freed at a time, about.
-const FREED_RECORDS_MAX: usize = 1024;
-
-/// Values from this size on are shared with the changes that tell of them, smaller ones copied.
-const SHARED_BYTES_MIN: usize = 4 * 1024;
-
-/// Some records next to each other, to be shared with views. An empty one costs neither memory nor, in a view, a counted reference: most
-/// are empty in a small store.
-///
-/// Invariant: sorted by position, then key; no key twice.
-#[derive(Clone, Debug, Default)]
-struct Bucket(Option<Arc<Vec<Record>>>);
-
-impl Bucket {
-    /// For a change: copies the pointers if a view has them, too.
-    fn make_mut(&mut self) -> &mut Vec<Record> {
-        Arc::make_mut(self.0.get_or_insert_default())
-    }
-}
-
-impl std::ops::Deref for Bucket {
-    type Target = [Record];
-
-    fn deref(&self) -> &[Record] {
-        self.0.as_ref().map_or(&[], |records| records.as_slice())
-    }
-}
+/// The key holds a value of another type.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WrongType;
 
 /// One page of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,75 +69,141 @@ pub struct ScanPage {
 /// Keys, values and expiry times.
 #[derive(Debug)]
 pub struct Store {
-    buckets: Vec<Bucket>,
-    hash_key: u128,
-    len: usize,
-    /// Invariant: the sum of [`Record::bytes`] over all records.
-    bytes: u64,
-    /// Invariant: exactly the records with an expiry, by time and key.
-    expiries: BTreeSet<(u64, Arc<[u8]>)>,
-    /// Invariant: the keys of all records.
-    keys: KeyIndex,
+    databases: Box<[Database; DATABASES]>,
+    /// The database that writes act on; 0 between entries.
+    selected: usize,
+    /// Databases from this one on have no records. Saves time only.
+    used: usize,
+    pub(crate) settings: Settings,
+    pub(crate) scripts: Catalog,
     /// How many changes there have been.
     revision: u64,
-    /// Those that nobody has taken yet.
-    changes: Vec<Change>,
-    /// The check that was asked for last, and that nobody has taken yet.
-    check: Option<u64>,
-    cleared: Cleared,
-    /// `None` before the cluster's feature level has them.
-    removed: Option<RemovedVersions>,
     /// Log time minus Unix time, in milliseconds.
     skew_ms: i64,
+
+    /// What entries have produced and the node has not taken yet.
+    changes: Vec<Change>,
+    pub(crate) messages: Vec<Message>,
+    check: Option<u64>,
+
+    /// `Some` while a script runs.
+    undo: Option<undo::UndoLog>,
+    /// What [`Store::clear`] took out. Freeing a million records in one step takes a second.
+    cleared: Vec<Database>,
     /// Short values share their record's allocation, where [`Record::value`] cannot reach them.
     packs: bool,
     scratch: Vec<u8>,
-}
-
-/// What was taken out by [`Store::clear`]. Freeing a million records at once would stop everything for a
-/// second.
-#[derive(Debug, Default)]
-struct Cleared {
-    buckets: Vec<Bucket>,
-    expiries: Vec<BTreeSet<(u64, Arc<[u8]>)>>,
-    keys: Vec<KeyIndex>,
 }
 
 impl Store {
     /// An empty store. All replicas of a cluster must use the same `hash_key`, and clients should not know
     /// it.
     pub fn new(hash_key: u128) -> Self {
+        Self { packs: false, ..Self::packed(hash_key, true) }
+    }
+
+    /// Makes an empty store that packs short values: that of the state machine.
+    pub(crate) fn packed(hash_key: u128, has_types: bool) -> Self {
+        let database =
+            |_| Database::new(Order::new(hash_key, has_types), has_types.then(|| RemovedVersions::new(0)));
         Self {
-            buckets: vec![Bucket::default(); BUCKETS],
-            hash_key,
-            len: 0,
-            bytes: 0,
-            expiries: BTreeSet::new(),
-            keys: KeyIndex::default(),
+            databases: Box::new(std::array::from_fn(database)),
+            selected: 0,
+            used: 1,
+            settings: Settings::default(),
+            scripts: Catalog::default(),
             revision: 0,
-            changes: Vec::new(),
-            check: None,
-            cleared: Cleared::default(),
-            removed: None,
             skew_ms: 0,
-            packs: false,
+            changes: Vec::new(),
+            messages: Vec::new(),
+            check: None,
+            undo: None,
+            cleared: Vec::new(),
+            packs: true,
             scratch: Vec::new(),
         }
     }
 
-    /// Makes an empty store that packs short values: that of the state machine.
-    pub(crate) fn packed(hash_key: u128) -> Self {
-        Self { packs: true, ..Self::new(hash_key) }
+    /// Whether the store is at [`TYPES`](crate::features::TYPES).
+    pub(crate) fn has_types(&self) -> bool {
+        self.databases[0].order.is_by_slot
     }
 
-    /// How many records are visible at `now_ms`. Takes time proportional to those expired but not yet purged.
+    /// Migrates to [`TYPES`](crate::features::TYPES), in time proportional to the number of keys.
+    pub(crate) fn enable_types(&mut self) {
+        for database in self.databases.iter_mut() {
+            database.order_by_slot();
+            database.removed = Some(RemovedVersions::new(self.revision));
+        }
+    }
+
+    /// Starts to remember the versions of removed keys, if it does not yet.
+    pub(crate) fn track_removals(&mut self) {
+        self.databases[0].removed.get_or_insert_with(|| RemovedVersions::new(self.revision));
+    }
+
+    /// Returns how many databases a snapshot has.
+    fn stored_databases(&self) -> usize {
+        if self.has_types() { DATABASES } else { 1 }
+    }
+
+    /// Returns a secret of the cluster, for the order of members and for random choices.
+    pub(crate) fn seed(&self) -> u64 {
+        self.databases[0].order.seed
+    }
+
+    /// Selects a database, and returns the one that was selected.
+    pub(crate) fn select(&mut self, index: usize) -> usize {
+        self.used = self.used.max(index + 1);
+        std::mem::replace(&mut self.selected, index)
+    }
+
+    pub(crate) fn selected_index(&self) -> usize {
+        self.selected
+    }
+
+    pub(crate) fn selected(&self) -> &Database {
+        &self.databases[self.selected]
+    }
+
+    pub(crate) fn database(&self, index: usize) -> &Database {
+        &self.databases[index]
+    }
+
+    /// Returns the first databases; all others are empty.
+    pub(crate) fn used_databases(&self) -> &[Database] {
+        &self.databases[..self.used]
+    }
+
+    /// How many records are visible at `now_ms`, in all databases. Takes time proportional to those
+    /// expired but not yet purged.
     pub fn len(&self, now_ms: u64) -> usize {
-        self.len - self.expiries.iter().take_while(|(expires_at_ms, _)| *expires_at_ms <= now_ms).count()
+        self.used_databases().iter().map(|database| database.len(now_ms)).sum()
     }
 
     /// Returns how many records are in memory, expired ones included.
     pub(crate) fn stored_len(&self) -> usize {
-        self.len
+        self.used_databases().iter().map(|database| database.len).sum()
+    }
+
+    /// Whether no record is visible at `now_ms`.
+    pub fn is_empty(&self, now_ms: u64) -> bool {
+        self.len(now_ms) == 0
+    }
+
+    /// The memory accounted to the records, in bytes: keys, values, and their places in the indexes.
+    pub fn bytes(&self) -> u64 {
+        self.used_databases().iter().map(Database::bytes).sum()
+    }
+
+    /// How many records have an expiry.
+    pub fn expiring_len(&self) -> usize {
+        self.used_databases().iter().map(|database| database.expiries.len()).sum()
+    }
+
+    /// When the next record expires or, if in the past, since when one waits to be purged.
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        self.used_databases().iter().filter_map(Database::next_expiry_ms).min()
     }
 
     /// Converts log time to milliseconds since the Unix epoch. The two differ only after the
@@ -170,137 +220,14 @@ impl Store {
         self.skew_ms = skew_ms;
     }
 
-    /// Starts to remember the versions of removed keys, if it does not yet.
-    pub(crate) fn track_removals(&mut self) {
-        self.removed.get_or_insert_with(|| RemovedVersions::new(self.revision));
-    }
-
-    /// Whether an absent key may have existed after `revision`. False unless removals are tracked.
-    pub(crate) fn may_have_existed_after(&self, key: &[u8], revision: u64) -> bool {
-        let Some(removed) = &self.removed else { return false };
-        let (bucket, index) = self.find(hash::position(self.hash_key, key), key);
-        let expired = index.map_or(0, |index| self.buckets[bucket][index].version());
-        removed.highest(bucket).max(expired) > revision
-    }
-
-    /// Whether any record expires after `from_ms` and no later than `to_ms`.
-    pub(crate) fn has_expiry_between(&self, from_ms: u64, to_ms: u64) -> bool {
-        let next = || self.expiries.range((from_ms.saturating_add(1), Arc::default())..).next();
-        self.next_expiry_ms().is_some_and(|first_ms| first_ms <= to_ms)
-            && next().is_some_and(|(at_ms, _)| *at_ms <= to_ms)
-    }
-
-    /// Whether no record is visible at `now_ms`.
-    pub fn is_empty(&self, now_ms: u64) -> bool {
-        self.len(now_ms) == 0
-    }
-
-    /// The memory accounted to the records, in bytes: keys, values, and their places in the indexes.
-    pub fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    /// How many records have an expiry.
-    pub fn expiring_len(&self) -> usize {
-        self.expiries.len()
-    }
-
-    /// When the next record expires or, if in the past, since when one waits to be purged.
-    pub fn next_expiry_ms(&self) -> Option<u64> {
-        self.expiries.first().map(|(expires_at_ms, _)| *expires_at_ms)
-    }
-
-    /// Brings what there is of several keys into the processor's caches. One after the other, each would wait for memory four times, for a
-    /// place that only the one before tells; together they wait four times in all.
+    /// Brings several records into the processor's caches, so that their cache misses overlap.
     pub fn fetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        let positions: Vec<u64> = keys.map(|key| hash::position(self.hash_key, key)).collect();
-        let buckets: Vec<&[Record]> =
-            positions.iter().map(|position| &*self.buckets[bucket_of(*position)]).collect();
-        let places = || buckets.iter().zip(&positions);
-        places().for_each(|(bucket, position)| {
-            _ = std::hint::black_box(bucket.get(guess(bucket, *position)).map(Record::position))
-        });
-        let records = places().filter_map(|(bucket, position)| bucket.get(lower_bound(bucket, *position)));
-        records.for_each(|record| _ = std::hint::black_box(record.encoded().last().copied()));
+        self.selected().fetch(keys);
     }
 
     /// The record of `key`, if visible at `now_ms`.
     pub fn get(&self, key: &[u8], now_ms: u64) -> Option<&Record> {
-        self.stored(key).filter(|record| record.is_live(now_ms))
-    }
-
-    /// Sets `key` to a copy of `value`, replacing what was there.
-    ///
-    /// It is a copy because arguments are slices of whole requests and log entries, which a small value would
-    /// otherwise keep in memory as long as it lives.
-    pub fn set(&mut self, key: &[u8], value: &[u8], expires_at_ms: Option<u64>) {
-        let stored = Value::copy(value, self.packs);
-        // Shared, a value has a counter in memory of its own, which whoever replaces it must fetch. Not worth it for a small one.
-        let noted = match &stored {
-            Value::Shared(stored) if value.len() >= SHARED_BYTES_MIN => stored.clone(),
-            _ => Bytes::copy_from_slice(value),
-        };
-        self.insert(key, stored, expires_at_ms);
-        let expires_at_ms = expires_at_ms.map(|at_ms| self.to_unix_ms(at_ms));
-        self.note(ChangeKind::Set { key: key.into(), value: noted, expires_at_ms });
-    }
-
-    /// Appends `suffix` to the value of the record of `key`, keeping its expiry, and returns the new length;
-    /// `None` if no such record is in memory.
-    pub fn append(&mut self, key: &[u8], suffix: &[u8]) -> Option<usize> {
-        let (value, expires_at_ms) =
-            self.stored(key).map(|record| (record.to_value(), record.expires_at_ms()))?;
-        let length = value.len() + suffix.len();
-        if length <= PACKED_BYTES_MAX {
-            self.insert(key, Value::copy(&[&value, suffix].concat(), self.packs), expires_at_ms);
-        } else {
-            // Without its record the value grows in place, unless a view or a reply still holds it.
-            self.insert(key, Value::Shared(Bytes::new()), expires_at_ms);
-            let mut value = value.try_into_mut().unwrap_or_else(|shared| {
-                let mut copy = BytesMut::with_capacity(length);
-                copy.extend_from_slice(&shared);
-                copy
-            });
-            value.extend_from_slice(suffix);
-            self.insert(key, Value::Shared(value.freeze()), expires_at_ms);
-        }
-        self.note(ChangeKind::Appended { key: key.into(), suffix: Bytes::copy_from_slice(suffix) });
-        Some(length)
-    }
-
-    /// Changes when the record of `key` expires; does nothing if there is none in memory.
-    pub fn set_expiry(&mut self, key: &[u8], expires_at_ms: Option<u64>) {
-        let Some(record) = self.stored(key).cloned() else { return };
-        let value = record.shared().cloned().map_or(Value::Packed(record.value_slice()), Value::Shared);
-        self.insert(key, value, expires_at_ms);
-        let expires_at_ms = expires_at_ms.map(|at_ms| self.to_unix_ms(at_ms));
-        self.note(ChangeKind::Expiry { key: key.into(), expires_at_ms });
-    }
-
-    /// Removes the record of `key`, whether visible at `now_ms` or not, and returns it.
-    pub fn remove(&mut self, key: &[u8], now_ms: u64) -> Option<Arc<Record>> {
-        let record = self.take_out(key)?;
-        let key = key.into();
-        self.note(match record.is_live(now_ms) {
-            true => ChangeKind::Removed { key },
-            false => ChangeKind::Expired { key },
-        });
-        Some(Arc::new(record))
-    }
-
-    fn take_out(&mut self, key: &[u8]) -> Option<Record> {
-        let (bucket, index) = self.find(hash::position(self.hash_key, key), key);
-        let record = index.ok().map(|index| self.buckets[bucket].make_mut().remove(index))?;
-        self.len -= 1;
-        if let Some(removed) = &mut self.removed {
-            removed.note(bucket, record.version());
-        }
-        self.bytes -= record.bytes();
-        if let Some(expires_at_ms) = record.expires_at_ms() {
-            self.expiries.remove(&(expires_at_ms, key.into()));
-        }
-        self.keys.remove(key);
-        Some(record)
+        self.selected().get(key, now_ms)
     }
 
     /// The number of the last change; 0 before the first.
@@ -310,9 +237,16 @@ impl Store {
 
     /// Leaves out so many numbers.
     pub fn skip_revisions(&mut self, count: u64) {
-        // The buckets were those of another hash key.
-        self.removed = self.removed.as_ref().map(|_| RemovedVersions::new(self.revision));
+        // The buckets may have been those of another hash key.
+        for removed in self.databases.iter_mut().filter_map(|database| database.removed.as_mut()) {
+            *removed = RemovedVersions::new(self.revision);
+        }
         self.revision = self.revision.saturating_add(count);
+    }
+
+    /// Returns what [`Store::take_changes`] will take.
+    pub(crate) fn changes(&self) -> &[Change] {
+        &self.changes
     }
 
     /// What has changed since this was called last, in order.
@@ -320,7 +254,7 @@ impl Store {
         self.changes.drain(..)
     }
 
-    /// Asks whoever applies entries to sum up the state as it is then, under this number.
+    /// Asks the applier to sum up the state as it is then, under this number.
     pub fn request_check(&mut self, number: u64) {
         self.check = Some(number);
     }
@@ -330,88 +264,10 @@ impl Store {
         self.check.take()
     }
 
-    fn note(&mut self, kind: ChangeKind) {
-        self.revision += 1;
-        self.changes.push(Change { revision: self.revision, kind });
-    }
-
-    /// Removes all records. Their memory is freed by later calls of [`Store::free_cleared`].
-    pub fn clear(&mut self) {
-        let mut cleared = std::mem::take(&mut self.cleared);
-        let new = Self {
-            revision: self.revision,
-            changes: std::mem::take(&mut self.changes),
-            check: self.check,
-            removed: self.removed.as_ref().map(|_| RemovedVersions::new(self.revision)),
-            skew_ms: self.skew_ms,
-            packs: self.packs,
-            ..Self::new(self.hash_key)
-        };
-        let old = std::mem::replace(self, new);
-        cleared.buckets.extend(old.buckets.into_iter().filter(|bucket| !bucket.is_empty()));
-        if !old.expiries.is_empty() {
-            cleared.expiries.push(old.expiries);
-        }
-        if !old.keys.is_empty() {
-            cleared.keys.push(old.keys);
-        }
-        self.cleared = cleared;
-        self.note(ChangeKind::Cleared);
-    }
-
-    /// Whether there is memory for [`Store::free_cleared`] to free.
-    pub fn has_cleared(&self) -> bool {
-        let Cleared { buckets, expiries, keys } = &self.cleared;
-        !buckets.is_empty() || !expiries.is_empty() || !keys.is_empty()
-    }
-
-    /// Frees the memory of about a thousand records that were cleared.
-    pub fn free_cleared(&mut self) {
-        let mut freed = 0;
-        while freed < FREED_RECORDS_MAX
-            && let Some(bucket) = self.cleared.buckets.pop()
-        {
-            freed += bucket.len();
-        }
-        free_some(&mut self.cleared.expiries);
-        self.cleared.keys.pop_if(|keys| {
-            keys.free_leaves(FREED_RECORDS_MAX);
-            keys.is_empty()
-        });
-    }
-
-    /// Removes up to `records_max` records that have expired at `now_ms`, the longest expired first.
-    pub fn purge_expired(&mut self, now_ms: u64, records_max: usize) -> usize {
-        for purged in 0..records_max {
-            let Some((_, key)) = self.expiries.first().filter(|(expires_at_ms, _)| *expires_at_ms <= now_ms)
-            else {
-                return purged;
-            };
-            let key = key.clone();
-            self.remove(&key, now_ms);
-        }
-        records_max
-    }
-
     /// One page of the visible keys that match the glob `pattern`, from `cursor` on: about `count` keys are
-    /// looked at. A scan starts with cursor 0.
+    /// inspected. A scan starts with cursor 0.
     pub fn scan(&self, cursor: u64, count: usize, pattern: Option<&[u8]>, now_ms: u64) -> ScanPage {
-        let mut keys = Vec::new();
-        let mut seen = 0;
-        let mut last_position = None;
-        let next = self.visit_from(cursor, |record| {
-            // Keys of one position are never split between pages, because a cursor cannot point between them.
-            if seen >= count && last_position != Some(record.position()) {
-                return ControlFlow::Break(record.position());
-            }
-            seen += 1;
-            last_position = Some(record.position());
-            if record.is_live(now_ms) && pattern.is_none_or(|pattern| glob::matches(pattern, record.key())) {
-                keys.push(Bytes::copy_from_slice(record.key()));
-            }
-            ControlFlow::Continue(())
-        });
-        ScanPage { cursor: next.unwrap_or(0), keys }
+        self.selected().scan(cursor, count, pattern, now_ms)
     }
 
     /// The visible records with keys within the bounds, by the bytes of their keys.
@@ -421,16 +277,7 @@ impl Store {
         to: Bound<&'a [u8]>,
         now_ms: u64,
     ) -> impl DoubleEndedIterator<Item = &'a Record> {
-        // Bounds that contradict each other, for which the set would panic.
-        let is_empty = match (from, to) {
-            (Bound::Included(from), Bound::Included(to)) => from > to,
-            (Bound::Included(from) | Bound::Excluded(from), Bound::Included(to) | Bound::Excluded(to)) => {
-                from >= to
-            }
-            _ => false,
-        };
-        let keys = (!is_empty).then(|| self.keys.range(from, to));
-        keys.into_iter().flatten().filter_map(move |key| self.get(key, now_ms))
+        self.selected().range(from, to, now_ms)
     }
 
     /// All visible keys that match the glob `pattern`.
@@ -440,147 +287,47 @@ impl Store {
 
     /// A visible key chosen by `seed`: the same for the same seed and records.
     pub fn random_key(&self, seed: u64, now_ms: u64) -> Option<Bytes> {
-        let start = hash::position(self.hash_key, &seed.to_le_bytes());
-        let live = |record: &Record| match record.is_live(now_ms) {
-            true => ControlFlow::Break(Bytes::copy_from_slice(record.key())),
-            false => ControlFlow::Continue(()),
-        };
-        self.visit_from(start, live).or_else(|| self.visit_from(0, live))
+        self.selected().random_key(seed, now_ms).map(Bytes::copy_from_slice)
     }
 
-    /// A view of all records as they are now, for another activity. Costs one pointer per bucket.
+    /// A view of all records as they are now, for another task. Costs one pointer per bucket.
     pub fn view(&self) -> StoreView {
+        let databases = self.databases[..self.stored_databases()].iter();
         StoreView {
-            buckets: self.buckets.clone(),
-            len: self.len,
+            databases: databases.map(|database| (database.len, database.buckets.clone())).collect(),
             revision: self.revision,
             trailer: self.encode_trailer(),
+            scripts: self.has_types().then(|| self.scripts.clone()),
         }
     }
-
-    /// Visits the records from position `start` on, in order, until `visit` breaks with a result.
-    fn visit_from<R>(&self, start: u64, mut visit: impl FnMut(&Record) -> ControlFlow<R>) -> Option<R> {
-        if start >> hash::POSITION_BITS != 0 {
-            return None;
-        }
-        let first = bucket_of(start);
-        let skipped = self.buckets[first].partition_point(|record| record.position() < start);
-        let rest = self.buckets[first + 1..].iter().flat_map(|bucket| bucket.iter());
-        for record in self.buckets[first][skipped..].iter().chain(rest) {
-            if let ControlFlow::Break(result) = visit(record) {
-                return Some(result);
-            }
-        }
-        None
-    }
-
-    /// The bucket of a key, and its index there or the index where it would be inserted.
-    fn find(&self, position: u64, key: &[u8]) -> (usize, Result<usize, usize>) {
-        let bucket = bucket_of(position);
-        let records = &*self.buckets[bucket];
-        let mut index = lower_bound(records, position);
-        while let Some(record) = records.get(index).filter(|record| record.position() == position) {
-            match record.key().cmp(key) {
-                Ordering::Less => index += 1,
-                Ordering::Equal => return (bucket, Ok(index)),
-                Ordering::Greater => break,
-            }
-        }
-        (bucket, Err(index))
-    }
-
-    /// Returns the record of `key`, also if it has expired.
-    fn stored(&self, key: &[u8]) -> Option<&Record> {
-        let (bucket, index) = self.find(hash::position(self.hash_key, key), key);
-        Some(&self.buckets[bucket][index.ok()?])
-    }
-
-    /// Puts a record in place, with the version of the next change.
-    fn insert(&mut self, key: &[u8], value: Value<'_>, expires_at_ms: Option<u64>) {
-        let position = hash::position(self.hash_key, key);
-        let record = Record::new(position, key, value, expires_at_ms, self.revision + 1, &mut self.scratch);
-        self.bytes += record.bytes();
-        let (bucket, index) = self.find(position, key);
-        let bucket = self.buckets[bucket].make_mut();
-        let expired_at_ms = match index {
-            Ok(index) => {
-                let replaced = std::mem::replace(&mut bucket[index], record);
-                self.bytes -= replaced.bytes();
-                replaced.expires_at_ms()
-            }
-            Err(index) => {
-                if bucket.len() == bucket.capacity() {
-                    // All buckets fill alike, so doubling would waste up to half of their memory.
-                    bucket.reserve_exact(bucket.len() / 8 + 2);
-                }
-                bucket.insert(index, record);
-                self.keys.insert(key);
-                self.len += 1;
-                None
-            }
-        };
-        if expired_at_ms != expires_at_ms {
-            if let Some(at_ms) = expired_at_ms {
-                self.expiries.remove(&(at_ms, key.into()));
-            }
-            self.expiries.extend(expires_at_ms.map(|at_ms| (at_ms, key.into())));
-        }
-    }
-}
-
-/// Estimates where a position is in its bucket: positions are evenly distributed.
-fn guess(bucket: &[Record], position: u64) -> usize {
-    const BITS: u32 = hash::POSITION_BITS - BUCKET_BITS;
-    ((position % (1 << BITS) * bucket.len() as u64) >> BITS) as usize
-}
-
-/// Returns the index of the first record at or after `position`. A walk from the estimate reads
-/// adjacent cache lines, where a binary search waits for each of its own.
-fn lower_bound(bucket: &[Record], position: u64) -> usize {
-    let (before, after) = bucket.split_at(guess(bucket, position));
-    before.len() + after.iter().take_while(|record| record.position() < position).count()
-        - before.iter().rev().take_while(|record| record.position() >= position).count()
 }
 
 /// All records of a store as they were at one moment. See [`Store::view`].
 #[derive(Clone, Debug)]
 pub struct StoreView {
-    buckets: Vec<Bucket>,
-    len: usize,
+    /// The number of records and the buckets of each.
+    databases: Vec<(usize, Vec<Bucket>)>,
     revision: u64,
     /// What follows the records in a snapshot.
     trailer: Vec<u8>,
+    /// `None` before the feature level that has types.
+    scripts: Option<Catalog>,
 }
 
 impl StoreView {
     /// How many records there are, the expired ones that were not yet purged among them.
     pub fn len(&self) -> usize {
-        self.len
+        self.databases.iter().map(|(len, _)| len).sum()
     }
 
     /// Whether there is no record.
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.len() == 0
     }
 
-    /// The buckets in order, each to be dropped when done with: freeing all at the end would take a while.
-    fn into_buckets(self) -> impl Iterator<Item = Bucket> {
-        self.buckets.into_iter()
-    }
-
-    /// The records by position, then key.
+    /// The records by database, position and key.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
-        self.buckets.iter().flat_map(|bucket| bucket.iter())
-    }
-}
-
-/// Frees about as many items of the last sets as may be freed at a time.
-fn free_some<T: Ord>(sets: &mut Vec<BTreeSet<T>>) {
-    for _ in 0..FREED_RECORDS_MAX {
-        let Some(set) = sets.last_mut() else { return };
-        if set.pop_first().is_none() {
-            sets.pop();
-        }
+        self.databases.iter().flat_map(|(_, buckets)| bucket::records_from(buckets, 0, hash::HASH_BITS))
     }
 }
 
@@ -592,13 +339,10 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(end)
 }
 
-fn bucket_of(position: u64) -> usize {
-    (position >> (hash::POSITION_BITS - BUCKET_BITS)) as usize
-}
-
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
+    use std::sync::Arc;
 
     use proptest::prelude::*;
 
@@ -606,11 +350,10 @@ mod tests {
 
     /// Checks everything that can be recomputed from the records.
     pub(super) fn check_invariants(store: &Store) {
-        let records: Vec<&Record> = store.buckets.iter().flat_map(|bucket| bucket.iter()).collect();
+        let (revision, store) = (store.revision, store.selected());
+        let records: Vec<&Record> = store.records_from(0).collect();
         assert!(records.is_sorted_by(|a, b| (a.position(), a.key()) < (b.position(), b.key())));
-        for (index, bucket) in store.buckets.iter().enumerate() {
-            assert!(bucket.iter().all(|record| bucket_of(record.position()) == index));
-        }
+        assert!(records.iter().all(|record| store.stored(record.key()).is_some()));
         assert_eq!(store.len, records.len());
         assert_eq!(store.bytes, records.iter().map(|record| record.bytes()).sum::<u64>());
         let expiries =
@@ -618,7 +361,7 @@ mod tests {
         assert_eq!(store.expiries, expiries.collect());
         let keys: BTreeSet<_> = records.iter().map(|record| record.key()).collect();
         assert!(store.keys.range(Bound::Unbounded, Bound::Unbounded).eq(keys));
-        assert!(records.iter().all(|record| (1..=store.revision).contains(&record.version())));
+        assert!(records.iter().all(|record| (1..=revision).contains(&record.version())));
     }
 
     fn scan_all(store: &Store, count: usize, now_ms: u64) -> Vec<Bytes> {
@@ -784,7 +527,7 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_a_naive_map(actions in actions(), hash_key in 0_u128..2) {
-            let mut store = Store::packed(hash_key);
+            let mut store = Store::packed(hash_key, true);
             let mut model: BTreeMap<u8, (Vec<u8>, Option<u64>)> = BTreeMap::new();
             let mut views = Vec::new();
             for action in actions {

@@ -2,13 +2,18 @@
 //!
 //! A record is immutable and shared with views: 16 bytes in its bucket, and one allocation with
 //! the key's length, the key, the expiry, the version, and a short value. Numbers are varints.
+//! A small collection is such a value, in its encoding. A large one is changed in place, unless a
+//! view shares its record.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
-use triomphe::ThinArc;
+use triomphe::{Arc, ThinArc};
 
-use crate::codec;
+use super::WrongType;
+use super::types::{Collection, Contents, Hash, Type, Typed};
+use crate::codec::{self, Sink};
 
 /// A longer value has an allocation of its own, which replies share and `APPEND` grows in place.
 pub(super) const PACKED_BYTES_MAX: usize = 256;
@@ -20,20 +25,37 @@ pub struct Record(Layout);
 /// Each variant has the position, so that it shares a word with the tag.
 #[derive(Clone)]
 enum Layout {
-    Packed([u8; 6], ThinArc<(), u8>),
+    Packed([u8; 6], Type, ThinArc<(), u8>),
     Shared([u8; 6], ThinArc<Bytes, u8>),
+    Large([u8; 6], Arc<Large>),
+}
+
+#[derive(Clone)]
+struct Large {
+    /// The key, the expiry and the version.
+    encoded: Vec<u8>,
+    collection: Collection,
 }
 
 /// The value of a new record.
 pub(super) enum Value<'a> {
-    Packed(&'a [u8]),
+    Packed(Type, &'a [u8]),
     Shared(Bytes),
+    Collection(&'a Collection),
 }
 
 impl<'a> Value<'a> {
+    pub fn string(&self) -> Option<&[u8]> {
+        match self {
+            Value::Packed(Type::String, value) => Some(value),
+            Value::Shared(value) => Some(value),
+            _ => None,
+        }
+    }
+
     pub fn copy(value: &'a [u8], packs: bool) -> Self {
         if packs && value.len() <= PACKED_BYTES_MAX {
-            Value::Packed(value)
+            Value::Packed(Type::String, value)
         } else {
             Value::Shared(Bytes::copy_from_slice(value))
         }
@@ -61,22 +83,116 @@ impl Record {
         codec::put_varint(scratch, expires_at_ms.map_or(0, |at_ms| at_ms.saturating_add(1)));
         codec::put_varint(scratch, version);
         Self(match value {
-            Value::Packed(value) => {
+            Value::Packed(value_type, value) => {
                 scratch.extend_from_slice(value);
-                Layout::Packed(position, ThinArc::from_header_and_slice((), scratch))
+                Layout::Packed(position, value_type, ThinArc::from_header_and_slice((), scratch))
             }
             Value::Shared(value) => Layout::Shared(position, ThinArc::from_header_and_slice(value, scratch)),
+            Value::Collection(collection) if collection.is_small() => {
+                collection.encode(&mut |bytes| scratch.extend_from_slice(bytes));
+                Layout::Packed(position, collection.value_type(), ThinArc::from_header_and_slice((), scratch))
+            }
+            Value::Collection(collection) => Layout::Large(
+                position,
+                Arc::new(Large { encoded: scratch.clone(), collection: collection.clone() }),
+            ),
         })
     }
 
     pub(super) fn position(&self) -> u64 {
-        let (Layout::Packed([a, b, c, d, e, f], _) | Layout::Shared([a, b, c, d, e, f], _)) = self.0;
+        let (Layout::Packed(position, ..) | Layout::Shared(position, _) | Layout::Large(position, _)) =
+            self.0;
+        let [a, b, c, d, e, f] = position;
         u64::from_le_bytes([a, b, c, d, e, f, 0, 0])
+    }
+
+    /// Returns the same record at another position.
+    pub(super) fn at(mut self, position: u64) -> Self {
+        let (Layout::Packed(own, ..) | Layout::Shared(own, _) | Layout::Large(own, _)) = &mut self.0;
+        own.copy_from_slice(&position.to_le_bytes()[..6]);
+        self
+    }
+
+    pub(super) fn order(&self, other: &Self) -> std::cmp::Ordering {
+        self.position().cmp(&other.position()).then_with(|| self.key().cmp(other.key()))
+    }
+
+    pub(crate) fn value_type(&self) -> Type {
+        match &self.0 {
+            Layout::Packed(_, value_type, _) => *value_type,
+            Layout::Shared(..) => Type::String,
+            Layout::Large(_, large) => large.collection.value_type(),
+        }
+    }
+
+    pub(super) fn stored_value(&self) -> Value<'_> {
+        match &self.0 {
+            Layout::Packed(_, value_type, _) => Value::Packed(*value_type, self.value_slice()),
+            Layout::Shared(_, record) => Value::Shared(record.header.header.clone()),
+            Layout::Large(_, large) => Value::Collection(&large.collection),
+        }
+    }
+
+    pub(crate) fn large(&self) -> Option<&Collection> {
+        if let Layout::Large(_, large) = &self.0 { Some(&large.collection) } else { None }
+    }
+
+    pub(super) fn collection<T: Typed>(&self, seed: u64) -> Result<Cow<'_, T>, WrongType> {
+        let typed = match self.large() {
+            Some(large) => T::of(large).map(Cow::Borrowed),
+            None if self.value_type() == T::TYPE => T::decode(&mut self.value_slice(), seed).map(Cow::Owned),
+            None => None,
+        };
+        typed.ok_or(WrongType)
+    }
+
+    /// Runs `change` on a large collection of type `T`. If it reports a change, the record gets
+    /// `version`, and the result comes with [`Collection::is_void`].
+    pub(super) fn edit_large<T: Typed, R>(
+        &mut self,
+        version: u64,
+        scratch: &mut Vec<u8>,
+        change: impl FnOnce(&mut T) -> (R, bool),
+    ) -> Option<(R, Option<bool>)> {
+        let version_at = self.encoded().len() - self.number(1).1.len();
+        let Layout::Large(_, large) = &mut self.0 else { return None };
+        let Large { encoded, collection } = Arc::make_mut(large);
+        let (result, is_changed) = change(T::of_mut(collection)?);
+        let is_void = is_changed.then(|| collection.is_void());
+        if is_changed {
+            encoded.truncate(version_at);
+            codec::put_varint(encoded, version);
+            if collection.is_small() {
+                *self = Self::new(
+                    self.position(),
+                    self.key(),
+                    self.stored_value(),
+                    self.expires_at_ms(),
+                    version,
+                    scratch,
+                );
+            }
+        }
+        Some((result, is_void))
+    }
+
+    /// Writes a string, or the encoding of a collection.
+    pub(crate) fn encode_value(&self, out: &mut Sink<'_>) {
+        match self.large() {
+            Some(large) => large.encode(out),
+            None => out(self.value_slice()),
+        }
+    }
+
+    /// Returns when the first field of a hash expires.
+    pub(crate) fn field_expiry_ms(&self) -> Option<u64> {
+        self.large()?.next_expiry_ms()
     }
 
     pub(super) fn encoded(&self) -> &[u8] {
         match &self.0 {
-            Layout::Packed(_, record) => &record.slice,
+            Layout::Packed(_, _, record) => &record.slice,
+            Layout::Large(_, large) => &large.encoded,
             Layout::Shared(_, record) => &record.slice,
         }
     }
@@ -95,10 +211,11 @@ impl Record {
         codec::take_slice(&mut self.encoded()).expect("`new` wrote a key")
     }
 
-    /// Returns the value of a record of [`Store::new`](super::Store::new).
+    /// Returns the value of a record of [`Store::new`](super::Store::new); empty unless it is a string.
     // The crate itself uses `value_slice` and `to_value`: its store packs values.
     pub fn value(&self) -> &Bytes {
-        self.shared().expect("a store that packs values never leaves this crate")
+        static NO_STRING: Bytes = Bytes::new();
+        self.shared().unwrap_or(&NO_STRING)
     }
 
     pub(super) fn shared(&self) -> Option<&Bytes> {
@@ -127,14 +244,16 @@ impl Record {
 
     pub(super) fn is_live(&self, now_ms: u64) -> bool {
         self.expires_at_ms().is_none_or(|expires_at_ms| now_ms < expires_at_ms)
+            && self.large().and_then(Hash::of).is_none_or(|hash| hash.expired_len(now_ms) < hash.len())
     }
 
     /// Estimates the memory that the record takes in the store, the same on every replica.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         // Reference count and length, or an `Arc`'s two counts.
         const HEADER_BYTES: usize = 16;
         // With the unused space of the bucket, and of the tree of expiries.
         const PLACE_BYTES: usize = 18;
+        const LARGE_BYTES: usize = 256;
         const EXPIRY_BYTES: usize = 46;
         let (key, encoded) = (self.key().len(), HEADER_BYTES + self.encoded().len());
         let own = self.shared().map_or(allocated(encoded), |value| {
@@ -142,11 +261,15 @@ impl Record {
         });
         let index = key + 1 + key.min(PACKED_BYTES_MAX) / 4;
         let expiry = self.expires_at_ms().map_or(0, |_| EXPIRY_BYTES + allocated(HEADER_BYTES + key));
-        (PLACE_BYTES + own + index + expiry) as u64
+        // With the unused space of leaves, and the inner nodes.
+        let large = self.large().map_or(0, |large| LARGE_BYTES + large.bytes() * 5 / 4);
+        (PLACE_BYTES + own + large + index + expiry) as u64
     }
 
-    fn fields(&self) -> (&[u8], &[u8], Option<u64>, u64) {
-        (self.key(), self.value_slice(), self.expires_at_ms(), self.version())
+    fn fields(&self) -> (&[u8], Type, Vec<u8>, Option<u64>, u64) {
+        let mut value = Vec::new();
+        self.encode_value(&mut |bytes| value.extend_from_slice(bytes));
+        (self.key(), self.value_type(), value, self.expires_at_ms(), self.version())
     }
 }
 

@@ -7,25 +7,37 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 
-use super::{BUCKETS, SnapshotError};
+use super::SnapshotError;
+use super::hash::SLOTS;
 use crate::codec;
 
 #[derive(Clone, Debug)]
 pub(super) struct RemovedVersions {
     /// Holds for every bucket without an entry.
     floor: u64,
+    /// When `SWAPDB` brought the records here, whose versions are older; 0 if it has not.
+    pub arrival: u64,
     by_bucket: BTreeMap<u16, u64>,
 }
 
 impl RemovedVersions {
     /// Starts with the assumption that any version up to `floor` was removed.
     pub fn new(floor: u64) -> Self {
-        Self { floor, by_bucket: BTreeMap::new() }
+        Self { floor, arrival: 0, by_bucket: BTreeMap::new() }
     }
 
-    pub fn note(&mut self, bucket: usize, version: u64) {
-        let highest = self.by_bucket.entry(bucket as u16).or_insert(self.floor);
-        *highest = version.max(*highest);
+    pub fn after_swap(revision: u64) -> Self {
+        Self { arrival: revision + 1, ..Self::new(revision) }
+    }
+
+    /// Returns what [`RemovedVersions::reset`] needs to take this back.
+    pub fn note(&mut self, bucket: usize, version: u64) -> Option<u64> {
+        self.by_bucket.insert(bucket as u16, version.max(self.arrival).max(self.highest(bucket)))
+    }
+
+    pub fn reset(&mut self, bucket: usize, highest: Option<u64>) {
+        self.by_bucket.remove(&(bucket as u16));
+        self.by_bucket.extend(highest.map(|version| (bucket as u16, version)));
     }
 
     pub fn highest(&self, bucket: usize) -> u64 {
@@ -46,7 +58,7 @@ impl RemovedVersions {
         let mut removed = Self::new(codec::read_varint(input)?);
         for _ in 0..codec::read_varint(input)? {
             let bucket = codec::read_varint(input)?;
-            if bucket >= BUCKETS as u64 {
+            if bucket >= SLOTS as u64 {
                 return Err(SnapshotError::Damaged("a bucket out of range"));
             }
             removed.note(bucket as usize, codec::read_varint(input)?);

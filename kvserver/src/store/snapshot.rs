@@ -13,13 +13,22 @@
 //!
 //! From format 4 on a trailer follows the records: the skew of log time (i64, little-endian) and
 //! the versions of removed keys (`removed.rs`).
+//!
+//! In format 5 the total is followed by 16 databases, each the number of its records and these.
+//! A version has the number of the type in three more, lowest bits, and the value of a collection
+//! is its encoding (`types/`). The trailer has the removed versions of each database with the
+//! revision of its last swap, then the settings, and the scripts after their length.
 
 use std::io::{self, BufRead, Write};
 
-use super::{RemovedVersions, Store, StoreView, load};
+use squall_script::Catalog;
+
+use super::hash::HASH_BITS;
+use super::{Record, RemovedVersions, Settings, Store, StoreView, load};
 use crate::codec;
 
-/// No key or value is longer: it is what a single bulk string of the protocol can carry.
+pub(super) const TYPE_BITS: u32 = 3;
+/// No key is longer: it is what a single bulk string of the protocol can carry.
 pub(super) const BYTES_MAX: u64 = 512 * 1024 * 1024;
 
 /// Why a snapshot could not be read. All but [`SnapshotError::Io`] say that its bytes are damaged, or not
@@ -54,37 +63,70 @@ pub enum SnapshotError {
 }
 
 impl StoreView {
-    pub(crate) fn write_records(mut self, out: &mut impl Write) -> io::Result<()> {
-        let trailer = std::mem::take(&mut self.trailer);
-        let mut header = Vec::with_capacity(64);
+    pub(crate) fn write_records(self, out: &mut impl Write) -> io::Result<()> {
+        let (mut header, has_types) = (Vec::with_capacity(64), self.scripts.is_some());
         codec::put_varint(&mut header, self.revision);
-        codec::put_varint(&mut header, self.len as u64);
+        codec::put_varint(&mut header, self.len() as u64);
         out.write_all(&header)?;
-        for bucket in self.into_buckets() {
-            for record in bucket.iter() {
-                header.clear();
-                codec::put_varint(&mut header, record.version());
-                codec::put_varint(
-                    &mut header,
-                    record.expires_at_ms().map_or(0, |at_ms| at_ms.saturating_add(1)),
-                );
-                codec::put_bytes(&mut header, record.key());
-                let value = record.value_slice();
-                codec::put_varint(&mut header, value.len() as u64);
-                out.write_all(&header)?;
-                out.write_all(value)?;
+        for (len, buckets) in self.databases {
+            if has_types {
+                out.write_all(&codec::Varint::new(len as u64))?;
+            }
+            // Each is dropped when it is written: freeing all at the end would take a while.
+            for bucket in buckets {
+                bucket
+                    .records_from(0, HASH_BITS)
+                    .try_for_each(|record| write_record(record, has_types, &mut header, out))?;
             }
         }
-        out.write_all(&trailer)
+        out.write_all(&self.trailer)?;
+        let Some(scripts) = self.scripts else { return Ok(()) };
+        header.clear();
+        scripts.encode(&mut header);
+        out.write_all(&codec::Varint::new(header.len() as u64))?;
+        out.write_all(&header)
     }
 }
 
+fn write_record(
+    record: &Record,
+    has_types: bool,
+    header: &mut Vec<u8>,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    let (version, mut length) = (record.version(), 0);
+    header.clear();
+    codec::put_varint(
+        header,
+        if has_types { version << TYPE_BITS | record.value_type() as u64 } else { version },
+    );
+    codec::put_varint(header, record.expires_at_ms().map_or(0, |at_ms| at_ms.saturating_add(1)));
+    codec::put_bytes(header, record.key());
+    record.encode_value(&mut |bytes| length += bytes.len());
+    codec::put_varint(header, length as u64);
+    let mut result = out.write_all(header);
+    record.encode_value(&mut |bytes| {
+        if result.is_ok() {
+            result = out.write_all(bytes);
+        }
+    });
+    result
+}
+
 impl Store {
-    /// Encodes the trailer; empty before the feature level that has it.
+    /// Encodes the trailer up to the scripts; empty before the feature level that has it.
     pub(super) fn encode_trailer(&self) -> Vec<u8> {
-        let Some(removed) = &self.removed else { return Vec::new() };
         let mut trailer = self.skew_ms.to_le_bytes().to_vec();
-        removed.encode(&mut trailer);
+        for database in &self.databases[..self.stored_databases()] {
+            let Some(removed) = &database.removed else { return Vec::new() };
+            removed.encode(&mut trailer);
+            if self.has_types() {
+                codec::put_varint(&mut trailer, removed.arrival);
+            }
+        }
+        if self.has_types() {
+            self.settings.encode(&mut trailer);
+        }
         trailer
     }
 
@@ -92,16 +134,51 @@ impl Store {
         let mut skew_ms = [0; 8];
         input.read_exact(&mut skew_ms)?;
         self.skew_ms = i64::from_le_bytes(skew_ms);
-        self.removed = Some(RemovedVersions::read(input)?);
+        for index in 0..self.stored_databases() {
+            let mut removed = RemovedVersions::read(input)?;
+            if self.has_types() {
+                removed.arrival = codec::read_varint(input)?;
+            }
+            self.databases[index].removed = Some(removed);
+        }
+        if self.has_types() {
+            self.settings = Settings::read(input)?;
+            let scripts = Catalog::decode(&codec::read_bytes(input, u64::MAX)?);
+            self.scripts = scripts.ok_or(SnapshotError::Damaged("the scripts cannot be understood"))?;
+        }
+        Ok(())
+    }
+
+    /// Writes the store to memory and reads it back, which must change nothing.
+    pub(crate) fn reload(&mut self) -> Result<(), SnapshotError> {
+        let mut bytes = Vec::new();
+        self.view().write_records(&mut bytes)?;
+        let input = &mut &bytes[..];
+        let mut copy = Self::read_records(self.databases[0].order.hash_key, self.has_types(), input)?;
+        copy.read_trailer(input)?;
+        if self.packs {
+            (self.databases, self.settings, self.scripts) = (copy.databases, copy.settings, copy.scripts);
+        }
         Ok(())
     }
 
     /// Reads records into a new store.
-    pub(crate) fn read_records(hash_key: u128, input: &mut impl BufRead) -> Result<Self, SnapshotError> {
-        let mut store = Self::packed(hash_key);
+    pub(crate) fn read_records(
+        hash_key: u128,
+        has_types: bool,
+        input: &mut impl BufRead,
+    ) -> Result<Self, SnapshotError> {
+        let mut store = Self::packed(hash_key, has_types);
         store.revision = codec::read_varint(input)?;
-        let count = codec::read_varint(input)?;
-        load::read(&mut store, count, input)?;
+        let total = codec::read_varint(input)?;
+        for index in 0..store.stored_databases() {
+            let count = if has_types { codec::read_varint(input)? } else { total };
+            load::read(&mut store.databases[index], store.revision, count, input)?;
+            store.used = if count > 0 { index + 1 } else { store.used };
+        }
+        if store.stored_len() as u64 != total || store.revision.leading_zeros() <= TYPE_BITS {
+            return Err(SnapshotError::Damaged("the number of records or the revision is out of range"));
+        }
         Ok(store)
     }
 }

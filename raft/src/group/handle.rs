@@ -8,6 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use squall_fiber::STACK_BYTES_DEFAULT;
 
 use super::GroupConfig;
 use super::applier::{Applier, ApplyJob};
@@ -278,17 +279,21 @@ impl Group {
             shared: Arc::clone(&shared),
         };
         let mut activities = vec![
-            start_activity(&name, "log writer", events.clone(), move || writer.run())?,
-            start_activity(&name, "applier", events.clone(), move || applier.run())?,
-            start_activity(&name, "snapshot keeper", events.clone(), move || keeper.run())?,
+            start_activity(&name, "log writer", STACK_BYTES_DEFAULT, events.clone(), move || writer.run())?,
+            start_activity(&name, "applier", M::stack_bytes(), events.clone(), move || applier.run())?,
+            start_activity(&name, "snapshot keeper", STACK_BYTES_DEFAULT, events.clone(), move || {
+                keeper.run()
+            })?,
         ];
         if !scrubber.interval.is_zero() {
-            activities.push(start_activity(&name, "scrubber", events, move || scrubber.run())?);
+            activities.push(start_activity(&name, "scrubber", STACK_BYTES_DEFAULT, events, move || {
+                scrubber.run()
+            })?);
         }
         let last_job = LastJob(apply_jobs.clone());
         let channels = Channels { mailbox, log_jobs, apply_jobs, snapshot_jobs };
         let owner = Owner::new(core, config, channels, transport, Arc::clone(&shared), seed, log_snapshot);
-        spawn(format!("{name}-owner"), move || {
+        spawn(format!("{name}-owner"), STACK_BYTES_DEFAULT, move || {
             let mut end =
                 End { shared, incoming, cause: Some(RaftError::ActivityDied { activity: "owner" }) };
             let last_job = last_job;
@@ -338,6 +343,7 @@ impl Drop for End {
 fn start_activity<M: StateMachine>(
     group: &str,
     activity: &'static str,
+    stack_bytes: usize,
     events: Sender<Event<M>>,
     work: impl FnOnce() -> Result<(), RaftError> + Send + 'static,
 ) -> Result<JoinHandle, RaftError> {
@@ -357,7 +363,7 @@ fn start_activity<M: StateMachine>(
         let mut report = Report { events, death: Some(RaftError::ActivityDied { activity }) };
         report.death = work().err();
     };
-    spawn(name, body).map_err(RaftError::Spawn)
+    spawn(name, stack_bytes, body).map_err(RaftError::Spawn)
 }
 
 /// A running group; cheap to clone. The group runs until [`GroupHandle::shutdown`], also when every handle is gone.

@@ -25,6 +25,14 @@ pub trait StateMachine: Send + 'static {
     /// The answer to a command or a read.
     type Output: Send + 'static;
 
+    /// Returns the size of the stack on which the machine is called.
+    fn stack_bytes() -> usize
+    where
+        Self: Sized,
+    {
+        squall_fiber::STACK_BYTES_DEFAULT
+    }
+
     /// These commands are applied next, unless the group stops. Whoever has much in memory can fetch together what each of them needs.
     /// Default: nothing.
     fn expect<'a>(&mut self, commands: impl Iterator<Item = &'a Bytes>) {

@@ -110,6 +110,7 @@ fn names(kind: &str) -> &'static [&'static str] {
         "set" => &["key", "value", "expires_at_ms"],
         "append" => &["key", "suffix"],
         "expiry" => &["key", "expires_at_ms"],
+        "modified" => &["key", "event"],
         "del" | "expired" => &["key"],
         _ => &[],
     }

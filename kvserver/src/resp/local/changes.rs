@@ -13,16 +13,13 @@
 //! revision "expiry" key expiry
 //! revision "del" key
 //! revision "expired" key
+//! revision "modified" key event         a collection, or a part of a string
+//! revision "swapdb"
 //! revision "clear"
 //! ```
 
-use std::time::Duration;
-
-use bytes::Bytes;
-
-use super::Reply;
-use crate::command::{SYNTAX_ERROR, integer};
-use crate::history::{Compacted, Filter, Page};
+use super::prelude::*;
+use crate::history::Filter;
 use crate::store::{Change, ChangeKind};
 
 const COUNT_DEFAULT: usize = 1000;
@@ -31,16 +28,16 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A parsed request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Query {
-    pub seen: u64,
-    pub filter: Filter,
-    pub count_max: usize,
-    pub wait: Duration,
+struct Request {
+    seen: u64,
+    filter: Filter,
+    count_max: usize,
+    wait: Duration,
 }
 
-pub(super) fn parse(arguments: &[Bytes]) -> Result<Query, Reply> {
+fn parse(arguments: &[Bytes]) -> Result<Request, Frame> {
     let positive = |argument: &Bytes| u64::try_from(integer(argument)?).map_err(|_| SYNTAX_ERROR);
-    let mut query = Query {
+    let mut query = Request {
         seen: positive(&arguments[1])?,
         filter: Filter::Everything,
         count_max: COUNT_DEFAULT,
@@ -66,30 +63,33 @@ pub(super) fn parse(arguments: &[Bytes]) -> Result<Query, Reply> {
     if options.remainder().is_empty() { Ok(query) } else { Err(SYNTAX_ERROR) }
 }
 
-pub(super) fn reply(page: Page) -> Reply {
-    Reply::Array(vec![
-        Reply::Integer(page.seen as i64),
-        Reply::Array(page.changes.into_iter().map(change).collect()),
-    ])
+pub fn changes(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+    let Request { seen, filter, count_max, wait } = parse(args)?;
+    // Earlier replies must not wait for the next change.
+    connection.flush();
+    let page = connection.front.cluster.changes(connection.database, seen, &filter, count_max, wait);
+    // The wait does not make a request slow.
+    connection.session.received = Instant::now();
+    let page = page.map_err(|error| error!("COMPACTED {error}"))?;
+    Ok(array![page.seen, Frame::array(page.changes.into_iter().map(change))])
 }
 
-pub(super) fn compacted(error: Compacted) -> Reply {
-    Reply::Error(format!("COMPACTED {error}").into())
-}
-
-fn change(change: Change) -> Reply {
-    let bytes = |bytes: &[u8]| Reply::Bulk(Bytes::copy_from_slice(bytes));
-    let expiry = |at_ms: Option<u64>| at_ms.map_or(Reply::Nil, |at_ms| Reply::Integer(at_ms as i64));
+fn change(change: Change) -> Frame {
+    let bytes = |bytes: &[u8]| Frame::Bulk(Bytes::copy_from_slice(bytes));
+    let expiry = |at_ms: Option<u64>| at_ms.map_or(Frame::Nil, |at_ms| Frame::Integer(at_ms as i64));
     let (kind, rest) = match change.kind {
         ChangeKind::Set { key, value, expires_at_ms } => {
-            ("set", vec![bytes(&key), Reply::Bulk(value), expiry(expires_at_ms)])
+            ("set", vec![bytes(&key), Frame::Bulk(value), expiry(expires_at_ms)])
         }
-        ChangeKind::Appended { key, suffix } => ("append", vec![bytes(&key), Reply::Bulk(suffix)]),
+        ChangeKind::Appended { key, suffix } => ("append", vec![bytes(&key), Frame::Bulk(suffix)]),
         ChangeKind::Expiry { key, expires_at_ms } => ("expiry", vec![bytes(&key), expiry(expires_at_ms)]),
         ChangeKind::Removed { key } => ("del", vec![bytes(&key)]),
         ChangeKind::Expired { key } => ("expired", vec![bytes(&key)]),
+        ChangeKind::Modified { key, event } => ("modified", vec![bytes(&key), Frame::bulk(&*event)]),
+        ChangeKind::Swapped => ("swapdb", vec![]),
+        ChangeKind::InDatabase(_, kind) => return self::change(Change { kind: *kind, ..change }),
         ChangeKind::Cleared => ("clear", vec![]),
     };
-    let head = [Reply::Integer(change.revision as i64), Reply::bulk(kind)];
-    Reply::Array(head.into_iter().chain(rest).collect())
+    let head = [Frame::Integer(change.revision as i64), Frame::bulk(kind)];
+    Frame::Array(head.into_iter().chain(rest).collect())
 }

@@ -1,0 +1,166 @@
+//! A command that has been looked up: the form in which it travels from the node that received it
+//! through the log to every replica.
+
+use super::prelude::*;
+use super::spec::{Action, Search, Spec, flag, unknown_command};
+use super::{collection, key_too_long, stream, transaction, value_too_long};
+use crate::resp::Limits;
+
+/// Copying or comparing this many bytes costs 1.
+const BYTES_PER_UNIT: usize = 256;
+/// A command that is not flagged fast pauses by itself if it takes much longer than this.
+const SLOW_COST: usize = 4;
+
+/// What an entry of format 1 holds when its name, arity or nesting is wrong.
+static INVALID: Spec = Spec {
+    number: 0,
+    name: "",
+    word: "",
+    arity: 0,
+    group: "",
+    flags: 0,
+    keys: &[],
+    action: Action {
+        query: Some(|_, args| Call::find(args.to_vec()).and(Err(SYNTAX_ERROR))),
+        ..Action::NONE
+    },
+    syntax: "",
+    summary: "",
+    subcommands: &[],
+};
+
+/// Invariant: the number of arguments fits the command.
+#[derive(Clone, Debug)]
+pub(crate) struct Call {
+    pub spec: &'static Spec,
+    /// The name first. Those of a transaction end after its guards.
+    pub args: Vec<Bytes>,
+    /// The commands of a transaction.
+    pub inner: Vec<Call>,
+}
+
+/// Returns the cost of parsing, copying or encoding arguments. The unit is about a microsecond.
+pub(crate) fn size_cost(args: &[Bytes]) -> usize {
+    args.iter().map(|argument| 1 + argument.len() / BYTES_PER_UNIT).sum()
+}
+
+impl Call {
+    pub fn find(args: Vec<Bytes>) -> Parsed<Self> {
+        Self::new(Spec::of(&args)?, args)
+    }
+
+    pub fn new(spec: &'static Spec, args: Vec<Bytes>) -> Parsed<Self> {
+        let call = Self { spec: spec.check_arity(args.len())?, args, inner: Vec::new() };
+        if call.is_transaction() {
+            offload_if(call.args.len() >= LONG_COST, || transaction::unflatten(call))
+        } else {
+            Ok(call)
+        }
+    }
+
+    /// As [`Call::find`], but the error is the reply when it runs.
+    pub fn unchecked(args: Vec<Bytes>) -> Self {
+        Self::find(args.clone()).unwrap_or(Self { spec: &INVALID, args, inner: Vec::new() })
+    }
+
+    /// Makes a call of the node's own.
+    pub fn of(name: &'static str, rest: &[Bytes]) -> Self {
+        Self::unchecked(name.split('|').map(Bytes::from).chain(rest.iter().cloned()).collect())
+    }
+
+    pub fn is_transaction(&self) -> bool {
+        self.spec.name == "transaction"
+    }
+
+    /// Returns this call and those within it.
+    pub fn all(&self) -> impl Iterator<Item = &Call> {
+        std::iter::once(self).chain(&self.inner)
+    }
+
+    /// Returns the arguments as a client would send them.
+    pub fn flatten(&self) -> Vec<Bytes> {
+        let inner = self
+            .inner
+            .iter()
+            .flat_map(|call| std::iter::once(call.args.len().to_string().into()).chain(call.args.clone()));
+        self.args.iter().cloned().chain(inner).collect()
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.spec.keys.iter().flat_map(|keys| keys.positions(&self.args)).map(|at| &self.args[at])
+    }
+
+    pub fn check_limits(&self, limits: &Limits) -> Parsed<()> {
+        let longest = self.args.iter().map(Bytes::len).max().unwrap_or(0) as u64;
+        if longest > limits.key_bytes_max
+            && let Some(key) = self.keys().find(|key| key.len() as u64 > limits.key_bytes_max)
+        {
+            return Err(key_too_long(key.len() as u64, limits));
+        }
+        ensure!(longest <= limits.value_bytes_max, value_too_long(longest, limits.value_bytes_max));
+        self.inner.iter().try_for_each(|call| call.check_limits(limits))
+    }
+
+    /// Parses the arguments, as far as that is possible without the store.
+    pub fn check(&self) -> Parsed<()> {
+        offload_if(self.args.len() + self.inner.len() >= LONG_COST, || {
+            (self.spec.action.check)(&self.args)?;
+            self.inner.iter().try_for_each(Call::check)
+        })
+    }
+
+    pub fn may_block(&self) -> bool {
+        let has_timeout = || stream::Read::parse(&self.args).is_ok_and(|read| read.timeout_ms.is_some());
+        self.spec.has(flag::BLOCKING) && (self.spec.group != "stream" || has_timeout())
+    }
+
+    /// Returns the timeout of a call that may block; 0 for none.
+    pub fn timeout_ms(&self) -> u64 {
+        let timeout_ms = match self.spec.keys.first().map(|keys| keys.search) {
+            Some(Search::Streams) => stream::Read::parse(&self.args).map(|read| read.timeout_ms.unwrap_or(0)),
+            Some(Search::Counted) => collection::timeout(&self.args[1]),
+            _ => collection::timeout(&self.args[self.args.len() - 1]),
+        };
+        timeout_ms.unwrap_or(0)
+    }
+
+    /// Whether it can run outside the log.
+    pub fn is_query(&self) -> bool {
+        self.spec.action.query.is_some()
+    }
+
+    pub fn needs_types(&self) -> bool {
+        self.all().any(|call| call.spec.needs_types())
+            || (self.is_transaction() && transaction::names_database(self))
+    }
+
+    /// Estimates the time that it takes without a pause; see [`size_cost`].
+    pub fn cost(&self) -> usize {
+        size_cost(&self.args)
+            + if self.spec.has(flag::FAST) { 0 } else { SLOW_COST }
+            + self.inner.iter().map(Call::cost).sum::<usize>()
+    }
+
+    pub fn query(&self, db: Reader) -> Frame {
+        match self.spec.action {
+            Action { query: Some(query), .. } => query(db, &self.args).unwrap_or_else(|error| error),
+            Action { update: Some(_), .. } => error!("ERR '{}' is not a read", self.spec.name),
+            _ => error!("ERR '{}' is not a command of the store", self.spec.name),
+        }
+    }
+
+    /// Executes it within an entry of the log.
+    pub fn run(&self, db: &mut Writer) -> Frame {
+        db.random.next();
+        match self.spec.action.update {
+            _ if self.spec.needs_types() && !db.store.has_types() => unknown_command(&self.args),
+            _ if self.is_transaction() => transaction::run(db, self).unwrap_or_else(|error| error),
+            Some(update) => {
+                // Lua needs the stack of the applier, and pauses by itself.
+                let is_long = size_cost(&self.args) >= LONG_COST && !self.spec.has(flag::LUA);
+                offload_if(is_long, || update(db, &self.args)).unwrap_or_else(|error| error)
+            }
+            None => self.query(db.read()),
+        }
+    }
+}

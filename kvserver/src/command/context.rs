@@ -1,0 +1,208 @@
+//! What a command runs on: a [`Reader`] or a [`Writer`]. Time and randomness come from here, so
+//! every replica computes the same.
+
+use std::borrow::Cow;
+
+use squall_script::Engine;
+
+use super::prelude::*;
+use crate::store::types::Typed;
+use crate::store::{Database, Store, WrongType};
+
+impl From<WrongType> for Frame {
+    fn from(_: WrongType) -> Frame {
+        WRONG_TYPE
+    }
+}
+
+/// SplitMix64. It is written out because replicas of different releases must draw alike.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Random(pub u64);
+
+impl Random {
+    pub fn next(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ mixed >> 31
+    }
+
+    pub fn below(&mut self, end: usize) -> usize {
+        ((u128::from(self.next()) * end as u128) >> 64) as usize
+    }
+}
+
+/// One database at one moment.
+#[derive(Clone, Copy)]
+pub(crate) struct Reader<'a> {
+    pub store: &'a Store,
+    pub database: &'a Database,
+    pub now_ms: u64,
+    pub protocol: Protocol,
+    pub random: Random,
+}
+
+impl<'a> Reader<'a> {
+    pub fn record(&self, key: &[u8]) -> Option<&'a Record> {
+        self.database.get(key, self.now_ms)
+    }
+
+    pub fn string(&self, key: &[u8]) -> Result<Option<&'a Record>, WrongType> {
+        match self.record(key) {
+            Some(record) if record.value_type() != Type::String => Err(WrongType),
+            record => Ok(record),
+        }
+    }
+
+    /// Returns a string; an empty one if the key is absent.
+    pub fn bytes(&self, key: &[u8]) -> Result<&'a [u8], WrongType> {
+        Ok(self.string(key)?.map_or(&[], Record::value_slice))
+    }
+
+    pub fn find<T: Typed>(&self, key: &[u8]) -> Result<Option<Cow<'a, T>>, WrongType> {
+        self.database.collection(key, self.now_ms)
+    }
+
+    /// Returns a collection; an empty one if the key is absent.
+    pub fn get<T: Typed>(&self, key: &[u8]) -> Result<Cow<'a, T>, WrongType> {
+        Ok(self.find(key)?.unwrap_or_else(|| Cow::Owned(self.empty())))
+    }
+
+    pub fn empty<T: Typed>(&self) -> T {
+        T::new(self.store.seed())
+    }
+
+    pub fn setting(&self, setting: Setting) -> usize {
+        self.store.settings.get(setting) as usize
+    }
+}
+
+/// What a blocking command does when it finds nothing.
+#[derive(Debug)]
+pub(crate) enum Blocking {
+    /// It replies as after a timeout: in a transaction or a script.
+    Never,
+    Allowed,
+    /// It has waited, and this key has changed.
+    Woken(Bytes),
+    /// Set by the command. Its reply does not count.
+    Waits(Wait),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Wait {
+    pub keys: Vec<Bytes>,
+    pub value_type: Type,
+    /// 0 for none.
+    pub timeout_ms: u64,
+    /// The command to repeat, with `$` resolved.
+    pub args: Vec<Bytes>,
+}
+
+/// The store while an entry is applied.
+pub(crate) struct Writer<'a> {
+    pub store: &'a mut Store,
+    /// `None` within a script.
+    pub engine: Option<&'a mut Engine>,
+    pub now_ms: u64,
+    pub value_bytes_max: u64,
+    pub protocol: Protocol,
+    pub random: Random,
+    /// The leader found the store beyond its memory limit.
+    pub is_full: bool,
+    /// See [`Batch::script_steps`](super::Batch::script_steps).
+    pub script_steps: u64,
+    /// The script has used up `script_steps`, and was undone.
+    pub is_postponed: bool,
+    pub blocking: Blocking,
+    pub observer: Option<&'a dyn ScriptObserver>,
+}
+
+impl<'a> Writer<'a> {
+    pub fn new(store: &'a mut Store, engine: &'a mut Engine, context: &super::Context, index: u64) -> Self {
+        let random = Random(Random(store.seed() ^ index).next() ^ store.revision());
+        Self {
+            store,
+            engine: Some(engine),
+            now_ms: context.now_ms,
+            value_bytes_max: context.value_bytes_max,
+            protocol: Protocol::Resp2,
+            random,
+            is_full: false,
+            script_steps: 0,
+            is_postponed: false,
+            blocking: Blocking::Never,
+            observer: None,
+        }
+    }
+
+    pub fn read(&self) -> Reader<'_> {
+        let Self { now_ms, protocol, mut random, .. } = *self;
+        Reader {
+            store: self.store,
+            database: self.store.selected(),
+            now_ms,
+            protocol,
+            random: Random(random.next()),
+        }
+    }
+
+    /// See [`Store::edit`].
+    pub fn edit<T: Typed, R>(
+        &mut self,
+        key: &[u8],
+        event: &'static str,
+        change: impl FnOnce(&mut T) -> R,
+    ) -> Result<R, Frame> {
+        Ok(self.store.edit(key, event, self.now_ms, change)?)
+    }
+
+    /// Stores the result of a command, and replies with its length.
+    pub fn replace<T: Typed>(&mut self, key: &[u8], event: &'static str, collection: T) -> Outcome {
+        let len = collection.len();
+        self.store.set_collection(key, collection, event, self.now_ms);
+        Ok(len.into())
+    }
+
+    /// Sets a string and keeps its expiry.
+    pub fn overwrite(&mut self, key: &[u8], event: &'static str, value: &[u8]) {
+        let expiry_ms = self.read().record(key).and_then(Record::expires_at_ms);
+        self.store.set_string(key, value, expiry_ms, Event::string(event));
+    }
+
+    /// Returns whether the key existed.
+    pub fn delete(&mut self, key: &[u8]) -> bool {
+        self.store.delete(key, self.now_ms, Event::DEL)
+    }
+
+    /// Refuses a string that would become too long.
+    pub fn check_length(&self, bytes: usize) -> Result<(), Frame> {
+        match bytes as u64 {
+            bytes if bytes <= self.value_bytes_max => Ok(()),
+            bytes if bytes > 512 << 20 && self.store.has_types() => {
+                Err(Frame::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)"))
+            }
+            bytes => Err(super::value_too_long(bytes, self.value_bytes_max)),
+        }
+    }
+
+    /// Whether a blocking command tries this key: a woken one tries only the key that changed.
+    pub fn tries(&self, key: &[u8]) -> bool {
+        !matches!(&self.blocking, Blocking::Woken(changed) if changed != key)
+    }
+
+    /// Makes the client wait for one of `keys`, if it has a timeout and may wait.
+    pub fn wait(&mut self, args: &[Bytes], keys: &[Bytes], value_type: Type, timeout_ms: Option<u64>) {
+        if let Some(timeout_ms) = timeout_ms.filter(|_| !matches!(self.blocking, Blocking::Never)) {
+            // A slice would keep a whole message between nodes in memory.
+            let copy = |all: &[Bytes]| all.iter().map(|bytes| Bytes::copy_from_slice(bytes)).collect();
+            self.blocking =
+                Blocking::Waits(Wait { keys: copy(keys), value_type, timeout_ms, args: copy(args) });
+        }
+    }
+}
+
+/// Sees the commands that scripts run. It must not influence the state.
+pub(crate) trait ScriptObserver: Sync {
+    fn ran(&self, database: usize, call: &super::Call, reply: &Frame);
+}

@@ -1,0 +1,143 @@
+//! The commands of scripts and functions: the store as the host of `squall_script`.
+
+use squall_raft::planted::{Mistake, planted};
+use squall_script::{Flags, Host, Limits, Run};
+
+use super::context::Random;
+use super::prelude::*;
+use super::{Call, Spec, flag, size_cost};
+
+/// The steps that a script is charged for a call, and for each element that the call may visit.
+/// They decide where replicas stop a script, so they change only with a feature level.
+const CALL_STEPS: usize = 128;
+const ELEMENT_STEPS: usize = 8;
+
+struct StoreHost<'a, 'b> {
+    db: &'a mut Writer<'b>,
+    random: Random,
+    /// The store is full, and the script may not begin to make it grow.
+    denies_growth: bool,
+    has_written: bool,
+    steps: usize,
+}
+
+impl StoreHost<'_, '_> {
+    fn admit_call(&self, args: Vec<Bytes>, read_only: bool) -> Parsed<Call> {
+        let spec =
+            Spec::of(&args).map_err(|_| Frame::error("ERR Unknown Redis command called from script"))?;
+        let call = Call::new(spec, args)
+            .map_err(|_| Frame::error("ERR Wrong number of args calling Redis command from script"))?;
+        ensure!(
+            spec.action.is_of_store() && !spec.has(flag::NOSCRIPT),
+            "ERR This Redis command is not allowed from script"
+        );
+        ensure!(
+            !(read_only && spec.has(flag::WRITE | flag::MAY_REPLICATE)),
+            "ERR Write commands are not allowed from read-only scripts."
+        );
+        ensure!(!self.denies_growth || self.has_written || !spec.has(flag::DENYOOM), OUT_OF_MEMORY);
+        ensure!(
+            spec.group != "stream" || !call.may_block(),
+            error!("ERR {} command is not allowed with BLOCK option from scripts", text(&call.args[0]))
+        );
+        call.args.iter().try_for_each(|argument| self.db.check_length(argument.len()))?;
+        Ok(call)
+    }
+
+    /// Returns how many elements a call may visit beyond those in its arguments and its reply.
+    fn visits(&self, call: &Call) -> usize {
+        let db = self.db.read();
+        let size =
+            |record: &Record| record.large().map_or(record.value_slice().len() / 16, |large| large.len());
+        let sizes = || call.keys().filter_map(|key| db.record(key)).map(size);
+        match call.spec.name {
+            "keys" => db.database.counts().0,
+            "flushall" | "flushdb" => 4096,
+            "lcs" => sizes().fold(16, |product, size| product.saturating_mul(size + 1)),
+            _ if call.spec.has(flag::LINEAR) => sizes().sum(),
+            _ => 0,
+        }
+    }
+}
+
+impl Host for StoreHost<'_, '_> {
+    fn call(&mut self, args: Vec<Bytes>, protocol: Protocol, read_only: bool) -> Frame {
+        self.steps += CALL_STEPS + ELEMENT_STEPS * size_cost(&args);
+        let call = match self.admit_call(args, read_only) {
+            Ok(call) => call,
+            Err(error) => return error,
+        };
+        self.steps += ELEMENT_STEPS * self.visits(&call);
+        self.has_written |= call.spec.has(flag::WRITE);
+        self.db.protocol = protocol;
+        let bytes = self.db.store.bytes();
+        let reply = call.run(self.db);
+        // So the limit on steps also bounds what the store and its undo log grow by.
+        let written: usize = if call.spec.has(flag::WRITE | flag::MAY_REPLICATE) {
+            call.args.iter().map(Bytes::len).sum()
+        } else {
+            0
+        };
+        self.steps += written.max(self.db.store.bytes().saturating_sub(bytes) as usize);
+        if let Some(observer) = self.db.observer {
+            observer.ran(self.db.store.selected_index(), &call, &reply);
+        }
+        reply
+    }
+
+    fn take_steps(&mut self) -> u64 {
+        std::mem::take(&mut self.steps) as u64
+    }
+
+    fn admit(&mut self, flags: Flags) -> Parsed<()> {
+        self.denies_growth = self.db.is_full && !flags.allow_oom && !flags.no_writes;
+        ensure!(!(self.denies_growth && flags.has_shebang), OUT_OF_MEMORY);
+        Ok(())
+    }
+
+    fn is_command(&self, name: &[u8]) -> bool {
+        Spec::named(name).is_some()
+    }
+
+    fn roll_back(&mut self) {
+        if !planted(Mistake::StoppedScriptKeepsWrites) {
+            self.db.store.roll_back();
+        }
+        (self.db.random, self.has_written, self.steps) = (self.random, false, 0);
+    }
+}
+
+/// The commands that run or change scripts.
+pub fn execute(args: &[Bytes]) -> Parsed<impl Update> {
+    Ok(move |db: &mut Writer| {
+        let engine =
+            db.engine.take().ok_or(Frame::error("ERR This Redis command is not allowed from script"))?;
+        let steps_max = db.store.settings.get(Setting::ScriptStepsMax);
+        let is_trial = (1..steps_max).contains(&db.script_steps) && !is(&args[0], "FUNCTION");
+        let limits = Limits {
+            steps_max: if is_trial { db.script_steps } else { steps_max },
+            memory_bytes_max: db.store.settings.get(Setting::ScriptMemoryBytesMax),
+        };
+        let run = Run { seed: db.random.next(), protocol: db.protocol, limits };
+        let mut scripts = std::mem::take(&mut db.store.scripts);
+        db.store.begin();
+        let mut host =
+            StoreHost { random: db.random, db, denies_growth: false, has_written: false, steps: 0 };
+        let reply = engine.execute(&mut scripts, &mut host, run, args);
+        db.is_postponed = is_trial && engine.ran_out_of_steps();
+        db.store.commit();
+        (db.store.scripts, db.engine, db.protocol) = (scripts, Some(engine), run.protocol);
+        Ok(reply)
+    })
+}
+
+/// The commands that read the loaded scripts.
+pub fn query(args: &[Bytes]) -> Parsed<impl Query> {
+    Ok(move |db: Reader| {
+        Ok(offload_if(db.store.scripts.stats().bytes >= LONG_BYTES as u64, || db.store.scripts.query(args)))
+    })
+}
+
+pub fn writes(args: &[Bytes]) -> Parsed<impl Query> {
+    Ok(move |db: Reader| Ok(db.store.scripts.may_write(&args[2], &args[3]).into()))
+}

@@ -1,0 +1,88 @@
+//! The leader's watch over the nodes that have blocked clients; see `machine/waiters.rs`. Run by
+//! the upkeep.
+//!
+//! The leader keeps one call open to each such node. When a process dies, its connections close,
+//! so the call fails immediately and no further element goes to its clients.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use squall_raft::core::types::Term;
+use squall_rpc::Method;
+
+use super::executor::{Executor, Request};
+use crate::command::{Batch, Owner, Waiting};
+
+/// How long a node holds the open call.
+const HOLD: Duration = Duration::from_millis(500);
+/// How long a response may take in addition.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The fibers that watch, each alive while it holds its `Arc`.
+#[derive(Default)]
+pub(super) struct Presence(BTreeMap<Owner, Weak<()>>);
+
+impl Presence {
+    /// Checks all owners once in each term, and then has each one watched.
+    pub fn check(&mut self, executor: &Executor, term: Term) {
+        let (owners, checked_term) = executor.memory.gauges.presence();
+        if checked_term != term && !owners.is_empty() {
+            return report(
+                executor,
+                term,
+                owners.into_iter().filter(|owner| !responds(executor, *owner, false)).collect(),
+            );
+        }
+        self.0.retain(|_, watcher| watcher.strong_count() > 0);
+        for owner in owners.into_iter().filter(|owner| *owner != executor.hub.owner) {
+            self.0.entry(owner).or_insert_with(|| {
+                let (executor, alive) = (executor.clone(), Arc::new(()));
+                let watcher = Arc::downgrade(&alive);
+                // After a failure the next round starts another.
+                let _ = crate::spawn(format!("presence-{}", owner.0), move || {
+                    while leads(&executor, term) && responds(&executor, owner, true) {}
+                    report(&executor, term, vec![owner]);
+                    drop(alive);
+                });
+                watcher
+            });
+        }
+    }
+}
+
+fn leads(executor: &Executor, term: Term) -> bool {
+    let state = executor.group.soft_state();
+    state.term == term && state.leader == Some(executor.group.id())
+}
+
+fn responds(executor: &Executor, owner: Owner, holds: bool) -> bool {
+    let (request, timeout) =
+        ([&owner.1.to_le_bytes()[..], &[holds.into()]].concat(), TIMEOUT + HOLD * u32::from(holds));
+    let response = || {
+        executor
+            .peers
+            .get(owner.0)?
+            .call_while(Method::KV_PRESENCE, request.into(), timeout, 0, &|| true)
+            .ok()
+    };
+    owner == executor.hub.owner || response().is_some_and(|response| *response == [1])
+}
+
+/// The other side of [`responds`].
+pub(super) fn respond(executor: &Executor, request: &[u8]) -> Bytes {
+    let holds = request.strip_prefix(&executor.hub.owner.1.to_le_bytes());
+    if holds == Some(&[1]) {
+        std::thread::sleep(HOLD);
+    }
+    vec![holds.is_some().into()].into()
+}
+
+fn report(executor: &Executor, term: Term, absent: Vec<Owner>) {
+    if leads(executor, term) {
+        // After a failure the owners are still listed, and the next round finds them.
+        let _ = executor
+            .execute_here(&Request::of(None, Batch { waiting: Waiting::Absent(absent), ..Batch::default() }));
+    }
+}

@@ -1,0 +1,88 @@
+//! The subscribers and monitors of one node. Owned by the hub.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::clients::Client;
+use crate::command::prelude::*;
+
+/// What a subscription names. Nodes send each other these numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Topic {
+    Channel = 0,
+    Pattern = 1,
+    Shard = 2,
+}
+
+impl Topic {
+    pub const ALL: [Topic; 3] = [Topic::Channel, Topic::Pattern, Topic::Shard];
+
+    /// Returns the first item of a push, such as `pmessage` for `message`.
+    pub fn label(self, word: &str) -> Frame {
+        [["", "p", "s"][self as usize], word].concat().into()
+    }
+}
+
+/// Clients by id, each with the index of the last entry that it does not receive: a node that
+/// replays its log or catches up must not publish the past.
+type Audience = BTreeMap<u64, (Arc<Client>, u64)>;
+
+#[derive(Default)]
+pub(super) struct Subscribers {
+    topics: [BTreeMap<Bytes, Audience>; 3],
+    pub monitors: BTreeMap<u64, Arc<Client>>,
+}
+
+impl Subscribers {
+    pub fn add(&mut self, topic: Topic, name: &Bytes, client: &Arc<Client>, after_index: u64) {
+        self.topics[topic as usize]
+            .entry(name.clone())
+            .or_default()
+            .insert(client.id, (Arc::clone(client), after_index));
+    }
+
+    pub fn remove(&mut self, topic: Topic, name: &[u8], id: u64) {
+        let names = &mut self.topics[topic as usize];
+        if names.get_mut(name).is_some_and(|audience| audience.remove(&id).is_some() && audience.is_empty()) {
+            names.remove(name);
+        }
+    }
+
+    pub fn count(&self, topic: Topic, name: &[u8]) -> usize {
+        self.topics[topic as usize].get(name).map_or(0, Audience::len)
+    }
+
+    pub fn names(&self, topic: Topic) -> impl ExactSizeIterator<Item = &Bytes> {
+        self.topics[topic as usize].keys()
+    }
+
+    /// Counts the receivers on a channel, and sends them the payload of the entry at `index`.
+    pub fn publish(&self, topic: Topic, channel: &Bytes, payload: Option<&Bytes>, index: u64) -> usize {
+        let exact = self.topics[topic as usize].get(channel).map(|audience| (topic, None, audience));
+        let patterns = paced(&self.topics[Topic::Pattern as usize]).filter(|(pattern, _)| {
+            topic == Topic::Channel
+                && offload_if(pattern.len() * channel.len() >= LONG_BYTES, || glob::matches(pattern, channel))
+        });
+        let mut receivers = 0;
+        for (topic, pattern, audience) in exact
+            .into_iter()
+            .chain(patterns.map(|(pattern, audience)| (Topic::Pattern, Some(pattern), audience)))
+        {
+            receivers += audience.len();
+            let Some(payload) = payload else { continue };
+            let strings = pattern.into_iter().chain([channel, payload]).cloned().map(Frame::Bulk);
+            let message =
+                Arc::new(Frame::Push([topic.label("message")].into_iter().chain(strings).collect()));
+            audience
+                .values()
+                .filter(|(_, after_index)| index > *after_index)
+                .for_each(|(client, _)| client.push(&message));
+        }
+        receivers
+    }
+
+    pub fn show(&self, line: Frame) {
+        let line = Arc::new(line);
+        self.monitors.values().for_each(|client| client.push(&line));
+    }
+}
