@@ -125,6 +125,17 @@ fn queries_describe_the_fiber() {
 }
 
 #[test]
+fn linker_knows_that_a_fiber_is_not_the_only_thread() {
+    fn multiple_threads() -> i32 {
+        let offset = if cfg!(target_arch = "x86_64") { 24 } else { 0 };
+        // SAFETY: `pthread_self` points at glibc's `struct pthread`, whose header has this field.
+        unsafe { *((libc::pthread_self() + offset) as *const i32) }
+    }
+    assert_eq!(thread::spawn(multiple_threads).join().unwrap(), 1);
+    on_one_worker(Tls::Private, [|| assert_eq!(multiple_threads(), 1)]);
+}
+
+#[test]
 fn resolver_state_is_new_in_each_fiber() {
     // SAFETY: the second word of the caller's state has the options.
     let initialise = || unsafe {

@@ -225,6 +225,12 @@ impl TlsBlock {
             *header.add(6) = *own.add(6);
             *self.at::<i32>(24) = 1;
         }
+        #[cfg(target_arch = "aarch64")]
+        // SAFETY: `struct pthread` begins with `multiple_threads`. Without it the linker would not
+        // announce a lazy symbol lookup to a thread that unloads a library.
+        unsafe {
+            *self.at::<i32>(glibc.pthread) = 1;
+        }
         // SAFETY: the offsets were found in the calling thread's own `struct pthread`, and all threads have the same
         // layout. A robust list is empty when its head points at itself; the word before the head is glibc's back
         // pointer, the word after it the futex offset, which is the same in every thread.
