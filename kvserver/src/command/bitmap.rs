@@ -146,7 +146,8 @@ pub fn bitpos(args: &[Bytes]) -> Parsed<impl Query> {
 }
 
 pub fn bitop(args: &[Bytes]) -> Parsed<impl Update> {
-    let (initial, combine): (u8, fn(&mut [u8], &[u8])) = match &*keyword(&args[1]) {
+    type Combine = fn(&mut [u8], &[u8]);
+    let (initial, combine): (u8, Combine) = match &*keyword(&args[1]) {
         "AND" => (u8::MAX, |result, source| {
             result.iter_mut().zip(source).for_each(|(result, byte)| *result &= byte);
             result[source.len()..].fill(0);

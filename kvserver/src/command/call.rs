@@ -110,8 +110,8 @@ impl Call {
     }
 
     pub fn may_block(&self) -> bool {
-        let has_timeout = || stream::Read::parse(&self.args).is_ok_and(|read| read.timeout_ms.is_some());
-        self.spec.has(flag::BLOCKING) && (self.spec.group != "stream" || has_timeout())
+        self.spec.has(flag::BLOCKING)
+            && (self.spec.group != "stream" || stream::Read::names_timeout(&self.args))
     }
 
     /// Returns the timeout of a call that may block; 0 for none.

@@ -205,4 +205,5 @@ impl<'a> Writer<'a> {
 /// Sees the commands that scripts run. It must not influence the state.
 pub(crate) trait ScriptObserver: Sync {
     fn ran(&self, database: usize, call: &super::Call, reply: &Frame);
+    fn refused(&self, spec: Option<&super::Spec>, error: &Frame);
 }

@@ -141,7 +141,16 @@ pub fn populate(args: &[Bytes]) -> Parsed<impl Update> {
     })
 }
 
-/// The subcommands that tune what only Redis has, and `DEBUG SLEEP` where time stands still.
+/// `DEBUG SLEEP` within a script. It delays every replica, so it ends after 20 ms.
+pub fn sleep(args: &[Bytes]) -> Parsed<impl Query> {
+    let time = std::time::Duration::from_secs_f64(double(&args[2])?.clamp(0.0, 0.02));
+    Ok(move |_: Reader| {
+        std::thread::sleep(time);
+        Ok(Frame::OK)
+    })
+}
+
+/// The subcommands that tune what only Redis has.
 pub fn ignore(_: &[Bytes]) -> Parsed<impl Query> {
     Ok(|_: Reader| Ok(Frame::OK))
 }

@@ -22,9 +22,8 @@ struct StoreHost<'a, 'b> {
 }
 
 impl StoreHost<'_, '_> {
-    fn admit_call(&self, args: Vec<Bytes>, read_only: bool) -> Parsed<Call> {
-        let spec =
-            Spec::of(&args).map_err(|_| Frame::error("ERR Unknown Redis command called from script"))?;
+    fn admit_call(&self, spec: Option<&'static Spec>, args: Vec<Bytes>, read_only: bool) -> Parsed<Call> {
+        let spec = spec.ok_or(Frame::error("ERR Unknown Redis command called from script"))?;
         let call = Call::new(spec, args)
             .map_err(|_| Frame::error("ERR Wrong number of args calling Redis command from script"))?;
         ensure!(
@@ -53,6 +52,7 @@ impl StoreHost<'_, '_> {
         match call.spec.name {
             "keys" => db.database.counts().0,
             "flushall" | "flushdb" => 4096,
+            "debug|sleep" => 1 << 18,
             "lcs" => sizes().fold(16, |product, size| product.saturating_mul(size + 1)),
             _ if call.spec.has(flag::LINEAR) => sizes().sum(),
             _ => 0,
@@ -63,9 +63,13 @@ impl StoreHost<'_, '_> {
 impl Host for StoreHost<'_, '_> {
     fn call(&mut self, args: Vec<Bytes>, protocol: Protocol, read_only: bool) -> Frame {
         self.steps += CALL_STEPS + ELEMENT_STEPS * size_cost(&args);
-        let call = match self.admit_call(args, read_only) {
+        let spec = Spec::of(&args).ok();
+        let call = match self.admit_call(spec, args, read_only) {
             Ok(call) => call,
-            Err(error) => return error,
+            Err(error) => {
+                self.db.observer.inspect(|observer| observer.refused(spec, &error));
+                return error;
+            }
         };
         self.steps += ELEMENT_STEPS * self.visits(&call);
         self.has_written |= call.spec.has(flag::WRITE);

@@ -127,7 +127,8 @@ impl Trim {
             if self.is_approximate {
                 // Redis removes whole nodes, and programs expect a short stream to stay as it is.
                 count = count.min(self.limit.map_or(unit.saturating_mul(100), or_all));
-                count -= if count < stream.len() { count % unit } else { 0 };
+                let gone = (stream.counters().entries_added as usize).saturating_sub(stream.len());
+                count -= if count < stream.len() { count.min((gone + count) % unit) } else { 0 };
             }
             stream.trim(count);
             count
@@ -258,13 +259,28 @@ pub struct Read<'a> {
 
 impl<'a> Read<'a> {
     pub fn parse(args: &'a [Bytes]) -> Parsed<Self> {
-        let (mut read, mut options) = (Self { count: usize::MAX, ..Self::default() }, Options(&args[1..]));
+        Self::fill(&mut Self::default(), args)
+    }
+
+    /// Whether `BLOCK` comes before the first error, if there is any.
+    pub fn names_timeout(args: &'a [Bytes]) -> bool {
+        let mut read = Self::default();
+        _ = Self::fill(&mut read, args);
+        read.timeout_ms.is_some()
+    }
+
+    fn fill(read: &mut Self, args: &'a [Bytes]) -> Parsed<Self> {
+        let mut options = Options(&args[1..]);
+        read.count = usize::MAX;
         let has_group = is(&args[0], "XREADGROUP");
         while !options.flag("STREAMS") {
             let option = &*keyword(options.value()?);
             match option {
                 "COUNT" => read.count = or_all(options.integer()?.max(0) as usize),
-                "BLOCK" => read.timeout_ms = Some(timeout_ms(options.value()?)?),
+                "BLOCK" => {
+                    let (text, timeout) = (options.value()?, read.timeout_ms.insert(0));
+                    *timeout = timeout_ms(text)?;
+                }
                 "GROUP" => read.names = options.values(2)?,
                 "NOACK" => read.is_unacknowledged = true,
                 _ => return Err(SYNTAX_ERROR),
@@ -281,7 +297,7 @@ impl<'a> Read<'a> {
             "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
         );
         ensure!(!has_group || !read.names.is_empty(), "ERR Missing GROUP option for XREADGROUP");
-        Ok(read)
+        Ok(*read)
     }
 
     /// Returns the id after which a stream is read, and the entries, if there are any.

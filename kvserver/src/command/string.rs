@@ -121,7 +121,16 @@ impl<'a> SetOptions<'a> {
 }
 
 pub fn set(args: &[Bytes]) -> Parsed<impl Update> {
-    SetOptions::parse(&args[3..], &["NX", "XX", "GET", "KEEPTTL", "IFEQ"])?.run(args, &args[2])
+    let with_options =
+        || SetOptions::parse(&args[3..], &["NX", "XX", "GET", "KEEPTTL", "IFEQ"])?.run(args, &args[2]);
+    let with_options = if args.len() > 3 { Some(with_options()?) } else { None };
+    Ok(move |db: &mut Writer| {
+        if let Some(set) = with_options {
+            return set(db);
+        }
+        db.store.set(&args[1], &args[2], None);
+        Ok(Frame::OK)
+    })
 }
 
 pub fn exset(args: &[Bytes]) -> Parsed<impl Update> {

@@ -190,78 +190,82 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "key" "Computes the slot of a key.";
         105 "cluster|nodes" 2 "cluster" [] [] local(node::no_cluster)
             => "" "Fails as on a Redis without cluster mode.";
-        106 "cluster|shards" 2 "cluster" [] [] local(node::no_cluster)
+        106 "cluster|reset" -2 "cluster" [ADMIN NOSCRIPT] [] local(node::no_cluster)
+            => "[HARD|SOFT]" "Fails as on a Redis without cluster mode.";
+        107 "cluster|shards" 2 "cluster" [] [] local(node::no_cluster)
             => "" "Fails as on a Redis without cluster mode.";
-        107 "cluster|slots" 2 "cluster" [] [] local(node::no_cluster)
+        108 "cluster|slots" 2 "cluster" [] [] local(node::no_cluster)
             => "" "Fails as on a Redis without cluster mode.";
     };
-    108 "command" -1 "server" [] [] local(describe::info)
+    109 "command" -1 "server" [] [] local(describe::info)
         => "" "Describes all commands." {
-        109 "command|count" 2 "server" [] [] local(describe::count)
+        110 "command|count" 2 "server" [] [] local(describe::count)
             => "" "Counts the commands.";
-        110 "command|docs" -2 "server" [] [] local(describe::docs)
+        111 "command|docs" -2 "server" [] [] local(describe::docs)
             => "[command-name ...]" "Gives the syntax and purpose of commands.";
-        111 "command|getkeys" -4 "server" [] [] local(describe::getkeys, false)
+        112 "command|getkeys" -4 "server" [] [] local(describe::getkeys, false)
             => "command [argument ...]" "Finds the keys in a command.";
-        112 "command|getkeysandflags" -4 "server" [] [] local(describe::getkeys, true)
+        113 "command|getkeysandflags" -4 "server" [] [] local(describe::getkeys, true)
             => "command [argument ...]" "Finds the keys in a command, and their use.";
-        113 "command|help" 2 "server" [] [] local(describe::help)
+        114 "command|help" 2 "server" [] [] local(describe::help)
             => "" "Lists the subcommands.";
-        114 "command|info" -2 "server" [] [] local(describe::info)
+        115 "command|info" -2 "server" [] [] local(describe::info)
             => "[command-name ...]" "Gives the arity, flags and keys of commands.";
-        115 "command|list" -2 "server" [] [] local(describe::list)
+        116 "command|list" -2 "server" [] [] local(describe::list)
             => "[FILTERBY <MODULE module-name|ACLCAT category|PATTERN pattern>]"
             "Lists the names of commands.";
     };
-    116 "config" -2 "server" [] []
+    117 "config" -2 "server" [] []
         => "" "Manages settings." {
-        117 "config|get" -3 "server" [ADMIN NOSCRIPT] [] local(config::get)
+        118 "config|get" -3 "server" [ADMIN NOSCRIPT] [] local(config::get)
             => "parameter ..." "Reads the settings that match.";
-        118 "config|help" 2 "server" [] [] local(describe::help)
+        119 "config|help" 2 "server" [] [] local(describe::help)
             => "" "Lists the subcommands.";
-        119 "config|resetstat" 2 "server" [ADMIN NOSCRIPT] [] local(stats::reset)
+        120 "config|resetstat" 2 "server" [ADMIN NOSCRIPT] [] local(stats::reset)
             => "" "Resets the counters of INFO.";
-        120 "config|rewrite" 2 "server" [ADMIN NOSCRIPT] [] local(config::rewrite)
+        121 "config|rewrite" 2 "server" [ADMIN NOSCRIPT] [] local(config::rewrite)
             => "" "Fails: a node never writes its configuration file.";
-        121 "config|set" -4 "server" [ADMIN NOSCRIPT] [] write(server::config_set)
+        122 "config|set" -4 "server" [ADMIN NOSCRIPT] [] write(server::config_set)
             local(config::set)
             => "<parameter value> ..." "Changes settings.";
     };
-    122 "copy" -3 "generic" [WRITE DENYOOM] [one(1, "RO access"), one(2, "OW update")]
+    123 "copy" -3 "generic" [WRITE DENYOOM] [one(1, "RO access"), one(2, "OW update")]
         write(key::copy)
         => "source destination [DB destination-db] [REPLACE]" "Copies a key.";
     5 "dbsize" 1 "server" [READONLY FAST ALL_KEYS] [] read(key::dbsize)
         => "" "Counts the keys of the database.";
-    123 "debug" -2 "server" [ADMIN NOSCRIPT] []
+    124 "debug" -2 "server" [ADMIN NOSCRIPT] []
         => "" "Serves test suites on the node's own host." {
-        124 "debug|digest" 2 "server" [ADMIN LOOPBACK NOSCRIPT] [] read(object::digest)
+        125 "debug|digest" 2 "server" [ADMIN LOOPBACK NOSCRIPT] [] read(object::digest)
             => "" "Sums up all data.";
-        125 "debug|digest-value" -2 "server" [ADMIN LOOPBACK NOSCRIPT] []
+        126 "debug|digest-value" -2 "server" [ADMIN LOOPBACK NOSCRIPT] []
             read(object::digest_value)
             => "[key ...]" "Sums up values.";
-        126 "debug|help" 2 "server" [ADMIN LOOPBACK] [] local(describe::help)
+        127 "debug|error" 3 "server" [ADMIN LOOPBACK] [] local(node::error)
+            => "text" "Replies with this error.";
+        128 "debug|help" 2 "server" [ADMIN LOOPBACK] [] local(describe::help)
             => "" "Lists the subcommands.";
-        127 "debug|loadaof" 2 "server" [ADMIN LOOPBACK NOSCRIPT] [] write(object::reload)
+        129 "debug|loadaof" 2 "server" [ADMIN LOOPBACK NOSCRIPT] [] write(object::reload)
             => "" "As DEBUG RELOAD.";
-        128 "debug|log" 3 "server" [ADMIN LOOPBACK] [] local(node::log)
+        130 "debug|log" 3 "server" [ADMIN LOOPBACK] [] local(node::log)
             => "message" "Writes to the node's log.";
-        129 "debug|object" 3 "server" [ADMIN LOOPBACK NOSCRIPT] [] read(object::debug_object)
+        131 "debug|object" 3 "server" [ADMIN LOOPBACK NOSCRIPT] [] read(object::debug_object)
             => "key" "Describes a value.";
-        130 "debug|populate" -3 "server" [ADMIN LOOPBACK WRITE DENYOOM NOSCRIPT] []
+        132 "debug|populate" -3 "server" [ADMIN LOOPBACK WRITE DENYOOM NOSCRIPT] []
             write(object::populate)
             => "count [prefix] [size]" "Creates numbered strings.";
-        131 "debug|protocol" 3 "server" [ADMIN LOOPBACK] [] read(object::protocol)
+        133 "debug|protocol" 3 "server" [ADMIN LOOPBACK] [] read(object::protocol)
             local(node::protocol)
             => "type" "Replies with an example of a type.";
-        132 "debug|quicklist-packed-threshold" 3 "server" [ADMIN LOOPBACK] [] read(object::ignore)
+        134 "debug|quicklist-packed-threshold" 3 "server" [ADMIN LOOPBACK] [] read(object::ignore)
             => "size" "Has no effect.";
-        133 "debug|reload" -2 "server" [ADMIN LOOPBACK NOSCRIPT] [] write(object::reload)
+        135 "debug|reload" -2 "server" [ADMIN LOOPBACK NOSCRIPT] [] write(object::reload)
             => "" "Encodes the data as a snapshot, and loads that.";
-        134 "debug|set-active-expire" 3 "server" [ADMIN LOOPBACK] [] read(object::ignore)
+        136 "debug|set-active-expire" 3 "server" [ADMIN LOOPBACK] [] read(object::ignore)
             => "flag" "Has no effect.";
-        135 "debug|set-disable-deny-scripts" 3 "server" [ADMIN LOOPBACK] [] read(object::ignore)
+        137 "debug|set-disable-deny-scripts" 3 "server" [ADMIN LOOPBACK] [] read(object::ignore)
             => "flag" "Has no effect.";
-        136 "debug|sleep" 3 "server" [ADMIN LOOPBACK] [] read(object::ignore) local(node::sleep)
+        138 "debug|sleep" 3 "server" [ADMIN LOOPBACK] [] read(object::sleep) local(node::sleep)
             => "seconds" "Delays this connection.";
     };
     6 "decr" 2 "string" [WRITE DENYOOM FAST] [one(1, "RW access update")]
@@ -274,27 +278,27 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key ..." "Deletes keys.";
     9 "delifeq" 3 "string" [WRITE FAST] [one(1, "RW access delete")] write(version::cad, 0)
         => "key old" "Deletes a string if it has this value.";
-    137 "discard" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [] local(multi::discard)
+    139 "discard" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [] local(multi::discard)
         => "" "Drops the queued commands.";
-    138 "echo" 2 "connection" [FAST] [] read(server::ping) local(session::echo)
+    140 "echo" 2 "connection" [FAST] [] read(server::ping) local(session::echo)
         => "message" "Replies with its argument.";
-    139 "eval" -3 "scripting" [NOSCRIPT LUA MAY_REPLICATE] [counted(2, "RW access update")]
+    141 "eval" -3 "scripting" [NOSCRIPT LUA MAY_REPLICATE] [counted(2, "RW access update")]
         write(script::execute)
         => "script numkeys [key ...] [arg ...]" "Runs a Lua script.";
-    140 "eval_ro" -3 "scripting" [READONLY NOSCRIPT LUA] [counted(2, "RO access")]
+    142 "eval_ro" -3 "scripting" [READONLY NOSCRIPT LUA] [counted(2, "RO access")]
         write(script::execute)
         => "script numkeys [key ...] [arg ...]" "Runs a script that only reads.";
-    141 "evalsha" -3 "scripting" [NOSCRIPT LUA MAY_REPLICATE] [counted(2, "RW access update")]
+    143 "evalsha" -3 "scripting" [NOSCRIPT LUA MAY_REPLICATE] [counted(2, "RW access update")]
         write(script::execute)
         => "sha1 numkeys [key ...] [arg ...]" "Runs a loaded script.";
-    142 "evalsha_ro" -3 "scripting" [READONLY NOSCRIPT LUA] [counted(2, "RO access")]
+    144 "evalsha_ro" -3 "scripting" [READONLY NOSCRIPT LUA] [counted(2, "RO access")]
         write(script::execute)
         => "sha1 numkeys [key ...] [arg ...]" "Runs a loaded script that only reads.";
     10 "excad" 3 "string" [WRITE FAST] [one(1, "RW access delete")] write(version::excad)
         => "key version" "Deletes a key if it has this version.";
     11 "excas" 4 "string" [WRITE DENYOOM FAST] [one(1, "RW access update")] write(version::excas)
         => "key value version" "Sets a string if it has this version.";
-    143 "exec" 1 "transactions" [NOSCRIPT IMMEDIATE] [] local(multi::exec)
+    145 "exec" 1 "transactions" [NOSCRIPT IMMEDIATE] [] local(multi::exec)
         => "" "Runs the queued commands as one.";
     12 "exget" 2 "string" [READONLY FAST] [one(1, "RO access")] read(version::exget)
         => "key" "Reads a string and its version.";
@@ -310,145 +314,145 @@ pub(super) static COMMANDS: &[Spec] = table! {
     17 "exset" -3 "string" [WRITE DENYOOM FAST] [one(1, "RW access update")] write(string::exset)
         => "key value [NX|XX] [VER version] [WITHVERSION] [EX seconds|PX ms|EXAT time|PXAT \
             time-ms|KEEPTTL]" "Sets a string, with versions.";
-    144 "fcall" -3 "scripting" [NOSCRIPT LUA MAY_REPLICATE] [counted(2, "RW access update")]
+    146 "fcall" -3 "scripting" [NOSCRIPT LUA MAY_REPLICATE] [counted(2, "RW access update")]
         write(script::execute)
         => "function numkeys [key ...] [arg ...]" "Runs a function.";
-    145 "fcall_ro" -3 "scripting" [READONLY NOSCRIPT LUA] [counted(2, "RO access")]
+    147 "fcall_ro" -3 "scripting" [READONLY NOSCRIPT LUA] [counted(2, "RO access")]
         write(script::execute)
         => "function numkeys [key ...] [arg ...]" "Runs a function that only reads.";
     18 "flushall" -1 "server" [WRITE DANGEROUS] [] write(key::flush, true)
         => "[ASYNC|SYNC]" "Empties all databases.";
     19 "flushdb" -1 "server" [WRITE DANGEROUS] [] write(key::flush, false)
         => "[ASYNC|SYNC]" "Empties the database.";
-    146 "function" -2 "scripting" [] []
+    148 "function" -2 "scripting" [] []
         => "" "Manages libraries of functions." {
-        147 "function|delete" 3 "scripting" [WRITE NOSCRIPT] [] write(script::execute)
+        149 "function|delete" 3 "scripting" [WRITE NOSCRIPT] [] write(script::execute)
             => "library-name" "Deletes a library.";
-        148 "function|dump" 2 "scripting" [NOSCRIPT] [] read(script::query)
+        150 "function|dump" 2 "scripting" [NOSCRIPT] [] read(script::query)
             => "" "Serialises all libraries.";
-        149 "function|flush" -2 "scripting" [WRITE NOSCRIPT] [] write(script::execute)
+        151 "function|flush" -2 "scripting" [WRITE NOSCRIPT] [] write(script::execute)
             => "[ASYNC|SYNC]" "Deletes all libraries.";
-        150 "function|help" 2 "scripting" [] [] local(describe::help)
+        152 "function|help" 2 "scripting" [] [] local(describe::help)
             => "" "Lists the subcommands.";
-        151 "function|kill" 2 "scripting" [NOSCRIPT ALLOW_BUSY] [] local(scripts::kill)
+        153 "function|kill" 2 "scripting" [NOSCRIPT ALLOW_BUSY] [] local(scripts::kill)
             => "" "Stops the oldest long function of this node's clients.";
-        152 "function|list" -2 "scripting" [NOSCRIPT] [] read(script::query)
+        154 "function|list" -2 "scripting" [NOSCRIPT] [] read(script::query)
             => "[LIBRARYNAME library-name-pattern] [WITHCODE]" "Describes libraries.";
-        153 "function|load" -3 "scripting" [WRITE DENYOOM NOSCRIPT LUA] [] write(script::execute)
+        155 "function|load" -3 "scripting" [WRITE DENYOOM NOSCRIPT LUA] [] write(script::execute)
             => "[REPLACE] function-code" "Loads a library on all nodes.";
-        154 "function|restore" -3 "scripting" [WRITE DENYOOM NOSCRIPT LUA] []
+        156 "function|restore" -3 "scripting" [WRITE DENYOOM NOSCRIPT LUA] []
             write(script::execute)
             => "serialized-value [FLUSH|APPEND|REPLACE]" "Loads what FUNCTION DUMP wrote.";
-        155 "function|stats" 2 "scripting" [NOSCRIPT ALLOW_BUSY] [] read(script::query)
+        157 "function|stats" 2 "scripting" [NOSCRIPT ALLOW_BUSY] [] read(script::query)
             local(scripts::stats)
             => "" "Counts functions, and names a long one that runs.";
     };
-    156 "geoadd" -5 "geo" [WRITE DENYOOM] [one(1, "RW update")] write(geo::geoadd)
+    158 "geoadd" -5 "geo" [WRITE DENYOOM] [one(1, "RW update")] write(geo::geoadd)
         => "key [NX|XX] [CH] <longitude latitude member> ..." "Adds points.";
-    157 "geodist" -4 "geo" [READONLY] [one(1, "RO access")] read(geo::geodist)
+    159 "geodist" -4 "geo" [READONLY] [one(1, "RO access")] read(geo::geodist)
         => "key member1 member2 [M|KM|FT|MI]" "Measures between two points.";
-    158 "geohash" -2 "geo" [READONLY] [one(1, "RO access")] read(geo::geohash)
+    160 "geohash" -2 "geo" [READONLY] [one(1, "RO access")] read(geo::geohash)
         => "key member ..." "Reads points as geohashes.";
-    159 "geopos" -2 "geo" [READONLY] [one(1, "RO access")] read(geo::geopos)
+    161 "geopos" -2 "geo" [READONLY] [one(1, "RO access")] read(geo::geopos)
         => "key member ..." "Reads coordinates.";
-    160 "georadius" -6 "geo" [WRITE DENYOOM LINEAR]
+    162 "georadius" -6 "geo" [WRITE DENYOOM LINEAR]
         [one(1, "RO access"), after(6, "STORE", "OW update"), after(6, "STOREDIST", "OW update")]
         write(geo::store, Form::Radius)
         => "key longitude latitude radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
             [COUNT count [ANY]] [ASC|DESC] [STORE key] [STOREDIST key]"
         "Finds or stores the points around coordinates.";
-    161 "georadius_ro" -6 "geo" [READONLY LINEAR] [one(1, "RO access")]
+    163 "georadius_ro" -6 "geo" [READONLY LINEAR] [one(1, "RO access")]
         read(geo::search, Form::Radius)
         => "key longitude latitude radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
             [COUNT count [ANY]] [ASC|DESC]" "Finds the points around coordinates.";
-    162 "georadiusbymember" -5 "geo" [WRITE DENYOOM LINEAR]
+    164 "georadiusbymember" -5 "geo" [WRITE DENYOOM LINEAR]
         [one(1, "RO access"), after(5, "STORE", "OW update"), after(5, "STOREDIST", "OW update")]
         write(geo::store, Form::RadiusByMember)
         => "key member radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count \
             [ANY]] [ASC|DESC] [STORE key] [STOREDIST key]"
         "Finds or stores the points around a member.";
-    163 "georadiusbymember_ro" -5 "geo" [READONLY LINEAR] [one(1, "RO access")]
+    165 "georadiusbymember_ro" -5 "geo" [READONLY LINEAR] [one(1, "RO access")]
         read(geo::search, Form::RadiusByMember)
         => "key member radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count \
             [ANY]] [ASC|DESC]" "Finds the points around a member.";
-    164 "geosearch" -7 "geo" [READONLY LINEAR] [one(1, "RO access")]
+    166 "geosearch" -7 "geo" [READONLY LINEAR] [one(1, "RO access")]
         read(geo::search, Form::Search)
         => "key <FROMMEMBER member|FROMLONLAT longitude latitude> <BYRADIUS radius \
             <M|KM|FT|MI>|BYBOX width height <M|KM|FT|MI>> [ASC|DESC] [COUNT count [ANY]] \
             [WITHCOORD] [WITHDIST] [WITHHASH]" "Finds the points in a circle or a box.";
-    165 "geosearchstore" -8 "geo" [WRITE DENYOOM LINEAR]
+    167 "geosearchstore" -8 "geo" [WRITE DENYOOM LINEAR]
         [one(1, "OW update"), one(2, "RO access")] write(geo::store, Form::Search)
         => "destination source <FROMMEMBER member|FROMLONLAT longitude latitude> <BYRADIUS \
             radius <M|KM|FT|MI>|BYBOX width height <M|KM|FT|MI>> [ASC|DESC] [COUNT count [ANY]] \
             [STOREDIST]" "Stores the points in a circle or a box.";
     20 "get" 2 "string" [READONLY FAST] [one(1, "RO access")] read(string::get)
         => "key" "Reads a string.";
-    166 "getbit" 3 "bitmap" [READONLY FAST] [one(1, "RO access")] read(bitmap::getbit)
+    168 "getbit" 3 "bitmap" [READONLY FAST] [one(1, "RO access")] read(bitmap::getbit)
         => "key offset" "Reads a bit.";
     21 "getdel" 2 "string" [WRITE FAST] [one(1, "RW access delete")] write(string::getdel)
         => "key" "Reads a string and deletes it.";
-    167 "getex" -2 "string" [WRITE FAST] [one(1, "RW access update")] write(string::getex)
+    169 "getex" -2 "string" [WRITE FAST] [one(1, "RW access update")] write(string::getex)
         => "key [EX seconds|PX ms|EXAT time|PXAT time-ms|PERSIST]"
         "Reads a string and changes its expiry.";
-    168 "getrange" 4 "string" [READONLY] [one(1, "RO access")] read(string::getrange)
+    170 "getrange" 4 "string" [READONLY] [one(1, "RO access")] read(string::getrange)
         => "key start end" "Reads a part of a string.";
     22 "getset" 3 "string" [WRITE DENYOOM FAST] [one(1, "RW access update")] write(string::getset)
         => "key value" "Sets a string and replies with the old one.";
-    169 "hdel" -3 "hash" [WRITE FAST] [one(1, "RW delete")] write(hash::hdel)
+    171 "hdel" -3 "hash" [WRITE FAST] [one(1, "RW delete")] write(hash::hdel)
         => "key field ..." "Deletes fields.";
-    170 "hello" -1 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY] [] local(session::hello)
+    172 "hello" -1 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY] [] local(session::hello)
         => "[protover [AUTH username password] [SETNAME clientname]]"
         "Chooses the protocol, and describes the server.";
-    171 "hexists" 3 "hash" [READONLY FAST] [one(1, "RO")] read(hash::hexists)
+    173 "hexists" 3 "hash" [READONLY FAST] [one(1, "RO")] read(hash::hexists)
         => "key field" "Tests for a field.";
-    172 "hexpire" -6 "hash" [WRITE DENYOOM FAST] [one(1, "RW update")] write(hash::hexpire, EX)
+    174 "hexpire" -6 "hash" [WRITE DENYOOM FAST] [one(1, "RW update")] write(hash::hexpire, EX)
         => "key seconds [NX|XX|GT|LT] FIELDS count field ..." "Sets the lifetime of fields.";
-    173 "hexpireat" -6 "hash" [WRITE DENYOOM FAST] [one(1, "RW update")]
+    175 "hexpireat" -6 "hash" [WRITE DENYOOM FAST] [one(1, "RW update")]
         write(hash::hexpire, EXAT)
         => "key time [NX|XX|GT|LT] FIELDS count field ..." "Sets when fields expire.";
-    174 "hexpiretime" -5 "hash" [READONLY FAST] [one(1, "RO access")] read(hash::httl, EXAT)
+    176 "hexpiretime" -5 "hash" [READONLY FAST] [one(1, "RO access")] read(hash::httl, EXAT)
         => "key FIELDS count field ..." "Reads when fields expire, in seconds.";
-    175 "hget" 3 "hash" [READONLY FAST] [one(1, "RO access")] read(hash::hget)
+    177 "hget" 3 "hash" [READONLY FAST] [one(1, "RO access")] read(hash::hget)
         => "key field" "Reads a field.";
-    176 "hgetall" 2 "hash" [READONLY] [one(1, "RO access")] read(hash::hgetall)
+    178 "hgetall" 2 "hash" [READONLY] [one(1, "RO access")] read(hash::hgetall)
         => "key" "Reads all fields with their values.";
-    177 "hincrby" 4 "hash" [WRITE DENYOOM FAST] [one(1, "RW access update")] write(hash::hincrby)
+    179 "hincrby" 4 "hash" [WRITE DENYOOM FAST] [one(1, "RW access update")] write(hash::hincrby)
         => "key field increment" "Adds to an integer field.";
-    178 "hincrbyfloat" 4 "hash" [WRITE DENYOOM FAST] [one(1, "RW access update")]
+    180 "hincrbyfloat" 4 "hash" [WRITE DENYOOM FAST] [one(1, "RW access update")]
         write(hash::hincrbyfloat)
         => "key field increment" "Adds to a decimal field.";
-    179 "hkeys" 2 "hash" [READONLY] [one(1, "RO access")] read(hash::hkeys)
+    181 "hkeys" 2 "hash" [READONLY] [one(1, "RO access")] read(hash::hkeys)
         => "key" "Lists the fields.";
-    180 "hlen" 2 "hash" [READONLY FAST] [one(1, "RO")] read(collection::len::<Hash>)
+    182 "hlen" 2 "hash" [READONLY FAST] [one(1, "RO")] read(collection::len::<Hash>)
         => "key" "Counts the fields.";
-    181 "hmget" -3 "hash" [READONLY FAST] [one(1, "RO access")] read(hash::hmget)
+    183 "hmget" -3 "hash" [READONLY FAST] [one(1, "RO access")] read(hash::hmget)
         => "key field ..." "Reads several fields.";
-    182 "hmset" -4 "hash" [WRITE DENYOOM FAST] [one(1, "RW update")] write(hash::hset, true)
+    184 "hmset" -4 "hash" [WRITE DENYOOM FAST] [one(1, "RW update")] write(hash::hset, true)
         => "key <field value> ..." "Sets fields.";
-    183 "hpersist" -5 "hash" [WRITE FAST] [one(1, "RW delete")] write(hash::hpersist)
+    185 "hpersist" -5 "hash" [WRITE FAST] [one(1, "RW delete")] write(hash::hpersist)
         => "key FIELDS count field ..." "Removes the expiry of fields.";
-    184 "hpexpire" -6 "hash" [WRITE DENYOOM FAST] [one(1, "RW update")] write(hash::hexpire, PX)
+    186 "hpexpire" -6 "hash" [WRITE DENYOOM FAST] [one(1, "RW update")] write(hash::hexpire, PX)
         => "key ms [NX|XX|GT|LT] FIELDS count field ..." "Sets the lifetime of fields.";
-    185 "hpexpireat" -6 "hash" [WRITE DENYOOM FAST] [one(1, "RW update")]
+    187 "hpexpireat" -6 "hash" [WRITE DENYOOM FAST] [one(1, "RW update")]
         write(hash::hexpire, PXAT)
         => "key time-ms [NX|XX|GT|LT] FIELDS count field ..." "Sets when fields expire.";
-    186 "hpexpiretime" -5 "hash" [READONLY FAST] [one(1, "RO access")] read(hash::httl, PXAT)
+    188 "hpexpiretime" -5 "hash" [READONLY FAST] [one(1, "RO access")] read(hash::httl, PXAT)
         => "key FIELDS count field ..." "Reads when fields expire, in milliseconds.";
-    187 "hpttl" -5 "hash" [READONLY FAST] [one(1, "RO access")] read(hash::httl, PX)
+    189 "hpttl" -5 "hash" [READONLY FAST] [one(1, "RO access")] read(hash::httl, PX)
         => "key FIELDS count field ..." "Reads the milliseconds that fields have left.";
-    188 "hrandfield" -2 "hash" [READONLY] [one(1, "RO access")] read(hash::hrandfield)
+    190 "hrandfield" -2 "hash" [READONLY] [one(1, "RO access")] read(hash::hrandfield)
         => "key [count [WITHVALUES]]" "Picks fields.";
-    189 "hscan" -3 "hash" [READONLY] [one(1, "RO access")] read(hash::hscan)
+    191 "hscan" -3 "hash" [READONLY] [one(1, "RO access")] read(hash::hscan)
         => "key cursor [MATCH pattern] [COUNT count] [NOVALUES]" "Lists fields page by page.";
-    190 "hset" -4 "hash" [WRITE DENYOOM FAST] [one(1, "RW update")] write(hash::hset, false)
+    192 "hset" -4 "hash" [WRITE DENYOOM FAST] [one(1, "RW update")] write(hash::hset, false)
         => "key <field value> ..." "Sets fields, and counts the new ones.";
-    191 "hsetnx" 4 "hash" [WRITE DENYOOM FAST] [one(1, "RW insert")] write(hash::hsetnx)
+    193 "hsetnx" 4 "hash" [WRITE DENYOOM FAST] [one(1, "RW insert")] write(hash::hsetnx)
         => "key field value" "Sets a field that is absent.";
-    192 "hstrlen" 3 "hash" [READONLY FAST] [one(1, "RO")] read(hash::hstrlen)
+    194 "hstrlen" 3 "hash" [READONLY FAST] [one(1, "RO")] read(hash::hstrlen)
         => "key field" "Counts the bytes of a value.";
-    193 "httl" -5 "hash" [READONLY FAST] [one(1, "RO access")] read(hash::httl, EX)
+    195 "httl" -5 "hash" [READONLY FAST] [one(1, "RO access")] read(hash::httl, EX)
         => "key FIELDS count field ..." "Reads the seconds that fields have left.";
-    194 "hvals" 2 "hash" [READONLY] [one(1, "RO access")] read(hash::hvals)
+    196 "hvals" 2 "hash" [READONLY] [one(1, "RO access")] read(hash::hvals)
         => "key" "Lists the values.";
     23 "incr" 2 "string" [WRITE DENYOOM FAST] [one(1, "RW access update")]
         write(string::increment, 1)
@@ -456,117 +460,117 @@ pub(super) static COMMANDS: &[Spec] = table! {
     24 "incrby" 3 "string" [WRITE DENYOOM FAST] [one(1, "RW access update")]
         write(string::increment, 1)
         => "key increment" "Adds to an integer.";
-    195 "incrbyfloat" 3 "string" [WRITE DENYOOM FAST] [one(1, "RW access update")]
+    197 "incrbyfloat" 3 "string" [WRITE DENYOOM FAST] [one(1, "RW access update")]
         write(string::incrbyfloat)
         => "key increment" "Adds to a decimal number.";
-    196 "info" -1 "server" [DANGEROUS] [] read(server::info) local(info::info)
+    198 "info" -1 "server" [DANGEROUS] [] read(server::info) local(info::info)
         => "[section ...]" "Describes the node.";
     25 "keys" 2 "generic" [READONLY ALL_KEYS DANGEROUS] [] read(key::keys)
         => "pattern" "Lists the keys that match.";
-    197 "lastsave" 1 "server" [FAST DANGEROUS] [] local(node::lastsave)
+    199 "lastsave" 1 "server" [FAST DANGEROUS] [] local(node::lastsave)
         => "" "Gives the present time: every write is durable.";
-    198 "latency" -2 "server" [] []
+    200 "latency" -2 "server" [] []
         => "" "Describes slow requests on this node." {
-        199 "latency|doctor" 2 "server" [ADMIN NOSCRIPT] [] local(stats::doctor)
+        201 "latency|doctor" 2 "server" [ADMIN NOSCRIPT] [] local(stats::doctor)
             => "" "Sums up the spikes.";
-        200 "latency|graph" 3 "server" [ADMIN NOSCRIPT] [] local(stats::graph)
+        202 "latency|graph" 3 "server" [ADMIN NOSCRIPT] [] local(stats::graph)
             => "event" "Draws the spikes of an event.";
-        201 "latency|help" 2 "server" [] [] local(describe::help)
+        203 "latency|help" 2 "server" [] [] local(describe::help)
             => "" "Lists the subcommands.";
-        202 "latency|histogram" -2 "server" [ADMIN NOSCRIPT] [] local(stats::histogram)
+        204 "latency|histogram" -2 "server" [ADMIN NOSCRIPT] [] local(stats::histogram)
             => "[command ...]" "Gives the distribution for commands.";
-        203 "latency|history" 3 "server" [ADMIN NOSCRIPT] [] local(stats::history)
+        205 "latency|history" 3 "server" [ADMIN NOSCRIPT] [] local(stats::history)
             => "event" "Lists the spikes of an event.";
-        204 "latency|latest" 2 "server" [ADMIN NOSCRIPT] [] local(stats::latest)
+        206 "latency|latest" 2 "server" [ADMIN NOSCRIPT] [] local(stats::latest)
             => "" "Gives the latest spike of each event.";
-        205 "latency|reset" -2 "server" [ADMIN NOSCRIPT] [] local(stats::forget)
+        207 "latency|reset" -2 "server" [ADMIN NOSCRIPT] [] local(stats::forget)
             => "[event ...]" "Forgets spikes.";
     };
-    206 "lcs" -3 "string" [READONLY] [many(1, 2, 1, "RO access")] read(string::lcs)
+    208 "lcs" -3 "string" [READONLY] [many(1, 2, 1, "RO access")] read(string::lcs)
         => "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]"
         "Finds the longest common subsequence of two strings.";
-    207 "lindex" 3 "list" [READONLY] [one(1, "RO access")] read(list::lindex)
+    209 "lindex" 3 "list" [READONLY] [one(1, "RO access")] read(list::lindex)
         => "key index" "Reads one element.";
-    208 "linsert" 5 "list" [WRITE DENYOOM LINEAR] [one(1, "RW insert")] write(list::linsert)
+    210 "linsert" 5 "list" [WRITE DENYOOM LINEAR] [one(1, "RW insert")] write(list::linsert)
         => "key <BEFORE|AFTER> pivot element" "Inserts next to an element.";
-    209 "llen" 2 "list" [READONLY FAST] [one(1, "RO")] read(collection::len::<List>)
+    211 "llen" 2 "list" [READONLY FAST] [one(1, "RO")] read(collection::len::<List>)
         => "key" "Counts the elements.";
-    210 "lmove" 5 "list" [WRITE DENYOOM] [one(1, "RW access delete"), one(2, "RW insert")]
+    212 "lmove" 5 "list" [WRITE DENYOOM] [one(1, "RW access delete"), one(2, "RW insert")]
         write(list::lmove)
         => "source destination <LEFT|RIGHT> <LEFT|RIGHT>" "Moves an element between lists.";
-    211 "lmpop" -4 "list" [WRITE] [counted(1, "RW access delete")]
+    213 "lmpop" -4 "list" [WRITE] [counted(1, "RW access delete")]
         write(collection::multi_pop::<List>, false)
         => "numkeys key ... <LEFT|RIGHT> [COUNT count]" "Takes from the first list with elements.";
-    212 "lolwut" -1 "server" [READONLY FAST] [] local(node::lolwut)
+    214 "lolwut" -1 "server" [READONLY FAST] [] local(node::lolwut)
         => "[VERSION version]" "Names the version.";
-    213 "lpop" -2 "list" [WRITE FAST] [one(1, "RW access delete")] write(list::pop, Left)
+    215 "lpop" -2 "list" [WRITE FAST] [one(1, "RW access delete")] write(list::pop, Left)
         => "key [count]" "Takes elements from the head.";
-    214 "lpos" -3 "list" [READONLY LINEAR] [one(1, "RO access")] read(list::lpos)
+    216 "lpos" -3 "list" [READONLY LINEAR] [one(1, "RO access")] read(list::lpos)
         => "key element [RANK rank] [COUNT num-matches] [MAXLEN len]"
         "Finds the indexes of an element.";
-    215 "lpush" -3 "list" [WRITE DENYOOM FAST] [one(1, "RW insert")]
+    217 "lpush" -3 "list" [WRITE DENYOOM FAST] [one(1, "RW insert")]
         write(list::push, Left, false)
         => "key element ..." "Adds elements at the head.";
-    216 "lpushx" -3 "list" [WRITE DENYOOM FAST] [one(1, "RW insert")]
+    218 "lpushx" -3 "list" [WRITE DENYOOM FAST] [one(1, "RW insert")]
         write(list::push, Left, true)
         => "key element ..." "Adds at the head of a list that exists.";
-    217 "lrange" 4 "list" [READONLY] [one(1, "RO access")] read(list::lrange)
+    219 "lrange" 4 "list" [READONLY] [one(1, "RO access")] read(list::lrange)
         => "key start stop" "Reads a part of a list.";
-    218 "lrem" 4 "list" [WRITE LINEAR] [one(1, "RW delete")] write(list::lrem)
+    220 "lrem" 4 "list" [WRITE LINEAR] [one(1, "RW delete")] write(list::lrem)
         => "key count element" "Removes occurrences of an element.";
-    219 "lset" 4 "list" [WRITE DENYOOM] [one(1, "RW update")] write(list::lset)
+    221 "lset" 4 "list" [WRITE DENYOOM] [one(1, "RW update")] write(list::lset)
         => "key index element" "Replaces one element.";
-    220 "ltrim" 4 "list" [WRITE] [one(1, "RW delete")] write(list::ltrim)
+    222 "ltrim" 4 "list" [WRITE] [one(1, "RW delete")] write(list::ltrim)
         => "key start stop" "Keeps only a part of a list.";
-    221 "memory" -2 "server" [] []
+    223 "memory" -2 "server" [] []
         => "" "Describes the use of memory." {
-        222 "memory|doctor" 2 "server" [] [] local(memory::doctor)
+        224 "memory|doctor" 2 "server" [] [] local(memory::doctor)
             => "" "Compares the data with resident memory.";
-        223 "memory|help" 2 "server" [] [] local(describe::help)
+        225 "memory|help" 2 "server" [] [] local(describe::help)
             => "" "Lists the subcommands.";
-        224 "memory|malloc-stats" 2 "server" [] [] local(memory::doctor)
+        226 "memory|malloc-stats" 2 "server" [] [] local(memory::doctor)
             => "" "Compares the data with resident memory.";
-        225 "memory|purge" 2 "server" [] [] read(object::ignore)
+        227 "memory|purge" 2 "server" [] [] read(object::ignore)
             => "" "Has no effect.";
-        226 "memory|stats" 2 "server" [] [] local(memory::stats)
+        228 "memory|stats" 2 "server" [] [] local(memory::stats)
             => "" "Gives figures about this node.";
-        227 "memory|usage" -3 "server" [READONLY NO_TOUCH] [one(2, "RO")]
+        229 "memory|usage" -3 "server" [READONLY NO_TOUCH] [one(2, "RO")]
             read(object::memory_usage)
             => "key [SAMPLES count]" "Gives the bytes counted for a key.";
     };
     26 "mget" -2 "string" [READONLY FAST] [many(1, -1, 1, "RO access")] read(string::mget)
         => "key ..." "Reads several strings.";
-    228 "module" -2 "server" [] []
+    230 "module" -2 "server" [] []
         => "" "Describes modules." {
-        229 "module|help" 2 "server" [] [] local(describe::help)
+        231 "module|help" 2 "server" [] [] local(describe::help)
             => "" "Lists the subcommands.";
-        230 "module|list" 2 "server" [ADMIN NOSCRIPT] [] local(node::modules)
+        232 "module|list" 2 "server" [ADMIN NOSCRIPT] [] local(node::modules)
             => "" "Lists nothing: a node loads no modules.";
     };
-    231 "monitor" 1 "server" [ADMIN NOSCRIPT NO_MULTI] [] local(pubsub::monitor)
+    233 "monitor" 1 "server" [ADMIN NOSCRIPT NO_MULTI] [] local(pubsub::monitor)
         => "" "Streams the commands of all nodes.";
-    232 "move" 3 "generic" [WRITE FAST] [one(1, "RW access update")] write(key::move_to)
+    234 "move" 3 "generic" [WRITE FAST] [one(1, "RW access update")] write(key::move_to)
         => "key db" "Moves a key to another database.";
     27 "mset" -3 "string" [WRITE DENYOOM] [many(1, -1, 2, "OW update")] write(string::mset, false)
         => "<key value> ..." "Sets several strings.";
     28 "msetnx" -3 "string" [WRITE DENYOOM] [many(1, -1, 2, "OW insert")]
         write(string::mset, true)
         => "<key value> ..." "Sets several strings if none of the keys exists.";
-    233 "multi" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [] local(multi::multi)
+    235 "multi" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [] local(multi::multi)
         => "" "Starts to queue commands.";
-    234 "object" -2 "generic" [] []
+    236 "object" -2 "generic" [] []
         => "" "Describes a value." {
-        235 "object|encoding" 3 "generic" [READONLY NO_TOUCH] [one(2, "RO")]
+        237 "object|encoding" 3 "generic" [READONLY NO_TOUCH] [one(2, "RO")]
             read(object::encoding)
             => "key" "Names the encoding that Redis would use.";
-        236 "object|freq" 3 "generic" [READONLY NO_TOUCH] [one(2, "RO")] read(object::freq)
+        238 "object|freq" 3 "generic" [READONLY NO_TOUCH] [one(2, "RO")] read(object::freq)
             => "key" "Fails: no eviction policy counts accesses.";
-        237 "object|help" 2 "generic" [] [] local(describe::help)
+        239 "object|help" 2 "generic" [] [] local(describe::help)
             => "" "Lists the subcommands.";
-        238 "object|idletime" 3 "generic" [READONLY NO_TOUCH] [one(2, "RO")]
+        240 "object|idletime" 3 "generic" [READONLY NO_TOUCH] [one(2, "RO")]
             local(memory::idletime)
             => "key" "Gives a lower bound of the seconds without access.";
-        239 "object|refcount" 3 "generic" [READONLY NO_TOUCH] [one(2, "RO")]
+        241 "object|refcount" 3 "generic" [READONLY NO_TOUCH] [one(2, "RO")]
             read(object::refcount)
             => "key" "Gives the reference count that Redis would have.";
     };
@@ -579,52 +583,52 @@ pub(super) static COMMANDS: &[Spec] = table! {
     32 "pexpiretime" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, "RO access")]
         read(expiry::ttl, PXAT)
         => "key" "Reads when a key expires, in milliseconds.";
-    240 "pfadd" -2 "hyperloglog" [WRITE DENYOOM FAST LINEAR] [one(1, "RW insert")]
+    242 "pfadd" -2 "hyperloglog" [WRITE DENYOOM FAST LINEAR] [one(1, "RW insert")]
         write(hyperloglog::pfadd)
         => "key [element ...]" "Adds elements to a sketch.";
-    241 "pfcount" -2 "hyperloglog" [READONLY LINEAR MAY_REPLICATE] [many(1, -1, 1, "RW access")]
+    243 "pfcount" -2 "hyperloglog" [READONLY LINEAR MAY_REPLICATE] [many(1, -1, 1, "RW access")]
         read(hyperloglog::pfcount)
         => "key ..." "Estimates the number of distinct elements.";
-    242 "pfdebug" 3 "hyperloglog" [WRITE DENYOOM ADMIN NOSCRIPT] [one(2, "RW access")]
+    244 "pfdebug" 3 "hyperloglog" [WRITE DENYOOM ADMIN NOSCRIPT] [one(2, "RW access")]
         write(hyperloglog::pfdebug)
         => "<GETREG|ENCODING|TODENSE> key" "Inspects or converts a sketch.";
-    243 "pfmerge" -2 "hyperloglog" [WRITE DENYOOM LINEAR]
+    245 "pfmerge" -2 "hyperloglog" [WRITE DENYOOM LINEAR]
         [one(1, "RW access insert"), many(2, -1, 1, "RO access")] write(hyperloglog::pfmerge)
         => "destkey sourcekey ..." "Stores the union of sketches.";
-    244 "pfselftest" 1 "hyperloglog" [ADMIN NOSCRIPT] [] read(hyperloglog::pfselftest)
+    246 "pfselftest" 1 "hyperloglog" [ADMIN NOSCRIPT] [] read(hyperloglog::pfselftest)
         => "" "Checks the encodings and the estimator.";
-    245 "ping" -1 "connection" [FAST SUBSCRIBED] [] read(server::ping) local(session::ping)
+    247 "ping" -1 "connection" [FAST SUBSCRIBED] [] read(server::ping) local(session::ping)
         => "[message]" "Tests the connection.";
     33 "prefix" -2 "generic" [READONLY ALL_KEYS] [] read(range::prefix)
         => "prefix [FROM bound] [LIMIT count] [KEYSONLY] [WITHVERSIONS]"
         "Reads the keys with a prefix.";
     34 "psetex" 4 "string" [WRITE DENYOOM] [one(1, "OW update")] write(string::setex, PX)
         => "key ms value" "Sets a string that expires.";
-    246 "psubscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] [] local(pubsub::subscribe, Pattern)
+    248 "psubscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] [] local(pubsub::subscribe, Pattern)
         => "pattern ..." "Subscribes to patterns.";
     35 "pttl" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, "RO access")] read(expiry::ttl, PX)
         => "key" "Reads the milliseconds that a key has left.";
-    247 "publish" 3 "pubsub" [PUBSUB FAST MAY_REPLICATE] [] write(server::publish, false)
+    249 "publish" 3 "pubsub" [PUBSUB FAST MAY_REPLICATE] [] write(server::publish, false)
         => "channel message" "Sends a message to the subscribers on all nodes.";
-    248 "pubsub" -2 "pubsub" [] []
+    250 "pubsub" -2 "pubsub" [] []
         => "" "Describes the subscriptions on all nodes." {
-        249 "pubsub|channels" -2 "pubsub" [PUBSUB] [] local(pubsub::channels, Channel)
+        251 "pubsub|channels" -2 "pubsub" [PUBSUB] [] local(pubsub::channels, Channel)
             => "[pattern]" "Lists the channels with subscribers.";
-        250 "pubsub|help" 2 "pubsub" [] [] local(describe::help)
+        252 "pubsub|help" 2 "pubsub" [] [] local(describe::help)
             => "" "Lists the subcommands.";
-        251 "pubsub|numpat" 2 "pubsub" [PUBSUB] [] local(pubsub::numpat)
+        253 "pubsub|numpat" 2 "pubsub" [PUBSUB] [] local(pubsub::numpat)
             => "" "Counts the patterns with subscribers.";
-        252 "pubsub|numsub" -2 "pubsub" [PUBSUB] [] local(pubsub::numsub, Channel)
+        254 "pubsub|numsub" -2 "pubsub" [PUBSUB] [] local(pubsub::numsub, Channel)
             => "[channel ...]" "Counts the subscribers of channels.";
-        253 "pubsub|shardchannels" -2 "pubsub" [PUBSUB] [] local(pubsub::channels, Shard)
+        255 "pubsub|shardchannels" -2 "pubsub" [PUBSUB] [] local(pubsub::channels, Shard)
             => "[pattern]" "Lists the shard channels with subscribers.";
-        254 "pubsub|shardnumsub" -2 "pubsub" [PUBSUB] [] local(pubsub::numsub, Shard)
+        256 "pubsub|shardnumsub" -2 "pubsub" [PUBSUB] [] local(pubsub::numsub, Shard)
             => "[shardchannel ...]" "Counts the subscribers of shard channels.";
     };
-    255 "punsubscribe" -1 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] []
+    257 "punsubscribe" -1 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] []
         local(pubsub::unsubscribe, Pattern)
         => "[pattern ...]" "Leaves patterns.";
-    256 "quit" -1 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY IMMEDIATE SUBSCRIBED] []
+    258 "quit" -1 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY IMMEDIATE SUBSCRIBED] []
         local(session::quit)
         => "" "Ends the connection.";
     36 "randomkey" 1 "generic" [READONLY ALL_KEYS] [] read(key::randomkey)
@@ -632,149 +636,151 @@ pub(super) static COMMANDS: &[Spec] = table! {
     37 "range" -3 "generic" [READONLY ALL_KEYS] [] read(range::range)
         => "from to [REV] [LIMIT count] [KEYSONLY] [WITHVERSIONS]"
         "Reads keys in the order of their bytes.";
-    257 "readonly" 1 "cluster" [FAST] [] local(node::no_cluster)
+    259 "readonly" 1 "cluster" [FAST] [] local(node::no_cluster)
         => "" "Fails as on a Redis without cluster mode.";
-    258 "readwrite" 1 "cluster" [FAST] [] local(node::no_cluster)
+    260 "readwrite" 1 "cluster" [FAST] [] local(node::no_cluster)
         => "" "Fails as on a Redis without cluster mode.";
-    259 "rename" 3 "generic" [WRITE] [one(1, "RW access delete"), one(2, "OW update")]
+    261 "rename" 3 "generic" [WRITE] [one(1, "RW access delete"), one(2, "OW update")]
         write(key::rename, false)
         => "key newkey" "Renames a key.";
-    260 "renamenx" 3 "generic" [WRITE FAST] [one(1, "RW access delete"), one(2, "OW insert")]
+    262 "renamenx" 3 "generic" [WRITE FAST] [one(1, "RW access delete"), one(2, "OW insert")]
         write(key::rename, true)
         => "key newkey" "Renames a key if the new name is free.";
-    261 "replicaof" 3 "server" [ADMIN NOSCRIPT] [] local(node::replicaof)
+    263 "replicaof" 3 "server" [ADMIN NOSCRIPT] [] local(node::replicaof)
         => "host port" "Accepts only NO ONE.";
-    262 "reset" 1 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY IMMEDIATE SUBSCRIBED] []
+    264 "reset" 1 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY IMMEDIATE SUBSCRIBED] []
         local(session::reset)
         => "" "Returns the connection to its first state.";
     38 "revision" 1 "server" [READONLY FAST] [] read(version::revision)
         => "" "Reads the number of the last change.";
-    263 "role" 1 "server" [NOSCRIPT FAST DANGEROUS] [] local(node::role)
+    265 "role" 1 "server" [NOSCRIPT FAST DANGEROUS] [] local(node::role)
         => "" "Replies as a primary does: every node takes writes.";
-    264 "rpop" -2 "list" [WRITE FAST] [one(1, "RW access delete")] write(list::pop, Right)
+    266 "rpop" -2 "list" [WRITE FAST] [one(1, "RW access delete")] write(list::pop, Right)
         => "key [count]" "Takes elements from the tail.";
-    265 "rpoplpush" 3 "list" [WRITE DENYOOM] [one(1, "RW access delete"), one(2, "RW insert")]
+    267 "rpoplpush" 3 "list" [WRITE DENYOOM] [one(1, "RW access delete"), one(2, "RW insert")]
         write(list::lmove)
         => "source destination" "Moves the tail of a list to the head of another.";
-    266 "rpush" -3 "list" [WRITE DENYOOM FAST] [one(1, "RW insert")]
+    268 "rpush" -3 "list" [WRITE DENYOOM FAST] [one(1, "RW insert")]
         write(list::push, Right, false)
         => "key element ..." "Adds elements at the tail.";
-    267 "rpushx" -3 "list" [WRITE DENYOOM FAST] [one(1, "RW insert")]
+    269 "rpushx" -3 "list" [WRITE DENYOOM FAST] [one(1, "RW insert")]
         write(list::push, Right, true)
         => "key element ..." "Adds at the tail of a list that exists.";
-    268 "sadd" -3 "set" [WRITE DENYOOM FAST] [one(1, "RW insert")] write(set::sadd)
+    270 "sadd" -3 "set" [WRITE DENYOOM FAST] [one(1, "RW insert")] write(set::sadd)
         => "key member ..." "Adds members.";
-    269 "save" 1 "server" [ADMIN NOSCRIPT NO_MULTI] [] local(node::save)
+    271 "save" 1 "server" [ADMIN NOSCRIPT NO_MULTI] [] local(node::save)
         => "" "Writes a snapshot on this node.";
     39 "scan" -2 "generic" [READONLY ALL_KEYS] [] read(key::scan)
         => "cursor [MATCH pattern] [COUNT count] [TYPE type]" "Lists keys page by page.";
-    270 "scard" 2 "set" [READONLY FAST] [one(1, "RO")] read(collection::len::<Set>)
+    272 "scard" 2 "set" [READONLY FAST] [one(1, "RO")] read(collection::len::<Set>)
         => "key" "Counts the members.";
-    271 "script" -2 "scripting" [] []
+    273 "script" -2 "scripting" [] []
         => "" "Manages scripts." {
-        272 "script|exists" -3 "scripting" [NOSCRIPT] [] read(script::query)
+        274 "script|exists" -3 "scripting" [NOSCRIPT] [] read(script::query)
             => "sha1 ..." "Tests which scripts are loaded.";
-        273 "script|flush" -2 "scripting" [NOSCRIPT] [] write(script::execute)
+        275 "script|flush" -2 "scripting" [NOSCRIPT] [] write(script::execute)
             => "[ASYNC|SYNC]" "Unloads all scripts.";
-        274 "script|help" 2 "scripting" [] [] local(describe::help)
+        276 "script|help" 2 "scripting" [] [] local(describe::help)
             => "" "Lists the subcommands.";
-        275 "script|kill" 2 "scripting" [NOSCRIPT ALLOW_BUSY] [] local(scripts::kill)
+        277 "script|kill" 2 "scripting" [NOSCRIPT ALLOW_BUSY] [] local(scripts::kill)
             => "" "Stops the oldest long script of this node's clients.";
-        276 "script|load" 3 "scripting" [NOSCRIPT LUA] [] write(script::execute)
+        278 "script|load" 3 "scripting" [NOSCRIPT LUA] [] write(script::execute)
             => "script" "Loads a script on all nodes.";
-        277 "script|writes" 4 "scripting" [NOSCRIPT] [] read(script::writes)
+        279 "script|writes" 4 "scripting" [NOSCRIPT] [] read(script::writes)
             => "<EVAL|EVALSHA|FCALL> script" "Tests whether a script or function may write.";
     };
-    278 "sdiff" -2 "set" [READONLY LINEAR] [many(1, -1, 1, "RO access")] read(set::combine, Diff)
+    280 "sdiff" -2 "set" [READONLY LINEAR] [many(1, -1, 1, "RO access")] read(set::combine, Diff)
         => "key ..." "Computes a difference.";
-    279 "sdiffstore" -3 "set" [WRITE DENYOOM LINEAR]
+    281 "sdiffstore" -3 "set" [WRITE DENYOOM LINEAR]
         [one(1, "OW update"), many(2, -1, 1, "RO access")] write(set::store, Diff)
         => "destination key ..." "Stores a difference.";
-    280 "select" 2 "connection" [FAST] [] write(key::select) local(session::select)
+    282 "select" 2 "connection" [FAST] [] write(key::select) local(session::select)
         => "index" "Chooses one of 16 databases.";
     40 "set" -3 "string" [WRITE DENYOOM] [one(1, "RW access update")] write(string::set)
         => "key value [NX|XX|IFEQ old] [GET] [EX seconds|PX ms|EXAT time|PXAT \
             time-ms|KEEPTTL]" "Sets a string.";
-    281 "setbit" 4 "bitmap" [WRITE DENYOOM] [one(1, "RW access update")] write(bitmap::setbit)
+    283 "setbit" 4 "bitmap" [WRITE DENYOOM] [one(1, "RW access update")] write(bitmap::setbit)
         => "key offset value" "Sets a bit.";
     41 "setex" 4 "string" [WRITE DENYOOM] [one(1, "OW update")] write(string::setex, EX)
         => "key seconds value" "Sets a string that expires.";
     42 "setnx" 3 "string" [WRITE DENYOOM FAST] [one(1, "OW insert")] write(string::mset, true)
         => "key value" "Sets a string if the key is absent.";
-    282 "setrange" 4 "string" [WRITE DENYOOM] [one(1, "RW update")] write(string::setrange)
+    284 "setrange" 4 "string" [WRITE DENYOOM] [one(1, "RW update")] write(string::setrange)
         => "key offset value" "Overwrites a part of a string.";
-    283 "shutdown" -1 "server" [ADMIN NOSCRIPT NO_MULTI ALLOW_BUSY] [] local(node::shutdown)
+    285 "shutdown" -1 "server" [ADMIN NOSCRIPT NO_MULTI ALLOW_BUSY] [] local(node::shutdown)
         => "[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]" "Fails: a signal stops a node.";
-    284 "sinter" -2 "set" [READONLY LINEAR] [many(1, -1, 1, "RO access")]
+    286 "sinter" -2 "set" [READONLY LINEAR] [many(1, -1, 1, "RO access")]
         read(set::combine, Inter)
         => "key ..." "Computes an intersection.";
-    285 "sintercard" -3 "set" [READONLY LINEAR] [counted(1, "RO access")] read(set::sintercard)
+    287 "sintercard" -3 "set" [READONLY LINEAR] [counted(1, "RO access")] read(set::sintercard)
         => "numkeys key ... [LIMIT limit]" "Counts an intersection.";
-    286 "sinterstore" -3 "set" [WRITE DENYOOM LINEAR]
+    288 "sinterstore" -3 "set" [WRITE DENYOOM LINEAR]
         [one(1, "RW update"), many(2, -1, 1, "RO access")] write(set::store, Inter)
         => "destination key ..." "Stores an intersection.";
-    287 "sismember" 3 "set" [READONLY FAST] [one(1, "RO")] read(set::sismember)
+    289 "sismember" 3 "set" [READONLY FAST] [one(1, "RO")] read(set::sismember)
         => "key member" "Tests for a member.";
-    288 "slaveof" 3 "server" [ADMIN NOSCRIPT] [] local(node::replicaof)
+    290 "slaveof" 3 "server" [ADMIN NOSCRIPT] [] local(node::replicaof)
         => "host port" "Accepts only NO ONE.";
-    289 "slowlog" -2 "server" [] []
+    291 "slowlog" -2 "server" [] []
         => "" "Lists slow requests on this node." {
-        290 "slowlog|get" -2 "server" [ADMIN] [] local(slowlog::get)
+        292 "slowlog|get" -2 "server" [ADMIN] [] local(slowlog::get)
             => "[count]" "Gives the latest ones, with the stages of a write.";
-        291 "slowlog|help" 2 "server" [] [] local(describe::help)
+        293 "slowlog|help" 2 "server" [] [] local(describe::help)
             => "" "Lists the subcommands.";
-        292 "slowlog|len" 2 "server" [ADMIN] [] local(slowlog::len)
+        294 "slowlog|len" 2 "server" [ADMIN] [] local(slowlog::len)
             => "" "Counts them.";
-        293 "slowlog|reset" 2 "server" [ADMIN] [] local(slowlog::reset)
+        295 "slowlog|reset" 2 "server" [ADMIN] [] local(slowlog::reset)
             => "" "Forgets them.";
     };
-    294 "smembers" 2 "set" [READONLY] [one(1, "RO access")] read(set::smembers)
+    296 "smembers" 2 "set" [READONLY] [one(1, "RO access")] read(set::smembers)
         => "key" "Lists the members.";
-    295 "smismember" -3 "set" [READONLY FAST] [one(1, "RO access")] read(set::smismember)
+    297 "smismember" -3 "set" [READONLY FAST] [one(1, "RO access")] read(set::smismember)
         => "key member ..." "Tests for several members.";
-    296 "smove" 4 "set" [WRITE FAST] [one(1, "RW access delete"), one(2, "RW insert")]
+    298 "smove" 4 "set" [WRITE FAST] [one(1, "RW access delete"), one(2, "RW insert")]
         write(set::smove)
         => "source destination member" "Moves a member between sets.";
-    297 "sort" -2 "generic" [WRITE DENYOOM LINEAR DANGEROUS]
+    299 "sort" -2 "generic" [WRITE DENYOOM LINEAR DANGEROUS]
         [one(1, "RO access"), after(2, "STORE", "OW update")] write(sort::sort)
         => "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE \
             destination]" "Sorts a collection, and may store the result.";
-    298 "sort_ro" -2 "generic" [READONLY ALL_KEYS LINEAR DANGEROUS] [one(1, "RO access")]
+    300 "sort_ro" -2 "generic" [READONLY ALL_KEYS LINEAR DANGEROUS] [one(1, "RO access")]
         read(sort::sort_ro)
         => "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]"
         "Sorts a collection.";
-    299 "spop" -2 "set" [WRITE FAST] [one(1, "RW access delete")] write(set::spop)
+    301 "spop" -2 "set" [WRITE FAST] [one(1, "RW access delete")] write(set::spop)
         => "key [count]" "Takes random members.";
-    300 "spublish" 3 "pubsub" [PUBSUB FAST MAY_REPLICATE] [] write(server::publish, true)
+    302 "spublish" 3 "pubsub" [PUBSUB FAST MAY_REPLICATE] [one(1, "not_key")]
+        write(server::publish, true)
         => "shardchannel message" "Sends a message on a shard channel.";
-    301 "srandmember" -2 "set" [READONLY] [one(1, "RO access")] read(set::srandmember)
+    303 "srandmember" -2 "set" [READONLY] [one(1, "RO access")] read(set::srandmember)
         => "key [count]" "Picks members.";
-    302 "srem" -3 "set" [WRITE FAST] [one(1, "RW delete")] write(set::srem)
+    304 "srem" -3 "set" [WRITE FAST] [one(1, "RW delete")] write(set::srem)
         => "key member ..." "Removes members.";
-    303 "sscan" -3 "set" [READONLY] [one(1, "RO access")] read(set::sscan)
+    305 "sscan" -3 "set" [READONLY] [one(1, "RO access")] read(set::sscan)
         => "key cursor [MATCH pattern] [COUNT count]" "Lists members page by page.";
-    304 "ssubscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] [] local(pubsub::subscribe, Shard)
+    306 "ssubscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] [many(1, -1, 1, "not_key")]
+        local(pubsub::subscribe, Shard)
         => "shardchannel ..." "Subscribes to shard channels.";
     43 "strlen" 2 "string" [READONLY FAST] [one(1, "RO")] read(string::strlen)
         => "key" "Counts the bytes of a string.";
-    305 "subscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] [] local(pubsub::subscribe, Channel)
+    307 "subscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] [] local(pubsub::subscribe, Channel)
         => "channel ..." "Subscribes to channels.";
-    306 "substr" 4 "string" [READONLY] [one(1, "RO access")] read(string::getrange)
+    308 "substr" 4 "string" [READONLY] [one(1, "RO access")] read(string::getrange)
         => "key start end" "Reads a part of a string.";
-    307 "sunion" -2 "set" [READONLY LINEAR] [many(1, -1, 1, "RO access")]
+    309 "sunion" -2 "set" [READONLY LINEAR] [many(1, -1, 1, "RO access")]
         read(set::combine, Union)
         => "key ..." "Computes a union.";
-    308 "sunionstore" -3 "set" [WRITE DENYOOM LINEAR]
+    310 "sunionstore" -3 "set" [WRITE DENYOOM LINEAR]
         [one(1, "OW update"), many(2, -1, 1, "RO access")] write(set::store, Union)
         => "destination key ..." "Stores a union.";
-    309 "sunsubscribe" -1 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] []
+    311 "sunsubscribe" -1 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] [many(1, -1, 1, "not_key")]
         local(pubsub::unsubscribe, Shard)
         => "[shardchannel ...]" "Leaves shard channels.";
-    310 "swapdb" 3 "server" [WRITE FAST DANGEROUS] [] write(key::swapdb)
+    312 "swapdb" 3 "server" [WRITE FAST DANGEROUS] [] write(key::swapdb)
         => "index1 index2" "Exchanges two databases.";
-    311 "time" 1 "server" [FAST] [] read(server::time)
+    313 "time" 1 "server" [FAST] [] read(server::time)
         => "" "Reads the cluster's time.";
-    312 "touch" -2 "generic" [READONLY FAST] [many(1, -1, 1, "RO")] read(key::exists)
+    314 "touch" -2 "generic" [READONLY FAST] [many(1, -1, 1, "RO")] read(key::exists)
         => "key ..." "Counts the keys that exist, and resets their idle time.";
     44 "transaction" -3 "transactions" [NOSCRIPT WRITE NO_MULTI] [] write(transaction::guards)
         => "guards [key version ...] [count argument ...]"
@@ -785,179 +791,179 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key" "Names the type of a key.";
     47 "unlink" -2 "generic" [WRITE FAST] [many(1, -1, 1, "RM delete")] write(key::del)
         => "key ..." "Deletes keys.";
-    313 "unsubscribe" -1 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] []
+    315 "unsubscribe" -1 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] []
         local(pubsub::unsubscribe, Channel)
         => "[channel ...]" "Leaves channels.";
-    314 "unwatch" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY] [] local(multi::unwatch)
+    316 "unwatch" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY] [] local(multi::unwatch)
         => "" "Forgets the watched keys.";
     48 "version" -2 "generic" [READONLY FAST NO_TOUCH] [many(1, -1, 1, "RO")]
         read(version::version)
         => "key ..." "Reads the versions of keys.";
-    315 "wait" 3 "generic" [NOSCRIPT] [] local(node::wait)
+    317 "wait" 3 "generic" [NOSCRIPT] [] local(node::wait)
         => "numreplicas timeout" "Counts the other nodes that have all writes.";
-    316 "watch" -2 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [many(1, -1, 1, "RO")]
+    318 "watch" -2 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [many(1, -1, 1, "RO")]
         local(multi::watch)
         => "key ..." "Makes EXEC depend on keys.";
-    317 "xack" -4 "stream" [WRITE FAST] [one(1, "RW update")] write(stream_group::xack)
+    319 "xack" -4 "stream" [WRITE FAST] [one(1, "RW update")] write(stream_group::xack)
         => "key group id ..." "Acknowledges pending entries.";
-    318 "xadd" -5 "stream" [WRITE DENYOOM FAST] [one(1, "RW update")] write(stream::xadd)
+    320 "xadd" -5 "stream" [WRITE DENYOOM FAST] [one(1, "RW update")] write(stream::xadd)
         => "key [NOMKSTREAM] [<MAXLEN|MINID> [=|~] threshold [LIMIT count]] <*|id> <field \
             value> ..." "Appends an entry.";
-    319 "xautoclaim" -6 "stream" [WRITE FAST] [one(1, "RW delete")]
+    321 "xautoclaim" -6 "stream" [WRITE FAST] [one(1, "RW delete")]
         write(stream_group::xautoclaim)
         => "key group consumer min-idle-time start [COUNT count] [JUSTID]"
         "Takes over idle entries page by page.";
-    320 "xclaim" -6 "stream" [WRITE FAST] [one(1, "RW update")] write(stream_group::xclaim)
+    322 "xclaim" -6 "stream" [WRITE FAST] [one(1, "RW update")] write(stream_group::xclaim)
         => "key group consumer min-idle-time id ... [IDLE ms] [TIME time-ms] [RETRYCOUNT \
             count] [FORCE] [JUSTID] [LASTID id]" "Takes over pending entries.";
-    321 "xdel" -3 "stream" [WRITE FAST] [one(1, "RW delete")] write(stream::xdel)
+    323 "xdel" -3 "stream" [WRITE FAST] [one(1, "RW delete")] write(stream::xdel)
         => "key id ..." "Deletes entries.";
-    322 "xgroup" -2 "stream" [] []
+    324 "xgroup" -2 "stream" [] []
         => "" "Manages consumer groups." {
-        323 "xgroup|create" -5 "stream" [WRITE DENYOOM] [one(2, "RW insert")]
+        325 "xgroup|create" -5 "stream" [WRITE DENYOOM] [one(2, "RW insert")]
             write(stream_group::position, true)
             => "key groupname <id|$> [MKSTREAM] [ENTRIESREAD entries-read]" "Creates a group.";
-        324 "xgroup|createconsumer" 5 "stream" [WRITE DENYOOM] [one(2, "RW insert")]
+        326 "xgroup|createconsumer" 5 "stream" [WRITE DENYOOM] [one(2, "RW insert")]
             write(stream_group::createconsumer)
             => "key groupname consumername" "Creates a consumer.";
-        325 "xgroup|delconsumer" 5 "stream" [WRITE] [one(2, "RW delete")]
+        327 "xgroup|delconsumer" 5 "stream" [WRITE] [one(2, "RW delete")]
             write(stream_group::delconsumer)
             => "key groupname consumername" "Deletes a consumer.";
-        326 "xgroup|destroy" 4 "stream" [WRITE] [one(2, "RW delete")] write(stream_group::destroy)
+        328 "xgroup|destroy" 4 "stream" [WRITE] [one(2, "RW delete")] write(stream_group::destroy)
             => "key groupname" "Deletes a group.";
-        327 "xgroup|help" 2 "stream" [] [] local(describe::help)
+        329 "xgroup|help" 2 "stream" [] [] local(describe::help)
             => "" "Lists the subcommands.";
-        328 "xgroup|setid" -5 "stream" [WRITE] [one(2, "RW update")]
+        330 "xgroup|setid" -5 "stream" [WRITE] [one(2, "RW update")]
             write(stream_group::position, false)
             => "key groupname <id|$> [ENTRIESREAD entries-read]" "Sets where a group continues.";
     };
-    329 "xinfo" -2 "stream" [] []
+    331 "xinfo" -2 "stream" [] []
         => "" "Describes streams." {
-        330 "xinfo|consumers" 4 "stream" [READONLY] [one(2, "RO access")]
+        332 "xinfo|consumers" 4 "stream" [READONLY] [one(2, "RO access")]
             read(stream_group::info_consumers)
             => "key groupname" "Describes the consumers of a group.";
-        331 "xinfo|groups" 3 "stream" [READONLY] [one(2, "RO access")]
+        333 "xinfo|groups" 3 "stream" [READONLY] [one(2, "RO access")]
             read(stream_group::info_groups)
             => "key" "Describes the groups of a stream.";
-        332 "xinfo|help" 2 "stream" [] [] local(describe::help)
+        334 "xinfo|help" 2 "stream" [] [] local(describe::help)
             => "" "Lists the subcommands.";
-        333 "xinfo|stream" -3 "stream" [READONLY] [one(2, "RO access")]
+        335 "xinfo|stream" -3 "stream" [READONLY] [one(2, "RO access")]
             read(stream_group::info_stream)
             => "key [FULL [COUNT count]]" "Describes a stream.";
     };
-    334 "xlen" 2 "stream" [READONLY FAST] [one(1, "RO")] read(collection::len::<Stream>)
+    336 "xlen" 2 "stream" [READONLY FAST] [one(1, "RO")] read(collection::len::<Stream>)
         => "key" "Counts the entries.";
-    335 "xpending" -3 "stream" [READONLY] [one(1, "RO access")] read(stream_group::xpending)
+    337 "xpending" -3 "stream" [READONLY] [one(1, "RO access")] read(stream_group::xpending)
         => "key group [[IDLE min-idle-time] start end count [consumer]]" "Lists pending entries.";
-    336 "xrange" -4 "stream" [READONLY] [one(1, "RO access")] read(stream::xrange, false)
+    338 "xrange" -4 "stream" [READONLY] [one(1, "RO access")] read(stream::xrange, false)
         => "key start end [COUNT count]" "Reads a range of ids.";
-    337 "xread" -4 "stream" [READONLY BLOCKING] [streams(1, "RO access")] read(stream::xread)
+    339 "xread" -4 "stream" [READONLY BLOCKING] [streams(1, "RO access")] read(stream::xread)
         write(stream::xread_blocking)
         => "[COUNT count] [BLOCK ms] STREAMS key ... id ..." "Reads or awaits newer entries.";
-    338 "xreadgroup" -7 "stream" [WRITE BLOCKING] [streams(4, "RO access")]
+    340 "xreadgroup" -7 "stream" [WRITE BLOCKING] [streams(4, "RO access")]
         write(stream_group::xreadgroup)
         => "GROUP group consumer [COUNT count] [BLOCK ms] [NOACK] STREAMS key ... id ..."
         "Reads or awaits entries as a consumer.";
-    339 "xrevrange" -4 "stream" [READONLY] [one(1, "RO access")] read(stream::xrange, true)
+    341 "xrevrange" -4 "stream" [READONLY] [one(1, "RO access")] read(stream::xrange, true)
         => "key end start [COUNT count]" "Reads a range of ids, newest first.";
-    340 "xsetid" -3 "stream" [WRITE DENYOOM FAST] [one(1, "RW update")] write(stream::xsetid)
+    342 "xsetid" -3 "stream" [WRITE DENYOOM FAST] [one(1, "RW update")] write(stream::xsetid)
         => "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-entry-id]"
         "Sets the counters of a stream.";
-    341 "xtrim" -4 "stream" [WRITE] [one(1, "RW delete")] write(stream::xtrim)
+    343 "xtrim" -4 "stream" [WRITE] [one(1, "RW delete")] write(stream::xtrim)
         => "key <MAXLEN|MINID> [=|~] threshold [LIMIT count]" "Removes the oldest entries.";
-    342 "zadd" -4 "sorted-set" [WRITE DENYOOM FAST] [one(1, "RW update")]
+    344 "zadd" -4 "sorted-set" [WRITE DENYOOM FAST] [one(1, "RW update")]
         write(sorted_set::zadd, false)
         => "key [NX|XX] [GT|LT] [CH] [INCR] <score member> ..." "Sets the scores of members.";
-    343 "zcard" 2 "sorted-set" [READONLY FAST] [one(1, "RO")] read(collection::len::<SortedSet>)
+    345 "zcard" 2 "sorted-set" [READONLY FAST] [one(1, "RO")] read(collection::len::<SortedSet>)
         => "key" "Counts the members.";
-    344 "zcount" 4 "sorted-set" [READONLY FAST] [one(1, "RO access")]
+    346 "zcount" 4 "sorted-set" [READONLY FAST] [one(1, "RO access")]
         read(sorted_set::zcount, Score)
         => "key min max" "Counts a range of scores.";
-    345 "zdiff" -3 "sorted-set" [READONLY LINEAR] [counted(1, "RO access")]
+    347 "zdiff" -3 "sorted-set" [READONLY LINEAR] [counted(1, "RO access")]
         read(sorted_set::combine, Diff)
         => "numkeys key ... [WITHSCORES]" "Computes a difference.";
-    346 "zdiffstore" -4 "sorted-set" [WRITE DENYOOM LINEAR]
+    348 "zdiffstore" -4 "sorted-set" [WRITE DENYOOM LINEAR]
         [one(1, "OW update"), counted(2, "RO access")] write(sorted_set::store, Diff)
         => "destination numkeys key ..." "Stores a difference.";
-    347 "zincrby" 4 "sorted-set" [WRITE DENYOOM FAST] [one(1, "RW access update")]
+    349 "zincrby" 4 "sorted-set" [WRITE DENYOOM FAST] [one(1, "RW access update")]
         write(sorted_set::zadd, true)
         => "key increment member" "Adds to a score.";
-    348 "zinter" -3 "sorted-set" [READONLY LINEAR] [counted(1, "RO access")]
+    350 "zinter" -3 "sorted-set" [READONLY LINEAR] [counted(1, "RO access")]
         read(sorted_set::combine, Inter)
         => "numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX>] [WITHSCORES]"
         "Computes an intersection.";
-    349 "zintercard" -3 "sorted-set" [READONLY LINEAR] [counted(1, "RO access")]
+    351 "zintercard" -3 "sorted-set" [READONLY LINEAR] [counted(1, "RO access")]
         read(sorted_set::zintercard)
         => "numkeys key ... [LIMIT limit]" "Counts an intersection.";
-    350 "zinterstore" -4 "sorted-set" [WRITE DENYOOM LINEAR]
+    352 "zinterstore" -4 "sorted-set" [WRITE DENYOOM LINEAR]
         [one(1, "OW update"), counted(2, "RO access")] write(sorted_set::store, Inter)
         => "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX>]"
         "Stores an intersection.";
-    351 "zlexcount" 4 "sorted-set" [READONLY FAST] [one(1, "RO access")]
+    353 "zlexcount" 4 "sorted-set" [READONLY FAST] [one(1, "RO access")]
         read(sorted_set::zcount, Lex)
         => "key min max" "Counts a range of members.";
-    352 "zmpop" -4 "sorted-set" [WRITE] [counted(1, "RW access delete")]
+    354 "zmpop" -4 "sorted-set" [WRITE] [counted(1, "RW access delete")]
         write(collection::multi_pop::<SortedSet>, false)
         => "numkeys key ... <MIN|MAX> [COUNT count]" "Takes from the first set with members.";
-    353 "zmscore" -3 "sorted-set" [READONLY FAST] [one(1, "RO access")] read(sorted_set::zmscore)
+    355 "zmscore" -3 "sorted-set" [READONLY FAST] [one(1, "RO access")] read(sorted_set::zmscore)
         => "key member ..." "Reads several scores.";
-    354 "zpopmax" -2 "sorted-set" [WRITE FAST] [one(1, "RW access delete")]
+    356 "zpopmax" -2 "sorted-set" [WRITE FAST] [one(1, "RW access delete")]
         write(sorted_set::zpop, Right)
         => "key [count]" "Takes the highest members.";
-    355 "zpopmin" -2 "sorted-set" [WRITE FAST] [one(1, "RW access delete")]
+    357 "zpopmin" -2 "sorted-set" [WRITE FAST] [one(1, "RW access delete")]
         write(sorted_set::zpop, Left)
         => "key [count]" "Takes the lowest members.";
-    356 "zrandmember" -2 "sorted-set" [READONLY] [one(1, "RO access")]
+    358 "zrandmember" -2 "sorted-set" [READONLY] [one(1, "RO access")]
         read(sorted_set::zrandmember)
         => "key [count [WITHSCORES]]" "Picks members.";
-    357 "zrange" -4 "sorted-set" [READONLY] [one(1, "RO access")] read(sorted_set::zrange, None)
+    359 "zrange" -4 "sorted-set" [READONLY] [one(1, "RO access")] read(sorted_set::zrange, None)
         => "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]"
         "Reads a range.";
-    358 "zrangebylex" -4 "sorted-set" [READONLY] [one(1, "RO access")]
+    360 "zrangebylex" -4 "sorted-set" [READONLY] [one(1, "RO access")]
         read(sorted_set::zrange, Some((Lex, false)))
         => "key min max [LIMIT offset count]" "Reads a range of members.";
-    359 "zrangebyscore" -4 "sorted-set" [READONLY] [one(1, "RO access")]
+    361 "zrangebyscore" -4 "sorted-set" [READONLY] [one(1, "RO access")]
         read(sorted_set::zrange, Some((Score, false)))
         => "key min max [WITHSCORES] [LIMIT offset count]" "Reads a range of scores.";
-    360 "zrangestore" -5 "sorted-set" [WRITE DENYOOM LINEAR]
+    362 "zrangestore" -5 "sorted-set" [WRITE DENYOOM LINEAR]
         [one(1, "OW update"), one(2, "RO access")] write(sorted_set::zrangestore)
         => "dst src min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]" "Stores a range.";
-    361 "zrank" 3 "sorted-set" [READONLY FAST] [one(1, "RO access")]
+    363 "zrank" 3 "sorted-set" [READONLY FAST] [one(1, "RO access")]
         read(sorted_set::zrank, false)
         => "key member" "Counts the members below one.";
-    362 "zrem" -3 "sorted-set" [WRITE FAST] [one(1, "RW delete")] write(sorted_set::zrem)
+    364 "zrem" -3 "sorted-set" [WRITE FAST] [one(1, "RW delete")] write(sorted_set::zrem)
         => "key member ..." "Removes members.";
-    363 "zremrangebylex" 4 "sorted-set" [WRITE] [one(1, "RW delete")]
+    365 "zremrangebylex" 4 "sorted-set" [WRITE] [one(1, "RW delete")]
         write(sorted_set::zremrange, Lex)
         => "key min max" "Removes a range of members.";
-    364 "zremrangebyrank" 4 "sorted-set" [WRITE] [one(1, "RW delete")]
+    366 "zremrangebyrank" 4 "sorted-set" [WRITE] [one(1, "RW delete")]
         write(sorted_set::zremrange, Rank)
         => "key start stop" "Removes a range of ranks.";
-    365 "zremrangebyscore" 4 "sorted-set" [WRITE] [one(1, "RW delete")]
+    367 "zremrangebyscore" 4 "sorted-set" [WRITE] [one(1, "RW delete")]
         write(sorted_set::zremrange, Score)
         => "key min max" "Removes a range of scores.";
-    366 "zrevrange" -4 "sorted-set" [READONLY] [one(1, "RO access")]
+    368 "zrevrange" -4 "sorted-set" [READONLY] [one(1, "RO access")]
         read(sorted_set::zrange, Some((Rank, true)))
         => "key start stop [WITHSCORES]" "Reads a range of ranks, highest first.";
-    367 "zrevrangebylex" -4 "sorted-set" [READONLY] [one(1, "RO access")]
+    369 "zrevrangebylex" -4 "sorted-set" [READONLY] [one(1, "RO access")]
         read(sorted_set::zrange, Some((Lex, true)))
         => "key max min [LIMIT offset count]" "Reads a range of members, highest first.";
-    368 "zrevrangebyscore" -4 "sorted-set" [READONLY] [one(1, "RO access")]
+    370 "zrevrangebyscore" -4 "sorted-set" [READONLY] [one(1, "RO access")]
         read(sorted_set::zrange, Some((Score, true)))
         => "key max min [WITHSCORES] [LIMIT offset count]"
         "Reads a range of scores, highest first.";
-    369 "zrevrank" 3 "sorted-set" [READONLY FAST] [one(1, "RO access")]
+    371 "zrevrank" 3 "sorted-set" [READONLY FAST] [one(1, "RO access")]
         read(sorted_set::zrank, true)
         => "key member" "Counts the members above one.";
-    370 "zscan" -3 "sorted-set" [READONLY] [one(1, "RO access")] read(sorted_set::zscan)
+    372 "zscan" -3 "sorted-set" [READONLY] [one(1, "RO access")] read(sorted_set::zscan)
         => "key cursor [MATCH pattern] [COUNT count]" "Lists members page by page.";
-    371 "zscore" 3 "sorted-set" [READONLY FAST] [one(1, "RO access")] read(sorted_set::zscore)
+    373 "zscore" 3 "sorted-set" [READONLY FAST] [one(1, "RO access")] read(sorted_set::zscore)
         => "key member" "Reads a score.";
-    372 "zunion" -3 "sorted-set" [READONLY LINEAR] [counted(1, "RO access")]
+    374 "zunion" -3 "sorted-set" [READONLY LINEAR] [counted(1, "RO access")]
         read(sorted_set::combine, Union)
         => "numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX>] [WITHSCORES]"
         "Computes a union.";
-    373 "zunionstore" -4 "sorted-set" [WRITE DENYOOM LINEAR]
+    375 "zunionstore" -4 "sorted-set" [WRITE DENYOOM LINEAR]
         [one(1, "OW update"), counted(2, "RO access")] write(sorted_set::store, Union)
         => "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX>]"
         "Stores a union.";

@@ -15,7 +15,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use self::kept::Kept;
-use crate::store::Change;
+use crate::store::{Change, Noted};
 
 /// A page ends when its changes have more bytes than this.
 const PAGE_BYTES: usize = 1024 * 1024;
@@ -93,13 +93,13 @@ impl State {
         }
         let mut page = Page { seen, changes: Vec::new() };
         let mut bytes = 0;
-        for entry in self.changes.after(seen) {
+        for (revision, entry) in self.changes.after(seen) {
             if page.changes.len() >= count_max || bytes > PAGE_BYTES {
                 return Ok(page);
             }
-            page.seen = entry.revision;
-            if entry.database == database && filter.matches(entry.key) {
-                let change = entry.change();
+            page.seen = revision;
+            if entry.database == database && filter.matches(entry.key()) {
+                let change = Change { revision, kind: entry.to_kind() };
                 bytes += change.bytes();
                 page.changes.push(change);
             }
@@ -117,6 +117,10 @@ impl History {
 
     /// Adds changes that follow those recorded before, and wakes those who wait for one of them.
     pub fn record(&self, changes: impl Iterator<Item = Change>) {
+        self.record_noted(Vec::from_iter(changes).iter().map(|change| (&change.kind).into()));
+    }
+
+    pub(crate) fn record_noted<'a>(&self, changes: impl Iterator<Item = Noted<'a>>) {
         let mut state = self.lock();
         let state = &mut *state;
         for change in changes {
@@ -127,7 +131,7 @@ impl History {
                 }
                 !is_wanted
             });
-            state.changes.push(&change);
+            state.changes.push(change);
         }
     }
 
@@ -249,8 +253,8 @@ mod tests {
 
     #[test]
     fn what_is_no_longer_kept_is_not_skipped() {
-        // Three times a length, a kind, the length of the key, and the key.
-        let history = History::new(3 * 4);
+        // Three times a kind, the key with its length, no expiry and no value.
+        let history = History::new(3 * 5);
         history.record((1..=10).map(|revision| removed(revision, "k")));
         let read = |seen| history.read(seen, &Filter::Everything, 100, Duration::ZERO);
         assert_eq!(read(6), Err(Compacted { seen: 6, first_after: 7 }));

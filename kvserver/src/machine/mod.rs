@@ -24,7 +24,7 @@ use crate::command::{Batch, Blocking, Call, Context, PENDING, Random, ScriptObse
 use crate::features::{self, LEVEL_FIRST};
 use crate::resp::Reply;
 use crate::session::{NOT_KEPT, SessionError, SessionLimits, Sessions};
-use crate::store::{Change, Message, SnapshotError, Store};
+use crate::store::{Change, Mark, Message, SnapshotError, Store};
 use squall_raft::planted::{Mistake, planted};
 
 pub(crate) use proposal::Entry;
@@ -166,6 +166,14 @@ impl KvMachine {
         &self.store
     }
 
+    /// Moves the changes to the change feed, and returns how many keys have expired.
+    pub(crate) fn feed(&mut self, history: &crate::history::History) -> u64 {
+        let changes = &mut self.store.changes;
+        offload_if(changes.len() >= LONG_COST, || history.record_noted(changes.iter()));
+        changes.truncate(Mark::default());
+        std::mem::take(&mut self.store.expired_keys)
+    }
+
     pub(crate) fn waiters(&self) -> &Waiters {
         &self.waiters
     }
@@ -235,7 +243,7 @@ impl KvMachine {
         // Counted in arguments as a client sends them, as members of earlier releases do.
         let arguments: usize =
             batch.calls.iter().flat_map(Call::all).map(|call| call.args.len() + call.inner.len()).sum();
-        let seen = self.store.changes().len();
+        let seen = self.store.changes.end();
         self.store.purge_expired(context.now_ms, PURGED_PER_ENTRY + PURGED_PER_ARGUMENT * arguments);
         self.store.free_cleared();
 
@@ -328,8 +336,8 @@ struct Execution<'a> {
 }
 
 impl Execution<'_> {
-    /// `seen` is the number of the store's changes before the entry.
-    fn run(&mut self, proposal: &Proposal<Batch>, seen: usize) -> Result<Vec<Frame>, ApplyError> {
+    /// `seen` is the end of the store's changes before the entry.
+    fn run(&mut self, proposal: &Proposal<Batch>, seen: Mark) -> Result<Vec<Frame>, ApplyError> {
         let (batch, now_ms) = (&proposal.commands, self.db.now_ms);
         let ticket = |waiters: &Waiters| waiters.ticket(proposal.session?);
         self.waiters.expire(self.sessions, now_ms);
@@ -372,7 +380,7 @@ impl Execution<'_> {
             _ if db.is_postponed => return PENDING,
             _ => {}
         }
-        let seen = db.store.changes().len();
+        let seen = db.store.changes.end();
         let reply = call.run(db);
         if let (Blocking::Waits(wait), Some(session)) =
             (std::mem::replace(&mut db.blocking, Blocking::Never), proposal.session)

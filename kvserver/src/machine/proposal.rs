@@ -325,12 +325,12 @@ mod tests {
 
     #[test]
     fn a_hostile_count_is_refused_without_an_allocation() {
-        let mut entry = BytesMut::from(&[VERSION, 0, 0, 0][..]);
+        let mut entry = BytesMut::from(&[VERSION_WITH_NAMES, 0, 0, 0][..]);
         codec::put_varint(&mut entry, u64::MAX);
         assert_eq!(Proposal::decode(&entry.freeze()), Err(ProposalError::Malformed("a malformed number")));
         assert_eq!(
-            Proposal::decode(&Bytes::from_static(&[2, 0])),
-            Err(ProposalError::UnknownVersion { found: 2 })
+            Proposal::decode(&Bytes::from_static(&[3, 0])),
+            Err(ProposalError::UnknownVersion { found: 3 })
         );
     }
 }

@@ -16,7 +16,7 @@ use crate::codec::{put_bytes, put_varint, take_slice, take_varint};
 use crate::command::prelude::*;
 use crate::command::{Batch, Blocking, Call, Owner, Wait, Waiting};
 use crate::session::Sessions;
-use crate::store::Change;
+use crate::store::{Mark, Noted};
 
 /// A suspended waiter times out after this long, in log time.
 const SUSPENDED_MS_MAX: u64 = 10 * 60 * 1000;
@@ -184,9 +184,9 @@ impl Waiters {
         }
     }
 
-    fn note(&mut self, changes: &[Change]) {
+    fn note<'a>(&mut self, changes: impl Iterator<Item = Noted<'a>>) {
         let mut noted = BTreeSet::new();
-        for (database, key) in paced(changes).map(|change| (change.kind.locate().0, change.key())) {
+        for (database, key) in paced(changes).map(|change| (change.database, change.key())) {
             let first = ((database, Bytes::copy_from_slice(key.unwrap_or_default()), 0), 0);
             let next = self.by_place.range(&first..).next().map(|(place, _)| place);
             let is_awaited =
@@ -199,21 +199,21 @@ impl Waiters {
         }
     }
 
-    /// Serves the waiters of the keys that have changed since the store had `seen` changes.
+    /// Serves the waiters of the keys that have changed after `seen`.
     #[inline]
-    pub fn serve(&mut self, db: &mut Writer, seen: usize, sessions: &mut Sessions, term: u64) {
+    pub fn serve(&mut self, db: &mut Writer, seen: Mark, sessions: &mut Sessions, term: u64) {
         if !self.by_place.is_empty() && term == self.term {
             self.serve_ready(db, seen, sessions);
         }
         self.ready.clear();
     }
 
-    fn serve_ready(&mut self, db: &mut Writer, mut seen: usize, sessions: &mut Sessions) {
+    fn serve_ready(&mut self, db: &mut Writer, mut seen: Mark, sessions: &mut Sessions) {
         let (selected, protocol) = (db.store.selected_index(), db.protocol);
         loop {
             // A waiter that moves an element may wake others.
-            self.note(&db.store.changes()[seen..]);
-            seen = db.store.changes().len();
+            self.note(db.store.changes.after(seen));
+            seen = db.store.changes.end();
             let Some((database, key)) = self.ready.pop_front() else { break };
             db.store.select(database.into());
             for value_type in [Type::List, Type::SortedSet, Type::Stream] {

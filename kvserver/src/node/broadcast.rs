@@ -36,7 +36,7 @@ impl Broadcast {
     /// Sends `request`, and returns the responses if `waits`.
     pub fn send(&self, executor: &Executor, request: &Frame, waits: bool) -> Vec<Frame> {
         let (body, members, mut responses) = (encode(request), executor.room.members(), Vec::new());
-        for (id, client) in members.ids().into_iter().filter_map(|id| Some((id, executor.peers.get(id)?))) {
+        for (id, client) in members.ids().filter_map(|id| Some((id, executor.peers.get(id)?))) {
             if !waits || lock(&self.silent).contains(&id) {
                 let _ = client.notify(Method::KV_BROADCAST, body.clone());
                 continue;

@@ -19,7 +19,7 @@ use crate::history::History;
 use crate::lock;
 use crate::machine::{ApplyError, Entry, KvMachine, MachineOptions, MachineStats, MachineView};
 use crate::resp::{Hub, StoreFigures};
-use crate::store::{ChangeKind, Setting};
+use crate::store::Setting;
 
 /// How often somebody who waits for a node to start hears from it.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -232,12 +232,7 @@ impl StateMachine for ReplicatedMachine {
         }
         let result =
             self.run(cost, move |this| this.machine.apply_entry(&entry, (index, term), Some(&*this.hub)));
-        let changes = self.machine.store().changes();
-        let expired_keys = changes
-            .iter()
-            .filter(|change| matches!(change.kind.locate().1, ChangeKind::Expired { .. }))
-            .count();
-        offload_if(changes.len() >= LONG_COST, || self.history.record(self.machine.take_changes()));
+        let expired_keys = self.machine.feed(&self.history);
         let (messages, wakeups) = self.machine.take_news();
         self.hub.applied(index, messages, wakeups);
         self.check_level()?;
@@ -250,7 +245,7 @@ impl StateMachine for ReplicatedMachine {
         if let Some(number) = self.machine.take_check() {
             self.sum_up(number, index);
         }
-        self.gauges.publish(&self.machine, expired_keys as u64);
+        self.gauges.publish(&self.machine, expired_keys);
         if let Some(trace) = self.machine.trace() {
             self.traces.applied(trace, index);
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::clients::Client;
-use super::local::{client, multi, pubsub, scripts, stats};
+use super::local::{client, multi, node, pubsub, scripts, stats};
 use super::output::Output;
 use super::{BackendError, ClientSession, FrontEnd, Request, RequestParser};
 use crate::command::prelude::*;
@@ -189,6 +189,7 @@ impl<'a> Connection<'a> {
              allowed in this context"
         );
         scripts::check_busy(self.front, spec)?;
+        node::check_replicas(self.front, std::slice::from_ref(&call))?;
         call.check_limits(&self.front.options().limits)?;
         Ok(call)
     }
@@ -278,7 +279,8 @@ impl<'a> Connection<'a> {
 
     pub(super) fn run_local(&mut self, local: Local, call: &Call) -> Frame {
         self.publish_state();
-        if self.subscriptions.is_listening() && !self.transaction.is_running {
+        // Messages precede the confirmation that ends their subscription.
+        if self.subscriptions.counts() != [0; 3] && !self.transaction.is_running {
             self.deliver_messages();
         }
         let reply = local(self, &call.args).unwrap_or_else(|error| error);

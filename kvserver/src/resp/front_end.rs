@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use squall_resp::Frame;
 use squall_rpc::tls::{Stream, Tls};
@@ -65,6 +65,8 @@ pub struct FrontEnd {
     pub(super) config: Config,
     pub(super) slow_log: Mutex<SlowLog>,
     pub(super) long_scripts: LongScripts,
+    /// When the other nodes were last counted, and how many responded.
+    pub(super) replicas: Mutex<Option<(Instant, usize)>>,
 }
 
 impl FrontEnd {
@@ -79,8 +81,8 @@ impl FrontEnd {
         options: FrontEndOptions,
         node: NodeLimits,
     ) -> Self {
-        let (slow_log, long_scripts) = Default::default();
-        Self { config: Config::new(&options, node), options, cluster, hub, slow_log, long_scripts }
+        let (slow_log, long_scripts, replicas) = Default::default();
+        Self { config: Config::new(&options, node), options, cluster, hub, slow_log, long_scripts, replicas }
     }
 
     /// Has the hubs of all nodes execute requests. Returns the results of each request: that of

@@ -13,7 +13,7 @@ use super::local::memory::Accesses;
 use super::local::stats::Stats;
 use super::subscribers::{Subscribers, Topic};
 use crate::command::prelude::*;
-use crate::command::{Call, Owner, ScriptObserver};
+use crate::command::{Call, Owner, ScriptObserver, Spec};
 use crate::lock;
 use crate::machine::Wakeup;
 use crate::store::Message;
@@ -173,6 +173,10 @@ impl Hub {
 }
 
 impl ScriptObserver for Hub {
+    fn refused(&self, spec: Option<&Spec>, error: &Frame) {
+        self.stats.count_refusal(spec, error);
+    }
+
     fn ran(&self, database: usize, call: &Call, reply: &Frame) {
         self.stats.count_scripted(call.spec, reply);
         self.accesses.note(call, Instant::now());

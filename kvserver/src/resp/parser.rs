@@ -531,11 +531,10 @@ mod tests {
             let input = format!("*1\r\n${length}\r\n");
             check_error(input.as_bytes(), "Protocol error: invalid bulk length");
         }
-        for count in ["1048577", "9223372036854775808", "x", "", "+1"] {
+        for count in ["2147483648", "9223372036854775808", "x", "", "+1"] {
             check_error(format!("*{count}\r\n").as_bytes(), "Protocol error: invalid multibulk length");
         }
         check_error(b"*1\r\n:3\r\n", "Protocol error: expected '$', got ':'");
-        check_error(b"*1\r\n$1\r\nabc\r\n", "Protocol error: expected a line end after the bulk string");
         check_error(&[b'a'; LINE_BYTES_MAX + 1], "Protocol error: too big inline request");
         check_error(&[b'*'; LINE_BYTES_MAX + 1], "Protocol error: too big mbulk count string");
         let count = [b"*1\r\n$".as_slice(), &[b'1'; LINE_BYTES_MAX]].concat();

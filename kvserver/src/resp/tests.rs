@@ -313,7 +313,7 @@ fn client_and_its_subcommands() {
         "-ERR wrong number of arguments for 'client|setname' command\r\n"
     );
     let list = fixture.talk("CLIENT SETNAME me\nCLIENT LIST\n");
-    assert!(list.contains("addr=127.0.0.1:1000 laddr=127.0.0.1:1000 name=me"), "{list}");
+    assert!(list.contains("addr=127.0.0.1:1000 laddr=127.0.0.1:1000 fd=-1 name=me"), "{list}");
     assert_eq!(fixture.front.clients().connected(), 0);
     assert_eq!(fixture.front.clients().total(), 8);
 }
@@ -323,17 +323,19 @@ fn the_commands_about_the_server() {
     let fixture = Fixture::new(None);
     assert_eq!(fixture.talk("ECHO hi\nPING hi\n"), "$2\r\nhi\r\n".repeat(2));
     assert_eq!(fixture.talk("PING a b\n"), "-ERR wrong number of arguments for 'ping' command\r\n");
-    assert_eq!(fixture.talk("SELECT 0\nSELECT 1\n"), "+OK\r\n-ERR DB index is out of range\r\n");
+    assert_eq!(fixture.talk("SELECT 15\nSELECT 16\n"), "+OK\r\n-ERR DB index is out of range\r\n");
     assert_eq!(fixture.talk("SELECT x\n"), "-ERR value is not an integer or out of range\r\n");
     assert_eq!(fixture.talk("CONFIG GET save\n"), "*2\r\n$4\r\nsave\r\n$0\r\n\r\n");
-    assert_eq!(fixture.talk("CONFIG GET append*\n"), "*2\r\n$10\r\nappendonly\r\n$3\r\nyes\r\n");
+    assert_eq!(fixture.talk("CONFIG GET appendo*\n"), "*2\r\n$10\r\nappendonly\r\n$3\r\nyes\r\n");
     assert_eq!(fixture.talk("CONFIG GET nothing\n"), "*0\r\n");
     assert_eq!(fixture.talk("CONFIG GET\n"), "-ERR wrong number of arguments for 'config|get' command\r\n");
-    assert_eq!(fixture.talk("COMMAND DOCS\n"), "*0\r\n");
+    assert!(fixture.talk("COMMAND DOCS\n").contains("$5\r\ntoken\r\n$7\r\nKEEPTTL\r\n"));
     assert_eq!(fixture.talk("COMMAND COUNT\n"), format!(":{}\r\n", command::table().len()));
-    assert_eq!(
-        fixture.talk("COMMAND INFO get nosuch\n"),
-        "*2\r\n*6\r\n$3\r\nget\r\n:2\r\n*1\r\n+readonly\r\n:1\r\n:1\r\n:1\r\n$-1\r\n"
+    assert!(
+        fixture
+            .talk("COMMAND INFO nosuch get\n")
+            .replace("\r\n", " ")
+            .starts_with("*2 $-1 *10 $3 get :2 *2 +readonly +fast :1 :1 :1 *3 +@read +@string +@fast")
     );
     assert!(fixture.talk("COMMAND\n").starts_with(&format!("*{}\r\n", command::table().len())));
 }
@@ -342,7 +344,7 @@ fn the_commands_about_the_server() {
 fn info_and_its_sections() {
     let fixture = Fixture::new(None);
     let all = fixture.talk("SET a 1\nINFO\n");
-    for part in ["# Server\r\n", "redis_version:7.0.0\r\n", "\r\n\r\n# Raft\r\n", "raft_role:leader\r\n"] {
+    for part in ["# Server\r\n", "redis_version:7.0.15\r\n", "\r\n\r\n# Raft\r\n", "raft_role:leader\r\n"] {
         assert!(all.contains(part), "{part:?} in {all}");
     }
     assert!(all.contains("# Keyspace\r\ndb0:keys=1,expires=0,avg_ttl=0\r\n"));

@@ -3,7 +3,6 @@
 //! Every change of a store has a revision, one more than that of the change before it. A record's version is the revision of the last change
 //! to it, so no two states of a key, nor of two keys that follow each other under one name, have the same version.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -60,7 +59,7 @@ pub enum ChangeKind {
         /// The key of the value.
         key: Arc<[u8]>,
         /// The name of Redis's keyspace event, such as `lpush`.
-        event: Cow<'static, str>,
+        event: String,
     },
     /// All keys were exchanged for those of another database.
     Swapped,
@@ -68,33 +67,10 @@ pub enum ChangeKind {
     InDatabase(u8, Box<ChangeKind>),
 }
 
-impl ChangeKind {
-    pub(super) fn in_database(self, index: usize) -> Self {
-        if index == 0 { self } else { ChangeKind::InDatabase(index as u8, Box::new(self)) }
-    }
-
-    /// Returns the database, and the change within it.
-    pub(crate) fn locate(&self) -> (u8, &ChangeKind) {
-        if let ChangeKind::InDatabase(index, kind) = self { (*index, kind) } else { (0, self) }
-    }
-
-    pub(crate) fn key(&self) -> Option<&[u8]> {
-        match self.locate().1 {
-            ChangeKind::Set { key, .. }
-            | ChangeKind::Appended { key, .. }
-            | ChangeKind::Expiry { key, .. }
-            | ChangeKind::Modified { key, .. }
-            | ChangeKind::Removed { key }
-            | ChangeKind::Expired { key } => Some(key),
-            ChangeKind::Cleared | ChangeKind::Swapped | ChangeKind::InDatabase(..) => None,
-        }
-    }
-}
-
 impl Change {
     /// The key that it concerns; `None` if all.
     pub fn key(&self) -> Option<&[u8]> {
-        self.kind.key()
+        super::Noted::from(&self.kind).key()
     }
 
     /// What it takes in memory, in bytes, about.

@@ -102,7 +102,7 @@ impl Database {
     pub fn may_have_existed_after(&self, key: &[u8], revision: u64) -> bool {
         let Some(removed) = &self.removed else { return false };
         let expired = self.stored(key).map_or(0, Record::version);
-        removed.highest(slot_of(self.order.position(key))).max(expired) > revision
+        removed.highest(self.order.removal_group(self.order.position(key))).max(expired) > revision
     }
 
     /// Returns the record of `key`, also if it has expired.

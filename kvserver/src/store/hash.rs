@@ -38,6 +38,11 @@ impl Order {
         position(self.hash_key, bytes)
     }
 
+    /// Returns the group in which removals are tracked. By slot, all keys of a tag would share one.
+    pub fn removal_group(&self, position: u64) -> usize {
+        if self.is_by_slot { position as usize % SLOTS } else { slot_of(position) }
+    }
+
     pub fn position(&self, key: &[u8]) -> u64 {
         let hash = self.hash(key);
         if self.is_by_slot { (key_slot(key) as u64) << HASH_BITS | (hash % (1 << HASH_BITS)) } else { hash }

@@ -21,6 +21,7 @@
 
 mod bucket;
 mod change;
+mod change_log;
 mod database;
 mod events;
 pub(crate) mod hash;
@@ -42,6 +43,7 @@ use squall_script::Catalog;
 
 use bucket::Bucket;
 pub use change::{Change, ChangeKind};
+pub(crate) use change_log::{ChangeLog, Mark, Noted};
 pub(crate) use database::Database;
 pub(crate) use events::{Event, Message};
 use hash::Order;
@@ -82,7 +84,8 @@ pub struct Store {
     skew_ms: i64,
 
     /// What entries have produced and the node has not taken yet.
-    changes: Vec<Change>,
+    pub(crate) changes: ChangeLog,
+    pub(crate) expired_keys: u64,
     pub(crate) messages: Vec<Message>,
     check: Option<u64>,
 
@@ -93,6 +96,7 @@ pub struct Store {
     /// Short values share their record's allocation, where [`Record::value`] cannot reach them.
     packs: bool,
     scratch: Vec<u8>,
+    taken: Vec<Change>,
 }
 
 impl Store {
@@ -114,7 +118,9 @@ impl Store {
             scripts: Catalog::default(),
             revision: 0,
             skew_ms: 0,
-            changes: Vec::new(),
+            changes: ChangeLog::default(),
+            expired_keys: 0,
+            taken: Vec::new(),
             messages: Vec::new(),
             check: None,
             undo: None,
@@ -244,14 +250,19 @@ impl Store {
         self.revision = self.revision.saturating_add(count);
     }
 
-    /// Returns what [`Store::take_changes`] will take.
-    pub(crate) fn changes(&self) -> &[Change] {
-        &self.changes
-    }
-
     /// What has changed since this was called last, in order.
     pub fn take_changes(&mut self) -> std::vec::Drain<'_, Change> {
-        self.changes.drain(..)
+        let revisions = self.revision + 1 - self.changes.len() as u64..;
+        self.taken.extend(revisions.zip(self.changes.iter()).map(
+            |(revision, change)| match change.database {
+                0 => Change { revision, kind: change.to_kind() },
+                database => {
+                    Change { revision, kind: ChangeKind::InDatabase(database, change.to_kind().into()) }
+                }
+            },
+        ));
+        self.changes.truncate(Mark::default());
+        self.taken.drain(..)
     }
 
     /// Asks the applier to sum up the state as it is then, under this number.

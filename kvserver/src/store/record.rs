@@ -45,6 +45,10 @@ pub(super) enum Value<'a> {
 }
 
 impl<'a> Value<'a> {
+    pub fn shared(&self) -> Option<&Bytes> {
+        if let Value::Shared(value) = self { Some(value) } else { None }
+    }
+
     pub fn string(&self) -> Option<&[u8]> {
         match self {
             Value::Packed(Type::String, value) => Some(value),

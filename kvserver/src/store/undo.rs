@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Database, Record, RemovedVersions, Store};
+use super::{Database, Mark, Record, RemovedVersions, Store};
 
 /// What one change has destroyed.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub(super) enum Undo {
         version: u64,
     },
     Removal {
-        slot: usize,
+        group: usize,
         highest: Option<u64>,
     },
     Removals(Option<RemovedVersions>),
@@ -33,7 +33,7 @@ pub(super) struct UndoLog {
     steps: Vec<(usize, Undo)>,
     revision: u64,
     selected: usize,
-    changes_len: usize,
+    changes: Mark,
     messages_len: usize,
 }
 
@@ -57,7 +57,7 @@ impl Store {
             steps: Vec::new(),
             revision: self.revision,
             selected: self.selected,
-            changes_len: self.changes.len(),
+            changes: self.changes.end(),
             messages_len: self.messages.len(),
         });
     }
@@ -85,8 +85,8 @@ impl Store {
                 Undo::Patch { key, offset, bytes, length, version } => {
                     self.write_at(&key, offset, &bytes, length, version)
                 }
-                Undo::Removal { slot, highest } => {
-                    database.removed.iter_mut().for_each(|removed| removed.reset(slot, highest))
+                Undo::Removal { group, highest } => {
+                    database.removed.iter_mut().for_each(|removed| removed.reset(group, highest))
                 }
                 Undo::Removals(removed) => database.removed = removed,
                 Undo::Clear(old) => *database = *old,
@@ -94,7 +94,7 @@ impl Store {
             }
         }
         (self.revision, self.selected) = (log.revision, log.selected);
-        self.changes.truncate(log.changes_len);
+        self.changes.truncate(log.changes);
         self.messages.truncate(log.messages_len);
         self.begin();
     }

@@ -6,16 +6,13 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use squall_raft::offload_if;
 
+use super::change_log::{Kind, Noted};
 use super::database::{Database, due};
-use super::hash::slot_of;
 use super::record::{PACKED_BYTES_MAX, Value};
 use super::types::{Collection, Hash, Typed};
 use super::undo::Undo;
-use super::{Change, ChangeKind, Event, Record, RemovedVersions, Store, WrongType};
+use super::{Event, Record, RemovedVersions, Store, WrongType};
 
-/// Values from this size on are shared with their changes. Smaller ones are copied: a shared value
-/// has a reference count in memory of its own, which the next write must fetch.
-const SHARED_BYTES_MIN: usize = 4 * 1024;
 /// Copying or freeing this much takes too long for a fiber.
 const LONG_BYTES: usize = 8 << 20;
 
@@ -54,16 +51,16 @@ impl Store {
     }
 
     fn set_value(&mut self, key: &[u8], value: Value<'_>, expires_at_ms: Option<u64>, event: Event) {
-        let noted = match &value {
-            Value::Shared(value) if value.len() >= SHARED_BYTES_MIN => Some(value.clone()),
-            value => value.string().map(Bytes::copy_from_slice),
+        let change = match value.string() {
+            Some(string) => {
+                Noted { shared: value.shared(), expires_at_ms, ..Noted::new(Kind::Set, key, string) }
+            }
+            None => Noted::new(Kind::Modified, key, event.name.as_bytes()),
         };
+        self.log(change);
         self.insert(key, value, expires_at_ms);
-        let expires_at_ms = expires_at_ms.map(|at_ms| self.to_unix_ms(at_ms));
-        match noted {
-            Some(value) => self.note(ChangeKind::Set { key: key.into(), value, expires_at_ms }, event),
-            None => self.note_modified(key, event),
-        }
+        self.revision += 1;
+        self.notify(key, event);
     }
 
     /// Appends `suffix` to the value of the record of `key`, keeping its expiry, and returns the
@@ -71,8 +68,7 @@ impl Store {
     pub fn append(&mut self, key: &[u8], suffix: &[u8]) -> Option<usize> {
         let offset = self.selected().stored(key)?.value_slice().len();
         self.write_at(key, offset, suffix, offset + suffix.len(), self.revision + 1);
-        let suffix_bytes = Bytes::copy_from_slice(suffix);
-        self.note(ChangeKind::Appended { key: key.into(), suffix: suffix_bytes }, Event::string("append"));
+        self.note(Noted::new(Kind::Appended, key, suffix), Event::string("append"));
         Some(offset + suffix.len())
     }
 
@@ -188,8 +184,7 @@ impl Store {
         let Some(record) = self.selected().stored(key).cloned() else { return };
         self.insert_at(record.position(), key, record.stored_value(), expires_at_ms);
         let event = Event::generic(if expires_at_ms.is_some() { "expire" } else { "persist" });
-        let expires_at_ms = expires_at_ms.map(|at_ms| self.to_unix_ms(at_ms));
-        self.note(ChangeKind::Expiry { key: key.into(), expires_at_ms }, event);
+        self.note(Noted { expires_at_ms, ..Noted::new(Kind::Expiry, key, &[]) }, event);
     }
 
     /// Removes the record of `key`, whether visible at `now_ms` or not, and returns it.
@@ -203,14 +198,15 @@ impl Store {
     pub(crate) fn delete(&mut self, key: &[u8], now_ms: u64, event: Event) -> bool {
         let database = &mut self.databases[self.selected];
         let Some(record) = database.take(key) else { return false };
-        let (slot, was_live) = (slot_of(record.position()), record.is_live(now_ms));
-        let highest = database.removed.as_mut().and_then(|removed| removed.note(slot, record.version()));
-        self.save(|| Undo::Removal { slot, highest });
+        let (group, was_live) = (database.order.removal_group(record.position()), record.is_live(now_ms));
+        let highest = database.removed.as_mut().and_then(|removed| removed.note(group, record.version()));
+        self.save(|| Undo::Removal { group, highest });
         self.retire(record);
         match was_live {
-            true => self.note(ChangeKind::Removed { key: key.into() }, event),
-            false => self.note(ChangeKind::Expired { key: key.into() }, Event::EXPIRED),
+            true => self.note(Noted::new(Kind::Removed, key, &[]), event),
+            false => self.note(Noted::new(Kind::Expired, key, &[]), Event::EXPIRED),
         }
+        self.expired_keys += u64::from(!was_live);
         was_live
     }
 
@@ -239,7 +235,7 @@ impl Store {
             Some(undo) => undo.push(self.selected, Undo::Clear(Box::new(old))),
             None => self.free_later(old),
         }
-        self.note(ChangeKind::Cleared, Event::NONE);
+        self.note(Noted::new(Kind::Cleared, &[], &[]), Event::NONE);
     }
 
     pub(super) fn free_later(&mut self, database: Database) {
@@ -261,13 +257,24 @@ impl Store {
     /// Exchanges the contents of two databases.
     pub(crate) fn swap(&mut self, first: usize, second: usize) {
         let (selected, revision) = (self.selected, self.revision);
+        // The keys that leave count as removed.
+        let removed = [first, second].map(|index| {
+            let database = &self.databases[index];
+            let mut removed = database
+                .removed
+                .clone()
+                .filter(|_| database.len == 0)
+                .unwrap_or(RemovedVersions::new(revision));
+            removed.arrival = revision + 1;
+            (index, removed)
+        });
         self.databases.swap(first, second);
         self.save(|| Undo::Swap(first, second));
-        for index in [first, second] {
+        for (index, removed) in removed {
             self.select(index);
-            let old = self.databases[index].removed.replace(RemovedVersions::after_swap(revision));
+            let old = self.databases[index].removed.replace(removed);
             self.save(|| Undo::Removals(old));
-            self.note(ChangeKind::Swapped, Event::NONE);
+            self.note(Noted::new(Kind::Swapped, &[], &[]), Event::NONE);
         }
         self.select(selected);
     }
@@ -326,12 +333,17 @@ impl Store {
     }
 
     fn note_modified(&mut self, key: &[u8], event: Event) {
-        self.note(ChangeKind::Modified { key: key.into(), event: event.name.into() }, event);
+        self.note(Noted::new(Kind::Modified, key, event.name.as_bytes()), event);
     }
 
-    fn note(&mut self, kind: ChangeKind, event: Event) {
-        self.notify(kind.key().unwrap_or_default(), event);
+    fn note(&mut self, change: Noted, event: Event) {
+        self.log(change);
         self.revision += 1;
-        self.changes.push(Change { revision: self.revision, kind: kind.in_database(self.selected) });
+        self.notify(change.key, event);
+    }
+
+    fn log(&mut self, change: Noted) {
+        let expires_at_ms = change.expires_at_ms.map(|at_ms| self.to_unix_ms(at_ms));
+        self.changes.push(Noted { database: self.selected as u8, expires_at_ms, ..change });
     }
 }

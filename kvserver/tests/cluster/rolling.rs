@@ -76,7 +76,7 @@ fn a_rolling_upgrade_fails_no_request_and_new_features_wait_for_the_last_node() 
             restart(cluster, id);
         }
         for id in cluster.ids() {
-            eventually("the new features are used", || level(cluster, id).filter(|level| *level == 3));
+            eventually("the new features are used", || level(cluster, id).filter(|level| *level == 4));
         }
     });
 
@@ -86,10 +86,23 @@ fn a_rolling_upgrade_fails_no_request_and_new_features_wait_for_the_last_node() 
     let (code, message) = cluster.run_node_to_its_end(2);
     assert_eq!(code, Some(2), "{message}");
     assert!(
-        message.contains("the cluster uses features of level 3, and this node has those up to 1"),
+        message.contains("the cluster uses features of level 4, and this node has those up to 1"),
         "{message}"
     );
     cluster.write_config("127.0.0.1", &[]);
     cluster.start_node(2);
     cluster.wait_until_replicas_agree();
+}
+
+#[test]
+fn new_commands_and_databases_are_refused_below_their_feature_level() {
+    let cluster = Cluster::start(&["feature_level_max=3", "no_leader_wait_ms=30000"]);
+    let mut redis = cluster.redis(cluster.wait_for_leader() % 3 + 1);
+    for lines in ["LPUSH list a", "SELECT 1; SET key a"] {
+        assert!(redis.run(lines).contains("ERR this request needs feature level 4"), "{lines}");
+    }
+    assert_eq!(
+        redis.run("SELECT 0; DBSIZE; MULTI; SELECT 0; INCR n; EXEC"),
+        "OK, 0, OK, QUEUED, QUEUED, [OK 1]"
+    );
 }

@@ -194,6 +194,13 @@ impl Cluster {
         eventually("the feature level is raised", || self.ids().into_iter().all(has_all).then_some(()));
     }
 
+    /// Starts a cluster whose clients wait out an election on a busy machine.
+    pub fn start_with_all_features() -> Cluster {
+        let cluster = Cluster::start(&["no_leader_wait_ms=30000"]);
+        cluster.wait_for_all_features();
+        cluster
+    }
+
     pub fn make_leader(&self, id: u64) {
         eventually("leadership is transferred", || {
             self.kvctl(&["transfer", &id.to_string()]);

@@ -98,6 +98,25 @@ impl Redis {
         String::from_utf8_lossy(&rest).into_owned()
     }
 
+    /// Sends inline commands, separated by semicolons, and shows their replies.
+    pub fn run(&mut self, lines: &str) -> String {
+        self.send((lines.replace(';', "\r\n") + "\r\n").as_bytes()).unwrap();
+        Vec::from_iter(lines.split(';').map(|_| self.next())).join(", ")
+    }
+
+    /// Shows the next reply or message.
+    pub fn next(&mut self) -> String {
+        fn show(reply: &Reply) -> String {
+            match reply {
+                Reply::Integer(number) => number.to_string(),
+                Reply::Nil => "nil".into(),
+                Reply::Array(items) => format!("[{}]", Vec::from_iter(items.iter().map(show)).join(" ")),
+                text => text.text(),
+            }
+        }
+        show(&self.receive().unwrap())
+    }
+
     pub fn receive(&mut self) -> io::Result<Reply> {
         let mut line = String::new();
         if self.stream.read_line(&mut line)? == 0 {

@@ -18,6 +18,7 @@ pub(crate) enum Tunable {
     ConnectionsMax,
     IdleTimeoutSeconds,
     KeepaliveSeconds,
+    ReplicasMin,
 }
 
 #[derive(Clone)]
@@ -33,7 +34,8 @@ enum Parameter {
     Inert(&'static str),
 }
 
-const TUNABLES: [(&str, Tunable, i64); 8] = [
+const TUNABLES: [(&str, Tunable, i64); 9] = [
+    ("min-replicas-to-write", Tunable::ReplicasMin, 0),
     ("slowlog-log-slower-than", Tunable::SlowLogThresholdUs, -1),
     ("slowlog-max-len", Tunable::SlowLogEntriesMax, 0),
     ("latency-monitor-threshold", Tunable::LatencyThresholdMs, 0),
@@ -66,7 +68,7 @@ const INERT: [(&str, &str); 18] = [
 ];
 
 pub(crate) struct Config {
-    tunables: [AtomicI64; 7],
+    tunables: [AtomicI64; 8],
     inert: Mutex<BTreeMap<String, String>>,
     /// The slow log shows values only after an operator has set its threshold as on Redis.
     pub shows_values: AtomicBool,
@@ -111,7 +113,6 @@ fn parameters(connection: &Connection) -> BTreeMap<&'static str, Parameter> {
         ("databases", "16"),
         ("maxmemory-clients", "0"),
         ("maxmemory-policy", "noeviction"),
-        ("min-replicas-to-write", "0"),
         ("replicaof", ""),
         ("slaveof", ""),
     ]

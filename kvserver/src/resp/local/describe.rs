@@ -121,7 +121,7 @@ fn describe_keys(&KeySpec { start, search, access }: &KeySpec) -> Frame {
 pub fn getkeys(_: &mut Connection, args: &[Bytes], with_flags: bool) -> Outcome {
     let args = &args[2..];
     let spec = Spec::of(args).map_err(|_| Frame::error("ERR Invalid command specified"))?;
-    ensure!(!spec.keys.is_empty(), "ERR The command has no key arguments");
+    ensure!(spec.keys.iter().any(|keys| keys.access != "not_key"), "ERR The command has no key arguments");
     ensure!(spec.check_arity(args.len()).is_ok(), "ERR Invalid number of arguments specified for command");
     let only_overwrites = spec.name == "set" && !args[3..].iter().any(|option| is(option, "GET"));
     let keys = spec.keys.iter().flat_map(|keys| {

@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicU32;
 
 use super::prelude::*;
 use super::pubsub::numbers;
+use crate::command::{KeySpec, Search};
 use crate::resp::StoreFigures;
 
 const PLACES: usize = 4096;
@@ -32,7 +33,11 @@ impl Accesses {
     pub fn note(&self, call: &Call, now: Instant) {
         if !call.spec.has(flag::NO_TOUCH) {
             let seconds = now.saturating_duration_since(self.started).as_secs() as u32;
-            call.keys().for_each(|key| self.place(key).store(seconds, Relaxed));
+            let touch = |key: &Bytes| self.place(key).store(seconds, Relaxed);
+            match call.spec.keys {
+                [KeySpec { start: 1, search: Search::Range { last: 1, .. }, .. }] => touch(&call.args[1]),
+                _ => call.keys().for_each(touch),
+            }
         }
     }
 
@@ -66,6 +71,7 @@ pub fn stats(connection: &mut Connection, _: &[Bytes]) -> Outcome {
         ("keys.bytes-per-key", (figures.bytes / keys.max(1)).into()),
         ("dataset.bytes", figures.bytes.into()),
         ("dataset.percentage", (100.0 * figures.bytes as f64 / used as f64).into()),
+        ("peak.percentage", (100.0 * used as f64 / figures.peak_bytes.max(used) as f64).into()),
         ("allocator.resident", resident.into()),
         ("fragmentation", (resident as f64 / used as f64).into()),
     ]))

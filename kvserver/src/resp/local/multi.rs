@@ -135,6 +135,7 @@ pub fn exec(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     paced(&queue.calls).chain([&Call::find(args.to_vec())?]).for_each(|call| connection.observe(call));
     ensure!(!queue.has_errors, "EXECABORT Transaction discarded because of previous errors.");
     check_memory(connection.front, &queue.calls).map_err(aborted)?;
+    super::node::check_replicas(connection.front, &queue.calls).map_err(aborted)?;
 
     let (mut steps, mut stored, mut database) = (Vec::new(), Vec::new(), connection.database);
     for call in paced(queue.calls) {

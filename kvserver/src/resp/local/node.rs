@@ -24,6 +24,27 @@ pub fn wait(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     }
 }
 
+/// Refuses writes while fewer other nodes respond than `min-replicas-to-write` demands.
+#[inline]
+pub fn check_replicas(front: &FrontEnd, calls: &[Call]) -> Parsed<()> {
+    let wanted = front.config.get(super::config::Tunable::ReplicasMin) as usize;
+    let writes = |call: &Call| {
+        call.spec.has(flag::WRITE) || (call.spec.has(flag::LUA) && call.spec.has(flag::MAY_REPLICATE))
+    };
+    ensure!(
+        wanted == 0 || !calls.iter().any(writes) || replicas(front) >= wanted,
+        "NOREPLICAS Not enough good replicas to write."
+    );
+    Ok(())
+}
+
+#[cold]
+fn replicas(front: &FrontEnd) -> usize {
+    let counted = &mut *lock(&front.replicas);
+    counted.take_if(|(at, _)| at.elapsed() >= Duration::from_secs(1));
+    counted.get_or_insert_with(|| (Instant::now(), front.cluster.broadcast(&Frame::EMPTY, true).len())).1
+}
+
 pub fn role(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     Ok(array!["master", connection.front.cluster.info().raft_applied_index, Frame::EMPTY])
 }
@@ -100,6 +121,10 @@ pub fn sleep(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         });
     connection.session.received = received;
     Ok(Frame::OK)
+}
+
+pub fn error(_: &mut Connection, args: &[Bytes]) -> Outcome {
+    Err(error!("{}", String::from_utf8_lossy(&args[2])))
 }
 
 pub fn log(_: &mut Connection, args: &[Bytes]) -> Outcome {

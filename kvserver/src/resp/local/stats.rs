@@ -28,6 +28,7 @@ pub(crate) struct Counters {
     /// By number.
     commands: Vec<Option<Box<CommandCounters>>>,
     pub errors: BTreeMap<String, u64>,
+    last_error: std::borrow::Cow<'static, str>,
     pub processed: u64,
     pub hits: u64,
     pub misses: u64,
@@ -72,6 +73,9 @@ impl Counters {
         command.failed += u64::from(reply.is_error());
         command.histogram[took_us.next_power_of_two().ilog2().min(31) as usize] += 1;
         self.processed += 1;
+        if reply.is_error() {
+            self.count_error(reply);
+        }
         if spec.has(flag::READONLY) && !spec.keys.is_empty() {
             *if matches!(reply, Frame::Nil) { &mut self.misses } else { &mut self.hits } += 1;
         }
@@ -80,6 +84,13 @@ impl Counters {
     #[cold]
     fn count_error(&mut self, error: &Frame) {
         let Frame::Error(text) = error else { return };
+        // A script that ends with the error of its last command has produced one error.
+        let is_passed_on =
+            text.strip_prefix(&*self.last_error).is_some_and(|rest| rest.starts_with(" script: "));
+        self.last_error = text.clone();
+        if is_passed_on {
+            return;
+        }
         let code = text.split_once(' ').map(|(code, _)| code).filter(|code| {
             let is_plain =
                 code.len() <= 32 && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
@@ -137,9 +148,6 @@ pub fn record(connection: &mut Connection, calls: &[Call], replies: &[Frame]) {
     state.commands_total += calls.len() as u64;
     for (call, reply) in calls.iter().zip(replies) {
         state.counters.count(call.spec, reply, each_us);
-        if reply.is_error() {
-            state.counters.count_error(reply);
-        }
     }
     if (1..=took_us / 1000).contains(&(config.get(Tunable::LatencyThresholdMs) as u64)) {
         state.add_spike(took_us / 1000);
