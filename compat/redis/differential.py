@@ -134,11 +134,11 @@ class Round(contextlib.ExitStack):
                 client.script(self.random.choice(SCRIPTS[:2] if has_map else SCRIPTS), command)
 
     def watch(self, client: Twin) -> None:
-        """Watches only keys that exist: Squall may abort without need for an absent key."""
+        """Squall may also abort for an absent key, and for a change of a consumer group."""
         commands = [c for c in self.batch(1, is_atomic=False) if not can_block(c)]
         keys = [word for c in commands for word in c if word.partition(":")[0] in TYPES]
         key = self.random.choice(keys or [self.random.one("key")])
-        if client("EXISTS", key).text == "1":
+        if client("TYPE", key).text not in ("none", "stream"):
             client("WATCH", key)
             self.random.choice(self.clients).pipeline(commands)
             client.transaction([["TYPE", key]])

@@ -1,5 +1,6 @@
 """Decides whether two replies agree. Only what Redis leaves unspecified may differ."""
 
+import re
 from collections.abc import Iterable
 
 from generator import FIRST_DATE
@@ -51,18 +52,27 @@ def mask_stream_info(reply: Reply, field: str = "") -> Reply:
 
 
 def by_value(reply: Reply) -> Reply:
-    """Redis prints coordinates with more digits than a double has."""
-    if reply.kind == ",":
-        return reply._replace(text=repr(float(reply.text)))
+    """Rounds numbers to 10 digits: the last bit of a distance depends on the C library."""
+    if reply.kind in ",$" and re.fullmatch(r"-?\d+\.\d+(e-\d+)?", reply.text):
+        return reply._replace(text=f"{float(reply.text):.10g}")
     return rebuild(reply, map(by_value, reply.items))
+
+
+def unsigned_zero(reply: Reply) -> Reply:
+    """Whether Redis keeps the sign of a score of zero depends on its encoding."""
+    if reply.kind in ",$" and reply.text == "-0":
+        return reply._replace(text="0")
+    return rebuild(reply, map(unsigned_zero, reply.items))
 
 
 def normalise(command: Command, reply: Reply) -> Reply:
     name = command[0]
     if reply.kind in "+-":
         return reply
-    if name.startswith("GEO"):
+    if name.startswith("GEO") or "DISTANCES" in command:
         reply = by_value(reply)
+    if name.startswith(("Z", "BZ")):
+        reply = unsigned_zero(reply)
     if name in RANDOM:
         return shape(reply)
     is_sorted = "ASC" in command or "DESC" in command or ("COUNT" in command) > ("ANY" in command)

@@ -102,11 +102,11 @@ def read_events(path: Path, reason: str) -> Outcome:
             case "sends", name, command:
                 outcome.sent.setdefault(name, []).append(command)
             case "ok", name, _:
-                running.remove(name)
+                running = [other for other in running if other != name]
                 outcome.passed.append(name)
                 suspect = ""
             case "err", name, message:
-                running.remove(name)
+                running = [other for other in running if other != name]
                 outcome.failed[name] = message
                 suspect = suspect or name
             case "abort", _, message:

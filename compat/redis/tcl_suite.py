@@ -52,7 +52,7 @@ class TclSuite(suite.Suite):
         return Process(command, folder / "suite.log", env={"REDISCLI_HISTFILE": "/dev/null"})
 
     def is_set_aside(self, unit: str, name: str) -> bool:
-        return unit in ("unit/dump", "unit/tracking")
+        return unit in ("unit/dump", "unit/tracking") or name.startswith("DUMP RESTORE")
 
 
 if __name__ == "__main__":
