@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use squall_raft::planted::{Mistake, planted};
 use squall_rpc::proto::kv::{MembersRequest, MembersResponse};
 use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, RpcError, proto};
 
@@ -298,6 +299,9 @@ impl Clerk {
             let position = |session: &Session, id| session.clients.iter().position(|(other, _)| *other == id);
             if hint.is_some_and(|id| position(session, id).is_none()) {
                 self.learn_members(session);
+            }
+            if planted(Mistake::EveryHintFollowed) {
+                (turn, follows_hint) = (session.leader, false);
             }
             let hinted = hint.and_then(|id| position(session, id));
             let hinted = hinted.filter(|position| *position != session.leader && !follows_hint);

@@ -159,6 +159,12 @@ mistakes! {
     StoppedScriptKeepsWrites = "stopped-script-keeps-writes",
     /// A consumer group advances only past the first entry of a delivery.
     GroupStopsAtFirstEntry = "group-stops-at-first-entry",
+    /// A node that catches up sends the messages of old entries to new subscribers.
+    PastMessagesPublished = "past-messages-published",
+    /// Each replica seeds a script's random numbers from its own clock.
+    ScriptSeedByOwnClock = "script-seed-by-own-clock",
+    /// A client follows every hint at a leader, and continues its search from there.
+    EveryHintFollowed = "every-hint-followed",
 }
 
 /// Whether the mistake is to be made.

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use squall_raft::planted::{Mistake, planted};
+
 use super::clients::Client;
 use crate::command::prelude::*;
 
@@ -34,11 +36,14 @@ pub(super) struct Subscribers {
 }
 
 impl Subscribers {
+    /// Adds a subscription, or lowers its index.
     pub fn add(&mut self, topic: Topic, name: &Bytes, client: &Arc<Client>, after_index: u64) {
         self.topics[topic as usize]
             .entry(name.clone())
             .or_default()
-            .insert(client.id, (Arc::clone(client), after_index));
+            .entry(client.id)
+            .and_modify(|(_, index)| *index = after_index.min(*index))
+            .or_insert_with(|| (Arc::clone(client), after_index));
     }
 
     pub fn remove(&mut self, topic: Topic, name: &[u8], id: u64) {
@@ -75,7 +80,7 @@ impl Subscribers {
                 Arc::new(Frame::Push([topic.label("message")].into_iter().chain(strings).collect()));
             audience
                 .values()
-                .filter(|(_, after_index)| index > *after_index)
+                .filter(|(_, after_index)| index > *after_index || planted(Mistake::PastMessagesPublished))
                 .for_each(|(client, _)| client.push(&message));
         }
         receivers

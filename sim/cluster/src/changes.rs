@@ -47,6 +47,11 @@ impl Changes {
         self.told().known.len()
     }
 
+    /// Returns the first change whose description contains `text`.
+    pub fn find(&self, text: &str) -> Option<String> {
+        self.told().known.values().find(|what| what.contains(text)).cloned()
+    }
+
     /// What contradicts itself: also pages that leave out what somebody else was told.
     pub fn violations(&self) -> Vec<String> {
         let told = self.told();

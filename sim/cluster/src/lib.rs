@@ -15,3 +15,4 @@ mod probes;
 pub mod run;
 pub mod shrink;
 pub mod watch;
+mod workloads;

@@ -79,7 +79,7 @@ pub(crate) fn transfer(cluster: &Arc<Cluster>, to: &Arc<Member>) {
 }
 
 /// Takes a machine in, with an empty disk if it has no use for what it has. A member whose data are lost is removed first.
-pub(crate) fn add(cluster: &Arc<Cluster>, member: &Arc<Member>) {
+pub(crate) fn add(cluster: &Arc<Cluster>, member: &Arc<Member>, promotes: bool) {
     let member = Arc::clone(member);
     cluster.world.count_fault("member added");
     later(cluster, move |work| {
@@ -88,7 +88,9 @@ pub(crate) fn add(cluster: &Arc<Cluster>, member: &Arc<Member>) {
         let Some(membership) = cluster.watch.membership() else { return };
         let is_member = membership.contains(id);
         if is_member && !member.is_lost() {
-            work.change("promote", id, |operator| operator.promote(id));
+            if promotes {
+                work.change("promote", id, |operator| operator.promote(id));
+            }
             return;
         }
         if is_member && !work.take_out(&member) {
@@ -106,7 +108,7 @@ pub(crate) fn add(cluster: &Arc<Cluster>, member: &Arc<Member>) {
             member.set_start(Start::Joining);
         }
         let Ok(node) = cluster.traffic.config.node(id) else { return };
-        if work.change("add", id, |operator| operator.add(node)) {
+        if work.change("add", id, |operator| operator.add(node)) && promotes {
             work.change("promote", id, |operator| operator.promote(id));
         }
     });

@@ -23,6 +23,8 @@ pub enum Target {
 pub enum Fault {
     /// `kill NODE`: `kill -9`, wherever it waits.
     Kill(Target),
+    /// `stop NODE`: an orderly stop, as after SIGTERM. Only scripts have it.
+    Stop(Target),
     /// `kill NODE after N calls`: in the middle of the call that follows. `disk-calls` counts only those that change a disk,
     /// `name-calls` only those that make, rename or remove files.
     KillInCall(Target, u64, Counted),
@@ -77,6 +79,8 @@ pub enum Fault {
     Transfer(Target),
     /// `add NODE`: a machine with an empty disk becomes a learner, and then a voter; unless it is a member.
     Add(Target),
+    /// `add-learner NODE`: the same without the promotion. Only scripts have it.
+    AddLearner(Target),
     /// `remove NODE`: it is no member any more; unless too few good ones would be left.
     Remove(Target),
     /// `wipe NODE`: its disk is replaced by an empty one, and nobody is told.
@@ -90,7 +94,7 @@ pub enum Fault {
 impl Fault {
     /// Whether machines must stand ready to become members.
     pub fn changes_members(&self) -> bool {
-        matches!(self, Fault::Add(_) | Fault::Remove(_) | Fault::Wipe(_))
+        matches!(self, Fault::Add(_) | Fault::AddLearner(_) | Fault::Remove(_) | Fault::Wipe(_))
     }
 }
 
@@ -261,7 +265,7 @@ pub fn draw(profile: Profile, nodes: u64, length: Duration, random: &mut Random)
         let fault = draw_fault(kind, machines, random);
         match fault {
             // The change reaches the leader's log alone, and the next leader cuts it.
-            Fault::Add(_) | Fault::Remove(_) if random.chance(0.25) => {
+            Fault::Add(_) | Fault::AddLearner(_) | Fault::Remove(_) if random.chance(0.25) => {
                 steps.push(Step { at, fault: Fault::Mute(Target::Leader, Duration::from_secs(3)) });
             }
             // The moments between a change of names and its sync are short, so they get more tries.
@@ -369,6 +373,7 @@ impl fmt::Display for Fault {
         let time = |time: &Duration| Time(*time);
         match self {
             Fault::Kill(node) => write!(f, "kill {node}"),
+            Fault::Stop(node) => write!(f, "stop {node}"),
             Fault::KillInCall(node, calls, of) => write!(f, "kill {node} after {calls} {}", word(*of)),
             Fault::Unplug(node, long) => write!(f, "unplug {node} for {}", time(long)),
             Fault::UnplugInCall(node, calls, of, long) => {
@@ -401,6 +406,7 @@ impl fmt::Display for Fault {
             Fault::Clock(node, ahead, drift) => write!(f, "clock {node} {ahead} ms {drift} ppm"),
             Fault::Transfer(node) => write!(f, "transfer to {node}"),
             Fault::Add(node) => write!(f, "add {node}"),
+            Fault::AddLearner(node) => write!(f, "add-learner {node}"),
             Fault::Remove(node) => write!(f, "remove {node}"),
             Fault::Wipe(node) => write!(f, "wipe {node}"),
             Fault::ExpectDeletes(limit) => write!(f, "expect deletes within {}", time(limit)),
@@ -448,6 +454,7 @@ fn parse_step(line: &str) -> Option<Step> {
     let (at, words) = words.split_first()?;
     let fault = match *words {
         ["kill", node] => Fault::Kill(parse_target(node)?),
+        ["stop", node] => Fault::Stop(parse_target(node)?),
         ["kill", node, "after", calls, of] => {
             Fault::KillInCall(parse_target(node)?, calls.parse().ok()?, parse_counted(of)?)
         }
@@ -486,6 +493,7 @@ fn parse_step(line: &str) -> Option<Step> {
         ["rot", node] => Fault::Rot(parse_target(node)?),
         ["transfer", "to", node] => Fault::Transfer(parse_target(node)?),
         ["add", node] => Fault::Add(parse_target(node)?),
+        ["add-learner", node] => Fault::AddLearner(parse_target(node)?),
         ["remove", node] => Fault::Remove(parse_target(node)?),
         ["wipe", node] => Fault::Wipe(parse_target(node)?),
         ["expect", "deletes", "within", time] => Fault::ExpectDeletes(parse_time(time)?),

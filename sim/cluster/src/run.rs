@@ -4,6 +4,7 @@
 use crate::clients::{Traffic, read_all, watch, work};
 use crate::plan::{Fault, NODES, Profile, SPARES, Step, Target, draw};
 use crate::watch::Watch;
+use crate::workloads::{Kind, Running};
 use crate::{members, probes};
 use squall_kvserver::clerk::Clerk;
 use squall_kvserver::config::ClusterConfig;
@@ -33,6 +34,9 @@ const CLOCK_NEAR_MS: RangeInclusive<i64> = -100_000..=100_000;
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 /// How long all nodes together may take to be at the same entry.
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
+/// How long an orderly stop may take, also on a node that is cut off: the supervisor of a local
+/// cluster kills it then.
+const STOP_MAX: Duration = Duration::from_secs(15);
 
 /// What to run.
 #[derive(Debug, Clone)]
@@ -115,6 +119,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
         lease_reads: random.chance(0.5),
         has_tiny_limits: random.chance(0.4),
         scrub_interval_ms: *random.choice(&[0, 3_000]),
+        workload: Kind::of(seed),
     };
     let simulation = Simulation::new(seed).conditions(conditions);
     let simulation = if options.detailed { simulation.detailed() } else { simulation };
@@ -186,6 +191,7 @@ pub(crate) struct Member {
     was_misled: AtomicBool,
     /// It has refused its rotten data, or was refused without data; until somebody repairs it, it stays away.
     pub(crate) retired: AtomicBool,
+    must_stop: AtomicBool,
 }
 
 impl Member {
@@ -204,6 +210,7 @@ impl Member {
             misled: no(),
             was_misled: no(),
             retired: no(),
+            must_stop: no(),
         }
     }
 
@@ -239,7 +246,7 @@ pub(crate) struct Cluster {
     pub(crate) world: World,
     /// All machines, those that are no members now among them.
     pub(crate) members: Vec<Arc<Member>>,
-    clients: Vec<Host>,
+    pub(crate) clients: Vec<Host>,
     /// The cluster as its founders' configuration files have it.
     pub(crate) founding: ClusterConfig,
     tuning: Tuning,
@@ -254,6 +261,8 @@ pub(crate) struct Cluster {
     /// The clocks that were ever far off: each node with whether its clock was ahead.
     far_clocks: Mutex<Vec<(NodeId, bool)>>,
     has_lasting_key: AtomicBool,
+    /// The plan stops nodes in order. Other runs save the polling for that.
+    has_stops: bool,
 }
 
 /// What differs between the clusters of two seeds.
@@ -265,6 +274,7 @@ struct Tuning {
     lease_reads: bool,
     has_tiny_limits: bool,
     scrub_interval_ms: u64,
+    workload: Kind,
 }
 
 fn make_config(hosts: &[Host], tuning: Tuning) -> ClusterConfig {
@@ -312,6 +322,7 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         unexpected: Mutex::default(),
         far_clocks: Mutex::default(),
         has_lasting_key: AtomicBool::new(false),
+        has_stops: steps.iter().any(|step| matches!(step.fault, Fault::Stop(_))),
     });
     for member in &cluster.members {
         let (cluster, member) = (Arc::clone(&cluster), Arc::clone(member));
@@ -336,6 +347,7 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         let has_lasting_key = probes::probe(&probed.traffic, &probed.watch, &probed.world);
         probed.has_lasting_key.store(has_lasting_key, Ordering::Relaxed);
     });
+    let workload = Running::start(tuning.workload, &cluster);
     for step in steps {
         std::thread::sleep(step.at.saturating_sub(world.now()));
         make(&cluster, step.fault);
@@ -351,6 +363,7 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         failures.push("after everything had calmed down, a key could not be read".into());
     }
     if failures.is_empty() {
+        failures.extend(workload.finish(&cluster).err());
         // After a restart of all nodes a clock that is behind may set the time; one that is ahead never does.
         let far = cluster.far_clocks.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let is_outvoted = far.iter().all(|clock| nodes >= NODES && *clock == (far[0].0, true));
@@ -401,7 +414,12 @@ fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
             let ended = started.and_then(|node| {
                 own.has_lost_power.store(false, Ordering::Relaxed);
                 inner.check_no_repair(&own);
-                node.wait()
+                let node = Arc::new(node);
+                let stopper = inner.has_stops.then(|| {
+                    let (cluster, member, node) = (Arc::clone(&inner), Arc::clone(&own), Arc::clone(&node));
+                    squall_hook::spawn(move || cluster.stop_on_request(&member, &node))
+                });
+                node.wait().map(|()| drop(stopper.map(|stopper| stopper.join())))
             });
             if let Err(error) = ended {
                 log::error!("{error}");
@@ -490,6 +508,25 @@ impl Cluster {
     /// Whether a member has all that it has acknowledged.
     pub(crate) fn is_sound(&self, member: &Member) -> bool {
         !member.is_harmed() && !self.watch.lacks_entries(member.id)
+    }
+
+    /// Whether a node must serve clients once the faults are over.
+    pub(crate) fn must_serve(&self, member: &Member) -> bool {
+        self.voters().iter().any(|voter| voter.id == member.id)
+            && !(member.is_lost() || member.is_retired() || member.leaves.load(Ordering::Relaxed))
+    }
+
+    /// Stops a node in order when the plan says so.
+    fn stop_on_request(&self, member: &Member, node: &Node) {
+        while !member.must_stop.swap(false, Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        let began = self.world.now();
+        node.stop();
+        let took = self.world.now() - began;
+        if took > STOP_MAX {
+            self.complain(format!("node {} took {took:?} to stop", member.id));
+        }
     }
 
     /// Who votes, as far as anybody knows.
@@ -670,6 +707,10 @@ fn make(cluster: &Arc<Cluster>, fault: Fault) {
                 process.kill();
             }
         }
+        Fault::Stop(target) => {
+            cluster.world.count_fault("stop");
+            cluster.find(target).must_stop.store(true, Ordering::Relaxed);
+        }
         Fault::KillInCall(target, calls, of) => {
             if let Some(process) = cluster.find(target).process() {
                 process.kill_after(calls, of);
@@ -774,7 +815,8 @@ fn make(cluster: &Arc<Cluster>, fault: Fault) {
             }
         }
         Fault::Transfer(to) => members::transfer(cluster, cluster.find(to)),
-        Fault::Add(node) => members::add(cluster, cluster.find(node)),
+        Fault::Add(node) => members::add(cluster, cluster.find(node), true),
+        Fault::AddLearner(node) => members::add(cluster, cluster.find(node), false),
         Fault::Remove(node) => members::remove(cluster, cluster.find(node)),
         Fault::Wipe(node) => members::wipe(cluster, node),
         Fault::Clock(node, ahead_ms, drift_ppm) => {

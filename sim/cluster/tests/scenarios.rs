@@ -79,6 +79,7 @@ scenarios! {
     members_come_and_go;
     misdirected_reads;
     one_way_links;
+    orderly_stops;
     paused_leader;
     quorum_loss;
     removed_leader;
@@ -86,6 +87,9 @@ scenarios! {
     restart_after_a_snapshot;
     restart_in_a_joint_configuration;
     rotten_disk;
+    served_while_away;
     single_server_change;
+    stale_hints;
     stale_suffix;
+    stop_while_cut_off;
 }

@@ -1,0 +1,137 @@
+//! Clients of collections, scripts, blocking commands and pub/sub. Started by the run.
+//!
+//! A seed has one workload, which keeps it cheap. No check assumes that a request with an unknown
+//! outcome is over: it may run at any later time, so the final state is read in one transaction.
+
+/// Returns a violation unless the condition holds.
+macro_rules! require {
+    ($condition:expr, $($text:tt)+) => {
+        let holds: bool = $condition;
+        if !holds {
+            return Err(format!($($text)+));
+        }
+    };
+}
+
+mod client;
+mod locks;
+mod messages;
+mod queues;
+mod sleepers;
+mod streams;
+
+use self::client::Client;
+use crate::clients::is_night;
+use crate::run::Cluster;
+use squall_kvserver::features;
+use squall_sim::Process;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Begins keys that watchers must not see: those of other databases, and of stopped scripts.
+const UNSEEN: &str = "unseen";
+/// Makes an endless script cheap.
+const LIMIT_STEPS: &[&str] = &["CONFIG", "SET", "script-steps-max", "20000"];
+
+/// The error describes a violation.
+type Verdict<T = ()> = Result<T, String>;
+
+trait Workload: Send + Sync {
+    fn clients(&self) -> usize;
+
+    /// Returns the commands that each client needs done before its first step.
+    fn setup(&self) -> &[&[&str]] {
+        &[]
+    }
+
+    /// Runs one operation of the client with this number.
+    fn step(&self, number: usize, client: &mut Client) -> Verdict;
+
+    /// Checks the final state, after the faults and the clients have ended.
+    fn check(&self, client: &mut Client) -> Verdict;
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Queues,
+    Locks,
+    Streams,
+    Messages,
+}
+
+impl Kind {
+    /// Any four consecutive seeds have all kinds.
+    pub(crate) fn of(seed: u64) -> Self {
+        [Self::Messages, Self::Queues, Self::Locks, Self::Streams][(seed % 4) as usize]
+    }
+}
+
+pub(crate) struct Running {
+    workload: Arc<dyn Workload>,
+    clients: Vec<Process>,
+    sleepers: Option<sleepers::Sleepers>,
+}
+
+impl Running {
+    pub(crate) fn start(kind: Kind, cluster: &Arc<Cluster>) -> Self {
+        let workload: Arc<dyn Workload> = match kind {
+            Kind::Queues => Arc::new(queues::Queues::default()),
+            Kind::Locks => Arc::new(locks::Locks::default()),
+            Kind::Streams => Arc::new(streams::Streams::default()),
+            Kind::Messages => Arc::new(messages::Messages::default()),
+        };
+        let hosts = cluster.clients.iter().cycle().take(workload.clients());
+        let clients = hosts.enumerate().map(|(number, host)| {
+            let (workload, cluster) = (Arc::clone(&workload), Arc::clone(cluster));
+            host.start("workload", move || {
+                if let Err(violation) = work(&*workload, &cluster, number) {
+                    cluster.traffic.complain(violation);
+                }
+            })
+        });
+        let sleepers = (kind == Kind::Queues).then(|| sleepers::Sleepers::start(cluster));
+        Self { clients: clients.collect(), workload, sleepers }
+    }
+
+    /// Waits for the clients, which must have been told to stop, and checks what they have left.
+    pub(crate) fn finish(self, cluster: &Arc<Cluster>) -> Verdict {
+        for client in &self.clients {
+            client.wait();
+        }
+        // A member that is lost from the start keeps the level down. A client that has ended at a
+        // violation leaves its records incomplete.
+        if cluster.watch.level() < features::TYPES || !lock(&cluster.traffic.nonsense).is_empty() {
+            return Ok(());
+        }
+        let client = &mut Client::new(cluster, self.clients.len());
+        for command in self.workload.setup() {
+            client.insist(|client| client.call(command))?;
+        }
+        if let Some(sleepers) = self.sleepers {
+            sleepers.wake(client)?;
+        }
+        self.workload.check(client)?;
+        let unseen = cluster.traffic.changes.find(UNSEEN);
+        unseen.map_or(Ok(()), |change| Err(format!("a watcher of database 0 received {change}")))
+    }
+}
+
+fn work(workload: &dyn Workload, cluster: &Arc<Cluster>, number: usize) -> Verdict {
+    let (client, mut setup) = (&mut Client::new(cluster, number), workload.setup());
+    while !cluster.traffic.stop.load(Relaxed) {
+        if is_night(&cluster.world) {
+            client.pause(1_000);
+        } else if let [command, rest @ ..] = setup {
+            if client.call(command)?.is_ok() {
+                setup = rest;
+            }
+        } else {
+            workload.step(number, client)?;
+        }
+    }
+    Ok(())
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
