@@ -122,7 +122,10 @@ pub fn execute(args: &[Bytes]) -> Parsed<impl Update> {
             steps_max: if is_trial { db.script_steps } else { steps_max },
             memory_bytes_max: db.store.settings.get(Setting::ScriptMemoryBytesMax),
         };
-        let run = Run { seed: db.random.next(), protocol: db.protocol, limits };
+        let mut run = Run { seed: db.random.next(), protocol: db.protocol, limits };
+        if planted(Mistake::ScriptSeedByOwnClock) {
+            run.seed = std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64);
+        }
         let mut scripts = std::mem::take(&mut db.store.scripts);
         db.store.begin();
         let mut host =
