@@ -432,7 +432,8 @@ impl Node {
         }
         self.history.close();
         self.hub.is_stopping.store(true, std::sync::atomic::Ordering::Relaxed);
-        self.redis.stop();
+        // A request to a leader that is cut off would hold the stop for its whole timeout.
+        self.redis.stop_with(|| self.peers.close());
         self.admin.stop();
         self.rpc.shutdown();
         stop_group(&self.group);

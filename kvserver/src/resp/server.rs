@@ -75,6 +75,12 @@ impl RedisServer {
     /// # Blocking
     /// For those seconds at most, and until the backend has answered what it was asked.
     pub fn stop(&self) {
+        self.stop_with(|| ());
+    }
+
+    /// As [`Self::stop`]. `interrupt` ends the requests that outlast the grace period; their
+    /// clients are disconnected by then.
+    pub(crate) fn stop_with(&self, interrupt: impl FnOnce()) {
         let mut state = lock(&self.shared.state);
         state.stopping = true;
         for stream in state.connections.values() {
@@ -89,11 +95,20 @@ impl RedisServer {
         }
         let busy = |state: &mut State| state.accepting || !state.connections.is_empty();
         let waited = self.shared.changed.wait_timeout_while(state, STOP_GRACE, busy);
-        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let (state, grace) = waited.unwrap_or_else(PoisonError::into_inner);
         for stream in state.connections.values() {
             let _ = stream.socket().shutdown(Shutdown::Both);
         }
-        drop(self.shared.changed.wait_while(state, busy).unwrap_or_else(PoisonError::into_inner));
+        drop(state);
+        if grace.timed_out() {
+            interrupt();
+        }
+        drop(
+            self.shared
+                .changed
+                .wait_while(lock(&self.shared.state), busy)
+                .unwrap_or_else(PoisonError::into_inner),
+        );
     }
 
     /// The listener's address as seen from this machine.
