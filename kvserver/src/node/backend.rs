@@ -195,12 +195,17 @@ impl Cluster for NodeBackend {
         self.broadcast.send(&self.executor, request, waits)
     }
 
-    fn committed_index(&self) -> u64 {
+    fn committed_index(&self) -> Option<u64> {
         let Executor { group, peers, .. } = &self.executor;
-        let of_leader = || Some(super::follower_reads::ask(group, peers).ok()??.index);
+        let of_leader =
+            || Some(super::follower_reads::ask(group, peers).ok()?.map_or(0, |point| point.index));
         let index =
             if group.soft_state().leader == Some(group.id()) { group.read_index().ok() } else { of_leader() };
-        index.or_else(|| Some(group.status()?.raft.committed)).unwrap_or(0)
+        if index.is_none() {
+            // A quiesced group would not notice that its leader has failed.
+            group.rouse();
+        }
+        index
     }
 
     fn figures(&self) -> StoreFigures {

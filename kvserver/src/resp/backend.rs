@@ -129,9 +129,9 @@ pub(crate) trait Cluster: Send + Sync {
         Vec::new()
     }
 
-    /// Returns the last committed index, as the leader or else this node knows it.
-    fn committed_index(&self) -> u64 {
-        0
+    /// Returns the last committed index, or `None` without a leader.
+    fn committed_index(&self) -> Option<u64> {
+        Some(0)
     }
 
     /// Returns why the store is full, if it is.

@@ -10,6 +10,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::clients::Client;
+use super::local::pubsub;
 use super::{BackendError, Connection};
 use crate::command::prelude::*;
 use crate::command::{Batch, Call, PENDING, Waiting};
@@ -136,7 +137,7 @@ impl Connection<'_> {
     /// is idle for too long.
     #[inline(never)]
     pub(super) fn wait_for_input(&mut self) {
-        let timeout = super::local::pubsub::renew_monitor(self).unwrap_or(REPEAT_INTERVAL);
+        let timeout = pubsub::join_log(self).or(pubsub::renew_monitor(self)).unwrap_or(REPEAT_INTERVAL);
         self.wait_once(timeout, &|_| false);
     }
 

@@ -10,6 +10,11 @@ use crate::resp::Topic;
 const MONITOR_LEASE: Duration = Duration::from_secs(4);
 /// A monitor sees this much of an argument.
 const SHOWN_BYTES_MAX: usize = 64 * 1024;
+/// How long a subscription waits for a leader: long enough for an election.
+const LEADER_WAIT: Duration = Duration::from_secs(2);
+const LEADER_RETRY: Duration = Duration::from_millis(100);
+/// Above every entry of the log, and below the index that a plain `PUBLISH` is given.
+const UNKNOWN_INDEX: u64 = u64::MAX - 1;
 
 /// What one connection listens to.
 #[derive(Default)]
@@ -17,6 +22,8 @@ pub(crate) struct Subscriptions {
     names: [BTreeSet<Bytes>; 3],
     pub is_monitor: bool,
     lease_renewed: Option<Instant>,
+    /// Some began without a leader; see [`join_log`].
+    lacks_index: bool,
 }
 
 impl Subscriptions {
@@ -39,7 +46,14 @@ impl Subscriptions {
 }
 
 pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
-    let (first, after_index) = (connection.trailing.len(), connection.front.cluster.committed_index());
+    let (cluster, started) = (&connection.front.cluster, Instant::now());
+    let mut index = cluster.committed_index();
+    while index.is_none() && !connection.subscriptions.lacks_index && started.elapsed() < LEADER_WAIT {
+        std::thread::sleep(LEADER_RETRY);
+        index = cluster.committed_index();
+    }
+    connection.subscriptions.lacks_index |= index.is_none();
+    let (first, after_index) = (connection.trailing.len(), index.unwrap_or(UNKNOWN_INDEX));
     for name in paced(&args[1..]).map(|name| Bytes::copy_from_slice(name)) {
         if connection.subscriptions.names[topic as usize].insert(name.clone()) {
             lock(&connection.front.hub.subscribers).add(topic, &name, &connection.client, after_index);
@@ -47,6 +61,23 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
         connection.trailing.push(connection.subscriptions.confirmation(topic, "subscribe", Some(&name)));
     }
     Ok(connection.trailing.remove(first))
+}
+
+/// Lets subscriptions that began without a leader receive the messages of entries. Only a leader
+/// knows which entries are past. Returns how soon to call this again.
+pub fn join_log(connection: &mut Connection) -> Option<Duration> {
+    let subscriptions = &mut connection.subscriptions;
+    if subscriptions.lacks_index
+        && let Some(index) = connection.front.cluster.committed_index()
+    {
+        subscriptions.lacks_index = false;
+        for (topic, names) in Topic::ALL.into_iter().zip(&subscriptions.names) {
+            for name in paced(names) {
+                lock(&connection.front.hub.subscribers).add(topic, name, &connection.client, index);
+            }
+        }
+    }
+    subscriptions.lacks_index.then_some(LEADER_RETRY)
 }
 
 pub fn unsubscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
