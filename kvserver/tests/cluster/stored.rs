@@ -1,7 +1,8 @@
 //! What an earlier release has stored opens whole.
 //!
-//! `stored/level-2.tar.gz` was written by commit 3219032: three data directories, each with a
-//! snapshot and a log after it, and a backup of the snapshot's state. Never write it again.
+//! Each `stored/level-N.tar.gz` was written by the first release with that feature level; level 2 by
+//! commit 3219032. It holds three data directories, each with a snapshot and a log after it, and a
+//! backup of the snapshot's state. Never write one again.
 
 use std::process::Command;
 
@@ -9,10 +10,10 @@ use crate::harness::{Cluster, Redis, Reply};
 
 const CLUSTER_ID: &str = "cluster_id=5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a";
 
-fn unpack(cluster: &Cluster, name: &str) {
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/level-2.tar.gz");
+fn unpack(cluster: &Cluster, level: u32, name: &str) {
+    let archive = format!("{}/tests/stored/level-{level}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let mut tar = Command::new("tar");
-    tar.args(["-xzf", archive, name]).current_dir(cluster.data_dir().parent().unwrap());
+    tar.args(["-xzf", &archive, name]).current_dir(cluster.data_dir().parent().unwrap());
     assert!(tar.status().unwrap().success());
 }
 
@@ -26,27 +27,66 @@ fn check(redis: &mut Redis, numbers: std::ops::Range<i64>, suffix: &str) {
     assert_eq!(redis.call(&["GET", "long"]), Reply::bulk("ab".repeat(5000) + suffix));
 }
 
+/// Checks a database of level 4: 1 is in the snapshot, and 2 is in the log.
+fn check_types(redis: &mut Redis, database: &str) {
+    assert_eq!(redis.call(&["SELECT", database]), Reply::ok());
+    let mut ask = |line: &str| redis.call(&line.split(' ').collect::<Vec<_>>());
+    for size in [3, 1000] {
+        for count in ["LLEN list", "HLEN hash", "SCARD set", "ZCARD zset", "XLEN stream"] {
+            assert_eq!(ask(&format!("{count}:{size}")).integer(), size, "{count}");
+        }
+        assert_eq!(ask(&format!("LINDEX list:{size} 1")), Reply::bulk("e2"));
+        assert_eq!(ask(&format!("HGET hash:{size} e2")), Reply::bulk("2"));
+        let deadline = ask(&format!("HPEXPIRETIME hash:{size} FIELDS 1 e2"));
+        assert_eq!(deadline, Reply::Array(vec![Reply::Integer(4_102_444_800_000)]));
+        assert_eq!(ask(&format!("SISMEMBER set:{size} e2")).integer(), 1);
+        assert_eq!(ask(&format!("ZSCORE zset:{size} e2")), Reply::bulk("2.5"));
+        let Reply::Array(pending) = ask(&format!("XPENDING stream:{size} group")) else { panic!("no group") };
+        assert_eq!(pending[..3], [Reply::Integer(2), Reply::bulk("1-0"), Reply::bulk("2-0")]);
+    }
+    assert_eq!(ask("PFCOUNT visitors").integer(), 3);
+    assert_eq!(ask("FCALL answer 0").integer(), 42);
+    assert_eq!(ask("EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0").integer(), 1);
+}
+
 #[test]
 fn data_directories_open_and_migrate() {
-    let mut cluster = Cluster::prepare(&[CLUSTER_ID]);
-    unpack(&cluster, "data");
-    // The second round reads the snapshots that the first has written.
-    for _ in 0..2 {
-        cluster.start_all();
-        cluster.wait_for_all_features();
-        cluster.ids().into_iter().for_each(|id| check(&mut cluster.redis(id), 1..150, "!"));
-        cluster.kvctl_ok(&["check"]);
-        cluster.kvctl_ok(&["compact"]);
-        cluster.kill_all();
+    for level in 2..=4 {
+        let mut cluster = Cluster::prepare(&[CLUSTER_ID]);
+        unpack(&cluster, level, "data");
+        // The second round reads the snapshots that the first has written.
+        for _ in 0..2 {
+            cluster.start_all();
+            cluster.wait_for_all_features();
+            cluster.ids().into_iter().for_each(|id| check(&mut cluster.redis(id), 1..150, "!"));
+            if level >= 4 {
+                check_types(&mut cluster.redis(1), "1");
+                check_types(&mut cluster.redis(2), "2");
+            }
+            cluster.kvctl_ok(&["check"]);
+            cluster.kvctl_ok(&["compact"]);
+            cluster.kill_all();
+        }
     }
 }
 
 #[test]
 fn backup_restores() {
-    let mut cluster = Cluster::prepare(&[]);
-    unpack(&cluster, "backup");
-    let (backup, data) = (cluster.data_dir().with_file_name("backup"), cluster.data_dir());
-    cluster.kvctl_ok(&["snapshot", "restore", backup.to_str().unwrap(), "--data", data.to_str().unwrap()]);
-    cluster.start_all();
-    check(&mut cluster.redis(1), 0..100, "");
+    for level in 2..=4 {
+        let mut cluster = Cluster::prepare(&[]);
+        unpack(&cluster, level, "backup");
+        let (backup, data) = (cluster.data_dir().with_file_name("backup"), cluster.data_dir());
+        cluster.kvctl_ok(&[
+            "snapshot",
+            "restore",
+            backup.to_str().unwrap(),
+            "--data",
+            data.to_str().unwrap(),
+        ]);
+        cluster.start_all();
+        check(&mut cluster.redis(1), 0..100, "");
+        if level >= 4 {
+            check_types(&mut cluster.redis(1), "1");
+        }
+    }
 }
