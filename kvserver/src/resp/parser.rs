@@ -45,9 +45,9 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Keys of 1 MiB, values of 512 MiB, and requests with space for both and 1 MiB.
+    /// Keys of 1 MiB, values of 128 MiB, and requests with space for both and 1 MiB.
     pub const DEFAULT: Limits =
-        Limits { key_bytes_max: 1 << 20, value_bytes_max: 512 << 20, request_bytes_max: 514 << 20 };
+        Limits { key_bytes_max: 1 << 20, value_bytes_max: 128 << 20, request_bytes_max: 130 << 20 };
 
     /// The longest argument of any kind.
     fn argument_bytes_max(&self) -> u64 {
