@@ -135,7 +135,7 @@ class Trial:
         return (
             f"{len(self.jobs('acknowledged'))} acknowledged, {len(self.lost())} lost, "
             f"{ran.total() - len(ran)} repeats, {len(self.jobs('errors'))} enqueue errors, "
-            f"{self.restarts} worker restarts"
+            f"{self.restarts} worker restarts, {len(self.jobs('requeued'))} requeued"
         )
 
 
