@@ -42,6 +42,7 @@ pub(crate) struct Batch {
     pub waiting: Waiting,
     /// A script that needs more steps is undone, and is [`PENDING`] with all calls after it.
     /// 0 for no such bound.
+    /// Any limit also lets a batch of reads leave the calls after large replies [`PENDING`].
     pub script_steps: u64,
     pub calls: Vec<Call>,
 }

@@ -27,6 +27,9 @@ use crate::session::{NOT_KEPT, SessionError, SessionLimits, Sessions};
 use crate::store::{Change, Mark, Message, SnapshotError, Store};
 use squall_raft::planted::{Mistake, planted};
 
+/// Beyond this size of replies, the rest of a pipeline of reads waits until the client takes them.
+const QUERY_BYTES_MAX: usize = 4 << 20;
+
 pub(crate) use proposal::Entry;
 pub use proposal::{Proposal, ProposalError};
 pub use snapshot::{MachineView, SnapshotSummary};
@@ -271,8 +274,18 @@ impl KvMachine {
     pub(crate) fn query_batch(&self, now_ms: u64, batch: &Batch, random: &mut Random) -> Vec<Frame> {
         let (store, now_ms, protocol) = (&self.store, self.log_time_ms.max(now_ms), batch.protocol);
         let database = store.database(batch.database.into());
+        let mut copied_bytes = 0;
         let query = |call: &Call| {
-            call.query(Reader { store, database, now_ms, protocol, random: Random(random.next()) })
+            if batch.script_steps > 0 && copied_bytes > QUERY_BYTES_MAX {
+                return PENDING;
+            }
+            let reply =
+                call.query(Reader { store, database, now_ms, protocol, random: Random(random.next()) });
+            // A string shares the store's memory.
+            if !matches!(reply, Frame::Bulk(_)) {
+                copied_bytes += reply.encoded_bytes_min();
+            }
+            reply
         };
         batch.calls.iter().map(query).collect()
     }

@@ -13,7 +13,7 @@ use super::local::{client, multi, node, pubsub, scripts, stats};
 use super::output::Output;
 use super::{BackendError, ClientSession, FrontEnd, Request, RequestParser};
 use crate::command::prelude::*;
-use crate::command::{self, Batch, Call, Local, Spec, flag};
+use crate::command::{self, Batch, Call, Local, PENDING, Spec, flag};
 
 /// A batch is handed over when it reaches either of these, though more requests have arrived.
 pub(super) const BATCH_COMMANDS_MAX: usize = 1024;
@@ -232,23 +232,31 @@ impl<'a> Connection<'a> {
 
     /// Executes the collected calls and writes their replies.
     pub(super) fn run_batch(&mut self) {
-        if self.calls.is_empty() {
-            return;
+        let (mut calls, _) = (std::mem::take(&mut self.calls), std::mem::take(&mut self.calls_bytes));
+        while !calls.is_empty() {
+            calls = self.run_calls(calls);
         }
-        let (calls, _) = (std::mem::take(&mut self.calls), std::mem::take(&mut self.calls_bytes));
-        let script_steps =
-            if calls.iter().any(|call| call.spec.has(flag::LUA)) { scripts::FIRST_STEPS } else { 0 };
+    }
+
+    /// Returns the reads that the store has postponed.
+    fn run_calls(&mut self, calls: Vec<Call>) -> Vec<Call> {
+        let has_scripts = calls.iter().any(|call| call.spec.has(flag::LUA));
+        let may_postpone = has_scripts || calls.iter().all(Call::is_query);
+        let script_steps = if may_postpone { scripts::FIRST_STEPS } else { 0 };
         let batch = Arc::new(Batch { script_steps, ..self.batch(calls) });
         let mut replies = if batch.calls[0].spec.has(flag::PUBSUB) {
             pubsub::publish(self.front, &batch.calls)
         } else {
             self.execute(&batch)
         };
-        if script_steps > 0 {
+        if has_scripts {
             scripts::finish_postponed(self, &batch, &mut replies);
         }
-        stats::record(self, &batch.calls, &replies);
+        while replies.pop_if(|reply| *reply == PENDING).is_some() {}
+        let (done, postponed) = batch.calls.split_at(replies.len());
+        stats::record(self, done, &replies);
         replies.into_iter().for_each(|reply| self.send(reply));
+        if self.failure.is_some() { Vec::new() } else { postponed.to_vec() }
     }
 
     pub(super) fn batch(&self, calls: Vec<Call>) -> Batch {

@@ -41,7 +41,7 @@ fn a_connection_to_any_node_takes_pipelines_inline_commands_and_select() {
         assert_eq!(replies, [Reply::ok(), Reply::bulk("two words"), Reply::Status("PONG".into())]);
 
         assert_eq!(redis.call(&["SELECT", "0"]), Reply::ok());
-        assert_eq!(redis.call(&["SELECT", "1"]), Reply::Error("ERR DB index is out of range".into()));
+        assert_eq!(redis.call(&["SELECT", "16"]), Reply::Error("ERR DB index is out of range".into()));
 
         // Reads and writes of one pipeline see each other in order.
         let key = format!("order {node}");
@@ -157,4 +157,20 @@ fn redis_cli_works_with_any_node() {
     // RESP3, as newer clients ask for.
     assert_eq!(run(2, &["-3", "mget", "a", "b"]), "2\n\n");
     assert!(run(1, &["info"]).contains("# Raft"));
+}
+
+#[test]
+fn a_pipeline_of_large_reads_is_answered_whole_and_in_order() {
+    let cluster = Cluster::start_with_all_features();
+    let element = |number: usize| number.to_string().repeat(1 << 20);
+    for number in 0..3 {
+        cluster.redis(1).call(&["RPUSH", "list", &element(number)]).integer();
+    }
+    for node in cluster.ids() {
+        let mut redis = cluster.redis(node);
+        redis.send("LRANGE list 0 0\nLRANGE list 1 1\nLRANGE list 2 2\n".repeat(4).as_bytes()).unwrap();
+        for number in 0..12 {
+            assert!(redis.receive().unwrap() == Reply::Array(vec![Reply::bulk(element(number % 3))]));
+        }
+    }
 }
