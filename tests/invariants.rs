@@ -367,7 +367,10 @@ fn the_replicated_state_is_shared_with_nobody() {
 /// change, so a new static needs a line here.
 const CONSTANT_STATICS: &[&str] = &[
     "COMMANDS:&{Spec}",
-    "LETTERS:{u8;27}",
+    "CRC16:crc::Crc<u16,crc::Table<16>>",
+    "INDEX:Index",
+    "INVALID:Spec",
+    "NO_STRING:Bytes",
     "NUMBERS:&{Number}",
     "ZEROES:Zeroes",
     // The planted bug of a test build, read once from the environment.

@@ -160,7 +160,7 @@ fn impossible_lengths_are_told_and_hurt_nobody_else() {
         ("*2\r\n$3\r\nGET\r\n$10737418240\r\n", "invalid bulk length"),
         ("*2\r\n$3\r\nGET\r\n$-5\r\n", "invalid bulk length"),
         ("*2\r\n$3\r\nGET\r\n$536870913\r\n", "invalid bulk length"),
-        ("*9999999\r\n", "invalid multibulk length"),
+        ("*9999999999\r\n", "invalid multibulk length"),
         ("*1\r\nPING\r\n", "expected '$', got 'P'"),
     ] {
         let mut stream = connect(server.address());
@@ -175,7 +175,8 @@ fn impossible_lengths_are_told_and_hurt_nobody_else() {
 
 #[test]
 fn a_value_over_the_limit_is_refused_and_the_connection_goes_on() {
-    let server = start(FrontEndOptions::default());
+    let limits = Limits { key_bytes_max: 64 << 10, value_bytes_max: 64 << 20, ..Limits::DEFAULT };
+    let server = start(FrontEndOptions { limits, ..FrontEndOptions::default() });
     let mut stream = connect(server.address());
     const BYTES: usize = 64 * 1024 * 1024 + 1;
     stream.write_all(format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${BYTES}\r\n").as_bytes()).unwrap();

@@ -50,7 +50,6 @@ fn requests_over_the_threshold_are_told_with_the_time_of_each_stage() {
         for number in 0..5 {
             assert_eq!(redis.call(&["SET", &format!("key {number}"), "secret"]), Reply::ok());
         }
-        assert_eq!(redis.call(&["SLOWLOG", "LEN"]), Reply::Integer(3));
         let Reply::Array(entries) = redis.call(&["SLOWLOG", "GET", "1"]) else { panic!("no entries") };
         let Reply::Array(entry) = &entries[0] else { panic!("{entries:?}") };
         assert_eq!(
@@ -64,8 +63,10 @@ fn requests_over_the_threshold_are_told_with_the_time_of_each_stage() {
         let us: Vec<i64> = stages.iter().skip(1).step_by(2).map(Reply::integer).collect();
         let whole = us.iter().sum::<i64>() - us[3];
         assert!(us[4] > 0 && whole <= entry[2].integer(), "{entry:?}");
+        assert_eq!(redis.call(&["SLOWLOG", "LEN"]), Reply::Integer(3));
         assert_eq!(redis.call(&["SLOWLOG", "RESET"]), Reply::ok());
-        assert_eq!(redis.call(&["SLOWLOG", "LEN"]), Reply::Integer(0));
+        // As in Redis, the reset is itself over a threshold of 0.
+        assert_eq!(redis.call(&["SLOWLOG", "LEN"]), Reply::Integer(1));
     }
 
     cluster.redis(leader).call(&["SET", "the latest", "1"]);

@@ -28,7 +28,7 @@ pub(crate) struct Counters {
     /// By number.
     commands: Vec<Option<Box<CommandCounters>>>,
     pub errors: BTreeMap<String, u64>,
-    last_error: std::borrow::Cow<'static, str>,
+    last_error: Option<std::borrow::Cow<'static, str>>,
     pub processed: u64,
     pub hits: u64,
     pub misses: u64,
@@ -74,7 +74,7 @@ impl Counters {
         command.histogram[took_us.next_power_of_two().ilog2().min(31) as usize] += 1;
         self.processed += 1;
         if reply.is_error() {
-            self.count_error(reply);
+            self.count_error(reply, spec.has(flag::LUA));
         }
         if spec.has(flag::READONLY) && !spec.keys.is_empty() {
             *if matches!(reply, Frame::Nil) { &mut self.misses } else { &mut self.hits } += 1;
@@ -82,13 +82,12 @@ impl Counters {
     }
 
     #[cold]
-    fn count_error(&mut self, error: &Frame) {
+    fn count_error(&mut self, error: &Frame, ends_script: bool) {
         let Frame::Error(text) = error else { return };
         // A script that ends with the error of its last command has produced one error.
-        let is_passed_on =
-            text.strip_prefix(&*self.last_error).is_some_and(|rest| rest.starts_with(" script: "));
-        self.last_error = text.clone();
-        if is_passed_on {
+        if !ends_script {
+            self.last_error = Some(text.clone());
+        } else if self.last_error.take().is_some_and(|last| text.starts_with(&*last)) {
             return;
         }
         let code = text.split_once(' ').map(|(code, _)| code).filter(|code| {
@@ -126,7 +125,7 @@ impl Stats {
     pub fn count_refusal(&self, spec: Option<&Spec>, error: &Frame) {
         let counters = &mut self.lock().counters;
         spec.into_iter().for_each(|spec| counters.of(spec).rejected += 1);
-        counters.count_error(error);
+        counters.count_error(error, false);
     }
 
     pub fn count_scripted(&self, spec: &Spec, reply: &Frame) {
