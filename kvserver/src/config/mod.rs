@@ -332,7 +332,7 @@ static NUMBERS: &[Number] = &[
     },
     Number {
         name: "value_bytes_max",
-        default: 512 * MIB,
+        default: 128 * MIB,
         min: 1,
         max: 512 * MIB,
         meaning: &["The longest value."],
