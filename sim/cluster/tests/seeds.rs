@@ -29,7 +29,7 @@ fn every_profile_passes_and_makes_its_faults() {
 /// Hash maps, addresses, threads, the machine's clock: whatever the server uses, none of it shows.
 #[test]
 fn a_seed_has_one_run() {
-    let digests: Vec<u64> = (0..2).map(|_| passes(2, &options(Profile::Swarm))).collect();
+    let digests: Vec<u64> = (0..2).map(|_| passes(44, &options(Profile::Swarm))).collect();
     assert_eq!(digests[0], digests[1]);
 }
 
