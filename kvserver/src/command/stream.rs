@@ -341,7 +341,7 @@ pub fn xread_blocking(args: &[Bytes]) -> Parsed<impl Update> {
         let (mut found, mut resolved) = (Vec::new(), args[..args.len() - read.ids.len()].to_vec());
         for (key, after) in read.keys.iter().zip(read.ids).filter(|(key, _)| db.tries(key)) {
             let (after, entries) = match read.entries(db.read(), key, after) {
-                // A key that has another type for now is waited for further.
+                // The client keeps waiting while the key has another type.
                 Err(_) if matches!(db.blocking, Blocking::Woken(_)) => continue,
                 result => result?,
             };
