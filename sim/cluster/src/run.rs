@@ -879,8 +879,8 @@ fn calm_down(cluster: &Arc<Cluster>) -> Vec<String> {
     }
     let mut voters = cluster.voters();
     random.shuffle(&mut voters);
-    // Of those whose data are rotten or gone nothing is expected.
-    voters.sort_by_key(|member| !member.is_lost());
+    // A node that lost entries, also by a misdirected read, may rightly refuse its only peer a vote.
+    voters.sort_by_key(|member| cluster.is_sound(member));
     let (others, majority) = voters.split_at((voters.len() - 1) / 2);
     let some: Vec<&Host> = others.iter().map(|member| &member.host).collect();
     let rest: Vec<&Host> = majority.iter().map(|member| &member.host).collect();
