@@ -39,7 +39,7 @@ redis-benchmark: all
 
 # Every hooked call, on a thread without hooks and in fibers with them, compared.
 differential:
-	cargo test -p squall-hook --test invisible
+	cargo test -p squall-hook --test differential
 
 # A million fibers at once, each asleep for a second, with thread-locals of their own and with their worker's. Takes about 10 GB.
 million: all

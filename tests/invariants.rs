@@ -350,7 +350,7 @@ const SHARING: [&str; 12] = [
 #[test]
 fn the_replicated_state_is_shared_with_nobody() {
     let mut scanned = sources("kvserver/src/store");
-    for folder in ["kvserver/src/machine", "kvserver/src/command"] {
+    for folder in ["kvserver/src/state_machine", "kvserver/src/command"] {
         scanned.extend(sources(folder));
     }
     let sessions = root().join("kvserver/src/session.rs");
@@ -374,7 +374,7 @@ const CONSTANT_STATICS: &[&str] = &[
     "NUMBERS:&{Number}",
     "ZEROES:Zeroes",
     // The planted bug of a test build, read once from the environment.
-    "CHOSEN:std::sync::LazyLock<Option<Mistake>>",
+    "CHOSEN:std::sync::LazyLock<Option<PlantedBug>>",
 ];
 
 /// The name and type of every other static, also inside functions and macros.

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 ///
 /// `runs` is the version of a sequence lock: it changes before the fiber's stack can change.
 #[derive(Debug, Default)]
-pub(crate) struct Trace {
+pub(crate) struct UnwindInfo {
     /// 0 while the fiber runs, and before and after its life.
     sp: AtomicUsize,
     pc: AtomicUsize,
@@ -32,13 +32,13 @@ pub(crate) struct Trace {
     since_ms: AtomicU64,
 }
 
-impl Trace {
-    pub(crate) const SP_OFFSET: usize = offset_of!(Trace, sp);
-    pub(crate) const PC_OFFSET: usize = offset_of!(Trace, pc);
-    pub(crate) const FP_OFFSET: usize = offset_of!(Trace, fp);
-    pub(crate) const RUNS_OFFSET: usize = offset_of!(Trace, runs);
-    pub(crate) const STACK_TOP_OFFSET: usize = offset_of!(Trace, stack_top);
-    pub(crate) const SINCE_OFFSET: usize = offset_of!(Trace, since_ms);
+impl UnwindInfo {
+    pub(crate) const SP_OFFSET: usize = offset_of!(UnwindInfo, sp);
+    pub(crate) const PC_OFFSET: usize = offset_of!(UnwindInfo, pc);
+    pub(crate) const FP_OFFSET: usize = offset_of!(UnwindInfo, fp);
+    pub(crate) const RUNS_OFFSET: usize = offset_of!(UnwindInfo, runs);
+    pub(crate) const STACK_TOP_OFFSET: usize = offset_of!(UnwindInfo, stack_top);
+    pub(crate) const SINCE_OFFSET: usize = offset_of!(UnwindInfo, since_ms);
 
     /// Called by the worker that gives the fiber its stack.
     pub(crate) fn prepared(&self, stack_top: usize) {

@@ -4,7 +4,7 @@
 //! Nothing here is read by the runtime itself. What is in the table and how it is laid out is agreed with the script by the number in
 //! [`Table::magic`].
 
-use crate::backtrace::Trace;
+use crate::backtrace::UnwindInfo;
 use crate::fiber::{Inner, WaitKind};
 use crate::heap;
 use crate::lock::Lock;
@@ -110,12 +110,12 @@ static SQUALL_DEBUGGER: Table = Table {
     fiber_home: offset_of!(Inner, home),
     fiber_stack_bytes: offset_of!(Inner, stack_bytes),
     fiber_guard_end: offset_of!(Inner, guard_end),
-    fiber_stack_top: offset_of!(Inner, trace) + Trace::STACK_TOP_OFFSET,
-    fiber_sp: offset_of!(Inner, trace) + Trace::SP_OFFSET,
-    fiber_pc: offset_of!(Inner, trace) + Trace::PC_OFFSET,
-    fiber_fp: offset_of!(Inner, trace) + Trace::FP_OFFSET,
-    fiber_runs: offset_of!(Inner, trace) + Trace::RUNS_OFFSET,
-    fiber_since_ms: offset_of!(Inner, trace) + Trace::SINCE_OFFSET,
+    fiber_stack_top: offset_of!(Inner, trace) + UnwindInfo::STACK_TOP_OFFSET,
+    fiber_sp: offset_of!(Inner, trace) + UnwindInfo::SP_OFFSET,
+    fiber_pc: offset_of!(Inner, trace) + UnwindInfo::PC_OFFSET,
+    fiber_fp: offset_of!(Inner, trace) + UnwindInfo::FP_OFFSET,
+    fiber_runs: offset_of!(Inner, trace) + UnwindInfo::RUNS_OFFSET,
+    fiber_since_ms: offset_of!(Inner, trace) + UnwindInfo::SINCE_OFFSET,
     fiber_state: offset_of!(Inner, state) + State::WORD_OFFSET,
     fiber_wait_kind: Inner::WAIT_KIND_OFFSET,
     fiber_wait_detail: Inner::WAIT_DETAIL_OFFSET,

@@ -4,7 +4,7 @@
 //! The fiber keeps its stack, its thread-locals and its handle. Its hooked calls block the thread.
 //! When it has ended, a worker frees its memory, and the thread ends with all that was changed.
 
-use crate::fiber::{Current, Inner, Ready, Suspend, Wake};
+use crate::fiber::{Current, Inner, Runnable, Suspend, Wake};
 use crate::overflow::AlternateStack;
 use crate::reference::FiberRef;
 use crate::tls::MallocCache;
@@ -68,7 +68,7 @@ pub(crate) fn is_inherited() -> bool {
 
 /// Passes a runnable fiber to its thread.
 #[cold]
-pub(crate) fn pass(fiber: Ready) {
+pub(crate) fn pass(fiber: Runnable) {
     let turn = &raw const fiber.dedicated.turn;
     fiber.dedicated.turn.store(1, Ordering::Release);
     sys::futex_wake(turn, 1);
@@ -116,7 +116,7 @@ fn carry(fiber: FiberRef) {
         fiber.dedicated.is_active.set(false);
         // The worker must adopt it again, because this thread's malloc cache ends here.
         fiber.passing.worker.set(core::ptr::null());
-        fiber.scheduler().workers[fiber.home.load(Ordering::Relaxed)].push_remote(Ready::new(&fiber));
+        fiber.scheduler().workers[fiber.home.load(Ordering::Relaxed)].push_remote(Runnable::new(&fiber));
     }
 }
 

@@ -5,7 +5,7 @@ use crate::blocking::run_blocking;
 use crate::context;
 use crate::fiber::{Inner, Tls, WaitKind};
 use crate::metrics;
-use crate::probe::{self, Answer};
+use crate::probe::{self, SampleResult};
 use crate::scheduler::Shared;
 use crate::watchdog;
 use core::ffi::c_int;
@@ -110,15 +110,15 @@ impl FiberInfo {
             match info.state {
                 FiberState::New => return info,
                 FiberState::Running => match probe::ask(shared.workers[info.worker].thread_id()) {
-                    Answer::Fiber(running) if running.fiber == fiber.id => {
+                    SampleResult::Fiber(running) if running.fiber == fiber.id => {
                         return Self {
                             backtrace: Some(Backtrace::new(&running.chain, true)),
                             stack_depth_bytes: running.stack_depth,
                             ..info
                         };
                     }
-                    Answer::Silence => return info,
-                    Answer::Fiber(_) | Answer::Nothing => {}
+                    SampleResult::Silence => return info,
+                    SampleResult::Fiber(_) | SampleResult::Nothing => {}
                 },
                 FiberState::Ready | FiberState::Waiting => {
                     if let Some(chain) = fiber.trace.capture(low)
@@ -280,7 +280,7 @@ pub(crate) fn list(shared: &Shared) -> Vec<FiberInfo> {
 }
 
 fn list_with(shared: &Shared, look: impl Fn(&Inner) -> FiberInfo) -> Vec<FiberInfo> {
-    let mut fibers: Vec<FiberInfo> = shared.register.all().iter().map(|fiber| look(fiber)).collect();
+    let mut fibers: Vec<FiberInfo> = shared.registry.all().iter().map(|fiber| look(fiber)).collect();
     // From the timers, not from the fibers: a wait would take longer if it noted its deadline for us.
     let deadlines = deadlines(shared);
     let now = Instant::now();

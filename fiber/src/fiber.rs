@@ -11,7 +11,7 @@
 //! 5. `scheduler` is alive as long as the fiber is: until it has ended.
 
 use crate::arch;
-use crate::backtrace::Trace;
+use crate::backtrace::UnwindInfo;
 use crate::completion::Completion;
 use crate::context;
 use crate::coroutine::{Coroutine, Yielder};
@@ -22,10 +22,10 @@ use crate::local::Locals;
 use crate::metrics::HookCounts;
 use crate::name::Name;
 use crate::reference::FiberRef;
-use crate::register::Slot;
+use crate::registry::Slot;
 use crate::scheduler::Shared;
 use crate::stack::FiberStack;
-use crate::state::{State, Woken};
+use crate::state::{State, WakeResult};
 use crate::task::Task;
 use crate::thread_state::ThreadState;
 use crate::timer::TimerId;
@@ -165,7 +165,7 @@ pub(crate) enum Suspend {
 
 /// What a fiber runs on. Empty before it starts and after it has ended.
 #[derive(Default)]
-pub(crate) struct Body {
+pub(crate) struct FiberMemory {
     pub(crate) stack: Option<FiberStack>,
     pub(crate) tls: Option<TlsBlock>,
     pub(crate) coroutine: Option<Coroutine>,
@@ -173,7 +173,7 @@ pub(crate) struct Body {
 
 /// What a fiber and its worker tell each other by a switch. Written by the side that leaves, in memory that the fiber has in common with
 /// whoever has it in hand. Where the fiber itself stands is in its [`Trace`].
-pub(crate) struct Passing {
+pub(crate) struct SwitchData {
     /// The worker that runs the fiber, or ran it last.
     pub(crate) worker: Cell<*const Worker>,
     /// Set by the fiber when it starts.
@@ -200,9 +200,9 @@ pub(crate) struct Inner {
     wait_detail: AtomicU64,
     pub(crate) dedicated: Dedicated,
     // Switching.
-    pub(crate) trace: Trace,
-    pub(crate) body: UnsafeCell<Body>,
-    pub(crate) passing: Passing,
+    pub(crate) trace: UnwindInfo,
+    pub(crate) body: UnsafeCell<FiberMemory>,
+    pub(crate) passing: SwitchData,
     pub(crate) thread_state: ThreadState,
     pub(crate) hooks: HookCounts,
     pub(crate) extension: Option<&'static (dyn Any + Send + Sync)>,
@@ -269,7 +269,7 @@ impl Inner {
             home: AtomicUsize::new(new.home),
             body: UnsafeCell::default(),
             task: new.task,
-            passing: Passing {
+            passing: SwitchData {
                 worker: Cell::new(core::ptr::null()),
                 yielder: Cell::new(core::ptr::null()),
                 suspend: Cell::new(Suspend::End),
@@ -282,7 +282,7 @@ impl Inner {
             dedicated: Dedicated::default(),
             thread_state: ThreadState::inherit(),
             carrier: Cell::new(0),
-            trace: Trace::default(),
+            trace: UnwindInfo::default(),
             hooks: HookCounts::default(),
             unpark_token: AtomicBool::new(false),
             park_generation: AtomicU64::new(0),
@@ -306,16 +306,17 @@ impl Inner {
     /// The address is that of a fiber, which may have ended: its memory stays mapped.
     #[inline(always)]
     pub(crate) unsafe fn prefetch_what_it_runs_on(fiber: *const Inner) {
-        const STANDS: usize = offset_of!(Inner, trace) + Trace::SP_OFFSET;
-        const THREAD_POINTER: usize = offset_of!(Inner, body) + offset_of!(Body, tls);
+        const SAVED_SP: usize = offset_of!(Inner, trace) + UnwindInfo::SP_OFFSET;
+        const THREAD_POINTER: usize = offset_of!(Inner, body) + offset_of!(FiberMemory, tls);
         // SAFETY: two words of the fiber; volatile, because another worker may run it, or another fiber be there by now. Then something is
         // fetched that nobody needs, and that is all.
         let word = |offset| unsafe { fiber.byte_add(offset).cast::<*const c_void>().read_volatile() };
-        let (stands, thread_pointer) = (word(STANDS), word(THREAD_POINTER));
+        let (saved_sp, thread_pointer) = (word(SAVED_SP), word(THREAD_POINTER));
         // Null before its first turn.
-        if !stands.is_null() {
-            (0..8).for_each(|line| arch::prefetch(stands.wrapping_byte_add(line * 64).wrapping_byte_sub(32)));
-            arch::prefetch(word(offset_of!(Inner, body) + offset_of!(Body, coroutine)));
+        if !saved_sp.is_null() {
+            (0..8)
+                .for_each(|line| arch::prefetch(saved_sp.wrapping_byte_add(line * 64).wrapping_byte_sub(32)));
+            arch::prefetch(word(offset_of!(Inner, body) + offset_of!(FiberMemory, coroutine)));
         }
         if !thread_pointer.is_null() {
             (0..3).for_each(|line| arch::prefetch(thread_pointer.wrapping_byte_sub(line * 64)));
@@ -357,14 +358,14 @@ impl Inner {
     pub(crate) fn wake(&self, generation: u64, reason: Wake) -> bool {
         let woken = self.state.wake(generation, reason);
         self.after(woken);
-        woken != Woken::Late
+        woken != WakeResult::Stale
     }
 
     #[inline]
-    fn after(&self, woken: Woken) {
-        if woken == Woken::InHand {
+    fn after(&self, woken: WakeResult) {
+        if woken == WakeResult::Schedule {
             // SAFETY: ending the wait of a parked fiber takes it in hand.
-            Shared::make_runnable(unsafe { Ready::new(self) });
+            Shared::make_runnable(unsafe { Runnable::new(self) });
         }
     }
 
@@ -409,7 +410,7 @@ impl Inner {
     ///
     /// # Safety
     /// The fiber is in hand.
-    pub(crate) unsafe fn take_body(&self, body: Body) {
+    pub(crate) unsafe fn take_body(&self, body: FiberMemory) {
         if let Some(stack) = &body.stack {
             let guard = stack.guard_range();
             self.guard_start.store(guard.start, Ordering::Relaxed);
@@ -490,12 +491,12 @@ fn or_abort(what: &str, f: impl FnOnce()) {
 
 /// A fiber in hand, to be run or queued. The register keeps it alive: a fiber stays there until it has ended, and it does not end
 /// while somebody else has it in hand.
-pub(crate) struct Ready(NonNull<Inner>);
+pub(crate) struct Runnable(NonNull<Inner>);
 
 // SAFETY: `Inner` may be shared between threads, and possession may be handed over by any means that orders memory.
-unsafe impl Send for Ready {}
+unsafe impl Send for Runnable {}
 
-impl core::ops::Deref for Ready {
+impl core::ops::Deref for Runnable {
     type Target = Inner;
     #[inline(always)]
     fn deref(&self) -> &Inner {
@@ -504,7 +505,7 @@ impl core::ops::Deref for Ready {
     }
 }
 
-impl Ready {
+impl Runnable {
     /// # Safety
     /// The caller has the fiber in hand, by rule 2 at the top of this file, and it is in the register.
     #[inline(always)]
@@ -724,7 +725,7 @@ impl<'a> Current<'a> {
         }
         inner.wait_kind.store(kind as u8, Ordering::Relaxed);
         inner.wait_detail.store(detail, Ordering::Relaxed);
-        Wait { current: self, generation: inner.state.begin_listening(), listens: true }
+        Wait { current: self, generation: inner.state.begin_interruptible(), listens: true }
     }
 
     /// Goes to the end of the run queue.
@@ -802,12 +803,12 @@ impl Wait<'_> {
         let limits = self.current.inner.limits.get();
         let state = &self.current.inner.state;
         if self.listens {
-            if state.is_heard() {
+            if state.is_cancel_pending() {
                 let wake = state.end(self.generation, Wake::Cancelled);
                 return self.over_at_once(wake);
             }
         } else if !limits.shielded
-            && let Some(wake) = state.listen(self.generation)
+            && let Some(wake) = state.enable_cancel(self.generation)
         {
             return self.over_at_once(wake);
         }
@@ -914,10 +915,10 @@ impl UncountedWaker {
     pub(crate) unsafe fn wake(self, reason: Wake) -> bool {
         // SAFETY: the fiber is alive until the word has changed, and the word is the last of it that is looked at...
         let woken = unsafe { (*self.fiber).state.wake(self.generation, reason) };
-        if woken == Woken::InHand {
+        if woken == WakeResult::Schedule {
             // SAFETY: ...unless it is in hand now, and so alive: ending the wait of a parked fiber takes it in hand.
-            Shared::make_runnable(unsafe { Ready::new(&*self.fiber) });
+            Shared::make_runnable(unsafe { Runnable::new(&*self.fiber) });
         }
-        woken != Woken::Late
+        woken != WakeResult::Stale
     }
 }

@@ -24,8 +24,8 @@
 
 mod arch;
 mod arena;
+mod asymmetric_fence;
 mod backtrace;
-mod barrier;
 mod blocking;
 mod completion;
 mod context;
@@ -48,7 +48,7 @@ mod probe;
 mod profile;
 mod queue;
 mod reference;
-mod register;
+mod registry;
 mod scheduler;
 mod scope;
 mod stack;
@@ -75,9 +75,9 @@ pub use handle::{Builder, JoinHandle, current, park, park_timeout, sleep, spawn,
 pub use interrupt::{Interrupt, is_cancelled, shield, with_deadline};
 pub use local::FiberLocal;
 pub use metrics::{BlockingMetrics, Metrics, SchedulerMetrics, WorkerMetrics, current_metrics, metrics};
-pub use probe::signal as observer_signal;
+pub use probe::signal as sampling_signal;
 pub use profile::{Profile, profile_off_cpu, profile_on_cpu};
-pub use scheduler::{Hold, Scheduler, SchedulerConfig, abandon, set_default_scheduler, with_driver};
+pub use scheduler::{Scheduler, SchedulerConfig, WorkGuard, abandon, set_default_scheduler, with_driver};
 pub use scope::{Scope, ScopedJoinHandle, scope};
 pub use stack::{GuardMethod, STACK_BYTES_DEFAULT, guard_method, stack_high_water_bytes};
 pub use tls::{forget_pthread_key, note_pthread_key, support as private_tls_support};

@@ -185,8 +185,8 @@ pub struct Metrics {
 
 pub(crate) fn of_scheduler(shared: &Shared) -> SchedulerMetrics {
     let mut total = SchedulerMetrics {
-        fibers_live: shared.register.len(),
-        fibers_spawned: shared.register.entered(),
+        fibers_live: shared.registry.len(),
+        fibers_spawned: shared.registry.entered(),
         run_queue: shared.injected_len(),
         ..Default::default()
     };

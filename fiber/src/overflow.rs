@@ -118,7 +118,7 @@ fn wait_for_names() -> bool {
         // The observer is the parent's.
         return false;
     }
-    watchdog::ring();
+    watchdog::wake_watchdog();
     let mut left = NAMES_TIMEOUT;
     const STEP: Duration = Duration::from_millis(100);
     while REPORT.state.load(Ordering::Acquire) != NAMED && !left.is_zero() {

@@ -26,7 +26,7 @@ const ASKED: u32 = 1;
 const ANSWERING: u32 = 2;
 const ANSWERED: u32 = 3;
 
-struct Question {
+struct SampleRequest {
     state: AtomicU32,
     /// The thread that is asked.
     thread_id: AtomicI32,
@@ -35,9 +35,9 @@ struct Question {
 }
 
 // SAFETY: `answer` belongs to the handler while the state is ANSWERING, and otherwise to the holder of `ASKING`.
-unsafe impl Sync for Question {}
+unsafe impl Sync for SampleRequest {}
 
-static QUESTION: Question = Question {
+static QUESTION: SampleRequest = SampleRequest {
     state: AtomicU32::new(IDLE),
     thread_id: AtomicI32::new(0),
     answer: UnsafeCell::new(Running {
@@ -111,7 +111,7 @@ pub(crate) fn listen() {
 }
 
 /// What a thread said when it was asked.
-pub(crate) enum Answer {
+pub(crate) enum SampleResult {
     /// It runs a fiber.
     Fiber(Box<Running>),
     /// It runs none.
@@ -124,8 +124,8 @@ pub(crate) enum Answer {
 ///
 /// # Blocking
 /// Blocks the thread until the answer is there, at most half a second.
-pub(crate) fn ask(thread_id: i32) -> Answer {
-    let Some(signal) = signal() else { return Answer::Silence };
+pub(crate) fn ask(thread_id: i32) -> SampleResult {
+    let Some(signal) = signal() else { return SampleResult::Silence };
     let _asking = ASKING.lock().unwrap_or_else(PoisonError::into_inner);
     QUESTION.thread_id.store(thread_id, Ordering::Relaxed);
     QUESTION.state.store(ASKED, Ordering::Release);
@@ -146,7 +146,7 @@ pub(crate) fn ask(thread_id: i32) -> Answer {
                         .compare_exchange(ASKED, IDLE, Ordering::Acquire, Ordering::Relaxed)
                         .is_ok();
                 if withdrawn {
-                    return Answer::Silence;
+                    return SampleResult::Silence;
                 }
                 sys::futex_wait(&QUESTION.state, state, Some(left.max(Duration::from_millis(1))));
             }
@@ -155,8 +155,8 @@ pub(crate) fn ask(thread_id: i32) -> Answer {
     // SAFETY: the handler is done, and this thread holds the lock.
     let running = unsafe { &*QUESTION.answer.get() };
     let answer = match running.fiber {
-        0 => Answer::Nothing,
-        _ => Answer::Fiber(Box::new(running.clone())),
+        0 => SampleResult::Nothing,
+        _ => SampleResult::Fiber(Box::new(running.clone())),
     };
     QUESTION.state.store(IDLE, Ordering::Relaxed);
     answer

@@ -10,7 +10,7 @@ use crate::backtrace::{Backtrace, Frame, Names};
 use crate::blocking::run_blocking;
 use crate::fiber::WaitKind;
 use crate::metrics;
-use crate::probe::{self, Answer};
+use crate::probe::{self, SampleResult};
 use crate::scheduler::Shared;
 use crate::sys;
 use crate::watchdog::thread_cpu_time;
@@ -170,13 +170,13 @@ impl Sampler {
     fn ask_workers(&mut self, shared: &Shared) {
         for worker in shared.workers.iter().filter(|worker| worker.is_awake(shared)) {
             let place = match probe::ask(worker.thread_id()) {
-                Answer::Fiber(running) => Place {
+                SampleResult::Fiber(running) => Place {
                     fiber: group(running.name().as_deref()),
                     calls: Some(Backtrace::new(&running.chain, true)),
                     waits_for: None,
                 },
-                Answer::Nothing => Place { fiber: "[scheduler]".into(), calls: None, waits_for: None },
-                Answer::Silence => continue,
+                SampleResult::Nothing => Place { fiber: "[scheduler]".into(), calls: None, waits_for: None },
+                SampleResult::Silence => continue,
             };
             let time = self.cpu_time_since_answer(worker.thread_id());
             self.profile.add(place, time);
@@ -184,7 +184,7 @@ impl Sampler {
     }
 
     fn visit_waiting(&mut self, shared: &Shared, passed: Duration) {
-        for fiber in shared.register.all() {
+        for fiber in shared.registry.all() {
             let waits_for = match fiber.waits_for() {
                 (WaitKind::None, _) => READY,
                 (kind, _) => WaitKind::NAMES[kind as usize],

@@ -40,7 +40,7 @@ impl<T> Ring<T> {
 
 /// A place in the order of a queue's items.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Turn(usize);
+pub(crate) struct QueuePosition(usize);
 
 /// A queue of pointers with one owner and any number of thieves. It does not own what they point to.
 pub(crate) struct StealQueue<T> {
@@ -74,12 +74,12 @@ impl<T> StealQueue<T> {
     }
 
     /// When the item that is pushed next will be at the head.
-    pub(crate) fn turn_of_next(&self) -> Turn {
-        Turn(self.tail.load(Ordering::Relaxed))
+    pub(crate) fn turn_of_next(&self) -> QueuePosition {
+        QueuePosition(self.tail.load(Ordering::Relaxed))
     }
 
     /// Whether everything has been taken that was pushed before a turn was asked for.
-    pub(crate) fn has_reached(&self, turn: Turn) -> bool {
+    pub(crate) fn has_reached(&self, turn: QueuePosition) -> bool {
         (self.head.load(Ordering::Relaxed).wrapping_sub(turn.0) as isize) >= 0
     }
 

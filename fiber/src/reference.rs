@@ -17,15 +17,15 @@ use core::sync::atomic::{Ordering, fence};
 use std::alloc::handle_alloc_error;
 
 /// Memory for a fiber that is not in use. Goes to [`SPARES`] when no worker keeps it.
-pub(crate) struct Spare(NonNull<Inner>);
+pub(crate) struct FreeFiber(NonNull<Inner>);
 
 // SAFETY: nobody else knows the memory, and there is nothing in it.
-unsafe impl Send for Spare {}
+unsafe impl Send for FreeFiber {}
 
 /// What no worker keeps for itself.
-static SPARES: Lock<heap::Vec<ManuallyDrop<Spare>>> = Lock::new(heap::vec());
+static SPARES: Lock<heap::Vec<ManuallyDrop<FreeFiber>>> = Lock::new(heap::vec());
 
-impl Spare {
+impl FreeFiber {
     fn take() -> Self {
         if let Some(spare) = SPARES.lock().pop() {
             return ManuallyDrop::into_inner(spare);
@@ -38,7 +38,7 @@ impl Spare {
     }
 }
 
-impl Drop for Spare {
+impl Drop for FreeFiber {
     fn drop(&mut self) {
         SPARES.lock().push(ManuallyDrop::new(Self(self.0)));
     }
@@ -56,8 +56,8 @@ impl FiberRef {
     /// A new fiber in `memory`, whose count says two: the reference returned, and one that the caller makes with
     /// [`FiberRef::from_raw`].
     #[inline(always)]
-    pub(crate) fn new_pair(memory: Option<Spare>, fiber: impl FnOnce() -> Inner) -> Self {
-        let memory = ManuallyDrop::new(memory.unwrap_or_else(Spare::take)).0;
+    pub(crate) fn new_pair(memory: Option<FreeFiber>, fiber: impl FnOnce() -> Inner) -> Self {
+        let memory = ManuallyDrop::new(memory.unwrap_or_else(FreeFiber::take)).0;
         // SAFETY: spare memory is nobody else's, and made for this.
         unsafe { memory.write(fiber()) };
         Self(memory)
@@ -122,7 +122,7 @@ impl Drop for FiberRef {
         // SAFETY: this was the last reference.
         unsafe {
             self.0.drop_in_place();
-            let spare = Spare(self.0);
+            let spare = FreeFiber(self.0);
             context::with_worker(|worker| match worker {
                 // SAFETY: the caller is on that worker's thread.
                 Some((_, worker)) => worker.keep_spare(spare),

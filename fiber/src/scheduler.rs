@@ -5,14 +5,14 @@ use crate::context;
 use crate::dedicated::{self, DedicatedThread};
 use crate::driver::{Driver, ThreadDriver};
 use crate::dump::{self, FiberInfo};
-use crate::fiber::{Inner, NewFiber, Ready, Tls, WaitKind};
+use crate::fiber::{Inner, NewFiber, Runnable, Tls, WaitKind};
 use crate::handle::{Builder, JoinHandle};
 use crate::heap::Queue;
 use crate::lock::Lock;
 use crate::metrics::{self, SchedulerMetrics};
 use crate::overflow;
 use crate::reference::FiberRef;
-use crate::register::Register;
+use crate::registry::Registry;
 use crate::task::Task;
 use crate::tls;
 use crate::watchdog;
@@ -68,10 +68,10 @@ pub(crate) struct Shared {
     pub(crate) workers: Box<[Worker]>,
     extension: Option<&'static (dyn Any + Send + Sync)>,
     /// Ready fibers that no worker has: those spawned from outside.
-    injected: Lock<Queue<Ready>>,
+    injected: Lock<Queue<Runnable>>,
     injected_len: AtomicUsize,
     pub(crate) sleepers: Sleepers,
-    pub(crate) register: Register,
+    pub(crate) registry: Registry,
     stopping: AtomicBool,
     stopped: Completion,
 }
@@ -84,7 +84,7 @@ impl Shared {
     ///
     /// It goes to the caller's worker because whoever ends a wait has usually just written what the fiber will read, and because a sleeping
     /// worker takes tens of microseconds to wake. If the caller goes on for long, the fiber is stolen.
-    pub(crate) fn make_runnable(fiber: Ready) {
+    pub(crate) fn make_runnable(fiber: Runnable) {
         if fiber.dedicated.is_active.get() {
             return dedicated::pass(fiber);
         }
@@ -138,7 +138,7 @@ impl Shared {
     }
 
     /// Puts a fiber where any worker takes it, and wakes one that sleeps.
-    fn inject(&self, fiber: Ready) {
+    fn inject(&self, fiber: Runnable) {
         {
             let mut injected = self.injected.lock();
             injected.push_back(fiber);
@@ -176,7 +176,7 @@ impl Shared {
 
     /// Nothing left to run, ever.
     pub(crate) fn is_finished(&self) -> bool {
-        self.stopping.load(Ordering::SeqCst) && self.register.close_if_empty()
+        self.stopping.load(Ordering::SeqCst) && self.registry.close_if_empty()
     }
 
     /// The fiber has ended, and its memory has been given back.
@@ -184,9 +184,9 @@ impl Shared {
     /// # Safety
     /// The caller is on the thread that runs the worker. The fiber was in hand, and nobody has it in hand from now on.
     #[inline]
-    pub(crate) unsafe fn retire(&self, worker: usize, fiber: Ready) {
+    pub(crate) unsafe fn retire(&self, worker: usize, fiber: Runnable) {
         // SAFETY: it has been in the register since its spawn.
-        let fiber = unsafe { self.register.retire(worker, fiber.as_ptr()) };
+        let fiber = unsafe { self.registry.retire(worker, fiber.as_ptr()) };
         fiber.end(self);
     }
 
@@ -194,9 +194,9 @@ impl Shared {
     /// the caller's.
     #[cold]
     pub(crate) fn run_in_a_fiber(&self, worker: usize, f: impl FnOnce() + Send + 'static) {
-        if self.register.hold().is_ok() {
+        if self.registry.hold().is_ok() {
             Builder::new().worker(worker).spawn(f);
-            self.register.release_hold();
+            self.registry.release_hold();
         } else {
             // The scheduler has ended, and with it what the worker has to do.
             f();
@@ -240,9 +240,9 @@ impl Shared {
         let (id, spare, slot) = match here.map(|index| (index, &self.workers[index])) {
             // SAFETY: see above.
             Some((index, worker)) => unsafe {
-                (worker.take_id(), worker.take_spare(), Ok(self.register.enter(index)))
+                (worker.take_id(), worker.take_spare(), Ok(self.registry.enter(index)))
             },
-            None => (take_ids(1).start, None, self.register.enter_from_outside()),
+            None => (take_ids(1).start, None, self.registry.enter_from_outside()),
         };
         let Ok(slot) = slot else {
             // SAFETY: nobody will run it. What it has captured must not be lost: others may wait for it to be dropped.
@@ -272,7 +272,7 @@ impl Shared {
         // SAFETY: slots live as long as the register, and this one is the fiber's.
         unsafe { slot.as_ref() }.store(fiber.as_ptr().cast_mut(), Ordering::Release);
         // SAFETY: the fiber is new, so it is in this function's hand.
-        let queued = unsafe { Ready::new(&fiber) };
+        let queued = unsafe { Runnable::new(&fiber) };
         match (wanted, here) {
             (Some(index), Some(own)) if index == own => {
                 // SAFETY: `here` says that this is that worker's thread.
@@ -320,7 +320,7 @@ pub fn abandon(extension: &'static (dyn Any + Send + Sync)) -> usize {
     context::with_worker(|worker| {
         let (shared, worker) = worker.expect("a fiber runs on a worker");
         assert_eq!(shared.workers.len(), 1, "fibers can be abandoned only where no other worker runs them");
-        let mut meant = shared.register.all();
+        let mut meant = shared.registry.all();
         meant.retain(|fiber| is_meant(fiber));
         context::with_current(|current| {
             let own = current.map(|current| current.id());
@@ -333,7 +333,7 @@ pub fn abandon(extension: &'static (dyn Any + Send + Sync)) -> usize {
             unsafe { shared.forget_timer(fiber) };
             fiber.give_up();
             // SAFETY: on the worker's thread; it was in the register, and nothing else will retire it.
-            drop(unsafe { shared.register.retire(worker.index, fiber.as_ptr()) });
+            drop(unsafe { shared.registry.retire(worker.index, fiber.as_ptr()) });
         }
         meant.len()
     })
@@ -395,7 +395,7 @@ impl Scheduler {
             injected: Lock::new(Queue::new()),
             injected_len: AtomicUsize::new(0),
             sleepers: Sleepers::new(config.threads),
-            register: Register::new(config.threads),
+            registry: Registry::new(config.threads),
             stopping: AtomicBool::new(false),
             stopped: Completion::new(),
         });
@@ -444,8 +444,8 @@ impl Scheduler {
 
     /// Keeps the scheduler going until the hold is dropped, as a live fiber would: for what will spawn fibers later. `None` if
     /// it has stopped.
-    pub fn hold(&self) -> Option<Hold> {
-        self.shared.register.hold().is_ok().then(|| Hold(Arc::clone(&self.shared)))
+    pub fn work_guard(&self) -> Option<WorkGuard> {
+        self.shared.registry.hold().is_ok().then(|| WorkGuard(Arc::clone(&self.shared)))
     }
 
     /// How many workers there are.
@@ -493,7 +493,7 @@ impl Scheduler {
     /// # Blocking
     /// Never.
     pub fn cancel_fibers(&self) {
-        for fiber in self.shared.register.all() {
+        for fiber in self.shared.registry.all() {
             fiber.cancel();
         }
     }
@@ -510,15 +510,15 @@ impl Scheduler {
 }
 
 /// A promise to a scheduler of fibers to come: it does not end while it is held.
-pub struct Hold(Arc<Shared>);
+pub struct WorkGuard(Arc<Shared>);
 
-impl fmt::Debug for Hold {
+impl fmt::Debug for WorkGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Hold").finish_non_exhaustive()
     }
 }
 
-impl Hold {
+impl WorkGuard {
     /// Starts a fiber.
     ///
     /// # Blocking
@@ -534,9 +534,9 @@ impl Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for WorkGuard {
     fn drop(&mut self) {
-        self.0.register.release_hold();
+        self.0.registry.release_hold();
         self.0.unpark_all_if_stopping();
     }
 }

@@ -17,7 +17,7 @@
 //!
 //! Nothing here allocates, blocks, or knows what a fiber is: loom checks it (at the end of this file).
 
-use crate::barrier;
+use crate::asymmetric_fence;
 use crate::fiber::Wake;
 #[cfg(not(loom))]
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -63,13 +63,13 @@ pub(crate) fn sequentially_consistent_for_loom() {
 /// What a wake-up has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
-pub(crate) enum Woken {
+pub(crate) enum WakeResult {
     /// Nothing: the wait was over.
-    Late,
+    Stale,
     /// It has ended a wait before the fiber was parked; whoever runs it now goes on.
-    Early,
+    NotParked,
     /// It has ended a wait, and the caller has the fiber in hand.
-    InHand,
+    Schedule,
 }
 
 pub(crate) struct State {
@@ -111,7 +111,7 @@ impl State {
 
     /// As [`State::begin`], and cancellation ends the wait from the start, unless [`State::is_heard`] says that it has come already.
     #[inline]
-    pub(crate) fn begin_listening(&self) -> u64 {
+    pub(crate) fn begin_interruptible(&self) -> u64 {
         let generation = self.generation() + 1;
         self.word.store((generation << GENERATION_SHIFT) | INTERRUPTIBLE | WAITING, Ordering::Release);
         generation
@@ -122,8 +122,8 @@ impl State {
     /// Why no wait sleeps through a `cancel`: here the word was written before the flag is read, there the flag is written before the
     /// word is read, and there is the barrier between the two on either side. So the flag is seen here, or the word there.
     #[inline]
-    pub(crate) fn is_heard(&self) -> bool {
-        barrier::light();
+    pub(crate) fn is_cancel_pending(&self) -> bool {
+        asymmetric_fence::light();
         self.cancelled.load(Ordering::Acquire)
     }
 
@@ -135,7 +135,7 @@ impl State {
     /// was written before `cancel` reads it, which so finds the wait and ends it, or finds a later state: then the wait has ended,
     /// and the next one goes through the same. If both see each other, the word lets one of them end the wait.
     #[inline]
-    pub(crate) fn listen(&self, generation: u64) -> Option<Wake> {
+    pub(crate) fn enable_cancel(&self, generation: u64) -> Option<Wake> {
         let waiting = (generation << GENERATION_SHIFT) | WAITING;
         let listening =
             self.word.compare_exchange(waiting, waiting | INTERRUPTIBLE, Ordering::SeqCst, Ordering::Acquire);
@@ -150,48 +150,48 @@ impl State {
     /// Ends the wait that the fiber has begun, if nobody was faster; says for what reason it has ended. Called by the fiber.
     pub(crate) fn end(&self, generation: u64, reason: Wake) -> Wake {
         match self.wake(generation, reason) {
-            Woken::Late => self.outcome().expect("a wait that is over has a reason"),
-            Woken::Early | Woken::InHand => reason,
+            WakeResult::Stale => self.outcome().expect("a wait that is over has a reason"),
+            WakeResult::NotParked | WakeResult::Schedule => reason,
         }
     }
 
     /// Sets the flag, and ends the wait that listens to it.
-    pub(crate) fn cancel(&self) -> Woken {
+    pub(crate) fn cancel(&self) -> WakeResult {
         self.cancelled.store(true, Ordering::SeqCst);
         // See `listen`.
         sequentially_consistent_for_loom();
         // What waits visibly needs no barrier. If that wait ends in this moment for another reason, the next one may have begun.
         match self.wake_listener() {
-            Woken::Late => {}
+            WakeResult::Stale => {}
             woken => return woken,
         }
         // See `is_heard`. A wait that is over by now is followed by one that begins after the barrier, and sees the flag.
-        barrier::heavy();
+        asymmetric_fence::heavy();
         self.wake_listener()
     }
 
-    fn wake_listener(&self) -> Woken {
+    fn wake_listener(&self) -> WakeResult {
         let word = self.word.load(Ordering::SeqCst);
         if (word & STANDING_MASK) != RUNNING && (word & INTERRUPTIBLE) != 0 {
             self.wake(word >> GENERATION_SHIFT, Wake::Cancelled)
         } else {
-            Woken::Late
+            WakeResult::Stale
         }
     }
 
     /// Ends a wait.
     #[inline]
-    pub(crate) fn wake(&self, generation: u64, reason: Wake) -> Woken {
+    pub(crate) fn wake(&self, generation: u64, reason: Wake) -> WakeResult {
         let mut word = self.word.load(Ordering::Acquire);
         loop {
-            let standing = word & STANDING_MASK;
-            if (word >> GENERATION_SHIFT) != generation || standing == RUNNING {
-                return Woken::Late;
+            let phase = word & STANDING_MASK;
+            if (word >> GENERATION_SHIFT) != generation || phase == RUNNING {
+                return WakeResult::Stale;
             }
             let woken = (generation << GENERATION_SHIFT) | (reason_bits(reason) << REASON_SHIFT) | RUNNING;
             match self.word.compare_exchange_weak(word, woken, Ordering::AcqRel, Ordering::Acquire) {
-                Ok(_) if standing == PARKED => return Woken::InHand,
-                Ok(_) => return Woken::Early,
+                Ok(_) if phase == PARKED => return WakeResult::Schedule,
+                Ok(_) => return WakeResult::NotParked,
                 Err(current) => word = current,
             }
         }
@@ -252,15 +252,17 @@ mod loom_tests {
             Arc::new(Self { state: State::new(), in_hand: AtomicUsize::new(0) })
         }
 
-        fn note(&self, woken: Woken) {
-            if woken == Woken::InHand {
+        fn note(&self, woken: WakeResult) {
+            if woken == WakeResult::Schedule {
                 self.in_hand.fetch_add(1, Ordering::SeqCst);
             }
         }
 
         /// Waits as `Wait::block_interruptible` and the worker do. True if the fiber is left parked.
         fn wait(&self, generation: u64) -> bool {
-            self.state.listen(generation).is_none() && self.state.outcome().is_none() && self.state.park()
+            self.state.enable_cancel(generation).is_none()
+                && self.state.outcome().is_none()
+                && self.state.park()
         }
     }
 
@@ -288,11 +290,12 @@ mod loom_tests {
                 thread::spawn(move || model.note(model.state.cancel()))
             };
             // One wait that ends at once, and one that nobody but the canceller ends.
-            let first = model.state.begin_listening();
-            let _ = model.state.is_heard();
+            let first = model.state.begin_interruptible();
+            let _ = model.state.is_cancel_pending();
             model.state.abandon(first);
-            model.state.begin_listening();
-            let parked = !model.state.is_heard() && model.state.outcome().is_none() && model.state.park();
+            model.state.begin_interruptible();
+            let parked =
+                !model.state.is_cancel_pending() && model.state.outcome().is_none() && model.state.park();
             canceller.join().unwrap();
             if parked {
                 assert_eq!(model.state.outcome(), Some(Wake::Cancelled));
@@ -313,7 +316,7 @@ mod loom_tests {
             assert!(model.state.park());
             canceller.join().unwrap();
             assert_eq!(model.state.outcome(), None);
-            assert_eq!(model.state.wake(generation, Wake::Ready), Woken::InHand);
+            assert_eq!(model.state.wake(generation, Wake::Ready), WakeResult::Schedule);
             // The next one that listens is.
             assert!(!model.wait(model.state.begin()));
             assert_eq!(model.state.outcome(), Some(Wake::Cancelled));
@@ -334,7 +337,7 @@ mod loom_tests {
                 thread::spawn(move || {
                     let woken = model.state.wake(generation, Wake::Ready);
                     model.note(woken);
-                    woken != Woken::Late
+                    woken != WakeResult::Stale
                 })
             };
             let canceller = {
@@ -363,8 +366,8 @@ mod loom_tests {
             let heard = model.state.abandon(first);
             let second = model.state.begin();
             assert!(model.wait(second));
-            assert_eq!(late.join().unwrap() != Woken::Late, heard);
-            assert_eq!(model.state.wake(second, Wake::Ready), Woken::InHand);
+            assert_eq!(late.join().unwrap() != WakeResult::Stale, heard);
+            assert_eq!(model.state.wake(second, Wake::Ready), WakeResult::Schedule);
             assert_eq!(model.state.outcome(), Some(Wake::Ready));
         });
     }

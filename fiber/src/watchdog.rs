@@ -14,7 +14,7 @@ use crate::blocking;
 use crate::dump;
 use crate::metrics;
 use crate::overflow;
-use crate::probe::{self, Answer};
+use crate::probe::{self, SampleResult};
 use crate::profile;
 use crate::scheduler::Shared;
 use crate::sys;
@@ -31,7 +31,7 @@ const THRESHOLD_MS_DEFAULT: u64 = 100;
 const THRESHOLD_VARIABLE: &str = "SQUALL_WATCHDOG_MS";
 
 /// Rung to end the observer's sleep.
-static BELL: AtomicU32 = AtomicU32::new(0);
+static WAKEUPS: AtomicU32 = AtomicU32::new(0);
 /// The observer sleeps until a worker wakes.
 static ASLEEP: AtomicBool = AtomicBool::new(false);
 static DUMP_WANTED: AtomicBool = AtomicBool::new(false);
@@ -43,7 +43,7 @@ static INCIDENTS: AtomicU64 = AtomicU64::new(0);
 pub fn set_watchdog(threshold: Duration) {
     THRESHOLD_MS.store(threshold.as_millis().min(u64::MAX as u128) as u64, Ordering::Relaxed);
     // It may be asleep for good.
-    ring();
+    wake_watchdog();
 }
 
 /// How many fibers were found that kept their worker for too long.
@@ -69,7 +69,7 @@ pub(crate) fn start() {
             Err(error) => log::warn!("no thread for the watchdog: {error}"),
         }
     });
-    ring();
+    wake_watchdog();
 }
 
 /// Called by a worker that has just ended its sleep.
@@ -83,20 +83,20 @@ pub(crate) fn worker_woke() {
 #[cold]
 fn wake() {
     if ASLEEP.swap(false, Ordering::SeqCst) {
-        ring();
+        wake_watchdog();
     }
 }
 
 /// Async-signal-safe.
-pub(crate) fn ring() {
-    BELL.fetch_add(1, Ordering::SeqCst);
-    sys::futex_wake(&BELL, 1);
+pub(crate) fn wake_watchdog() {
+    WAKEUPS.fetch_add(1, Ordering::SeqCst);
+    sys::futex_wake(&WAKEUPS, 1);
 }
 
 /// Lets the observer write the list of fibers to standard error. Async-signal-safe.
 pub(crate) fn ask_for_dump() {
     DUMP_WANTED.store(true, Ordering::SeqCst);
-    ring();
+    wake_watchdog();
 }
 
 fn observe() {
@@ -105,7 +105,7 @@ fn observe() {
     let mut watches: Vec<SchedulerWatch> = Vec::new();
     let mut last = Instant::now();
     loop {
-        let bell = BELL.load(Ordering::SeqCst);
+        let bell = WAKEUPS.load(Ordering::SeqCst);
         overflow::name_functions();
         if DUMP_WANTED.swap(false, Ordering::SeqCst) {
             dump::write_to_stderr();
@@ -118,13 +118,13 @@ fn observe() {
         adopt_new_schedulers(&mut watches);
         watches.retain_mut(|watch| watch.look(elapsed));
         if blocking::has_backlog() || watches.iter().any(SchedulerWatch::is_awake) {
-            sys::futex_wait(&BELL, bell, Some(TICK));
+            sys::futex_wait(&WAKEUPS, bell, Some(TICK));
             continue;
         }
         ASLEEP.store(true, Ordering::SeqCst);
         // A worker that woke before the line above did not see it; one that wakes later does.
         if !watches.iter().any(SchedulerWatch::is_awake) && !blocking::has_backlog() {
-            sys::futex_wait(&BELL, bell, None);
+            sys::futex_wait(&WAKEUPS, bell, None);
         }
         ASLEEP.store(false, Ordering::SeqCst);
         last = Instant::now();
@@ -203,7 +203,7 @@ impl WorkerWatch {
             return;
         }
         match probe::ask(worker.thread_id()) {
-            Answer::Fiber(running) if worker.switches.load(Ordering::Relaxed) == self.switches => {
+            SampleResult::Fiber(running) if worker.switches.load(Ordering::Relaxed) == self.switches => {
                 let name = running.name().map_or_else(String::new, |name| format!(" '{name}'"));
                 let cpu = thread_cpu_time(worker.thread_id()).saturating_sub(self.cpu_at_start);
                 log::warn!(
@@ -218,9 +218,9 @@ impl WorkerWatch {
                 worker.stats.incidents.fetch_add(1, Ordering::Relaxed);
                 self.incident = Some(Incident { fiber: running.fiber, name });
             }
-            Answer::Fiber(_) | Answer::Silence => {}
+            SampleResult::Fiber(_) | SampleResult::Silence => {}
             // It is between two fibers, and gets no processor.
-            Answer::Nothing => self.stuck = Duration::ZERO,
+            SampleResult::Nothing => self.stuck = Duration::ZERO,
         }
     }
 }

@@ -15,14 +15,14 @@ use crate::arch;
 use crate::context;
 use crate::coroutine::Coroutine;
 use crate::driver::{Driver, Unpark};
-use crate::fiber::{AbortOnUnwind, Body, Inner, Ready, Tls, Wake, Waker};
+use crate::fiber::{AbortOnUnwind, FiberMemory, Inner, Runnable, Tls, Wake, Waker};
 use crate::heap::{self, Queue};
 use crate::lock::Lock;
 use crate::metrics::WorkerStats;
 use crate::overflow::AlternateStack;
 use crate::probe;
-use crate::queue::{StealQueue, Turn};
-use crate::reference::Spare;
+use crate::queue::{QueuePosition, StealQueue};
+use crate::reference::FreeFiber;
 use crate::scheduler::{Shared, take_ids};
 use crate::stack::StackCache;
 use crate::sys;
@@ -56,12 +56,12 @@ const PREFETCH_DISTANCE: usize = 4;
 /// What only the thread that runs the loop may touch, which includes the fibers that run on it.
 struct Owned {
     /// Ready fibers that must run here while others steal from `queue`, each with the turn at which everything that was in `queue` before it has been taken.
-    pinned: Queue<(Turn, Ready)>,
+    pinned: Queue<(QueuePosition, Runnable)>,
     stacks: StackCache,
     blocks: TlsCache,
     ids: Range<u64>,
     /// Memory for fibers to come.
-    spares: heap::Vec<Spare>,
+    spares: heap::Vec<FreeFiber>,
 }
 
 pub(crate) struct Worker {
@@ -79,7 +79,7 @@ pub(crate) struct Worker {
     /// The scheduler has more workers than this one.
     has_others: bool,
     pub(crate) unparker: Arc<dyn Unpark>,
-    inbox: Lock<Queue<Ready>>,
+    inbox: Lock<Queue<Runnable>>,
     /// Threads inside `push_remote`. The worker, and so its scheduler, outlives them.
     pushers: AtomicUsize,
     inbox_len: AtomicUsize,
@@ -169,7 +169,7 @@ impl Worker {
     /// # Safety
     /// The caller is on the thread that runs this worker.
     #[inline]
-    pub(crate) unsafe fn take_spare(&self) -> Option<Spare> {
+    pub(crate) unsafe fn take_spare(&self) -> Option<FreeFiber> {
         // SAFETY: on the owner's thread.
         unsafe { self.owned(|owned| owned.spares.pop()) }
     }
@@ -178,7 +178,7 @@ impl Worker {
     ///
     /// # Safety
     /// The caller is on the thread that runs this worker.
-    pub(crate) unsafe fn keep_spare(&self, spare: Spare) {
+    pub(crate) unsafe fn keep_spare(&self, spare: FreeFiber) {
         // SAFETY: on the owner's thread.
         unsafe {
             self.owned(|owned| {
@@ -190,7 +190,7 @@ impl Worker {
     }
 
     /// Hands a ready fiber over from another thread.
-    pub(crate) fn push_remote(&self, fiber: Ready) {
+    pub(crate) fn push_remote(&self, fiber: Runnable) {
         // Counted, because the fiber may run and end while this worker is still being woken.
         self.pushers.fetch_add(1, Ordering::Relaxed);
         // SAFETY: the fiber has not ended, and after that the count keeps the scheduler.
@@ -209,7 +209,7 @@ impl Worker {
     /// # Safety
     /// The caller is on the thread that runs this worker.
     #[inline(always)]
-    pub(crate) unsafe fn push_local(&self, fiber: Ready) {
+    pub(crate) unsafe fn push_local(&self, fiber: Runnable) {
         // SAFETY: on the owner's thread, with the fiber in hand; nothing inside switches fibers.
         unsafe {
             if self.driver_picks || (self.has_others && !fiber.may_move()) {
@@ -231,7 +231,7 @@ impl Worker {
             while shared.take_injected(self) {}
             self.owned(|owned| owned.pinned.retain(|(_, fiber)| !is_meant(fiber)));
             for _ in 0..self.queue.len() {
-                let fiber = self.queue.pop().map(|raw| Ready::from_raw(raw));
+                let fiber = self.queue.pop().map(|raw| Runnable::from_raw(raw));
                 if let Some(fiber) = fiber.filter(|fiber| !is_meant(fiber)) {
                     self.queue.push(fiber.into_raw());
                 }
@@ -327,7 +327,7 @@ impl Worker {
 
     /// Queues a fiber that has spent its budget behind all that have waited for it.
     #[cold]
-    fn preempt(&self, fiber: Ready) {
+    fn preempt(&self, fiber: Runnable) {
         // SAFETY: the loop keeps the scheduler.
         let shared = unsafe { &*core::ptr::from_ref(fiber.scheduler()) };
         self.collect_work(shared);
@@ -352,7 +352,7 @@ impl Worker {
         self.queue.len() + self.inbox_len.load(Ordering::Relaxed) + self.stats.pinned()
     }
 
-    fn next(&self, shared: &Shared) -> Option<Ready> {
+    fn next(&self, shared: &Shared) -> Option<Runnable> {
         if self.driver_picks {
             return self.next_picked(shared);
         }
@@ -369,10 +369,10 @@ impl Worker {
     /// Takes the fiber that has been ready longest, of either queue: if they took turns, the only fiber of one would run as often as all of the
     /// other together.
     #[inline(always)]
-    fn next_local(&self) -> Option<Ready> {
+    fn next_local(&self) -> Option<Runnable> {
         // SAFETY: on the owner's thread; the queue holds what `push_local` put there.
         unsafe {
-            let pop = || self.queue.pop().map(|raw| Ready::from_raw(raw));
+            let pop = || self.queue.pop().map(|raw| Runnable::from_raw(raw));
             let Some(turn) = self.owned(|owned| owned.pinned.get(0).map(|(turn, _)| *turn)) else {
                 return pop();
             };
@@ -383,7 +383,7 @@ impl Worker {
     }
 
     /// Every fiber that is ready is in the local queue, and the driver takes its choice.
-    fn next_picked(&self, shared: &Shared) -> Option<Ready> {
+    fn next_picked(&self, shared: &Shared) -> Option<Runnable> {
         // SAFETY: on the owner's thread.
         while unsafe { shared.take_injected(self) } {}
         // SAFETY: on the owner's thread, and no fiber runs while the loop is here.
@@ -397,13 +397,13 @@ impl Worker {
     }
 
     /// Takes fibers from other workers: half of a queue, or what has been handed to a worker that does not come to look.
-    fn steal(&self, shared: &Shared) -> Option<Ready> {
+    fn steal(&self, shared: &Shared) -> Option<Runnable> {
         let workers = &shared.workers;
         // From the next one on, so that not all thieves begin at the same victim.
         let others = (1..workers.len()).map(|offset| &workers[(self.index + offset) % workers.len()]);
         for victim in others {
             // SAFETY: on the owner's thread; queues hold what `push_local` put there.
-            let first = unsafe { victim.queue.steal_into(&self.queue).map(|raw| Ready::from_raw(raw)) };
+            let first = unsafe { victim.queue.steal_into(&self.queue).map(|raw| Runnable::from_raw(raw)) };
             if let Some(fiber) = first.or_else(|| victim.steal_from_inbox()) {
                 self.steals.store(self.steals.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
                 return Some(fiber);
@@ -412,7 +412,7 @@ impl Worker {
         None
     }
 
-    fn steal_from_inbox(&self) -> Option<Ready> {
+    fn steal_from_inbox(&self) -> Option<Runnable> {
         if self.inbox_len.load(Ordering::SeqCst) == 0 {
             return None;
         }
@@ -511,7 +511,7 @@ impl Worker {
 
     /// Whether so many fibers are ready that nothing of one is left in the near caches when its turn comes.
     #[inline(always)]
-    fn has_crowd(&self) -> bool {
+    fn has_many_ready(&self) -> bool {
         // SAFETY: on the owner's thread.
         let pinned = unsafe { self.owned(|owned| owned.pinned.len()) };
         self.queue.len().max(pinned) > PREFETCH_DISTANCE
@@ -538,7 +538,7 @@ impl Worker {
 
     /// Parks a fiber that waits, and sets its timer.
     #[inline(never)]
-    fn park(&self, fiber: Ready, deadline: Option<Instant>) {
+    fn park(&self, fiber: Runnable, deadline: Option<Instant>) {
         fiber.trace.waits(self.stats.now_ms());
         self.stats.absorb(&fiber.hooks);
         if let Some(deadline) = deadline {
@@ -559,7 +559,7 @@ impl Worker {
 
     /// Gives a new fiber a stack and thread-locals.
     #[inline(never)]
-    fn start(&self, fiber: &Ready) {
+    fn start(&self, fiber: &Runnable) {
         // SAFETY: on the owner's thread.
         let (stack, tls) = unsafe {
             self.owned(|owned| {
@@ -577,12 +577,12 @@ impl Worker {
         // SAFETY: the fiber is in hand and new; the stack stays in its body until it has ended.
         unsafe {
             let coroutine = Some(Coroutine::new(&stack, fiber));
-            fiber.take_body(Body { stack: Some(stack), tls, coroutine });
+            fiber.take_body(FiberMemory { stack: Some(stack), tls, coroutine });
         }
     }
 
     #[inline(never)]
-    fn finish(&self, fiber: Ready) {
+    fn finish(&self, fiber: Runnable) {
         // SAFETY: the body is this worker's, as in `run_fiber`.
         let body = unsafe { &mut *fiber.body.get() };
         let (stack, tls) = (body.stack.take(), body.tls.take());

@@ -283,7 +283,7 @@ fn stop_waits_for_fibers_that_spawn_more_and_then_refuses() {
     assert_eq!(ended.load(Ordering::SeqCst), 50);
     scheduler.stop();
     assert!(scheduler.fibers().is_empty());
-    assert!(scheduler.hold().is_none());
+    assert!(scheduler.work_guard().is_none());
     // Before, such a fiber was queued where nobody looked any more, and its join never returned.
     catch_unwind(AssertUnwindSafe(|| scheduler.spawn(Builder::new(), || ()))).expect_err("it cannot run");
 }
@@ -296,10 +296,10 @@ fn a_spawn_that_races_with_stop_runs_or_is_refused() {
         thread::scope(|scope| {
             scope.spawn(|| {
                 for _ in 0..50 {
-                    let Some(hold) = scheduler.hold() else { break };
+                    let Some(work_guard) = scheduler.work_guard() else { break };
                     let ran = Arc::clone(&ran);
                     accepted.fetch_add(1, Ordering::SeqCst);
-                    hold.spawn(Builder::new(), move || ran.fetch_add(1, Ordering::SeqCst));
+                    work_guard.spawn(Builder::new(), move || ran.fetch_add(1, Ordering::SeqCst));
                 }
             });
             scope.spawn(|| scheduler.stop());
@@ -311,7 +311,7 @@ fn a_spawn_that_races_with_stop_runs_or_is_refused() {
 #[test]
 fn a_hold_keeps_the_scheduler_for_fibers_to_come() {
     let scheduler = workers(1);
-    let hold = scheduler.hold().unwrap();
+    let work_guard = scheduler.work_guard().unwrap();
     let stopped = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -320,8 +320,8 @@ fn a_hold_keeps_the_scheduler_for_fibers_to_come() {
         });
         thread::sleep(Duration::from_millis(20));
         assert!(!stopped.load(Ordering::SeqCst));
-        assert_eq!(hold.spawn(Builder::new(), || 5).join().unwrap(), 5);
-        drop(hold);
+        assert_eq!(work_guard.spawn(Builder::new(), || 5).join().unwrap(), 5);
+        drop(work_guard);
     });
     assert!(stopped.load(Ordering::SeqCst));
 }

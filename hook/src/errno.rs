@@ -60,7 +60,7 @@ pub(crate) fn check_int(result: c_int) -> Result<c_int> {
 }
 
 /// Writes the C convention for an int.
-pub(crate) fn answer_int(result: Result<c_int>) -> c_int {
+pub(crate) fn return_int(result: Result<c_int>) -> c_int {
     result.unwrap_or_else(|errno| {
         real::set_errno(errno.0);
         -1

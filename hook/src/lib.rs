@@ -33,9 +33,9 @@ mod errno;
 mod futex;
 mod kernel;
 mod modules;
-mod objects;
 mod os;
 mod per_thread;
+mod pthread_sync;
 mod real;
 mod real_os;
 mod symbols;
@@ -64,7 +64,7 @@ static CONSTRUCTOR: extern "C" fn() = {
         allocator::unhook();
         futex::prepare();
         real_os::accept::watch_forks();
-        objects::find_attributes();
+        pthread_sync::find_attributes();
         squall_fiber::set_default_scheduler(default_scheduler);
         doctor::report_if_asked();
     }
@@ -88,6 +88,24 @@ pub fn set_workers(workers: usize) {
 /// ```
 pub fn hooked_symbols() -> impl Iterator<Item = (&'static str, usize)> {
     symbols::hooked()
+}
+
+/// Starts a named fiber: short for `Builder::new().name(name).spawn(task)`.
+///
+/// ```
+/// assert_eq!(squall_hook::spawn_named("sum", || 1 + 2).join().unwrap(), 3);
+/// ```
+///
+/// # Panics
+/// As [`Builder::spawn`].
+///
+/// # Blocking
+/// Never.
+pub fn spawn_named<T: Send + 'static>(
+    name: impl Into<String>,
+    task: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    Builder::new().name(name).spawn(task)
 }
 
 fn default_scheduler() -> std::io::Result<Scheduler> {

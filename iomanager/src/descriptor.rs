@@ -26,7 +26,7 @@
 use crate::reactor::Reactor;
 use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, AtomicU32, Ordering};
 use squall_fiber::lock::Lock;
-use squall_fiber::{Builder, Hold, WaitKind, Wake, Waker, heap, with_current};
+use squall_fiber::{Builder, WaitKind, Wake, Waker, WorkGuard, heap, with_current};
 use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ impl Direction {
 /// Something to run once when a direction becomes ready.
 pub(crate) struct Callback {
     pub(crate) function: Arc<dyn Fn() + Send + Sync>,
-    pub(crate) scheduler: Hold,
+    pub(crate) scheduler: WorkGuard,
     /// Where the descriptor is to be registered; lives at least until the callback has run.
     pub(crate) reactor: Arc<Reactor>,
 }

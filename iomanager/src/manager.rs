@@ -5,7 +5,7 @@ use crate::reactor::{Reactor, ReactorDriver};
 use core::any::Any;
 use core::fmt;
 use core::ops::BitOr;
-use squall_fiber::{Builder, Hold, JoinHandle, Scheduler, SchedulerConfig, Wake};
+use squall_fiber::{Builder, JoinHandle, Scheduler, SchedulerConfig, Wake, WorkGuard};
 use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
@@ -159,7 +159,7 @@ impl IoManager {
         let function: Arc<dyn Fn() + Send + Sync> = Arc::new(callback);
         slot.add_callbacks(events.directions(), || Callback {
             function: Arc::clone(&function),
-            scheduler: self.hold(),
+            scheduler: self.work_guard(),
             reactor: Arc::clone(&self.reactor),
         })?;
         // Edge-triggered: an event that came before the waiter makes no new edge.
@@ -173,8 +173,8 @@ impl IoManager {
         Ok(())
     }
 
-    fn hold(&self) -> Hold {
-        self.scheduler.hold().expect("events are added before the manager has stopped")
+    fn work_guard(&self) -> WorkGuard {
+        self.scheduler.work_guard().expect("events are added before the manager has stopped")
     }
 
     /// Forgets the callbacks for `events`, without running them. False if there was none.

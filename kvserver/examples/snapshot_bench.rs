@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use bytes::Bytes;
-use squall_kvserver::machine::{KvMachine, MachineOptions, Proposal};
 use squall_kvserver::session::SessionLimits;
+use squall_kvserver::state_machine::{KvStateMachine, MachineOptions, Proposal};
 use squall_raft::core::Membership;
 use squall_raft::core::types::SnapshotMeta;
 use squall_raft::snapshot::{SnapshotOptions, SnapshotStore};
@@ -24,7 +24,7 @@ fn main() -> anyhow::Result<()> {
     squall_hook::spawn(move || run(keys, value_bytes)).join().expect("it does not panic")
 }
 
-fn fill(machine: &mut KvMachine, keys: usize, value_bytes: usize) -> Duration {
+fn fill(machine: &mut KvStateMachine, keys: usize, value_bytes: usize) -> Duration {
     let started = Instant::now();
     let value = Bytes::from(vec![b'x'; value_bytes]);
     for first in (0..keys).step_by(KEYS_PER_ENTRY) {
@@ -41,7 +41,7 @@ fn fill(machine: &mut KvMachine, keys: usize, value_bytes: usize) -> Duration {
 
 fn run(keys: usize, value_bytes: usize) -> anyhow::Result<()> {
     let options = MachineOptions { hash_key: 42, sessions: SessionLimits::DEFAULT };
-    let mut machine = KvMachine::new(options);
+    let mut machine = KvStateMachine::new(options);
     println!(
         "{keys} keys with {value_bytes} bytes each, applied in {:.2?}",
         fill(&mut machine, keys, value_bytes)
@@ -65,7 +65,7 @@ fn run(keys: usize, value_bytes: usize) -> anyhow::Result<()> {
         store.verify(meta)?;
         let verified = started.elapsed();
         let mut reader = store.open_reader(meta)?;
-        let machine = KvMachine::read_snapshot(options, &mut reader)?;
+        let machine = KvStateMachine::read_snapshot(options, &mut reader)?;
         reader.finish()?;
         println!(
             "loaded {} keys in {:.2?}, of which verifying took {verified:.2?}",

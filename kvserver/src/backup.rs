@@ -23,11 +23,11 @@ use squall_raft::core::types::{Index, NodeId, SnapshotMeta, Term};
 use squall_raft::snapshot::{SnapshotError, SnapshotOptions, SnapshotReader, SnapshotStore};
 use squall_raft::wal::Identity;
 
+use crate::admin_client::{AdminClient, AdminError, BackupProgress};
 use crate::config::ClusterConfig;
-use crate::machine::{KvMachine, MachineOptions, SnapshotSummary};
 use crate::node::data_dir;
-use crate::operator::{BackupProgress, Operator, OperatorError};
 use crate::session::SessionLimits;
+use crate::state_machine::{KvStateMachine, MachineOptions, SnapshotSummary};
 use crate::store;
 
 /// By how much the revision of a restored cluster is ahead of the backup's. A hundred thousand changes a second need 127 days for it; and
@@ -39,7 +39,7 @@ pub const REVISIONS_SKIPPED: u64 = 1 << 40;
 pub enum BackupError {
     /// The cluster's, or a node's.
     #[error(transparent)]
-    Operator(#[from] OperatorError),
+    AdminClient(#[from] AdminError),
     /// The file's: its bytes are not those that were written.
     #[error("{} is damaged at byte {offset}: {reason}; use another backup", file.display())]
     Damaged {
@@ -156,7 +156,7 @@ pub fn verify(file: &Path) -> Result<BackupInfo, BackupError> {
 /// # Blocking
 /// Until it is there.
 pub fn save(
-    operator: &mut Operator,
+    admin: &mut AdminClient,
     node: Option<NodeId>,
     file: &Path,
     progress: impl FnMut(BackupProgress) -> bool,
@@ -167,7 +167,7 @@ pub fn save(
     let write = || {
         let create = OpenOptions::new().write(true).create(true).truncate(true).open(&part);
         let mut out = BufWriter::new(create.map_err(at("create", &part))?);
-        operator.backup(node, &mut out, progress)?;
+        admin.backup(node, &mut out, progress)?;
         out.flush().and_then(|()| out.get_ref().sync_all()).map_err(at("write", &part))?;
         let info = verify(&part)?;
         fs::rename(&part, file).map_err(at("rename", &part))?;
@@ -219,7 +219,7 @@ pub fn restore(
     // Loaded as a node would load it: what is restored is known to start. It is also written in the order of the new cluster's hash key.
     let mut reader = SnapshotReader::open(file)?;
     let options = MachineOptions { hash_key: cluster_id, sessions: SessionLimits::DEFAULT };
-    let mut machine = KvMachine::read_snapshot(options, &mut reader)
+    let mut machine = KvStateMachine::read_snapshot(options, &mut reader)
         .map_err(|source| BackupError::Content { file: file.to_owned(), source })?;
     machine.skip_revisions(REVISIONS_SKIPPED);
     let members = config.initial_members();

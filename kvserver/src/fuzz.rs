@@ -19,10 +19,10 @@ use squall_rpc::frame::{FrameReader, Header, Kind};
 use squall_rpc::proto::{self, kv::ExecuteRequest, raft::MessageBatch};
 
 use crate::config::{ClusterConfig, MemberAddress};
-use crate::machine::{KvMachine, MachineOptions, Proposal};
 use crate::node::{http, wire};
 use crate::resp::{Limits, Reply, Request, RequestParser, split_inline};
 use crate::session::SessionLimits;
+use crate::state_machine::{KvStateMachine, MachineOptions, Proposal};
 use crate::{backup, command, features};
 
 const OPTIONS: MachineOptions = MachineOptions { hash_key: 1, sessions: SessionLimits::DEFAULT };
@@ -91,7 +91,7 @@ fn entry() -> Bytes {
 }
 
 fn state() -> Vec<u8> {
-    let (mut machine, mut bytes) = (KvMachine::new(OPTIONS), Vec::new());
+    let (mut machine, mut bytes) = (KvStateMachine::new(OPTIONS), Vec::new());
     machine.apply(&entry()).unwrap();
     machine.view().write_snapshot(&mut bytes).unwrap();
     bytes
@@ -132,7 +132,7 @@ fn redis_protocol() {
             value_bytes_max: 40,
             ..Proposal::raise(features::LEVEL, 10)
         };
-        KvMachine::new(OPTIONS).apply(&proposal.encode()).unwrap();
+        KvStateMachine::new(OPTIONS).apply(&proposal.encode()).unwrap();
     });
 }
 
@@ -142,7 +142,7 @@ fn log_entries() {
     let batch = Proposal::decode(&next).unwrap().commands.into();
     let by_numbers = Proposal::tick(10).map(|_| &batch).encode_batch(false);
     fuzz(1000, &[&next, &by_numbers, &Proposal::set_skew(5, 10).encode()], |input| {
-        let (mut machine, input) = (KvMachine::new(OPTIONS), Bytes::copy_from_slice(input));
+        let (mut machine, input) = (KvStateMachine::new(OPTIONS), Bytes::copy_from_slice(input));
         machine.apply(&Proposal::raise(features::LEVEL, 1).encode()).unwrap();
         machine.expect([&input].into_iter());
         if let Ok(proposal) = Proposal::decode(&input) {
@@ -160,10 +160,10 @@ fn state_with_a_right_checksum() {
     let last_revision = b"SQUALLKV\x02\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01\0\0";
     fuzz(2000, &[&state[..state.len() - 4], &session_ahead, last_revision], |input| {
         let summed = [input, &crc32c::crc32c(input).to_le_bytes()].concat();
-        if let Ok(mut machine) = KvMachine::read_snapshot(OPTIONS, &mut &summed[..]) {
+        if let Ok(mut machine) = KvStateMachine::read_snapshot(OPTIONS, &mut &summed[..]) {
             let (_, mut written) = (machine.apply(&next.encode()), Vec::new());
             machine.view().write_snapshot(&mut written).unwrap();
-            KvMachine::read_snapshot(OPTIONS, &mut &written[..]).unwrap();
+            KvStateMachine::read_snapshot(OPTIONS, &mut &written[..]).unwrap();
         }
     });
 }
@@ -172,7 +172,7 @@ fn state_with_a_right_checksum() {
 fn frames_and_messages() {
     let bodies = [
         Body::Append { prev_index: 0, prev_term: 0, entries: entries(), commit: 1 },
-        Body::Heartbeat { commit: 2, context: 1, rest: 3 },
+        Body::Heartbeat { commit: 2, context: 1, quiesce_ticks: 3 },
         Body::TimeoutNow,
         Body::Vote { last_index: 2, last_term: 1, transfer: true },
     ];

@@ -44,7 +44,7 @@ impl Stage {
 
 /// The moments at which a write passed from stage to stage on the leader.
 #[derive(Clone, Copy, Debug)]
-pub struct Moments {
+pub struct StageTimestamps {
     /// Its bytes arrived.
     pub received: Instant,
     /// It was found to make sense.
@@ -67,9 +67,10 @@ pub struct Moments {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StageTimes([Duration; Stage::ALL.len()]);
 
-impl From<Moments> for StageTimes {
-    fn from(moments: Moments) -> Self {
-        let Moments { received, parsed, proposed, appended, synced, committed, applied, woken } = moments;
+impl From<StageTimestamps> for StageTimes {
+    fn from(moments: StageTimestamps) -> Self {
+        let StageTimestamps { received, parsed, proposed, appended, synced, committed, applied, woken } =
+            moments;
         let since = |from: Instant, to: Instant| to.saturating_duration_since(from);
         StageTimes([
             since(received, parsed),
@@ -242,7 +243,7 @@ mod tests {
     fn the_leaders_disk_counts_only_as_one_of_the_majority() {
         let start = Instant::now();
         let after = |ms: u64| start + Duration::from_millis(ms);
-        let times = StageTimes::from(Moments {
+        let times = StageTimes::from(StageTimestamps {
             received: start,
             parsed: after(1),
             proposed: after(3),

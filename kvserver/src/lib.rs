@@ -24,25 +24,29 @@
 
 #![forbid(unsafe_code)]
 
+pub mod admin_client;
 pub mod backup;
-pub mod clerk;
-pub mod cluster;
+pub mod change_feed;
+pub mod client;
 mod codec;
 pub mod command;
 pub mod config;
 pub mod features;
 #[cfg(test)]
 mod fuzz;
-pub mod history;
 pub mod latency;
-pub mod load;
-pub mod machine;
+pub mod load_generator;
 pub mod node;
-pub mod operator;
+mod renamed;
 pub mod resp;
 pub mod session;
+pub mod state_machine;
 pub mod status;
 pub mod store;
+pub mod supervisor;
+
+#[doc(hidden)]
+pub use renamed::*;
 
 /// The message of an error for people, with its causes. Most errors of this workspace already say what caused them; a
 /// cause is added only where the message lacks it.

@@ -30,7 +30,7 @@ use squall_resp::Frame;
 use crate::codec;
 use crate::resp::Reply;
 use crate::store::SnapshotError;
-use squall_raft::planted::{Mistake, planted};
+use squall_raft::planted::{PlantedBug, planted};
 
 /// What a kept reply is counted for beside its bytes.
 const REPLY_OVERHEAD_BYTES: u64 = 64;
@@ -182,16 +182,16 @@ impl Sessions {
     ) -> Result<Option<Vec<Frame>>, SessionError> {
         self.forget_idle(now_ms);
         let Some(session) = self.by_client.get(&client_id) else {
-            return if seq <= 1 || planted(Mistake::ForgottenSessionRuns) {
+            return if seq <= 1 || planted(PlantedBug::ForgottenSessionRuns) {
                 Ok(None)
             } else {
                 Err(SessionError::Expired { seq })
             };
         };
-        if seq < session.seq && !planted(Mistake::StaleRequestRuns) {
+        if seq < session.seq && !planted(PlantedBug::StaleRequestRuns) {
             return Err(SessionError::Stale { seq, last_seq: session.seq });
         }
-        if seq != session.seq || planted(Mistake::RepeatedRequestRuns) {
+        if seq != session.seq || planted(PlantedBug::RepeatedRequestRuns) {
             return Ok(None);
         }
         let replies = session.replies.clone();

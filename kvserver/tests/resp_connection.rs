@@ -6,18 +6,18 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use squall_kvserver::history::{Compacted, Filter, History, Page};
-use squall_kvserver::machine::{KvMachine, MachineOptions, Proposal};
+use squall_kvserver::change_feed::{ChangeFeed, Compacted, Filter, Page};
 use squall_kvserver::resp::{
     Backend, BackendError, ClientSession, FrontEnd, FrontEndOptions, Limits, RedisServer, Reply, ServerInfo,
 };
 use squall_kvserver::session::SessionLimits;
+use squall_kvserver::state_machine::{KvStateMachine, MachineOptions, Proposal};
 
 /// Only keeps a broken test from hanging.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A whole Redis in one process: what a node does, without replication.
-struct SingleNode(Mutex<KvMachine>, History);
+struct SingleNode(Mutex<KvStateMachine>, ChangeFeed);
 
 impl Backend for SingleNode {
     fn execute(
@@ -54,16 +54,17 @@ impl Backend for SingleNode {
 }
 
 fn start(options: FrontEndOptions) -> RedisServer {
-    let machine = KvMachine::new(MachineOptions { hash_key: 1, sessions: SessionLimits::DEFAULT });
-    let front_end = FrontEnd::new(Arc::new(SingleNode(Mutex::new(machine), History::new(1 << 20))), options);
+    let machine = KvStateMachine::new(MachineOptions { hash_key: 1, sessions: SessionLimits::DEFAULT });
+    let front_end =
+        FrontEnd::new(Arc::new(SingleNode(Mutex::new(machine), ChangeFeed::new(1 << 20))), options);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     RedisServer::start(listener, Arc::new(front_end)).unwrap()
 }
 
 fn connect(address: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.set_write_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(TIMEOUT)).unwrap();
     stream
 }
 

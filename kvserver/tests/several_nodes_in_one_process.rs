@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use squall_kvserver::clerk::Clerk;
+use squall_kvserver::client::KvClient;
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::node::Node;
 
@@ -65,11 +65,11 @@ fn three_nodes_serve_fail_over_and_recover_in_one_process() {
     let nodes: Vec<Node> = (1..=3).map(|id| start(&config, id, directory.path())).collect();
     assert_eq!(redis(&config, 3, "GET greeting"), "again");
 
-    let clerk = Clerk::new(&config).unwrap().with_timeout(Duration::from_secs(60));
-    clerk.put("k", "1").unwrap();
-    assert_eq!(clerk.append("k", "2").unwrap(), 2);
-    assert_eq!(clerk.get("k").unwrap().unwrap(), "12");
-    drop(clerk);
+    let kv_client = KvClient::new(&config).unwrap().with_timeout(Duration::from_secs(60));
+    kv_client.put("k", "1").unwrap();
+    assert_eq!(kv_client.append("k", "2").unwrap(), 2);
+    assert_eq!(kv_client.get("k").unwrap().unwrap(), "12");
+    drop(kv_client);
     nodes.into_iter().for_each(stop);
 }
 

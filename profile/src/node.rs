@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 /// What a node takes for it, beyond the time that it looks: names of functions, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Gets a page of the admin port.
@@ -15,7 +15,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Nobody answers, or with another status than 200: then the error says what the node said.
 pub fn get(admin: SocketAddr, path: &str, takes: Duration) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&admin, CONNECT_TIMEOUT)?;
-    stream.set_read_timeout(Some(takes + PATIENCE))?;
+    stream.set_read_timeout(Some(takes + TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n")?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer)?;

@@ -47,14 +47,14 @@ pub enum RaftError {
     },
     /// The disk's: entries are damaged, and there is no other member to get them from.
     #[error(
-        "entries {last_index} to {promised} of the log were damaged, and no other member has them: restore a backup. The damaged files are \
+        "entries {last_index} to {vote_floor} of the log were damaged, and no other member has them: restore a backup. The damaged files are \
          beside the log, as *.damaged"
     )]
     EntriesLost {
         /// The last entry that is left.
         last_index: u64,
         /// The last entry that there was.
-        promised: u64,
+        vote_floor: u64,
     },
     /// The state machine's: it does not accept a snapshot that is sound as a file.
     #[error("the state machine refuses the snapshot at {index}: {source}")]
@@ -85,10 +85,10 @@ pub enum RaftError {
     )]
     Evicted,
     /// A bug: an activity of the group panicked.
-    #[error("the {activity} ended unexpectedly")]
-    ActivityDied {
+    #[error("the {task} ended unexpectedly")]
+    TaskPanicked {
         /// Which one.
-        activity: &'static str,
+        task: &'static str,
     },
 }
 

@@ -6,23 +6,23 @@
 /// The variable that names the mistake to be made.
 pub const VARIABLE: &str = "SQUALL_PLANTED_BUG";
 
-macro_rules! mistakes {
+macro_rules! bugs {
     ($($(#[doc = $text:literal])+ $name:ident = $word:literal,)*) => {
         /// A mistake.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum Mistake {
+        pub enum PlantedBug {
             $($(#[doc = $text])+ $name,)*
         }
 
-        impl Mistake {
+        impl PlantedBug {
             /// All of them.
-            pub const ALL: &[Mistake] = &[$(Mistake::$name),*];
+            pub const ALL: &[PlantedBug] = &[$(PlantedBug::$name),*];
 
             /// Its name, as [`VARIABLE`] has it.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
-                    $(Mistake::$name => $word,)*
+                    $(PlantedBug::$name => $word,)*
                 }
             }
 
@@ -30,14 +30,14 @@ macro_rules! mistakes {
             #[must_use]
             pub fn meaning(self) -> &'static str {
                 match self {
-                    $(Mistake::$name => concat!($($text),+).trim_ascii(),)*
+                    $(PlantedBug::$name => concat!($($text),+).trim_ascii(),)*
                 }
             }
         }
     };
 }
 
-mistakes! {
+bugs! {
     /// A new leader answers reads before it has committed an entry of its own term.
     EarlyRead = "early-read",
     /// A leader answers reads without asking anybody whether it still leads.
@@ -170,19 +170,19 @@ mistakes! {
 /// Whether the mistake is to be made.
 #[cfg(feature = "planted-bugs")]
 #[must_use]
-pub fn planted(mistake: Mistake) -> bool {
+pub fn planted(bug: PlantedBug) -> bool {
     // Asked millions of times; the answer is that of the first.
-    static CHOSEN: std::sync::LazyLock<Option<Mistake>> = std::sync::LazyLock::new(|| {
+    static CHOSEN: std::sync::LazyLock<Option<PlantedBug>> = std::sync::LazyLock::new(|| {
         let name = std::env::var(VARIABLE).ok()?;
-        Mistake::ALL.iter().copied().find(|mistake| mistake.name() == name)
+        PlantedBug::ALL.iter().copied().find(|bug| bug.name() == name)
     });
-    *CHOSEN == Some(mistake)
+    *CHOSEN == Some(bug)
 }
 
 /// Whether the mistake is to be made: never, in this build.
 #[cfg(not(feature = "planted-bugs"))]
 #[must_use]
 #[inline(always)]
-pub const fn planted(_: Mistake) -> bool {
+pub const fn planted(_: PlantedBug) -> bool {
     false
 }

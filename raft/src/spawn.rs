@@ -9,9 +9,9 @@ pub(crate) type JoinHandle = squall_hook::JoinHandle<()>;
 pub(crate) fn spawn(
     name: impl Into<String>,
     stack_bytes: usize,
-    activity: impl FnOnce() + Send + 'static,
+    task: impl FnOnce() + Send + 'static,
 ) -> io::Result<JoinHandle> {
-    Ok(squall_hook::Builder::new().name(name).stack_bytes(stack_bytes).spawn(activity))
+    Ok(squall_hook::Builder::new().name(name).stack_bytes(stack_bytes).spawn(task))
 }
 
 /// Runs a computation: on a thread of the blocking pool if `is_long`, else in place.

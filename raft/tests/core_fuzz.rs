@@ -9,7 +9,7 @@ use std::env;
 
 use bytes::Bytes;
 use squall_raft::core::types::NodeId;
-use squall_raft::core::{Body, Config, MemberChange, Part};
+use squall_raft::core::{Body, Config, MemberChange, PeerRole};
 use support::Network;
 
 /// Names the seed when a schedule fails.
@@ -25,21 +25,21 @@ impl Drop for Seed {
 
 /// Something that an operator might do to member `id` next.
 fn next_change(network: &Network, id: NodeId) -> MemberChange {
-    match network.members().part(id) {
+    match network.members().peer_role(id) {
         // The disk that is there now. To take the first that is heard for it is not enough here, where an answer of its
         // former disk may still be under way.
         None => {
             let incarnation = network.node(id).disk.incarnation;
             MemberChange::AddLearner { id, address: Bytes::new(), incarnation }
         }
-        Some(Part::Learner) => MemberChange::Promote { id },
+        Some(PeerRole::Learner) => MemberChange::Promote { id },
         Some(_) => MemberChange::Remove { id },
     }
 }
 
 fn tune(config: &mut Config) {
     config.election_ticks = 5;
-    config.rest_ticks = 12;
+    config.quiesce_ticks = 12;
     config.append_bytes_max = 8;
     config.inflight_messages_max = 3;
 }
@@ -51,7 +51,7 @@ fn run(seed: u64) {
     } else {
         |config: &mut Config| {
             tune(config);
-            config.thrifty = true;
+            config.quorum_first = true;
         }
     };
     let members_change = seed % 12 >= 6;
@@ -119,7 +119,7 @@ fn run(seed: u64) {
             7 => {
                 if let Some(&down) = ids.iter().find(|&&id| !network.is_up(id)) {
                     // Only who has left may lose its disk: its promises do not count any more.
-                    let gone = network.node(down).evicted && !network.may_be_member(down);
+                    let gone = network.node(down).is_removed && !network.may_be_member(down);
                     if gone && network.rng.chance(70) {
                         network.wipe(down);
                     }
@@ -132,7 +132,7 @@ fn run(seed: u64) {
             }
             9 => network.heal(),
             10 if network.is_up(any) => network.raft(any).report_unreachable(other),
-            _ if network.is_up(leader) => network.raft(leader).hurry(),
+            _ if network.is_up(leader) => network.raft(leader).flush_deferred(),
             _ => {}
         }
         if step % 50 == 0 {
@@ -158,7 +158,7 @@ fn run(seed: u64) {
         let last = network.committed.values().next_back().is_some_and(|e| &e.data[..] == b"last");
         // Whoever was told to go for an old reason is started again, as an operator would who has added it since.
         for &id in &ids {
-            if network.node(id).evicted && network.members().contains(id) {
+            if network.node(id).is_removed && network.members().contains(id) {
                 network.restart(id);
             }
         }

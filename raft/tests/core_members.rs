@@ -23,8 +23,8 @@ fn remove(id: NodeId) -> MemberChange {
 }
 
 /// Nodes 1 to `size`, of which the first `founders` have founded the group, with their disks known to it.
-fn founded(size: u64, founders: u64) -> (Network, NodeId) {
-    let mut network = Network::founded(size, founders, 7, |_| ());
+fn founded(size: u64, initial_members: u64) -> (Network, NodeId) {
+    let mut network = Network::founded(size, initial_members, 7, |_| ());
     let leader = network.elect();
     for _ in 0..3 {
         network.round();
@@ -128,7 +128,7 @@ fn dissertation_4_2_2_a_leader_that_removes_itself_leads_until_that_is_committed
     network.drain(leader);
     assert_eq!(network.raft(leader).soft_state().role, Role::Leader);
     network.settle();
-    assert!(network.node(leader).evicted, "it knows that it is no member");
+    assert!(network.node(leader).is_removed, "it knows that it is no member");
     // Without a tick: whoever took over was told to.
     let next = network.leader().expect("the old leader has handed over");
     assert_ne!(next, leader);
@@ -173,7 +173,7 @@ fn dissertation_4_2_2_a_node_whose_removal_is_not_committed_may_have_to_lead_aga
     for _ in 0..60 {
         network.round();
     }
-    assert!(network.node(leader).evicted);
+    assert!(network.node(leader).is_removed);
     assert_eq!((network.leader(), members(&network)), (Some(other), format!("voters {other}")));
 }
 
@@ -187,11 +187,11 @@ fn dissertation_4_2_3_a_removed_node_disturbs_nobody_and_is_told() {
     network.heal();
     for _ in 0..40 {
         network.round();
-        if network.node(removed).evicted {
+        if network.node(removed).is_removed {
             break;
         }
     }
-    assert!(network.node(removed).evicted, "it has asked for a vote and was told");
+    assert!(network.node(removed).is_removed, "it has asked for a vote and was told");
     assert_eq!(network.raft(leader).soft_state().term, term);
     assert_eq!(network.leader(), Some(leader));
 }
@@ -201,7 +201,7 @@ fn a_removed_learner_is_told() {
     let (mut network, leader) = founded(4, 3);
     change(&mut network, leader, &[add(4)]);
     change(&mut network, leader, &[remove(4)]);
-    assert!(network.node(4).evicted);
+    assert!(network.node(4).is_removed);
 }
 
 /// The bug of single-server changes that was published on raft-dev in 2015, with its schedule: two leaders in turn change the
@@ -357,7 +357,7 @@ fn a_wiped_node_is_refused_under_its_old_id_and_counts_for_nothing() {
     for _ in 0..60 {
         network.round();
     }
-    assert!(network.node(wiped).evicted);
+    assert!(network.node(wiped).is_removed);
     let leader = network.leader().expect("two of three are a quorum");
     assert!(network.raft(leader).committed() > last);
 
@@ -399,7 +399,7 @@ fn a_node_that_was_added_again_ignores_an_old_refusal() {
     change(&mut network, leader, &[add(4)]);
     network.deliver(refusals.remove(0));
     network.round();
-    assert!(!network.node(4).evicted);
+    assert!(!network.node(4).is_removed);
     assert_eq!(network.node(4).state, network.node(leader).state);
 }
 
@@ -431,7 +431,7 @@ fn an_answer_of_a_removed_member_is_not_taken_for_its_successors() {
     for _ in 0..5 {
         network.round();
     }
-    assert!(!network.node(4).evicted);
+    assert!(!network.node(4).is_removed);
     assert_eq!(network.node(4).state, network.node(leader).state);
 }
 
@@ -444,7 +444,7 @@ fn a_node_that_waits_to_be_added_is_stopped_only_if_another_has_its_id() {
             (network.raft(leader).soft_state().term, Body::Refused { members_index: 1, id_is_taken });
         network.deliver(Message { from: leader, to: 4, incarnation: 0, term, body });
         network.settle();
-        assert_eq!(network.node(4).evicted, id_is_taken);
+        assert_eq!(network.node(4).is_removed, id_is_taken);
     }
 }
 
@@ -468,7 +468,7 @@ fn a_node_that_waits_to_be_added_votes_for_nobody() {
 /// The founding configuration has its id, but means another disk: with a second node in the same state it would begin the log anew.
 #[test]
 fn a_node_that_reads_the_beginning_of_the_log_is_no_voter_of_that_time() {
-    let mut network = Network::founded(3, 3, 7, |config| config.joins = config.id == 3);
+    let mut network = Network::founded(3, 3, 7, |config| config.joining = config.id == 3);
     let leader = network.elect();
     for _ in 0..3 {
         network.round();
@@ -476,8 +476,8 @@ fn a_node_that_reads_the_beginning_of_the_log_is_no_voter_of_that_time() {
     change(&mut network, leader, &[remove(3)]);
     network.wipe(3);
     network.restart(3);
-    let (term, founding) = (network.raft(leader).soft_state().term, Membership::of_voters(1..=3));
-    let entries = vec![Entry { index: 1, term: 1, kind: EntryKind::Members, data: founding.encode() }];
+    let (term, bootstrap) = (network.raft(leader).soft_state().term, Membership::of_voters(1..=3));
+    let entries = vec![Entry { index: 1, term: 1, kind: EntryKind::Members, data: bootstrap.encode() }];
     let body = Body::Append { prev_index: 0, prev_term: 0, entries, commit: 1 };
     network.deliver(Message { from: leader, to: 3, incarnation: 0, term, body });
     network.drain(3);
@@ -617,7 +617,7 @@ fn a_leader_whose_disk_is_no_slower_than_the_others_keeps_leadership() {
 #[test]
 fn a_leader_that_has_to_stop_names_whoever_is_furthest() {
     let (mut network, leader) = founded(3, 3);
-    network.raft(leader).abdicate();
+    network.raft(leader).step_down();
     network.drain(leader);
     network.settle();
     assert!(network.leader().is_some_and(|next| next != leader));

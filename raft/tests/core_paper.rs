@@ -80,7 +80,7 @@ fn section_5_1_a_stale_term_is_refused_and_told_the_current_one() {
     for (body, reply) in [
         (Body::Vote { last_index: 9, last_term: 4, transfer: false }, Body::VoteReply { granted: false }),
         (Body::PreVote { last_index: 9, last_term: 4 }, Body::PreVoteReply { granted: false }),
-        (Body::Heartbeat { commit: 0, context: 0, rest: 0 }, Body::AppendAccepted { matched: 0 }),
+        (Body::Heartbeat { commit: 0, context: 0, quiesce_ticks: 0 }, Body::AppendAccepted { matched: 0 }),
     ] {
         raft.step(message(2, 4, body)).unwrap();
         let replies = sent(run(&mut raft));
@@ -117,7 +117,7 @@ fn section_5_2_a_leader_that_keeps_talking_is_not_challenged() {
         for _ in 0..9 {
             raft.tick(0);
         }
-        raft.step(message(2, 1, Body::Heartbeat { commit: 0, context: 0, rest: 0 })).unwrap();
+        raft.step(message(2, 1, Body::Heartbeat { commit: 0, context: 0, quiesce_ticks: 0 })).unwrap();
     }
     assert_eq!(raft.soft_state().role, Role::Follower);
 }
@@ -175,7 +175,7 @@ fn section_5_2_a_candidate_that_meets_the_leader_of_its_term_follows_it() {
     raft.step(message(2, 2, Body::PreVoteReply { granted: true })).unwrap();
     run(&mut raft);
     assert_eq!(raft.soft_state().role, Role::Candidate);
-    raft.step(message(3, 2, Body::Heartbeat { commit: 0, context: 0, rest: 0 })).unwrap();
+    raft.step(message(3, 2, Body::Heartbeat { commit: 0, context: 0, quiesce_ticks: 0 })).unwrap();
     assert_eq!((raft.soft_state().role, raft.soft_state().leader), (Role::Follower, Some(3)));
 }
 
@@ -224,7 +224,7 @@ fn section_5_3_the_leader_sends_before_its_own_disk_is_done_and_counts_itself_af
 /// The first of three, as it leads, and its term.
 fn thrifty_leader() -> (Raft, Term) {
     let members = Membership::of_voters([1, 2, 3]);
-    let config = Config { thrifty: true, ..config() };
+    let config = Config { quorum_first: true, ..config() };
     let mut raft =
         Raft::new(config, HardState::default(), SnapshotMeta::default(), members, Vec::new()).unwrap();
     lead(&mut raft);
@@ -254,14 +254,14 @@ fn appends(raft: &mut Raft) -> Vec<(NodeId, usize, u64)> {
 #[test]
 fn section_5_3_commits_may_wait_for_the_next_entries_but_not_for_ever() {
     let (mut raft, term) = followed_thrifty_leader();
-    assert_eq!((appends(&mut raft), raft.is_sparing()), (vec![], true));
+    assert_eq!((appends(&mut raft), raft.has_deferred_peers()), (vec![], true));
     raft.propose(vec![Bytes::from_static(b"a")]).unwrap();
-    raft.tell_all();
-    assert_eq!((appends(&mut raft), raft.is_sparing()), (vec![(2, 1, 1), (3, 1, 1)], false));
+    raft.broadcast();
+    assert_eq!((appends(&mut raft), raft.has_deferred_peers()), (vec![(2, 1, 1), (3, 1, 1)], false));
     raft.step(message(2, term, Body::AppendAccepted { matched: 2 })).unwrap();
-    assert_eq!((appends(&mut raft), raft.is_sparing()), (vec![], true));
-    raft.hurry();
-    assert_eq!((appends(&mut raft), raft.is_sparing()), (vec![(2, 0, 2), (3, 0, 2)], false));
+    assert_eq!((appends(&mut raft), raft.has_deferred_peers()), (vec![], true));
+    raft.flush_deferred();
+    assert_eq!((appends(&mut raft), raft.has_deferred_peers()), (vec![(2, 0, 2), (3, 0, 2)], false));
 }
 
 #[test]
@@ -269,18 +269,18 @@ fn section_5_3_a_thrifty_leader_sends_entries_to_a_quorum_first_and_to_all_when_
     let (mut raft, term) = followed_thrifty_leader();
     for commit in [1, 2] {
         raft.propose(vec![Bytes::from_static(b"a")]).unwrap();
-        assert_eq!((appends(&mut raft), raft.is_sparing()), (vec![(2, 1, commit)], true));
+        assert_eq!((appends(&mut raft), raft.has_deferred_peers()), (vec![(2, 1, commit)], true));
         raft.step(message(2, term, Body::AppendAccepted { matched: commit + 1 })).unwrap();
         assert_eq!(raft.committed(), commit + 1);
     }
-    raft.hurry();
-    assert_eq!((appends(&mut raft), raft.is_sparing()), (vec![(2, 0, 3), (3, 2, 3)], false));
+    raft.flush_deferred();
+    assert_eq!((appends(&mut raft), raft.has_deferred_peers()), (vec![(2, 0, 3), (3, 2, 3)], false));
     raft.step(message(3, term, Body::AppendAccepted { matched: 3 })).unwrap();
 
     // 2 falls silent, and in a hurry 3 is asked, too: from there on it is ahead.
     raft.propose(vec![Bytes::from_static(b"b")]).unwrap();
     assert_eq!(appends(&mut raft), [(2, 1, 3)]);
-    raft.hurry();
+    raft.flush_deferred();
     assert_eq!(appends(&mut raft), [(3, 1, 3)]);
     raft.step(message(3, term, Body::AppendAccepted { matched: 4 })).unwrap();
     raft.propose(vec![Bytes::from_static(b"c")]).unwrap();
@@ -612,10 +612,10 @@ fn dissertation_6_4_a_thrifty_leader_asks_the_quickest_quorum_and_in_a_hurry_eve
     raft.step(message(3, term, Body::HeartbeatReply { context: everybody[1].1 })).unwrap();
     raft.read_index(7).unwrap();
     let quickest = asked(&mut raft);
-    assert_eq!((quickest.len(), quickest[0].0, raft.is_sparing()), (1, 3, true));
-    raft.hurry();
+    assert_eq!((quickest.len(), quickest[0].0, raft.has_deferred_peers()), (1, 3, true));
+    raft.flush_deferred();
     let everybody = asked(&mut raft);
-    assert_eq!((everybody.len(), raft.is_sparing()), (2, false));
+    assert_eq!((everybody.len(), raft.has_deferred_peers()), (2, false));
     raft.step(message(2, term, Body::HeartbeatReply { context: everybody[0].1 })).unwrap();
     assert_eq!(run(&mut raft)[0].read_states.len(), 1);
     raft.read_index(8).unwrap();
@@ -658,7 +658,7 @@ fn dissertation_6_4_1_whoever_may_have_heard_a_leader_votes_for_nobody_for_an_el
         sent(run(raft)).is_empty()
     };
     let mut raft = lone(1, &[]);
-    raft.step(message(2, 1, Body::Heartbeat { commit: 0, context: 0, rest: 0 })).unwrap();
+    raft.step(message(2, 1, Body::Heartbeat { commit: 0, context: 0, quiesce_ticks: 0 })).unwrap();
     run(&mut raft);
     (0..9).for_each(|_| raft.tick(9));
     assert!(silent(&mut raft, ask_first(2)) && silent(&mut raft, ask(2)));
@@ -810,7 +810,10 @@ fn messages_that_no_working_peer_sends_are_refused_and_change_nothing() {
     assert!(malformed(&mut raft, message(2, 5, append(1, vec![entry(2, 3), entry(3, 2)]))), "falling terms");
     assert!(malformed(&mut raft, message(2, 5, append(1, vec![entry(2, 6)]))), "an entry from the future");
     assert!(malformed(&mut raft, message(2, 5, append(u64::MAX, vec![entry(1, 1)]))));
-    assert!(malformed(&mut raft, message(2, u64::MAX, Body::Heartbeat { commit: 0, context: 0, rest: 0 })));
+    assert!(malformed(
+        &mut raft,
+        message(2, u64::MAX, Body::Heartbeat { commit: 0, context: 0, quiesce_ticks: 0 })
+    ));
     assert!(malformed(&mut raft, message(2, 0, Body::HeartbeatReply { context: 0 })));
     let snapshot = SnapshotMeta { index: u64::MAX, term: 1 };
     let members = Membership::of_voters([1, 2, 3]);
@@ -820,7 +823,7 @@ fn messages_that_no_working_peer_sends_are_refused_and_change_nothing() {
     let nonsense = Entry { kind: EntryKind::Members, ..entry(3, 5) };
     assert!(malformed(&mut raft, message(2, 5, append(2, vec![nonsense]))));
 
-    let heartbeat = Body::Heartbeat { commit: 9, context: 0, rest: 0 };
+    let heartbeat = Body::Heartbeat { commit: 9, context: 0, quiesce_ticks: 0 };
     assert!(matches!(
         raft.step(message(2, 5, heartbeat.clone())),
         Err(StepError::LostEntries { commit: 9, .. })
@@ -881,8 +884,8 @@ fn a_node_that_lacks_what_it_had_votes_as_before_and_stands_for_election_when_it
     let vote = |last_index, last_term| Body::Vote { last_index, last_term, transfer: false };
     let had_up_to = SnapshotMeta { index: 5, term: 4 };
     let mut raft = lone(5, &[1, 4]);
-    raft.promise(had_up_to);
-    assert!(raft.lacks_entries());
+    raft.set_vote_floor(had_up_to);
+    assert!(raft.is_below_vote_floor());
     // Ahead of what the node has, but behind what it had: a leader without entry 5 may be one without a committed entry.
     assert_eq!(answer(&mut raft, message(2, 6, vote(4, 4))), Body::VoteReply { granted: false });
     assert_eq!(answer(&mut raft, message(2, 7, vote(5, 4))), Body::VoteReply { granted: true });
@@ -895,9 +898,9 @@ fn a_node_that_lacks_what_it_had_votes_as_before_and_stands_for_election_when_it
     let append = |prev_index, entries| Body::Append { prev_index, prev_term: 4, entries, commit: 2 };
     let rest = |range: std::ops::RangeInclusive<u64>| range.map(|index| entry(index, 4)).collect();
     answer(&mut raft, message(3, 8, append(2, rest(3..=4))));
-    assert!(raft.lacks_entries());
+    assert!(raft.is_below_vote_floor());
     answer(&mut raft, message(3, 8, append(4, rest(5..=5))));
-    assert!(!raft.lacks_entries());
+    assert!(!raft.is_below_vote_floor());
     for random in 0..200 {
         raft.tick(random);
     }
@@ -905,9 +908,9 @@ fn a_node_that_lacks_what_it_had_votes_as_before_and_stands_for_election_when_it
 
     // An entry of a later term says the same, wherever it stands.
     let mut raft = lone(5, &[1, 4]);
-    raft.promise(had_up_to);
+    raft.set_vote_floor(had_up_to);
     answer(&mut raft, message(3, 6, append(2, vec![entry(3, 6)])));
-    assert!(!raft.lacks_entries());
+    assert!(!raft.is_below_vote_floor());
 }
 
 /// A crash may leave the hard state of a write on disk, and not the entries after it.

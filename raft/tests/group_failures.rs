@@ -152,7 +152,7 @@ fn a_failed_sync_stops_the_node_and_tells_everybody() {
     assert_eq!(handle.propose(bytes("third")).unwrap_err(), ProposeError::Stopped);
     assert_eq!(handle.read(()).unwrap_err(), ReadError::Stopped);
     assert!(handle.status().is_none());
-    assert_eq!(handle.wait_for_leader(cluster::PATIENCE).unwrap_err(), ReadError::Stopped);
+    assert_eq!(handle.wait_for_leader(cluster::TIMEOUT).unwrap_err(), ReadError::Stopped);
 
     cluster.kill(leader);
     cluster.propose("fourth");

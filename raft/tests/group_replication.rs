@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use cluster::{Cluster, bytes, numbered, wait_for};
-use squall_raft::group::{ProposeError, ReadError, Reads};
+use squall_raft::group::{ProposeError, ReadError, ReadMode};
 
 #[test]
 fn a_group_of_one_survives_a_restart() {
@@ -42,7 +42,7 @@ fn a_follower_refuses_and_names_the_leader() {
     let leader = cluster.leader();
     let follower = cluster.ids().into_iter().find(|&id| id != leader).unwrap();
     let follower = cluster.node(follower);
-    let known = follower.wait_for_leader(cluster::PATIENCE).unwrap();
+    let known = follower.wait_for_leader(cluster::TIMEOUT).unwrap();
     assert_eq!(known, leader);
     let refused = follower.propose(bytes("b")).unwrap_err();
     assert_eq!(refused, ProposeError::NotLeader { leader: Some(leader) });
@@ -69,7 +69,7 @@ fn a_follower_answers_a_read_once_it_has_what_the_leader_names() {
 
 #[test]
 fn a_leader_that_was_replaced_does_not_answer_by_its_lease() {
-    let cluster = Cluster::tuned(3, |config| config.reads = Reads::Lease { drift_percent: 10 });
+    let cluster = Cluster::tuned(3, |config| config.reads = ReadMode::Lease { drift_percent: 10 });
     for round in 0..5 {
         cluster.propose(&format!("old {round}"));
         let old = cluster.leader();
@@ -94,7 +94,7 @@ fn many_clients_get_their_answers_and_their_order() {
 fn many_clients_read_their_writes_by_lease() {
     read_and_write(&Cluster::tuned(3, |config| {
         config.raft.election_ticks = 100;
-        config.reads = Reads::Lease { drift_percent: 10 };
+        config.reads = ReadMode::Lease { drift_percent: 10 };
     }));
 }
 

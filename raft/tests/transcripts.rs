@@ -69,9 +69,9 @@ fn shown(message: &Message) -> String {
         Body::AppendRejected { rejected, hint_index, .. } => {
             format!("lacks {rejected}, perhaps equal up to {hint_index}")
         }
-        Body::Heartbeat { commit, rest: 0, .. } => format!("heartbeat (commit {commit})"),
-        Body::Heartbeat { commit, rest, .. } => {
-            format!("heartbeat (commit {commit}), the next in {rest} ticks")
+        Body::Heartbeat { commit, quiesce_ticks: 0, .. } => format!("heartbeat (commit {commit})"),
+        Body::Heartbeat { commit, quiesce_ticks, .. } => {
+            format!("heartbeat (commit {commit}), the next in {quiesce_ticks} ticks")
         }
         Body::HeartbeatReply { .. } => "heartbeat heard".into(),
         Body::InstallSnapshot { snapshot, members } => format!("snapshot at {}: [{members}]", snapshot.index),
@@ -112,7 +112,7 @@ fn show(network: &Network, out: &mut String) {
                     status.role, status.term, status.last_index, status.committed, status.membership
                 )
             }
-            None if node.evicted => "gone".into(),
+            None if node.is_removed => "gone".into(),
             None => "down".into(),
         };
         writeln!(out, "node {id}: {line}").unwrap();
@@ -138,9 +138,9 @@ fn run(network: &mut Network, command: &str, out: &mut String) {
     let number = || -> u64 { words[2].parse().expect("a number") };
     match words[0] {
         "founded" => *network = Network::founded(id(), number(), 7, |_| ()),
-        "rests" => *network = Network::founded(id(), number(), 7, |config| config.rest_ticks = 20),
+        "rests" => *network = Network::founded(id(), number(), 7, |config| config.quiesce_ticks = 20),
         "rouse" => {
-            network.raft(id()).rouse();
+            network.raft(id()).unquiesce();
             network.drain(id());
         }
         "tick" => (0..number()).for_each(|_| network.tick(id())),

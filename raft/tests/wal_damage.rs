@@ -347,7 +347,7 @@ fn old_segments_beside_a_reset_are_ignored() {
 fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
     const LAST: Index = 120;
     let dir = tempfile::tempdir().unwrap();
-    let mend = |dir: &Path| Wal::open_or_mend(dir, IDENTITY, OPTIONS);
+    let repair = |dir: &Path| Wal::open_or_mend(dir, IDENTITY, OPTIONS);
     let state =
         |index: Index| HardState { term: 1 + index / 50, vote: Some(1 + index % 3), commit: index - 1 };
     let written = |index: Index| Entry { term: state(index).term, ..entry(index) };
@@ -369,7 +369,7 @@ fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
             bytes[at] ^= 1 << (at % 8);
             fs::write(path, bytes).unwrap();
             let what = format!("byte {at} of {}", path.display());
-            let recovered = match mend(dir.path()) {
+            let recovered = match repair(dir.path()) {
                 Ok((_, recovered)) => recovered,
                 Err(WalError::Corrupt { .. }) => {
                     assert_eq!(path, segments[segments.len() - 1], "{what}: a later segment has the vote");
@@ -386,16 +386,16 @@ fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
                 "{what}"
             );
             if last == LAST {
-                let promised = (recovered.promised.term, recovered.promised.index);
+                let vote_floor = (recovered.vote_floor.term, recovered.vote_floor.index);
                 assert!(
-                    promised <= (written(LAST).term, LAST),
+                    vote_floor <= (written(LAST).term, LAST),
                     "{what}: nothing was lost, so nothing is owed"
                 );
                 continue;
             }
             mended += 1;
             assert!(
-                (recovered.promised.term, recovered.promised.index) >= (written(LAST).term, LAST),
+                (recovered.vote_floor.term, recovered.vote_floor.index) >= (written(LAST).term, LAST),
                 "{what}"
             );
             assert_eq!(
@@ -409,21 +409,21 @@ fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
                     .filter(|path| path.extension().is_some_and(|extension| extension == "damaged"))
                     .count()
             };
-            let (mut wal, again) = mend(dir.path()).unwrap();
+            let (mut wal, again) = repair(dir.path()).unwrap();
             assert_eq!(
-                (again.promised, again.entries.len()),
-                (recovered.promised, recovered.entries.len()),
+                (again.vote_floor, again.entries.len()),
+                (recovered.vote_floor, recovered.entries.len()),
                 "{what}"
             );
             assert!(damaged(dir.path()) >= 1, "{what}");
             if mended % 50 == 1 {
-                let rest: Vec<Entry> = (last + 1..=recovered.promised.index)
+                let rest: Vec<Entry> = (last + 1..=recovered.vote_floor.index)
                     .map(|index| Entry { term: 3, ..entry(index) })
                     .collect();
                 wal.append(None, &rest).unwrap();
                 wal.sync().unwrap();
                 drop(wal);
-                drop(mend(dir.path()).unwrap());
+                drop(repair(dir.path()).unwrap());
                 assert_eq!(damaged(dir.path()), 0, "{what}");
             }
         }

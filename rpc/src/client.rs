@@ -18,13 +18,13 @@ use crate::endpoint::Endpoint;
 use crate::error::{CloseReason, RpcError, Status};
 use crate::frame::{FrameReader, HEADER_BYTES, Header, Kind};
 use crate::handshake::{self, LocalIdentity, Opening, Refusal};
-use crate::link::{Link, Outgoing, wait_until};
 use crate::method::Method;
 use crate::metrics::{RpcMetrics, add, count};
 use crate::proto;
 use crate::proto::rpc::goaway::Code;
 use crate::spawn::spawn;
 use crate::stream::TimedStream;
+use crate::write_half::{Outgoing, WriteHalf, wait_until};
 
 /// One peer, as its callers see it. Shared by reference or in an `Arc`; dropping it closes it without
 /// waiting.
@@ -203,7 +203,7 @@ impl Client {
         let header = Header { method, ..Header::new(Kind::OneWay, &body) };
         let pushed = shared
             .connection(NOTIFICATION_SLOT, None)
-            .and_then(|connection| Ok(connection.link.push(Outgoing::new(header, body, None))?));
+            .and_then(|connection| Ok(connection.write_half.push(Outgoing::new(header, body, None))?));
         if pushed.is_err() {
             count(&shared.config.metrics.notifications_refused);
         }
@@ -277,7 +277,7 @@ impl Shared {
             drop(state);
             slot.changed.notify_all();
             for connection in running {
-                connection.link.close(CloseReason::Local);
+                connection.write_half.close(CloseReason::Local);
             }
         }
     }
@@ -300,7 +300,7 @@ impl Shared {
                 Phase::Live(ref connection) if !connection.is_going_away() => match patience {
                     // It broke and is about to give up its place; whoever has time waits for the next.
                     Some(deadline)
-                        if connection.link.close_reason().is_some() && Instant::now() < deadline =>
+                        if connection.write_half.close_reason().is_some() && Instant::now() < deadline =>
                     {
                         state = wait_until(&slot.changed, state, patience).0;
                     }
@@ -320,11 +320,11 @@ impl Shared {
             }
         }
         let connection = Arc::new(Connection::new(self.config.queue_bytes_max));
-        let activity = {
+        let task = {
             let (shared, connection) = (self.clone(), connection.clone());
             move || shared.run(index, &connection)
         };
-        if let Err(error) = spawn("rpc-client", activity) {
+        if let Err(error) = spawn("rpc-client", task) {
             let (retry_after, cause) = (self.config.backoff_min, CloseReason::Io(error.kind()));
             return Err(RpcError::Unavailable { retry_after, cause });
         }
@@ -337,14 +337,14 @@ impl Shared {
     fn run(&self, index: usize, connection: &Arc<Connection>) {
         let began = Instant::now();
         let endpoint = self.endpoint();
-        let end = self.converse(connection, &endpoint);
+        let end = self.run_connection(connection, &endpoint);
         if !connection.was_opened() {
             let mut endpoints = self.endpoints();
             if endpoints[0] == endpoint {
                 endpoints.rotate_left(1);
             }
         }
-        let reason = connection.link.close_reason().unwrap_or(end.reason);
+        let reason = connection.write_half.close_reason().unwrap_or(end.reason);
         self.config.metrics.count_closed(reason);
 
         let slot = &self.slots[index];
@@ -398,7 +398,7 @@ impl Shared {
     }
 
     /// Connects, introduces itself, reads answers; returns why it ended.
-    fn converse(&self, connection: &Arc<Connection>, endpoint: &Endpoint) -> End {
+    fn run_connection(&self, connection: &Arc<Connection>, endpoint: &Endpoint) -> End {
         let (mut reader, heartbeat_interval) = match self.connect(connection, endpoint) {
             Ok(opened) => opened,
             Err(end) => return end,
@@ -408,13 +408,13 @@ impl Shared {
         let writer = {
             let (connection, metrics) = (connection.clone(), self.config.metrics.clone());
             let stream = reader.source_mut().clone();
-            move || connection.link.run_writer(&stream, heartbeat_interval, &metrics)
+            move || connection.write_half.run_writer(&stream, heartbeat_interval, &metrics)
         };
         let writer = match spawn("rpc-client-writer", writer) {
             Ok(writer) => writer,
             Err(error) => return CloseReason::Io(error.kind()).into(),
         };
-        let reason = connection.link.close(self.read_answers(connection, &mut reader));
+        let reason = connection.write_half.close(self.read_answers(connection, &mut reader));
         writer.join().expect("the writer does not panic");
         reason.into()
     }
@@ -433,7 +433,7 @@ impl Shared {
             return Err(CloseReason::Io(std::io::ErrorKind::ConnectionRefused).into());
         }
         let stream = TimedStream::new(stream, config.idle_timeout, config.write_stall_timeout)?;
-        connection.link.attach(stream.clone());
+        connection.write_half.attach(stream.clone());
 
         let deadline = Instant::now() + config.handshake_timeout;
         let tls = config.tls.clone().map(|tls| match endpoint {
@@ -449,14 +449,15 @@ impl Shared {
                 return Err(End { reason: CloseReason::Refused(goaway.code()), words: goaway.message });
             }
         };
-        let judged =
-            handshake::judge(&self.local, &hello, addr).and_then(|peer| match self.config.expected_node_id {
+        let judged = handshake::check_hello(&self.local, &hello, addr).and_then(|peer| {
+            match self.config.expected_node_id {
                 Some(expected) if expected != peer.node_id => Err(Refusal::new(
                     Code::WrongNode,
                     format!("node {expected} was expected, not {}", peer.node_id),
                 )),
                 _ => Ok(()),
-            });
+            }
+        });
         if let Err(refusal) = judged {
             handshake::send_goaway(&stream, &refusal)?;
             return Err(End { reason: CloseReason::PeerRefused(refusal.code), words: refusal.message });
@@ -519,7 +520,7 @@ impl From<CloseReason> for End {
 /// One connection to the peer, from the wish to have it to its end.
 #[derive(Debug)]
 struct Connection {
-    link: Link,
+    write_half: WriteHalf,
     calls: Mutex<Calls>,
     /// Both sides have said hello.
     opened: AtomicBool,
@@ -540,7 +541,7 @@ struct Calls {
 impl Connection {
     fn new(queue_bytes_max: usize) -> Connection {
         Connection {
-            link: Link::new(queue_bytes_max),
+            write_half: WriteHalf::new(queue_bytes_max),
             calls: Mutex::new(Calls {
                 waiting: BTreeMap::new(),
                 last_stream: 0,
@@ -567,7 +568,7 @@ impl Connection {
 
     fn close_if_left(&self, calls: &Calls) {
         if calls.going_away && calls.waiting.is_empty() {
-            self.link.close(GOING_AWAY);
+            self.write_half.close(GOING_AWAY);
         }
     }
 
@@ -589,7 +590,7 @@ impl Connection {
         let waiter = Arc::new(Waiter::default());
         let stream = self.begin(&waiter).map_err(|reason| RpcError::disconnected(reason, false))?;
         let frame = Outgoing::new(Header { stream, ..header }, body, Some(deadline));
-        let ticket = self.link.push_wait(frame, Some(deadline)).inspect_err(|_| {
+        let ticket = self.write_half.push_wait(frame, Some(deadline)).inspect_err(|_| {
             self.leave(stream);
         })?;
         let outcome = loop {
@@ -608,12 +609,14 @@ impl Connection {
         };
         match outcome {
             Some(Outcome::Answer(answer)) => Ok(answer?),
-            Some(Outcome::Ended(reason)) => Err(RpcError::disconnected(reason, self.link.was_taken(ticket))),
+            Some(Outcome::Ended(reason)) => {
+                Err(RpcError::disconnected(reason, self.write_half.was_taken(ticket)))
+            }
             None => {
                 self.leave(stream);
                 // The writer drops a frame whose deadline has passed, so what it has not taken by now stays
                 // unsent.
-                Err(RpcError::DeadlineExceeded { sent: self.link.was_taken(ticket) })
+                Err(RpcError::DeadlineExceeded { sent: self.write_half.was_taken(ticket) })
             }
         }
     }
@@ -645,7 +648,7 @@ impl Connection {
 
     /// Closes the connection and fails every call that waits.
     fn end(&self, reason: CloseReason) {
-        let reason = self.link.close(reason);
+        let reason = self.write_half.close(reason);
         let mut calls = self.lock();
         calls.ended = Some(reason);
         let waiting = std::mem::take(&mut calls.waiting);

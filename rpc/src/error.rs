@@ -8,8 +8,8 @@ use std::io;
 use std::time::Duration;
 
 use crate::frame::Kind;
-use crate::link::OUTGOING_BYTES;
 use crate::proto::rpc::{goaway, status};
+use crate::write_half::OUTGOING_BYTES;
 
 /// Why a connection ended. The first reason wins; later ones are consequences of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

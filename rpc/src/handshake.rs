@@ -145,7 +145,11 @@ fn receive(reader: &mut FrameReader<TimedStream>) -> Result<Opening, CloseReason
 }
 
 /// Judges the hello of a peer.
-pub(crate) fn judge(local: &LocalIdentity, hello: &Hello, addr: SocketAddr) -> Result<PeerIdentity, Refusal> {
+pub(crate) fn check_hello(
+    local: &LocalIdentity,
+    hello: &Hello,
+    addr: SocketAddr,
+) -> Result<PeerIdentity, Refusal> {
     let Ok(cluster_id) = <[u8; 16]>::try_from(&hello.cluster_id[..]) else {
         let message = format!("a cluster id has 16 bytes, not {}", hello.cluster_id.len());
         return Err(Refusal::new(Code::BadHello, message));
@@ -200,7 +204,7 @@ mod tests {
     }
 
     fn refusal_of(local: &LocalIdentity, hello: &Hello) -> Option<Code> {
-        judge(local, hello, SocketAddr::from(([127, 0, 0, 1], 1))).err().map(|refusal| refusal.code)
+        check_hello(local, hello, SocketAddr::from(([127, 0, 0, 1], 1))).err().map(|refusal| refusal.code)
     }
 
     #[test]

@@ -48,7 +48,6 @@ mod endpoint;
 mod error;
 pub mod frame;
 mod handshake;
-mod link;
 mod method;
 mod metrics;
 pub mod proto;
@@ -56,6 +55,7 @@ mod server;
 mod spawn;
 mod stream;
 pub mod tls;
+mod write_half;
 
 pub use client::Client;
 pub use config::{BODY_BYTES_MAX_DEFAULT, ClientConfig, ServerConfig};

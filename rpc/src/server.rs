@@ -18,13 +18,13 @@ use crate::config::ServerConfig;
 use crate::error::{CloseReason, RpcError, Status, StatusCode};
 use crate::frame::{FrameReader, HEADER_BYTES, Header, Kind};
 use crate::handshake::{self, LocalIdentity, Opening, PeerIdentity, Refusal};
-use crate::link::{Link, Outgoing, wait_until};
 use crate::method::Method;
 use crate::metrics::{RpcMetrics, add, count};
 use crate::proto::rpc::Goaway;
 use crate::proto::rpc::goaway::Code;
 use crate::spawn::spawn;
 use crate::stream::TimedStream;
+use crate::write_half::{Outgoing, WriteHalf, wait_until};
 
 /// Beyond `connections_max`, so many connections get a polite refusal at once; more are dropped.
 const REFUSALS_MAX: usize = 64;
@@ -151,13 +151,13 @@ impl Server {
     pub fn shutdown(&self) {
         let connections = self.shared.stop();
         for connection in &connections {
-            connection.say_goodbye();
+            connection.notify_goaway();
         }
         let deadline = Instant::now() + self.shared.config.drain_timeout;
         self.shared.stop_accepting();
         self.shared.wait_ended(Some(deadline));
         for connection in &connections {
-            connection.link.close(CloseReason::Local);
+            connection.write_half.close(CloseReason::Local);
         }
         self.shared.wait_ended(None);
     }
@@ -166,7 +166,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         for connection in self.shared.stop() {
-            connection.link.close(CloseReason::Local);
+            connection.write_half.close(CloseReason::Local);
         }
         self.shared.wake_accept();
     }
@@ -261,19 +261,19 @@ impl Shared {
         };
         let connection = Arc::new(Connection {
             addr,
-            link: Link::new(config.queue_bytes_max),
+            write_half: WriteHalf::new(config.queue_bytes_max),
             in_flight: InFlight::default(),
             greeted: AtomicBool::new(false),
             going_away: AtomicBool::new(false),
         });
-        connection.link.attach(stream.clone());
+        connection.write_half.attach(stream.clone());
         let id = state.connections_ever;
-        let activity = {
+        let task = {
             let (shared, connection) = (self.clone(), connection.clone());
             let over_limit = present >= config.connections_max;
             move || shared.run(id, &connection, stream, over_limit)
         };
-        match spawn("rpc-server", activity) {
+        match spawn("rpc-server", task) {
             Ok(_) => {
                 state.connections_ever += 1;
                 state.connections.insert(id, connection);
@@ -288,7 +288,7 @@ impl Shared {
     /// A connection's activity.
     fn run(self: &Arc<Self>, id: u64, connection: &Arc<Connection>, stream: TimedStream, over_limit: bool) {
         let end = self.serve(connection, stream, over_limit);
-        let reason = connection.link.close(end);
+        let reason = connection.write_half.close(end);
         self.config.metrics.count_closed(reason);
         let level = match reason {
             CloseReason::Local | CloseReason::PeerClosed => log::Level::Debug,
@@ -320,13 +320,13 @@ impl Shared {
         count(&self.config.metrics.connections_opened);
         let writer = {
             let (connection, metrics) = (connection.clone(), self.config.metrics.clone());
-            move || connection.link.run_writer(&stream, heartbeat_interval, &metrics)
+            move || connection.write_half.run_writer(&stream, heartbeat_interval, &metrics)
         };
         let writer = match spawn("rpc-server-writer", writer) {
             Ok(writer) => writer,
             Err(error) => return CloseReason::Io(error.kind()),
         };
-        let reason = connection.link.close(self.read_requests(connection, peer, &mut reader));
+        let reason = connection.write_half.close(self.read_requests(connection, peer, &mut reader));
         writer.join().expect("the writer does not panic");
         reason
     }
@@ -343,7 +343,7 @@ impl Shared {
             Opening::Hello(hello) => hello,
             Opening::Goaway(goaway) => return Err(CloseReason::Refused(goaway.code())),
         };
-        let judged = handshake::judge(&self.local, &hello, connection.addr).and_then(|peer| {
+        let judged = handshake::check_hello(&self.local, &hello, connection.addr).and_then(|peer| {
             if over_limit {
                 let message =
                     format!("{} connections are open (connections_max)", self.config.connections_max);
@@ -425,14 +425,14 @@ impl Shared {
             self.answer(&connection, header, Err(refusal));
             return;
         }
-        let activity = {
+        let task = {
             let shared = self.clone();
             move || {
                 let result = shared.execute(&context, body);
                 shared.answer(&permit.connection, header, result);
             }
         };
-        if let Err(error) = spawn("rpc-request", activity) {
+        if let Err(error) = spawn("rpc-request", task) {
             let refusal = Status::new(StatusCode::Overloaded, format!("cannot start a request: {error}"));
             self.answer(&connection, header, Err(refusal));
         }
@@ -476,14 +476,14 @@ impl Shared {
             ..Header::new(kind, &body)
         };
         // Fails only when the connection is gone, and with it whoever waits for the answer.
-        let _ = connection.link.push_wait(Outgoing::new(header, body, None), None);
+        let _ = connection.write_half.push_wait(Outgoing::new(header, body, None), None);
     }
 }
 
 /// One connection from a peer.
 struct Connection {
     addr: SocketAddr,
-    link: Link,
+    write_half: WriteHalf,
     in_flight: InFlight,
     /// This side has said hello, or is about to: from then on the peer may send requests.
     greeted: AtomicBool,
@@ -492,18 +492,18 @@ struct Connection {
 }
 
 impl Connection {
-    fn say_goodbye(&self) {
+    fn notify_goaway(&self) {
         self.going_away.store(true, Ordering::Relaxed);
         if !self.greeted.load(Ordering::Relaxed) {
             // It cannot have asked for anything, so it need not be waited for.
-            self.link.close(CloseReason::Local);
+            self.write_half.close(CloseReason::Local);
             return;
         }
         let goaway = handshake::goaway(&Refusal::new(Code::ShuttingDown, "this node is shutting down"));
         let body = crate::proto::encode(&goaway);
         let frame = Outgoing::new(Header::new(Kind::Goaway, &body), body, None);
         // A peer whose queue is full learns it from the end of the connection.
-        let _ = self.link.push(frame);
+        let _ = self.write_half.push(frame);
     }
 }
 

@@ -5,9 +5,6 @@ use std::io;
 
 pub(crate) type JoinHandle = squall_hook::JoinHandle<()>;
 
-pub(crate) fn spawn(
-    name: impl Into<String>,
-    activity: impl FnOnce() + Send + 'static,
-) -> io::Result<JoinHandle> {
-    Ok(squall_hook::Builder::new().name(name).spawn(activity))
+pub(crate) fn spawn(name: impl Into<String>, task: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle> {
+    Ok(squall_hook::Builder::new().name(name).spawn(task))
 }

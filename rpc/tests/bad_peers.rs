@@ -30,7 +30,7 @@ fn request(body: &[u8]) -> Vec<u8> {
 fn a_broken_frame_closes_its_connection_for_a_counted_reason_and_no_other() {
     let (server, _) = serve(ServerConfig { body_bytes_max: 1_000, ..ServerConfig::default() });
     let bystander = connect(&server);
-    bystander.call(ECHO, Bytes::new(), PATIENCE, 0).expect("served");
+    bystander.call(ECHO, Bytes::new(), TIMEOUT, 0).expect("served");
 
     let flip = |at: usize| {
         let mut wire = request(b"a body");
@@ -52,20 +52,20 @@ fn a_broken_frame_closes_its_connection_for_a_counted_reason_and_no_other() {
         peer.send(&wire);
         peer.wait_closed();
         eventually("the reason is counted", || server.metrics().closed(reason) == 1);
-        assert_eq!(bystander.call(ECHO, "unharmed".into(), PATIENCE, 0), Ok("unharmed".into()));
+        assert_eq!(bystander.call(ECHO, "unharmed".into(), TIMEOUT, 0), Ok("unharmed".into()));
     }
     let mut peer = RawPeer::admitted(server.local_addr());
     peer.send(&request(b"a body")[..HEADER_BYTES + 2]);
     drop(peer);
     let truncated = CloseReason::Truncated { got: 0, expected: 0 };
     eventually("the truncated frame is counted", || server.metrics().closed(truncated) == 1);
-    assert_eq!(bystander.call(ECHO, "unharmed".into(), PATIENCE, 0), Ok("unharmed".into()));
+    assert_eq!(bystander.call(ECHO, "unharmed".into(), TIMEOUT, 0), Ok("unharmed".into()));
     assert_eq!(bystander.metrics().connections_opened.load(Ordering::Relaxed), 1);
 }
 
 #[test]
 fn another_protocol_is_turned_away_at_once() {
-    let (server, _) = serve(ServerConfig { handshake_timeout: PATIENCE, ..ServerConfig::default() });
+    let (server, _) = serve(ServerConfig { handshake_timeout: TIMEOUT, ..ServerConfig::default() });
     let mut peer = RawPeer::connect(server.local_addr());
     peer.send(b"*1\r\n$4\r\nPING\r\n");
     peer.wait_closed();
@@ -88,7 +88,7 @@ fn a_node_of_another_cluster_is_refused_with_the_reason_on_both_sides() {
     let stranger = LocalIdentity { cluster_id: [8; 16], node_id: 2, feature_level: 0 };
     let client = Client::new(server.local_addr(), ClientConfig::default(), stranger).expect("valid");
     let refused = CloseReason::Refused(Code::WrongCluster);
-    assert_eq!(client.call(ECHO, Bytes::new(), PATIENCE, 0), Err(RpcError::NotSent(refused)));
+    assert_eq!(client.call(ECHO, Bytes::new(), TIMEOUT, 0), Err(RpcError::NotSent(refused)));
     assert_eq!(client.metrics().closed(refused), 1);
     eventually("counted", || server.metrics().closed(CloseReason::PeerRefused(Code::WrongCluster)) == 1);
 
@@ -123,7 +123,7 @@ fn a_client_refuses_a_node_that_it_did_not_expect() {
     let config = ClientConfig { expected_node_id: Some(7), ..ClientConfig::default() };
     let client = Client::new(server.local_addr(), config, node(2)).expect("valid");
     let refused = CloseReason::PeerRefused(Code::WrongNode);
-    assert_eq!(client.call(ECHO, Bytes::new(), PATIENCE, 0), Err(RpcError::NotSent(refused)));
+    assert_eq!(client.call(ECHO, Bytes::new(), TIMEOUT, 0), Err(RpcError::NotSent(refused)));
     // The server is told.
     eventually("counted", || server.metrics().closed(CloseReason::Refused(Code::WrongNode)) == 1);
 }
@@ -144,7 +144,7 @@ fn a_handler_may_refuse_a_peer() {
         Server::bind(loopback(), ServerConfig::default(), node(1), Arc::new(MembersOnly)).expect("free port");
     let goaway = refusal(&server, node(0));
     assert_eq!((goaway.code(), &goaway.message[..]), (Code::NotAdmitted, "members only"));
-    assert_eq!(connect(&server).call(ECHO, Bytes::new(), PATIENCE, 0), Ok("2".into()));
+    assert_eq!(connect(&server).call(ECHO, Bytes::new(), TIMEOUT, 0), Ok("2".into()));
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn one_connection_too_many_is_refused() {
 fn a_stranger_that_never_introduces_itself_is_dropped() {
     let config = ServerConfig {
         handshake_timeout: Duration::from_millis(50),
-        idle_timeout: 10 * PATIENCE,
+        idle_timeout: 10 * TIMEOUT,
         ..ServerConfig::default()
     };
     let (server, _) = serve(config);
@@ -187,7 +187,7 @@ fn a_peer_that_accepts_and_never_answers_times_out() {
     let config = ClientConfig { handshake_timeout: Duration::from_millis(50), ..ClientConfig::default() };
     let client = Client::new(listener.local_addr().expect("bound"), config, node(2)).expect("valid");
     assert_eq!(
-        client.call(ECHO, Bytes::new(), PATIENCE, 0),
+        client.call(ECHO, Bytes::new(), TIMEOUT, 0),
         Err(RpcError::NotSent(CloseReason::HandshakeTimeout))
     );
 }
@@ -204,7 +204,7 @@ fn a_peer_that_falls_silent_is_noticed_on_both_sides() {
     let config = ClientConfig { idle_timeout, ..ClientConfig::default() };
     let client = Client::new(listener.local_addr().expect("bound"), config, node(2)).expect("valid");
     thread::scope(|scope| {
-        let call = scope.spawn(|| client.call(ECHO, Bytes::new(), PATIENCE, 0));
+        let call = scope.spawn(|| client.call(ECHO, Bytes::new(), TIMEOUT, 0));
         let mut peer = RawPeer::new(listener.accept().expect("a client").0);
         assert_eq!(peer.receive().0.kind, Kind::Hello);
         peer.send(&hello_of(node(1)));
@@ -220,14 +220,14 @@ fn heartbeats_keep_an_idle_connection_open() {
     let (server, handler) = serve(ServerConfig { idle_timeout, ..ServerConfig::default() });
     let config = ClientConfig { idle_timeout, ..ClientConfig::default() };
     let client = Client::new(server.local_addr(), config, node(2)).expect("valid");
-    client.call(ECHO, Bytes::new(), PATIENCE, 0).expect("served");
+    client.call(ECHO, Bytes::new(), TIMEOUT, 0).expect("served");
     thread::sleep(2 * idle_timeout);
     // While this request is served for long, and while a message's handler keeps the server from reading.
     client.notify(WAIT, Bytes::new()).expect("queued");
     eventually("the server does not read", || handler.waited.load(Ordering::SeqCst) == 1);
     thread::sleep(2 * idle_timeout);
     handler.open();
-    client.call(ECHO, Bytes::new(), PATIENCE, 0).expect("served");
+    client.call(ECHO, Bytes::new(), TIMEOUT, 0).expect("served");
     assert_eq!(client.metrics().connections_opened.load(Ordering::Relaxed), 1);
 }
 
@@ -257,7 +257,7 @@ fn garbage_from_a_server_fails_the_call_as_its_peers_fault() {
     let addr = listener.local_addr().expect("bound");
     let client = Client::new(addr, ClientConfig::default(), node(2)).expect("valid");
     thread::scope(|scope| {
-        let call = scope.spawn(|| client.call(ECHO, Bytes::new(), PATIENCE, 0));
+        let call = scope.spawn(|| client.call(ECHO, Bytes::new(), TIMEOUT, 0));
         let mut peer = RawPeer::new(listener.accept().expect("a client").0);
         peer.receive();
         peer.send(&hello_of(node(1)));
@@ -274,7 +274,7 @@ fn answers_that_nobody_asked_for_are_ignored() {
     let addr = listener.local_addr().expect("bound");
     let client = Client::new(addr, ClientConfig::default(), node(2)).expect("valid");
     thread::scope(|scope| {
-        let call = scope.spawn(|| client.call(ECHO, Bytes::new(), PATIENCE, 0));
+        let call = scope.spawn(|| client.call(ECHO, Bytes::new(), TIMEOUT, 0));
         let mut peer = RawPeer::new(listener.accept().expect("a client").0);
         peer.receive();
         peer.send(&hello_of(node(1)));

@@ -32,14 +32,14 @@ fn many_calls_share_a_connection_and_finish_out_of_order() {
             let client = &client;
             scope.spawn(move || {
                 let body = Bytes::from(format!("slow {i}"));
-                assert_eq!(client.call(WAIT, body.clone(), PATIENCE, 0), Ok(body));
+                assert_eq!(client.call(WAIT, body.clone(), TIMEOUT, 0), Ok(body));
             });
         }
         eventually("all slow calls are being served", || handler.waited.load(Ordering::SeqCst) == 32);
         // They were asked first and are all unanswered; these overtake them on the same connection.
         for i in 0..200u32 {
             let body = Bytes::from(format!("fast {i}"));
-            assert_eq!(client.call(ECHO, body.clone(), PATIENCE, 0), Ok(body));
+            assert_eq!(client.call(ECHO, body.clone(), TIMEOUT, 0), Ok(body));
         }
         handler.open();
     });
@@ -55,17 +55,17 @@ fn bodies_of_every_size_up_to_the_limit_go_both_ways() {
     let client = Client::new(server.local_addr(), config, node(2)).expect("valid settings");
     for bytes in [0, 1, 8 << 10, (8 << 10) + 1, 16 << 10, (16 << 10) + 1, 300_000, limit] {
         let body: Bytes = (0..bytes).map(|i| (i % 251) as u8).collect();
-        assert_eq!(client.call(ECHO, body.clone(), PATIENCE, 0), Ok(body));
+        assert_eq!(client.call(ECHO, body.clone(), TIMEOUT, 0), Ok(body));
     }
-    let too_long = client.call(ECHO, vec![0; limit + 1].into(), PATIENCE, 0);
+    let too_long = client.call(ECHO, vec![0; limit + 1].into(), TIMEOUT, 0);
     assert_eq!(too_long, Err(RpcError::BodyTooLong { bytes: limit + 1, limit }));
 
-    let answer = client.call(BYTES, (limit + 1).to_string().into(), PATIENCE, 0);
+    let answer = client.call(BYTES, (limit + 1).to_string().into(), TIMEOUT, 0);
     assert!(
         matches!(&answer, Err(RpcError::Remote(status)) if status.code == StatusCode::Failed),
         "{answer:?}"
     );
-    assert_eq!(client.call(ECHO, "still there".into(), PATIENCE, 0), Ok("still there".into()));
+    assert_eq!(client.call(ECHO, "still there".into(), TIMEOUT, 0), Ok("still there".into()));
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_call_ends_at_its_deadline_and_the_connection_goes_on() {
     assert_eq!(expired, Err(RpcError::DeadlineExceeded { sent: true }));
     handler.open();
     eventually("the late answer is dropped", || client.metrics().answers_late.load(Ordering::Relaxed) >= 1);
-    assert_eq!(client.call(ECHO, "next".into(), PATIENCE, 0), Ok("next".into()));
+    assert_eq!(client.call(ECHO, "next".into(), TIMEOUT, 0), Ok("next".into()));
 }
 
 #[test]
@@ -88,9 +88,9 @@ fn a_call_that_is_not_wanted_any_more_is_given_up_and_the_connection_goes_on() {
     let (server, handler) = serve(ServerConfig::default());
     let client = connect(&server);
     let given_up =
-        client.call_while(WAIT, Bytes::new(), PATIENCE, 0, &|| handler.waited.load(Ordering::SeqCst) == 0);
+        client.call_while(WAIT, Bytes::new(), TIMEOUT, 0, &|| handler.waited.load(Ordering::SeqCst) == 0);
     assert_eq!(given_up, Err(RpcError::GivenUp));
-    assert_eq!(client.call(ECHO, "next".into(), PATIENCE, 0), Ok("next".into()));
+    assert_eq!(client.call(ECHO, "next".into(), TIMEOUT, 0), Ok("next".into()));
     handler.open();
     eventually("the late answer is dropped", || client.metrics().answers_late.load(Ordering::Relaxed) == 1);
     assert_eq!(server.metrics().connections_opened.load(Ordering::Relaxed), 1);
@@ -100,7 +100,7 @@ fn a_call_that_is_not_wanted_any_more_is_given_up_and_the_connection_goes_on() {
 fn a_call_that_expires_in_the_queue_is_never_sent() {
     let listener = TcpListener::bind(loopback()).expect("a free port");
     let addr = listener.local_addr().expect("bound");
-    let config = ClientConfig { handshake_timeout: PATIENCE, ..ClientConfig::default() };
+    let config = ClientConfig { handshake_timeout: TIMEOUT, ..ClientConfig::default() };
     let client = Client::new(addr, config, node(2)).expect("valid settings");
     let expired = client.call(ECHO, "late".into(), Duration::from_millis(50), 0);
     assert_eq!(expired, Err(RpcError::DeadlineExceeded { sent: false }));
@@ -117,16 +117,16 @@ fn a_call_that_expires_in_the_queue_is_never_sent() {
 fn the_server_is_told_what_is_left_of_the_deadline() {
     let (server, _) = serve(ServerConfig::default());
     let client = connect(&server);
-    let left = client.call(TIME_LEFT, Bytes::new(), PATIENCE, 0).expect("an answer");
+    let left = client.call(TIME_LEFT, Bytes::new(), TIMEOUT, 0).expect("an answer");
     let left: u128 = String::from_utf8_lossy(&left).parse().expect("a number");
-    assert!(left > 0 && left <= PATIENCE.as_millis(), "{left}");
+    assert!(left > 0 && left <= TIMEOUT.as_millis(), "{left}");
 }
 
 #[test]
 fn refusals_and_panics_of_a_handler_come_back_as_statuses() {
     let (server, _) = serve(ServerConfig::default());
     let client = connect(&server);
-    let code = |method, body: &'static str| match client.call(method, body.into(), PATIENCE, 0) {
+    let code = |method, body: &'static str| match client.call(method, body.into(), TIMEOUT, 0) {
         Err(RpcError::Remote(status)) => status.code,
         other => panic!("answered {other:?}"),
     };
@@ -134,7 +134,7 @@ fn refusals_and_panics_of_a_handler_come_back_as_statuses() {
     assert_eq!(code(Method(9_999), ""), StatusCode::Unimplemented);
     assert_eq!(code(PANIC, ""), StatusCode::Failed);
     client.notify(PANIC, Bytes::new()).expect("queued");
-    assert_eq!(client.call(ECHO, "still there".into(), PATIENCE, 0), Ok("still there".into()));
+    assert_eq!(client.call(ECHO, "still there".into(), TIMEOUT, 0), Ok("still there".into()));
     assert_eq!(server.metrics().handler_panics.load(Ordering::Relaxed), 2);
 }
 
@@ -160,7 +160,7 @@ fn a_pool_keeps_messages_apart_from_calls() {
     client.notify(WAIT, "blocked".into()).expect("queued");
     eventually("the message blocks", || handler.waited.load(Ordering::SeqCst) == 1);
     for _ in 0..4 {
-        assert_eq!(client.call(ECHO, "call".into(), PATIENCE, 0), Ok("call".into()));
+        assert_eq!(client.call(ECHO, "call".into(), TIMEOUT, 0), Ok("call".into()));
     }
     assert_eq!(server.connections(), 3);
     handler.open();
@@ -206,13 +206,13 @@ fn a_connection_has_a_bounded_number_of_requests_served_at_once() {
     let client = connect(&server);
     thread::scope(|scope| {
         for _ in 0..16 {
-            scope.spawn(|| client.call(WAIT, "in turn".into(), PATIENCE, 0).expect("served"));
+            scope.spawn(|| client.call(WAIT, "in turn".into(), TIMEOUT, 0).expect("served"));
         }
         eventually("the first are served", || handler.waited.load(Ordering::SeqCst) == 4);
         // Another connection is not affected, and gives the server time to break the limit.
         let other = connect(&server);
         for _ in 0..20 {
-            other.call(ECHO, Bytes::new(), PATIENCE, 0).expect("served");
+            other.call(ECHO, Bytes::new(), TIMEOUT, 0).expect("served");
         }
         assert_eq!(handler.waited.load(Ordering::SeqCst), 4);
         handler.open();
@@ -228,7 +228,7 @@ fn a_request_longer_than_the_limit_in_flight_is_served_alone() {
         for _ in 0..8 {
             scope.spawn(|| {
                 let body = Bytes::from(vec![1; 10_000]);
-                assert_eq!(client.call(ECHO, body.clone(), PATIENCE, 0), Ok(body));
+                assert_eq!(client.call(ECHO, body.clone(), TIMEOUT, 0), Ok(body));
             });
         }
     });
@@ -245,8 +245,8 @@ fn a_peer_that_is_not_there_fails_fast_between_attempts() {
     };
     let client = Client::new(addr, config, node(2)).expect("valid settings");
     let refused = CloseReason::Io(std::io::ErrorKind::ConnectionRefused);
-    assert_eq!(client.call(ECHO, Bytes::new(), PATIENCE, 0), Err(RpcError::NotSent(refused)));
-    let second = client.call(ECHO, Bytes::new(), PATIENCE, 0);
+    assert_eq!(client.call(ECHO, Bytes::new(), TIMEOUT, 0), Err(RpcError::NotSent(refused)));
+    let second = client.call(ECHO, Bytes::new(), TIMEOUT, 0);
     assert!(
         matches!(second, Err(RpcError::Unavailable { retry_after, cause })
             if retry_after <= Duration::from_secs(30) && cause == refused),
@@ -266,7 +266,7 @@ fn a_patient_client_waits_for_its_peer() {
     let never = client.call(ECHO, Bytes::new(), Duration::from_millis(100), 0);
     assert!(matches!(&never, Err(error) if error.definitely_not_executed()), "{never:?}");
     thread::scope(|scope| {
-        let call = scope.spawn(|| client.call(ECHO, "patience".into(), PATIENCE, 0));
+        let call = scope.spawn(|| client.call(ECHO, "patience".into(), TIMEOUT, 0));
         thread::sleep(Duration::from_millis(100));
         let _server = Server::bind(addr, ServerConfig::default(), node(1), TestHandler::new()).expect("free");
         assert_eq!(call.join().expect("no panic"), Ok("patience".into()));
@@ -278,12 +278,12 @@ fn closing_a_client_fails_its_calls_and_ends_its_activities() {
     let (server, handler) = serve(ServerConfig::default());
     let client = Arc::new(connect(&server));
     thread::scope(|scope| {
-        let call = scope.spawn(|| client.call(WAIT, Bytes::new(), PATIENCE, 0));
+        let call = scope.spawn(|| client.call(WAIT, Bytes::new(), TIMEOUT, 0));
         eventually("the call is being served", || handler.waited.load(Ordering::SeqCst) == 1);
         client.close();
         assert_eq!(call.join().expect("no panic"), Err(RpcError::OutcomeUnknown(CloseReason::Local)));
     });
-    assert_eq!(client.call(ECHO, Bytes::new(), PATIENCE, 0), Err(RpcError::Closed));
+    assert_eq!(client.call(ECHO, Bytes::new(), TIMEOUT, 0), Err(RpcError::Closed));
     assert_eq!(client.notify(ECHO, Bytes::new()), Err(RpcError::Closed));
     handler.open();
     eventually("the server noticed", || server.connections() == 0);

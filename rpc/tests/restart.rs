@@ -21,9 +21,9 @@ use wire::goaway::Code;
 
 /// Calls until it succeeds; every failure on the way must be one that may be repeated.
 fn call_until_served(client: &Client) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        match client.call(ECHO, "again".into(), PATIENCE, 0) {
+        match client.call(ECHO, "again".into(), TIMEOUT, 0) {
             Ok(_) => return,
             Err(error) => assert!(error.definitely_not_executed(), "{error}"),
         }
@@ -60,7 +60,7 @@ fn a_restart_under_load_leaves_no_caller_in_doubt() {
         fn notify(&self, _: &CallContext, _: Bytes) {}
     }
     let executed = Arc::new(AtomicU64::new(0));
-    let config = || ServerConfig { drain_timeout: PATIENCE, ..ServerConfig::default() };
+    let config = || ServerConfig { drain_timeout: TIMEOUT, ..ServerConfig::default() };
     let bind = |addr| {
         Server::bind(addr, config(), node(1), Arc::new(Counting(executed.clone()))).expect("a free port")
     };
@@ -72,7 +72,7 @@ fn a_restart_under_load_leaves_no_caller_in_doubt() {
         for _ in 0..8 {
             scope.spawn(|| {
                 while !stop.load(Ordering::SeqCst) {
-                    match client.call(ECHO, Bytes::new(), PATIENCE, 0) {
+                    match client.call(ECHO, Bytes::new(), TIMEOUT, 0) {
                         Ok(_) => {
                             answered.fetch_add(1, Ordering::SeqCst);
                         }
@@ -105,7 +105,7 @@ fn a_port_in_use_is_an_error_that_names_it() {
 
 #[test]
 fn shutdown_lets_requests_finish_and_refuses_new_ones() {
-    let (server, handler) = serve(ServerConfig { drain_timeout: PATIENCE, ..ServerConfig::default() });
+    let (server, handler) = serve(ServerConfig { drain_timeout: TIMEOUT, ..ServerConfig::default() });
     let mut peer = RawPeer::admitted(server.local_addr());
     let request = |method, stream, body: &[u8]| {
         frame(Header { method, stream, ..Header::new(Kind::Request, body) }, body)
@@ -147,7 +147,7 @@ fn a_client_that_is_told_to_go_away_opens_another_connection() {
         peer.send(&frame(Header { stream, ..Header::new(Kind::Response, b"") }, b""));
     };
     thread::scope(|scope| {
-        let first = scope.spawn(|| client.call(ECHO, Bytes::new(), PATIENCE, 0));
+        let first = scope.spawn(|| client.call(ECHO, Bytes::new(), TIMEOUT, 0));
         let mut old = accept();
         let asked_first = old.receive().0.stream;
         let goaway = Goaway { code: Code::ShuttingDown.into(), message: String::new() }.encode_to_vec();
@@ -156,7 +156,7 @@ fn a_client_that_is_told_to_go_away_opens_another_connection() {
         answer(&mut old, asked_first.wrapping_add(1));
         eventually("the goaway is read", || client.metrics().answers_late.load(Ordering::Relaxed) == 1);
 
-        let second = scope.spawn(|| client.call(ECHO, Bytes::new(), PATIENCE, 0));
+        let second = scope.spawn(|| client.call(ECHO, Bytes::new(), TIMEOUT, 0));
         let mut new = accept();
         let asked_second = new.receive().0.stream;
         answer(&mut new, asked_second);
@@ -175,7 +175,7 @@ fn shutdown_ends_connections_whose_requests_take_too_long() {
     let (server, handler) = serve(config);
     let client = connect(&server);
     thread::scope(|scope| {
-        let call = scope.spawn(|| client.call(WAIT, Bytes::new(), PATIENCE, 0));
+        let call = scope.spawn(|| client.call(WAIT, Bytes::new(), TIMEOUT, 0));
         eventually("the call is being served", || handler.waited.load(Ordering::SeqCst) == 1);
         let shutdown = scope.spawn(|| server.shutdown());
         let error = call.join().expect("no panic").expect_err("cut off");
@@ -196,7 +196,7 @@ fn a_dropped_server_gives_its_port_back() {
     let client = connect(&server);
     call_until_served(&client);
     drop(server);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while Server::bind(addr, ServerConfig::default(), node(1), TestHandler::new()).is_err() {
         assert!(Instant::now() < deadline, "the port is still taken");
         thread::sleep(Duration::from_millis(5));

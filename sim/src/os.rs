@@ -7,7 +7,9 @@ mod world;
 
 use crate::kernel::address::Address;
 use crate::kernel::net::ConnectionId;
-use crate::kernel::{Attempt, FIRST_FD, Host, HostId, Kernel, Kind, ProcessId, Queue, Standing, State, Stop};
+use crate::kernel::{
+    Attempt, FIRST_FD, Host, HostId, Kernel, Kind, ProcessId, ProcessState, Queue, State, Stop,
+};
 use crate::trace::{Call, digest};
 use core::ffi::{c_int, c_ulong};
 use core::mem::MaybeUninit;
@@ -24,7 +26,7 @@ const HANG: Duration = Duration::from_millis(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(127);
 
 /// How a call waits.
-struct Patience {
+struct WaitMode {
     kind: WaitKind,
     fd: RawFd,
     timeout: Option<Duration>,
@@ -34,7 +36,7 @@ struct Patience {
 
 /// What reading and writing a descriptor means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Sort {
+enum FdKind {
     Stream,
     Datagrams,
     Counter,
@@ -53,14 +55,14 @@ impl ProcessOs {
         loop {
             let mut state = self.kernel.lock();
             let wait = match state.processes[self.id].standing {
-                Standing::Running => return state,
-                Standing::Paused => {
+                ProcessState::Running => return state,
+                ProcessState::Paused => {
                     let wait = current.begin_wait(WaitKind::Park, 0);
                     state.enqueue(Queue::Process(self.id), wait.waker());
                     wait
                 }
                 // Nobody has a waker of this wait.
-                Standing::Ended => current.begin_wait(WaitKind::Park, 0),
+                ProcessState::Ended => current.begin_wait(WaitKind::Park, 0),
             };
             drop(state);
             wait.block(None);
@@ -102,10 +104,10 @@ impl ProcessOs {
         &'a self,
         current: Current<'_>,
         mut state: Guard<'a, State>,
-        patience: Patience,
+        wait_mode: WaitMode,
         mut attempt: impl FnMut(&mut State) -> Attempt<T>,
     ) -> (Guard<'a, State>, Result<T>) {
-        let Patience { kind, fd, timeout, late } = patience;
+        let WaitMode { kind, fd, timeout, late } = wait_mode;
         let mut deadline = None;
         loop {
             let queue = match attempt(&mut state) {
@@ -255,9 +257,9 @@ impl ProcessOs {
     ) -> Result<usize> {
         let mut state = self.enter(current, Call::Receive);
         let timeout = state.object(self.id, fd)?.receive_timeout;
-        let patience = Patience { kind: WaitKind::Readable, fd, timeout, late: Errno::AGAIN };
+        let wait_mode = WaitMode { kind: WaitKind::Readable, fd, timeout, late: Errno::AGAIN };
         let (mut state, result) = self
-            .wait(current, state, patience, |state| Self::receive_some(state, self.id, fd, buffers, flags));
+            .wait(current, state, wait_mode, |state| Self::receive_some(state, self.id, fd, buffers, flags));
         self.record(&mut state, Call::Receive, fd as u64, result, |size| *size as u64)
     }
 
@@ -267,8 +269,8 @@ impl ProcessOs {
         let total: usize = buffers.iter().map(Buffer::len).sum();
         let mut sent = 0_usize;
         let mut content = 0;
-        let patience = Patience { kind: WaitKind::Writable, fd, timeout, late: Errno::AGAIN };
-        let (mut state, result) = self.wait(current, state, patience, |state| {
+        let wait_mode = WaitMode { kind: WaitKind::Writable, fd, timeout, late: Errno::AGAIN };
+        let (mut state, result) = self.wait(current, state, wait_mode, |state| {
             let (connection, side) = Self::connection(state, self.id, fd)?;
             let nonblocking = state.object(self.id, fd)?.nonblocking || (flags & libc::MSG_DONTWAIT) != 0;
             let Some(end) = state.end(connection, side) else { return Err(Errno::BADF.into()) };
@@ -305,20 +307,20 @@ impl ProcessOs {
         self.record(&mut state, Call::Send, content, result, |size| *size as u64)
     }
 
-    fn kind(&self, fd: RawFd) -> Sort {
+    fn kind(&self, fd: RawFd) -> FdKind {
         match self.kernel.lock().object(self.id, fd).map(|object| &object.kind) {
-            Ok(Kind::Datagrams(_)) => Sort::Datagrams,
-            Ok(Kind::Counter(_)) => Sort::Counter,
-            Ok(Kind::File { .. } | Kind::Directory { .. }) => Sort::File,
-            _ => Sort::Stream,
+            Ok(Kind::Datagrams(_)) => FdKind::Datagrams,
+            Ok(Kind::Counter(_)) => FdKind::Counter,
+            Ok(Kind::File { .. } | Kind::Directory { .. }) => FdKind::File,
+            _ => FdKind::Stream,
         }
     }
 
     /// An eventfd's count, which is 0 afterwards.
     fn read_counter(&self, current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> Result<usize> {
         let state = self.enter(current, Call::Read);
-        let patience = Patience { kind: WaitKind::Readable, fd, timeout: None, late: Errno::AGAIN };
-        let (mut state, result) = self.wait(current, state, patience, |state| {
+        let wait_mode = WaitMode { kind: WaitKind::Readable, fd, timeout: None, late: Errno::AGAIN };
+        let (mut state, result) = self.wait(current, state, wait_mode, |state| {
             let id = state.object_id(self.id, fd)?;
             let nonblocking = state.objects[id].nonblocking;
             let counter = state.counter(self.id, fd).ok_or(Errno::BADF)?;
@@ -356,8 +358,8 @@ impl ProcessOs {
     ) -> Result<usize> {
         let mut state = self.enter(current, Call::Receive);
         let timeout = state.object(self.id, fd)?.receive_timeout;
-        let patience = Patience { kind: WaitKind::Readable, fd, timeout, late: Errno::AGAIN };
-        let (mut state, result) = self.wait(current, state, patience, |state| {
+        let wait_mode = WaitMode { kind: WaitKind::Readable, fd, timeout, late: Errno::AGAIN };
+        let (mut state, result) = self.wait(current, state, wait_mode, |state| {
             let id = state.object_id(self.id, fd)?;
             let nonblocking = state.objects[id].nonblocking || (flags & libc::MSG_DONTWAIT) != 0;
             let Some(socket) = state.datagrams(id) else { return Err(Errno::NOTSOCK.into()) };
@@ -403,8 +405,8 @@ impl ProcessOs {
         let to = to.map(Address::decode).transpose()?;
         let bytes = buffers.iter().flat_map(|buffer| buffer.as_slice()).copied().collect::<Vec<u8>>();
         let timeout = state.object(self.id, fd)?.send_timeout;
-        let patience = Patience { kind: WaitKind::Writable, fd, timeout, late: Errno::AGAIN };
-        let (mut state, result) = self.wait(current, state, patience, |state| {
+        let wait_mode = WaitMode { kind: WaitKind::Writable, fd, timeout, late: Errno::AGAIN };
+        let (mut state, result) = self.wait(current, state, wait_mode, |state| {
             let id = state.object_id(self.id, fd)?;
             let nonblocking = state.objects[id].nonblocking || (flags & libc::MSG_DONTWAIT) != 0;
             let to = to.clone().map(|to| state.destination(self.host, to)).transpose()?;
@@ -551,8 +553,8 @@ impl Os for ProcessOs {
         let timeout = state.object(self.id, fd)?.send_timeout;
         let late = if timeout.is_some() { Errno::INPROGRESS } else { Errno::TIMEDOUT };
         let timeout = Some(timeout.unwrap_or(CONNECT_TIMEOUT));
-        let patience = Patience { kind: WaitKind::Writable, fd, timeout, late };
-        let (mut state, result) = self.wait(current, state, patience, |state| {
+        let wait_mode = WaitMode { kind: WaitKind::Writable, fd, timeout, late };
+        let (mut state, result) = self.wait(current, state, wait_mode, |state| {
             let id = state.object_id(self.id, fd)?;
             match state.objects[id].kind {
                 Kind::Datagrams(_) => {
@@ -596,8 +598,8 @@ impl Os for ProcessOs {
     fn accept(&self, current: Current<'_>, fd: RawFd, mut peer: AddressMut, flags: i32) -> Result<RawFd> {
         let mut state = self.enter(current, Call::Accept);
         let timeout = state.object(self.id, fd)?.receive_timeout;
-        let patience = Patience { kind: WaitKind::Readable, fd, timeout, late: Errno::AGAIN };
-        let (mut state, result) = self.wait(current, state, patience, |state| {
+        let wait_mode = WaitMode { kind: WaitKind::Readable, fd, timeout, late: Errno::AGAIN };
+        let (mut state, result) = self.wait(current, state, wait_mode, |state| {
             let id = state.object_id(self.id, fd)?;
             let nonblocking = state.objects[id].nonblocking;
             let Kind::Listener { listener, .. } = &mut state.objects[id].kind else {
@@ -626,7 +628,7 @@ impl Os for ProcessOs {
         flags: i32,
         from: Option<AddressMut>,
     ) -> Result<usize> {
-        if self.kind(fd) == Sort::Datagrams {
+        if self.kind(fd) == FdKind::Datagrams {
             return self.receive_datagram(current, fd, &mut [buffer], flags, from);
         }
         if (flags & libc::MSG_WAITALL) == 0 {
@@ -643,7 +645,7 @@ impl Os for ProcessOs {
         flags: i32,
         to: Option<&[u8]>,
     ) -> Result<usize> {
-        if self.kind(fd) == Sort::Datagrams {
+        if self.kind(fd) == FdKind::Datagrams {
             return self.send_datagram(current, fd, &[buffer], flags, to);
         }
         self.send_from(current, fd, &[buffer], flags)
@@ -662,10 +664,10 @@ impl Os for ProcessOs {
             return Err(self.refuse(current, "read from the real system"));
         }
         match self.kind(fd) {
-            Sort::Datagrams => return self.receive_datagram(current, fd, buffers, 0, None),
-            Sort::Counter => return self.read_counter(current, fd, buffers),
-            Sort::Stream => return self.receive_into(current, fd, buffers, 0),
-            Sort::File => {}
+            FdKind::Datagrams => return self.receive_datagram(current, fd, buffers, 0, None),
+            FdKind::Counter => return self.read_counter(current, fd, buffers),
+            FdKind::Stream => return self.receive_into(current, fd, buffers, 0),
+            FdKind::File => {}
         }
         let read = |state: &mut State| self.read_file(state, fd, buffers, None);
         self.call(current, Call::Read, fd as u64, read, |size| *size as u64)
@@ -677,10 +679,10 @@ impl Os for ProcessOs {
             return RealOs.write(current, fd, buffers);
         }
         match self.kind(fd) {
-            Sort::Datagrams => return self.send_datagram(current, fd, buffers, 0, None),
-            Sort::Counter => return self.write_counter(current, fd, buffers),
-            Sort::Stream => return self.send_from(current, fd, buffers, 0),
-            Sort::File => {}
+            FdKind::Datagrams => return self.send_datagram(current, fd, buffers, 0, None),
+            FdKind::Counter => return self.write_counter(current, fd, buffers),
+            FdKind::Stream => return self.send_from(current, fd, buffers, 0),
+            FdKind::File => {}
         }
         let write = |state: &mut State| self.write_file(state, fd, buffers, None);
         let written = self.call(current, Call::Write, content_of(buffers), write, |size| *size as u64)?;

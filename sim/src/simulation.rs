@@ -3,7 +3,7 @@
 use crate::driver::SimDriver;
 use crate::kernel::disk::DiskFaults;
 use crate::kernel::{
-    Conditions, Countdown, Counted, Exit, HostId, Kernel, ProcessId, Queue, Standing, State,
+    Conditions, Countdown, Counted, Exit, HostId, Kernel, ProcessId, ProcessState, Queue, State,
 };
 use crate::os::ProcessOs;
 use crate::random::Random;
@@ -556,16 +556,16 @@ impl Process {
 
     /// Holds it up: from now on none of its calls returns before [`Process::resume`]. What arrives for it is kept, and time passes.
     pub fn pause(&self) {
-        self.change(Standing::Running, Standing::Paused, "the program is paused");
+        self.change(ProcessState::Running, ProcessState::Paused, "the program is paused");
         self.world.count_fault("pause");
     }
 
     /// Lets it go on.
     pub fn resume(&self) {
-        self.change(Standing::Paused, Standing::Running, "the program goes on");
+        self.change(ProcessState::Paused, ProcessState::Running, "the program goes on");
     }
 
-    fn change(&self, from: Standing, to: Standing, note: &str) {
+    fn change(&self, from: ProcessState, to: ProcessState, note: &str) {
         self.world.state(|state| {
             if state.processes[self.id].standing == from {
                 let host = state.processes[self.id].host;

@@ -1,8 +1,8 @@
 //! A barrier: a fixed number of fibers or threads wait for each other, again and again.
 
 use super::error::WaitError;
-use super::shim::{Latch, constructor};
-use super::wait::{End, Patience, Queue, Reason, wait, wake_all};
+use super::shim::{SpinLock, constructor};
+use super::wait::{End, Queue, Reason, WaitLimit, wait, wake_all};
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
 use core::fmt;
@@ -34,7 +34,7 @@ struct State {
 /// ```
 pub struct Barrier {
     size: usize,
-    state: Latch<State>,
+    state: SpinLock<State>,
 }
 
 /// What [`Barrier::wait`] says to one who got through.
@@ -54,7 +54,7 @@ impl Barrier {
     constructor! {
         /// For rounds of `size`; 0 counts as 1.
         pub fn new(size: usize) -> Self {
-            Self { size, state: Latch::new(State { arrived: 0, round: 0, queue: Queue::new() }) }
+            Self { size, state: SpinLock::new(State { arrived: 0, round: 0, queue: Queue::new() }) }
         }
     }
 
@@ -66,7 +66,7 @@ impl Barrier {
     /// # Blocking
     /// Suspends the fiber; outside a fiber, blocks the thread. Not for the one that comes last.
     pub fn wait(&self) -> Result<BarrierWaitResult, Interrupt> {
-        self.arrive(Patience::INTERRUPTIBLE).map_err(WaitError::into_interrupt)
+        self.arrive(WaitLimit::INTERRUPTIBLE).map_err(WaitError::into_interrupt)
     }
 
     /// As [`Barrier::wait`], for at most `timeout`.
@@ -77,10 +77,10 @@ impl Barrier {
     /// # Blocking
     /// As [`Barrier::wait`].
     pub fn wait_timeout(&self, timeout: Duration) -> Result<BarrierWaitResult, WaitError> {
-        self.arrive(Patience::at_most(timeout))
+        self.arrive(WaitLimit::at_most(timeout))
     }
 
-    fn arrive(&self, patience: Patience) -> Result<BarrierWaitResult, WaitError> {
+    fn arrive(&self, wait_limit: WaitLimit) -> Result<BarrierWaitResult, WaitError> {
         let mut state = self.state.lock();
         let round = state.round;
         if state.arrived + 1 >= self.size {
@@ -93,7 +93,7 @@ impl Barrier {
         state.arrived += 1;
         let reason = Reason::new(WaitKind::Barrier, self);
         let place = (End::Back, round);
-        match wait(&self.state, state, |state| &mut state.queue, place, (reason, patience), || ()) {
+        match wait(&self.state, state, |state| &mut state.queue, place, (reason, wait_limit), || ()) {
             Ok(_) => Ok(BarrierWaitResult { is_leader: false }),
             // The round is complete, only its leader has not come to this waiter yet.
             Err(withdrawn) if withdrawn.guard.round != round => Ok(BarrierWaitResult { is_leader: false }),

@@ -13,8 +13,8 @@
 
 use super::buffer::{Block, Buffer};
 use super::error::{RecvError, RecvTimeoutError, SendError, SendTimeoutError, TryRecvError, TrySendError};
-use super::shim::{AtomicUsize, Latch, LatchGuard, Ordering};
-use super::wait::{End, Node, Patience, Queue, Reason, Ticket, Waiter, wait, wake_all};
+use super::shim::{AtomicUsize, Ordering, SpinGuard, SpinLock};
+use super::wait::{End, Node, Queue, Reason, Ticket, WaitLimit, Waiter, wait, wake_all};
 use crate::fiber::WaitKind;
 use core::fmt;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
 
 /// What both ends share.
 pub(super) struct Channel<T> {
-    state: Latch<State<T>>,
+    state: SpinLock<State<T>>,
     capacity: usize,
     senders: AtomicUsize,
     receivers: AtomicUsize,
@@ -106,13 +106,13 @@ impl<T> State<T> {
 }
 
 /// What came of a send, and the lock, which is still held.
-type Attempt<'a, T> = (LatchGuard<'a, State<T>>, Result<Option<Waiter>, TrySendError<T>>);
+type Attempt<'a, T> = (SpinGuard<'a, State<T>>, Result<Option<Waiter>, TrySendError<T>>);
 
 impl<T> Channel<T> {
     fn ends(capacity: usize, buffer: Buffer<T>) -> (Sender<T>, Receiver<T>) {
         let state = State { buffer, senders: Queue::new(), receivers: Queue::new(), is_disconnected: false };
         let channel = Arc::new(Self {
-            state: Latch::new(state),
+            state: SpinLock::new(state),
             capacity,
             senders: AtomicUsize::new(1),
             receivers: AtomicUsize::new(1),
@@ -133,7 +133,7 @@ impl<T> Channel<T> {
     }
 
     #[cold]
-    fn send_with_new_block<'a>(&'a self, mut state: LatchGuard<'a, State<T>>, value: T) -> Attempt<'a, T> {
+    fn send_with_new_block<'a>(&'a self, mut state: SpinGuard<'a, State<T>>, value: T) -> Attempt<'a, T> {
         while state.buffer.wants_block() {
             drop(state);
             let block = Block::new();
@@ -156,7 +156,7 @@ impl<T> Channel<T> {
     }
 
     #[inline]
-    fn send(&self, value: T, patience: impl FnOnce() -> Patience) -> Result<(), SendTimeoutError<T>> {
+    fn send(&self, value: T, wait_limit: impl FnOnce() -> WaitLimit) -> Result<(), SendTimeoutError<T>> {
         let (state, result) = self.lock_and_send(value);
         match result {
             Ok(receiver) => {
@@ -165,17 +165,17 @@ impl<T> Channel<T> {
                 Ok(())
             }
             Err(TrySendError::Disconnected(value)) => Err(SendTimeoutError::Disconnected(value)),
-            Err(TrySendError::Full(value)) => self.wait_to_send(state, value, patience()),
+            Err(TrySendError::Full(value)) => self.wait_to_send(state, value, wait_limit()),
         }
     }
 
     fn wait_to_send(
         &self,
-        state: LatchGuard<'_, State<T>>,
+        state: SpinGuard<'_, State<T>>,
         value: T,
-        patience: Patience,
+        wait_limit: WaitLimit,
     ) -> Result<(), SendTimeoutError<T>> {
-        let reason = (Reason::new(WaitKind::Send, self), patience);
+        let reason = (Reason::new(WaitKind::Send, self), wait_limit);
         match wait(&self.state, state, |state| &mut state.senders, (End::Back, Some(value)), reason, || ()) {
             Ok(None) => Ok(()),
             Ok(Some(value)) => Err(SendTimeoutError::Disconnected(value)),
@@ -198,7 +198,7 @@ impl<T> Channel<T> {
     }
 
     #[inline]
-    fn recv(&self, patience: impl FnOnce() -> Patience) -> Result<T, RecvTimeoutError> {
+    fn recv(&self, wait_limit: impl FnOnce() -> WaitLimit) -> Result<T, RecvTimeoutError> {
         let mut retired = None;
         let mut state = self.state.lock();
         match state.receive(&mut retired) {
@@ -209,7 +209,7 @@ impl<T> Channel<T> {
             }
             Err(TryRecvError::Disconnected) => Err(RecvTimeoutError::Disconnected),
             Err(TryRecvError::Empty) => {
-                let reason = (Reason::new(WaitKind::Receive, self), patience());
+                let reason = (Reason::new(WaitKind::Receive, self), wait_limit());
                 match wait(&self.state, state, |state| &mut state.receivers, (End::Back, None), reason, || ())
                 {
                     Ok(value) => value.ok_or(RecvTimeoutError::Disconnected),
@@ -315,7 +315,7 @@ impl<T> Sender<T> {
     /// Suspends the fiber while there is no room; outside a fiber, blocks the thread.
     #[inline]
     pub fn send(&self, value: T) -> Result<(), SendError<T>> {
-        self.channel.send(value, || Patience::INTERRUPTIBLE).map_err(SendTimeoutError::without_timeout)
+        self.channel.send(value, || WaitLimit::INTERRUPTIBLE).map_err(SendTimeoutError::without_timeout)
     }
 
     /// As [`Sender::send`], waiting no longer than `timeout`.
@@ -326,7 +326,7 @@ impl<T> Sender<T> {
     /// # Blocking
     /// As [`Sender::send`].
     pub fn send_timeout(&self, value: T, timeout: Duration) -> Result<(), SendTimeoutError<T>> {
-        self.channel.send(value, || Patience::at_most(timeout))
+        self.channel.send(value, || WaitLimit::at_most(timeout))
     }
 
     /// Sends a value if that needs no waiting.
@@ -397,7 +397,7 @@ impl<T> Receiver<T> {
     /// Suspends the fiber while the channel is empty; outside a fiber, blocks the thread.
     #[inline]
     pub fn recv(&self) -> Result<T, RecvError> {
-        self.channel.recv(|| Patience::INTERRUPTIBLE).map_err(RecvTimeoutError::without_timeout)
+        self.channel.recv(|| WaitLimit::INTERRUPTIBLE).map_err(RecvTimeoutError::without_timeout)
     }
 
     /// As [`Receiver::recv`], waiting no longer than `timeout`.
@@ -408,7 +408,7 @@ impl<T> Receiver<T> {
     /// # Blocking
     /// As [`Receiver::recv`].
     pub fn recv_timeout(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
-        self.channel.recv(|| Patience::at_most(timeout))
+        self.channel.recv(|| WaitLimit::at_most(timeout))
     }
 
     /// The next value, if there is one now.

@@ -2,8 +2,8 @@
 
 use super::error::WaitError;
 use super::mutex::MutexGuard;
-use super::shim::{AtomicBool, Latch, Ordering, constructor};
-use super::wait::{End, Patience, Queue, Reason, Waiter, wait, wake_all};
+use super::shim::{AtomicBool, Ordering, SpinLock, constructor};
+use super::wait::{End, Queue, Reason, WaitLimit, Waiter, wait, wake_all};
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
 use core::fmt;
@@ -40,7 +40,7 @@ struct State {
 /// fiber.join().unwrap();
 /// ```
 pub struct Condvar {
-    state: Latch<State>,
+    state: SpinLock<State>,
     /// Whether the queue may be occupied. Changes under the lock; see [`Condvar::has_waiters`] for who may read it without.
     is_occupied: AtomicBool,
 }
@@ -50,7 +50,7 @@ impl Condvar {
         /// Nobody waits.
         pub fn new() -> Self {
             Self {
-                state: Latch::new(State { queue: Queue::new(), count: 0 }),
+                state: SpinLock::new(State { queue: Queue::new(), count: 0 }),
                 is_occupied: AtomicBool::new(false),
             }
         }
@@ -69,7 +69,7 @@ impl Condvar {
     /// Suspends the fiber; outside a fiber, blocks the thread. Taking the lock again is part of it, and is never interrupted.
     #[track_caller]
     pub fn wait<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>) -> Result<(), Interrupt> {
-        self.wait_for(guard, Patience::INTERRUPTIBLE).map_err(WaitError::into_interrupt)
+        self.wait_for(guard, WaitLimit::INTERRUPTIBLE).map_err(WaitError::into_interrupt)
     }
 
     /// As [`Condvar::wait`], for at most `timeout`.
@@ -88,7 +88,7 @@ impl Condvar {
         guard: &mut MutexGuard<'_, T>,
         timeout: Duration,
     ) -> Result<(), WaitError> {
-        self.wait_for(guard, Patience::at_most(timeout))
+        self.wait_for(guard, WaitLimit::at_most(timeout))
     }
 
     /// Waits as long as `condition` says that there is reason to.
@@ -133,11 +133,11 @@ impl Condvar {
         timeout: Duration,
         mut condition: impl FnMut(&mut T) -> bool,
     ) -> Result<(), WaitError> {
-        let patience = Patience::at_most(timeout);
+        let wait_limit = WaitLimit::at_most(timeout);
         let mut result = Ok(());
         while condition(&mut **guard) {
             result?;
-            result = self.wait_for(guard, patience);
+            result = self.wait_for(guard, wait_limit);
         }
         Ok(())
     }
@@ -190,7 +190,7 @@ impl Condvar {
     fn wait_for<T: ?Sized>(
         &self,
         guard: &mut MutexGuard<'_, T>,
-        patience: Patience,
+        wait_limit: WaitLimit,
     ) -> Result<(), WaitError> {
         let mutex = guard.raw();
         let mut state = self.state.lock();
@@ -203,7 +203,7 @@ impl Condvar {
             state,
             |state| &mut state.queue,
             (End::Back, number),
-            (reason, patience),
+            (reason, wait_limit),
             || mutex.unlock(),
         );
         let result = result.map(|_| ()).map_err(|withdrawn| {

@@ -36,8 +36,6 @@ mod buffer;
 mod channel;
 mod condvar;
 mod error;
-#[cfg(not(loom))]
-mod latch;
 #[cfg(all(test, loom))]
 mod models;
 mod mutex;
@@ -48,6 +46,8 @@ mod rwlock;
 mod select;
 mod semaphore;
 mod shim;
+#[cfg(not(loom))]
+mod spin_lock;
 mod wait;
 mod wait_group;
 

@@ -1,9 +1,9 @@
 //! Mutual exclusion. The word says whether the lock is held and whether anybody waits; those who wait are in a queue.
 
 use super::error::WaitError;
-use super::poison::{Poison, Witness};
-use super::shim::{AtomicU32, Latch, Ordering, constructor};
-use super::wait::{End, Patience, Queue, Reason, wait};
+use super::poison::{Poison, PoisonGuard};
+use super::shim::{AtomicU32, Ordering, SpinLock, constructor};
+use super::wait::{End, Queue, Reason, WaitLimit, wait};
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
 use core::cell::UnsafeCell;
@@ -28,7 +28,7 @@ const SPINS: u32 = if cfg!(loom) { 0 } else { 100 };
 
 /// A place in the queue.
 #[derive(Default)]
-struct Turn {
+struct QueueEntry {
     passed_over: u32,
     /// It has been handed the lock; otherwise it has been woken to try for it.
     owns: bool,
@@ -40,13 +40,13 @@ struct Turn {
 /// try for the lock. If it fails, somebody holds it, and will find `QUEUED` set when it unlocks.
 pub(super) struct RawMutex {
     state: AtomicU32,
-    queue: Latch<Queue<Turn>>,
+    queue: SpinLock<Queue<QueueEntry>>,
 }
 
 impl RawMutex {
     constructor! {
         fn new() -> Self {
-            Self { state: AtomicU32::new(0), queue: Latch::new(Queue::new()) }
+            Self { state: AtomicU32::new(0), queue: SpinLock::new(Queue::new()) }
         }
     }
 
@@ -63,38 +63,38 @@ impl RawMutex {
     }
 
     #[inline]
-    fn lock(&self, patience: Patience) -> Result<(), WaitError> {
+    fn lock(&self, wait_limit: WaitLimit) -> Result<(), WaitError> {
         match self.state.compare_exchange(0, LOCKED, Ordering::Acquire, Ordering::Relaxed) {
             Ok(_) => Ok(()),
-            Err(_) => self.lock_contended(patience),
+            Err(_) => self.lock_contended(wait_limit),
         }
     }
 
     #[inline]
     pub(super) fn lock_uninterrupted(&self) {
-        if self.lock(Patience::ENDLESS).is_err() {
+        if self.lock(WaitLimit::ENDLESS).is_err() {
             unreachable!("nothing ends this wait but the lock");
         }
     }
 
     #[cold]
-    fn lock_contended(&self, patience: Patience) -> Result<(), WaitError> {
+    fn lock_contended(&self, wait_limit: WaitLimit) -> Result<(), WaitError> {
         if !crate::in_fiber() && self.spin() {
             return Ok(());
         }
         let mut end = End::Back;
-        let mut turn = Turn::default();
+        let mut turn = QueueEntry::default();
         loop {
             let queue = self.queue.lock();
             if self.lock_or_mark_queued() {
                 return Ok(());
             }
             let reason = Reason::new(WaitKind::Lock, self);
-            match wait(&self.queue, queue, |queue| queue, (end, turn), (reason, patience), || ()) {
-                Ok(Turn { owns: true, .. }) => return Ok(()),
-                Ok(Turn { passed_over, .. }) => {
+            match wait(&self.queue, queue, |queue| queue, (end, turn), (reason, wait_limit), || ()) {
+                Ok(QueueEntry { owns: true, .. }) => return Ok(()),
+                Ok(QueueEntry { passed_over, .. }) => {
                     end = End::Front;
-                    turn = Turn { passed_over: passed_over + 1, owns: false };
+                    turn = QueueEntry { passed_over: passed_over + 1, owns: false };
                 }
                 Err(withdrawn) => {
                     if withdrawn.guard.is_empty() {
@@ -239,7 +239,7 @@ impl<T: ?Sized> Mutex<T> {
     #[inline]
     #[track_caller]
     pub fn lock_interruptible(&self) -> Result<MutexGuard<'_, T>, Interrupt> {
-        self.raw.lock(Patience::INTERRUPTIBLE).map_err(WaitError::into_interrupt)?;
+        self.raw.lock(WaitLimit::INTERRUPTIBLE).map_err(WaitError::into_interrupt)?;
         Ok(self.locked())
     }
 
@@ -256,7 +256,7 @@ impl<T: ?Sized> Mutex<T> {
     #[track_caller]
     pub fn try_lock_for(&self, timeout: Duration) -> Result<MutexGuard<'_, T>, WaitError> {
         if !self.raw.try_lock() {
-            self.raw.lock(Patience::at_most(timeout))?;
+            self.raw.lock(WaitLimit::at_most(timeout))?;
         }
         Ok(self.locked())
     }
@@ -285,7 +285,7 @@ impl<T: ?Sized> Mutex<T> {
     /// Called when the lock has been taken.
     #[inline]
     fn guard(&self) -> MutexGuard<'_, T> {
-        MutexGuard { mutex: self, witness: Poison::witness(), _not_send: PhantomData }
+        MutexGuard { mutex: self, poison_guard: Poison::poison_guard(), _not_send: PhantomData }
     }
 
     /// Whether a holder has panicked.
@@ -336,7 +336,7 @@ impl<T: ?Sized + fmt::Debug> fmt::Debug for Mutex<T> {
 #[must_use = "the lock is released as soon as the guard is dropped"]
 pub struct MutexGuard<'a, T: ?Sized> {
     mutex: &'a Mutex<T>,
-    witness: Witness,
+    poison_guard: PoisonGuard,
     /// As std's: code in the guard's scope may count on being on one thread, which a fiber is.
     _not_send: PhantomData<*const ()>,
 }
@@ -377,7 +377,7 @@ impl<T: ?Sized> DerefMut for MutexGuard<'_, T> {
 impl<T: ?Sized> Drop for MutexGuard<'_, T> {
     #[inline]
     fn drop(&mut self) {
-        self.mutex.poison.leave(self.witness);
+        self.mutex.poison.leave(self.poison_guard);
         self.mutex.raw.unlock();
     }
 }

@@ -1,7 +1,7 @@
 //! Initialisation that happens once, however many ask for it at the same time.
 
-use super::shim::{AtomicU32, Latch, Ordering, constructor};
-use super::wait::{End, Patience, Queue, Reason, wait, wake_all};
+use super::shim::{AtomicU32, Ordering, SpinLock, constructor};
+use super::wait::{End, Queue, Reason, WaitLimit, wait, wake_all};
 use crate::fiber::WaitKind;
 use core::cell::UnsafeCell;
 use core::convert::Infallible;
@@ -28,14 +28,14 @@ const DONE: u32 = 2;
 pub struct Once {
     /// Leaves `DONE` never, `NEW` and `RUNNING` only under the lock.
     state: AtomicU32,
-    queue: Latch<Queue<()>>,
+    queue: SpinLock<Queue<()>>,
 }
 
 impl Once {
     constructor! {
         /// Not run yet.
         pub fn new() -> Self {
-            Self { state: AtomicU32::new(NEW), queue: Latch::new(Queue::new()) }
+            Self { state: AtomicU32::new(NEW), queue: SpinLock::new(Queue::new()) }
         }
     }
 
@@ -81,7 +81,7 @@ impl Once {
                     return result;
                 }
                 _ => {
-                    let reason = (Reason::new(WaitKind::Once, self), Patience::ENDLESS);
+                    let reason = (Reason::new(WaitKind::Once, self), WaitLimit::ENDLESS);
                     // Whatever ended the wait, the state is looked at anew.
                     let _ = wait(&self.queue, queue, |queue| queue, (End::Back, ()), reason, || ());
                 }

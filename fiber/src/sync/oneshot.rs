@@ -1,8 +1,8 @@
 //! A channel for one value: the answer to one question.
 
 use super::error::{RecvError, RecvTimeoutError, TryRecvError};
-use super::shim::Latch;
-use super::wait::{End, Node, Patience, Queue, Reason, Ticket, Waiter, wait, wake_all};
+use super::shim::SpinLock;
+use super::wait::{End, Node, Queue, Reason, Ticket, WaitLimit, Waiter, wait, wake_all};
 use crate::fiber::WaitKind;
 use core::fmt;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use std::time::Duration;
 /// ```
 pub fn oneshot<T>() -> (OneshotSender<T>, OneshotReceiver<T>) {
     let state = State { value: None, receivers: Queue::new(), is_disconnected: false };
-    let slot = Arc::new(OneshotSlot { state: Latch::new(state) });
+    let slot = Arc::new(OneshotSlot { state: SpinLock::new(state) });
     (OneshotSender { slot: Some(Arc::clone(&slot)) }, OneshotReceiver { slot })
 }
 
 /// What both ends share.
 pub(super) struct OneshotSlot<T> {
-    state: Latch<State<T>>,
+    state: SpinLock<State<T>>,
 }
 
 struct State<T> {
@@ -46,13 +46,13 @@ impl<T> State<T> {
 
 impl<T> OneshotSlot<T> {
     #[inline]
-    fn recv(&self, patience: Patience) -> Result<T, RecvTimeoutError> {
+    fn recv(&self, wait_limit: WaitLimit) -> Result<T, RecvTimeoutError> {
         let mut state = self.state.lock();
         match state.receive() {
             Ok(value) => Ok(value),
             Err(TryRecvError::Disconnected) => Err(RecvTimeoutError::Disconnected),
             Err(TryRecvError::Empty) => {
-                let reason = (Reason::new(WaitKind::Receive, self), patience);
+                let reason = (Reason::new(WaitKind::Receive, self), wait_limit);
                 match wait(&self.state, state, |state| &mut state.receivers, (End::Back, None), reason, || ())
                 {
                     Ok(value) => value.ok_or(RecvTimeoutError::Disconnected),
@@ -159,7 +159,7 @@ impl<T> OneshotReceiver<T> {
     /// Suspends the fiber; outside a fiber, blocks the thread.
     #[inline]
     pub fn recv(&self) -> Result<T, RecvError> {
-        self.slot.recv(Patience::INTERRUPTIBLE).map_err(RecvTimeoutError::without_timeout)
+        self.slot.recv(WaitLimit::INTERRUPTIBLE).map_err(RecvTimeoutError::without_timeout)
     }
 
     /// As [`OneshotReceiver::recv`], waiting no longer than `timeout`.
@@ -170,7 +170,7 @@ impl<T> OneshotReceiver<T> {
     /// # Blocking
     /// As [`OneshotReceiver::recv`].
     pub fn recv_timeout(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
-        self.slot.recv(Patience::at_most(timeout))
+        self.slot.recv(WaitLimit::at_most(timeout))
     }
 
     /// The value, if it is there now.

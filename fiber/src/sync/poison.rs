@@ -11,7 +11,7 @@ pub(super) struct Poison(AtomicBool);
 
 /// Taken with the lock: whether the holder was panicking then, in which case its panic says nothing about the data.
 #[derive(Clone, Copy)]
-pub(super) struct Witness {
+pub(super) struct PoisonGuard {
     was_panicking: bool,
 }
 
@@ -24,14 +24,14 @@ impl Poison {
 
     /// The lock has just been taken for writing.
     #[inline]
-    pub(super) fn witness() -> Witness {
-        Witness { was_panicking: thread::panicking() }
+    pub(super) fn poison_guard() -> PoisonGuard {
+        PoisonGuard { was_panicking: thread::panicking() }
     }
 
     /// The lock is about to be released.
     #[inline]
-    pub(super) fn leave(&self, witness: Witness) {
-        if !witness.was_panicking && thread::panicking() {
+    pub(super) fn leave(&self, poison_guard: PoisonGuard) {
+        if !poison_guard.was_panicking && thread::panicking() {
             self.0.store(true, Ordering::Relaxed);
         }
     }

@@ -2,9 +2,9 @@
 //! which they came.
 
 use super::error::WaitError;
-use super::poison::{Poison, Witness};
-use super::shim::{AtomicUsize, Latch, LatchGuard, Ordering, constructor};
-use super::wait::{End, Patience, Queue, Reason, Waiter, wait, wake_all};
+use super::poison::{Poison, PoisonGuard};
+use super::shim::{AtomicUsize, Ordering, SpinGuard, SpinLock, constructor};
+use super::wait::{End, Queue, Reason, WaitLimit, Waiter, wait, wake_all};
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
 use core::cell::UnsafeCell;
@@ -32,7 +32,7 @@ enum Access {
 }
 
 /// A place in the queue.
-struct Turn {
+struct QueueEntry {
     access: Access,
     passed_over: u32,
     /// It has been handed the lock; otherwise it is a writer that has been woken to try for it.
@@ -46,13 +46,13 @@ struct Turn {
 /// queue's lock, too, is the only one who changes the word.
 struct RawRwLock {
     state: AtomicUsize,
-    queue: Latch<Queue<Turn>>,
+    queue: SpinLock<Queue<QueueEntry>>,
 }
 
 impl RawRwLock {
     constructor! {
         fn new() -> Self {
-            Self { state: AtomicUsize::new(0), queue: Latch::new(Queue::new()) }
+            Self { state: AtomicUsize::new(0), queue: SpinLock::new(Queue::new()) }
         }
     }
 
@@ -83,28 +83,28 @@ impl RawRwLock {
     }
 
     #[inline]
-    fn lock(&self, access: Access, patience: Patience) -> Result<(), WaitError> {
+    fn lock(&self, access: Access, wait_limit: WaitLimit) -> Result<(), WaitError> {
         match self.try_lock(access) {
             true => Ok(()),
-            false => self.lock_contended(access, patience),
+            false => self.lock_contended(access, wait_limit),
         }
     }
 
     #[cold]
-    fn lock_contended(&self, access: Access, patience: Patience) -> Result<(), WaitError> {
+    fn lock_contended(&self, access: Access, wait_limit: WaitLimit) -> Result<(), WaitError> {
         let mut end = End::Back;
-        let mut turn = Turn { access, passed_over: 0, owns: false };
+        let mut turn = QueueEntry { access, passed_over: 0, owns: false };
         loop {
             let queue = self.queue.lock();
             if self.lock_or_mark_queued(access) {
                 return Ok(());
             }
             let reason = Reason::new(WaitKind::Lock, self);
-            match wait(&self.queue, queue, |queue| queue, (end, turn), (reason, patience), || ()) {
-                Ok(Turn { owns: true, .. }) => return Ok(()),
-                Ok(Turn { passed_over, .. }) => {
+            match wait(&self.queue, queue, |queue| queue, (end, turn), (reason, wait_limit), || ()) {
+                Ok(QueueEntry { owns: true, .. }) => return Ok(()),
+                Ok(QueueEntry { passed_over, .. }) => {
                     end = End::Front;
-                    turn = Turn { access, passed_over: passed_over + 1, owns: false };
+                    turn = QueueEntry { access, passed_over: passed_over + 1, owns: false };
                 }
                 Err(withdrawn) => {
                     // Readers that were behind this writer may join those who read now.
@@ -167,7 +167,7 @@ impl RawRwLock {
 
     /// Releases a lock that the caller holds alone, to those who have queued.
     #[cold]
-    fn pass_on(&self, mut queue: LatchGuard<'_, Queue<Turn>>) {
+    fn pass_on(&self, mut queue: SpinGuard<'_, Queue<QueueEntry>>) {
         let first = queue.first().map(|turn| (turn.access, turn.passed_over));
         let (held, owns) = match first {
             Some((Access::Read, _)) => (READER, true),
@@ -184,7 +184,7 @@ impl RawRwLock {
     }
 
     /// Lets readers at the front of the queue join those who hold the lock for reading, if so it is held, and keeps `QUEUED` right.
-    fn let_readers_in(&self, queue: LatchGuard<'_, Queue<Turn>>) {
+    fn let_readers_in(&self, queue: SpinGuard<'_, Queue<QueueEntry>>) {
         wake_all(&self.queue, queue, |queue| -> Option<Waiter> {
             let is_reader = queue.first().is_some_and(|turn| turn.access == Access::Read);
             let join = |state| (state & WRITER == 0 && state >= READER).then_some(state + READER);
@@ -288,7 +288,7 @@ impl<T: ?Sized> RwLock<T> {
     /// As [`RwLock::read`].
     #[track_caller]
     pub fn read_interruptible(&self) -> Result<RwLockReadGuard<'_, T>, Interrupt> {
-        self.raw.lock(Access::Read, Patience::INTERRUPTIBLE).map_err(WaitError::into_interrupt)?;
+        self.raw.lock(Access::Read, WaitLimit::INTERRUPTIBLE).map_err(WaitError::into_interrupt)?;
         Ok(self.reading())
     }
 
@@ -304,7 +304,7 @@ impl<T: ?Sized> RwLock<T> {
     /// As [`RwLock::write`].
     #[track_caller]
     pub fn write_interruptible(&self) -> Result<RwLockWriteGuard<'_, T>, Interrupt> {
-        self.raw.lock(Access::Write, Patience::INTERRUPTIBLE).map_err(WaitError::into_interrupt)?;
+        self.raw.lock(Access::Write, WaitLimit::INTERRUPTIBLE).map_err(WaitError::into_interrupt)?;
         Ok(self.writing())
     }
 
@@ -386,7 +386,7 @@ impl<T: ?Sized> RwLock<T> {
 
     #[inline]
     fn lock_uninterrupted(&self, access: Access) {
-        if self.raw.lock(access, Patience::ENDLESS).is_err() {
+        if self.raw.lock(access, WaitLimit::ENDLESS).is_err() {
             unreachable!("nothing ends this wait but the lock");
         }
     }
@@ -394,7 +394,7 @@ impl<T: ?Sized> RwLock<T> {
     fn lock_for(&self, access: Access, timeout: Duration) -> Result<(), WaitError> {
         match self.raw.try_lock(access) {
             true => Ok(()),
-            false => self.raw.lock(access, Patience::at_most(timeout)),
+            false => self.raw.lock(access, WaitLimit::at_most(timeout)),
         }
     }
 
@@ -409,7 +409,8 @@ impl<T: ?Sized> RwLock<T> {
     #[inline]
     #[track_caller]
     fn writing(&self) -> RwLockWriteGuard<'_, T> {
-        let guard = RwLockWriteGuard { lock: self, witness: Poison::witness(), _not_send: PhantomData };
+        let guard =
+            RwLockWriteGuard { lock: self, poison_guard: Poison::poison_guard(), _not_send: PhantomData };
         self.poison.check();
         guard
     }
@@ -477,7 +478,7 @@ impl<T: ?Sized + fmt::Debug> fmt::Debug for RwLockReadGuard<'_, T> {
 #[must_use = "the lock is released as soon as the guard is dropped"]
 pub struct RwLockWriteGuard<'a, T: ?Sized> {
     lock: &'a RwLock<T>,
-    witness: Witness,
+    poison_guard: PoisonGuard,
     /// As std's.
     _not_send: PhantomData<*const ()>,
 }
@@ -505,7 +506,7 @@ impl<T: ?Sized> DerefMut for RwLockWriteGuard<'_, T> {
 impl<T: ?Sized> Drop for RwLockWriteGuard<'_, T> {
     #[inline]
     fn drop(&mut self) {
-        self.lock.poison.leave(self.witness);
+        self.lock.poison.leave(self.poison_guard);
         self.lock.raw.unlock_write();
     }
 }

@@ -11,7 +11,7 @@
 use super::channel::{Channel, Receiver, Sender};
 use super::error::{RecvError, SendError, TryRecvError, TrySendError, WaitError};
 use super::oneshot::{OneshotReceiver, OneshotSlot};
-use super::wait::{Node, Patience, Reason, Ticket};
+use super::wait::{Node, Reason, Ticket, WaitLimit};
 use crate::context::with_current;
 use crate::fiber::Wake;
 use crate::interrupt::Interrupt;
@@ -71,7 +71,7 @@ mod private {
 /// # Blocking
 /// Suspends the fiber; outside a fiber, blocks the thread.
 pub fn select(operations: &mut [&mut dyn Operation]) -> Result<usize, Interrupt> {
-    wait_for_one(operations, || Patience::INTERRUPTIBLE).map_err(WaitError::into_interrupt)
+    wait_for_one(operations, || WaitLimit::INTERRUPTIBLE).map_err(WaitError::into_interrupt)
 }
 
 /// As [`select`](select()), waiting no longer than `timeout`.
@@ -85,7 +85,7 @@ pub fn select(operations: &mut [&mut dyn Operation]) -> Result<usize, Interrupt>
 /// # Blocking
 /// As [`select`](select()).
 pub fn select_timeout(operations: &mut [&mut dyn Operation], timeout: Duration) -> Result<usize, WaitError> {
-    wait_for_one(operations, || Patience::at_most(timeout))
+    wait_for_one(operations, || WaitLimit::at_most(timeout))
 }
 
 /// As [`select`](select()), if one of the operations is possible now.
@@ -107,17 +107,17 @@ fn attempt_one(operations: &mut [&mut dyn Operation], start: usize) -> Option<us
 
 fn wait_for_one(
     operations: &mut [&mut dyn Operation],
-    patience: impl FnOnce() -> Patience,
+    wait_limit: impl FnOnce() -> WaitLimit,
 ) -> Result<usize, WaitError> {
     let start = rotation(operations.len());
     if let Some(index) = attempt_one(operations, start) {
         return Ok(index);
     }
-    let patience = patience();
+    let wait_limit = wait_limit();
     loop {
         let ticket = Ticket::contested();
         let mut enqueued = 0;
-        let wake = ticket.wait(Reason::one_of(operations.len()), patience, || {
+        let wake = ticket.wait(Reason::one_of(operations.len()), wait_limit, || {
             operations.iter().enumerate().all(|(index, operation)| {
                 enqueued = index + 1;
                 // SAFETY: all stay where they are until they are withdrawn below, and so does the ticket.

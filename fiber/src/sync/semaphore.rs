@@ -1,8 +1,8 @@
 //! A counting semaphore: permits in one word, and a queue of those who want more than there are.
 
 use super::error::WaitError;
-use super::shim::{AtomicUsize, Latch, LatchGuard, Ordering, constructor};
-use super::wait::{End, Patience, Queue, Reason, Waiter, wait, wake_all};
+use super::shim::{AtomicUsize, Ordering, SpinGuard, SpinLock, constructor};
+use super::wait::{End, Queue, Reason, WaitLimit, Waiter, wait, wake_all};
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
 use core::fmt;
@@ -41,7 +41,7 @@ pub struct Semaphore {
     /// Invariant: with `QUEUED`, fewer permits than the first in the queue wants, whenever the queue's lock is free.
     state: AtomicUsize,
     /// Of each waiter how many permits it wants.
-    queue: Latch<Queue<usize>>,
+    queue: SpinLock<Queue<usize>>,
 }
 
 impl Semaphore {
@@ -55,7 +55,7 @@ impl Semaphore {
         /// When `permits` is above [`Semaphore::PERMITS_MAX`].
         pub fn new(permits: usize) -> Self {
             assert!(permits <= Self::PERMITS_MAX, "too many permits");
-            Self { state: AtomicUsize::new(permits * PERMIT), queue: Latch::new(Queue::new()) }
+            Self { state: AtomicUsize::new(permits * PERMIT), queue: SpinLock::new(Queue::new()) }
         }
     }
 
@@ -88,7 +88,7 @@ impl Semaphore {
     /// As [`Semaphore::acquire`].
     #[inline]
     pub fn acquire_many(&self, permits: usize) -> Result<SemaphorePermit<'_>, Interrupt> {
-        self.take(permits, Patience::INTERRUPTIBLE).map_err(WaitError::into_interrupt)?;
+        self.take(permits, WaitLimit::INTERRUPTIBLE).map_err(WaitError::into_interrupt)?;
         Ok(SemaphorePermit { semaphore: self, permits })
     }
 
@@ -107,7 +107,7 @@ impl Semaphore {
         permits: usize,
         timeout: Duration,
     ) -> Result<SemaphorePermit<'_>, WaitError> {
-        self.take(permits, Patience::at_most(timeout))?;
+        self.take(permits, WaitLimit::at_most(timeout))?;
         Ok(SemaphorePermit { semaphore: self, permits })
     }
 
@@ -140,7 +140,7 @@ impl Semaphore {
     /// # Blocking
     /// As [`Semaphore::acquire`].
     pub fn acquire_owned(self: Arc<Self>) -> Result<OwnedSemaphorePermit, Interrupt> {
-        self.take(1, Patience::INTERRUPTIBLE).map_err(WaitError::into_interrupt)?;
+        self.take(1, WaitLimit::INTERRUPTIBLE).map_err(WaitError::into_interrupt)?;
         Ok(OwnedSemaphorePermit { semaphore: self })
     }
 
@@ -193,15 +193,15 @@ impl Semaphore {
     }
 
     #[inline]
-    fn take(&self, permits: usize, patience: Patience) -> Result<(), WaitError> {
+    fn take(&self, permits: usize, wait_limit: WaitLimit) -> Result<(), WaitError> {
         match self.try_take(permits) {
             true => Ok(()),
-            false => self.take_contended(permits, patience),
+            false => self.take_contended(permits, wait_limit),
         }
     }
 
     #[cold]
-    fn take_contended(&self, permits: usize, patience: Patience) -> Result<(), WaitError> {
+    fn take_contended(&self, permits: usize, wait_limit: WaitLimit) -> Result<(), WaitError> {
         let queue = self.queue.lock();
         // From when the bit is set, permits come and go only under the queue's lock.
         while self.state.load(Ordering::Relaxed) & QUEUED == 0 {
@@ -214,7 +214,7 @@ impl Semaphore {
             }
         }
         let reason = Reason::new(WaitKind::Semaphore, self);
-        match wait(&self.queue, queue, |queue| queue, (End::Back, permits), (reason, patience), || ()) {
+        match wait(&self.queue, queue, |queue| queue, (End::Back, permits), (reason, wait_limit), || ()) {
             Ok(_) => Ok(()),
             Err(withdrawn) => {
                 // Those behind may want less than this one did.
@@ -226,7 +226,7 @@ impl Semaphore {
 
     /// Gives out permits from the front of the queue as far as they go, and keeps `QUEUED` right. Called with the bit set, or with
     /// an empty queue.
-    fn distribute(&self, queue: LatchGuard<'_, Queue<usize>>) {
+    fn distribute(&self, queue: SpinGuard<'_, Queue<usize>>) {
         wake_all(&self.queue, queue, |queue| -> Option<Waiter> {
             let available = self.available();
             let mut taken = 0;

@@ -24,7 +24,7 @@ pub(super) use constructor;
 
 #[cfg(not(loom))]
 mod real {
-    pub(in crate::sync) use crate::sync::latch::{Latch, LatchGuard};
+    pub(in crate::sync) use crate::sync::spin_lock::{SpinGuard, SpinLock};
     use crate::sys;
     pub(in crate::sync) use core::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
     use std::time::Instant;
@@ -90,33 +90,33 @@ mod in_model {
     pub(in crate::sync) use loom::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
     use std::time::Instant;
 
-    pub(in crate::sync) struct Latch<T> {
+    pub(in crate::sync) struct SpinLock<T> {
         inner: loom::sync::Mutex<()>,
         value: core::cell::UnsafeCell<T>,
     }
 
     // SAFETY: as for the lock that it stands for, on one thread of the system.
-    unsafe impl<T: Send> Sync for Latch<T> {}
+    unsafe impl<T: Send> Sync for SpinLock<T> {}
     // SAFETY: as above.
-    unsafe impl<T: Send> Send for Latch<T> {}
+    unsafe impl<T: Send> Send for SpinLock<T> {}
 
-    impl<T> Latch<T> {
+    impl<T> SpinLock<T> {
         pub(in crate::sync) fn new(value: T) -> Self {
             Self { inner: loom::sync::Mutex::new(()), value: core::cell::UnsafeCell::new(value) }
         }
 
-        pub(in crate::sync) fn lock(&self) -> LatchGuard<'_, T> {
+        pub(in crate::sync) fn lock(&self) -> SpinGuard<'_, T> {
             let held = self.inner.lock();
-            LatchGuard { value: self.value.get(), _held: held.expect("a model does not panic in a lock") }
+            SpinGuard { value: self.value.get(), _held: held.expect("a model does not panic in a lock") }
         }
     }
 
-    pub(in crate::sync) struct LatchGuard<'a, T> {
+    pub(in crate::sync) struct SpinGuard<'a, T> {
         value: *mut T,
         _held: loom::sync::MutexGuard<'a, ()>,
     }
 
-    impl<T> Deref for LatchGuard<'_, T> {
+    impl<T> Deref for SpinGuard<'_, T> {
         type Target = T;
         fn deref(&self) -> &T {
             // SAFETY: the lock is held.
@@ -124,7 +124,7 @@ mod in_model {
         }
     }
 
-    impl<T> DerefMut for LatchGuard<'_, T> {
+    impl<T> DerefMut for SpinGuard<'_, T> {
         fn deref_mut(&mut self) -> &mut T {
             // SAFETY: the lock is held, and this is the only reference made through the guard.
             unsafe { &mut *self.value }

@@ -58,7 +58,7 @@
 //! - A *`select`* takes the lock of each of its queues before it leaves, so a critical section that has claimed its ticket is over.
 
 use super::error::WaitError;
-use super::shim::{self, AtomicBool, AtomicU32, Latch, LatchGuard, Ordering, Sleeper, sleep};
+use super::shim::{self, AtomicBool, AtomicU32, Ordering, Sleeper, SpinGuard, SpinLock, sleep};
 use crate::context::with_current;
 use crate::fiber::{UncountedWaker, WaitKind, Wake};
 use core::cell::{Cell, UnsafeCell};
@@ -68,12 +68,12 @@ use std::time::{Duration, Instant};
 
 /// What may end a wait besides a grant.
 #[derive(Clone, Copy)]
-pub(super) struct Patience {
+pub(super) struct WaitLimit {
     deadline: Option<Instant>,
     is_interruptible: bool,
 }
 
-impl Patience {
+impl WaitLimit {
     /// Nothing ends the wait: for calls that know no errors.
     pub(super) const ENDLESS: Self = Self { deadline: None, is_interruptible: false };
     /// Until the fiber is interrupted.
@@ -174,10 +174,10 @@ impl Ticket {
     /// # Blocking
     /// Suspends the fiber. A plain thread sleeps, and so does that of a fiber that may not suspend now.
     #[inline(always)]
-    pub(super) fn wait(&self, reason: Reason, patience: Patience, enqueue: impl FnOnce() -> bool) -> Wake {
+    pub(super) fn wait(&self, reason: Reason, wait_limit: WaitLimit, enqueue: impl FnOnce() -> bool) -> Wake {
         with_current(|current| match current {
             Some(current) if current.may_suspend() => {
-                let wait = match patience.is_interruptible {
+                let wait = match wait_limit.is_interruptible {
                     true => current.begin_interruptible_wait(reason.kind, reason.detail),
                     false => current.begin_wait(reason.kind, reason.detail),
                 };
@@ -186,9 +186,9 @@ impl Ticket {
                     self.is_woken.set(wait.abandon());
                     return Wake::Ready;
                 }
-                let wake = match patience.is_interruptible {
-                    true => wait.block_interruptible(patience.deadline),
-                    false => wait.block(patience.deadline),
+                let wake = match wait_limit.is_interruptible {
+                    true => wait.block_interruptible(wait_limit.deadline),
+                    false => wait.block(wait_limit.deadline),
                 };
                 // Nobody else says `Ready`.
                 self.is_woken.set(wake == Wake::Ready);
@@ -197,7 +197,7 @@ impl Ticket {
             _ => {
                 self.set_waiter(Waiter::Thread(Sleeper::new(&self.state)));
                 self.is_woken.set(true);
-                match !enqueue() || sleep(&self.state, WAITING, patience.deadline) {
+                match !enqueue() || sleep(&self.state, WAITING, wait_limit.deadline) {
                     true => Wake::Ready,
                     false => Wake::TimedOut,
                 }
@@ -432,7 +432,7 @@ impl<P> Queue<P> {
 pub(super) struct Withdrawn<'a, S, P> {
     pub(super) error: WaitError,
     pub(super) payload: P,
-    pub(super) guard: LatchGuard<'a, S>,
+    pub(super) guard: SpinGuard<'a, S>,
 }
 
 /// Waits in a queue of the state that `guard` holds, having looked that there is no way around it. Returns the payload as the
@@ -444,17 +444,17 @@ pub(super) struct Withdrawn<'a, S, P> {
 /// As [`Ticket::wait`].
 #[inline]
 pub(super) fn wait<'a, S, P>(
-    lock: &'a Latch<S>,
-    mut guard: LatchGuard<'a, S>,
+    lock: &'a SpinLock<S>,
+    mut guard: SpinGuard<'a, S>,
     queue: impl for<'s> Fn(&'s mut S) -> &'s mut Queue<P>,
     place: (End, P),
-    (reason, patience): (Reason, Patience),
+    (reason, wait_limit): (Reason, WaitLimit),
     after_push: impl FnOnce(),
 ) -> Result<P, Withdrawn<'a, S, P>> {
     let (end, payload) = place;
     let node = Node::new(payload);
     let ticket = Ticket::new();
-    let wake = ticket.wait(reason, patience, || {
+    let wake = ticket.wait(reason, wait_limit, || {
         // SAFETY: both stay in this frame, untouched, until this function has learnt of the grant or has removed the node.
         unsafe { queue(&mut guard).push(end, &node, &ticket, 0) };
         drop(guard);
@@ -478,8 +478,8 @@ const BATCH: usize = 16;
 
 /// Wakes every waiter that `next` grants, without keeping the lock for long: in batches, between which others may take it.
 pub(super) fn wake_all<'a, S>(
-    lock: &'a Latch<S>,
-    mut guard: LatchGuard<'a, S>,
+    lock: &'a SpinLock<S>,
+    mut guard: SpinGuard<'a, S>,
     mut next: impl FnMut(&mut S) -> Option<Waiter>,
 ) {
     loop {

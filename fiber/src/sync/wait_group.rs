@@ -1,8 +1,8 @@
 //! A wait group: who waits for a number of tasks, not known beforehand, to end.
 
 use super::error::WaitError;
-use super::shim::{AtomicUsize, Latch, Ordering};
-use super::wait::{End, Patience, Queue, Reason, wait, wake_all};
+use super::shim::{AtomicUsize, Ordering, SpinLock};
+use super::wait::{End, Queue, Reason, WaitLimit, wait, wake_all};
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
 use core::fmt;
@@ -12,7 +12,7 @@ use std::time::Duration;
 struct Inner {
     /// Falls from 1 to 0 only under the lock, so that whoever has looked at it there and waits is found.
     tasks: AtomicUsize,
-    state: Latch<State>,
+    state: SpinLock<State>,
 }
 
 struct State {
@@ -46,7 +46,7 @@ pub struct WaitGroup {
 impl WaitGroup {
     /// Without tasks.
     pub fn new() -> Self {
-        let state = Latch::new(State { queue: Queue::new(), count: 0 });
+        let state = SpinLock::new(State { queue: Queue::new(), count: 0 });
         Self { inner: Arc::new(Inner { tasks: AtomicUsize::new(0), state }) }
     }
 
@@ -72,7 +72,7 @@ impl WaitGroup {
     /// # Blocking
     /// Suspends the fiber; outside a fiber, blocks the thread. For ever, if the caller itself holds a task.
     pub fn wait(&self) -> Result<(), Interrupt> {
-        self.inner.wait(Patience::INTERRUPTIBLE).map_err(WaitError::into_interrupt)
+        self.inner.wait(WaitLimit::INTERRUPTIBLE).map_err(WaitError::into_interrupt)
     }
 
     /// As [`WaitGroup::wait`], for at most `timeout`.
@@ -83,12 +83,12 @@ impl WaitGroup {
     /// # Blocking
     /// As [`WaitGroup::wait`].
     pub fn wait_timeout(&self, timeout: Duration) -> Result<(), WaitError> {
-        self.inner.wait(Patience::at_most(timeout))
+        self.inner.wait(WaitLimit::at_most(timeout))
     }
 }
 
 impl Inner {
-    fn wait(&self, patience: Patience) -> Result<(), WaitError> {
+    fn wait(&self, wait_limit: WaitLimit) -> Result<(), WaitError> {
         let mut state = self.state.lock();
         if self.tasks.load(Ordering::Acquire) == 0 {
             return Ok(());
@@ -97,7 +97,7 @@ impl Inner {
         state.count += 1;
         let reason = Reason::new(WaitKind::WaitGroup, self);
         let place = (End::Back, number);
-        wait(&self.state, state, |state| &mut state.queue, place, (reason, patience), || ())
+        wait(&self.state, state, |state| &mut state.queue, place, (reason, wait_limit), || ())
             .map(|_| ())
             .map_err(|withdrawn| withdrawn.error)
     }

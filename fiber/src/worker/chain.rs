@@ -19,7 +19,7 @@ pub(super) trait Carrier {
     /// Takes the fiber that follows `last`; `None` if the worker's loop must run first.
     fn pick_next(&self, last: &Self::Fiber) -> Option<Self::Fiber>;
     /// Sets the thread's own thread pointer.
-    fn leave(&self);
+    fn prepare_switch(&self);
     /// Queues, parks or retires a fiber. From then on another worker may run it.
     fn release(&self, fiber: Self::Fiber);
 }
@@ -31,7 +31,7 @@ pub(super) fn run<C: Carrier>(carrier: &C, mut fiber: C::Fiber) {
     loop {
         let last = carrier.resume(fiber);
         let Some(next) = carrier.pick_next(&last) else {
-            carrier.leave();
+            carrier.prepare_switch();
             return carrier.release(last);
         };
         carrier.enter(&next);
@@ -45,7 +45,7 @@ mod loom_tests {
     use super::*;
     use crate::fiber::Wake;
     use crate::queue::StealQueue;
-    use crate::state::{State, Woken};
+    use crate::state::{State, WakeResult};
     use core::cell::Cell;
     use loom::cell::UnsafeCell;
     use std::sync::Arc;
@@ -80,7 +80,7 @@ mod loom_tests {
         type Fiber = &'a Fiber;
 
         fn enter(&self, fiber: &&'a Fiber) {
-            self.leave();
+            self.prepare_switch();
             self.entered.set(Some(fiber));
         }
 
@@ -96,7 +96,7 @@ mod loom_tests {
             unsafe { self.queue.pop().map(|fiber| &*fiber) }
         }
 
-        fn leave(&self) {
+        fn prepare_switch(&self) {
             // A signal handler may use the thread-locals up to the last moment.
             self.entered.take().map(|fiber| fiber.add_turns(0));
         }
@@ -118,7 +118,7 @@ mod loom_tests {
     }
 
     fn wake_and_run(queue: &StealQueue<Fiber>, fiber: &Fiber) {
-        if fiber.state.wake(fiber.state.generation(), Wake::Ready) == Woken::InHand {
+        if fiber.state.wake(fiber.state.generation(), Wake::Ready) == WakeResult::Schedule {
             run_all(queue, fiber);
         }
     }

@@ -8,7 +8,7 @@ use super::Worker;
 use super::chain::{self, Carrier};
 use crate::arch;
 use crate::context;
-use crate::fiber::{Body, Inner, Ready, Suspend, Tls};
+use crate::fiber::{FiberMemory, Inner, Runnable, Suspend, Tls};
 use crate::tls::MallocCache;
 use core::cell::Cell;
 use core::ffi::c_int;
@@ -17,7 +17,7 @@ use core::sync::atomic::Ordering;
 
 pub(super) struct SwitchState {
     /// A fiber that has left the queue and that only the loop can run.
-    pub(super) due: Cell<Option<Ready>>,
+    pub(super) due: Cell<Option<Runnable>>,
     /// Turns until the next poll.
     pub(super) runs_left: Cell<u32>,
     thread: Cell<Thread>,
@@ -74,11 +74,11 @@ unsafe fn use_thread_pointer(value: usize) {
 }
 
 impl Carrier for Worker {
-    type Fiber = Ready;
+    type Fiber = Runnable;
 
     #[inline(always)]
-    fn enter(&self, fiber: &Ready) {
-        if self.has_crowd() {
+    fn enter(&self, fiber: &Runnable) {
+        if self.has_many_ready() {
             self.prefetch_next();
         }
         if !ptr::eq(fiber.passing.worker.get(), self) {
@@ -101,10 +101,10 @@ impl Carrier for Worker {
     }
 
     #[inline(always)]
-    fn resume(&self, fiber: Ready) -> Ready {
+    fn resume(&self, fiber: Runnable) -> Runnable {
         // SAFETY: an entered fiber has a coroutine. Exclusive access returns with the suspension.
         unsafe {
-            let last = Ready::new((*fiber.body.get()).coroutine.unwrap_unchecked().resume().as_ref());
+            let last = Runnable::new((*fiber.body.get()).coroutine.unwrap_unchecked().resume().as_ref());
             if last.tls == Tls::Shared {
                 last.passing.errno.set(*self.switch.thread.get().errno);
             }
@@ -114,7 +114,7 @@ impl Carrier for Worker {
     }
 
     #[inline(always)]
-    fn pick_next(&self, last: &Ready) -> Option<Ready> {
+    fn pick_next(&self, last: &Runnable) -> Option<Runnable> {
         match last.passing.suspend.get() {
             Suspend::Yield | Suspend::Wait { .. } => self.next_if(|_, body| body.coroutine.is_some()),
             _ => None,
@@ -122,7 +122,7 @@ impl Carrier for Worker {
     }
 
     #[inline(always)]
-    fn leave(&self) {
+    fn prepare_switch(&self) {
         let thread = self.switch.thread.get();
         // SAFETY: both belong to this thread.
         unsafe {
@@ -132,7 +132,7 @@ impl Carrier for Worker {
     }
 
     #[inline(always)]
-    fn release(&self, fiber: Ready) {
+    fn release(&self, fiber: Runnable) {
         match fiber.passing.suspend.get() {
             // SAFETY: on the owner's thread.
             Suspend::Yield => unsafe { self.push_local(fiber) },
@@ -157,7 +157,7 @@ impl Worker {
     ///
     /// Inlined into the loop: the processor mispredicts each return that follows a switch.
     #[inline(always)]
-    pub(super) fn run_fiber(&self, fiber: Ready) {
+    pub(super) fn run_fiber(&self, fiber: Runnable) {
         // SAFETY: access to the fiber is exclusive.
         if unsafe { (*fiber.body.get()).coroutine.is_none() } {
             self.start(&fiber);
@@ -167,7 +167,7 @@ impl Worker {
 
     /// The rare cases of `release`. Apart, so that the common ones take no jump table.
     #[inline(never)]
-    fn release_in_loop(&self, fiber: Ready) {
+    fn release_in_loop(&self, fiber: Runnable) {
         match fiber.passing.suspend.get() {
             Suspend::End => self.finish(fiber),
             Suspend::Dedicate => crate::dedicated::pass(fiber),
@@ -177,7 +177,7 @@ impl Worker {
 
     /// Becomes the home of a fiber that is new or comes from another worker.
     #[inline(always)]
-    fn adopt(&self, fiber: &Ready) {
+    fn adopt(&self, fiber: &Runnable) {
         fiber.passing.worker.set(self);
         fiber.carrier.set(self.switch.thread.get().pthread);
         fiber.home.store(self.index, Ordering::Relaxed);
@@ -191,7 +191,7 @@ impl Worker {
 
     /// Takes the next fiber unless the loop must run. The loop gets a fiber that does not `fit`.
     #[inline(always)]
-    fn next_if(&self, fit: impl FnOnce(&Inner, &Body) -> bool) -> Option<Ready> {
+    fn next_if(&self, fit: impl FnOnce(&Inner, &FiberMemory) -> bool) -> Option<Runnable> {
         let runs_left = &self.switch.runs_left;
         if runs_left.get() == 0 || self.inbox_len.load(Ordering::Relaxed) != 0 || self.driver_picks {
             return None;
@@ -229,7 +229,7 @@ impl Worker {
             next.take_body(body);
             worker.enter(&next);
             next.begin_thread();
-            worker.finish(Ready::new(ended));
+            worker.finish(Runnable::new(ended));
             Some(&*next.as_ptr())
         }
     }

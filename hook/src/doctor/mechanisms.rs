@@ -46,7 +46,7 @@ pub(super) fn examine() -> Vec<Finding> {
             "may observe this process",
             "no profiles by perf: set kernel.perf_event_paranoid to 1, or allow perf_event_open in the container",
         ),
-        observer_signal(),
+        sampling_signal(),
         descriptors(),
     ]
 }
@@ -181,9 +181,9 @@ fn perf() -> i64 {
     unsafe { raw_syscall(libc::SYS_perf_event_open, arguments) }
 }
 
-fn observer_signal() -> Finding {
+fn sampling_signal() -> Finding {
     let subject = "running fibers";
-    match squall_fiber::observer_signal() {
+    match squall_fiber::sampling_signal() {
         Some(signal) => Finding::good(subject, format!("tell where they stand, by signal {signal}")),
         None => Finding::notice(
             subject,

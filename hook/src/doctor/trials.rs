@@ -12,7 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 /// After this long a waiting call is taken to have blocked its worker, and a plain thread ends the wait.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A call that waits, and what ends its wait.
 struct Trial {
@@ -77,7 +77,7 @@ fn attempt(family: &str, trial: Trial) -> io::Result<Finding> {
     let rescuer = {
         let is_over = is_over.clone();
         thread::spawn(move || {
-            thread::park_timeout(PATIENCE);
+            thread::park_timeout(TIMEOUT);
             if !is_over.load(Ordering::SeqCst) {
                 end();
             }

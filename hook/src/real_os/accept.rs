@@ -13,10 +13,10 @@
 //! that process is faster, the worker waits for the next connection.
 
 use super::kind;
+use super::nonblock::turns;
 use super::poll::is_ready;
 use super::pool::on_pool;
 use super::wait::Waiting;
-use super::window::turns;
 use crate::errno::{Errno, Result, check_int};
 use crate::os::AddressMut;
 use crate::real;

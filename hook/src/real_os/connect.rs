@@ -1,9 +1,9 @@
 //! Connecting.
 
 use super::kind;
+use super::nonblock::without_blocking;
 use super::poll::is_ready;
 use super::wait::{is_nonblocking, refuse_if_interrupted, timeout};
-use super::window::without_blocking;
 use crate::errno::{Errno, Result, check_int};
 use crate::real;
 use core::ffi::c_int;

@@ -1,7 +1,7 @@
 //! `fcntl`: duplicates begin with nothing known, and O_NONBLOCK shows as the user set it.
 
 use super::wait::settings_changed;
-use super::{forget, note_shared, window};
+use super::{forget, nonblock, note_shared};
 use crate::errno::{Result, check_int};
 use crate::real;
 use core::ffi::{c_int, c_ulong};
@@ -12,9 +12,9 @@ pub(crate) fn control(fd: RawFd, command: c_int, argument: c_ulong) -> Result<c_
     let call = |argument| check_int(unsafe { real::fcntl(fd, command, argument) });
     match command {
         libc::F_DUPFD | libc::F_DUPFD_CLOEXEC => call(argument).map(|copy| note_duplicate(fd, copy)),
-        libc::F_GETFL => window::flags(fd),
+        libc::F_GETFL => nonblock::flags(fd),
         libc::F_SETFL => {
-            let answer = window::change(fd, || call(argument));
+            let answer = nonblock::change(fd, || call(argument));
             settings_changed(fd);
             answer
         }

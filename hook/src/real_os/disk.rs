@@ -10,7 +10,7 @@
 
 use super::kind::{self, Kind};
 use super::pool::on_pool;
-use super::wait::{Pauses, refuse_if_interrupted};
+use super::wait::{Backoff, refuse_if_interrupted};
 use crate::errno::{Errno, Result, check_int};
 use crate::{kernel, real};
 use core::ffi::{CStr, c_int};
@@ -233,10 +233,10 @@ fn is_fifo(directory: RawFd, path: &CStr) -> bool {
 /// `ECANCELED` or `ETIMEDOUT` if the fiber was interrupted; those of the call but for the one that says that another has the lock.
 pub(crate) fn lock<T>(current: Current<'_>, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     current.spend_budget();
-    let mut pauses = Pauses::up_to(Duration::from_millis(50));
+    let mut backoff = Backoff::up_to(Duration::from_millis(50));
     loop {
         match attempt() {
-            Err(Errno(libc::EAGAIN | libc::EACCES)) => pauses.make(current, None)?,
+            Err(Errno(libc::EAGAIN | libc::EACCES)) => backoff.make(current, None)?,
             answer => return answer,
         }
     }

@@ -2,11 +2,11 @@
 
 use super::disk;
 use super::kind::{self, Kind};
+use super::nonblock::without_blocking;
 use super::poll::{has_error, is_ready};
 use super::reopen;
 use super::socket::{VectorWindow, retry_receive, send_all, send_on_socket, total};
 use super::wait::{is_nonblocking, retry, retry_stream};
-use super::window::without_blocking;
 use crate::errno::{Errno, Result, check};
 use crate::os::{Buffer, BufferMut};
 use crate::{kernel, real};
@@ -142,7 +142,7 @@ fn write_as_known(current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result
     match kind::pollable(fd) {
         _ if size > SIZE_MAX => direct(fd),
         Some((kind, slot)) if kind.is_socket() => {
-            let mut window = VectorWindow::new();
+            let mut nonblock = VectorWindow::new();
             send_on_socket(fd, kind, slot, buffers.len(), size, 0, |sent, flags| {
                 // SAFETY: the vectors are the caller's, or a window into them.
                 unsafe {
@@ -153,7 +153,7 @@ fn write_as_known(current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result
                         let mut message: libc::msghdr = core::mem::zeroed();
                         (message.msg_iov, message.msg_iovlen) = (vectors.cast_mut(), count as _);
                         if sent > 0 {
-                            let (start, length) = window.after(iovecs(buffers), sent);
+                            let (start, length) = nonblock.after(iovecs(buffers), sent);
                             (message.msg_iov, message.msg_iovlen) = (start, length as _);
                         }
                         kernel::sendmsg(fd, &message, flags)
@@ -199,11 +199,11 @@ fn write_waitable(
     buffers: &[Buffer],
     size: usize,
 ) -> Result<usize> {
-    let mut window = VectorWindow::new();
+    let mut nonblock = VectorWindow::new();
     let mut kind = kind;
     // Short for another reason than a full buffer, and not a socket.
     send_all(fd, kind, slot, size, 0, |sent| {
-        let (start, count) = window.after(iovecs(buffers), sent);
+        let (start, count) = nonblock.after(iovecs(buffers), sent);
         // All of them at first: a pipe takes a short write in one piece, whatever its vectors.
         let whole = (buffers.as_ptr().cast::<libc::iovec>(), buffers.len());
         let (start, count) = if sent == 0 { whole } else { (start.cast_const(), count) };

@@ -15,14 +15,14 @@ pub(crate) mod disk;
 mod file;
 pub(crate) mod kind;
 pub(crate) mod linger;
-pub(crate) mod masked;
+pub(crate) mod nonblock;
 mod poll;
 pub(crate) mod pool;
 mod reopen;
+pub(crate) mod sigmask;
 mod socket;
 pub(crate) mod splice;
 pub(crate) mod wait;
-pub(crate) mod window;
 
 use crate::errno::{Result, check_int};
 use crate::os::{AddressMut, Buffer, BufferMut, Os, PollEntry};

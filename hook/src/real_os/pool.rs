@@ -5,10 +5,10 @@ use crate::errno::{Errno, Result};
 use squall_fiber::{Current, Lane};
 
 /// Moves the caller's pointers to the thread that makes the call for it.
-struct Borrowed<A>(A);
+struct AssertSend<A>(A);
 
 // SAFETY: by the contract of `on_pool`, the only place that makes one.
-unsafe impl<A> Send for Borrowed<A> {}
+unsafe impl<A> Send for AssertSend<A> {}
 
 /// Makes a call with `arguments` on the pool, again if a signal interrupts it: one that the helper thread happened to get is not for
 /// the fiber. A fiber that is interrupted already does not begin; once begun the call is not interrupted.
@@ -28,7 +28,7 @@ pub(crate) unsafe fn on_pool<A: Copy, R: Send>(
     call: impl Fn(A) -> Result<R> + Send,
 ) -> Result<R> {
     refuse_if_interrupted(current)?;
-    let arguments = Borrowed(arguments);
+    let arguments = AssertSend(arguments);
     lane.run(move || {
         // The whole, not the pointers inside, which are not `Send`.
         let arguments = arguments;

@@ -3,8 +3,8 @@
 //! O_NONBLOCK belongs to the open file, which other processes may share (make's job server does).
 //! So the call goes to a second open file for the same pipe or terminal. For `file.rs`.
 
+use super::nonblock;
 use super::pool::on_pool;
-use super::window;
 use crate::errno::{Errno, Result};
 use crate::kernel;
 use core::ffi::{c_int, c_long};
@@ -26,7 +26,7 @@ pub(super) unsafe fn attempt(
     fd: RawFd,
     call: impl Fn(RawFd) -> Result<usize>,
 ) -> Result<usize> {
-    let flags = window::flags(fd)?;
+    let flags = nonblock::flags(fd)?;
     if (flags & libc::O_NONBLOCK) != 0 {
         return call(fd);
     }

@@ -2,7 +2,7 @@
 
 use super::kind::{self, Kind};
 use super::poll::{has_error, is_ended, is_ready};
-use super::wait::{Pauses, Waiting, is_nonblocking, retry, retry_stream, timeout};
+use super::wait::{Backoff, Waiting, is_nonblocking, retry, retry_stream, timeout};
 use crate::errno::{Errno, Result};
 use crate::os::{AddressMut, Buffer, BufferMut};
 use crate::{kernel, real};
@@ -64,8 +64,8 @@ pub(super) fn receive_message(fd: RawFd, message: &mut libc::msghdr, flags: c_in
             // SAFETY: the caller's message.
             return unsafe { kernel::recvmsg(fd, message, flags) };
         }
-        let window = vectors_left.after(vectors(message).copied(), offset);
-        let mut rest = libc::msghdr { msg_iov: window.0, msg_iovlen: window.1 as _, ..*message };
+        let nonblock = vectors_left.after(vectors(message).copied(), offset);
+        let mut rest = libc::msghdr { msg_iov: nonblock.0, msg_iovlen: nonblock.1 as _, ..*message };
         // The control data and the address came with the first piece.
         (rest.msg_control, rest.msg_controllen) = (core::ptr::null_mut(), 0);
         (rest.msg_name, rest.msg_namelen) = (core::ptr::null_mut(), 0);
@@ -265,8 +265,8 @@ pub(super) fn send_message(fd: RawFd, message: &libc::msghdr, flags: c_int) -> R
             // SAFETY: the caller's message.
             return unsafe { kernel::sendmsg(fd, message, flags) };
         }
-        let window = vectors_left.after(vectors(message).copied(), offset);
-        let mut rest = libc::msghdr { msg_iov: window.0, msg_iovlen: window.1 as _, ..*message };
+        let nonblock = vectors_left.after(vectors(message).copied(), offset);
+        let mut rest = libc::msghdr { msg_iov: nonblock.0, msg_iovlen: nonblock.1 as _, ..*message };
         // The control data went with the first piece.
         (rest.msg_control, rest.msg_controllen) = (core::ptr::null_mut(), 0);
         // SAFETY: the window points into the caller's buffers.
@@ -330,7 +330,7 @@ fn send_datagram(
     mut attempt: impl FnMut(usize, c_int) -> Result<usize>,
 ) -> Result<usize> {
     let mut deadline = None;
-    let mut pauses = Pauses::up_to(Duration::from_millis(10));
+    let mut backoff = Backoff::up_to(Duration::from_millis(10));
     let answer = retry(fd, slot, Direction::Write, || {
         loop {
             match attempt(0, libc::MSG_DONTWAIT) {
@@ -342,7 +342,7 @@ fn send_datagram(
                 .get_or_insert_with(|| timeout(fd, Direction::Write).map(|timeout| Instant::now() + timeout));
             // In a fiber, as all that calls this.
             let paused = with_current(|current| {
-                current.map_or(Err(Errno::AGAIN), |current| pauses.make(current, deadline))
+                current.map_or(Err(Errno::AGAIN), |current| backoff.make(current, deadline))
             });
             if let Err(errno) = paused {
                 return Ok(Err(errno));

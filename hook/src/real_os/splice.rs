@@ -2,7 +2,7 @@
 
 use super::kind;
 use super::poll::is_ready;
-use super::wait::{Pauses, Waiting, is_nonblocking};
+use super::wait::{Backoff, Waiting, is_nonblocking};
 use crate::errno::{Errno, Result};
 use core::ffi::c_uint;
 use squall_fiber::Current;
@@ -72,7 +72,7 @@ pub(crate) fn transfer(
             answer => return answer,
         }
     }
-    let mut pauses = Pauses::up_to(Duration::from_millis(1));
+    let mut backoff = Backoff::up_to(Duration::from_millis(1));
     loop {
         let mut waited = false;
         for end in ends.iter_mut().flatten() {
@@ -87,6 +87,6 @@ pub(crate) fn transfer(
             answer => return answer,
         }
         // Both ends say that they are ready, and still it would wait: for more room than a pipe has just now. Nothing tells when.
-        pauses.make(current, None)?;
+        backoff.make(current, None)?;
     }
 }

@@ -5,7 +5,7 @@
 //! all descriptors are asked about again, which costs two system calls each, once.
 
 use super::kind::{self, Kind};
-use super::window;
+use super::nonblock;
 use crate::errno::{Errno, Result};
 use crate::real;
 use core::sync::atomic::{AtomicU32, Ordering};
@@ -133,12 +133,12 @@ impl Waiting {
 }
 
 /// The pauses between the tries of a call for which nothing tells when it need not wait any more. They grow.
-pub(crate) struct Pauses {
+pub(crate) struct Backoff {
     next: Duration,
     longest: Duration,
 }
 
-impl Pauses {
+impl Backoff {
     pub(crate) fn up_to(longest: Duration) -> Self {
         Self { next: Duration::from_millis(1).min(longest), longest }
     }
@@ -188,7 +188,7 @@ pub(crate) fn settings_changed(fd: RawFd) {
 
 /// Whether the user has set O_NONBLOCK, by whatever way.
 pub(crate) fn is_nonblocking(fd: RawFd) -> Result<bool> {
-    Ok((window::flags(fd)? & libc::O_NONBLOCK) != 0)
+    Ok((nonblock::flags(fd)? & libc::O_NONBLOCK) != 0)
 }
 
 /// SO_RCVTIMEO or SO_SNDTIMEO; `None` if not set or not a socket.

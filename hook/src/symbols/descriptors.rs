@@ -1,11 +1,11 @@
 //! The life of descriptors: closing, duplicating, and their settings.
 
-use crate::errno::{Errno, answer_int};
+use crate::errno::{Errno, return_int};
 use crate::os::in_fiber_or;
 use crate::real;
 use crate::real_os::control::{control, note_duplicate};
 use crate::real_os::wait::settings_changed;
-use crate::real_os::{self, forget, forget_both, forget_range, window};
+use crate::real_os::{self, forget, forget_both, forget_range, nonblock};
 use crate::world::{World, in_world_or};
 use core::ffi::{c_char, c_int, c_uint, c_ulong, c_void};
 use libc::FILE;
@@ -13,7 +13,7 @@ use squall_fiber::Current;
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn close(fd: c_int) -> c_int {
-    in_fiber_or!(|current, os| answer_int(os.close(current, fd).map(|()| 0)), || answer_int(
+    in_fiber_or!(|current, os| return_int(os.close(current, fd).map(|()| 0)), || return_int(
         real_os::close(fd).map(|()| 0)
     ),)
 }
@@ -59,7 +59,7 @@ pub(super) unsafe extern "C" fn freopen64(
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn close_range(first: c_uint, last: c_uint, flags: c_int) -> c_int {
     in_world_or(
-        |current, world| answer_int(Err(world.refuse(current, "close_range"))),
+        |current, world| return_int(Err(world.refuse(current, "close_range"))),
         || {
             // With CLOSE_RANGE_CLOEXEC nothing is closed now.
             if first <= last && (flags & libc::CLOSE_RANGE_CLOEXEC as c_int) == 0 {
@@ -103,7 +103,7 @@ fn forget_target(fd: c_int, target: c_int) {
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn dup(fd: c_int) -> c_int {
     in_world_or(
-        |current, world| answer_int(world.control(current, fd, libc::F_DUPFD, 0)),
+        |current, world| return_int(world.control(current, fd, libc::F_DUPFD, 0)),
         // SAFETY: no memory is involved.
         || note_duplicate(fd, unsafe { real::dup(fd) }),
     )
@@ -112,7 +112,7 @@ pub(super) unsafe extern "C" fn dup(fd: c_int) -> c_int {
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn dup2(fd: c_int, target: c_int) -> c_int {
     in_world_or(
-        |current, world| answer_int(Err(world.refuse(current, "dup2"))),
+        |current, world| return_int(Err(world.refuse(current, "dup2"))),
         || {
             forget_target(fd, target);
             // SAFETY: no memory is involved.
@@ -124,7 +124,7 @@ pub(super) unsafe extern "C" fn dup2(fd: c_int, target: c_int) -> c_int {
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn dup3(fd: c_int, target: c_int, flags: c_int) -> c_int {
     in_world_or(
-        |current, world| answer_int(Err(world.refuse(current, "dup3"))),
+        |current, world| return_int(Err(world.refuse(current, "dup3"))),
         || {
             if (flags & !libc::O_CLOEXEC) == 0 {
                 forget_target(fd, target);
@@ -138,7 +138,7 @@ pub(super) unsafe extern "C" fn dup3(fd: c_int, target: c_int, flags: c_int) -> 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn pipe2(pair: *mut c_int, flags: c_int) -> c_int {
     in_world_or(
-        |current, world| answer_int(Err(world.refuse(current, "pipe"))),
+        |current, world| return_int(Err(world.refuse(current, "pipe"))),
         || {
             // SAFETY: the caller's own arguments.
             let result = unsafe { real::pipe2(pair, flags) };
@@ -160,7 +160,7 @@ pub(super) unsafe extern "C" fn pipe(pair: *mut c_int) -> c_int {
 /// Variadic in C: the third argument, if any, travels in the same register as this one's.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: c_ulong) -> c_int {
-    in_fiber_or!(|current, os| answer_int(os.control(current, fd, command, argument)), || answer_int(
+    in_fiber_or!(|current, os| return_int(os.control(current, fd, command, argument)), || return_int(
         control(fd, command, argument)
     ))
 }
@@ -193,12 +193,12 @@ unsafe fn ioctl_in_world(
     argument: *mut c_void,
 ) -> c_int {
     if !matches!(request, libc::FIONBIO | libc::FIONREAD) {
-        return answer_int(Err(world.refuse(current, "ioctl")));
+        return return_int(Err(world.refuse(current, "ioctl")));
     }
     // SAFETY: both requests take a pointer to an int.
     match unsafe { argument.cast::<c_int>().as_mut() } {
-        Some(argument) => answer_int(world.io_control(current, fd, request, argument).map(|()| 0)),
-        None => answer_int(Err(Errno(libc::EFAULT))),
+        Some(argument) => return_int(world.io_control(current, fd, request, argument).map(|()| 0)),
+        None => return_int(Err(Errno(libc::EFAULT))),
     }
 }
 
@@ -208,7 +208,7 @@ unsafe fn plain_ioctl(fd: c_int, request: c_ulong, argument: *mut c_void) -> c_i
     // SAFETY: the caller's own arguments.
     let call = || unsafe { real::ioctl(fd, request, argument) };
     if request == libc::FIONBIO as c_ulong {
-        let result = window::change(fd, call);
+        let result = nonblock::change(fd, call);
         settings_changed(fd);
         return result;
     }

@@ -1,7 +1,7 @@
 //! Files on disks: opening, reading and writing at an offset, locking, moving data inside the kernel.
 
 use super::aliases::check_fits;
-use crate::errno::{Errno, Result, answer_int, answer_size, check, check_int};
+use crate::errno::{Errno, Result, answer_size, check, check_int, return_int};
 use crate::os::{Buffer, BufferMut, Os, in_fiber_or};
 use crate::real;
 use crate::real_os::{disk, forget, splice};
@@ -58,9 +58,9 @@ unsafe fn open_in_fiber(
     // SAFETY: by the contract.
     let name = match unsafe { path(name) } {
         Ok(name) => name,
-        Err(errno) => return answer_int(Err(errno)),
+        Err(errno) => return return_int(Err(errno)),
     };
-    answer_int(match os.world() {
+    return_int(match os.world() {
         None => disk::open(current, directory, name, flags, mode),
         Some(world) if directory == libc::AT_FDCWD || name.to_bytes().starts_with(b"/") => {
             world.open(current, name, flags, mode)
@@ -262,11 +262,11 @@ pub(super) unsafe extern "C" fn flock(fd: c_int, operation: c_int) -> c_int {
     in_fiber_or!(
         |current, os| {
             if let Some(world) = os.world() {
-                return answer_int(world.lock_file(current, fd, operation).map(|()| 0));
+                return return_int(world.lock_file(current, fd, operation).map(|()| 0));
             }
             // SAFETY: no memory is involved.
             let attempt = |operation| check_int(unsafe { real::flock(fd, operation) });
-            answer_int(if (operation & libc::LOCK_NB) != 0 {
+            return_int(if (operation & libc::LOCK_NB) != 0 {
                 attempt(operation)
             } else {
                 disk::lock(current, || attempt(operation | libc::LOCK_NB))
@@ -282,11 +282,11 @@ pub(super) unsafe extern "C" fn lockf(fd: c_int, command: c_int, length: off_t) 
     in_fiber_or!(
         |current, os| {
             if let Some(world) = os.world() {
-                return answer_int(Err(world.refuse(current, "lockf")));
+                return return_int(Err(world.refuse(current, "lockf")));
             }
             // SAFETY: no memory is involved.
             let attempt = |command| check_int(unsafe { real::lockf(fd, command, length) });
-            answer_int(if command == libc::F_LOCK {
+            return_int(if command == libc::F_LOCK {
                 disk::lock(current, || attempt(libc::F_TLOCK))
             } else {
                 attempt(command)

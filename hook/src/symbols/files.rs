@@ -1,10 +1,10 @@
 //! Reading, writing, polling and syncing anything that has a descriptor.
 
 use super::time;
-use crate::errno::{Errno, answer_int, answer_size};
+use crate::errno::{Errno, answer_size, return_int};
 use crate::os::{Buffer, BufferMut, hot_hook, in_fiber_or};
 use crate::real;
-use crate::real_os::masked::{self, Mask};
+use crate::real_os::sigmask::{self, Mask};
 use core::ffi::{c_int, c_void};
 use libc::{iovec, nfds_t, off_t, pollfd, size_t, ssize_t, timespec};
 use std::time::Duration;
@@ -71,15 +71,15 @@ unsafe fn poll_in_fiber(
 ) -> c_int {
     let entries = match (entries.is_null(), count) {
         (_, 0) => &mut [],
-        (true, _) => return answer_int(Err(Errno(libc::EFAULT))),
+        (true, _) => return return_int(Err(Errno(libc::EFAULT))),
         // More than memory can hold is more than any limit on descriptors.
         (false, count) if count > (isize::MAX as nfds_t) / size_of::<pollfd>() as nfds_t => {
-            return answer_int(Err(Errno::INVAL));
+            return return_int(Err(Errno::INVAL));
         }
         // SAFETY: by the contract.
         (false, count) => unsafe { core::slice::from_raw_parts_mut(entries, count as usize) },
     };
-    answer_int(poll_with(current, os, entries, timeout, mask).map(|ready| ready as c_int))
+    return_int(poll_with(current, os, entries, timeout, mask).map(|ready| ready as c_int))
 }
 
 /// `poll`, with a signal mask if that is given and makes a difference. A simulation has no signals.
@@ -91,7 +91,7 @@ pub(super) fn poll_with(
     mask: Option<Mask>,
 ) -> crate::Result<usize> {
     match mask.and_then(Mask::unless_current) {
-        Some(mask) if os.world().is_none() => masked::poll(current, entries, timeout, mask),
+        Some(mask) if os.world().is_none() => sigmask::poll(current, entries, timeout, mask),
         _ => os.poll(current, entries, timeout),
     }
 }
@@ -121,7 +121,7 @@ pub(super) unsafe extern "C" fn ppoll(
             // SAFETY: the caller passes null or a timespec.
             let timeout = match unsafe { time::timeout(timeout) } {
                 Ok(timeout) => timeout,
-                Err(errno) => return answer_int(Err(errno)),
+                Err(errno) => return return_int(Err(errno)),
             };
             // SAFETY: the caller passes that many entries, and null or a mask.
             unsafe { poll_in_fiber(current, os, entries, count, timeout, Mask::new(mask)) }
@@ -134,7 +134,7 @@ pub(super) unsafe extern "C" fn ppoll(
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn fsync(fd: c_int) -> c_int {
     in_fiber_or!(
-        |current, os| answer_int(os.sync_file(current, fd, false).map(|()| 0)),
+        |current, os| return_int(os.sync_file(current, fd, false).map(|()| 0)),
         // SAFETY: no memory is involved.
         || unsafe { real::fsync(fd) },
     )
@@ -143,7 +143,7 @@ pub(super) unsafe extern "C" fn fsync(fd: c_int) -> c_int {
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn fdatasync(fd: c_int) -> c_int {
     in_fiber_or!(
-        |current, os| answer_int(os.sync_file(current, fd, true).map(|()| 0)),
+        |current, os| return_int(os.sync_file(current, fd, true).map(|()| 0)),
         // SAFETY: no memory is involved.
         || unsafe { real::fdatasync(fd) },
     )

@@ -3,7 +3,7 @@
 //! The kernel gets [`dispatch`] in place of each handler, so that the runtime knows when one runs.
 //! Flags and masks stay as they are, and a query returns the program's own handler.
 
-use crate::errno::{Errno, answer_int};
+use crate::errno::{Errno, return_int};
 use crate::real;
 use core::ffi::{c_int, c_void};
 use core::ptr;
@@ -95,6 +95,6 @@ pub(super) unsafe extern "C" fn sigaltstack(new: *const stack_t, old: *mut stack
         if let (Ok(previous), false) = (&result, old.is_null()) {
             old.write(*previous);
         }
-        answer_int(result.map(|_| 0).map_err(|error| Errno(error.raw_os_error().unwrap_or(libc::EINVAL))))
+        return_int(result.map(|_| 0).map_err(|error| Errno(error.raw_os_error().unwrap_or(libc::EINVAL))))
     })
 }

@@ -4,7 +4,7 @@
 //! fiber, and a change first gives the fiber a thread of its own (`per_thread.rs`). The stack and
 //! the name are the fiber's.
 
-use crate::errno::{Errno, answer_int};
+use crate::errno::{Errno, return_int};
 use crate::{per_thread, real};
 use core::cell::Cell;
 use core::ffi::{c_char, c_int, c_long, c_uint, c_ulong, c_void};
@@ -98,7 +98,7 @@ pub(super) unsafe fn system_call(name: &'static str, number: c_long, arguments: 
             (libc::SYS_sigaltstack, _) => super::handlers::sigaltstack(first as _, second as _).into(),
             _ => match per_thread::prepare(name, number, arguments) {
                 Ok(arguments) => real::syscall(number, arguments),
-                Err(errno) => answer_int(Err(errno)).into(),
+                Err(errno) => return_int(Err(errno)).into(),
             },
         }
     }
@@ -110,7 +110,7 @@ pub(super) unsafe extern "C" fn nice(increment: c_int) -> c_int {
     let prepared: Result<(), Errno> =
         with_current(|current| current.filter(|_| increment != 0).map_or(Ok(()), isolate));
     // SAFETY: no memory is involved.
-    answer_int(prepared.map(|()| unsafe { real::nice(increment) }))
+    return_int(prepared.map(|()| unsafe { real::nice(increment) }))
 }
 
 #[unsafe(no_mangle)]

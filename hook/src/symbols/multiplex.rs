@@ -2,10 +2,10 @@
 
 use super::files::poll_with;
 use super::time;
-use crate::errno::{Errno, answer_int};
+use crate::errno::{Errno, return_int};
 use crate::os::{PollEntry, in_fiber_or};
 use crate::real;
-use crate::real_os::masked::{self, Mask, SIGNAL_SET_BYTES};
+use crate::real_os::sigmask::{self, Mask, SIGNAL_SET_BYTES};
 use core::ffi::{c_int, c_short, c_uint, c_ulong};
 use core::mem::MaybeUninit;
 use libc::{epoll_event, fd_set, sigset_t, timespec, timeval};
@@ -24,17 +24,17 @@ unsafe fn epoll_in_fiber(
     mask: Option<Mask>,
 ) -> c_int {
     if capacity <= 0 {
-        return answer_int(Err(Errno::INVAL));
+        return return_int(Err(Errno::INVAL));
     }
     // A simulation has no signals.
     let mask = mask.filter(|_| os.world().is_none()).and_then(Mask::unless_current);
     let wait = |events: &mut [MaybeUninit<epoll_event>]| match mask {
-        Some(mask) => masked::wait_events(current, epoll, events, timeout, mask),
+        Some(mask) => sigmask::wait_events(current, epoll, events, timeout, mask),
         None => os.wait_events(current, epoll, events, timeout),
     };
     if events.is_null() {
         // The kernel does not mind before there is something to store.
-        return answer_int(match wait(&mut [MaybeUninit::uninit()]) {
+        return return_int(match wait(&mut [MaybeUninit::uninit()]) {
             Ok(0) => Ok(0),
             Ok(_) => Err(Errno(libc::EFAULT)),
             Err(errno) => Err(errno),
@@ -44,7 +44,7 @@ unsafe fn epoll_in_fiber(
     let events = unsafe {
         core::slice::from_raw_parts_mut(events.cast::<MaybeUninit<epoll_event>>(), capacity as usize)
     };
-    answer_int(wait(events).map(|count| count as c_int))
+    return_int(wait(events).map(|count| count as c_int))
 }
 
 fn from_ms(timeout_ms: c_int) -> Option<Duration> {
@@ -102,7 +102,7 @@ pub(super) unsafe extern "C" fn epoll_pwait2(
                     Ok(timeout) => {
                         epoll_in_fiber(current, os, epoll, events, capacity, timeout, Mask::new(mask))
                     }
-                    Err(errno) => answer_int(Err(errno)),
+                    Err(errno) => return_int(Err(errno)),
                 }
             }
         },
@@ -151,7 +151,7 @@ unsafe fn select_in_fiber(
     mask: Option<Mask>,
 ) -> c_int {
     if limit < 0 {
-        return answer_int(Err(Errno::INVAL));
+        return return_int(Err(Errno::INVAL));
     }
     let limit = examined_descriptors(limit);
     // Not `FD_ISSET` and `FD_CLR`: a set may be larger or smaller than an `fd_set`.
@@ -167,10 +167,10 @@ unsafe fn select_in_fiber(
         .filter(|entry| entry.events != 0)
         .collect();
     if let Err(errno) = poll_with(current, os, &mut entries, timeout, mask) {
-        return answer_int(Err(errno));
+        return return_int(Err(errno));
     }
     if entries.iter().any(|entry| (entry.revents & libc::POLLNVAL) != 0) {
-        return answer_int(Err(Errno::BADF));
+        return return_int(Err(Errno::BADF));
     }
     // The kernel answers in whole words.
     for set in sets.into_iter().filter(|set| !set.is_null()) {
@@ -193,7 +193,7 @@ unsafe fn select_in_fiber(
             }
         }
     }
-    answer_int(Ok(ready))
+    return_int(Ok(ready))
 }
 
 #[unsafe(no_mangle)]
@@ -209,7 +209,7 @@ pub(super) unsafe extern "C" fn select(
             // SAFETY: the caller passes null or a timeval.
             let time = unsafe { timeout.as_mut() };
             if time.as_ref().is_some_and(|time| time.tv_sec < 0 || time.tv_usec < 0) {
-                return answer_int(Err(Errno::INVAL));
+                return return_int(Err(Errno::INVAL));
             }
             let wanted = time.as_ref().map(|time| {
                 Duration::from_secs(time.tv_sec as u64) + Duration::from_micros(time.tv_usec as u64)
@@ -244,7 +244,7 @@ pub(super) unsafe extern "C" fn pselect(
             // SAFETY: the caller passes null or a timespec.
             let wanted = match unsafe { time::timeout(timeout) } {
                 Ok(wanted) => wanted,
-                Err(errno) => return answer_int(Err(errno)),
+                Err(errno) => return return_int(Err(errno)),
             };
             // SAFETY: the caller passes such sets, and null or a mask.
             unsafe {

@@ -1,7 +1,7 @@
 //! Calls that wait for something no fiber can wait for by itself: they run on the blocking pool, where the calling thread makes no
 //! difference to them.
 
-use crate::errno::{Result, answer_int, answer_size, check, check_int};
+use crate::errno::{Result, answer_size, check, check_int, return_int};
 use crate::os::in_fiber_or;
 use crate::real;
 use crate::real_os::pool::on_pool;
@@ -36,15 +36,15 @@ macro_rules! pooled {
 
 pooled! {
     copy_file_range = Lane::Disk(input: c_int, input_offset: *mut off_t, output: c_int, output_offset: *mut off_t, length: size_t, flags: c_uint) -> ssize_t, check, answer_size;
-    syncfs = Lane::Disk(fd: c_int) -> c_int, check_int, answer_int;
-    sync_file_range = Lane::Disk(fd: c_int, offset: off_t, length: off_t, flags: c_uint) -> c_int, check_int, answer_int;
-    fallocate = Lane::Disk(fd: c_int, mode: c_int, offset: off_t, length: off_t) -> c_int, check_int, answer_int;
-    msync = Lane::Disk(address: *mut c_void, length: size_t, flags: c_int) -> c_int, check_int, answer_int;
-    msgsnd = Lane::Other(queue: c_int, message: *const c_void, size: size_t, flags: c_int) -> c_int, check_int, answer_int;
+    syncfs = Lane::Disk(fd: c_int) -> c_int, check_int, return_int;
+    sync_file_range = Lane::Disk(fd: c_int, offset: off_t, length: off_t, flags: c_uint) -> c_int, check_int, return_int;
+    fallocate = Lane::Disk(fd: c_int, mode: c_int, offset: off_t, length: off_t) -> c_int, check_int, return_int;
+    msync = Lane::Disk(address: *mut c_void, length: size_t, flags: c_int) -> c_int, check_int, return_int;
+    msgsnd = Lane::Other(queue: c_int, message: *const c_void, size: size_t, flags: c_int) -> c_int, check_int, return_int;
     msgrcv = Lane::Other(queue: c_int, message: *mut c_void, size: size_t, kind: c_long, flags: c_int) -> ssize_t, check, answer_size;
-    semop = Lane::Other(set: c_int, operations: *mut c_void, count: size_t) -> c_int, check_int, answer_int;
-    semtimedop = Lane::Other(set: c_int, operations: *mut c_void, count: size_t, timeout: *const timespec) -> c_int, check_int, answer_int;
-    system = Lane::Other(command: *const c_char) -> c_int, check_int, answer_int;
+    semop = Lane::Other(set: c_int, operations: *mut c_void, count: size_t) -> c_int, check_int, return_int;
+    semtimedop = Lane::Other(set: c_int, operations: *mut c_void, count: size_t, timeout: *const timespec) -> c_int, check_int, return_int;
+    system = Lane::Other(command: *const c_char) -> c_int, check_int, return_int;
 }
 
 #[unsafe(no_mangle)]
@@ -92,12 +92,12 @@ pub(super) unsafe extern "C" fn posix_fallocate64(fd: c_int, offset: off_t, leng
 }
 
 /// Moves the caller's pointers to the thread that makes the call for it.
-struct Borrowed<T>(T);
+struct AssertSend<T>(T);
 
 // SAFETY: the caller waits, with its pointers valid, until the call is over.
-unsafe impl<T> Send for Borrowed<T> {}
+unsafe impl<T> Send for AssertSend<T> {}
 
-impl<T> Borrowed<T> {
+impl<T> AssertSend<T> {
     /// By a method, so that a closure captures the whole and not the pointers inside.
     fn get(self) -> T {
         self.0
@@ -139,7 +139,7 @@ pub(super) unsafe extern "C" fn getnameinfo(
                 real::set_errno(errno.0);
                 return libc::EAI_SYSTEM;
             }
-            let arguments = Borrowed((address, host, service));
+            let arguments = AssertSend((address, host, service));
             let (answer, errno) = Lane::Names.run(move || {
                 let (address, host, service) = arguments.get();
                 (call(address, host, service), real::errno())
@@ -174,11 +174,11 @@ unsafe fn look_up(current: Current<'_>, call: impl Fn() -> *mut hostent) -> *mut
         unsafe { *host_error() = TRY_AGAIN };
         return core::ptr::null_mut();
     }
-    let call = Borrowed(&call);
+    let call = AssertSend(&call);
     let (host, error) = Lane::Names.run(move || {
         let host = (call.get())();
         // SAFETY: this thread's own place.
-        (Borrowed(host), unsafe { *host_error() })
+        (AssertSend(host), unsafe { *host_error() })
     });
     // SAFETY: the caller's own place.
     unsafe { *host_error() = error };
@@ -224,11 +224,11 @@ pub(super) unsafe extern "C" fn popen(command: *const c_char, mode: *const c_cha
     if !squall_fiber::in_fiber() {
         return call(command, mode);
     }
-    let arguments = Borrowed((command, mode));
+    let arguments = AssertSend((command, mode));
     let (stream, errno) = Lane::Spawn.run(move || {
         let (command, mode) = arguments.get();
         let stream = call(command, mode);
-        (Borrowed(stream), real::errno())
+        (AssertSend(stream), real::errno())
     });
     let stream = stream.get();
     if stream.is_null() {
@@ -244,9 +244,9 @@ pub(super) unsafe extern "C" fn pclose(stream: *mut FILE) -> c_int {
     // SAFETY: the caller's own argument.
     let call = |stream| check_int(unsafe { real::pclose(stream) });
     if !squall_fiber::in_fiber() {
-        return answer_int(call(stream));
+        return return_int(call(stream));
     }
-    let stream = Borrowed(stream);
+    let stream = AssertSend(stream);
     let answer: Result<c_int> = run_blocking(move || call(stream.get()));
-    answer_int(answer)
+    return_int(answer)
 }

@@ -4,9 +4,9 @@
 
 use super::identity::is_caller;
 use super::time;
-use crate::errno::answer_int;
-use crate::objects::{self, Hold, Limit, Next};
+use crate::errno::return_int;
 use crate::os::in_fiber_or;
+use crate::pthread_sync::{self, AbsTimeout, LockMode, Next};
 use crate::real;
 use core::ffi::{c_int, c_void};
 use libc::{
@@ -32,8 +32,8 @@ macro_rules! waits {
             pub(super) unsafe extern "C" fn $plain($object: *mut $type) -> c_int {
                 in_fiber_or!(
                     |$current, _| {
-                        let $limit = Limit::NONE;
-                        objects::spend_budget($current);
+                        let $limit = AbsTimeout::NONE;
+                        pthread_sync::spend_budget($current);
                         // SAFETY: the caller's own arguments.
                         unsafe { $wait }
                     },
@@ -47,8 +47,8 @@ macro_rules! waits {
                 in_fiber_or!(
                     |$current, _| {
                         // SAFETY: the caller passes a timespec.
-                        let $limit = unsafe { Limit::at(REALTIME, time) };
-                        objects::spend_budget($current);
+                        let $limit = unsafe { AbsTimeout::at(REALTIME, time) };
+                        pthread_sync::spend_budget($current);
                         // SAFETY: the caller's own arguments.
                         unsafe { $wait }
                     },
@@ -70,8 +70,8 @@ macro_rules! waits {
                             return unsafe { real::$clocked($object, clock, time) };
                         }
                         // SAFETY: the caller passes a timespec.
-                        let $limit = unsafe { Limit::at(clock, time) };
-                        objects::spend_budget($current);
+                        let $limit = unsafe { AbsTimeout::at(clock, time) };
+                        pthread_sync::spend_budget($current);
                         // SAFETY: the caller's own arguments.
                         unsafe { $wait }
                     },
@@ -85,26 +85,26 @@ macro_rules! waits {
 
 waits! {
     pthread_mutex_lock pthread_mutex_timedlock pthread_mutex_clocklock (mutex: pthread_mutex_t)
-        = |current, limit| objects::mutex_lock(current, mutex, limit);
+        = |current, limit| pthread_sync::mutex_lock(current, mutex, limit);
     pthread_rwlock_rdlock pthread_rwlock_timedrdlock pthread_rwlock_clockrdlock (rwlock: pthread_rwlock_t)
-        = |current, limit| objects::rwlock_lock(current, rwlock, Hold::Read, limit);
+        = |current, limit| pthread_sync::rwlock_lock(current, rwlock, LockMode::Read, limit);
     pthread_rwlock_wrlock pthread_rwlock_timedwrlock pthread_rwlock_clockwrlock (rwlock: pthread_rwlock_t)
-        = |current, limit| objects::rwlock_lock(current, rwlock, Hold::Write, limit);
+        = |current, limit| pthread_sync::rwlock_lock(current, rwlock, LockMode::Write, limit);
     sem_wait sem_timedwait sem_clockwait (semaphore: sem_t)
-        = |current, limit| answer_int(objects::semaphore_wait(current, semaphore, limit));
+        = |current, limit| return_int(pthread_sync::semaphore_wait(current, semaphore, limit));
 }
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn pthread_mutex_unlock(mutex: *mut pthread_mutex_t) -> c_int {
     // SAFETY: the caller's own arguments.
-    unsafe { objects::mutex_unlock(mutex) }
+    unsafe { pthread_sync::mutex_unlock(mutex) }
 }
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn pthread_rwlock_unlock(rwlock: *mut pthread_rwlock_t) -> c_int {
     // SAFETY: the caller's own arguments.
     let answer = unsafe { real::pthread_rwlock_unlock(rwlock) };
-    objects::released(rwlock as usize, Next::OneOrReaders);
+    pthread_sync::released(rwlock as usize, Next::OneOrReaders);
     answer
 }
 
@@ -112,7 +112,7 @@ pub(super) unsafe extern "C" fn pthread_rwlock_unlock(rwlock: *mut pthread_rwloc
 pub(super) unsafe extern "C" fn sem_post(semaphore: *mut sem_t) -> c_int {
     // SAFETY: the caller's own arguments.
     let answer = unsafe { real::sem_post(semaphore) };
-    objects::released(semaphore as usize, Next::One);
+    pthread_sync::released(semaphore as usize, Next::One);
     answer
 }
 
@@ -120,7 +120,7 @@ pub(super) unsafe extern "C" fn sem_post(semaphore: *mut sem_t) -> c_int {
 pub(super) unsafe extern "C" fn pthread_spin_lock(lock: *mut pthread_spinlock_t) -> c_int {
     in_fiber_or!(
         // SAFETY: the caller's own arguments.
-        |current, _| unsafe { objects::spin_lock(current, lock) },
+        |current, _| unsafe { pthread_sync::spin_lock(current, lock) },
         // SAFETY: as above.
         || unsafe { real::pthread_spin_lock(lock) }
     )
@@ -133,11 +133,12 @@ pub(super) unsafe extern "C" fn pthread_cond_wait(
 ) -> c_int {
     in_fiber_or!(
         // SAFETY: the caller's own arguments.
-        |current, _| unsafe { objects::condition_wait(current, condition, mutex, Limit::NONE) },
+        |current, _| unsafe { pthread_sync::condition_wait(current, condition, mutex, AbsTimeout::NONE) },
         // SAFETY: as above.
         || unsafe {
-            if objects::fibers_wait()
-                && let Some(answer) = objects::condition_wait_in_thread(condition, mutex, Limit::NONE)
+            if pthread_sync::fibers_wait()
+                && let Some(answer) =
+                    pthread_sync::condition_wait_in_thread(condition, mutex, AbsTimeout::NONE)
             {
                 return answer;
             }
@@ -153,14 +154,14 @@ pub(super) unsafe extern "C" fn pthread_cond_timedwait(
     time: *const timespec,
 ) -> c_int {
     // SAFETY: the caller passes a condition variable and a timespec.
-    let limit = || unsafe { Limit::at(objects::clock_of(condition), time) };
+    let limit = || unsafe { AbsTimeout::at(pthread_sync::clock_of(condition), time) };
     in_fiber_or!(
         // SAFETY: the caller's own arguments.
-        |current, _| unsafe { objects::condition_wait(current, condition, mutex, limit()) },
+        |current, _| unsafe { pthread_sync::condition_wait(current, condition, mutex, limit()) },
         // SAFETY: as above.
         || unsafe {
-            if objects::fibers_wait()
-                && let Some(answer) = objects::condition_wait_in_thread(condition, mutex, limit())
+            if pthread_sync::fibers_wait()
+                && let Some(answer) = pthread_sync::condition_wait_in_thread(condition, mutex, limit())
             {
                 return answer;
             }
@@ -181,14 +182,14 @@ pub(super) unsafe extern "C" fn pthread_cond_clockwait(
         return unsafe { real::pthread_cond_clockwait(condition, mutex, clock, time) };
     }
     // SAFETY: the caller passes a timespec.
-    let limit = || unsafe { Limit::at(clock, time) };
+    let limit = || unsafe { AbsTimeout::at(clock, time) };
     in_fiber_or!(
         // SAFETY: the caller's own arguments.
-        |current, _| unsafe { objects::condition_wait(current, condition, mutex, limit()) },
+        |current, _| unsafe { pthread_sync::condition_wait(current, condition, mutex, limit()) },
         // SAFETY: as above.
         || unsafe {
-            if objects::fibers_wait()
-                && let Some(answer) = objects::condition_wait_in_thread(condition, mutex, limit())
+            if pthread_sync::fibers_wait()
+                && let Some(answer) = pthread_sync::condition_wait_in_thread(condition, mutex, limit())
             {
                 return answer;
             }
@@ -199,7 +200,7 @@ pub(super) unsafe extern "C" fn pthread_cond_clockwait(
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn pthread_cond_signal(condition: *mut pthread_cond_t) -> c_int {
-    if objects::signal(condition, 1) == 1 {
+    if pthread_sync::signal(condition, 1) == 1 {
         return 0;
     }
     // SAFETY: the caller's own arguments.
@@ -208,7 +209,7 @@ pub(super) unsafe extern "C" fn pthread_cond_signal(condition: *mut pthread_cond
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn pthread_cond_broadcast(condition: *mut pthread_cond_t) -> c_int {
-    objects::signal(condition, usize::MAX);
+    pthread_sync::signal(condition, usize::MAX);
     // SAFETY: the caller's own arguments.
     unsafe { real::pthread_cond_broadcast(condition) }
 }
@@ -218,7 +219,7 @@ pub(super) unsafe extern "C" fn pthread_cond_broadcast(condition: *mut pthread_c
 pub(super) unsafe extern "C" fn pthread_barrier_wait(barrier: *mut pthread_barrier_t) -> c_int {
     in_fiber_or!(
         // SAFETY: the caller's own arguments, valid while it waits. Which thread waits at a barrier makes no difference.
-        |_, _| unsafe { objects::on_pool(barrier, |barrier| real::pthread_barrier_wait(barrier)) },
+        |_, _| unsafe { pthread_sync::on_pool(barrier, |barrier| real::pthread_barrier_wait(barrier)) },
         // SAFETY: as above.
         || unsafe { real::pthread_barrier_wait(barrier) }
     )
@@ -231,7 +232,7 @@ pub(super) unsafe extern "C-unwind" fn pthread_once(
 ) -> c_int {
     in_fiber_or!(
         // SAFETY: the caller's own arguments.
-        |current, _| unsafe { objects::once(current, control, initialise) },
+        |current, _| unsafe { pthread_sync::once(current, control, initialise) },
         // SAFETY: as above.
         || unsafe { real::pthread_once(control, initialise) }
     )
@@ -248,9 +249,9 @@ pub(super) unsafe extern "C" fn pthread_join(thread: pthread_t, value: *mut *mut
             }
             // Not with one of the pool's few threads, if the other has ended.
             match real::pthread_tryjoin_np(thread, value) {
-                libc::EBUSY => {
-                    objects::on_pool((thread, value), |(thread, value)| real::pthread_join(thread, value))
-                }
+                libc::EBUSY => pthread_sync::on_pool((thread, value), |(thread, value)| {
+                    real::pthread_join(thread, value)
+                }),
                 answer => answer,
             }
         },
@@ -271,7 +272,7 @@ pub(super) unsafe extern "C" fn pthread_timedjoin_np(
             if is_caller(thread) {
                 return libc::EDEADLK;
             }
-            objects::on_pool((thread, value, time), |(thread, value, time)| {
+            pthread_sync::on_pool((thread, value, time), |(thread, value, time)| {
                 real::pthread_timedjoin_np(thread, value, time)
             })
         },
@@ -293,7 +294,7 @@ pub(super) unsafe extern "C" fn pthread_clockjoin_np(
             if is_caller(thread) {
                 return libc::EDEADLK;
             }
-            objects::on_pool((thread, value, clock, time), |(thread, value, clock, time)| {
+            pthread_sync::on_pool((thread, value, clock, time), |(thread, value, clock, time)| {
                 real::pthread_clockjoin_np(thread, value, clock, time)
             })
         },

@@ -1,7 +1,7 @@
 //! POSIX message queues. On Linux they are descriptors that can be polled, so a fiber waits for them in the reactor.
 
 use super::time;
-use crate::errno::{Errno, Result, answer_int, answer_size};
+use crate::errno::{Errno, Result, answer_size, return_int};
 use crate::futex::deadline_on;
 use crate::kernel;
 use crate::os::in_fiber_or;
@@ -110,7 +110,7 @@ pub(super) unsafe extern "C" fn mq_timedsend(
                 kernel::call(libc::SYS_mq_timedsend, arguments)
             };
             // SAFETY: the caller passes null or a timespec.
-            answer_int(unsafe { transfer(current, os, queue, Direction::Write, time, attempt) }.map(|_| 0))
+            return_int(unsafe { transfer(current, os, queue, Direction::Write, time, attempt) }.map(|_| 0))
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::mq_timedsend(queue, message, size, priority, time) },

@@ -2,10 +2,10 @@
 //! [`masked`].
 
 use super::time;
-use crate::errno::{Errno, answer_int};
+use crate::errno::{Errno, return_int};
 use crate::os::in_fiber_or;
 use crate::real;
-use crate::real_os::masked::{self, Mask};
+use crate::real_os::sigmask::{self, Mask};
 use core::ffi::c_int;
 use core::mem::MaybeUninit;
 use libc::{siginfo_t, sigset_t, timespec};
@@ -27,7 +27,7 @@ unsafe fn take(
     // SAFETY: by the contract.
     let set = unsafe { Mask::new(set) }.ok_or(Errno(libc::EFAULT))?;
     let mut taken = MaybeUninit::uninit();
-    let signal = masked::take_signal(current, set, &mut taken, timeout)?;
+    let signal = sigmask::take_signal(current, set, &mut taken, timeout)?;
     if !info.is_null() {
         // SAFETY: the call has filled it, and there is room for it.
         unsafe { info.write(taken.assume_init()) };
@@ -56,7 +56,7 @@ pub(super) unsafe extern "C" fn sigwait(set: *const sigset_t, signal: *mut c_int
 pub(super) unsafe extern "C" fn sigwaitinfo(set: *const sigset_t, info: *mut siginfo_t) -> c_int {
     in_fiber_or!(
         // SAFETY: the caller passes a set, and null or room for the answer.
-        |current, os| answer_int(unsafe { take(current, os, set, info, None) }),
+        |current, os| return_int(unsafe { take(current, os, set, info, None) }),
         // SAFETY: the caller's own arguments.
         || unsafe { real::sigwaitinfo(set, info) },
     )
@@ -70,7 +70,7 @@ pub(super) unsafe extern "C" fn sigtimedwait(
 ) -> c_int {
     in_fiber_or!(
         // SAFETY: the caller passes a set, null or room for the answer, and null or a timespec.
-        |current, os| answer_int(unsafe {
+        |current, os| return_int(unsafe {
             time::timeout(timeout).and_then(|timeout| take(current, os, set, info, timeout))
         }),
         // SAFETY: the caller's own arguments.
@@ -85,11 +85,11 @@ pub(super) unsafe extern "C" fn sigsuspend(mask: *const sigset_t) -> c_int {
     in_fiber_or!(
         |current, os| {
             if let Some(world) = os.world() {
-                return answer_int(Err(world.refuse(current, "sigsuspend")));
+                return return_int(Err(world.refuse(current, "sigsuspend")));
             }
             // SAFETY: the caller passes a mask.
-            answer_int(match unsafe { Mask::new(mask) } {
-                Some(mask) => masked::poll(current, &mut [], None, mask).map(|_| 0),
+            return_int(match unsafe { Mask::new(mask) } {
+                Some(mask) => sigmask::poll(current, &mut [], None, mask).map(|_| 0),
                 None => Err(Errno(libc::EFAULT)),
             })
         },

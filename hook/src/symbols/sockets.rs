@@ -1,7 +1,7 @@
 //! Sockets.
 
 use super::time;
-use crate::errno::{Errno, answer_int, answer_size};
+use crate::errno::{Errno, answer_size, return_int};
 use crate::os::{AddressMut, Buffer, BufferMut, hot_hook, in_fiber_or};
 use crate::real;
 use crate::real_os::accept::accept_in_thread;
@@ -28,7 +28,7 @@ unsafe fn address_bytes<'a>(address: *const sockaddr, length: socklen_t) -> Opti
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn socket(domain: c_int, kind: c_int, protocol: c_int) -> c_int {
     in_world_or(
-        |current, world| answer_int(world.socket(current, domain, kind, protocol)),
+        |current, world| return_int(world.socket(current, domain, kind, protocol)),
         || {
             // SAFETY: no memory is involved.
             let fd = unsafe { real::socket(domain, kind, protocol) };
@@ -50,7 +50,7 @@ pub(super) unsafe extern "C" fn socketpair(
     in_world_or(
         |current, world| {
             let made = world.socket_pair(current, domain, kind, protocol);
-            answer_int(made.map(|made| {
+            return_int(made.map(|made| {
                 // SAFETY: the caller passes room for two.
                 unsafe { pair.cast::<[c_int; 2]>().write(made) };
                 0
@@ -73,8 +73,8 @@ pub(super) unsafe extern "C" fn connect(fd: c_int, address: *const sockaddr, len
     in_fiber_or!(
         // SAFETY: the caller passes an address of that length.
         |current, os| match unsafe { address_bytes(address, length) } {
-            Some(address) => answer_int(os.connect(current, fd, address).map(|()| 0)),
-            None => answer_int(Err(Errno(libc::EFAULT))),
+            Some(address) => return_int(os.connect(current, fd, address).map(|()| 0)),
+            None => return_int(Err(Errno(libc::EFAULT))),
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::connect(fd, address, length) },
@@ -95,7 +95,7 @@ pub(super) unsafe extern "C" fn accept4(
     flags: c_int,
 ) -> c_int {
     let peer = || AddressMut { address, length };
-    in_fiber_or!(|current, os| answer_int(os.accept(current, fd, peer(), flags)), || answer_int(
+    in_fiber_or!(|current, os| return_int(os.accept(current, fd, peer(), flags)), || return_int(
         accept_in_thread(fd, peer(), flags)
     ))
 }
@@ -247,12 +247,12 @@ pub(super) unsafe extern "C" fn recvmmsg(
             // SAFETY: the caller passes null or a timespec.
             let limit = match unsafe { time::timeout(timeout) } {
                 Ok(limit) => limit,
-                Err(errno) => return answer_int(Err(errno)),
+                Err(errno) => return return_int(Err(errno)),
             };
             let messages = match (messages.is_null(), count) {
                 // The kernel looks at the descriptor all the same.
-                (_, 0) => return answer_int(os.control(current, fd, libc::F_GETFD, 0).map(|_| 0)),
-                (true, _) => return answer_int(Err(Errno(libc::EFAULT))),
+                (_, 0) => return return_int(os.control(current, fd, libc::F_GETFD, 0).map(|_| 0)),
+                (true, _) => return return_int(Err(Errno(libc::EFAULT))),
                 // SAFETY: the caller passes `count` messages. The kernel, too, takes no more than that at once.
                 (false, count) => unsafe {
                     core::slice::from_raw_parts_mut(messages, count.min(MESSAGES_MAX) as usize)
@@ -266,7 +266,7 @@ pub(super) unsafe extern "C" fn recvmmsg(
                 let left = limit.saturating_sub(started.elapsed());
                 (time.tv_sec, time.tv_nsec) = (left.as_secs() as _, left.subsec_nanos().into());
             }
-            answer_int(received.map(|count| count as c_int))
+            return_int(received.map(|count| count as c_int))
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::recvmmsg(fd, messages, count, flags, timeout) },
@@ -295,8 +295,8 @@ pub(super) unsafe extern "C" fn sendmmsg(
         |current, os| {
             match (messages.is_null(), count) {
                 // The kernel looks at the descriptor all the same.
-                (_, 0) => return answer_int(os.control(current, fd, libc::F_GETFD, 0).map(|_| 0)),
-                (true, _) => return answer_int(Err(Errno(libc::EFAULT))),
+                (_, 0) => return return_int(os.control(current, fd, libc::F_GETFD, 0).map(|_| 0)),
+                (true, _) => return return_int(Err(Errno(libc::EFAULT))),
                 (false, _) => {}
             }
             let count = count.min(MESSAGES_MAX);
@@ -306,7 +306,7 @@ pub(super) unsafe extern "C" fn sendmmsg(
                 match os.send_message(current, fd, &message.msg_hdr, flags) {
                     Ok(size) => message.msg_len = size as c_uint,
                     Err(_) if index > 0 => return index as c_int,
-                    Err(errno) => return answer_int(Err(errno)),
+                    Err(errno) => return return_int(Err(errno)),
                 }
             }
             count as c_int
@@ -319,7 +319,7 @@ pub(super) unsafe extern "C" fn sendmmsg(
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn shutdown(fd: c_int, how: c_int) -> c_int {
     in_world_or(
-        |current, world| answer_int(world.shutdown(current, fd, how).map(|()| 0)),
+        |current, world| return_int(world.shutdown(current, fd, how).map(|()| 0)),
         || {
             // SAFETY: no memory is involved.
             let result = unsafe { real::shutdown(fd, how) };
@@ -347,11 +347,11 @@ pub(super) unsafe extern "C" fn getsockopt(
         |current, world| {
             // SAFETY: the caller passes null or a length.
             let Some(length) = (unsafe { length.as_mut() }) else {
-                return answer_int(Err(Errno(libc::EFAULT)));
+                return return_int(Err(Errno(libc::EFAULT)));
             };
             // SAFETY: the caller passes a buffer of that length.
             let buffer = unsafe { BufferMut::new(value, *length as usize) };
-            answer_int(world.get_option(current, fd, level, option, buffer).map(|size| {
+            return_int(world.get_option(current, fd, level, option, buffer).map(|size| {
                 *length = size as socklen_t;
                 0
             }))
@@ -374,7 +374,7 @@ pub(super) unsafe extern "C" fn setsockopt(
         |current, world| {
             // SAFETY: the caller passes a value of that length.
             let value = unsafe { Buffer::new(value, length as usize) };
-            answer_int(world.set_option(current, fd, level, option, value.as_slice()).map(|()| 0))
+            return_int(world.set_option(current, fd, level, option, value.as_slice()).map(|()| 0))
         },
         || {
             // As above, but what was remembered of timeouts is out of date.

@@ -1,6 +1,6 @@
 //! Futexes, threads, children, and names: what waits without a descriptor.
 
-use crate::errno::{answer_int, answer_long, check_int};
+use crate::errno::{answer_long, check_int, return_int};
 use crate::os::{BufferMut, in_fiber_or};
 use crate::real_os::child;
 use crate::real_os::wait::refuse_if_interrupted;
@@ -77,12 +77,12 @@ unsafe fn syscall_in_world(
 }
 
 /// Moves the caller's raw pointers to the thread that makes the call for it.
-struct Borrowed<T>(T);
+struct AssertSend<T>(T);
 
 // SAFETY: the caller waits, with its pointers valid, until the call is over.
-unsafe impl<T> Send for Borrowed<T> {}
+unsafe impl<T> Send for AssertSend<T> {}
 
-impl<T> Borrowed<T> {
+impl<T> AssertSend<T> {
     /// By a method, so that a closure captures the whole and not the pointers inside.
     fn get(self) -> T {
         self.0
@@ -106,7 +106,7 @@ pub(super) unsafe extern "C" fn getaddrinfo(
                 // SAFETY: the caller's own arguments.
                 return unsafe { getaddrinfo_in_world(current, world, node, service, hints, result) };
             }
-            let arguments = Borrowed((node, service, hints, result));
+            let arguments = AssertSend((node, service, hints, result));
             let (answer, errno) = Lane::Names.run(move || {
                 let (node, service, hints, result) = arguments.get();
                 // SAFETY: the caller's own arguments, valid while it waits.
@@ -155,7 +155,7 @@ pub(super) unsafe extern "C" fn waitpid(pid: pid_t, status: *mut c_int, options:
         // SAFETY: the caller's own arguments; any thread may wait for the process's children.
         |current, _| unsafe {
             let call = |options| check_int(real::waitpid(pid, status, options));
-            answer_int(child::wait_for(current, (pid > 0).then_some(pid), options, call))
+            return_int(child::wait_for(current, (pid > 0).then_some(pid), options, call))
         },
         // SAFETY: as above.
         || unsafe { real::waitpid(pid, status, options) },
@@ -179,7 +179,7 @@ pub(super) unsafe extern "C" fn wait4(
         // SAFETY: the caller's own arguments; any thread may wait for the process's children.
         |current, _| unsafe {
             let call = |options| check_int(real::wait4(pid, status, options, usage));
-            answer_int(child::wait_for(current, (pid > 0).then_some(pid), options, call))
+            return_int(child::wait_for(current, (pid > 0).then_some(pid), options, call))
         },
         // SAFETY: as above.
         || unsafe { real::wait4(pid, status, options, usage) },
@@ -212,7 +212,7 @@ pub(super) unsafe extern "C" fn waitid(
                 Ok(found.si_pid())
             };
             let pid = (kind == libc::P_PID).then_some(id as pid_t);
-            answer_int(child::wait_for(current, pid, options, call).map(|_| 0))
+            return_int(child::wait_for(current, pid, options, call).map(|_| 0))
         },
         // SAFETY: as above.
         || unsafe { real::waitid(kind, id, info, options) },

@@ -1,6 +1,6 @@
 //! The commands of lists.
 
-use squall_raft::planted::{Mistake, planted};
+use squall_raft::planted::{PlantedBug, planted};
 
 use super::collection::{self, Queue};
 use super::context::Blocking;
@@ -60,7 +60,7 @@ pub fn lmove(args: &[Bytes]) -> Parsed<impl Update> {
         };
         // The push comes first: it checks the type, and a list that rotates keeps its expiry.
         db.edit(to, PUSH_EVENTS[to_end as usize], |list: &mut List| list.push_at(to_end, &element))?;
-        if !(planted(Mistake::WokenMoveCopies) && matches!(db.blocking, Blocking::Woken(_))) {
+        if !(planted(PlantedBug::WokenMoveCopies) && matches!(db.blocking, Blocking::Woken(_))) {
             collection::pop::<List>(db, from, from_end, 1)?;
         }
         Ok(element.into())

@@ -1,6 +1,6 @@
 //! The commands of scripts and functions: the store as the host of `squall_script`.
 
-use squall_raft::planted::{Mistake, planted};
+use squall_raft::planted::{PlantedBug, planted};
 use squall_script::{Flags, Host, Limits, Run};
 
 use super::context::Random;
@@ -104,7 +104,7 @@ impl Host for StoreHost<'_, '_> {
     }
 
     fn roll_back(&mut self) {
-        if !planted(Mistake::StoppedScriptKeepsWrites) {
+        if !planted(PlantedBug::StoppedScriptKeepsWrites) {
             self.db.store.roll_back();
         }
         (self.db.random, self.has_written, self.steps) = (self.random, false, 0);
@@ -123,7 +123,7 @@ pub fn execute(args: &[Bytes]) -> Parsed<impl Update> {
             memory_bytes_max: db.store.settings.get(Setting::ScriptMemoryBytesMax),
         };
         let mut run = Run { seed: db.random.next(), protocol: db.protocol, limits };
-        if planted(Mistake::ScriptSeedByOwnClock) {
+        if planted(PlantedBug::ScriptSeedByOwnClock) {
             run.seed = std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64);
         }
         let mut scripts = std::mem::take(&mut db.store.scripts);

@@ -1,6 +1,6 @@
 //! The commands of the consumer groups of streams, and `XINFO`.
 
-use squall_raft::planted::{Mistake, planted};
+use squall_raft::planted::{PlantedBug, planted};
 
 use super::context::Blocking;
 use super::list::or_all;
@@ -128,7 +128,7 @@ fn deliver_new(stream: &mut Stream, read: &Read, now_ms: u64) -> Option<Frame> {
     let entries_read = paced(&ids).fold(entries_read, |read, id| stream.count_read(read, *id));
     let (last_id, group) = (*ids.last()?, stream.group_mut(name));
     (group.last_id, group.entries_read) =
-        (if planted(Mistake::GroupStopsAtFirstEntry) { ids[0] } else { last_id }, entries_read);
+        (if planted(PlantedBug::GroupStopsAtFirstEntry) { ids[0] } else { last_id }, entries_read);
     group.touch(consumer, now_ms);
     for id in paced(ids).filter(|_| !read.is_unacknowledged) {
         group.assign(Pending { id, delivered_ms: now_ms, deliveries: 1, consumer });

@@ -479,7 +479,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "" "Lists the subcommands.";
         204 "latency|histogram" -2 "server" [ADMIN NOSCRIPT] [] local(stats::histogram)
             => "[command ...]" "Gives the distribution for commands.";
-        205 "latency|history" 3 "server" [ADMIN NOSCRIPT] [] local(stats::history)
+        205 "latency|history" 3 "server" [ADMIN NOSCRIPT] [] local(stats::change_feed)
             => "event" "Lists the spikes of an event.";
         206 "latency|latest" 2 "server" [ADMIN NOSCRIPT] [] local(stats::latest)
             => "" "Gives the latest spike of each event.";

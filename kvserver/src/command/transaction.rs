@@ -12,7 +12,7 @@
 //! revision from which absent keys must not have existed; to a node below feature level 3 it is
 //! the guard of an absent key, which holds. `IN_DATABASE` names the database of the keys.
 
-use squall_raft::planted::{Mistake, planted};
+use squall_raft::planted::{PlantedBug, planted};
 
 use super::prelude::*;
 use super::{Call, Spec, flag};
@@ -105,9 +105,9 @@ pub(super) fn guards(args: &[Bytes]) -> Parsed<impl Update> {
                 || marked(ABSENT_SINCE).is_none() && database.may_have_existed_after(key, since);
             let holds = match database.get(key, db.now_ms) {
                 Some(record) => record.version() == version,
-                None => version == 0 && (!has_existed() || planted(Mistake::DeletionUnwatched)),
+                None => version == 0 && (!has_existed() || planted(PlantedBug::DeletionUnwatched)),
             };
-            ensure!(holds || planted(Mistake::GuardsIgnored), Frame::Nil);
+            ensure!(holds || planted(PlantedBug::GuardsIgnored), Frame::Nil);
         }
         Ok(Frame::OK)
     })
@@ -120,7 +120,7 @@ pub(super) fn run(db: &mut Writer, call: &Call) -> Outcome {
     let mut replies = Vec::with_capacity(call.inner.len());
     for inner in paced(&call.inner) {
         replies.push(inner.run(db));
-        if planted(Mistake::TransactionEndsAtError) && replies.last().is_some_and(Frame::is_error) {
+        if planted(PlantedBug::TransactionEndsAtError) && replies.last().is_some_and(Frame::is_error) {
             break;
         }
     }

@@ -486,7 +486,7 @@ impl ClusterConfig {
 
     /// Returns the initial members: the same bytes on every node, whatever its resolver says.
     pub(crate) fn initial_members(&self) -> Membership {
-        Membership::founding(self.nodes.iter().map(|node| {
+        Membership::bootstrap(self.nodes.iter().map(|node| {
             let mut address = self.address(node);
             if address.name.is_some() {
                 address.node.ip = UNRESOLVED;

@@ -27,9 +27,9 @@ use squall_rpc::tls::{Admission, Stream};
 use super::check::Check;
 use super::clock::{self, Clock};
 use super::http::{self, Request, Response};
-use super::machine::{Gauges, ReplicatedMachine};
-use super::members::part_name;
+use super::members::peer_role_name;
 use super::role_name;
+use super::state_machine::{Gauges, ReplicatedMachine};
 use super::traces::Traces;
 use super::transport::Peers;
 use crate::config::{ClusterConfig, NodeConfig, Password};
@@ -282,7 +282,7 @@ impl Admin {
                     let node = self.peers.address(id).map(|address| address.node);
                     json!({
                         "node_id": id,
-                        "part": part_name(part),
+                        "part": peer_role_name(part),
                         "incarnation": format!("{:016x}", member.incarnation),
                         "rpc": node.as_ref().map(NodeConfig::rpc_address),
                         "redis": node.as_ref().map(NodeConfig::redis_address),

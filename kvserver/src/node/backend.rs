@@ -13,11 +13,11 @@ use squall_resp::Frame;
 
 use super::broadcast::Broadcast;
 use super::executor::{ExecuteFailure, Executed, Executor, Request};
-use super::machine::Gauges;
 use super::role_name;
+use super::state_machine::Gauges;
+use crate::change_feed::{ChangeFeed, Compacted, Filter, Page};
 use crate::command::{Batch, PENDING, Waiting};
 use crate::config::{NodeConfig, Settings};
-use crate::history::{Compacted, Filter, History, Page};
 use crate::resp::{BackendError, ClientSession, Cluster, ServerInfo, StoreFigures};
 
 pub(super) struct NodeBackend {
@@ -25,7 +25,7 @@ pub(super) struct NodeBackend {
     cluster_id: String,
     redis_port: u16,
     gauges: Arc<Gauges>,
-    history: Arc<History>,
+    change_feed: Arc<ChangeFeed>,
     started: Instant,
     /// Open sessions with their last request's number; the most recently used is last.
     sessions: Mutex<Vec<(u128, u64)>>,
@@ -41,7 +41,7 @@ impl NodeBackend {
         node: &NodeConfig,
         settings: &Settings,
         gauges: Arc<Gauges>,
-        history: Arc<History>,
+        change_feed: Arc<ChangeFeed>,
         started: Instant,
     ) -> Self {
         Self {
@@ -49,7 +49,7 @@ impl NodeBackend {
             cluster_id: settings.cluster_id_short(),
             redis_port: node.redis_port,
             gauges,
-            history,
+            change_feed,
             started,
             sessions: Mutex::default(),
             broadcast: Broadcast::default(),
@@ -188,7 +188,7 @@ impl Cluster for NodeBackend {
         count_max: usize,
         wait: Duration,
     ) -> Result<Page, Compacted> {
-        self.history.read_in(database, seen, filter, count_max, wait)
+        self.change_feed.read_in(database, seen, filter, count_max, wait)
     }
 
     fn broadcast(&self, request: &Frame, waits: bool) -> Vec<Frame> {
@@ -203,7 +203,7 @@ impl Cluster for NodeBackend {
             if group.soft_state().leader == Some(group.id()) { group.read_index().ok() } else { of_leader() };
         if index.is_none() {
             // A quiesced group would not notice that its leader has failed.
-            group.rouse();
+            group.unquiesce();
         }
         index
     }

@@ -15,7 +15,7 @@ use squall_raft::group::GroupHandle;
 use squall_rpc::proto::kv::{BackupRequest, BackupResponse, CompactResponse};
 use squall_rpc::{Status, StatusCode};
 
-use super::machine::{Query, ReplicatedMachine};
+use super::state_machine::{Query, ReplicatedMachine};
 
 /// Bytes of the file in one answer.
 const CHUNK_BYTES: u64 = 1 << 20;

@@ -35,7 +35,7 @@ pub(super) fn encode(frame: &Frame) -> Bytes {
 impl Broadcast {
     /// Sends `request`, and returns the responses if `waits`.
     pub fn send(&self, executor: &Executor, request: &Frame, waits: bool) -> Vec<Frame> {
-        let (body, members, mut responses) = (encode(request), executor.room.members(), Vec::new());
+        let (body, members, mut responses) = (encode(request), executor.disk_admission.members(), Vec::new());
         for (id, client) in members.ids().filter_map(|id| Some((id, executor.peers.get(id)?))) {
             if !waits || lock(&self.silent).contains(&id) {
                 let _ = client.notify(Method::KV_BROADCAST, body.clone());

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use serde_json::{Value, json};
 use squall_raft::core::types::Index;
 
-use crate::machine::MachineView;
+use crate::state_machine::MachineView;
 
 /// A sum over the state after one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,14 +58,14 @@ impl Write for Sum {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::{KvMachine, MachineOptions, Proposal};
     use crate::session::SessionLimits;
+    use crate::state_machine::{KvStateMachine, MachineOptions, Proposal};
 
     #[test]
     fn different_states_have_different_sums_and_equal_ones_the_same() {
         let sum = |lines: &[&[&str]]| {
             let mut machine =
-                KvMachine::new(MachineOptions { hash_key: 1, sessions: SessionLimits::DEFAULT });
+                KvStateMachine::new(MachineOptions { hash_key: 1, sessions: SessionLimits::DEFAULT });
             let words = |line: &&[&str]| line.iter().map(|word| (*word).to_owned().into()).collect();
             let commands: Vec<Vec<bytes::Bytes>> = lines.iter().map(words).collect();
             let proposal = Proposal { now_ms: 1, value_bytes_max: 100, commands, ..Proposal::default() };

@@ -14,26 +14,26 @@ use bytes::Bytes;
 use squall_raft::core::types::{Index, NodeId};
 use squall_raft::group::{self, GroupHandle, ProposeError, ReadError, Timeline};
 use squall_raft::offload_if;
-use squall_raft::planted::{Mistake, planted};
+use squall_raft::planted::{PlantedBug, planted};
 use squall_resp::Frame;
 use squall_rpc::proto::kv::execute_error::Kind;
 use squall_rpc::proto::kv::{BatchRequest, Command, ExecuteError, ExecuteRequest, ExecuteResponse};
 use squall_rpc::{Client, Method, RpcError, StatusCode, proto};
 
-use super::answer;
 use super::clock::Clock;
-use super::follower_reads::{FollowerReads, Moment};
-use super::levels::Levels;
-use super::machine::{Gauges, Output, Query, ReplicatedMachine};
-use super::room::Room;
+use super::disk_admission::DiskAdmission;
+use super::feature_levels::FeatureLevels;
+use super::follower_reads::{FollowerReads, ReadPoint};
+use super::oneshot;
+use super::state_machine::{Gauges, Output, Query, ReplicatedMachine};
 use super::traces::{Step, Traces};
 use super::transport::Peers;
 use crate::command::{self, Batch, LONG_COST, Waiting, flag};
 use crate::features;
-use crate::latency::{Latencies, Moments, StageTimes};
-use crate::machine::{ApplyError, Proposal};
+use crate::latency::{Latencies, StageTimes, StageTimestamps};
 use crate::resp::{Hub, Limits, Reply, StoreFigures};
 use crate::session::SessionError;
+use crate::state_machine::{ApplyError, Proposal};
 
 /// How long the leader may take for one request. Long, because a write of 64 MiB on a slow disk is legal.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -139,9 +139,9 @@ pub(super) struct Executor {
     pub follower_reads: FollowerReads,
     pub value_bytes_max: u64,
     pub no_leader_wait: Duration,
-    pub room: Arc<Room>,
+    pub disk_admission: Arc<DiskAdmission>,
     pub clock: Arc<Clock>,
-    pub levels: Arc<Levels>,
+    pub levels: Arc<FeatureLevels>,
     pub memory: MemoryLimit,
     pub timeline: Arc<Timeline>,
     pub latencies: Arc<Latencies>,
@@ -177,7 +177,7 @@ impl Executor {
     /// # Blocking
     /// If the log clock is not set, until this node as the leader has applied all earlier entries.
     pub fn now_ms(&self) -> Result<u64, ExecuteFailure> {
-        if planted(Mistake::ExpiryByWallClock) {
+        if planted(PlantedBug::ExpiryByWallClock) {
             return Ok(self.clock.readings().0);
         }
         self.clock.now_ms().map_or_else(|| self.start_clock(), Ok)
@@ -187,7 +187,7 @@ impl Executor {
     fn start_clock(&self) -> Result<u64, ExecuteFailure> {
         self.group.read(Query::default()).map_err(from_read_error)?;
         let gauges = &self.memory.gauges;
-        Ok(self.clock.start(&self.room.members(), gauges.stats().log_time_ms, gauges.skew_ms()))
+        Ok(self.clock.start(&self.disk_admission.members(), gauges.stats().log_time_ms, gauges.skew_ms()))
     }
 
     /// Returns the feature level that all members have, if the cluster's is lower.
@@ -196,16 +196,16 @@ impl Executor {
         if level >= self.levels.own() {
             return None;
         }
-        let members = self.room.members();
+        let members = self.disk_admission.members();
         self.levels.common(members.ids()).filter(|common| *common > level && !members.is_empty())
     }
 
     /// Refuses a write that needs disk space if this node leads and too few disks have any.
     pub fn check_room(&self, request: &Request<Batch>) -> Result<(), ExecuteFailure> {
-        match self.room.check(&request.commands) {
+        match self.disk_admission.check(&request.commands) {
             Err(refusal) if self.group.soft_state().leader == Some(self.group.id()) => {
                 // A quiesced group would not learn that there is space again.
-                self.group.rouse();
+                self.group.unquiesce();
                 Err(refusal)
             }
             _ => Ok(()),
@@ -214,7 +214,7 @@ impl Executor {
 
     fn query(&self, request: &Request<Batch>, now_ms: u64) -> Query {
         // On full disks a tick may never commit, and reads must continue.
-        Query { is_strict: self.room.has_quorum(), now_ms, commands: Arc::clone(&request.commands) }
+        Query { is_strict: self.disk_admission.has_quorum(), now_ms, commands: Arc::clone(&request.commands) }
     }
 
     /// Repeats a read after log time has reached its time.
@@ -272,7 +272,7 @@ impl Executor {
     /// # Blocking
     /// Until it is applied, or known not to be, or in doubt.
     pub fn execute_here(&self, request: &Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure> {
-        let (sender, answer) = answer::pair();
+        let (sender, answer) = oneshot::pair();
         // Nobody asks where the time of a read went.
         let is_timed = !request.read_only || request.trace.is_some();
         let now = || if is_timed { Instant::now() } else { request.received };
@@ -320,7 +320,7 @@ impl Executor {
         applied: Instant,
     ) -> Option<StageTimes> {
         let when = |stage| self.timeline.when(stage, index);
-        let times = StageTimes::from(Moments {
+        let times = StageTimes::from(StageTimestamps {
             received: request.received,
             parsed,
             proposed,
@@ -337,12 +337,12 @@ impl Executor {
     /// Answers a read from this node's state, though another node leads.
     #[inline(never)] // Its frame would deepen the stack of every connection.
     fn read_here(&self, leader: NodeId, request: &Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure> {
-        let witness = self.group.witness();
-        let Some(Moment { index, now_ms }) = self.follower_reads.next_moment()? else {
+        let read_check = self.group.read_check();
+        let Some(ReadPoint { index, now_ms }) = self.follower_reads.next_moment()? else {
             return self.forward(leader, request);
         };
-        witness.saw(index);
-        let (sender, answer) = answer::pair();
+        read_check.saw(index);
+        let (sender, answer) = oneshot::pair();
         self.group.read_at(
             index,
             Query { is_strict: true, now_ms, commands: Arc::clone(&request.commands) },
@@ -394,12 +394,12 @@ impl Executor {
             if received.elapsed() >= self.no_leader_wait {
                 return Err(in_doubt.unwrap_or(failure));
             }
-            if in_doubt.is_some() && planted(Mistake::RetryWithoutSession) {
+            if in_doubt.is_some() && planted(PlantedBug::RetryWithoutSession) {
                 request.to_mut().session = None;
             }
             if hint.is_none() {
                 // The leader may have died while nothing happened, and this request is the first to miss it.
-                self.group.rouse();
+                self.group.unquiesce();
                 std::thread::sleep(RETRY_PAUSE);
             }
             // The wait for a leader belongs to no stage of the write.

@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use squall_raft::core::types::Index;
 use squall_raft::group::GroupHandle;
-use squall_raft::planted::{Mistake, planted};
+use squall_raft::planted::{PlantedBug, planted};
 use squall_rpc::proto::kv::{ReadIndexRequest, ReadIndexResponse};
 use squall_rpc::{Method, RpcError, StatusCode, proto};
 
-use super::answer;
 use super::executor::{
     ExecuteFailure, Executor, REQUEST_TIMEOUT, failure_from_wire, failure_to_wire, from_read_error,
     from_rpc_error, leads,
 };
-use super::machine::{Query, ReplicatedMachine};
+use super::oneshot;
+use super::state_machine::{Query, ReplicatedMachine};
 use super::transport::Peers;
 
 /// How long this node may take to apply what its readers must see. While it is further behind, the leader answers them.
@@ -27,7 +27,7 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(100);
 
 /// The moment that a reader sees.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Moment {
+pub(super) struct ReadPoint {
     /// The state includes the log up to here.
     pub index: Index,
     /// What has expired by the leader's clock has expired for all.
@@ -35,12 +35,12 @@ pub(super) struct Moment {
 }
 
 /// `None`: this node is not far enough.
-type Answer = Result<Option<Moment>, ExecuteFailure>;
+type Answer = Result<Option<ReadPoint>, ExecuteFailure>;
 
 /// The way to the activity that asks. It ends when the last of these is gone.
 #[derive(Clone)]
 pub(super) struct FollowerReads {
-    questions: Sender<answer::Sender<Answer>>,
+    questions: Sender<oneshot::Sender<Answer>>,
 }
 
 impl FollowerReads {
@@ -60,14 +60,14 @@ impl FollowerReads {
     /// # Blocking
     /// Until the leader has answered, and this node has caught up.
     pub fn next_moment(&self) -> Answer {
-        let (reader, answer) = answer::pair();
+        let (reader, answer) = oneshot::pair();
         let _ = self.questions.send(reader);
         answer.wait().unwrap_or(Err(ExecuteFailure::Stopped))
     }
 }
 
 fn serve(
-    questions: &Receiver<answer::Sender<Answer>>,
+    questions: &Receiver<oneshot::Sender<Answer>>,
     group: &GroupHandle<ReplicatedMachine>,
     peers: &Peers,
 ) {
@@ -75,7 +75,7 @@ fn serve(
         // Those who come from now on must wait for the next question: this one does not see what is written after it.
         let mut readers: Vec<_> = iter::once(first).chain(questions.try_iter()).collect();
         let answer = ask(group, peers).map(|moment| moment.filter(|moment| catches_up(group, moment.index)));
-        if planted(Mistake::ReadJoinsOldQuestion) {
+        if planted(PlantedBug::ReadJoinsOldQuestion) {
             readers.extend(questions.try_iter());
         }
         for reader in readers {
@@ -99,7 +99,7 @@ pub(super) fn ask(group: &GroupHandle<ReplicatedMachine>, peers: &Peers) -> Answ
     };
     let undecodable = |_| ExecuteFailure::Indefinite("the answer cannot be understood".into());
     let ReadIndexResponse { index, now_ms, error } = proto::decode(body).map_err(undecodable)?;
-    error.map_or(Ok(Some(Moment { index, now_ms })), |error| Err(failure_from_wire(error)))
+    error.map_or(Ok(Some(ReadPoint { index, now_ms })), |error| Err(failure_from_wire(error)))
 }
 
 /// Waits until this node has applied `index`, for a while.

@@ -1,7 +1,7 @@
 //! What operators ask about the cluster's members: translation between the wire and Raft, and nothing else.
 
 use squall_raft::core::types::NodeId;
-use squall_raft::core::{ChangeError, MemberChange, Membership, Part, TransferError};
+use squall_raft::core::{ChangeError, MemberChange, Membership, PeerRole, TransferError};
 use squall_raft::group::{GroupStatus, MemberError};
 use squall_rpc::proto::kv::members_error::Kind;
 use squall_rpc::proto::kv::members_request::Action;
@@ -12,12 +12,12 @@ use super::transport::Peers;
 use crate::config::MemberAddress;
 
 /// A part's name, as the wire, `/status` and `kvctl` spell it.
-pub(super) fn part_name(part: Part) -> &'static str {
+pub(super) fn peer_role_name(part: PeerRole) -> &'static str {
     match part {
-        Part::Voter => "voter",
-        Part::Learner => "learner",
-        Part::Incoming => "incoming",
-        Part::Outgoing => "outgoing",
+        PeerRole::Voter => "voter",
+        PeerRole::Learner => "learner",
+        PeerRole::Incoming => "incoming",
+        PeerRole::Outgoing => "outgoing",
     }
 }
 
@@ -65,12 +65,12 @@ pub(super) fn serve(executor: &Executor, request: &MembersRequest) -> MembersRes
 
 fn list(status: &GroupStatus, members: &Membership, peers: &Peers) -> Vec<Member> {
     let raft = &status.raft;
-    let member = |(id, member, part): (NodeId, &squall_raft::core::Member, Part)| {
+    let member = |(id, member, part): (NodeId, &squall_raft::core::Member, PeerRole)| {
         let peer = raft.peers.iter().find(|peer| peer.id == id);
         let own = id == raft.id;
         Member {
             node_id: id,
-            part: part_name(part).into(),
+            part: peer_role_name(part).into(),
             incarnation: member.incarnation,
             address: peers.address(id).as_ref().map(MemberAddress::to_wire),
             matched: peer.map_or(if own { raft.persisted } else { 0 }, |peer| peer.matched),

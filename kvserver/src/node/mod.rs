@@ -4,22 +4,22 @@
 //! A node is a value: everything it needs comes in, nothing is global, so several may live in one process.
 
 mod admin;
-mod answer;
 mod backend;
 mod backup;
 mod broadcast;
 mod check;
 mod clock;
+mod disk_admission;
 mod executor;
+mod feature_levels;
 mod follower_reads;
 pub(crate) mod http;
-mod levels;
-mod machine;
 mod members;
+mod oneshot;
 mod peer;
 mod presence;
-mod room;
 mod service;
+mod state_machine;
 mod traces;
 mod transport;
 mod upkeep;
@@ -34,7 +34,7 @@ use std::time::{Duration, Instant};
 use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{Membership, Role};
-use squall_raft::group::{DiskSpace, Group, GroupConfig, GroupHandle, Observer, Reads, Storage, Timeline};
+use squall_raft::group::{DiskSpace, Group, GroupConfig, GroupHandle, Observer, ReadMode, Storage, Timeline};
 use squall_raft::snapshot::SnapshotError;
 use squall_raft::wal::{Identity, WalError, WalOptions};
 use squall_rpc::tls::Tls;
@@ -44,26 +44,26 @@ pub use executor::{ExecuteFailure, Executed, Request};
 
 pub(crate) use executor::call;
 
+use crate::change_feed::ChangeFeed;
 use crate::config::{ClusterConfig, ConfigError, NodeConfig};
-use crate::history::History;
 use crate::latency::Latencies;
-use crate::machine::MachineOptions;
 use crate::resp::{FrontEnd, FrontEndOptions, Hub, Limits, NodeLimits, RedisServer};
+use crate::state_machine::MachineOptions;
 use admin::{Admin, AdminServer};
 use backend::NodeBackend;
 use backup::Backups;
 use clock::Clock;
+use disk_admission::DiskAdmission;
 use executor::{Executor, MemoryLimit};
+use feature_levels::FeatureLevels;
 use follower_reads::FollowerReads;
-use levels::Levels;
-use machine::{Gauges, ReplicatedMachine};
-use room::Room;
 use service::Service;
+use state_machine::{Gauges, ReplicatedMachine};
 use traces::Traces;
 use transport::Peers;
 
 /// How many election timeouts pass between two heartbeats while nobody writes.
-const REST_TIMEOUTS: u64 = 4;
+const QUIESCE_TIMEOUTS: u64 = 4;
 /// A batch of pipelined commands may be this much larger than the largest request.
 const BATCH_SLACK_BYTES: usize = 2 << 20;
 /// Connections that may wait to be accepted, if the system's limit (`somaxconn`) permits. std asks for 128. When a server comes back all its clients do
@@ -157,7 +157,7 @@ impl NodeError {
     }
 
     /// Whether the node had to stop because the cluster has no place for it.
-    pub fn is_evicted(&self) -> bool {
+    pub fn is_removed(&self) -> bool {
         matches!(self, NodeError::Stopped { source, .. } if matches!(**source, RaftError::Evicted))
     }
 }
@@ -186,7 +186,7 @@ pub struct Node {
     rpc: Server,
     redis: RedisServer,
     admin: AdminServer,
-    history: Arc<History>,
+    change_feed: Arc<ChangeFeed>,
     hub: Arc<Hub>,
 }
 
@@ -253,14 +253,14 @@ impl Node {
         let feature_level = settings.feature_level_max as u32;
         let local = LocalIdentity { cluster_id: settings.handshake_id(), node_id: id, feature_level };
         let disk_space = Arc::new(DiskSpace::default());
-        let room = Arc::new(Room::new(id, disk_space.clone()));
+        let disk_admission = Arc::new(DiskAdmission::new(id, disk_space.clone()));
         let clock = Arc::new(Clock::new(id));
         let peers = Peers::new(
             config,
             config.address(node),
             local,
             &client_config(body_bytes_max, settings.tls.clone(), &metrics),
-            room.clone(),
+            disk_admission.clone(),
             clock.clone(),
         )
         .map_err(|source| NodeError::Rpc { id, source })?;
@@ -279,7 +279,7 @@ impl Node {
         let gauges = Arc::new(Gauges::default());
         let options = MachineOptions { hash_key: settings.cluster_id, sessions: settings.sessions };
         let history_bytes_max = usize::try_from(settings.watch_history_bytes).unwrap_or(usize::MAX);
-        let history = Arc::new(History::new(history_bytes_max));
+        let change_feed = Arc::new(ChangeFeed::new(history_bytes_max));
         let (timeline, latencies) = (Arc::<Timeline>::default(), Arc::<Latencies>::default());
         let traces = Arc::new(Traces::new(id, timeline.clone()));
         let start = getrandom::u64()
@@ -289,7 +289,7 @@ impl Node {
             options,
             feature_level,
             gauges.clone(),
-            history.clone(),
+            change_feed.clone(),
             traces.clone(),
             hub.clone(),
         );
@@ -313,9 +313,9 @@ impl Node {
             follower_reads,
             value_bytes_max: settings.value_bytes_max,
             no_leader_wait: Duration::from_millis(settings.no_leader_wait_ms),
-            room,
+            disk_admission,
             clock,
-            levels: Arc::new(Levels::new(id, feature_level)),
+            levels: Arc::new(FeatureLevels::new(id, feature_level)),
             memory: MemoryLimit { bytes_max: settings.memory_bytes_max, gauges: gauges.clone() },
             timeline: timeline.clone(),
             latencies: latencies.clone(),
@@ -356,7 +356,7 @@ impl Node {
             node,
             settings,
             gauges.clone(),
-            history.clone(),
+            change_feed.clone(),
             started,
         ));
         let front_end = FrontEnd::of_cluster(
@@ -404,7 +404,7 @@ impl Node {
             rpc.local_addr(),
             admin.address()
         );
-        Ok(Self { id, group, peers, rpc, redis, admin, history, hub })
+        Ok(Self { id, group, peers, rpc, redis, admin, change_feed, hub })
     }
 
     /// Waits until the node has stopped: by [`Node::stop`], or because it had to.
@@ -430,7 +430,7 @@ impl Node {
                 Err(error) => log::info!("node {} stops as the leader: {error}", self.id),
             }
         }
-        self.history.close();
+        self.change_feed.close();
         self.hub.is_stopping.store(true, std::sync::atomic::Ordering::Relaxed);
         // A request to a leader that is cut off would hold the stop for its whole timeout.
         self.redis.stop_with(|| self.peers.close());
@@ -498,16 +498,16 @@ fn group_config(config: &ClusterConfig, id: NodeId, join: bool, command_bytes_ma
     let raft = squall_raft::core::Config {
         heartbeat_ticks: ticks(settings.heartbeat_ms),
         election_ticks: ticks(settings.election_timeout_ms),
-        rest_ticks: ticks(REST_TIMEOUTS * settings.election_timeout_ms),
+        quiesce_ticks: ticks(QUIESCE_TIMEOUTS * settings.election_timeout_ms),
         ..squall_raft::core::Config::new(id)
     };
     let drift_percent = settings.clock_drift_percent as u32;
     let defaults = GroupConfig::new(raft);
     GroupConfig {
-        founders: if join { Membership::default() } else { config.initial_members() },
+        initial_members: if join { Membership::default() } else { config.initial_members() },
         scrub_interval: Duration::from_millis(settings.scrub_interval_ms),
         tick: Duration::from_millis(tick_ms),
-        reads: if settings.lease_reads { Reads::Lease { drift_percent } } else { Reads::Quorum },
+        reads: if settings.lease_reads { ReadMode::Lease { drift_percent } } else { ReadMode::Quorum },
         command_bytes_max,
         proposal_bytes_max: PROPOSED_COMMANDS_MAX * command_bytes_max,
         snapshot_log_bytes: settings.snapshot_log_bytes,

@@ -81,7 +81,7 @@ impl Handler for Service {
             }
         };
         self.executor.peers.introduce(from, &batch.sender_address);
-        self.executor.room.note(from, batch.disk_full);
+        self.executor.disk_admission.note(from, batch.disk_full);
         let state = self.executor.group.soft_state();
         let leads = (state.leader == Some(from)).then_some(state.term);
         self.executor.clock.receive(from, batch.wall_ms, batch.log_time_ms, leads);

@@ -15,8 +15,8 @@ use squall_rpc::proto::raft::{MessageBatch, SnapshotChunkRequest, SnapshotChunkR
 use squall_rpc::{Client, ClientConfig, Endpoint, LocalIdentity, Method, RpcError, proto};
 
 use super::clock::Clock;
+use super::disk_admission::DiskAdmission;
 use super::peer::Peer;
-use super::room::Room;
 use super::wire;
 use crate::config::{ClusterConfig, MemberAddress};
 
@@ -40,7 +40,7 @@ pub(super) struct Peers {
     own_encoded: Bytes,
     rpc: ClientConfig,
     local: LocalIdentity,
-    room: Arc<Room>,
+    disk_admission: Arc<DiskAdmission>,
     clock: Arc<Clock>,
     chunk_bytes: usize,
     /// A node that is no member any more stays: it costs nothing unless it is used.
@@ -73,13 +73,13 @@ impl Peers {
         own: MemberAddress,
         local: LocalIdentity,
         rpc: &ClientConfig,
-        room: Arc<Room>,
+        disk_admission: Arc<DiskAdmission>,
         clock: Arc<Clock>,
     ) -> Result<Self, RpcError> {
         // Who has small snapshots has small pieces of them.
         let chunk_bytes = (config.settings.snapshot_log_bytes / 4).clamp(1, CHUNK_BYTES_MAX) as usize;
         let (own_encoded, rpc, known) = (own.encode(), rpc.clone(), RwLock::default());
-        let peers = Self { own, own_encoded, rpc, local, room, clock, chunk_bytes, known };
+        let peers = Self { own, own_encoded, rpc, local, disk_admission, clock, chunk_bytes, known };
         config.nodes.iter().try_for_each(|node| peers.learn(Source::File, config.address(node)))?;
         Ok(peers)
     }
@@ -165,17 +165,17 @@ impl Known {
 
 impl Transport for Peers {
     fn members_changed(&self, members: &Membership) {
-        self.room.members_changed(members);
+        self.disk_admission.members_changed(members);
         members.iter().for_each(|(id, member, _)| self.learn_encoded(Source::Log, id, &member.address));
     }
 
     fn is_disk_full(&self, peer: NodeId) -> bool {
-        self.room.is_short(peer)
+        self.disk_admission.is_short(peer)
     }
 
     fn send(&self, to: NodeId, messages: Vec<Message>) -> Sent {
         let Some(peer) = self.with(to, |known| known.peer.clone()) else { return Sent::Dropped };
-        let (disk_full, sender_address) = (self.room.is_own_short(), self.own_encoded.clone());
+        let (disk_full, sender_address) = (self.disk_admission.is_own_short(), self.own_encoded.clone());
         let (wall_ms, log_time_ms) = self.clock.readings();
         peer.send(
             MessageBatch { disk_full, sender_address, wall_ms, log_time_ms, ..MessageBatch::default() },

@@ -7,7 +7,7 @@ use super::clock;
 use super::executor::Executor;
 use super::presence::Presence;
 use crate::features;
-use crate::machine::Proposal;
+use crate::state_machine::Proposal;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Ticks in one round while expired keys wait. Each removes 64.
@@ -50,8 +50,11 @@ fn lead(executor: &Executor) -> Option<()> {
     if let Some(level) = executor.level_to_raise() {
         group.propose(Proposal::raise(level, now_ms).encode()).ok()?;
     }
-    let skew_ms =
-        executor.clock.correct(&executor.room.members(), gauges.stats().log_time_ms, gauges.skew_ms());
+    let skew_ms = executor.clock.correct(
+        &executor.disk_admission.members(),
+        gauges.stats().log_time_ms,
+        gauges.skew_ms(),
+    );
     if let Some(skew_ms) = skew_ms.filter(|_| gauges.level() >= features::CLOCK_SKEW) {
         let moved_ms = gauges.skew_ms().saturating_sub(skew_ms);
         log::warn!(
@@ -75,7 +78,10 @@ pub(super) fn free_space(executor: &Executor) {
         let Some(status) = group.status() else { return };
         let has_shrunk =
             || 2 * executor.memory.gauges.store_bytes() < status.log_disk_bytes + group.snapshot_disk_bytes();
-        if executor.room.is_any_short() && status.raft.applied > status.raft.snapshot.index && has_shrunk() {
+        if executor.disk_admission.is_any_short()
+            && status.raft.applied > status.raft.snapshot.index
+            && has_shrunk()
+        {
             // The group logs a failure.
             let _ = group.take_snapshot();
         }

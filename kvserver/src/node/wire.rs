@@ -27,8 +27,8 @@ pub(crate) fn to_wire(message: Message) -> wire::Message {
         Body::AppendRejected { rejected, hint_index, hint_term } => {
             WireBody::AppendRejected(wire::AppendRejected { rejected, hint_index, hint_term })
         }
-        Body::Heartbeat { commit, context, rest } => {
-            WireBody::Heartbeat(wire::Heartbeat { commit, context, rest })
+        Body::Heartbeat { commit, context, quiesce_ticks } => {
+            WireBody::Heartbeat(wire::Heartbeat { commit, context, quiesce_ticks })
         }
         Body::HeartbeatReply { context } => WireBody::HeartbeatReply(wire::HeartbeatReply { context }),
         // Its members are in the file, without which it says nothing.
@@ -63,8 +63,8 @@ pub(crate) fn from_wire(message: wire::Message) -> Option<Message> {
             hint_index: rejected.hint_index,
             hint_term: rejected.hint_term,
         },
-        WireBody::Heartbeat(wire::Heartbeat { commit, context, rest }) => {
-            Body::Heartbeat { commit, context, rest }
+        WireBody::Heartbeat(wire::Heartbeat { commit, context, quiesce_ticks }) => {
+            Body::Heartbeat { commit, context, quiesce_ticks }
         }
         WireBody::HeartbeatReply(reply) => Body::HeartbeatReply { context: reply.context },
         WireBody::InstallSnapshot(_) => return None,
@@ -130,7 +130,7 @@ mod tests {
             },
             Body::AppendAccepted { matched: 7 },
             Body::AppendRejected { rejected: 5, hint_index: 3, hint_term: 2 },
-            Body::Heartbeat { commit: 9, context: 10, rest: 40 },
+            Body::Heartbeat { commit: 9, context: 10, quiesce_ticks: 40 },
             Body::HeartbeatReply { context: 10 },
             Body::TimeoutNow,
             Body::Refused { members_index: 12, id_is_taken: true },

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use squall_resp::Frame;
 
 use super::{Reply, ServerInfo, StoreFigures};
+use crate::change_feed::{Compacted, Filter, Page};
 use crate::command::{Batch, Call};
-use crate::history::{Compacted, Filter, Page};
 use crate::latency::StageTimes;
 
 /// What executes the commands of the store, in a program with a store of its own. It serves

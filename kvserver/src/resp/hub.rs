@@ -15,7 +15,7 @@ use super::subscribers::{Subscribers, Topic};
 use crate::command::prelude::*;
 use crate::command::{Call, Owner, ScriptObserver, Spec};
 use crate::lock;
-use crate::machine::Wakeup;
+use crate::state_machine::Wakeup;
 use crate::store::Message;
 
 /// Something that holds until a time, and costs one load while it does not.

@@ -5,7 +5,6 @@
 //! command on keys means (see [`crate::command`]) or how it is replicated.
 
 mod backend;
-mod backlog;
 mod client;
 mod clients;
 mod connection;
@@ -13,6 +12,7 @@ mod front_end;
 mod hub;
 pub(crate) mod local;
 mod output;
+mod output_buffer;
 mod parser;
 mod reply;
 mod server;
@@ -23,7 +23,6 @@ mod waiting;
 
 pub(crate) use backend::Cluster;
 pub use backend::{Backend, BackendError, ClientSession};
-pub use backlog::BacklogWriter;
 pub use client::RespClient;
 pub use clients::Clients;
 pub(crate) use connection::Connection;
@@ -32,6 +31,7 @@ pub use front_end::{FrontEnd, FrontEndOptions, protected_mode_refusal};
 pub(crate) use hub::Hub;
 pub use local::info::ServerInfo;
 pub(crate) use local::info::StoreFigures;
+pub use output_buffer::OutputBuffer;
 pub use parser::{Limits, ProtocolError, Refusal, Request, RequestParser, split_inline};
 pub use reply::Reply;
 pub use server::RedisServer;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use squall_rpc::tls::{Admission, Stream};
 
 use super::local::config::Tunable;
-use super::{BacklogWriter, FrontEnd, protected_mode_refusal};
+use super::{FrontEnd, OutputBuffer, protected_mode_refusal};
 use crate::lock;
 
 /// How long to wait after a failed accept: the usual cause, too many open files, does not pass at once.
@@ -208,7 +208,7 @@ fn serve(stream: &Arc<Stream>, peer: SocketAddr, front_end: &FrontEnd) -> io::Re
         stream.socket().set_read_timeout(Some(timeout))?;
     }
     let local = stream.socket().local_addr()?;
-    let mut writer = BacklogWriter::new(stream.clone(), front_end.options().output_bytes_max)?;
+    let mut writer = OutputBuffer::new(stream.clone(), front_end.options().output_bytes_max)?;
     let result = front_end.connect(&mut writer, [peer, local], Some(stream.clone())).run(&mut &**stream);
     writer.finish();
     result

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use squall_raft::planted::{Mistake, planted};
+use squall_raft::planted::{PlantedBug, planted};
 
 use super::clients::Client;
 use crate::command::prelude::*;
@@ -80,7 +80,7 @@ impl Subscribers {
                 Arc::new(Frame::Push([topic.label("message")].into_iter().chain(strings).collect()));
             audience
                 .values()
-                .filter(|(_, after_index)| index > *after_index || planted(Mistake::PastMessagesPublished))
+                .filter(|(_, after_index)| index > *after_index || planted(PlantedBug::PastMessagesPublished))
                 .for_each(|(client, _)| client.push(&message));
         }
         receivers

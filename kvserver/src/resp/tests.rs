@@ -7,16 +7,16 @@ use bytes::Bytes;
 
 use super::connection::BATCH_COMMANDS_MAX;
 use super::*;
+use crate::change_feed::{ChangeFeed, Compacted, Filter, Page};
 use crate::command;
 use crate::config::Password;
-use crate::history::{Compacted, Filter, History, Page};
-use crate::machine::{KvMachine, MachineOptions, Proposal};
 use crate::session::SessionLimits;
+use crate::state_machine::{KvStateMachine, MachineOptions, Proposal};
 
 /// A machine behind a mutex, which notes the batches it got.
 struct Recorder {
-    machine: Mutex<KvMachine>,
-    history: History,
+    machine: Mutex<KvStateMachine>,
+    change_feed: ChangeFeed,
     batches: Mutex<Vec<(usize, bool)>>,
     failure: Mutex<Option<BackendError>>,
 }
@@ -39,7 +39,7 @@ impl Backend for Recorder {
         let proposal =
             Proposal { now_ms: 1000, value_bytes_max: 1 << 20, commands: batch, ..Proposal::default() };
         let result = machine.apply(&proposal.encode());
-        self.history.record(machine.take_changes());
+        self.change_feed.record(machine.take_changes());
         result.map_err(|error| BackendError::Refused(error.to_string()))
     }
 
@@ -50,7 +50,7 @@ impl Backend for Recorder {
         count_max: usize,
         wait: Duration,
     ) -> Result<Page, Compacted> {
-        self.history.read(seen, filter, count_max, wait)
+        self.change_feed.read(seen, filter, count_max, wait)
     }
 
     fn info(&self) -> ServerInfo {
@@ -72,8 +72,8 @@ impl Fixture {
     fn new(password: Option<&str>) -> Self {
         let options = MachineOptions { hash_key: 0, sessions: SessionLimits::DEFAULT };
         let backend = Arc::new(Recorder {
-            machine: Mutex::new(KvMachine::new(options)),
-            history: History::new(1 << 20),
+            machine: Mutex::new(KvStateMachine::new(options)),
+            change_feed: ChangeFeed::new(1 << 20),
             batches: Mutex::default(),
             failure: Mutex::default(),
         });

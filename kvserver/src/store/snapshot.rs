@@ -24,7 +24,7 @@ use std::io::{self, BufRead, Write};
 use squall_script::Catalog;
 
 use super::hash::HASH_BITS;
-use super::{Record, RemovedVersions, Settings, Store, StoreView, load};
+use super::{Record, RemovedVersions, Settings, Store, StoreView, restore};
 use crate::codec;
 
 pub(super) const TYPE_BITS: u32 = 3;
@@ -173,7 +173,7 @@ impl Store {
         let total = codec::read_varint(input)?;
         for index in 0..store.stored_databases() {
             let count = if has_types { codec::read_varint(input)? } else { total };
-            load::read(&mut store.databases[index], store.revision, count, input)?;
+            restore::read(&mut store.databases[index], store.revision, count, input)?;
             store.used = if count > 0 { index + 1 } else { store.used };
         }
         if store.stored_len() as u64 != total || store.revision.leading_zeros() <= TYPE_BITS {

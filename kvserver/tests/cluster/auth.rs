@@ -3,10 +3,10 @@
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use squall_kvserver::clerk::Clerk;
+use squall_kvserver::client::KvClient;
 use squall_kvserver::config::Password;
 
-use crate::harness::{Cluster, PATIENCE, Redis, Reply, http_get, http_get_as};
+use crate::harness::{Cluster, Redis, Reply, TIMEOUT, http_get, http_get_as};
 
 const PASSWORD: &str = "password=correct horse";
 
@@ -39,8 +39,8 @@ fn the_clusters_id_without_its_password_opens_no_port() {
     let cluster = Cluster::start(&[PASSWORD]);
     cluster.wait_for_leader();
     let mut config = cluster.config();
-    assert_eq!(Clerk::new(&config).unwrap().with_timeout(PATIENCE).get("a").unwrap(), None);
-    let get = |config| Clerk::new(&config).unwrap().with_timeout(Duration::from_secs(1)).get("a");
+    assert_eq!(KvClient::new(&config).unwrap().with_timeout(TIMEOUT).get("a").unwrap(), None);
+    let get = |config| KvClient::new(&config).unwrap().with_timeout(Duration::from_secs(1)).get("a");
     config.settings.password = None;
     assert!(get(config.clone()).is_err());
     config.settings.password = Password::new("wrong");

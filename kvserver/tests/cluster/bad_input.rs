@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 
-use crate::harness::{Cluster, PATIENCE, Ports, Redis, Reply, files_below, free_ports};
+use crate::harness::{Cluster, Ports, Redis, Reply, TIMEOUT, files_below, free_ports};
 
 /// Checks that a node refuses to start for good, and says all of `words`.
 #[track_caller]
@@ -274,8 +274,8 @@ fn what_is_over_a_limit_is_refused_and_the_connection_goes_on() {
 /// Sends bytes to a port and reads until the other side has had enough of them.
 fn pester(address: SocketAddr, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.set_write_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(TIMEOUT)).unwrap();
     // The other side may close the connection at any point of this; that is an answer, too.
     let _ = stream.write_all(bytes).and_then(|()| stream.shutdown(Shutdown::Write));
     let _ = stream.read_to_end(&mut Vec::new());

@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 
 use squall_kvserver::resp::{Reply as Answer, RespClient};
 
-use crate::harness::{Cluster, PATIENCE, Redis};
+use crate::harness::{Cluster, Redis, TIMEOUT};
 
 /// What docs/operations.md tells operators to do.
 const COMMANDS: [&str; 3] = [
@@ -83,7 +83,7 @@ fn all_connections_are_encrypted_and_strangers_are_no_members() {
     const REPLIES: usize = 300;
     let config = cluster.config();
     let mut client =
-        RespClient::connect(cluster.redis_address(2), config.settings.tls.as_ref(), None, PATIENCE).unwrap();
+        RespClient::connect(cluster.redis_address(2), config.settings.tls.as_ref(), None, TIMEOUT).unwrap();
     let value = "0123456789".repeat(10_000);
     assert_eq!(client.call(&[b"SET", b"large", value.as_bytes()]).unwrap(), Answer::OK);
     for number in 0..REPLIES {

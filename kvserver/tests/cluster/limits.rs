@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::sync::mpsc;
 use std::thread;
 
-use crate::harness::{Cluster, PATIENCE, Redis, Reply, eventually};
+use crate::harness::{Cluster, Redis, Reply, TIMEOUT, eventually};
 use crate::pause::Frozen;
 
 #[test]
@@ -35,7 +35,7 @@ fn a_crowd_that_comes_at_once_finds_room_to_wait() {
     let frozen = Frozen::new(&cluster, 1);
     let crowd: Vec<TcpStream> = (0..400)
         .map(|number| {
-            TcpStream::connect_timeout(&cluster.redis_address(1), PATIENCE)
+            TcpStream::connect_timeout(&cluster.redis_address(1), TIMEOUT)
                 .unwrap_or_else(|error| panic!("connection {number}: {error}"))
         })
         .collect();
@@ -69,7 +69,7 @@ fn a_leader_takes_on_so_many_bytes_of_writes_and_refuses_more_with_the_limit() {
             })
         })
         .collect();
-    let refused = replies.recv_timeout(PATIENCE).unwrap().text();
+    let refused = replies.recv_timeout(TIMEOUT).unwrap().text();
     assert!(refused.starts_with("TRYAGAIN the node is overloaded: "), "{refused}");
     assert!(refused.contains("bytes of proposals are in flight, the limit is"), "{refused}");
     drop(frozen);

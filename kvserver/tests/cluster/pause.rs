@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use squall_kvserver::clerk::Clerk;
+use squall_kvserver::client::KvClient;
 
 use crate::harness::load::Load;
 use crate::harness::{Cluster, Reply};
@@ -98,19 +98,19 @@ fn freeze_leader(reads: &str) {
 #[test]
 fn a_clerk_does_not_wait_for_a_leader_that_is_frozen() {
     let cluster = Cluster::start(&[]);
-    let clerk = Clerk::new(&cluster.config()).unwrap();
-    clerk.append("list", "1;").unwrap();
+    let kv_client = KvClient::new(&cluster.config()).unwrap();
+    kv_client.append("list", "1;").unwrap();
     let old = cluster.wait_for_leader();
     {
         let _frozen = Frozen::new(&cluster, old);
         // Within the clerk's ten seconds, though nothing answers at first.
-        clerk.append("list", "2;").unwrap();
-        assert_eq!(clerk.get("list").unwrap().unwrap(), "1;2;");
+        kv_client.append("list", "2;").unwrap();
+        assert_eq!(kv_client.get("list").unwrap().unwrap(), "1;2;");
     }
-    clerk.append("list", "3;").unwrap();
+    kv_client.append("list", "3;").unwrap();
     cluster.wait_until_replicas_agree();
     assert_eq!(
-        clerk.get("list").unwrap().unwrap(),
+        kv_client.get("list").unwrap().unwrap(),
         "1;2;3;",
         "what the old leader still had in hand came to nothing"
     );

@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use squall_kvserver::clerk::Clerk;
+use squall_kvserver::client::KvClient;
 
 use crate::harness::history::Clients;
-use crate::harness::{Cluster, PATIENCE, eventually};
+use crate::harness::{Cluster, TIMEOUT, eventually};
 
 /// As an operator does it.
 fn restart(cluster: &mut Cluster, id: u64) {
@@ -30,14 +30,18 @@ fn no_request_fails_while(cluster: &mut Cluster, operate: impl FnOnce(&mut Clust
         }
     }
     let append = |number: usize| {
-        let clerk = Clerk::new(&config).unwrap().with_timeout(PATIENCE);
+        let kv_client = KvClient::new(&config).unwrap().with_timeout(TIMEOUT);
         let (key, mut written) = (format!("clerk {number}"), String::new());
         while !stopping.load(Ordering::SeqCst) {
             let next = format!("{};", written.len());
             written += &next;
-            assert_eq!(clerk.append(&key, next).unwrap(), written.len() as u64, "each append counts once");
+            assert_eq!(
+                kv_client.append(&key, next).unwrap(),
+                written.len() as u64,
+                "each append counts once"
+            );
         }
-        assert_eq!(clerk.get(&key).unwrap().unwrap(), written);
+        assert_eq!(kv_client.get(&key).unwrap().unwrap(), written);
     };
     thread::scope(|scope| {
         let _stop = Stop(&stopping);

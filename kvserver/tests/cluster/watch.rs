@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::harness::{Cluster, PATIENCE, Redis, Reply, eventually};
+use crate::harness::{Cluster, Redis, Reply, TIMEOUT, eventually};
 
 /// What a watcher has seen: the revision to go on from, and the numbers that were set, in order.
 struct Watcher {
@@ -134,5 +134,5 @@ fn a_node_stops_though_clients_wait_for_changes() {
     eventually("the client waits", || (cluster.number(1, "clients")? > 0).then_some(()));
     assert!(cluster.stop_node(1).success());
     waiting.join().unwrap();
-    assert!(started.elapsed() < PATIENCE, "only keeps a broken test from passing");
+    assert!(started.elapsed() < TIMEOUT, "only keeps a broken test from passing");
 }

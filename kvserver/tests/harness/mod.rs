@@ -31,7 +31,7 @@ pub use redis::{Redis, Reply};
 /// What clients of a cluster with a network of its own must know: they come from another address than the node's.
 pub const PASSWORD: &str = "open sesame";
 /// Only keeps a broken test from hanging.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 const KVSERVER: &str = env!("CARGO_BIN_EXE_kvserver");
 const KVCTL: &str = env!("CARGO_BIN_EXE_kvctl");
@@ -75,9 +75,9 @@ impl Cluster {
     }
 
     /// `nodes` nodes that do not run yet, of which the first `founders` are in the configuration.
-    pub fn prepare_to_grow(nodes: usize, founders: usize, settings: &[&str]) -> Cluster {
+    pub fn prepare_to_grow(nodes: usize, initial_members: usize, settings: &[&str]) -> Cluster {
         let cluster = Cluster::of(nodes);
-        cluster.write_config_of(founders, settings);
+        cluster.write_config_of(initial_members, settings);
         cluster
     }
 
@@ -234,7 +234,7 @@ impl Cluster {
         command.args(options);
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        let give_up_at = Instant::now() + PATIENCE;
+        let give_up_at = Instant::now() + TIMEOUT;
         while child.try_wait().unwrap().is_none() {
             if Instant::now() > give_up_at {
                 child.kill().unwrap();
@@ -492,7 +492,7 @@ pub fn free_ports(count: usize) -> Vec<u16> {
 /// Asks until there is an answer.
 #[track_caller]
 pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let give_up_at = Instant::now() + PATIENCE;
+    let give_up_at = Instant::now() + TIMEOUT;
     loop {
         if let Some(answer) = ask() {
             return answer;

@@ -92,7 +92,7 @@ const LOG_BYTES_FOR_MANY_SNAPSHOTS: u64 = 4 << 20;
 /// Rounds of what takes long.
 const LONG_ROUNDS_MAX: u16 = 3;
 /// How long a killed node may take until it is as far as the others.
-const RECOVERY_PATIENCE: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A store that takes turns.
 struct Contender {
@@ -391,7 +391,7 @@ impl Session {
                 return Ok(started.elapsed());
             }
             self.check_stop()?;
-            ensure!(started.elapsed() < RECOVERY_PATIENCE, "node {} does not come back", number + 1);
+            ensure!(started.elapsed() < RECOVERY_TIMEOUT, "node {} does not come back", number + 1);
             thread::sleep(Duration::from_millis(5));
         }
     }

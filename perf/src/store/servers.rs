@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// How long a store may take to answer after its start.
-const READY_PATIENCE: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One process.
@@ -206,7 +206,7 @@ impl Store {
                     bail!("{} has ended ({status}): {}", self.kind.program(), self.last_words(number));
                 }
             }
-            ensure!(started.elapsed() < READY_PATIENCE, "{} does not serve", self.kind.program());
+            ensure!(started.elapsed() < READY_TIMEOUT, "{} does not serve", self.kind.program());
             thread::sleep(Duration::from_millis(20));
         }
     }

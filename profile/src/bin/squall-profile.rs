@@ -297,7 +297,7 @@ fn read_all(folder: &Path) -> anyhow::Result<String> {
 /// Waits until it ends, or ends it when it is time.
 fn wait(mut child: Child, limit: Option<Duration>, stop: Signal) -> anyhow::Result<()> {
     /// What a program may take to end after it was told to.
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
     let started = Instant::now();
     let mut told_at = None;
     let progress = Progress::new();
@@ -307,7 +307,7 @@ fn wait(mut child: Child, limit: Option<Duration>, stop: Signal) -> anyhow::Resu
             kill(Pid::from_raw(child.id() as i32), stop).context("cannot end the program")?;
             told_at = Some(Instant::now());
         }
-        if told_at.is_some_and(|told_at| told_at.elapsed() > PATIENCE) {
+        if told_at.is_some_and(|told_at| told_at.elapsed() > TIMEOUT) {
             child.kill()?;
         }
         std::thread::sleep(Duration::from_millis(20));

@@ -19,19 +19,19 @@ pub struct Config {
     /// Ticks between two heartbeats while nothing goes on: once a leader has had nothing to do for `election_ticks`, and every member has
     /// all entries, it tells them to be patient for so long. A follower that misses its leader in that time, or is
     /// [wanted](super::Raft::rouse), wakes the group. 0: no rest. Default 0.
-    pub rest_ticks: u32,
+    pub quiesce_ticks: u32,
     /// Vote for nobody in the first `election_ticks`: this member does not know whom it heard before it stopped, and that leader may
     /// count on its silence (see [`lease_start`](super::Raft::lease_start)). Default true; without it no leader of the group may use
     /// its lease.
     pub cautious_start: bool,
     /// This node waits to be taken into a group that exists: it is nobody's voter, and does not stand for election, before a configuration names
     /// its disk. The first configurations of the log that it is sent may have had another node under its id. Default false.
-    pub joins: bool,
+    pub joining: bool,
     /// On a leader: say no more than is needed. New entries go to as few peers at first as make a quorum, those that are ahead, and to the others
     /// later, more at a time; what is committed is told together with the next entries; and for reads no more peers are asked than make a
     /// quorum. The owner must then call [`hurry`](super::Raft::hurry) when nothing has come for a moment, and now and then while
     /// [`is_sparing`](super::Raft::is_sparing) stays true. It saves a group under load much of its messages and syncs. Default false.
-    pub thrifty: bool,
+    pub quorum_first: bool,
     /// Bytes of commands in one append message; a single larger entry is still sent, alone. 0 sends every
     /// entry by itself. Default 1 MiB.
     pub append_bytes_max: usize,
@@ -69,10 +69,10 @@ impl Config {
             incarnation: 0,
             election_ticks: 10,
             heartbeat_ticks: 1,
-            rest_ticks: 0,
+            quiesce_ticks: 0,
             cautious_start: true,
-            joins: false,
-            thrifty: false,
+            joining: false,
+            quorum_first: false,
             append_bytes_max: 1 << 20,
             inflight_messages_max: 256,
             inflight_bytes_max: 16 << 20,

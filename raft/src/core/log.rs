@@ -11,7 +11,7 @@ use super::deque::TakeFront;
 use super::membership::Membership;
 use super::message::POSITION_MAX;
 use super::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
-use crate::planted::{Mistake, planted};
+use crate::planted::{PlantedBug, planted};
 
 /// The log recovered from disk cannot be one that this crate wrote.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -79,14 +79,14 @@ pub(crate) struct Log {
     /// A snapshot replaced the log and was not yet handed to the owner.
     restored: Option<SnapshotMeta>,
     /// Entries up to here were handed to the owner to write.
-    handed: Index,
+    writing: Index,
     writes: VecDeque<Write>,
     write_seq: u64,
     /// Entries up to here are durable.
     pub persisted: Index,
     pub committed: Index,
     /// Committed entries up to here were handed to the owner to apply.
-    delivered: Index,
+    applying: Index,
     /// Applied up to here.
     pub applied: Index,
 }
@@ -131,12 +131,12 @@ impl Log {
             entries,
             memberships,
             restored: None,
-            handed: previous.index,
+            writing: previous.index,
             writes: VecDeque::new(),
             write_seq: 0,
             persisted: previous.index,
             committed: hard_state.commit.min(previous.index).max(snapshot.index),
-            delivered: snapshot.index,
+            applying: snapshot.index,
             applied: snapshot.index,
         };
         match log.matches(snapshot.index, snapshot.term) {
@@ -268,7 +268,7 @@ impl Log {
             let Some(cut) = self.entries.pop_back() else { break };
             self.bytes -= cut.data.len() as u64;
         }
-        self.handed = self.handed.min(keep);
+        self.writing = self.writing.min(keep);
         self.persisted = self.persisted.min(keep);
         for write in &mut self.writes {
             write.covers = write.covers.min(keep);
@@ -276,7 +276,7 @@ impl Log {
         // A configuration that is cut away is no longer in force. The first one is never cut: it is committed.
         while self.memberships.len() > 1
             && self.membership().0 > keep
-            && !planted(Mistake::CutConfigurationStays)
+            && !planted(PlantedBug::CutConfigurationStays)
         {
             self.memberships.pop();
         }
@@ -301,13 +301,13 @@ impl Log {
         self.entries.clear();
         self.bytes = 0;
         self.restored = Some(snapshot);
-        self.handed = snapshot.index;
+        self.writing = snapshot.index;
         for write in &mut self.writes {
             write.covers = 0;
         }
         self.persisted = 0;
         self.committed = snapshot.index;
-        self.delivered = snapshot.index;
+        self.applying = snapshot.index;
     }
 
     /// A snapshot was taken of the applied state; entries before `keep_from` are no longer needed.
@@ -328,15 +328,15 @@ impl Log {
 
     /// What must be written now: the snapshot that replaced the log, and the entries not yet handed out.
     pub fn take_unwritten(&mut self) -> (Option<SnapshotMeta>, Vec<Entry>) {
-        let start = (self.handed - self.base.index) as usize;
-        self.handed = self.last_index();
+        let start = (self.writing - self.base.index) as usize;
+        self.writing = self.last_index();
         (self.restored.take(), self.entries.range(start..).cloned().collect())
     }
 
     /// Numbers the write of everything handed out so far.
     pub fn begin_write(&mut self, hard_state: HardState) -> u64 {
         self.write_seq += 1;
-        self.writes.push_back(Write { seq: self.write_seq, covers: self.handed, hard_state });
+        self.writes.push_back(Write { seq: self.write_seq, covers: self.writing, hard_state });
         self.write_seq
     }
 
@@ -357,27 +357,27 @@ impl Log {
     /// Committed entries that are durable here and were not handed out before.
     pub fn take_committed(&mut self) -> Vec<Entry> {
         let to = self.committed.min(self.persisted);
-        if to <= self.delivered {
+        if to <= self.applying {
             return Vec::new();
         }
-        let range = (self.delivered - self.base.index) as usize..(to - self.base.index) as usize;
-        self.delivered = to;
+        let range = (self.applying - self.base.index) as usize..(to - self.base.index) as usize;
+        self.applying = to;
         self.entries.range(range).cloned().collect()
     }
 
     /// Ignores an index that was never delivered.
     pub fn set_applied(&mut self, index: Index) {
-        if index <= self.delivered {
+        if index <= self.applying {
             self.applied = self.applied.max(index);
         }
     }
 
     pub fn check_invariants(&self) {
-        assert!(self.base.index <= self.snapshot.index && self.snapshot.index <= self.delivered, "{self:?}");
-        assert!(self.applied <= self.delivered && self.delivered <= self.committed, "{self:?}");
+        assert!(self.base.index <= self.snapshot.index && self.snapshot.index <= self.applying, "{self:?}");
+        assert!(self.applied <= self.applying && self.applying <= self.committed, "{self:?}");
         assert!(self.committed <= self.last_index(), "{self:?}");
-        assert!(self.persisted <= self.handed && self.handed <= self.last_index(), "{self:?}");
-        assert!(self.writes.iter().all(|w| w.covers <= self.handed), "{self:?}");
+        assert!(self.persisted <= self.writing && self.writing <= self.last_index(), "{self:?}");
+        assert!(self.writes.iter().all(|w| w.covers <= self.writing), "{self:?}");
         assert!(self.writes.iter().map(|w| w.seq).is_sorted_by(|a, b| a < b), "{self:?}");
         let rising = self.memberships.is_sorted_by(|(a, _), (b, _)| a < b);
         assert!(rising && self.memberships[0].0 <= self.snapshot.index, "{self:?}");

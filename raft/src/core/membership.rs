@@ -14,7 +14,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::quorum::{Majority, Quorum, VoteResult};
 use super::types::NodeId;
-use crate::planted::{Mistake, planted};
+use crate::planted::{PlantedBug, planted};
 
 /// The first byte of an encoded configuration.
 const VERSION: u8 = 1;
@@ -38,7 +38,7 @@ pub struct Member {
 
 /// A member's part in a configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
+pub enum PeerRole {
     /// It votes, now and when the change under way (if any) is done.
     Voter,
     /// It gets the log and does not vote.
@@ -142,7 +142,7 @@ pub struct Membership {
 impl Membership {
     /// The configuration with which a group is founded.
     #[must_use]
-    pub fn founding(voters: impl IntoIterator<Item = (NodeId, Bytes)>) -> Membership {
+    pub fn bootstrap(voters: impl IntoIterator<Item = (NodeId, Bytes)>) -> Membership {
         let member = |(id, address)| (id, Member { incarnation: 0, address });
         let members: BTreeMap<_, _> = voters.into_iter().map(member).collect();
         Membership { voters: members.keys().copied().collect(), members, outgoing: BTreeSet::new() }
@@ -151,7 +151,7 @@ impl Membership {
     /// The configuration of these voters, without addresses.
     #[must_use]
     pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Membership {
-        Membership::founding(voters.into_iter().map(|id| (id, Bytes::new())))
+        Membership::bootstrap(voters.into_iter().map(|id| (id, Bytes::new())))
     }
 
     /// Nobody: what a node knows that was told to join a group, until its leader tells it more.
@@ -179,8 +179,8 @@ impl Membership {
     }
 
     /// The members in ascending order.
-    pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Member, Part)> {
-        self.members.iter().map(|(&id, member)| (id, member, self.part_of(id)))
+    pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Member, PeerRole)> {
+        self.members.iter().map(|(&id, member)| (id, member, self.peer_role_of(id)))
     }
 
     /// The ids of all members in ascending order.
@@ -202,16 +202,16 @@ impl Membership {
 
     /// The part of `id`, if it is a member.
     #[must_use]
-    pub fn part(&self, id: NodeId) -> Option<Part> {
-        self.contains(id).then(|| self.part_of(id))
+    pub fn peer_role(&self, id: NodeId) -> Option<PeerRole> {
+        self.contains(id).then(|| self.peer_role_of(id))
     }
 
-    fn part_of(&self, id: NodeId) -> Part {
+    fn peer_role_of(&self, id: NodeId) -> PeerRole {
         match (self.voters.contains(&id), self.outgoing.contains(&id)) {
-            (true, false) if self.is_joint() => Part::Incoming,
-            (true, _) => Part::Voter,
-            (false, true) => Part::Outgoing,
-            (false, false) => Part::Learner,
+            (true, false) if self.is_joint() => PeerRole::Incoming,
+            (true, _) => PeerRole::Voter,
+            (false, true) => PeerRole::Outgoing,
+            (false, false) => PeerRole::Learner,
         }
     }
 
@@ -219,7 +219,7 @@ impl Membership {
     #[must_use]
     pub fn quorum(&self) -> Quorum {
         let majority = |ids: &BTreeSet<NodeId>| Majority::new(ids.iter().copied().collect());
-        let is_joint = self.is_joint() && !planted(Mistake::ChangeInOneStep);
+        let is_joint = self.is_joint() && !planted(PlantedBug::ChangeInOneStep);
         Quorum::new(majority(&self.voters), is_joint.then(|| majority(&self.outgoing)))
     }
 
@@ -235,7 +235,7 @@ impl Membership {
     pub fn admits(&self, id: NodeId, incarnation: u64) -> bool {
         let known = |member: &Member| {
             let is_known = member.incarnation == 0 || incarnation == 0;
-            member.incarnation == incarnation || is_known || planted(Mistake::WipedMemberCounts)
+            member.incarnation == incarnation || is_known || planted(PlantedBug::WipedMemberCounts)
         };
         self.members.get(&id).is_some_and(known)
     }
@@ -401,14 +401,17 @@ mod tests {
 
         let joint = with_learner.changed(&[MemberChange::Promote { id: 4 }]).unwrap();
         assert_eq!(joint.to_string(), "voters 1 2 3 4, outgoing 1 2 3");
-        assert_eq!((joint.part(4), joint.part(1)), (Some(Part::Incoming), Some(Part::Voter)));
+        assert_eq!(
+            (joint.peer_role(4), joint.peer_role(1)),
+            (Some(PeerRole::Incoming), Some(PeerRole::Voter))
+        );
         let four = joint.left();
         assert_eq!(four.to_string(), "voters 1 2 3 4");
         assert_eq!(four.left(), four);
 
         let joint = four.changed(&[MemberChange::Remove { id: 1 }, add(5)]).unwrap();
         assert_eq!(joint.to_string(), "voters 2 3 4, outgoing 1 2 3 4, learners 5");
-        assert_eq!(joint.part(1), Some(Part::Outgoing));
+        assert_eq!(joint.peer_role(1), Some(PeerRole::Outgoing));
         assert_eq!(joint.left().to_string(), "voters 2 3 4, learners 5");
         assert_eq!(joint.left().get(4).unwrap().address, "host-4");
     }

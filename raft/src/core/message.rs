@@ -85,7 +85,7 @@ pub enum Body {
         /// The number of the round it belongs to; sent back in the reply.
         context: u64,
         /// Nothing goes on: the next heartbeat comes only in so many ticks, unless that changes.
-        rest: u32,
+        quiesce_ticks: u32,
     },
     /// The answer to a [`Body::Heartbeat`].
     HeartbeatReply {

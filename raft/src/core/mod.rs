@@ -70,7 +70,7 @@ pub mod types;
 
 pub use config::{Config, ConfigError};
 pub use log::LogError;
-pub use membership::{Member, MemberChange, Membership, MembershipError, Part};
+pub use membership::{Member, MemberChange, Membership, MembershipError, PeerRole};
 pub use message::{Body, Message};
 pub use progress::ProgressState;
 pub use raft::{

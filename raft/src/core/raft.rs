@@ -20,7 +20,7 @@ use super::progress::{Progress, ProgressState};
 use super::quorum::{Quorum, VoteResult};
 use super::ready::{ReadState, Ready, Role, SoftState};
 use super::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
-use crate::planted::{Mistake, planted};
+use crate::planted::{PlantedBug, planted};
 
 /// How far a learner may lag behind the log to be promoted, in entries: what a follower under load lags, too. One that has
 /// to catch up first would make the quorum wait for it.
@@ -262,24 +262,24 @@ pub struct Raft {
     /// On a leader: the latest round did not go to all peers.
     spares_peers: bool,
     /// On a leader: rounds in a row before which nothing had happened since the one before.
-    calm_rounds: u32,
+    idle_rounds: u32,
     /// On a follower: how many ticks more than usual it waits for its leader, which rests.
-    patience: u32,
+    quiesce_grace: u32,
     /// Ticks since a leader was last heard, whatever has become of its term since; see [`Raft::withholds_votes`].
-    silence: u32,
+    leader_elapsed: u32,
     transfer: Option<Transfer>,
     /// On a leader: somebody was told to take over in this term, and may do so however late that message arrives.
-    has_resigned: bool,
+    sent_timeout_now: bool,
     /// On a leader: an entry that was handed to its disk and is not durable yet, and for how many ticks that has been so.
     slow_write: Option<(Index, u32)>,
     /// On a leader: who was a member and is none in the configuration in force; told when that is committed.
-    departed: Vec<NodeId>,
+    removed_members: Vec<NodeId>,
     /// The configuration in force was not yet told to the owner.
     membership_news: bool,
     /// This node has learned that it does not belong to the group.
-    evicted: bool,
+    is_removed: bool,
     /// Reads that came before the leader had committed an entry of its own term.
-    early_reads: Vec<u64>,
+    pending_read_index: Vec<u64>,
     /// Reads that wait for their round, in the order of rounds.
     reads: VecDeque<PendingRead>,
     /// Heartbeats go to all peers in rounds; the last one that was sent.
@@ -289,7 +289,7 @@ pub struct Raft {
     /// When the latest round was sent that a quorum has answered.
     lease_start: Option<u64>,
     /// The position that the log had reached before its disk lost entries; zeroes if it never did. See [`Raft::promise`].
-    promised: SnapshotMeta,
+    vote_floor: SnapshotMeta,
     /// Term and vote as they are on disk.
     durable: (Term, Option<NodeId>),
     /// The hard state that was last handed out.
@@ -332,7 +332,7 @@ impl Raft {
         let (membership_index, membership) = log.membership();
         let membership = Arc::clone(membership);
         let told = SoftState { role: Role::Follower, leader: None, term: hard_state.term };
-        let silence = if config.cautious_start { 0 } else { config.election_ticks };
+        let leader_elapsed = if config.cautious_start { 0 } else { config.election_ticks };
         let mut raft = Raft {
             quorum: membership.quorum(),
             membership,
@@ -351,21 +351,21 @@ impl Raft {
             heartbeat_due: false,
             all_due: false,
             spares_peers: false,
-            calm_rounds: 0,
-            patience: 0,
-            silence,
+            idle_rounds: 0,
+            quiesce_grace: 0,
+            leader_elapsed,
             transfer: None,
-            has_resigned: false,
+            sent_timeout_now: false,
             slow_write: None,
-            departed: Vec::new(),
+            removed_members: Vec::new(),
             membership_news: true,
-            evicted: false,
-            early_reads: Vec::new(),
+            is_removed: false,
+            pending_read_index: Vec::new(),
             reads: VecDeque::new(),
             round: 0,
             rounds: VecDeque::new(),
             lease_start: None,
-            promised: SnapshotMeta::default(),
+            vote_floor: SnapshotMeta::default(),
             durable: (hard_state.term, hard_state.vote),
             written: hard_state,
             told,
@@ -381,21 +381,22 @@ impl Raft {
     /// The log had reached `last` before its disk lost entries. Others may have relied on that: so this node votes as if it still had them,
     /// and does not stand for election before its log has reached that position again. To be called before anything else;
     /// `wal/salvage.rs` has the argument.
-    pub fn promise(&mut self, last: SnapshotMeta) {
-        self.promised = last;
+    pub fn set_vote_floor(&mut self, last: SnapshotMeta) {
+        self.vote_floor = last;
     }
 
     /// Whether entries that this node has promised to have are still to come from a leader.
-    pub fn lacks_entries(&self) -> bool {
-        let SnapshotMeta { index, term } = self.promised;
+    pub fn is_below_vote_floor(&self) -> bool {
+        let SnapshotMeta { index, term } = self.vote_floor;
         (self.log.last_term(), self.log.last_index()) < (term, index)
     }
 
     /// Whether a candidate with this last entry has everything that this node has, or has promised to have.
-    fn may_be_led_by(&self, last_index: Index, last_term: Term) -> bool {
-        let SnapshotMeta { index, term } = self.promised;
-        let keeps_promise = (last_term, last_index) >= (term, index) || planted(Mistake::DamagedLogLeads);
-        self.log.is_behind_or_equal(last_index, last_term) && keeps_promise
+    fn is_up_to_date(&self, last_index: Index, last_term: Term) -> bool {
+        let SnapshotMeta { index, term } = self.vote_floor;
+        let reaches_vote_floor =
+            (last_term, last_index) >= (term, index) || planted(PlantedBug::DamagedLogLeads);
+        self.log.is_behind_or_equal(last_index, last_term) && reaches_vote_floor
     }
 
     /// This node.
@@ -435,7 +436,8 @@ impl Raft {
     /// for a little less than that the committed entries of this node are all there are, and it may answer reads from
     /// them alone. How much less is for the owner to say, who knows the clocks.
     pub fn lease_start(&self) -> Option<u64> {
-        let keeps = (self.transfer.is_none() && !self.has_resigned) || planted(Mistake::LeaseKeptInTransfer);
+        let keeps =
+            (self.transfer.is_none() && !self.sent_timeout_now) || planted(PlantedBug::LeaseKeptInTransfer);
         let may = keeps && self.has_committed_in_term();
         self.lease_start.filter(|_| may)
     }
@@ -512,7 +514,7 @@ impl Raft {
     /// timer starts anew, the next tick's number decides how long it runs.
     pub fn tick(&mut self, random: u64) {
         self.election_elapsed += 1;
-        self.silence = self.silence.saturating_add(1);
+        self.leader_elapsed = self.leader_elapsed.saturating_add(1);
         if self.role == Role::Leader {
             self.tick_leader();
         } else {
@@ -521,8 +523,8 @@ impl Raft {
             let timeout = *self.election_timeout.get_or_insert_with(draw);
             // Who does not vote does not lead. But one whose removal is not committed may have to: nobody else may have a log
             // that is long enough (dissertation, section 4.2.2).
-            let timeout = timeout.saturating_add(self.patience);
-            if self.election_elapsed >= timeout && self.may_stand() {
+            let timeout = timeout.saturating_add(self.quiesce_grace);
+            if self.election_elapsed >= timeout && self.promotable() {
                 self.pre_campaign();
             }
         }
@@ -546,7 +548,7 @@ impl Raft {
         let result = if let Body::Refused { members_index, id_is_taken } = message.body {
             self.handle_refused(members_index, id_is_taken);
             Ok(())
-        } else if self.is_strange(&message) {
+        } else if self.is_non_member(&message) {
             Ok(())
         } else {
             self.note_incarnation(&message);
@@ -592,7 +594,7 @@ impl Raft {
         }
         // Without an entry of its own term a leader may not know of a change that its predecessor has committed
         // (the bug of single-server changes that was published on raft-dev in 2015).
-        let hasty = planted(Mistake::ChangeInOneStep);
+        let hasty = planted(PlantedBug::ChangeInOneStep);
         if (!self.has_committed_in_term() && !hasty) || self.transfer.is_some() {
             return Err(ChangeError::NotReady);
         }
@@ -643,16 +645,16 @@ impl Raft {
             None => self.successor().ok_or(TransferError::Nobody)?,
         };
         self.transfer = Some(Transfer { to, elapsed: 0, told: false });
-        self.maybe_hand_over();
+        self.maybe_transfer_leadership();
         self.check_invariants();
         Ok(to)
     }
 
     /// Gives leadership up at once, because this node cannot go on: whoever is furthest is told to campaign, whether or not it has
     /// everything. To be called when the disk has failed; what [`ready`](Self::ready) then has to send is still sent.
-    pub fn abdicate(&mut self) {
+    pub fn step_down(&mut self) {
         if self.role == Role::Leader {
-            self.hand_over_and_step_down();
+            self.transfer_and_step_down();
         }
         self.check_invariants();
     }
@@ -669,31 +671,31 @@ impl Raft {
             return Err(NotLeader { leader: self.leader });
         }
         // A fresh leader's commit index may lag behind what its predecessor acknowledged (section 6.4, step 1).
-        if self.has_committed_in_term() || planted(Mistake::EarlyRead) {
-            let round = self.round + u64::from(!planted(Mistake::ReadJoinsOldRound));
+        if self.has_committed_in_term() || planted(PlantedBug::EarlyRead) {
+            let round = self.round + u64::from(!planted(PlantedBug::ReadJoinsOldRound));
             self.reads.push_back(PendingRead { context, index: self.log.committed, round });
-            if planted(Mistake::ReadJoinsOldRound) {
+            if planted(PlantedBug::ReadJoinsOldRound) {
                 self.confirm_rounds();
             }
         } else {
-            self.early_reads.push(context);
+            self.pending_read_index.push(context);
         }
         Ok(())
     }
 
     /// The leader, if it rests, is to show that it is there: somebody needs it and did not reach it, or uses its lease. A follower that hears
     /// nothing then stands for election as if the leader had been silent from now on.
-    pub fn rouse(&mut self) {
+    pub fn unquiesce(&mut self) {
         if self.role == Role::Leader {
-            self.calm_rounds = 0;
-        } else if self.patience > 0 && self.may_stand() {
+            self.idle_rounds = 0;
+        } else if self.quiesce_grace > 0 && self.promotable() {
             self.pre_campaign();
         }
         self.check_invariants();
     }
 
     /// Whether a [thrifty](Config::thrifty) leader has spared peers something that they should get soon, whether or not there is more to say.
-    pub fn is_sparing(&self) -> bool {
+    pub fn has_deferred_peers(&self) -> bool {
         let lacks = |peer: &Progress| {
             let is_behind = peer.commit_sent < self.log.committed || self.lacks_entries_of(peer);
             is_behind && !peer.is_paused()
@@ -703,13 +705,13 @@ impl Raft {
 
     /// Nothing has come for a moment, or for too long some peers have been spared. The next [`ready`](Self::ready) sends all of them all entries,
     /// tells what is committed, and asks them if reads wait for those that were asked.
-    pub fn hurry(&mut self) {
-        self.tell_all();
+    pub fn flush_deferred(&mut self) {
+        self.broadcast();
         self.heartbeat_due |= self.spares_peers && !self.reads.is_empty();
     }
 
     /// The next [`ready`](Self::ready) sends all peers all entries, and tells what is committed: somebody waits for that.
-    pub fn tell_all(&mut self) {
+    pub fn broadcast(&mut self) {
         self.all_due = true;
     }
 
@@ -760,9 +762,9 @@ impl Raft {
     pub fn ready(&mut self, now: u64) -> Option<Ready> {
         if self.role == Role::Leader {
             self.compose_heartbeats(now);
-            let spared = self.spared_peers();
+            let deferred = self.deferred_peers();
             for peer in self.peer_ids() {
-                if !spared.contains(&peer) {
+                if !deferred.contains(&peer) {
                     self.compose_appends(peer);
                 }
             }
@@ -775,7 +777,7 @@ impl Raft {
         let commit = self.log.committed.min(before);
         let hard_state = HardState { term: self.term, vote: self.vote, commit };
         // The commit index alone is not worth a write: it is a hint that rides along with the next one.
-        let votes = !planted(Mistake::VotesNotPersisted)
+        let votes = !planted(PlantedBug::VotesNotPersisted)
             && (hard_state.term, hard_state.vote) != (self.written.term, self.written.vote);
         let must_write = !entries.is_empty() || snapshot.is_some() || votes;
         let mut ready = Ready {
@@ -797,7 +799,7 @@ impl Raft {
         }
         ready.committed = self.log.take_committed();
         ready.membership = std::mem::take(&mut self.membership_news).then(|| Arc::clone(&self.membership));
-        ready.evicted = std::mem::take(&mut self.evicted);
+        ready.is_removed = std::mem::take(&mut self.is_removed);
         let soft_state = self.soft_state();
         if soft_state != self.told {
             self.told = soft_state;
@@ -816,10 +818,10 @@ impl Raft {
             match message.body {
                 // A node that hears a leader does not help to depose it: else one that cannot hear the
                 // leader would disturb all others again and again (dissertation, section 4.2.3).
-                Body::PreVote { .. } | Body::Vote { transfer: false, .. } if self.withholds_votes() => {
+                Body::PreVote { .. } | Body::Vote { transfer: false, .. } if self.in_leader_lease() => {
                     // But somebody misses the leader. If that one rests, it shows itself now; if it does not, the next to ask gets a vote.
-                    self.heartbeat_due |= self.rests();
-                    if std::mem::take(&mut self.patience) > 0 {
+                    self.heartbeat_due |= self.is_quiesced();
+                    if std::mem::take(&mut self.quiesce_grace) > 0 {
                         self.reset_election_timer();
                     }
                     return false;
@@ -857,12 +859,12 @@ impl Raft {
         }
         match body {
             Body::PreVote { last_index, last_term } => {
-                let is_behind = self.may_be_led_by(last_index, last_term);
-                let granted = term > self.term && (is_behind || planted(Mistake::VoteForShorterLog));
-                if term > self.term && !is_behind && self.role == Role::Follower && self.may_stand() {
+                let is_behind = self.is_up_to_date(last_index, last_term);
+                let granted = term > self.term && (is_behind || planted(PlantedBug::VoteForShorterLog));
+                if term > self.term && !is_behind && self.role == Role::Follower && self.promotable() {
                     // Two miss the leader, and the one that asks cannot take its place: this one need not wait any longer. A thrifty leader that
                     // fails leaves most of its followers behind the others.
-                    (self.election_timeout, self.patience) = (Some(self.election_elapsed + 1), 0);
+                    (self.election_timeout, self.quiesce_grace) = (Some(self.election_elapsed + 1), 0);
                 }
                 // A grant answers for the term that was asked about, a refusal tells ours.
                 let term = if granted { term } else { self.term };
@@ -871,11 +873,11 @@ impl Raft {
             Body::Vote { last_index, last_term, transfer } => {
                 let free = self.vote == Some(from) || (self.vote.is_none() && self.leader.is_none());
                 // The term may have come with another message, while the leader of the last one still counts on this node.
-                let free = free && (transfer || !self.withholds_votes());
-                let free = free || planted(Mistake::VoteTwice);
-                let is_behind = self.may_be_led_by(last_index, last_term);
-                let granted = free && (is_behind || planted(Mistake::VoteForShorterLog));
-                if granted && planted(Mistake::VoteBeforeSync) {
+                let free = free && (transfer || !self.in_leader_lease());
+                let free = free || planted(PlantedBug::VoteTwice);
+                let is_behind = self.is_up_to_date(last_index, last_term);
+                let granted = free && (is_behind || planted(PlantedBug::VoteForShorterLog));
+                if granted && planted(PlantedBug::VoteBeforeSync) {
                     self.vote = Some(from);
                     self.reset_election_timer();
                     self.send(from, Body::VoteReply { granted });
@@ -903,8 +905,8 @@ impl Raft {
             Body::Append { prev_index, prev_term, entries, commit } => {
                 self.handle_append(from, prev_index, prev_term, entries, commit);
             }
-            Body::Heartbeat { commit, context, rest } => {
-                self.patience = rest;
+            Body::Heartbeat { commit, context, quiesce_ticks } => {
+                self.quiesce_grace = quiesce_ticks;
                 let last_index = self.log.last_index();
                 let _ = self.log.commit_to(commit.min(last_index));
                 self.send(from, Body::HeartbeatReply { context });
@@ -916,7 +918,7 @@ impl Raft {
             }
             Body::InstallSnapshot { snapshot, members } => self.handle_snapshot(from, snapshot, members),
             Body::TimeoutNow => {
-                if self.may_stand() {
+                if self.promotable() {
                     self.campaign(true);
                 }
             }
@@ -932,24 +934,24 @@ impl Raft {
 
     /// Whether this node leads, or may have heard a leader within the least election timeout: that leader may be answering reads on
     /// the strength of it. A later term does not end the promise, nor does a restart, after which nobody knows who was heard.
-    pub fn withholds_votes(&self) -> bool {
-        let promised = self.config.election_ticks.saturating_add(self.patience);
-        let silent = self.silence < promised && !planted(Mistake::VoteWithinLease);
+    pub fn in_leader_lease(&self) -> bool {
+        let vote_floor = self.config.election_ticks.saturating_add(self.quiesce_grace);
+        let silent = self.leader_elapsed < vote_floor && !planted(PlantedBug::VoteWithinLease);
         self.role == Role::Leader || silent
     }
 
     /// Whether this node belongs to no group yet, as far as it knows. Did it vote, it could make a second group with another one that has as
     /// little: a founder that has lost its disk and begins anew by mistake, or one that is just being taken in, too.
     fn waits_to_be_taken_in(&self) -> bool {
-        let Config { id, incarnation, joins, .. } = self.config;
+        let Config { id, incarnation, joining, .. } = self.config;
         let is_named = self.membership.get(id).is_some_and(|member| member.incarnation == incarnation);
-        self.promised.index == 0 && (self.membership.is_empty() || (joins && !is_named))
+        self.vote_floor.index == 0 && (self.membership.is_empty() || (joining && !is_named))
     }
 
-    fn may_stand(&self) -> bool {
+    fn promotable(&self) -> bool {
         !self.waits_to_be_taken_in()
             && self.log.may_vote(self.config.id)
-            && (!self.lacks_entries() || planted(Mistake::DamagedLogLeads))
+            && (!self.is_below_vote_floor() || planted(PlantedBug::DamagedLogLeads))
     }
 
     fn reset_election_timer(&mut self) {
@@ -966,17 +968,17 @@ impl Raft {
         self.leader = leader;
         self.peers.clear();
         self.votes.clear();
-        self.early_reads.clear();
+        self.pending_read_index.clear();
         self.reads.clear();
         self.rounds.clear();
         self.lease_start = None;
         self.heartbeat_due = false;
-        self.calm_rounds = 0;
-        self.patience = 0;
+        self.idle_rounds = 0;
+        self.quiesce_grace = 0;
         self.transfer = None;
-        self.has_resigned = false;
+        self.sent_timeout_now = false;
         self.slow_write = None;
-        self.departed.clear();
+        self.removed_members.clear();
         self.reset_election_timer();
     }
 
@@ -989,8 +991,8 @@ impl Raft {
             self.become_follower(self.term, Some(from));
         }
         self.election_elapsed = 0;
-        self.silence = 0;
-        self.patience = 0;
+        self.leader_elapsed = 0;
+        self.quiesce_grace = 0;
         Ok(())
     }
 
@@ -1033,8 +1035,8 @@ impl Raft {
             // win the same term again and lead it with another log.
             (VoteResult::Won, _)
                 if self.durable == (self.term, Some(self.config.id))
-                    || planted(Mistake::OwnVoteBeforeSync)
-                    || planted(Mistake::VotesNotPersisted) =>
+                    || planted(PlantedBug::OwnVoteBeforeSync)
+                    || planted(PlantedBug::VotesNotPersisted) =>
             {
                 self.become_leader();
             }
@@ -1049,13 +1051,13 @@ impl Raft {
         self.track_peers(None);
         self.heartbeat_elapsed = 0;
         // What it owed to the leader before it has run out, or was waived: a quorum has voted.
-        self.silence = self.config.election_ticks;
+        self.leader_elapsed = self.config.election_ticks;
         self.log.push(self.term, EntryKind::Noop, Bytes::new());
     }
 
     fn tick_leader(&mut self) {
-        let rests = self.rests();
-        if rests {
+        let is_quiesced = self.is_quiesced();
+        if is_quiesced {
             // Nobody is asked, so nobody has to answer.
             self.election_elapsed = 0;
         }
@@ -1080,14 +1082,14 @@ impl Raft {
         }
         self.watch_disk();
         self.heartbeat_elapsed += 1;
-        let interval = if rests { self.config.rest_ticks } else { self.config.heartbeat_ticks };
+        let interval = if is_quiesced { self.config.quiesce_ticks } else { self.config.heartbeat_ticks };
         if self.heartbeat_elapsed >= interval {
             self.heartbeat_due = true;
         }
     }
 
     /// Whether all peers have all entries, know that these are committed, and have answered the latest round.
-    fn is_calm(&self) -> bool {
+    fn can_quiesce(&self) -> bool {
         let (last, round) = (self.log.last_index(), self.round);
         let knows_all =
             |peer: &Progress| peer.commit_sent == last && peer.matched == last && peer.round == round;
@@ -1095,14 +1097,14 @@ impl Raft {
     }
 
     /// Whether the peers have been told, and have heard, that the next heartbeat takes its time.
-    fn rests(&self) -> bool {
-        self.told_to_rest() > 0 && self.is_calm()
+    fn is_quiesced(&self) -> bool {
+        self.announced_quiesce_ticks() > 0 && self.can_quiesce()
     }
 
-    fn told_to_rest(&self) -> u32 {
+    fn announced_quiesce_ticks(&self) -> u32 {
         let enough =
-            self.calm_rounds.saturating_mul(self.config.heartbeat_ticks) >= self.config.election_ticks;
-        if enough { self.config.rest_ticks } else { 0 }
+            self.idle_rounds.saturating_mul(self.config.heartbeat_ticks) >= self.config.election_ticks;
+        if enough { self.config.quiesce_ticks } else { 0 }
     }
 
     /// How long the disk may take for the entries up to `index`. A large entry is no slow disk.
@@ -1125,7 +1127,7 @@ impl Raft {
                     self.successor().filter(|id| self.peers.get(id).is_some_and(|p| p.matched >= index));
                 if let (Some(to), None) = (better, self.transfer) {
                     self.transfer = Some(Transfer { to, elapsed: 0, told: false });
-                    self.maybe_hand_over();
+                    self.maybe_transfer_leadership();
                 }
                 None
             }
@@ -1169,11 +1171,11 @@ impl Raft {
     fn track_peers(&mut self, added_after: Option<u64>) {
         // To begin earlier than at the end would be right, too, if slow; and a follower's mistakes with what follows a message in its log do no harm
         // unless its leader does that.
-        let begins_early = planted(Mistake::AckOwnLog) || planted(Mistake::CommitBeyondMatch);
+        let begins_early = planted(PlantedBug::AckOwnLog) || planted(PlantedBug::CommitBeyondMatch);
         let next = if begins_early { self.log.first_index() } else { self.log.last_index() + 1 };
         let Config { id, inflight_messages_max, inflight_bytes_max, .. } = self.config;
         let gone = self.peers.keys().filter(|peer| !self.membership.contains(**peer));
-        self.departed.extend(gone);
+        self.removed_members.extend(gone);
         self.peers.retain(|&peer, _| self.membership.contains(peer));
         for peer in self.membership.ids().filter(|&peer| peer != id) {
             self.peers.entry(peer).or_insert_with(|| {
@@ -1189,7 +1191,7 @@ impl Raft {
     ///
     /// Answers are what is counted, so they must be the member's own. Requests are judged by what they say: the
     /// sender may belong to a configuration that this node has not heard of. Unless this node leads, and knows the latest.
-    fn is_strange(&mut self, message: &Message) -> bool {
+    fn is_non_member(&mut self, message: &Message) -> bool {
         let asks = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
         if asks && self.waits_to_be_taken_in() {
             return true;
@@ -1225,7 +1227,7 @@ impl Raft {
             return;
         }
         let rightful = self.membership.admits(self.config.id, self.config.incarnation);
-        self.evicted |=
+        self.is_removed |=
             members_index > self.membership_index || (members_index == self.membership_index && !rightful);
     }
 
@@ -1271,18 +1273,18 @@ impl Raft {
     }
 
     /// Tells the target of a transfer to take over, once it has everything.
-    fn maybe_hand_over(&mut self) {
+    fn maybe_transfer_leadership(&mut self) {
         let Some(transfer) = self.transfer.filter(|transfer| !transfer.told) else { return };
         let matched = self.peers.get(&transfer.to).map_or(0, |peer| peer.matched);
         if matched == self.log.last_index() {
             self.send(transfer.to, Body::TimeoutNow);
-            self.has_resigned = true;
+            self.sent_timeout_now = true;
             self.transfer = Some(Transfer { told: true, ..transfer });
         }
     }
 
     /// Leads no more; whoever is furthest is told, whether or not it has everything.
-    fn hand_over_and_step_down(&mut self) {
+    fn transfer_and_step_down(&mut self) {
         if let Some(to) = self.successor() {
             self.send(to, Body::TimeoutNow);
         }
@@ -1302,11 +1304,11 @@ impl Raft {
         let committed = self.log.committed;
         if prev_index < committed {
             // An old or repeated message, or a leader that does not know yet how much is known to be equal.
-            let matched = if planted(Mistake::AckOwnLog) { self.log.last_index() } else { committed };
+            let matched = if planted(PlantedBug::AckOwnLog) { self.log.last_index() } else { committed };
             self.send_after_persist(from, Body::AppendAccepted { matched });
             return;
         }
-        let skips_check = planted(Mistake::NoPreviousCheck) && prev_index <= self.log.last_index();
+        let skips_check = planted(PlantedBug::NoPreviousCheck) && prev_index <= self.log.last_index();
         if !self.log.matches(prev_index, prev_term) && !skips_check {
             let rejected = prev_index;
             let (hint_index, hint_term) =
@@ -1320,7 +1322,7 @@ impl Raft {
             return;
         }
         let matched = prev_index + entries.len() as u64;
-        if planted(Mistake::KeepConflictingSuffix) {
+        if planted(PlantedBug::KeepConflictingSuffix) {
             let last = self.log.last_index();
             self.log.replace_suffix(entries.into_iter().filter(|entry| entry.index > last));
             self.adopt_membership();
@@ -1330,10 +1332,10 @@ impl Raft {
             self.adopt_membership();
         }
         // Entries after `matched` may be an old leader's: this message says nothing of them.
-        let known = if planted(Mistake::CommitBeyondMatch) { self.log.last_index() } else { matched };
+        let known = if planted(PlantedBug::CommitBeyondMatch) { self.log.last_index() } else { matched };
         let _ = self.log.commit_to(commit.min(known));
-        let matched = if planted(Mistake::AckOwnLog) { self.log.last_index() } else { matched };
-        if planted(Mistake::AckBeforeSync) {
+        let matched = if planted(PlantedBug::AckOwnLog) { self.log.last_index() } else { matched };
+        if planted(PlantedBug::AckBeforeSync) {
             self.send(from, Body::AppendAccepted { matched });
         } else {
             self.send_after_persist(from, Body::AppendAccepted { matched });
@@ -1346,11 +1348,14 @@ impl Raft {
                 // All of it is in the log already: no need to throw away what follows.
                 let _ = self.log.commit_to(snapshot.index);
             } else {
-                if planted(Mistake::VoteLostOnInstall) {
+                if planted(PlantedBug::VoteLostOnInstall) {
                     self.vote = None;
                 }
-                let members =
-                    if planted(Mistake::InstallKeepsMembers) { (*self.membership).clone() } else { members };
+                let members = if planted(PlantedBug::InstallKeepsMembers) {
+                    (*self.membership).clone()
+                } else {
+                    members
+                };
                 self.log.restore(snapshot, members);
                 self.adopt_membership();
             }
@@ -1369,7 +1374,7 @@ impl Raft {
         peer.recent_active = true;
         if peer.accepted(matched, first_index) {
             self.maybe_commit();
-            self.maybe_hand_over();
+            self.maybe_transfer_leadership();
         }
         Ok(())
     }
@@ -1392,7 +1397,7 @@ impl Raft {
 
     fn maybe_commit(&mut self) {
         let id = self.config.id;
-        let learned = match planted(Mistake::LearnerCounts) {
+        let learned = match planted(PlantedBug::LearnerCounts) {
             true => self
                 .peers
                 .iter()
@@ -1402,17 +1407,17 @@ impl Raft {
             false => None,
         };
         let reached = self.quorum.reached(|voter| match voter == id {
-            true if planted(Mistake::LeaderCountsItselfEarly) => self.log.last_index(),
+            true if planted(PlantedBug::LeaderCountsItselfEarly) => self.log.last_index(),
             true => self.log.persisted,
             false => self.peers.get(&voter).map_or(0, |p| p.matched).max(learned.unwrap_or(0)),
         });
         // Counting replicas commits only entries of the own term, the older ones with them (Raft paper, figure 8).
-        let is_own = self.log.matches(reached, self.term) || planted(Mistake::CommitByCount);
+        let is_own = self.log.matches(reached, self.term) || planted(PlantedBug::CommitByCount);
         if is_own && self.log.commit_to(reached) {
-            for context in std::mem::take(&mut self.early_reads) {
+            for context in std::mem::take(&mut self.pending_read_index) {
                 self.reads.push_back(PendingRead { context, index: reached, round: self.round + 1 });
             }
-            self.tell_departed();
+            self.notify_removed();
         }
         if self.role == Role::Leader {
             self.maybe_move_membership_on();
@@ -1424,18 +1429,18 @@ impl Raft {
     ///
     /// A follower never draws this conclusion from its own log: one that was removed and added again reads there of its
     /// removal, and has only not read on.
-    fn tell_departed(&mut self) {
+    fn notify_removed(&mut self) {
         let members_index = self.membership_index;
         if members_index > self.log.committed {
             return;
         }
-        for peer in std::mem::take(&mut self.departed) {
+        for peer in std::mem::take(&mut self.removed_members) {
             // It may be lost. Who has a vote asks for one when it hears no leader, and is told again.
             self.send(peer, Body::Refused { members_index, id_is_taken: false });
         }
         if !self.membership.admits(self.config.id, self.config.incarnation) {
-            self.evicted = true;
-            self.hand_over_and_step_down();
+            self.is_removed = true;
+            self.transfer_and_step_down();
         }
     }
 
@@ -1444,7 +1449,7 @@ impl Raft {
         let id = self.config.id;
         let confirmed = self.quorum.reached(|voter| match voter == id {
             true => self.round,
-            false if planted(Mistake::ReadWithoutQuorum) => self.round,
+            false if planted(PlantedBug::ReadWithoutQuorum) => self.round,
             false => self.peers.get(&voter).map_or(0, |p| p.round),
         });
         while let Some(read) = self.reads.take_front_if(|read| read.round <= confirmed) {
@@ -1452,7 +1457,7 @@ impl Raft {
         }
         let latest = self.rounds.back().map(|(_, sent)| *sent);
         while let Some((_, sent)) = self.rounds.take_front_if(|(round, _)| *round <= confirmed) {
-            self.lease_start = if planted(Mistake::LeaseFromAnswer) { latest } else { Some(sent) };
+            self.lease_start = if planted(PlantedBug::LeaseFromAnswer) { latest } else { Some(sent) };
         }
     }
 
@@ -1464,11 +1469,11 @@ impl Raft {
         if !due && !asked {
             return;
         }
-        self.calm_rounds = if !asked && self.is_calm() { self.calm_rounds.saturating_add(1) } else { 0 };
+        self.idle_rounds = if !asked && self.can_quiesce() { self.idle_rounds.saturating_add(1) } else { 0 };
         self.round += 1;
         self.rounds.push_back((self.round, now));
         self.confirm_rounds(); // Alone in its group, a leader needs nobody's answer.
-        self.spares_peers = !due && self.config.thrifty;
+        self.spares_peers = !due && self.config.quorum_first;
         let asked = if self.spares_peers {
             self.quickest_quorum()
         } else {
@@ -1477,9 +1482,16 @@ impl Raft {
         };
         for id in asked {
             let matched = self.peers.get(&id).map_or(0, |p| p.matched);
-            let unmatched = planted(Mistake::HeartbeatCommitsUnmatched);
+            let unmatched = planted(PlantedBug::HeartbeatCommitsUnmatched);
             let commit = if unmatched { self.log.committed } else { self.log.committed.min(matched) };
-            self.send(id, Body::Heartbeat { commit, context: self.round, rest: self.told_to_rest() });
+            self.send(
+                id,
+                Body::Heartbeat {
+                    commit,
+                    context: self.round,
+                    quiesce_ticks: self.announced_quiesce_ticks(),
+                },
+            );
         }
     }
 
@@ -1502,8 +1514,8 @@ impl Raft {
 
     /// Whom a thrifty leader sends no entries yet: the others are ahead, and with this node they make a quorum. Should they fail to answer, the owner
     /// [hurries](Self::hurry); whoever answers then is ahead from there on.
-    fn spared_peers(&self) -> Vec<NodeId> {
-        if !self.config.thrifty || self.all_due || self.transfer.is_some() {
+    fn deferred_peers(&self) -> Vec<NodeId> {
+        if !self.config.quorum_first || self.all_due || self.transfer.is_some() {
             return Vec::new();
         }
         let follows =
@@ -1526,7 +1538,7 @@ impl Raft {
 
     /// Sends `id` whatever it lacks and the window allows.
     fn compose_appends(&mut self, id: NodeId) {
-        let tells_commits = self.all_due || !self.config.thrifty;
+        let tells_commits = self.all_due || !self.config.quorum_first;
         loop {
             let Some(peer) = self.peers.get_mut(&id) else { return };
             let (prev_index, commit) = (peer.next - 1, self.log.committed);
@@ -1551,7 +1563,7 @@ impl Raft {
             peer.sent_append(prev_index + entries.len() as u64, bytes);
             peer.commit_sent = commit;
             // Whoever gets it does not wait for a leader that rests any more.
-            self.calm_rounds = 0;
+            self.idle_rounds = 0;
             self.send(id, Body::Append { prev_index, prev_term, entries, commit });
         }
     }

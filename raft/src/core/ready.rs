@@ -54,7 +54,7 @@ pub struct Ready {
     pub membership: Option<Arc<Membership>>,
     /// This node does not belong to the group: it was removed, or its disk is not the one with which its id joined. The
     /// owner carries out the rest of this batch and stops it.
-    pub evicted: bool,
+    pub is_removed: bool,
     /// Entries to write. The first one's index may lie within the log: what stood there and after is replaced.
     pub entries: Vec<Entry>,
     /// To be sent at once.
@@ -77,6 +77,6 @@ impl Ready {
             && self.read_states.is_empty()
             && self.soft_state.is_none()
             && self.membership.is_none()
-            && !self.evicted
+            && !self.is_removed
     }
 }

@@ -6,15 +6,15 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender};
 
 use super::handle::{Event, Shared};
-use super::owner::{PendingProposal, PendingRead};
+use super::raft_loop::{PendingProposal, PendingRead};
 use super::reply::ProposeError;
-use super::snapshots::SnapshotJob;
+use super::snapshot_worker::SnapshotJob;
 use super::traits::{Observer, StateMachine};
 use crate::core::Membership;
 use crate::core::deque::TakeFront;
 use crate::core::types::{Entry, EntryKind, Index, NodeId, SnapshotMeta};
 use crate::error::RaftError;
-use crate::planted::{Mistake, planted};
+use crate::planted::{PlantedBug, planted};
 use crate::snapshot::SnapshotStore;
 
 /// How many commands the state machine is shown ahead: enough that their waits for memory overlap, few enough that what the first have fetched is
@@ -68,7 +68,7 @@ impl<M: StateMachine> Applier<M> {
                 ApplyJob::Snapshot => {
                     let view = self.machine.snapshot();
                     let mut snapshot = self.applied;
-                    if planted(Mistake::SnapshotIndexOffByOne) {
+                    if planted(PlantedBug::SnapshotIndexOffByOne) {
                         snapshot.index += 1;
                     }
                     let _ = self.snapshot_jobs.send(SnapshotJob::Write {
@@ -80,7 +80,7 @@ impl<M: StateMachine> Applier<M> {
                 ApplyJob::End => return Ok(()),
             }
             let applied = self.applied.index;
-            let may_answer = |index: Index| index <= applied || planted(Mistake::ReadBeforeApplied);
+            let may_answer = |index: Index| index <= applied || planted(PlantedBug::ReadBeforeApplied);
             while let Some((_, reads)) = self.reads.take_front_if(|(index, _)| may_answer(*index)) {
                 let mut reads = reads.into_iter();
                 while !reads.as_slice().is_empty() {
@@ -93,8 +93,8 @@ impl<M: StateMachine> Applier<M> {
         Ok(())
     }
 
-    fn answer(&mut self, PendingRead { query, reply, witness }: PendingRead<M>) {
-        witness.saw(self.applied.index);
+    fn answer(&mut self, PendingRead { query, reply, read_check }: PendingRead<M>) {
+        read_check.saw(self.applied.index);
         reply.answer(Ok(self.machine.query(query)));
     }
 
@@ -155,7 +155,7 @@ impl<M: StateMachine> Applier<M> {
         let index = snapshot.index;
         crate::offload_if(true, || self.machine.restore(&mut content))
             .map_err(|source| RaftError::Restore { index, source })?;
-        if !planted(Mistake::SnapshotOfOldMembers) {
+        if !planted(PlantedBug::SnapshotOfOldMembers) {
             self.members = content.members().clone();
         }
         content.finish()?;

@@ -16,15 +16,15 @@ use super::disk_space::DiskSpace;
 use super::incoming::{Incoming, IncomingError, SnapshotHeader};
 use super::lease::Lease;
 use super::log_writer::{Batch, Extent, LogWriter, Waiting};
-use super::owner::{Channels, Owner, PendingRead};
+use super::raft_loop::{Channels, PendingRead, RaftLoop};
 use super::recovery::{self, Restart, Storage};
 use super::reply::{
     InFlight, MemberError, Permit, ProposeError, ProposeReply, ReadError, ReadReply, TakeSnapshotError,
 };
 use super::schedule::SnapshotReply;
 use super::scrubber::{Damage, Scrubber};
-use super::snapshots::SnapshotKeeper;
-use super::traits::{Found, Observer, StateMachine, Transport, Witness};
+use super::snapshot_worker::SnapshotWorker;
+use super::traits::{Observer, ReadCheck, RecoveredState, StateMachine, Transport};
 use crate::core::types::{Index, NodeId, SnapshotMeta};
 use crate::core::{Body, MemberChange, Membership, Message, Raft, Role, SoftState, Status};
 use crate::error::RaftError;
@@ -45,7 +45,7 @@ pub(super) enum Event<M: StateMachine> {
     ReadIndex(ReadReply<Index>),
     Receive(Message),
     Unreachable(NodeId),
-    Rouse,
+    Unquiesce,
     ChangeMembers {
         changes: Vec<MemberChange>,
         reply: MemberReply<Arc<Membership>>,
@@ -183,22 +183,23 @@ impl Group {
         config.validate()?;
         let Storage { mut log, recovered, snapshots } = storage;
         config.raft.incarnation = recovered.incarnation;
-        config.raft.thrifty = true;
-        config.raft.joins = config.founders.is_empty();
+        config.raft.quorum_first = true;
+        config.raft.joining = config.initial_members.is_empty();
         let id = config.raft.id;
-        let Restart { hard_state, snapshot, members, entries, log_snapshot, promised } =
-            recovery::restart(&mut *log, recovered, &snapshots, &mut machine, &config.founders, id)?;
+        let Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor } =
+            recovery::restart(&mut *log, recovered, &snapshots, &mut machine, &config.initial_members, id)?;
         if let Some(observer) = &config.observer {
-            let (incarnation, joins) = (config.raft.incarnation, config.raft.joins);
-            observer.recovers(config.raft.id, Found { hard_state, incarnation, joins, promised });
+            let (incarnation, joining) = (config.raft.incarnation, config.raft.joining);
+            observer
+                .recovers(config.raft.id, RecoveredState { hard_state, incarnation, joining, vote_floor });
             observer.writes(config.raft.id, 0, Some(snapshot), &entries);
         }
         let first_index = entries.first().map_or(log_snapshot + 1, |entry| entry.index);
         let mut core = Raft::new(config.raft.clone(), hard_state, snapshot, members.clone(), entries)?;
-        core.promise(promised);
-        if core.lacks_entries() && core.membership().has_quorum(|voter| voter == id) {
-            let (last_index, promised) = (core.status().last_index, promised.index);
-            return Err(RaftError::EntriesLost { last_index, promised });
+        core.set_vote_floor(vote_floor);
+        if core.is_below_vote_floor() && core.membership().has_quorum(|voter| voter == id) {
+            let (last_index, vote_floor) = (core.status().last_index, vote_floor.index);
+            return Err(RaftError::EntriesLost { last_index, vote_floor });
         }
         let seed = getrandom::u64().map_err(RaftError::Random)?;
         let observer = config.observer.clone().map(|observer| (id, observer));
@@ -271,38 +272,36 @@ impl Group {
             shared: Arc::clone(&shared),
             observer,
         };
-        let keeper = SnapshotKeeper {
+        let snapshot_worker = SnapshotWorker {
             snapshots,
             jobs: snapshot_queue,
             events: events.clone(),
             transport: Arc::clone(&transport),
             shared: Arc::clone(&shared),
         };
-        let mut activities = vec![
-            start_activity(&name, "log writer", STACK_BYTES_DEFAULT, events.clone(), move || writer.run())?,
-            start_activity(&name, "applier", M::stack_bytes(), events.clone(), move || applier.run())?,
-            start_activity(&name, "snapshot keeper", STACK_BYTES_DEFAULT, events.clone(), move || {
-                keeper.run()
+        let mut tasks = vec![
+            start_task(&name, "log writer", STACK_BYTES_DEFAULT, events.clone(), move || writer.run())?,
+            start_task(&name, "applier", M::stack_bytes(), events.clone(), move || applier.run())?,
+            start_task(&name, "snapshot keeper", STACK_BYTES_DEFAULT, events.clone(), move || {
+                snapshot_worker.run()
             })?,
         ];
         if !scrubber.interval.is_zero() {
-            activities.push(start_activity(&name, "scrubber", STACK_BYTES_DEFAULT, events, move || {
-                scrubber.run()
-            })?);
+            tasks.push(start_task(&name, "scrubber", STACK_BYTES_DEFAULT, events, move || scrubber.run())?);
         }
         let last_job = LastJob(apply_jobs.clone());
         let channels = Channels { mailbox, log_jobs, apply_jobs, snapshot_jobs };
-        let owner = Owner::new(core, config, channels, transport, Arc::clone(&shared), seed, log_snapshot);
+        let raft_loop =
+            RaftLoop::new(core, config, channels, transport, Arc::clone(&shared), seed, log_snapshot);
         spawn(format!("{name}-owner"), STACK_BYTES_DEFAULT, move || {
-            let mut end =
-                End { shared, incoming, cause: Some(RaftError::ActivityDied { activity: "owner" }) };
+            let mut end = End { shared, incoming, cause: Some(RaftError::TaskPanicked { task: "owner" }) };
             let last_job = last_job;
-            let result = owner.run();
+            let result = raft_loop.run();
             // The owner is gone, and with it the queues: now the others run dry.
             drop((last_job, stop_scrubber));
             end.shared.stopping.store(true, Ordering::Relaxed);
-            for activity in activities {
-                let _ = activity.join(); // Its panic was reported as it died.
+            for task in tasks {
+                let _ = task.join(); // Its panic was reported as it died.
             }
             end.cause = result.err();
         })
@@ -340,9 +339,9 @@ impl Drop for End {
 }
 
 /// Runs one of the owner's helpers and reports to the owner if it fails or panics.
-fn start_activity<M: StateMachine>(
+fn start_task<M: StateMachine>(
     group: &str,
-    activity: &'static str,
+    task: &'static str,
     stack_bytes: usize,
     events: Sender<Event<M>>,
     work: impl FnOnce() -> Result<(), RaftError> + Send + 'static,
@@ -358,9 +357,9 @@ fn start_activity<M: StateMachine>(
             }
         }
     }
-    let name = format!("{group}-{}", activity.replace(' ', "-"));
+    let name = format!("{group}-{}", task.replace(' ', "-"));
     let body = move || {
-        let mut report = Report { events, death: Some(RaftError::ActivityDied { activity }) };
+        let mut report = Report { events, death: Some(RaftError::TaskPanicked { task }) };
         report.death = work().err();
     };
     spawn(name, stack_bytes, body).map_err(RaftError::Spawn)
@@ -449,7 +448,7 @@ impl<M: StateMachine> GroupHandle<M> {
         query: M::Query,
         reply: impl FnOnce(Result<M::Output, ReadError>) + Send + 'static,
     ) {
-        let read = PendingRead { query, reply: ReadReply::new(reply), witness: self.witness() };
+        let read = PendingRead { query, reply: ReadReply::new(reply), read_check: self.read_check() };
         if self.shared.lease.is_given() {
             // The owner need not know. Whether the lease holds is seen when the read's turn has come.
             let _ = self.apply_jobs.send(ApplyJob::LeaseRead(read));
@@ -504,15 +503,15 @@ impl<M: StateMachine> GroupHandle<M> {
         query: M::Query,
         reply: impl FnOnce(Result<M::Output, ReadError>) + Send + 'static,
     ) {
-        let read = PendingRead { query, reply: ReadReply::new(reply), witness: Witness::default() };
+        let read = PendingRead { query, reply: ReadReply::new(reply), read_check: ReadCheck::default() };
         let reads = vec![read];
         let _ = self.apply_jobs.send(ApplyJob::Read { index, reads });
     }
 
     /// To be asked as a read begins that [`read_at`](Self::read_at) will answer, and told what it sees.
     #[must_use]
-    pub fn witness(&self) -> Witness {
-        Witness::new(self.id, self.shared.observer.as_ref().map(|(_, observer)| observer))
+    pub fn read_check(&self) -> ReadCheck {
+        ReadCheck::new(self.id, self.shared.observer.as_ref().map(|(_, observer)| observer))
     }
 
     // For the operator.
@@ -718,8 +717,8 @@ impl<M: StateMachine> GroupHandle<M> {
     ///
     /// # Blocking
     /// Does not.
-    pub fn rouse(&self) {
-        let _ = self.events.send(Event::Rouse);
+    pub fn unquiesce(&self) {
+        let _ = self.events.send(Event::Unquiesce);
     }
 
     /// A peer begins to send a snapshot. Returns the offset of the first byte wanted, not 0 when a broken

@@ -8,14 +8,14 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use super::handle::{Event, Shared};
-use super::owner::send_messages;
-use super::snapshots::SnapshotJob;
+use super::raft_loop::send_messages;
+use super::snapshot_worker::SnapshotJob;
 use super::timeline::{Stage, Timeline};
 use super::traits::{LogStore, Observer, StateMachine, Transport};
 use crate::core::Message;
 use crate::core::types::{Entry, HardState, Index, NodeId, SnapshotMeta};
 use crate::error::RaftError;
-use crate::planted::{Mistake, planted};
+use crate::planted::{PlantedBug, planted};
 use crate::snapshot::SnapshotStore;
 use crate::wal::WalError;
 
@@ -142,7 +142,7 @@ impl Waiting {
 /// Returns whether an action of the log found space. Without space it had no effect.
 fn fits(result: Result<(), WalError>) -> Result<bool, RaftError> {
     match result {
-        Err(WalError::NoSpace { .. }) => Ok(planted(Mistake::FullDiskIgnored)),
+        Err(WalError::NoSpace { .. }) => Ok(planted(PlantedBug::FullDiskIgnored)),
         result => Ok(result.map(|()| true)?),
     }
 }

@@ -29,12 +29,12 @@ mod handle;
 mod incoming;
 mod lease;
 mod log_writer;
-mod owner;
+mod raft_loop;
 mod recovery;
 mod reply;
 mod schedule;
 mod scrubber;
-mod snapshots;
+mod snapshot_worker;
 mod timeline;
 mod traits;
 
@@ -51,12 +51,13 @@ pub use recovery::Storage;
 pub use reply::{MemberError, ProposeError, ReadError, TakeSnapshotError};
 pub use timeline::{Stage, Timeline};
 pub use traits::{
-    Found, LogStore, Observer, Sent, SnapshotTransfer, SnapshotView, StateMachine, Transport, Witness,
+    LogStore, Observer, ReadCheck, RecoveredState, Sent, SnapshotTransfer, SnapshotView, StateMachine,
+    Transport,
 };
 
 /// How a leader makes sure that it still leads when it answers a read. Both are linearizable; members may differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reads {
+pub enum ReadMode {
     /// It asks a quorum, once for all reads that wait. Depends on no clock.
     Quorum,
     /// It asks nobody as long as its lease lasts: since its latest heartbeats that a quorum has answered less time has passed than those
@@ -74,11 +75,11 @@ pub struct GroupConfig {
     pub raft: core::Config,
     /// The members of a group that is founded; looked at only if the disk holds nothing. Empty on a node that joins a group which
     /// exists. The same on every founder. Default empty.
-    pub founders: Membership,
+    pub initial_members: Membership,
     /// The length of a tick. Default 50 ms: with the core's defaults a follower waits 0.5 to 1 s for its leader.
     pub tick: Duration,
     /// How this member answers reads when it leads. Default [`Reads::Quorum`].
-    pub reads: Reads,
+    pub reads: ReadMode,
     /// Bytes of commands that may be proposed on this node and not yet answered; beyond it a proposal is
     /// refused as [`ProposeError::Overloaded`], unless it is the only one. Default 64 MiB.
     pub proposal_bytes_max: usize,
@@ -110,9 +111,9 @@ impl GroupConfig {
     pub fn new(raft: core::Config) -> GroupConfig {
         GroupConfig {
             raft,
-            founders: Membership::default(),
+            initial_members: Membership::default(),
             tick: Duration::from_millis(50),
-            reads: Reads::Quorum,
+            reads: ReadMode::Quorum,
             proposal_bytes_max: 64 << 20,
             command_bytes_max: 64 << 20,
             snapshot_log_bytes: 64 << 20,
@@ -130,9 +131,9 @@ impl GroupConfig {
     /// How long after its heartbeats were sent a leader may rely on those who have answered them; zero for [`Reads::Quorum`].
     fn lease(&self) -> Duration {
         match self.reads {
-            Reads::Quorum => Duration::ZERO,
+            ReadMode::Quorum => Duration::ZERO,
             // A heartbeat may come just before a tick, so the first of them says nothing.
-            Reads::Lease { drift_percent } => {
+            ReadMode::Lease { drift_percent } => {
                 self.tick * (self.raft.election_ticks - 1) * 100u32.saturating_sub(drift_percent) / 100
             }
         }
@@ -144,7 +145,7 @@ impl GroupConfig {
     /// [`RaftError::Config`], [`RaftError::Zero`].
     pub fn validate(&self) -> Result<(), RaftError> {
         self.raft.validate()?;
-        if let Reads::Lease { drift_percent: percent @ 100.. } = self.reads {
+        if let ReadMode::Lease { drift_percent: percent @ 100.. } = self.reads {
             return Err(RaftError::Drift { percent });
         }
         for (field, value) in [

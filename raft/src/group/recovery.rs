@@ -69,7 +69,7 @@ pub(super) struct Restart {
     /// The snapshot that the log on disk names; it cannot go back before it.
     pub log_snapshot: Index,
     /// What the log must reach again before this member may lead; see [`Recovered::promised`].
-    pub promised: SnapshotMeta,
+    pub vote_floor: SnapshotMeta,
 }
 
 /// Brings the state machine to the newest snapshot that is sound and fits the log, and the log to that snapshot.
@@ -87,10 +87,10 @@ pub(super) fn restart(
     recovered: Recovered,
     snapshots: &SnapshotStore,
     machine: &mut impl StateMachine,
-    founders: &Membership,
+    initial_members: &Membership,
     id: NodeId,
 ) -> Result<Restart, RaftError> {
-    let (log_snapshot, promised) = (recovered.snapshot.index, recovered.promised);
+    let (log_snapshot, vote_floor) = (recovered.snapshot.index, recovered.vote_floor);
     let mut damaged: Vec<(SnapshotMeta, SnapshotError)> = Vec::new();
     for meta in snapshots.list()? {
         let fit = fit(&recovered, meta);
@@ -110,7 +110,7 @@ pub(super) fn restart(
         if fit == Fit::InLog {
             damaged.iter().try_for_each(|(meta, _)| snapshots.remove(*meta))?;
             let entries = recovered.entries;
-            return Ok(Restart { hard_state, snapshot: meta, members, entries, log_snapshot, promised });
+            return Ok(Restart { hard_state, snapshot: meta, members, entries, log_snapshot, vote_floor });
         }
         if hard_state.term < meta.term {
             hard_state = HardState { term: meta.term, vote: None, commit: meta.index };
@@ -119,11 +119,11 @@ pub(super) fn restart(
         log.reset(meta, hard_state)?;
         let entries = Vec::new();
         let log_snapshot = meta.index;
-        return Ok(Restart { hard_state, snapshot: meta, members, entries, log_snapshot, promised });
+        return Ok(Restart { hard_state, snapshot: meta, members, entries, log_snapshot, vote_floor });
     }
     if recovered.entries_after(0).is_none() {
         let first_index = recovered.entries.first().map_or(log_snapshot + 1, |entry| entry.index);
-        if !others_have_it(&recovered, snapshots, founders, id) {
+        if !others_have_it(&recovered, snapshots, initial_members, id) {
             let newest = damaged.into_iter().next();
             return Err(newest.map_or(RaftError::SnapshotMissing { first_index }, |(_, error)| {
                 RaftError::Snapshot(error)
@@ -138,11 +138,11 @@ pub(super) fn restart(
             last.index
         );
         log.forget(last)?;
-        let promised =
-            if (last.term, last.index) > (promised.term, promised.index) { last } else { promised };
+        let vote_floor =
+            if (last.term, last.index) > (vote_floor.term, vote_floor.index) { last } else { vote_floor };
         let hard_state = HardState { commit: 0, ..recovered.hard_state };
         let ((snapshot, members), entries) = Default::default();
-        return Ok(Restart { hard_state, snapshot, members, entries, log_snapshot: 0, promised });
+        return Ok(Restart { hard_state, snapshot, members, entries, log_snapshot: 0, vote_floor });
     }
     let is_empty = recovered.hard_state == HardState::default() && recovered.entries.is_empty();
     if is_empty && !damaged.is_empty() {
@@ -151,15 +151,15 @@ pub(super) fn restart(
     }
     damaged.iter().try_for_each(|(meta, _)| snapshots.remove(*meta))?;
     let Recovered { mut hard_state, mut entries, .. } = recovered;
-    if hard_state == HardState::default() && entries.is_empty() && !founders.is_empty() {
-        let entry = Entry { index: 1, term: 1, kind: EntryKind::Members, data: founders.encode() };
+    if hard_state == HardState::default() && entries.is_empty() && !initial_members.is_empty() {
+        let entry = Entry { index: 1, term: 1, kind: EntryKind::Members, data: initial_members.encode() };
         hard_state = HardState { term: 1, vote: None, commit: 1 };
         entries.push(entry);
         log.append(Some(&hard_state), &entries)?;
         log.sync()?;
     }
     let (snapshot, members) = Default::default();
-    Ok(Restart { hard_state, snapshot, members, entries, log_snapshot, promised })
+    Ok(Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor })
 }
 
 /// Gives the machine what is in a snapshot. Every block is verified before the machine sees it, so the file is read once.
@@ -183,7 +183,7 @@ fn load(
 fn others_have_it(
     recovered: &Recovered,
     snapshots: &SnapshotStore,
-    founders: &Membership,
+    initial_members: &Membership,
     id: NodeId,
 ) -> bool {
     let in_log = recovered.entries.iter().rev().find(|entry| entry.kind == EntryKind::Members);
@@ -193,7 +193,7 @@ fn others_have_it(
         let metas = snapshots.list().ok()?;
         metas.into_iter().find_map(|meta| Some(snapshots.open_reader(meta).ok()?.members().clone()))
     };
-    let members = in_log.or_else(in_snapshot).unwrap_or_else(|| founders.clone());
+    let members = in_log.or_else(in_snapshot).unwrap_or_else(|| initial_members.clone());
     // A member without founders has joined other members.
     members.is_empty() || members.ids().any(|other| other != id && members.is_voter(other))
 }

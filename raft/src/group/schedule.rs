@@ -18,7 +18,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 pub(super) type SnapshotReply = Sender<Result<SnapshotMeta, TakeSnapshotError>>;
 
 /// Invariant: at most one snapshot is taken at a time.
-pub(super) struct Schedule {
+pub(super) struct SnapshotSchedule {
     log_bytes_max: u64,
     log_entries_max: u64,
     /// Committed since the last one began.
@@ -33,9 +33,9 @@ pub(super) struct Schedule {
     retry: Option<(Instant, Duration)>,
 }
 
-impl Schedule {
-    pub fn new(config: &GroupConfig) -> Schedule {
-        Schedule {
+impl SnapshotSchedule {
+    pub fn new(config: &GroupConfig) -> SnapshotSchedule {
+        SnapshotSchedule {
             log_bytes_max: config.snapshot_log_bytes,
             log_entries_max: config.snapshot_log_entries,
             bytes: 0,
@@ -125,8 +125,11 @@ mod tests {
     use crate::core;
     use crate::core::types::EntryKind;
 
-    fn schedule() -> Schedule {
-        Schedule::new(&GroupConfig { snapshot_log_bytes: 200, ..GroupConfig::new(core::Config::new(1)) })
+    fn schedule() -> SnapshotSchedule {
+        SnapshotSchedule::new(&GroupConfig {
+            snapshot_log_bytes: 200,
+            ..GroupConfig::new(core::Config::new(1))
+        })
     }
 
     fn entry() -> Entry {

@@ -152,25 +152,25 @@ impl Drop for SnapshotTransfer {
 
 /// What a member found on its disk when it started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Found {
+pub struct RecoveredState {
     /// Term and vote.
     pub hard_state: HardState,
     /// Which disk it is.
     pub incarnation: u64,
     /// It was started to be taken into a group: it has no vote before a configuration names its disk.
-    pub joins: bool,
+    pub joining: bool,
     /// The last entry that it had before its disk was harmed; zeroes if it never was. It votes as if it still had it.
-    pub promised: SnapshotMeta,
+    pub vote_floor: SnapshotMeta,
 }
 
 /// Watches members from inside, for simulations and tests: what several members do can be compared, which no member can. It is called
 /// by the members' own activities, and must not wait.
 pub trait Observer: std::fmt::Debug + Send + Sync {
     /// A member has another part, leader or term.
-    fn part(&self, node: NodeId, state: SoftState);
+    fn role_changed(&self, node: NodeId, state: SoftState);
 
     /// A member starts, with this on its disk. Default: nothing.
-    fn recovers(&self, node: NodeId, found: Found) {
+    fn recovers(&self, node: NodeId, found: RecoveredState) {
         let _ = (node, found);
     }
 
@@ -181,7 +181,7 @@ pub trait Observer: std::fmt::Debug + Send + Sync {
 
     /// Whether a member votes for nobody now, because it leads or has just heard who does; said whenever it has done something. Default:
     /// nothing.
-    fn withholds_votes(&self, node: NodeId, withholds: bool) {
+    fn in_leader_lease(&self, node: NodeId, withholds: bool) {
         let _ = (node, withholds);
     }
 
@@ -249,7 +249,7 @@ pub trait Observer: std::fmt::Debug + Send + Sync {
 
 /// Tells an [`Observer`], if there is one, whether the answer to a read has in it what it must. Made when the read begins.
 #[derive(Debug, Default)]
-pub struct Witness(Option<Box<Begun>>);
+pub struct ReadCheck(Option<Box<Begun>>);
 
 #[derive(Debug)]
 struct Begun {
@@ -258,12 +258,12 @@ struct Begun {
     wanted: Index,
 }
 
-impl Witness {
-    pub(super) fn new(node: NodeId, observer: Option<&Arc<dyn Observer>>) -> Witness {
+impl ReadCheck {
+    pub(super) fn new(node: NodeId, observer: Option<&Arc<dyn Observer>>) -> ReadCheck {
         let begun = |observer: &Arc<dyn Observer>| {
             Box::new(Begun { observer: Arc::clone(observer), node, wanted: observer.committed() })
         };
-        Witness(observer.map(begun))
+        ReadCheck(observer.map(begun))
     }
 
     /// The read is answered from the state after this entry.

@@ -59,7 +59,7 @@ use std::time::{Duration, Instant};
 
 use crate::core::Membership;
 use crate::core::types::SnapshotMeta;
-use crate::planted::{Mistake, planted};
+use crate::planted::{PlantedBug, planted};
 use crate::wal::Identity;
 use crate::wal::disk::{Access, DirLock, Disk, DiskFault, OsDisk, create_dir_durably, file_names};
 use crate::wal::reader::{Reader, is_unreadable};
@@ -430,13 +430,13 @@ impl Draft {
     fn finish(&mut self) -> Result<PathBuf, SnapshotError> {
         let path = self.directory.path.join(file_name(self.meta));
         self.attempt(|draft| {
-            if !planted(Mistake::SnapshotNotSynced) {
+            if !planted(PlantedBug::SnapshotNotSynced) {
                 draft.sync()?;
             }
             let disk = &draft.directory.disk;
             disk.rename(&draft.path, &path).map_err(DiskFault::of("rename", &draft.path))?;
             draft.state = DraftState::Finished;
-            if planted(Mistake::SnapshotNameNotSynced) { Ok(()) } else { draft.directory.sync() }
+            if planted(PlantedBug::SnapshotNameNotSynced) { Ok(()) } else { draft.directory.sync() }
         })?;
         Ok(path)
     }

@@ -36,7 +36,7 @@ pub(super) struct LogState {
     /// The index after the last entry.
     pub(super) next_index: Index,
     /// The last position that the log had when damage took entries from it; zeroes if none ever did. See `salvage`.
-    pub(super) promised: SnapshotMeta,
+    pub(super) vote_floor: SnapshotMeta,
 }
 
 impl LogState {
@@ -45,7 +45,7 @@ impl LogState {
         snapshot: SnapshotMeta { index: 0, term: 0 },
         first_index: 1,
         next_index: 1,
-        promised: SnapshotMeta { index: 0, term: 0 },
+        vote_floor: SnapshotMeta { index: 0, term: 0 },
     };
 
     pub(super) fn is_sound(&self) -> bool {
@@ -114,8 +114,8 @@ impl SegmentHeader {
         put_u64(&mut fields, self.state.snapshot.term);
         put_u64(&mut fields, self.state.first_index);
         put_u64(&mut fields, self.state.next_index);
-        put_u64(&mut fields, self.state.promised.index);
-        put_u64(&mut fields, self.state.promised.term);
+        put_u64(&mut fields, self.state.vote_floor.index);
+        put_u64(&mut fields, self.state.vote_floor.term);
 
         let mut block = Box::new([0; HEADER_BYTES]);
         block[..fields.len()].copy_from_slice(&fields);
@@ -156,7 +156,7 @@ impl SegmentHeader {
             snapshot: SnapshotMeta { index: fields.u64()?, term: fields.u64()? },
             first_index: fields.u64()?,
             next_index: fields.u64()?,
-            promised: SnapshotMeta { index: fields.u64()?, term: fields.u64()? },
+            vote_floor: SnapshotMeta { index: fields.u64()?, term: fields.u64()? },
         };
         let header = SegmentHeader { identity, incarnation, sequence, salt, restarts, previous, state };
         (state.is_sound() && incarnation != 0).then_some(Ok(header))
@@ -441,7 +441,7 @@ mod tests {
                 snapshot: SnapshotMeta { index: 41, term: 6 },
                 first_index: 30,
                 next_index: 50,
-                promised: SnapshotMeta { index: 60, term: 4 },
+                vote_floor: SnapshotMeta { index: 60, term: 4 },
             },
         }
     }

@@ -227,7 +227,7 @@ fn a_log_that_is_mended_while_calls_fail_has_or_promises_all_that_it_had() {
         tested.disk.fail_no_call();
         let found = open(&tested).unwrap();
         let last = found.entries.last().map_or(found.snapshot.index, |last| last.index);
-        assert_eq!(last.max(found.promised.index), 20, "call {call}");
+        assert_eq!(last.max(found.vote_floor.index), 20, "call {call}");
         if !failed {
             break;
         }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
-use crate::planted::{Mistake, planted};
+use crate::planted::{PlantedBug, planted};
 
 /// Everything that changes what a crash leaves behind. Reading needs no seam: tests damage the files themselves.
 pub(crate) trait Disk: Send + Sync {
@@ -83,7 +83,7 @@ pub(crate) enum Access {
 
 /// Opens an existing file for [`Disk::write_blocks`], and for reading.
 pub(crate) fn open_for_blocks(path: &Path, access: Access) -> io::Result<(File, Access)> {
-    let synced = if planted(Mistake::NoSync) { 0 } else { libc::O_DSYNC };
+    let synced = if planted(PlantedBug::NoSync) { 0 } else { libc::O_DSYNC };
     let open = |flags| OpenOptions::new().read(true).write(true).custom_flags(flags).open(path);
     if access == Access::Direct {
         match open(synced | libc::O_DIRECT) {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::codec::{self, BadPayload, Decoded, HEADER_BYTES, Kind, RecordHeader, SegmentHeader, Tail};
 use super::disk::{DirLock, DiskFault, file_names};
 use super::recovery::{self, Found, FoundSegment, Window, noted_end, parse_name, read_segment_header};
-use super::{Identity, LOCK_NAME, TornTail, WalError, salvage};
+use super::{Identity, LOCK_NAME, TornTail, WalError, repair};
 use crate::core::types::{HardState, Index, SnapshotMeta, Term};
 
 /// What is in a log's directory.
@@ -49,7 +49,7 @@ pub enum Verdict {
         /// What is wrong.
         damage: WalError,
         /// Up to where the log went.
-        promised: SnapshotMeta,
+        vote_floor: SnapshotMeta,
     },
     /// It refuses: the last term or vote may be lost, so the member must be replaced.
     Lost {
@@ -174,7 +174,7 @@ pub fn inspect(
             };
             (Some(state), Verdict::Sound { torn_tail: found.end.and_then(|end| end.torn) })
         }
-        Err(damage @ WalError::Corrupt { .. }) => match salvage::salvage(dir, &identity)? {
+        Err(damage @ WalError::Corrupt { .. }) => match repair::plan_repair(dir, &identity)? {
             Some(left) => {
                 let state = StateInfo {
                     hard_state: left.state.hard_state,
@@ -182,7 +182,7 @@ pub fn inspect(
                     first_index: left.state.first_index,
                     last_index: left.state.snapshot.index + left.entries.len() as u64,
                 };
-                (Some(state), Verdict::Mendable { damage, promised: left.state.promised })
+                (Some(state), Verdict::Mendable { damage, vote_floor: left.state.vote_floor })
             }
             None => (None, Verdict::Lost { damage }),
         },

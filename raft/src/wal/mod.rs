@@ -113,7 +113,7 @@ mod error;
 pub mod inspect;
 pub(crate) mod reader;
 mod recovery;
-mod salvage;
+mod repair;
 pub(crate) mod scrub;
 mod segment;
 mod term_copy;
@@ -132,12 +132,12 @@ use std::sync::Arc;
 
 use crate::core::deque::TakeFront;
 use crate::core::types::{Entry, HardState, Index, SnapshotMeta};
-use crate::planted::{Mistake, planted};
+use crate::planted::{PlantedBug, planted};
 use codec::{ENTRY_BYTES_MAX, HEADER_BYTES, LogState, Payload, RECORD_HEADER_BYTES, RecordHeader, Tail};
 use disk::{DirLock, Disk, DiskFault, OsDisk, create_dir_durably};
 pub use error::WalError;
 use recovery::Recovery;
-use salvage::Salvage;
+use repair::RepairPlan;
 use segment::{ActiveSegment, ClosedSegment, END_BYTES, SegmentStore};
 
 /// Whose log or snapshot it is; written into every file.
@@ -194,7 +194,7 @@ pub struct Recovered {
     pub entries: Vec<Entry>,
     /// The last position that the log had when damage took entries from it, zeroes if none ever did: see [`Wal::open_or_mend`]. Until the log
     /// reaches it again, others may rely on entries that are not here.
-    pub promised: SnapshotMeta,
+    pub vote_floor: SnapshotMeta,
     /// Drawn at random when the log was created, never 0: tells it from any other log that may exist under the same identity, before
     /// it or after.
     pub incarnation: u64,
@@ -314,7 +314,7 @@ impl Wal {
                     options,
                     Vec::new(),
                 )?;
-                Wal::mend(store, lock, plan, &error)?
+                Wal::repair(store, lock, plan, &error)?
             }
             opened => opened?,
         };
@@ -336,7 +336,7 @@ impl Wal {
     #[must_use]
     pub fn stored_identity(dir: &Path) -> Option<Identity> {
         let none = Identity { cluster_id: [0; 16], node_id: 0 };
-        salvage::segment_files(dir).ok()?.into_iter().find_map(|(sequence, path)| {
+        repair::segment_files(dir).ok()?.into_iter().find_map(|(sequence, path)| {
             match recovery::read_segment_header(path, sequence, &none) {
                 Err(WalError::WrongIdentity { found, .. }) => Some(found),
                 _ => None,
@@ -368,10 +368,10 @@ impl Wal {
         };
         let (listing, recovery) = match read {
             Err(error) if mends && error.is_damage() => {
-                let Some(salvage) = salvage::salvage(dir, &identity)? else { return Err(error) };
-                let incarnation = Some(salvage.incarnation);
+                let Some(repair) = repair::plan_repair(dir, &identity)? else { return Err(error) };
+                let incarnation = Some(repair.incarnation);
                 let store = SegmentStore::new(disk, dir, identity, incarnation, options, Vec::new())?;
-                return Wal::mend(store, lock, salvage, &error);
+                return Wal::repair(store, lock, repair, &error);
             }
             read => read?,
         };
@@ -394,7 +394,7 @@ impl Wal {
         let (closed, active) = store.resume(&segments, state, end.as_ref())?;
         let has_caught_up =
             entries.last().map_or(state.snapshot, |last| SnapshotMeta { index: last.index, term: last.term });
-        if (has_caught_up.term, has_caught_up.index) >= (state.promised.term, state.promised.index) {
+        if (has_caught_up.term, has_caught_up.index) >= (state.vote_floor.term, state.vote_floor.index) {
             for path in &listing.damaged {
                 store.remove(path)?;
             }
@@ -414,8 +414,8 @@ impl Wal {
         let commit = state.hard_state.commit.clamp(state.snapshot.index, state.next_index - 1);
         let hard_state = HardState { commit, ..state.hard_state };
         let incarnation = store.incarnation;
-        let LogState { snapshot, promised, .. } = state;
-        let recovered = Recovered { hard_state, snapshot, entries, promised, incarnation, torn_tail };
+        let LogState { snapshot, vote_floor, .. } = state;
+        let recovered = Recovered { hard_state, snapshot, entries, vote_floor, incarnation, torn_tail };
         let wal = Wal {
             store,
             closed,
@@ -430,35 +430,35 @@ impl Wal {
     }
 
     /// Begins the log anew with what is left of a damaged one.
-    fn mend(
+    fn repair(
         mut store: SegmentStore,
         lock: DirLock,
-        salvage: Salvage,
+        repair: RepairPlan,
         damage: &WalError,
     ) -> Result<(Wal, Recovered), WalError> {
-        let Salvage { mut state, entries, files, incarnation, last_sequence } = salvage;
-        let LogState { hard_state, snapshot, promised, .. } = state;
+        let RepairPlan { mut state, entries, files, incarnation, last_sequence } = repair;
+        let LogState { hard_state, snapshot, vote_floor, .. } = state;
         let last_index = snapshot.index + entries.len() as u64;
         if let WalError::Corrupt { file, offset, reason, .. } = damage {
             log::error!("{} is corrupt at byte {offset}: {reason}", file.display());
         } else {
             log::error!("{damage}");
         }
-        if last_index < promised.index {
+        if last_index < vote_floor.index {
             log::error!(
                 "the log goes on from entry {last_index}: what followed, up to entry {} of term {}, is to be fetched from the other \
                  members, and until then this one does not lead. Replace the disk if it is failing",
-                promised.index,
-                promised.term
+                vote_floor.index,
+                vote_floor.term
             );
         }
         // As soon as the new segment has its name it is the log, and a crash may come before it has the entries: then they are promised.
         if let Some(last) =
-            entries.last().filter(|last| (last.term, last.index) > (promised.term, promised.index))
+            entries.last().filter(|last| (last.term, last.index) > (vote_floor.term, vote_floor.index))
         {
-            state.promised = SnapshotMeta { index: last.index, term: last.term };
+            state.vote_floor = SnapshotMeta { index: last.index, term: last.term };
         }
-        let promised = state.promised;
+        let vote_floor = state.vote_floor;
         store.fill_reserve()?;
         let draft = store.draft(last_sequence + 1, Tail { end: 0, link: 0 }, state, true)?;
         let active = store.publish(draft)?;
@@ -471,7 +471,7 @@ impl Wal {
             wal.store.set_aside(&file)?;
         }
         wal.store.sync_dir()?;
-        Ok((wal, Recovered { hard_state, snapshot, entries, promised, incarnation, torn_tail: None }))
+        Ok((wal, Recovered { hard_state, snapshot, entries, vote_floor, incarnation, torn_tail: None }))
     }
 
     /// Appends a hard state, entries, or both in this order. Nothing is durable before [`Wal::sync`]; a crash
@@ -499,8 +499,8 @@ impl Wal {
         if bytes == 0 {
             return Ok(());
         }
-        let spared = if entries.is_empty() || self.has_reserve() { 0 } else { COMPACTION_SPACE_BYTES };
-        self.make_room(bytes + spared)?;
+        let deferred = if entries.is_empty() || self.has_reserve() { 0 } else { COMPACTION_SPACE_BYTES };
+        self.make_room(bytes + deferred)?;
         if let Some(payload) = hard_state_payload {
             self.push(&payload)?;
         }
@@ -567,7 +567,7 @@ impl Wal {
         self.sync()?;
         self.state = state;
         self.drop_closed(|segment| {
-            segment.last_live < keep_from + u64::from(planted(Mistake::NeededSegmentRemoved))
+            segment.last_live < keep_from + u64::from(planted(PlantedBug::NeededSegmentRemoved))
         })
     }
 
@@ -585,8 +585,8 @@ impl Wal {
     pub fn reset(&mut self, snapshot: SnapshotMeta, hard_state: HardState) -> Result<(), WalError> {
         self.check_poison()?;
         let next_index = snapshot.index.saturating_add(1);
-        let promised = self.state.promised;
-        let state = LogState { hard_state, snapshot, first_index: next_index, next_index, promised };
+        let vote_floor = self.state.vote_floor;
+        let state = LogState { hard_state, snapshot, first_index: next_index, next_index, vote_floor };
         if snapshot.index < self.state.snapshot.index || !state.is_sound() {
             return Err(self.bad_compaction(snapshot, next_index));
         }
@@ -606,10 +606,10 @@ impl Wal {
     /// As [`Wal::append`] and [`Wal::sync`].
     pub fn forget(&mut self, last: SnapshotMeta) -> Result<(), WalError> {
         self.check_poison()?;
-        let before = self.state.promised;
-        let promised = if (last.term, last.index) > (before.term, before.index) { last } else { before };
+        let before = self.state.vote_floor;
+        let vote_floor = if (last.term, last.index) > (before.term, before.index) { last } else { before };
         let hard_state = HardState { commit: 0, ..self.state.hard_state };
-        self.roll(LogState { hard_state, promised, ..LogState::EMPTY }, true)?;
+        self.roll(LogState { hard_state, vote_floor, ..LogState::EMPTY }, true)?;
         self.drop_closed(|_| true)
     }
 
@@ -779,7 +779,7 @@ impl Wal {
             self.store.retire(&segment).map_err(|fault| self.fatal(fault))?;
             dropped = true;
         }
-        if dropped && !planted(Mistake::RecycledNameNotSynced) {
+        if dropped && !planted(PlantedBug::RecycledNameNotSynced) {
             // Before a spare's header may be overwritten: after a crash it must not be found under its old name.
             self.store.sync_dir().map_err(|fault| self.fatal(fault))?;
         }

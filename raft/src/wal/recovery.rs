@@ -17,7 +17,7 @@ use super::reader::{Reader, is_unreadable};
 use super::segment::{NOTE_BYTES, NOTE_NAME};
 use super::{Identity, TornTail, WalError};
 use crate::core::types::{Entry, Index};
-use crate::planted::{Mistake, planted};
+use crate::planted::{PlantedBug, planted};
 
 /// Read at once, and kept in memory while a segment is read.
 const WINDOW_BYTES: usize = 1 << 20;
@@ -257,7 +257,7 @@ impl Replay {
             found.synced_to = found.synced_to.max(again.later.synced_to);
             last_blocks = again.last_blocks;
         }
-        if found.synced_to > tail.end && !planted(Mistake::CutCorruptMiddle) {
+        if found.synced_to > tail.end && !planted(PlantedBug::CutCorruptMiddle) {
             let reason = format!(
                 "{}, but a later record proves that the log was synced up to byte {}",
                 stop.unwrap_or("a record is missing"),

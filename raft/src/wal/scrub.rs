@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::codec::{HEADER_BYTES, Tail};
 use super::recovery::{Found, FoundSegment, Window, noted_end, read_segment_header};
-use super::salvage::segment_files;
+use super::repair::segment_files;
 use super::{Identity, WalError};
 
 /// Reads all segments from the disk. `pace` gets each record's bytes, and ends the pass with false.

@@ -16,7 +16,7 @@ use super::disk::{Access, BLOCK_BYTES, Blocks, Disk, DiskFault, open_for_blocks}
 use super::recovery::{End, FoundSegment};
 use super::{Identity, WalOptions};
 use crate::core::types::Index;
-use crate::planted::{Mistake, planted};
+use crate::planted::{PlantedBug, planted};
 
 /// Room behind the last record for the zeroes that mark the end.
 pub(super) const END_BYTES: usize = RECORD_HEADER_BYTES;
@@ -302,7 +302,7 @@ impl SegmentStore {
     pub(super) fn publish(&self, draft: ActiveSegment) -> Result<ActiveSegment, DiskFault> {
         let path = self.segment_path(draft.sequence);
         self.disk.rename(&draft.path, &path).map_err(DiskFault::of("rename", &draft.path))?;
-        if !planted(Mistake::NameNotSynced) {
+        if !planted(PlantedBug::NameNotSynced) {
             self.sync_dir()?;
         }
         Ok(ActiveSegment { path, ..draft })
@@ -428,7 +428,7 @@ fn write(disk: &dyn Disk, segment: &mut ActiveSegment, blocks: &[u8], offset: u6
         (segment.file, segment.access) = opened.map_err(DiskFault::of("open", &segment.path))?;
         written = disk.write_blocks(&segment.file, blocks, offset);
     }
-    if written.is_err() && planted(Mistake::SyncRetried) && disk.sync_data(&segment.file).is_ok() {
+    if written.is_err() && planted(PlantedBug::SyncRetried) && disk.sync_data(&segment.file).is_ok() {
         written = Ok(());
     }
     written.map_err(DiskFault::of("write", &segment.path))?;

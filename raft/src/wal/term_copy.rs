@@ -15,7 +15,7 @@ use std::path::Path;
 use super::codec::LogState;
 use super::disk::{Access, Disk, DiskFault};
 use super::reader::Reader;
-use super::salvage::{Salvage, segment_files};
+use super::repair::{RepairPlan, segment_files};
 use super::{Identity, WalError};
 use crate::core::types::{HardState, SnapshotMeta, Term};
 
@@ -66,13 +66,13 @@ pub(super) fn write(
 }
 
 /// Plans an empty log from the copy; `None` without a valid one.
-pub(super) fn plan_empty_log(dir: &Path, identity: &Identity) -> Result<Option<Salvage>, WalError> {
+pub(super) fn plan_empty_log(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>, WalError> {
     let Some((incarnation, term)) = read(dir, identity) else { return Ok(None) };
     let term = term.saturating_add(1);
     let hard_state = HardState { term, ..HardState::default() };
     let files = segment_files(dir)?;
-    Ok(Some(Salvage {
-        state: LogState { hard_state, promised: SnapshotMeta { index: 1, term }, ..LogState::EMPTY },
+    Ok(Some(RepairPlan {
+        state: LogState { hard_state, vote_floor: SnapshotMeta { index: 1, term }, ..LogState::EMPTY },
         entries: Vec::new(),
         incarnation,
         last_sequence: files.last().map_or(0, |(sequence, _)| *sequence),

@@ -23,7 +23,7 @@ use squall_raft::wal::{Identity, WalError, WalOptions};
 use tempfile::TempDir;
 
 /// Long enough for any machine: only a test that would hang for ever meets it.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A list of all commands, in order.
 #[derive(Default)]
@@ -251,7 +251,7 @@ impl Cluster {
         let Storage { log, recovered, snapshots } = self.storage(id)?;
         let log = Box::new(TestLog { log, disk: Arc::clone(&disk) });
         let mut config = GroupConfig::new(Config::new(id));
-        config.founders = Membership::of_voters(1..=self.size);
+        config.initial_members = Membership::of_voters(1..=self.size);
         config.tick = Duration::from_millis(10);
         (self.tune)(&mut config);
         let link = Arc::new(Link { from: id, links: Arc::clone(&self.links) });
@@ -349,7 +349,7 @@ pub fn wait_for<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
         if let Some(value) = attempt() {
             return value;
         }
-        assert!(start.elapsed() < PATIENCE, "waited {PATIENCE:?} for {what}");
+        assert!(start.elapsed() < TIMEOUT, "waited {TIMEOUT:?} for {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }

@@ -73,7 +73,7 @@ pub struct Node {
     pub reads: BTreeMap<u64, Index>,
     pub reads_done: u64,
     /// It has been told that it does not belong to the group, and has stopped.
-    pub evicted: bool,
+    pub is_removed: bool,
 }
 
 impl Node {
@@ -85,7 +85,7 @@ impl Node {
             state: (0, 0),
             reads: BTreeMap::new(),
             reads_done: 0,
-            evicted: false,
+            is_removed: false,
         }
     }
 }
@@ -103,7 +103,7 @@ pub struct Network {
     pub rng: Rng,
     tune: fn(&mut Config),
     /// The members before the first entry.
-    founders: Membership,
+    initial_members: Membership,
     next_incarnation: u64,
     next_read: u64,
     /// Who ticked, in order. How many did is the time on the clock of leases.
@@ -139,15 +139,15 @@ impl Network {
     }
 
     /// `size` nodes, the first `founders` of which found a group as the driver does: with a committed first entry.
-    pub fn founded(size: u64, founders: u64, seed: u64, tune: fn(&mut Config)) -> Network {
+    pub fn founded(size: u64, initial_members: u64, seed: u64, tune: fn(&mut Config)) -> Network {
         let mut network = Network::empty(Membership::default(), seed, tune);
-        let data = Membership::of_voters(1..=founders).encode();
+        let data = Membership::of_voters(1..=initial_members).encode();
         let entry = Entry { index: 1, term: 1, kind: EntryKind::Members, data };
         network.committed.insert(1, entry.clone());
         network.digests.insert(1, digest(0, &entry));
         for id in 1..=size {
             let mut disk = network.blank_disk();
-            if id <= founders {
+            if id <= initial_members {
                 disk.hard_state = HardState { term: 1, vote: None, commit: 1 };
                 disk.entries.push(entry.clone());
             }
@@ -157,7 +157,7 @@ impl Network {
         network
     }
 
-    fn empty(founders: Membership, seed: u64, tune: fn(&mut Config)) -> Network {
+    fn empty(initial_members: Membership, seed: u64, tune: fn(&mut Config)) -> Network {
         Network {
             nodes: BTreeMap::new(),
             messages: Vec::new(),
@@ -167,7 +167,7 @@ impl Network {
             disks_lost: false,
             rng: Rng(seed),
             tune,
-            founders,
+            initial_members,
             next_incarnation: 1000,
             next_read: 0,
             ticks: Vec::new(),
@@ -195,7 +195,8 @@ impl Network {
     pub fn members_at(&self, index: Index) -> Membership {
         let entries = self.committed.range(..=index).rev().map(|(_, entry)| entry);
         let latest = entries.into_iter().find(|entry| entry.kind == EntryKind::Members);
-        latest.map_or(self.founders.clone(), |entry| Membership::decode(&entry.data).expect("committed"))
+        latest
+            .map_or(self.initial_members.clone(), |entry| Membership::decode(&entry.data).expect("committed"))
     }
 
     /// The latest configuration that anybody has applied.
@@ -259,7 +260,7 @@ impl Network {
             .expect("the disk is sound");
         let node = self.node_mut(id);
         node.raft = Some(raft);
-        node.evicted = false;
+        node.is_removed = false;
         node.state = state;
         self.drain(id);
     }
@@ -334,11 +335,11 @@ impl Network {
             assert!(read.index >= at_least, "stale read: sees {}, {at_least} was committed", read.index);
             node.reads_done += 1;
         }
-        let evicted = ready.evicted;
+        let is_removed = ready.is_removed;
         if ready.seq != 0 {
             self.node_mut(id).writes.push_back(ready);
         }
-        if evicted {
+        if is_removed {
             self.evict(id);
         }
     }
@@ -353,7 +354,7 @@ impl Network {
         });
         assert!(strange, "node {id} was told to go without a reason: {:#?}", self.summary());
         self.crash(id, usize::MAX);
-        self.node_mut(id).evicted = true;
+        self.node_mut(id).is_removed = true;
     }
 
     /// State-machine safety: no two nodes apply different entries at one index.
@@ -444,7 +445,7 @@ impl Network {
                 self.sync(id, usize::MAX);
             }
             if self.messages.is_empty() {
-                self.hurry();
+                self.flush_deferred();
             }
             if self.messages.is_empty() {
                 return;
@@ -456,10 +457,10 @@ impl Network {
     }
 
     /// What thrifty leaders have spared their peers is sent.
-    fn hurry(&mut self) {
+    fn flush_deferred(&mut self) {
         for id in self.ids() {
-            if self.is_up(id) && self.raft(id).is_sparing() {
-                self.raft(id).hurry();
+            if self.is_up(id) && self.raft(id).has_deferred_peers() {
+                self.raft(id).flush_deferred();
                 self.drain(id);
             }
         }
@@ -598,7 +599,7 @@ impl Network {
                     s.membership.iter().map(|(id, member, _)| (id, member.incarnation)).collect::<Vec<_>>(),
                     s.peers
                 ),
-                None => format!("{id} ({incarnation}): down, evicted {}", node.evicted),
+                None => format!("{id} ({incarnation}): down, evicted {}", node.is_removed),
             });
         }
         lines

@@ -19,7 +19,7 @@ use squall_rpc::{
 };
 
 /// Only ever reached when something hangs.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub const CLUSTER: [u8; 16] = [9; 16];
 
@@ -117,7 +117,7 @@ pub fn connect(server: &Server) -> Client {
 
 /// Waits until `condition` holds.
 pub fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     while !condition() {
         assert!(std::time::Instant::now() < deadline, "never happened: {what}");
         std::thread::sleep(Duration::from_millis(2));
@@ -152,7 +152,7 @@ pub struct RawPeer {
 
 impl RawPeer {
     pub fn new(stream: TcpStream) -> RawPeer {
-        stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("timeout");
         let reader = FrameReader::new(stream.try_clone().expect("clone"), 1 << 20);
         RawPeer { stream, reader }
     }

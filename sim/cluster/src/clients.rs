@@ -3,7 +3,7 @@
 use crate::changes::Changes;
 use crate::history::{History, Operation, Token, decode, encode};
 use bytes::Bytes;
-use squall_kvserver::clerk::{Clerk, ClerkError};
+use squall_kvserver::client::{KvClient, KvClientError};
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::resp::Reply;
 use squall_sim::{Random, World};
@@ -54,7 +54,7 @@ impl Traffic {
 
 /// What a client wants.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Wish {
+enum ClientOp {
     Get,
     Set(Token),
     SetIfAbsent(Token),
@@ -67,22 +67,22 @@ enum Wish {
 /// Keys that begin so are two, with the suffixes `a` and `b`: transactions alone write them, both at once, so they are always equal.
 const TWINS: &str = "twins-";
 
-impl Wish {
+impl ClientOp {
     /// The operation without a result; reads without one are nothing.
     fn unknown(&self) -> Option<Operation> {
         match self {
-            Wish::Get => None,
-            Wish::Set(token) => Some(Operation::Set(*token)),
-            Wish::SetIfAbsent(token) => Some(Operation::SetIfAbsent(*token, None)),
-            Wish::Append(token) => Some(Operation::Append(*token, None)),
-            Wish::Swap(seen, token) => Some(Operation::Swap(seen.clone(), *token, None)),
-            Wish::Delete => Some(Operation::Delete(None)),
+            ClientOp::Get => None,
+            ClientOp::Set(token) => Some(Operation::Set(*token)),
+            ClientOp::SetIfAbsent(token) => Some(Operation::SetIfAbsent(*token, None)),
+            ClientOp::Append(token) => Some(Operation::Append(*token, None)),
+            ClientOp::Swap(seen, token) => Some(Operation::Swap(seen.clone(), *token, None)),
+            ClientOp::Delete => Some(Operation::Delete(None)),
         }
     }
 }
 
 /// What became of it.
-enum Fate {
+enum OpResult {
     Done(Operation),
     /// It may have happened, or happen later.
     Unknown,
@@ -100,8 +100,8 @@ pub(crate) fn is_night(world: &World) -> bool {
 pub(crate) fn work(traffic: &Arc<Traffic>, world: &World, client: usize, with_redis: bool) {
     let mut random = world.random(&format!("client {client}"));
     let mut means = match with_redis {
-        true => Means::Redis { connection: None, node: client },
-        false => Means::Clerk(new_clerk(traffic, &mut random)),
+        true => ClientKind::Redis { connection: None, node: client },
+        false => ClientKind::KvClient(new_kv_client(traffic, &mut random)),
     };
     let pause = random.duration(Duration::from_millis(5)..Duration::from_millis(120));
     // Some write more than they read. Some only read: they alone go on asking a leader that cannot write any more.
@@ -115,21 +115,21 @@ pub(crate) fn work(traffic: &Arc<Traffic>, world: &World, client: usize, with_re
         }
         if random.chance(leaves) {
             match &mut means {
-                Means::Clerk(clerk) => *clerk = new_clerk(traffic, &mut random),
-                Means::Redis { connection, .. } => *connection = None,
+                ClientKind::KvClient(kv_client) => *kv_client = new_kv_client(traffic, &mut random),
+                ClientKind::Redis { connection, .. } => *connection = None,
             }
         }
         let epoch = world.now().as_secs() / KEYS_LAST.as_secs();
         let epoch = if random.chance(0.1) { epoch.saturating_sub(1) } else { epoch };
         let reads = random.chance(reads);
         if random.chance(0.08) {
-            let wish = if reads { Wish::Get } else { Wish::Append(traffic.token()) };
+            let wish = if reads { ClientOp::Get } else { ClientOp::Append(traffic.token()) };
             step(traffic, &mut means, client, &format!("{TWINS}{epoch}"), wish);
             continue;
         }
         let key = format!("key-{epoch}-{}", random.below(KEYS));
         if reads {
-            step(traffic, &mut means, client, &key, Wish::Get);
+            step(traffic, &mut means, client, &key, ClientOp::Get);
             continue;
         }
         if random.chance(0.15) {
@@ -138,12 +138,12 @@ pub(crate) fn work(traffic: &Arc<Traffic>, world: &World, client: usize, with_re
             continue;
         }
         let wish = match random.below(12) {
-            0..4 => Wish::Set(traffic.token()),
-            4..6 => Wish::SetIfAbsent(traffic.token()),
-            6..9 => Wish::Append(traffic.token()),
-            9 => Wish::Delete,
-            _ => match step(traffic, &mut means, client, &key, Wish::Get) {
-                Some(Operation::Get(Some(seen))) => Wish::Swap(seen, traffic.token()),
+            0..4 => ClientOp::Set(traffic.token()),
+            4..6 => ClientOp::SetIfAbsent(traffic.token()),
+            6..9 => ClientOp::Append(traffic.token()),
+            9 => ClientOp::Delete,
+            _ => match step(traffic, &mut means, client, &key, ClientOp::Get) {
+                Some(Operation::Get(Some(seen))) => ClientOp::Swap(seen, traffic.token()),
                 _ => continue,
             },
         };
@@ -152,7 +152,7 @@ pub(crate) fn work(traffic: &Arc<Traffic>, world: &World, client: usize, with_re
 }
 
 /// Watches all keys until told to stop, at one node as long as that answers, then at the next.
-pub(crate) fn watch(traffic: &Arc<Traffic>, first: usize) {
+pub(crate) fn checker(traffic: &Arc<Traffic>, first: usize) {
     let (mut node, mut seen, mut compacted) = (first, 0, 0);
     let mut slot = None;
     loop {
@@ -220,30 +220,30 @@ fn page(reply: &redis::Value) -> Option<(u64, Vec<(u64, String)>)> {
 }
 
 /// Sets a key that vanishes soon. What becomes of the request does not matter.
-fn set_for_a_while(means: &Means, random: &mut Random) {
-    if let Means::Clerk(Some(clerk)) = means {
+fn set_for_a_while(means: &ClientKind, random: &mut Random) {
+    if let ClientKind::KvClient(Some(kv_client)) = means {
         let (key, ms) = (format!("fleeting-{}", random.below(20)), random.below(3_000) + 1);
         let words = ["SET".to_owned(), key, "x".to_owned(), "PX".to_owned(), ms.to_string()];
-        let _ = clerk.execute(vec![words.into_iter().map(Bytes::from).collect()], false);
+        let _ = kv_client.execute(vec![words.into_iter().map(Bytes::from).collect()], false);
     }
 }
 
 /// Reads every key that was ever used, with patience. False if one cannot be read.
 pub(crate) fn read_all(traffic: &Arc<Traffic>, world: &World, client: usize) -> bool {
     let mut random = world.random("reader");
-    let mut means = Means::Clerk(new_clerk(traffic, &mut random));
+    let mut means = ClientKind::KvClient(new_kv_client(traffic, &mut random));
     let keys = traffic.history.keys();
-    keys.iter().all(|key| (0..20).any(|_| step(traffic, &mut means, client, key, Wish::Get).is_some()))
+    keys.iter().all(|key| (0..20).any(|_| step(traffic, &mut means, client, key, ClientOp::Get).is_some()))
 }
 
-fn new_clerk(traffic: &Traffic, random: &mut Random) -> Option<Clerk> {
+fn new_kv_client(traffic: &Traffic, random: &mut Random) -> Option<KvClient> {
     let timeout = random.duration(Duration::from_secs(1)..Duration::from_secs(6));
-    Clerk::new(&traffic.config).ok().map(|clerk| clerk.with_timeout(timeout))
+    KvClient::new(&traffic.config).ok().map(|kv_client| kv_client.with_timeout(timeout))
 }
 
 #[expect(clippy::large_enum_variant, reason = "each client has one")]
-enum Means {
-    Clerk(Option<Clerk>),
+enum ClientKind {
+    KvClient(Option<KvClient>),
     /// Each begins with a node of its own, so that there is one on each side of a cut, and goes on to the next if that is not there.
     Redis {
         connection: Option<redis::Connection>,
@@ -254,61 +254,61 @@ enum Means {
 /// Has one wish fulfilled, or tries to. Returns what was done, if it was.
 fn step(
     traffic: &Arc<Traffic>,
-    means: &mut Means,
+    means: &mut ClientKind,
     client: usize,
     key: &str,
-    wish: Wish,
+    wish: ClientOp,
 ) -> Option<Operation> {
     let called = traffic.history.moment();
     let fate = match means {
-        Means::Clerk(Some(clerk)) => by_clerk(clerk, key, &wish),
-        Means::Clerk(None) => Fate::Nonsense("a clerk cannot be made".into()),
-        Means::Redis { connection, node } => {
+        ClientKind::KvClient(Some(kv_client)) => by_kv_client(kv_client, key, &wish),
+        ClientKind::KvClient(None) => OpResult::Nonsense("a clerk cannot be made".into()),
+        ClientKind::Redis { connection, node } => {
             if connection.is_none() {
                 *connection = connect(traffic, *node).ok();
             }
             match connection {
                 Some(open) => by_redis(open, key, &wish).unwrap_or_else(|| {
                     *connection = None;
-                    Fate::Unknown
+                    OpResult::Unknown
                 }),
                 None => {
                     *node += 1;
-                    Fate::Refused
+                    OpResult::Refused
                 }
             }
         }
     };
     match fate {
-        Fate::Done(operation) => {
+        OpResult::Done(operation) => {
             traffic.history.record(client, key, operation.clone(), called, true);
             return Some(operation);
         }
-        Fate::Unknown => {
+        OpResult::Unknown => {
             if let Some(operation) = wish.unknown() {
                 traffic.history.record(client, key, operation, called, false);
             }
         }
-        Fate::Refused => {}
-        Fate::Nonsense(text) => traffic.complain(format!("client {client}, {wish:?} of {key}: {text}")),
+        OpResult::Refused => {}
+        OpResult::Nonsense(text) => traffic.complain(format!("client {client}, {wish:?} of {key}: {text}")),
     }
     None
 }
 
-fn value(bytes: &[u8]) -> Fate {
+fn value(bytes: &[u8]) -> OpResult {
     match decode(bytes) {
-        Some(tokens) => Fate::Done(Operation::Get(Some(tokens))),
-        None => Fate::Nonsense(format!("the value is {:?}", String::from_utf8_lossy(bytes))),
+        Some(tokens) => OpResult::Done(Operation::Get(Some(tokens))),
+        None => OpResult::Nonsense(format!("the value is {:?}", String::from_utf8_lossy(bytes))),
     }
 }
 
 /// What both of two keys say.
-fn both(one: Fate, other: Fate) -> Fate {
+fn both(one: OpResult, other: OpResult) -> OpResult {
     match (one, other) {
-        (Fate::Done(one), Fate::Done(other)) if one != other => {
-            Fate::Nonsense(format!("a transaction is there in part: {one:?}, {other:?}"))
+        (OpResult::Done(one), OpResult::Done(other)) if one != other => {
+            OpResult::Nonsense(format!("a transaction is there in part: {one:?}, {other:?}"))
         }
-        (Fate::Nonsense(text), _) | (_, Fate::Nonsense(text)) => Fate::Nonsense(text),
+        (OpResult::Nonsense(text), _) | (_, OpResult::Nonsense(text)) => OpResult::Nonsense(text),
         (one, _) => one,
     }
 }
@@ -317,61 +317,63 @@ pub(crate) fn words<const N: usize>(words: [&str; N]) -> Vec<Bytes> {
     words.into_iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }
 
-fn appended(token: Token, length: i64) -> Fate {
-    Fate::Done(Operation::Append(token, Some(length.max(0) as u64)))
+fn appended(token: Token, length: i64) -> OpResult {
+    OpResult::Done(Operation::Append(token, Some(length.max(0) as u64)))
 }
 
-fn by_clerk(clerk: &Clerk, key: &str, wish: &Wish) -> Fate {
+fn by_kv_client(kv_client: &KvClient, key: &str, wish: &ClientOp) -> OpResult {
     let (a, b) = (format!("{key}a"), format!("{key}b"));
     let command = match wish {
-        Wish::Get if key.starts_with(TWINS) => words(["MGET", &a, &b]),
-        Wish::Get => words(["GET", key]),
+        ClientOp::Get if key.starts_with(TWINS) => words(["MGET", &a, &b]),
+        ClientOp::Get => words(["GET", key]),
         // One of its commands fails, and the others are executed all the same.
-        Wish::Append(token) if key.starts_with(TWINS) => {
+        ClientOp::Append(token) if key.starts_with(TWINS) => {
             let token = encode(*token);
             words(["TRANSACTION", "0", "3", "APPEND", &a, &token, "2", "INCR", &a, "3", "APPEND", &b, &token])
         }
-        Wish::Set(token) => words(["SET", key, &encode(*token)]),
-        Wish::SetIfAbsent(token) => words(["SET", key, &encode(*token), "NX"]),
-        Wish::Append(token) => words(["APPEND", key, &encode(*token)]),
-        Wish::Swap(seen, token) => {
+        ClientOp::Set(token) => words(["SET", key, &encode(*token)]),
+        ClientOp::SetIfAbsent(token) => words(["SET", key, &encode(*token), "NX"]),
+        ClientOp::Append(token) => words(["APPEND", key, &encode(*token)]),
+        ClientOp::Swap(seen, token) => {
             let seen: String = seen.iter().map(|token| encode(*token)).collect();
             words(["SET", key, &encode(*token), "IFEQ", &seen])
         }
-        Wish::Delete => words(["DEL", key]),
+        ClientOp::Delete => words(["DEL", key]),
     };
-    let replies = match clerk.execute(vec![command], *wish == Wish::Get) {
+    let replies = match kv_client.execute(vec![command], *wish == ClientOp::Get) {
         Ok(replies) => replies,
-        Err(ClerkError::Uncertain(_)) => return Fate::Unknown,
-        Err(ClerkError::NoLeader { .. } | ClerkError::Refused(_) | ClerkError::SessionForgotten) => {
-            return Fate::Refused;
+        Err(KvClientError::Uncertain(_)) => return OpResult::Unknown,
+        Err(KvClientError::NoLeader { .. } | KvClientError::Refused(_) | KvClientError::SessionForgotten) => {
+            return OpResult::Refused;
         }
-        Err(error) => return Fate::Nonsense(error.to_string()),
+        Err(error) => return OpResult::Nonsense(error.to_string()),
     };
     let get = |reply: &Reply| match reply {
         Reply::Bulk(bytes) => value(bytes),
-        Reply::Nil => Fate::Done(Operation::Get(None)),
-        reply => Fate::Nonsense(format!("{reply:?}")),
+        Reply::Nil => OpResult::Done(Operation::Get(None)),
+        reply => OpResult::Nonsense(format!("{reply:?}")),
     };
     match (wish, replies.as_slice()) {
-        (Wish::Get, [Reply::Array(values)]) if values.len() == 2 => both(get(&values[0]), get(&values[1])),
-        (Wish::Get, [reply]) => get(reply),
-        (Wish::Set(token), [Reply::Status(_)]) => Fate::Done(Operation::Set(*token)),
-        (Wish::SetIfAbsent(token), [reply @ (Reply::Status(_) | Reply::Nil)]) => {
-            Fate::Done(Operation::SetIfAbsent(*token, Some(*reply != Reply::Nil)))
+        (ClientOp::Get, [Reply::Array(values)]) if values.len() == 2 => {
+            both(get(&values[0]), get(&values[1]))
         }
-        (Wish::Swap(seen, token), [reply @ (Reply::Status(_) | Reply::Nil)]) => {
-            Fate::Done(Operation::Swap(seen.clone(), *token, Some(*reply != Reply::Nil)))
+        (ClientOp::Get, [reply]) => get(reply),
+        (ClientOp::Set(token), [Reply::Status(_)]) => OpResult::Done(Operation::Set(*token)),
+        (ClientOp::SetIfAbsent(token), [reply @ (Reply::Status(_) | Reply::Nil)]) => {
+            OpResult::Done(Operation::SetIfAbsent(*token, Some(*reply != Reply::Nil)))
         }
-        (Wish::Append(token), [Reply::Integer(length)]) => appended(*token, *length),
-        (Wish::Append(token), [Reply::Array(replies)]) => match replies.as_slice() {
+        (ClientOp::Swap(seen, token), [reply @ (Reply::Status(_) | Reply::Nil)]) => {
+            OpResult::Done(Operation::Swap(seen.clone(), *token, Some(*reply != Reply::Nil)))
+        }
+        (ClientOp::Append(token), [Reply::Integer(length)]) => appended(*token, *length),
+        (ClientOp::Append(token), [Reply::Array(replies)]) => match replies.as_slice() {
             [Reply::Integer(one), Reply::Error(_), Reply::Integer(other)] => {
                 both(appended(*token, *one), appended(*token, *other))
             }
-            replies => Fate::Nonsense(format!("{replies:?}")),
+            replies => OpResult::Nonsense(format!("{replies:?}")),
         },
-        (Wish::Delete, [Reply::Integer(count)]) => Fate::Done(Operation::Delete(Some(*count > 0))),
-        (_, replies) => Fate::Nonsense(format!("{replies:?}")),
+        (ClientOp::Delete, [Reply::Integer(count)]) => OpResult::Done(Operation::Delete(Some(*count > 0))),
+        (_, replies) => OpResult::Nonsense(format!("{replies:?}")),
     }
 }
 
@@ -386,54 +388,56 @@ pub(crate) fn connect(traffic: &Traffic, node: usize) -> redis::RedisResult<redi
 }
 
 /// `None` if the connection has broken.
-fn by_redis(connection: &mut redis::Connection, key: &str, wish: &Wish) -> Option<Fate> {
+fn by_redis(connection: &mut redis::Connection, key: &str, wish: &ClientOp) -> Option<OpResult> {
     use redis::Value;
     let (a, b) = (format!("{key}a"), format!("{key}b"));
     let get = |reply: &Value| match reply {
         Value::BulkString(bytes) => value(bytes),
-        Value::Nil => Fate::Done(Operation::Get(None)),
-        reply => Fate::Nonsense(format!("{reply:?}")),
+        Value::Nil => OpResult::Done(Operation::Get(None)),
+        reply => OpResult::Nonsense(format!("{reply:?}")),
     };
     let answer = match wish {
-        Wish::Get if key.starts_with(TWINS) => redis::cmd("MGET").arg(a).arg(b).query(connection),
-        Wish::Get => redis::cmd("GET").arg(key).query(connection),
-        Wish::Append(token) if key.starts_with(TWINS) => {
+        ClientOp::Get if key.starts_with(TWINS) => redis::cmd("MGET").arg(a).arg(b).query(connection),
+        ClientOp::Get => redis::cmd("GET").arg(key).query(connection),
+        ClientOp::Append(token) if key.starts_with(TWINS) => {
             let token = encode(*token);
             let mut pipe = redis::pipe();
             pipe.atomic().cmd("APPEND").arg(a).arg(&token).cmd("APPEND").arg(b).arg(&token);
             pipe.query(connection)
         }
-        Wish::Set(token) => redis::cmd("SET").arg(key).arg(encode(*token)).query(connection),
-        Wish::SetIfAbsent(token) => {
+        ClientOp::Set(token) => redis::cmd("SET").arg(key).arg(encode(*token)).query(connection),
+        ClientOp::SetIfAbsent(token) => {
             redis::cmd("SET").arg(key).arg(encode(*token)).arg("NX").query(connection)
         }
-        Wish::Append(token) => redis::cmd("APPEND").arg(key).arg(encode(*token)).query(connection),
-        Wish::Swap(seen, token) => swap(connection, key, seen, *token),
-        Wish::Delete => redis::cmd("DEL").arg(key).query(connection),
+        ClientOp::Append(token) => redis::cmd("APPEND").arg(key).arg(encode(*token)).query(connection),
+        ClientOp::Swap(seen, token) => swap(connection, key, seen, *token),
+        ClientOp::Delete => redis::cmd("DEL").arg(key).query(connection),
     };
     Some(match (wish, answer) {
-        (Wish::Get, Ok(Value::Array(values))) if values.len() == 2 => both(get(&values[0]), get(&values[1])),
-        (Wish::Get, Ok(reply)) => get(&reply),
-        (Wish::Set(token), Ok(Value::Okay)) => Fate::Done(Operation::Set(*token)),
-        (Wish::SetIfAbsent(token), Ok(reply @ (Value::Okay | Value::Nil))) => {
-            Fate::Done(Operation::SetIfAbsent(*token, Some(reply == Value::Okay)))
+        (ClientOp::Get, Ok(Value::Array(values))) if values.len() == 2 => {
+            both(get(&values[0]), get(&values[1]))
+        }
+        (ClientOp::Get, Ok(reply)) => get(&reply),
+        (ClientOp::Set(token), Ok(Value::Okay)) => OpResult::Done(Operation::Set(*token)),
+        (ClientOp::SetIfAbsent(token), Ok(reply @ (Value::Okay | Value::Nil))) => {
+            OpResult::Done(Operation::SetIfAbsent(*token, Some(reply == Value::Okay)))
         }
         // It may have been changed between the two looks at it: then a refusal says nothing of the value that was seen.
-        (Wish::Swap(..), Ok(Value::Nil)) => Fate::Refused,
-        (Wish::Swap(seen, token), Ok(Value::Array(_))) => {
-            Fate::Done(Operation::Swap(seen.clone(), *token, Some(true)))
+        (ClientOp::Swap(..), Ok(Value::Nil)) => OpResult::Refused,
+        (ClientOp::Swap(seen, token), Ok(Value::Array(_))) => {
+            OpResult::Done(Operation::Swap(seen.clone(), *token, Some(true)))
         }
-        (Wish::Append(token), Ok(Value::Int(length))) => appended(*token, length),
-        (Wish::Append(token), Ok(Value::Array(replies))) => match replies.as_slice() {
+        (ClientOp::Append(token), Ok(Value::Int(length))) => appended(*token, length),
+        (ClientOp::Append(token), Ok(Value::Array(replies))) => match replies.as_slice() {
             [Value::Int(one), Value::Int(other)] => both(appended(*token, *one), appended(*token, *other)),
-            replies => Fate::Nonsense(format!("{replies:?}")),
+            replies => OpResult::Nonsense(format!("{replies:?}")),
         },
-        (Wish::Delete, Ok(Value::Int(count))) => Fate::Done(Operation::Delete(Some(count > 0))),
-        (_, Ok(value)) => Fate::Nonsense(format!("{value:?}")),
+        (ClientOp::Delete, Ok(Value::Int(count))) => OpResult::Done(Operation::Delete(Some(count > 0))),
+        (_, Ok(value)) => OpResult::Nonsense(format!("{value:?}")),
         (_, Err(error)) => match error.code() {
-            Some("CLUSTERDOWN" | "TRYAGAIN" | "MOVED" | "DISKFULL") => Fate::Refused,
-            Some("UNCERTAIN") => Fate::Unknown,
-            Some(code) => Fate::Nonsense(format!("{code}: {error}")),
+            Some("CLUSTERDOWN" | "TRYAGAIN" | "MOVED" | "DISKFULL") => OpResult::Refused,
+            Some("UNCERTAIN") => OpResult::Unknown,
+            Some(code) => OpResult::Nonsense(format!("{code}: {error}")),
             None => return None,
         },
     })

@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 pub mod changes;
+pub mod checker;
 mod clients;
 pub mod history;
 mod members;
@@ -14,5 +15,4 @@ pub mod plan;
 mod probes;
 pub mod run;
 pub mod shrink;
-pub mod watch;
 mod workloads;

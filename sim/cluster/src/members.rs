@@ -5,19 +5,19 @@
 
 use crate::plan::Target;
 use crate::run::{Cluster, Member, Start};
-use squall_kvserver::operator::{Operator, OperatorError};
+use squall_kvserver::admin_client::{AdminClient, AdminError};
 use squall_raft::core::types::NodeId;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 /// How long a request may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An operator at work.
 struct Work<'a> {
     cluster: &'a Cluster,
-    operator: Operator,
+    operator: AdminClient,
     /// Nobody knows what became of the last change.
     in_doubt: &'a mut bool,
 }
@@ -28,7 +28,7 @@ fn later(cluster: &Arc<Cluster>, act: impl FnOnce(&mut Work<'_>) + Send + 'stati
     squall_hook::spawn(move || {
         let mut in_doubt = cluster.operator.lock().unwrap_or_else(PoisonError::into_inner);
         if !cluster.is_calm() {
-            let operator = Operator::new(&cluster.traffic.config, PATIENCE);
+            let operator = AdminClient::new(&cluster.traffic.config, TIMEOUT);
             act(&mut Work { cluster: &cluster, operator, in_doubt: &mut in_doubt });
         }
     });
@@ -40,14 +40,14 @@ impl Work<'_> {
         &mut self,
         what: &str,
         id: NodeId,
-        change: impl FnOnce(&mut Operator) -> Result<T, OperatorError>,
+        change: impl FnOnce(&mut AdminClient) -> Result<T, AdminError>,
     ) -> bool {
         let result = change(&mut self.operator);
         let text = result.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned());
         self.cluster.world.note(format!("operator: {what} node {id}: {text}"));
         match result {
             Ok(_) => *self.in_doubt = false,
-            Err(OperatorError::Uncertain(_)) => *self.in_doubt = true,
+            Err(AdminError::Uncertain(_)) => *self.in_doubt = true,
             Err(_) => {}
         }
         !*self.in_doubt && text == "done"
@@ -62,7 +62,7 @@ impl Work<'_> {
                 process.kill();
             }
             // Nobody starts it again with what it has.
-            self.cluster.watch.forgets(member.id);
+            self.cluster.checker.forgets(member.id);
         }
         is_out
     }
@@ -72,7 +72,7 @@ pub(crate) fn transfer(cluster: &Arc<Cluster>, to: &Arc<Member>) {
     let (cluster, id) = (Arc::clone(cluster), to.id);
     cluster.world.count_fault("transfer");
     squall_hook::spawn(move || {
-        let result = Operator::new(&cluster.traffic.config, Duration::from_secs(1)).transfer(Some(id));
+        let result = AdminClient::new(&cluster.traffic.config, Duration::from_secs(1)).transfer(Some(id));
         let text = result.map_or_else(|error| error.to_string(), |_| "done".to_owned());
         cluster.world.note(format!("operator: transfer to node {id}: {text}"));
     });
@@ -85,7 +85,7 @@ pub(crate) fn add(cluster: &Arc<Cluster>, member: &Arc<Member>, promotes: bool) 
     later(cluster, move |work| {
         let (cluster, id) = (work.cluster, member.id);
         // Not before there is a cluster: until then nobody can say that a founder is a member.
-        let Some(membership) = cluster.watch.membership() else { return };
+        let Some(membership) = cluster.checker.membership() else { return };
         let is_member = membership.contains(id);
         if is_member && !member.is_lost() {
             if promotes {
@@ -101,7 +101,7 @@ pub(crate) fn add(cluster: &Arc<Cluster>, member: &Arc<Member>, promotes: bool) 
                 process.kill();
             }
             member.host.replace_disk();
-            cluster.watch.forgets(id);
+            cluster.checker.forgets(id);
             for flag in [&member.leaves, &member.wiped, &member.rotten, &member.retired] {
                 flag.store(false, Ordering::Relaxed);
             }
@@ -129,7 +129,7 @@ pub(crate) fn remove(cluster: &Arc<Cluster>, member: &Arc<Member>) {
 
 /// Replaces a member's disk by an empty one. Nobody is told; but the cluster must know the disks of all, or it could not notice.
 pub(crate) fn wipe(cluster: &Arc<Cluster>, target: Target) {
-    let Some(membership) = cluster.watch.membership() else { return };
+    let Some(membership) = cluster.checker.membership() else { return };
     let are_bound = membership.iter().all(|(_, member, _)| member.incarnation != 0);
     let Some(member) = cluster.find_to_harm(target).filter(|member| membership.stays_voter(member.id)) else {
         return;
@@ -141,24 +141,24 @@ pub(crate) fn wipe(cluster: &Arc<Cluster>, target: Target) {
         process.kill();
     }
     member.host.replace_disk();
-    cluster.watch.forgets(member.id);
+    cluster.checker.forgets(member.id);
     member.wiped.store(true, Ordering::Relaxed);
 }
 
 /// Waits until no change of members is under way. False if that takes longer than `limit`.
 pub(crate) fn settle(cluster: &Cluster, limit: Duration) -> bool {
-    if cluster.members.len() == cluster.founding.nodes.len() {
+    if cluster.members.len() == cluster.bootstrap.nodes.len() {
         return true;
     }
     let until = cluster.world.now() + limit;
     let _nobody_else = cluster.operator.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut operator = Operator::new(&cluster.traffic.config, PATIENCE);
+    let mut operator = AdminClient::new(&cluster.traffic.config, TIMEOUT);
     while cluster.world.now() < until {
         let known = operator.members().unwrap_or_default();
         let is_settled = known.iter().all(|member| member.part == "voter" || member.part == "learner");
         // As its leader says: others may have missed the latest. But where nobody leads any more, others are asked.
         let voters: Vec<NodeId> = cluster.voters().iter().map(|voter| voter.id).collect();
-        if is_settled && known.iter().any(|member| member.leads) && !cluster.watch.is_changing(&voters) {
+        if is_settled && known.iter().any(|member| member.leads) && !cluster.checker.is_changing(&voters) {
             return true;
         }
         std::thread::sleep(Duration::from_millis(50));

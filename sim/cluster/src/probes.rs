@@ -3,8 +3,8 @@
 //! None bounds when a key expires while faults last: a delayed message may delay log time.
 //! Called by the run.
 
+use crate::checker::Checker;
 use crate::clients::{Traffic, connect};
-use crate::watch::Watch;
 use redis::{Connection, RedisResult, Value, cmd};
 use squall_kvserver::features;
 use squall_sim::{Random, World};
@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Probes through changing nodes until told to stop. Returns whether `lasting` was set.
-pub(crate) fn probe(traffic: &Traffic, watch: &Watch, world: &World) -> bool {
+pub(crate) fn probe(traffic: &Traffic, checker: &Checker, world: &World) -> bool {
     let mut random = world.random("probes");
     let mut has_lasting = false;
     while !traffic.stop.load(Ordering::Relaxed) {
@@ -25,7 +25,7 @@ pub(crate) fn probe(traffic: &Traffic, watch: &Watch, world: &World) -> bool {
             has_lasting || cmd("SETEX").arg("lasting").arg(86_400).arg(1).exec(&mut connection).is_ok();
         let key = format!("probe-{}", traffic.token());
         // An error leaves the outcome open, and the key is never used again.
-        let _ = if random.chance(0.5) && watch.level() >= features::REMOVED_VERSIONS {
+        let _ = if random.chance(0.5) && checker.level() >= features::REMOVED_VERSIONS {
             watch_absent(traffic, &mut connection, &key, &mut random)
         } else {
             expire(traffic, &mut connection, &key, &mut random)
@@ -72,14 +72,14 @@ fn expire(traffic: &Traffic, connection: &mut Connection, key: &str, random: &mu
 
 /// Checks, without faults, that a key expires and that one with a day to live is still there.
 pub(crate) fn check_lifetimes(traffic: &Traffic, expects_lasting: bool) {
-    let Ok(clerk) = squall_kvserver::clerk::Clerk::new(&traffic.config) else { return };
-    if expects_lasting && matches!(clerk.get("lasting"), Ok(None)) {
+    let Ok(kv_client) = squall_kvserver::client::KvClient::new(&traffic.config) else { return };
+    if expects_lasting && matches!(kv_client.get("lasting"), Ok(None)) {
         traffic.complain("a key with a day to live has expired, though most clocks were right".into());
     }
-    let _ = clerk.execute(vec![crate::clients::words(["PSETEX", "brief", "100", "1"])], false);
+    let _ = kv_client.execute(vec![crate::clients::words(["PSETEX", "brief", "100", "1"])], false);
     let has_expired = |_| {
         std::thread::sleep(Duration::from_millis(200));
-        matches!(clerk.get("brief"), Ok(None))
+        matches!(kv_client.get("brief"), Ok(None))
     };
     if !(0..300).any(has_expired) {
         traffic.complain("without faults a key with 100 ms to live has not expired in a minute".into());

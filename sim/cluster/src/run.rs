@@ -1,12 +1,12 @@
 //! One run: the cluster is started, clients work while the plan's faults come, then the faults stop and a majority must get on with it, and
 //! in the end everything that was seen is checked.
 
-use crate::clients::{Traffic, read_all, watch, work};
+use crate::checker::Checker;
+use crate::clients::{Traffic, checker, read_all, work};
 use crate::plan::{Fault, NODES, Profile, SPARES, Step, Target, draw};
-use crate::watch::Watch;
 use crate::workloads::{Kind, Running};
 use crate::{members, probes};
-use squall_kvserver::clerk::Clerk;
+use squall_kvserver::client::KvClient;
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::node::{Node, NodeError, NodeOptions};
 use squall_kvserver::session::SessionLimits;
@@ -164,7 +164,7 @@ struct Seen {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Start {
     /// With the others, as the configuration file has them.
-    Founding,
+    Bootstrap,
     /// To wait until the cluster takes it in.
     Joining,
     /// Not at all: it belongs to no cluster.
@@ -248,9 +248,9 @@ pub(crate) struct Cluster {
     pub(crate) members: Vec<Arc<Member>>,
     pub(crate) clients: Vec<Host>,
     /// The cluster as its founders' configuration files have it.
-    pub(crate) founding: ClusterConfig,
+    pub(crate) bootstrap: ClusterConfig,
     tuning: Tuning,
-    pub(crate) watch: Arc<Watch>,
+    pub(crate) checker: Arc<Checker>,
     pub(crate) traffic: Arc<Traffic>,
     /// Nothing goes wrong any more.
     calm: AtomicBool,
@@ -304,18 +304,18 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     let hosts: Vec<Host> = (1..=machines).map(|id| world.add_host(&format!("node{id}"))).collect();
     let config = make_config(&hosts, tuning);
     world.note(format!("{tuning:?}"));
-    let start = |id| if id <= nodes { Start::Founding } else { Start::Not };
+    let start = |id| if id <= nodes { Start::Bootstrap } else { Start::Not };
     let members = (1..).zip(hosts).map(|(id, host)| Arc::new(Member::new(id, host, start(id))));
-    let mut founding = config.clone();
-    founding.nodes.truncate(nodes as usize);
+    let mut bootstrap = config.clone();
+    bootstrap.nodes.truncate(nodes as usize);
     const CLIENTS: usize = 6;
     let cluster = Arc::new(Cluster {
         world: world.clone(),
         members: members.collect(),
         clients: (0..CLIENTS).map(|client| world.add_host(&format!("client{client}"))).collect(),
-        founding,
+        bootstrap,
         tuning,
-        watch: Arc::default(),
+        checker: Arc::default(),
         traffic: Arc::new(Traffic::new(config, PASSWORD)),
         calm: AtomicBool::new(false),
         operator: Mutex::new(false),
@@ -338,13 +338,13 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     let watchers: Vec<Process> = (0..WATCHERS)
         .map(|watcher| {
             let traffic = Arc::clone(&cluster.traffic);
-            world.add_host(&format!("watcher{watcher}")).start("watcher", move || watch(&traffic, watcher))
+            world.add_host(&format!("watcher{watcher}")).start("watcher", move || checker(&traffic, watcher))
         })
         .collect();
 
     let probed = Arc::clone(&cluster);
     let prober = world.add_host("prober").start("prober", move || {
-        let has_lasting_key = probes::probe(&probed.traffic, &probed.watch, &probed.world);
+        let has_lasting_key = probes::probe(&probed.traffic, &probed.checker, &probed.world);
         probed.has_lasting_key.store(has_lasting_key, Ordering::Relaxed);
     });
     let workload = Running::start(tuning.workload, &cluster);
@@ -373,7 +373,7 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         );
     }
     failures.extend(cluster.unexpected.lock().unwrap_or_else(PoisonError::into_inner).drain(..));
-    failures.extend(cluster.watch.violations());
+    failures.extend(cluster.checker.violations());
     failures.extend(cluster.traffic.changes.violations());
     let nonsense = cluster.traffic.nonsense.lock().unwrap_or_else(PoisonError::into_inner).clone();
     failures.extend(nonsense);
@@ -383,7 +383,7 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         failures,
         operations: cluster.traffic.history.counts(),
         undecided: undecided.len(),
-        elections: cluster.watch.elections(),
+        elections: cluster.checker.elections(),
     }
 }
 
@@ -396,20 +396,20 @@ fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
             std::thread::sleep(Duration::from_millis(10));
             continue;
         }
-        cluster.watch.starts(member.id);
+        cluster.checker.starts(member.id);
         if member.is_harmed() {
-            cluster.watch.may_lack_entries(member.id);
+            cluster.checker.may_lack_entries(member.id);
         }
         let (inner, own) = (Arc::clone(cluster), Arc::clone(member));
         let process = member.host.start("node", move || {
             let options = NodeOptions {
                 join: start == Start::Joining,
-                observer: Some(Arc::clone(&inner.watch) as Arc<dyn Observer>),
+                observer: Some(Arc::clone(&inner.checker) as Arc<dyn Observer>),
                 append_bytes_max: inner.tuning.append_bytes_max,
                 log_keep_bytes: inner.tuning.log_keep_bytes,
             };
             // The file of a node that joins names all that there are: until it has the log, it knows its leader from there.
-            let config = if options.join { &inner.traffic.config } else { &inner.founding };
+            let config = if options.join { &inner.traffic.config } else { &inner.bootstrap };
             let started = Node::start_with(config, own.id, Path::new("/data"), options);
             let ended = started.and_then(|node| {
                 own.has_lost_power.store(false, Ordering::Relaxed);
@@ -425,8 +425,8 @@ fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
                 log::error!("{error}");
                 if blames_data(&error) {
                     inner.note_refusal(&own, &error);
-                } else if error.is_evicted() {
-                    inner.note_eviction(&own);
+                } else if error.is_removed() {
+                    inner.note_removal(&own);
                 }
             }
         });
@@ -482,7 +482,7 @@ impl Cluster {
     }
 
     /// A node was told that it does not belong to the cluster, and stays away.
-    fn note_eviction(&self, member: &Member) {
+    fn note_removal(&self, member: &Member) {
         if member.leaves.load(Ordering::Relaxed) {
             member.set_start(Start::Not);
         } else if !member.wiped.load(Ordering::Relaxed) {
@@ -490,7 +490,7 @@ impl Cluster {
         }
         member.retired.store(true, Ordering::Relaxed);
         // Whatever it has on its disk, it is not started again.
-        self.watch.forgets(member.id);
+        self.checker.forgets(member.id);
         self.world.note(format!("node {} is no member any more", member.id));
     }
 
@@ -507,7 +507,7 @@ impl Cluster {
 
     /// Whether a member has all that it has acknowledged.
     pub(crate) fn is_sound(&self, member: &Member) -> bool {
-        !member.is_harmed() && !self.watch.lacks_entries(member.id)
+        !member.is_harmed() && !self.checker.is_below_vote_floor(member.id)
     }
 
     /// Whether a node must serve clients once the faults are over.
@@ -531,10 +531,10 @@ impl Cluster {
 
     /// Who votes, as far as anybody knows.
     pub(crate) fn voters(&self) -> Vec<&Arc<Member>> {
-        let membership = self.watch.membership();
+        let membership = self.checker.membership();
         let votes = |member: &&Arc<Member>| match &membership {
             Some(membership) => membership.stays_voter(member.id),
-            None => self.founding.node(member.id).is_ok(),
+            None => self.bootstrap.node(member.id).is_ok(),
         };
         self.members.iter().filter(votes).collect()
     }
@@ -550,7 +550,7 @@ impl Cluster {
     }
 
     pub(crate) fn find(&self, target: Target) -> &Arc<Member> {
-        let leader = self.watch.leader();
+        let leader = self.checker.leader();
         let is_meant = |member: &&Arc<Member>| match target {
             Target::Node(id) => member.id == id,
             Target::Leader => leader.is_none_or(|leader| member.id == leader),
@@ -735,9 +735,9 @@ fn make(cluster: &Arc<Cluster>, fault: Fault) {
         Fault::Mute(node, time) => cluster.cut(|from, _| is(from, node), time, "one-way cut"),
         Fault::Deafen(node, time) => cluster.cut(|_, to| is(to, node), time, "one-way cut"),
         Fault::Unlink(one, other, time) => {
-            let joins =
+            let joining =
                 |from: &Host, to: &Host| is(from, one) && is(to, other) || is(from, other) && is(to, one);
-            cluster.cut(joins, time, "partial cut");
+            cluster.cut(joining, time, "partial cut");
         }
         Fault::Scatter(time) => cluster.cut(|_, _| true, time, "full cut"),
         Fault::Reset(node) => cluster.find(node).host.reset_connections(),
@@ -801,10 +801,12 @@ fn make(cluster: &Arc<Cluster>, fault: Fault) {
         // What the smallest logs keep in reserve is less than a single entry.
         Fault::ExpectDeletes(_) if cluster.tuning.snapshot_log_bytes < 50 << 10 => {}
         Fault::ExpectDeletes(limit) => {
-            let clerk = Clerk::new(&cluster.traffic.config).map(|clerk| clerk.with_timeout(limit));
+            let kv_client =
+                KvClient::new(&cluster.traffic.config).map(|kv_client| kv_client.with_timeout(limit));
             // A read first: what was written must be there, too.
-            let delete = |clerk: &Clerk| clerk.get("progress").and_then(|_| clerk.delete("progress"));
-            if let Err(error) = clerk.and_then(|clerk| delete(&clerk)) {
+            let delete =
+                |kv_client: &KvClient| kv_client.get("progress").and_then(|_| kv_client.delete("progress"));
+            if let Err(error) = kv_client.and_then(|kv_client| delete(&kv_client)) {
                 cluster.complain(format!("no key could be deleted within {limit:?}: {error}"));
             }
         }
@@ -840,9 +842,9 @@ fn churn(cluster: &Arc<Cluster>, time: Duration) {
     let mut random = cluster.world.random(&format!("churn until {until:?}"));
     squall_hook::spawn(move || {
         // Whoever leads now is the first.
-        let mut term = cluster.watch.term().saturating_sub(1);
+        let mut term = cluster.checker.term().saturating_sub(1);
         loop {
-            let election = cluster.watch.wait_for_election(term, until.saturating_sub(cluster.world.now()));
+            let election = cluster.checker.wait_for_election(term, until.saturating_sub(cluster.world.now()));
             let Some((next, leader)) = election.filter(|_| !cluster.is_calm()) else { return };
             term = next;
             let (member, leader) = (cluster.find(Target::Node(leader)), Target::Node(leader));
@@ -898,8 +900,8 @@ fn calm_down(cluster: &Arc<Cluster>) -> Vec<String> {
     world.mend_all();
     let until = world.now() + CATCH_UP_MAX;
     loop {
-        let known = cluster.watch.applied();
-        let membership = cluster.watch.membership();
+        let known = cluster.checker.applied();
+        let membership = cluster.checker.membership();
         let belongs = |member: &&Arc<Member>| {
             membership.as_ref().is_none_or(|known| known.contains(member.id)) && !member.is_retired()
         };
@@ -920,11 +922,12 @@ fn calm_down(cluster: &Arc<Cluster>) -> Vec<String> {
 
 /// Tries again when it is refused: nodes whose disks were full a moment ago take a second to find out that they have room.
 fn write_within(cluster: &Cluster, limit: Duration) -> bool {
-    let Ok(clerk) = Clerk::new(&cluster.traffic.config).map(|clerk| clerk.with_timeout(limit)) else {
+    let Ok(kv_client) = KvClient::new(&cluster.traffic.config).map(|kv_client| kv_client.with_timeout(limit))
+    else {
         return false;
     };
     let began = cluster.world.now();
-    while clerk.put("progress", "1").is_err() {
+    while kv_client.put("progress", "1").is_err() {
         if cluster.world.now() - began > limit {
             return false;
         }

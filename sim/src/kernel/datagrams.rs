@@ -4,7 +4,7 @@
 //! something or is cut. Nobody is told. Those within a machine arrive, at once and in order.
 
 use super::address::{Address, Port};
-use super::{Happening, HostId, Kind, ObjectId, Queue, State, Stop, Waiters};
+use super::{HostId, Kind, NetworkEvent, ObjectId, Queue, State, Stop, Waiters};
 use crate::trace::{Event, Passage, SegmentKind};
 use squall_hook::Errno;
 use std::collections::VecDeque;
@@ -121,7 +121,7 @@ impl State {
         for _ in 0..copies {
             let at = self.now + self.random.network.skewed(link.latency).as_nanos() as u64;
             let (to, port, bytes) = (to.host, to.port, bytes.to_vec());
-            self.schedule(at, Happening::Datagram { from, to, port, bytes });
+            self.schedule(at, NetworkEvent::Datagram { from, to, port, bytes });
         }
         Ok(bytes.len())
     }

@@ -190,7 +190,7 @@ struct FileLock {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum ProcessState {
     Running,
     /// Its calls do not return before it is told to go on.
     Paused,
@@ -211,7 +211,7 @@ pub enum Exit {
 
 pub(crate) struct Process {
     pub(crate) host: HostId,
-    pub(crate) standing: Standing,
+    pub(crate) standing: ProcessState,
     /// How it ended.
     pub(crate) exit: Option<Exit>,
     pub(crate) extension: Option<&'static OsExtension>,
@@ -256,7 +256,7 @@ pub(crate) struct Countdown {
 }
 
 /// Something that is due at some time.
-pub(crate) enum Happening {
+pub(crate) enum NetworkEvent {
     Arrival { connection: ConnectionId, to: usize, segment: Segment },
     Resumption { connection: ConnectionId, to: usize },
     Datagram { from: SocketAddrV4, to: HostId, port: Port, bytes: Vec<u8> },
@@ -265,7 +265,7 @@ pub(crate) enum Happening {
 struct Scheduled {
     at: u64,
     order: u64,
-    what: Happening,
+    what: NetworkEvent,
 }
 
 impl PartialEq for Scheduled {
@@ -391,7 +391,7 @@ impl Kernel {
 impl State {
     // Time.
 
-    pub(crate) fn schedule(&mut self, at: u64, what: Happening) {
+    pub(crate) fn schedule(&mut self, at: u64, what: NetworkEvent) {
         self.order += 1;
         self.happenings.push(Reverse(Scheduled { at, order: self.order, what }));
     }
@@ -405,9 +405,11 @@ impl State {
         while self.next_happening().is_some_and(|at| at <= self.now) {
             let Some(Reverse(Scheduled { what, .. })) = self.happenings.pop() else { return };
             match what {
-                Happening::Arrival { connection, to, segment } => self.arrive(connection, to, segment),
-                Happening::Resumption { connection, to } => self.resume(connection, to),
-                Happening::Datagram { from, to, port, bytes } => self.arrive_datagram(from, to, port, bytes),
+                NetworkEvent::Arrival { connection, to, segment } => self.arrive(connection, to, segment),
+                NetworkEvent::Resumption { connection, to } => self.resume(connection, to),
+                NetworkEvent::Datagram { from, to, port, bytes } => {
+                    self.arrive_datagram(from, to, port, bytes)
+                }
             }
         }
     }
@@ -593,7 +595,7 @@ impl State {
         let id = self.processes.len();
         self.processes.push(Process {
             host,
-            standing: Standing::Running,
+            standing: ProcessState::Running,
             exit: None,
             extension: None,
             fds: Vec::new(),
@@ -608,7 +610,7 @@ impl State {
         &mut self.processes[process].random
     }
 
-    pub(crate) fn set_standing(&mut self, process: ProcessId, standing: Standing) {
+    pub(crate) fn set_standing(&mut self, process: ProcessId, standing: ProcessState) {
         let process = &mut self.processes[process];
         process.standing = standing;
         process.waiters.wake();
@@ -620,7 +622,7 @@ impl State {
             return;
         }
         self.processes[process].exit = Some(exit);
-        self.set_standing(process, Standing::Ended);
+        self.set_standing(process, ProcessState::Ended);
         for object in core::mem::take(&mut self.processes[process].fds).into_iter().flatten() {
             self.release(object);
         }

@@ -242,7 +242,7 @@ impl State {
         connection.in_flight += 1;
         let (kind, bytes) = (segment.kind(), segment.bytes());
         self.record_world(Event::Segment { connection: id, to: 1 - side, what: Passage::Sent, kind, bytes });
-        self.schedule(arrival, super::Happening::Arrival { connection: id, to: 1 - side, segment });
+        self.schedule(arrival, super::NetworkEvent::Arrival { connection: id, to: 1 - side, segment });
     }
 
     /// A segment has come to the end of its way.
@@ -430,7 +430,10 @@ impl State {
             let Some(end) = self.end(id, to) else { continue };
             let outage = Duration::from_nanos(now - end.stalled_since).min(RESUME_MAX);
             let pause = self.random.network.duration(Duration::ZERO..outage);
-            self.schedule(now + pause.as_nanos() as u64, super::Happening::Resumption { connection: id, to });
+            self.schedule(
+                now + pause.as_nanos() as u64,
+                super::NetworkEvent::Resumption { connection: id, to },
+            );
         }
     }
 

@@ -1,11 +1,11 @@
 //! The calls that only a simulation answers: clocks, randomness, names, and what makes, names and removes files and sockets. How a call is
 //! made, and those that move data and wait, are in `os.rs`.
 
-use super::{Patience, ProcessOs, content_of, decode_timeval, store};
+use super::{ProcessOs, WaitMode, content_of, decode_timeval, store};
 use crate::kernel::address::Address;
 use crate::kernel::datagrams::Datagrams;
 use crate::kernel::epoll::{Counter, Epoll};
-use crate::kernel::{Kind, Standing, State};
+use crate::kernel::{Kind, ProcessState, State};
 use crate::trace::{Call, digest};
 use core::ffi::{CStr, c_int};
 use core::mem::MaybeUninit;
@@ -392,9 +392,9 @@ impl World for ProcessOs {
 
     fn lock_file(&self, current: Current<'_>, fd: RawFd, operation: c_int) -> Result<()> {
         let state = self.enter(current, Call::Lock);
-        let patience = Patience { kind: WaitKind::Lock, fd, timeout: None, late: Errno::AGAIN };
+        let wait_mode = WaitMode { kind: WaitKind::Lock, fd, timeout: None, late: Errno::AGAIN };
         let (mut state, result) =
-            self.wait(current, state, patience, |state| state.lock_file(self.id, fd, operation));
+            self.wait(current, state, wait_mode, |state| state.lock_file(self.id, fd, operation));
         self.record(&mut state, Call::Lock, operation as u64, result, |()| 0)
     }
 
@@ -441,7 +441,7 @@ impl World for ProcessOs {
     fn log(&self, _: Current<'_>, line: &str, is_panic: bool) {
         let mut state = self.kernel.lock();
         // What an abandoned program says in its last moment is not heard.
-        if state.processes[self.id].standing == Standing::Ended {
+        if state.processes[self.id].standing == ProcessState::Ended {
             return;
         }
         state.note(Some(self.host), line.to_owned());

@@ -7,9 +7,9 @@ use anyhow::{Context, bail};
 use clap::Parser;
 use serde_json::{Value, json};
 use signal_hook::consts::SIGINT;
-use squall_kvserver::clerk::Clerk;
+use squall_kvserver::client::KvClient;
 use squall_kvserver::config::{ClusterConfig, NodeConfig};
-use squall_kvserver::load::{self, Distribution, Load, OPERATIONS, Report};
+use squall_kvserver::load_generator::{self, Distribution, Load, OPERATIONS, Report};
 use squall_perf::http;
 use squall_perf::store::plan::Kind;
 use squall_perf::store::servers::Store;
@@ -101,7 +101,7 @@ const PARTS: [Part; 9] = [
 ];
 const PERCENTILES: [f64; 5] = [50.0, 90.0, 99.0, 99.9, 100.0];
 /// A cluster on a busy machine takes a while to come up.
-const START_PATIENCE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// A node that profiles itself answers when it is done.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -202,7 +202,7 @@ impl Part {
 
 fn run(part: &Part, load: Load, arguments: &Arguments, interrupted: &AtomicBool) -> anyhow::Result<Report> {
     let shows_progress = std::io::stderr().is_terminal() && !arguments.json;
-    let report = load::run(load, |progress| {
+    let report = load_generator::run(load, |progress| {
         if shows_progress {
             eprint!(
                 "\r{:<8} {:6.1} s {:>10} requests ",
@@ -261,7 +261,7 @@ fn profile(arguments: &Arguments, config: &ClusterConfig, folder: &Path) -> anyh
             std::thread::sleep(Duration::from_millis(500));
             http::request(leader, &format!("GET /debug/{page}?seconds={seconds}"), "", HTTP_TIMEOUT)
         });
-        load::run(load, |_| true)?;
+        load_generator::run(load, |_| true)?;
         let svg = drawing.join().expect("it does not panic").with_context(|| format!("/debug/{page}"))?;
         std::fs::write(folder.join(file), svg).with_context(|| format!("writing {file}"))?;
     }
@@ -278,6 +278,6 @@ fn start_cluster() -> anyhow::Result<Store> {
 }
 
 fn wait_for_leader(config: &ClusterConfig) -> anyhow::Result<()> {
-    let clerk = Clerk::new(config)?.with_timeout(START_PATIENCE);
-    clerk.get("performance test").context("the cluster does not answer").map(drop)
+    let kv_client = KvClient::new(config)?.with_timeout(START_TIMEOUT);
+    kv_client.get("performance test").context("the cluster does not answer").map(drop)
 }

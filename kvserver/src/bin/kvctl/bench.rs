@@ -9,7 +9,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 use signal_hook::consts::SIGINT;
-use squall_kvserver::load::{self, Distribution, Load, OPERATIONS, Progress, Report};
+use squall_kvserver::load_generator::{self, Distribution, Load, OPERATIONS, Progress, Report};
 
 use crate::output::say;
 use crate::{Cluster, FAILED};
@@ -100,7 +100,7 @@ impl Bench {
         let interrupted = Arc::new(AtomicBool::new(false));
         signal_hook::flag::register_conditional_default(SIGINT, Arc::clone(&interrupted))?;
         signal_hook::flag::register(SIGINT, Arc::clone(&interrupted))?;
-        let report = load::run(load, |now| {
+        let report = load_generator::run(load, |now| {
             if shows_progress && now.elapsed > last.elapsed {
                 let rate = (now.requests - last.requests) as f64 / (now.elapsed - last.elapsed).as_secs_f64();
                 eprint!(

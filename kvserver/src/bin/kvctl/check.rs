@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
+use squall_kvserver::admin_client::AdminClient;
 use squall_kvserver::config::NodeConfig;
-use squall_kvserver::operator::Operator;
 use squall_kvserver::resp::Reply;
 
 use crate::output::{reply_text, say};
@@ -22,7 +22,7 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     let reply = keys::execute(cluster, command)?;
     anyhow::ensure!(reply == Reply::OK, "{}", reply_text(&reply));
     // Those who belong to it now, which the file may not know.
-    let members = Operator::new(&cluster.config, cluster.timeout).members()?;
+    let members = AdminClient::new(&cluster.config, cluster.timeout).members()?;
     let nodes: Vec<NodeConfig> = members.into_iter().filter_map(|member| member.node).collect();
     let started = Instant::now();
     let mut sums: Vec<Option<Value>> = vec![None; nodes.len()];

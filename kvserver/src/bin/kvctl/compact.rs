@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use serde_json::{Value, json};
+use squall_kvserver::admin_client::AdminClient;
 use squall_kvserver::explain;
-use squall_kvserver::operator::Operator;
 
 use crate::output::say;
 use crate::{Cluster, FAILED};
@@ -19,9 +19,9 @@ pub struct Compact {
 
 impl Compact {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        let mut operator = Operator::new(&cluster.config, cluster.timeout);
+        let mut admin = AdminClient::new(&cluster.config, cluster.timeout);
         // Also tells the operator where members are that the file does not know.
-        let members = operator.members()?.into_iter().map(|member| member.id).collect();
+        let members = admin.members()?.into_iter().map(|member| member.id).collect();
         let nodes = if self.nodes.is_empty() { members } else { self.nodes };
         let mut failures = 0;
         let mut answers = Vec::new();
@@ -29,7 +29,7 @@ impl Compact {
             say!("node     snapshot  snapshot MiB   log MiB before      now");
         }
         for id in nodes {
-            match operator.compact(id) {
+            match admin.compact(id) {
                 Ok(done) if cluster.json => answers.push(json!({
                     "node_id": id,
                     "snapshot_index": done.snapshot_index,

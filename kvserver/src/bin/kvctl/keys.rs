@@ -101,7 +101,7 @@ pub fn execute(cluster: &Cluster, command: Vec<Bytes>) -> anyhow::Result<Reply> 
         },
         Err(reply) => return Ok(reply),
     };
-    let mut replies = cluster.clerk()?.execute(vec![command], is_read)?;
+    let mut replies = cluster.kv_client()?.execute(vec![command], is_read)?;
     anyhow::ensure!(replies.len() == 1, "the cluster answered one command with {} replies", replies.len());
     Ok(replies.remove(0))
 }
@@ -217,7 +217,7 @@ impl Del {
 
 impl List {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        let clerk = cluster.clerk()?;
+        let kv_client = cluster.kv_client()?;
         let mut out = std::io::BufWriter::new(std::io::stdout().lock());
         let bound = |kind: &[u8], key: &[u8]| Bytes::from([kind, key].concat());
         let prefix = self.prefix.as_bytes();
@@ -232,7 +232,7 @@ impl List {
             if !self.values {
                 command.extend(words(&["KEYSONLY"]));
             }
-            let reply = clerk.execute(vec![command], true)?.pop();
+            let reply = kv_client.execute(vec![command], true)?.pop();
             let Some(Reply::Array(page)) = reply else {
                 bail!("the cluster answered {}", reply.as_ref().map(reply_text).unwrap_or_default());
             };

@@ -28,11 +28,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
+use squall_kvserver::admin_client::AdminClient;
 use squall_kvserver::backup::BackupError;
-use squall_kvserver::clerk::Clerk;
+use squall_kvserver::client::KvClient;
 use squall_kvserver::config::{ClusterConfig, ConfigError, NodeConfig};
 use squall_kvserver::explain;
-use squall_kvserver::operator::Operator;
 use squall_kvserver::resp::RespClient;
 
 const AFTER_HELP: &str = "\
@@ -162,7 +162,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         config,
         timeout: Duration::from_secs(arguments.timeout),
         json: arguments.json,
-        clerk: OnceCell::new(),
+        kv_client: OnceCell::new(),
     };
     match arguments.action {
         Action::Put(put) => put.run(&cluster),
@@ -201,16 +201,16 @@ struct Cluster {
     config: ClusterConfig,
     timeout: Duration,
     json: bool,
-    clerk: OnceCell<Clerk>,
+    kv_client: OnceCell<KvClient>,
 }
 
 impl Cluster {
     /// One for all that this process asks: it knows the leader after the first time.
-    fn clerk(&self) -> anyhow::Result<&Clerk> {
-        if self.clerk.get().is_none() {
-            let _ = self.clerk.set(Clerk::new(&self.config)?.with_timeout(self.timeout));
+    fn kv_client(&self) -> anyhow::Result<&KvClient> {
+        if self.kv_client.get().is_none() {
+            let _ = self.kv_client.set(KvClient::new(&self.config)?.with_timeout(self.timeout));
         }
-        Ok(self.clerk.get().expect("set above"))
+        Ok(self.kv_client.get().expect("set above"))
     }
 
     fn password(&self) -> Option<&[u8]> {
@@ -219,7 +219,7 @@ impl Cluster {
 
     /// The nodes that belong to the cluster now, which the file may not know; those in the file if nobody can be asked.
     fn members(&self) -> Vec<NodeConfig> {
-        let members = Operator::new(&self.config, self.timeout).members().unwrap_or_default();
+        let members = AdminClient::new(&self.config, self.timeout).members().unwrap_or_default();
         // A name may resolve to another address here than on the node.
         let resolved = |node: NodeConfig| match self.config.node(node.id) {
             Ok(own) if self.config.settings.host_names.contains_key(&node.id) => {

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Subcommand;
 use serde_json::{Value, json};
+use squall_kvserver::admin_client::{AdminClient, MemberInfo};
 use squall_kvserver::config::NodeConfig;
-use squall_kvserver::operator::{MemberInfo, Operator};
 
 use crate::Cluster;
 use crate::output::say;
@@ -47,10 +47,10 @@ pub enum Member {
 
 impl Member {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        let mut operator = Operator::new(&cluster.config, cluster.timeout);
+        let mut admin = AdminClient::new(&cluster.config, cluster.timeout);
         let members = match self {
-            Member::List => operator.members()?,
-            Member::Add { id, address: None, .. } => operator.add(cluster.config.node(id)?)?,
+            Member::List => admin.members()?,
+            Member::Add { id, address: None, .. } => admin.add(cluster.config.node(id)?)?,
             Member::Add { id, address: Some(address), redis_port, admin_port } => {
                 let name = address
                     .rsplit_once(':')
@@ -74,10 +74,10 @@ impl Member {
                     redis_port: above(redis_port, REDIS_PORT_OFFSET).context("give --redis-port")?,
                     admin_port: above(admin_port, ADMIN_PORT_OFFSET).context("give --admin-port")?,
                 };
-                operator.add_named(&node, name)?
+                admin.add_named(&node, name)?
             }
-            Member::Promote { id } => operator.promote(id)?,
-            Member::Remove { id } => operator.remove(id)?,
+            Member::Promote { id } => admin.promote(id)?,
+            Member::Remove { id } => admin.remove(id)?,
         };
         print(cluster, &members);
         Ok(ExitCode::SUCCESS)
@@ -93,7 +93,7 @@ pub struct Transfer {
 
 impl Transfer {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        print(cluster, &Operator::new(&cluster.config, cluster.timeout).transfer(self.node)?);
+        print(cluster, &AdminClient::new(&cluster.config, cluster.timeout).transfer(self.node)?);
         Ok(ExitCode::SUCCESS)
     }
 }

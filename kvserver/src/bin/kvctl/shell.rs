@@ -21,8 +21,8 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     }
     say!("Connected to a cluster of {} nodes. HELP tells what can be typed.", cluster.config.nodes.len());
     let mut editor = rustyline::DefaultEditor::new()?;
-    let history = history_file();
-    if let Some(file) = &history {
+    let change_feed = history_file();
+    if let Some(file) = &change_feed {
         // There is none the first time.
         let _ = editor.load_history(file);
     }
@@ -45,7 +45,7 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
             Err(error) => return Err(error.into()),
         }
     }
-    if let Some(file) = &history
+    if let Some(file) = &change_feed
         && let Err(error) = editor.save_history(file)
     {
         eprintln!("kvctl: the history is not kept in {}: {error}", file.display());

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use clap::Subcommand;
 use serde_json::{Value, json};
 use signal_hook::consts::SIGINT;
+use squall_kvserver::admin_client::AdminClient;
 use squall_kvserver::backup::{self, BackupInfo};
-use squall_kvserver::operator::Operator;
 
 use crate::Cluster;
 use crate::output::say;
@@ -104,8 +104,8 @@ fn save(cluster: &Cluster, output: &Path, node: Option<u64>) -> anyhow::Result<E
     signal_hook::flag::register(SIGINT, Arc::clone(&interrupted))?;
     let shows_progress = std::io::stderr().is_terminal() && !cluster.json;
     let (started, mut shown) = (Instant::now(), None::<Instant>);
-    let mut operator = Operator::new(&cluster.config, cluster.timeout);
-    let info = backup::save(&mut operator, node, output, |now| {
+    let mut admin = AdminClient::new(&cluster.config, cluster.timeout);
+    let info = backup::save(&mut admin, node, output, |now| {
         let is_due = shown.is_none_or(|shown| shown.elapsed() >= PROGRESS_INTERVAL);
         if shows_progress && (is_due || now.bytes == now.total_bytes) {
             let (percent, mib) = (100 * now.bytes / now.total_bytes.max(1), now.total_bytes >> 20);

@@ -13,7 +13,7 @@ use crate::status::get_json;
 use crate::{Cluster, FAILED};
 
 /// How long a follower that has not applied the request yet is asked again.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(clap::Args)]
@@ -39,12 +39,12 @@ impl Trace {
             "'{}' writes nothing, so it leaves no trace",
             spec.name()
         );
-        let clerk = cluster.clerk()?;
+        let kv_client = cluster.kv_client()?;
         // Connects and opens the session, which is not what is to be measured.
-        clerk.execute(Vec::new(), false)?;
+        kv_client.execute(Vec::new(), false)?;
         let id = NonZeroU64::new(fastrand::u64(1..)).expect("from 1");
         let sent_us = now_us();
-        let reply = clerk.execute_traced(vec![command], false, Some(id))?.pop();
+        let reply = kv_client.execute_traced(vec![command], false, Some(id))?.pop();
         let returned_us = now_us();
         let reply = reply.ok_or_else(|| anyhow::anyhow!("the cluster did not answer"))?;
 
@@ -60,7 +60,7 @@ impl Trace {
                 match get_json(cluster, node.admin_address(), &path) {
                     Ok(found) => {
                         let answered_us = now_us();
-                        if found["index"].is_null() && asked_since.elapsed() < PATIENCE {
+                        if found["index"].is_null() && asked_since.elapsed() < TIMEOUT {
                             std::thread::sleep(POLL_INTERVAL);
                             continue;
                         }

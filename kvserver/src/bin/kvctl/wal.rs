@@ -148,10 +148,10 @@ fn report(found: &Inspection, snapshots: &[Value], records: &[Value], shows_reco
             })
         })
         .collect();
-    let (verdict, damage, promised) = match &found.verdict {
+    let (verdict, damage, vote_floor) = match &found.verdict {
         Verdict::Sound { torn_tail } => (if torn_tail.is_some() { "torn" } else { "whole" }, None, None),
-        Verdict::Mendable { damage, promised } => {
-            ("mendable", Some(damage.to_string()), Some(promised.index))
+        Verdict::Mendable { damage, vote_floor } => {
+            ("mendable", Some(damage.to_string()), Some(vote_floor.index))
         }
         Verdict::Lost { damage } => ("lost", Some(damage.to_string()), None),
     };
@@ -171,7 +171,7 @@ fn report(found: &Inspection, snapshots: &[Value], records: &[Value], shows_reco
         "incarnation": format!("{:016x}", found.incarnation),
         "verdict": verdict,
         "damage": damage,
-        "promised_index": promised,
+        "promised_index": vote_floor,
         "state": state,
         "segments": segments,
         "snapshots": snapshots,
@@ -228,11 +228,11 @@ fn print_verdict(found: &Inspection, damaged: &[Value], snapshots: &[Value]) {
             torn.offset,
             torn.file.display()
         ),
-        Verdict::Mendable { promised, .. } => say!(
+        Verdict::Mendable { vote_floor, .. } => say!(
             "The log is DAMAGED, and the node can mend it: start it. It goes on from entry {} and gets the rest, up to entry {}, from the \
              other members; until then it does not lead. If the disk is failing, replace it and the member (docs/members.md).",
             found.state.map_or(0, |state| state.last_index),
-            promised.index
+            vote_floor.index
         ),
         Verdict::Lost { damage } => say!("The log is DAMAGED beyond mending: {damage}"),
     }

@@ -14,10 +14,10 @@ use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
 use signal_hook::iterator::Signals;
-use squall_kvserver::cluster::{self, EXIT_EVICTED, EXIT_PERMANENT};
 use squall_kvserver::config::{ClusterConfig, ConfigError};
 use squall_kvserver::explain;
 use squall_kvserver::node::{self, Node, NodeError, NodeOptions};
+use squall_kvserver::supervisor::{self, EXIT_PERMANENT, EXIT_REMOVED};
 
 /// Signals within this time of each other are one request: wrappers and process groups repeat them.
 const SIGNAL_REPEAT: Duration = Duration::from_secs(1);
@@ -120,10 +120,10 @@ fn main() -> ExitCode {
         Err(error) => {
             let permanent = error.downcast_ref::<NodeError>().is_some_and(NodeError::is_permanent)
                 || error.downcast_ref::<ConfigError>().is_some()
-                || error.downcast_ref::<cluster::SupervisorError>().is_some();
-            let evicted = error.downcast_ref::<NodeError>().is_some_and(NodeError::is_evicted);
-            let code = if evicted {
-                EXIT_EVICTED
+                || error.downcast_ref::<supervisor::SupervisorError>().is_some();
+            let is_removed = error.downcast_ref::<NodeError>().is_some_and(NodeError::is_removed);
+            let code = if is_removed {
+                EXIT_REMOVED
             } else if permanent {
                 EXIT_PERMANENT
             } else {
@@ -135,7 +135,7 @@ fn main() -> ExitCode {
 }
 
 fn run_default() -> anyhow::Result<()> {
-    let data = cluster::default_data_dir();
+    let data = supervisor::default_data_dir();
     std::fs::create_dir_all(&data).with_context(|| format!("cannot create {}", data.display()))?;
     run_cluster(3, &data.join("cluster.conf"), &data)
 }
@@ -149,13 +149,13 @@ fn run_cluster(nodes: usize, file: &Path, data: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
     let (sender, events) = mpsc::channel();
     let stop = sender.clone();
-    on_stop_signal(move || stop.send(cluster::Event::Stop).is_ok())?;
+    on_stop_signal(move || stop.send(supervisor::Event::Stop).is_ok())?;
     for node in &config.nodes {
         println!("{}", node::describe(&config, node));
     }
     println!("data in {}, configuration in {}; Ctrl-C stops", data.display(), file.display());
     let ids: Vec<u64> = config.nodes.iter().map(|node| node.id).collect();
-    Ok(cluster::supervise(&ids, file, data, &sender, &events)?)
+    Ok(supervisor::supervise(&ids, file, data, &sender, &events)?)
 }
 
 enum NodeEvent {
@@ -200,7 +200,7 @@ fn run_node(
     drop(squall_hook::spawn(move || sender.send(NodeEvent::Ended(waiting.wait()))));
     match events.recv().context("nothing is left that could stop the node")? {
         NodeEvent::Ended(result) => {
-            if result.as_ref().is_err_and(NodeError::is_evicted) {
+            if result.as_ref().is_err_and(NodeError::is_removed) {
                 // Somebody may wait for the answer to the very request that removed this node.
                 squall_hook::spawn(move || stopping.stop()).join().expect("stopping a node does not panic");
             }

@@ -19,7 +19,7 @@
 //! ```
 
 use super::prelude::*;
-use crate::history::Filter;
+use crate::change_feed::Filter;
 use crate::store::{Change, ChangeKind};
 
 const COUNT_DEFAULT: usize = 1000;

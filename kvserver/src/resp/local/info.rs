@@ -9,8 +9,8 @@ use squall_script::CatalogStats;
 use super::config::Tunable;
 use super::prelude::*;
 use super::stats::CommandCounters;
-use crate::machine::MachineStats;
 use crate::resp::Topic;
+use crate::state_machine::MachineStats;
 use crate::store::{DATABASES, Settings, Store};
 
 /// The version of Redis whose behaviour is followed; client libraries look at it.

@@ -191,7 +191,7 @@ fn spikes(connection: &Connection, event: &[u8]) -> VecDeque<(u64, u64)> {
     if event == b"command" { connection.front.hub.stats.lock().spikes.clone() } else { VecDeque::new() }
 }
 
-pub fn history(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+pub fn change_feed(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     Ok(Frame::array(spikes(connection, &args[2]).into_iter().map(|(at, took_ms)| array![at, took_ms])))
 }
 

@@ -5,7 +5,7 @@
 
 use anyhow::{Context, ensure};
 use clap::Parser;
-use squall_raft::planted::{Mistake, VARIABLE};
+use squall_raft::planted::{PlantedBug, VARIABLE};
 use squall_sim_cluster::plan::Profile;
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
@@ -23,7 +23,7 @@ const SEEDS_OF_SCRIPT: u64 = 4;
 #[derive(Parser, Debug)]
 struct Arguments {
     /// The mistakes to make; all of them if none is named.
-    mistakes: Vec<String>,
+    bugs: Vec<String>,
     /// How many seeds to try for each at most: of each profile in turn, then of each script, then again.
     #[arg(long, default_value_t = 2_000)]
     seeds: u64,
@@ -92,13 +92,12 @@ fn main() -> anyhow::Result<ExitCode> {
         cfg!(feature = "planted-bugs"),
         "this build cannot make mistakes; `make planted` builds one that can, and runs it"
     );
-    let is_meant = |mistake: &Mistake| {
-        arguments.mistakes.is_empty() || arguments.mistakes.iter().any(|name| name == mistake.name())
-    };
-    let mistakes: Vec<Mistake> = Mistake::ALL.iter().copied().filter(is_meant).collect();
-    ensure!(!mistakes.is_empty(), "no mistake has that name");
+    let is_meant =
+        |bug: &PlantedBug| arguments.bugs.is_empty() || arguments.bugs.iter().any(|name| name == bug.name());
+    let bugs: Vec<PlantedBug> = PlantedBug::ALL.iter().copied().filter(is_meant).collect();
+    ensure!(!bugs.is_empty(), "no mistake has that name");
     let grounds = Ground::all(&arguments.scripts)?;
-    let next = Mutex::new(mistakes.iter());
+    let next = Mutex::new(bugs.iter());
     let missed = Mutex::new(0);
     println!(
         "| mistake | what is done wrong | found in | seeds | seconds | how it shows |\n|---|---|---|---|---|---|"
@@ -106,9 +105,9 @@ fn main() -> anyhow::Result<ExitCode> {
     std::thread::scope(|scope| {
         let work = || -> anyhow::Result<()> {
             loop {
-                let mistake = next.lock().unwrap_or_else(PoisonError::into_inner).next();
-                let Some(mistake) = mistake else { return Ok(()) };
-                let row = match find(*mistake, arguments.seeds, grounds.clone())? {
+                let bug = next.lock().unwrap_or_else(PoisonError::into_inner).next();
+                let Some(bug) = bug else { return Ok(()) };
+                let row = match find(*bug, arguments.seeds, grounds.clone())? {
                     Some(found) => {
                         let Found { seeds, ground, took, failure } = found;
                         format!("{ground} | {seeds} | {:.0} | {failure}", took.as_secs_f64())
@@ -118,7 +117,7 @@ fn main() -> anyhow::Result<ExitCode> {
                         format!("all | NOT FOUND in {} | | ", arguments.seeds)
                     }
                 };
-                println!("| {} | {} | {row} |", mistake.name(), mistake.meaning());
+                println!("| {} | {} | {row} |", bug.name(), bug.meaning());
             }
         };
         let workers: Vec<_> = (0..arguments.jobs.max(1)).map(|_| scope.spawn(work)).collect();
@@ -132,7 +131,7 @@ fn main() -> anyhow::Result<ExitCode> {
 
 /// Runs seeds until one fails.
 fn find(
-    mistake: Mistake,
+    bug: PlantedBug,
     seeds: u64,
     grounds: impl Iterator<Item = (Ground, u64, u64)>,
 ) -> anyhow::Result<Option<Found>> {
@@ -152,7 +151,7 @@ fn find(
             let mut child = Command::new(&sim)
                 .args(["--child", "--seeds", &format!("{first}..{last}")])
                 .args(ground.arguments())
-                .env(VARIABLE, mistake.name())
+                .env(VARIABLE, bug.name())
                 .stdout(Stdio::piped())
                 .stderr(Stdio::null())
                 .spawn()

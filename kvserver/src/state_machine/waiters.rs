@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use squall_raft::planted::{Mistake, planted};
+use squall_raft::planted::{PlantedBug, planted};
 
 use crate::codec::{put_bytes, put_varint, take_slice, take_varint};
 use crate::command::prelude::*;
@@ -141,7 +141,7 @@ impl Waiters {
 
     pub fn finish(&mut self, ticket: u64, reply: Frame, sessions: &mut Sessions, now_ms: u64) {
         let waiter = self.remove(ticket);
-        let kept = if planted(Mistake::WaiterReplyNotKept) { &Frame::NilArray } else { &reply };
+        let kept = if planted(PlantedBug::WaiterReplyNotKept) { &Frame::NilArray } else { &reply };
         sessions.keep(waiter.session.0, waiter.session.1, now_ms, std::slice::from_ref(kept));
         self.wakeups.push(waiter.wakeup(Some(reply)));
     }
@@ -277,7 +277,7 @@ impl Waiters {
         for _ in 0..take_varint(rest)? {
             waiters.owners.insert((take_varint(rest)?, take_varint(rest)?));
         }
-        while !rest.is_empty() && !planted(Mistake::WaitersLostInSnapshot) {
+        while !rest.is_empty() && !planted(PlantedBug::WaitersLostInSnapshot) {
             let client_id = u128::from_le_bytes(rest.split_off(..16)?.try_into().ok()?);
             let waiter = Waiter {
                 value_type: *rest.split_off_first()?,

@@ -36,7 +36,7 @@ const ENTRY_BYTES_MIN: u64 = 16;
 
 /// What is left of a damaged log.
 #[derive(PartialEq, Eq)]
-pub(super) struct Salvage {
+pub(super) struct RepairPlan {
     /// Without the entries: they follow the snapshot.
     pub state: LogState,
     pub entries: Vec<Entry>,
@@ -48,7 +48,7 @@ pub(super) struct Salvage {
 }
 
 /// Reads a log whose middle is damaged; `None` if it cannot go on.
-pub(super) fn salvage(dir: &Path, identity: &Identity) -> Result<Option<Salvage>, WalError> {
+pub(super) fn plan_repair(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>, WalError> {
     let first = read(dir, identity)?;
     for _ in 1..READS {
         // A disk that returns other bytes each time may have made the last vote look as if it had never been written.
@@ -71,7 +71,7 @@ pub(super) fn segment_files(dir: &Path) -> Result<Vec<(u64, PathBuf)>, WalError>
     Ok(files)
 }
 
-fn read(dir: &Path, identity: &Identity) -> Result<Option<Salvage>, WalError> {
+fn read(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>, WalError> {
     let files = segment_files(dir)?;
     let mut segments = Vec::new();
     for (sequence, path) in &files {
@@ -102,9 +102,9 @@ fn read(dir: &Path, identity: &Identity) -> Result<Option<Salvage>, WalError> {
             None => scan.lose(0, true),
         }
     }
-    let salvaged = scan.end();
+    let plan = scan.end();
     let files = files.into_iter().map(|(_, path)| path).collect();
-    Ok(salvaged.map(|(state, entries)| Salvage { state, entries, files, incarnation, last_sequence }))
+    Ok(plan.map(|(state, entries)| RepairPlan { state, entries, files, incarnation, last_sequence }))
 }
 
 #[derive(Default)]
@@ -112,7 +112,7 @@ struct Scan {
     /// The last one; `None` while a later one may have been in a damaged place.
     hard_state: Option<HardState>,
     snapshot: SnapshotMeta,
-    promised: SnapshotMeta,
+    vote_floor: SnapshotMeta,
     /// The end of the log, as far as it was read without damage. Invariant: no gap.
     entries: Vec<Entry>,
     /// No entry of the log has a higher index.
@@ -126,7 +126,7 @@ struct Scan {
 impl Scan {
     /// `end`: where the segment ends, if it is not the last one and that is known.
     fn segment(&mut self, segment: &FoundSegment, end: Option<Option<Tail>>) -> Result<(), WalError> {
-        let LogState { hard_state, snapshot, next_index, promised, .. } = segment.header.state;
+        let LogState { hard_state, snapshot, next_index, vote_floor, .. } = segment.header.state;
         if segment.header.restarts {
             *self = Scan::default();
         }
@@ -134,7 +134,7 @@ impl Scan {
             self.lose(0, true);
         }
         self.hard_state = Some(hard_state);
-        (self.snapshot, self.promised) = (snapshot, promised);
+        (self.snapshot, self.vote_floor) = (snapshot, vote_floor);
         self.last_index_max = next_index - 1;
 
         let is_last = end.is_none();
@@ -220,7 +220,7 @@ impl Scan {
     }
 
     fn end(self) -> Option<(LogState, Vec<Entry>)> {
-        let Scan { mut hard_state, snapshot, mut promised, mut entries, last_index_max, is_exact, intact } =
+        let Scan { mut hard_state, snapshot, mut vote_floor, mut entries, last_index_max, is_exact, intact } =
             self;
         let hard_state = hard_state.as_mut()?;
         let is_whole = last_index_max <= snapshot.index
@@ -228,8 +228,8 @@ impl Scan {
         if !is_whole {
             let last = entries.last().filter(|_| is_exact);
             let last = last.map_or((hard_state.term, last_index_max), |last| (last.term, last.index));
-            if last > (promised.term, promised.index) {
-                promised = SnapshotMeta { term: last.0, index: last.1 };
+            if last > (vote_floor.term, vote_floor.index) {
+                vote_floor = SnapshotMeta { term: last.0, index: last.1 };
             }
             entries = intact.unwrap_or_default();
         }
@@ -245,7 +245,7 @@ impl Scan {
         };
         let next_index = snapshot.index + 1;
         let state =
-            LogState { hard_state: *hard_state, snapshot, first_index: next_index, next_index, promised };
+            LogState { hard_state: *hard_state, snapshot, first_index: next_index, next_index, vote_floor };
         Some((state, entries))
     }
 }

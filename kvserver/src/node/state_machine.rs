@@ -14,11 +14,11 @@ use squall_resp::Frame;
 
 use super::check::Check;
 use super::traces::Traces;
+use crate::change_feed::ChangeFeed;
 use crate::command::{self, Batch, LONG_COST, Owner, Random, flag};
-use crate::history::History;
 use crate::lock;
-use crate::machine::{ApplyError, Entry, KvMachine, MachineOptions, MachineStats, MachineView};
 use crate::resp::{Hub, StoreFigures};
+use crate::state_machine::{ApplyError, Entry, KvStateMachine, MachineOptions, MachineStats, MachineView};
 use crate::store::Setting;
 
 /// How often somebody who waits for a node to start hears from it.
@@ -119,7 +119,7 @@ impl Gauges {
         self.tick_due_ms.load(Ordering::Relaxed) <= now_ms
     }
 
-    fn publish(&self, machine: &KvMachine, expired_keys: u64) {
+    fn publish(&self, machine: &KvStateMachine, expired_keys: u64) {
         let (store, (owners, term)) = (machine.store(), machine.waiters().presence());
         let Details { figures, presence } = &mut *lock(&self.details);
         figures.update(store, expired_keys);
@@ -141,9 +141,9 @@ impl Gauges {
 
 /// [`KvMachine`] behind Raft's contract.
 pub(super) struct ReplicatedMachine {
-    machine: KvMachine,
+    machine: KvStateMachine,
     gauges: Arc<Gauges>,
-    history: Arc<History>,
+    change_feed: Arc<ChangeFeed>,
     /// What this node can do.
     level_max: u32,
     traces: Arc<Traces>,
@@ -159,13 +159,13 @@ impl ReplicatedMachine {
         options: MachineOptions,
         level_max: u32,
         gauges: Arc<Gauges>,
-        history: Arc<History>,
+        change_feed: Arc<ChangeFeed>,
         traces: Arc<Traces>,
         hub: Arc<Hub>,
     ) -> Self {
-        let machine = KvMachine::new(options);
+        let machine = KvStateMachine::new(options);
         gauges.publish(&machine, 0);
-        Self { machine, gauges, history, level_max, traces, spent: 0, random: Random(hub.owner.1), hub }
+        Self { machine, gauges, change_feed, level_max, traces, spent: 0, random: Random(hub.owner.1), hub }
     }
 
     /// Runs commands of this cost so that consensus does not wait for them.
@@ -232,7 +232,7 @@ impl StateMachine for ReplicatedMachine {
         }
         let result =
             self.run(cost, move |this| this.machine.apply_entry(&entry, (index, term), Some(&*this.hub)));
-        let expired_keys = self.machine.feed(&self.history);
+        let expired_keys = self.machine.feed(&self.change_feed);
         let (messages, wakeups) = self.machine.take_news();
         self.hub.applied(index, messages, wakeups);
         self.check_level()?;
@@ -270,27 +270,27 @@ impl StateMachine for ReplicatedMachine {
     }
 
     fn restore(&mut self, content: &mut dyn Read) -> io::Result<()> {
-        let mut content = Told { content, bytes: 0, started: Instant::now(), told: Instant::now() };
+        let mut content = ProgressLog { content, bytes: 0, started: Instant::now(), told: Instant::now() };
         self.machine.restore(&mut content).map_err(io::Error::other)?;
         let (keys, mib, took) = (self.machine.stats(0).keys, content.bytes >> 20, content.started.elapsed());
         log::info!("loaded {keys} keys from a snapshot of {mib} MiB in {took:.1?}");
         self.check_level()?;
         self.gauges.publish(&self.machine, 0);
         self.hub.restored();
-        self.history.restart(self.machine.revision());
+        self.change_feed.restart(self.machine.revision());
         Ok(())
     }
 }
 
 /// Says now and then how far a long read is.
-struct Told<'a> {
+struct ProgressLog<'a> {
     content: &'a mut dyn Read,
     bytes: u64,
     started: Instant,
     told: Instant,
 }
 
-impl Read for Told<'_> {
+impl Read for ProgressLog<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let count = self.content.read(out)?;
         self.bytes += count as u64;

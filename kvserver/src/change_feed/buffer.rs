@@ -12,7 +12,7 @@ const PIECE_BYTES_MAX: usize = 64 * 1024;
 
 /// The latest changes, up to a number of bytes.
 #[derive(Debug)]
-pub(super) struct Kept {
+pub(super) struct ChangeBuffer {
     bytes_max: usize,
     /// Invariant: none is empty; each begins where the one before ends.
     pieces: VecDeque<Piece>,
@@ -29,7 +29,7 @@ struct Piece {
     bytes: usize,
 }
 
-impl Kept {
+impl ChangeBuffer {
     pub fn new(bytes_max: usize) -> Self {
         Self { bytes_max, pieces: VecDeque::new(), bytes: 0, last: 0 }
     }
@@ -112,7 +112,7 @@ mod tests {
         fn what_is_kept_is_what_was_pushed(kinds in prop::collection::vec(kinds(), 0..50), bytes_max in 0..100_000_usize, seen in 0..60_u64) {
             let changes: Vec<Change> =
                 (1..).zip(kinds).map(|(revision, kind)| Change { revision, kind }).collect();
-            let mut kept = Kept::new(bytes_max);
+            let mut kept = ChangeBuffer::new(bytes_max);
             changes.iter().for_each(|change| kept.push((&change.kind).into()));
             prop_assert!(kept.bytes <= bytes_max);
             prop_assert_eq!(kept.bytes, kept.pieces.iter().map(|piece| piece.bytes).sum::<usize>());

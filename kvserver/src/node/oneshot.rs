@@ -20,12 +20,12 @@ enum State<T> {
 pub(super) struct Sender<T>(Arc<Shared<T>>);
 
 /// Waits for the answer. Belongs to the activity that made the pair.
-pub(super) struct Answer<T>(Arc<Shared<T>>);
+pub(super) struct Receiver<T>(Arc<Shared<T>>);
 
 /// Both ends, for an answer that the calling activity will wait for.
-pub(super) fn pair<T>() -> (Sender<T>, Answer<T>) {
+pub(super) fn pair<T>() -> (Sender<T>, Receiver<T>) {
     let shared = Arc::new(Shared { state: Mutex::new(State::Awaited), waiting: thread::current() });
-    (Sender(Arc::clone(&shared)), Answer(shared))
+    (Sender(Arc::clone(&shared)), Receiver(shared))
 }
 
 impl<T> Shared<T> {
@@ -55,7 +55,7 @@ impl<T> Drop for Sender<T> {
     }
 }
 
-impl<T> Answer<T> {
+impl<T> Receiver<T> {
     /// The answer; `None` if the sender was dropped without one.
     ///
     /// # Blocking

@@ -27,7 +27,7 @@ const PIECE_ATTEMPTS: u32 = 5;
 
 /// Why nothing was changed, or nobody knows.
 #[derive(Debug, thiserror::Error)]
-pub enum OperatorError {
+pub enum AdminError {
     /// Nothing was changed: no leader could be reached within the time given.
     #[error("no leader was found within {waited:.1?}; the last node asked said: {last}")]
     NoLeader {
@@ -107,7 +107,7 @@ pub struct MemberInfo {
 }
 
 /// A client for operators.
-pub struct Operator {
+pub struct AdminClient {
     nodes: BTreeMap<u64, MemberAddress>,
     clients: BTreeMap<u64, Client>,
     local: LocalIdentity,
@@ -115,7 +115,7 @@ pub struct Operator {
     timeout: Duration,
 }
 
-impl Operator {
+impl AdminClient {
     /// An operator of the cluster; nothing is connected yet.
     #[must_use]
     pub fn new(config: &ClusterConfig, timeout: Duration) -> Self {
@@ -132,7 +132,7 @@ impl Operator {
     ///
     /// # Blocking
     /// Until then, or the timeout.
-    pub fn members(&mut self) -> Result<Vec<MemberInfo>, OperatorError> {
+    pub fn members(&mut self) -> Result<Vec<MemberInfo>, AdminError> {
         let started = Instant::now();
         let mut last = String::from("nothing was asked");
         let mut known = None;
@@ -153,9 +153,7 @@ impl Operator {
                 Err(error) => last = error.to_string(),
             }
         }
-        known
-            .map(|response| infos(&response))
-            .ok_or(OperatorError::NoLeader { waited: started.elapsed(), last })
+        known.map(|response| infos(&response)).ok_or(AdminError::NoLeader { waited: started.elapsed(), last })
     }
 
     /// Adds a node as a learner.
@@ -165,7 +163,7 @@ impl Operator {
     ///
     /// # Blocking
     /// Until the cluster has agreed, or the timeout.
-    pub fn add(&mut self, node: &NodeConfig) -> Result<Vec<MemberInfo>, OperatorError> {
+    pub fn add(&mut self, node: &NodeConfig) -> Result<Vec<MemberInfo>, AdminError> {
         let known = self.nodes.get(&node.id).filter(|known| known.node.ip == node.ip);
         self.add_named(node, known.and_then(|known| known.name.clone()))
     }
@@ -181,7 +179,7 @@ impl Operator {
         &mut self,
         node: &NodeConfig,
         name: Option<String>,
-    ) -> Result<Vec<MemberInfo>, OperatorError> {
+    ) -> Result<Vec<MemberInfo>, AdminError> {
         let member = MemberAddress { node: node.clone(), name };
         let address = Some(member.to_wire());
         self.nodes.insert(node.id, member);
@@ -198,7 +196,7 @@ impl Operator {
     ///
     /// # Blocking
     /// Until the cluster has agreed, or the timeout.
-    pub fn promote(&mut self, id: u64) -> Result<Vec<MemberInfo>, OperatorError> {
+    pub fn promote(&mut self, id: u64) -> Result<Vec<MemberInfo>, AdminError> {
         self.change(&request(Action::Promote, id))
     }
 
@@ -209,7 +207,7 @@ impl Operator {
     ///
     /// # Blocking
     /// Until the cluster has agreed, or the timeout.
-    pub fn remove(&mut self, id: u64) -> Result<Vec<MemberInfo>, OperatorError> {
+    pub fn remove(&mut self, id: u64) -> Result<Vec<MemberInfo>, AdminError> {
         self.change(&request(Action::Remove, id))
     }
 
@@ -220,7 +218,7 @@ impl Operator {
     ///
     /// # Blocking
     /// Until it is, or the timeout.
-    pub fn transfer(&mut self, to: Option<u64>) -> Result<Vec<MemberInfo>, OperatorError> {
+    pub fn transfer(&mut self, to: Option<u64>) -> Result<Vec<MemberInfo>, AdminError> {
         let started = Instant::now();
         let mut members = self.change(&request(Action::Transfer, to.unwrap_or(0)))?;
         // The old leader has answered, and no longer knows how far the others are.
@@ -240,10 +238,10 @@ impl Operator {
     ///
     /// # Blocking
     /// Until the snapshot is durable.
-    pub fn compact(&mut self, id: u64) -> Result<Compaction, OperatorError> {
+    pub fn compact(&mut self, id: u64) -> Result<Compaction, AdminError> {
         let answer: CompactResponse = self
             .call(id, Method::KV_COMPACT, &CompactRequest {}, SNAPSHOT_TIMEOUT)
-            .map_err(|source| OperatorError::Node { id, source })?;
+            .map_err(|source| AdminError::Node { id, source })?;
         let CompactResponse { snapshot_index, snapshot_bytes, log_bytes_before, log_bytes } = answer;
         Ok(Compaction { snapshot_index, snapshot_bytes, log_bytes_before, log_bytes })
     }
@@ -262,13 +260,13 @@ impl Operator {
         node: Option<u64>,
         out: &mut dyn Write,
         mut progress: impl FnMut(BackupProgress) -> bool,
-    ) -> Result<BackupProgress, OperatorError> {
+    ) -> Result<BackupProgress, AdminError> {
         let id = match node {
             Some(id) => id,
             None => self.wait_for_leader()?,
         };
         let begin = BackupRequest { any_node: node.is_some(), ..BackupRequest::default() };
-        let of_node = |source| OperatorError::Node { id, source };
+        let of_node = |source| AdminError::Node { id, source };
         let begun: BackupResponse =
             self.call(id, Method::KV_BACKUP, &begin, SNAPSHOT_TIMEOUT).map_err(of_node)?;
         let BackupResponse { backup_id, index, total_bytes, .. } = begun;
@@ -297,13 +295,13 @@ impl Operator {
         }
     }
 
-    fn wait_for_leader(&mut self) -> Result<u64, OperatorError> {
+    fn wait_for_leader(&mut self) -> Result<u64, AdminError> {
         let started = Instant::now();
         loop {
             match self.find_leader() {
                 Ok(leader) => return Ok(leader),
                 Err(last) if started.elapsed() >= self.timeout => {
-                    return Err(OperatorError::NoLeader { waited: started.elapsed(), last });
+                    return Err(AdminError::NoLeader { waited: started.elapsed(), last });
                 }
                 Err(_) => std::thread::sleep(RETRY_PAUSE),
             }
@@ -311,7 +309,7 @@ impl Operator {
     }
 
     /// Asks the leader, wherever it is. What certainly had no effect is tried again.
-    fn change(&mut self, request: &MembersRequest) -> Result<Vec<MemberInfo>, OperatorError> {
+    fn change(&mut self, request: &MembersRequest) -> Result<Vec<MemberInfo>, AdminError> {
         let started = Instant::now();
         let mut last = String::from("nothing was asked");
         let mut not_now = None;
@@ -338,19 +336,19 @@ impl Operator {
                     match Kind::try_from(error.kind).unwrap_or(Kind::Unspecified) {
                         Kind::NotLeader => {}
                         Kind::NotNow => not_now = Some(error.message.clone()),
-                        Kind::Refused => return Err(OperatorError::Refused(error.message.clone())),
+                        Kind::Refused => return Err(AdminError::Refused(error.message.clone())),
                         Kind::Indefinite | Kind::Unspecified => {
-                            return Err(OperatorError::Uncertain(error.message.clone()));
+                            return Err(AdminError::Uncertain(error.message.clone()));
                         }
                     }
                 }
                 Err(RpcError::Closed) => {}
                 Err(error) if error.definitely_not_executed() => last = error.to_string(),
-                Err(error) => return Err(OperatorError::Uncertain(error.to_string())),
+                Err(error) => return Err(AdminError::Uncertain(error.to_string())),
             }
             if started.elapsed() >= self.timeout {
                 let waited = started.elapsed();
-                return Err(not_now.map_or(OperatorError::NoLeader { waited, last }, OperatorError::NotNow));
+                return Err(not_now.map_or(AdminError::NoLeader { waited, last }, AdminError::NotNow));
             }
             std::thread::sleep(RETRY_PAUSE);
         }
@@ -421,7 +419,7 @@ impl Operator {
     }
 }
 
-impl Drop for Operator {
+impl Drop for AdminClient {
     fn drop(&mut self) {
         self.clients.values().for_each(Client::close);
     }

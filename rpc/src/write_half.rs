@@ -87,7 +87,7 @@ struct Queue {
 
 /// One connection's sending half, and its end.
 #[derive(Debug)]
-pub(crate) struct Link {
+pub(crate) struct WriteHalf {
     queue: Mutex<Queue>,
     /// The writer waits here for frames.
     work: Condvar,
@@ -98,8 +98,8 @@ pub(crate) struct Link {
     reason: OnceLock<CloseReason>,
 }
 
-impl Link {
-    pub(crate) fn new(bytes_max: usize) -> Link {
+impl WriteHalf {
+    pub(crate) fn new(bytes_max: usize) -> WriteHalf {
         let queue = Queue {
             frames: VecDeque::new(),
             bytes: 0,
@@ -110,7 +110,7 @@ impl Link {
             writer_waits: false,
             pushers_wait: 0,
         };
-        Link {
+        WriteHalf {
             queue: Mutex::new(queue),
             work: Condvar::new(),
             room: Condvar::new(),

@@ -12,7 +12,7 @@ fn words(line: &str) -> Vec<Bytes> {
     split_inline(line.as_bytes()).unwrap()
 }
 
-fn snapshot(machine: &KvMachine) -> Vec<u8> {
+fn snapshot(machine: &KvStateMachine) -> Vec<u8> {
     let mut bytes = Vec::new();
     machine.view().write_snapshot(&mut bytes).unwrap();
     bytes
@@ -33,7 +33,7 @@ fn show(reply: &Frame) -> String {
 }
 
 struct Replicas {
-    machines: [KvMachine; 2],
+    machines: [KvStateMachine; 2],
     now_ms: u64,
     term: u64,
     /// Tokens with their replies.
@@ -42,7 +42,12 @@ struct Replicas {
 
 impl Replicas {
     fn new() -> Self {
-        Self { machines: [OPTIONS; 2].map(KvMachine::new), now_ms: 1_000_000, term: 1, woken: Vec::new() }
+        Self {
+            machines: [OPTIONS; 2].map(KvStateMachine::new),
+            now_ms: 1_000_000,
+            term: 1,
+            woken: Vec::new(),
+        }
     }
 
     fn apply(&mut self, client: u64, batch: &Batch) -> String {
@@ -71,7 +76,7 @@ impl Replicas {
     fn restore_one(&mut self) {
         let [first, second] = self.machines.each_ref().map(snapshot);
         assert!(first == second && self.machines[0].stats(0) == self.machines[1].stats(0));
-        self.machines[1] = KvMachine::read_snapshot(OPTIONS, &mut &second[..]).unwrap();
+        self.machines[1] = KvStateMachine::read_snapshot(OPTIONS, &mut &second[..]).unwrap();
     }
 
     fn request(&mut self, client: u64, waiting: Waiting, lines: &str) -> String {
@@ -264,9 +269,10 @@ fn fuzzed_commands_leave_equal_replicas_and_a_stopped_script_leaves_nothing() {
             replicas.run(stopped);
             let records = |replicas: &Replicas| {
                 let mut bytes = Vec::new();
-                let mut store = KvMachine::read_snapshot(OPTIONS, &mut &snapshot(&replicas.machines[0])[..])
-                    .unwrap()
-                    .store;
+                let mut store =
+                    KvStateMachine::read_snapshot(OPTIONS, &mut &snapshot(&replicas.machines[0])[..])
+                        .unwrap()
+                        .store;
                 store.scripts = Default::default();
                 store.view().write_records(&mut bytes).unwrap();
                 bytes

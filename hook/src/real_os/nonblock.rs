@@ -48,9 +48,9 @@ pub(super) fn without_blocking<T>(fd: RawFd, call: impl FnOnce() -> T) -> Result
 
 /// The flags of the file as its users left them.
 pub(crate) fn flags(fd: RawFd) -> Result<c_int> {
-    let witness = Witness::new();
+    let nonblock_check = NonblockCheck::new();
     let flags = get(fd)?;
-    if (flags & libc::O_NONBLOCK) == 0 || !witness.has_seen_a_window() || is_forked_child() {
+    if (flags & libc::O_NONBLOCK) == 0 || !nonblock_check.has_seen_a_window() || is_forked_child() {
         return Ok(flags);
     }
     // There may be windows all the time, but no more than one for this file.
@@ -59,11 +59,11 @@ pub(crate) fn flags(fd: RawFd) -> Result<c_int> {
 }
 
 /// Tells afterwards whether O_NONBLOCK may have been seen that was not the user's.
-pub(super) struct Witness {
+pub(super) struct NonblockCheck {
     closed: usize,
 }
 
-impl Witness {
+impl NonblockCheck {
     pub(super) fn new() -> Self {
         Self { closed: CLOSED.load(Ordering::SeqCst) }
     }

@@ -25,7 +25,7 @@ use crate::features::{self, LEVEL_FIRST};
 use crate::resp::Reply;
 use crate::session::{NOT_KEPT, SessionError, SessionLimits, Sessions};
 use crate::store::{Change, Mark, Message, SnapshotError, Store};
-use squall_raft::planted::{Mistake, planted};
+use squall_raft::planted::{PlantedBug, planted};
 
 /// Beyond this size of replies, the rest of a pipeline of reads waits until the client takes them.
 const QUERY_BYTES_MAX: usize = 4 << 20;
@@ -82,7 +82,7 @@ pub struct MachineStats {
 
 /// The store and the sessions of one node.
 #[derive(Debug)]
-pub struct KvMachine {
+pub struct KvStateMachine {
     options: MachineOptions,
     store: Store,
     sessions: Sessions,
@@ -95,7 +95,7 @@ pub struct KvMachine {
     engine: Engine,
 }
 
-impl KvMachine {
+impl KvStateMachine {
     /// The machine before the first entry.
     pub fn new(options: MachineOptions) -> Self {
         Self {
@@ -170,9 +170,9 @@ impl KvMachine {
     }
 
     /// Moves the changes to the change feed, and returns how many keys have expired.
-    pub(crate) fn feed(&mut self, history: &crate::history::History) -> u64 {
+    pub(crate) fn feed(&mut self, change_feed: &crate::change_feed::ChangeFeed) -> u64 {
         let changes = &mut self.store.changes;
-        offload_if(changes.len() >= LONG_COST, || history.record_noted(changes.iter()));
+        offload_if(changes.len() >= LONG_COST, || change_feed.record_noted(changes.iter()));
         changes.truncate(Mark::default());
         std::mem::take(&mut self.store.expired_keys)
     }
@@ -206,7 +206,7 @@ impl KvMachine {
         };
         database.has_expiry_between(self.log_time_ms, now_ms)
             && batch.calls.iter().any(shows)
-            && !planted(Mistake::UnloggedExpiryShown)
+            && !planted(PlantedBug::UnloggedExpiryShown)
     }
 
     /// Returns log time minus Unix time, in milliseconds.
@@ -223,7 +223,7 @@ impl KvMachine {
         let (proposal, batch) = (&entry.proposal, &entry.proposal.commands);
         self.trace = proposal.trace;
         let mut now_ms = proposal.now_ms;
-        if planted(Mistake::ExpiryByOwnClock) {
+        if planted(PlantedBug::ExpiryByOwnClock) {
             now_ms = std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
         }
         self.log_time_ms = self.log_time_ms.max(now_ms);
@@ -425,23 +425,23 @@ mod tests {
         Proposal { session, now_ms, value_bytes_max: 100, commands, ..Proposal::default() }.encode()
     }
 
-    fn snapshot(machine: &KvMachine) -> Vec<u8> {
+    fn snapshot(machine: &KvStateMachine) -> Vec<u8> {
         let mut bytes = Vec::new();
         machine.view().write_snapshot(&mut bytes).unwrap();
         bytes
     }
 
-    fn restore(bytes: &[u8]) -> Result<KvMachine, SnapshotError> {
-        KvMachine::read_snapshot(OPTIONS, &mut &bytes[..])
+    fn restore(bytes: &[u8]) -> Result<KvStateMachine, SnapshotError> {
+        KvStateMachine::read_snapshot(OPTIONS, &mut &bytes[..])
     }
 
-    fn get(machine: &KvMachine, now_ms: u64, key: &str) -> Reply {
+    fn get(machine: &KvStateMachine, now_ms: u64, key: &str) -> Reply {
         let command = vec![Bytes::from("GET"), Bytes::copy_from_slice(key.as_bytes())];
         machine.query(now_ms, &[command]).remove(0)
     }
 
-    fn at_level(level: u32) -> KvMachine {
-        let mut machine = KvMachine::new(OPTIONS);
+    fn at_level(level: u32) -> KvStateMachine {
+        let mut machine = KvStateMachine::new(OPTIONS);
         machine.apply(&Proposal::raise(level, 0).encode()).unwrap();
         machine
     }
@@ -482,7 +482,7 @@ mod tests {
 
     #[test]
     fn a_batch_is_executed_in_order() {
-        let mut machine = KvMachine::new(OPTIONS);
+        let mut machine = KvStateMachine::new(OPTIONS);
         let replies =
             machine.apply(&entry(None, 1, &["SET a 1", "INCR a", "GET a", "NOSUCH", "INCR a"])).unwrap();
         assert_eq!(replies[..3], [Reply::OK, Reply::Integer(2), Reply::bulk("2")]);
@@ -492,7 +492,7 @@ mod tests {
 
     #[test]
     fn a_repeated_request_runs_once_also_after_a_restart_from_a_snapshot() {
-        let mut machine = KvMachine::new(OPTIONS);
+        let mut machine = KvStateMachine::new(OPTIONS);
         let request = entry(Some((7, 1)), 1, &["INCR a", "INCR a"]);
         let replies = machine.apply(&request).unwrap();
         assert_eq!(machine.apply(&request).unwrap(), replies);
@@ -510,7 +510,7 @@ mod tests {
 
     #[test]
     fn a_level_stays_also_in_snapshots_and_below_it_they_are_as_they_were() {
-        let mut machine = KvMachine::new(OPTIONS);
+        let mut machine = KvStateMachine::new(OPTIONS);
         let before = snapshot(&machine);
         assert_eq!(before[8], 2, "a release without levels reads it");
         machine.apply(&Proposal::raise(3, 0).encode()).unwrap();
@@ -526,7 +526,7 @@ mod tests {
 
     #[test]
     fn log_time_never_goes_back() {
-        let mut machine = KvMachine::new(OPTIONS);
+        let mut machine = KvStateMachine::new(OPTIONS);
         machine.apply(&entry(None, 1000, &["SET a 1 PX 10", "SET b 1 PX 100"])).unwrap();
         machine.apply(&entry(None, 1050, &[])).unwrap();
         assert_eq!(get(&machine, 0, "a"), Reply::Nil);
@@ -538,7 +538,7 @@ mod tests {
 
     #[test]
     fn ticks_purge_what_has_expired_in_bounded_amounts() {
-        let mut machine = KvMachine::new(OPTIONS);
+        let mut machine = KvStateMachine::new(OPTIONS);
         for key in 0..150 {
             machine.apply(&entry(None, 1, &[&format!("SET {key} v PX 10")])).unwrap();
         }
@@ -555,7 +555,7 @@ mod tests {
 
     #[test]
     fn a_malformed_entry_is_an_error_and_changes_nothing() {
-        let mut machine = KvMachine::new(OPTIONS);
+        let mut machine = KvStateMachine::new(OPTIONS);
         machine.apply(&entry(None, 1, &["SET a 1"])).unwrap();
         let before = snapshot(&machine);
         let valid = entry(Some((1, 1)), 99, &["SET a 2"]);
@@ -569,7 +569,7 @@ mod tests {
 
     #[test]
     fn a_damaged_snapshot_is_refused() {
-        let mut machine = KvMachine::new(OPTIONS);
+        let mut machine = KvStateMachine::new(OPTIONS);
         machine.apply(&entry(Some((1, 1)), 1, &["SET a 1", "SET b 2 EX 5"])).unwrap();
         let bytes = snapshot(&machine);
         for length in 0..bytes.len() {
@@ -619,8 +619,8 @@ mod tests {
     proptest! {
         #[test]
         fn replicas_agree_also_when_one_restarts_from_a_snapshot(entries in entries(), restart in 0_usize..60) {
-            let mut steady = KvMachine::new(OPTIONS);
-            let mut restarted = KvMachine::new(OPTIONS);
+            let mut steady = KvStateMachine::new(OPTIONS);
+            let mut restarted = KvStateMachine::new(OPTIONS);
             for (index, entry) in entries.iter().enumerate() {
                 if index == restart {
                     restarted = restore(&snapshot(&restarted)).unwrap();

@@ -15,12 +15,12 @@
 
 use std::io::{self, BufRead, BufWriter, Read, Write};
 
-use super::{KvMachine, MachineOptions, Waiters};
+use super::{KvStateMachine, MachineOptions, Waiters};
 use crate::codec;
 use crate::features::{LEVEL_FIRST, REMOVED_VERSIONS, TYPES};
 use crate::session::{Sessions, SessionsView};
 use crate::store::{SnapshotError, Store, StoreView};
-use squall_raft::planted::{Mistake, planted};
+use squall_raft::planted::{PlantedBug, planted};
 
 const MAGIC: [u8; 8] = *b"SQUALLKV";
 const VERSION_FIRST_LEVEL: u32 = 2;
@@ -38,7 +38,9 @@ pub struct MachineView {
 }
 
 impl MachineView {
-    pub(super) fn new(KvMachine { store, sessions, waiters, log_time_ms, level, .. }: &KvMachine) -> Self {
+    pub(super) fn new(
+        KvStateMachine { store, sessions, waiters, log_time_ms, level, .. }: &KvStateMachine,
+    ) -> Self {
         Self {
             store: store.view(),
             sessions: sessions.view(),
@@ -76,7 +78,7 @@ impl MachineView {
     }
 }
 
-impl KvMachine {
+impl KvStateMachine {
     /// Reads a snapshot, up to the end of `input`, into a new machine.
     ///
     /// # Errors
@@ -94,7 +96,7 @@ impl KvMachine {
             store.read_trailer(&mut input)?;
         }
         let mut sessions = Sessions::read(options.sessions, &mut input)?;
-        if planted(Mistake::SessionsLostInSnapshot) {
+        if planted(PlantedBug::SessionsLostInSnapshot) {
             sessions = Sessions::new(options.sessions);
         }
         let mut waiters = Waiters::default();

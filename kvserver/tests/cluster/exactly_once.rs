@@ -5,14 +5,14 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use squall_kvserver::clerk::Clerk;
+use squall_kvserver::client::KvClient;
 use squall_kvserver::session::SessionLimits;
 use squall_rpc::proto::kv::ExecuteRequest;
 use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, proto};
 
-use crate::harness::{Cluster, PATIENCE, eventually};
+use crate::harness::{Cluster, TIMEOUT, eventually};
 
-const CLERKS: usize = 4;
+const KV_CLIENTS: usize = 4;
 const KEY: &str = "log of all clerks";
 
 #[test]
@@ -20,12 +20,12 @@ fn every_append_of_every_clerk_is_applied_exactly_once() {
     let mut cluster = Cluster::start_supervised(&[]);
     let config = cluster.config();
     let stopping = AtomicBool::new(false);
-    let acknowledged: Vec<AtomicU64> = (0..CLERKS).map(|_| AtomicU64::new(0)).collect();
+    let acknowledged: Vec<AtomicU64> = (0..KV_CLIENTS).map(|_| AtomicU64::new(0)).collect();
     let append = |number: usize| {
-        let clerk = Clerk::new(&config).unwrap().with_timeout(PATIENCE);
+        let kv_client = KvClient::new(&config).unwrap().with_timeout(TIMEOUT);
         let mut count = 0;
         while !stopping.load(Ordering::SeqCst) {
-            let length = clerk.append(KEY, format!("{number}.{count};")).unwrap();
+            let length = kv_client.append(KEY, format!("{number}.{count};")).unwrap();
             assert!(length > 0);
             count += 1;
             acknowledged[number].store(count, Ordering::SeqCst);
@@ -47,7 +47,7 @@ fn every_append_of_every_clerk_is_applied_exactly_once() {
     }
     thread::scope(|scope| {
         let _stop = Stop(&stopping);
-        for number in 0..CLERKS {
+        for number in 0..KV_CLIENTS {
             scope.spawn(move || append(number));
         }
         wait_until_all_go_on();
@@ -63,9 +63,9 @@ fn every_append_of_every_clerk_is_applied_exactly_once() {
         wait_until_all_go_on();
     });
 
-    let clerk = Clerk::new(&config).unwrap().with_timeout(Duration::from_secs(30));
-    let value = String::from_utf8(clerk.get(KEY).unwrap().unwrap().to_vec()).unwrap();
-    let mut next = [0_u64; CLERKS];
+    let kv_client = KvClient::new(&config).unwrap().with_timeout(Duration::from_secs(30));
+    let value = String::from_utf8(kv_client.get(KEY).unwrap().unwrap().to_vec()).unwrap();
+    let mut next = [0_u64; KV_CLIENTS];
     for token in value.split_terminator(';') {
         let (number, count) = token.split_once('.').unwrap();
         let number: usize = number.parse().unwrap();
@@ -81,14 +81,14 @@ fn every_append_of_every_clerk_is_applied_exactly_once() {
 fn one_clerk_in_many_hands_keeps_its_promise() {
     let mut cluster = Cluster::start(&[]);
     let config = cluster.config();
-    let clerk = Clerk::new(&config).unwrap().with_timeout(PATIENCE);
+    let kv_client = KvClient::new(&config).unwrap().with_timeout(TIMEOUT);
     let leader = cluster.wait_for_leader();
     thread::scope(|scope| {
         for hand in 0..4 {
-            let clerk = &clerk;
+            let kv_client = &kv_client;
             scope.spawn(move || {
                 for count in 0..50 {
-                    clerk.append(format!("hand {hand}"), format!("{count};")).unwrap();
+                    kv_client.append(format!("hand {hand}"), format!("{count};")).unwrap();
                 }
             });
         }
@@ -96,7 +96,7 @@ fn one_clerk_in_many_hands_keeps_its_promise() {
     });
     let expected: String = (0..50).map(|count| format!("{count};")).collect();
     for hand in 0..4 {
-        assert_eq!(clerk.get(format!("hand {hand}")).unwrap().unwrap(), expected);
+        assert_eq!(kv_client.get(format!("hand {hand}")).unwrap().unwrap(), expected);
     }
 }
 
@@ -106,8 +106,8 @@ fn a_clerk_whose_session_was_forgotten_opens_another() {
     let cluster = Cluster::start(&[]);
     let leader = cluster.wait_for_leader();
     let config = cluster.config();
-    let clerk = Clerk::new(&config).unwrap().with_timeout(PATIENCE);
-    clerk.append("a", "1").unwrap();
+    let kv_client = KvClient::new(&config).unwrap().with_timeout(TIMEOUT);
+    kv_client.append("a", "1").unwrap();
     // So many others come that the cluster does not remember this one.
     let local =
         LocalIdentity { cluster_id: config.settings.cluster_id.to_be_bytes(), node_id: 0, feature_level: 0 };
@@ -120,11 +120,11 @@ fn a_clerk_whose_session_was_forgotten_opens_another() {
                     let id = 1 + client + number * CLIENTS;
                     let client_id = Bytes::copy_from_slice(&id.to_be_bytes());
                     let open = ExecuteRequest { client_id, seq: 1, ..ExecuteRequest::default() };
-                    others.call(Method::KV_EXECUTE, proto::encode(&open), PATIENCE, 0).unwrap();
+                    others.call(Method::KV_EXECUTE, proto::encode(&open), TIMEOUT, 0).unwrap();
                 }
             });
         }
     });
     others.close();
-    assert_eq!(clerk.append("a", "2").unwrap(), 2);
+    assert_eq!(kv_client.append("a", "2").unwrap(), 2);
 }

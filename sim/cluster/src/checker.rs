@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use squall_raft::core::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use squall_raft::core::{Membership, Role, SoftState};
-use squall_raft::group::{Found, Observer};
+use squall_raft::group::{Observer, RecoveredState};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,7 +13,7 @@ const STATE_INTERVAL: Index = 200;
 
 /// Compares the members of one group. Nothing is ever taken back: once a property is broken, [`Watch::violations`] says so.
 #[derive(Debug, Default)]
-pub struct Watch {
+pub struct Checker {
     seen: Mutex<Seen>,
     /// Somebody has been elected.
     elected: Condvar,
@@ -49,14 +49,14 @@ type Log = BTreeMap<Index, Term>;
 
 #[derive(Debug, Default)]
 struct Member {
-    part: Option<SoftState>,
+    soft_state: Option<SoftState>,
     /// Its log, with what is not on its disk yet.
     log: Log,
     /// Its log as it is on its disk, also while it does not run.
     disk: Log,
     /// What it writes, and its disk does not have yet.
     writes: VecDeque<Write>,
-    found: Option<Found>,
+    found: Option<RecoveredState>,
     /// Whether it would vote for somebody now.
     is_free: bool,
     /// The last term in which it has told another to take over.
@@ -79,7 +79,7 @@ struct Write {
     entries: Vec<(Index, Term)>,
 }
 
-impl Watch {
+impl Checker {
     fn seen(&self) -> MutexGuard<'_, Seen> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -110,7 +110,7 @@ impl Watch {
     }
 
     /// Whether a node still lacks what its disk had when it was harmed.
-    pub fn lacks_entries(&self, node: NodeId) -> bool {
+    pub fn is_below_vote_floor(&self, node: NodeId) -> bool {
         let seen = self.seen();
         seen.discarded.contains(&node)
             || seen.members.get(&node).is_some_and(|member| member.kept < member.owes)
@@ -211,11 +211,11 @@ fn write(log: &mut Log, snapshot: Option<SnapshotMeta>, entries: &[(Index, Term)
 impl Member {
     /// As what it counts in an election, whenever it is started again.
     fn votes_as(&self) -> (Term, Index) {
-        position(&self.disk).max(self.promised())
+        position(&self.disk).max(self.vote_floor())
     }
 
-    fn promised(&self) -> (Term, Index) {
-        self.found.map_or((0, 0), |found| (found.promised.term, found.promised.index))
+    fn vote_floor(&self) -> (Term, Index) {
+        self.found.map_or((0, 0), |found| (found.vote_floor.term, found.vote_floor.index))
     }
 
     fn incarnation(&self) -> u64 {
@@ -231,7 +231,7 @@ impl Seen {
             let known = self.membership_of(&member.disk).and_then(|known| known.get(id));
             known.is_some_and(|known| known.incarnation == incarnation)
         };
-        member.votes_as() != (0, 0) && (!member.found.is_some_and(|found| found.joins) || is_named())
+        member.votes_as() != (0, 0) && (!member.found.is_some_and(|found| found.joining) || is_named())
     }
 
     /// The configuration in force for who has this log.
@@ -267,7 +267,7 @@ impl Seen {
                                 && member.votes_as() <= last
                         })
                 };
-                if last >= candidate.promised()
+                if last >= candidate.vote_floor()
                     && self.has_a_vote(*id, candidate)
                     && membership.has_quorum(votes)
                 {
@@ -282,15 +282,15 @@ impl Seen {
     }
 }
 
-impl Observer for Watch {
+impl Observer for Checker {
     /// A vote that somebody counts on is known to the voter as long as its term lasts. And whatever happens to its disk, it has, or has promised,
     /// what it has acknowledged.
-    fn recovers(&self, node: NodeId, found: Found) {
+    fn recovers(&self, node: NodeId, found: RecoveredState) {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
         member.found = Some(found);
-        if found.promised.index > 0 && !member.is_harmed {
-            let text = format!("node {node} lacks entries up to {}", found.promised.index);
+        if found.vote_floor.index > 0 && !member.is_harmed {
+            let text = format!("node {node} lacks entries up to {}", found.vote_floor.index);
             seen.violations.push(format!("{text}, though nobody has harmed its disk"));
         }
         let hard_state = found.hard_state;
@@ -395,7 +395,7 @@ impl Observer for Watch {
         }
     }
 
-    fn withholds_votes(&self, node: NodeId, withholds: bool) {
+    fn in_leader_lease(&self, node: NodeId, withholds: bool) {
         self.seen().members.entry(node).or_default().is_free = !withholds;
     }
 
@@ -420,7 +420,7 @@ impl Observer for Watch {
         let seen = self.seen();
         let Some(leader) = seen.members.get(&node) else { return false };
         let is_free = |voter: NodeId| seen.members.get(&voter).is_some_and(|member| member.is_free);
-        let term = leader.part.map_or(0, |part| part.term);
+        let term = leader.soft_state.map_or(0, |soft_state| soft_state.term);
         let is_replaced = seen.leaders.last_key_value().is_some_and(|(latest, _)| *latest > term);
         is_replaced
             || term == leader.handed_over
@@ -455,14 +455,14 @@ impl Observer for Watch {
 
     /// Election safety: at most one leader in a term. Leader completeness: its log has everything that was applied in earlier terms. And
     /// terms do not go back.
-    fn part(&self, node: NodeId, state: SoftState) {
+    fn role_changed(&self, node: NodeId, state: SoftState) {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
-        if let Some(before) = member.part.filter(|before| before.term > state.term) {
+        if let Some(before) = member.soft_state.filter(|before| before.term > state.term) {
             seen.violations
                 .push(format!("node {node} went back from term {} to {}", before.term, state.term));
         }
-        member.part = Some(state);
+        member.soft_state = Some(state);
         if state.role == Role::Leader {
             self.elected.notify_all();
             seen.vote(node, state.term, node);
@@ -489,7 +489,7 @@ impl Observer for Watch {
         member.applied = Some(entry.index);
         member.kept = member.kept.max(entry.index);
         if entry.kind == EntryKind::Command && seen.level < squall_kvserver::features::LEVEL {
-            let raised = squall_kvserver::machine::Proposal::decode(&entry.data)
+            let raised = squall_kvserver::state_machine::Proposal::decode(&entry.data)
                 .ok()
                 .and_then(|proposal| proposal.level);
             seen.level = seen.level.max(raised.unwrap_or(0));
@@ -547,206 +547,206 @@ mod tests {
         Entry { index, term, kind: EntryKind::Command, data: Bytes::from_static(data.as_bytes()) }
     }
 
-    fn found(hard_state: HardState) -> Found {
-        Found { hard_state, incarnation: 0, joins: false, promised: SnapshotMeta::default() }
+    fn found(hard_state: HardState) -> RecoveredState {
+        RecoveredState { hard_state, incarnation: 0, joining: false, vote_floor: SnapshotMeta::default() }
     }
 
     /// Three nodes whose disks have the group's first entry, and a first leader.
-    fn found_group(watch: &Watch) {
+    fn found_group(checker: &Checker) {
         let members = Membership::of_voters(1..=3).encode();
         for node in 1..=3 {
-            watch.recovers(node, found(HardState::default()));
-            let founding = Entry { index: 1, term: 1, kind: EntryKind::Members, data: members.clone() };
-            watch.writes(node, 0, Some(SnapshotMeta::default()), &[founding]);
-            watch.withholds_votes(node, true);
+            checker.recovers(node, found(HardState::default()));
+            let bootstrap = Entry { index: 1, term: 1, kind: EntryKind::Members, data: members.clone() };
+            checker.writes(node, 0, Some(SnapshotMeta::default()), &[bootstrap]);
+            checker.in_leader_lease(node, true);
         }
-        watch.part(1, SoftState { role: Role::Leader, leader: None, term: 2 });
+        checker.role_changed(1, SoftState { role: Role::Leader, leader: None, term: 2 });
     }
 
-    fn broken(what: impl Fn(&Watch)) -> Vec<String> {
-        let watch = Watch::default();
-        what(&watch);
-        watch.violations()
+    fn broken(what: impl Fn(&Checker)) -> Vec<String> {
+        let checker = Checker::default();
+        what(&checker);
+        checker.violations()
     }
 
     #[test]
     fn each_broken_property_is_seen_and_none_where_all_is_well() {
-        let part = |role, term| SoftState { role, leader: None, term };
-        let well = broken(|watch| {
-            found_group(watch);
+        let soft_state = |role, term| SoftState { role, leader: None, term };
+        let well = broken(|checker| {
+            found_group(checker);
             for node in [1, 3] {
-                watch.writes(node, 1, None, &[entry(2, 2, "a")]);
-                watch.synced(node, 1);
+                checker.writes(node, 1, None, &[entry(2, 2, "a")]);
+                checker.synced(node, 1);
             }
-            watch.commits(1, 2);
-            watch.reads(3, watch.committed(), 2);
-            assert!(!watch.may_be_replaced(1));
+            checker.commits(1, 2);
+            checker.reads(3, checker.committed(), 2);
+            assert!(!checker.may_be_replaced(1));
         });
         assert_eq!(well, Vec::<String>::new());
-        let well = broken(|watch| {
-            watch.part(1, part(Role::Leader, 1));
-            watch.part(2, part(Role::Follower, 1));
+        let well = broken(|checker| {
+            checker.role_changed(1, soft_state(Role::Leader, 1));
+            checker.role_changed(2, soft_state(Role::Follower, 1));
             for node in 1..=2 {
-                watch.votes(node, 1, 1);
-                watch.recovers(node, found(HardState { term: 1, vote: Some(1), commit: 0 }));
-                watch.votes(node, 2, 2);
-                watch.recovers(node, found(HardState { term: 3, vote: None, commit: 0 }));
-                watch.writes(node, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 1, "b")]);
-                watch.writes(node, 1, None, &[entry(3, 1, "c")]);
-                watch.commits(node, 2);
-                watch.writes(node, 1, None, &[entry(3, 2, "d")]);
-                watch.restored(node, SnapshotMeta::default());
-                watch.applies(node, &entry(1, 1, "a"));
-                watch.applies(node, &entry(2, 1, "b"));
-                watch.state(node, 50, b"state");
+                checker.votes(node, 1, 1);
+                checker.recovers(node, found(HardState { term: 1, vote: Some(1), commit: 0 }));
+                checker.votes(node, 2, 2);
+                checker.recovers(node, found(HardState { term: 3, vote: None, commit: 0 }));
+                checker.writes(node, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 1, "b")]);
+                checker.writes(node, 1, None, &[entry(3, 1, "c")]);
+                checker.commits(node, 2);
+                checker.writes(node, 1, None, &[entry(3, 2, "d")]);
+                checker.restored(node, SnapshotMeta::default());
+                checker.applies(node, &entry(1, 1, "a"));
+                checker.applies(node, &entry(2, 1, "b"));
+                checker.state(node, 50, b"state");
             }
-            watch.starts(1);
-            watch.writes(
+            checker.starts(1);
+            checker.writes(
                 1,
                 0,
                 Some(SnapshotMeta { index: 1, term: 1 }),
                 &[entry(1, 1, "a"), entry(2, 1, "b")],
             );
-            watch.commits(1, 1);
-            watch.part(1, part(Role::Follower, 0));
-            watch.restored(1, SnapshotMeta { index: 1, term: 1 });
-            watch.applies(1, &entry(2, 1, "b"));
-            watch.part(2, part(Role::Leader, 2));
+            checker.commits(1, 1);
+            checker.role_changed(1, soft_state(Role::Follower, 0));
+            checker.restored(1, SnapshotMeta { index: 1, term: 1 });
+            checker.applies(1, &entry(2, 1, "b"));
+            checker.role_changed(2, soft_state(Role::Leader, 2));
         });
         assert_eq!(well, Vec::<String>::new());
-        let bad: [fn(&Watch); 26] = [
+        let bad: [fn(&Checker); 26] = [
             // Committed, but on too few disks: only one has it, another has not synced it, another has lost it.
-            |watch| {
-                found_group(watch);
-                watch.writes(1, 1, None, &[entry(2, 2, "a")]);
-                watch.synced(1, 1);
-                watch.commits(1, 2);
+            |checker| {
+                found_group(checker);
+                checker.writes(1, 1, None, &[entry(2, 2, "a")]);
+                checker.synced(1, 1);
+                checker.commits(1, 2);
             },
-            |watch| {
-                found_group(watch);
+            |checker| {
+                found_group(checker);
                 for node in 1..=2 {
-                    watch.writes(node, 1, None, &[entry(2, 2, "a")]);
+                    checker.writes(node, 1, None, &[entry(2, 2, "a")]);
                 }
-                watch.synced(1, 1);
-                watch.commits(1, 2);
+                checker.synced(1, 1);
+                checker.commits(1, 2);
             },
-            |watch| {
-                found_group(watch);
-                watch.writes(2, 1, None, &[entry(2, 2, "a")]);
-                watch.synced(2, 1);
-                watch.starts(2);
+            |checker| {
+                found_group(checker);
+                checker.writes(2, 1, None, &[entry(2, 2, "a")]);
+                checker.synced(2, 1);
+                checker.starts(2);
                 let members = Membership::of_voters(1..=3).encode();
-                let founding = Entry { index: 1, term: 1, kind: EntryKind::Members, data: members };
-                watch.writes(2, 0, Some(SnapshotMeta::default()), &[founding]);
+                let bootstrap = Entry { index: 1, term: 1, kind: EntryKind::Members, data: members };
+                checker.writes(2, 0, Some(SnapshotMeta::default()), &[bootstrap]);
             },
-            |watch| {
-                let promised = SnapshotMeta { index: 7, term: 1 };
-                watch.recovers(1, Found { promised, ..found(HardState::default()) });
+            |checker| {
+                let vote_floor = SnapshotMeta { index: 7, term: 1 };
+                checker.recovers(1, RecoveredState { vote_floor, ..found(HardState::default()) });
             },
             // Reads: of too old a state, by a lease that others do not respect, or no more.
-            |watch| {
-                watch.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 1, "b")]);
-                watch.commits(1, 2);
-                watch.reads(2, watch.committed(), 1);
+            |checker| {
+                checker.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 1, "b")]);
+                checker.commits(1, 2);
+                checker.reads(2, checker.committed(), 1);
             },
-            |watch| {
-                found_group(watch);
-                watch.withholds_votes(2, false);
-                assert!(!watch.may_be_replaced(1));
-                watch.withholds_votes(3, false);
-                assert!(watch.may_be_replaced(1));
-                watch.lease_is_wrong(1);
+            |checker| {
+                found_group(checker);
+                checker.in_leader_lease(2, false);
+                assert!(!checker.may_be_replaced(1));
+                checker.in_leader_lease(3, false);
+                assert!(checker.may_be_replaced(1));
+                checker.lease_is_wrong(1);
             },
-            |watch| {
-                found_group(watch);
-                watch.part(2, SoftState { role: Role::Leader, leader: None, term: 3 });
-                assert!(watch.may_be_replaced(1) && !watch.may_be_replaced(2));
-                watch.lease_is_wrong(1);
+            |checker| {
+                found_group(checker);
+                checker.role_changed(2, SoftState { role: Role::Leader, leader: None, term: 3 });
+                assert!(checker.may_be_replaced(1) && !checker.may_be_replaced(2));
+                checker.lease_is_wrong(1);
             },
-            |watch| {
-                found_group(watch);
-                watch.hands_over(1, 2);
-                assert!(watch.may_be_replaced(1));
-                watch.lease_is_wrong(1);
+            |checker| {
+                found_group(checker);
+                checker.hands_over(1, 2);
+                assert!(checker.may_be_replaced(1));
+                checker.lease_is_wrong(1);
             },
             // Log matching: another entry, another one before it.
-            |watch| {
-                watch.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a")]);
-                watch.writes(2, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "b")]);
+            |checker| {
+                checker.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a")]);
+                checker.writes(2, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "b")]);
             },
-            |watch| {
-                watch.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 3, "b")]);
-                watch.writes(2, 0, Some(SnapshotMeta::default()), &[entry(1, 2, "a"), entry(2, 3, "b")]);
+            |checker| {
+                checker.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 3, "b")]);
+                checker.writes(2, 0, Some(SnapshotMeta::default()), &[entry(1, 2, "a"), entry(2, 3, "b")]);
             },
             // Commit index: back, beyond the log, given up.
-            |watch| {
-                watch.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 1, "b")]);
-                watch.commits(1, 2);
-                watch.commits(1, 1);
+            |checker| {
+                checker.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 1, "b")]);
+                checker.commits(1, 2);
+                checker.commits(1, 1);
             },
-            |watch| watch.commits(1, 1),
-            |watch| {
-                watch.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 1, "b")]);
-                watch.commits(1, 2);
-                watch.writes(1, 1, None, &[entry(2, 2, "c")]);
+            |checker| checker.commits(1, 1),
+            |checker| {
+                checker.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 1, "b")]);
+                checker.commits(1, 2);
+                checker.writes(1, 1, None, &[entry(2, 2, "c")]);
             },
             // What was on the disk.
-            |watch| {
-                watch.applies(1, &entry(1, 1, "a"));
-                watch.starts(1);
-                watch.writes(1, 0, Some(SnapshotMeta::default()), &[]);
+            |checker| {
+                checker.applies(1, &entry(1, 1, "a"));
+                checker.starts(1);
+                checker.writes(1, 0, Some(SnapshotMeta::default()), &[]);
             },
             // Leader completeness.
-            |watch| {
-                watch.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a")]);
-                watch.applies(2, &entry(1, 1, "a"));
-                watch.applies(2, &entry(2, 1, "b"));
-                watch.part(1, SoftState { role: Role::Leader, leader: None, term: 2 });
+            |checker| {
+                checker.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a")]);
+                checker.applies(2, &entry(1, 1, "a"));
+                checker.applies(2, &entry(2, 1, "b"));
+                checker.role_changed(1, SoftState { role: Role::Leader, leader: None, term: 2 });
             },
-            |watch| {
-                watch.part(1, SoftState { role: Role::Leader, leader: None, term: 3 });
-                watch.part(2, SoftState { role: Role::Leader, leader: None, term: 3 });
+            |checker| {
+                checker.role_changed(1, SoftState { role: Role::Leader, leader: None, term: 3 });
+                checker.role_changed(2, SoftState { role: Role::Leader, leader: None, term: 3 });
             },
             // Votes: two in a term, also of a leader, and one that is forgotten.
-            |watch| {
-                watch.votes(1, 2, 5);
-                watch.votes(1, 3, 5);
+            |checker| {
+                checker.votes(1, 2, 5);
+                checker.votes(1, 3, 5);
             },
-            |watch| {
-                watch.part(1, SoftState { role: Role::Leader, leader: None, term: 3 });
-                watch.votes(1, 2, 3);
+            |checker| {
+                checker.role_changed(1, SoftState { role: Role::Leader, leader: None, term: 3 });
+                checker.votes(1, 2, 3);
             },
-            |watch| {
-                watch.votes(1, 2, 5);
-                watch.recovers(1, found(HardState { term: 5, vote: None, commit: 0 }));
+            |checker| {
+                checker.votes(1, 2, 5);
+                checker.recovers(1, found(HardState { term: 5, vote: None, commit: 0 }));
             },
-            |watch| {
-                watch.votes(1, 2, 5);
-                watch.recovers(1, found(HardState { term: 4, vote: Some(2), commit: 0 }));
+            |checker| {
+                checker.votes(1, 2, 5);
+                checker.recovers(1, found(HardState { term: 4, vote: Some(2), commit: 0 }));
             },
-            |watch| {
-                watch.part(1, SoftState { role: Role::Follower, leader: None, term: 3 });
-                watch.part(1, SoftState { role: Role::Follower, leader: None, term: 2 });
+            |checker| {
+                checker.role_changed(1, SoftState { role: Role::Follower, leader: None, term: 3 });
+                checker.role_changed(1, SoftState { role: Role::Follower, leader: None, term: 2 });
             },
-            |watch| {
-                watch.applies(1, &entry(1, 1, "a"));
-                watch.applies(2, &entry(1, 1, "b"));
+            |checker| {
+                checker.applies(1, &entry(1, 1, "a"));
+                checker.applies(2, &entry(1, 1, "b"));
             },
-            |watch| {
-                watch.applies(1, &entry(1, 1, "a"));
-                watch.applies(1, &entry(3, 1, "c"));
+            |checker| {
+                checker.applies(1, &entry(1, 1, "a"));
+                checker.applies(1, &entry(3, 1, "c"));
             },
-            |watch| {
-                watch.applies(1, &entry(5, 1, "a"));
-                watch.restored(1, SnapshotMeta { index: 4, term: 1 });
+            |checker| {
+                checker.applies(1, &entry(5, 1, "a"));
+                checker.restored(1, SnapshotMeta { index: 4, term: 1 });
             },
-            |watch| {
-                watch.applies(1, &entry(5, 2, "a"));
-                watch.restored(2, SnapshotMeta { index: 5, term: 1 });
+            |checker| {
+                checker.applies(1, &entry(5, 2, "a"));
+                checker.restored(2, SnapshotMeta { index: 5, term: 1 });
             },
-            |watch| {
-                watch.state(1, 50, b"one");
-                watch.state(2, 50, b"two");
+            |checker| {
+                checker.state(1, 50, b"one");
+                checker.state(2, 50, b"two");
             },
         ];
         for bad in bad {

@@ -12,7 +12,7 @@
 //! first all of the second and then all of the first, and finds equal sums, knows that there was a moment without a live fiber; and
 //! without one only the outside, which must get past `Outside::is_closed`, can make another.
 
-use crate::barrier;
+use crate::asymmetric_fence;
 use crate::debugger::{CHUNK, Chunk};
 use crate::fiber::Inner;
 use crate::heap;
@@ -55,16 +55,16 @@ struct Outside {
 // SAFETY: slots are shared memory, and the vector is behind a lock.
 unsafe impl Send for Outside {}
 
-pub(crate) struct Register {
+pub(crate) struct Registry {
     workers: Box<[Entries]>,
     outside: Lock<Outside>,
     /// Set while somebody lists the fibers, under the lock.
     listers: AtomicU32,
 }
 
-impl Register {
+impl Registry {
     pub(crate) fn new(workers: usize) -> Self {
-        barrier::prepare();
+        asymmetric_fence::prepare();
         let entries = || Entries {
             entered: AtomicU64::new(0),
             retired: AtomicU64::new(0),
@@ -132,7 +132,7 @@ impl Register {
         let slot = unsafe { (*fiber).slot };
         // SAFETY: slots live as long as the register.
         unsafe { slot.as_ref() }.store(ptr::null_mut(), Ordering::Release);
-        barrier::light();
+        asymmetric_fence::light();
         if self.listers.load(Ordering::Relaxed) != 0 {
             // The lister holds the lock until it is done.
             drop(self.outside.lock());
@@ -205,7 +205,7 @@ impl Register {
         let outside = self.outside.lock();
         let mut all = heap::vec();
         self.listers.store(1, Ordering::SeqCst);
-        barrier::heavy();
+        asymmetric_fence::heavy();
         for slot in outside.chunks.iter().flat_map(|chunk| &chunk.slots) {
             let fiber = slot.load(Ordering::Acquire);
             if !fiber.is_null() {

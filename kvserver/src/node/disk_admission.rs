@@ -18,7 +18,7 @@ use crate::command::{Batch, Waiting, flag};
 /// A node that was not heard for so long does not count as one that has room.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-pub(super) struct Room {
+pub(super) struct DiskAdmission {
     id: NodeId,
     own: Arc<DiskSpace>,
     /// Whether any peer has said so. While none has, nothing else is looked at.
@@ -33,7 +33,7 @@ struct Peers {
     since: Instant,
 }
 
-impl Room {
+impl DiskAdmission {
     pub fn new(id: NodeId, own: Arc<DiskSpace>) -> Self {
         let peers = Peers { members: Membership::default(), heard: BTreeMap::new(), since: Instant::now() };
         Self { id, own, is_any_short: AtomicBool::new(false), peers: Mutex::new(peers) }
@@ -125,24 +125,24 @@ mod tests {
 
     #[test]
     fn writes_are_refused_when_no_quorum_has_room_and_deletes_never() {
-        let room = Room::new(1, Arc::default());
-        room.members_changed(&Membership::of_voters([1, 2, 3]));
+        let disk_admission = DiskAdmission::new(1, Arc::default());
+        disk_admission.members_changed(&Membership::of_voters([1, 2, 3]));
         let command =
             |line: &str| Batch::from(vec![line.split(' ').map(|word| word.to_owned().into()).collect()]);
         let (set, del) = (command("SET a 1"), command("DEL a"));
-        assert_eq!(room.check(&set), Ok(()));
-        room.note(2, true);
-        assert_eq!(room.check(&set), Ok(()), "two have room");
-        room.note(3, true);
-        let refused = room.check(&set);
+        assert_eq!(disk_admission.check(&set), Ok(()));
+        disk_admission.note(2, true);
+        assert_eq!(disk_admission.check(&set), Ok(()), "two have room");
+        disk_admission.note(3, true);
+        let refused = disk_admission.check(&set);
         assert!(
             matches!(&refused, Err(ExecuteFailure::DiskFull(text)) if text.contains("node 2, 3")),
             "{refused:?}"
         );
-        assert_eq!(room.check(&del), Ok(()));
-        room.note(2, false);
-        assert_eq!(room.check(&set), Ok(()));
-        room.note(3, false);
-        assert!(!room.is_any_short.load(Ordering::Relaxed));
+        assert_eq!(disk_admission.check(&del), Ok(()));
+        disk_admission.note(2, false);
+        assert_eq!(disk_admission.check(&set), Ok(()));
+        disk_admission.note(3, false);
+        assert!(!disk_admission.is_any_short.load(Ordering::Relaxed));
     }
 }

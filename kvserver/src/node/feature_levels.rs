@@ -7,14 +7,14 @@ use squall_raft::core::types::NodeId;
 
 use crate::features::LEVEL_FIRST;
 
-pub(super) struct Levels {
+pub(super) struct FeatureLevels {
     /// What this node can do.
     own: (NodeId, u32),
     /// What the others said last.
     heard: Mutex<BTreeMap<NodeId, u32>>,
 }
 
-impl Levels {
+impl FeatureLevels {
     pub fn new(node: NodeId, level: u32) -> Self {
         Self { own: (node, level), heard: Mutex::default() }
     }
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn the_weakest_member_counts_and_one_that_is_silent_holds_all_back() {
-        let levels = Levels::new(1, 5);
+        let levels = FeatureLevels::new(1, 5);
         assert_eq!(levels.common([1]), Some(5));
         assert_eq!(levels.common([1, 2]), None);
         levels.hear(2, 9);

@@ -22,17 +22,17 @@ const SPINS: u32 = 100;
 /// How long it sleeps then: about what a processor takes to switch to another thread and back.
 const NAP: Duration = Duration::from_micros(50);
 
-pub(super) struct Latch<T> {
+pub(super) struct SpinLock<T> {
     state: AtomicU32,
     value: UnsafeCell<T>,
 }
 
 // SAFETY: the lock hands out `&mut T` to one holder at a time, on any thread, so it needs no more than `T: Send`.
-unsafe impl<T: Send> Send for Latch<T> {}
+unsafe impl<T: Send> Send for SpinLock<T> {}
 // SAFETY: as above.
-unsafe impl<T: Send> Sync for Latch<T> {}
+unsafe impl<T: Send> Sync for SpinLock<T> {}
 
-impl<T> Latch<T> {
+impl<T> SpinLock<T> {
     pub(super) const fn new(value: T) -> Self {
         Self { state: AtomicU32::new(FREE), value: UnsafeCell::new(value) }
     }
@@ -42,12 +42,12 @@ impl<T> Latch<T> {
     /// # Blocking
     /// Blocks the thread, never the fiber alone.
     #[inline]
-    pub(super) fn lock(&self) -> LatchGuard<'_, T> {
+    pub(super) fn lock(&self) -> SpinGuard<'_, T> {
         if self.state.swap(HELD, Ordering::Acquire) != FREE {
             self.lock_contended();
         }
         count_held(1);
-        LatchGuard { latch: self }
+        SpinGuard { spin_lock: self }
     }
 
     #[cold]
@@ -68,32 +68,32 @@ impl<T> Latch<T> {
 }
 
 /// Holds a [`Latch`] until dropped.
-pub(super) struct LatchGuard<'a, T> {
-    latch: &'a Latch<T>,
+pub(super) struct SpinGuard<'a, T> {
+    spin_lock: &'a SpinLock<T>,
 }
 
-impl<T> Deref for LatchGuard<'_, T> {
+impl<T> Deref for SpinGuard<'_, T> {
     type Target = T;
     #[inline(always)]
     fn deref(&self) -> &T {
         // SAFETY: the guard proves that the lock is held, so nobody else has access until it is dropped.
-        unsafe { &*self.latch.value.get() }
+        unsafe { &*self.spin_lock.value.get() }
     }
 }
 
-impl<T> DerefMut for LatchGuard<'_, T> {
+impl<T> DerefMut for SpinGuard<'_, T> {
     #[inline(always)]
     fn deref_mut(&mut self) -> &mut T {
         // SAFETY: as in `deref`, and `&mut self` keeps this the only reference made through the guard.
-        unsafe { &mut *self.latch.value.get() }
+        unsafe { &mut *self.spin_lock.value.get() }
     }
 }
 
-impl<T> Drop for LatchGuard<'_, T> {
+impl<T> Drop for SpinGuard<'_, T> {
     #[inline(always)]
     fn drop(&mut self) {
         count_held(-1);
-        self.latch.state.store(FREE, Ordering::Release);
+        self.spin_lock.state.store(FREE, Ordering::Release);
     }
 }
 
@@ -103,12 +103,12 @@ mod tests {
 
     #[test]
     fn excludes_threads_that_spin_and_sleep() {
-        let latch = Latch::new(0u64);
+        let spin_lock = SpinLock::new(0u64);
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {
                     for round in 0..20_000 {
-                        let mut guard = latch.lock();
+                        let mut guard = spin_lock.lock();
                         // A read and a write apart, so that a broken lock loses updates.
                         let seen = *guard;
                         if round % 1000 == 0 {
@@ -120,6 +120,6 @@ mod tests {
                 });
             }
         });
-        assert_eq!(*latch.lock(), 80_000);
+        assert_eq!(*spin_lock.lock(), 80_000);
     }
 }

@@ -54,15 +54,15 @@ static FIBERS_WAIT: AtomicBool = AtomicBool::new(false);
 
 /// Until when a caller wants to wait.
 #[derive(Clone, Copy)]
-pub(crate) struct Limit(Option<(clockid_t, *const timespec)>);
+pub(crate) struct AbsTimeout(Option<(clockid_t, *const timespec)>);
 
-impl Limit {
-    pub(crate) const NONE: Limit = Limit(None);
+impl AbsTimeout {
+    pub(crate) const NONE: AbsTimeout = AbsTimeout(None);
 
     /// # Safety
     /// `time` points to a timespec for as long as the value is used.
     pub(crate) unsafe fn at(clock: clockid_t, time: *const timespec) -> Self {
-        Limit(Some((clock, time)))
+        AbsTimeout(Some((clock, time)))
     }
 
     /// Some functions refuse a time that is none even if they need not wait.
@@ -150,7 +150,7 @@ fn acquire(
     address: usize,
     bits: u32,
     is_shared: bool,
-    limit: Limit,
+    limit: AbsTimeout,
     mut attempt: impl FnMut() -> c_int,
 ) -> c_int {
     let deadline = match limit.deadline() {
@@ -237,7 +237,11 @@ const FIBER_ID_MIN: u32 = 1 << 23;
 ///
 /// # Safety
 /// As for the function.
-pub(crate) unsafe fn mutex_lock(current: Current<'_>, mutex: *mut pthread_mutex_t, limit: Limit) -> c_int {
+pub(crate) unsafe fn mutex_lock(
+    current: Current<'_>,
+    mutex: *mut pthread_mutex_t,
+    limit: AbsTimeout,
+) -> c_int {
     // SAFETY: by the contract.
     let attempt = || unsafe { real::pthread_mutex_trylock(mutex) };
     let answer = attempt();
@@ -289,7 +293,7 @@ pub(crate) unsafe fn mutex_unlock(mutex: *mut pthread_mutex_t) -> c_int {
 
 /// Which way a read-write lock is to be held.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Hold {
+pub(crate) enum LockMode {
     Read,
     Write,
 }
@@ -301,8 +305,8 @@ pub(crate) enum Hold {
 pub(crate) unsafe fn rwlock_lock(
     current: Current<'_>,
     rwlock: *mut pthread_rwlock_t,
-    hold: Hold,
-    limit: Limit,
+    hold: LockMode,
+    limit: AbsTimeout,
 ) -> c_int {
     if !limit.is_valid() {
         return libc::EINVAL;
@@ -310,8 +314,8 @@ pub(crate) unsafe fn rwlock_lock(
     // SAFETY: by the contract.
     let attempt = || unsafe {
         match hold {
-            Hold::Read => real::pthread_rwlock_tryrdlock(rwlock),
-            Hold::Write => real::pthread_rwlock_trywrlock(rwlock),
+            LockMode::Read => real::pthread_rwlock_tryrdlock(rwlock),
+            LockMode::Write => real::pthread_rwlock_trywrlock(rwlock),
         }
     };
     let answer = attempt();
@@ -330,7 +334,7 @@ pub(crate) unsafe fn rwlock_lock(
     if current.has_private_tls() && words.writer.load(Ordering::Relaxed) == own_id() {
         return libc::EDEADLK;
     }
-    let bits = if hold == Hold::Read { READER } else { OTHER };
+    let bits = if hold == LockMode::Read { READER } else { OTHER };
     acquire(current, rwlock as usize, bits, words.shared != 0, limit, attempt)
 }
 
@@ -341,7 +345,7 @@ pub(crate) unsafe fn rwlock_lock(
 pub(crate) unsafe fn semaphore_wait(
     current: Current<'_>,
     semaphore: *mut sem_t,
-    limit: Limit,
+    limit: AbsTimeout,
 ) -> Result<c_int> {
     if !limit.is_valid() {
         return Err(Errno::INVAL);
@@ -514,7 +518,7 @@ pub(crate) unsafe fn condition_wait(
     current: Current<'_>,
     condition: *mut pthread_cond_t,
     mutex: *mut pthread_mutex_t,
-    limit: Limit,
+    limit: AbsTimeout,
 ) -> c_int {
     let deadline = match limit.deadline() {
         Ok(deadline) => deadline,
@@ -554,7 +558,7 @@ pub(crate) unsafe fn condition_wait(
         leave();
     }
     // SAFETY: by the contract.
-    let relocked = unsafe { mutex_lock(current, mutex, Limit::NONE) };
+    let relocked = unsafe { mutex_lock(current, mutex, AbsTimeout::NONE) };
     match wake {
         _ if relocked != 0 => relocked,
         Wake::TimedOut if until == deadline => libc::ETIMEDOUT,
@@ -570,7 +574,7 @@ pub(crate) unsafe fn condition_wait(
 pub(crate) unsafe fn condition_wait_in_thread(
     condition: *mut pthread_cond_t,
     mutex: *mut pthread_mutex_t,
-    limit: Limit,
+    limit: AbsTimeout,
 ) -> Option<c_int> {
     // SAFETY: by the contract.
     if is_forked_child() || unsafe { has(condition.cast(), &COND_SHARED) } {
@@ -634,8 +638,8 @@ pub(crate) unsafe fn once(
     initialise: extern "C-unwind" fn(),
 ) -> c_int {
     /// Ends the turn also when the initialisation unwinds, as C++ allows.
-    struct Turn(usize);
-    impl Drop for Turn {
+    struct OnceGuard(usize);
+    impl Drop for OnceGuard {
         fn drop(&mut self) {
             INITIALISING.lock().retain(|other| *other != self.0);
             released(self.0, Next::All);
@@ -660,9 +664,9 @@ pub(crate) unsafe fn once(
     };
     if take_turn() == libc::EBUSY {
         // A thread that runs it wakes nobody here, so it is looked at often.
-        acquire(current, address, OTHER, true, Limit::NONE, take_turn);
+        acquire(current, address, OTHER, true, AbsTimeout::NONE, take_turn);
     }
-    let _turn = took_turn.then(|| Turn(address));
+    let _turn = took_turn.then(|| OnceGuard(address));
     // SAFETY: by the contract.
     unsafe { real::pthread_once(control, initialise) }
 }
@@ -673,10 +677,10 @@ pub(crate) unsafe fn once(
 /// # Safety
 /// The arguments stay valid while the fiber waits.
 pub(crate) unsafe fn on_pool<A: Copy>(arguments: A, call: impl Fn(A) -> c_int + Send) -> c_int {
-    struct Borrowed<A>(A);
+    struct AssertSend<A>(A);
     // SAFETY: by the contract of the function around it.
-    unsafe impl<A> Send for Borrowed<A> {}
-    let arguments = Borrowed(arguments);
+    unsafe impl<A> Send for AssertSend<A> {}
+    let arguments = AssertSend(arguments);
     squall_fiber::run_blocking(move || {
         // The whole, not the pointers inside, which are not `Send`.
         let arguments = arguments;

@@ -8,13 +8,13 @@
 //! [`KvMachine::take_changes`](crate::machine::KvMachine::take_changes). A watcher is woken only by changes that it asks for, so a thousand of
 //! them cost a write a thousand comparisons and not a thousand wake-ups.
 
-mod kept;
+mod buffer;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use self::kept::Kept;
+use self::buffer::ChangeBuffer;
 use crate::store::{Change, Noted};
 
 /// A page ends when its changes have more bytes than this.
@@ -65,13 +65,13 @@ pub struct Compacted {
 
 /// The latest changes, up to a number of bytes.
 #[derive(Debug)]
-pub struct History {
+pub struct ChangeFeed {
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
-    changes: Kept,
+    changes: ChangeBuffer,
     watchers: Vec<Watcher>,
     next_watcher: u64,
     is_closed: bool,
@@ -108,10 +108,10 @@ impl State {
     }
 }
 
-impl History {
+impl ChangeFeed {
     /// A history without changes that keeps `bytes_max` bytes of them, about.
     pub fn new(bytes_max: usize) -> Self {
-        let changes = Kept::new(bytes_max);
+        let changes = ChangeBuffer::new(bytes_max);
         Self { state: Mutex::new(State { changes, watchers: Vec::new(), next_watcher: 0, is_closed: false }) }
     }
 
@@ -234,9 +234,11 @@ mod tests {
 
     #[test]
     fn a_page_has_what_was_asked_for_and_says_how_far_it_goes() {
-        let history = History::new(usize::MAX);
-        history.record((1..=6).map(|revision| removed(revision, ["a", "ab", "b"][revision as usize % 3])));
-        let read = |seen, filter: &Filter, count| history.read(seen, filter, count, Duration::ZERO).unwrap();
+        let change_feed = ChangeFeed::new(usize::MAX);
+        change_feed
+            .record((1..=6).map(|revision| removed(revision, ["a", "ab", "b"][revision as usize % 3])));
+        let read =
+            |seen, filter: &Filter, count| change_feed.read(seen, filter, count, Duration::ZERO).unwrap();
         let page = read(0, &Filter::Everything, 4);
         assert_eq!((revisions(&page), page.seen), (vec![1, 2, 3, 4], 4));
         let page = read(4, &Filter::Key(b"a".to_vec()), 4);
@@ -247,41 +249,41 @@ mod tests {
         assert_eq!((revisions(&page), page.seen), (vec![], 6));
         let page = read(9, &Filter::Everything, 1);
         assert_eq!((revisions(&page), page.seen), (vec![], 9), "another node was ahead of this one");
-        history.record([Change { revision: 7, kind: ChangeKind::Cleared }].into_iter());
+        change_feed.record([Change { revision: 7, kind: ChangeKind::Cleared }].into_iter());
         assert_eq!(revisions(&read(6, &Filter::Key(b"none".to_vec()), 9)), [7]);
     }
 
     #[test]
     fn what_is_no_longer_kept_is_not_skipped() {
         // Three times a kind, the key with its length, no expiry and no value.
-        let history = History::new(3 * 5);
-        history.record((1..=10).map(|revision| removed(revision, "k")));
-        let read = |seen| history.read(seen, &Filter::Everything, 100, Duration::ZERO);
+        let change_feed = ChangeFeed::new(3 * 5);
+        change_feed.record((1..=10).map(|revision| removed(revision, "k")));
+        let read = |seen| change_feed.read(seen, &Filter::Everything, 100, Duration::ZERO);
         assert_eq!(read(6), Err(Compacted { seen: 6, first_after: 7 }));
         assert_eq!(revisions(&read(7).unwrap()), [8, 9, 10]);
-        history.restart(20);
+        change_feed.restart(20);
         assert_eq!(read(10), Err(Compacted { seen: 10, first_after: 20 }));
-        assert_eq!(history.revision(), 20);
-        history.record([removed(21, "k")].into_iter());
+        assert_eq!(change_feed.revision(), 20);
+        change_feed.record([removed(21, "k")].into_iter());
         assert_eq!(revisions(&read(20).unwrap()), [21]);
     }
 
     #[test]
     fn a_watcher_is_woken_by_what_it_asks_for_and_by_the_end() {
-        let history = Arc::new(History::new(usize::MAX));
+        let change_feed = Arc::new(ChangeFeed::new(usize::MAX));
         let watch = |key: &str, seen| {
-            let (history, filter) = (Arc::clone(&history), Filter::Key(key.as_bytes().to_vec()));
-            thread::spawn(move || history.read(seen, &filter, 10, Duration::from_secs(60)).unwrap())
+            let (change_feed, filter) = (Arc::clone(&change_feed), Filter::Key(key.as_bytes().to_vec()));
+            thread::spawn(move || change_feed.read(seen, &filter, 10, Duration::from_secs(60)).unwrap())
         };
         let (a, b) = (watch("a", 0), watch("b", 0));
-        while history.watchers() != 2 {
+        while change_feed.watchers() != 2 {
             thread::yield_now();
         }
-        history.record([removed(1, "c"), removed(2, "a")].into_iter());
+        change_feed.record([removed(1, "c"), removed(2, "a")].into_iter());
         let page = a.join().unwrap();
         assert_eq!((revisions(&page), page.seen), (vec![2], 2));
-        assert_eq!(history.watchers(), 1);
-        history.close();
+        assert_eq!(change_feed.watchers(), 1);
+        change_feed.close();
         assert_eq!(b.join().unwrap(), Page { seen: 2, changes: vec![] });
         assert_eq!(watch("b", 2).join().unwrap(), Page { seen: 2, changes: vec![] });
     }

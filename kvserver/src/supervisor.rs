@@ -14,7 +14,7 @@ use crate::config::ClusterConfig;
 /// What a node exits with when starting it again would fail in the same way.
 pub const EXIT_PERMANENT: i32 = 2;
 /// What a node exits with that the cluster has no place for: the others go on without it.
-pub const EXIT_EVICTED: i32 = 3;
+pub const EXIT_REMOVED: i32 = 3;
 
 /// The pause before a node that died is started again: at once if it had run for a while, later and later if it keeps dying.
 const RESTART_PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -117,7 +117,7 @@ pub fn supervise(
                     } else {
                         log::error!("node {id} cannot run ({status}); the other nodes continue without it");
                     }
-                } else if status.code() == Some(EXIT_EVICTED) {
+                } else if status.code() == Some(EXIT_REMOVED) {
                     log::warn!("node {id} does not belong to the cluster; it is not started again");
                     node.restart_at = None;
                 } else {

@@ -15,23 +15,23 @@ use super::handle::{Event, GroupStatus, MemberReply, Shared};
 use super::lease;
 use super::log_writer::{LogJob, Write};
 use super::reply::{MemberError, ProposeError, ProposeReply, ReadError, ReadReply, TakeSnapshotError};
-use super::schedule::{Schedule, SnapshotReply};
+use super::schedule::{SnapshotReply, SnapshotSchedule};
 use super::scrubber::Damage;
-use super::snapshots::SnapshotJob;
+use super::snapshot_worker::SnapshotJob;
 use super::timeline::Stage;
-use super::traits::{Observer, Sent, StateMachine, Transport, Witness};
+use super::traits::{Observer, ReadCheck, Sent, StateMachine, Transport};
 use crate::core::types::{Index, NodeId, SnapshotMeta, Term};
 use crate::core::{Body, MemberChange, Membership, Message, NotLeader, Raft, Ready, Role, SoftState};
 use crate::error::RaftError;
-use crate::planted::{Mistake, planted};
+use crate::planted::{PlantedBug, planted};
 
 /// Events taken from the mailbox before the clock is looked at and the outcome is carried out: a flood cannot
 /// delay a heartbeat by more than that.
 const EVENTS_MAX: usize = 4096;
 /// After so long without an event the peers get what they were spared: others may have failed to answer.
-const SPARING_IDLE_MAX: Duration = Duration::from_millis(1);
+const DEFER_IDLE_MAX: Duration = Duration::from_millis(1);
 /// And after so long in any case, so that all have what is committed a moment later.
-const SPARING_MAX: Duration = Duration::from_millis(5);
+const DEFER_MAX: Duration = Duration::from_millis(5);
 /// So many proposals are a batch worth its messages and syncs, whatever else is under way.
 const BATCH_MIN: usize = 1024;
 /// A member that has discarded its data leaves the space to the leader's snapshot for this long,
@@ -49,23 +49,23 @@ pub(super) struct PendingProposal<M: StateMachine> {
 pub(super) struct PendingRead<M: StateMachine> {
     pub query: M::Query,
     pub reply: ReadReply<M::Output>,
-    pub witness: Witness,
+    pub read_check: ReadCheck,
 }
 
 /// Reads that share a round.
-struct Reads<M: StateMachine> {
+struct ReadBatch<M: StateMachine> {
     queries: Vec<PendingRead<M>>,
     /// Of reads that other nodes answer: which index they must see.
     questions: Vec<ReadReply<Index>>,
 }
 
-impl<M: StateMachine> Default for Reads<M> {
+impl<M: StateMachine> Default for ReadBatch<M> {
     fn default() -> Self {
-        Reads { queries: Vec::new(), questions: Vec::new() }
+        ReadBatch { queries: Vec::new(), questions: Vec::new() }
     }
 }
 
-impl<M: StateMachine> Reads<M> {
+impl<M: StateMachine> ReadBatch<M> {
     fn is_empty(&self) -> bool {
         self.queries.is_empty() && self.questions.is_empty()
     }
@@ -84,7 +84,7 @@ pub(super) struct Channels<M: StateMachine> {
     pub snapshot_jobs: Sender<SnapshotJob>,
 }
 
-pub(super) struct Owner<M: StateMachine> {
+pub(super) struct RaftLoop<M: StateMachine> {
     core: Raft,
     config: GroupConfig,
     channels: Channels<M>,
@@ -98,15 +98,15 @@ pub(super) struct Owner<M: StateMachine> {
     /// Proposals in the log, in its order.
     pending: VecDeque<PendingProposal<M>>,
     /// Reads that wait for the next round.
-    reads: Reads<M>,
+    reads: ReadBatch<M>,
     /// The round under way. Only one is at a time, so that under load many reads share it.
-    read_round: Option<(u64, Reads<M>)>,
+    read_round: Option<(u64, ReadBatch<M>)>,
     read_rounds: u64,
     /// Who waits for a change of members to be complete, and the term in which this node started it.
     change: Option<(Term, MemberReply<Arc<Membership>>)>,
     /// Who waits for leadership to be gone to another node.
     transfers: Vec<(NodeId, MemberReply<NodeId>)>,
-    schedule: Schedule,
+    schedule: SnapshotSchedule,
     /// The snapshot after which the log on disk begins.
     log_snapshot: Index,
     /// The log is damaged up to this entry: compactions keep nothing until they have passed it.
@@ -119,7 +119,7 @@ pub(super) struct Owner<M: StateMachine> {
     soft_state: SoftState,
 }
 
-impl<M: StateMachine> Owner<M> {
+impl<M: StateMachine> RaftLoop<M> {
     pub fn new(
         core: Raft,
         config: GroupConfig,
@@ -128,10 +128,10 @@ impl<M: StateMachine> Owner<M> {
         shared: Arc<Shared>,
         seed: u64,
         log_snapshot: Index,
-    ) -> Owner<M> {
-        Owner {
+    ) -> RaftLoop<M> {
+        RaftLoop {
             soft_state: core.soft_state(),
-            schedule: Schedule::new(&config),
+            schedule: SnapshotSchedule::new(&config),
             core,
             config,
             channels,
@@ -141,7 +141,7 @@ impl<M: StateMachine> Owner<M> {
             commands: Vec::new(),
             replies: Vec::new(),
             pending: VecDeque::new(),
-            reads: Reads::default(),
+            reads: ReadBatch::default(),
             read_round: None,
             read_rounds: 0,
             change: None,
@@ -159,22 +159,23 @@ impl<M: StateMachine> Owner<M> {
     pub fn run(mut self) -> Result<(), RaftError> {
         let result = self.serve();
         if result.is_err() {
-            self.abdicate();
+            self.step_down();
         }
         result
     }
 
     fn serve(&mut self) -> Result<(), RaftError> {
         let mut next_tick = Instant::now() + self.config.tick;
-        let mut sparing_since = None;
+        let mut deferred_since = None;
         self.carry_out_all()?; // What the log is known to have committed is applied at once.
         loop {
             let until_tick = next_tick.saturating_duration_since(Instant::now());
-            let wait = if self.core.is_sparing() { until_tick.min(SPARING_IDLE_MAX) } else { until_tick };
+            let wait =
+                if self.core.has_deferred_peers() { until_tick.min(DEFER_IDLE_MAX) } else { until_tick };
             let mut event = match self.channels.mailbox.recv_timeout(wait) {
                 Ok(event) => Some(event),
                 Err(RecvTimeoutError::Timeout) => {
-                    self.core.hurry();
+                    self.core.flush_deferred();
                     None
                 }
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
@@ -193,7 +194,7 @@ impl<M: StateMachine> Owner<M> {
             if now >= next_tick {
                 let random = self.random();
                 if self.shared.lease.was_used() {
-                    self.core.rouse(); // It would run out while the group rests.
+                    self.core.unquiesce(); // It would run out while the group rests.
                 }
                 self.core.tick(random);
                 // Time that this process did not run is not counted: a node that was paused looks at the messages that
@@ -201,9 +202,9 @@ impl<M: StateMachine> Owner<M> {
                 // leader's lease relies on how long they take.
                 next_tick = now + self.config.tick;
             }
-            if sparing_since.is_some_and(|since| now.saturating_duration_since(since) >= SPARING_MAX) {
-                self.core.hurry();
-                sparing_since = None;
+            if deferred_since.is_some_and(|since| now.saturating_duration_since(since) >= DEFER_MAX) {
+                self.core.flush_deferred();
+                deferred_since = None;
             }
             self.core.applied(self.shared.applied.load(Ordering::Acquire));
             loop {
@@ -214,7 +215,7 @@ impl<M: StateMachine> Owner<M> {
                     break;
                 }
             }
-            sparing_since = sparing_since.or(Some(now)).filter(|_| self.core.is_sparing());
+            deferred_since = deferred_since.or(Some(now)).filter(|_| self.core.has_deferred_peers());
             self.report_received()?;
             if self.refused_snapshot.take_if(|index| *index <= self.core.committed()).is_some() {
                 self.shared.disk_space.set_snapshots(false);
@@ -238,7 +239,7 @@ impl<M: StateMachine> Owner<M> {
             Event::ReadIndex(reply) => {
                 self.reads.questions.push(reply);
                 // Who asks will wait for the entries.
-                self.core.tell_all();
+                self.core.broadcast();
             }
             Event::Discarded => self.schedule.retry_at(Instant::now() + DISCARD_GRACE),
             Event::Damaged(damage) => self.repair(damage)?,
@@ -263,11 +264,11 @@ impl<M: StateMachine> Owner<M> {
                 }
             },
             Event::Unreachable(peer) => self.core.report_unreachable(peer),
-            Event::Rouse => self.core.rouse(),
+            Event::Unquiesce => self.core.unquiesce(),
             Event::Persisted(seq) => self.core.persisted(seq),
             Event::TakeSnapshot(reply) => self.take_snapshot(reply),
             Event::SnapshotTaken(result) => self.snapshot_taken(result)?,
-            Event::SnapshotSent { ok: false, .. } if planted(Mistake::FailedSnapshotUnreported) => {}
+            Event::SnapshotSent { ok: false, .. } if planted(PlantedBug::FailedSnapshotUnreported) => {}
             Event::SnapshotSent { to, ok } => self.core.report_snapshot(to, ok),
             Event::Status(reply) => {
                 let _ = reply.send(self.status());
@@ -313,8 +314,8 @@ impl<M: StateMachine> Owner<M> {
     }
 
     /// This node cannot go on: whoever is furthest is told to lead, instead of finding out by an election timeout.
-    fn abdicate(&mut self) {
-        self.core.abdicate();
+    fn step_down(&mut self) {
+        self.core.step_down();
         self.shared.lease.publish(0, self.core.committed());
         let messages = self.core.ready(lease::now()).map_or_else(Vec::new, |ready| ready.messages);
         let farewell = messages.into_iter().filter(|message| matches!(message.body, Body::TimeoutNow));
@@ -370,7 +371,7 @@ impl<M: StateMachine> Owner<M> {
         let until = self.core.lease_start().filter(|_| lease_ns != 0).map_or(0, |start| start + lease_ns);
         self.shared.lease.publish(until, self.core.committed());
         if let Some(observer) = &self.config.observer {
-            observer.withholds_votes(self.core.id(), self.core.withholds_votes());
+            observer.in_leader_lease(self.core.id(), self.core.in_leader_lease());
         }
         loop {
             self.start_reads();
@@ -390,7 +391,7 @@ impl<M: StateMachine> Owner<M> {
             hard_state,
             snapshot,
             membership,
-            evicted,
+            is_removed,
             entries,
             messages,
             messages_after_persist,
@@ -441,7 +442,7 @@ impl<M: StateMachine> Owner<M> {
         if let Some(soft_state) = soft_state {
             self.enter(soft_state);
         }
-        if evicted {
+        if is_removed {
             // A leader that has removed itself knows that this is done.
             self.end_changes();
             return Err(RaftError::Evicted);
@@ -475,7 +476,7 @@ impl<M: StateMachine> Owner<M> {
             log::info!("node {}: {role:?} in term {term}, leader {leader:?}", self.core.id());
         }
         if let Some(observer) = &self.config.observer {
-            observer.part(self.core.id(), soft_state);
+            observer.role_changed(self.core.id(), soft_state);
         }
         self.soft_state = soft_state;
         self.shared.publish(soft_state);
@@ -486,7 +487,7 @@ impl<M: StateMachine> Owner<M> {
         let committed = self.core.committed();
         let kept = self.pending.partition_point(|p| p.index <= committed);
         for proposal in self.pending.drain(kept..) {
-            let refused = planted(Mistake::UncertainReportedAsRefused);
+            let refused = planted(PlantedBug::UncertainReportedAsRefused);
             let error = if refused { ProposeError::NotLeader { leader } } else { ProposeError::Indefinite };
             proposal.reply.answer(Err(error));
         }
@@ -610,13 +611,13 @@ impl<M: StateMachine> Owner<M> {
     }
 
     /// Why an activity hung up. It reports that right after, whatever ended it.
-    fn death(&self, activity: &'static str) -> RaftError {
+    fn death(&self, task: &'static str) -> RaftError {
         while let Ok(event) = self.channels.mailbox.recv() {
             if let Event::Died(error) = event {
                 return error;
             }
         }
-        RaftError::ActivityDied { activity }
+        RaftError::TaskPanicked { task }
     }
 
     fn status(&self) -> GroupStatus {

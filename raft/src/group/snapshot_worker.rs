@@ -13,7 +13,7 @@ use super::traits::{SnapshotTransfer, SnapshotView, StateMachine, Transport};
 use crate::core::Membership;
 use crate::core::types::{Index, NodeId, SnapshotMeta, Term};
 use crate::error::RaftError;
-use crate::planted::{Mistake, planted};
+use crate::planted::{PlantedBug, planted};
 use crate::snapshot::{SnapshotError, SnapshotStore};
 
 /// Work for the snapshot keeper, done in order.
@@ -26,7 +26,7 @@ pub(super) enum SnapshotJob {
     Purge(Index),
 }
 
-pub(super) struct SnapshotKeeper<M: StateMachine> {
+pub(super) struct SnapshotWorker<M: StateMachine> {
     pub snapshots: Arc<SnapshotStore>,
     pub jobs: Receiver<SnapshotJob>,
     pub events: Sender<Event<M>>,
@@ -34,14 +34,14 @@ pub(super) struct SnapshotKeeper<M: StateMachine> {
     pub shared: Arc<Shared>,
 }
 
-impl<M: StateMachine> SnapshotKeeper<M> {
+impl<M: StateMachine> SnapshotWorker<M> {
     /// Works until everybody hangs up. A snapshot that cannot be written or sent stops nothing: the log still
     /// has everything, and the next attempt may succeed.
     pub fn run(self) -> Result<(), RaftError> {
         while let Ok(job) = self.jobs.recv() {
             match job {
                 SnapshotJob::Write { snapshot, members, view } => {
-                    if planted(Mistake::CutBeforeSnapshot) {
+                    if planted(PlantedBug::CutBeforeSnapshot) {
                         let _ = self.events.send(Event::SnapshotTaken(Ok(snapshot)));
                         let _ = self.write(snapshot, &members, view);
                         continue;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_raft::planted::{Mistake, planted};
+use squall_raft::planted::{PlantedBug, planted};
 use squall_rpc::proto::kv::{MembersRequest, MembersResponse};
 use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, RpcError, proto};
 
@@ -25,7 +25,7 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why an operation has no result.
 #[derive(Debug, thiserror::Error)]
-pub enum ClerkError {
+pub enum KvClientError {
     /// Not executed: no node could be reached that knows a leader, within the time given.
     #[error("no leader was found within {waited:.1?}; the last node asked said: {last}")]
     NoLeader {
@@ -66,7 +66,7 @@ pub enum ClerkError {
 /// assert_eq!(clerk.get("greeting")?.unwrap(), "hello world");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub struct Clerk {
+pub struct KvClient {
     local: LocalIdentity,
     rpc: ClientConfig,
     timeout: Duration,
@@ -83,12 +83,12 @@ struct Session {
     leader: usize,
 }
 
-impl Clerk {
+impl KvClient {
     /// A clerk of the cluster; nothing is connected yet. Operations give up after ten seconds.
     ///
     /// # Errors
     /// [`ClerkError::Rpc`] if the RPC layer refuses the settings.
-    pub fn new(config: &ClusterConfig) -> Result<Self, ClerkError> {
+    pub fn new(config: &ClusterConfig) -> Result<Self, KvClientError> {
         let cluster_id = config.settings.handshake_id();
         let local = LocalIdentity { cluster_id, node_id: 0, feature_level: 0 };
         let body_bytes_max = node::body_bytes_max(&config.settings.limits());
@@ -119,7 +119,7 @@ impl Clerk {
     ///
     /// # Blocking
     /// Until the answer, or the timeout.
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, ClerkError> {
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, KvClientError> {
         match self.one(&[b"GET", key.as_ref()], true)? {
             Reply::Bulk(value) => Ok(Some(value)),
             Reply::Nil => Ok(None),
@@ -134,7 +134,7 @@ impl Clerk {
     ///
     /// # Blocking
     /// Until it is applied, or the timeout.
-    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), ClerkError> {
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), KvClientError> {
         match self.one(&[b"SET", key.as_ref(), value.as_ref()], false)? {
             Reply::Status(_) => Ok(()),
             reply => Err(unexpected(reply)),
@@ -148,7 +148,7 @@ impl Clerk {
     ///
     /// # Blocking
     /// Until it is applied, or the timeout.
-    pub fn append(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<u64, ClerkError> {
+    pub fn append(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<u64, KvClientError> {
         match self.one(&[b"APPEND", key.as_ref(), value.as_ref()], false)? {
             Reply::Integer(length) => Ok(length.max(0) as u64),
             reply => Err(unexpected(reply)),
@@ -162,7 +162,7 @@ impl Clerk {
     ///
     /// # Blocking
     /// Until it is applied, or the timeout.
-    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, ClerkError> {
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, KvClientError> {
         match self.one(&[b"DEL", key.as_ref()], false)? {
             Reply::Integer(count) => Ok(count > 0),
             reply => Err(unexpected(reply)),
@@ -176,7 +176,7 @@ impl Clerk {
     ///
     /// # Blocking
     /// Until it is executed, or the timeout.
-    pub fn execute(&self, commands: Vec<Vec<Bytes>>, read_only: bool) -> Result<Vec<Reply>, ClerkError> {
+    pub fn execute(&self, commands: Vec<Vec<Bytes>>, read_only: bool) -> Result<Vec<Reply>, KvClientError> {
         self.execute_traced(commands, read_only, None)
     }
 
@@ -192,7 +192,7 @@ impl Clerk {
         commands: Vec<Vec<Bytes>>,
         read_only: bool,
         trace: Option<NonZeroU64>,
-    ) -> Result<Vec<Reply>, ClerkError> {
+    ) -> Result<Vec<Reply>, KvClientError> {
         let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
         if read_only {
             return self
@@ -201,7 +201,7 @@ impl Clerk {
         let commands = Arc::new(commands);
         // The cluster forgets a session that has been idle for long. The request was not executed then: a new session asks for it again.
         match self.write(&mut session, &commands, trace) {
-            Err(ClerkError::SessionForgotten) => self.write(&mut session, &commands, trace),
+            Err(KvClientError::SessionForgotten) => self.write(&mut session, &commands, trace),
             result => result,
         }
     }
@@ -211,10 +211,10 @@ impl Clerk {
         session: &mut Session,
         commands: &Arc<Vec<Vec<Bytes>>>,
         trace: Option<NonZeroU64>,
-    ) -> Result<Vec<Reply>, ClerkError> {
+    ) -> Result<Vec<Reply>, KvClientError> {
         if session.client_id == 0 {
             let mut id = [0; 16];
-            getrandom::fill(&mut id).map_err(|error| ClerkError::Random(error.to_string()))?;
+            getrandom::fill(&mut id).map_err(|error| KvClientError::Random(error.to_string()))?;
             let client_id = u128::from_be_bytes(id).max(1);
             // An empty first request opens the session: from the second on the cluster refuses a
             // session that it has forgotten instead of taking a late retry for a new request.
@@ -238,16 +238,16 @@ impl Clerk {
         result
     }
 
-    fn one(&self, arguments: &[&[u8]], read_only: bool) -> Result<Reply, ClerkError> {
+    fn one(&self, arguments: &[&[u8]], read_only: bool) -> Result<Reply, KvClientError> {
         let command = arguments.iter().map(|argument| Bytes::copy_from_slice(argument)).collect();
         let mut replies = self.execute(vec![command], read_only)?;
         match replies.pop() {
             Some(reply) if replies.is_empty() => Ok(reply),
-            _ => Err(ClerkError::Uncertain("the number of replies is wrong".into())),
+            _ => Err(KvClientError::Uncertain("the number of replies is wrong".into())),
         }
     }
 
-    fn attempt(&self, session: &mut Session, request: &mut Request) -> Result<Vec<Reply>, ClerkError> {
+    fn attempt(&self, session: &mut Session, request: &mut Request) -> Result<Vec<Reply>, KvClientError> {
         let started = Instant::now();
         let mut in_doubt = None;
         // Each node has its turn, whatever the hints say: stale ones can form a cycle.
@@ -278,29 +278,29 @@ impl Clerk {
                     None
                 }
                 ExecuteFailure::Session(SessionError::Expired { .. }) if in_doubt.is_none() => {
-                    return Err(ClerkError::SessionForgotten);
+                    return Err(KvClientError::SessionForgotten);
                 }
                 ExecuteFailure::Session(_)
                 | ExecuteFailure::Refused(_)
                 | ExecuteFailure::OutOfMemory(_)
                 | ExecuteFailure::DiskFull(_) => {
                     return Err(match in_doubt {
-                        Some(reason) => ClerkError::Uncertain(reason),
-                        None => ClerkError::Refused(failure.to_string()),
+                        Some(reason) => KvClientError::Uncertain(reason),
+                        None => KvClientError::Refused(failure.to_string()),
                     });
                 }
             };
             if started.elapsed() >= self.timeout {
                 return Err(match in_doubt {
-                    Some(reason) => ClerkError::Uncertain(reason),
-                    None => ClerkError::NoLeader { waited: started.elapsed(), last: failure },
+                    Some(reason) => KvClientError::Uncertain(reason),
+                    None => KvClientError::NoLeader { waited: started.elapsed(), last: failure },
                 });
             }
             let position = |session: &Session, id| session.clients.iter().position(|(other, _)| *other == id);
             if hint.is_some_and(|id| position(session, id).is_none()) {
                 self.learn_members(session);
             }
-            if planted(Mistake::EveryHintFollowed) {
+            if planted(PlantedBug::EveryHintFollowed) {
                 (turn, follows_hint) = (session.leader, false);
             }
             let hinted = hint.and_then(|id| position(session, id));
@@ -321,7 +321,7 @@ impl Clerk {
     }
 }
 
-impl Clerk {
+impl KvClient {
     /// The leader joined after the configuration was written: whoever named it knows where it is.
     fn learn_members(&self, session: &mut Session) {
         let (_, client) = &session.clients[session.leader];
@@ -349,14 +349,14 @@ fn connect(address: &MemberAddress, rpc: &ClientConfig, local: LocalIdentity) ->
     Client::to(address.rpc_endpoint(), rpc, local)
 }
 
-fn unexpected(reply: Reply) -> ClerkError {
+fn unexpected(reply: Reply) -> KvClientError {
     match reply {
-        Reply::Error(text) => ClerkError::Refused(text.into_owned()),
-        reply => ClerkError::UnexpectedReply(reply),
+        Reply::Error(text) => KvClientError::Refused(text.into_owned()),
+        reply => KvClientError::UnexpectedReply(reply),
     }
 }
 
-impl Drop for Clerk {
+impl Drop for KvClient {
     fn drop(&mut self) {
         let session = self.session.get_mut().unwrap_or_else(PoisonError::into_inner);
         session.clients.iter().for_each(|(_, client)| client.close());

@@ -18,7 +18,7 @@ use squall_rpc::tls::Stream;
 use crate::lock;
 
 /// How long a direct write waits before the backlog takes over.
-const PATIENCE: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_millis(20);
 /// A client that takes no byte for so long is cut off.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
@@ -39,7 +39,7 @@ struct Chunk {
 /// Writing blocks for at most a moment, except when the backlog is full: then until there is room, or until
 /// the client has taken nothing for a minute and the connection is cut.
 #[derive(Debug)]
-pub struct BacklogWriter {
+pub struct OutputBuffer {
     shared: Arc<Shared>,
     bytes_max: usize,
 }
@@ -61,13 +61,13 @@ struct Backlog {
     failed: Option<io::ErrorKind>,
 }
 
-impl BacklogWriter {
+impl OutputBuffer {
     /// A writer that holds back up to about `bytes_max` bytes. Sets the socket's write timeout.
     ///
     /// # Errors
     /// If the timeout cannot be set.
     pub fn new(stream: Arc<Stream>, bytes_max: usize) -> io::Result<Self> {
-        stream.socket().set_write_timeout(Some(PATIENCE))?;
+        stream.socket().set_write_timeout(Some(TIMEOUT))?;
         let shared = Shared { stream, backlog: Mutex::new(Backlog::default()), changed: Condvar::new() };
         Ok(Self { shared: Arc::new(shared), bytes_max })
     }
@@ -108,7 +108,7 @@ impl BacklogWriter {
     }
 }
 
-impl Write for BacklogWriter {
+impl Write for OutputBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if lock(&self.shared.backlog).active {
             return self.hold_back(bytes);
@@ -139,7 +139,7 @@ impl Shared {
                     Some(chunk) => chunk,
                     None => {
                         // If this fails the connection is gone, which the next write reports.
-                        let _ = self.stream.socket().set_write_timeout(Some(PATIENCE));
+                        let _ = self.stream.socket().set_write_timeout(Some(TIMEOUT));
                         backlog.active = false;
                         self.changed.notify_all();
                         return;

@@ -1,0 +1,25 @@
+//! The released names of renamed modules and types. Only `lib.rs` uses this file.
+
+#![allow(missing_docs, reason = "the deprecation names the documented item")]
+
+#[deprecated = "use `client`"]
+pub mod clerk {
+    pub use crate::client::{KvClient as Clerk, KvClientError as ClerkError, *};
+}
+
+#[deprecated = "use `admin_client`"]
+pub mod operator {
+    pub use crate::admin_client::{AdminClient as Operator, AdminError as OperatorError, *};
+}
+
+#[deprecated = "use `state_machine`"]
+pub mod machine {
+    pub use crate::state_machine::{KvStateMachine as KvMachine, *};
+}
+
+#[deprecated = "use `change_feed`"]
+pub mod history {
+    pub use crate::change_feed::{ChangeFeed as History, *};
+}
+
+pub use crate::{load_generator as load, supervisor as cluster};
