@@ -73,11 +73,12 @@
 pub mod thread;
 
 pub use squall_fiber::{
-    Backtrace, BlockingMetrics, Builder, Dump, Fiber, FiberInfo, FiberLocal, FiberState, Frame, GuardMethod,
-    Interrupt, JoinHandle, Metrics, Profile, SchedulerMetrics, Scope, ScopedJoinHandle, Tls, WaitKind,
-    WorkerMetrics, block_on, current, dump, dump_on_signal, fiber_local, fibers, is_cancelled, metrics, park,
-    park_timeout, profile_off_cpu, profile_on_cpu, scope, set_watchdog, shield, sleep, spawn, spawn_local,
-    sync, with_deadline, yield_now,
+    Backtrace, BlockingMetrics, Builder, Dump, Fiber, FiberInfo, FiberLocal, FiberState, Frame,
+    GuardMethod, Interrupt, JoinHandle, Metrics, Profile, SchedulerMetrics, Scope,
+    ScopedJoinHandle, Tls, WaitKind, WorkerMetrics, block_on, current, dump, dump_on_signal,
+    fiber_local, fibers, is_cancelled, metrics, park, park_timeout, profile_off_cpu,
+    profile_on_cpu, scope, set_watchdog, shield, sleep, spawn, spawn_local, sync, with_deadline,
+    yield_now,
 };
 pub use squall_hook::{Os, OsExtension, doctor, set_workers};
 pub use squall_iomanager::{Event, IoManager};
@@ -100,5 +101,8 @@ pub struct Features {
 /// # Blocking
 /// Never.
 pub fn features() -> Features {
-    Features { private_tls: squall_fiber::private_tls_support(), stack_guard: squall_fiber::guard_method() }
+    Features {
+        private_tls: squall_fiber::private_tls_support(),
+        stack_guard: squall_fiber::guard_method(),
+    }
 }

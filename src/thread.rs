@@ -12,7 +12,8 @@
 pub use crate::{JoinHandle, Scope, ScopedJoinHandle, scope, spawn};
 // These work in a fiber as they are.
 pub use std::thread::{
-    Result, Thread, ThreadId, available_parallelism, current, panicking, park, park_timeout, sleep, yield_now,
+    Result, Thread, ThreadId, available_parallelism, current, panicking, park, park_timeout, sleep,
+    yield_now,
 };
 
 use std::io;

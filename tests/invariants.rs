@@ -42,7 +42,9 @@ fn read(path: &Path) -> String {
 /// The Rust sources under a folder of the repository, with their code.
 fn sources(folder: &str) -> Vec<(PathBuf, String)> {
     fn collect(folder: &Path, found: &mut Vec<PathBuf>) {
-        for entry in fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display())) {
+        for entry in
+            fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()))
+        {
             let path = entry.expect("a folder can be listed").path();
             if path.is_dir() {
                 collect(&path, found);
@@ -60,7 +62,8 @@ fn sources(folder: &str) -> Vec<(PathBuf, String)> {
 /// The text without its line comments. A `//` that follows a colon is taken for a part of an address in a string.
 fn code(text: &str) -> String {
     let without_comment = |line: &str| {
-        let comment = line.match_indices("//").map(|(at, _)| at).find(|at| !line[..*at].ends_with(':'));
+        let comment =
+            line.match_indices("//").map(|(at, _)| at).find(|at| !line[..*at].ends_with(':'));
         line[..comment.unwrap_or(line.len())].to_owned()
     };
     text.lines().map(without_comment).collect::<Vec<_>>().join("\n")
@@ -77,7 +80,11 @@ fn report(what: &str, scanned: &[(PathBuf, String)], at_least: usize) {
     for (path, _) in scanned {
         println!("  {}", path.strip_prefix(root()).unwrap_or(path).display());
     }
-    assert!(scanned.len() >= at_least, "{what}: only {} files, is the folder still there?", scanned.len());
+    assert!(
+        scanned.len() >= at_least,
+        "{what}: only {} files, is the folder still there?",
+        scanned.len()
+    );
     assert!(lines > 100, "{what}: only {lines} lines");
 }
 
@@ -105,8 +112,10 @@ fn dependencies(manifest: &str) -> BTreeSet<String> {
         if let Some(heading) = line.strip_prefix('[') {
             in_dependencies = heading.trim_end_matches(']').ends_with("dependencies");
         } else if in_dependencies && !line.starts_with('#') {
-            let name: String =
-                line.chars().take_while(|c| c.is_alphanumeric() || *c == '-' || *c == '_').collect();
+            let name: String = line
+                .chars()
+                .take_while(|c| c.is_alphanumeric() || *c == '-' || *c == '_')
+                .collect();
             if !name.is_empty() {
                 names.insert(name.replace('-', "_"));
             }
@@ -152,7 +161,10 @@ fn locked() -> BTreeMap<String, BTreeSet<String>> {
 #[test]
 fn nothing_below_the_server_brings_an_event_loop_along() {
     let packages = locked();
-    assert!(packages["squall_iomanager"].contains("mio"), "is this still how Cargo.lock is written?");
+    assert!(
+        packages["squall_iomanager"].contains("mio"),
+        "is this still how Cargo.lock is written?"
+    );
     // The runtime is what hides the event loop, so what it uses does not count.
     let runtime = RUNTIME.map(|folder| format!("squall_{folder}"));
     let mut queue: Vec<&str> = vec!["squall_rpc", "squall_raft", "squall_kvserver"];
@@ -215,7 +227,8 @@ const PURE: [&str; 19] = [
     "std::str",
     "std::sync::Arc",
 ];
-const IMPURE_MACROS: [&str; 7] = ["print", "println", "eprint", "eprintln", "dbg", "thread_local", "include"];
+const IMPURE_MACROS: [&str; 7] =
+    ["print", "println", "eprint", "eprintln", "dbg", "thread_local", "include"];
 
 /// The paths that begin at the first token: one, or those of a `use` tree.
 fn paths(tokens: &[String]) -> Vec<String> {
@@ -248,7 +261,8 @@ fn impurities(source: &str, outside: &[&str]) -> Vec<String> {
     let mut found = Vec::new();
     for (at, window) in tokens.windows(4).enumerate() {
         let [parent, before, token, after] = [0, 1, 2, 3].map(|index| window[index].as_str());
-        let continues_a_path = before == "::" && parent != "use" && parent.starts_with(char::is_alphabetic);
+        let continues_a_path =
+            before == "::" && parent != "use" && parent.starts_with(char::is_alphabetic);
         if (after == "::" || before == "use") && !continues_a_path {
             found.extend(
                 paths(&tokens[at + 2..])
@@ -302,7 +316,8 @@ fn unsafe_is_written_in_the_runtime_only() {
     let members = members();
     println!("members: {members:?}");
     assert!(RUNTIME.iter().all(|folder| members.iter().any(|member| member == folder)));
-    let outside: Vec<_> = members.iter().filter(|member| !RUNTIME.contains(&top_folder(member))).collect();
+    let outside: Vec<_> =
+        members.iter().filter(|member| !RUNTIME.contains(&top_folder(member))).collect();
     assert!(outside.len() >= 6, "only {outside:?}");
     for member in outside {
         let scanned = sources(&format!("{member}/src"));
@@ -379,8 +394,9 @@ const CONSTANT_STATICS: &[&str] = &[
 
 /// The name and type of every other static, also inside functions and macros.
 fn mutable_statics(source: &str) -> Vec<String> {
-    let declaration =
-        |rest: &[String]| rest.iter().take_while(|token| *token != "=").cloned().collect::<String>();
+    let declaration = |rest: &[String]| {
+        rest.iter().take_while(|token| *token != "=").cloned().collect::<String>()
+    };
     let tokens = tokens(source);
     let all = tokens.split(|token| token == "static").skip(1).map(declaration);
     all.filter(|found| !CONSTANT_STATICS.contains(&found.as_str())).collect()
@@ -400,7 +416,10 @@ fn the_server_keeps_no_global_state() {
 
 #[test]
 fn the_checks_would_notice() {
-    assert_eq!(mutable_statics("fn f(_: &'static str) { static\nNEXT: Counter = NEW; }"), ["NEXT:Counter"]);
+    assert_eq!(
+        mutable_statics("fn f(_: &'static str) { static\nNEXT: Counter = NEW; }"),
+        ["NEXT:Counter"]
+    );
     assert_eq!(mutable_statics("thread_local! { static A: u8 = 0 }"), ["A:u8"]);
     for (source, found) in [
         ("fn tick() { squall_hook::uptime(); }", "squall_hook::uptime"),

@@ -71,9 +71,9 @@ pub fn run(what: &str, fibers: usize, act: impl Fn(&Member) + Send + Sync + 'sta
     for done in 0..fibers {
         match ended.recv_timeout(HANG_DEADLINE.saturating_sub(started.elapsed())) {
             Ok(Ok(())) => {}
-            Ok(Err(index)) => {
-                give_up(&format_args!("{what}: fiber {index} panicked, {done} of {fibers} were done"))
-            }
+            Ok(Err(index)) => give_up(&format_args!(
+                "{what}: fiber {index} panicked, {done} of {fibers} were done"
+            )),
             Err(_) => give_up(&format_args!("{what}: hangs, {done} of {fibers} fibers are done")),
         }
     }
@@ -112,16 +112,20 @@ impl Heart {
         let heart = Self { worker, beats: Arc::default(), longest_gap_us: Arc::default() };
         let (beats, longest_gap_us, over) =
             (Arc::clone(&heart.beats), Arc::clone(&heart.longest_gap_us), Arc::clone(over));
-        manager.spawn_with(Builder::new().name(format!("heart {worker}")).worker(worker), move || {
-            let mut last = Instant::now();
-            while !over.load(Ordering::SeqCst) {
-                thread::sleep(BEAT);
-                let now = Instant::now();
-                longest_gap_us.fetch_max(now.duration_since(last).as_micros() as u64, Ordering::SeqCst);
-                beats.fetch_add(1, Ordering::SeqCst);
-                last = now;
-            }
-        });
+        manager.spawn_with(
+            Builder::new().name(format!("heart {worker}")).worker(worker),
+            move || {
+                let mut last = Instant::now();
+                while !over.load(Ordering::SeqCst) {
+                    thread::sleep(BEAT);
+                    let now = Instant::now();
+                    longest_gap_us
+                        .fetch_max(now.duration_since(last).as_micros() as u64, Ordering::SeqCst);
+                    beats.fetch_add(1, Ordering::SeqCst);
+                    last = now;
+                }
+            },
+        );
         heart
     }
 }

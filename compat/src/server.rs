@@ -72,7 +72,13 @@ impl Server {
             let data = directory.join("data");
             let mut command = as_user(user, &initdb);
             command
-                .args(["--auth=trust", "--username=postgres", "--no-sync", "--no-locale", "--pgdata"])
+                .args([
+                    "--auth=trust",
+                    "--username=postgres",
+                    "--no-sync",
+                    "--no-locale",
+                    "--pgdata",
+                ])
                 .arg(&data);
             run_to_end(command);
             let mut command = as_user(user, &postgres);
@@ -143,7 +149,8 @@ impl Server {
     }
 
     fn try_start(ready: &str, command: impl Fn(u16, &Path) -> Command) -> Result<Self, String> {
-        let directory = tempfile::Builder::new().prefix("squall-compat-").tempdir().expect("a directory");
+        let directory =
+            tempfile::Builder::new().prefix("squall-compat-").tempdir().expect("a directory");
         open_to_all(directory.path());
         let port = TcpListener::bind("127.0.0.1:0")
             .and_then(|listener| listener.local_addr())
@@ -166,8 +173,9 @@ impl Server {
         let mut server = Self { process, address, _directory: directory };
         let deadline = Instant::now() + START_DEADLINE;
         // PostgreSQL accepts connections before it takes them: hence the log.
-        let read_log =
-            || fs::read(&log).map(|log| String::from_utf8_lossy(&log).into_owned()).unwrap_or_default();
+        let read_log = || {
+            fs::read(&log).map(|log| String::from_utf8_lossy(&log).into_owned()).unwrap_or_default()
+        };
         while TcpStream::connect(address).is_err() || !read_log().contains(ready) {
             let ended = server.process.try_wait().expect("a child of ours");
             if ended.is_some() || Instant::now() > deadline {

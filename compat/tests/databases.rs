@@ -13,7 +13,8 @@ fn redis_commands_pipelines_and_blocking_pops() {
         let (key, index) = (format!("key:{}", member.index), member.index);
         let command = |name: &str| redis::cmd(name);
         for round in 0..5 {
-            let () = command("SET").arg(&key).arg(index * 10 + round).query(&mut connection).unwrap();
+            let () =
+                command("SET").arg(&key).arg(index * 10 + round).query(&mut connection).unwrap();
             let value: usize = command("GET").arg(&key).query(&mut connection).unwrap();
             assert_eq!(value, index * 10 + round);
             let _: u64 = command("INCR").arg("total").query(&mut connection).unwrap();
@@ -87,8 +88,10 @@ fn postgres_transactions_prepared_statements_and_locks() {
             let mut transaction = client.transaction().unwrap();
             transaction.execute(&insert, &[&index, &round, &format!("{index}-{round}")]).unwrap();
             transaction.commit().unwrap();
-            let row = client
-                .query_one("SELECT text FROM numbers WHERE fiber = $1 AND round = $2", &[&index, &round]);
+            let row = client.query_one(
+                "SELECT text FROM numbers WHERE fiber = $1 AND round = $2",
+                &[&index, &round],
+            );
             assert_eq!(row.unwrap().get::<_, String>(0), format!("{index}-{round}"));
         }
         // Whoever has the lock of a pair sleeps in the server while the other fiber waits for the lock.
@@ -125,7 +128,8 @@ fn mysql_queries_prepared_statements_and_locks() {
             let text = format!("{}-{round}", member.index);
             connection.exec_drop(&insert, (member.index, round, &text)).unwrap();
             let query = "SELECT text FROM compat.numbers WHERE fiber = ? AND round = ?";
-            let found: Option<String> = connection.exec_first(query, (member.index, round)).unwrap();
+            let found: Option<String> =
+                connection.exec_first(query, (member.index, round)).unwrap();
             assert_eq!(found, Some(text));
         }
         let lock = format!("pair {}", member.index / 2);
@@ -134,7 +138,8 @@ fn mysql_queries_prepared_statements_and_locks() {
         connection.query_drop("DO SLEEP(0.1)").unwrap();
         connection.exec_drop("DO RELEASE_LOCK(?)", (&lock,)).unwrap();
         member.meet();
-        let count: Option<usize> = connection.query_first("SELECT count(*) FROM compat.numbers").unwrap();
+        let count: Option<usize> =
+            connection.query_first("SELECT count(*) FROM compat.numbers").unwrap();
         assert_eq!(count, Some(FIBERS * 3));
     });
 }

@@ -17,8 +17,10 @@ fn processes_are_started_and_their_output_read_by_200_fibers() {
         member.meet();
         for round in 0..2 {
             let word = format!("{}-{round}", member.index);
-            let output =
-                Command::new("sh").args(["-c", "sleep 0.1; echo $0; exit 3", &word]).output().unwrap();
+            let output = Command::new("sh")
+                .args(["-c", "sleep 0.1; echo $0; exit 3", &word])
+                .output()
+                .unwrap();
             assert_eq!(output.stdout, format!("{word}\n").as_bytes());
             assert_eq!(output.status.code(), Some(3));
         }
@@ -32,14 +34,19 @@ fn names_are_resolved_by_200_fibers() {
         for _ in 0..25 {
             let port = 1_000 + member.index as u16;
             let addresses: Vec<_> = ("localhost", port).to_socket_addrs().unwrap().collect();
-            assert!(addresses.iter().any(|address| address.ip().is_loopback() && address.port() == port));
+            assert!(
+                addresses
+                    .iter()
+                    .any(|address| address.ip().is_loopback() && address.port() == port)
+            );
         }
     });
 }
 
 #[test]
 fn a_ring_of_std_channels_passes_a_token_through_thousands_of_fibers() {
-    let (senders, receivers): (Vec<_>, Vec<_>) = (0..THOUSANDS).map(|_| mpsc::sync_channel(0)).unzip();
+    let (senders, receivers): (Vec<_>, Vec<_>) =
+        (0..THOUSANDS).map(|_| mpsc::sync_channel(0)).unzip();
     let receivers: Vec<_> =
         receivers.into_iter().map(|receiver| std::sync::Mutex::new(Some(receiver))).collect();
     crowd::run("std::sync::mpsc", THOUSANDS, move |member| {
@@ -125,7 +132,8 @@ fn crossbeam_channels_carry_every_message_once_between_thousands_of_fibers() {
     });
     let mut messages: Vec<_> = tally.iter().collect();
     messages.sort_unstable();
-    let sent: Vec<_> = (0..THOUSANDS as u64).step_by(2).flat_map(|index| index * 5..index * 5 + 5).collect();
+    let sent: Vec<_> =
+        (0..THOUSANDS as u64).step_by(2).flat_map(|index| index * 5..index * 5 + 5).collect();
     assert_eq!(messages, sent);
 }
 

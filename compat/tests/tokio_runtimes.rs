@@ -69,7 +69,8 @@ fn tasks_of_two_hundred_runtimes_talk_across_fibers() {
             assert_eq!(sum, FIBERS * (FIBERS - 1) / 2);
         });
         // The work of another thread, waited for by this fiber.
-        let answer = runtime.block_on(async { tokio::task::spawn_blocking(|| 6 * 7).await.unwrap() });
+        let answer =
+            runtime.block_on(async { tokio::task::spawn_blocking(|| 6 * 7).await.unwrap() });
         assert_eq!(answer, 42);
     });
 }

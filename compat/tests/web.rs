@@ -50,8 +50,12 @@ fn tiny_http_serves_from_fibers_what_ureq_asks_from_fibers() {
         let agent = agent(None);
         for round in 0..REQUESTS {
             let body = format!("body of {}", member.index);
-            let mut response = agent.post(format!("http://{address}/round/{round}")).send(&body).unwrap();
-            assert_eq!(response.body_mut().read_to_string().unwrap(), format!("/round/{round} {body}"));
+            let mut response =
+                agent.post(format!("http://{address}/round/{round}")).send(&body).unwrap();
+            assert_eq!(
+                response.body_mut().read_to_string().unwrap(),
+                format!("/round/{round} {body}")
+            );
         }
         if answered.fetch_add(1, Ordering::SeqCst) + 1 == CLIENTS {
             (0..SERVERS).for_each(|_| server.unblock());
@@ -96,7 +100,10 @@ fn ureq_with_rustls_talks_https_to_a_rustls_server_in_fibers() {
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
-        .with_single_cert(vec![certificate], rustls::pki_types::PrivatePkcs8KeyDer::from(key).into())
+        .with_single_cert(
+            vec![certificate],
+            rustls::pki_types::PrivatePkcs8KeyDer::from(key).into(),
+        )
         .unwrap();
     let server = Arc::new(server);
     let (listener, address) = listener();

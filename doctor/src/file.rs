@@ -36,13 +36,14 @@ pub fn resolve(program: &Path) -> anyhow::Result<PathBuf> {
     for _ in 0..SCRIPTS_MAX {
         let start = read_start(&path).with_context(|| path.display().to_string())?;
         let Some(line) = start.strip_prefix(b"#!") else { return Ok(path) };
-        let line =
-            String::from_utf8_lossy(line.split(|byte| *byte == b'\n').next().unwrap_or(&[])).into_owned();
+        let line = String::from_utf8_lossy(line.split(|byte| *byte == b'\n').next().unwrap_or(&[]))
+            .into_owned();
         let mut words = line.split_whitespace();
         let interpreter =
             words.next().with_context(|| format!("{}: no interpreter after #!", path.display()))?;
         // `env` looks the real one up by its name.
-        let by_name = words.find(|word| !word.starts_with('-')).filter(|_| interpreter.ends_with("/env"));
+        let by_name =
+            words.find(|word| !word.starts_with('-')).filter(|_| interpreter.ends_with("/env"));
         path = find(Path::new(by_name.unwrap_or(interpreter)))?;
     }
     bail!("{}: a script whose interpreter is a script, and so on", program.display())
@@ -104,7 +105,10 @@ fn classify(bytes: &[u8]) -> anyhow::Result<Program> {
         false => object::elf::EM_AARCH64,
     };
     let Ok(header) = FileHeader64::<Endianness>::parse(bytes) else {
-        return Ok(inert("it is a program of another kind than 64-bit ELF", "use a 64-bit build of it"));
+        return Ok(inert(
+            "it is a program of another kind than 64-bit ELF",
+            "use a 64-bit build of it",
+        ));
     };
     let endian = header.endian()?;
     if header.e_machine(endian) != own {
@@ -159,7 +163,8 @@ fn takes_others_rights(file: &Metadata) -> bool {
 fn has_capabilities(path: &Path) -> bool {
     let mut value = [0u8; 64];
     !rustix::process::getuid().is_root()
-        && rustix::fs::getxattr(path, "security.capability", &mut value[..]).is_ok_and(|length| length > 0)
+        && rustix::fs::getxattr(path, "security.capability", &mut value[..])
+            .is_ok_and(|length| length > 0)
 }
 
 #[cfg(test)]

@@ -25,7 +25,9 @@ pub fn examine(
 ) -> anyhow::Result<(String, bool)> {
     let path = file::resolve(Path::new(program))?;
     let preload = match file::examine(&path)? {
-        Program::Inert { reason, advice } => return Ok((dead(&path, &reason, advice, form), false)),
+        Program::Inert { reason, advice } => {
+            return Ok((dead(&path, &reason, advice, form), false));
+        }
         Program::Linked => None,
         Program::Preloadable => Some(preload_list(library)?),
     };
@@ -53,7 +55,10 @@ pub fn examine(
         Some(start) => Ok((text[start..].to_owned(), is_healthy)),
         None => {
             let reason = format!("it did not report; it wrote {:?}", text.trim());
-            Ok((dead(&path, &reason, "see whether it clears its environment as it starts", form), false))
+            Ok((
+                dead(&path, &reason, "see whether it clears its environment as it starts", form),
+                false,
+            ))
         }
     }
 }
@@ -94,12 +99,16 @@ fn refusal(path: &Path, preload: &OsStr) -> anyhow::Result<Option<String>> {
         .stdin(Stdio::null())
         .output()
         .with_context(|| path.display().to_string())?;
-    let (loaded, said) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    let names: Vec<_> = std::env::split_paths(preload).filter(|path| !path.as_os_str().is_empty()).collect();
+    let (loaded, said) =
+        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let names: Vec<_> =
+        std::env::split_paths(preload).filter(|path| !path.as_os_str().is_empty()).collect();
     let is_loaded = |name: &PathBuf| loaded.contains(&*name.to_string_lossy());
     Ok(match names.iter().all(is_loaded) && output.status.success() {
         true => None,
-        false => Some(format!("the dynamic linker does not load the hooks into it: {}", said.trim())),
+        false => {
+            Some(format!("the dynamic linker does not load the hooks into it: {}", said.trim()))
+        }
     })
 }
 
@@ -133,10 +142,11 @@ fn run(mut command: Command) -> anyhow::Result<(String, bool)> {
 fn dead(path: &Path, reason: &str, advice: &str, form: Form) -> String {
     let program = path.display().to_string();
     if form != Form::Json {
-        return format!("squall doctor: {program}\n  DEAD {reason}\n       -> {advice}\nNOT healthy\n");
+        return format!(
+            "squall doctor: {program}\n  DEAD {reason}\n       -> {advice}\nNOT healthy\n"
+        );
     }
-    let finding =
-        serde_json::json!({ "subject": "the program", "found": reason, "level": "dead", "advice": advice });
+    let finding = serde_json::json!({ "subject": "the program", "found": reason, "level": "dead", "advice": advice });
     serde_json::json!({
         "healthy": false, "program": program, "mechanisms": [finding], "symbols": [], "trials": [],
     })

@@ -23,7 +23,11 @@ fn library() -> PathBuf {
 }
 
 fn text(output: &Output) -> String {
-    format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
+    format!(
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    )
 }
 
 fn run(mut command: Command) -> (String, i32) {
@@ -51,8 +55,10 @@ fn itself_is_healthy_and_every_trial_passes() {
     assert!(text.contains("linked into the program"), "{text}");
     assert!(text.ends_with("healthy\n") && !text.contains("DEAD"), "{text}");
     for family in ["nanosleep", "accept", "epoll_wait", "waitpid"] {
-        let line =
-            text.lines().find(|line| line.contains(family)).unwrap_or_else(|| panic!("{family}: {text}"));
+        let line = text
+            .lines()
+            .find(|line| line.contains(family))
+            .unwrap_or_else(|| panic!("{family}: {text}"));
         assert!(line.trim_start().starts_with("ok"), "{line}");
     }
     let (all, status) = run(doctor(&["--all"]));
@@ -82,10 +88,17 @@ fn an_ordinary_program_gets_its_hooks_and_is_not_run() {
     assert!(text.contains("libsquall_preload.so"), "{text}");
     assert!(!trace.exists(), "the program was run");
     let library = library();
-    let (text, _) =
-        run(doctor(&["--all", "--preload", library.to_str().expect("a plain path"), "--", "touch"]));
-    let line =
-        text.lines().find(|line| line.contains(" close ")).unwrap_or_else(|| panic!("no close: {text}"));
+    let (text, _) = run(doctor(&[
+        "--all",
+        "--preload",
+        library.to_str().expect("a plain path"),
+        "--",
+        "touch",
+    ]));
+    let line = text
+        .lines()
+        .find(|line| line.contains(" close "))
+        .unwrap_or_else(|| panic!("no close: {text}"));
     assert!(line.contains("called by") && line.contains("touch"), "{line}");
 }
 
@@ -110,8 +123,11 @@ fn a_program_with_squall_linked_in_needs_no_library() {
 fn a_library_that_comes_first_is_named_with_a_remedy() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let (source, other) = (folder.path().join("other.c"), folder.path().join("libother.so"));
-    fs::write(&source, "long recv(int fd, void *buffer, unsigned long size, int flags) { return -1; }\n")
-        .expect("a temporary file");
+    fs::write(
+        &source,
+        "long recv(int fd, void *buffer, unsigned long size, int flags) { return -1; }\n",
+    )
+    .expect("a temporary file");
     // What links Rust programs compiles C as well.
     let made = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&other, &source]).status();
     assert!(made.expect("a C compiler links Rust programs").success());
@@ -166,7 +182,8 @@ fn a_library_that_is_none_is_not_preloaded() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let broken = folder.path().join("libbroken.so");
     fs::write(&broken, "not a library").expect("a temporary file");
-    let (text, status) = run(doctor(&["--preload", broken.to_str().expect("a plain path"), "--", "cat"]));
+    let (text, status) =
+        run(doctor(&["--preload", broken.to_str().expect("a plain path"), "--", "cat"]));
     assert_eq!(status, 1, "{text}");
     assert!(text.contains("the dynamic linker does not load the hooks"), "{text}");
 }
@@ -182,5 +199,8 @@ fn the_environment_makes_any_program_report_and_go_on() {
     assert!(output.status.success());
     assert_eq!(String::from_utf8_lossy(&output.stdout), "went on\n");
     let report = String::from_utf8_lossy(&output.stderr);
-    assert!(report.contains("squall doctor: ") && report.trim_end().ends_with("healthy"), "{report}");
+    assert!(
+        report.contains("squall doctor: ") && report.trim_end().ends_with("healthy"),
+        "{report}"
+    );
 }

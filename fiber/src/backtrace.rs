@@ -278,7 +278,8 @@ impl Backtrace {
         // Outside the function that was spawned are those that start a fiber; inside the one that waits those that suspend it, of
         // which the last is the one that it has called.
         let end = lines.iter().rposition(is_foreign).map_or(lines.len(), |last| last + 1);
-        let start = lines[..end].iter().position(|line| !is_ours(line)).unwrap_or(0).saturating_sub(1);
+        let start =
+            lines[..end].iter().position(|line| !is_ours(line)).unwrap_or(0).saturating_sub(1);
         lines.drain(start..end).collect()
     }
 
@@ -327,7 +328,10 @@ impl Frame {
 
     /// Of the crates between libc's names and this one.
     fn is_of_hooks(&self) -> bool {
-        let own = Path::new(file!()).ancestors().nth(2).expect("a source file is in the folder of a crate");
+        let own = Path::new(file!())
+            .ancestors()
+            .nth(2)
+            .expect("a source file is in the folder of a crate");
         let in_crate = |file: &PathBuf, name| {
             let sources = own.with_file_name(name).join("src");
             file.ancestors().any(|folder| folder.ends_with(&sources))
@@ -344,7 +348,8 @@ impl Frame {
 
     fn is_of_std(&self) -> bool {
         let in_library = |file: &PathBuf| {
-            file.starts_with("/rustc") || file.components().any(|part| part.as_os_str() == "library")
+            file.starts_with("/rustc")
+                || file.components().any(|part| part.as_os_str() == "library")
         };
         self.file.as_ref().is_some_and(in_library) || self.function.as_deref() == Some("__rust_try")
     }

@@ -121,12 +121,17 @@ impl Lane {
     pub fn run<F: FnOnce() -> R + Send, R: Send>(self, f: F) -> R {
         with_current(|current| {
             // Before the wait begins: a new thread allocates, and the allocator may wait too.
-            let Some(current) = current.filter(|current| current.can_free_worker() && self.admit()) else {
+            let Some(current) = current.filter(|current| current.can_free_worker() && self.admit())
+            else {
                 return f();
             };
             let wait = current.begin_wait(WaitKind::Blocking, 0);
             let mut call = Call { f: Some(f), result: None };
-            self.submit(Job { run: run_call::<F, R>, data: (&raw mut call).cast(), waker: wait.waker() });
+            self.submit(Job {
+                run: run_call::<F, R>,
+                data: (&raw mut call).cast(),
+                waker: wait.waker(),
+            });
             wait.block(None);
             call.result
                 .expect("the wait ends when the result is there")
@@ -156,7 +161,11 @@ impl Lane {
 
     fn start_thread(self) {
         self.pool().threads += 1;
-        if thread::Builder::new().name("squall-blocking".into()).spawn(move || self.serve()).is_err() {
+        if thread::Builder::new()
+            .name("squall-blocking".into())
+            .spawn(move || self.serve())
+            .is_err()
+        {
             self.pool().threads -= 1;
         }
     }
@@ -192,7 +201,9 @@ impl Lane {
             if let Some(job) = pool.jobs.pop_front() {
                 return Some(job);
             }
-            if pool.threads > pool.pending && idle_time.is_some_and(|time| idle_since.elapsed() >= time) {
+            if pool.threads > pool.pending
+                && idle_time.is_some_and(|time| idle_since.elapsed() >= time)
+            {
                 pool.threads -= 1;
                 return None;
             }
@@ -229,9 +240,11 @@ pub(crate) fn grow_stalled(elapsed: Duration) {
 }
 
 pub(crate) fn metrics() -> BlockingMetrics {
-    LANES.iter().map(|lane| lane.pool()).fold(BlockingMetrics::default(), |sum, pool| BlockingMetrics {
-        queued: sum.queued + pool.jobs.len(),
-        threads: sum.threads + pool.threads,
-        calls: sum.calls + pool.calls,
+    LANES.iter().map(|lane| lane.pool()).fold(BlockingMetrics::default(), |sum, pool| {
+        BlockingMetrics {
+            queued: sum.queued + pool.jobs.len(),
+            threads: sum.threads + pool.threads,
+            calls: sum.calls + pool.calls,
+        }
     })
 }

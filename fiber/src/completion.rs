@@ -55,7 +55,10 @@ impl Waiters {
 
 impl Completion {
     pub(crate) const fn new() -> Self {
-        Self { state: AtomicU32::new(0), waiters: Lock::new(Waiters { first: None, others: heap::vec() }) }
+        Self {
+            state: AtomicU32::new(0),
+            waiters: Lock::new(Waiters { first: None, others: heap::vec() }),
+        }
     }
 
     pub(crate) fn is_done(&self) -> bool {

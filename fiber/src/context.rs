@@ -96,5 +96,7 @@ pub(crate) fn with_worker<R>(f: impl FnOnce(Option<(&Shared, &Worker)>) -> R) ->
 #[inline]
 pub(crate) fn with_scheduler<R>(f: impl FnOnce(Option<&Shared>) -> R) -> R {
     // SAFETY: as in `with_worker`.
-    f(unsafe { CURRENT.get().as_ref().map(|fiber| fiber.scheduler()).or_else(|| WORKER.get().0.as_ref()) })
+    f(unsafe {
+        CURRENT.get().as_ref().map(|fiber| fiber.scheduler()).or_else(|| WORKER.get().0.as_ref())
+    })
 }

@@ -47,7 +47,9 @@ impl Coroutine {
         // SAFETY: the memory above `base` belongs to the stack. The registry keeps the fiber alive.
         unsafe {
             let place = NonNull::new_unchecked(base as *mut Raw);
-            place.write(Raw::with_stack(bounds, move |yielder, ()| squall_fiber_root(fiber, yielder)));
+            place.write(Raw::with_stack(bounds, move |yielder, ()| {
+                squall_fiber_root(fiber, yielder)
+            }));
             Self(place)
         }
     }

@@ -52,7 +52,8 @@ impl Chunk {
 impl Drop for Chunk {
     fn drop(&mut self) {
         let _links = LINKS.lock();
-        let (next, previous) = (self.next.load(Ordering::Relaxed), self.previous.load(Ordering::Relaxed));
+        let (next, previous) =
+            (self.next.load(Ordering::Relaxed), self.previous.load(Ordering::Relaxed));
         // SAFETY: as in `new`.
         unsafe {
             if let Some(next) = next.as_ref() {

@@ -49,7 +49,9 @@ pub(crate) struct DedicatedThread(mpsc::Sender<FiberRef>);
 impl DedicatedThread {
     pub(crate) fn start() -> io::Result<Self> {
         let (sender, receiver) = mpsc::channel();
-        thread::Builder::new().name("squall-fiber".into()).spawn(move || receiver.recv().map(carry))?;
+        thread::Builder::new()
+            .name("squall-fiber".into())
+            .spawn(move || receiver.recv().map(carry))?;
         Ok(Self(sender))
     }
 
@@ -116,7 +118,8 @@ fn carry(fiber: FiberRef) {
         fiber.dedicated.is_active.set(false);
         // The worker must adopt it again, because this thread's malloc cache ends here.
         fiber.passing.worker.set(core::ptr::null());
-        fiber.scheduler().workers[fiber.home.load(Ordering::Relaxed)].push_remote(Runnable::new(&fiber));
+        fiber.scheduler().workers[fiber.home.load(Ordering::Relaxed)]
+            .push_remote(Runnable::new(&fiber));
     }
 }
 

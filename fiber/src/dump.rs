@@ -90,8 +90,9 @@ impl FiberInfo {
             waits_for: if state == FiberState::Waiting { waits_for } else { WaitKind::None },
             wait_detail,
             deadline_in: None,
-            waiting_for: (state == FiberState::Waiting)
-                .then(|| Duration::from_millis(metrics::coarse_now_ms().saturating_sub(trace.since_ms()))),
+            waiting_for: (state == FiberState::Waiting).then(|| {
+                Duration::from_millis(metrics::coarse_now_ms().saturating_sub(trace.since_ms()))
+            }),
             runs: trace.runs(),
             stack_bytes: fiber.stack_bytes,
             stack_depth_bytes: trace.stack_depth(),
@@ -280,12 +281,14 @@ pub(crate) fn list(shared: &Shared) -> Vec<FiberInfo> {
 }
 
 fn list_with(shared: &Shared, look: impl Fn(&Inner) -> FiberInfo) -> Vec<FiberInfo> {
-    let mut fibers: Vec<FiberInfo> = shared.registry.all().iter().map(|fiber| look(fiber)).collect();
+    let mut fibers: Vec<FiberInfo> =
+        shared.registry.all().iter().map(|fiber| look(fiber)).collect();
     // From the timers, not from the fibers: a wait would take longer if it noted its deadline for us.
     let deadlines = deadlines(shared);
     let now = Instant::now();
     for fiber in fibers.iter_mut().filter(|fiber| fiber.state == FiberState::Waiting) {
-        fiber.deadline_in = deadlines.get(&fiber.id).map(|deadline| deadline.saturating_duration_since(now));
+        fiber.deadline_in =
+            deadlines.get(&fiber.id).map(|deadline| deadline.saturating_duration_since(now));
     }
     fibers.sort_by_key(|fiber| fiber.id);
     fibers

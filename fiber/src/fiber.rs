@@ -116,8 +116,8 @@ impl WaitKind {
     pub(crate) const ALL: [Self; 18] = {
         use WaitKind::*;
         [
-            None, Sleep, Park, Join, Readable, Writable, Poll, Futex, Blocking, Lock, Condvar, Semaphore,
-            Barrier, WaitGroup, Once, Send, Receive, Select,
+            None, Sleep, Park, Join, Readable, Writable, Poll, Futex, Blocking, Lock, Condvar,
+            Semaphore, Barrier, WaitGroup, Once, Send, Receive, Select,
         ]
     };
     /// By their numbers, for a debugger.
@@ -310,12 +310,14 @@ impl Inner {
         const THREAD_POINTER: usize = offset_of!(Inner, body) + offset_of!(FiberMemory, tls);
         // SAFETY: two words of the fiber; volatile, because another worker may run it, or another fiber be there by now. Then something is
         // fetched that nobody needs, and that is all.
-        let word = |offset| unsafe { fiber.byte_add(offset).cast::<*const c_void>().read_volatile() };
+        let word =
+            |offset| unsafe { fiber.byte_add(offset).cast::<*const c_void>().read_volatile() };
         let (saved_sp, thread_pointer) = (word(SAVED_SP), word(THREAD_POINTER));
         // Null before its first turn.
         if !saved_sp.is_null() {
-            (0..8)
-                .for_each(|line| arch::prefetch(saved_sp.wrapping_byte_add(line * 64).wrapping_byte_sub(32)));
+            (0..8).for_each(|line| {
+                arch::prefetch(saved_sp.wrapping_byte_add(line * 64).wrapping_byte_sub(32))
+            });
             arch::prefetch(word(offset_of!(Inner, body) + offset_of!(FiberMemory, coroutine)));
         }
         if !thread_pointer.is_null() {
@@ -351,7 +353,8 @@ impl Inner {
     /// The caller has the fiber in hand.
     pub(crate) unsafe fn may_move(&self) -> bool {
         // SAFETY: the body is the caller's.
-        !self.pinned.get() && (self.tls == Tls::Private || unsafe { (*self.body.get()).stack.is_none() })
+        !self.pinned.get()
+            && (self.tls == Tls::Private || unsafe { (*self.body.get()).stack.is_none() })
     }
 
     #[inline]
@@ -628,7 +631,10 @@ impl Fiber {
 
 impl fmt::Debug for Fiber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Fiber").field("id", &self.id()).field("name", &self.name()).finish_non_exhaustive()
+        f.debug_struct("Fiber")
+            .field("id", &self.id())
+            .field("name", &self.name())
+            .finish_non_exhaustive()
     }
 }
 
@@ -813,7 +819,9 @@ impl Wait<'_> {
             return self.over_at_once(wake);
         }
         match limits.deadline {
-            Some(end) if deadline.is_none_or(|deadline| end < deadline) => self.block_until_expiry(end),
+            Some(end) if deadline.is_none_or(|deadline| end < deadline) => {
+                self.block_until_expiry(end)
+            }
             _ => self.suspend(deadline),
         }
     }
@@ -865,7 +873,10 @@ pub struct Waker {
 
 impl fmt::Debug for Waker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Waker").field("fiber", &self.fiber.id).field("generation", &self.generation).finish()
+        f.debug_struct("Waker")
+            .field("fiber", &self.fiber.id)
+            .field("generation", &self.generation)
+            .finish()
     }
 }
 

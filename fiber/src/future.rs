@@ -62,8 +62,11 @@ impl Signal {
     fn wait(&self) {
         // From `EMPTY` to `EMPTY` by way of `NOTIFIED`: whatever was written before the wake-up is seen after this.
         while self.state.swap(EMPTY, Ordering::Acquire) != NOTIFIED {
-            let fall_asleep =
-                || self.state.compare_exchange(EMPTY, SLEEPING, Ordering::AcqRel, Ordering::Relaxed).is_ok();
+            let fall_asleep = || {
+                self.state
+                    .compare_exchange(EMPTY, SLEEPING, Ordering::AcqRel, Ordering::Relaxed)
+                    .is_ok()
+            };
             with_current(|current| match current {
                 Some(current) if current.may_suspend() => {
                     let wait = current.begin_wait(WaitKind::Park, 0);
@@ -115,7 +118,10 @@ impl<T> Future for JoinHandle<T> {
             return Poll::Pending;
         }
         // SAFETY: the fiber has ended, and the handle is borrowed mutably.
-        Poll::Ready(unsafe { self.take_result() }.expect("a join handle is polled no more once it was ready"))
+        Poll::Ready(
+            unsafe { self.take_result() }
+                .expect("a join handle is polled no more once it was ready"),
+        )
     }
 }
 

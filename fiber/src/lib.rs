@@ -71,13 +71,19 @@ pub use driver::{Driver, Unpark};
 pub use dump::{Dump, FiberInfo, FiberState, dump, dump_on_signal, fibers};
 pub use fiber::{Current, Fiber, Tls, Wait, WaitKind, Wake, Waker};
 pub use future::block_on;
-pub use handle::{Builder, JoinHandle, current, park, park_timeout, sleep, spawn, spawn_local, yield_now};
+pub use handle::{
+    Builder, JoinHandle, current, park, park_timeout, sleep, spawn, spawn_local, yield_now,
+};
 pub use interrupt::{Interrupt, is_cancelled, shield, with_deadline};
 pub use local::FiberLocal;
-pub use metrics::{BlockingMetrics, Metrics, SchedulerMetrics, WorkerMetrics, current_metrics, metrics};
+pub use metrics::{
+    BlockingMetrics, Metrics, SchedulerMetrics, WorkerMetrics, current_metrics, metrics,
+};
 pub use probe::signal as sampling_signal;
 pub use profile::{Profile, profile_off_cpu, profile_on_cpu};
-pub use scheduler::{Scheduler, SchedulerConfig, WorkGuard, abandon, set_default_scheduler, with_driver};
+pub use scheduler::{
+    Scheduler, SchedulerConfig, WorkGuard, abandon, set_default_scheduler, with_driver,
+};
 pub use scope::{Scope, ScopedJoinHandle, scope};
 pub use stack::{GuardMethod, STACK_BYTES_DEFAULT, guard_method, stack_high_water_bytes};
 pub use tls::{forget_pthread_key, note_pthread_key, support as private_tls_support};

@@ -228,7 +228,9 @@ fn with_locals<R>(f: impl FnOnce(&Locals) -> R) -> R {
         static OF_THREAD: OfThread = const { OfThread(Locals(RefCell::new(Vec::new()))) };
     }
     with_current(|current| match current {
-        Some(current) => f(current.inner().locals.get_or_init(|| crate::heap::boxed(Locals::default()))),
+        Some(current) => {
+            f(current.inner().locals.get_or_init(|| crate::heap::boxed(Locals::default())))
+        }
         None => OF_THREAD.with(|locals| f(&locals.0)),
     })
 }

@@ -48,7 +48,8 @@ const THREAD_WORDS: usize = 6;
 
 fn words_of(thread: &Thread) -> Option<*mut usize> {
     // SAFETY: the sizes are equal, and a handle of one word is a pointer.
-    (size_of::<Thread>() == size_of::<usize>()).then(|| unsafe { core::mem::transmute_copy(thread) })
+    (size_of::<Thread>() == size_of::<usize>())
+        .then(|| unsafe { core::mem::transmute_copy(thread) })
 }
 
 /// Finds where std keeps the name of `named`: the address of a C string, and its length with NUL.

@@ -41,7 +41,8 @@ struct Report {
 // SAFETY: the chain belongs to the handler that has set WALKING; from WALKED on everybody may read it.
 unsafe impl Sync for Report {}
 
-static REPORT: Report = Report { state: AtomicU32::new(NONE), chain: UnsafeCell::new(Chain::new()) };
+static REPORT: Report =
+    Report { state: AtomicU32::new(NONE), chain: UnsafeCell::new(Chain::new()) };
 
 /// Puts the handler in front of the one that is there (std's, usually), which gets every other fault.
 pub(crate) fn install_handler() {
@@ -71,14 +72,23 @@ extern "C" fn on_fault(_signal: c_int, info: *mut libc::siginfo_t, context: *mut
     let address = unsafe { (*info).si_addr() } as usize;
     with_current(|current| {
         let Some(fiber) = current.map(|current| current.inner()) else { return };
-        let guard = fiber.guard_start.load(Ordering::Relaxed)..fiber.guard_end.load(Ordering::Relaxed);
+        let guard =
+            fiber.guard_start.load(Ordering::Relaxed)..fiber.guard_end.load(Ordering::Relaxed);
         if !guard.contains(&address) {
             return;
         }
-        if REPORT.state.compare_exchange(NONE, WALKING, Ordering::Acquire, Ordering::Relaxed).is_err() {
+        if REPORT
+            .state
+            .compare_exchange(NONE, WALKING, Ordering::Acquire, Ordering::Relaxed)
+            .is_err()
+        {
             // Another fiber was first, and will end the process.
             loop {
-                sys::futex_wait(&REPORT.state, REPORT.state.load(Ordering::Relaxed), Some(NAMES_TIMEOUT));
+                sys::futex_wait(
+                    &REPORT.state,
+                    REPORT.state.load(Ordering::Relaxed),
+                    Some(NAMES_TIMEOUT),
+                );
             }
         }
         let top = fiber.trace.stack_top();
@@ -137,7 +147,8 @@ pub(crate) fn name_functions() {
     let chain = unsafe { &*REPORT.chain.get() };
     let mut text = String::new();
     // Neither writing to a string nor, as far as anybody could still act on it, to standard error can fail.
-    let _ = Backtrace::shortened(chain, INNERMOST, OUTERMOST).write(&mut text, &mut Names::default());
+    let _ =
+        Backtrace::shortened(chain, INNERMOST, OUTERMOST).write(&mut text, &mut Names::default());
     let _ = std::io::stderr().write_all(text.as_bytes());
     REPORT.state.store(NAMED, Ordering::Release);
     sys::futex_wake(&REPORT.state, u32::MAX >> 1);
@@ -158,7 +169,9 @@ fn write_addresses(chain: &Chain) {
 
 fn write_stderr(bytes: &[u8]) {
     // SAFETY: write is async-signal-safe and the buffer is live; the raw call keeps hooks out of a signal handler.
-    unsafe { sys::raw_syscall(libc::SYS_write, [2, bytes.as_ptr() as i64, bytes.len() as i64, 0, 0, 0]) };
+    unsafe {
+        sys::raw_syscall(libc::SYS_write, [2, bytes.as_ptr() as i64, bytes.len() as i64, 0, 0, 0])
+    };
 }
 
 fn write_number(value: usize) {
@@ -208,7 +221,8 @@ impl AlternateStack {
             if memory == libc::MAP_FAILED {
                 return None;
             }
-            let stack = libc::stack_t { ss_sp: memory, ss_flags: 0, ss_size: ALTERNATE_STACK_BYTES };
+            let stack =
+                libc::stack_t { ss_sp: memory, ss_flags: 0, ss_size: ALTERNATE_STACK_BYTES };
             let mut previous: libc::stack_t = MaybeUninit::zeroed().assume_init();
             if libc::sigaltstack(&stack, &mut previous) != 0 {
                 libc::munmap(memory, ALTERNATE_STACK_BYTES);

@@ -74,7 +74,8 @@ impl Running {
 /// `None` if all had.
 pub fn signal() -> Option<c_int> {
     static SIGNAL: OnceLock<Option<c_int>> = OnceLock::new();
-    *SIGNAL.get_or_init(|| (libc::SIGRTMIN()..libc::SIGRTMAX()).rev().find(|signal| install(*signal)))
+    *SIGNAL
+        .get_or_init(|| (libc::SIGRTMIN()..libc::SIGRTMAX()).rev().find(|signal| install(*signal)))
 }
 
 fn install(signal: c_int) -> bool {
@@ -131,7 +132,10 @@ pub(crate) fn ask(thread_id: i32) -> SampleResult {
     QUESTION.state.store(ASKED, Ordering::Release);
     // SAFETY: the signal has a handler; a thread that is gone is an error.
     let sent = unsafe {
-        sys::raw_syscall(libc::SYS_tgkill, [libc::getpid() as i64, thread_id as i64, signal as i64, 0, 0, 0])
+        sys::raw_syscall(
+            libc::SYS_tgkill,
+            [libc::getpid() as i64, thread_id as i64, signal as i64, 0, 0, 0],
+        )
     };
     let deadline = Instant::now() + if sent == 0 { ANSWER_TIMEOUT } else { Duration::ZERO };
     loop {
@@ -166,7 +170,10 @@ pub(crate) fn ask(thread_id: i32) -> SampleResult {
 extern "C" fn on_question(_signal: c_int, _info: *mut libc::siginfo_t, context: *mut c_void) {
     // A signal that comes late, when the question has been withdrawn, or another thread is being asked, finds nothing to do.
     if QUESTION.thread_id.load(Ordering::Relaxed) != sys::thread_id()
-        || QUESTION.state.compare_exchange(ASKED, ANSWERING, Ordering::Acquire, Ordering::Relaxed).is_err()
+        || QUESTION
+            .state
+            .compare_exchange(ASKED, ANSWERING, Ordering::Acquire, Ordering::Relaxed)
+            .is_err()
     {
         return;
     }

@@ -77,8 +77,11 @@ impl Profile {
         let mut lines: HashMap<String, u128> = HashMap::new();
         for (place, time) in &self.places {
             let mut line = place.fiber.clone();
-            let frames =
-                place.calls.as_ref().map(|calls| calls.own_lines(&mut self.names)).unwrap_or_default();
+            let frames = place
+                .calls
+                .as_ref()
+                .map(|calls| calls.own_lines(&mut self.names))
+                .unwrap_or_default();
             for frame in frames.iter().rev() {
                 line += ";";
                 line += &frame.as_ref().map_or("...".into(), element).replace(';', ",");
@@ -137,8 +140,12 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 impl Sampler {
     fn new(kind: Kind, rate_hz: u32) -> Self {
         let period = Duration::from_secs(1) / rate_hz.clamp(1, 10_000);
-        let mut sampler =
-            Self { profile: Profile::new(kind), period, last: Instant::now(), cpu_times: HashMap::new() };
+        let mut sampler = Self {
+            profile: Profile::new(kind),
+            period,
+            last: Instant::now(),
+            cpu_times: HashMap::new(),
+        };
         for worker in metrics::schedulers().iter().flat_map(|shared| shared.workers.iter()) {
             sampler.cpu_time_since_answer(worker.thread_id());
         }
@@ -175,7 +182,9 @@ impl Sampler {
                     calls: Some(Backtrace::new(&running.chain, true)),
                     waits_for: None,
                 },
-                SampleResult::Nothing => Place { fiber: "[scheduler]".into(), calls: None, waits_for: None },
+                SampleResult::Nothing => {
+                    Place { fiber: "[scheduler]".into(), calls: None, waits_for: None }
+                }
                 SampleResult::Silence => continue,
             };
             let time = self.cpu_time_since_answer(worker.thread_id());
@@ -190,7 +199,9 @@ impl Sampler {
                 (kind, _) => WaitKind::NAMES[kind as usize],
             };
             // Nothing if it runs, or has gone on meanwhile, or has not begun.
-            let Some(chain) = fiber.trace.capture(fiber.guard_end.load(Ordering::Relaxed)) else { continue };
+            let Some(chain) = fiber.trace.capture(fiber.guard_end.load(Ordering::Relaxed)) else {
+                continue;
+            };
             let place = Place {
                 fiber: group(fiber.name.as_deref()),
                 calls: Some(Backtrace::new(&chain, false)),
@@ -374,12 +385,15 @@ mod tests {
 
     #[test]
     fn the_environment_is_read_strictly() {
-        let request = |kind, rate_hz, path: &str| Some(Request { kind, rate_hz, path: path.into() });
+        let request =
+            |kind, rate_hz, path: &str| Some(Request { kind, rate_hz, path: path.into() });
         assert_eq!(Request::parse("on-cpu:99:/tmp/a:b"), request(Kind::OnCpu, 99, "/tmp/a:b"));
         assert_eq!(Request::parse("off-cpu:20:out"), request(Kind::OffCpu, 20, "out"));
         let own = format!("out.{}", std::process::id());
         assert_eq!(Request::parse("off-cpu:20:out.%p"), request(Kind::OffCpu, 20, &own));
-        for wrong in ["", "on-cpu", "on-cpu:99", "on-cpu:99:", "on-cpu:0:a", "on-cpu:x:a", "both:99:a"] {
+        for wrong in
+            ["", "on-cpu", "on-cpu:99", "on-cpu:99:", "on-cpu:0:a", "on-cpu:x:a", "both:99:a"]
+        {
             assert_eq!(Request::parse(wrong), None, "{wrong}");
         }
     }
@@ -387,7 +401,8 @@ mod tests {
     #[test]
     fn times_of_the_same_place_add_up() {
         let mut profile = Profile::new(Kind::OffCpu);
-        let place = |fiber: &str| Place { fiber: fiber.into(), calls: None, waits_for: Some("sleeps") };
+        let place =
+            |fiber: &str| Place { fiber: fiber.into(), calls: None, waits_for: Some("sleeps") };
         profile.add(place("b"), Duration::from_micros(3));
         profile.add(place("a"), Duration::from_micros(1));
         profile.add(place("b"), Duration::from_micros(4));

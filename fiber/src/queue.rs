@@ -161,8 +161,9 @@ impl<T> StealQueue<T> {
     #[inline(always)]
     pub(crate) unsafe fn peek(&self, distance: usize) -> Option<*mut T> {
         let head = self.head.load(Ordering::Relaxed);
-        (self.len() > distance)
-            .then(|| self.ring(Ordering::Relaxed).at(head.wrapping_add(distance)).load(Ordering::Relaxed))
+        (self.len() > distance).then(|| {
+            self.ring(Ordering::Relaxed).at(head.wrapping_add(distance)).load(Ordering::Relaxed)
+        })
     }
 
     /// Takes up to half of the items: returns the oldest and puts the others into `own`.
@@ -232,8 +233,14 @@ mod tests {
         // SAFETY: one thread.
         unsafe {
             assert_eq!(queue.steal_into(&own), Some(pointer(1)));
-            assert_eq!((own.pop(), own.pop(), own.pop()), (Some(pointer(2)), Some(pointer(3)), None));
-            assert_eq!((queue.pop(), queue.pop(), queue.pop()), (Some(pointer(4)), Some(pointer(5)), None));
+            assert_eq!(
+                (own.pop(), own.pop(), own.pop()),
+                (Some(pointer(2)), Some(pointer(3)), None)
+            );
+            assert_eq!(
+                (queue.pop(), queue.pop(), queue.pop()),
+                (Some(pointer(4)), Some(pointer(5)), None)
+            );
             assert_eq!(queue.steal_into(&own), None);
         }
     }
@@ -255,7 +262,9 @@ mod tests {
                         let first = unsafe { queue.steal_into(&own) };
                         mine.extend(first.map(|item: *mut u8| item.addr()));
                         // SAFETY: as above.
-                        mine.extend(core::iter::from_fn(|| unsafe { own.pop() }).map(|item| item.addr()));
+                        mine.extend(
+                            core::iter::from_fn(|| unsafe { own.pop() }).map(|item| item.addr()),
+                        );
                         if first.is_none() && last_look {
                             break;
                         }

@@ -194,7 +194,12 @@ impl Registry {
     /// How many fibers there have ever been.
     pub(crate) fn entered(&self) -> u64 {
         let outside = self.outside.lock().entered;
-        outside + self.workers.iter().map(|entries| entries.entered.load(Ordering::Relaxed)).sum::<u64>()
+        outside
+            + self
+                .workers
+                .iter()
+                .map(|entries| entries.entered.load(Ordering::Relaxed))
+                .sum::<u64>()
     }
 
     /// Every live fiber.

@@ -315,16 +315,24 @@ pub(crate) fn take_ids(count: u64) -> Range<u64> {
 /// # Blocking
 /// Never.
 pub fn abandon(extension: &'static (dyn Any + Send + Sync)) -> usize {
-    let is_meant = |fiber: &Inner| fiber.extension.is_some_and(|own| core::ptr::addr_eq(own, extension));
+    let is_meant =
+        |fiber: &Inner| fiber.extension.is_some_and(|own| core::ptr::addr_eq(own, extension));
     assert!(context::in_fiber(), "only a fiber can abandon others");
     context::with_worker(|worker| {
         let (shared, worker) = worker.expect("a fiber runs on a worker");
-        assert_eq!(shared.workers.len(), 1, "fibers can be abandoned only where no other worker runs them");
+        assert_eq!(
+            shared.workers.len(),
+            1,
+            "fibers can be abandoned only where no other worker runs them"
+        );
         let mut meant = shared.registry.all();
         meant.retain(|fiber| is_meant(fiber));
         context::with_current(|current| {
             let own = current.map(|current| current.id());
-            assert!(meant.iter().all(|fiber| Some(fiber.id) != own), "a fiber cannot abandon itself");
+            assert!(
+                meant.iter().all(|fiber| Some(fiber.id) != own),
+                "a fiber cannot abandon itself"
+            );
         });
         // SAFETY: the caller is a fiber on that worker's thread.
         unsafe { worker.forget_queued(shared, is_meant) };
@@ -357,7 +365,9 @@ pub struct Scheduler {
 
 impl fmt::Debug for Scheduler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Scheduler").field("workers", &self.shared.workers.len()).finish_non_exhaustive()
+        f.debug_struct("Scheduler")
+            .field("workers", &self.shared.workers.len())
+            .finish_non_exhaustive()
     }
 }
 
@@ -462,8 +472,9 @@ impl Scheduler {
     /// # Blocking
     /// Blocks the thread.
     pub fn stop(&self) {
-        let inside =
-            context::with_scheduler(|shared| shared.is_some_and(|shared| ptr::eq(shared, &*self.shared)));
+        let inside = context::with_scheduler(|shared| {
+            shared.is_some_and(|shared| ptr::eq(shared, &*self.shared))
+        });
         assert!(!inside, "a scheduler cannot be stopped from one of its own fibers");
         if context::is_forked_child() {
             return; // There is nobody to wait for.

@@ -116,9 +116,10 @@ impl<'scope> Scope<'scope, '_> {
         // SAFETY: only the lifetime changes. `scope` does not return, nor unwind, before `leave` has been called for this
         // entry, which is the last thing it does with anything borrowed.
         let entry = unsafe {
-            core::mem::transmute::<Box<dyn FnOnce() + Send + 'scope>, Box<dyn FnOnce() + Send + 'static>>(
-                entry,
-            )
+            core::mem::transmute::<
+                Box<dyn FnOnce() + Send + 'scope>,
+                Box<dyn FnOnce() + Send + 'static>,
+            >(entry)
         };
         let fiber = Fiber(scheduler::spawn_here(builder, Task::new(entry)));
         ScopedJoinHandle { fiber, result, data: Arc::clone(&self.data), scope: PhantomData }

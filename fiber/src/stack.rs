@@ -50,7 +50,8 @@ pub fn guard_method() -> GuardMethod {
     *METHOD.get_or_init(|| {
         let Ok(page) = map(page_bytes()) else { return GuardMethod::Mprotect };
         // SAFETY: the page was mapped above and nobody else knows it.
-        let installed = unsafe { libc::madvise(page as *mut _, page_bytes(), MADV_GUARD_INSTALL) } == 0;
+        let installed =
+            unsafe { libc::madvise(page as *mut _, page_bytes(), MADV_GUARD_INSTALL) } == 0;
         // SAFETY: as above; unmapping ends its use.
         unsafe { libc::munmap(page as *mut _, page_bytes()) };
         if installed { GuardMethod::GuardInstall } else { GuardMethod::Mprotect }
@@ -90,14 +91,16 @@ impl FiberStack {
         let low = self.bottom + self.bytes - usable;
         // SAFETY: the range is mapped, and there is a byte for each of its pages.
         let result = unsafe { libc::mincore(low as *mut _, usable, pages.as_mut_ptr()) };
-        let untouched = pages[..usable / page_bytes()].iter().take_while(|page| **page & 1 == 0).count();
+        let untouched =
+            pages[..usable / page_bytes()].iter().take_while(|page| **page & 1 == 0).count();
         (result == 0).then(|| usable - untouched * page_bytes())
     }
 
     /// Gives the pages back that lie deeper than `keep_bytes`.
     fn trim(&self, keep_bytes: usize) {
         let low = self.bottom + page_bytes();
-        let high = (self.bottom + self.bytes).saturating_sub(keep_bytes.next_multiple_of(page_bytes()));
+        let high =
+            (self.bottom + self.bytes).saturating_sub(keep_bytes.next_multiple_of(page_bytes()));
         if high > low {
             // SAFETY: free pages of a stack that nothing runs on; reads of them give zeroes from now on.
             unsafe { libc::madvise(low as *mut _, high - low, libc::MADV_DONTNEED) };
@@ -154,7 +157,11 @@ pub fn stack_high_water_bytes() -> usize {
 
 impl StackCache {
     pub(crate) const fn new() -> Self {
-        Self { classes: [const { heap::vec() }; CLASSES], uses: 0, usual_depth_bytes: KEPT_BYTES_MIN / 2 }
+        Self {
+            classes: [const { heap::vec() }; CLASSES],
+            uses: 0,
+            usual_depth_bytes: KEPT_BYTES_MIN / 2,
+        }
     }
 
     /// A stack of at least `bytes`.
@@ -248,7 +255,8 @@ fn map_slab(class: usize, free: &mut heap::Vec<FiberStack>) -> io::Result<()> {
     MAPPED[0].fetch_add(slab_bytes / stack_bytes, Ordering::Relaxed);
     MAPPED[1].fetch_add(slab_bytes, Ordering::Relaxed);
     let bottoms = (slab..slab + slab_bytes).step_by(stack_bytes);
-    let are_guarded = guard_method() == GuardMethod::GuardInstall && install_guards(bottoms.clone());
+    let are_guarded =
+        guard_method() == GuardMethod::GuardInstall && install_guards(bottoms.clone());
     // From the top down, so that the low ones are handed out first.
     free.extend(bottoms.rev().map(|bottom| {
         let guard = if are_guarded { GuardMethod::GuardInstall } else { install_guard(bottom) };
@@ -260,18 +268,21 @@ fn map_slab(class: usize, free: &mut heap::Vec<FiberStack>) -> io::Result<()> {
 /// Installs all guards of a slab by one call, at half the price. False if the kernel does not take advice for several ranges, or not all of
 /// it.
 fn install_guards(bottoms: impl Iterator<Item = usize>) -> bool {
-    let pages = heap::collect(
-        bottoms.map(|bottom| libc::iovec { iov_base: bottom as *mut libc::c_void, iov_len: page_bytes() }),
-    );
+    let pages = heap::collect(bottoms.map(|bottom| libc::iovec {
+        iov_base: bottom as *mut libc::c_void,
+        iov_len: page_bytes(),
+    }));
     // SAFETY: the process advises itself, about pages of stacks that were just mapped and are not in use; the descriptor is closed here.
     unsafe {
-        let process = sys::raw_syscall(libc::SYS_pidfd_open, [libc::getpid().into(), 0, 0, 0, 0, 0]);
+        let process =
+            sys::raw_syscall(libc::SYS_pidfd_open, [libc::getpid().into(), 0, 0, 0, 0, 0]);
         if process < 0 {
             return false;
         }
         let (first, count) = (pages.as_ptr() as i64, pages.len() as i64);
         let advice = MADV_GUARD_INSTALL.into();
-        let advised = sys::raw_syscall(libc::SYS_process_madvise, [process, first, count, advice, 0, 0]);
+        let advised =
+            sys::raw_syscall(libc::SYS_process_madvise, [process, first, count, advice, 0, 0]);
         sys::raw_syscall(libc::SYS_close, [process, 0, 0, 0, 0, 0]);
         advised == count * page_bytes() as i64
     }
@@ -281,7 +292,9 @@ fn install_guard(bottom: usize) -> GuardMethod {
     let page = bottom as *mut libc::c_void;
     let guarded = match guard_method() {
         // SAFETY: the page is the lowest of a stack that was just mapped and is not in use.
-        GuardMethod::GuardInstall => unsafe { libc::madvise(page, page_bytes(), MADV_GUARD_INSTALL) },
+        GuardMethod::GuardInstall => unsafe {
+            libc::madvise(page, page_bytes(), MADV_GUARD_INSTALL)
+        },
         // SAFETY: as above.
         _ => unsafe { libc::mprotect(page, page_bytes(), libc::PROT_NONE) },
     };
@@ -297,8 +310,9 @@ fn install_guard(bottom: usize) -> GuardMethod {
 fn map(bytes: usize) -> io::Result<usize> {
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_STACK;
     // SAFETY: a new anonymous mapping at an address of the kernel's choice aliases nothing.
-    let address =
-        unsafe { libc::mmap(core::ptr::null_mut(), bytes, libc::PROT_READ | libc::PROT_WRITE, flags, -1, 0) };
+    let address = unsafe {
+        libc::mmap(core::ptr::null_mut(), bytes, libc::PROT_READ | libc::PROT_WRITE, flags, -1, 0)
+    };
     if address == libc::MAP_FAILED {
         return Err(io::Error::last_os_error());
     }
@@ -320,7 +334,9 @@ mod tests {
 
     #[test]
     fn sizes_round_up_to_a_class() {
-        for (asked, got) in [(0, 16 << 10), (16 << 10, 16 << 10), (16385, 32 << 10), (256 << 10, 256 << 10)] {
+        for (asked, got) in
+            [(0, 16 << 10), (16 << 10, 16 << 10), (16385, 32 << 10), (256 << 10, 256 << 10)]
+        {
             assert_eq!(STACK_BYTES_MIN << class_of(asked), got);
         }
         assert_eq!(class_of(usize::MAX), CLASSES - 1);
@@ -340,7 +356,9 @@ mod tests {
         drop(cache);
         // A worker that has ended leaves its stacks to the others.
         let inherited = StackCache::new().acquire(8 << 20).unwrap();
-        assert!((bottom..bottom + (16 << 20)).contains(&inherited.bottom) || inherited.bottom < bottom);
+        assert!(
+            (bottom..bottom + (16 << 20)).contains(&inherited.bottom) || inherited.bottom < bottom
+        );
     }
 
     #[test]

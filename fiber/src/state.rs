@@ -113,7 +113,8 @@ impl State {
     #[inline]
     pub(crate) fn begin_interruptible(&self) -> u64 {
         let generation = self.generation() + 1;
-        self.word.store((generation << GENERATION_SHIFT) | INTERRUPTIBLE | WAITING, Ordering::Release);
+        self.word
+            .store((generation << GENERATION_SHIFT) | INTERRUPTIBLE | WAITING, Ordering::Release);
         generation
     }
 
@@ -137,8 +138,12 @@ impl State {
     #[inline]
     pub(crate) fn enable_cancel(&self, generation: u64) -> Option<Wake> {
         let waiting = (generation << GENERATION_SHIFT) | WAITING;
-        let listening =
-            self.word.compare_exchange(waiting, waiting | INTERRUPTIBLE, Ordering::SeqCst, Ordering::Acquire);
+        let listening = self.word.compare_exchange(
+            waiting,
+            waiting | INTERRUPTIBLE,
+            Ordering::SeqCst,
+            Ordering::Acquire,
+        );
         sequentially_consistent_for_loom();
         match listening {
             Err(word) => Some(reason_of(word)),
@@ -188,8 +193,10 @@ impl State {
             if (word >> GENERATION_SHIFT) != generation || phase == RUNNING {
                 return WakeResult::Stale;
             }
-            let woken = (generation << GENERATION_SHIFT) | (reason_bits(reason) << REASON_SHIFT) | RUNNING;
-            match self.word.compare_exchange_weak(word, woken, Ordering::AcqRel, Ordering::Acquire) {
+            let woken =
+                (generation << GENERATION_SHIFT) | (reason_bits(reason) << REASON_SHIFT) | RUNNING;
+            match self.word.compare_exchange_weak(word, woken, Ordering::AcqRel, Ordering::Acquire)
+            {
                 Ok(_) if phase == PARKED => return WakeResult::Schedule,
                 Ok(_) => return WakeResult::NotParked,
                 Err(current) => word = current,
@@ -212,7 +219,8 @@ impl State {
         // By rule 1 only the end of the wait can come in between.
         while (word & STANDING_MASK) == WAITING {
             let parked = (word & !STANDING_MASK) | PARKED;
-            match self.word.compare_exchange_weak(word, parked, Ordering::AcqRel, Ordering::Acquire) {
+            match self.word.compare_exchange_weak(word, parked, Ordering::AcqRel, Ordering::Acquire)
+            {
                 Ok(_) => return true,
                 Err(current) => word = current,
             }
@@ -294,8 +302,9 @@ mod loom_tests {
             let _ = model.state.is_cancel_pending();
             model.state.abandon(first);
             model.state.begin_interruptible();
-            let parked =
-                !model.state.is_cancel_pending() && model.state.outcome().is_none() && model.state.park();
+            let parked = !model.state.is_cancel_pending()
+                && model.state.outcome().is_none()
+                && model.state.park();
             canceller.join().unwrap();
             if parked {
                 assert_eq!(model.state.outcome(), Some(Wake::Cancelled));

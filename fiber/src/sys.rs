@@ -50,7 +50,14 @@ pub(crate) fn futex_wake(word: *const AtomicU32, count: u32) {
     unsafe {
         raw_syscall(
             libc::SYS_futex,
-            [word as i64, (libc::FUTEX_WAKE | libc::FUTEX_PRIVATE_FLAG) as i64, count as i64, 0, 0, 0],
+            [
+                word as i64,
+                (libc::FUTEX_WAKE | libc::FUTEX_PRIVATE_FLAG) as i64,
+                count as i64,
+                0,
+                0,
+                0,
+            ],
         );
     }
 }
@@ -73,8 +80,9 @@ pub(crate) fn map(bytes: usize) -> Option<NonNull<u8>> {
     let access = libc::PROT_READ | libc::PROT_WRITE;
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
     // SAFETY: a new anonymous mapping aliases nothing.
-    let address =
-        unsafe { raw_syscall(libc::SYS_mmap, [0, bytes as i64, access.into(), flags.into(), -1, 0]) };
+    let address = unsafe {
+        raw_syscall(libc::SYS_mmap, [0, bytes as i64, access.into(), flags.into(), -1, 0])
+    };
     NonNull::new(usize::try_from(address).ok()? as *mut u8)
 }
 

@@ -129,7 +129,11 @@ impl Task {
         let words = self.words.get();
         // SAFETY: as in `put`, which wrote it; a box's address came from `into_raw`.
         unsafe {
-            if fits::<V>() { words.cast::<V>().read() } else { *Box::from_raw(words.cast::<*mut V>().read()) }
+            if fits::<V>() {
+                words.cast::<V>().read()
+            } else {
+                *Box::from_raw(words.cast::<*mut V>().read())
+            }
         }
     }
 }

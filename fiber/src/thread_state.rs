@@ -14,7 +14,8 @@ use core::sync::atomic::Ordering;
 use libc::stack_t;
 use std::io;
 
-const NO_STACK: stack_t = stack_t { ss_sp: ptr::null_mut(), ss_flags: libc::SS_DISABLE, ss_size: 0 };
+const NO_STACK: stack_t =
+    stack_t { ss_sp: ptr::null_mut(), ss_flags: libc::SS_DISABLE, ss_size: 0 };
 /// Lies in the frame of a running signal handler.
 const HANDLER_MARK: u64 = 0x5167_4E41_4C21_F00D;
 
@@ -36,7 +37,9 @@ pub(crate) struct ThreadState {
 unsafe fn exchange_stack(new: Option<&stack_t>) -> io::Result<stack_t> {
     let (new, mut old) = (new.map_or(ptr::null(), ptr::from_ref), NO_STACK);
     // SAFETY: both pointers are live or null.
-    match unsafe { sys::raw_syscall(libc::SYS_sigaltstack, [new as i64, &raw mut old as i64, 0, 0, 0, 0]) } {
+    match unsafe {
+        sys::raw_syscall(libc::SYS_sigaltstack, [new as i64, &raw mut old as i64, 0, 0, 0, 0])
+    } {
         0 => Ok(old),
         error => Err(io::Error::from_raw_os_error(-error as i32)),
     }
@@ -152,8 +155,8 @@ impl Current<'_> {
             (&self.inner().thread_state.handler, self.stack(), arch::own_registers().sp);
         let is_above = (sp..stack.end).contains(&(handler.get() as usize));
         // SAFETY: the mark lies in the live part of the fiber's stack.
-        let is_running =
-            !stack.contains(&sp) || (is_above && unsafe { handler.get().read_volatile() } == HANDLER_MARK);
+        let is_running = !stack.contains(&sp)
+            || (is_above && unsafe { handler.get().read_volatile() } == HANDLER_MARK);
         if !is_running {
             handler.set(ptr::null());
         }

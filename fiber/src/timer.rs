@@ -106,7 +106,10 @@ impl<T> Timers<T> {
             self.sift_down(position);
             self.sift_up(position);
         }
-        let slot = core::mem::replace(&mut self.slots[removed.slot as usize], Slot::Free { next: self.free });
+        let slot = core::mem::replace(
+            &mut self.slots[removed.slot as usize],
+            Slot::Free { next: self.free },
+        );
         self.free = removed.slot;
         match slot {
             Slot::Used { payload, .. } => payload,
@@ -142,7 +145,8 @@ impl<T> Timers<T> {
         loop {
             let first = at * ARITY + 1;
             let last = (first + ARITY).min(self.heap.len());
-            let Some(least) = (first..last).reduce(|a, b| if self.before(b, a) { b } else { a }) else {
+            let Some(least) = (first..last).reduce(|a, b| if self.before(b, a) { b } else { a })
+            else {
                 break;
             };
             if !self.before(least, at) {
@@ -193,7 +197,8 @@ mod tests {
                 }
                 _ => {
                     now += random % 20;
-                    while let Some(payload) = timers.pop_expired(start + Duration::from_nanos(now)) {
+                    while let Some(payload) = timers.pop_expired(start + Duration::from_nanos(now))
+                    {
                         let (key, _) =
                             model.pop_first().expect("the heap had a timer that the model has not");
                         assert_eq!(payload, key.1);

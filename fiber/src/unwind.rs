@@ -7,7 +7,9 @@
 use crate::{arch, coroutine, sys};
 use core::ffi::{c_int, c_void};
 use core::ops::Range;
-use gimli::{BaseAddresses, CfaRule, EhFrame, EhFrameHdr, NativeEndian, RegisterRule, UnwindSection};
+use gimli::{
+    BaseAddresses, CfaRule, EhFrame, EhFrameHdr, NativeEndian, RegisterRule, UnwindSection,
+};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 
 const WORD: usize = size_of::<usize>();
@@ -33,8 +35,13 @@ struct Rule {
     saved_fp: Option<isize>,
 }
 
-const FRAME_POINTER_RULE: Rule =
-    Rule { is_root: false, cfa_from_fp: true, cfa_offset: 16, saved_pc: Some(-8), saved_fp: Some(-16) };
+const FRAME_POINTER_RULE: Rule = Rule {
+    is_root: false,
+    cfa_from_fp: true,
+    cfa_offset: 16,
+    saved_pc: Some(-8),
+    saved_fp: Some(-16),
+};
 
 /// Rules by instruction. A lookup takes about 1 µs, and most fibers wait at the same few places.
 type Cache = [Option<(usize, Rule)>; 509];
@@ -68,7 +75,8 @@ impl Unwinder {
         if rule.is_root {
             return Step::Root;
         }
-        let sp = if rule.cfa_from_fp { frame.fp } else { frame.sp }.wrapping_add_signed(rule.cfa_offset);
+        let sp =
+            if rule.cfa_from_fp { frame.fp } else { frame.sp }.wrapping_add_signed(rule.cfa_offset);
         let restore = |saved: Option<isize>, live| match saved {
             Some(offset) => self.read(sp.wrapping_add_signed(offset)),
             None => Some(live),
@@ -117,7 +125,8 @@ static FIND_OBJECT: OnceLock<FindObject> = OnceLock::new();
 pub(crate) fn prepare() {
     if let Some(function) = sys::symbol(c"_dl_find_object") {
         // SAFETY: the signature is that of <dlfcn.h>.
-        FIND_OBJECT.get_or_init(|| unsafe { core::mem::transmute::<*mut c_void, FindObject>(function) });
+        FIND_OBJECT
+            .get_or_init(|| unsafe { core::mem::transmute::<*mut c_void, FindObject>(function) });
     }
 }
 
@@ -141,15 +150,18 @@ fn rule_from_tables(pc: usize) -> Option<Rule> {
         core::slice::from_raw_parts(start as *const u8, module.end.saturating_sub(start))
     };
     let bases = BaseAddresses::default().set_eh_frame_hdr(module.eh_frame_header as u64);
-    let header = EhFrameHdr::new(section(module.eh_frame_header), NativeEndian).parse(&bases, 8).ok()?;
+    let header =
+        EhFrameHdr::new(section(module.eh_frame_header), NativeEndian).parse(&bases, 8).ok()?;
     let start = header.eh_frame_ptr().direct().ok()?;
     let bases = bases.set_eh_frame(start);
     let mut tables = EhFrame::new(section(start as usize), NativeEndian);
     if cfg!(target_arch = "aarch64") {
         tables.set_vendor(gimli::Vendor::AArch64);
     }
-    let function =
-        header.table()?.fde_for_address(&tables, &bases, pc as u64, EhFrame::cie_from_offset).ok()?;
+    let function = header
+        .table()?
+        .fde_for_address(&tables, &bases, pc as u64, EhFrame::cie_from_offset)
+        .ok()?;
     let mut context = gimli::UnwindContext::<usize, OnStack>::new_in();
     let row = function.unwind_info_for_address(&tables, &bases, &mut context, pc as u64).ok()?;
     let CfaRule::RegisterAndOffset { register: base @ (arch::DWARF_SP | arch::DWARF_FP), offset } =

@@ -58,7 +58,9 @@ pub(crate) fn start() {
         if let Ok(value) = std::env::var(THRESHOLD_VARIABLE) {
             match value.parse() {
                 Ok(milliseconds) => THRESHOLD_MS.store(milliseconds, Ordering::Relaxed),
-                Err(_) => log::warn!("{THRESHOLD_VARIABLE}={value} is not a number of milliseconds"),
+                Err(_) => {
+                    log::warn!("{THRESHOLD_VARIABLE}={value} is not a number of milliseconds")
+                }
             }
         }
         dump::listen_as_the_environment_says();
@@ -191,7 +193,11 @@ impl WorkerWatch {
                     self.stuck.as_millis()
                 );
             }
-            *self = Self { switches, cpu_at_start: thread_cpu_time(worker.thread_id()), ..Self::default() };
+            *self = Self {
+                switches,
+                cpu_at_start: thread_cpu_time(worker.thread_id()),
+                ..Self::default()
+            };
             return;
         }
         self.stuck += elapsed;
@@ -199,11 +205,16 @@ impl WorkerWatch {
             shared.rescue(worker.index);
         }
         let threshold = THRESHOLD_MS.load(Ordering::Relaxed);
-        if threshold == 0 || self.stuck < Duration::from_millis(threshold) || self.incident.is_some() {
+        if threshold == 0
+            || self.stuck < Duration::from_millis(threshold)
+            || self.incident.is_some()
+        {
             return;
         }
         match probe::ask(worker.thread_id()) {
-            SampleResult::Fiber(running) if worker.switches.load(Ordering::Relaxed) == self.switches => {
+            SampleResult::Fiber(running)
+                if worker.switches.load(Ordering::Relaxed) == self.switches =>
+            {
                 let name = running.name().map_or_else(String::new, |name| format!(" '{name}'"));
                 let cpu = thread_cpu_time(worker.thread_id()).saturating_sub(self.cpu_at_start);
                 log::warn!(

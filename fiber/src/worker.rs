@@ -387,7 +387,8 @@ impl Worker {
         // SAFETY: on the owner's thread.
         while unsafe { shared.take_injected(self) } {}
         // SAFETY: on the owner's thread, and no fiber runs while the loop is here.
-        let (driver, ready) = unsafe { (&mut *self.driver.get(), self.owned(|owned| owned.pinned.len())) };
+        let (driver, ready) =
+            unsafe { (&mut *self.driver.get(), self.owned(|owned| owned.pinned.len())) };
         if ready == 0 {
             return None;
         }
@@ -400,10 +401,12 @@ impl Worker {
     fn steal(&self, shared: &Shared) -> Option<Runnable> {
         let workers = &shared.workers;
         // From the next one on, so that not all thieves begin at the same victim.
-        let others = (1..workers.len()).map(|offset| &workers[(self.index + offset) % workers.len()]);
+        let others =
+            (1..workers.len()).map(|offset| &workers[(self.index + offset) % workers.len()]);
         for victim in others {
             // SAFETY: on the owner's thread; queues hold what `push_local` put there.
-            let first = unsafe { victim.queue.steal_into(&self.queue).map(|raw| Runnable::from_raw(raw)) };
+            let first =
+                unsafe { victim.queue.steal_into(&self.queue).map(|raw| Runnable::from_raw(raw)) };
             if let Some(fiber) = first.or_else(|| victim.steal_from_inbox()) {
                 self.steals.store(self.steals.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
                 return Some(fiber);
@@ -524,7 +527,8 @@ impl Worker {
         // SAFETY: on the owner's thread. Others may steal the fibers meanwhile; their memory stays mapped.
         unsafe {
             let next = |distance| {
-                let pinned = self.owned(|owned| owned.pinned.get(distance).map(|(_, fiber)| fiber.as_ptr()));
+                let pinned =
+                    self.owned(|owned| owned.pinned.get(distance).map(|(_, fiber)| fiber.as_ptr()));
                 pinned.or_else(|| self.queue.peek(distance).map(|fiber| fiber.cast_const()))
             };
             if let Some(later) = next(PREFETCH_DISTANCE) {
@@ -571,7 +575,9 @@ impl Worker {
             Ok(stack) => stack,
             // The join handle has no error to return for a fiber that cannot start: the process ends, as for any memory it
             // lacks.
-            Err(error) => panic!("no memory for a fiber's stack of {} bytes: {error}", fiber.stack_bytes),
+            Err(error) => {
+                panic!("no memory for a fiber's stack of {} bytes: {error}", fiber.stack_bytes)
+            }
         };
         let tls = tls.map(|block| block.expect("no memory for a fiber's thread-local storage"));
         // SAFETY: the fiber is in hand and new; the stack stays in its body until it has ended.
@@ -614,7 +620,8 @@ struct Spin {
 
 impl Spin {
     fn new() -> Self {
-        let has_others = std::thread::available_parallelism().is_ok_and(|processors| processors.get() > 1);
+        let has_others =
+            std::thread::available_parallelism().is_ok_and(|processors| processors.get() > 1);
         Self { sleeps_left: 0, penalty: 0, has_others }
     }
 

@@ -51,7 +51,8 @@ fn the_worker_goes_on_while_a_call_blocks() {
     scheduler
         .spawn(Builder::new(), move || {
             // Runs on the only worker while the other fiber's call is under way.
-            while !squall_fiber::fibers().iter().any(|fiber| fiber.waits_for == WaitKind::Blocking) {
+            while !squall_fiber::fibers().iter().any(|fiber| fiber.waits_for == WaitKind::Blocking)
+            {
                 squall_fiber::yield_now();
             }
             squall_fiber::run_blocking(|| meet.wait());
@@ -64,11 +65,15 @@ fn the_worker_goes_on_while_a_call_blocks() {
 #[test]
 fn a_panic_in_the_call_is_the_fibers() {
     let scheduler = one_worker();
-    let outcome =
-        scheduler.spawn(Builder::new(), || squall_fiber::run_blocking(|| std::panic::panic_any(7u8))).join();
+    let outcome = scheduler
+        .spawn(Builder::new(), || squall_fiber::run_blocking(|| std::panic::panic_any(7u8)))
+        .join();
     assert_eq!(outcome.unwrap_err().downcast_ref::<u8>(), Some(&7));
     // The pool's thread has survived it.
-    assert_eq!(scheduler.spawn(Builder::new(), || squall_fiber::run_blocking(|| 8)).join().unwrap(), 8);
+    assert_eq!(
+        scheduler.spawn(Builder::new(), || squall_fiber::run_blocking(|| 8)).join().unwrap(),
+        8
+    );
 }
 
 #[test]

@@ -44,8 +44,9 @@ fn recurse(depth: u64) -> u64 {
 #[test]
 fn a_stack_overflow_names_the_fiber() {
     let output = in_child("a_stack_overflow_names_the_fiber", || {
-        let _ =
-            one_worker().spawn(Builder::new().name("deep one").stack_bytes(64 * 1024), || recurse(0)).join();
+        let _ = one_worker()
+            .spawn(Builder::new().name("deep one").stack_bytes(64 * 1024), || recurse(0))
+            .join();
     });
     assert_aborted(
         &output,
@@ -60,8 +61,9 @@ fn a_stack_overflow_names_the_fiber() {
 /// The observer needs the very lock that the overflowing fiber holds: it cannot look up names, and the report must come without.
 #[test]
 fn a_stack_overflow_under_a_lock_that_the_report_needs_is_told_without_names() {
-    let output =
-        in_child("a_stack_overflow_under_a_lock_that_the_report_needs_is_told_without_names", || {
+    let output = in_child(
+        "a_stack_overflow_under_a_lock_that_the_report_needs_is_told_without_names",
+        || {
             let _ = one_worker()
                 .spawn(Builder::new().name("holds a lock").stack_bytes(64 * 1024), || {
                     // The lock of the standard error stream, which the report is written to.
@@ -69,7 +71,8 @@ fn a_stack_overflow_under_a_lock_that_the_report_needs_is_told_without_names() {
                     recurse(0)
                 })
                 .join();
-        });
+        },
+    );
     assert_aborted(
         &output,
         &[
@@ -92,7 +95,8 @@ fn a_stack_overflow_of_a_shared_fiber_is_told_too() {
 fn a_stack_overflow_of_a_plain_thread_is_still_stds_to_report() {
     let output = in_child("a_stack_overflow_of_a_plain_thread_is_still_stds_to_report", || {
         let _scheduler = one_worker();
-        let _ = std::thread::Builder::new().name("plain".into()).spawn(|| recurse(0)).unwrap().join();
+        let _ =
+            std::thread::Builder::new().name("plain".into()).spawn(|| recurse(0)).unwrap().join();
     });
     assert_aborted(&output, &["thread 'plain'", "has overflowed its stack"]);
 }
@@ -157,8 +161,11 @@ impl Unpark for Broken {
 #[test]
 fn a_worker_that_panics_takes_the_process_along() {
     let output = in_child("a_worker_that_panics_takes_the_process_along", || {
-        let config =
-            SchedulerConfig { threads: 1, driver: Box::new(|_| Ok(Box::new(Broken))), ..Default::default() };
+        let config = SchedulerConfig {
+            threads: 1,
+            driver: Box::new(|_| Ok(Box::new(Broken))),
+            ..Default::default()
+        };
         // Before, this join waited for ever.
         let _ = Scheduler::new(config).unwrap().spawn(Builder::new(), || ()).join();
     });

@@ -13,7 +13,8 @@ fiber_local! {
 #[test]
 fn each_fiber_has_its_own_whatever_its_thread_locals() {
     for tls in [Tls::Private, Tls::Shared] {
-        let scheduler = Scheduler::new(SchedulerConfig { threads: 2, ..Default::default() }).unwrap();
+        let scheduler =
+            Scheduler::new(SchedulerConfig { threads: 2, ..Default::default() }).unwrap();
         let fibers: Vec<_> = (0..50)
             .map(|n| {
                 scheduler.spawn(Builder::new().tls(tls), move || {
@@ -70,7 +71,9 @@ fn values_are_dropped_in_their_fiber_before_it_ends() {
     for tls in [Tls::Private, Tls::Shared] {
         let seen = Arc::new(Lock::new(Vec::new()));
         let given = Arc::clone(&seen);
-        let fiber = Builder::new().tls(tls).spawn(move || WITNESS.with(|witness| witness.0.set(Some(given))));
+        let fiber = Builder::new()
+            .tls(tls)
+            .spawn(move || WITNESS.with(|witness| witness.0.set(Some(given))));
         let id = fiber.fiber().id();
         fiber.join().unwrap();
         assert_eq!(*seen.lock(), [Some(id)]);

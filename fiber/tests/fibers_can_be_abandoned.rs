@@ -19,7 +19,8 @@ fn attached() -> Option<u32> {
 }
 
 fn scheduler(extension: Option<Extension>) -> Scheduler {
-    Scheduler::new(SchedulerConfig { threads: 1, extension, ..Default::default() }).expect("a scheduler")
+    Scheduler::new(SchedulerConfig { threads: 1, extension, ..Default::default() })
+        .expect("a scheduler")
 }
 
 #[test]
@@ -86,6 +87,7 @@ fn abandoned_fibers_neither_run_nor_drop_anything_and_the_scheduler_ends_without
 fn a_fiber_cannot_abandon_itself() {
     let scheduler = scheduler(None);
     let own = Builder::new().extension(&SECOND);
-    let fiber = scheduler.spawn(own, || catch_unwind(AssertUnwindSafe(|| abandon(&SECOND))).is_err());
+    let fiber =
+        scheduler.spawn(own, || catch_unwind(AssertUnwindSafe(|| abandon(&SECOND))).is_err());
     assert!(fiber.join().unwrap());
 }

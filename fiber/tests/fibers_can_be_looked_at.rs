@@ -1,6 +1,8 @@
 //! Lists of fibers, with their backtraces, from outside.
 
-use squall_fiber::{Builder, Dump, FiberInfo, FiberState, Scheduler, SchedulerConfig, Tls, WaitKind};
+use squall_fiber::{
+    Builder, Dump, FiberInfo, FiberState, Scheduler, SchedulerConfig, Tls, WaitKind,
+};
 use std::hint::black_box;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -64,7 +66,10 @@ fn compute(until: &AtomicBool) {
 /// From the function that waits out to the closure that was spawned, and to the very bottom of the stack.
 fn assert_reaches_the_spawned_function(functions: &[String], innermost: &str) {
     let outer = position(functions, "outer_function");
-    assert!(position(functions, innermost) < position(functions, "inner_function"), "{functions:#?}");
+    assert!(
+        position(functions, innermost) < position(functions, "inner_function"),
+        "{functions:#?}"
+    );
     assert!(position(functions, "inner_function") < outer, "{functions:#?}");
     // Without the full name where the compiler has put it into its caller.
     assert!(functions[outer + 1].contains("{closure"), "{functions:#?}");
@@ -75,8 +80,8 @@ fn assert_reaches_the_spawned_function(functions: &[String], innermost: &str) {
 fn the_backtrace_of_a_parked_fiber_reaches_the_function_that_was_spawned() {
     for (name, tls) in [("parked private", Tls::Private), ("parked shared", Tls::Shared)] {
         let scheduler = scheduler(1);
-        let fiber =
-            scheduler.spawn(Builder::new().name(name).tls(tls), || outer_function(squall_fiber::park));
+        let fiber = scheduler
+            .spawn(Builder::new().name(name).tls(tls), || outer_function(squall_fiber::park));
         let info = find(name, |fiber| fiber.state == FiberState::Waiting);
         assert_eq!(info.waits_for, WaitKind::Park);
         assert_eq!(info.deadline_in, None);
@@ -93,9 +98,10 @@ fn the_backtrace_of_a_running_fiber_reaches_the_function_that_was_spawned() {
         let scheduler = scheduler(1);
         let done = Arc::new(AtomicBool::new(false));
         let over = done.clone();
-        let fiber =
-            scheduler.spawn(Builder::new().name(name).tls(tls), move || outer_function(|| compute(&over)));
-        let info = find(name, |fiber| fiber.state == FiberState::Running && fiber.backtrace.is_some());
+        let fiber = scheduler
+            .spawn(Builder::new().name(name).tls(tls), move || outer_function(|| compute(&over)));
+        let info =
+            find(name, |fiber| fiber.state == FiberState::Running && fiber.backtrace.is_some());
         assert_eq!(info.waiting_for, None);
         assert_reaches_the_spawned_function(&functions(&info), "compute");
         done.store(true, Ordering::Relaxed);
@@ -182,8 +188,10 @@ fn a_deadline_and_a_fiber_that_has_not_started_are_told() {
 #[test]
 fn a_fiber_may_dump_all_fibers_and_finds_itself() {
     let scheduler = scheduler(1);
-    let dump: Dump = scheduler.spawn(Builder::new().name("dumper"), squall_fiber::dump).join().unwrap();
-    let own = dump.fibers.iter().find(|fiber| fiber.name.as_deref() == Some("dumper")).expect("itself");
+    let dump: Dump =
+        scheduler.spawn(Builder::new().name("dumper"), squall_fiber::dump).join().unwrap();
+    let own =
+        dump.fibers.iter().find(|fiber| fiber.name.as_deref() == Some("dumper")).expect("itself");
     assert!(own.backtrace.as_ref().expect("a backtrace").is_complete());
 }
 
@@ -214,8 +222,8 @@ fn a_signal_writes_the_list_to_standard_error() {
         .unwrap();
     let lines = BufReader::new(child.stderr.take().unwrap()).lines();
     let mut text = lines.map_while(Result::ok).inspect(|line| println!("{line}"));
-    let told =
-        text.any(|line| line.contains("'asked for'")) && text.any(|line| line.contains("outer_function"));
+    let told = text.any(|line| line.contains("'asked for'"))
+        && text.any(|line| line.contains("outer_function"));
     child.kill().unwrap();
     child.wait().unwrap();
     assert!(told);
@@ -226,7 +234,9 @@ fn the_text_groups_fibers_that_stand_at_the_same_place() {
     let scheduler = scheduler(1);
     let crowd: Vec<_> = (0..30)
         .map(|_| {
-            scheduler.spawn(Builder::new().name("one of the crowd"), || outer_function(squall_fiber::park))
+            scheduler.spawn(Builder::new().name("one of the crowd"), || {
+                outer_function(squall_fiber::park)
+            })
         })
         .collect();
     let dump = loop {

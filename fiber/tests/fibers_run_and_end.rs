@@ -137,7 +137,10 @@ fn a_flood_of_yielding_fibers_starves_neither_sleepers_nor_newcomers() {
         });
     }
     // Both would hang if the worker looked at its timers, or at the shared queue, only when it had nothing else to run.
-    scheduler.spawn(Builder::new(), || squall_fiber::sleep(Duration::from_millis(1))).join().unwrap();
+    scheduler
+        .spawn(Builder::new(), || squall_fiber::sleep(Duration::from_millis(1)))
+        .join()
+        .unwrap();
     scheduler.spawn(Builder::new(), || ()).join().unwrap();
     stop.store(true, Ordering::SeqCst);
 }
@@ -184,7 +187,10 @@ fn sleepers_wake_in_the_order_of_their_deadlines() {
                     // From one start, because a slow machine may pause between two fibers.
                     let deadline = Some(started + Duration::from_millis(ms));
                     squall_fiber::with_current(|current| {
-                        current.unwrap().begin_wait(squall_fiber::WaitKind::Sleep, 0).block(deadline)
+                        current
+                            .unwrap()
+                            .begin_wait(squall_fiber::WaitKind::Sleep, 0)
+                            .block(deadline)
                     });
                     assert!(started.elapsed() >= Duration::from_millis(ms));
                     order.lock().unwrap().push(ms);
@@ -222,8 +228,9 @@ fn a_sleep_past_the_end_of_the_clock_waits() {
 fn names_and_waits_are_listed() {
     on_one_worker(|| {
         let parked = Builder::new().name("parked").spawn(squall_fiber::park);
-        let sleeping =
-            Builder::new().name("sleeping").spawn(|| squall_fiber::sleep(Duration::from_millis(50)));
+        let sleeping = Builder::new()
+            .name("sleeping")
+            .spawn(|| squall_fiber::sleep(Duration::from_millis(50)));
         squall_fiber::yield_now();
         let list = squall_fiber::fibers();
         let find = |fiber: &Fiber| {
@@ -239,7 +246,10 @@ fn names_and_waits_are_listed() {
         parked.fiber().unpark();
         parked.join().unwrap();
         sleeping.join().unwrap();
-        assert!(squall_fiber::fibers().iter().all(|info| info.id != id), "a fiber that has ended is listed");
+        assert!(
+            squall_fiber::fibers().iter().all(|info| info.id != id),
+            "a fiber that has ended is listed"
+        );
     });
     assert!(squall_fiber::fibers().is_empty(), "a plain thread is in no scheduler");
 }

@@ -48,7 +48,8 @@ fn block_on_waits_in_a_thread() {
 #[test]
 fn block_on_leaves_the_worker_to_others() {
     for tls in [Tls::Private, Tls::Shared] {
-        let scheduler = Scheduler::new(SchedulerConfig { threads: 1, ..Default::default() }).unwrap();
+        let scheduler =
+            Scheduler::new(SchedulerConfig { threads: 1, ..Default::default() }).unwrap();
         let flag = Arc::new(Flag::default());
         let setter = Arc::clone(&flag);
         let waiting = scheduler.spawn(Builder::new().tls(tls), move || block_on(flag.wait()));
@@ -108,7 +109,8 @@ fn block_on_is_not_cancelled() {
 #[test]
 fn a_handle_gives_the_result_or_the_panic() {
     assert_eq!(block_on(squall_fiber::spawn(|| 5)).unwrap(), 5);
-    let payload = block_on(squall_fiber::spawn(|| -> () { panic!("told to the future") })).unwrap_err();
+    let payload =
+        block_on(squall_fiber::spawn(|| -> () { panic!("told to the future") })).unwrap_err();
     assert_eq!(*payload.downcast_ref::<&str>().unwrap(), "told to the future");
     let ended = squall_fiber::spawn(|| 6);
     while !ended.is_finished() {

@@ -46,14 +46,16 @@ fn child_that_stops_for_gdb() {
     }));
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let count = |state| squall_fiber::dump().fibers.iter().filter(|fiber| fiber.state == state).count();
+        let count =
+            |state| squall_fiber::dump().fibers.iter().filter(|fiber| fiber.state == state).count();
         if (count(FiberState::Waiting), count(FiberState::Running)) == (2, 1) {
             break;
         }
         assert!(Instant::now() < deadline, "{}", squall_fiber::dump());
     }
     if std::env::var_os(CHILD).is_some_and(|value| value == "core") {
-        let unlimited = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: libc::RLIM_INFINITY };
+        let unlimited =
+            libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: libc::RLIM_INFINITY };
         // SAFETY: one valid struct. Where that is not allowed there is no core file, and the test says so.
         unsafe { libc::setrlimit(libc::RLIMIT_CORE, &unlimited) };
         std::process::abort();
@@ -83,8 +85,9 @@ fn gdb(commands: &[&str], target: &[&str]) -> Option<String> {
             return None;
         }
     };
-    let text =
-        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+    let text = [output.stdout, output.stderr]
+        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+        .concat();
     if text.contains("Operation not permitted") || text.contains("not compiled with Python") {
         squall_test_support::skip!("{text}");
         return None;
@@ -109,7 +112,10 @@ fn assert_shows_the_fibers(text: &str) {
     let parked = row("parked one");
     assert!(parked.contains("parked") && parked.contains("function_that_waits"), "{parked}");
     let sleeping = row("sleeping one");
-    assert!(sleeping.contains("sleeps") && sleeping.contains("child_that_stops_for_gdb"), "{sleeping}");
+    assert!(
+        sleeping.contains("sleeps") && sleeping.contains("child_that_stops_for_gdb"),
+        "{sleeping}"
+    );
     assert!(row("running one").contains("running"), "{text}");
     assert!(list.contains(&"3 fibers"), "{text}");
 
@@ -123,8 +129,10 @@ fn assert_shows_the_fibers(text: &str) {
     {
         let apply = section(text, "==apply", "==one");
         let start = position(&apply, name);
-        let end =
-            apply[start..].iter().position(|line| line.is_empty()).map_or(apply.len(), |end| start + end);
+        let end = apply[start..]
+            .iter()
+            .position(|line| line.is_empty())
+            .map_or(apply.len(), |end| start + end);
         let fiber = &apply[start..end];
         let closure = position(fiber, "child_that_stops_for_gdb::{closure");
         assert!(position(fiber, function) <= closure, "{fiber:#?}");

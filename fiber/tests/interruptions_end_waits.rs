@@ -1,8 +1,8 @@
 //! Cancellation and deadlines, without I/O: which waits they end, with what reason, and what a shield keeps out.
 
 use squall_fiber::{
-    Builder, Interrupt, Scheduler, SchedulerConfig, Tls, WaitKind, Wake, Waker, is_cancelled, lock::Lock,
-    shield, with_current, with_deadline,
+    Builder, Interrupt, Scheduler, SchedulerConfig, Tls, WaitKind, Wake, Waker, is_cancelled,
+    lock::Lock, shield, with_current, with_deadline,
 };
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -14,7 +14,9 @@ const LONG: Duration = Duration::from_secs(3600);
 const SHORT: Duration = Duration::from_millis(5);
 
 fn wait_interruptibly(deadline: Option<Instant>) -> Wake {
-    with_current(|current| current.unwrap().begin_wait(WaitKind::Park, 0).block_interruptible(deadline))
+    with_current(|current| {
+        current.unwrap().begin_wait(WaitKind::Park, 0).block_interruptible(deadline)
+    })
 }
 
 fn interruption() -> Option<Interrupt> {
@@ -66,7 +68,8 @@ fn cancel_during_compute_is_heard_at_the_next_wait() {
 #[test]
 fn a_fiber_cancelled_before_it_starts_runs_to_its_first_wait() {
     let scheduler =
-        Scheduler::new(SchedulerConfig { threads: 1, use_caller: true, ..Default::default() }).unwrap();
+        Scheduler::new(SchedulerConfig { threads: 1, use_caller: true, ..Default::default() })
+            .unwrap();
     let ran = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&ran);
     let fiber = scheduler.spawn(Builder::new(), move || {
@@ -133,7 +136,10 @@ fn the_earliest_deadline_counts_and_says_whose_it_is() {
         assert!(!is_cancelled());
         [own, scope, outer, inner]
     });
-    assert_eq!(fiber.join().unwrap(), [Wake::TimedOut, Wake::Expired, Wake::Expired, Wake::Expired]);
+    assert_eq!(
+        fiber.join().unwrap(),
+        [Wake::TimedOut, Wake::Expired, Wake::Expired, Wake::Expired]
+    );
 }
 
 #[test]
@@ -179,7 +185,8 @@ fn a_cancel_during_a_shield_is_heard_after_it() {
 #[test]
 fn a_panic_restores_deadline_and_shield() {
     let fiber = squall_fiber::spawn(|| {
-        let panicked = catch_unwind(AssertUnwindSafe(|| with_deadline(Duration::ZERO, || panic!("inside"))));
+        let panicked =
+            catch_unwind(AssertUnwindSafe(|| with_deadline(Duration::ZERO, || panic!("inside"))));
         assert!(panicked.is_err());
         assert_eq!(interruption(), None);
         let panicked = catch_unwind(AssertUnwindSafe(|| shield(|| panic!("inside"))));

@@ -58,7 +58,8 @@ fn fibers_that_come_and_go_leave_nothing_behind() {
                 for _ in 0..count {
                     // Allocates, so that a malloc cache that went with its fiber would show.
                     let sum = squall_fiber::spawn(|| {
-                        let blocks: Vec<Box<[u8; 64]>> = (0..32).map(|_| Box::new([1; 64])).collect();
+                        let blocks: Vec<Box<[u8; 64]>> =
+                            (0..32).map(|_| Box::new([1; 64])).collect();
                         squall_fiber::yield_now();
                         blocks.iter().map(|block| block[7] as usize).sum::<usize>()
                     });

@@ -41,7 +41,16 @@ fn perf_sees_up_to_the_function_that_was_spawned() {
     let data = folder.path().join("perf.data");
     let program = std::env::current_exe().expect("this program has a path");
     let recorded = Command::new("perf")
-        .args(["record", "--freq", "499", "--event", "cpu-clock:u", "--call-graph", "fp", "--output"])
+        .args([
+            "record",
+            "--freq",
+            "499",
+            "--event",
+            "cpu-clock:u",
+            "--call-graph",
+            "fp",
+            "--output",
+        ])
         .args([data.as_os_str(), "--".as_ref(), program.as_os_str()])
         .args(["child_that_computes_for_perf", "--exact"])
         .env(CHILD, "1")
@@ -73,7 +82,9 @@ fn perf_sees_up_to_the_function_that_was_spawned() {
         let position = |name| sample.find(name).unwrap_or(usize::MAX);
         let computes = position("function_that_computes");
         let closure = position("child_that_computes_for_perf::{{closure}}");
-        computes < closure && closure < position("squall_fiber_root") && sample.contains("squall_fiber_root")
+        computes < closure
+            && closure < position("squall_fiber_root")
+            && sample.contains("squall_fiber_root")
     });
     // A sample in the few instructions that make or leave a frame lacks a caller, but never those further out.
     let complete = complete.count();

@@ -55,8 +55,8 @@ fn each_fiber_is_in_the_profile_that_it_belongs_to() {
     let [yielder_over, hog_over] = [done.clone(), done.clone()];
     let (hog_began, began) = mpsc::channel();
     let waiter = scheduler.spawn(Builder::new().name("waiter 1"), function_that_waits);
-    let yielder =
-        scheduler.spawn(Builder::new().name("yielder 2"), move || function_that_yields(&yielder_over));
+    let yielder = scheduler
+        .spawn(Builder::new().name("yielder 2"), move || function_that_yields(&yielder_over));
     let hog = scheduler.spawn(Builder::new().name("hog 3"), move || {
         hog_began.send(()).expect("the test waits for it");
         function_that_computes(&hog_over);
@@ -72,7 +72,10 @@ fn each_fiber_is_in_the_profile_that_it_belongs_to() {
 
     let off_cpu = || profile_off_cpu(Duration::from_millis(300), 50).folded();
     let folded = until_seen(off_cpu, &["waiter #;", "function_that_waits", ";[parked] "]);
-    assert!(weight_us(&folded, &["yielder #;", "function_that_yields", ";[ready] "]) > 0, "{folded}");
+    assert!(
+        weight_us(&folded, &["yielder #;", "function_that_yields", ";[ready] "]) > 0,
+        "{folded}"
+    );
     assert_eq!(weight_us(&folded, &["hog"]), 0, "{folded}");
     // Of the same looks, so of the same weight.
     assert_eq!(weight_us(&folded, &["waiter"]), weight_us(&folded, &["yielder"]), "{folded}");
@@ -89,6 +92,9 @@ fn a_fiber_that_profiles_is_itself_in_it() {
     let scheduler =
         Scheduler::new(SchedulerConfig { threads: 1, ..Default::default() }).expect("a scheduler");
     let profile = || profile_off_cpu(Duration::from_millis(100), 50).folded();
-    let folded = scheduler.spawn(Builder::new().name("profiler"), profile).join().expect("it does not panic");
+    let folded = scheduler
+        .spawn(Builder::new().name("profiler"), profile)
+        .join()
+        .expect("it does not panic");
     assert!(weight_us(&folded, &["profiler;", ";[blocking-pool] "]) > 0, "{folded}");
 }

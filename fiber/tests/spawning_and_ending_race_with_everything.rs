@@ -40,8 +40,10 @@ fn a_list_names_every_parked_fiber_while_others_come_and_go() {
                 while !stop.load(Ordering::Relaxed) {
                     let batch: Vec<_> =
                         (0..50).map(|n| Builder::new().tls(Tls::Shared).spawn(move || n)).collect();
-                    ended +=
-                        batch.into_iter().map(|fiber| u64::from(fiber.join().unwrap() < 50)).sum::<u64>();
+                    ended += batch
+                        .into_iter()
+                        .map(|fiber| u64::from(fiber.join().unwrap() < 50))
+                        .sum::<u64>();
                     yield_now();
                 }
                 ended
@@ -50,8 +52,9 @@ fn a_list_names_every_parked_fiber_while_others_come_and_go() {
         .collect();
     for _ in 0..300 {
         let listed = scheduler.fibers();
-        let names =
-            listed.iter().filter(|fiber| fiber.name.as_ref().is_some_and(|name| name.starts_with("parked-")));
+        let names = listed
+            .iter()
+            .filter(|fiber| fiber.name.as_ref().is_some_and(|name| name.starts_with("parked-")));
         assert_eq!(names.count(), 100);
     }
     stop.store(true, Ordering::Relaxed);

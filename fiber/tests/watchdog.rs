@@ -70,7 +70,11 @@ fn a_hog_is_reported_once_with_its_backtrace_and_when_it_lets_go() {
         eventually("the end", || !lines_with(&let_go).is_empty());
         let reports = lines_with(&quoted);
         assert_eq!(reports.len(), 1, "{reports:#?}");
-        assert!(reports[0].starts_with("WARN") && reports[0].contains("compute_for_long"), "{}", reports[0]);
+        assert!(
+            reports[0].starts_with("WARN") && reports[0].contains("compute_for_long"),
+            "{}",
+            reports[0]
+        );
         assert_eq!(scheduler.metrics().watchdog_incidents, 1);
         assert_eq!(scheduler.metrics().workers[0].watchdog_incidents, 1);
         assert!(squall_fiber::metrics().watchdog_incidents >= 1);

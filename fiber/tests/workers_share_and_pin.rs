@@ -201,7 +201,8 @@ fn a_pinned_fiber_runs_on_its_worker_only() {
 #[test]
 fn with_use_caller_everything_runs_on_the_thread_that_stops() {
     let scheduler =
-        Scheduler::new(SchedulerConfig { threads: 1, use_caller: true, ..Default::default() }).unwrap();
+        Scheduler::new(SchedulerConfig { threads: 1, use_caller: true, ..Default::default() })
+            .unwrap();
     let (here, other_threads) = (kernel_thread(), Arc::new(AtomicUsize::new(0)));
     let mut handles = Vec::new();
     for _ in 0..20 {
@@ -224,7 +225,8 @@ fn a_use_caller_scheduler_can_be_stopped_from_a_fiber_of_another() {
     let ran = outer.spawn(Builder::new(), || {
         let this = squall_fiber::current().unwrap().id();
         let inner =
-            Scheduler::new(SchedulerConfig { threads: 1, use_caller: true, ..Default::default() }).unwrap();
+            Scheduler::new(SchedulerConfig { threads: 1, use_caller: true, ..Default::default() })
+                .unwrap();
         let ran = Arc::new(AtomicU32::new(0));
         for tls in [Tls::Shared, Tls::Private] {
             let ran = Arc::clone(&ran);
@@ -285,7 +287,8 @@ fn stop_waits_for_fibers_that_spawn_more_and_then_refuses() {
     assert!(scheduler.fibers().is_empty());
     assert!(scheduler.work_guard().is_none());
     // Before, such a fiber was queued where nobody looked any more, and its join never returned.
-    catch_unwind(AssertUnwindSafe(|| scheduler.spawn(Builder::new(), || ()))).expect_err("it cannot run");
+    catch_unwind(AssertUnwindSafe(|| scheduler.spawn(Builder::new(), || ())))
+        .expect_err("it cannot run");
 }
 
 #[test]

@@ -18,7 +18,8 @@ fn client(number: usize, port: u16) -> io::Result<()> {
     let mut message = MESSAGE.with(Vec::clone);
     match number {
         0 => drop(process::Command::new("true").output()?),
-        1 => tempfile::tempfile().and_then(|mut file| file.write_all(&message).and(file.sync_all()))?,
+        1 => tempfile::tempfile()
+            .and_then(|mut file| file.write_all(&message).and(file.sync_all()))?,
         // SAFETY: no memory is involved. The fiber gets a thread of its own.
         2 => drop(unsafe { libc::nice(1) }),
         3 => spawn(|| thread::sleep(Duration::MAX)).cancel(),
@@ -38,12 +39,15 @@ fn client(number: usize, port: u16) -> io::Result<()> {
 /// Resident KiB and open descriptors.
 fn usage() -> io::Result<(usize, usize)> {
     let status = fs::read_to_string("/proc/self/status")?;
-    let kib = status.split_once("VmRSS:").and_then(|(_, rest)| rest.split_whitespace().next()?.parse().ok());
+    let kib = status
+        .split_once("VmRSS:")
+        .and_then(|(_, rest)| rest.split_whitespace().next()?.parse().ok());
     Ok((kib.ok_or(io::ErrorKind::InvalidData)?, fs::read_dir("/proc/self/fd")?.count()))
 }
 
 fn main() -> io::Result<()> {
-    let seconds = std::env::args().nth(1).map_or(Ok(3600), |text| text.parse()).map_err(io::Error::other)?;
+    let seconds =
+        std::env::args().nth(1).map_or(Ok(3600), |text| text.parse()).map_err(io::Error::other)?;
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let port = listener.local_addr()?.port();
     spawn(move || {
@@ -54,14 +58,16 @@ fn main() -> io::Result<()> {
     let (started, mut samples) = (Instant::now(), Vec::new());
     for report in 1..=REPORTS {
         while started.elapsed() < Duration::from_secs(seconds) * report / REPORTS {
-            let start =
-                |number| Builder::new().name(format!("client {number}")).spawn(move || client(number, port));
+            let start = |number| {
+                Builder::new().name(format!("client {number}")).spawn(move || client(number, port))
+            };
             for fiber in (0..FIBERS).map(start).collect::<Vec<_>>() {
                 fiber.join().expect("no client panics")?;
             }
             thread::sleep(Duration::from_millis(300));
         }
-        let ((kib, descriptors), fibers) = (usage()?, squall_fiber::metrics().schedulers[0].fibers_spawned);
+        let ((kib, descriptors), fibers) =
+            (usage()?, squall_fiber::metrics().schedulers[0].fibers_spawned);
         println!(
             "{:5} s {fibers:9} fibers {kib:7} KiB {descriptors:4} descriptors",
             started.elapsed().as_secs()

@@ -216,7 +216,10 @@ pub(crate) fn wake_thread(word: &AtomicU32) {
     let operation = (libc::FUTEX_WAKE | libc::FUTEX_PRIVATE_FLAG) as c_long;
     // SAFETY: the address is only a key.
     unsafe {
-        squall_fiber::sys::raw_syscall(libc::SYS_futex, [word.as_ptr() as c_long, operation, 1, 0, 0, 0])
+        squall_fiber::sys::raw_syscall(
+            libc::SYS_futex,
+            [word.as_ptr() as c_long, operation, 1, 0, 0, 0],
+        )
     };
 }
 
@@ -224,7 +227,10 @@ pub(crate) fn wake_thread(word: &AtomicU32) {
 ///
 /// # Safety
 /// As for the system call.
-pub(crate) unsafe fn futex(fiber: Option<(Current<'_>, &dyn Os)>, arguments: [c_long; 6]) -> Result<usize> {
+pub(crate) unsafe fn futex(
+    fiber: Option<(Current<'_>, &dyn Os)>,
+    arguments: [c_long; 6],
+) -> Result<usize> {
     // SAFETY: by the caller's contract.
     let kernel = |arguments: [c_long; 6]| unsafe { kernel::call(libc::SYS_futex, arguments) };
     let [address, operation, value, timeout, _, bits] = arguments;
@@ -240,7 +246,10 @@ pub(crate) unsafe fn futex(fiber: Option<(Current<'_>, &dyn Os)>, arguments: [c_
             }
             // SAFETY: the caller passes null or a timespec.
             let timeout = unsafe { (timeout as *const libc::timespec).as_ref() };
-            if address == 0 || (address & 3) != 0 || timeout.is_some_and(|timeout| !is_possible(timeout)) {
+            if address == 0
+                || (address & 3) != 0
+                || timeout.is_some_and(|timeout| !is_possible(timeout))
+            {
                 // It refuses them.
                 return kernel(arguments);
             }
@@ -287,7 +296,8 @@ pub(crate) unsafe fn futex(fiber: Option<(Current<'_>, &dyn Os)>, arguments: [c_
             }
             // Fibers are woken instead of moved: a futex wait may always end early, and they will wait on the other word by
             // themselves.
-            let (to_wake, to_move) = ((value as c_int).max(0) as usize, (timeout as c_int).max(0) as usize);
+            let (to_wake, to_move) =
+                ((value as c_int).max(0) as usize, (timeout as c_int).max(0) as usize);
             let woken = wake_fibers(address as usize, to_wake, ANY_BIT);
             let moved = wake_fibers(address as usize, to_move, ANY_BIT);
             let mut rest = arguments;

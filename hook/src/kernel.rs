@@ -23,7 +23,11 @@ pub(crate) unsafe fn call(number: c_long, arguments: [c_long; 6]) -> Result<usiz
     // SAFETY: by the caller's contract.
     let answer = unsafe { raw_syscall(number, arguments) };
     // The kernel's errors are the last page of numbers.
-    if (answer as usize) > -4096_isize as usize { Err(Errno(-answer as c_int)) } else { Ok(answer as usize) }
+    if (answer as usize) > -4096_isize as usize {
+        Err(Errno(-answer as c_int))
+    } else {
+        Ok(answer as usize)
+    }
 }
 
 /// Defines functions that pass their arguments on, filled up with zeroes.
@@ -69,7 +73,12 @@ calls! {
 /// # Safety
 /// As for the libc function.
 #[inline(always)]
-pub(crate) unsafe fn recv(fd: RawFd, buffer: *mut c_void, length: size_t, flags: c_int) -> Result<usize> {
+pub(crate) unsafe fn recv(
+    fd: RawFd,
+    buffer: *mut c_void,
+    length: size_t,
+    flags: c_int,
+) -> Result<usize> {
     // SAFETY: by the caller's contract.
     unsafe { recvfrom(fd, buffer, length, flags, null_mut(), null_mut()) }
 }
@@ -79,7 +88,12 @@ pub(crate) unsafe fn recv(fd: RawFd, buffer: *mut c_void, length: size_t, flags:
 /// # Safety
 /// As for the libc function.
 #[inline(always)]
-pub(crate) unsafe fn send(fd: RawFd, buffer: *const c_void, length: size_t, flags: c_int) -> Result<usize> {
+pub(crate) unsafe fn send(
+    fd: RawFd,
+    buffer: *const c_void,
+    length: size_t,
+    flags: c_int,
+) -> Result<usize> {
     // SAFETY: by the caller's contract.
     unsafe { sendto(fd, buffer, length, flags, null_mut(), 0) }
 }
@@ -97,7 +111,12 @@ pub(crate) unsafe fn preadv2(
     flags: c_int,
 ) -> Result<usize> {
     // SAFETY: by the caller's contract. The zero is the offset's upper half, which 64-bit kernels ignore.
-    unsafe { call(libc::SYS_preadv2, [fd.into(), vectors as c_long, count.into(), offset, 0, flags.into()]) }
+    unsafe {
+        call(
+            libc::SYS_preadv2,
+            [fd.into(), vectors as c_long, count.into(), offset, 0, flags.into()],
+        )
+    }
 }
 
 /// `pwritev2`.
@@ -113,7 +132,12 @@ pub(crate) unsafe fn pwritev2(
     flags: c_int,
 ) -> Result<usize> {
     // SAFETY: as in `preadv2`.
-    unsafe { call(libc::SYS_pwritev2, [fd.into(), vectors as c_long, count.into(), offset, 0, flags.into()]) }
+    unsafe {
+        call(
+            libc::SYS_pwritev2,
+            [fd.into(), vectors as c_long, count.into(), offset, 0, flags.into()],
+        )
+    }
 }
 
 /// `poll` that only looks.
@@ -138,7 +162,13 @@ pub(crate) fn poll_now(entries: &mut [PollEntry]) -> Result<usize> {
 /// # Safety
 /// There is room for `capacity` events.
 #[inline(always)]
-pub(crate) unsafe fn events_now(epoll: RawFd, events: *mut epoll_event, capacity: c_int) -> Result<usize> {
+pub(crate) unsafe fn events_now(
+    epoll: RawFd,
+    events: *mut epoll_event,
+    capacity: c_int,
+) -> Result<usize> {
     // SAFETY: by the caller's contract; no mask.
-    unsafe { call(libc::SYS_epoll_pwait, [epoll.into(), events as c_long, capacity.into(), 0, 0, 0]) }
+    unsafe {
+        call(libc::SYS_epoll_pwait, [epoll.into(), events as c_long, capacity.into(), 0, 0, 0])
+    }
 }

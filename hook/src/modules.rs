@@ -44,7 +44,8 @@ impl Module<'_> {
     /// The addresses of the segments of one kind.
     pub(crate) fn segments(&self, kind: u32) -> impl Iterator<Item = Range<usize>> {
         // SAFETY: the linker describes `dlpi_phnum` program headers at `dlpi_phdr`.
-        let headers = unsafe { core::slice::from_raw_parts(self.0.dlpi_phdr, self.0.dlpi_phnum.into()) };
+        let headers =
+            unsafe { core::slice::from_raw_parts(self.0.dlpi_phdr, self.0.dlpi_phnum.into()) };
         headers.iter().filter(move |header| header.p_type == kind).map(|header| {
             let start = self.0.dlpi_addr.wrapping_add(header.p_vaddr) as usize;
             start..start + header.p_memsz as usize
@@ -59,27 +60,40 @@ impl Module<'_> {
         let entries = self.segments(libc::PT_DYNAMIC).next()?.step_by(size_of::<[usize; 2]>());
         // SAFETY: the segment is an array of tags and values.
         let entries = entries.map(|entry| unsafe { *(entry as *const [usize; 2]) });
-        entries.take_while(|entry| entry[0] != DT_NULL).find(|entry| entry[0] == tag).map(|entry| entry[1])
+        entries
+            .take_while(|entry| entry[0] != DT_NULL)
+            .find(|entry| entry[0] == tag)
+            .map(|entry| entry[1])
     }
 
     /// Lists each imported name with the place that holds its address.
     pub(crate) fn imports(&self) -> Vec<(&CStr, *mut usize)> {
         let base = self.0.dlpi_addr as usize;
         // The linker has turned these into addresses, unless the section is read-only.
-        let address =
-            |tag| self.dynamic_value(tag).map(|value| if value < base { base + value } else { value });
+        let address = |tag| {
+            self.dynamic_value(tag).map(|value| if value < base { base + value } else { value })
+        };
         let mut imports = Vec::new();
-        let (Some(names), Some(symbols)) = (address(DT_STRTAB), address(DT_SYMTAB)) else { return imports };
+        let (Some(names), Some(symbols)) = (address(DT_STRTAB), address(DT_SYMTAB)) else {
+            return imports;
+        };
         for (table, bytes) in [(DT_JMPREL, DT_PLTRELSZ), (DT_RELA, DT_RELASZ)] {
-            let (Some(table), Some(bytes)) = (address(table), self.dynamic_value(bytes)) else { continue };
+            let (Some(table), Some(bytes)) = (address(table), self.dynamic_value(bytes)) else {
+                continue;
+            };
             for entry in (table..table + bytes).step_by(size_of::<libc::Elf64_Rela>()) {
                 // SAFETY: each entry names a symbol of the module and an offset in its memory.
                 unsafe {
                     let relocation = &*(entry as *const libc::Elf64_Rela);
-                    let (kind, symbol) = (relocation.r_info as u32, (relocation.r_info >> 32) as usize);
-                    if symbol != 0 && relocation.r_addend == 0 && FUNCTION_RELOCATIONS.contains(&kind) {
+                    let (kind, symbol) =
+                        (relocation.r_info as u32, (relocation.r_info >> 32) as usize);
+                    if symbol != 0
+                        && relocation.r_addend == 0
+                        && FUNCTION_RELOCATIONS.contains(&kind)
+                    {
                         let symbol = &*(symbols as *const libc::Elf64_Sym).add(symbol);
-                        let name = CStr::from_ptr((names + symbol.st_name as usize) as *const c_char);
+                        let name =
+                            CStr::from_ptr((names + symbol.st_name as usize) as *const c_char);
                         imports.push((name, (base + relocation.r_offset as usize) as *mut usize));
                     }
                 }

@@ -139,7 +139,11 @@ impl AddressMut {
         // SAFETY: by the contract of the C calls that take one, `length` says how much room there is at `address`.
         unsafe {
             let room = *self.length as usize;
-            core::ptr::copy_nonoverlapping(bytes.as_ptr(), self.address.cast::<u8>(), room.min(bytes.len()));
+            core::ptr::copy_nonoverlapping(
+                bytes.as_ptr(),
+                self.address.cast::<u8>(),
+                room.min(bytes.len()),
+            );
             *self.length = bytes.len() as libc::socklen_t;
         }
     }
@@ -159,7 +163,13 @@ pub trait Os: Send + Sync {
     /// `connect`.
     fn connect(&self, current: Current<'_>, fd: RawFd, address: &[u8]) -> Result<()>;
     /// `accept4`.
-    fn accept(&self, current: Current<'_>, fd: RawFd, peer: AddressMut, flags: i32) -> Result<RawFd>;
+    fn accept(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        peer: AddressMut,
+        flags: i32,
+    ) -> Result<RawFd>;
     /// `recv`, `recvfrom`.
     fn receive(
         &self,
@@ -253,7 +263,13 @@ pub trait Os: Send + Sync {
         count: usize,
     ) -> Result<usize>;
     /// `fcntl`: duplicates, flags, and whether a descriptor is open at all.
-    fn control(&self, current: Current<'_>, fd: RawFd, command: c_int, argument: c_ulong) -> Result<c_int>;
+    fn control(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        command: c_int,
+        argument: c_ulong,
+    ) -> Result<c_int>;
     /// `close`.
     fn close(&self, current: Current<'_>, fd: RawFd) -> Result<()>;
     /// `fsync`, or `fdatasync` if `data_only`.

@@ -31,9 +31,15 @@ pub(crate) fn isolate(current: Current<'_>, call: &'static str) -> Result<()> {
 ///
 /// # Errors
 /// As [`isolate`].
-pub(crate) fn prepare(call: &'static str, number: c_long, mut arguments: [c_long; 6]) -> Result<[c_long; 6]> {
+pub(crate) fn prepare(
+    call: &'static str,
+    number: c_long,
+    mut arguments: [c_long; 6],
+) -> Result<[c_long; 6]> {
     with_current(|current| match current {
-        Some(current) if changes_caller(number, &mut arguments) => isolate(current, call).map(|()| arguments),
+        Some(current) if changes_caller(number, &mut arguments) => {
+            isolate(current, call).map(|()| arguments)
+        }
         _ => Ok(arguments),
     })
 }
@@ -67,7 +73,9 @@ fn changes_caller(number: c_long, arguments: &mut [c_long; 6]) -> bool {
         | libc::SYS_sched_setscheduler
         | libc::SYS_sched_setparam
         | libc::SYS_sched_setattr => names_caller(&mut arguments[0]),
-        libc::SYS_setpriority => first as u32 == libc::PRIO_PROCESS && names_caller(&mut arguments[1]),
+        libc::SYS_setpriority => {
+            first as u32 == libc::PRIO_PROCESS && names_caller(&mut arguments[1])
+        }
         libc::SYS_ioprio_set => first == IOPRIO_WHO_PROCESS && names_caller(&mut arguments[1]),
         _ => false,
     }

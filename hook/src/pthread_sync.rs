@@ -27,8 +27,8 @@ use core::ffi::{c_int, c_void};
 use core::mem::MaybeUninit;
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use libc::{
-    clockid_t, pthread_cond_t, pthread_mutex_t, pthread_once_t, pthread_rwlock_t, pthread_spinlock_t, sem_t,
-    timespec,
+    clockid_t, pthread_cond_t, pthread_mutex_t, pthread_once_t, pthread_rwlock_t,
+    pthread_spinlock_t, sem_t, timespec,
 };
 use squall_fiber::heap::{self, Queue};
 use squall_fiber::lock::Lock;
@@ -404,7 +404,9 @@ pub(crate) fn find_attributes() {
             libc::pthread_condattr_setclock(attributes.as_mut_ptr(), clock);
             libc::pthread_condattr_setpshared(attributes.as_mut_ptr(), shared);
             libc::pthread_cond_init(condition.as_mut_ptr(), attributes.as_ptr());
-            core::mem::transmute::<pthread_cond_t, [u8; size_of::<pthread_cond_t>()]>(condition.assume_init())
+            core::mem::transmute::<pthread_cond_t, [u8; size_of::<pthread_cond_t>()]>(
+                condition.assume_init(),
+            )
         }
     };
     let semaphore = |shared| {
@@ -422,7 +424,8 @@ pub(crate) fn find_attributes() {
     let plain = condition(libc::CLOCK_REALTIME, PRIVATE);
     let monotonic = difference(&plain, &condition(libc::CLOCK_MONOTONIC, PRIVATE));
     COND_MONOTONIC.store(monotonic, Ordering::Relaxed);
-    COND_SHARED.store(difference(&plain, &condition(libc::CLOCK_REALTIME, SHARED)), Ordering::Relaxed);
+    COND_SHARED
+        .store(difference(&plain, &condition(libc::CLOCK_REALTIME, SHARED)), Ordering::Relaxed);
     SEMAPHORE_SHARED.store(difference(&semaphore(0), &semaphore(1)), Ordering::Relaxed);
 }
 
@@ -531,12 +534,14 @@ pub(crate) unsafe fn condition_wait(
     let waker = wait.waker();
     if !is_shared {
         let sleeper = Sleeper::Fiber(waker.clone());
-        queue(condition as usize).lock().push_back(Entry { condition: condition as usize, sleeper });
-    }
-    let leave = || {
         queue(condition as usize)
             .lock()
-            .retain(|entry| !matches!(&entry.sleeper, Sleeper::Fiber(other) if other.is_same(&waker)));
+            .push_back(Entry { condition: condition as usize, sleeper });
+    }
+    let leave = || {
+        queue(condition as usize).lock().retain(
+            |entry| !matches!(&entry.sleeper, Sleeper::Fiber(other) if other.is_same(&waker)),
+        );
     };
     // SAFETY: by the contract.
     let error = unsafe { mutex_unlock(mutex) };

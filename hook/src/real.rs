@@ -6,10 +6,10 @@
 use core::ffi::{CStr, c_char, c_int, c_long, c_uint, c_ulong, c_void};
 use core::sync::atomic::{AtomicPtr, Ordering};
 use libc::{
-    FILE, addrinfo, clockid_t, hostent, id_t, idtype_t, iovec, mode_t, mqd_t, msghdr, nfds_t, off_t, pid_t,
-    pollfd, pthread_barrier_t, pthread_cond_t, pthread_mutex_t, pthread_once_t, pthread_rwlock_t,
-    pthread_spinlock_t, pthread_t, rusage, sem_t, siginfo_t, sigset_t, size_t, sockaddr, socklen_t, ssize_t,
-    timespec, useconds_t,
+    FILE, addrinfo, clockid_t, hostent, id_t, idtype_t, iovec, mode_t, mqd_t, msghdr, nfds_t,
+    off_t, pid_t, pollfd, pthread_barrier_t, pthread_cond_t, pthread_mutex_t, pthread_once_t,
+    pthread_rwlock_t, pthread_spinlock_t, pthread_t, rusage, sem_t, siginfo_t, sigset_t, size_t,
+    sockaddr, socklen_t, ssize_t, timespec, useconds_t,
 };
 
 pub(crate) fn next_symbol(name: &CStr) -> *mut c_void {
@@ -222,7 +222,10 @@ real_functions! {
 ///
 /// # Safety
 /// As for the libc function.
-pub(crate) unsafe fn pthread_once(control: *mut pthread_once_t, initialise: extern "C-unwind" fn()) -> c_int {
+pub(crate) unsafe fn pthread_once(
+    control: *mut pthread_once_t,
+    initialise: extern "C-unwind" fn(),
+) -> c_int {
     static FUNCTION: AtomicPtr<c_void> = AtomicPtr::new(core::ptr::null_mut());
     type Once = unsafe extern "C-unwind" fn(*mut pthread_once_t, extern "C-unwind" fn()) -> c_int;
     let mut function = FUNCTION.load(Ordering::Relaxed);

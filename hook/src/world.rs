@@ -68,7 +68,13 @@ pub trait World: Os {
     fn resolve(&self, current: Current<'_>, name: &CStr) -> Option<IpAddr>;
 
     /// `socket`.
-    fn socket(&self, current: Current<'_>, domain: c_int, kind: c_int, protocol: c_int) -> Result<RawFd>;
+    fn socket(
+        &self,
+        current: Current<'_>,
+        domain: c_int,
+        kind: c_int,
+        protocol: c_int,
+    ) -> Result<RawFd>;
     /// `socketpair`.
     fn socket_pair(
         &self,
@@ -119,7 +125,13 @@ pub trait World: Os {
         value: &[u8],
     ) -> Result<()>;
     /// `ioctl` with a request that takes an int (`FIONBIO`, `FIONREAD`).
-    fn io_control(&self, current: Current<'_>, fd: RawFd, request: u64, argument: &mut c_int) -> Result<()>;
+    fn io_control(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        request: u64,
+        argument: &mut c_int,
+    ) -> Result<()>;
 
     /// `open`.
     fn open(&self, current: Current<'_>, path: &CStr, flags: c_int, mode: u32) -> Result<RawFd>;
@@ -134,7 +146,13 @@ pub trait World: Os {
         offset: u64,
     ) -> Result<usize>;
     /// `pwrite`, `pwritev`.
-    fn write_at(&self, current: Current<'_>, fd: RawFd, buffers: &[Buffer], offset: u64) -> Result<usize>;
+    fn write_at(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        buffers: &[Buffer],
+        offset: u64,
+    ) -> Result<usize>;
     /// `lseek`: the new offset.
     fn seek(&self, current: Current<'_>, fd: RawFd, offset: i64, whence: c_int) -> Result<u64>;
     /// `ftruncate`.
@@ -160,13 +178,19 @@ pub trait World: Os {
 
 /// In a fiber whose operating system is a [`World`] calls `world` with it, else `plain`. For everybody else that is a load and a branch.
 #[inline(always)]
-pub fn in_world_or<R>(world: impl FnOnce(Current<'_>, &dyn World) -> R, plain: impl FnOnce() -> R) -> R {
-    with_current(|current| match current.and_then(|current| Some((current, current.extension()?))) {
-        None => plain(),
-        Some((current, extension)) => {
-            match extension.downcast_ref::<OsExtension>().and_then(|OsExtension(os)| os.world()) {
-                Some(answers) => world(current, answers),
-                None => plain(),
+pub fn in_world_or<R>(
+    world: impl FnOnce(Current<'_>, &dyn World) -> R,
+    plain: impl FnOnce() -> R,
+) -> R {
+    with_current(|current| {
+        match current.and_then(|current| Some((current, current.extension()?))) {
+            None => plain(),
+            Some((current, extension)) => {
+                match extension.downcast_ref::<OsExtension>().and_then(|OsExtension(os)| os.world())
+                {
+                    Some(answers) => world(current, answers),
+                    None => plain(),
+                }
             }
         }
     })

@@ -71,14 +71,17 @@ fn every_queue_grows_without_the_programs_allocator() {
         let manager = IoManager::new(workers, false).unwrap();
         let (near, far) = UnixStream::pair().unwrap();
         let (called, calls) = mpsc::channel();
-        manager.add_event(near.as_raw_fd(), Event::WRITE, move || called.send(()).unwrap()).unwrap();
+        manager
+            .add_event(near.as_raw_fd(), Event::WRITE, move || called.send(()).unwrap())
+            .unwrap();
         let (sender, receiver) = sync::unbounded();
         many(&manager, FIBERS, move |number| {
             WAITS.set(true);
             if number == 0 {
                 std::thread::sleep(Duration::from_millis(20));
                 assert!(
-                    squall_fiber::fibers().len() >= FIBERS && !squall_fiber::metrics().schedulers.is_empty()
+                    squall_fiber::fibers().len() >= FIBERS
+                        && !squall_fiber::metrics().schedulers.is_empty()
                 );
                 (&far).write_all(&[0; FIBERS]).unwrap();
             }
@@ -87,7 +90,11 @@ fn every_queue_grows_without_the_programs_allocator() {
             unsafe {
                 libc::pthread_once(&raw mut ONCE, initialise);
                 libc::pthread_mutex_lock(&raw mut MUTEX);
-                libc::pthread_cond_timedwait(&raw mut CONDITION, &raw mut MUTEX, &std::mem::zeroed());
+                libc::pthread_cond_timedwait(
+                    &raw mut CONDITION,
+                    &raw mut MUTEX,
+                    &std::mem::zeroed(),
+                );
                 libc::pthread_mutex_unlock(&raw mut MUTEX);
             }
             let child = Builder::new().name(format!("child {number}")).spawn(move || number);

@@ -34,7 +34,10 @@ fn pause(number: usize) {
 }
 
 /// Spawns so many fibers, each with its number, and waits for all.
-fn crowd<T: Send + 'static>(count: usize, body: impl Fn(usize) -> T + Send + Sync + 'static) -> Vec<T> {
+fn crowd<T: Send + 'static>(
+    count: usize,
+    body: impl Fn(usize) -> T + Send + Sync + 'static,
+) -> Vec<T> {
     let body = Arc::new(body);
     let fibers: Vec<JoinHandle<T>> = (0..count)
         .map(|number| {

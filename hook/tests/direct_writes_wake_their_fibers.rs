@@ -47,7 +47,10 @@ fn direct_writes_wake_their_fibers() {
     });
     let content = answer.recv_timeout(Duration::from_secs(120)).expect("the fiber was left asleep");
     if let Some(content) = content {
-        assert!(content.len() as u64 == ROUNDS * 16 * BLOCK as u64 && content.iter().all(|byte| *byte == 5));
+        assert!(
+            content.len() as u64 == ROUNDS * 16 * BLOCK as u64
+                && content.iter().all(|byte| *byte == 5)
+        );
     }
     manager.stop();
 }

@@ -67,7 +67,11 @@ fn free_pthread_mutex_yields() {
 
 #[test]
 fn turn_does_not_end_under_the_dynamic_linkers_lock() {
-    extern "C" fn poll_for_a_while(_: *mut libc::dl_phdr_info, _: usize, _: *mut libc::c_void) -> i32 {
+    extern "C" fn poll_for_a_while(
+        _: *mut libc::dl_phdr_info,
+        _: usize,
+        _: *mut libc::c_void,
+    ) -> i32 {
         let (other, started) = (squall_hook::spawn(|| ()), Instant::now());
         while started.elapsed() < Duration::from_millis(20) {
             // SAFETY: no entries.

@@ -29,7 +29,10 @@ fn in_fiber(body: impl FnOnce() + Send + 'static) {
 }
 
 fn waits_for(id: u64) -> WaitKind {
-    squall_fiber::fibers().iter().find(|fiber| fiber.id == id).map_or(WaitKind::None, |fiber| fiber.waits_for)
+    squall_fiber::fibers()
+        .iter()
+        .find(|fiber| fiber.id == id)
+        .map_or(WaitKind::None, |fiber| fiber.waits_for)
 }
 
 /// Returns once the fiber waits.
@@ -70,12 +73,20 @@ where
             cancel_myself();
             call()
         }));
-        assert_eq!(cancelled_before.join().unwrap(), Err(Some(libc::ECANCELED)), "before it begins, {tls:?}");
+        assert_eq!(
+            cancelled_before.join().unwrap(),
+            Err(Some(libc::ECANCELED)),
+            "before it begins, {tls:?}"
+        );
 
         for limit in [SHORT, Duration::ZERO] {
             let call = make();
             let late = spawn(Box::new(move || with_deadline(limit, call)));
-            assert_eq!(late.join().unwrap(), Err(Some(libc::ETIMEDOUT)), "deadline after {limit:?}, {tls:?}");
+            assert_eq!(
+                late.join().unwrap(),
+                Err(Some(libc::ETIMEDOUT)),
+                "deadline after {limit:?}, {tls:?}"
+            );
         }
     }
 }
@@ -170,7 +181,9 @@ fn write_and_its_family() {
                 let _open = theirs;
                 let mut offset = 0;
                 // SAFETY: the offset is live.
-                check(unsafe { libc::sendfile(mine.as_raw_fd(), file.as_raw_fd(), &mut offset, 100) })
+                check(unsafe {
+                    libc::sendfile(mine.as_raw_fd(), file.as_raw_fd(), &mut offset, 100)
+                })
             }
         });
     });
@@ -205,7 +218,8 @@ fn multiplexers() {
             let (mine, theirs) = tcp_pair();
             move || {
                 let _open = theirs;
-                let mut entry = libc::pollfd { fd: mine.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+                let mut entry =
+                    libc::pollfd { fd: mine.as_raw_fd(), events: libc::POLLIN, revents: 0 };
                 // SAFETY: one live entry.
                 check(unsafe { libc::poll(&mut entry, 1, -1) } as isize)
             }
@@ -220,7 +234,8 @@ fn multiplexers() {
                     libc::FD_SET(mine.as_raw_fd(), &mut set);
                     let mut timeout = libc::timeval { tv_sec: 3600, tv_usec: 0 };
                     let none = core::ptr::null_mut();
-                    check(libc::select(mine.as_raw_fd() + 1, &mut set, none, none, &mut timeout) as isize)
+                    check(libc::select(mine.as_raw_fd() + 1, &mut set, none, none, &mut timeout)
+                        as isize)
                 }
             }
         });
@@ -230,7 +245,8 @@ fn multiplexers() {
             move || {
                 let mut event = libc::epoll_event { events: 0, u64: 0 };
                 // SAFETY: room for one event.
-                check(unsafe { libc::epoll_wait(epoll.as_raw_fd(), &mut event, 1, 3_600_000) } as isize)
+                check(unsafe { libc::epoll_wait(epoll.as_raw_fd(), &mut event, 1, 3_600_000) }
+                    as isize)
             }
         });
     });
@@ -264,7 +280,8 @@ fn locks_on_files_and_transfers() {
             fill(writer.as_raw_fd());
             move || {
                 let _open = reader;
-                let vector = libc::iovec { iov_base: b"abc".as_ptr().cast_mut().cast(), iov_len: 3 };
+                let vector =
+                    libc::iovec { iov_base: b"abc".as_ptr().cast_mut().cast(), iov_len: 3 };
                 // SAFETY: one live vector, which is only read.
                 check(unsafe { libc::vmsplice(writer.as_raw_fd(), &vector, 1, 0) })
             }
@@ -279,7 +296,8 @@ fn queues() {
         is_interrupted_in_every_way(|| {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("socket");
-            let (receiver, sender) = (UnixDatagram::bind(&path).unwrap(), UnixDatagram::unbound().unwrap());
+            let (receiver, sender) =
+                (UnixDatagram::bind(&path).unwrap(), UnixDatagram::unbound().unwrap());
             sender.set_nonblocking(true).unwrap();
             while sender.send_to(b"x", &path).is_ok() {}
             sender.set_nonblocking(false).unwrap();
@@ -299,7 +317,12 @@ fn queues() {
                         assert_eq!(libc::mq_send(fd, b"x".as_ptr().cast(), 1, 0), 0);
                         check(libc::mq_send(fd, b"x".as_ptr().cast(), 1, 0) as isize)
                     } else {
-                        check(libc::mq_receive(fd, [0u8; 1].as_mut_ptr().cast(), 1, core::ptr::null_mut()))
+                        check(libc::mq_receive(
+                            fd,
+                            [0u8; 1].as_mut_ptr().cast(),
+                            1,
+                            core::ptr::null_mut(),
+                        ))
                     }
                 }
             });
@@ -311,7 +334,8 @@ fn queues() {
 fn message_queue() -> OwnedFd {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-    let name = CString::new(format!("/squall-interrupted-{}-{number}", std::process::id())).unwrap();
+    let name =
+        CString::new(format!("/squall-interrupted-{}-{number}", std::process::id())).unwrap();
     // SAFETY: a C string, live attributes, and a descriptor that was just made.
     unsafe {
         let mut attributes: libc::mq_attr = core::mem::zeroed();
@@ -344,7 +368,8 @@ fn waits_for_signals_and_with_signal_masks() {
             let (reader, writer) = io::pipe().unwrap();
             move || {
                 let _open = writer;
-                let mut entry = libc::pollfd { fd: reader.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+                let mut entry =
+                    libc::pollfd { fd: reader.as_raw_fd(), events: libc::POLLIN, revents: 0 };
                 // SAFETY: one live entry, a live mask.
                 check(unsafe { libc::ppoll(&mut entry, 1, core::ptr::null(), &usr2()) } as isize)
             }
@@ -510,7 +535,9 @@ fn sleeps_return_early() {
             // SAFETY: the request is live.
             |hour| unsafe { libc::nanosleep(hour, core::ptr::null_mut()) },
             // SAFETY: the request is live.
-            |hour| unsafe { libc::clock_nanosleep(libc::CLOCK_MONOTONIC, 0, hour, core::ptr::null_mut()) },
+            |hour| unsafe {
+                libc::clock_nanosleep(libc::CLOCK_MONOTONIC, 0, hour, core::ptr::null_mut())
+            },
         ];
         for (index, sleep) in sleeps.into_iter().enumerate() {
             let cancelled = squall_fiber::spawn(move || sleep(&an_hour));
@@ -520,7 +547,10 @@ fn sleeps_return_early() {
             for fiber in [cancelled, late] {
                 let answer = fiber.join().unwrap();
                 // Only `sleep` says what is left.
-                assert!(if index == 0 { (3500..=3600).contains(&answer) } else { answer == 0 }, "{answer}");
+                assert!(
+                    if index == 0 { (3500..=3600).contains(&answer) } else { answer == 0 },
+                    "{answer}"
+                );
             }
         }
         let std_sleep = squall_fiber::spawn(|| std::thread::sleep(LONG));
@@ -542,12 +572,21 @@ fn calls_on_the_blocking_pool_are_refused_and_close_is_not() {
                 let mut list = core::ptr::null_mut();
                 // SAFETY: a C string, and room for the list, which is freed.
                 unsafe {
-                    let answer =
-                        libc::getaddrinfo(name.as_ptr(), core::ptr::null(), core::ptr::null(), &mut list);
+                    let answer = libc::getaddrinfo(
+                        name.as_ptr(),
+                        core::ptr::null(),
+                        core::ptr::null(),
+                        &mut list,
+                    );
                     assert_eq!(answer, libc::EAI_SYSTEM);
                     assert_eq!(io::Error::last_os_error().raw_os_error(), Some(libc::ETIMEDOUT));
                     let answer = shield(|| {
-                        libc::getaddrinfo(name.as_ptr(), core::ptr::null(), core::ptr::null(), &mut list)
+                        libc::getaddrinfo(
+                            name.as_ptr(),
+                            core::ptr::null(),
+                            core::ptr::null(),
+                            &mut list,
+                        )
                     });
                     assert_eq!(answer, 0);
                     libc::freeaddrinfo(list);
@@ -579,7 +618,8 @@ fn waiting_for_a_child() {
                 // A group of its own, which it leads: nothing it starts outlives the test.
                 let mut child = Command::new("sleep").arg("3600").process_group(0).spawn().unwrap();
                 say.send(()).unwrap();
-                let waited = if deadline { with_deadline(SHORT, || child.wait()) } else { child.wait() };
+                let waited =
+                    if deadline { with_deadline(SHORT, || child.wait()) } else { child.wait() };
                 child.kill().unwrap();
                 let status = shield(|| child.wait()).unwrap();
                 assert!(!status.success());

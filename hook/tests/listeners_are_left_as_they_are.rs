@@ -15,9 +15,11 @@ use std::time::Duration;
 /// The flags of its standard input's open file, as a child sees them.
 fn flags_in_a_child(listener: &TcpListener) -> u32 {
     let input = OwnedFd::from(listener.try_clone().unwrap());
-    let output = Command::new("cat").arg("/proc/self/fdinfo/0").stdin(Stdio::from(input)).output().unwrap();
+    let output =
+        Command::new("cat").arg("/proc/self/fdinfo/0").stdin(Stdio::from(input)).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
-    let flags = text.lines().find_map(|line| line.strip_prefix("flags:")).expect("fdinfo tells the flags");
+    let flags =
+        text.lines().find_map(|line| line.strip_prefix("flags:")).expect("fdinfo tells the flags");
     u32::from_str_radix(flags.trim(), 8).unwrap()
 }
 

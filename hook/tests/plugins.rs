@@ -13,8 +13,11 @@ impl Plugin {
     fn load(code: &str) -> (Self, extern "C" fn() -> i32) {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("plugin.c"), code).unwrap();
-        let arguments = ["-shared", "-fPIC", "-O2", "-ftls-model=initial-exec", "-Wl,-z,lazy", "plugin.c"];
-        assert!(Command::new("cc").args(arguments).current_dir(&folder).status().unwrap().success());
+        let arguments =
+            ["-shared", "-fPIC", "-O2", "-ftls-model=initial-exec", "-Wl,-z,lazy", "plugin.c"];
+        assert!(
+            Command::new("cc").args(arguments).current_dir(&folder).status().unwrap().success()
+        );
         let path = CString::new(folder.path().join("a.out").to_str().unwrap()).unwrap();
         // SAFETY: the library has a function of this name and type.
         unsafe {
@@ -46,8 +49,9 @@ fn in_fiber(body: fn()) {
 fn static_thread_locals_start_right_in_old_new_and_reused_blocks() {
     in_fiber(|| {
         for first in [41, 0, 7] {
-            let (_plugin, call) =
-                Plugin::load(&format!("static __thread int n = {first}; int call(void) {{ return n++; }}"));
+            let (_plugin, call) = Plugin::load(&format!(
+                "static __thread int n = {first}; int call(void) {{ return n++; }}"
+            ));
             assert_eq!([call(), call()], [first, first + 1]);
             assert_eq!(
                 [(); 3].map(|()| spawn(move || call())).map(|fiber| fiber.join().unwrap()),
@@ -60,8 +64,12 @@ fn static_thread_locals_start_right_in_old_new_and_reused_blocks() {
 #[test]
 fn library_from_before_the_first_fiber_may_be_unloaded() {
     squall_test_support::in_own_process(|| {
-        let (plugin, call) = Plugin::load("static __thread int n = 41; int call(void) { return ++n; }");
-        assert_eq!(std::thread::spawn(move || spawn(move || call()).join().unwrap()).join().unwrap(), 42);
+        let (plugin, call) =
+            Plugin::load("static __thread int n = 41; int call(void) { return ++n; }");
+        assert_eq!(
+            std::thread::spawn(move || spawn(move || call()).join().unwrap()).join().unwrap(),
+            42
+        );
         drop(plugin);
         (0..40).for_each(|_| spawn(|| ()).join().unwrap());
     });
@@ -95,7 +103,8 @@ fn backtrace_crosses_code_without_frame_pointers() {
         );
         let sleeper = spawn(move || call());
         squall_fiber::yield_now();
-        let fiber = squall_fiber::dump().fibers.into_iter().find(|fiber| fiber.id == sleeper.fiber().id());
+        let fiber =
+            squall_fiber::dump().fibers.into_iter().find(|fiber| fiber.id == sleeper.fiber().id());
         sleeper.cancel();
         sleeper.join().unwrap();
         let backtrace = fiber.unwrap().backtrace.unwrap();

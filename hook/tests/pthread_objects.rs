@@ -20,7 +20,10 @@ unsafe extern "C" {
     fn pthread_once(control: *mut i32, initialise: extern "C" fn()) -> libc::c_int;
     fn mtx_lock(mutex: *mut libc::pthread_mutex_t) -> libc::c_int;
     fn mtx_unlock(mutex: *mut libc::pthread_mutex_t) -> libc::c_int;
-    fn cnd_wait(condition: *mut libc::pthread_cond_t, mutex: *mut libc::pthread_mutex_t) -> libc::c_int;
+    fn cnd_wait(
+        condition: *mut libc::pthread_cond_t,
+        mutex: *mut libc::pthread_mutex_t,
+    ) -> libc::c_int;
     fn cnd_signal(condition: *mut libc::pthread_cond_t) -> libc::c_int;
     fn thrd_yield();
 }
@@ -118,7 +121,9 @@ fn pause(number: usize) {
 #[test]
 fn a_mutex_excludes_fibers_and_threads() {
     const ROUNDS: u64 = 3;
-    for kind in [libc::PTHREAD_MUTEX_NORMAL, libc::PTHREAD_MUTEX_ERRORCHECK, libc::PTHREAD_MUTEX_RECURSIVE] {
+    for kind in
+        [libc::PTHREAD_MUTEX_NORMAL, libc::PTHREAD_MUTEX_ERRORCHECK, libc::PTHREAD_MUTEX_RECURSIVE]
+    {
         crowd(2000, 3, || {
             let shared = Shared::new(mutex(kind));
             let done = AtomicU64::new(0);
@@ -284,7 +289,10 @@ fn after(clock: libc::clockid_t, time: Duration) -> libc::timespec {
     // SAFETY: fills the struct it is given.
     unsafe { libc::clock_gettime(clock, &mut now) };
     let nanoseconds = now.tv_nsec + time.as_nanos() as i64;
-    libc::timespec { tv_sec: now.tv_sec + nanoseconds / 1_000_000_000, tv_nsec: nanoseconds % 1_000_000_000 }
+    libc::timespec {
+        tv_sec: now.tv_sec + nanoseconds / 1_000_000_000,
+        tv_nsec: nanoseconds % 1_000_000_000,
+    }
 }
 
 #[test]
@@ -303,15 +311,23 @@ fn timed_waits_end_on_their_clock() {
                 libc::pthread_cond_init(monotonic.as_mut_ptr(), attributes.as_ptr());
                 libc::pthread_mutex_lock(&mut mutex);
                 let until = after(libc::CLOCK_MONOTONIC, time);
-                let answer = libc::pthread_cond_timedwait(monotonic.as_mut_ptr(), &mut mutex, &until);
+                let answer =
+                    libc::pthread_cond_timedwait(monotonic.as_mut_ptr(), &mut mutex, &until);
                 assert_eq!(answer, libc::ETIMEDOUT);
                 let until = after(libc::CLOCK_REALTIME, time);
-                assert_eq!(libc::pthread_cond_timedwait(&mut usual, &mut mutex, &until), libc::ETIMEDOUT);
+                assert_eq!(
+                    libc::pthread_cond_timedwait(&mut usual, &mut mutex, &until),
+                    libc::ETIMEDOUT
+                );
                 let until = after(libc::CLOCK_MONOTONIC, time);
-                let answer = pthread_cond_clockwait(&mut usual, &mut mutex, libc::CLOCK_MONOTONIC, &until);
+                let answer =
+                    pthread_cond_clockwait(&mut usual, &mut mutex, libc::CLOCK_MONOTONIC, &until);
                 assert_eq!(answer, libc::ETIMEDOUT);
                 let bad = libc::timespec { tv_sec: 0, tv_nsec: -1 };
-                assert_eq!(libc::pthread_cond_timedwait(&mut usual, &mut mutex, &bad), libc::EINVAL);
+                assert_eq!(
+                    libc::pthread_cond_timedwait(&mut usual, &mut mutex, &bad),
+                    libc::EINVAL
+                );
                 // Held again after all of that.
                 assert_eq!(libc::pthread_mutex_trylock(&mut mutex), libc::EBUSY);
                 let until = after(libc::CLOCK_REALTIME, time);

@@ -16,8 +16,9 @@ fn pipe_without_nowait_never_shows_nonblock() {
     assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
     let fifo = File::options().read(true).write(true).open(path).unwrap();
     let mut theirs = fifo.try_clone().unwrap();
-    let user =
-        spawn(move || (0..5000).try_for_each(|_| theirs.write_all(b"+").and(theirs.read_exact(&mut [0]))));
+    let user = spawn(move || {
+        (0..5000).try_for_each(|_| theirs.write_all(b"+").and(theirs.read_exact(&mut [0])))
+    });
     while !user.is_finished() {
         // SAFETY: takes no memory. Past the hook, as another process asks.
         let flags = unsafe { libc::syscall(libc::SYS_fcntl, fifo.as_raw_fd(), libc::F_GETFL) };
@@ -31,12 +32,19 @@ fn readers_of_one_position_get_whole_records() {
     const BYTES: usize = 1 << 20;
     let mut file = tempfile::tempfile().unwrap();
     // Small writes, because the page cache drops only whole folios.
-    (0..32 * BYTES).step_by(4096).for_each(|at| file.write_all(&[(at / BYTES) as u8; 4096]).unwrap());
+    (0..32 * BYTES)
+        .step_by(4096)
+        .for_each(|at| file.write_all(&[(at / BYTES) as u8; 4096]).unwrap());
     file.sync_all().and(file.rewind()).unwrap();
     for middle in (BYTES / 2..32 * BYTES).step_by(BYTES) {
         // SAFETY: no memory is involved.
         unsafe {
-            libc::posix_fadvise(file.as_raw_fd(), middle as i64, BYTES as i64 / 2, libc::POSIX_FADV_DONTNEED)
+            libc::posix_fadvise(
+                file.as_raw_fd(),
+                middle as i64,
+                BYTES as i64 / 2,
+                libc::POSIX_FADV_DONTNEED,
+            )
         };
     }
     let read = |mut file: File| {
@@ -62,7 +70,10 @@ fn poll_for_errors_of_a_file_times_out() {
 fn select_knows_descriptors_past_1024() {
     // SAFETY: the process is this test's own, and the set covers its table of descriptors.
     let body = || unsafe {
-        assert_eq!(libc::setrlimit(libc::RLIMIT_NOFILE, &libc::rlimit { rlim_cur: 4096, rlim_max: 4096 }), 0);
+        assert_eq!(
+            libc::setrlimit(libc::RLIMIT_NOFILE, &libc::rlimit { rlim_cur: 4096, rlim_max: 4096 }),
+            0
+        );
         let (reader, mut writer) = std::io::pipe().unwrap();
         assert_eq!(libc::dup2(reader.as_raw_fd(), 2048), 2048);
         for (limit, ready) in [(2049, 0), (2049, 1), (i32::MAX, 1)] {

@@ -25,7 +25,8 @@ struct Random(u64);
 
 impl Random {
     fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % end
     }
 }
@@ -226,7 +227,8 @@ fn urgent_data_stops_a_read_with_more_behind_it() {
             greet(&mut client, &mut server);
             client.write_all(b"abc").unwrap();
             // SAFETY: one byte of a literal.
-            let sent = unsafe { libc::send(client.as_raw_fd(), c"d".as_ptr().cast(), 1, libc::MSG_OOB) };
+            let sent =
+                unsafe { libc::send(client.as_raw_fd(), c"d".as_ptr().cast(), 1, libc::MSG_OOB) };
             assert_eq!(sent, 1);
             client.write_all(b"efg").unwrap();
             thread::sleep(pause);

@@ -37,7 +37,8 @@ fn a_fiber_that_reads_standard_input_waits_without_its_worker() {
         .stdout(Stdio::piped())
         .spawn()
         .expect("this program starts");
-    let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+    let mut lines =
+        BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
     assert!(lines.any(|line| line == "meanwhile"), "the worker waits for standard input");
     child.stdin.take().expect("a pipe").write_all(b"a line\n").expect("the child reads");
     assert!(lines.any(|line| line == "read a line"));

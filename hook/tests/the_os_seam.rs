@@ -59,11 +59,24 @@ impl Os for Pretending {
         self.note(format!("receive {fd}"));
         Ok(fill(&mut buffer, b"made up"))
     }
-    fn send(&self, _: Current<'_>, fd: RawFd, buffer: Buffer, _: i32, to: Option<&[u8]>) -> Result<usize> {
+    fn send(
+        &self,
+        _: Current<'_>,
+        fd: RawFd,
+        buffer: Buffer,
+        _: i32,
+        to: Option<&[u8]>,
+    ) -> Result<usize> {
         self.note(format!("send {fd} {:?} {}", buffer.as_slice(), to.is_some()));
         Ok(buffer.len())
     }
-    fn receive_message(&self, _: Current<'_>, fd: RawFd, _: &mut libc::msghdr, _: i32) -> Result<usize> {
+    fn receive_message(
+        &self,
+        _: Current<'_>,
+        fd: RawFd,
+        _: &mut libc::msghdr,
+        _: i32,
+    ) -> Result<usize> {
         self.note(format!("receive_message {fd}"));
         Ok(0)
     }
@@ -79,7 +92,12 @@ impl Os for Pretending {
         self.note(format!("write {fd} in {}", buffers.len()));
         Ok(buffers.iter().map(Buffer::len).sum())
     }
-    fn poll(&self, _: Current<'_>, entries: &mut [PollEntry], timeout: Option<Duration>) -> Result<usize> {
+    fn poll(
+        &self,
+        _: Current<'_>,
+        entries: &mut [PollEntry],
+        timeout: Option<Duration>,
+    ) -> Result<usize> {
         self.note(format!("poll {} for {timeout:?}", entries.len()));
         entries[0].revents = libc::POLLIN;
         Ok(1)
@@ -105,7 +123,13 @@ impl Os for Pretending {
         self.note(format!("send_file {input} to {out} from {offset:?}"));
         Ok(count)
     }
-    fn control(&self, _: Current<'_>, fd: RawFd, command: i32, _: core::ffi::c_ulong) -> Result<i32> {
+    fn control(
+        &self,
+        _: Current<'_>,
+        fd: RawFd,
+        command: i32,
+        _: core::ffi::c_ulong,
+    ) -> Result<i32> {
         // std asks in debug builds whether a descriptor that it closes is open.
         assert_eq!((command, fd >= 0), (libc::F_GETFD, true));
         Ok(0)
@@ -160,12 +184,16 @@ fn std_calls_in_a_fiber_reach_the_attached_operating_system_only() {
         assert_eq!(&bytes, b"file");
         assert_eq!(file.sync_data().unwrap_err().raw_os_error(), Some(libc::EIO));
 
-        assert_eq!(TcpStream::connect("10.0.0.1:1").unwrap_err().kind(), std::io::ErrorKind::HostUnreachable);
+        assert_eq!(
+            TcpStream::connect("10.0.0.1:1").unwrap_err().kind(),
+            std::io::ErrorKind::HostUnreachable
+        );
     });
     fiber.join().unwrap();
     let calls = os.0.lock().unwrap().clone();
     // The socket that `connect` makes is a real one, with a number of the kernel's choice; its end is noted, too.
-    let (ends, calls): (Vec<_>, Vec<_>) = calls.into_iter().partition(|call| call.starts_with("close "));
+    let (ends, calls): (Vec<_>, Vec<_>) =
+        calls.into_iter().partition(|call| call.starts_with("close "));
     assert_eq!(
         calls,
         [

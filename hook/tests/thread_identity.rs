@@ -98,7 +98,10 @@ fn fibers_that_begin_where_others_have_ended_find_nothing_of_them() {
                         let left = DROPPED.replace(Some(CountsDrop(Cell::new(8), counter)));
                         assert!(left.is_none(), "it is another fiber's");
                         // SAFETY: errno's address is valid for the fiber.
-                        assert_eq!(unsafe { std::mem::replace(&mut *libc::__errno_location(), 5) }, 0);
+                        assert_eq!(
+                            unsafe { std::mem::replace(&mut *libc::__errno_location(), 5) },
+                            0
+                        );
                     }
                     if number % 10 == 9 {
                         // A panic that prints nothing.
@@ -111,7 +114,8 @@ fn fibers_that_begin_where_others_have_ended_find_nothing_of_them() {
         let ended: Vec<_> = fibers.into_iter().map(|fiber| fiber.join()).collect();
         let panicked = ended.iter().filter(|result| result.is_err()).count();
         assert_eq!(panicked, 40);
-        let ids: HashSet<_> = ended.into_iter().flatten().filter_map(|(own, id)| own.then_some(id)).collect();
+        let ids: HashSet<_> =
+            ended.into_iter().flatten().filter_map(|(own, id)| own.then_some(id)).collect();
         assert_eq!(ids.len(), 320, "two fibers had the same std thread id");
     });
     assert_eq!(drops.load(Ordering::SeqCst), 360);
@@ -129,7 +133,9 @@ fn thread_locals_of_libraries_loaded_later_start_afresh_too() {
     // SAFETY: the C++ ABI's function of that name takes nothing and returns the address of a pointer and an int.
     let state_of_thread = unsafe {
         let function = libc::dlsym(library, c"__cxa_get_globals".as_ptr());
-        std::mem::transmute::<*mut libc::c_void, unsafe extern "C" fn() -> *mut [usize; 2]>(function)
+        std::mem::transmute::<*mut libc::c_void, unsafe extern "C" fn() -> *mut [usize; 2]>(
+            function,
+        )
     };
     on_one_worker(move || {
         for _ in 0..100 {
@@ -198,7 +204,10 @@ fn std_channels_pass_between_fibers_of_one_worker() {
 fn a_channel_receive_with_a_timeout_times_out() {
     on_one_worker(|| {
         let (sender, receiver) = mpsc::channel::<()>();
-        assert_eq!(receiver.recv_timeout(Duration::from_millis(20)), Err(mpsc::RecvTimeoutError::Timeout));
+        assert_eq!(
+            receiver.recv_timeout(Duration::from_millis(20)),
+            Err(mpsc::RecvTimeoutError::Timeout)
+        );
         drop(sender);
     });
 }
@@ -206,7 +215,8 @@ fn a_channel_receive_with_a_timeout_times_out() {
 #[test]
 fn contended_std_locks_held_across_sleeps_exclude() {
     on_one_worker(|| {
-        let state = Arc::new((Mutex::new(0u32), Condvar::new(), RwLock::new(0u32), Barrier::new(8)));
+        let state =
+            Arc::new((Mutex::new(0u32), Condvar::new(), RwLock::new(0u32), Barrier::new(8)));
         let fibers: Vec<_> = (0..8)
             .map(|_| {
                 let state = Arc::clone(&state);
@@ -370,7 +380,9 @@ fn recursive_pthread_mutexes_tell_fibers_apart() {
     unsafe impl Send for Recursive {}
     // SAFETY: as above.
     unsafe impl Sync for Recursive {}
-    let mutex = Arc::new(Recursive(std::cell::UnsafeCell::new(libc::PTHREAD_RECURSIVE_MUTEX_INITIALIZER_NP)));
+    let mutex = Arc::new(Recursive(std::cell::UnsafeCell::new(
+        libc::PTHREAD_RECURSIVE_MUTEX_INITIALIZER_NP,
+    )));
     on_one_worker(move || {
         let holder = Arc::clone(&mutex);
         let holder = squall_hook::spawn(move || {

@@ -52,8 +52,11 @@ fn rounding_mode_is_kept_and_inherited_but_not_shared() {
 fn handle(signal: i32, handler: extern "C" fn(i32)) {
     // SAFETY: both actions are live.
     unsafe {
-        let mut action =
-            libc::sigaction { sa_sigaction: handler as usize, sa_flags: libc::SA_ONSTACK, ..zeroed() };
+        let mut action = libc::sigaction {
+            sa_sigaction: handler as usize,
+            sa_flags: libc::SA_ONSTACK,
+            ..zeroed()
+        };
         assert_eq!(libc::sigaction(signal, &action, null_mut()), 0);
         assert_eq!(libc::sigaction(signal, null(), &mut action), 0);
         assert_eq!(action.sa_sigaction, handler as usize);
@@ -100,12 +103,19 @@ fn signal_stack_belongs_to_its_fiber() {
 fn queries_describe_the_fiber() {
     // SAFETY: each call fills what it gets.
     let body = || unsafe {
-        let (own, mut attributes, mut stack, mut bytes) = (libc::pthread_self(), zeroed(), null_mut(), 0);
+        let (own, mut attributes, mut stack, mut bytes) =
+            (libc::pthread_self(), zeroed(), null_mut(), 0);
         assert_eq!(libc::pthread_getattr_np(own, &mut attributes), 0);
         libc::pthread_attr_getstack(&attributes, &mut stack, &mut bytes);
         libc::pthread_attr_destroy(&mut attributes);
-        assert!((stack..stack.byte_add(bytes)).contains(&(&raw mut attributes).cast()) && bytes <= 256 << 10);
-        assert_eq!(libc::pthread_getaffinity_np(own, size_of::<libc::cpu_set_t>(), &mut zeroed()), 0);
+        assert!(
+            (stack..stack.byte_add(bytes)).contains(&(&raw mut attributes).cast())
+                && bytes <= 256 << 10
+        );
+        assert_eq!(
+            libc::pthread_getaffinity_np(own, size_of::<libc::cpu_set_t>(), &mut zeroed()),
+            0
+        );
         assert_eq!(libc::pthread_getschedparam(own, &mut 0, &mut zeroed()), 0);
         assert_eq!(libc::pthread_detach(own), 0);
         for expected in [c"fiber", c"renamed"] {
@@ -116,7 +126,10 @@ fn queries_describe_the_fiber() {
         }
         let mut clock = 0;
         assert_eq!(
-            (libc::pthread_getcpuclockid(own, &mut clock), libc::clock_gettime(clock, &mut zeroed())),
+            (
+                libc::pthread_getcpuclockid(own, &mut clock),
+                libc::clock_gettime(clock, &mut zeroed())
+            ),
             (0, 0)
         );
     };
@@ -192,8 +205,9 @@ fn kernel_state_stays_with_the_fiber_and_its_children() {
         parked.join().unwrap();
     };
     // SAFETY: no memory is involved.
-    let by_number =
-        || assert_eq!(unsafe { libc::syscall(libc::SYS_prctl, libc::PR_SET_KEEPCAPS, 1, 0, 0, 0) }, 0);
+    let by_number = || {
+        assert_eq!(unsafe { libc::syscall(libc::SYS_prctl, libc::PR_SET_KEEPCAPS, 1, 0, 0, 0) }, 0)
+    };
     on_one_worker(Tls::Private, [by_function, by_number, || assert!(!keeps_capabilities())]);
     assert!(!keeps_capabilities());
 }
@@ -201,7 +215,10 @@ fn kernel_state_stays_with_the_fiber_and_its_children() {
 #[test]
 fn fiber_that_cannot_leave_its_worker_is_refused() {
     let errors = in_own_process(|| {
-        on_one_worker(Tls::Shared, [|| assert_eq!((keep_capabilities(), keeps_capabilities()), (-1, false))]);
+        on_one_worker(
+            Tls::Shared,
+            [|| assert_eq!((keep_capabilities(), keeps_capabilities()), (-1, false))],
+        );
         on_one_worker(
             Tls::Private,
             [|| assert_eq!(squall_fiber::spawn_local(keep_capabilities).join().unwrap(), -1)],

@@ -93,7 +93,10 @@ fn no_registration_and_no_allocation_after_the_first_wait() {
     });
     let (before, after) = counts.join().unwrap();
     manager.stop();
-    assert!(before.1 >= 2, "both ends of the connection have been registered through the counting function");
+    assert!(
+        before.1 >= 2,
+        "both ends of the connection have been registered through the counting function"
+    );
     assert_eq!(after.1 - before.1, 0, "waits changed registrations");
     assert_ne!(before.0, 0, "the beginning allocates, and is counted");
     assert_eq!(after.0 - before.0, 0, "waits allocated");

@@ -39,7 +39,10 @@ impl Unpark for Unparker {
         let one = 1u64;
         // SAFETY: writes 8 live bytes. The counter is full after 2^64 calls.
         unsafe {
-            raw_syscall(libc::SYS_write, [self.0.as_raw_fd().into(), &raw const one as i64, 8, 0, 0, 0])
+            raw_syscall(
+                libc::SYS_write,
+                [self.0.as_raw_fd().into(), &raw const one as i64, 8, 0, 0, 0],
+            )
         };
     }
 }
@@ -68,7 +71,10 @@ impl Alarm {
         self.set_for = Some(now + delay);
         let setting = libc::itimerspec {
             it_interval: libc::timespec { tv_sec: 0, tv_nsec: 0 },
-            it_value: libc::timespec { tv_sec: delay.as_secs() as i64, tv_nsec: delay.subsec_nanos().into() },
+            it_value: libc::timespec {
+                tv_sec: delay.as_secs() as i64,
+                tv_nsec: delay.subsec_nanos().into(),
+            },
         };
         // SAFETY: reads the live setting.
         unsafe {

@@ -138,7 +138,10 @@ impl Waiters {
     }
 
     fn has_callback(&self) -> bool {
-        self.more.iter().flat_map(|more| more.iter()).any(|waiter| matches!(waiter, Waiter::Callback(_)))
+        self.more
+            .iter()
+            .flat_map(|more| more.iter())
+            .any(|waiter| matches!(waiter, Waiter::Callback(_)))
     }
 }
 
@@ -327,7 +330,12 @@ impl Slot {
     ///
     /// # Blocking
     /// Suspends the fiber.
-    pub fn wait(&self, direction: Direction, seen_edges: u32, deadline: Option<Instant>) -> io::Result<Wake> {
+    pub fn wait(
+        &self,
+        direction: Direction,
+        seen_edges: u32,
+        deadline: Option<Instant>,
+    ) -> io::Result<Wake> {
         with_current(|current| {
             let current = current.expect("a descriptor is waited for in a fiber");
             let wait = current.begin_interruptible_wait(direction.wait_kind(), self.fd as u64);
@@ -395,7 +403,8 @@ impl Slot {
         // Dropped after the lock.
         let mut callbacks: Vec<_> = directions.map(|direction| (direction, callback())).collect();
         let mut state = self.state.lock();
-        if callbacks.iter().any(|(direction, _)| state.waiters[*direction as usize].has_callback()) {
+        if callbacks.iter().any(|(direction, _)| state.waiters[*direction as usize].has_callback())
+        {
             return Err(io::Error::from(io::ErrorKind::AlreadyExists));
         }
         if let Some((_, callback)) = callbacks.first() {
@@ -408,7 +417,11 @@ impl Slot {
     }
 
     #[inline]
-    fn register(&self, state: &mut State, reactor: impl FnOnce() -> Option<Arc<Reactor>>) -> io::Result<()> {
+    fn register(
+        &self,
+        state: &mut State,
+        reactor: impl FnOnce() -> Option<Arc<Reactor>>,
+    ) -> io::Result<()> {
         if state.registered_with.as_ref().is_some_and(|reactor| reactor.is_alive()) {
             return Ok(());
         }

@@ -219,7 +219,10 @@ impl IoManager {
 /// # Errors
 /// As [`Scheduler::new`].
 pub fn scheduler(config: SchedulerConfig) -> io::Result<Scheduler> {
-    Scheduler::new(SchedulerConfig { driver: Box::new(|_| Ok(Box::new(ReactorDriver::new()?))), ..config })
+    Scheduler::new(SchedulerConfig {
+        driver: Box::new(|_| Ok(Box::new(ReactorDriver::new()?))),
+        ..config
+    })
 }
 
 fn is_ready(fd: RawFd, direction: Direction) -> bool {

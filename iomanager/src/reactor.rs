@@ -34,7 +34,10 @@ impl Reactor {
     /// The reactor of the worker that the calling fiber runs on.
     pub(crate) fn current() -> Option<Arc<Self>> {
         with_driver(|driver| {
-            driver.as_any().downcast_ref::<ReactorDriver>().map(|driver| Arc::clone(&driver.reactor))
+            driver
+                .as_any()
+                .downcast_ref::<ReactorDriver>()
+                .map(|driver| Arc::clone(&driver.reactor))
         })?
     }
 
@@ -100,7 +103,11 @@ impl ReactorDriver {
         let poll = Poll::new()?;
         let (waker, alarm) = (Arc::new(Unparker::new()?), Alarm::new()?);
         for fd in [&waker.0, &alarm.fd] {
-            poll.registry().register(&mut SourceFd(&fd.as_raw_fd()), WAKE_TOKEN, Interest::READABLE)?;
+            poll.registry().register(
+                &mut SourceFd(&fd.as_raw_fd()),
+                WAKE_TOKEN,
+                Interest::READABLE,
+            )?;
         }
         let reactor = Arc::new(Reactor {
             registry: poll.registry().try_clone()?,
@@ -135,12 +142,17 @@ impl Driver for ReactorDriver {
             if matches!(event.token(), WAKE_TOKEN | RING_TOKEN) {
                 continue;
             }
-            let (fd, generation) = ((event.token().0 & 0xFFFF_FFFF) as RawFd, (event.token().0 >> 32) as u32);
+            let (fd, generation) =
+                ((event.token().0 & 0xFFFF_FFFF) as RawFd, (event.token().0 >> 32) as u32);
             let Some(slot) = descriptor::slot(fd) else { continue };
             // Errors and hang-ups end a wait in either direction: the call that is tried next reports them.
             let is_error = event.is_error();
-            let is_end = event.is_read_closed() || event.is_write_closed() || event.is_priority() || is_error;
-            let readable = event.is_readable() || event.is_read_closed() || event.is_priority() || is_error;
+            let is_end = event.is_read_closed()
+                || event.is_write_closed()
+                || event.is_priority()
+                || is_error;
+            let readable =
+                event.is_readable() || event.is_read_closed() || event.is_priority() || is_error;
             let writable = event.is_writable() || event.is_write_closed() || is_error;
             slot.on_edge(generation, [readable, writable], is_end);
         }

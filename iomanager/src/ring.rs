@@ -54,8 +54,10 @@ impl Ring {
     /// Makes it, and has `register` see to it that a poll returns when a call has ended.
     fn open(register: impl FnOnce(RawFd) -> io::Result<()>) -> io::Result<Ring> {
         // The worker looks after each poll, so that it need not be interrupted in what it does; Linux 5.19 can leave that out.
-        let ring =
-            IoUring::builder().setup_coop_taskrun().build(CALLS_MAX).or_else(|_| IoUring::new(CALLS_MAX))?;
+        let ring = IoUring::builder()
+            .setup_coop_taskrun()
+            .build(CALLS_MAX)
+            .or_else(|_| IoUring::new(CALLS_MAX))?;
         register(ring.as_raw_fd())?;
         Ok(Ring::Ready { ring: heap::boxed(ring), calls: 0 })
     }
@@ -137,14 +139,17 @@ pub unsafe fn write(
     count: c_int,
     offset: i64,
 ) -> Option<i32> {
-    if !current.may_suspend() || !with_ring(|driver, ring| ring.has_room(|fd| driver.watch_ring(fd)))? {
+    if !current.may_suspend()
+        || !with_ring(|driver, ring| ring.has_room(|fd| driver.watch_ring(fd)))?
+    {
         return None;
     }
     let wait = current.begin_wait(WaitKind::Writable, fd as u64);
     let mut call = Call { waker: wait.waker(), answer: 0 };
     let address = &raw mut call;
     // SAFETY: there was room, and no other fiber ran since; what is pointed to lives here or is the caller's, who waits.
-    let submitted = with_ring(|_, ring| unsafe { ring.submit(fd, vectors, count, offset, address) });
+    let submitted =
+        with_ring(|_, ring| unsafe { ring.submit(fd, vectors, count, offset, address) });
     submitted.expect("the fiber is still where its ring is");
     wait.block(None);
     // SAFETY: the call has ended. Volatile, because it was written by way of an address that the compiler has lost sight of.

@@ -269,7 +269,8 @@ fn a_wait_ends_at_its_deadline_and_leaves_no_waiter() {
         let slot = descriptor::slot(fd).unwrap();
         let started = Instant::now();
         let deadline = started + Duration::from_millis(20);
-        let first = slot.wait(Direction::Read, slot.edges(Direction::Read), Some(deadline)).unwrap();
+        let first =
+            slot.wait(Direction::Read, slot.edges(Direction::Read), Some(deadline)).unwrap();
         assert!(started.elapsed() >= Duration::from_millis(20));
         far.write_all(b"x").unwrap();
         let second = slot.wait(Direction::Read, slot.edges(Direction::Read), None).unwrap();
@@ -292,7 +293,9 @@ fn fibers_wake_in_the_order_in_which_they_came() {
                 let slot = descriptor::slot(fd).unwrap();
                 // The first gives up, and those behind it must keep their order.
                 let deadline = (number == 0).then(|| Instant::now() + Duration::from_millis(5));
-                if slot.wait(Direction::Read, slot.edges(Direction::Read), deadline).unwrap() == Wake::Ready {
+                if slot.wait(Direction::Read, slot.edges(Direction::Read), deadline).unwrap()
+                    == Wake::Ready
+                {
                     order.lock().unwrap().push(number);
                 }
             })
@@ -381,7 +384,9 @@ fn a_listener_and_its_connections_work_through_events() {
                     let seen = slot.edges(Direction::Read);
                     match connection.read(&mut text[filled..]) {
                         Ok(count) => filled += count,
-                        Err(_) => assert_eq!(slot.wait(Direction::Read, seen, None).unwrap(), Wake::Ready),
+                        Err(_) => {
+                            assert_eq!(slot.wait(Direction::Read, seen, None).unwrap(), Wake::Ready)
+                        }
                     }
                 }
                 sender.send(text).unwrap();

@@ -19,7 +19,8 @@ const KEYS_PER_ENTRY: usize = 100;
 fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1).map(|argument| argument.parse::<usize>());
     let keys = arguments.next().transpose().context("KEYS is a number")?.unwrap_or(1_000_000);
-    let value_bytes = arguments.next().transpose().context("VALUE_BYTES is a number")?.unwrap_or(100);
+    let value_bytes =
+        arguments.next().transpose().context("VALUE_BYTES is a number")?.unwrap_or(100);
     // As in a node: on a fiber.
     squall_hook::spawn(move || run(keys, value_bytes)).join().expect("it does not panic")
 }
@@ -32,7 +33,8 @@ fn fill(machine: &mut KvStateMachine, keys: usize, value_bytes: usize) -> Durati
             vec![Bytes::from_static(b"SET"), Bytes::from(format!("key:{key:012}")), value.clone()]
         };
         let commands = (first..keys.min(first + KEYS_PER_ENTRY)).map(set).collect();
-        let proposal = Proposal { now_ms: 1, value_bytes_max: u64::MAX, commands, ..Proposal::tick(1) };
+        let proposal =
+            Proposal { now_ms: 1, value_bytes_max: u64::MAX, commands, ..Proposal::tick(1) };
         machine.apply(&proposal.encode()).expect("a well-formed entry");
         machine.take_changes().for_each(drop);
     }
@@ -57,7 +59,10 @@ fn run(keys: usize, value_bytes: usize) -> anyhow::Result<()> {
         let mut file = store.create(meta, &Membership::of_voters([1]))?;
         view.write_snapshot(&mut file)?;
         file.finish()?;
-        println!("written in {:.2?}, of which the state stood still for {viewed:.2?}", started.elapsed());
+        println!(
+            "written in {:.2?}, of which the state stood still for {viewed:.2?}",
+            started.elapsed()
+        );
     }
     drop(machine);
     for _ in 0..ROUNDS {

@@ -144,7 +144,10 @@ impl AdminClient {
                 Ok(response) if response.leader_id == id => return Ok(infos(&response)),
                 Ok(response) => {
                     self.learn(&response);
-                    if started.elapsed() < self.timeout && known.is_none() && response.leader_id != 0 {
+                    if started.elapsed() < self.timeout
+                        && known.is_none()
+                        && response.leader_id != 0
+                    {
                         ask.retain(|other| *other != response.leader_id);
                         ask.push(response.leader_id);
                     }
@@ -153,7 +156,9 @@ impl AdminClient {
                 Err(error) => last = error.to_string(),
             }
         }
-        known.map(|response| infos(&response)).ok_or(AdminError::NoLeader { waited: started.elapsed(), last })
+        known
+            .map(|response| infos(&response))
+            .ok_or(AdminError::NoLeader { waited: started.elapsed(), last })
     }
 
     /// Adds a node as a learner.
@@ -186,7 +191,12 @@ impl AdminClient {
         // If it does not run yet, the first disk that is heard under its id will be taken for its own.
         let asked = self.ask(node.id, &MembersRequest::default(), JOIN_TIMEOUT);
         let incarnation = asked.map_or(0, |response| response.incarnation);
-        self.change(&MembersRequest { action: Action::Add.into(), node_id: node.id, address, incarnation })
+        self.change(&MembersRequest {
+            action: Action::Add.into(),
+            node_id: node.id,
+            address,
+            incarnation,
+        })
     }
 
     /// Makes a learner a voter, once it has caught up.
@@ -242,7 +252,8 @@ impl AdminClient {
         let answer: CompactResponse = self
             .call(id, Method::KV_COMPACT, &CompactRequest {}, SNAPSHOT_TIMEOUT)
             .map_err(|source| AdminError::Node { id, source })?;
-        let CompactResponse { snapshot_index, snapshot_bytes, log_bytes_before, log_bytes } = answer;
+        let CompactResponse { snapshot_index, snapshot_bytes, log_bytes_before, log_bytes } =
+            answer;
         Ok(Compaction { snapshot_index, snapshot_bytes, log_bytes_before, log_bytes })
     }
 
@@ -348,7 +359,9 @@ impl AdminClient {
             }
             if started.elapsed() >= self.timeout {
                 let waited = started.elapsed();
-                return Err(not_now.map_or(AdminError::NoLeader { waited, last }, AdminError::NotNow));
+                return Err(
+                    not_now.map_or(AdminError::NoLeader { waited, last }, AdminError::NotNow)
+                );
             }
             std::thread::sleep(RETRY_PAUSE);
         }
@@ -408,7 +421,8 @@ impl AdminClient {
     fn learn(&mut self, response: &MembersResponse) {
         for member in &response.members {
             let id = member.node_id;
-            let address = member.address.as_ref().and_then(|address| MemberAddress::from_wire(id, address));
+            let address =
+                member.address.as_ref().and_then(|address| MemberAddress::from_wire(id, address));
             if let Some(address) = address
                 && self.nodes.insert(id, address.clone()) != Some(address)
             {

@@ -102,7 +102,9 @@ impl From<SnapshotError> for BackupError {
     fn from(error: SnapshotError) -> Self {
         match error {
             // What that error advises is for a node's own snapshots.
-            SnapshotError::Corrupt { file, offset, reason } => BackupError::Damaged { file, offset, reason },
+            SnapshotError::Corrupt { file, offset, reason } => {
+                BackupError::Damaged { file, offset, reason }
+            }
             error => BackupError::File(error),
         }
     }
@@ -171,8 +173,11 @@ pub fn save(
         out.flush().and_then(|()| out.get_ref().sync_all()).map_err(at("write", &part))?;
         let info = verify(&part)?;
         fs::rename(&part, file).map_err(at("rename", &part))?;
-        let parent = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(parent).and_then(|dir| dir.sync_all()).map_err(at("sync the directory", parent))?;
+        let parent =
+            file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        File::open(parent)
+            .and_then(|dir| dir.sync_all())
+            .map_err(at("sync the directory", parent))?;
         Ok(info)
     };
     let saved = write();
@@ -228,7 +233,8 @@ pub fn restore(
             let identity = Identity { cluster_id: cluster_id.to_be_bytes(), node_id: *node_id };
             let snapshots =
                 SnapshotStore::open(&dir.join("snapshots"), identity, SnapshotOptions::default())?;
-            let mut out = snapshots.create(SnapshotMeta { index: info.index, term: info.term }, &members)?;
+            let mut out =
+                snapshots.create(SnapshotMeta { index: info.index, term: info.term }, &members)?;
             machine.view().write_snapshot(&mut out).map_err(at("write a snapshot in", dir))?;
             out.finish()?;
         }

@@ -100,7 +100,8 @@ impl KvClient {
             backoff_max: Duration::from_millis(200),
             ..ClientConfig::default()
         };
-        let client = |node: &NodeConfig| Ok((node.id, connect(&config.address(node), &rpc, local)?));
+        let client =
+            |node: &NodeConfig| Ok((node.id, connect(&config.address(node), &rpc, local)?));
         let clients = config.nodes.iter().map(client).collect::<Result<_, RpcError>>()?;
         let session = Mutex::new(Session { clients, client_id: 0, seq: 0, leader: 0 });
         Ok(Self { local, rpc, timeout: Duration::from_secs(10), session })
@@ -148,7 +149,11 @@ impl KvClient {
     ///
     /// # Blocking
     /// Until it is applied, or the timeout.
-    pub fn append(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<u64, KvClientError> {
+    pub fn append(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<u64, KvClientError> {
         match self.one(&[b"APPEND", key.as_ref(), value.as_ref()], false)? {
             Reply::Integer(length) => Ok(length.max(0) as u64),
             reply => Err(unexpected(reply)),
@@ -176,7 +181,11 @@ impl KvClient {
     ///
     /// # Blocking
     /// Until it is executed, or the timeout.
-    pub fn execute(&self, commands: Vec<Vec<Bytes>>, read_only: bool) -> Result<Vec<Reply>, KvClientError> {
+    pub fn execute(
+        &self,
+        commands: Vec<Vec<Bytes>>,
+        read_only: bool,
+    ) -> Result<Vec<Reply>, KvClientError> {
         self.execute_traced(commands, read_only, None)
     }
 
@@ -195,8 +204,10 @@ impl KvClient {
     ) -> Result<Vec<Reply>, KvClientError> {
         let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
         if read_only {
-            return self
-                .attempt(&mut session, &mut Request { trace, ..Request::new(None, commands, read_only) });
+            return self.attempt(
+                &mut session,
+                &mut Request { trace, ..Request::new(None, commands, read_only) },
+            );
         }
         let commands = Arc::new(commands);
         // The cluster forgets a session that has been idle for long. The request was not executed then: a new session asks for it again.
@@ -247,7 +258,11 @@ impl KvClient {
         }
     }
 
-    fn attempt(&self, session: &mut Session, request: &mut Request) -> Result<Vec<Reply>, KvClientError> {
+    fn attempt(
+        &self,
+        session: &mut Session,
+        request: &mut Request,
+    ) -> Result<Vec<Reply>, KvClientError> {
         let started = Instant::now();
         let mut in_doubt = None;
         // Each node has its turn, whatever the hints say: stale ones can form a cycle.
@@ -274,9 +289,9 @@ impl KvClient {
                     in_doubt = Some(reason.clone());
                     None
                 }
-                ExecuteFailure::Unreachable(_) | ExecuteFailure::Overloaded(_) | ExecuteFailure::Stopped => {
-                    None
-                }
+                ExecuteFailure::Unreachable(_)
+                | ExecuteFailure::Overloaded(_)
+                | ExecuteFailure::Stopped => None,
                 ExecuteFailure::Session(SessionError::Expired { .. }) if in_doubt.is_none() => {
                     return Err(KvClientError::SessionForgotten);
                 }
@@ -296,7 +311,8 @@ impl KvClient {
                     None => KvClientError::NoLeader { waited: started.elapsed(), last: failure },
                 });
             }
-            let position = |session: &Session, id| session.clients.iter().position(|(other, _)| *other == id);
+            let position =
+                |session: &Session, id| session.clients.iter().position(|(other, _)| *other == id);
             if hint.is_some_and(|id| position(session, id).is_none()) {
                 self.learn_members(session);
             }
@@ -327,7 +343,8 @@ impl KvClient {
         let (_, client) = &session.clients[session.leader];
         let body = proto::encode(&MembersRequest::default());
         let answer = client.call(Method::KV_MEMBERS, body, MEMBERS_TIMEOUT, 0);
-        let Some(response) = answer.ok().and_then(|answer| proto::decode::<MembersResponse>(answer).ok())
+        let Some(response) =
+            answer.ok().and_then(|answer| proto::decode::<MembersResponse>(answer).ok())
         else {
             return; // The next attempt asks again.
         };
@@ -344,7 +361,11 @@ impl KvClient {
     }
 }
 
-fn connect(address: &MemberAddress, rpc: &ClientConfig, local: LocalIdentity) -> Result<Client, RpcError> {
+fn connect(
+    address: &MemberAddress,
+    rpc: &ClientConfig,
+    local: LocalIdentity,
+) -> Result<Client, RpcError> {
     let rpc = ClientConfig { expected_node_id: Some(address.node.id), ..rpc.clone() };
     Client::to(address.rpc_endpoint(), rpc, local)
 }

@@ -79,7 +79,9 @@ pub(crate) fn take_varint(input: &mut impl Buf) -> Option<u64> {
         input.advance(1);
         return Some(short.into());
     }
-    decode_varint(|| if input.has_remaining() { Ok(input.get_u8()) } else { Err(()) }).ok().flatten()
+    decode_varint(|| if input.has_remaining() { Ok(input.get_u8()) } else { Err(()) })
+        .ok()
+        .flatten()
 }
 
 /// Takes a length-prefixed byte string off the front, sharing the input's memory.
@@ -165,7 +167,13 @@ mod tests {
         put_varint(&mut out, 1 << 40);
         out.put_slice(b"short");
         assert_eq!(take_bytes(&mut out.clone().freeze()), None);
-        assert_eq!(read_bytes(&mut &out[..], u64::MAX).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
-        assert_eq!(read_bytes(&mut &out[..], 1 << 30).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(
+            read_bytes(&mut &out[..], u64::MAX).unwrap_err().kind(),
+            io::ErrorKind::UnexpectedEof
+        );
+        assert_eq!(
+            read_bytes(&mut &out[..], 1 << 30).unwrap_err().kind(),
+            io::ErrorKind::InvalidData
+        );
     }
 }

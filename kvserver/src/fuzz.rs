@@ -60,7 +60,8 @@ fn mutate(input: &mut Vec<u8>, random: &mut Rng) {
         8 => drop(input.drain(at..end)),
         9 => input.truncate(at),
         _ => {
-            let (piece, to) = (input[at..end].repeat(1 << random.u8(..6)), random.usize(..=input.len()));
+            let (piece, to) =
+                (input[at..end].repeat(1 << random.u8(..6)), random.usize(..=input.len()));
             input.splice(to..to, piece);
         }
     }
@@ -85,9 +86,15 @@ fn fuzz(rounds: usize, samples: &[&[u8]], mut decode: impl FnMut(&[u8])) {
 }
 
 fn entry() -> Bytes {
-    let commands: Vec<_> = COMMANDS.lines().map(|line| split_inline(line.as_bytes()).unwrap()).collect();
-    Proposal { session: Some((7, 1)), value_bytes_max: 100, commands, ..Proposal::raise(features::LEVEL, 10) }
-        .encode()
+    let commands: Vec<_> =
+        COMMANDS.lines().map(|line| split_inline(line.as_bytes()).unwrap()).collect();
+    Proposal {
+        session: Some((7, 1)),
+        value_bytes_max: 100,
+        commands,
+        ..Proposal::raise(features::LEVEL, 10)
+    }
+    .encode()
 }
 
 fn state() -> Vec<u8> {
@@ -124,7 +131,9 @@ fn redis_protocol() {
         let requests = parse(usize::MAX);
         assert_eq!(requests, parse(3), "the pieces must not matter");
         let valid = requests.into_iter().filter_map(|request| match request {
-            Request::Command(arguments) if command::validate(&arguments, &limits).is_ok() => Some(arguments),
+            Request::Command(arguments) if command::validate(&arguments, &limits).is_ok() => {
+                Some(arguments)
+            }
             _ => None,
         });
         let proposal = Proposal {
@@ -176,8 +185,9 @@ fn frames_and_messages() {
         Body::TimeoutNow,
         Body::Vote { last_index: 2, last_term: 1, transfer: true },
     ];
-    let messages =
-        bodies.map(|body| wire::to_wire(Message { from: 2, to: 1, incarnation: 5, term: 1, body })).into();
+    let messages = bodies
+        .map(|body| wire::to_wire(Message { from: 2, to: 1, incarnation: 5, term: 1, body }))
+        .into();
     let batch = proto::encode(&MessageBatch {
         messages,
         sender_address: "::1 1 2 3 a.b".into(),
@@ -190,10 +200,13 @@ fn frames_and_messages() {
             assert_eq!(body, batch);
         }
         let _ = proto::decode::<ExecuteRequest>(Bytes::copy_from_slice(input));
-        let Ok(batch) = proto::decode::<MessageBatch>(Bytes::copy_from_slice(input)) else { return };
+        let Ok(batch) = proto::decode::<MessageBatch>(Bytes::copy_from_slice(input)) else {
+            return;
+        };
         MemberAddress::decode(2, &batch.sender_address);
         let (hard_state, snapshot, members) = Default::default();
-        let mut core = Raft::new(Config::new(1), hard_state, snapshot, members, Vec::new()).unwrap();
+        let mut core =
+            Raft::new(Config::new(1), hard_state, snapshot, members, Vec::new()).unwrap();
         for message in batch.messages.into_iter().filter_map(wire::from_wire) {
             let _ = (core.step(message), core.tick(0), core.ready(0));
         }
@@ -206,7 +219,8 @@ fn log_files() {
     let (dir, name) = (tempfile::tempdir().unwrap(), "00000000000000000001.wal");
     let (mut wal, _) = Wal::open(dir.path(), IDENTITY, options).unwrap();
     for entry in entries() {
-        wal.append(Some(&HardState { term: 1, vote: None, commit: entry.index - 1 }), &[entry]).unwrap();
+        wal.append(Some(&HardState { term: 1, vote: None, commit: entry.index - 1 }), &[entry])
+            .unwrap();
         wal.sync().unwrap();
     }
     let file = fs::read(dir.path().join(name)).unwrap();
@@ -224,8 +238,10 @@ fn log_files() {
 #[test]
 fn snapshot_files_and_backups() {
     let dir = tempfile::tempdir().unwrap();
-    let store = SnapshotStore::open(dir.path(), IDENTITY, SnapshotOptions { block_bytes: 64 }).unwrap();
-    let mut out = store.create(SnapshotMeta { index: 2, term: 1 }, &Membership::of_voters([1])).unwrap();
+    let store =
+        SnapshotStore::open(dir.path(), IDENTITY, SnapshotOptions { block_bytes: 64 }).unwrap();
+    let mut out =
+        store.create(SnapshotMeta { index: 2, term: 1 }, &Membership::of_voters([1])).unwrap();
     std::io::Write::write_all(&mut out, &state()).unwrap();
     let path = out.finish().unwrap();
     let file = fs::read(&path).unwrap();
@@ -238,7 +254,8 @@ fn snapshot_files_and_backups() {
 #[test]
 fn configuration() {
     let lines = b"password=\"a\\tb\" # c\nreads='lease'\ntimeout=5 #s\nadmin_hosts=a,b\nnode0ip=db.test\nnode0port=7\n";
-    let toml = b"password = 'a'\nheartbeat_ms = 0x10\n[[node]]\nip = \"::1\"\nport = 7\nredis_port = 8\n";
+    let toml =
+        b"password = 'a'\nheartbeat_ms = 0x10\n[[node]]\nip = \"::1\"\nport = 7\nredis_port = 8\n";
     let nested = [&b"a="[..], &[b'['; 5000]].concat();
     fuzz(3000, &[lines, toml, &nested], |input| {
         for name in ["a.conf", "a.toml"] {

@@ -25,8 +25,15 @@ pub enum Stage {
 
 impl Stage {
     /// All, in order.
-    pub const ALL: [Stage; 7] =
-        [Stage::Parse, Stage::Propose, Stage::Queue, Stage::Wal, Stage::Quorum, Stage::Apply, Stage::Reply];
+    pub const ALL: [Stage; 7] = [
+        Stage::Parse,
+        Stage::Propose,
+        Stage::Queue,
+        Stage::Wal,
+        Stage::Quorum,
+        Stage::Apply,
+        Stage::Reply,
+    ];
 
     /// Its name in metrics, in the slow log and on the wire.
     pub fn name(self) -> &'static str {
@@ -69,8 +76,16 @@ pub struct StageTimes([Duration; Stage::ALL.len()]);
 
 impl From<StageTimestamps> for StageTimes {
     fn from(moments: StageTimestamps) -> Self {
-        let StageTimestamps { received, parsed, proposed, appended, synced, committed, applied, woken } =
-            moments;
+        let StageTimestamps {
+            received,
+            parsed,
+            proposed,
+            appended,
+            synced,
+            committed,
+            applied,
+            woken,
+        } = moments;
         let since = |from: Instant, to: Instant| to.saturating_duration_since(from);
         StageTimes([
             since(received, parsed),
@@ -152,8 +167,9 @@ impl Default for Histogram {
 impl Histogram {
     /// Counts a time.
     pub fn record(&self, time: Duration) {
-        let ns =
-            u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).clamp(1 << FIRST_POWER, (1 << LAST_POWER) - 1);
+        let ns = u64::try_from(time.as_nanos())
+            .unwrap_or(u64::MAX)
+            .clamp(1 << FIRST_POWER, (1 << LAST_POWER) - 1);
         let power = ns.ilog2();
         let step = (ns >> (power - STEPS.ilog2())) as usize % STEPS;
         let bucket = (power - FIRST_POWER) as usize * STEPS + step;
@@ -163,7 +179,8 @@ impl Histogram {
 
     /// What has been counted until now.
     pub fn counted(&self) -> Counted {
-        let buckets: Vec<u64> = self.buckets.iter().map(|count| count.load(Ordering::Relaxed)).collect();
+        let buckets: Vec<u64> =
+            self.buckets.iter().map(|count| count.load(Ordering::Relaxed)).collect();
         Counted { buckets, sum: Duration::from_nanos(self.sum_ns.load(Ordering::Relaxed)) }
     }
 }

@@ -199,7 +199,9 @@ pub fn run(load: Load, mut goes_on: impl FnMut(Progress) -> bool) -> io::Result<
         if !goes_on(progress) {
             break;
         }
-        std::thread::sleep((total.saturating_sub(run.started.elapsed())).min(Duration::from_millis(250)));
+        std::thread::sleep(
+            (total.saturating_sub(run.started.elapsed())).min(Duration::from_millis(250)),
+        );
     }
     run.stopping.store(true, Ordering::Relaxed);
     let elapsed = run.started.elapsed().saturating_sub(run.load.warm_up);
@@ -264,7 +266,8 @@ impl<'a> Client<'a> {
         let mut node = self.number % addresses.len();
         while !self.is_stopping() {
             let Load { tls, password, .. } = &self.run.load;
-            let connected = RespClient::connect(addresses[node], tls.as_ref(), password.as_deref(), TIMEOUT);
+            let connected =
+                RespClient::connect(addresses[node], tls.as_ref(), password.as_deref(), TIMEOUT);
             if let Err(error) = connected.and_then(|client| self.converse(client)) {
                 self.note_error(&format!("{}: {error}", addresses[node]));
                 node = (node + 1) % addresses.len();
@@ -345,14 +348,18 @@ impl<'a> Client<'a> {
         match operation {
             Operation::Get => client.push(&[b"GET", key]),
             Operation::Put => client.push(&[b"SET", key, &self.value]),
-            Operation::Append => client.push(&[b"APPEND", key, &self.value[..self.value.len().min(16)]]),
+            Operation::Append => {
+                client.push(&[b"APPEND", key, &self.value[..self.value.len().min(16)]])
+            }
         }
     }
 
     fn count(&mut self, operation: Operation, due: Instant) {
         self.run.requests.fetch_add(1, Ordering::Relaxed);
         let (now, warm_up) = (Instant::now(), self.run.load.warm_up);
-        let Some(measured_for) = now.duration_since(self.run.started).checked_sub(warm_up) else { return };
+        let Some(measured_for) = now.duration_since(self.run.started).checked_sub(warm_up) else {
+            return;
+        };
         let latency_us = (now.duration_since(due).as_micros() as u64).clamp(1, LATENCY_US_MAX);
         let kind = OPERATIONS.iter().position(|other| *other == operation).unwrap_or_default();
         self.measured.latency_us[kind].saturating_record(latency_us);
@@ -417,7 +424,11 @@ mod tests {
         }
         let sum: f64 = (1..=1000).map(|rank| f64::from(rank).powf(-ZIPF_EXPONENT)).sum();
         let expected = 200_000.0 / sum;
-        assert!((f64::from(counts[0]) / expected - 1.0).abs() < 0.05, "{} of {expected}", counts[0]);
+        assert!(
+            (f64::from(counts[0]) / expected - 1.0).abs() < 0.05,
+            "{} of {expected}",
+            counts[0]
+        );
         assert!(counts[0] > counts[9] && counts[9] > counts[99]);
         let uniform = Keys::new(3, Distribution::Uniform);
         let mut seen = [false; 3];

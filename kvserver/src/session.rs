@@ -168,7 +168,12 @@ impl Sessions {
     ///
     /// # Errors
     /// [`SessionError`]; the request must not be executed.
-    pub fn admit(&mut self, client_id: u128, seq: u64, now_ms: u64) -> Result<Admission, SessionError> {
+    pub fn admit(
+        &mut self,
+        client_id: u128,
+        seq: u64,
+        now_ms: u64,
+    ) -> Result<Admission, SessionError> {
         let kept = self.kept(client_id, seq, now_ms)?;
         Ok(kept.map_or(Admission::Execute, |kept| Admission::Repeat(Reply::all(kept))))
     }
@@ -202,7 +207,12 @@ impl Sessions {
     /// Keeps the replies of an executed request, and forgets the oldest sessions if that takes the table over
     /// a bound.
     pub fn record(&mut self, client_id: u128, seq: u64, now_ms: u64, replies: &[Reply]) {
-        self.keep(client_id, seq, now_ms, &Vec::from_iter(replies.iter().cloned().map(Frame::from)));
+        self.keep(
+            client_id,
+            seq,
+            now_ms,
+            &Vec::from_iter(replies.iter().cloned().map(Frame::from)),
+        );
     }
 
     pub(crate) fn keep(&mut self, client_id: u128, seq: u64, now_ms: u64, replies: &[Frame]) {
@@ -217,7 +227,8 @@ impl Sessions {
         };
         self.put(client_id, seq, now_ms, replies.iter().map(keep).collect());
         while self.len() > 1
-            && (self.len() > self.limits.sessions_max || self.reply_bytes > self.limits.reply_bytes_max)
+            && (self.len() > self.limits.sessions_max
+                || self.reply_bytes > self.limits.reply_bytes_max)
             && !self.retains_oldest(now_ms)
         {
             self.forget_oldest();
@@ -239,7 +250,8 @@ impl Sessions {
 
     fn retains_oldest(&self, now_ms: u64) -> bool {
         let is_recent = |(_, client_id): &(u64, u128)| {
-            now_ms.saturating_sub(self.by_client[client_id].last_active_ms) < self.limits.idle_ms_max / 4
+            now_ms.saturating_sub(self.by_client[client_id].last_active_ms)
+                < self.limits.idle_ms_max / 4
         };
         self.retains_recent
             && self.len() <= self.limits.sessions_max.saturating_mul(RECENT_SESSIONS_FACTOR)
@@ -273,7 +285,10 @@ impl Sessions {
         SessionsView(in_turn.collect())
     }
 
-    pub(crate) fn read(limits: SessionLimits, input: &mut impl Read) -> Result<Self, SnapshotError> {
+    pub(crate) fn read(
+        limits: SessionLimits,
+        input: &mut impl Read,
+    ) -> Result<Self, SnapshotError> {
         let mut sessions = Self::new(limits);
         let mut last_active_ms = 0;
         for _ in 0..codec::read_varint(input)? {
@@ -334,14 +349,16 @@ impl Sessions {
             return;
         }
         while let Some((_, client_id)) = self.turns.front()
-            && now_ms.saturating_sub(self.by_client[client_id].last_active_ms) > self.limits.idle_ms_max
+            && now_ms.saturating_sub(self.by_client[client_id].last_active_ms)
+                > self.limits.idle_ms_max
         {
             self.forget_oldest();
         }
     }
 
     fn forget_oldest(&mut self) {
-        let oldest = self.turns.pop_front().and_then(|(_, client_id)| self.by_client.remove(&client_id));
+        let oldest =
+            self.turns.pop_front().and_then(|(_, client_id)| self.by_client.remove(&client_id));
         self.reply_bytes -= oldest.map_or(0, |session| session.reply_bytes);
         self.pass_over_stale();
     }
@@ -378,10 +395,18 @@ fn reply_bytes(reply: &Frame) -> u64 {
         Frame::Status(text) | Frame::Error(text) => text.len() as u64,
         Frame::BigNumber(digits) => digits.len() as u64,
         Frame::Bulk(bytes) | Frame::Verbatim(bytes) => bytes.len() as u64,
-        Frame::Array(items) | Frame::Set(items) | Frame::Push(items) => items.iter().map(reply_bytes).sum(),
-        Frame::Map(pairs) => pairs.iter().map(|(key, value)| reply_bytes(key) + reply_bytes(value)).sum(),
-        Frame::Bulks(_, bulks) => bulks.iter().map(|string| string.len() as u64 + REPLY_OVERHEAD_BYTES).sum(),
-        Frame::Integer(_) | Frame::Nil | Frame::NilArray | Frame::Double(_) | Frame::Boolean(_) => 0,
+        Frame::Array(items) | Frame::Set(items) | Frame::Push(items) => {
+            items.iter().map(reply_bytes).sum()
+        }
+        Frame::Map(pairs) => {
+            pairs.iter().map(|(key, value)| reply_bytes(key) + reply_bytes(value)).sum()
+        }
+        Frame::Bulks(_, bulks) => {
+            bulks.iter().map(|string| string.len() as u64 + REPLY_OVERHEAD_BYTES).sum()
+        }
+        Frame::Integer(_) | Frame::Nil | Frame::NilArray | Frame::Double(_) | Frame::Boolean(_) => {
+            0
+        }
     };
     content + REPLY_OVERHEAD_BYTES
 }
@@ -390,7 +415,8 @@ fn reply_bytes(reply: &Frame) -> u64 {
 mod tests {
     use super::*;
 
-    const LIMITS: SessionLimits = SessionLimits { sessions_max: 3, idle_ms_max: 100, reply_bytes_max: 1000 };
+    const LIMITS: SessionLimits =
+        SessionLimits { sessions_max: 3, idle_ms_max: 100, reply_bytes_max: 1000 };
 
     fn request(
         sessions: &mut Sessions,
@@ -417,7 +443,10 @@ mod tests {
         assert_eq!(request(&mut sessions, 1, 1, 0), Ok(true));
         assert_eq!(request(&mut sessions, 1, 1, 1), Ok(false));
         assert_eq!(request(&mut sessions, 1, 2, 2), Ok(true));
-        assert_eq!(request(&mut sessions, 1, 1, 3), Err(SessionError::Stale { seq: 1, last_seq: 2 }));
+        assert_eq!(
+            request(&mut sessions, 1, 1, 3),
+            Err(SessionError::Stale { seq: 1, last_seq: 2 })
+        );
         assert_eq!(request(&mut sessions, 1, 9, 4), Ok(true), "numbers may skip");
         assert_eq!(request(&mut sessions, 2, 1, 5), Ok(true), "clients are independent");
         assert_eq!(request(&mut sessions, 3, 2, 6), Err(SessionError::Expired { seq: 2 }));
@@ -432,7 +461,13 @@ mod tests {
         let repeated = sessions.admit(1, 1, 0);
         assert_eq!(
             repeated,
-            Ok(Admission::Repeat(vec![Reply::OK, long, NOT_KEPT.into(), Reply::Integer(1), NOT_KEPT.into()]))
+            Ok(Admission::Repeat(vec![
+                Reply::OK,
+                long,
+                NOT_KEPT.into(),
+                Reply::Integer(1),
+                NOT_KEPT.into()
+            ]))
         );
     }
 

@@ -43,7 +43,11 @@ pub enum StatusError {
 ///
 /// # Blocking
 /// Up to 2 s for each step.
-pub fn get_json(settings: &Settings, address: SocketAddr, path: &str) -> Result<Value, StatusError> {
+pub fn get_json(
+    settings: &Settings,
+    address: SocketAddr,
+    path: &str,
+) -> Result<Value, StatusError> {
     if address.ip().is_unspecified() {
         return Err(StatusError::Unresolved);
     }
@@ -58,7 +62,8 @@ pub fn get_json(settings: &Settings, address: SocketAddr, path: &str) -> Result<
             .map_err(|error| StatusError::Tls(address, error))?;
     }
     stream.socket().set_read_timeout(Some(TIMEOUT)).map_err(failed)?;
-    let mut request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n").into_bytes();
+    let mut request =
+        format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n").into_bytes();
     if let Some(password) = &settings.password {
         request.extend([b"Authorization: Bearer ", password.expose(), b"\r\n"].concat());
     }

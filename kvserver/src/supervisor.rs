@@ -76,7 +76,8 @@ pub fn supervise(
     sender: &mpsc::Sender<Event>,
     events: &mpsc::Receiver<Event>,
 ) -> Result<(), SupervisorError> {
-    let program = std::env::current_exe().map_err(|source| SupervisorError::Start { id: ids[0], source })?;
+    let program =
+        std::env::current_exe().map_err(|source| SupervisorError::Start { id: ids[0], source })?;
     let arguments = |id: u64| {
         let mut command = Command::new(&program);
         command.args(["node", "--supervised", "--id"]).arg(id.to_string());
@@ -112,10 +113,14 @@ pub fn supervise(
                     let is_first_start = node.starts == 1;
                     failed += 1;
                     // A taken port means that the command is wrong, not that one node has failed.
-                    if 2 * failed >= ids.len() || (is_first_start && !has_free_ports(config_file, id)) {
+                    if 2 * failed >= ids.len()
+                        || (is_first_start && !has_free_ports(config_file, id))
+                    {
                         result = Err(SupervisorError::Permanent { id, status });
                     } else {
-                        log::error!("node {id} cannot run ({status}); the other nodes continue without it");
+                        log::error!(
+                            "node {id} cannot run ({status}); the other nodes continue without it"
+                        );
                     }
                 } else if status.code() == Some(EXIT_REMOVED) {
                     log::warn!("node {id} does not belong to the cluster; it is not started again");
@@ -162,9 +167,14 @@ impl Supervised {
         }
     }
 
-    fn start(&mut self, mut command: Command, events: &mpsc::Sender<Event>) -> Result<(), SupervisorError> {
+    fn start(
+        &mut self,
+        mut command: Command,
+        events: &mpsc::Sender<Event>,
+    ) -> Result<(), SupervisorError> {
         let id = self.id;
-        let mut child: Child = command.spawn().map_err(|source| SupervisorError::Start { id, source })?;
+        let mut child: Child =
+            command.spawn().map_err(|source| SupervisorError::Start { id, source })?;
         self.lifeline = child.stdin.take();
         self.pid = Some(child.id());
         self.starts += 1;

@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use squall_kvserver::change_feed::{ChangeFeed, Compacted, Filter, Page};
 use squall_kvserver::resp::{
-    Backend, BackendError, ClientSession, FrontEnd, FrontEndOptions, Limits, RedisServer, Reply, ServerInfo,
+    Backend, BackendError, ClientSession, FrontEnd, FrontEndOptions, Limits, RedisServer, Reply,
+    ServerInfo,
 };
 use squall_kvserver::session::SessionLimits;
 use squall_kvserver::state_machine::{KvStateMachine, MachineOptions, Proposal};
@@ -54,7 +55,8 @@ impl Backend for SingleNode {
 }
 
 fn start(options: FrontEndOptions) -> RedisServer {
-    let machine = KvStateMachine::new(MachineOptions { hash_key: 1, sessions: SessionLimits::DEFAULT });
+    let machine =
+        KvStateMachine::new(MachineOptions { hash_key: 1, sessions: SessionLimits::DEFAULT });
     let front_end =
         FrontEnd::new(Arc::new(SingleNode(Mutex::new(machine), ChangeFeed::new(1 << 20))), options);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -188,7 +190,8 @@ fn a_value_over_the_limit_is_refused_and_the_connection_goes_on() {
         stream.write_all(&piece[..length]).unwrap();
         left -= length;
     }
-    let expected = "-ERR value is 67108865 bytes, the limit is 67108864 (value_bytes_max)\r\n$-1\r\n";
+    let expected =
+        "-ERR value is 67108865 bytes, the limit is 67108864 (value_bytes_max)\r\n$-1\r\n";
     exchange(&mut stream, b"\r\nget a\r\n", expected);
     let request = format!("*2\r\n$3\r\nGET\r\n$65537\r\n{}\r\nping\r\n", "k".repeat(65537));
     exchange(

@@ -13,7 +13,8 @@ use squall_kvserver::node::Node;
 /// A cluster of three on ports that are free now.
 fn config() -> ClusterConfig {
     let listeners: Vec<_> = (0..9).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let ports: Vec<u16> = listeners.iter().map(|listener| listener.local_addr().unwrap().port()).collect();
+    let ports: Vec<u16> =
+        listeners.iter().map(|listener| listener.local_addr().unwrap().port()).collect();
     let node = |n: usize| {
         let [rpc, redis, admin] = [ports[3 * n], ports[3 * n + 1], ports[3 * n + 2]];
         format!(

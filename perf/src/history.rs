@@ -99,8 +99,8 @@ fn judged(experiment: &Value) -> Vec<Judged> {
         return targets.iter().filter_map(judged).collect();
     }
     let entries = experiment["entries"].as_array().into_iter().flatten();
-    let squall =
-        entries.filter(|entry| entry["label"].as_str().is_some_and(|label| label.starts_with("Squall")));
+    let squall = entries
+        .filter(|entry| entry["label"].as_str().is_some_and(|label| label.starts_with("Squall")));
     let judged = |entry: &Value| {
         let what = format!("{}: {}", experiment["key"].as_str()?, entry["label"].as_str()?);
         if let Some(value) = entry["ratio_requests_per_cpu_s"]["median"].as_f64() {
@@ -108,8 +108,15 @@ fn judged(experiment: &Value) -> Vec<Judged> {
             return Some(Judged { what, target, limit: 1.0, value, is_met: value >= 1.0 });
         }
         let limit = entry["target"].as_f64()?;
-        let value = entry["ratio"]["median"].as_f64().or_else(|| entry["summary"]["median"].as_f64())?;
-        Some(Judged { what, target: format!("≤ {}", number(limit)), limit, value, is_met: value <= limit })
+        let value =
+            entry["ratio"]["median"].as_f64().or_else(|| entry["summary"]["median"].as_f64())?;
+        Some(Judged {
+            what,
+            target: format!("≤ {}", number(limit)),
+            limit,
+            value,
+            is_met: value <= limit,
+        })
     };
     squall.filter_map(judged).collect()
 }
@@ -127,7 +134,9 @@ fn courses(runs: &[Run]) -> Vec<Course> {
             values: Vec::new(),
             is_met: figure.is_met,
         };
-        let find = |run: &Run| run.figures.iter().find(|other| other.is_of(&course)).map(|found| found.value);
+        let find = |run: &Run| {
+            run.figures.iter().find(|other| other.is_of(&course)).map(|found| found.value)
+        };
         course.values = runs.iter().map(find).collect();
         courses.push(course);
     }
@@ -136,8 +145,10 @@ fn courses(runs: &[Run]) -> Vec<Course> {
 
 fn history(runs: &[Run], courses: &[Course]) -> String {
     let latest = &runs[runs.len().saturating_sub(RUNS_MAX)..];
-    let links: Vec<String> = latest.iter().map(|run| format!("[{}]({})", run.name, run.file)).collect();
-    let head: Vec<&str> = ["figure", "target"].into_iter().chain(links.iter().map(String::as_str)).collect();
+    let links: Vec<String> =
+        latest.iter().map(|run| format!("[{}]({})", run.name, run.file)).collect();
+    let head: Vec<&str> =
+        ["figure", "target"].into_iter().chain(links.iter().map(String::as_str)).collect();
     let cell = |run: &Run, course: &Course| {
         let Some(figure) = run.figures.iter().find(|figure| figure.is_of(course)) else {
             return String::new();
@@ -159,7 +170,8 @@ mod tests {
     #[test]
     fn the_page_has_every_figure_of_every_run() {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("it is ours");
+        let write =
+            |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("it is ours");
         write(
             "2026-01-01T000000-runtime-a.json",
             r#"{"date":"2026-01-01T00:00:00Z","experiments":[{"key":"yield","entries":[
@@ -172,7 +184,8 @@ mod tests {
                 {"what":"writes","target":"≥ 1 x redis","limit":1,"measured":{"median":1.5},"met":true}]}]}"#,
         );
         renew(folder.path()).expect("all is readable");
-        let read = |name: &str| fs::read_to_string(folder.path().join(name)).expect("it was written");
+        let read =
+            |name: &str| fs::read_to_string(folder.path().join(name)).expect("it was written");
         // Without the spaces that align the columns.
         let page = read("README.md").split_whitespace().collect::<Vec<_>>().join(" ");
         for wanted in [
@@ -185,6 +198,8 @@ mod tests {
             assert!(page.contains(wanted), "{wanted}: {page}");
         }
         assert!(!page.contains("tokio |"), "{page}");
-        assert!(read("store.svg").contains("≥ 5 x etcd") && read("runtime.svg").contains("<polyline"));
+        assert!(
+            read("store.svg").contains("≥ 5 x etcd") && read("runtime.svg").contains("<polyline")
+        );
     }
 }

@@ -14,12 +14,20 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Blocking
 /// Until then.
-pub fn request(address: SocketAddr, request: &str, body: &str, timeout: Duration) -> anyhow::Result<String> {
+pub fn request(
+    address: SocketAddr,
+    request: &str,
+    body: &str,
+    timeout: Duration,
+) -> anyhow::Result<String> {
     let mut stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
     stream.set_read_timeout(Some(timeout))?;
     let length = body.len();
     // In HTTP 1.0 answers come in one piece.
-    write!(stream, "{request} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {length}\r\n\r\n{body}")?;
+    write!(
+        stream,
+        "{request} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {length}\r\n\r\n{body}"
+    )?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     let (head, body) = answer.split_once("\r\n\r\n").context("the answer is not HTTP")?;

@@ -47,8 +47,8 @@ pub fn commit(folder: &Path) -> String {
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
     let Some(hash) = git(&["rev-parse", "--short=10", "HEAD"]) else { return String::new() };
-    let differs =
-        git(&["status", "--porcelain", "--untracked-files=no"]).is_some_and(|files| !files.is_empty());
+    let differs = git(&["status", "--porcelain", "--untracked-files=no"])
+        .is_some_and(|files| !files.is_empty());
     if differs { format!("{hash}+") } else { hash }
 }
 
@@ -66,8 +66,9 @@ pub fn now_utc() -> String {
 
 fn utc(seconds: u64) -> String {
     let (days, second) = (seconds / 86_400, seconds % 86_400);
-    let is_leap =
-        |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
+    let is_leap = |year: u64| {
+        year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
+    };
     let (mut year, mut day) = (1970, days);
     while day >= 365 + u64::from(is_leap(year)) {
         day -= 365 + u64::from(is_leap(year));

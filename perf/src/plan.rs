@@ -24,7 +24,8 @@ pub const SHARED: Contender = contender("Squall, shared TLS", "bench_squall", "s
 const TOKIO: Contender = contender("tokio current_thread", "bench_tokio", "current-thread");
 const TOKIO_MULTI: Contender = contender("tokio multi_thread", "bench_tokio", "multi-thread");
 const MAY: Contender = contender("may", "bench_may", "may");
-const OPEN_COROUTINE: Contender = contender("open-coroutine", "bench_open_coroutine", "open-coroutine");
+const OPEN_COROUTINE: Contender =
+    contender("open-coroutine", "bench_open_coroutine", "open-coroutine");
 const GO: Contender = contender("Go", "bench_go", "go");
 const THREADS: Contender = contender("std threads", "bench_threads", "threads");
 const EPOLL: Contender = contender("raw epoll", "bench_epoll", "epoll");

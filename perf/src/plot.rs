@@ -43,7 +43,8 @@ pub fn bars(title: &str, unit: &str, values: &[(String, f64)]) -> String {
 pub fn lines(title: &str, unit: &str, series: &[(String, Vec<f64>)]) -> String {
     const HEIGHT: f64 = 220.0;
     const LEFT: f64 = 70.0;
-    let most = series.iter().flat_map(|(_, values)| values).copied().fold(f64::MIN_POSITIVE, f64::max);
+    let most =
+        series.iter().flat_map(|(_, values)| values).copied().fold(f64::MIN_POSITIVE, f64::max);
     let longest = series.iter().map(|(_, values)| values.len()).max().unwrap_or(0).max(2);
     let height = HEIGHT + 40.0 + 18.0 * series.len() as f64;
     let mut svg = start(title, &format!("{title}, {unit}, by second"), height);
@@ -131,8 +132,12 @@ pub fn courses(title: &str, runs: &[String], courses: &[Course]) -> String {
     }
     for (row, course) in courses.iter().enumerate() {
         let bottom = TOP + ROW * (row + 1) as f64 - 6.0;
-        let most =
-            course.values.iter().flatten().copied().fold(course.target.1.max(f64::MIN_POSITIVE), f64::max);
+        let most = course
+            .values
+            .iter()
+            .flatten()
+            .copied()
+            .fold(course.target.1.max(f64::MIN_POSITIVE), f64::max);
         let y = |value: f64| bottom - (ROW - 12.0) * value.max(0.0) / most;
         let color = if course.is_met { COLORS[2] } else { COLORS[1] };
         let points: Vec<(f64, f64)> = course
@@ -142,7 +147,12 @@ pub fn courses(title: &str, runs: &[String], courses: &[Course]) -> String {
             .filter_map(|(run, value)| Some((x(run), y((*value)?))))
             .collect();
         let line: Vec<String> = points.iter().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
-        let latest = course.values.iter().flatten().next_back().map_or(String::new(), |value| number(*value));
+        let latest = course
+            .values
+            .iter()
+            .flatten()
+            .next_back()
+            .map_or(String::new(), |value| number(*value));
         let middle = bottom - 6.0;
         let _ = write!(
             svg,
@@ -174,7 +184,9 @@ mod tests {
     fn plots_have_every_label_and_the_longest_bar_is_the_largest_value() {
         let svg = bars("rates", "1/s", &[("a<b".into(), 50.0), ("c".into(), 100.0)]);
         assert!(
-            svg.contains("a&lt;b") && svg.contains("width='190.0'") && svg.contains("width='380.0'"),
+            svg.contains("a&lt;b")
+                && svg.contains("width='190.0'")
+                && svg.contains("width='380.0'"),
             "{svg}"
         );
         let svg = lines("load", "1/s", &[("one".into(), vec![1.0, 2.0]), ("two".into(), vec![])]);
@@ -183,6 +195,9 @@ mod tests {
             "{svg}"
         );
         // Nothing to show is no reason to fail.
-        assert!(lines("none", "", &[]).ends_with("</svg>\n") && bars("none", "", &[]).ends_with("</svg>\n"));
+        assert!(
+            lines("none", "", &[]).ends_with("</svg>\n")
+                && bars("none", "", &[]).ends_with("</svg>\n")
+        );
     }
 }

@@ -69,7 +69,8 @@ fn lines(stream: impl Read + Send + 'static) -> Receiver<String> {
 impl Running {
     /// Why it has failed, in its own words, if it has ended.
     fn last_words(&self) -> String {
-        let words: Vec<String> = self.errors.iter().filter(|line| !line.trim().is_empty()).collect();
+        let words: Vec<String> =
+            self.errors.iter().filter(|line| !line.trim().is_empty()).collect();
         words.join(" ").chars().take(300).collect()
     }
 }
@@ -95,13 +96,19 @@ impl Programs {
 
     /// Starts a program on the measured processor alone or, for more than one worker, on all. A child inherits the affinity of the
     /// thread that starts it.
-    fn start(&self, program: &str, arguments: &[String], workers: usize) -> anyhow::Result<Running> {
+    fn start(
+        &self,
+        program: &str,
+        arguments: &[String],
+        workers: usize,
+    ) -> anyhow::Result<Running> {
         let path = self.find(program).with_context(|| format!("{program} is not built"))?;
         let own = sched_getaffinity(None).context("asking for the affinity")?;
         if workers == 1 {
             let mut one = CpuSet::new();
             one.set(self.cpu);
-            sched_setaffinity(None, &one).with_context(|| format!("pinning to processor {}", self.cpu))?;
+            sched_setaffinity(None, &one)
+                .with_context(|| format!("pinning to processor {}", self.cpu))?;
         }
         let child = Command::new(&path)
             .args(arguments)
@@ -132,7 +139,9 @@ impl Programs {
         let status = loop {
             match running.child.try_wait()? {
                 Some(status) => break status,
-                None if Instant::now() > deadline => bail!("took more than {} s", self.limit.as_secs()),
+                None if Instant::now() > deadline => {
+                    bail!("took more than {} s", self.limit.as_secs())
+                }
                 None => thread::sleep(Duration::from_millis(5)),
             }
         };
@@ -168,7 +177,13 @@ impl Programs {
     ///
     /// # Errors
     /// When valgrind or the program is missing or fails, as Go's does under valgrind.
-    pub fn instructions(&self, program: &str, variant: &str, test: Test, count: u64) -> anyhow::Result<f64> {
+    pub fn instructions(
+        &self,
+        program: &str,
+        variant: &str,
+        test: Test,
+        count: u64,
+    ) -> anyhow::Result<f64> {
         let path = self.find(program).with_context(|| format!("{program} is not built"))?;
         let collected = |count: u64| -> anyhow::Result<f64> {
             let output = Command::new("valgrind")
@@ -204,7 +219,8 @@ impl Programs {
         connections: usize,
         seconds: f64,
     ) -> anyhow::Result<Option<Echo>> {
-        let mut server = self.start(program, &arguments(Test::Echo, variant, 0, workers), workers)?;
+        let mut server =
+            self.start(program, &arguments(Test::Echo, variant, 0, workers), workers)?;
         let deadline = Instant::now() + self.limit;
         let address: SocketAddr = loop {
             match server.output.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
@@ -226,7 +242,8 @@ impl Programs {
             format!("--connections={connections}"),
             format!("--seconds={seconds}"),
         ];
-        let lines = self.output("bench_load", &load, workers)?.context("the client says nothing")?;
+        let lines =
+            self.output("bench_load", &load, workers)?.context("the client says nothing")?;
         Ok(Some(parse(&lines)?))
     }
 
@@ -289,18 +306,24 @@ mod tests {
 
     #[test]
     fn a_missing_program_is_named() {
-        let programs = Programs::new(vec!["/nowhere".into()], default_cpu(), Duration::from_secs(1));
-        let error =
-            programs.run("bench_nothing", "x", Test::Yield, 1, 1).expect_err("there is no such program");
+        let programs =
+            Programs::new(vec!["/nowhere".into()], default_cpu(), Duration::from_secs(1));
+        let error = programs
+            .run("bench_nothing", "x", Test::Yield, 1, 1)
+            .expect_err("there is no such program");
         assert_eq!(error.to_string(), "bench_nothing is not built");
     }
 
     #[test]
     fn a_program_that_fails_or_hangs_is_an_error_and_ends() {
-        let programs =
-            Programs::new(vec!["/bin".into(), "/usr/bin".into()], default_cpu(), Duration::from_millis(200));
-        let error =
-            programs.output("ls", &["/no/such/folder".into()], 1).expect_err("there is no such folder");
+        let programs = Programs::new(
+            vec!["/bin".into(), "/usr/bin".into()],
+            default_cpu(),
+            Duration::from_millis(200),
+        );
+        let error = programs
+            .output("ls", &["/no/such/folder".into()], 1)
+            .expect_err("there is no such folder");
         assert!(error.to_string().contains("No such file"), "{error}");
         let error = programs.output("sleep", &["60".into()], 1).expect_err("it takes too long");
         assert!(error.to_string().contains("took more than"), "{error}");

@@ -34,14 +34,17 @@ impl Record {
     pub fn headline(&self) -> String {
         let Machine { processor, processors, memory_mib, kernel } = &self.machine;
         let Self { date, commit, .. } = self;
-        format!("{date}, commit {commit}, {processors} x {processor}, {memory_mib} MiB, Linux {kernel}")
+        format!(
+            "{date}, commit {commit}, {processors} x {processor}, {memory_mib} MiB, Linux {kernel}"
+        )
     }
 
     /// The record: `figures` beside the fields that every one has.
     pub fn with(&self, figures: Value) -> Value {
         let mut arguments = std::env::args();
         let program = arguments.next().unwrap_or_default();
-        let program = Path::new(&program).file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let program =
+            Path::new(&program).file_name().unwrap_or_default().to_string_lossy().into_owned();
         let command: Vec<String> = std::iter::once(program).chain(arguments).collect();
         let mut record = json!({
             "date": self.date, "commit": self.commit, "machine": self.machine, "command": command.join(" "),
@@ -66,7 +69,8 @@ impl Record {
         );
         let path = folder.join(name);
         fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
-        fs::write(&path, format!("{record}\n")).with_context(|| format!("writing {}", path.display()))?;
+        fs::write(&path, format!("{record}\n"))
+            .with_context(|| format!("writing {}", path.display()))?;
         history::renew(folder)?;
         Ok(path)
     }

@@ -13,21 +13,21 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let mut line = |cells: Vec<&str>| {
         for (column, (cell, width)) in cells.iter().zip(&widths).enumerate() {
             let padding = " ".repeat(width.saturating_sub(cell.chars().count()));
-            let (before, after) = if column == 0 { ("", padding.as_str()) } else { (padding.as_str(), "") };
+            let (before, after) =
+                if column == 0 { ("", padding.as_str()) } else { (padding.as_str(), "") };
             let _ = write!(text, "| {before}{cell}{after} ");
         }
         text.push_str("|\n");
     };
     line(head.to_vec());
-    let rules: Vec<String> = widths
-        .iter()
-        .enumerate()
-        .map(
-            |(column, width)| {
+    let rules: Vec<String> =
+        widths
+            .iter()
+            .enumerate()
+            .map(|(column, width)| {
                 if column == 0 { "-".repeat(*width) } else { format!("{}:", "-".repeat(width - 1)) }
-            },
-        )
-        .collect();
+            })
+            .collect();
     line(rules.iter().map(String::as_str).collect());
     for row in rows {
         line(row.iter().map(String::as_str).collect());
@@ -81,8 +81,10 @@ mod tests {
 
     #[test]
     fn columns_are_aligned() {
-        let text =
-            table(&["who", "ns"], &[vec!["a".into(), "1".into()], vec!["long name".into(), "10".into()]]);
+        let text = table(
+            &["who", "ns"],
+            &[vec!["a".into(), "1".into()], vec!["long name".into(), "10".into()]],
+        );
         assert_eq!(
             text,
             "| who       |  ns |\n| --------- | --: |\n| a         |   1 |\n| long name |  10 |\n"

@@ -79,7 +79,12 @@ pub fn graph(folded: &str, subject: Subject, title: &str) -> Result<String, Erro
 ///
 /// # Errors
 /// As for [`graph`], for either.
-pub fn difference(before: &str, after: &str, subject: Subject, title: &str) -> Result<String, Error> {
+pub fn difference(
+    before: &str,
+    after: &str,
+    subject: Subject,
+    title: &str,
+) -> Result<String, Error> {
     check(before)?;
     check(after)?;
     let mut lines = Vec::new();
@@ -95,10 +100,12 @@ fn check(folded: &str) -> Result<(), Error> {
     let mut total = 0.0;
     for (index, line) in folded.lines().enumerate() {
         let count = line.rsplit_once(' ').and_then(|(stack, count)| {
-            let count = count.parse::<f64>().ok().filter(|count| count.is_finite() && *count >= 0.0)?;
+            let count =
+                count.parse::<f64>().ok().filter(|count| count.is_finite() && *count >= 0.0)?;
             (!stack.is_empty()).then_some(count)
         });
-        total += count.ok_or_else(|| Error::NotFolded { number: index + 1, line: line.to_owned() })?;
+        total +=
+            count.ok_or_else(|| Error::NotFolded { number: index + 1, line: line.to_owned() })?;
     }
     if total > 0.0 { Ok(()) } else { Err(Error::Empty) }
 }
@@ -109,7 +116,8 @@ mod tests {
 
     #[test]
     fn a_graph_names_every_function_and_its_unit() {
-        let svg = graph("a;b 10\na;c d 20\n", Subject::OffCpu, "<title & more>").expect("two stacks");
+        let svg =
+            graph("a;b 10\na;c d 20\n", Subject::OffCpu, "<title & more>").expect("two stacks");
         assert!(svg.starts_with("<?xml") && svg.trim_end().ends_with("</svg>"));
         for wanted in ["c d (20 microseconds", "b (10 microseconds", "&lt;title &amp; more&gt;"] {
             assert!(svg.contains(wanted), "{wanted}: {svg}");
@@ -119,8 +127,8 @@ mod tests {
     #[test]
     fn a_difference_shows_what_has_changed() {
         // Twice as long, and `b` has grown from a half to three quarters.
-        let svg =
-            difference("a;b 50\na;c 50\n", "a;b 150\na;c 50\n", Subject::OnCpu, "diff").expect("stacks");
+        let svg = difference("a;b 50\na;c 50\n", "a;b 150\na;c 50\n", Subject::OnCpu, "diff")
+            .expect("stacks");
         assert!(svg.contains("b (150 microseconds, 75.00%; +25.00%)"), "{svg}");
         assert!(svg.contains("c (50 microseconds, 25.00%; -25.00%)"), "{svg}");
     }

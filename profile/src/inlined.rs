@@ -25,7 +25,10 @@ fn parse(script: &str) -> impl Iterator<Item = (&str, Option<Call<'_>>)> {
             let (address, rest) = line.trim().split_once(' ')?;
             let file = &rest.strip_suffix(')')?[rest.rfind(" (/")? + 2..];
             // A return address follows its call.
-            Some(Call { file, offset: u64::from_str_radix(address, 16).ok()?.checked_sub(is_caller.into())? })
+            Some(Call {
+                file,
+                offset: u64::from_str_radix(address, 16).ok()?.checked_sub(is_caller.into())?,
+            })
         });
         is_caller = call.is_some();
         (line, call)
@@ -38,8 +41,10 @@ pub(crate) fn expand(script: &str) -> String {
     for call in parse(script).filter_map(|(_, call)| call) {
         offsets.entry(call.file).or_default().insert(call.offset);
     }
-    let inlined: HashMap<_, _> =
-        offsets.iter().filter_map(|(file, offsets)| Some((*file, look_up(file, offsets)?))).collect();
+    let inlined: HashMap<_, _> = offsets
+        .iter()
+        .filter_map(|(file, offsets)| Some((*file, look_up(file, offsets)?)))
+        .collect();
     let lines = parse(script).flat_map(|(line, call)| {
         let before = call.and_then(|call| inlined.get(call.file)?.get(&call.offset));
         [before.map_or("", String::as_str), line, "\n"]
@@ -53,7 +58,9 @@ fn look_up(path: &str, offsets: &BTreeSet<u64>) -> Option<HashMap<u64, String>> 
     let bytes = std::fs::read(path).ok()?;
     let file = object::File::parse(&*bytes).ok()?;
     let section = |name| file.section_by_name(name).map_or(Ok(&[][..]), |section| section.data());
-    let dwarf = Dwarf::load(|id| section(id.name()).map(|data| EndianSlice::new(data, LittleEndian))).ok()?;
+    let dwarf =
+        Dwarf::load(|id| section(id.name()).map(|data| EndianSlice::new(data, LittleEndian)))
+            .ok()?;
     let context = addr2line::Context::from_dwarf(dwarf).ok()?;
     let lines_at = |offset: u64| {
         let address = file.segments().find_map(|segment| {
@@ -77,8 +84,9 @@ fn look_up(path: &str, offsets: &BTreeSet<u64>) -> Option<HashMap<u64, String>> 
 }
 
 fn label(function: &str, source: &str) -> String {
-    let is_library =
-        source.contains("/library/") || source.contains("fiber/src/") || source.contains("/squall-fiber-");
+    let is_library = source.contains("/library/")
+        || source.contains("fiber/src/")
+        || source.contains("/squall-fiber-");
     let mark = if is_library { LIBRARY_MARK } else { "" };
     // Type arguments can fill a page.
     let name = function.split('<').next().filter(|name| !name.is_empty()).unwrap_or(function);

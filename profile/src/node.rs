@@ -24,7 +24,9 @@ pub fn get(admin: SocketAddr, path: &str, takes: Duration) -> io::Result<String>
         answer.split_once("\r\n\r\n").ok_or_else(|| io::Error::other("not an answer of HTTP"))?;
     match head.split(' ').nth(1) {
         Some("200") => Ok(body.to_owned()),
-        _ => Err(io::Error::other(format!("{}: {}", head.lines().next().unwrap_or(""), body.trim()))),
+        _ => {
+            Err(io::Error::other(format!("{}: {}", head.lines().next().unwrap_or(""), body.trim())))
+        }
     }
 }
 
@@ -48,7 +50,9 @@ fn listening_ports(pid: u32) -> io::Result<Vec<SocketAddr>> {
         // A descriptor may be closed meanwhile.
         let Ok(target) = entry.and_then(|entry| fs::read_link(entry.path())) else { continue };
         let target = target.to_string_lossy().into_owned();
-        sockets.extend(target.strip_prefix("socket:[").map(|rest| rest.trim_end_matches(']').to_owned()));
+        sockets.extend(
+            target.strip_prefix("socket:[").map(|rest| rest.trim_end_matches(']').to_owned()),
+        );
     }
     let table = fs::read_to_string(format!("/proc/{pid}/net/tcp"))?;
     Ok(table
@@ -71,7 +75,10 @@ fn listener(line: &str) -> Option<(SocketAddr, String)> {
     // The bytes are in the order of the network, the word in that of the machine.
     let ip = Ipv4Addr::from(u32::from_str_radix(ip, 16).ok()?.to_ne_bytes());
     let ip = if ip.is_unspecified() { Ipv4Addr::LOCALHOST } else { ip };
-    Some((SocketAddr::new(IpAddr::V4(ip), u16::from_str_radix(port, 16).ok()?), (*inode).to_owned()))
+    Some((
+        SocketAddr::new(IpAddr::V4(ip), u16::from_str_radix(port, 16).ok()?),
+        (*inode).to_owned(),
+    ))
 }
 
 #[cfg(test)]

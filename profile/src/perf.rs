@@ -9,13 +9,16 @@ use std::process::{Command, Stdio};
 
 /// Why perf is of no use here, in words; `None` if it is.
 pub fn objection() -> Option<String> {
-    let Ok(folder) = tempfile::tempdir() else { return Some("there is no temporary folder".into()) };
+    let Ok(folder) = tempfile::tempdir() else {
+        return Some("there is no temporary folder".into());
+    };
     let tried = record(&folder.path().join("perf.data"), 99).args(["--", "true"]).output();
     match tried {
         Ok(output) if output.status.success() => None,
         Ok(output) => {
             let said = String::from_utf8_lossy(&output.stderr);
-            let first = said.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or("it failed");
+            let first =
+                said.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or("it failed");
             Some(format!("perf may not observe here: {first}"))
         }
         Err(error) => Some(format!("perf cannot be run: {error}")),
@@ -25,7 +28,15 @@ pub fn objection() -> Option<String> {
 /// `perf record`, so many times a second, still without what to record.
 pub fn record(data: &Path, rate_hz: u32) -> Command {
     let mut command = Command::new("perf");
-    command.args(["record", "--quiet", "--call-graph", "fp", "--freq", &rate_hz.to_string(), "--output"]);
+    command.args([
+        "record",
+        "--quiet",
+        "--call-graph",
+        "fp",
+        "--freq",
+        &rate_hz.to_string(),
+        "--output",
+    ]);
     command.arg(data).stdin(Stdio::null());
     command
 }
@@ -37,7 +48,13 @@ pub fn record(data: &Path, rate_hz: u32) -> Command {
 pub fn fold(data: &Path) -> io::Result<String> {
     let script = Command::new("perf")
         // Without the periods, each sample counts for one.
-        .args(["script", "--no-inline", "--fields", "comm,pid,tid,time,event,ip,sym,dso", "--input"])
+        .args([
+            "script",
+            "--no-inline",
+            "--fields",
+            "comm,pid,tid,time,event,ip,sym,dso",
+            "--input",
+        ])
         .arg(data)
         .stderr(Stdio::null())
         .output()?;
@@ -90,7 +107,11 @@ fn is_of_runtime_or_std(name: &str) -> bool {
 /// Without the hash that tells apart functions of one name.
 fn without_hash(name: &str) -> &str {
     match name.rsplit_once("::h") {
-        Some((rest, hash)) if hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) => rest,
+        Some((rest, hash))
+            if hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) =>
+        {
+            rest
+        }
         _ => name,
     }
 }
@@ -116,6 +137,9 @@ mod tests {
             tidy(line),
             "squall-0;squall_fiber_root;app::serve::{{closure}};std::io::Read::read;recv 17"
         );
-        assert_eq!(tidy("main;std::rt::lang_start;app::main 3"), "main;std::rt::lang_start;app::main 3");
+        assert_eq!(
+            tidy("main;std::rt::lang_start;app::main 3"),
+            "main;std::rt::lang_start;app::main 3"
+        );
     }
 }

@@ -31,7 +31,11 @@ fn child_that_is_profiled() {
     let other = (how == "starts another").then(|| {
         let program = std::env::current_exe().expect("this program has a path");
         let mut other = Command::new(program);
-        other.args(["child_that_is_profiled", "--exact"]).env(CHILD, "ends").spawn().expect("it can be run")
+        other
+            .args(["child_that_is_profiled", "--exact"])
+            .env(CHILD, "ends")
+            .spawn()
+            .expect("it can be run")
     });
     loop {
         let waiting: Vec<_> = (0..4)
@@ -107,7 +111,9 @@ fn line<'a>(folded: &'a str, parts: &[&str]) -> &'a str {
 }
 
 fn weight(line: &str) -> f64 {
-    line.rsplit_once(' ').and_then(|(_, weight)| weight.parse().ok()).unwrap_or_else(|| panic!("{line}"))
+    line.rsplit_once(' ')
+        .and_then(|(_, weight)| weight.parse().ok())
+        .unwrap_or_else(|| panic!("{line}"))
 }
 
 fn total(folded: &str) -> f64 {
@@ -121,10 +127,16 @@ fn the_runtime_sees_what_fibers_compute() {
     let computes = line(&profiled.folded, &["computer;", "function_that_computes"]);
     assert!(computes.find("{closure") < computes.find("function_that_computes"), "{computes}");
     // The others do nothing but wait.
-    let computing: f64 =
-        profiled.folded.lines().filter(|line| line.contains("function_that_computes")).map(weight).sum();
+    let computing: f64 = profiled
+        .folded
+        .lines()
+        .filter(|line| line.contains("function_that_computes"))
+        .map(weight)
+        .sum();
     assert!(computing > 0.5 * total(&profiled.folded), "{}", profiled.folded);
-    assert!(profiled.svg.contains("function_that_computes") && profiled.svg.contains("microseconds"));
+    assert!(
+        profiled.svg.contains("function_that_computes") && profiled.svg.contains("microseconds")
+    );
     assert!(profiled.said.contains("by the runtime"), "{}", profiled.said);
 }
 
@@ -175,7 +187,10 @@ fn a_program_that_goes_on_is_ended_in_time() {
     line(&profiled.folded, &["function_that_waits", "[sleeps]"]);
     let last = profiled.said.lines().rfind(|line| line.starts_with('{')).expect("a line of JSON");
     let result: serde_json::Value = serde_json::from_str(last).expect("JSON");
-    assert_eq!((&result["subject"], &result["sampler"]), (&"off-cpu".into(), &"the runtime".into()));
+    assert_eq!(
+        (&result["subject"], &result["sampler"]),
+        (&"off-cpu".into(), &"the runtime".into())
+    );
 }
 
 #[test]
@@ -188,14 +203,19 @@ fn perf_sees_the_function_that_was_spawned() {
         let how = if arguments.len() == 2 { "ends" } else { "goes on" };
         let profiled = run(arguments, how);
         assert_eq!(profiled.status, Some(0), "{}", profiled.said);
-        let computes =
-            line(&profiled.folded, &["squall_fiber_root;", "inlined_caller;", "function_that_computes"]);
-        let position = |name| computes.find(name).unwrap_or_else(|| panic!("no {name}: {computes}"));
+        let computes = line(
+            &profiled.folded,
+            &["squall_fiber_root;", "inlined_caller;", "function_that_computes"],
+        );
+        let position =
+            |name| computes.find(name).unwrap_or_else(|| panic!("no {name}: {computes}"));
         assert!(
             position("squall_fiber_root") < position("child_that_is_profiled::{{closure}}"),
             "{computes}"
         );
-        assert!(profiled.svg.contains("function_that_computes") && profiled.svg.contains("samples"));
+        assert!(
+            profiled.svg.contains("function_that_computes") && profiled.svg.contains("samples")
+        );
     }
 }
 
@@ -207,8 +227,9 @@ fn two_runs_are_compared() {
     fs::write(file("before.folded"), "main;parse 50\nmain;answer 50\n").expect("a temporary file");
     fs::write(file("after.folded"), "main;parse 30\nmain;answer 10\n").expect("a temporary file");
     let [before, after, svg] = [file("before.folded"), file("after.folded"), file("diff.svg")];
-    let output =
-        profile(&["diff", &text(&before), &text(&after), "-o", &text(&svg)]).output().expect("it runs");
+    let output = profile(&["diff", &text(&before), &text(&after), "-o", &text(&svg)])
+        .output()
+        .expect("it runs");
     assert!(output.status.success(), "{output:?}");
     let drawn = fs::read_to_string(&svg).expect("it was written");
     assert!(drawn.contains("+25.00%") && drawn.contains("-25.00%"), "{drawn}");
@@ -225,7 +246,11 @@ fn mistakes_are_told() {
     let wrong = wrong.to_str().expect("a plain path");
     for (arguments, status, wanted) in [
         (vec!["run"], 2, "PROGRAM"),
-        (vec!["run", "--sampler", "perf", "--off-cpu", "--", "true"], 1, "perf sees no fibers that wait"),
+        (
+            vec!["run", "--sampler", "perf", "--off-cpu", "--", "true"],
+            1,
+            "perf sees no fibers that wait",
+        ),
         (vec!["run", "--off-cpu", "--", "true"], 1, "it uses no squall runtime"),
         (vec!["run", "--off-cpu", "--", "/no/such/program"], 1, "cannot run /no/such/program"),
         (vec!["attach", "nowhere"], 1, "neither the number of a process nor HOST:PORT"),

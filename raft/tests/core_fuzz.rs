@@ -64,7 +64,8 @@ fn run(seed: u64) {
     // Each schedule has its own weather: how fast the clock, the links and the disks are, and what goes wrong. Some
     // kinds of trouble are left out altogether: one kind alone digs deeper than all of them at once.
     let loss = network.rng.below(30) as u64 * (network.rng.next() % 2);
-    let ranges = [100..300, 300..900, 100..400, 30..150, 20..100, 2..12, 0..8, 4..20, 0..10, 1..10, 0..6];
+    let ranges =
+        [100..300, 300..900, 100..400, 30..150, 20..100, 2..12, 0..8, 4..20, 0..10, 1..10, 0..6];
     let mut weights = ranges.map(|range| range.start + network.rng.below(range.len()));
     for trouble in [5, 6, 8, 10] {
         weights[trouble] *= network.rng.below(2);
@@ -93,7 +94,8 @@ fn run(seed: u64) {
                 }
                 if network.rng.chance(100 - loss) {
                     network.deliver(message);
-                } else if matches!(message.body, Body::InstallSnapshot { .. }) && network.is_up(message.from)
+                } else if matches!(message.body, Body::InstallSnapshot { .. })
+                    && network.is_up(message.from)
                 {
                     network.raft(message.from).report_snapshot(message.to, false);
                 }

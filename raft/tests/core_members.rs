@@ -6,7 +6,8 @@ mod support;
 use bytes::Bytes;
 use squall_raft::core::types::{Entry, EntryKind, NodeId};
 use squall_raft::core::{
-    Body, ChangeError, MemberChange, Membership, MembershipError, Message, ProgressState, Role, TransferError,
+    Body, ChangeError, MemberChange, Membership, MembershipError, Message, ProgressState, Role,
+    TransferError,
 };
 use support::Network;
 
@@ -228,7 +229,11 @@ fn raft_dev_2015_a_new_leader_changes_nothing_before_it_has_committed_in_its_ter
     }
     let leader = network.elect();
     change(&mut network, leader, &[add(5)]);
-    assert_eq!(members(&network), "voters 1 2 3 4, learners 5", "what was never committed is rolled back");
+    assert_eq!(
+        members(&network),
+        "voters 1 2 3 4, learners 5",
+        "what was never committed is rolled back"
+    );
 }
 
 #[test]
@@ -440,8 +445,10 @@ fn an_answer_of_a_removed_member_is_not_taken_for_its_successors() {
 fn a_node_that_waits_to_be_added_is_stopped_only_if_another_has_its_id() {
     for id_is_taken in [false, true] {
         let (mut network, leader) = founded(4, 3);
-        let (term, body) =
-            (network.raft(leader).soft_state().term, Body::Refused { members_index: 1, id_is_taken });
+        let (term, body) = (
+            network.raft(leader).soft_state().term,
+            Body::Refused { members_index: 1, id_is_taken },
+        );
         network.deliver(Message { from: leader, to: 4, incarnation: 0, term, body });
         network.settle();
         assert_eq!(network.node(4).is_removed, id_is_taken);
@@ -477,7 +484,8 @@ fn a_node_that_reads_the_beginning_of_the_log_is_no_voter_of_that_time() {
     network.wipe(3);
     network.restart(3);
     let (term, bootstrap) = (network.raft(leader).soft_state().term, Membership::of_voters(1..=3));
-    let entries = vec![Entry { index: 1, term: 1, kind: EntryKind::Members, data: bootstrap.encode() }];
+    let entries =
+        vec![Entry { index: 1, term: 1, kind: EntryKind::Members, data: bootstrap.encode() }];
     let body = Body::Append { prev_index: 0, prev_term: 0, entries, commit: 1 };
     network.deliver(Message { from: leader, to: 3, incarnation: 0, term, body });
     network.drain(3);
@@ -495,7 +503,8 @@ fn a_node_that_reads_the_beginning_of_the_log_is_no_voter_of_that_time() {
 }
 
 #[test]
-fn dissertation_3_10_a_transfer_waits_for_the_target_to_catch_up_and_takes_no_proposals_meanwhile() {
+fn dissertation_3_10_a_transfer_waits_for_the_target_to_catch_up_and_takes_no_proposals_meanwhile()
+{
     let (mut network, leader) = founded(3, 3);
     let target = 1 + leader % 3;
     network.isolate(target);
@@ -555,7 +564,8 @@ fn an_old_word_to_take_over_changes_nothing() {
     let target = 1 + leader % 3;
     assert!(network.transfer(leader, Some(target)));
     let late: Vec<_> = std::mem::take(&mut network.messages);
-    let late = late.into_iter().find(|m| m.body == Body::TimeoutNow).expect("the target has everything");
+    let late =
+        late.into_iter().find(|m| m.body == Body::TimeoutNow).expect("the target has everything");
     let third = 1 + target % 3;
     network.crash(leader, usize::MAX);
     network.elect_instead(third);

@@ -4,7 +4,9 @@ mod support;
 
 use bytes::Bytes;
 use squall_raft::core::types::{Entry, EntryKind, HardState, NodeId, SnapshotMeta, Term};
-use squall_raft::core::{Body, Config, Membership, Message, ProgressState, Raft, Ready, Role, StepError};
+use squall_raft::core::{
+    Body, Config, Membership, Message, ProgressState, Raft, Ready, Role, StepError,
+};
 use support::Network;
 
 fn network(size: u64) -> Network {
@@ -52,7 +54,10 @@ fn run(raft: &mut Raft) -> Vec<Ready> {
 }
 
 fn sent(readies: Vec<Ready>) -> Vec<Message> {
-    readies.into_iter().flat_map(|r| r.messages.into_iter().chain(r.messages_after_persist)).collect()
+    readies
+        .into_iter()
+        .flat_map(|r| r.messages.into_iter().chain(r.messages_after_persist))
+        .collect()
 }
 
 fn answer(raft: &mut Raft, message: Message) -> Body {
@@ -78,9 +83,15 @@ fn lead(raft: &mut Raft) {
 fn section_5_1_a_stale_term_is_refused_and_told_the_current_one() {
     let mut raft = lone(5, &[1]);
     for (body, reply) in [
-        (Body::Vote { last_index: 9, last_term: 4, transfer: false }, Body::VoteReply { granted: false }),
+        (
+            Body::Vote { last_index: 9, last_term: 4, transfer: false },
+            Body::VoteReply { granted: false },
+        ),
         (Body::PreVote { last_index: 9, last_term: 4 }, Body::PreVoteReply { granted: false }),
-        (Body::Heartbeat { commit: 0, context: 0, quiesce_ticks: 0 }, Body::AppendAccepted { matched: 0 }),
+        (
+            Body::Heartbeat { commit: 0, context: 0, quiesce_ticks: 0 },
+            Body::AppendAccepted { matched: 0 },
+        ),
     ] {
         raft.step(message(2, 4, body)).unwrap();
         let replies = sent(run(&mut raft));
@@ -117,7 +128,8 @@ fn section_5_2_a_leader_that_keeps_talking_is_not_challenged() {
         for _ in 0..9 {
             raft.tick(0);
         }
-        raft.step(message(2, 1, Body::Heartbeat { commit: 0, context: 0, quiesce_ticks: 0 })).unwrap();
+        raft.step(message(2, 1, Body::Heartbeat { commit: 0, context: 0, quiesce_ticks: 0 }))
+            .unwrap();
     }
     assert_eq!(raft.soft_state().role, Role::Follower);
 }
@@ -128,11 +140,16 @@ fn section_5_2_one_vote_per_term_also_across_a_restart() {
     let ask = |from| message(from, 2, Body::Vote { last_index: 0, last_term: 0, transfer: false });
     assert_eq!(answer(&mut raft, ask(2)), Body::VoteReply { granted: true });
     assert_eq!(answer(&mut raft, ask(3)), Body::VoteReply { granted: false });
-    assert_eq!(answer(&mut raft, ask(2)), Body::VoteReply { granted: true }, "the answer may have been lost");
+    assert_eq!(
+        answer(&mut raft, ask(2)),
+        Body::VoteReply { granted: true },
+        "the answer may have been lost"
+    );
 
     let hard_state = HardState { term: 2, vote: Some(2), commit: 0 };
     let members = Membership::of_voters([1, 2, 3]);
-    let mut raft = Raft::new(config(), hard_state, SnapshotMeta::default(), members, vec![]).unwrap();
+    let mut raft =
+        Raft::new(config(), hard_state, SnapshotMeta::default(), members, vec![]).unwrap();
     assert_eq!(answer(&mut raft, ask(3)), Body::VoteReply { granted: false });
 }
 
@@ -216,7 +233,10 @@ fn section_5_3_the_leader_sends_before_its_own_disk_is_done_and_counts_itself_af
         raft.step(message(peer, 2, Body::AppendAccepted { matched: 2 })).unwrap();
     }
     assert_eq!(raft.committed(), 2, "the other two disks suffice");
-    assert!(raft.ready(0).is_none_or(|r| r.committed.is_empty()), "but it applies only what it has itself");
+    assert!(
+        raft.ready(0).is_none_or(|r| r.committed.is_empty()),
+        "but it applies only what it has itself"
+    );
     raft.persisted(write.seq);
     assert_eq!(raft.ready(0).unwrap().committed.len(), 1);
 }
@@ -226,7 +246,8 @@ fn thrifty_leader() -> (Raft, Term) {
     let members = Membership::of_voters([1, 2, 3]);
     let config = Config { quorum_first: true, ..config() };
     let mut raft =
-        Raft::new(config, HardState::default(), SnapshotMeta::default(), members, Vec::new()).unwrap();
+        Raft::new(config, HardState::default(), SnapshotMeta::default(), members, Vec::new())
+            .unwrap();
     lead(&mut raft);
     let term = raft.soft_state().term;
     (raft, term)
@@ -257,11 +278,17 @@ fn section_5_3_commits_may_wait_for_the_next_entries_but_not_for_ever() {
     assert_eq!((appends(&mut raft), raft.has_deferred_peers()), (vec![], true));
     raft.propose(vec![Bytes::from_static(b"a")]).unwrap();
     raft.broadcast();
-    assert_eq!((appends(&mut raft), raft.has_deferred_peers()), (vec![(2, 1, 1), (3, 1, 1)], false));
+    assert_eq!(
+        (appends(&mut raft), raft.has_deferred_peers()),
+        (vec![(2, 1, 1), (3, 1, 1)], false)
+    );
     raft.step(message(2, term, Body::AppendAccepted { matched: 2 })).unwrap();
     assert_eq!((appends(&mut raft), raft.has_deferred_peers()), (vec![], true));
     raft.flush_deferred();
-    assert_eq!((appends(&mut raft), raft.has_deferred_peers()), (vec![(2, 0, 2), (3, 0, 2)], false));
+    assert_eq!(
+        (appends(&mut raft), raft.has_deferred_peers()),
+        (vec![(2, 0, 2), (3, 0, 2)], false)
+    );
 }
 
 #[test]
@@ -274,7 +301,10 @@ fn section_5_3_a_thrifty_leader_sends_entries_to_a_quorum_first_and_to_all_when_
         assert_eq!(raft.committed(), commit + 1);
     }
     raft.flush_deferred();
-    assert_eq!((appends(&mut raft), raft.has_deferred_peers()), (vec![(2, 0, 3), (3, 2, 3)], false));
+    assert_eq!(
+        (appends(&mut raft), raft.has_deferred_peers()),
+        (vec![(2, 0, 3), (3, 2, 3)], false)
+    );
     raft.step(message(3, term, Body::AppendAccepted { matched: 3 })).unwrap();
 
     // 2 falls silent, and in a hurry 3 is asked, too: from there on it is ahead.
@@ -307,8 +337,12 @@ fn section_5_3_a_gap_or_a_conflict_is_refused_with_a_hint_that_skips_terms() {
 #[test]
 fn section_5_3_a_conflicting_suffix_is_replaced_and_a_shorter_old_append_is_not_a_reason_to_cut() {
     let mut raft = lone(5, &[1, 2, 2, 2]);
-    let append = Body::Append { prev_index: 1, prev_term: 1, entries: vec![entry(2, 3)], commit: 0 };
-    assert_eq!(answer(&mut raft, message(2, 5, append.clone())), Body::AppendAccepted { matched: 2 });
+    let append =
+        Body::Append { prev_index: 1, prev_term: 1, entries: vec![entry(2, 3)], commit: 0 };
+    assert_eq!(
+        answer(&mut raft, message(2, 5, append.clone())),
+        Body::AppendAccepted { matched: 2 }
+    );
     assert_eq!((raft.status().last_index, raft.entry_term(2)), (2, Some(3)));
 
     let longer = vec![entry(2, 3), entry(3, 5)];
@@ -342,7 +376,8 @@ fn figure_7_every_divergent_log_is_repaired() {
     ];
     for follower in followers {
         let mut network = network(3);
-        for (id, log, term) in [(1, &leader_log[..], 7), (2, follower, 7), (3, &leader_log[..3], 1)] {
+        for (id, log, term) in [(1, &leader_log[..], 7), (2, follower, 7), (3, &leader_log[..3], 1)]
+        {
             network.crash(id, 0);
             let disk = &mut network.nodes.get_mut(&id).unwrap().disk;
             disk.hard_state.term = term;
@@ -460,8 +495,9 @@ fn section_7_entries_that_a_follower_is_about_to_get_are_kept_within_a_limit() {
     network.settle();
     let last = network.raft(leader).committed();
     assert_eq!(last, has + 20);
-    let keep_from =
-        |network: &mut Network, lagging_bytes| network.raft(leader).keep_from(last, 2, 1000, lagging_bytes);
+    let keep_from = |network: &mut Network, lagging_bytes| {
+        network.raft(leader).keep_from(last, 2, 1000, lagging_bytes)
+    };
     assert_eq!(keep_from(&mut network, 1000), has + 1);
     assert_eq!(keep_from(&mut network, 100), last - 9, "a limit");
     assert_eq!(keep_from(&mut network, 0), last - 1, "as for everybody");
@@ -563,7 +599,10 @@ fn dissertation_6_4_reads_wait_for_an_entry_of_the_own_term_and_for_a_quorum() {
     });
     let context = asked.expect("a round of heartbeats");
     raft.step(message(3, 2, Body::HeartbeatReply { context: context - 1 })).unwrap();
-    assert!(run(&mut raft).iter().all(|r| r.read_states.is_empty()), "an answer from before the read");
+    assert!(
+        run(&mut raft).iter().all(|r| r.read_states.is_empty()),
+        "an answer from before the read"
+    );
     raft.step(message(3, 2, Body::HeartbeatReply { context })).unwrap();
     let reads: Vec<_> = run(&mut raft).into_iter().flat_map(|r| r.read_states).collect();
     assert_eq!(reads.iter().map(|r| (r.context, r.index)).collect::<Vec<_>>(), vec![(77, 2)]);
@@ -675,7 +714,8 @@ fn dissertation_6_4_1_whoever_may_have_heard_a_leader_votes_for_nobody_for_an_el
     // Nor does a restart, after which it does not know whom it heard.
     let hard_state = HardState { term: 1, ..HardState::default() };
     let members = Membership::of_voters([1, 2, 3]);
-    let mut raft = Raft::new(Config::new(1), hard_state, SnapshotMeta::default(), members, vec![]).unwrap();
+    let mut raft =
+        Raft::new(Config::new(1), hard_state, SnapshotMeta::default(), members, vec![]).unwrap();
     (0..9).for_each(|_| raft.tick(9));
     assert!(silent(&mut raft, ask_first(2)) && silent(&mut raft, ask(2)));
     raft.tick(9);
@@ -800,15 +840,27 @@ fn appends_are_limited_in_bytes_and_in_flight() {
 #[test]
 fn messages_that_no_working_peer_sends_are_refused_and_change_nothing() {
     let mut raft = lone(5, &[1, 2]);
-    raft.step(message(2, 5, Body::Append { prev_index: 2, prev_term: 2, entries: vec![], commit: 2 }))
-        .unwrap();
+    raft.step(message(
+        2,
+        5,
+        Body::Append { prev_index: 2, prev_term: 2, entries: vec![], commit: 2 },
+    ))
+    .unwrap();
     run(&mut raft);
     let before = raft.status();
-    let append = |prev_index, entries| Body::Append { prev_index, prev_term: 1, entries, commit: 0 };
-    let malformed = |raft: &mut Raft, m| matches!(raft.step(m), Err(StepError::Malformed { from: 2, .. }));
+    let append =
+        |prev_index, entries| Body::Append { prev_index, prev_term: 1, entries, commit: 0 };
+    let malformed =
+        |raft: &mut Raft, m| matches!(raft.step(m), Err(StepError::Malformed { from: 2, .. }));
     assert!(malformed(&mut raft, message(2, 5, append(1, vec![entry(3, 2)]))), "a hole");
-    assert!(malformed(&mut raft, message(2, 5, append(1, vec![entry(2, 3), entry(3, 2)]))), "falling terms");
-    assert!(malformed(&mut raft, message(2, 5, append(1, vec![entry(2, 6)]))), "an entry from the future");
+    assert!(
+        malformed(&mut raft, message(2, 5, append(1, vec![entry(2, 3), entry(3, 2)]))),
+        "falling terms"
+    );
+    assert!(
+        malformed(&mut raft, message(2, 5, append(1, vec![entry(2, 6)]))),
+        "an entry from the future"
+    );
     assert!(malformed(&mut raft, message(2, 5, append(u64::MAX, vec![entry(1, 1)]))));
     assert!(malformed(
         &mut raft,
@@ -828,9 +880,18 @@ fn messages_that_no_working_peer_sends_are_refused_and_change_nothing() {
         raft.step(message(2, 5, heartbeat.clone())),
         Err(StepError::LostEntries { commit: 9, .. })
     ));
-    assert!(matches!(raft.step(message(3, 5, heartbeat.clone())), Err(StepError::TwoLeaders { .. })));
-    assert!(matches!(raft.step(message(0, 5, heartbeat.clone())), Err(StepError::NotAPeer { from: 0 })));
-    assert!(matches!(raft.step(message(1, 5, heartbeat.clone())), Err(StepError::NotAPeer { from: 1 })));
+    assert!(matches!(
+        raft.step(message(3, 5, heartbeat.clone())),
+        Err(StepError::TwoLeaders { .. })
+    ));
+    assert!(matches!(
+        raft.step(message(0, 5, heartbeat.clone())),
+        Err(StepError::NotAPeer { from: 0 })
+    ));
+    assert!(matches!(
+        raft.step(message(1, 5, heartbeat.clone())),
+        Err(StepError::NotAPeer { from: 1 })
+    ));
     let elsewhere = Message { from: 2, to: 3, incarnation: 0, term: 5, body: heartbeat };
     assert!(matches!(raft.step(elsewhere), Err(StepError::Misdelivered { to: 3, id: 1 })));
     assert_eq!(raft.status(), before);
@@ -869,11 +930,16 @@ fn a_node_that_lost_its_disk_is_brought_back_by_the_same_leader() {
 #[test]
 fn an_entry_that_is_committed_is_never_replaced() {
     let mut raft = lone(5, &[1, 2]);
-    raft.step(message(2, 5, Body::Append { prev_index: 2, prev_term: 2, entries: vec![], commit: 2 }))
-        .unwrap();
+    raft.step(message(
+        2,
+        5,
+        Body::Append { prev_index: 2, prev_term: 2, entries: vec![], commit: 2 },
+    ))
+    .unwrap();
     run(&mut raft);
     // Its `prev_index` lies below the commit index, so it is answered without being looked at.
-    let append = Body::Append { prev_index: 1, prev_term: 1, entries: vec![entry(2, 5)], commit: 0 };
+    let append =
+        Body::Append { prev_index: 1, prev_term: 1, entries: vec![entry(2, 5)], commit: 0 };
     assert_eq!(answer(&mut raft, message(2, 5, append)), Body::AppendAccepted { matched: 2 });
     assert_eq!(raft.entry_term(2), Some(2));
 }
@@ -895,7 +961,8 @@ fn a_node_that_lacks_what_it_had_votes_as_before_and_stands_for_election_when_it
     }
     assert_eq!((raft.soft_state().role, sent(run(&mut raft))), (Role::Follower, vec![]));
 
-    let append = |prev_index, entries| Body::Append { prev_index, prev_term: 4, entries, commit: 2 };
+    let append =
+        |prev_index, entries| Body::Append { prev_index, prev_term: 4, entries, commit: 2 };
     let rest = |range: std::ops::RangeInclusive<u64>| range.map(|index| entry(index, 4)).collect();
     answer(&mut raft, message(3, 8, append(2, rest(3..=4))));
     assert!(raft.is_below_vote_floor());
@@ -918,7 +985,8 @@ fn a_node_that_lacks_what_it_had_votes_as_before_and_stands_for_election_when_it
 fn a_commit_index_on_disk_says_nothing_of_entries_that_are_written_with_it() {
     let mut raft = lone(5, &[1, 1, 1]);
     let entries = vec![entry(2, 4), entry(3, 4)];
-    raft.step(message(2, 6, Body::Append { prev_index: 1, prev_term: 1, entries, commit: 3 })).unwrap();
+    raft.step(message(2, 6, Body::Append { prev_index: 1, prev_term: 1, entries, commit: 3 }))
+        .unwrap();
     let written = raft.ready(0).unwrap();
     assert_eq!(written.entries.len(), 2);
     // With 3, a restart would take the old entries 2 and 3 for committed.

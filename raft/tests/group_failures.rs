@@ -32,8 +32,9 @@ fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
         let rest: Vec<_> = answers.iter().collect();
         assert_eq!(rest.len(), 199, "every proposal is answered");
         acknowledged.push(first);
-        acknowledged
-            .extend(rest.into_iter().filter(|(_, result)| result.is_ok()).map(|(command, _)| command));
+        acknowledged.extend(
+            rest.into_iter().filter(|(_, result)| result.is_ok()).map(|(command, _)| command),
+        );
 
         let seen = cluster.read();
         for command in &acknowledged {
@@ -74,7 +75,8 @@ fn nothing_is_acknowledged_before_a_quorum_has_synced_it() {
     cluster.node(leader).propose_with(bytes("second"), move |result| sender.send(result).unwrap());
     wait_for("the leader's own disk", || {
         let status = cluster.node(leader).status()?.raft;
-        (status.persisted == status.last_index && status.last_index > before.last_index).then_some(())
+        (status.persisted == status.last_index && status.last_index > before.last_index)
+            .then_some(())
     });
     assert_eq!(answers.try_recv().unwrap_err(), TryRecvError::Empty);
     // What was in the log before, the binding of members to their disks perhaps, may have been under way.
@@ -95,7 +97,11 @@ fn a_leader_whose_own_disk_hangs_still_commits_what_the_others_have() {
     wait_for("the followers' quorum", || {
         (cluster.node(leader).status()?.raft.committed > before).then_some(())
     });
-    assert_eq!(answers.try_recv().unwrap_err(), TryRecvError::Empty, "it applies only what it has itself");
+    assert_eq!(
+        answers.try_recv().unwrap_err(),
+        TryRecvError::Empty,
+        "it applies only what it has itself"
+    );
     cluster.disks[&leader].release();
     answers.recv().unwrap().unwrap();
 }
@@ -120,7 +126,10 @@ fn a_partitioned_leader_serves_no_stale_read_and_its_writes_are_indefinite() {
     let new = cluster.leader_among(&others);
     cluster.node(new).propose(bytes("after")).unwrap();
     let result = write.recv().unwrap().unwrap_err();
-    assert!(matches!(result, ProposeError::Indefinite | ProposeError::NotLeader { .. }), "{result}");
+    assert!(
+        matches!(result, ProposeError::Indefinite | ProposeError::NotLeader { .. }),
+        "{result}"
+    );
     for result in reads {
         assert!(matches!(result, Err(ReadError::NotLeader { .. })));
     }
@@ -129,7 +138,10 @@ fn a_partitioned_leader_serves_no_stale_read_and_its_writes_are_indefinite() {
     cluster.heal();
     cluster.converge();
     let seen = cluster.read();
-    assert_eq!((seen.first().unwrap().as_str(), seen.contains(&"after".to_owned())), ("before", true));
+    assert_eq!(
+        (seen.first().unwrap().as_str(), seen.contains(&"after".to_owned())),
+        ("before", true)
+    );
     assert!(!seen.contains(&"lost?".to_owned()), "the new leader never had it");
 }
 
@@ -205,11 +217,16 @@ fn leaders_come_and_go_and_every_answer_is_kept() {
         let times = seen.iter().filter(|line| **line == command).count();
         match result {
             Ok(_) => assert_eq!(times, 1, "{command} was acknowledged"),
-            Err(error) if error.is_definite() => assert_eq!(times, 0, "{command} was refused: {error}"),
+            Err(error) if error.is_definite() => {
+                assert_eq!(times, 0, "{command} was refused: {error}")
+            }
             Err(_) => assert!(times <= 1, "{command}"),
         }
     }
-    let leaders =
-        cluster.ids().iter().filter(|&&id| cluster.node(id).soft_state().role == Role::Leader).count();
+    let leaders = cluster
+        .ids()
+        .iter()
+        .filter(|&&id| cluster.node(id).soft_state().role == Role::Leader)
+        .count();
     assert_eq!(leaders, 1);
 }

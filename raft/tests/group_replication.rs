@@ -108,7 +108,10 @@ fn read_and_write(cluster: &Cluster) {
                 for n in 0..50 {
                     leader.propose(bytes(&format!("{client} {n}"))).unwrap();
                     let seen = leader.read(()).unwrap();
-                    assert!(seen.contains(&format!("{client} {n}")), "a read misses the write before it");
+                    assert!(
+                        seen.contains(&format!("{client} {n}")),
+                        "a read misses the write before it"
+                    );
                 }
             });
         }
@@ -116,7 +119,8 @@ fn read_and_write(cluster: &Cluster) {
     let all = cluster.read();
     assert_eq!(all.len(), 401);
     for client in 0..8 {
-        let own: Vec<_> = all.iter().filter(|line| line.starts_with(&format!("{client} "))).collect();
+        let own: Vec<_> =
+            all.iter().filter(|line| line.starts_with(&format!("{client} "))).collect();
         assert_eq!(
             own,
             (0..50).map(|n| format!("{client} {n}")).collect::<Vec<_>>().iter().collect::<Vec<_>>()
@@ -132,10 +136,15 @@ fn proposals_are_answered_in_log_order() {
     let (sender, answers) = mpsc::channel();
     for n in 0..1000 {
         let sender = sender.clone();
-        leader.propose_with(bytes(&n.to_string()), move |result| sender.send((n, result.is_ok())).unwrap());
+        leader.propose_with(bytes(&n.to_string()), move |result| {
+            sender.send((n, result.is_ok())).unwrap()
+        });
     }
     drop(sender);
-    assert_eq!(answers.iter().collect::<Vec<_>>(), (0..1000).map(|n| (n, true)).collect::<Vec<_>>());
+    assert_eq!(
+        answers.iter().collect::<Vec<_>>(),
+        (0..1000).map(|n| (n, true)).collect::<Vec<_>>()
+    );
     assert_eq!(cluster.read()[1..], numbered(1000));
 }
 

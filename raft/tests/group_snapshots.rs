@@ -57,7 +57,9 @@ fn a_follower_that_lags_far_gets_a_snapshot_and_goes_on() {
     for command in numbered(150) {
         cluster.propose(&command);
     }
-    wait_for("the leader's compaction", || (snapshot_index(&cluster, cluster.leader()) > 100).then_some(()));
+    wait_for("the leader's compaction", || {
+        (snapshot_index(&cluster, cluster.leader()) > 100).then_some(())
+    });
     cluster.heal();
     cluster.converge();
     assert!(cluster.links.snapshots_delivered.load(Ordering::SeqCst) >= 1);
@@ -92,7 +94,9 @@ fn an_empty_node_joins_by_snapshot_while_writes_go_on() {
     for command in numbered(100) {
         cluster.propose(&command);
     }
-    wait_for("the leader's compaction", || (snapshot_index(&cluster, cluster.leader()) > 50).then_some(()));
+    wait_for("the leader's compaction", || {
+        (snapshot_index(&cluster, cluster.leader()) > 50).then_some(())
+    });
     let before = cluster.links.snapshots_delivered.load(Ordering::SeqCst);
     cluster.start(late);
     for command in numbered(100) {
@@ -200,7 +204,8 @@ fn a_transfer_resumes_survives_repeats_and_refuses_damage() {
     let (_, total_bytes) = sender.snapshots.raw_reader(snapshot).unwrap();
     let file = fs::read_dir(cluster.dir(9).join("snapshots")).unwrap().map(|f| f.unwrap().path());
     let file =
-        fs::read(file.into_iter().find(|p| p.extension().is_some_and(|e| e == "snap")).unwrap()).unwrap();
+        fs::read(file.into_iter().find(|p| p.extension().is_some_and(|e| e == "snap")).unwrap())
+            .unwrap();
     let node = cluster.node(1);
     let header = SnapshotHeader { from: 2, to: 1, term: 3, snapshot, total_bytes };
     let half = file.len() / 2;
@@ -216,7 +221,10 @@ fn a_transfer_resumes_survives_repeats_and_refuses_damage() {
         assert_eq!(node.snapshot_chunk(&header, 0, &file[..half], crc).unwrap(), half as u64);
     }
     let late = SnapshotHeader { term: 2, ..header };
-    assert!(matches!(node.begin_snapshot(late), Err(IncomingError::NotBegun)), "of a deposed leader");
+    assert!(
+        matches!(node.begin_snapshot(late), Err(IncomingError::NotBegun)),
+        "of a deposed leader"
+    );
     assert_eq!(node.begin_snapshot(header).unwrap(), half as u64, "resumed");
     let rest = &file[half..];
     node.snapshot_chunk(&header, half as u64, rest, crc32c::crc32c(rest)).unwrap();

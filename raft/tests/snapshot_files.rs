@@ -110,7 +110,10 @@ fn every_cut_and_every_flipped_byte_is_refused_and_left_alone() {
         fs::write(&path, bytes).unwrap();
         // Reported as it is: the older one is not passed off as the newest.
         let error = store.latest().unwrap_err();
-        assert!(matches!(&error, SnapshotError::Corrupt { file, .. } if *file == path), "{what}: {error}");
+        assert!(
+            matches!(&error, SnapshotError::Corrupt { file, .. } if *file == path),
+            "{what}: {error}"
+        );
         let error = read(&store, META).unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::InvalidData, "{what}");
         assert_eq!(fs::read(&path).unwrap(), bytes);
@@ -159,7 +162,10 @@ fn a_second_opener_is_refused_by_the_path_of_the_lock() {
     let dir = tempfile::tempdir().unwrap();
     let first = open(dir.path());
     let error = SnapshotStore::open(dir.path(), IDENTITY, OPTIONS).map(drop).unwrap_err();
-    assert!(matches!(&error, SnapshotError::Locked { path } if path.ends_with("snapshot.lock")), "{error}");
+    assert!(
+        matches!(&error, SnapshotError::Locked { path } if path.ends_with("snapshot.lock")),
+        "{error}"
+    );
     drop(first);
     open(dir.path());
 }
@@ -170,7 +176,8 @@ fn a_file_sent_in_chunks_with_losses_and_repeats_arrives_as_it_was() {
     let sender = open(dirs[0].path());
     write(&sender, META, &body(10_000));
     let other_node = Identity { node_id: 2, ..IDENTITY };
-    let store = SnapshotStore::open(dirs[1].path(), other_node, SnapshotOptions::default()).unwrap();
+    let store =
+        SnapshotStore::open(dirs[1].path(), other_node, SnapshotOptions::default()).unwrap();
 
     let (mut file, total_bytes) = sender.raw_reader(META).unwrap();
     sender.purge_older(1).unwrap();
@@ -196,9 +203,11 @@ fn a_file_sent_in_chunks_with_losses_and_repeats_arrives_as_it_was() {
 
 #[test]
 fn what_a_peer_sends_wrongly_is_refused_and_thrown_away() {
-    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let dirs =
+        [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let whole = fs::read(write(&open(dirs[0].path()), META, &body(3000))).unwrap();
-    let foreign = SnapshotStore::open(dirs[1].path(), Identity { cluster_id: [1; 16], ..IDENTITY }, OPTIONS);
+    let foreign =
+        SnapshotStore::open(dirs[1].path(), Identity { cluster_id: [1; 16], ..IDENTITY }, OPTIONS);
     let foreign = fs::read(write(&foreign.unwrap(), META, &body(3000))).unwrap();
     let mut flipped = whole.clone();
     flipped[1000] ^= 1;
@@ -216,7 +225,10 @@ fn what_a_peer_sends_wrongly_is_refused_and_thrown_away() {
         ("no snapshot", attempt(META, 5, b"hello")),
         ("damaged on the way", attempt(META, whole.len(), &flipped)),
         ("of another cluster", attempt(META, whole.len(), &foreign)),
-        ("another than announced", attempt(SnapshotMeta { index: 43, term: 3 }, whole.len(), &whole)),
+        (
+            "another than announced",
+            attempt(SnapshotMeta { index: 43, term: 3 }, whole.len(), &whole),
+        ),
     ] {
         assert!(matches!(result, Err(SnapshotError::BadTransfer { .. })), "{what}: {result:?}");
     }

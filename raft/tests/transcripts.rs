@@ -64,7 +64,9 @@ fn shown(message: &Message) -> String {
         Body::PreVoteReply { granted } => {
             format!("pre-vote {}", if *granted { "granted" } else { "refused" })
         }
-        Body::VoteReply { granted } => format!("vote {}", if *granted { "granted" } else { "refused" }),
+        Body::VoteReply { granted } => {
+            format!("vote {}", if *granted { "granted" } else { "refused" })
+        }
         Body::AppendAccepted { matched } => format!("has up to {matched}"),
         Body::AppendRejected { rejected, hint_index, .. } => {
             format!("lacks {rejected}, perhaps equal up to {hint_index}")
@@ -74,7 +76,9 @@ fn shown(message: &Message) -> String {
             format!("heartbeat (commit {commit}), the next in {quiesce_ticks} ticks")
         }
         Body::HeartbeatReply { .. } => "heartbeat heard".into(),
-        Body::InstallSnapshot { snapshot, members } => format!("snapshot at {}: [{members}]", snapshot.index),
+        Body::InstallSnapshot { snapshot, members } => {
+            format!("snapshot at {}: [{members}]", snapshot.index)
+        }
         Body::TimeoutNow => "take over".into(),
         Body::Refused { members_index, .. } => format!("you are no member since {members_index}"),
     };
@@ -109,7 +113,11 @@ fn show(network: &Network, out: &mut String) {
                 let status = raft.status();
                 format!(
                     "{:?} in term {}, log up to {}, commit {}, {}",
-                    status.role, status.term, status.last_index, status.committed, status.membership
+                    status.role,
+                    status.term,
+                    status.last_index,
+                    status.committed,
+                    status.membership
                 )
             }
             None if node.is_removed => "gone".into(),
@@ -138,7 +146,9 @@ fn run(network: &mut Network, command: &str, out: &mut String) {
     let number = || -> u64 { words[2].parse().expect("a number") };
     match words[0] {
         "founded" => *network = Network::founded(id(), number(), 7, |_| ()),
-        "rests" => *network = Network::founded(id(), number(), 7, |config| config.quiesce_ticks = 20),
+        "rests" => {
+            *network = Network::founded(id(), number(), 7, |config| config.quiesce_ticks = 20)
+        }
         "rouse" => {
             network.raft(id()).unquiesce();
             network.drain(id());
@@ -202,7 +212,8 @@ fn replay(text: &str) -> String {
         writeln!(out, "{line}").unwrap();
         if line == "----" {
             // The commands are what stands above, up to an empty line.
-            let block = out.trim_end_matches("----\n").rsplit("\n\n").next().unwrap_or_default().to_owned();
+            let block =
+                out.trim_end_matches("----\n").rsplit("\n\n").next().unwrap_or_default().to_owned();
             for command in block.lines().filter(|line| !line.starts_with('#')) {
                 run(&mut network, command, &mut out);
             }

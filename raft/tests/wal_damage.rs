@@ -219,7 +219,10 @@ fn damage_in_a_closed_segment_is_refused_up_to_its_end_and_harmless_behind() {
         fs::write(&path, &damaged).unwrap();
         if at < used {
             let error = refused(dir.path());
-            assert!(matches!(&error, WalError::Corrupt { file, .. } if *file == path), "byte {at}: {error}");
+            assert!(
+                matches!(&error, WalError::Corrupt { file, .. } if *file == path),
+                "byte {at}: {error}"
+            );
             refusals += 1;
         } else {
             assert_eq!(open(dir.path()).1.entries, entries(1..=60), "byte {at}");
@@ -249,7 +252,9 @@ fn a_missing_segment_is_refused_wherever_it_is_missed() {
     assert!(matches!(refused(dir.path()), WalError::Corrupt { .. }));
 
     restore(dir.path(), &before);
-    for path in before.keys().filter(|path| path.extension().is_some_and(|extension| extension == "wal")) {
+    for path in
+        before.keys().filter(|path| path.extension().is_some_and(|extension| extension == "wal"))
+    {
         fs::rename(path, path.with_extension("spare")).unwrap();
     }
     assert!(matches!(refused(dir.path()), WalError::Corrupt { .. }));
@@ -348,8 +353,11 @@ fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
     const LAST: Index = 120;
     let dir = tempfile::tempdir().unwrap();
     let repair = |dir: &Path| Wal::open_or_mend(dir, IDENTITY, OPTIONS);
-    let state =
-        |index: Index| HardState { term: 1 + index / 50, vote: Some(1 + index % 3), commit: index - 1 };
+    let state = |index: Index| HardState {
+        term: 1 + index / 50,
+        vote: Some(1 + index % 3),
+        commit: index - 1,
+    };
     let written = |index: Index| Entry { term: state(index).term, ..entry(index) };
     let (mut wal, _) = open(dir.path());
     for index in 1..=LAST {
@@ -358,8 +366,10 @@ fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
     }
     drop(wal);
     let before = files(dir.path());
-    let segments: Vec<&PathBuf> =
-        before.keys().filter(|path| path.extension().is_some_and(|extension| extension == "wal")).collect();
+    let segments: Vec<&PathBuf> = before
+        .keys()
+        .filter(|path| path.extension().is_some_and(|extension| extension == "wal"))
+        .collect();
     assert!(segments.len() >= 3);
     let (mut mended, mut refusals) = (0, 0);
     for path in segments.iter().copied() {
@@ -372,7 +382,11 @@ fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
             let recovered = match repair(dir.path()) {
                 Ok((_, recovered)) => recovered,
                 Err(WalError::Corrupt { .. }) => {
-                    assert_eq!(path, segments[segments.len() - 1], "{what}: a later segment has the vote");
+                    assert_eq!(
+                        path,
+                        segments[segments.len() - 1],
+                        "{what}: a later segment has the vote"
+                    );
                     refusals += 1;
                     continue;
                 }
@@ -395,7 +409,8 @@ fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
             }
             mended += 1;
             assert!(
-                (recovered.vote_floor.term, recovered.vote_floor.index) >= (written(LAST).term, LAST),
+                (recovered.vote_floor.term, recovered.vote_floor.index)
+                    >= (written(LAST).term, LAST),
                 "{what}"
             );
             assert_eq!(

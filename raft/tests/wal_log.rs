@@ -38,7 +38,9 @@ fn names(dir: &Path) -> Vec<String> {
 
 fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let entries = fs::read_dir(dir).unwrap().map(Result::unwrap);
-    entries.map(|file| (file.file_name().into_string().unwrap(), fs::read(file.path()).unwrap())).collect()
+    entries
+        .map(|file| (file.file_name().into_string().unwrap(), fs::read(file.path()).unwrap()))
+        .collect()
 }
 
 #[test]
@@ -66,8 +68,11 @@ fn what_is_synced_comes_back_after_each_restart() {
     for term in 1..6 {
         let (mut wal, recovered) = open(dir.path());
         assert_eq!(recovered.entries, expected);
-        let hard_state =
-            HardState { term, vote: (term % 2 == 0).then_some(term), commit: expected.len() as u64 };
+        let hard_state = HardState {
+            term,
+            vote: (term % 2 == 0).then_some(term),
+            commit: expected.len() as u64,
+        };
         let next = expected.len() as u64 + 1;
         let noop = Entry { index: next, term, kind: EntryKind::Noop, data: Bytes::new() };
         expected.push(noop.clone());
@@ -134,7 +139,10 @@ fn gaps_and_replacements_under_the_snapshot_are_refused_without_effect() {
         (&[overflowing], u64::MAX),
     ] {
         let error = wal.append(None, batch).unwrap_err();
-        assert!(matches!(error, WalError::OutOfOrder { got: index, .. } if index == got), "{error}");
+        assert!(
+            matches!(error, WalError::OutOfOrder { got: index, .. } if index == got),
+            "{error}"
+        );
     }
     for (index, keep_from) in [(4, 3), (11, 3), (6, 8), (6, 2), (6, 0), (u64::MAX, 3)] {
         let error = wal.compact(SnapshotMeta { index, term: 1 }, keep_from).unwrap_err();
@@ -304,7 +312,10 @@ fn a_second_opener_is_refused_by_the_path_of_the_lock() {
     let dir = tempfile::tempdir().unwrap();
     let first = open(dir.path());
     let error = Wal::open(dir.path(), IDENTITY, small_segments()).map(drop).unwrap_err();
-    assert!(matches!(&error, WalError::Locked { path } if *path == dir.path().join("wal.lock")), "{error}");
+    assert!(
+        matches!(&error, WalError::Locked { path } if *path == dir.path().join("wal.lock")),
+        "{error}"
+    );
     assert!(error.to_string().contains("wal.lock"));
     drop(first);
     open(dir.path());
@@ -323,7 +334,9 @@ fn a_directory_of_another_cluster_or_node_is_refused_and_left_as_it_is() {
             fs::remove_file(dir.path().join("wal.lock")).unwrap();
         }
         let before = files(dir.path());
-        for other in [Identity { node_id: 2, ..IDENTITY }, Identity { cluster_id: [0xab; 16], ..IDENTITY }] {
+        for other in
+            [Identity { node_id: 2, ..IDENTITY }, Identity { cluster_id: [0xab; 16], ..IDENTITY }]
+        {
             let error = Wal::open(dir.path(), other, small_segments()).map(drop).unwrap_err();
             let WalError::WrongIdentity { expected, found, .. } = &error else { panic!("{error}") };
             assert_eq!((*expected, *found), (other, IDENTITY));
@@ -345,5 +358,8 @@ fn what_a_crash_left_of_a_new_segment_is_removed() {
     fs::write(dir.path().join("00000000000000000002.wal.tmp"), [0; 5000]).unwrap();
     fs::write(dir.path().join("notes.txt"), "not ours").unwrap();
     drop(open(dir.path()));
-    assert_eq!(names(dir.path()), ["00000000000000000001.wal", "notes.txt", "wal.lock", "wal.synced"]);
+    assert_eq!(
+        names(dir.path()),
+        ["00000000000000000001.wal", "notes.txt", "wal.lock", "wal.synced"]
+    );
 }

@@ -28,7 +28,8 @@ fn decode(input: &mut Bytes, depth: usize) -> Result<Frame, DecodeError> {
     if depth > DEPTH_MAX {
         return Err(DecodeError("nested too deeply"));
     }
-    let end = input.windows(2).position(|pair| pair == b"\r\n").ok_or(DecodeError("no end of line"))?;
+    let end =
+        input.windows(2).position(|pair| pair == b"\r\n").ok_or(DecodeError("no end of line"))?;
     let (&kind, text) = input[..end].split_first().ok_or(DecodeError("an empty line"))?;
     let text = std::str::from_utf8(text).map_err(|_| DecodeError("text that is not UTF-8"))?;
     if let Some(frame) = scalar(kind, text)? {
@@ -53,7 +54,12 @@ fn decode(input: &mut Bytes, depth: usize) -> Result<Frame, DecodeError> {
         b'*' => Frame::Array,
         b'~' => Frame::Set,
         b'>' => Frame::Push,
-        b'%' => return (0..count).map(|_| Ok((next()?, next()?))).collect::<Result<_, _>>().map(Frame::Map),
+        b'%' => {
+            return (0..count)
+                .map(|_| Ok((next()?, next()?)))
+                .collect::<Result<_, _>>()
+                .map(Frame::Map);
+        }
         _ => return Err(DecodeError("an unknown type")),
     };
     (0..count).map(|_| next()).collect::<Result<_, _>>().map(sequence)

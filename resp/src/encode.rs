@@ -59,15 +59,22 @@ impl Frame {
             Frame::Push(items) => sequence(out, b'>', items),
             Frame::Map(pairs) => {
                 header(out, b'%', 2 * pairs.len())?;
-                pairs.iter().flat_map(|(key, value)| [key, value]).try_for_each(|item| item.write(form, out))
+                pairs
+                    .iter()
+                    .flat_map(|(key, value)| [key, value])
+                    .try_for_each(|item| item.write(form, out))
             }
-            Frame::Double(double) if is_resp2 => string(out, b'$', format_double(*double).as_bytes()),
+            Frame::Double(double) if is_resp2 => {
+                string(out, b'$', format_double(*double).as_bytes())
+            }
             Frame::Double(double) => line(out, b',', &format_double(*double)),
             Frame::Boolean(truth) if is_resp2 => number(out, b':', (*truth).into()),
             Frame::Boolean(truth) => line(out, b'#', if *truth { "t" } else { "f" }),
             Frame::BigNumber(digits) if is_resp2 => string(out, b'$', digits.as_bytes()),
             Frame::BigNumber(digits) => line(out, b'(', digits),
-            Frame::Verbatim(bytes) if is_resp2 => string(out, b'$', bytes.get(4..).unwrap_or_default()),
+            Frame::Verbatim(bytes) if is_resp2 => {
+                string(out, b'$', bytes.get(4..).unwrap_or_default())
+            }
             Frame::Verbatim(bytes) => string(out, b'=', bytes),
             Frame::Bulks(aggregate, bulks) => {
                 let kind = match aggregate {

@@ -97,7 +97,8 @@ impl Bulks {
 impl<T: AsRef<[u8]>> FromIterator<T> for Bulks {
     fn from_iter<I: IntoIterator<Item = T>>(strings: I) -> Self {
         let strings = strings.into_iter();
-        let mut bulks = Self { count: 0, encoded: Vec::with_capacity(16 * strings.size_hint().0.min(4096)) };
+        let mut bulks =
+            Self { count: 0, encoded: Vec::with_capacity(16 * strings.size_hint().0.min(4096)) };
         strings.for_each(|string| bulks.push(string.as_ref()));
         bulks
     }
@@ -156,9 +157,9 @@ impl Frame {
             Frame::Array(items) => Frame::Array(all(items)),
             Frame::Set(items) => Frame::Set(all(items)),
             Frame::Push(items) => Frame::Push(all(items)),
-            Frame::Map(pairs) => {
-                Frame::Map(pairs.into_iter().map(|(key, value)| (key.expand(), value.expand())).collect())
-            }
+            Frame::Map(pairs) => Frame::Map(
+                pairs.into_iter().map(|(key, value)| (key.expand(), value.expand())).collect(),
+            ),
             Frame::Bulks(aggregate, bulks) => {
                 let mut items = bulks.iter().map(Frame::bulk);
                 match aggregate {
@@ -182,11 +183,16 @@ impl Frame {
             Frame::Array(items) | Frame::Set(items) | Frame::Push(items) => {
                 items.iter().map(Frame::encoded_bytes_min).sum()
             }
-            Frame::Map(pairs) => {
-                pairs.iter().map(|(key, value)| key.encoded_bytes_min() + value.encoded_bytes_min()).sum()
-            }
+            Frame::Map(pairs) => pairs
+                .iter()
+                .map(|(key, value)| key.encoded_bytes_min() + value.encoded_bytes_min())
+                .sum(),
             Frame::Bulks(_, bulks) => bulks.encoded.len(),
-            Frame::Integer(_) | Frame::Nil | Frame::NilArray | Frame::Double(_) | Frame::Boolean(_) => 0,
+            Frame::Integer(_)
+            | Frame::Nil
+            | Frame::NilArray
+            | Frame::Double(_)
+            | Frame::Boolean(_) => 0,
         }
     }
 }

@@ -71,10 +71,16 @@ mod tests {
 
     fn check(pattern: &str, matching: &[&str], others: &[&str]) {
         for text in matching {
-            assert!(matches(pattern.as_bytes(), text.as_bytes()), "{pattern:?} should match {text:?}");
+            assert!(
+                matches(pattern.as_bytes(), text.as_bytes()),
+                "{pattern:?} should match {text:?}"
+            );
         }
         for text in others {
-            assert!(!matches(pattern.as_bytes(), text.as_bytes()), "{pattern:?} should not match {text:?}");
+            assert!(
+                !matches(pattern.as_bytes(), text.as_bytes()),
+                "{pattern:?} should not match {text:?}"
+            );
         }
     }
 

@@ -7,24 +7,33 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
     if !matches!(digits, [b'1'..=b'9', ..]) || digits.len() > 19 {
         return (text == b"0").then_some(0);
     }
-    let add = |sum: u64, digit: &u8| digit.is_ascii_digit().then(|| sum * 10 + u64::from(digit - b'0'));
+    let add =
+        |sum: u64, digit: &u8| digit.is_ascii_digit().then(|| sum * 10 + u64::from(digit - b'0'));
     let magnitude = digits.iter().try_fold(0, add)?;
-    if digits.len() < text.len() { 0_i64.checked_sub_unsigned(magnitude) } else { magnitude.try_into().ok() }
+    if digits.len() < text.len() {
+        0_i64.checked_sub_unsigned(magnitude)
+    } else {
+        magnitude.try_into().ok()
+    }
 }
 
 /// Parses a double. Refuses NaN, spaces, overflow, and underflow to zero.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     let Ok(number) = text.parse::<f64>() else { return parse_hexadecimal(text) };
-    let has_digits =
-        || text.bytes().take_while(|byte| !b"eE".contains(byte)).any(|byte| matches!(byte, b'1'..=b'9'));
+    let has_digits = || {
+        text.bytes()
+            .take_while(|byte| !b"eE".contains(byte))
+            .any(|byte| matches!(byte, b'1'..=b'9'))
+    };
     let is_out_of_range = (number.is_infinite() || number == 0.0) && has_digits();
     (!number.is_nan() && !is_out_of_range).then_some(number)
 }
 
 fn parse_hexadecimal(text: &str) -> Option<f64> {
     let (sign, digits) = text.split_once("0x").or_else(|| text.split_once("0X"))?;
-    let magnitude = u128::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'))? as f64;
+    let magnitude =
+        u128::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'))? as f64;
     match sign {
         "" | "+" => Some(magnitude),
         "-" => Some(-magnitude),
@@ -58,9 +67,16 @@ mod tests {
 
     #[test]
     fn doubles_print_as_in_c() {
-        for text in
-            ["0", "-0", "3", "0.10000000000000001", "1.0000000000000001e-05", "1e+17", "-inf", "100.5"]
-        {
+        for text in [
+            "0",
+            "-0",
+            "3",
+            "0.10000000000000001",
+            "1.0000000000000001e-05",
+            "1e+17",
+            "-inf",
+            "100.5",
+        ] {
             assert_eq!(format_double(parse_double(text.as_bytes()).unwrap()), text);
         }
     }

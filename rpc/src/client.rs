@@ -78,7 +78,11 @@ impl Client {
     ///
     /// # Errors
     /// [`RpcError::BadConfig`].
-    pub fn new(addr: SocketAddr, config: ClientConfig, local: LocalIdentity) -> Result<Client, RpcError> {
+    pub fn new(
+        addr: SocketAddr,
+        config: ClientConfig,
+        local: LocalIdentity,
+    ) -> Result<Client, RpcError> {
         Client::to(Endpoint::Address(addr), config, local)
     }
 
@@ -86,7 +90,11 @@ impl Client {
     ///
     /// # Errors
     /// [`RpcError::BadConfig`].
-    pub fn to(endpoint: Endpoint, config: ClientConfig, local: LocalIdentity) -> Result<Client, RpcError> {
+    pub fn to(
+        endpoint: Endpoint,
+        config: ClientConfig,
+        local: LocalIdentity,
+    ) -> Result<Client, RpcError> {
         config.validate()?;
         let endpoints = Mutex::new(VecDeque::from([endpoint]));
         let slots = (0..config.connections)
@@ -95,7 +103,8 @@ impl Client {
                 Slot { state: Mutex::new(state), changed: Condvar::new() }
             })
             .collect();
-        let shared = Arc::new(Shared { endpoints, config, local, slots, turn: AtomicUsize::new(0) });
+        let shared =
+            Arc::new(Shared { endpoints, config, local, slots, turn: AtomicUsize::new(0) });
         Ok(Client { shared })
     }
 
@@ -201,9 +210,9 @@ impl Client {
         let shared = &self.shared;
         RpcError::check_body(body.len(), shared.config.body_bytes_max)?;
         let header = Header { method, ..Header::new(Kind::OneWay, &body) };
-        let pushed = shared
-            .connection(NOTIFICATION_SLOT, None)
-            .and_then(|connection| Ok(connection.write_half.push(Outgoing::new(header, body, None))?));
+        let pushed = shared.connection(NOTIFICATION_SLOT, None).and_then(|connection| {
+            Ok(connection.write_half.push(Outgoing::new(header, body, None))?)
+        });
         if pushed.is_err() {
             count(&shared.config.metrics.notifications_refused);
         }
@@ -300,7 +309,8 @@ impl Shared {
                 Phase::Live(ref connection) if !connection.is_going_away() => match patience {
                     // It broke and is about to give up its place; whoever has time waits for the next.
                     Some(deadline)
-                        if connection.write_half.close_reason().is_some() && Instant::now() < deadline =>
+                        if connection.write_half.close_reason().is_some()
+                            && Instant::now() < deadline =>
                     {
                         state = wait_until(&slot.changed, state, patience).0;
                     }
@@ -376,7 +386,9 @@ impl Shared {
         let level = match reason {
             CloseReason::Local => log::Level::Debug,
             _ if reason.is_misbehaviour() => log::Level::Warn,
-            CloseReason::Refused(_) | CloseReason::PeerRefused(_) if failures <= 1 => log::Level::Warn,
+            CloseReason::Refused(_) | CloseReason::PeerRefused(_) if failures <= 1 => {
+                log::Level::Warn
+            }
             // A peer that is down is news once, not at each attempt.
             _ if failures <= 1 => log::Level::Info,
             _ => log::Level::Debug,
@@ -389,7 +401,8 @@ impl Shared {
     /// The pause after the `failures`-th failure in a row.
     fn backoff(&self, failures: u32) -> Duration {
         let doublings = failures.saturating_sub(1).min(20);
-        let pause = self.config.backoff_min.saturating_mul(1 << doublings).min(self.config.backoff_max);
+        let pause =
+            self.config.backoff_min.saturating_mul(1 << doublings).min(self.config.backoff_max);
         let mut random = [0; 4];
         // Without randomness the pause is merely not jittered.
         let _ = getrandom::fill(&mut random);
@@ -443,31 +456,44 @@ impl Shared {
         stream.connect(tls.as_ref(), addr.ip(), deadline)?;
         handshake::send_hello(&stream, &self.local, config.idle_timeout)?;
         let mut reader = FrameReader::new(stream.clone(), config.body_bytes_max);
-        let hello = match handshake::receive_opening(&mut reader, deadline, config.body_bytes_max)? {
+        let hello = match handshake::receive_opening(&mut reader, deadline, config.body_bytes_max)?
+        {
             Opening::Hello(hello) => hello,
             Opening::Goaway(goaway) => {
-                return Err(End { reason: CloseReason::Refused(goaway.code()), words: goaway.message });
+                return Err(End {
+                    reason: CloseReason::Refused(goaway.code()),
+                    words: goaway.message,
+                });
             }
         };
-        let judged = handshake::check_hello(&self.local, &hello, addr).and_then(|peer| {
-            match self.config.expected_node_id {
-                Some(expected) if expected != peer.node_id => Err(Refusal::new(
-                    Code::WrongNode,
-                    format!("node {expected} was expected, not {}", peer.node_id),
-                )),
-                _ => Ok(()),
-            }
+        let judged = handshake::check_hello(&self.local, &hello, addr).and_then(|peer| match self
+            .config
+            .expected_node_id
+        {
+            Some(expected) if expected != peer.node_id => Err(Refusal::new(
+                Code::WrongNode,
+                format!("node {expected} was expected, not {}", peer.node_id),
+            )),
+            _ => Ok(()),
         });
         if let Err(refusal) = judged {
             handshake::send_goaway(&stream, &refusal)?;
-            return Err(End { reason: CloseReason::PeerRefused(refusal.code), words: refusal.message });
+            return Err(End {
+                reason: CloseReason::PeerRefused(refusal.code),
+                words: refusal.message,
+            });
         }
         Ok((reader, handshake::heartbeat_interval(&hello)))
     }
 
-    fn read_answers(&self, connection: &Connection, reader: &mut FrameReader<TimedStream>) -> CloseReason {
+    fn read_answers(
+        &self,
+        connection: &Connection,
+        reader: &mut FrameReader<TimedStream>,
+    ) -> CloseReason {
         loop {
-            let frame = reader.read_header().and_then(|header| Ok((header, reader.read_body(&header)?)));
+            let frame =
+                reader.read_header().and_then(|header| Ok((header, reader.read_body(&header)?)));
             let (header, body) = match frame {
                 Ok(frame) => frame,
                 Err(reason) => return reason,

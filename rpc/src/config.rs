@@ -145,7 +145,8 @@ impl ClientConfig {
         check_timeout("backoff_min", self.backoff_min)?;
         check_timeout("backoff_max", self.backoff_max)?;
         if self.backoff_min > self.backoff_max {
-            let problem = format!("{:?} is more than backoff_max, {:?}", self.backoff_min, self.backoff_max);
+            let problem =
+                format!("{:?} is more than backoff_max, {:?}", self.backoff_min, self.backoff_max);
             return Err(RpcError::BadConfig { setting: "backoff_min", problem });
         }
         Ok(())
@@ -198,13 +199,22 @@ mod tests {
         let client = ClientConfig::default;
         let results = [
             ("connections_max", ServerConfig { connections_max: 0, ..server() }.validate()),
-            ("requests_in_flight_max", ServerConfig { requests_in_flight_max: 0, ..server() }.validate()),
+            (
+                "requests_in_flight_max",
+                ServerConfig { requests_in_flight_max: 0, ..server() }.validate(),
+            ),
             ("body_bytes_max", ServerConfig { body_bytes_max: usize::MAX, ..server() }.validate()),
             ("queue_bytes_max", ServerConfig { queue_bytes_max: 1_000, ..server() }.validate()),
             ("idle_timeout", ServerConfig { idle_timeout: Duration::ZERO, ..server() }.validate()),
             ("connections", ClientConfig { connections: 0, ..client() }.validate()),
-            ("connect_timeout", ClientConfig { connect_timeout: Duration::MAX, ..client() }.validate()),
-            ("backoff_min", ClientConfig { backoff_min: Duration::from_secs(9), ..client() }.validate()),
+            (
+                "connect_timeout",
+                ClientConfig { connect_timeout: Duration::MAX, ..client() }.validate(),
+            ),
+            (
+                "backoff_min",
+                ClientConfig { backoff_min: Duration::from_secs(9), ..client() }.validate(),
+            ),
         ];
         for (setting, result) in results {
             assert_eq!(setting_at_fault(result), setting);

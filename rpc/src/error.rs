@@ -305,7 +305,9 @@ impl RpcError {
             | RpcError::Closed => true,
             RpcError::OutcomeUnknown(_) | RpcError::GivenUp => false,
             RpcError::PeerMisbehaved { sent, .. } | RpcError::DeadlineExceeded { sent } => !sent,
-            RpcError::Remote(status) => !matches!(status.code, StatusCode::Failed | StatusCode::Unknown),
+            RpcError::Remote(status) => {
+                !matches!(status.code, StatusCode::Failed | StatusCode::Unknown)
+            }
         }
     }
 
@@ -332,8 +334,9 @@ impl RpcError {
         body_bytes: usize,
     ) -> Result<(), RpcError> {
         if queue_bytes < body_bytes.saturating_add(OUTGOING_BYTES) {
-            let problem =
-                format!("{queue_bytes} is less than one frame of body_bytes_max ({body_bytes}) takes");
+            let problem = format!(
+                "{queue_bytes} is less than one frame of body_bytes_max ({body_bytes}) takes"
+            );
             return Err(RpcError::BadConfig { setting, problem });
         }
         Ok(())

@@ -264,8 +264,11 @@ impl<R: Read> FrameReader<R> {
     /// Until the source has delivered the body.
     pub fn read_body(&mut self, header: &Header) -> Result<Bytes, CloseReason> {
         let expected = header.body_bytes as usize;
-        let body =
-            if expected <= READ_BYTES { self.read_short(expected)? } else { self.read_long(expected)? };
+        let body = if expected <= READ_BYTES {
+            self.read_short(expected)?
+        } else {
+            self.read_long(expected)?
+        };
         let computed = body_crc(&body);
         if computed != header.body_crc {
             return Err(CloseReason::CorruptBody { computed, announced: header.body_crc });
@@ -331,7 +334,9 @@ fn read_some(source: &mut impl Read, into: &mut [u8]) -> Result<usize, CloseReas
             Err(error) => match error.kind() {
                 io::ErrorKind::Interrupted => {}
                 // Which of the two a read timeout gives depends on the platform.
-                io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => return Err(CloseReason::IdleTimeout),
+                io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
+                    return Err(CloseReason::IdleTimeout);
+                }
                 kind => return Err(CloseReason::Io(kind)),
             },
         }
@@ -366,8 +371,9 @@ mod tests {
         let mut reader = FrameReader::new(source, LIMIT);
         let mut frames = Vec::new();
         loop {
-            let frame =
-                reader.read_header().and_then(|header| reader.read_body(&header).map(|body| (header, body)));
+            let frame = reader
+                .read_header()
+                .and_then(|header| reader.read_body(&header).map(|body| (header, body)));
             match frame {
                 Ok(frame) => frames.push(frame),
                 Err(reason) => return (frames, reason),
@@ -393,8 +399,13 @@ mod tests {
         ];
         (fields, body).prop_map(|((kind, method, stream, deadline_ms, trace_id), body)| {
             let kind = Kind::from_wire(kind).expect("1..=7 are kinds");
-            let header =
-                Header { method: Method(method), stream, deadline_ms, trace_id, ..Header::new(kind, &body) };
+            let header = Header {
+                method: Method(method),
+                stream,
+                deadline_ms,
+                trace_id,
+                ..Header::new(kind, &body)
+            };
             (header, body)
         })
     }
@@ -491,10 +502,17 @@ mod tests {
         struct ThenSilent<'a>(&'a [u8]);
         impl Read for ThenSilent<'_> {
             fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-                if self.0.is_empty() { Err(io::ErrorKind::WouldBlock.into()) } else { self.0.read(into) }
+                if self.0.is_empty() {
+                    Err(io::ErrorKind::WouldBlock.into())
+                } else {
+                    self.0.read(into)
+                }
             }
         }
-        assert!(matches!(read_all(ThenSilent(b"*1\r\n$4\r\nPING\r\n")).1, CloseReason::BadMagic(_)));
+        assert!(matches!(
+            read_all(ThenSilent(b"*1\r\n$4\r\nPING\r\n")).1,
+            CloseReason::BadMagic(_)
+        ));
         assert_eq!(read_all(ThenSilent(b"SQRP\x02")).1, CloseReason::UnknownVersion(2));
         assert_eq!(read_all(ThenSilent(b"SQRP")).1, CloseReason::IdleTimeout);
     }

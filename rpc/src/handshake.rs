@@ -161,7 +161,8 @@ pub(crate) fn check_hello(
         && !unknowing(local.node_id, local.cluster_id)
     {
         // Not a word of the own id: with a part of it a password in it could be guessed at leisure.
-        let message = format!("this is not cluster {}…, or the password is another", start(&cluster_id));
+        let message =
+            format!("this is not cluster {}…, or the password is another", start(&cluster_id));
         return Err(Refusal::new(Code::WrongCluster, message));
     }
     if hello.node_id != 0 && hello.node_id == local.node_id {
@@ -172,7 +173,10 @@ pub(crate) fn check_hello(
     if protocol_version < PROTOCOL_VERSION_MIN.max(hello.protocol_version_min) {
         let message = format!(
             "protocol versions {}-{} are spoken here, not {}-{}",
-            PROTOCOL_VERSION_MIN, PROTOCOL_VERSION, hello.protocol_version_min, hello.protocol_version
+            PROTOCOL_VERSION_MIN,
+            PROTOCOL_VERSION,
+            hello.protocol_version_min,
+            hello.protocol_version
         );
         return Err(Refusal::new(Code::IncompatibleVersion, message));
     }
@@ -190,7 +194,8 @@ fn start(id: &[u8; 16]) -> String {
 mod tests {
     use super::*;
 
-    const LOCAL: LocalIdentity = LocalIdentity { cluster_id: [7; 16], node_id: 1, feature_level: 3 };
+    const LOCAL: LocalIdentity =
+        LocalIdentity { cluster_id: [7; 16], node_id: 1, feature_level: 3 };
 
     fn hello(cluster_id: &[u8], node_id: u64) -> Hello {
         Hello {
@@ -204,7 +209,9 @@ mod tests {
     }
 
     fn refusal_of(local: &LocalIdentity, hello: &Hello) -> Option<Code> {
-        check_hello(local, hello, SocketAddr::from(([127, 0, 0, 1], 1))).err().map(|refusal| refusal.code)
+        check_hello(local, hello, SocketAddr::from(([127, 0, 0, 1], 1)))
+            .err()
+            .map(|refusal| refusal.code)
     }
 
     #[test]
@@ -241,7 +248,8 @@ mod tests {
 
     #[test]
     fn heartbeats_come_several_times_within_the_peers_patience() {
-        let interval = |idle_timeout_ms| heartbeat_interval(&Hello { idle_timeout_ms, ..hello(&[], 0) });
+        let interval =
+            |idle_timeout_ms| heartbeat_interval(&Hello { idle_timeout_ms, ..hello(&[], 0) });
         assert_eq!(interval(3_000), Duration::from_secs(1));
         assert_eq!(interval(0), HEARTBEAT_INTERVAL_MAX);
         assert_eq!(interval(1), HEARTBEAT_INTERVAL_MIN);

@@ -38,6 +38,7 @@ pub fn encode(message: &impl Message) -> Bytes {
 /// # Errors
 /// [`StatusCode::BadRequest`] when the body is no such message, ready to be a handler's answer.
 pub fn decode<M: Message + Default>(body: Bytes) -> Result<M, Status> {
-    M::decode(body)
-        .map_err(|error| Status::new(StatusCode::BadRequest, format!("undecodable message: {error}")))
+    M::decode(body).map_err(|error| {
+        Status::new(StatusCode::BadRequest, format!("undecodable message: {error}"))
+    })
 }

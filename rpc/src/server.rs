@@ -109,8 +109,12 @@ impl Server {
         let bind_error = |error: io::Error| RpcError::Bind { addr, kind: error.kind() };
         let listener = TcpListener::bind(addr).map_err(bind_error)?;
         let addr = listener.local_addr().map_err(bind_error)?;
-        let state =
-            State { stopping: false, accepting: true, connections: BTreeMap::new(), connections_ever: 0 };
+        let state = State {
+            stopping: false,
+            accepting: true,
+            connections: BTreeMap::new(),
+            connections_ever: 0,
+        };
         let shared = Arc::new(Shared {
             addr,
             config,
@@ -252,7 +256,8 @@ impl Shared {
             log::debug!("rpc: dropping a connection from {addr}: {present} are open");
             return;
         }
-        let stream = match TimedStream::new(stream, config.idle_timeout, config.write_stall_timeout) {
+        let stream = match TimedStream::new(stream, config.idle_timeout, config.write_stall_timeout)
+        {
             Ok(stream) => stream,
             Err(reason) => {
                 config.metrics.count_closed(reason);
@@ -286,7 +291,13 @@ impl Shared {
     }
 
     /// A connection's activity.
-    fn run(self: &Arc<Self>, id: u64, connection: &Arc<Connection>, stream: TimedStream, over_limit: bool) {
+    fn run(
+        self: &Arc<Self>,
+        id: u64,
+        connection: &Arc<Connection>,
+        stream: TimedStream,
+        over_limit: bool,
+    ) {
         let end = self.serve(connection, stream, over_limit);
         let reason = connection.write_half.close(end);
         self.config.metrics.count_closed(reason);
@@ -312,11 +323,11 @@ impl Shared {
             return reason;
         }
         let mut reader = FrameReader::new(stream.clone(), self.config.body_bytes_max);
-        let (peer, heartbeat_interval) = match self.shake_hands(&stream, &mut reader, connection, over_limit)
-        {
-            Ok(admitted) => admitted,
-            Err(reason) => return reason,
-        };
+        let (peer, heartbeat_interval) =
+            match self.shake_hands(&stream, &mut reader, connection, over_limit) {
+                Ok(admitted) => admitted,
+                Err(reason) => return reason,
+            };
         count(&self.config.metrics.connections_opened);
         let writer = {
             let (connection, metrics) = (connection.clone(), self.config.metrics.clone());
@@ -339,24 +350,28 @@ impl Shared {
         over_limit: bool,
     ) -> Result<(PeerIdentity, Duration), CloseReason> {
         let deadline = Instant::now() + self.config.handshake_timeout;
-        let hello = match handshake::receive_opening(reader, deadline, self.config.body_bytes_max)? {
+        let hello = match handshake::receive_opening(reader, deadline, self.config.body_bytes_max)?
+        {
             Opening::Hello(hello) => hello,
             Opening::Goaway(goaway) => return Err(CloseReason::Refused(goaway.code())),
         };
-        let judged = handshake::check_hello(&self.local, &hello, connection.addr).and_then(|peer| {
-            if over_limit {
-                let message =
-                    format!("{} connections are open (connections_max)", self.config.connections_max);
-                return Err(Refusal::new(Code::TooManyConnections, message));
-            }
-            catch_unwind(AssertUnwindSafe(|| self.handler.admit(&peer)))
-                .unwrap_or_else(|_| {
-                    count(&self.config.metrics.handler_panics);
-                    Err("admission failed".into())
-                })
-                .map_err(|message| Refusal::new(Code::NotAdmitted, message))?;
-            Ok(peer)
-        });
+        let judged =
+            handshake::check_hello(&self.local, &hello, connection.addr).and_then(|peer| {
+                if over_limit {
+                    let message = format!(
+                        "{} connections are open (connections_max)",
+                        self.config.connections_max
+                    );
+                    return Err(Refusal::new(Code::TooManyConnections, message));
+                }
+                catch_unwind(AssertUnwindSafe(|| self.handler.admit(&peer)))
+                    .unwrap_or_else(|_| {
+                        count(&self.config.metrics.handler_panics);
+                        Err("admission failed".into())
+                    })
+                    .map_err(|message| Refusal::new(Code::NotAdmitted, message))?;
+                Ok(peer)
+            });
         match judged {
             Ok(peer) => {
                 connection.greeted.store(true, Ordering::Relaxed);
@@ -400,7 +415,8 @@ impl Shared {
         add(&metrics.bytes_in, HEADER_BYTES + body.len());
         let deadline = (header.deadline_ms > 0)
             .then(|| Instant::now() + Duration::from_millis(header.deadline_ms.into()));
-        let context = CallContext { peer, method: header.method, deadline, trace_id: header.trace_id };
+        let context =
+            CallContext { peer, method: header.method, deadline, trace_id: header.trace_id };
         match (header.kind, permit) {
             (Kind::Request, Some(permit)) => self.start_request(permit, header, context, body),
             (Kind::OneWay, _) => {
@@ -410,7 +426,8 @@ impl Shared {
             }
             (Kind::Heartbeat, _) => {}
             (Kind::Goaway, _) => {
-                let goaway = Goaway::decode(body).map_err(|_| CloseReason::BadMessage(header.kind))?;
+                let goaway =
+                    Goaway::decode(body).map_err(|_| CloseReason::BadMessage(header.kind))?;
                 return Err(CloseReason::Refused(goaway.code()));
             }
             (kind, _) => return Err(CloseReason::UnexpectedFrame(kind)),
@@ -418,7 +435,13 @@ impl Shared {
         Ok(())
     }
 
-    fn start_request(self: &Arc<Self>, permit: Permit, header: Header, context: CallContext, body: Bytes) {
+    fn start_request(
+        self: &Arc<Self>,
+        permit: Permit,
+        header: Header,
+        context: CallContext,
+        body: Bytes,
+    ) {
         let connection = permit.connection.clone();
         if connection.going_away.load(Ordering::Relaxed) {
             let refusal = Status::new(StatusCode::ShuttingDown, "this node is shutting down");
@@ -433,21 +456,27 @@ impl Shared {
             }
         };
         if let Err(error) = spawn("rpc-request", task) {
-            let refusal = Status::new(StatusCode::Overloaded, format!("cannot start a request: {error}"));
+            let refusal =
+                Status::new(StatusCode::Overloaded, format!("cannot start a request: {error}"));
             self.answer(&connection, header, Err(refusal));
         }
     }
 
     fn execute(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
         if context.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-            return Err(Status::new(StatusCode::Expired, "the deadline passed before the request was begun"));
+            return Err(Status::new(
+                StatusCode::Expired,
+                "the deadline passed before the request was begun",
+            ));
         }
         let result = catch_unwind(AssertUnwindSafe(|| self.handler.call(context, body)));
         let limit = self.config.body_bytes_max;
         match result {
             Ok(Ok(answer)) if answer.len() > limit => {
-                let message =
-                    format!("answer of {} bytes, the limit is {limit} (body_bytes_max)", answer.len());
+                let message = format!(
+                    "answer of {} bytes, the limit is {limit} (body_bytes_max)",
+                    answer.len()
+                );
                 Err(Status::new(StatusCode::Failed, message))
             }
             Ok(result) => result,
@@ -499,7 +528,8 @@ impl Connection {
             self.write_half.close(CloseReason::Local);
             return;
         }
-        let goaway = handshake::goaway(&Refusal::new(Code::ShuttingDown, "this node is shutting down"));
+        let goaway =
+            handshake::goaway(&Refusal::new(Code::ShuttingDown, "this node is shutting down"));
         let body = crate::proto::encode(&goaway);
         let frame = Outgoing::new(Header::new(Kind::Goaway, &body), body, None);
         // A peer whose queue is full learns it from the end of the connection.
@@ -525,7 +555,10 @@ struct InFlightCount {
 impl InFlight {
     /// # Blocking
     /// Until what is in flight is `acceptable`. That comes in any case, since handlers return.
-    fn wait_for(&self, acceptable: impl Fn(&InFlightCount) -> bool) -> MutexGuard<'_, InFlightCount> {
+    fn wait_for(
+        &self,
+        acceptable: impl Fn(&InFlightCount) -> bool,
+    ) -> MutexGuard<'_, InFlightCount> {
         let mut count = self.lock();
         while !acceptable(&count) {
             count.waiting += 1;
@@ -552,7 +585,8 @@ impl Permit {
     fn wait_for(connection: &Arc<Connection>, bytes: usize, config: &ServerConfig) -> Permit {
         let mut count = connection.in_flight.wait_for(|count| {
             // A request longer than the limit is let in alone; else it would wait for ever.
-            let fits = count.requests == 0 || count.bytes.saturating_add(bytes) <= config.bytes_in_flight_max;
+            let fits = count.requests == 0
+                || count.bytes.saturating_add(bytes) <= config.bytes_in_flight_max;
             count.requests < config.requests_in_flight_max && fits
         });
         count.requests += 1;

@@ -5,6 +5,9 @@ use std::io;
 
 pub(crate) type JoinHandle = squall_hook::JoinHandle<()>;
 
-pub(crate) fn spawn(name: impl Into<String>, task: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle> {
+pub(crate) fn spawn(
+    name: impl Into<String>,
+    task: impl FnOnce() + Send + 'static,
+) -> io::Result<JoinHandle> {
     Ok(squall_hook::Builder::new().name(name).spawn(task))
 }

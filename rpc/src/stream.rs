@@ -23,7 +23,11 @@ impl TimedStream {
         idle_timeout: Duration,
         write_stall_timeout: Duration,
     ) -> Result<TimedStream, CloseReason> {
-        let stream = TimedStream { stream: Arc::new(Stream::new(stream)), idle_timeout, read_deadline: None };
+        let stream = TimedStream {
+            stream: Arc::new(Stream::new(stream)),
+            idle_timeout,
+            read_deadline: None,
+        };
         // Frames are already gathered into as few writes as possible; Nagle's delay would only add to each.
         stream.stream.socket().set_nodelay(true).map_err(io_reason)?;
         stream.stream.socket().set_write_timeout(Some(write_stall_timeout)).map_err(io_reason)?;
@@ -126,7 +130,9 @@ pub(crate) fn write_all(stream: &TimedStream, parts: &[&[u8]]) -> Result<usize, 
             Ok(n) => IoSlice::advance_slices(&mut rest, n),
             Err(error) => match error.kind() {
                 io::ErrorKind::Interrupted => {}
-                io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => return Err(CloseReason::WriteStalled),
+                io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
+                    return Err(CloseReason::WriteStalled);
+                }
                 kind => return Err(CloseReason::Io(kind)),
             },
         }

@@ -13,7 +13,9 @@ use std::time::{Duration, Instant};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
+use rustls::{
+    ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection,
+};
 
 /// What is read from the socket at once.
 const INPUT_BYTES: usize = 16 * 1024;
@@ -99,9 +101,10 @@ impl Tls {
             reason = "no key exchange is safe from quantum computers yet; the one that is takes a C++ toolchain"
         )]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let members = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
-            .build()
-            .map_err(|error| unusable(authority, &error))?;
+        let members =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
+                .build()
+                .map_err(|error| unusable(authority, &error))?;
         let server = || {
             ServerConfig::builder_with_provider(Arc::clone(&provider))
                 .with_safe_default_protocol_versions()
@@ -139,7 +142,8 @@ impl Tls {
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let failed = |source| TlsError::File { path: path.to_owned(), what: "certificate", source };
-    let found: Vec<_> = CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(failed)?;
+    let found: Vec<_> =
+        CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(failed)?;
     if found.is_empty() { Err(failed(pem::Error::NoItemsFound)) } else { Ok(found) }
 }
 
@@ -218,7 +222,8 @@ impl Stream {
             Some(name) => ServerName::try_from(name.clone()).map_err(io::Error::other)?,
             None => ServerName::IpAddress(peer.into()),
         };
-        let connection = ClientConnection::new(Arc::clone(&tls.client), name).map_err(io::Error::other)?;
+        let connection =
+            ClientConnection::new(Arc::clone(&tls.client), name).map_err(io::Error::other)?;
         self.agree(connection.into(), deadline)
     }
 
@@ -227,7 +232,8 @@ impl Stream {
         while connection.is_handshaking() || connection.wants_write() {
             connection.complete_io(&mut socket)?;
         }
-        let input = Input { bytes: vec![0; INPUT_BYTES].into(), start: 0, end: 0, has_ended: false };
+        let input =
+            Input { bytes: vec![0; INPUT_BYTES].into(), start: 0, end: 0, has_ended: false };
         let session = Session {
             connection: Mutex::new(connection),
             input: Mutex::new(input),

@@ -51,7 +51,8 @@ impl Outgoing {
         let Some(deadline) = self.deadline else { return true };
         let left = deadline.saturating_duration_since(now);
         // Rounded up: 0 on the wire means no deadline at all.
-        self.header.deadline_ms = u32::try_from(left.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX);
+        self.header.deadline_ms =
+            u32::try_from(left.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX);
         !left.is_zero()
     }
 }
@@ -161,7 +162,11 @@ impl WriteHalf {
     ///
     /// # Blocking
     /// Until there is room, the link is closed, or `deadline` passes.
-    pub(crate) fn push_wait(&self, frame: Outgoing, deadline: Option<Instant>) -> Result<Ticket, PushError> {
+    pub(crate) fn push_wait(
+        &self,
+        frame: Outgoing,
+        deadline: Option<Instant>,
+    ) -> Result<Ticket, PushError> {
         let mut queue = self.lock();
         while !self.has_room(&queue, &frame) && !queue.closed {
             queue.pushers_wait += 1;
@@ -179,7 +184,11 @@ impl WriteHalf {
         queue.bytes + frame.bytes() <= self.bytes_max
     }
 
-    fn push_locked(&self, mut queue: MutexGuard<'_, Queue>, frame: Outgoing) -> Result<Ticket, PushError> {
+    fn push_locked(
+        &self,
+        mut queue: MutexGuard<'_, Queue>,
+        frame: Outgoing,
+    ) -> Result<Ticket, PushError> {
         if queue.closed {
             // `close` sets the reason before it closes the queue.
             return Err(PushError::Closed(self.close_reason().unwrap_or(CloseReason::Local)));
@@ -233,7 +242,8 @@ impl WriteHalf {
             queue = guard;
             queue.writer_waits = false;
             if expired && queue.frames.is_empty() {
-                let heartbeat = Outgoing::new(Header::new(Kind::Heartbeat, b""), Bytes::new(), None);
+                let heartbeat =
+                    Outgoing::new(Header::new(Kind::Heartbeat, b""), Bytes::new(), None);
                 queue.bytes += heartbeat.bytes();
                 queue.pushed += 1;
                 queue.frames.push_back(heartbeat);

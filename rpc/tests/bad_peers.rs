@@ -14,8 +14,8 @@ use squall_rpc::frame::{HEADER_BYTES, Header, Kind};
 use squall_rpc::proto::rpc::goaway::Code;
 use squall_rpc::proto::rpc::{Goaway, Hello};
 use squall_rpc::{
-    CallContext, Client, ClientConfig, CloseReason, Handler, LocalIdentity, PeerIdentity, RpcError, Server,
-    ServerConfig, Status,
+    CallContext, Client, ClientConfig, CloseReason, Handler, LocalIdentity, PeerIdentity, RpcError,
+    Server, ServerConfig, Status,
 };
 use util::*;
 
@@ -86,11 +86,14 @@ fn refusal(server: &Server, identity: LocalIdentity) -> Goaway {
 fn a_node_of_another_cluster_is_refused_with_the_reason_on_both_sides() {
     let (server, _) = serve(ServerConfig::default());
     let stranger = LocalIdentity { cluster_id: [8; 16], node_id: 2, feature_level: 0 };
-    let client = Client::new(server.local_addr(), ClientConfig::default(), stranger).expect("valid");
+    let client =
+        Client::new(server.local_addr(), ClientConfig::default(), stranger).expect("valid");
     let refused = CloseReason::Refused(Code::WrongCluster);
     assert_eq!(client.call(ECHO, Bytes::new(), TIMEOUT, 0), Err(RpcError::NotSent(refused)));
     assert_eq!(client.metrics().closed(refused), 1);
-    eventually("counted", || server.metrics().closed(CloseReason::PeerRefused(Code::WrongCluster)) == 1);
+    eventually("counted", || {
+        server.metrics().closed(CloseReason::PeerRefused(Code::WrongCluster)) == 1
+    });
 
     let goaway = refusal(&server, stranger);
     assert_eq!(goaway.code(), Code::WrongCluster);
@@ -140,8 +143,8 @@ fn a_handler_may_refuse_a_peer() {
         }
         fn notify(&self, _: &CallContext, _: Bytes) {}
     }
-    let server =
-        Server::bind(loopback(), ServerConfig::default(), node(1), Arc::new(MembersOnly)).expect("free port");
+    let server = Server::bind(loopback(), ServerConfig::default(), node(1), Arc::new(MembersOnly))
+        .expect("free port");
     let goaway = refusal(&server, node(0));
     assert_eq!((goaway.code(), &goaway.message[..]), (Code::NotAdmitted, "members only"));
     assert_eq!(connect(&server).call(ECHO, Bytes::new(), TIMEOUT, 0), Ok("2".into()));
@@ -184,8 +187,10 @@ fn a_stranger_that_never_introduces_itself_is_dropped() {
 #[test]
 fn a_peer_that_accepts_and_never_answers_times_out() {
     let listener = TcpListener::bind(loopback()).expect("a free port");
-    let config = ClientConfig { handshake_timeout: Duration::from_millis(50), ..ClientConfig::default() };
-    let client = Client::new(listener.local_addr().expect("bound"), config, node(2)).expect("valid");
+    let config =
+        ClientConfig { handshake_timeout: Duration::from_millis(50), ..ClientConfig::default() };
+    let client =
+        Client::new(listener.local_addr().expect("bound"), config, node(2)).expect("valid");
     assert_eq!(
         client.call(ECHO, Bytes::new(), TIMEOUT, 0),
         Err(RpcError::NotSent(CloseReason::HandshakeTimeout))
@@ -202,7 +207,8 @@ fn a_peer_that_falls_silent_is_noticed_on_both_sides() {
 
     let listener = TcpListener::bind(loopback()).expect("a free port");
     let config = ClientConfig { idle_timeout, ..ClientConfig::default() };
-    let client = Client::new(listener.local_addr().expect("bound"), config, node(2)).expect("valid");
+    let client =
+        Client::new(listener.local_addr().expect("bound"), config, node(2)).expect("valid");
     thread::scope(|scope| {
         let call = scope.spawn(|| client.call(ECHO, Bytes::new(), TIMEOUT, 0));
         let mut peer = RawPeer::new(listener.accept().expect("a client").0);
@@ -264,7 +270,10 @@ fn garbage_from_a_server_fails_the_call_as_its_peers_fault() {
         assert_eq!(peer.receive().0.kind, Kind::Request);
         peer.send(b"HTTP/1.1 400 Bad Request\r\n\r\n");
         let reason = CloseReason::BadMagic(u32::from_le_bytes(*b"HTTP"));
-        assert_eq!(call.join().expect("no panic"), Err(RpcError::PeerMisbehaved { reason, sent: true }));
+        assert_eq!(
+            call.join().expect("no panic"),
+            Err(RpcError::PeerMisbehaved { reason, sent: true })
+        );
     });
 }
 

@@ -11,7 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use squall_rpc::frame::Kind;
 use squall_rpc::{
-    Client, ClientConfig, CloseReason, Method, RpcError, RpcMetrics, Server, ServerConfig, StatusCode,
+    Client, ClientConfig, CloseReason, Method, RpcError, RpcMetrics, Server, ServerConfig,
+    StatusCode,
 };
 use util::*;
 
@@ -35,7 +36,9 @@ fn many_calls_share_a_connection_and_finish_out_of_order() {
                 assert_eq!(client.call(WAIT, body.clone(), TIMEOUT, 0), Ok(body));
             });
         }
-        eventually("all slow calls are being served", || handler.waited.load(Ordering::SeqCst) == 32);
+        eventually("all slow calls are being served", || {
+            handler.waited.load(Ordering::SeqCst) == 32
+        });
         // They were asked first and are all unanswered; these overtake them on the same connection.
         for i in 0..200u32 {
             let body = Bytes::from(format!("fast {i}"));
@@ -49,8 +52,11 @@ fn many_calls_share_a_connection_and_finish_out_of_order() {
 #[test]
 fn bodies_of_every_size_up_to_the_limit_go_both_ways() {
     let limit = 1 << 20;
-    let config =
-        ClientConfig { body_bytes_max: limit, queue_bytes_max: limit + 1_000, ..ClientConfig::default() };
+    let config = ClientConfig {
+        body_bytes_max: limit,
+        queue_bytes_max: limit + 1_000,
+        ..ClientConfig::default()
+    };
     let (server, _) = serve(ServerConfig { body_bytes_max: limit, ..ServerConfig::default() });
     let client = Client::new(server.local_addr(), config, node(2)).expect("valid settings");
     for bytes in [0, 1, 8 << 10, (8 << 10) + 1, 16 << 10, (16 << 10) + 1, 300_000, limit] {
@@ -79,7 +85,9 @@ fn a_call_ends_at_its_deadline_and_the_connection_goes_on() {
     let expired = client.call(WAIT, Bytes::new(), Duration::from_secs(1), 0);
     assert_eq!(expired, Err(RpcError::DeadlineExceeded { sent: true }));
     handler.open();
-    eventually("the late answer is dropped", || client.metrics().answers_late.load(Ordering::Relaxed) >= 1);
+    eventually("the late answer is dropped", || {
+        client.metrics().answers_late.load(Ordering::Relaxed) >= 1
+    });
     assert_eq!(client.call(ECHO, "next".into(), TIMEOUT, 0), Ok("next".into()));
 }
 
@@ -87,12 +95,14 @@ fn a_call_ends_at_its_deadline_and_the_connection_goes_on() {
 fn a_call_that_is_not_wanted_any_more_is_given_up_and_the_connection_goes_on() {
     let (server, handler) = serve(ServerConfig::default());
     let client = connect(&server);
-    let given_up =
-        client.call_while(WAIT, Bytes::new(), TIMEOUT, 0, &|| handler.waited.load(Ordering::SeqCst) == 0);
+    let given_up = client
+        .call_while(WAIT, Bytes::new(), TIMEOUT, 0, &|| handler.waited.load(Ordering::SeqCst) == 0);
     assert_eq!(given_up, Err(RpcError::GivenUp));
     assert_eq!(client.call(ECHO, "next".into(), TIMEOUT, 0), Ok("next".into()));
     handler.open();
-    eventually("the late answer is dropped", || client.metrics().answers_late.load(Ordering::Relaxed) == 1);
+    eventually("the late answer is dropped", || {
+        client.metrics().answers_late.load(Ordering::Relaxed) == 1
+    });
     assert_eq!(server.metrics().connections_opened.load(Ordering::Relaxed), 1);
 }
 
@@ -142,12 +152,15 @@ fn refusals_and_panics_of_a_handler_come_back_as_statuses() {
 fn messages_arrive_in_the_order_they_were_sent() {
     let (server, handler) = serve(ServerConfig::default());
     let client = connect(&server);
-    let messages: Vec<Bytes> = (0..5_000u32).map(|i| vec![i as u8; i as usize % 300].into()).collect();
+    let messages: Vec<Bytes> =
+        (0..5_000u32).map(|i| vec![i as u8; i as usize % 300].into()).collect();
     // The first ones are sent while the connection is still being made.
     for message in &messages {
         client.notify(ECHO, message.clone()).expect("queued");
     }
-    eventually("all arrived", || handler.notified.lock().expect("notified").len() == messages.len());
+    eventually("all arrived", || {
+        handler.notified.lock().expect("notified").len() == messages.len()
+    });
     assert_eq!(*handler.notified.lock().expect("notified"), messages);
 }
 
@@ -170,7 +183,11 @@ fn a_pool_keeps_messages_apart_from_calls() {
 fn a_peer_that_takes_less_than_it_is_given_fills_a_bounded_queue() {
     let (server, handler) = serve(ServerConfig::default());
     let limit = 1 << 20;
-    let config = ClientConfig { body_bytes_max: 64 << 10, queue_bytes_max: limit, ..ClientConfig::default() };
+    let config = ClientConfig {
+        body_bytes_max: 64 << 10,
+        queue_bytes_max: limit,
+        ..ClientConfig::default()
+    };
     let client = Client::new(server.local_addr(), config, node(2)).expect("valid settings");
     client.notify(WAIT, Bytes::new()).expect("queued");
     let body = Bytes::from(vec![1; 60 << 10]);
@@ -197,12 +214,15 @@ fn a_peer_that_takes_less_than_it_is_given_fills_a_bounded_queue() {
     let full = client.notify(ECHO, body.clone());
     assert!(matches!(full, Err(RpcError::Full { queued, .. }) if queued <= limit), "{full:?}");
     handler.open();
-    eventually("what was queued arrived", || handler.notified.lock().expect("notified").len() == sent);
+    eventually("what was queued arrived", || {
+        handler.notified.lock().expect("notified").len() == sent
+    });
 }
 
 #[test]
 fn a_connection_has_a_bounded_number_of_requests_served_at_once() {
-    let (server, handler) = serve(ServerConfig { requests_in_flight_max: 4, ..ServerConfig::default() });
+    let (server, handler) =
+        serve(ServerConfig { requests_in_flight_max: 4, ..ServerConfig::default() });
     let client = connect(&server);
     thread::scope(|scope| {
         for _ in 0..16 {
@@ -268,7 +288,8 @@ fn a_patient_client_waits_for_its_peer() {
     thread::scope(|scope| {
         let call = scope.spawn(|| client.call(ECHO, "patience".into(), TIMEOUT, 0));
         thread::sleep(Duration::from_millis(100));
-        let _server = Server::bind(addr, ServerConfig::default(), node(1), TestHandler::new()).expect("free");
+        let _server =
+            Server::bind(addr, ServerConfig::default(), node(1), TestHandler::new()).expect("free");
         assert_eq!(call.join().expect("no panic"), Ok("patience".into()));
     });
 }
@@ -281,7 +302,10 @@ fn closing_a_client_fails_its_calls_and_ends_its_activities() {
         let call = scope.spawn(|| client.call(WAIT, Bytes::new(), TIMEOUT, 0));
         eventually("the call is being served", || handler.waited.load(Ordering::SeqCst) == 1);
         client.close();
-        assert_eq!(call.join().expect("no panic"), Err(RpcError::OutcomeUnknown(CloseReason::Local)));
+        assert_eq!(
+            call.join().expect("no panic"),
+            Err(RpcError::OutcomeUnknown(CloseReason::Local))
+        );
     });
     assert_eq!(client.call(ECHO, Bytes::new(), TIMEOUT, 0), Err(RpcError::Closed));
     assert_eq!(client.notify(ECHO, Bytes::new()), Err(RpcError::Closed));

@@ -62,7 +62,8 @@ fn a_restart_under_load_leaves_no_caller_in_doubt() {
     let executed = Arc::new(AtomicU64::new(0));
     let config = || ServerConfig { drain_timeout: TIMEOUT, ..ServerConfig::default() };
     let bind = |addr| {
-        Server::bind(addr, config(), node(1), Arc::new(Counting(executed.clone()))).expect("a free port")
+        Server::bind(addr, config(), node(1), Arc::new(Counting(executed.clone())))
+            .expect("a free port")
     };
     let mut server = bind(loopback());
     let addr = server.local_addr();
@@ -105,7 +106,8 @@ fn a_port_in_use_is_an_error_that_names_it() {
 
 #[test]
 fn shutdown_lets_requests_finish_and_refuses_new_ones() {
-    let (server, handler) = serve(ServerConfig { drain_timeout: TIMEOUT, ..ServerConfig::default() });
+    let (server, handler) =
+        serve(ServerConfig { drain_timeout: TIMEOUT, ..ServerConfig::default() });
     let mut peer = RawPeer::admitted(server.local_addr());
     let request = |method, stream, body: &[u8]| {
         frame(Header { method, stream, ..Header::new(Kind::Request, body) }, body)
@@ -121,12 +123,18 @@ fn shutdown_lets_requests_finish_and_refuses_new_ones() {
         peer.send(&request(ECHO, 2, b"too late"));
         let (header, body) = peer.receive();
         assert_eq!((header.kind, header.stream), (Kind::Error, 2));
-        assert_eq!(wire::Status::decode(body).expect("a status").code(), wire::status::Code::ShuttingDown);
+        assert_eq!(
+            wire::Status::decode(body).expect("a status").code(),
+            wire::status::Code::ShuttingDown
+        );
 
         assert!(!shutdown.is_finished(), "a request is in progress");
         handler.open();
         let (header, body) = peer.receive();
-        assert_eq!((header.kind, header.stream, &body[..]), (Kind::Response, 1, &b"in progress"[..]));
+        assert_eq!(
+            (header.kind, header.stream, &body[..]),
+            (Kind::Response, 1, &b"in progress"[..])
+        );
         drop(peer);
     });
     assert_eq!(server.connections(), 0);
@@ -150,11 +158,14 @@ fn a_client_that_is_told_to_go_away_opens_another_connection() {
         let first = scope.spawn(|| client.call(ECHO, Bytes::new(), TIMEOUT, 0));
         let mut old = accept();
         let asked_first = old.receive().0.stream;
-        let goaway = Goaway { code: Code::ShuttingDown.into(), message: String::new() }.encode_to_vec();
+        let goaway =
+            Goaway { code: Code::ShuttingDown.into(), message: String::new() }.encode_to_vec();
         old.send(&frame(Header::new(Kind::Goaway, &goaway), &goaway));
         // An answer that nobody waits for shows that the client has read the goaway before it.
         answer(&mut old, asked_first.wrapping_add(1));
-        eventually("the goaway is read", || client.metrics().answers_late.load(Ordering::Relaxed) == 1);
+        eventually("the goaway is read", || {
+            client.metrics().answers_late.load(Ordering::Relaxed) == 1
+        });
 
         let second = scope.spawn(|| client.call(ECHO, Bytes::new(), TIMEOUT, 0));
         let mut new = accept();
@@ -171,7 +182,8 @@ fn a_client_that_is_told_to_go_away_opens_another_connection() {
 
 #[test]
 fn shutdown_ends_connections_whose_requests_take_too_long() {
-    let config = ServerConfig { drain_timeout: Duration::from_millis(50), ..ServerConfig::default() };
+    let config =
+        ServerConfig { drain_timeout: Duration::from_millis(50), ..ServerConfig::default() };
     let (server, handler) = serve(config);
     let client = connect(&server);
     thread::scope(|scope| {

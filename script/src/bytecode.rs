@@ -81,7 +81,10 @@ fn constant<'a>(input: &mut &'a [u8]) -> Option<Constant<'a>> {
     }
 }
 
-fn list<'a, T>(input: &mut &'a [u8], mut item: impl FnMut(&mut &'a [u8]) -> Option<T>) -> Option<Vec<T>> {
+fn list<'a, T>(
+    input: &mut &'a [u8],
+    mut item: impl FnMut(&mut &'a [u8]) -> Option<T>,
+) -> Option<Vec<T>> {
     (0..word(input)?).map(|_| item(input)).collect()
 }
 

@@ -22,7 +22,9 @@ pub(crate) type Sha = [u8; 40];
 
 pub(crate) fn sha(bytes: &[u8]) -> Sha {
     let digest = sha1_smol::Sha1::from(bytes).digest().bytes();
-    std::array::from_fn(|at| b"0123456789abcdef"[usize::from(digest[at / 2] >> (4 - at % 2 * 4) & 15)])
+    std::array::from_fn(|at| {
+        b"0123456789abcdef"[usize::from(digest[at / 2] >> (4 - at % 2 * 4) & 15)]
+    })
 }
 
 /// The text of a script or library, with its shebang.
@@ -143,7 +145,11 @@ impl Libraries {
             return Err(error!("ERR Library {} already exists", library.name));
         }
         for (index, function) in library.functions.iter().enumerate() {
-            if self.functions.insert(function.name.to_ascii_lowercase(), (library.clone(), index)).is_some() {
+            if self
+                .functions
+                .insert(function.name.to_ascii_lowercase(), (library.clone(), index))
+                .is_some()
+            {
                 return Err(error!("ERR Function {} already exists", one_line(&function.name)));
             }
         }
@@ -219,8 +225,8 @@ impl Catalog {
         input.try_get_u8().ok().filter(|&version| version == VERSION)?;
         let mut scripts = Scripts::default();
         for _ in 0..take_length(input)? {
-            let last_use =
-                take_length(input).filter(|at| *at < 1 << 63 && !scripts.evictable.contains_key(at))?;
+            let last_use = take_length(input)
+                .filter(|at| *at < 1 << 63 && !scripts.evictable.contains_key(at))?;
             let script = Script::new(take_string(input)?).ok()?;
             scripts.insert(Script { last_use: (last_use > 0).then_some(last_use), ..script });
         }
@@ -228,7 +234,8 @@ impl Catalog {
         for _ in 0..take_length(input)? {
             let source = Source::new(take_string(input)?);
             let name = shebang::library_name(&source.text).ok()?;
-            let functions = (0..take_length(input)?).map(|_| take_function(input)).collect::<Option<_>>()?;
+            let functions =
+                (0..take_length(input)?).map(|_| take_function(input)).collect::<Option<_>>()?;
             libraries = libraries.with(Arc::new(Library { name, source, functions })).ok()?;
         }
         input.is_empty().then(|| Catalog { scripts: scripts.into(), libraries: libraries.into() })

@@ -18,7 +18,9 @@ pub(crate) fn to_command(
     count: usize,
 ) -> Result<std::result::Result<Vec<Bytes>, Frame>> {
     if count == 0 {
-        return Ok(Err(Frame::error("ERR Please specify at least one argument for this redis lib call")));
+        return Ok(Err(Frame::error(
+            "ERR Please specify at least one argument for this redis lib call",
+        )));
     }
     let (mut arguments, mut held) = (Vec::with_capacity(count), 0);
     for index in 1..=count {
@@ -72,7 +74,9 @@ pub(crate) fn to_lua(context: Context, frame: Frame, protocol: Protocol) -> Resu
         Frame::Error(text) => tagged(context, "err", &*text),
         Frame::Integer(integer) => Ok(Value::Number(integer as f64)),
         Frame::Bulk(bytes) => context.string(bytes),
-        Frame::Nil | Frame::NilArray => Ok(if is_resp2 { Value::Boolean(false) } else { Value::Nil }),
+        Frame::Nil | Frame::NilArray => {
+            Ok(if is_resp2 { Value::Boolean(false) } else { Value::Nil })
+        }
         Frame::Set(items) if !is_resp2 => {
             map("set", &mut items.into_iter().map(|item| (item, Frame::Boolean(true))))
         }
@@ -95,7 +99,8 @@ pub(crate) fn to_lua(context: Context, frame: Frame, protocol: Protocol) -> Resu
             if is_resp2 {
                 return Ok(text);
             }
-            let fields = [("string", text), ("format", context.string(bytes.get(..3).unwrap_or_default())?)];
+            let fields =
+                [("string", text), ("format", context.string(bytes.get(..3).unwrap_or_default())?)];
             tagged(context, "verbatim_string", context.lua.create_table_from(fields)?)
         }
     }
@@ -119,7 +124,9 @@ impl Reply<'_> {
     }
 
     fn copy(&mut self, value: &Value) -> Result<Option<Vec<u8>>> {
-        let Some(bytes) = value.as_string().map(|string| string.as_bytes()) else { return Ok(None) };
+        let Some(bytes) = value.as_string().map(|string| string.as_bytes()) else {
+            return Ok(None);
+        };
         self.grow(bytes.len()).map(|()| Some(bytes.to_vec()))
     }
 
@@ -129,7 +136,9 @@ impl Reply<'_> {
             Value::String(_) => self.copy(value)?.into(),
             Value::Boolean(truth) if self.protocol == Protocol::Resp3 => Frame::Boolean(*truth),
             Value::Boolean(true) => Frame::Integer(1),
-            Value::Table(_) if depth == REPLY_DEPTH_MAX => Frame::error("ERR reached lua stack limit"),
+            Value::Table(_) if depth == REPLY_DEPTH_MAX => {
+                Frame::error("ERR reached lua stack limit")
+            }
             Value::Table(table) => self.table(table, depth + 1)?,
             other => as_number(other).map(to_signed).into(),
         })
@@ -158,8 +167,13 @@ impl Reply<'_> {
             return Ok(Frame::Verbatim([format, text].join(&b':').into()));
         }
         if let Value::Table(map) = table.raw_get("map")? {
-            let mut convert = |(key, value)| Ok((self.value(&key, depth)?, self.value(&value, depth)?));
-            return context.pairs(&map)?.map(|pair| convert(pair?)).collect::<Result<_>>().map(Frame::Map);
+            let mut convert =
+                |(key, value)| Ok((self.value(&key, depth)?, self.value(&value, depth)?));
+            return context
+                .pairs(&map)?
+                .map(|pair| convert(pair?))
+                .collect::<Result<_>>()
+                .map(Frame::Map);
         }
         if let Value::Table(set) = table.raw_get("set")? {
             return context
@@ -168,6 +182,10 @@ impl Reply<'_> {
                 .collect::<Result<_>>()
                 .map(Frame::Set);
         }
-        table.sequence_values().map(|item| self.value(&item?, depth)).collect::<Result<_>>().map(Frame::Array)
+        table
+            .sequence_values()
+            .map(|item| self.value(&item?, depth))
+            .collect::<Result<_>>()
+            .map(Frame::Array)
     }
 }

@@ -46,8 +46,9 @@ pub(crate) fn decode(payload: &[u8]) -> Result<Vec<Vec<u8>>, Frame> {
 fn verified(payload: &[u8]) -> Option<&[u8]> {
     let (checked, checksum) = payload.split_last_chunk()?;
     let (body, version) = checked.split_last_chunk()?;
-    (u16::from_le_bytes(*version) <= VERSION_MAX && CRC.checksum(checked) == u64::from_le_bytes(*checksum))
-        .then_some(body)
+    (u16::from_le_bytes(*version) <= VERSION_MAX
+        && CRC.checksum(checked) == u64::from_le_bytes(*checksum))
+    .then_some(body)
 }
 
 pub(crate) fn put_length(out: &mut Vec<u8>, length: u64) {

@@ -88,9 +88,9 @@ impl Command<'_> {
         let (keys, arguments) = split_keys(rest, "ERR value is not an integer or out of range")?;
         let script = match catalog.scripts.get(sha) {
             Some(script) => script.clone(),
-            None => {
-                self.new_script(text.ok_or(Frame::error("NOSCRIPT No matching script. Please use EVAL."))?)?
-            }
+            None => self.new_script(
+                text.ok_or(Frame::error("NOSCRIPT No matching script. Please use EVAL."))?,
+            )?,
         };
         catalog.scripts.touch(&script);
         let invocation =
@@ -105,13 +105,20 @@ impl Command<'_> {
         rest: &[Bytes],
         read_only: bool,
     ) -> Result<Frame, Frame> {
-        let (library, function) = libraries.function(name).ok_or(Frame::error("ERR Function not found"))?;
+        let (library, function) =
+            libraries.function(name).ok_or(Frame::error("ERR Function not found"))?;
         let (keys, arguments) = split_keys(rest, "ERR Bad number of keys provided")?;
-        let invocation = Invocation { kind: Kind::Library, name: &function.name, keys, arguments, read_only };
+        let invocation =
+            Invocation { kind: Kind::Library, name: &function.name, keys, arguments, read_only };
         self.invoke(&library.source, function.flags.flags(), invocation)
     }
 
-    fn script(&mut self, catalog: &mut Catalog, subcommand: &[u8], rest: &[Bytes]) -> Result<Frame, Frame> {
+    fn script(
+        &mut self,
+        catalog: &mut Catalog,
+        subcommand: &[u8],
+        rest: &[Bytes],
+    ) -> Result<Frame, Frame> {
         match (&subcommand.to_ascii_lowercase()[..], rest) {
             (b"load", [text]) => {
                 let script = self.new_script(text)?;
@@ -143,8 +150,12 @@ impl Command<'_> {
             (b"flush", [_]) => {
                 return Err(Frame::error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
             }
-            (b"restore", [payload]) => *libraries = self.restore(libraries, payload, b"append")?.into(),
-            (b"restore", [payload, policy]) => *libraries = self.restore(libraries, payload, policy)?.into(),
+            (b"restore", [payload]) => {
+                *libraries = self.restore(libraries, payload, b"append")?.into()
+            }
+            (b"restore", [payload, policy]) => {
+                *libraries = self.restore(libraries, payload, policy)?.into()
+            }
             _ => return Err(unknown_subcommand("FUNCTION", subcommand)),
         }
         Ok(Frame::OK)
@@ -168,7 +179,12 @@ impl Command<'_> {
         Ok(name.into())
     }
 
-    fn restore(&mut self, current: &Libraries, payload: &[u8], policy: &[u8]) -> Result<Libraries, Frame> {
+    fn restore(
+        &mut self,
+        current: &Libraries,
+        payload: &[u8],
+        policy: &[u8],
+    ) -> Result<Libraries, Frame> {
         let mut kept = match &policy.to_ascii_lowercase()[..] {
             b"flush" => Libraries::default(),
             b"append" | b"replace" => current.clone(),
@@ -204,7 +220,9 @@ impl Command<'_> {
             interpreter.metered(run, || interpreter.register(chunk))
         })?;
         let functions = outcome.map_err(|stop| match stop {
-            Stop::Steps => Frame::error("ERR Error registering functions: ERR FUNCTION LOAD timeout"),
+            Stop::Steps => {
+                Frame::error("ERR Error registering functions: ERR FUNCTION LOAD timeout")
+            }
             other => other.reply(limits),
         })??;
         if functions.is_empty() {
@@ -213,20 +231,28 @@ impl Command<'_> {
         Ok(Arc::new(Library { name, source, functions }))
     }
 
-    fn invoke(&mut self, source: &Source, flags: Flags, mut invocation: Invocation) -> Result<Frame, Frame> {
+    fn invoke(
+        &mut self,
+        source: &Source,
+        flags: Flags,
+        mut invocation: Invocation,
+    ) -> Result<Frame, Frame> {
         if invocation.read_only && flags.has_shebang && !flags.no_writes {
-            return Err(Frame::error("ERR Can not execute a script with write flag using *_ro command."));
+            return Err(Frame::error(
+                "ERR Can not execute a script with write flag using *_ro command.",
+            ));
         }
         invocation.read_only |= flags.no_writes;
         let (host, run) = (&mut *self.host, self.run);
         host.admit(flags)?;
-        let outcome = attempt(self.warm, run.limits, invocation.kind, source, |interpreter, chunk| {
-            // An attempt must not pay for what came before it, such as a rollback.
-            host.take_steps();
-            interpreter
-                .metered(run, || interpreter.invoke(chunk, host, &invocation))
-                .inspect_err(|_| host.roll_back())
-        })?;
+        let outcome =
+            attempt(self.warm, run.limits, invocation.kind, source, |interpreter, chunk| {
+                // An attempt must not pay for what came before it, such as a rollback.
+                host.take_steps();
+                interpreter
+                    .metered(run, || interpreter.invoke(chunk, host, &invocation))
+                    .inspect_err(|_| host.roll_back())
+            })?;
         self.ran_out_of_steps = matches!(outcome, Err(Stop::Steps));
         outcome.map_err(|stop| stop.reply(run.limits))
     }
@@ -241,7 +267,8 @@ fn attempt<T>(
     mut work: impl FnMut(&Interpreter, &Function) -> Result<T, Stop>,
 ) -> Result<Result<T, Stop>, Frame> {
     if warm_bytes_max(limits) >= WARM_BYTES_MIN {
-        let outcome = compile(warm, kind, source).map(|(interpreter, chunk)| work(interpreter, &chunk))?;
+        let outcome =
+            compile(warm, kind, source).map(|(interpreter, chunk)| work(interpreter, &chunk))?;
         if outcome.is_err() {
             *warm = None;
         }
@@ -278,7 +305,8 @@ fn split_keys<'a>(
 ) -> Result<(&'a [Bytes], &'a [Bytes]), Frame> {
     let (count, rest) = rest.split_first().ok_or(SYNTAX)?;
     let count = parse_integer(count).ok_or(Frame::error(not_a_number))?;
-    let count = usize::try_from(count).or(Err(Frame::error("ERR Number of keys can't be negative")))?;
+    let count =
+        usize::try_from(count).or(Err(Frame::error("ERR Number of keys can't be negative")))?;
     rest.split_at_checked(count)
         .ok_or(Frame::error("ERR Number of keys can't be greater than number of args"))
 }

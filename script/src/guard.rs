@@ -82,7 +82,8 @@ pub(crate) fn compile(
             return Err(too_large());
         }
         let plain = lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function()?;
-        let guarded = bytecode::rewrite(&plain.dump(false), guard_function).ok_or_else(too_large)?;
+        let guarded =
+            bytecode::rewrite(&plain.dump(false), guard_function).ok_or_else(too_large)?;
         lua.load(guarded)
             .set_name(name)
             .set_mode(ChunkMode::Binary)
@@ -96,8 +97,11 @@ pub(crate) fn compile(
 }
 
 fn guard_function(function: &mut Prototype) -> Option<()> {
-    let mut writer =
-        Writer { code: Vec::new(), spare: function.registers.into(), constants: &function.constants };
+    let mut writer = Writer {
+        code: Vec::new(),
+        spare: function.registers.into(),
+        constants: &function.constants,
+    };
     let (mut new_positions, mut lines, mut jumps) = (Vec::new(), Vec::new(), Vec::new());
     let mut is_data = false;
     for (position, (&word, &line)) in (0..).zip(function.code.iter().zip(&function.lines)) {
@@ -119,7 +123,8 @@ fn guard_function(function: &mut Prototype) -> Option<()> {
     let mut code = writer.code;
     new_positions.push(code.len() as u32);
     for (position, target) in jumps {
-        let offset = (new_positions.get(target as usize)? + JUMP_BIAS).checked_sub(position as u32 + 1);
+        let offset =
+            (new_positions.get(target as usize)? + JUMP_BIAS).checked_sub(position as u32 + 1);
         let [operation, a, ..] = fields(code[position]);
         code[position] = wide(operation, a, offset.filter(|&offset| offset <= WIDE_MAX)?);
     }
@@ -129,7 +134,8 @@ fn guard_function(function: &mut Prototype) -> Option<()> {
     (function.code, function.lines) = (code, lines);
     function.registers += 3;
     function.constants.extend(ADDED);
-    (function.registers <= REGISTERS_MAX && function.constants.len() <= WIDE_MAX as usize).then_some(())
+    (function.registers <= REGISTERS_MAX && function.constants.len() <= WIDE_MAX as usize)
+        .then_some(())
 }
 
 struct Writer<'a> {
@@ -154,7 +160,12 @@ impl Writer<'_> {
                         skip(1),
                     ]);
                 }
-                self.code.extend([word, narrow(EQ, 1, a, a), skip(1), self.load(LOADK, a, Added::Nan)]);
+                self.code.extend([
+                    word,
+                    narrow(EQ, 1, a, a),
+                    skip(1),
+                    self.load(LOADK, a, Added::Nan),
+                ]);
                 return;
             }
             [CONCAT, a, ..] => {
@@ -193,7 +204,8 @@ impl Writer<'_> {
     }
 
     fn is_number(&self, operand: u32) -> bool {
-        let constant = operand.checked_sub(FIRST_CONSTANT).and_then(|at| self.constants.get(at as usize));
+        let constant =
+            operand.checked_sub(FIRST_CONSTANT).and_then(|at| self.constants.get(at as usize));
         matches!(constant, Some(Constant::Number(_)))
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mlua::{
-    BString, FromLuaMulti, Function, HookTriggers, IntoLuaMulti, Lua, LuaOptions, LuaString, RegistryKey,
-    Result, StdLib, Table, Value, VmState,
+    BString, FromLuaMulti, Function, HookTriggers, IntoLuaMulti, Lua, LuaOptions, LuaString,
+    RegistryKey, Result, StdLib, Table, Value, VmState,
 };
 use squall_resp::{Frame, error};
 
@@ -61,12 +61,26 @@ impl Interpreter {
         });
         let internal = library::install(Context { lua: &lua, shared: &shared })?;
         let hooked = shared.clone();
-        lua.set_global_hook(HookTriggers::new().every_nth_instruction(HOOK_STEPS), move |lua, _| {
-            Context { lua, shared: &hooked }.tick(HOOK_STEPS as usize).map(|()| VmState::Continue)
-        })?;
+        lua.set_global_hook(
+            HookTriggers::new().every_nth_instruction(HOOK_STEPS),
+            move |lua, _| {
+                Context { lua, shared: &hooked }
+                    .tick(HOOK_STEPS as usize)
+                    .map(|()| VmState::Continue)
+            },
+        )?;
         let (run, register) = (internal.raw_get("run")?, internal.raw_get("register")?);
         let live = meter::collect(&lua)?;
-        Ok(Self { chunks: BTreeMap::new(), run, register, shared, baseline: live, live, is_warm: true, lua })
+        Ok(Self {
+            chunks: BTreeMap::new(),
+            run,
+            register,
+            shared,
+            baseline: live,
+            live,
+            is_warm: true,
+            lua,
+        })
     }
 
     fn context(&self) -> Context<'_> {
@@ -74,7 +88,11 @@ impl Interpreter {
     }
 
     /// Compiles outside the limits: whether the cache has the chunk differs between replicas.
-    pub fn compile(&mut self, kind: Kind, source: &Source) -> Result<std::result::Result<Function, Frame>> {
+    pub fn compile(
+        &mut self,
+        kind: Kind,
+        source: &Source,
+    ) -> Result<std::result::Result<Function, Frame>> {
         if let Some(key) = self.chunks.get(&(kind, source.sha)) {
             return self.lua.registry_value(key).map(Ok);
         }
@@ -87,7 +105,9 @@ impl Interpreter {
         if let Ok(chunk) = &compiled {
             self.chunks.insert((kind, source.sha), self.lua.create_registry_value(chunk)?);
         }
-        Ok(compiled.map_err(|message| error!("ERR Error compiling {what}: {}", one_line(message.as_bytes()))))
+        Ok(compiled.map_err(|message| {
+            error!("ERR Error compiling {what}: {}", one_line(message.as_bytes()))
+        }))
     }
 
     /// Gives a new interpreter the real memory limit, for its only run.
@@ -105,13 +125,18 @@ impl Interpreter {
     }
 
     /// Runs `work` under the limits. After a stop, the interpreter must not run again.
-    pub fn metered<T>(&self, run: Run, work: impl FnOnce() -> Result<T>) -> std::result::Result<T, Stop> {
-        let result = Meter::start(&self.lua, run.limits, self.baseline, self.is_warm).and_then(|meter| {
-            *self.shared.state.lock() =
-                RunState { meter, random: Random::new(run.seed), ..Default::default() };
-            let value = work()?;
-            self.shared.state.lock().meter.finish(&self.lua).map(|()| value)
-        });
+    pub fn metered<T>(
+        &self,
+        run: Run,
+        work: impl FnOnce() -> Result<T>,
+    ) -> std::result::Result<T, Stop> {
+        let result =
+            Meter::start(&self.lua, run.limits, self.baseline, self.is_warm).and_then(|meter| {
+                *self.shared.state.lock() =
+                    RunState { meter, random: Random::new(run.seed), ..Default::default() };
+                let value = work()?;
+                self.shared.state.lock().meter.finish(&self.lua).map(|()| value)
+            });
         result.map_err(|error| self.shared.state.lock().meter.record(Stop::of(&error)))
     }
 
@@ -120,32 +145,43 @@ impl Interpreter {
         self.lua.create_thread(entry.clone())?.resume(arguments)
     }
 
-    pub fn invoke(&self, chunk: &Function, host: &mut dyn Host, invocation: &Invocation) -> Result<Frame> {
+    pub fn invoke(
+        &self,
+        chunk: &Function,
+        host: &mut dyn Host,
+        invocation: &Invocation,
+    ) -> Result<Frame> {
         let context = self.context();
-        let list = |strings: &[Bytes]| self.lua.create_sequence_from(strings.iter().map(LuaString::wrap));
+        let list =
+            |strings: &[Bytes]| self.lua.create_sequence_from(strings.iter().map(LuaString::wrap));
         let (keys, arguments) = (list(invocation.keys)?, list(invocation.arguments)?);
         let function = (invocation.kind == Kind::Library).then(|| LuaString::wrap(invocation.name));
-        let (value, failure, place): (Value, Option<BString>, Option<BString>) = self.lua.scope(|scope| {
-            let call = scope
-                .create_function_mut(|_, request| call_host(context, host, invocation.read_only, request))?;
-            self.enter(&self.run, (chunk, call, keys, arguments, function))
-        })?;
+        let (value, failure, place): (Value, Option<BString>, Option<BString>) =
+            self.lua.scope(|scope| {
+                let call = scope.create_function_mut(|_, request| {
+                    call_host(context, host, invocation.read_only, request)
+                })?;
+                self.enter(&self.run, (chunk, call, keys, arguments, function))
+            })?;
         match (failure.map(|text| one_line(&text)), place) {
             (Some(text), Some(place)) => {
                 Ok(error!("{text} script: {}, on {}.", one_line(invocation.name), one_line(&place)))
             }
             (Some(text), None) => Ok(Frame::Error(text.into())),
-            (None, _) => {
-                convert::to_reply(context, &value).or_else(|error| match error.downcast_ref::<Raised>() {
+            (None, _) => convert::to_reply(context, &value).or_else(|error| {
+                match error.downcast_ref::<Raised>() {
                     Some(raised) => Ok(error!("ERR {raised}")),
                     None => Err(error),
-                })
-            }
+                }
+            }),
         }
     }
 
     /// Runs the top level of a library, and returns its functions or the error reply.
-    pub fn register(&self, chunk: &Function) -> Result<std::result::Result<Vec<FunctionInfo>, Frame>> {
+    pub fn register(
+        &self,
+        chunk: &Function,
+    ) -> Result<std::result::Result<Vec<FunctionInfo>, Frame>> {
         let (functions, failure): (Table, Option<BString>) = self.enter(&self.register, chunk)?;
         if let Some(text) = failure {
             return Ok(Err(error!("ERR Error registering functions: {}", one_line(&text))));

@@ -72,7 +72,8 @@ impl Meter {
         let warm = warm_bytes_max(limits);
         // Lua reports a stack that cannot double as an ordinary error. With the factor 4, a warm
         // run is above its threshold by then.
-        let (threshold, hard_limit) = if is_warm { (warm, 4 * warm) } else { (2 * warm, bytes_max) };
+        let (threshold, hard_limit) =
+            if is_warm { (warm, 4 * warm) } else { (2 * warm, bytes_max) };
         lua.set_memory_limit(baseline + hard_limit)?;
         let steps_max = limits.steps_max;
         Ok(Self {
@@ -130,7 +131,9 @@ impl Meter {
             return Err(self.stop(Stop::Memory));
         }
         self.charge((used / STEP_BYTES) as u64)?;
-        let live = collect(lua).map_err(|error| self.stop(Stop::of(&error)))?.saturating_sub(self.baseline);
+        let live = collect(lua)
+            .map_err(|error| self.stop(Stop::of(&error)))?
+            .saturating_sub(self.baseline);
         self.threshold = self.threshold.max((2 * live).min(live.midpoint(self.bytes_max)));
         Ok(())
     }

@@ -14,16 +14,20 @@ impl Catalog {
                 Frame::array(shas.iter().map(|sha| self.scripts.get(sha).is_some()))
             }
             [_, name, options @ ..] if is(name, "list") => self.list(options),
-            [_, name] if is(name, "dump") => {
-                dump::encode(self.libraries.by_name.values().map(|library| &library.source.text[..])).into()
-            }
+            [_, name] if is(name, "dump") => dump::encode(
+                self.libraries.by_name.values().map(|library| &library.source.text[..]),
+            )
+            .into(),
             [_, name] if is(name, "stats") => {
                 let stats = self.stats();
                 let counts = Frame::fields([
                     ("libraries_count", stats.libraries.into()),
                     ("functions_count", stats.functions.into()),
                 ]);
-                Frame::fields([("running_script", Frame::Nil), ("engines", Frame::fields([("LUA", counts)]))])
+                Frame::fields([
+                    ("running_script", Frame::Nil),
+                    ("engines", Frame::fields([("LUA", counts)])),
+                ])
             }
             _ => Frame::error("ERR syntax error"),
         }
@@ -45,8 +49,8 @@ impl Catalog {
         }
         let pattern = pattern.as_deref().unwrap_or(b"*");
         let libraries = self.libraries.by_name.values();
-        let chosen =
-            libraries.filter(|library| glob::matches(pattern, library.name.to_ascii_lowercase().as_bytes()));
+        let chosen = libraries
+            .filter(|library| glob::matches(pattern, library.name.to_ascii_lowercase().as_bytes()));
         Frame::array(chosen.map(|library| describe(library, with_code)))
     }
 }

@@ -16,7 +16,10 @@ pub(crate) struct FlagSet(pub u8);
 
 impl FlagSet {
     pub fn with(self, name: &[u8]) -> Option<Self> {
-        FLAG_NAMES.iter().position(|known| known.as_bytes() == name).map(|bit| Self(self.0 | 1 << bit))
+        FLAG_NAMES
+            .iter()
+            .position(|known| known.as_bytes() == name)
+            .map(|bit| Self(self.0 | 1 << bit))
     }
 
     pub fn names(self) -> impl Iterator<Item = &'static str> {
@@ -62,7 +65,8 @@ pub(crate) fn script_flags(source: &[u8]) -> Result<Flags, Frame> {
         return Ok(Flags::default());
     }
     let line = first_line(source).ok_or(Frame::error("ERR Invalid script shebang"))?;
-    let (engine, options) = words(line).ok_or(Frame::error("ERR Invalid engine in script shebang"))?;
+    let (engine, options) =
+        words(line).ok_or(Frame::error("ERR Invalid engine in script shebang"))?;
     if engine != "lua" {
         return Err(error!("ERR Unexpected engine in script shebang: #!{engine}"));
     }
@@ -88,11 +92,14 @@ pub(crate) fn library_name(source: &[u8]) -> Result<String, Frame> {
         first_line(source).and_then(words).ok_or(Frame::error("ERR Invalid library metadata"))?;
     let mut name = None;
     for option in &options {
-        let Some((_, value)) = option.split_once('=').filter(|(key, _)| is(key.as_bytes(), "name")) else {
+        let Some((_, value)) = option.split_once('=').filter(|(key, _)| is(key.as_bytes(), "name"))
+        else {
             return Err(error!("ERR Invalid metadata value given: {option}"));
         };
         if name.replace(value).is_some() {
-            return Err(Frame::error("ERR Invalid metadata value, name argument was given multiple times"));
+            return Err(Frame::error(
+                "ERR Invalid metadata value, name argument was given multiple times",
+            ));
         }
     }
     match name {

@@ -22,7 +22,9 @@ impl Driver for SimDriver {
             let Some(next) = timer.into_iter().chain(state.next_happening()).min() else {
                 let (seed, now) = (state.seed, Duration::from_nanos(state.now));
                 drop(state);
-                panic!("seed {seed}: every fiber waits, and nothing more will happen after {now:?}");
+                panic!(
+                    "seed {seed}: every fiber waits, and nothing more will happen after {now:?}"
+                );
             };
             if next > state.now {
                 state.advance(next);

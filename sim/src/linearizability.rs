@@ -84,7 +84,8 @@ impl List {
             events.push((entry.returned.unwrap_or(u64::MAX).max(entry.called), true, index));
         }
         events.sort_unstable();
-        let mut nodes = vec![Node { operation: usize::MAX, return_node: None, previous: HEAD, next: HEAD }];
+        let mut nodes =
+            vec![Node { operation: usize::MAX, return_node: None, previous: HEAD, next: HEAD }];
         let mut calls = vec![HEAD; history.len()];
         for (_, is_return, operation) in events {
             let at = nodes.len();

@@ -120,7 +120,8 @@ impl ProcessOs {
             let waker = wait.waker();
             state.enqueue(queue, waker.clone());
             drop(state);
-            let wake = wait.block_interruptible(deadline.map(|deadline| self.kernel.instant(deadline)));
+            let wake =
+                wait.block_interruptible(deadline.map(|deadline| self.kernel.instant(deadline)));
             state = self.gate(current);
             if wake == Wake::Ready {
                 continue;
@@ -160,7 +161,8 @@ impl ProcessOs {
                 state.enqueue(*queue, waker.clone());
             }
             drop(state);
-            let wake = wait.block_interruptible(deadline.map(|deadline| self.kernel.instant(deadline)));
+            let wake =
+                wait.block_interruptible(deadline.map(|deadline| self.kernel.instant(deadline)));
             state = self.gate(current);
             queues.into_iter().for_each(|queue| state.dequeue(queue, &waker));
             match wake {
@@ -190,14 +192,23 @@ impl ProcessOs {
     }
 
     /// Sleeps for a time of the world's own, such as a disk takes.
-    fn pass<'a>(&'a self, current: Current<'_>, state: Guard<'a, State>, time: Duration) -> Guard<'a, State> {
+    fn pass<'a>(
+        &'a self,
+        current: Current<'_>,
+        state: Guard<'a, State>,
+        time: Duration,
+    ) -> Guard<'a, State> {
         let until = state.now + time.as_nanos() as u64;
         drop(state);
         current.begin_wait(WaitKind::Sleep, 0).block(Some(self.kernel.instant(until)));
         self.gate(current)
     }
 
-    fn connection(state: &mut State, process: ProcessId, fd: RawFd) -> Result<(ConnectionId, usize)> {
+    fn connection(
+        state: &mut State,
+        process: ProcessId,
+        fd: RawFd,
+    ) -> Result<(ConnectionId, usize)> {
         match state.object(process, fd)?.kind {
             Kind::Connection { id, side } => Ok((id, side)),
             Kind::Socket { .. } | Kind::Listener { .. } => Err(Errno(libc::ENOTCONN)),
@@ -213,7 +224,8 @@ impl ProcessOs {
         flags: i32,
     ) -> Attempt<usize> {
         let (connection, side) = Self::connection(state, process, fd)?;
-        let nonblocking = state.object(process, fd)?.nonblocking || (flags & libc::MSG_DONTWAIT) != 0;
+        let nonblocking =
+            state.object(process, fd)?.nonblocking || (flags & libc::MSG_DONTWAIT) != 0;
         let Some(end) = state.end(connection, side) else { return Err(Errno::BADF.into()) };
         let wanted: usize = buffers.iter().map(BufferMut::len).sum();
         if wanted == 0 {
@@ -245,7 +257,11 @@ impl ProcessOs {
         if end.finished || end.deaf || end.broken {
             return Ok(0);
         }
-        Err(if nonblocking { Errno::AGAIN.into() } else { Stop::Wait(Queue::End { connection, side }) })
+        Err(if nonblocking {
+            Errno::AGAIN.into()
+        } else {
+            Stop::Wait(Queue::End { connection, side })
+        })
     }
 
     fn receive_into(
@@ -258,12 +274,19 @@ impl ProcessOs {
         let mut state = self.enter(current, Call::Receive);
         let timeout = state.object(self.id, fd)?.receive_timeout;
         let wait_mode = WaitMode { kind: WaitKind::Readable, fd, timeout, late: Errno::AGAIN };
-        let (mut state, result) = self
-            .wait(current, state, wait_mode, |state| Self::receive_some(state, self.id, fd, buffers, flags));
+        let (mut state, result) = self.wait(current, state, wait_mode, |state| {
+            Self::receive_some(state, self.id, fd, buffers, flags)
+        });
         self.record(&mut state, Call::Receive, fd as u64, result, |size| *size as u64)
     }
 
-    fn send_from(&self, current: Current<'_>, fd: RawFd, buffers: &[Buffer], flags: i32) -> Result<usize> {
+    fn send_from(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        buffers: &[Buffer],
+        flags: i32,
+    ) -> Result<usize> {
         let mut state = self.enter(current, Call::Send);
         let timeout = state.object(self.id, fd)?.send_timeout;
         let total: usize = buffers.iter().map(Buffer::len).sum();
@@ -272,7 +295,8 @@ impl ProcessOs {
         let wait_mode = WaitMode { kind: WaitKind::Writable, fd, timeout, late: Errno::AGAIN };
         let (mut state, result) = self.wait(current, state, wait_mode, |state| {
             let (connection, side) = Self::connection(state, self.id, fd)?;
-            let nonblocking = state.object(self.id, fd)?.nonblocking || (flags & libc::MSG_DONTWAIT) != 0;
+            let nonblocking =
+                state.object(self.id, fd)?.nonblocking || (flags & libc::MSG_DONTWAIT) != 0;
             let Some(end) = state.end(connection, side) else { return Err(Errno::BADF.into()) };
             if let Some(errno) = end.error.take() {
                 return Err(Errno(errno).into());
@@ -317,9 +341,15 @@ impl ProcessOs {
     }
 
     /// An eventfd's count, which is 0 afterwards.
-    fn read_counter(&self, current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> Result<usize> {
+    fn read_counter(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        buffers: &mut [BufferMut],
+    ) -> Result<usize> {
         let state = self.enter(current, Call::Read);
-        let wait_mode = WaitMode { kind: WaitKind::Readable, fd, timeout: None, late: Errno::AGAIN };
+        let wait_mode =
+            WaitMode { kind: WaitKind::Readable, fd, timeout: None, late: Errno::AGAIN };
         let (mut state, result) = self.wait(current, state, wait_mode, |state| {
             let id = state.object_id(self.id, fd)?;
             let nonblocking = state.objects[id].nonblocking;
@@ -337,8 +367,10 @@ impl ProcessOs {
     }
 
     fn write_counter(&self, current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result<usize> {
-        let word =
-            buffers.first().and_then(|buffer| buffer.as_slice().first_chunk::<8>()).ok_or(Errno::INVAL)?;
+        let word = buffers
+            .first()
+            .and_then(|buffer| buffer.as_slice().first_chunk::<8>())
+            .ok_or(Errno::INVAL)?;
         let add = |state: &mut State| {
             let counter = state.counter(self.id, fd).ok_or(Errno::BADF)?;
             counter.value = counter.value.saturating_add(u64::from_ne_bytes(*word));
@@ -403,7 +435,8 @@ impl ProcessOs {
     ) -> Result<usize> {
         let mut state = self.enter(current, Call::Send);
         let to = to.map(Address::decode).transpose()?;
-        let bytes = buffers.iter().flat_map(|buffer| buffer.as_slice()).copied().collect::<Vec<u8>>();
+        let bytes =
+            buffers.iter().flat_map(|buffer| buffer.as_slice()).copied().collect::<Vec<u8>>();
         let timeout = state.object(self.id, fd)?.send_timeout;
         let wait_mode = WaitMode { kind: WaitKind::Writable, fd, timeout, late: Errno::AGAIN };
         let (mut state, result) = self.wait(current, state, wait_mode, |state| {
@@ -441,7 +474,8 @@ impl ProcessOs {
             return Err(Errno::BADF);
         };
         let length = buffers.iter_mut().map(|buffer| buffer.as_mut_slice().len()).sum();
-        let bytes = state.read_file(self.host, inode, at.unwrap_or(offset) as usize, length, direct)?;
+        let bytes =
+            state.read_file(self.host, inode, at.unwrap_or(offset) as usize, length, direct)?;
         let mut taken = 0;
         for buffer in buffers {
             taken += fill(buffer.as_mut_slice(), &bytes[taken..]);
@@ -456,12 +490,20 @@ impl ProcessOs {
 
     /// After a write: what went to a file that was opened with O_DSYNC is to be on the disk before the call returns.
     fn write_through(&self, current: Current<'_>, fd: RawFd) -> Result<()> {
-        let is_durable =
-            matches!(self.kernel.lock().object(self.id, fd)?.kind, Kind::File { durable: true, .. });
+        let is_durable = matches!(
+            self.kernel.lock().object(self.id, fd)?.kind,
+            Kind::File { durable: true, .. }
+        );
         if is_durable { self.sync_file(current, fd, true) } else { Ok(()) }
     }
 
-    fn write_file(&self, state: &mut State, fd: RawFd, buffers: &[Buffer], at: Option<u64>) -> Result<usize> {
+    fn write_file(
+        &self,
+        state: &mut State,
+        fd: RawFd,
+        buffers: &[Buffer],
+        at: Option<u64>,
+    ) -> Result<usize> {
         let (inode, _, writable) = Self::file(state, self.id, fd)?;
         if !writable {
             return Err(Errno::BADF);
@@ -559,7 +601,10 @@ impl Os for ProcessOs {
             match state.objects[id].kind {
                 Kind::Datagrams(_) => {
                     let peer = state.destination(self.host, address.clone())?;
-                    if state.datagrams(id).is_some_and(|socket| !socket.unix && socket.port.is_none()) {
+                    if state
+                        .datagrams(id)
+                        .is_some_and(|socket| !socket.unix && socket.port.is_none())
+                    {
                         state.name_datagrams(self.host, id, 0)?;
                     }
                     if let Some(socket) = state.datagrams(id) {
@@ -578,7 +623,9 @@ impl Os for ProcessOs {
                 }
                 Kind::Connection { id: connection, side } => {
                     let nonblocking = state.objects[id].nonblocking;
-                    let Some(end) = state.end(connection, side) else { return Err(Errno::BADF.into()) };
+                    let Some(end) = state.end(connection, side) else {
+                        return Err(Errno::BADF.into());
+                    };
                     match end.error.take() {
                         Some(errno) => Err(Errno(errno).into()),
                         None if end.open && begun => Ok(()),
@@ -595,7 +642,13 @@ impl Os for ProcessOs {
         self.record(&mut state, Call::Connect, fd as u64, result, |()| 0)
     }
 
-    fn accept(&self, current: Current<'_>, fd: RawFd, mut peer: AddressMut, flags: i32) -> Result<RawFd> {
+    fn accept(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        mut peer: AddressMut,
+        flags: i32,
+    ) -> Result<RawFd> {
         let mut state = self.enter(current, Call::Accept);
         let timeout = state.object(self.id, fd)?.receive_timeout;
         let wait_mode = WaitMode { kind: WaitKind::Readable, fd, timeout, late: Errno::AGAIN };
@@ -606,10 +659,16 @@ impl Os for ProcessOs {
                 return Err(Errno::INVAL.into());
             };
             let Some(connection) = listener.backlog.pop_front() else {
-                return Err(if nonblocking { Errno::AGAIN.into() } else { Stop::Wait(Queue::Object(id)) });
+                return Err(if nonblocking {
+                    Errno::AGAIN.into()
+                } else {
+                    Stop::Wait(Queue::Object(id))
+                });
             };
-            let from =
-                state.end(connection, 0).map(|end| end.address.clone()).ok_or(Errno(libc::ECONNABORTED))?;
+            let from = state
+                .end(connection, 0)
+                .map(|end| end.address.clone())
+                .ok_or(Errno(libc::ECONNABORTED))?;
             let kind = Kind::Connection { id: connection, side: 1 };
             Ok((state.install(self.id, kind, (flags & libc::SOCK_NONBLOCK) != 0), from))
         });
@@ -651,11 +710,23 @@ impl Os for ProcessOs {
         self.send_from(current, fd, &[buffer], flags)
     }
 
-    fn receive_message(&self, current: Current<'_>, _: RawFd, _: &mut libc::msghdr, _: i32) -> Result<usize> {
+    fn receive_message(
+        &self,
+        current: Current<'_>,
+        _: RawFd,
+        _: &mut libc::msghdr,
+        _: i32,
+    ) -> Result<usize> {
         Err(self.refuse(current, "recvmsg"))
     }
 
-    fn send_message(&self, current: Current<'_>, _: RawFd, _: &libc::msghdr, _: i32) -> Result<usize> {
+    fn send_message(
+        &self,
+        current: Current<'_>,
+        _: RawFd,
+        _: &libc::msghdr,
+        _: i32,
+    ) -> Result<usize> {
         Err(self.refuse(current, "sendmsg"))
     }
 
@@ -685,7 +756,8 @@ impl Os for ProcessOs {
             FdKind::File => {}
         }
         let write = |state: &mut State| self.write_file(state, fd, buffers, None);
-        let written = self.call(current, Call::Write, content_of(buffers), write, |size| *size as u64)?;
+        let written =
+            self.call(current, Call::Write, content_of(buffers), write, |size| *size as u64)?;
         self.write_through(current, fd)?;
         Ok(written)
     }
@@ -705,7 +777,8 @@ impl Os for ProcessOs {
                     continue;
                 }
                 let (events, queue) = state.readiness(self.id, entry.fd);
-                entry.revents = events & (entry.events | libc::POLLERR | libc::POLLHUP | libc::POLLNVAL);
+                entry.revents =
+                    events & (entry.events | libc::POLLERR | libc::POLLHUP | libc::POLLNVAL);
                 ready += usize::from(entry.revents != 0);
                 queues.extend(queue);
             }
@@ -729,7 +802,8 @@ impl Os for ProcessOs {
             Ok(if ready.is_empty() { Err(queues) } else { Ok(ready) })
         });
         let result = result.map(Option::unwrap_or_default);
-        let ready = self.record(&mut state, Call::Poll, epoll as u64, result, |ready| ready.len() as u64)?;
+        let ready =
+            self.record(&mut state, Call::Poll, epoll as u64, result, |ready| ready.len() as u64)?;
         for (event, (events, data)) in events.iter_mut().zip(&ready) {
             event.write(libc::epoll_event { events: *events, u64: *data });
         }
@@ -749,7 +823,13 @@ impl Os for ProcessOs {
         Err(Errno::INVAL)
     }
 
-    fn control(&self, current: Current<'_>, fd: RawFd, command: c_int, argument: c_ulong) -> Result<c_int> {
+    fn control(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        command: c_int,
+        argument: c_ulong,
+    ) -> Result<c_int> {
         if fd < FIRST_FD {
             return RealOs.control(current, fd, command, argument);
         }
@@ -760,12 +840,16 @@ impl Os for ProcessOs {
             match command {
                 libc::F_GETFD => Ok(libc::FD_CLOEXEC),
                 libc::F_SETFD => Ok(0),
-                libc::F_GETFL => Ok(libc::O_RDWR | if object.nonblocking { libc::O_NONBLOCK } else { 0 }),
+                libc::F_GETFL => {
+                    Ok(libc::O_RDWR | if object.nonblocking { libc::O_NONBLOCK } else { 0 })
+                }
                 libc::F_SETFL => {
                     object.nonblocking = (argument as c_int & libc::O_NONBLOCK) != 0;
                     Ok(0)
                 }
-                libc::F_DUPFD | libc::F_DUPFD_CLOEXEC => Ok(state.assign(self.id, id, argument as RawFd)),
+                libc::F_DUPFD | libc::F_DUPFD_CLOEXEC => {
+                    Ok(state.assign(self.id, id, argument as RawFd))
+                }
                 _ => Err(Errno::INVAL),
             }
         };
@@ -785,7 +869,9 @@ impl Os for ProcessOs {
 
     fn sync_file(&self, current: Current<'_>, fd: RawFd, _: bool) -> Result<()> {
         let mut state = self.enter(current, Call::Sync);
-        let (Kind::File { inode, .. } | Kind::Directory { inode }) = state.object(self.id, fd)?.kind else {
+        let (Kind::File { inode, .. } | Kind::Directory { inode }) =
+            state.object(self.id, fd)?.kind
+        else {
             return Err(Errno::INVAL);
         };
         let (time, fails) = state.draw_sync(self.host);

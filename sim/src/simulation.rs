@@ -83,10 +83,16 @@ impl<R> Outcome<R> {
         match self.result {
             Ok(result) if self.failures.is_empty() => result,
             result => {
-                let message = result.err().into_iter().chain(self.failures).collect::<Vec<_>>().join("\n");
+                let message =
+                    result.err().into_iter().chain(self.failures).collect::<Vec<_>>().join("\n");
                 let skipped = self.timeline.len().saturating_sub(SHOWN_LINES);
-                let lines: Vec<String> = self.timeline[skipped..].iter().map(Line::to_string).collect();
-                panic!("seed {}: {message}\nthe end of the timeline:\n{}", self.seed, lines.join("\n"));
+                let lines: Vec<String> =
+                    self.timeline[skipped..].iter().map(Line::to_string).collect();
+                panic!(
+                    "seed {}: {message}\nthe end of the timeline:\n{}",
+                    self.seed,
+                    lines.join("\n")
+                );
             }
         }
     }
@@ -131,7 +137,9 @@ impl Simulation {
             name: "simulation".into(),
             threads: 1,
             use_caller: true,
-            driver: Box::new(move |_| Ok(Box::new(SimDriver { kernel: Arc::clone(&driver_kernel) }))),
+            driver: Box::new(move |_| {
+                Ok(Box::new(SimDriver { kernel: Arc::clone(&driver_kernel) }))
+            }),
             extension: None,
         })
         .unwrap_or_else(|error| panic!("a scheduler without threads cannot be made: {error}"));
@@ -140,11 +148,19 @@ impl Simulation {
             let outside = world.add_host("outside");
             let (_, extension) = outside.prepare();
             let inner = world.clone();
-            let fiber = Builder::new().name("scenario").extension(extension).spawn(move || scenario(&inner));
+            let fiber = Builder::new()
+                .name("scenario")
+                .extension(extension)
+                .spawn(move || scenario(&inner));
             let result = fiber.join();
             // Nothing may run any more: not even to close what it had open.
-            let extensions: Vec<_> =
-                world.kernel.lock().processes.iter().filter_map(|process| process.extension).collect();
+            let extensions: Vec<_> = world
+                .kernel
+                .lock()
+                .processes
+                .iter()
+                .filter_map(|process| process.extension)
+                .collect();
             for extension in extensions {
                 abandon(extension);
             }
@@ -183,7 +199,10 @@ fn watch_panics() {
     WATCH.call_once(|| {
         let usual = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            in_world_or(|current, world| world.log(current, &format!("{info}"), true), || usual(info));
+            in_world_or(
+                |current, world| world.log(current, &format!("{info}"), true),
+                || usual(info),
+            );
         }));
     });
 }
@@ -276,7 +295,8 @@ impl World {
 
     /// Cuts both ways between each of `some` and each of `others`.
     pub fn separate(&self, some: &[&Host], others: &[&Host]) {
-        for (one, other) in some.iter().flat_map(|one| others.iter().map(move |other| (one, other))) {
+        for (one, other) in some.iter().flat_map(|one| others.iter().map(move |other| (one, other)))
+        {
             self.cut(one, other);
             self.cut(other, one);
         }
@@ -361,10 +381,9 @@ impl Host {
         assert!(self.is_up(), "{} has no power", self.name());
         let (id, extension) = self.prepare();
         self.world.state(|state| state.note(Some(self.id), format!("{name} starts")));
-        let main = Builder::new()
-            .name(name)
-            .extension(extension)
-            .spawn(move || catch_unwind(AssertUnwindSafe(program)).err().map(|payload| message(&*payload)));
+        let main = Builder::new().name(name).extension(extension).spawn(move || {
+            catch_unwind(AssertUnwindSafe(program)).err().map(|payload| message(&*payload))
+        });
         // The end of the main function is the end of the program, seen from outside of it.
         let (world, name, host) = (self.world.clone(), name.to_owned(), self.id);
         squall_fiber::spawn(move || {

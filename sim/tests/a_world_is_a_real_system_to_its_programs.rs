@@ -122,11 +122,18 @@ fn programs_talk_over_tcp_by_name() {
             })
             .collect();
         clients.into_iter().for_each(|client| client.join().unwrap());
-        assert_eq!(TcpStream::connect("server:81").unwrap_err().kind(), ErrorKind::ConnectionRefused);
+        assert_eq!(
+            TcpStream::connect("server:81").unwrap_err().kind(),
+            ErrorKind::ConnectionRefused
+        );
         assert!(TcpStream::connect("nobody:81").is_err());
         let own = TcpListener::bind("127.0.0.1:0").unwrap();
-        assert_eq!(TcpListener::bind(own.local_addr().unwrap()).unwrap_err().kind(), ErrorKind::AddrInUse);
-        let stream = TcpStream::connect_timeout(&own.local_addr().unwrap(), Duration::from_secs(1)).unwrap();
+        assert_eq!(
+            TcpListener::bind(own.local_addr().unwrap()).unwrap_err().kind(),
+            ErrorKind::AddrInUse
+        );
+        let stream =
+            TcpStream::connect_timeout(&own.local_addr().unwrap(), Duration::from_secs(1)).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(7))).unwrap();
         let started = Instant::now();
         assert_eq!((&stream).read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
@@ -178,7 +185,10 @@ fn datagrams_may_be_lost_doubled_and_overtaken_on_a_bad_link_only() {
         // Nobody listens there, and nobody says so.
         let nobody = UdpSocket::bind("0.0.0.0:0").unwrap();
         assert_eq!(nobody.send_to(b"x", "server:54").unwrap(), 1);
-        assert_eq!(UdpSocket::bind(nobody.local_addr().unwrap()).unwrap_err().kind(), ErrorKind::AddrInUse);
+        assert_eq!(
+            UdpSocket::bind(nobody.local_addr().unwrap()).unwrap_err().kind(),
+            ErrorKind::AddrInUse
+        );
     });
     outcome.expect();
 }
@@ -206,7 +216,10 @@ fn unix_sockets_connect_programs_of_one_machine() {
             assert_eq!(text, "HELLO");
             assert_eq!(UnixListener::bind("/socket").unwrap_err().kind(), ErrorKind::AddrInUse);
             sleep_ms(10);
-            assert_eq!(UnixStream::connect("/socket").unwrap_err().kind(), ErrorKind::ConnectionRefused);
+            assert_eq!(
+                UnixStream::connect("/socket").unwrap_err().kind(),
+                ErrorKind::ConnectionRefused
+            );
             fs::remove_file("/socket").unwrap();
             assert_eq!(UnixStream::connect("/socket").unwrap_err().kind(), ErrorKind::NotFound);
 
@@ -324,13 +337,16 @@ fn files_behave_and_survive_a_kill_but_a_power_loss_only_if_they_were_synced() {
                 fs::rename("/data/b", "/data/c").unwrap();
                 assert!(fs::metadata("/data/b").is_err());
                 assert!(fs::metadata("/data/deep").unwrap().is_dir());
-                let mut names: Vec<_> =
-                    fs::read_dir("/data").unwrap().map(|entry| entry.unwrap().file_name()).collect();
+                let mut names: Vec<_> = fs::read_dir("/data")
+                    .unwrap()
+                    .map(|entry| entry.unwrap().file_name())
+                    .collect();
                 names.sort();
                 assert_eq!(names, ["a", "c", "deep"]);
                 let _held = Flock::lock(file, FlockArg::LockExclusiveNonblock).unwrap();
                 assert!(
-                    Flock::lock(File::open("/data/a").unwrap(), FlockArg::LockExclusiveNonblock).is_err()
+                    Flock::lock(File::open("/data/a").unwrap(), FlockArg::LockExclusiveNonblock)
+                        .is_err()
                 );
                 loop {
                     sleep_ms(1000);
@@ -342,7 +358,8 @@ fn files_behave_and_survive_a_kill_but_a_power_loss_only_if_they_were_synced() {
             assert_eq!(program.wait(), Exit::Killed);
             let look = host.start("reader", || {
                 // The lock has gone with its owner, the page cache has not.
-                Flock::lock(File::open("/data/a").unwrap(), FlockArg::LockExclusiveNonblock).unwrap();
+                Flock::lock(File::open("/data/a").unwrap(), FlockArg::LockExclusiveNonblock)
+                    .unwrap();
                 assert_eq!(fs::read("/data/c").unwrap(), b"not synced");
             });
             assert_eq!(look.wait(), Exit::Returned);
@@ -364,7 +381,11 @@ fn files_behave_and_survive_a_kill_but_a_power_loss_only_if_they_were_synced() {
 fn bad_disks_fail_as_they_are_told() {
     let outcome = Simulation::new(5).run(|world| {
         let host = world.add_host("node");
-        host.set_disk_faults(DiskFaults { sync_error: 1.0, capacity_bytes: 1000, ..DiskFaults::default() });
+        host.set_disk_faults(DiskFaults {
+            sync_error: 1.0,
+            capacity_bytes: 1000,
+            ..DiskFaults::default()
+        });
         let program = host.start("writer", || {
             let mut file = File::create("/f").unwrap();
             file.write_all(&[1; 900]).unwrap();
@@ -468,8 +489,8 @@ fn what_a_world_does_not_have_is_refused_and_told() {
     assert_eq!(outcome.result, Ok(Exit::Returned));
     assert!(outcome.failures[0].contains("pthread_create"), "{:?}", outcome.failures);
 
-    let outcome =
-        Simulation::new(1).run(|world| world.add_host("node").start("bad", || panic!("on purpose")).wait());
+    let outcome = Simulation::new(1)
+        .run(|world| world.add_host("node").start("bad", || panic!("on purpose")).wait());
     assert_eq!(outcome.result, Ok(Exit::Panicked("on purpose".into())));
     assert!(outcome.failures[0].contains("on purpose"), "{:?}", outcome.failures);
 }

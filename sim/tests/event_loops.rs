@@ -44,7 +44,8 @@ fn tokio_runs_on_simulated_machines() {
             let client = world.add_host("client").start("ask", move || {
                 block_on(async {
                     tokio::time::sleep(Duration::from_secs(1)).await;
-                    let clients: Vec<_> = (0..50).map(|number| tokio::spawn(ask(address, number))).collect();
+                    let clients: Vec<_> =
+                        (0..50).map(|number| tokio::spawn(ask(address, number))).collect();
                     for client in clients {
                         client.await.unwrap();
                     }

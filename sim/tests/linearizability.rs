@@ -63,7 +63,12 @@ fn an_operation_without_a_result_may_happen_late_or_never_but_not_early_or_twice
     assert!(is_legal(&[entry(Write(1), 0, None), entry(Read(0), 5, 6)]));
     assert!(is_legal(&[entry(Write(1), 0, None), entry(Read(0), 5, 6), entry(Read(1), 7, 8)]));
     assert!(!is_legal(&[entry(Read(1), 0, 1), entry(Write(1), 2, None)]));
-    let twice = [entry(Write(1), 0, None), entry(Read(1), 1, 2), entry(Write(2), 3, 4), entry(Read(1), 5, 6)];
+    let twice = [
+        entry(Write(1), 0, None),
+        entry(Read(1), 1, 2),
+        entry(Write(2), 3, 4),
+        entry(Read(1), 5, 6),
+    ];
     assert!(!is_legal(&twice));
 }
 
@@ -74,7 +79,8 @@ fn is_legal_by_definition(history: &[Entry<Operation>], state: u32, done: &mut V
     if open.iter().all(|index| history[*index].returned.is_none()) {
         return true;
     }
-    let first_return = open.iter().filter_map(|index| history[*index].returned).min().unwrap_or(u64::MAX);
+    let first_return =
+        open.iter().filter_map(|index| history[*index].returned).min().unwrap_or(u64::MAX);
     for index in open {
         if history[index].called > first_return {
             continue;

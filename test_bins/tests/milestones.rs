@@ -49,7 +49,9 @@ fn matches(expected: &str, lines: &[&str]) -> Result<(), String> {
     let expected: Vec<&str> = expected.lines().collect();
     let mut number = None;
     for (index, line) in expected.iter().enumerate() {
-        let Some(printed) = lines.get(index) else { return Err(format!("`{line}` is missing at the end")) };
+        let Some(printed) = lines.get(index) else {
+            return Err(format!("`{line}` is missing at the end"));
+        };
         let wrong = || Err(format!("line {}: expected `{line}`, printed `{printed}`", index + 1));
         match line.split_once('#') {
             None if line != printed => return wrong(),
@@ -94,7 +96,11 @@ fn text(bytes: &[u8]) -> String {
 }
 
 fn run(program: &str, arguments: &[&str]) -> Output {
-    Command::new(program).args(arguments).env_remove("RUST_LOG").output().expect("the program starts")
+    Command::new(program)
+        .args(arguments)
+        .env_remove("RUST_LOG")
+        .output()
+        .expect("the program starts")
 }
 
 /// A child that does not outlive a failed test.
@@ -103,7 +109,11 @@ struct Running(Child);
 impl Running {
     fn start(program: &str, arguments: &[&str]) -> Self {
         let mut command = Command::new(program);
-        command.args(arguments).env_remove("RUST_LOG").stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .args(arguments)
+            .env_remove("RUST_LOG")
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         Self(command.spawn().expect("the program starts"))
     }
 
@@ -170,7 +180,8 @@ fn test_iomanager_prints_the_recorded_milestones() {
 #[test]
 fn the_comparisons_notice_every_difference() {
     let iomanager = IOMANAGER_RUN.replace('#', "8");
-    let hook = HOOK_START.replace('#', "299057") + [TASK_2, TASK_2, TASK_1, TASK_2].join("\n").as_str();
+    let hook =
+        HOOK_START.replace('#', "299057") + [TASK_2, TASK_2, TASK_1, TASK_2].join("\n").as_str();
     type Check = fn(&[&str]) -> Result<(), String>;
     let checks: [(&str, Check); 2] =
         [(&iomanager, |lines| matches(IOMANAGER_RUN, lines)), (&hook, matches_hook_run)];
@@ -195,7 +206,12 @@ fn the_comparisons_notice_every_difference() {
                 swapped.swap(index - 1, index);
                 // Whether the two sleepers that are due at 6 s print one way or the other is open.
                 let open = lines[index] == TASK_2 && lines[index - 1] == TASK_1;
-                assert_eq!(check(&swapped).is_ok(), open, "lines {} and {index} are swapped", index - 1);
+                assert_eq!(
+                    check(&swapped).is_ok(),
+                    open,
+                    "lines {} and {index} are swapped",
+                    index - 1
+                );
             }
         }
     }
@@ -234,8 +250,10 @@ fn test_iomanager_waits_for_a_connection_that_takes_its_time() {
             filler
         })
         .collect();
-    let mut program =
-        Running::start(TEST_IOMANAGER, &["--addr", &address.as_socket().expect("IPv4").to_string()]);
+    let mut program = Running::start(
+        TEST_IOMANAGER,
+        &["--addr", &address.as_socket().expect("IPv4").to_string()],
+    );
     std::thread::sleep(Duration::from_millis(300));
     assert!(program.is_running(), "the manager ended with two events pending");
     listener.set_nonblocking(true).unwrap();
@@ -251,13 +269,14 @@ fn test_iomanager_waits_for_a_connection_that_takes_its_time() {
 #[test]
 fn test_scheduler_runs_every_step() {
     for (workers, fibers, steps) in [("1", "100", "50"), ("2", "1000", "100"), ("4", "10", "0")] {
-        let output = run(TEST_SCHEDULER, &["--workers", workers, "--fibers", fibers, "--steps", steps]);
+        let output =
+            run(TEST_SCHEDULER, &["--workers", workers, "--fibers", fibers, "--steps", steps]);
         let printed = text(&output.stdout);
         assert!(output.status.success(), "{printed}{}", text(&output.stderr));
         let total = fibers.parse::<u64>().unwrap() * steps.parse::<u64>().unwrap();
-        assert!(
-            printed.contains(&format!("{fibers} fibers on {workers} workers ran {total} of {total} steps"))
-        );
+        assert!(printed.contains(&format!(
+            "{fibers} fibers on {workers} workers ran {total} of {total} steps"
+        )));
     }
 }
 
@@ -267,10 +286,14 @@ fn simple_stress_test_completes_all_operations() {
     let printed = text(&output.stdout);
     assert!(output.status.success());
     for line in ["operations: 1000", "failed: 0", "done", "thread 3 has completed all operations"] {
-        assert!(printed.lines().any(|printed| printed == line), "`{line}` is missing in:\n{printed}");
+        assert!(
+            printed.lines().any(|printed| printed == line),
+            "`{line}` is missing in:\n{printed}"
+        );
     }
     let output = run(SIMPLE_STRESS_TEST, &["--operations", "10", "--json"]);
-    let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
+    let report: serde_json::Value =
+        serde_json::from_slice(&output.stdout).expect("one JSON object");
     assert_eq!((report["operations"].as_u64(), report["failed"].as_u64()), (Some(40), Some(0)));
 }
 

@@ -6,7 +6,11 @@ use std::process::Command;
 fn run(program: &str, arguments: &[&str]) -> Value {
     let output = Command::new(program).args(arguments).arg("--json").output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{arguments:?}: {text}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{arguments:?}: {text}{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     serde_json::from_str(&text).unwrap()
 }
 
@@ -50,13 +54,24 @@ fn a_file_is_read_as_it_was_written_whichever_way() {
     let folder = tempfile::tempdir().unwrap();
     let report = run(
         env!("CARGO_BIN_EXE_io_speed_test"),
-        &["--mib", "4", "--synced-mib", "1", "--block-kib", "64", "--dir", folder.path().to_str().unwrap()],
+        &[
+            "--mib",
+            "4",
+            "--synced-mib",
+            "1",
+            "--block-kib",
+            "64",
+            "--dir",
+            folder.path().to_str().unwrap(),
+        ],
     );
     assert_eq!(report["differences"], 0);
     assert_eq!(report["tests"].as_array().unwrap().len(), 9);
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "the file is removed");
-    let refused =
-        Command::new(env!("CARGO_BIN_EXE_io_speed_test")).args(["--block-kib", "6"]).output().unwrap();
+    let refused = Command::new(env!("CARGO_BIN_EXE_io_speed_test"))
+        .args(["--block-kib", "6"])
+        .output()
+        .unwrap();
     assert!(!refused.status.success());
 }
 

@@ -41,7 +41,9 @@ pub(crate) unsafe fn set_thread_pointer(value: usize) {
 #[inline(always)]
 pub(crate) fn prefetch(address: *const c_void) {
     // SAFETY: the instruction never faults.
-    unsafe { asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, preserves_flags, readonly)) };
+    unsafe {
+        asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, preserves_flags, readonly))
+    };
 }
 
 /// A system call without libc: touches neither errno nor any interposed symbol. Returns `-errno` on failure.
@@ -83,14 +85,17 @@ pub(crate) fn own_registers() -> UnwindRegisters {
 pub(crate) unsafe fn interrupted_registers(context: *const c_void) -> UnwindRegisters {
     // SAFETY: by the contract.
     let saved = unsafe { &(*context.cast::<libc::ucontext_t>()).uc_mcontext };
-    let [pc, sp, fp, link] = [saved.pc, saved.sp, saved.regs[29], saved.regs[30]].map(|value| value as usize);
+    let [pc, sp, fp, link] =
+        [saved.pc, saved.sp, saved.regs[29], saved.regs[30]].map(|value| value as usize);
     UnwindRegisters { pc, sp, fp, link }
 }
 
 /// Removes the pointer-authentication code that `-mbranch-protection` puts into a return address.
 pub(crate) fn strip_signature(mut return_address: usize) -> usize {
     // SAFETY: `hint #7` is `xpaclri`. It changes only x30, and does nothing on older processors.
-    unsafe { asm!("hint #7", inout("x30") return_address, options(nomem, nostack, preserves_flags)) };
+    unsafe {
+        asm!("hint #7", inout("x30") return_address, options(nomem, nostack, preserves_flags))
+    };
     return_address
 }
 

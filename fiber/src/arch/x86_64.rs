@@ -48,7 +48,9 @@ pub(crate) unsafe fn set_thread_pointer(value: usize) {
 #[inline(always)]
 pub(crate) fn prefetch(address: *const c_void) {
     // SAFETY: the instruction never faults.
-    unsafe { core::arch::x86_64::_mm_prefetch::<{ core::arch::x86_64::_MM_HINT_T0 }>(address.cast()) };
+    unsafe {
+        core::arch::x86_64::_mm_prefetch::<{ core::arch::x86_64::_MM_HINT_T0 }>(address.cast())
+    };
 }
 
 /// A system call without libc: touches neither errno nor any interposed symbol. Returns `-errno` on failure.
@@ -120,5 +122,7 @@ pub(crate) fn float_control() -> u32 {
 pub(crate) fn set_float_control(control: u32) {
     let (sse, x87) = (control & 0xFFFF, (control >> 16) as u16);
     // SAFETY: reads the two variables. `fnclex` keeps another fiber's x87 flag from trapping here.
-    unsafe { asm!("ldmxcsr [{}]", "fnclex", "fldcw [{}]", in(reg) &sse, in(reg) &x87, options(nostack)) };
+    unsafe {
+        asm!("ldmxcsr [{}]", "fnclex", "fldcw [{}]", in(reg) &sse, in(reg) &x87, options(nostack))
+    };
 }

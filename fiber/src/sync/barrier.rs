@@ -93,10 +93,13 @@ impl Barrier {
         state.arrived += 1;
         let reason = Reason::new(WaitKind::Barrier, self);
         let place = (End::Back, round);
-        match wait(&self.state, state, |state| &mut state.queue, place, (reason, wait_limit), || ()) {
+        match wait(&self.state, state, |state| &mut state.queue, place, (reason, wait_limit), || ())
+        {
             Ok(_) => Ok(BarrierWaitResult { is_leader: false }),
             // The round is complete, only its leader has not come to this waiter yet.
-            Err(withdrawn) if withdrawn.guard.round != round => Ok(BarrierWaitResult { is_leader: false }),
+            Err(withdrawn) if withdrawn.guard.round != round => {
+                Ok(BarrierWaitResult { is_leader: false })
+            }
             Err(mut withdrawn) => {
                 withdrawn.guard.arrived -= 1;
                 Err(withdrawn.error)

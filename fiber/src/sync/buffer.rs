@@ -82,7 +82,10 @@ pub(super) struct Block<T> {
 
 impl<T> Block<T> {
     pub(super) fn new() -> Box<Self> {
-        Box::new(Self { values: [const { MaybeUninit::uninit() }; BLOCK_VALUES], next: ptr::null_mut() })
+        Box::new(Self {
+            values: [const { MaybeUninit::uninit() }; BLOCK_VALUES],
+            next: ptr::null_mut(),
+        })
     }
 }
 
@@ -114,7 +117,8 @@ impl<T> Chain<T> {
 
     fn push(&mut self, value: T) {
         if self.is_tail_full() {
-            let block = Box::into_raw(self.spare.take().expect("a block is given before it is needed"));
+            let block =
+                Box::into_raw(self.spare.take().expect("a block is given before it is needed"));
             match NonNull::new(self.tail) {
                 // SAFETY: the tail is a block of the list, which the chain owns.
                 Some(tail) => unsafe { (*tail.as_ptr()).next = block },

@@ -12,7 +12,9 @@
 //! which could suspend the fiber.
 
 use super::buffer::{Block, Buffer};
-use super::error::{RecvError, RecvTimeoutError, SendError, SendTimeoutError, TryRecvError, TrySendError};
+use super::error::{
+    RecvError, RecvTimeoutError, SendError, SendTimeoutError, TryRecvError, TrySendError,
+};
 use super::shim::{AtomicUsize, Ordering, SpinGuard, SpinLock};
 use super::wait::{End, Node, Queue, Reason, Ticket, WaitLimit, Waiter, wait, wake_all};
 use crate::fiber::WaitKind;
@@ -88,13 +90,16 @@ impl<T> State<T> {
 
     /// As above.
     #[inline(always)]
-    fn receive(&mut self, retired: &mut Option<Box<Block<T>>>) -> Result<(T, Option<Waiter>), TryRecvError> {
+    fn receive(
+        &mut self,
+        retired: &mut Option<Box<Block<T>>>,
+    ) -> Result<(T, Option<Waiter>), TryRecvError> {
         let mut value = self.buffer.pop(retired);
         let sender = match value {
             // The place that has become free goes to the first who waits for one.
-            Some(_) => {
-                self.senders.grant(|slot| slot.take().into_iter().for_each(|next| self.buffer.push(next)))
-            }
+            Some(_) => self
+                .senders
+                .grant(|slot| slot.take().into_iter().for_each(|next| self.buffer.push(next))),
             None => self.senders.grant(|slot| value = slot.take()),
         };
         match value {
@@ -110,7 +115,12 @@ type Attempt<'a, T> = (SpinGuard<'a, State<T>>, Result<Option<Waiter>, TrySendEr
 
 impl<T> Channel<T> {
     fn ends(capacity: usize, buffer: Buffer<T>) -> (Sender<T>, Receiver<T>) {
-        let state = State { buffer, senders: Queue::new(), receivers: Queue::new(), is_disconnected: false };
+        let state = State {
+            buffer,
+            senders: Queue::new(),
+            receivers: Queue::new(),
+            is_disconnected: false,
+        };
         let channel = Arc::new(Self {
             state: SpinLock::new(state),
             capacity,
@@ -133,7 +143,11 @@ impl<T> Channel<T> {
     }
 
     #[cold]
-    fn send_with_new_block<'a>(&'a self, mut state: SpinGuard<'a, State<T>>, value: T) -> Attempt<'a, T> {
+    fn send_with_new_block<'a>(
+        &'a self,
+        mut state: SpinGuard<'a, State<T>>,
+        value: T,
+    ) -> Attempt<'a, T> {
         while state.buffer.wants_block() {
             drop(state);
             let block = Block::new();
@@ -156,7 +170,11 @@ impl<T> Channel<T> {
     }
 
     #[inline]
-    fn send(&self, value: T, wait_limit: impl FnOnce() -> WaitLimit) -> Result<(), SendTimeoutError<T>> {
+    fn send(
+        &self,
+        value: T,
+        wait_limit: impl FnOnce() -> WaitLimit,
+    ) -> Result<(), SendTimeoutError<T>> {
         let (state, result) = self.lock_and_send(value);
         match result {
             Ok(receiver) => {
@@ -176,7 +194,14 @@ impl<T> Channel<T> {
         wait_limit: WaitLimit,
     ) -> Result<(), SendTimeoutError<T>> {
         let reason = (Reason::new(WaitKind::Send, self), wait_limit);
-        match wait(&self.state, state, |state| &mut state.senders, (End::Back, Some(value)), reason, || ()) {
+        match wait(
+            &self.state,
+            state,
+            |state| &mut state.senders,
+            (End::Back, Some(value)),
+            reason,
+            || (),
+        ) {
             Ok(None) => Ok(()),
             Ok(Some(value)) => Err(SendTimeoutError::Disconnected(value)),
             Err(withdrawn) => {
@@ -210,8 +235,14 @@ impl<T> Channel<T> {
             Err(TryRecvError::Disconnected) => Err(RecvTimeoutError::Disconnected),
             Err(TryRecvError::Empty) => {
                 let reason = (Reason::new(WaitKind::Receive, self), wait_limit());
-                match wait(&self.state, state, |state| &mut state.receivers, (End::Back, None), reason, || ())
-                {
+                match wait(
+                    &self.state,
+                    state,
+                    |state| &mut state.receivers,
+                    (End::Back, None),
+                    reason,
+                    || (),
+                ) {
                     Ok(value) => value.ok_or(RecvTimeoutError::Disconnected),
                     Err(withdrawn) => Err(withdrawn.error.into()),
                 }
@@ -223,7 +254,12 @@ impl<T> Channel<T> {
     ///
     /// # Safety
     /// As [`Queue::push`]; withdraw by [`Channel::withdraw_send`].
-    pub(super) unsafe fn enqueue_send(&self, node: &Node<Option<T>>, ticket: &Ticket, index: usize) -> bool {
+    pub(super) unsafe fn enqueue_send(
+        &self,
+        node: &Node<Option<T>>,
+        ticket: &Ticket,
+        index: usize,
+    ) -> bool {
         let mut state = self.state.lock();
         let must_wait = !state.is_disconnected
             && state.buffer.len() >= self.capacity
@@ -239,10 +275,16 @@ impl<T> Channel<T> {
     ///
     /// # Safety
     /// As [`Queue::push`]; withdraw by [`Channel::withdraw_recv`].
-    pub(super) unsafe fn enqueue_recv(&self, node: &Node<Option<T>>, ticket: &Ticket, index: usize) -> bool {
+    pub(super) unsafe fn enqueue_recv(
+        &self,
+        node: &Node<Option<T>>,
+        ticket: &Ticket,
+        index: usize,
+    ) -> bool {
         let mut state = self.state.lock();
-        let must_wait =
-            !state.is_disconnected && state.buffer.len() == 0 && !state.senders.has_waiter_besides(ticket);
+        let must_wait = !state.is_disconnected
+            && state.buffer.len() == 0
+            && !state.senders.has_waiter_besides(ticket);
         if must_wait {
             // SAFETY: by the caller's contract.
             unsafe { state.receivers.push(End::Back, node, ticket, index) };
@@ -315,7 +357,9 @@ impl<T> Sender<T> {
     /// Suspends the fiber while there is no room; outside a fiber, blocks the thread.
     #[inline]
     pub fn send(&self, value: T) -> Result<(), SendError<T>> {
-        self.channel.send(value, || WaitLimit::INTERRUPTIBLE).map_err(SendTimeoutError::without_timeout)
+        self.channel
+            .send(value, || WaitLimit::INTERRUPTIBLE)
+            .map_err(SendTimeoutError::without_timeout)
     }
 
     /// As [`Sender::send`], waiting no longer than `timeout`.

@@ -82,7 +82,8 @@ fn loom_mutex_survives_those_who_give_up() {
     check(3, || {
         let mutex = Arc::new(Mutex::new(Watched::new()));
         let (impatient, patient) = (Arc::clone(&mutex), Arc::clone(&mutex));
-        let impatient = spawn(move || impatient.try_lock_for(SOON).map(|guard| guard.add()).is_ok());
+        let impatient =
+            spawn(move || impatient.try_lock_for(SOON).map(|guard| guard.add()).is_ok());
         let patient = spawn(move || patient.lock().add());
         mutex.lock().add();
         let had_it = impatient.join().unwrap();
@@ -314,7 +315,9 @@ fn loom_oneshot_disconnects() {
 }
 
 /// Two senders send one message each; what is received is what was sent, and then the channel is disconnected.
-fn all_arrive(make: impl Fn() -> (Sender<Box<Watched>>, Receiver<Box<Watched>>) + Sync + Send + 'static) {
+fn all_arrive(
+    make: impl Fn() -> (Sender<Box<Watched>>, Receiver<Box<Watched>>) + Sync + Send + 'static,
+) {
     check(3, move || {
         let (sender, receiver) = make();
         let senders: Vec<_> = [1, 2]
@@ -379,7 +382,8 @@ fn loom_a_send_that_gives_up_has_not_happened() {
             let was_sent = impatient.join().unwrap();
             let other = other.join().unwrap();
             let left = receiver.try_iter().map(|message| message.get());
-            let received = mine.into_iter().chain(other).chain(left).filter(|text| *text == 1).count();
+            let received =
+                mine.into_iter().chain(other).chain(left).filter(|text| *text == 1).count();
             assert_eq!(received, usize::from(was_sent));
         });
     }
@@ -401,8 +405,10 @@ fn loom_select_receives_from_both() {
     check(4, || {
         let ((first, from_first), (second, from_second)) = (bounded(0), unbounded());
         let _still_connected = (first.clone(), second.clone());
-        let others =
-            [spawn(move || first.send(message(1)).unwrap()), spawn(move || second.send(message(2)).unwrap())];
+        let others = [
+            spawn(move || first.send(message(1)).unwrap()),
+            spawn(move || second.send(message(2)).unwrap()),
+        ];
         let mut received = 0;
         while received != 3 {
             select! {

@@ -54,7 +54,12 @@ impl RawMutex {
     fn try_lock(&self) -> bool {
         let mut state = self.state.load(Ordering::Relaxed);
         while state & LOCKED == 0 {
-            match self.state.compare_exchange(state, state | LOCKED, Ordering::Acquire, Ordering::Relaxed) {
+            match self.state.compare_exchange(
+                state,
+                state | LOCKED,
+                Ordering::Acquire,
+                Ordering::Relaxed,
+            ) {
                 Ok(_) => return true,
                 Err(current) => state = current,
             }
@@ -90,7 +95,8 @@ impl RawMutex {
                 return Ok(());
             }
             let reason = Reason::new(WaitKind::Lock, self);
-            match wait(&self.queue, queue, |queue| queue, (end, turn), (reason, wait_limit), || ()) {
+            match wait(&self.queue, queue, |queue| queue, (end, turn), (reason, wait_limit), || ())
+            {
                 Ok(QueueEntry { owns: true, .. }) => return Ok(()),
                 Ok(QueueEntry { passed_over, .. }) => {
                     end = End::Front;
@@ -111,7 +117,10 @@ impl RawMutex {
             core::hint::spin_loop();
             // Where others have queued already, spinning would only pass them over.
             self.state.load(Ordering::Relaxed) == 0
-                && self.state.compare_exchange(0, LOCKED, Ordering::Acquire, Ordering::Relaxed).is_ok()
+                && self
+                    .state
+                    .compare_exchange(0, LOCKED, Ordering::Acquire, Ordering::Relaxed)
+                    .is_ok()
         })
     }
 

@@ -53,8 +53,14 @@ impl<T> OneshotSlot<T> {
             Err(TryRecvError::Disconnected) => Err(RecvTimeoutError::Disconnected),
             Err(TryRecvError::Empty) => {
                 let reason = (Reason::new(WaitKind::Receive, self), wait_limit);
-                match wait(&self.state, state, |state| &mut state.receivers, (End::Back, None), reason, || ())
-                {
+                match wait(
+                    &self.state,
+                    state,
+                    |state| &mut state.receivers,
+                    (End::Back, None),
+                    reason,
+                    || (),
+                ) {
                     Ok(value) => value.ok_or(RecvTimeoutError::Disconnected),
                     Err(withdrawn) => Err(withdrawn.error.into()),
                 }
@@ -70,7 +76,12 @@ impl<T> OneshotSlot<T> {
     ///
     /// # Safety
     /// As [`Queue::push`]; withdraw by [`OneshotSlot::withdraw_recv`].
-    pub(super) unsafe fn enqueue_recv(&self, node: &Node<Option<T>>, ticket: &Ticket, index: usize) -> bool {
+    pub(super) unsafe fn enqueue_recv(
+        &self,
+        node: &Node<Option<T>>,
+        ticket: &Ticket,
+        index: usize,
+    ) -> bool {
         let mut state = self.state.lock();
         let must_wait = state.value.is_none() && !state.is_disconnected;
         if must_wait {
@@ -105,7 +116,9 @@ impl<T> OneshotSender<T> {
     /// Never.
     #[inline]
     pub fn send(mut self, value: T) -> Result<(), T> {
-        let Some(slot) = self.slot.take() else { unreachable!("only `send` takes it, and only once") };
+        let Some(slot) = self.slot.take() else {
+            unreachable!("only `send` takes it, and only once")
+        };
         let mut state = slot.state.lock();
         if state.is_disconnected {
             return Err(value);
@@ -133,7 +146,9 @@ impl<T> Drop for OneshotSender<T> {
         if let Some(slot) = &self.slot {
             let mut state = slot.state.lock();
             state.is_disconnected = true;
-            wake_all(&slot.state, state, |state| -> Option<Waiter> { state.receivers.grant(|_| ()) });
+            wake_all(&slot.state, state, |state| -> Option<Waiter> {
+                state.receivers.grant(|_| ())
+            });
         }
     }
 }

@@ -74,7 +74,12 @@ impl RawRwLock {
     fn try_lock(&self, access: Access) -> bool {
         let mut state = self.state.load(Ordering::Relaxed);
         while let Some(wanted) = Self::taken(state, access) {
-            match self.state.compare_exchange_weak(state, wanted, Ordering::Acquire, Ordering::Relaxed) {
+            match self.state.compare_exchange_weak(
+                state,
+                wanted,
+                Ordering::Acquire,
+                Ordering::Relaxed,
+            ) {
                 Ok(_) => return true,
                 Err(current) => state = current,
             }
@@ -100,7 +105,8 @@ impl RawRwLock {
                 return Ok(());
             }
             let reason = Reason::new(WaitKind::Lock, self);
-            match wait(&self.queue, queue, |queue| queue, (end, turn), (reason, wait_limit), || ()) {
+            match wait(&self.queue, queue, |queue| queue, (end, turn), (reason, wait_limit), || ())
+            {
                 Ok(QueueEntry { owns: true, .. }) => return Ok(()),
                 Ok(QueueEntry { passed_over, .. }) => {
                     end = End::Front;
@@ -136,7 +142,12 @@ impl RawRwLock {
         let mut state = self.state.load(Ordering::Relaxed);
         while state != READER | QUEUED {
             let left = state - READER;
-            match self.state.compare_exchange_weak(state, left, Ordering::Release, Ordering::Relaxed) {
+            match self.state.compare_exchange_weak(
+                state,
+                left,
+                Ordering::Release,
+                Ordering::Relaxed,
+            ) {
                 Ok(_) => return,
                 Err(current) => state = current,
             }
@@ -188,8 +199,8 @@ impl RawRwLock {
         wake_all(&self.queue, queue, |queue| -> Option<Waiter> {
             let is_reader = queue.first().is_some_and(|turn| turn.access == Access::Read);
             let join = |state| (state & WRITER == 0 && state >= READER).then_some(state + READER);
-            let joined =
-                is_reader && self.state.fetch_update(Ordering::Acquire, Ordering::Relaxed, join).is_ok();
+            let joined = is_reader
+                && self.state.fetch_update(Ordering::Acquire, Ordering::Relaxed, join).is_ok();
             let waiter = if joined { queue.grant(|turn| turn.owns = true) } else { None };
             if queue.is_empty() {
                 self.state.fetch_and(!QUEUED, Ordering::Relaxed);
@@ -304,7 +315,9 @@ impl<T: ?Sized> RwLock<T> {
     /// As [`RwLock::write`].
     #[track_caller]
     pub fn write_interruptible(&self) -> Result<RwLockWriteGuard<'_, T>, Interrupt> {
-        self.raw.lock(Access::Write, WaitLimit::INTERRUPTIBLE).map_err(WaitError::into_interrupt)?;
+        self.raw
+            .lock(Access::Write, WaitLimit::INTERRUPTIBLE)
+            .map_err(WaitError::into_interrupt)?;
         Ok(self.writing())
     }
 
@@ -409,8 +422,11 @@ impl<T: ?Sized> RwLock<T> {
     #[inline]
     #[track_caller]
     fn writing(&self) -> RwLockWriteGuard<'_, T> {
-        let guard =
-            RwLockWriteGuard { lock: self, poison_guard: Poison::poison_guard(), _not_send: PhantomData };
+        let guard = RwLockWriteGuard {
+            lock: self,
+            poison_guard: Poison::poison_guard(),
+            _not_send: PhantomData,
+        };
         self.poison.check();
         guard
     }
@@ -431,8 +447,10 @@ impl<T> From<T> for RwLock<T> {
 impl<T: ?Sized + fmt::Debug> fmt::Debug for RwLock<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut debug = f.debug_struct("RwLock");
-        let guard =
-            self.raw.try_lock(Access::Read).then(|| RwLockReadGuard { lock: self, _not_send: PhantomData });
+        let guard = self
+            .raw
+            .try_lock(Access::Read)
+            .then(|| RwLockReadGuard { lock: self, _not_send: PhantomData });
         match guard {
             Some(guard) => debug.field("value", &&*guard),
             None => debug.field("value", &format_args!("<locked>")),

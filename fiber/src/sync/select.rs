@@ -84,7 +84,10 @@ pub fn select(operations: &mut [&mut dyn Operation]) -> Result<usize, Interrupt>
 ///
 /// # Blocking
 /// As [`select`](select()).
-pub fn select_timeout(operations: &mut [&mut dyn Operation], timeout: Duration) -> Result<usize, WaitError> {
+pub fn select_timeout(
+    operations: &mut [&mut dyn Operation],
+    timeout: Duration,
+) -> Result<usize, WaitError> {
     wait_for_one(operations, || WaitLimit::at_most(timeout))
 }
 
@@ -171,7 +174,10 @@ enum Progress {
 
 impl Progress {
     fn assert_not_done(self) {
-        assert!(self != Progress::Done, "this operation has been done, and its result not been taken");
+        assert!(
+            self != Progress::Done,
+            "this operation has been done, and its result not been taken"
+        );
     }
 }
 

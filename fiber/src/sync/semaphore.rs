@@ -156,7 +156,12 @@ impl Semaphore {
         let mut state = self.state.load(Ordering::Relaxed);
         while state & QUEUED == 0 {
             let wanted = Self::sum(state, permits);
-            match self.state.compare_exchange_weak(state, wanted, Ordering::Release, Ordering::Relaxed) {
+            match self.state.compare_exchange_weak(
+                state,
+                wanted,
+                Ordering::Release,
+                Ordering::Relaxed,
+            ) {
                 Ok(_) => return,
                 Err(current) => state = current,
             }
@@ -184,7 +189,12 @@ impl Semaphore {
         let mut state = self.state.load(Ordering::Relaxed);
         while state & QUEUED == 0 && state / PERMIT >= permits {
             let left = state - permits * PERMIT;
-            match self.state.compare_exchange_weak(state, left, Ordering::Acquire, Ordering::Relaxed) {
+            match self.state.compare_exchange_weak(
+                state,
+                left,
+                Ordering::Acquire,
+                Ordering::Relaxed,
+            ) {
                 Ok(_) => return true,
                 Err(current) => state = current,
             }
@@ -214,7 +224,14 @@ impl Semaphore {
             }
         }
         let reason = Reason::new(WaitKind::Semaphore, self);
-        match wait(&self.queue, queue, |queue| queue, (End::Back, permits), (reason, wait_limit), || ()) {
+        match wait(
+            &self.queue,
+            queue,
+            |queue| queue,
+            (End::Back, permits),
+            (reason, wait_limit),
+            || (),
+        ) {
             Ok(_) => Ok(()),
             Err(withdrawn) => {
                 // Those behind may want less than this one did.

@@ -53,9 +53,14 @@ mod real {
     }
 
     /// Sleeps the thread while `*word == expected`. False if `deadline` has come first.
-    pub(in crate::sync) fn sleep(word: &AtomicU32, expected: u32, deadline: Option<Instant>) -> bool {
+    pub(in crate::sync) fn sleep(
+        word: &AtomicU32,
+        expected: u32,
+        deadline: Option<Instant>,
+    ) -> bool {
         while word.load(Ordering::Acquire) == expected {
-            let timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+            let timeout =
+                deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             if timeout.is_some_and(|timeout| timeout.is_zero()) {
                 return false;
             }
@@ -107,7 +112,10 @@ mod in_model {
 
         pub(in crate::sync) fn lock(&self) -> SpinGuard<'_, T> {
             let held = self.inner.lock();
-            SpinGuard { value: self.value.get(), _held: held.expect("a model does not panic in a lock") }
+            SpinGuard {
+                value: self.value.get(),
+                _held: held.expect("a model does not panic in a lock"),
+            }
         }
     }
 
@@ -133,7 +141,11 @@ mod in_model {
 
     /// A deadline, in a model, passes as soon as the thread is in the queue: at whatever moment the others let it go on, which is
     /// every moment that there is.
-    pub(in crate::sync) fn sleep(word: &AtomicU32, expected: u32, deadline: Option<Instant>) -> bool {
+    pub(in crate::sync) fn sleep(
+        word: &AtomicU32,
+        expected: u32,
+        deadline: Option<Instant>,
+    ) -> bool {
         while word.load(Ordering::Acquire) == expected {
             if deadline.is_some() {
                 return false;

@@ -174,7 +174,12 @@ impl Ticket {
     /// # Blocking
     /// Suspends the fiber. A plain thread sleeps, and so does that of a fiber that may not suspend now.
     #[inline(always)]
-    pub(super) fn wait(&self, reason: Reason, wait_limit: WaitLimit, enqueue: impl FnOnce() -> bool) -> Wake {
+    pub(super) fn wait(
+        &self,
+        reason: Reason,
+        wait_limit: WaitLimit,
+        enqueue: impl FnOnce() -> bool,
+    ) -> Wake {
         with_current(|current| match current {
             Some(current) if current.may_suspend() => {
                 let wait = match wait_limit.is_interruptible {
@@ -213,13 +218,17 @@ impl Ticket {
     /// Whether this call made the node with this index the one to be granted. Under the lock of the node's queue.
     fn claim(&self, index: u32) -> bool {
         !self.is_contested
-            || self.state.compare_exchange(WAITING, index + 1, Ordering::AcqRel, Ordering::Relaxed).is_ok()
+            || self
+                .state
+                .compare_exchange(WAITING, index + 1, Ordering::AcqRel, Ordering::Relaxed)
+                .is_ok()
     }
 
     /// Ends the wait of a ticket that has been claimed. Under the same lock, as the last thing done to the waiter's frame.
     fn settle(&self, index: u32) -> Waiter {
         // SAFETY: rule 4: the claim was ours, and happens once.
-        let waiter = unsafe { (*self.waiter.get()).take() }.expect("a ticket in a queue has its waiter");
+        let waiter =
+            unsafe { (*self.waiter.get()).take() }.expect("a ticket in a queue has its waiter");
         if !self.is_contested {
             self.state.store(index + 1, Ordering::Release);
         }
@@ -273,7 +282,8 @@ struct Links<P> {
 
 impl<P> Node<P> {
     pub(super) fn new(payload: P) -> Self {
-        let links = Links { previous: ptr::null(), next: ptr::null(), ticket: ptr::null(), index: 0 };
+        let links =
+            Links { previous: ptr::null(), next: ptr::null(), ticket: ptr::null(), index: 0 };
         Self { links: UnsafeCell::new(links), payload: shim::UnsafeCell::new(payload) }
     }
 
@@ -400,7 +410,8 @@ impl<P> Queue<P> {
             // SAFETY: rule 2: a node in the queue exists. This is its queue.
             let node = unsafe { &*self.first };
             // SAFETY: rule 1.
-            let (ticket, index) = unsafe { ((*node.links.get()).ticket, (*node.links.get()).index) };
+            let (ticket, index) =
+                unsafe { ((*node.links.get()).ticket, (*node.links.get()).index) };
             // SAFETY: as above.
             unsafe { self.remove(node) };
             // SAFETY: the ticket's owner leaves its frame only after this critical section, or after `settle`.
@@ -465,7 +476,11 @@ pub(super) fn wait<'a, S, P>(
         let mut guard = lock.lock();
         // SAFETY: this is the only queue that it was ever in.
         if unsafe { queue(&mut guard).remove(&node) } {
-            return Err(Withdrawn { error: WaitError::of(wake), payload: node.into_payload(), guard });
+            return Err(Withdrawn {
+                error: WaitError::of(wake),
+                payload: node.into_payload(),
+                guard,
+            });
         }
         drop(guard);
         ticket.await_release();

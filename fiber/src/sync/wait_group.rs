@@ -110,7 +110,9 @@ impl Inner {
         let state = self.state.lock();
         if self.tasks.fetch_sub(1, Ordering::AcqRel) == 1 {
             let end = state.count;
-            wake_all(&self.state, state, |state| state.queue.grant_if(|number| *number < end, |_| ()));
+            wake_all(&self.state, state, |state| {
+                state.queue.grant_if(|number| *number < end, |_| ())
+            });
         }
     }
 }

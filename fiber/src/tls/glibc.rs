@@ -64,7 +64,8 @@ impl Glibc {
             return Err("the kernel does not allow the thread pointer to be set (no FSGSBASE)");
         }
         let robust_list = find_robust_list().ok_or("the thread has no robust-mutex list")?;
-        Self::look_up(robust_list).ok_or("libc does not describe its threads as glibc 2.35 to 2.43 do")
+        Self::look_up(robust_list)
+            .ok_or("libc does not describe its threads as glibc 2.35 to 2.43 do")
     }
 
     fn look_up(robust_list: isize) -> Option<Self> {
@@ -120,7 +121,10 @@ fn find_robust_list() -> Option<isize> {
     let (mut head, mut bytes) = (ptr::null::<c_void>(), 0usize);
     // SAFETY: writes the calling thread's list head and its length through the two pointers.
     unsafe {
-        sys::raw_syscall(libc::SYS_get_robust_list, [0, &raw mut head as i64, &raw mut bytes as i64, 0, 0, 0])
+        sys::raw_syscall(
+            libc::SYS_get_robust_list,
+            [0, &raw mut head as i64, &raw mut bytes as i64, 0, 0, 0],
+        )
     };
     Some(own_offset(head)).filter(|offset| offset.unsigned_abs() < 4096)
 }
@@ -144,9 +148,15 @@ fn find_resolver_state() -> Option<isize> {
 }
 
 /// Returns the first result of `find` for a loaded module, under the linker's list lock.
-pub(super) fn find_in_modules<T>(mut find: impl FnMut(&libc::dl_phdr_info) -> Option<T>) -> Option<T> {
+pub(super) fn find_in_modules<T>(
+    mut find: impl FnMut(&libc::dl_phdr_info) -> Option<T>,
+) -> Option<T> {
     type Visit<'a> = &'a mut dyn FnMut(&libc::dl_phdr_info) -> bool;
-    unsafe extern "C" fn call(module: *mut libc::dl_phdr_info, _: usize, visit: *mut c_void) -> c_int {
+    unsafe extern "C" fn call(
+        module: *mut libc::dl_phdr_info,
+        _: usize,
+        visit: *mut c_void,
+    ) -> c_int {
         // SAFETY: the linker passes a valid description and the closure below.
         unsafe { (*visit.cast::<Visit<'_>>())(&*module) }.into()
     }
@@ -166,7 +176,8 @@ fn libc_image() -> Option<Range<isize>> {
     let errno = own_offset(unsafe { libc::__errno_location() });
     find_in_modules(|module| {
         // SAFETY: the linker describes `dlpi_phnum` program headers at `dlpi_phdr`.
-        let headers = unsafe { core::slice::from_raw_parts(module.dlpi_phdr, module.dlpi_phnum.into()) };
+        let headers =
+            unsafe { core::slice::from_raw_parts(module.dlpi_phdr, module.dlpi_phnum.into()) };
         let bytes = headers.iter().find(|header| header.p_type == libc::PT_TLS)?.p_memsz as isize;
         let start = own_offset(module.dlpi_tls_data);
         Some(start..start + bytes).filter(|image| image.contains(&errno))

@@ -39,7 +39,9 @@ impl Keys {
                 return;
             }
             // A value without a destructor stays to the end: another destructor may read it.
-            for (key, value, destructor) in values.filter(|value| value.2.is_some() || round == ROUNDS) {
+            for (key, value, destructor) in
+                values.filter(|value| value.2.is_some() || round == ROUNDS)
+            {
                 // SAFETY: the key's creator has registered the destructor for such values.
                 unsafe {
                     libc::pthread_setspecific(key, ptr::null());

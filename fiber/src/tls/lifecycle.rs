@@ -96,7 +96,8 @@ fn abandon_robust_mutexes(glibc: &Glibc) {
             (*head, *head.sub(1)) = (*entry, head as usize);
             let word = entry.byte_offset(*head.add(1) as isize).cast::<u32>();
             let died = |value| Some((value & libc::FUTEX_WAITERS) | libc::FUTEX_OWNER_DIED);
-            let _ = AtomicU32::from_ptr(word).fetch_update(Ordering::Release, Ordering::Relaxed, died);
+            let _ =
+                AtomicU32::from_ptr(word).fetch_update(Ordering::Release, Ordering::Relaxed, died);
             // Threads wait on a shared futex. Fibers poll such a mutex.
             sys::raw_syscall(libc::SYS_futex, [word as i64, libc::FUTEX_WAKE.into(), 1, 0, 0, 0]);
         }

@@ -39,11 +39,13 @@ impl MallocCache {
             // An allocation may refill the cache, and a full cache does not take the piece.
             let mut held = Vec::with_capacity(4);
             let found = (0..held.capacity()).find_map(|_| {
-                let lists =
-                    |offset, piece| reader.read(own::<usize>(offset).read_volatile()).contains(&piece);
+                let lists = |offset, piece| {
+                    reader.read(own::<usize>(offset).read_volatile()).contains(&piece)
+                };
                 let piece = black_box(libc::malloc(1)) as usize;
                 libc::free(black_box(piece as *mut _));
-                let offset = image.clone().step_by(size_of::<usize>()).find(|offset| lists(*offset, piece));
+                let offset =
+                    image.clone().step_by(size_of::<usize>()).find(|offset| lists(*offset, piece));
                 held.push(black_box(libc::malloc(1)));
                 offset.filter(|offset| !lists(*offset, piece))
             });
@@ -75,8 +77,9 @@ impl CheckedReader {
         let mut ends = [0; 2];
         let flags = libc::O_CLOEXEC | libc::O_NONBLOCK;
         // SAFETY: fills the two descriptors.
-        let result =
-            unsafe { sys::raw_syscall(libc::SYS_pipe2, [&raw mut ends as i64, flags.into(), 0, 0, 0, 0]) };
+        let result = unsafe {
+            sys::raw_syscall(libc::SYS_pipe2, [&raw mut ends as i64, flags.into(), 0, 0, 0, 0])
+        };
         (result == 0).then(|| Self(ends))
     }
 
@@ -87,7 +90,10 @@ impl CheckedReader {
         // SAFETY: the kernel checks the source, and the target has that size.
         unsafe {
             sys::raw_syscall(libc::SYS_write, [self.0[1].into(), address as i64, bytes, 0, 0, 0]);
-            sys::raw_syscall(libc::SYS_read, [self.0[0].into(), &raw mut words as i64, bytes, 0, 0, 0]);
+            sys::raw_syscall(
+                libc::SYS_read,
+                [self.0[0].into(), &raw mut words as i64, bytes, 0, 0, 0],
+            );
         }
         words
     }

@@ -61,8 +61,8 @@ fn mechanism() -> Result<&'static Mechanism, &'static str> {
     static MECHANISM: OnceLock<Result<Mechanism, &'static str>> = OnceLock::new();
     let find = || {
         let glibc = Glibc::measure()?;
-        let template =
-            TlsBlock::allocate(&glibc, None).ok_or("there is no memory for a thread control block")?;
+        let template = TlsBlock::allocate(&glibc, None)
+            .ok_or("there is no memory for a thread control block")?;
         Ok(Mechanism { malloc_cache: MallocCache::find_offset(&glibc), glibc, template })
     };
     MECHANISM.get_or_init(find).as_ref().map_err(|reason| *reason)
@@ -133,8 +133,10 @@ impl TlsCache {
             let keep = pool.len().saturating_sub(BATCH);
             self.blocks.extend(pool.drain(keep..));
         }
-        let block =
-            self.blocks.pop().or_else(|| TlsBlock::allocate(&mechanism.glibc, Some(&mechanism.template)))?;
+        let block = self
+            .blocks
+            .pop()
+            .or_else(|| TlsBlock::allocate(&mechanism.glibc, Some(&mechanism.template)))?;
         self.renew(&block);
         Some(block)
     }
@@ -196,7 +198,9 @@ impl TlsBlock {
             let block = Self { thread_pointer: NonZeroUsize::new(thread_pointer as usize)? };
             block.fill_header(glibc);
             // After the template: see `reset_images`.
-            glibc.threads.insert(block.at(glibc.link), template.map(|template| template.at(glibc.link)));
+            glibc
+                .threads
+                .insert(block.at(glibc.link), template.map(|template| template.at(glibc.link)));
             Some(block)
         }
     }
@@ -265,7 +269,8 @@ impl TlsBlock {
             // A concurrent `dlopen` writes the template first and this block later. If the copy
             // overwrites its values, the next comparison finds that.
             while libc::memcmp(self.at(far.start), template.at(far.start), far.len()) != 0 {
-                self.at::<u8>(far.start).copy_from_nonoverlapping(template.at(far.start), far.len());
+                self.at::<u8>(far.start)
+                    .copy_from_nonoverlapping(template.at(far.start), far.len());
                 fence(Ordering::SeqCst);
             }
         }

@@ -47,7 +47,9 @@ impl ThreadList {
         (user - used == size_of::<Link>() as isize).then(|| Self {
             lists: global.wrapping_byte_offset(used).cast(),
             // SAFETY: the lists follow that many bytes of the struct.
-            loader_owners: unsafe { find_loader_owners(global.cast(), used as usize / size_of::<i32>()) },
+            loader_owners: unsafe {
+                find_loader_owners(global.cast(), used as usize / size_of::<i32>())
+            },
         })
     }
 
@@ -85,7 +87,10 @@ impl ThreadList {
 
     pub(super) fn is_loader_locked_by(&self, thread_id: i32) -> bool {
         // SAFETY: the fields live as long as the process.
-        self.loader_owners.iter().flatten().any(|owner| unsafe { owner.read_volatile() } == thread_id)
+        self.loader_owners
+            .iter()
+            .flatten()
+            .any(|owner| unsafe { owner.read_volatile() } == thread_id)
     }
 }
 
@@ -100,8 +105,9 @@ unsafe fn find_loader_owners(global: *const i32, ints: usize) -> Option<[*const 
     // SAFETY: by the contract.
     let read = |index| unsafe { global.add(index).read_volatile() };
     let is_recursive = |owner| read(owner + OWNER_TO_KIND) == libc::PTHREAD_MUTEX_RECURSIVE;
-    let is_it =
-        |owner: &usize| read(*owner) == thread_id && is_recursive(*owner) && is_recursive(owner - MUTEX_INTS);
+    let is_it = |owner: &usize| {
+        read(*owner) == thread_id && is_recursive(*owner) && is_recursive(owner - MUTEX_INTS)
+    };
     let owner = find_in_modules(|_| (MUTEX_INTS..ints - OWNER_TO_KIND).rfind(is_it))?;
     Some([owner - MUTEX_INTS, owner].map(|index| global.wrapping_add(index)))
 }

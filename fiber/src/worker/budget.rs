@@ -29,7 +29,12 @@ pub(super) struct Budget {
 impl Budget {
     pub(super) fn new() -> Self {
         let now = Cell::new(Instant::now());
-        Self { calls_left: Cell::new(FREE_CALLS), stride: Cell::new(0), started: now.clone(), checked: now }
+        Self {
+            calls_left: Cell::new(FREE_CALLS),
+            stride: Cell::new(0),
+            started: now.clone(),
+            checked: now,
+        }
     }
 
     #[inline(always)]

@@ -71,7 +71,9 @@ impl Sleepers {
     /// Returns a worker that the caller must unpark, unless one searches already.
     pub(crate) fn claim_searcher(&self) -> Option<usize> {
         order_for_loom();
-        while self.sleeping.load(Ordering::SeqCst) != 0 && self.searching.load(Ordering::SeqCst) == 0 {
+        while self.sleeping.load(Ordering::SeqCst) != 0
+            && self.searching.load(Ordering::SeqCst) == 0
+        {
             let worker = (0..self.states.len()).find(|worker| self.is_sleeping(*worker))?;
             self.searching.fetch_add(1, Ordering::SeqCst);
             if self.change_sleeper(worker, SEARCHING) {
@@ -84,8 +86,9 @@ impl Sleepers {
     }
 
     fn change_sleeper(&self, worker: usize, state: u8) -> bool {
-        let slept =
-            self.states[worker].compare_exchange(SLEEPING, state, Ordering::SeqCst, Ordering::SeqCst).is_ok();
+        let slept = self.states[worker]
+            .compare_exchange(SLEEPING, state, Ordering::SeqCst, Ordering::SeqCst)
+            .is_ok();
         if slept {
             self.sleeping.fetch_sub(1, Ordering::SeqCst);
         }
@@ -104,7 +107,12 @@ mod loom_tests {
         let mut model = loom::model::Builder::new();
         model.preemption_bound = Some(4);
         model.check(move || {
-            let shared = Arc::new((Sleepers::new(1), AtomicUsize::new(0), Mutex::new(false), Condvar::new()));
+            let shared = Arc::new((
+                Sleepers::new(1),
+                AtomicUsize::new(0),
+                Mutex::new(false),
+                Condvar::new(),
+            ));
             for shared in [Arc::clone(&shared), Arc::clone(&shared)] {
                 loom::thread::spawn(move || {
                     let (sleepers, jobs, token, unparked) = &*shared;

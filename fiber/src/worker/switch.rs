@@ -104,7 +104,8 @@ impl Carrier for Worker {
     fn resume(&self, fiber: Runnable) -> Runnable {
         // SAFETY: an entered fiber has a coroutine. Exclusive access returns with the suspension.
         unsafe {
-            let last = Runnable::new((*fiber.body.get()).coroutine.unwrap_unchecked().resume().as_ref());
+            let last =
+                Runnable::new((*fiber.body.get()).coroutine.unwrap_unchecked().resume().as_ref());
             if last.tls == Tls::Shared {
                 last.passing.errno.set(*self.switch.thread.get().errno);
             }
@@ -116,7 +117,9 @@ impl Carrier for Worker {
     #[inline(always)]
     fn pick_next(&self, last: &Runnable) -> Option<Runnable> {
         match last.passing.suspend.get() {
-            Suspend::Yield | Suspend::Wait { .. } => self.next_if(|_, body| body.coroutine.is_some()),
+            Suspend::Yield | Suspend::Wait { .. } => {
+                self.next_if(|_, body| body.coroutine.is_some())
+            }
             _ => None,
         }
     }
@@ -183,7 +186,9 @@ impl Worker {
         fiber.home.store(self.index, Ordering::Relaxed);
         // SAFETY: access to the fiber is exclusive, and every other worker adopts it first.
         unsafe {
-            if let (Some(cache), Some(tls)) = (self.switch.malloc_cache.get(), &(*fiber.body.get()).tls) {
+            if let (Some(cache), Some(tls)) =
+                (self.switch.malloc_cache.get(), &(*fiber.body.get()).tls)
+            {
                 cache.lend_to(tls);
             }
         }
@@ -193,7 +198,8 @@ impl Worker {
     #[inline(always)]
     fn next_if(&self, fit: impl FnOnce(&Inner, &FiberMemory) -> bool) -> Option<Runnable> {
         let runs_left = &self.switch.runs_left;
-        if runs_left.get() == 0 || self.inbox_len.load(Ordering::Relaxed) != 0 || self.driver_picks {
+        if runs_left.get() == 0 || self.inbox_len.load(Ordering::Relaxed) != 0 || self.driver_picks
+        {
             return None;
         }
         let next = self.next_local()?;
@@ -216,7 +222,9 @@ impl Worker {
         // SAFETY: by the contract.
         let worker = unsafe { Self::of_running(ended) };
         let next = worker.next_if(|next, body| {
-            body.coroutine.is_none() && next.tls == ended.tls && next.stack_bytes == ended.stack_bytes
+            body.coroutine.is_none()
+                && next.tls == ended.tls
+                && next.stack_bytes == ended.stack_bytes
         })?;
         // SAFETY: access to both fibers is exclusive, on the owner's thread.
         unsafe {

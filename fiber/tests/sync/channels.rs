@@ -2,8 +2,8 @@
 
 use super::*;
 use squall_fiber::sync::{
-    RecvError, RecvTimeoutError, SendError, SendTimeoutError, TryRecvError, TrySendError, bounded, oneshot,
-    unbounded,
+    RecvError, RecvTimeoutError, SendError, SendTimeoutError, TryRecvError, TrySendError, bounded,
+    oneshot, unbounded,
 };
 use squall_fiber::{WaitKind, with_deadline};
 use std::collections::BTreeSet;

@@ -173,7 +173,9 @@ fn permits_can_be_forgotten_added_and_sent_away() {
     assert_eq!(semaphore.available(), 0);
     semaphore.add_permits(1);
     assert_eq!(semaphore.available(), 1);
-    assert!(catch_unwind(AssertUnwindSafe(|| semaphore.add_permits(Semaphore::PERMITS_MAX))).is_err());
+    assert!(
+        catch_unwind(AssertUnwindSafe(|| semaphore.add_permits(Semaphore::PERMITS_MAX))).is_err()
+    );
     assert_eq!(semaphore.available(), 1);
 }
 
@@ -210,7 +212,8 @@ fn who_leaves_a_barrier_does_not_count() {
     assert_eq!(fiber.join().unwrap(), Err(Interrupt::Cancelled));
     assert_eq!(barrier.wait_timeout(SHORT), Err(WaitError::TimedOut));
     let theirs = Arc::clone(&barrier);
-    let fiber = scheduler.spawn(Builder::new(), move || theirs.wait().map(|result| result.is_leader()));
+    let fiber =
+        scheduler.spawn(Builder::new(), move || theirs.wait().map(|result| result.is_leader()));
     until_it_waits(&scheduler, fiber.fiber(), WaitKind::Barrier);
     assert!(barrier.wait().unwrap().is_leader());
     assert_eq!(fiber.join().unwrap(), Ok(false));

@@ -39,8 +39,9 @@ fn five_thousand_wait_for_one_thing_each_way() {
             })
         })
         .collect();
-    let all_wait =
-        || scheduler.fibers().iter().filter(|fiber| fiber.waits_for != WaitKind::None).count() == CROWD;
+    let all_wait = || {
+        scheduler.fibers().iter().filter(|fiber| fiber.waits_for != WaitKind::None).count() == CROWD
+    };
     while !all_wait() {
         thread::sleep(SHORT);
     }
@@ -124,7 +125,11 @@ fn a_message_races_with_the_end_of_the_wait_for_it_and_is_never_lost() {
             watcher.join().unwrap();
             let mut received: Vec<_> = received.into_iter().flatten().collect();
             received.sort_unstable();
-            assert_eq!(received, (0..3 * MESSAGES).collect::<Vec<_>>(), "{capacity:?}, {workers} workers");
+            assert_eq!(
+                received,
+                (0..3 * MESSAGES).collect::<Vec<_>>(),
+                "{capacity:?}, {workers} workers"
+            );
         }
     }
 }
@@ -168,8 +173,12 @@ fn cancellation_races_with_what_it_cancels_and_neither_is_lost() {
 #[test]
 fn locks_survive_waiters_that_give_up_all_the_time() {
     for workers in [1, 3] {
-        let shared =
-            Arc::new((Mutex::new(0usize), RwLock::new(0usize), Semaphore::new(2), AtomicUsize::new(0)));
+        let shared = Arc::new((
+            Mutex::new(0usize),
+            RwLock::new(0usize),
+            Semaphore::new(2),
+            AtomicUsize::new(0),
+        ));
         let theirs = Arc::clone(&shared);
         mixture(workers, 12, &KINDS, move |n| {
             let (mutex, lock, semaphore, inside) = &*theirs;
@@ -227,7 +236,11 @@ fn questions_and_answers_by_the_thousand() {
                     .filter(|round| {
                         let (answer, answered) = oneshot();
                         ask.send((n, answer)).unwrap();
-                        match answered.recv_timeout(if round % 5 == 0 { jitter(n) } else { FOREVER }) {
+                        match answered.recv_timeout(if round % 5 == 0 {
+                            jitter(n)
+                        } else {
+                            FOREVER
+                        }) {
                             Ok(value) => value == n * n,
                             Err(error) => {
                                 assert_eq!(error, RecvTimeoutError::TimedOut);

@@ -133,7 +133,10 @@ fn the_deadline_around_a_wait_is_told_from_its_own() {
         )
     });
     let deadline = Err(WaitError::DeadlineExceeded);
-    assert_eq!(fiber.join().unwrap(), (deadline, Err(WaitError::TimedOut), Err(WaitError::TimedOut)));
+    assert_eq!(
+        fiber.join().unwrap(),
+        (deadline, Err(WaitError::TimedOut), Err(WaitError::TimedOut))
+    );
     drop(held);
 }
 
@@ -364,7 +367,8 @@ fn one_of_many_initialises_and_the_others_wait_for_it() {
 fn an_initialisation_that_fails_or_panics_is_tried_again() {
     // No fiber runs before `stop`, so a late one cannot overtake those that wait.
     let scheduler =
-        Scheduler::new(SchedulerConfig { threads: 1, use_caller: true, ..Default::default() }).unwrap();
+        Scheduler::new(SchedulerConfig { threads: 1, use_caller: true, ..Default::default() })
+            .unwrap();
     let cell = Arc::new(OnceCell::new());
     let fibers: Vec<_> = (0..6)
         .map(|n| {
@@ -384,7 +388,9 @@ fn an_initialisation_that_fails_or_panics_is_tried_again() {
         .collect();
     scheduler.stop();
     let results: Vec<_> = fibers.into_iter().map(|fiber| fiber.join()).collect();
-    assert!(matches!(results[0], Ok(Err(0))) && matches!(results[1], Ok(Err(1))) && results[2].is_err());
+    assert!(
+        matches!(results[0], Ok(Err(0))) && matches!(results[1], Ok(Err(1))) && results[2].is_err()
+    );
     assert!(results[3..].iter().all(|result| matches!(result, Ok(Ok(3)))));
     let mut cell = Arc::into_inner(cell).unwrap();
     assert_eq!(cell.get_mut().copied(), Some(3));

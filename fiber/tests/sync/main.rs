@@ -77,8 +77,13 @@ fn pause() {
 }
 
 /// Waits until the fiber waits for such a thing.
-fn until_it_waits(scheduler: &Scheduler, fiber: &squall_fiber::Fiber, kind: squall_fiber::WaitKind) {
-    let waits = || scheduler.fibers().iter().any(|info| info.id == fiber.id() && info.waits_for == kind);
+fn until_it_waits(
+    scheduler: &Scheduler,
+    fiber: &squall_fiber::Fiber,
+    kind: squall_fiber::WaitKind,
+) {
+    let waits =
+        || scheduler.fibers().iter().any(|info| info.id == fiber.id() && info.waits_for == kind);
     while !waits() {
         thread::yield_now();
     }

@@ -92,12 +92,14 @@ struct Plan {
 }
 
 fn plan(messages: impl Strategy<Value = usize>) -> impl Strategy<Value = Plan> {
-    (0usize..3, messages, 1usize..6, 1usize..8).prop_map(|(kind, messages, timed_every, pause_every)| Plan {
-        kind,
-        messages,
-        timed_every,
-        pause_every,
-    })
+    (0usize..3, messages, 1usize..6, 1usize..8).prop_map(
+        |(kind, messages, timed_every, pause_every)| Plan {
+            kind,
+            messages,
+            timed_every,
+            pause_every,
+        },
+    )
 }
 
 proptest! {

@@ -2,7 +2,8 @@
 
 use super::*;
 use squall_fiber::sync::{
-    Operation, RecvError, SendError, bounded, oneshot, select, select_timeout, try_select, unbounded,
+    Operation, RecvError, SendError, bounded, oneshot, select, select_timeout, try_select,
+    unbounded,
 };
 use squall_fiber::{Interrupt, WaitKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -160,8 +161,10 @@ fn busy_channels_have_their_turns() {
     }
     let mut counts = [0; 3];
     for _ in 0..300 {
-        let mut receiving: Vec<_> = channels.iter().map(|(_, receiver)| receiver.receiving()).collect();
-        let mut operations: Vec<_> = receiving.iter_mut().map(|one| one as &mut dyn Operation).collect();
+        let mut receiving: Vec<_> =
+            channels.iter().map(|(_, receiver)| receiver.receiving()).collect();
+        let mut operations: Vec<_> =
+            receiving.iter_mut().map(|one| one as &mut dyn Operation).collect();
         counts[select(&mut operations).unwrap()] += 1;
     }
     assert!(counts.iter().all(|count| *count > 50), "{counts:?}");

@@ -28,7 +28,8 @@ fn skip(what: &str) {
 }
 
 fn is_installed(program: &str) -> bool {
-    let found = Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
+    let found =
+        Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
     if found.is_err() {
         skip(&format!("{program} is not installed"));
     }
@@ -85,7 +86,10 @@ fn the_library_is_really_loaded() {
 
 #[test]
 fn a_shell_with_sleeps_pipes_and_children() {
-    unchanged("sh", &["-c", "sleep 0.1; echo x | cat; (exit 3); echo $?; ls /no/such/file; exit 5"]);
+    unchanged(
+        "sh",
+        &["-c", "sleep 0.1; echo x | cat; (exit 3); echo $?; ls /no/such/file; exit 5"],
+    );
 }
 
 #[test]
@@ -94,7 +98,10 @@ fn lists_and_tools() {
     unchanged("ls", &["/no/such/file"]);
     unchanged("curl", &["--silent", "--show-error", "--max-time", "5", "file:///etc/hostname"]);
     // Refused. Not with its own message, which tells after how many milliseconds.
-    unchanged("curl", &["--silent", "--write-out", "%{exitcode}", "--max-time", "5", "http://127.0.0.1:1/"]);
+    unchanged(
+        "curl",
+        &["--silent", "--write-out", "%{exitcode}", "--max-time", "5", "http://127.0.0.1:1/"],
+    );
 }
 
 /// Answers HTTP requests by what they ask for, until the test's process ends.
@@ -135,7 +142,8 @@ fn answer_requests(connection: TcpStream) -> std::io::Result<()> {
         match path.as_str() {
             "/large" => {
                 write!(writer, "HTTP/1.1 200 OK\r\nContent-Length: 3000000\r\n\r\n")?;
-                (0..30).try_for_each(|index| writer.write_all(&vec![b'a' + (index % 26); 100_000]))?;
+                (0..30)
+                    .try_for_each(|index| writer.write_all(&vec![b'a' + (index % 26); 100_000]))?;
             }
             "/chunked" => {
                 write!(writer, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")?;
@@ -146,15 +154,22 @@ fn answer_requests(connection: TcpStream) -> std::io::Result<()> {
                 }
                 write!(writer, "0\r\n\r\n")?;
             }
-            "/moved" => write!(writer, "HTTP/1.1 302 Found\r\nLocation: /here\r\nContent-Length: 0\r\n\r\n")?,
+            "/moved" => write!(
+                writer,
+                "HTTP/1.1 302 Found\r\nLocation: /here\r\nContent-Length: 0\r\n\r\n"
+            )?,
             "/cut" => {
                 write!(writer, "HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\nnot all of it")?;
                 return Ok(());
             }
             "/silent" => thread::sleep(Duration::from_secs(20)),
             _ => {
-                let text =
-                    format!("{} {} bytes: {:?}\n", request.trim(), length, String::from_utf8_lossy(&body));
+                let text = format!(
+                    "{} {} bytes: {:?}\n",
+                    request.trim(),
+                    length,
+                    String::from_utf8_lossy(&body)
+                );
                 write!(writer, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{text}", text.len())?;
             }
         }
@@ -179,7 +194,10 @@ fn curl_with_a_local_server() {
     curl(&["--fail", "--output", "/no/such/folder/file", &at("/a")]);
     curl(&["--write-out", "%{exitcode} %{size_download}", &at("/cut")]);
     // Not with its own message, which tells after how many milliseconds.
-    unchanged("curl", &["--silent", "--write-out", "%{exitcode}", "--max-time", "0.3", &at("/silent")]);
+    unchanged(
+        "curl",
+        &["--silent", "--write-out", "%{exitcode}", "--max-time", "0.3", &at("/silent")],
+    );
     let urls: Vec<String> = (0..20).map(|number| at(&format!("/{number}"))).collect();
     let mut parallel = vec!["--no-progress-meter", "--parallel", "--parallel-max", "1"];
     parallel.extend(urls.iter().map(String::as_str));
@@ -201,7 +219,10 @@ impl Redis {
         let redis = Self { process: command.spawn().expect("it is installed"), folder };
         let began = Instant::now();
         while !redis.socket().exists() {
-            assert!(began.elapsed() < Duration::from_secs(60), "redis-server has not begun to listen");
+            assert!(
+                began.elapsed() < Duration::from_secs(60),
+                "redis-server has not begun to listen"
+            );
             thread::sleep(Duration::from_millis(10));
         }
         redis
@@ -240,8 +261,11 @@ fn redis_cli_and_redis_server() {
     let run = |server_is_hooked, client_is_hooked| {
         let redis = Redis::start(server_is_hooked);
         let socket = redis.socket();
-        let cli = |arguments: &[&str], input: &str| redis_cli(&socket, client_is_hooked, arguments, input);
-        let many: String = (0..5000).map(|number| format!("SET many:{number} {number}\r\n")).collect();
+        let cli = |arguments: &[&str], input: &str| {
+            redis_cli(&socket, client_is_hooked, arguments, input)
+        };
+        let many: String =
+            (0..5000).map(|number| format!("SET many:{number} {number}\r\n")).collect();
         [
             cli(&[], REDIS_COMMANDS),
             cli(&["--raw", "EVAL", "return {1, 'two', {3}}", "0"], ""),
@@ -297,7 +321,11 @@ fn git_with_its_children_and_pipes() {
         ] {
             command.env(name, value);
         }
-        command.args(["-c", GIT_SESSION]).current_dir(folder.path()).output().expect("a shell is everywhere")
+        command
+            .args(["-c", GIT_SESSION])
+            .current_dir(folder.path())
+            .output()
+            .expect("a shell is everywhere")
     };
     let (plain, hooked) = (run(false), run(true));
     let said = String::from_utf8_lossy(&plain.stdout);
@@ -488,6 +516,9 @@ server.shutdown()
 fn python_with_servers_and_an_event_loop() {
     unchanged("python3", &["-c", PYTHON_ASYNCIO]);
     unchanged_with_input("python3", &["-"], "import sys; print(sys.stdin.read()); sys.exit(3)");
-    unchanged("python3", &["-c", "import sys, os; print('killed', flush=True); os.kill(os.getpid(), 9)"]);
+    unchanged(
+        "python3",
+        &["-c", "import sys, os; print('killed', flush=True); os.kill(os.getpid(), 9)"],
+    );
     unchanged("python3", &["-c", "raise ValueError('a trace on standard error')"]);
 }

@@ -12,7 +12,10 @@ use std::os::fd::AsRawFd;
 pub(super) fn examine() -> Vec<Finding> {
     vec![
         placement(),
-        Finding::good("kernel", first_line("/proc/sys/kernel/osrelease").unwrap_or_else(|| "unknown".into())),
+        Finding::good(
+            "kernel",
+            first_line("/proc/sys/kernel/osrelease").unwrap_or_else(|| "unknown".into()),
+        ),
         Finding::good("C library", format!("glibc {}", glibc_version())),
         private_tls(),
         stack_guard(),
@@ -184,7 +187,9 @@ fn perf() -> i64 {
 fn sampling_signal() -> Finding {
     let subject = "running fibers";
     match squall_fiber::sampling_signal() {
-        Some(signal) => Finding::good(subject, format!("tell where they stand, by signal {signal}")),
+        Some(signal) => {
+            Finding::good(subject, format!("tell where they stand, by signal {signal}"))
+        }
         None => Finding::notice(
             subject,
             "have no backtraces: the program handles all real-time signals",

@@ -51,7 +51,12 @@ pub struct Finding {
 
 impl Finding {
     fn good(subject: &str, found: impl Into<String>) -> Self {
-        Self { subject: subject.into(), found: found.into(), level: Level::Good, advice: String::new() }
+        Self {
+            subject: subject.into(),
+            found: found.into(),
+            level: Level::Good,
+            advice: String::new(),
+        }
     }
 
     fn notice(subject: &str, found: impl Into<String>, advice: &str) -> Self {
@@ -200,7 +205,8 @@ impl fmt::Display for Report {
             }
             writeln!(f)?;
             if !symbol.advice.is_empty() && is_new_cause {
-                let affected = self.symbols.iter().filter(|other| other.advice == symbol.advice).count();
+                let affected =
+                    self.symbols.iter().filter(|other| other.advice == symbol.advice).count();
                 if affected > 1 {
                     writeln!(f, "       and {} more functions", affected - 1)?;
                 }

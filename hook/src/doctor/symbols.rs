@@ -46,7 +46,8 @@ pub(super) fn examine() -> Vec<HookedSymbol> {
         let Some(symbol) = symbols.get_mut(import.name) else { continue };
         let target = module_of(import.address);
         // A slot that still points into its own module is filled by the first call, with what the name resolves to.
-        let is_unbound = import.address != hooks[import.name] && target.as_ref() == Some(&import.module);
+        let is_unbound =
+            import.address != hooks[import.name] && target.as_ref() == Some(&import.module);
         let module = file_name(&import.module);
         if !symbol.is_live {
             // Nobody reaches it, and its own line says why.
@@ -114,7 +115,8 @@ fn imports<'a>(hooks: &'a BTreeMap<&'a str, usize>) -> Vec<Import<'a>> {
     modules::each(|loaded| {
         let path = loaded.path().to_string_lossy().into_owned();
         let file = file_name(&path);
-        let is_system = ["libc.so", "ld-linux", "linux-vdso"].iter().any(|prefix| file.starts_with(prefix));
+        let is_system =
+            ["libc.so", "ld-linux", "linux-vdso"].iter().any(|prefix| file.starts_with(prefix));
         if is_system || own.as_ref() == Some(&path) || allocator::is_allocator(&loaded) {
             return;
         }
@@ -122,7 +124,11 @@ fn imports<'a>(hooks: &'a BTreeMap<&'a str, usize>) -> Vec<Import<'a>> {
         imports.extend(loaded.imports().into_iter().filter_map(|(name, place)| {
             let (name, _) = hooks.get_key_value(name.to_str().ok()?)?;
             // SAFETY: the place is in the module, which stays loaded during the visit.
-            Some(Import { module: module.clone(), name, address: unsafe { place.read_unaligned() } })
+            Some(Import {
+                module: module.clone(),
+                name,
+                address: unsafe { place.read_unaligned() },
+            })
         }));
     });
     imports

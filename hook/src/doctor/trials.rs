@@ -47,9 +47,9 @@ pub(super) fn run() -> Vec<Finding> {
     families
         .into_iter()
         .map(|(family, make)| {
-            make()
-                .and_then(|trial| attempt(family, trial))
-                .unwrap_or_else(|error| Finding::notice(family, format!("could not be tried: {error}"), ""))
+            make().and_then(|trial| attempt(family, trial)).unwrap_or_else(|error| {
+                Finding::notice(family, format!("could not be tried: {error}"), "")
+            })
         })
         .collect()
 }

@@ -38,7 +38,12 @@ pub(crate) fn watch_forks() {
     unsafe { libc::pthread_atfork(Some(before_fork), None, None) };
 }
 
-pub(super) fn accept(current: Current<'_>, fd: RawFd, peer: AddressMut, flags: c_int) -> Result<RawFd> {
+pub(super) fn accept(
+    current: Current<'_>,
+    fd: RawFd,
+    peer: AddressMut,
+    flags: c_int,
+) -> Result<RawFd> {
     let Some((_, slot)) = kind::socket(fd) else { return call(fd, &peer, flags) };
     if (flags & !(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC)) != 0 {
         // Refused whether there is a connection or not.
@@ -61,7 +66,12 @@ pub(super) fn accept(current: Current<'_>, fd: RawFd, peer: AddressMut, flags: c
 
 /// # Errors
 /// `EAGAIN` if there is no connection; those of `accept`.
-fn accept_if_ready(current: Current<'_>, fd: RawFd, peer: &AddressMut, flags: c_int) -> Result<RawFd> {
+fn accept_if_ready(
+    current: Current<'_>,
+    fd: RawFd,
+    peer: &AddressMut,
+    flags: c_int,
+) -> Result<RawFd> {
     let threads_accepting = turns(fd).lock();
     if !is_ready(fd, Direction::Read) {
         return Err(Errno::AGAIN);
@@ -96,7 +106,13 @@ fn is_listening(fd: RawFd) -> bool {
     let mut length = size_of::<c_int>() as libc::socklen_t;
     // SAFETY: the option fills an int of the length given.
     let result = unsafe {
-        real::getsockopt(fd, libc::SOL_SOCKET, libc::SO_ACCEPTCONN, (&raw mut value).cast(), &mut length)
+        real::getsockopt(
+            fd,
+            libc::SOL_SOCKET,
+            libc::SO_ACCEPTCONN,
+            (&raw mut value).cast(),
+            &mut length,
+        )
     };
     result == 0 && value != 0
 }

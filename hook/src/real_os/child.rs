@@ -46,7 +46,8 @@ pub(crate) unsafe fn wait_for(
 /// descriptor, a scheduler without a reactor.
 fn await_end(pid: pid_t) -> Result<bool> {
     // SAFETY: no memory is involved.
-    let fd = unsafe { real::syscall(libc::SYS_pidfd_open, [pid as c_long, 0, 0, 0, 0, 0]) } as RawFd;
+    let fd =
+        unsafe { real::syscall(libc::SYS_pidfd_open, [pid as c_long, 0, 0, 0, 0, 0]) } as RawFd;
     if fd < 0 {
         return Ok(false);
     }

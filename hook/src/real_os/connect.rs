@@ -72,8 +72,10 @@ fn start_afresh(fd: RawFd, address: &[u8]) {
 
 fn call(fd: RawFd, address: &[u8]) -> Result<()> {
     // SAFETY: the address is a live slice.
-    check_int(unsafe { real::connect(fd, address.as_ptr().cast(), address.len() as libc::socklen_t) })
-        .map(drop)
+    check_int(unsafe {
+        real::connect(fd, address.as_ptr().cast(), address.len() as libc::socklen_t)
+    })
+    .map(drop)
 }
 
 fn socket_error(fd: RawFd) -> Result<c_int> {

@@ -11,7 +11,9 @@ pub(crate) fn control(fd: RawFd, command: c_int, argument: c_ulong) -> Result<c_
     // SAFETY: the caller's own arguments: the kernel judges them.
     let call = |argument| check_int(unsafe { real::fcntl(fd, command, argument) });
     match command {
-        libc::F_DUPFD | libc::F_DUPFD_CLOEXEC => call(argument).map(|copy| note_duplicate(fd, copy)),
+        libc::F_DUPFD | libc::F_DUPFD_CLOEXEC => {
+            call(argument).map(|copy| note_duplicate(fd, copy))
+        }
         libc::F_GETFL => nonblock::flags(fd),
         libc::F_SETFL => {
             let answer = nonblock::change(fd, || call(argument));

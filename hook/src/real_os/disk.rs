@@ -125,8 +125,10 @@ unsafe fn read_on(
         }) else {
             return Ok(read);
         };
-        let rest =
-            iovec { iov_base: vector.iov_base.wrapping_byte_add(skip), iov_len: vector.iov_len - skip };
+        let rest = iovec {
+            iov_base: vector.iov_base.wrapping_byte_add(skip),
+            iov_len: vector.iov_len - skip,
+        };
         let here = offset + read as off_t;
         // SAFETY: what is left of the caller's own vector.
         let answer = match unsafe { kernel::preadv2(fd, &rest, 1, here, libc::RWF_NOWAIT) } {
@@ -178,12 +180,16 @@ pub(crate) unsafe fn write(
             match unsafe { ring::write(current, fd, vectors, count, offset) } {
                 Some(written @ 0..) => Ok(written as usize),
                 // SAFETY: by the contract.
-                None | Some(NOT_DONE) => unsafe { on_pool(current, Lane::Disk, (vectors, count), direct) },
+                None | Some(NOT_DONE) => unsafe {
+                    on_pool(current, Lane::Disk, (vectors, count), direct)
+                },
                 Some(error) => Err(Errno(-error)),
             }
         }
         // SAFETY: by the contract.
-        Some(Kind::UncachedFile) => unsafe { on_pool(current, Lane::Disk, (vectors, count), direct) },
+        Some(Kind::UncachedFile) => unsafe {
+            on_pool(current, Lane::Disk, (vectors, count), direct)
+        },
         _ => direct((vectors, count)),
     }
 }
@@ -202,7 +208,8 @@ pub(crate) fn open(
     // SAFETY: the path is a C string.
     let open = |()| check_int(unsafe { real::openat(directory, path.as_ptr(), flags, mode) });
     current.spend_budget();
-    let waits_for_the_other_end = (flags & (libc::O_NONBLOCK | libc::O_PATH | libc::O_DIRECTORY)) == 0
+    let waits_for_the_other_end = (flags & (libc::O_NONBLOCK | libc::O_PATH | libc::O_DIRECTORY))
+        == 0
         && (flags & libc::O_ACCMODE) != libc::O_RDWR
         && is_fifo(directory, path);
     let fd = if waits_for_the_other_end {

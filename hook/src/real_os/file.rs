@@ -56,7 +56,12 @@ fn read_as_known(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> 
                 // SAFETY: as above.
                 unsafe {
                     if count == 1 {
-                        kernel::recv(fd, (*vectors).iov_base, (*vectors).iov_len, libc::MSG_DONTWAIT)
+                        kernel::recv(
+                            fd,
+                            (*vectors).iov_base,
+                            (*vectors).iov_len,
+                            libc::MSG_DONTWAIT,
+                        )
                     } else {
                         let mut message: libc::msghdr = core::mem::zeroed();
                         (message.msg_iov, message.msg_iovlen) = (vectors, count as _);
@@ -76,7 +81,9 @@ fn read_as_known(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> 
                 if matches!(kind, Kind::NoWait | Kind::Anonymous) {
                     // SAFETY: as above; offset -1 means "where the file stands".
                     match unsafe { kernel::preadv2(fd, vectors, count, -1, libc::RWF_NOWAIT) } {
-                        Err(Errno::OPNOTSUPP) if kind == Kind::NoWait => slot.set_note(Kind::PollFirst as u8),
+                        Err(Errno::OPNOTSUPP) if kind == Kind::NoWait => {
+                            slot.set_note(Kind::PollFirst as u8)
+                        }
                         Err(Errno::OPNOTSUPP) => {}
                         answer => return answer,
                     }
@@ -105,14 +112,9 @@ fn read_as_known(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> 
 fn read_standard_input(mut direct: impl FnMut() -> Result<usize>) -> Result<usize> {
     let fd = libc::STDIN_FILENO;
     let Some(slot) = descriptor::slot(fd) else { return direct() };
-    retry(
-        fd,
-        slot,
-        Direction::Read,
-        || {
-            if is_ready(fd, Direction::Read) { direct() } else { Err(Errno::AGAIN) }
-        },
-    )
+    retry(fd, slot, Direction::Read, || {
+        if is_ready(fd, Direction::Read) { direct() } else { Err(Errno::AGAIN) }
+    })
 }
 
 pub(super) fn write(current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result<usize> {
@@ -260,5 +262,7 @@ pub(super) fn send_file(
 }
 
 fn iovecs(buffers: &[Buffer]) -> impl Iterator<Item = libc::iovec> {
-    buffers.iter().map(|buffer| libc::iovec { iov_base: buffer.start().cast_mut(), iov_len: buffer.len() })
+    buffers
+        .iter()
+        .map(|buffer| libc::iovec { iov_base: buffer.start().cast_mut(), iov_len: buffer.len() })
 }

@@ -41,7 +41,10 @@ pub(crate) enum Kind {
 
 impl Kind {
     pub(crate) fn is_socket(self) -> bool {
-        matches!(self, Kind::Socket | Kind::Tcp | Kind::Datagram | Kind::EndedDatagram | Kind::LowWater)
+        matches!(
+            self,
+            Kind::Socket | Kind::Tcp | Kind::Datagram | Kind::EndedDatagram | Kind::LowWater
+        )
     }
 }
 
@@ -57,7 +60,8 @@ pub(crate) fn pollable(fd: RawFd) -> Option<(Kind, &'static Slot)> {
             kind
         }
     };
-    let is_waited_for = !matches!(kind, Kind::Direct | Kind::File | Kind::SyncedFile | Kind::UncachedFile);
+    let is_waited_for =
+        !matches!(kind, Kind::Direct | Kind::File | Kind::SyncedFile | Kind::UncachedFile);
     is_waited_for.then_some((kind, slot))
 }
 

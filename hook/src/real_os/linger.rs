@@ -22,7 +22,13 @@ pub(super) fn may_wait(fd: RawFd) -> bool {
     let mut length = size_of::<libc::linger>() as libc::socklen_t;
     // SAFETY: the option fills a `linger` of the length given.
     let result: c_int = unsafe {
-        real::getsockopt(fd, libc::SOL_SOCKET, libc::SO_LINGER, (&raw mut linger).cast(), &mut length)
+        real::getsockopt(
+            fd,
+            libc::SOL_SOCKET,
+            libc::SO_LINGER,
+            (&raw mut linger).cast(),
+            &mut length,
+        )
     };
     result == 0 && linger.l_onoff != 0 && linger.l_linger > 0
 }

@@ -49,7 +49,13 @@ impl Os for RealOs {
         connect::connect(current, fd, address)
     }
 
-    fn accept(&self, current: Current<'_>, fd: RawFd, peer: AddressMut, flags: i32) -> Result<RawFd> {
+    fn accept(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        peer: AddressMut,
+        flags: i32,
+    ) -> Result<RawFd> {
         current.spend_budget();
         accept::accept(current, fd, peer, flags)
     }
@@ -161,10 +167,18 @@ impl Os for RealOs {
         file::send_file(current, out, input, offset, count)
     }
 
-    fn control(&self, current: Current<'_>, fd: RawFd, command: c_int, argument: c_ulong) -> Result<c_int> {
+    fn control(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        command: c_int,
+        argument: c_ulong,
+    ) -> Result<c_int> {
         match command {
             libc::F_SETLKW => disk::lock(current, || control::control(fd, libc::F_SETLK, argument)),
-            libc::F_OFD_SETLKW => disk::lock(current, || control::control(fd, libc::F_OFD_SETLK, argument)),
+            libc::F_OFD_SETLKW => {
+                disk::lock(current, || control::control(fd, libc::F_OFD_SETLK, argument))
+            }
             _ => control::control(fd, command, argument),
         }
     }

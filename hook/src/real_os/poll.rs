@@ -121,7 +121,9 @@ fn each_slot(
 ) -> Result<()> {
     for entry in entries {
         let Some(slot) = descriptor::slot(entry.fd) else { continue };
-        for (direction, wanted) in [Direction::Read, Direction::Write].into_iter().zip(directions(entry)) {
+        for (direction, wanted) in
+            [Direction::Read, Direction::Write].into_iter().zip(directions(entry))
+        {
             if wanted {
                 f(slot, direction)?;
             }

@@ -37,7 +37,8 @@ impl Mask {
         let mut now = 0u64;
         let (how, at) = (libc::SIG_BLOCK.into(), &raw mut now as c_long);
         // SAFETY: only fills the set that it is given.
-        let _ = unsafe { kernel::call(libc::SYS_rt_sigprocmask, [how, 0, at, SIGNAL_SET_BYTES, 0, 0]) };
+        let _ =
+            unsafe { kernel::call(libc::SYS_rt_sigprocmask, [how, 0, at, SIGNAL_SET_BYTES, 0, 0]) };
         Self(now)
     }
 
@@ -65,7 +66,8 @@ fn in_slices(
         if answer != Ok(0) {
             return answer;
         }
-        let left = deadline.map_or(SLICE, |deadline| deadline.saturating_duration_since(Instant::now()));
+        let left =
+            deadline.map_or(SLICE, |deadline| deadline.saturating_duration_since(Instant::now()));
         if left.is_zero() {
             return Ok(0);
         }
@@ -112,7 +114,12 @@ pub(crate) fn wait_events(
         if ready != Ok(0) || left == Some(Duration::ZERO) {
             return ready;
         }
-        poll(current, &mut [libc::pollfd { fd: epoll, events: libc::POLLIN, revents: 0 }], left, mask)?;
+        poll(
+            current,
+            &mut [libc::pollfd { fd: epoll, events: libc::POLLIN, revents: 0 }],
+            left,
+            mask,
+        )?;
     }
 }
 
@@ -135,7 +142,9 @@ pub(crate) fn take_signal(
         let (set, info, time) =
             (&raw const set as c_long, room.0.as_ptr() as c_long, &raw const time as c_long);
         // SAFETY: a set of that size, room for the answer, and a live time.
-        match unsafe { kernel::call(libc::SYS_rt_sigtimedwait, [set, info, time, SIGNAL_SET_BYTES, 0, 0]) } {
+        match unsafe {
+            kernel::call(libc::SYS_rt_sigtimedwait, [set, info, time, SIGNAL_SET_BYTES, 0, 0])
+        } {
             // None yet, or another signal, whose handler has run on a thread that is not the fiber's.
             Err(Errno::AGAIN | Errno::INTR) => Ok(0),
             answer => answer,

@@ -23,14 +23,21 @@ fn receive_plainly(fd: RawFd, start: *mut c_void, size: usize) -> Option<Result<
     let attempt = move || unsafe { kernel::recv(fd, start, size, libc::MSG_DONTWAIT) };
     match kind {
         _ if size == 0 => None,
-        Kind::Tcp if kind::short_count_is_conclusive(kind) => Some(retry_stream(fd, slot, size, attempt)),
+        Kind::Tcp if kind::short_count_is_conclusive(kind) => {
+            Some(retry_stream(fd, slot, size, attempt))
+        }
         Kind::Tcp | Kind::Socket => Some(retry(fd, slot, Direction::Read, attempt)),
         _ => None,
     }
 }
 
 #[inline(always)]
-pub(super) fn receive(fd: RawFd, buffer: BufferMut, flags: c_int, from: Option<AddressMut>) -> Result<usize> {
+pub(super) fn receive(
+    fd: RawFd,
+    buffer: BufferMut,
+    flags: c_int,
+    from: Option<AddressMut>,
+) -> Result<usize> {
     if flags == 0
         && from.is_none()
         && let Some(answer) = receive_plainly(fd, buffer.start(), buffer.len())
@@ -41,7 +48,12 @@ pub(super) fn receive(fd: RawFd, buffer: BufferMut, flags: c_int, from: Option<A
 }
 
 #[inline(never)]
-fn receive_otherwise(fd: RawFd, buffer: BufferMut, flags: c_int, from: Option<AddressMut>) -> Result<usize> {
+fn receive_otherwise(
+    fd: RawFd,
+    buffer: BufferMut,
+    flags: c_int,
+    from: Option<AddressMut>,
+) -> Result<usize> {
     let (mut address, mut length) = (core::ptr::null_mut(), core::ptr::null_mut());
     if let Some(from) = &from {
         (address, length) = (from.address, from.length);
@@ -50,13 +62,24 @@ fn receive_otherwise(fd: RawFd, buffer: BufferMut, flags: c_int, from: Option<Ad
     let attempt = |offset: usize, flags| {
         // SAFETY: `start..start+size` is the caller's buffer and `offset` at most `size`; the address is the caller's, too.
         unsafe {
-            kernel::recvfrom(fd, start.wrapping_byte_add(offset), size - offset, flags, address, length)
+            kernel::recvfrom(
+                fd,
+                start.wrapping_byte_add(offset),
+                size - offset,
+                flags,
+                address,
+                length,
+            )
         }
     };
     receive_with(fd, size, flags, attempt)
 }
 
-pub(super) fn receive_message(fd: RawFd, message: &mut libc::msghdr, flags: c_int) -> Result<usize> {
+pub(super) fn receive_message(
+    fd: RawFd,
+    message: &mut libc::msghdr,
+    flags: c_int,
+) -> Result<usize> {
     let size = total(vectors(message).map(|vector| vector.iov_len));
     let mut vectors_left = VectorWindow::new();
     receive_with(fd, size, flags, |offset, flags| {
@@ -65,7 +88,8 @@ pub(super) fn receive_message(fd: RawFd, message: &mut libc::msghdr, flags: c_in
             return unsafe { kernel::recvmsg(fd, message, flags) };
         }
         let nonblock = vectors_left.after(vectors(message).copied(), offset);
-        let mut rest = libc::msghdr { msg_iov: nonblock.0, msg_iovlen: nonblock.1 as _, ..*message };
+        let mut rest =
+            libc::msghdr { msg_iov: nonblock.0, msg_iovlen: nonblock.1 as _, ..*message };
         // The control data and the address came with the first piece.
         (rest.msg_control, rest.msg_controllen) = (core::ptr::null_mut(), 0);
         (rest.msg_name, rest.msg_namelen) = (core::ptr::null_mut(), 0);
@@ -196,10 +220,16 @@ pub(super) fn retry_receive(
     match kind {
         Kind::LowWater => retry_above_low_water(fd, slot, attempt),
         // The kernel tells the end only to those that wait, and that it may come while somebody does.
-        Kind::Datagram | Kind::EndedDatagram => retry(fd, slot, Direction::Read, || match attempt() {
-            Err(Errno::AGAIN) if kind::of(slot) == Some(Kind::EndedDatagram) && !is_nonblocking(fd)? => Ok(0),
-            answer => answer,
-        }),
+        Kind::Datagram | Kind::EndedDatagram => {
+            retry(fd, slot, Direction::Read, || match attempt() {
+                Err(Errno::AGAIN)
+                    if kind::of(slot) == Some(Kind::EndedDatagram) && !is_nonblocking(fd)? =>
+                {
+                    Ok(0)
+                }
+                answer => answer,
+            })
+        }
         _ => retry(fd, slot, Direction::Read, attempt),
     }
 }
@@ -226,7 +256,8 @@ pub(super) fn send(fd: RawFd, buffer: Buffer, flags: c_int, to: Option<&[u8]>) -
         && let Some((Kind::Tcp | Kind::Socket, _)) = kind::pollable(fd)
     {
         // SAFETY: the kernel judges the caller's buffer.
-        match unsafe { kernel::send(fd, buffer.start(), buffer.len(), flags | libc::MSG_DONTWAIT) } {
+        match unsafe { kernel::send(fd, buffer.start(), buffer.len(), flags | libc::MSG_DONTWAIT) }
+        {
             Ok(count) if count < buffer.len() => sent = count,
             Err(Errno::AGAIN) => {}
             answer => return answer,
@@ -237,7 +268,13 @@ pub(super) fn send(fd: RawFd, buffer: Buffer, flags: c_int, to: Option<&[u8]>) -
 
 /// Sends what is behind the first `sent` bytes. Says how many bytes that makes in all.
 #[inline(never)]
-fn send_on(fd: RawFd, buffer: Buffer, flags: c_int, to: Option<&[u8]>, sent: usize) -> Result<usize> {
+fn send_on(
+    fd: RawFd,
+    buffer: Buffer,
+    flags: c_int,
+    to: Option<&[u8]>,
+    sent: usize,
+) -> Result<usize> {
     send_with(fd, 1, buffer.len(), sent, flags, |offset, flags| {
         let rest = buffer.skip(offset);
         // SAFETY: the kernel judges the caller's buffer and address.
@@ -266,7 +303,8 @@ pub(super) fn send_message(fd: RawFd, message: &libc::msghdr, flags: c_int) -> R
             return unsafe { kernel::sendmsg(fd, message, flags) };
         }
         let nonblock = vectors_left.after(vectors(message).copied(), offset);
-        let mut rest = libc::msghdr { msg_iov: nonblock.0, msg_iovlen: nonblock.1 as _, ..*message };
+        let mut rest =
+            libc::msghdr { msg_iov: nonblock.0, msg_iovlen: nonblock.1 as _, ..*message };
         // The control data went with the first piece.
         (rest.msg_control, rest.msg_controllen) = (core::ptr::null_mut(), 0);
         // SAFETY: the window points into the caller's buffers.
@@ -291,7 +329,9 @@ fn send_with(
     // With other flags a count may be short for reasons of theirs.
     let is_plain = (flags & !(libc::MSG_NOSIGNAL | libc::MSG_MORE)) == 0;
     let kind = if is_plain { kind } else { Kind::Socket };
-    send_on_socket(fd, kind, slot, pieces, size, sent, |sent, try_flags| attempt(sent, flags | try_flags))
+    send_on_socket(fd, kind, slot, pieces, size, sent, |sent, try_flags| {
+        attempt(sent, flags | try_flags)
+    })
 }
 
 /// Calls `attempt(offset, flags)` until `size` bytes in `pieces` pieces are sent, of which the first `sent` have been, on a socket.
@@ -338,8 +378,9 @@ fn send_datagram(
                 Err(Errno::AGAIN) => return Err(Errno::AGAIN),
                 answer => return Ok(answer),
             }
-            let deadline = *deadline
-                .get_or_insert_with(|| timeout(fd, Direction::Write).map(|timeout| Instant::now() + timeout));
+            let deadline = *deadline.get_or_insert_with(|| {
+                timeout(fd, Direction::Write).map(|timeout| Instant::now() + timeout)
+            });
             // In a fiber, as all that calls this.
             let paused = with_current(|current| {
                 current.map_or(Err(Errno::AGAIN), |current| backoff.make(current, deadline))
@@ -400,8 +441,9 @@ fn socket_option(fd: RawFd, option: c_int) -> Option<c_int> {
     let mut value: c_int = 0;
     let mut length = size_of::<c_int>() as libc::socklen_t;
     // SAFETY: the option fills an int of the length given.
-    let result =
-        unsafe { real::getsockopt(fd, libc::SOL_SOCKET, option, (&raw mut value).cast(), &mut length) };
+    let result = unsafe {
+        real::getsockopt(fd, libc::SOL_SOCKET, option, (&raw mut value).cast(), &mut length)
+    };
     (result == 0).then_some(value)
 }
 

@@ -116,7 +116,9 @@ impl Waiting {
     pub(crate) fn wait(&mut self, slot: &Slot, seen_edges: u32) -> Result<()> {
         let deadline = match self.deadline {
             // A pipe's wait looks at O_NONBLOCK each time around, any other at its beginning.
-            Some(deadline) if !matches!(kind::of(slot), Some(Kind::NoWait | Kind::PollFirst)) => deadline,
+            Some(deadline) if !matches!(kind::of(slot), Some(Kind::NoWait | Kind::PollFirst)) => {
+                deadline
+            }
             _ => *self.deadline.insert(self.ask(slot)?),
         };
         match slot.wait(self.direction, seen_edges, deadline) {
@@ -200,8 +202,9 @@ pub(crate) fn timeout(fd: RawFd, direction: Direction) -> Option<Duration> {
     let mut value = libc::timeval { tv_sec: 0, tv_usec: 0 };
     let mut length = size_of::<libc::timeval>() as libc::socklen_t;
     // SAFETY: the option fills a timeval of the length given.
-    let result =
-        unsafe { real::getsockopt(fd, libc::SOL_SOCKET, option, (&raw mut value).cast(), &mut length) };
+    let result = unsafe {
+        real::getsockopt(fd, libc::SOL_SOCKET, option, (&raw mut value).cast(), &mut length)
+    };
     let set = result == 0 && (value.tv_sec, value.tv_usec) != (0, 0);
     set.then(|| Duration::new(value.tv_sec as u64, value.tv_usec as u32 * 1000))
 }

@@ -4,7 +4,8 @@
 use super::{descriptors, files, multiplex, signals, sockets, threads, time};
 use core::ffi::{c_int, c_ulong, c_void};
 use libc::{
-    fd_set, nfds_t, pid_t, pollfd, sigset_t, size_t, sockaddr, socklen_t, ssize_t, timespec, timeval,
+    fd_set, nfds_t, pid_t, pollfd, sigset_t, size_t, sockaddr, socklen_t, ssize_t, timespec,
+    timeval,
 };
 
 macro_rules! aliases {

@@ -68,8 +68,10 @@ pub(super) unsafe extern "C" fn close_range(first: c_uint, last: c_uint, flags: 
             // By its number, since not every glibc has the function.
             // SAFETY: no memory is involved.
             unsafe {
-                real::syscall(libc::SYS_close_range, [first.into(), last.into(), flags.into(), 0, 0, 0])
-                    as c_int
+                real::syscall(
+                    libc::SYS_close_range,
+                    [first.into(), last.into(), flags.into(), 0, 0, 0],
+                ) as c_int
             }
         },
     )
@@ -160,9 +162,9 @@ pub(super) unsafe extern "C" fn pipe(pair: *mut c_int) -> c_int {
 /// Variadic in C: the third argument, if any, travels in the same register as this one's.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: c_ulong) -> c_int {
-    in_fiber_or!(|current, os| return_int(os.control(current, fd, command, argument)), || return_int(
-        control(fd, command, argument)
-    ))
+    in_fiber_or!(|current, os| return_int(os.control(current, fd, command, argument)), || {
+        return_int(control(fd, command, argument))
+    })
 }
 
 /// As `fcntl`; what programs compiled for large files call.

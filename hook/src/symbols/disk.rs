@@ -90,7 +90,10 @@ unsafe fn read_at(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t)
         |current, os| {
             // SAFETY: the caller passes so many vectors, and a BufferMut has the layout of one. They are only read.
             let buffers = unsafe {
-                core::slice::from_raw_parts_mut(vectors.cast_mut().cast::<BufferMut>(), count as usize)
+                core::slice::from_raw_parts_mut(
+                    vectors.cast_mut().cast::<BufferMut>(),
+                    count as usize,
+                )
             };
             answer_size(match (os.world(), u64::try_from(offset)) {
                 (_, Err(_)) => Err(Errno::INVAL),
@@ -117,8 +120,9 @@ unsafe fn write_at(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t
                 (_, Err(_)) => Err(Errno::INVAL),
                 (Some(world), Ok(offset)) => {
                     // SAFETY: the caller passes so many vectors, and a Buffer has the layout of one.
-                    let buffers =
-                        unsafe { core::slice::from_raw_parts(vectors.cast::<Buffer>(), count as usize) };
+                    let buffers = unsafe {
+                        core::slice::from_raw_parts(vectors.cast::<Buffer>(), count as usize)
+                    };
                     world.write_at(current, fd, buffers, offset)
                 }
                 // SAFETY: as above.
@@ -307,26 +311,36 @@ pub(super) unsafe extern "C" fn splice(
     flags: c_uint,
 ) -> ssize_t {
     // SAFETY: the caller's own arguments.
-    let call = |flags| unsafe { real::splice(input, input_offset, output, output_offset, length, flags) };
+    let call =
+        |flags| unsafe { real::splice(input, input_offset, output, output_offset, length, flags) };
     in_fiber_or!(
         |current, os| answer_size(match os.world() {
             Some(world) => Err(world.refuse(current, "splice")),
             None if length == 0 => check(call(flags)),
-            None => splice::transfer(current, Some(input), Some(output), flags, |flags| check(call(flags))),
+            None => splice::transfer(current, Some(input), Some(output), flags, |flags| check(
+                call(flags)
+            )),
         }),
         || call(flags)
     )
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn tee(input: c_int, output: c_int, length: size_t, flags: c_uint) -> ssize_t {
+pub(super) unsafe extern "C" fn tee(
+    input: c_int,
+    output: c_int,
+    length: size_t,
+    flags: c_uint,
+) -> ssize_t {
     // SAFETY: no memory is involved.
     let call = |flags| unsafe { real::tee(input, output, length, flags) };
     in_fiber_or!(
         |current, os| answer_size(match os.world() {
             Some(world) => Err(world.refuse(current, "tee")),
             None if length == 0 => check(call(flags)),
-            None => splice::transfer(current, Some(input), Some(output), flags, |flags| check(call(flags))),
+            None => splice::transfer(current, Some(input), Some(output), flags, |flags| check(
+                call(flags)
+            )),
         }),
         || call(flags)
     )
@@ -405,14 +419,22 @@ pub(super) unsafe extern "C" fn __open64_2(name: *const c_char, flags: c_int) ->
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn __openat_2(directory: c_int, name: *const c_char, flags: c_int) -> c_int {
+pub(super) unsafe extern "C" fn __openat_2(
+    directory: c_int,
+    name: *const c_char,
+    flags: c_int,
+) -> c_int {
     check_fits(usize::from(needs_mode(flags)), 0);
     // SAFETY: the caller's own arguments.
     unsafe { openat(directory, name, flags, 0) }
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn __openat64_2(directory: c_int, name: *const c_char, flags: c_int) -> c_int {
+pub(super) unsafe extern "C" fn __openat64_2(
+    directory: c_int,
+    name: *const c_char,
+    flags: c_int,
+) -> c_int {
     // SAFETY: the caller's own arguments.
     unsafe { __openat_2(directory, name, flags) }
 }

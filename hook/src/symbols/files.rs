@@ -97,7 +97,11 @@ pub(super) fn poll_with(
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn poll(entries: *mut pollfd, count: nfds_t, timeout_ms: c_int) -> c_int {
+pub(super) unsafe extern "C" fn poll(
+    entries: *mut pollfd,
+    count: nfds_t,
+    timeout_ms: c_int,
+) -> c_int {
     in_fiber_or!(
         |current, os| {
             let timeout = u64::try_from(timeout_ms).ok().map(Duration::from_millis);

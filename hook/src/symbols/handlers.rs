@@ -19,7 +19,11 @@ static HANDLERS: [AtomicUsize; 65] = [const { AtomicUsize::new(0) }; 65];
 /// The argument of `sigset` that blocks the signal.
 const SIG_HOLD: sighandler_t = 2;
 
-unsafe extern "C-unwind" fn dispatch(signal: c_int, info: *mut libc::siginfo_t, context: *mut c_void) {
+unsafe extern "C-unwind" fn dispatch(
+    signal: c_int,
+    info: *mut libc::siginfo_t,
+    context: *mut c_void,
+) {
     let handler = HANDLERS[signal as usize].load(Ordering::Acquire);
     // SAFETY: `install` has stored a handler before the kernel got this function.
     let call = || unsafe { core::mem::transmute::<usize, Handler>(handler)(signal, info, context) };
@@ -56,11 +60,13 @@ pub(super) unsafe extern "C" fn sigaction(
     // SAFETY: the caller passes null or an action for each.
     unsafe {
         let new = new.as_ref().copied();
-        let handler = install(signal, new.map_or(libc::SIG_DFL, |new| new.sa_sigaction), |sa_sigaction| {
-            let new = new.map(|new| libc::sigaction { sa_sigaction, ..new });
-            result = real::sigaction(signal, new.as_ref().map_or(ptr::null(), ptr::from_ref), old);
-            if result == 0 && !old.is_null() { (*old).sa_sigaction } else { libc::SIG_ERR }
-        });
+        let handler =
+            install(signal, new.map_or(libc::SIG_DFL, |new| new.sa_sigaction), |sa_sigaction| {
+                let new = new.map(|new| libc::sigaction { sa_sigaction, ..new });
+                result =
+                    real::sigaction(signal, new.as_ref().map_or(ptr::null(), ptr::from_ref), old);
+                if result == 0 && !old.is_null() { (*old).sa_sigaction } else { libc::SIG_ERR }
+            });
         if handler != libc::SIG_ERR {
             (*old).sa_sigaction = handler;
         }
@@ -95,6 +101,8 @@ pub(super) unsafe extern "C" fn sigaltstack(new: *const stack_t, old: *mut stack
         if let (Ok(previous), false) = (&result, old.is_null()) {
             old.write(*previous);
         }
-        return_int(result.map(|_| 0).map_err(|error| Errno(error.raw_os_error().unwrap_or(libc::EINVAL))))
+        return_int(
+            result.map(|_| 0).map_err(|error| Errno(error.raw_os_error().unwrap_or(libc::EINVAL))),
+        )
     })
 }

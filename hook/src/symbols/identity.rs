@@ -17,7 +17,11 @@ pub(super) fn is_caller(thread: pthread_t) -> bool {
 }
 
 /// Calls `own` if `thread` is the calling fiber, else `other`.
-fn if_own(thread: pthread_t, own: impl FnOnce(Current<'_>) -> c_int, other: impl FnOnce() -> c_int) -> c_int {
+fn if_own(
+    thread: pthread_t,
+    own: impl FnOnce(Current<'_>) -> c_int,
+    other: impl FnOnce() -> c_int,
+) -> c_int {
     with_current(|current| current.filter(|_| is_caller(thread)).map_or_else(other, own))
 }
 
@@ -87,7 +91,11 @@ system_calls! {
 ///
 /// # Safety
 /// As for the system call.
-pub(super) unsafe fn system_call(name: &'static str, number: c_long, arguments: [c_long; 6]) -> c_long {
+pub(super) unsafe fn system_call(
+    name: &'static str,
+    number: c_long,
+    arguments: [c_long; 6],
+) -> c_long {
     let [first, second, ..] = arguments;
     let has_name = second != 0 && squall_fiber::in_fiber();
     // SAFETY: by the contract.
@@ -95,7 +103,9 @@ pub(super) unsafe fn system_call(name: &'static str, number: c_long, arguments: 
         match (number, first as c_int) {
             (libc::SYS_prctl, libc::PR_SET_NAME) if has_name => set_name(second as _).into(),
             (libc::SYS_prctl, libc::PR_GET_NAME) if has_name => get_name(second as _).into(),
-            (libc::SYS_sigaltstack, _) => super::handlers::sigaltstack(first as _, second as _).into(),
+            (libc::SYS_sigaltstack, _) => {
+                super::handlers::sigaltstack(first as _, second as _).into()
+            }
             _ => match per_thread::prepare(name, number, arguments) {
                 Ok(arguments) => real::syscall(number, arguments),
                 Err(errno) => return_int(Err(errno)).into(),
@@ -166,14 +176,18 @@ squall_fiber::fiber_local! {
 }
 
 fn truncated(name: &[u8]) -> [u8; NAME_BYTES] {
-    core::array::from_fn(|index| name.get(index).copied().filter(|_| index < NAME_BYTES - 1).unwrap_or(0))
+    core::array::from_fn(|index| {
+        name.get(index).copied().filter(|_| index < NAME_BYTES - 1).unwrap_or(0)
+    })
 }
 
 /// # Safety
 /// `name` is a C string or has 16 bytes.
 unsafe fn set_name(name: *const c_char) -> c_int {
     // SAFETY: by the contract.
-    NAME.set(truncated(unsafe { core::slice::from_raw_parts(name.cast(), libc::strnlen(name, NAME_BYTES)) }));
+    NAME.set(truncated(unsafe {
+        core::slice::from_raw_parts(name.cast(), libc::strnlen(name, NAME_BYTES))
+    }));
     0
 }
 
@@ -186,7 +200,10 @@ unsafe fn get_name(name: *mut c_char) -> c_int {
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_setname_np(thread: pthread_t, name: *const c_char) -> c_int {
+pub(super) unsafe extern "C" fn pthread_setname_np(
+    thread: pthread_t,
+    name: *const c_char,
+) -> c_int {
     // SAFETY: the caller passes a C string.
     unsafe {
         let fits = libc::strlen(name) < NAME_BYTES;

@@ -91,8 +91,9 @@ mod tests {
             names.extend(text.lines().filter_map(|line| line.trim().split_once(" (")).flat_map(
                 |(left, _)| {
                     let words: Vec<&str> = left.split(' ').collect();
-                    let are_names =
-                        words.iter().all(|word| word.chars().all(|c| c.is_ascii_lowercase() || c == '_'));
+                    let are_names = words
+                        .iter()
+                        .all(|word| word.chars().all(|c| c.is_ascii_lowercase() || c == '_'));
                     let words = if words.len() == 3 && are_names { words } else { Vec::new() };
                     words.into_iter().map(str::to_owned)
                 },

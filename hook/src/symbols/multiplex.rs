@@ -42,7 +42,10 @@ unsafe fn epoll_in_fiber(
     }
     // SAFETY: by the contract.
     let events = unsafe {
-        core::slice::from_raw_parts_mut(events.cast::<MaybeUninit<epoll_event>>(), capacity as usize)
+        core::slice::from_raw_parts_mut(
+            events.cast::<MaybeUninit<epoll_event>>(),
+            capacity as usize,
+        )
     };
     return_int(wait(events).map(|count| count as c_int))
 }
@@ -79,7 +82,15 @@ pub(super) unsafe extern "C" fn epoll_pwait(
     in_fiber_or!(
         // SAFETY: the caller passes that much room, and null or a mask.
         |current, os| unsafe {
-            epoll_in_fiber(current, os, epoll, events, capacity, from_ms(timeout_ms), Mask::new(mask))
+            epoll_in_fiber(
+                current,
+                os,
+                epoll,
+                events,
+                capacity,
+                from_ms(timeout_ms),
+                Mask::new(mask),
+            )
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::epoll_pwait(epoll, events, capacity, timeout_ms, mask) },
@@ -99,9 +110,15 @@ pub(super) unsafe extern "C" fn epoll_pwait2(
             // SAFETY: the caller passes null or a timespec, that much room, and null or a mask.
             unsafe {
                 match time::timeout(timeout) {
-                    Ok(timeout) => {
-                        epoll_in_fiber(current, os, epoll, events, capacity, timeout, Mask::new(mask))
-                    }
+                    Ok(timeout) => epoll_in_fiber(
+                        current,
+                        os,
+                        epoll,
+                        events,
+                        capacity,
+                        timeout,
+                        Mask::new(mask),
+                    ),
                     Err(errno) => return_int(Err(errno)),
                 }
             }
@@ -132,9 +149,10 @@ fn examined_descriptors(limit: c_int) -> c_int {
     if limit <= SET_SIZE || unsafe { real::fcntl(limit - 1, libc::F_GETFD, 0) } >= 0 {
         return limit;
     }
-    let status = crate::in_world_or(|_, _| None, || std::fs::read_to_string("/proc/self/status").ok());
-    let table =
-        status.and_then(|status| status.split_once("FDSize:")?.1.split_whitespace().next()?.parse().ok());
+    let status =
+        crate::in_world_or(|_, _| None, || std::fs::read_to_string("/proc/self/status").ok());
+    let table = status
+        .and_then(|status| status.split_once("FDSize:")?.1.split_whitespace().next()?.parse().ok());
     limit.min(table.unwrap_or(SET_SIZE))
 }
 
@@ -160,7 +178,10 @@ unsafe fn select_in_fiber(
     let asked = |fd: c_int| -> c_short {
         // SAFETY: by the contract, and `fd` is below the limit.
         let is_in = |set: *mut fd_set| !set.is_null() && unsafe { (*word(set, fd) & bit(fd)) != 0 };
-        sets.iter().zip(ASKS).filter(|(set, _)| is_in(**set)).fold(0, |events, (_, ask)| events | ask)
+        sets.iter()
+            .zip(ASKS)
+            .filter(|(set, _)| is_in(**set))
+            .fold(0, |events, (_, ask)| events | ask)
     };
     let mut entries: Vec<PollEntry> = (0..limit)
         .map(|fd| PollEntry { fd, events: asked(fd), revents: 0 })
@@ -216,7 +237,8 @@ pub(super) unsafe extern "C" fn select(
             });
             let started = Instant::now();
             // SAFETY: the caller passes such sets.
-            let ready = unsafe { select_in_fiber(current, os, limit, [read, write, except], wanted, None) };
+            let ready =
+                unsafe { select_in_fiber(current, os, limit, [read, write, except], wanted, None) };
             if let (Some(time), Some(wanted)) = (time, wanted) {
                 // Linux tells how much of the time was left.
                 let left = wanted.saturating_sub(started.elapsed());

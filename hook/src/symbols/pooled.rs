@@ -48,7 +48,12 @@ pooled! {
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn fallocate64(fd: c_int, mode: c_int, offset: off_t, length: off_t) -> c_int {
+pub(super) unsafe extern "C" fn fallocate64(
+    fd: c_int,
+    mode: c_int,
+    offset: off_t,
+    length: off_t,
+) -> c_int {
     // SAFETY: on 64-bit Linux the same function.
     unsafe { fallocate(fd, mode, offset, length) }
 }
@@ -86,7 +91,11 @@ pooled_with_number! {
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn posix_fallocate64(fd: c_int, offset: off_t, length: off_t) -> c_int {
+pub(super) unsafe extern "C" fn posix_fallocate64(
+    fd: c_int,
+    offset: off_t,
+    length: off_t,
+) -> c_int {
     // SAFETY: on 64-bit Linux the same function.
     unsafe { posix_fallocate(fd, offset, length) }
 }

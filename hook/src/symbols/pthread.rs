@@ -10,8 +10,8 @@ use crate::pthread_sync::{self, AbsTimeout, LockMode, Next};
 use crate::real;
 use core::ffi::{c_int, c_void};
 use libc::{
-    clockid_t, pthread_barrier_t, pthread_cond_t, pthread_mutex_t, pthread_once_t, pthread_rwlock_t,
-    pthread_spinlock_t, pthread_t, sem_t, timespec,
+    clockid_t, pthread_barrier_t, pthread_cond_t, pthread_mutex_t, pthread_once_t,
+    pthread_rwlock_t, pthread_spinlock_t, pthread_t, sem_t, timespec,
 };
 
 /// Absolute times of functions that name no clock.
@@ -133,7 +133,9 @@ pub(super) unsafe extern "C" fn pthread_cond_wait(
 ) -> c_int {
     in_fiber_or!(
         // SAFETY: the caller's own arguments.
-        |current, _| unsafe { pthread_sync::condition_wait(current, condition, mutex, AbsTimeout::NONE) },
+        |current, _| unsafe {
+            pthread_sync::condition_wait(current, condition, mutex, AbsTimeout::NONE)
+        },
         // SAFETY: as above.
         || unsafe {
             if pthread_sync::fibers_wait()
@@ -161,7 +163,8 @@ pub(super) unsafe extern "C" fn pthread_cond_timedwait(
         // SAFETY: as above.
         || unsafe {
             if pthread_sync::fibers_wait()
-                && let Some(answer) = pthread_sync::condition_wait_in_thread(condition, mutex, limit())
+                && let Some(answer) =
+                    pthread_sync::condition_wait_in_thread(condition, mutex, limit())
             {
                 return answer;
             }
@@ -189,7 +192,8 @@ pub(super) unsafe extern "C" fn pthread_cond_clockwait(
         // SAFETY: as above.
         || unsafe {
             if pthread_sync::fibers_wait()
-                && let Some(answer) = pthread_sync::condition_wait_in_thread(condition, mutex, limit())
+                && let Some(answer) =
+                    pthread_sync::condition_wait_in_thread(condition, mutex, limit())
             {
                 return answer;
             }
@@ -219,7 +223,9 @@ pub(super) unsafe extern "C" fn pthread_cond_broadcast(condition: *mut pthread_c
 pub(super) unsafe extern "C" fn pthread_barrier_wait(barrier: *mut pthread_barrier_t) -> c_int {
     in_fiber_or!(
         // SAFETY: the caller's own arguments, valid while it waits. Which thread waits at a barrier makes no difference.
-        |_, _| unsafe { pthread_sync::on_pool(barrier, |barrier| real::pthread_barrier_wait(barrier)) },
+        |_, _| unsafe {
+            pthread_sync::on_pool(barrier, |barrier| real::pthread_barrier_wait(barrier))
+        },
         // SAFETY: as above.
         || unsafe { real::pthread_barrier_wait(barrier) }
     )
@@ -329,7 +335,10 @@ pub(super) unsafe extern "C" fn mtx_lock(mutex: *mut pthread_mutex_t) -> c_int {
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn mtx_timedlock(mutex: *mut pthread_mutex_t, time: *const timespec) -> c_int {
+pub(super) unsafe extern "C" fn mtx_timedlock(
+    mutex: *mut pthread_mutex_t,
+    time: *const timespec,
+) -> c_int {
     // SAFETY: the caller's own arguments.
     in_c11(unsafe { pthread_mutex_timedlock(mutex, time) })
 }
@@ -372,7 +381,10 @@ pub(super) unsafe extern "C" fn cnd_broadcast(condition: *mut pthread_cond_t) ->
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn thrd_sleep(request: *const timespec, remaining: *mut timespec) -> c_int {
+pub(super) unsafe extern "C" fn thrd_sleep(
+    request: *const timespec,
+    remaining: *mut timespec,
+) -> c_int {
     // SAFETY: the caller's own arguments.
     match unsafe { time::clock_nanosleep(REALTIME, 0, request, remaining) } {
         0 => 0,

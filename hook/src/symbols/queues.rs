@@ -35,7 +35,8 @@ unsafe fn transfer(
     current.spend_budget();
     let Some(slot) = slot(queue) else { return attempt(time) };
     // SAFETY: as above.
-    let deadline = unsafe { time.as_ref() }.and_then(|time| deadline_on(libc::CLOCK_REALTIME, time));
+    let deadline =
+        unsafe { time.as_ref() }.and_then(|time| deadline_on(libc::CLOCK_REALTIME, time));
     let generation = slot.generation();
     loop {
         let seen_edges = slot.edges(direction);
@@ -106,11 +107,14 @@ pub(super) unsafe extern "C" fn mq_timedsend(
             let at = message as c_long;
             // SAFETY: the caller's own arguments, with another time.
             let attempt = |time: *const timespec| unsafe {
-                let arguments = [queue.into(), at, size as c_long, priority.into(), time as c_long, 0];
+                let arguments =
+                    [queue.into(), at, size as c_long, priority.into(), time as c_long, 0];
                 kernel::call(libc::SYS_mq_timedsend, arguments)
             };
             // SAFETY: the caller passes null or a timespec.
-            return_int(unsafe { transfer(current, os, queue, Direction::Write, time, attempt) }.map(|_| 0))
+            return_int(
+                unsafe { transfer(current, os, queue, Direction::Write, time, attempt) }.map(|_| 0),
+            )
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::mq_timedsend(queue, message, size, priority, time) },

@@ -22,7 +22,8 @@ const MESSAGES_MAX: c_uint = libc::UIO_MAXIOV as c_uint;
 /// `address` is null or points to `length` bytes.
 unsafe fn address_bytes<'a>(address: *const sockaddr, length: socklen_t) -> Option<&'a [u8]> {
     // SAFETY: by the contract.
-    (!address.is_null()).then(|| unsafe { core::slice::from_raw_parts(address.cast(), length as usize) })
+    (!address.is_null())
+        .then(|| unsafe { core::slice::from_raw_parts(address.cast(), length as usize) })
 }
 
 #[unsafe(no_mangle)]
@@ -69,7 +70,11 @@ pub(super) unsafe extern "C" fn socketpair(
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn connect(fd: c_int, address: *const sockaddr, length: socklen_t) -> c_int {
+pub(super) unsafe extern "C" fn connect(
+    fd: c_int,
+    address: *const sockaddr,
+    length: socklen_t,
+) -> c_int {
     in_fiber_or!(
         // SAFETY: the caller passes an address of that length.
         |current, os| match unsafe { address_bytes(address, length) } {
@@ -82,7 +87,11 @@ pub(super) unsafe extern "C" fn connect(fd: c_int, address: *const sockaddr, len
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn accept(fd: c_int, address: *mut sockaddr, length: *mut socklen_t) -> c_int {
+pub(super) unsafe extern "C" fn accept(
+    fd: c_int,
+    address: *mut sockaddr,
+    length: *mut socklen_t,
+) -> c_int {
     // SAFETY: accept is accept4 without flags.
     unsafe { accept4(fd, address, length, 0) }
 }
@@ -150,7 +159,8 @@ unsafe fn passed_descriptors(message: &msghdr, note: impl Fn(c_int)) {
             if (control.cmsg_level, control.cmsg_type) == (libc::SOL_SOCKET, libc::SCM_RIGHTS) {
                 let bytes = control.cmsg_len.saturating_sub(libc::CMSG_LEN(0) as usize);
                 let first = libc::CMSG_DATA(header).cast::<c_int>();
-                (0..bytes / size_of::<c_int>()).for_each(|index| note(first.add(index).read_unaligned()));
+                (0..bytes / size_of::<c_int>())
+                    .for_each(|index| note(first.add(index).read_unaligned()));
             }
             header = libc::CMSG_NXTHDR(message, header);
         }
@@ -217,7 +227,11 @@ pub(super) unsafe extern "C" fn sendto(
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn sendmsg(fd: c_int, message: *const msghdr, flags: c_int) -> ssize_t {
+pub(super) unsafe extern "C" fn sendmsg(
+    fd: c_int,
+    message: *const msghdr,
+    flags: c_int,
+) -> ssize_t {
     // SAFETY: the caller passes a message, or null.
     if let Some(message) = unsafe { message.as_ref() } {
         // SAFETY: as above.
@@ -261,7 +275,9 @@ pub(super) unsafe extern "C" fn recvmmsg(
             let started = Instant::now();
             let received = os.receive_messages(current, fd, messages, flags, limit);
             // SAFETY: as above.
-            if let (Ok(_), Some(limit), Some(time)) = (&received, limit, unsafe { timeout.as_mut() }) {
+            if let (Ok(_), Some(limit), Some(time)) =
+                (&received, limit, unsafe { timeout.as_mut() })
+            {
                 // Linux tells how much of the time was left.
                 let left = limit.saturating_sub(started.elapsed());
                 (time.tv_sec, time.tv_nsec) = (left.as_secs() as _, left.subsec_nanos().into());

@@ -63,7 +63,8 @@ unsafe fn syscall_in_world(
     match number {
         libc::SYS_getrandom => {
             // SAFETY: the caller passes a buffer of that length.
-            let mut buffer = unsafe { BufferMut::new(arguments[0] as *mut c_void, arguments[1] as usize) };
+            let mut buffer =
+                unsafe { BufferMut::new(arguments[0] as *mut c_void, arguments[1] as usize) };
             world.fill_random(current, buffer.as_mut_slice());
             arguments[1]
         }
@@ -104,7 +105,9 @@ pub(super) unsafe extern "C" fn getaddrinfo(
             }
             if let Some(world) = os.world() {
                 // SAFETY: the caller's own arguments.
-                return unsafe { getaddrinfo_in_world(current, world, node, service, hints, result) };
+                return unsafe {
+                    getaddrinfo_in_world(current, world, node, service, hints, result)
+                };
             }
             let arguments = AssertSend((node, service, hints, result));
             let (answer, errno) = Lane::Names.run(move || {
@@ -135,7 +138,8 @@ unsafe fn getaddrinfo_in_world(
     result: *mut *mut addrinfo,
 ) -> c_int {
     // SAFETY: an addrinfo of zeroes asks for nothing in particular.
-    let mut numeric: addrinfo = unsafe { hints.as_ref().copied().unwrap_or_else(|| core::mem::zeroed()) };
+    let mut numeric: addrinfo =
+        unsafe { hints.as_ref().copied().unwrap_or_else(|| core::mem::zeroed()) };
     numeric.ai_flags |= libc::AI_NUMERICHOST;
     // SAFETY: the caller's own arguments.
     let answer = unsafe { real::getaddrinfo(node, service, &numeric, result) };
@@ -143,7 +147,9 @@ unsafe fn getaddrinfo_in_world(
         return answer;
     }
     // SAFETY: the caller passes a C string.
-    let Some(address) = world.resolve(current, unsafe { CStr::from_ptr(node) }) else { return answer };
+    let Some(address) = world.resolve(current, unsafe { CStr::from_ptr(node) }) else {
+        return answer;
+    };
     let Ok(address) = CString::new(address.to_string()) else { return answer };
     // SAFETY: the caller's own arguments, but for the name.
     unsafe { real::getaddrinfo(address.as_ptr(), service, &numeric, result) }
@@ -187,7 +193,11 @@ pub(super) unsafe extern "C" fn wait4(
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn wait3(status: *mut c_int, options: c_int, usage: *mut rusage) -> pid_t {
+pub(super) unsafe extern "C" fn wait3(
+    status: *mut c_int,
+    options: c_int,
+    usage: *mut rusage,
+) -> pid_t {
     // SAFETY: what the manual page says wait3 is.
     unsafe { wait4(-1, status, options, usage) }
 }

@@ -35,7 +35,11 @@ pub(super) unsafe fn timeout(time: *const timespec) -> Result<Option<Duration>> 
 ///
 /// The callers below do not say `EINTR`, as a signal would make them: whoever gets that sleeps on for what is left (std does), and
 /// would do so for ever.
-fn sleep_in_fiber(current: squall_fiber::Current<'_>, os: &dyn crate::Os, duration: Duration) -> Duration {
+fn sleep_in_fiber(
+    current: squall_fiber::Current<'_>,
+    os: &dyn crate::Os,
+    duration: Duration,
+) -> Duration {
     let deadline = Instant::now().checked_add(duration);
     os.sleep_until(current, deadline);
     deadline.map_or(duration, |deadline| deadline.saturating_duration_since(Instant::now()))
@@ -67,7 +71,10 @@ pub(super) unsafe extern "C" fn usleep(microseconds: useconds_t) -> c_int {
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn nanosleep(request: *const timespec, remaining: *mut timespec) -> c_int {
+pub(super) unsafe extern "C" fn nanosleep(
+    request: *const timespec,
+    remaining: *mut timespec,
+) -> c_int {
     in_fiber_or!(
         |current, os| {
             // SAFETY: the caller passes a timespec.
@@ -94,7 +101,10 @@ pub(super) unsafe extern "C" fn clock_nanosleep(
         |current, os| {
             if !matches!(
                 clock,
-                libc::CLOCK_REALTIME | libc::CLOCK_MONOTONIC | libc::CLOCK_BOOTTIME | libc::CLOCK_TAI
+                libc::CLOCK_REALTIME
+                    | libc::CLOCK_MONOTONIC
+                    | libc::CLOCK_BOOTTIME
+                    | libc::CLOCK_TAI
             ) {
                 // CPU-time clocks: they stand still while a fiber waits.
                 // SAFETY: the caller's own arguments.

@@ -22,9 +22,12 @@ fn a_new_descriptor_has_the_flags_asked_for_and_inherits_none() {
         let (listener, address) = listener(9);
         for listeners_own in [false, true] {
             set_nonblocking(listener.as_raw_fd(), listeners_own);
-            for flags in
-                [0, libc::SOCK_NONBLOCK, libc::SOCK_CLOEXEC, libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC]
-            {
+            for flags in [
+                0,
+                libc::SOCK_NONBLOCK,
+                libc::SOCK_CLOEXEC,
+                libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC,
+            ] {
                 let _client = TcpStream::connect(address).unwrap();
                 let accepted = owned(accept(listener.as_raw_fd(), flags));
                 let fd = accepted.as_raw_fd();
@@ -32,7 +35,8 @@ fn a_new_descriptor_has_the_flags_asked_for_and_inherits_none() {
             }
             let _client = TcpStream::connect(address).unwrap();
             // SAFETY: no address is asked for.
-            let accepted = owned(unsafe { libc::accept(listener.as_raw_fd(), null_mut(), null_mut()) });
+            let accepted =
+                owned(unsafe { libc::accept(listener.as_raw_fd(), null_mut(), null_mut()) });
             notes.push(format!("accept: {}", getfl(accepted.as_raw_fd()) & libc::O_NONBLOCK));
         }
     });
@@ -218,8 +222,16 @@ fn bad_arguments_are_refused() {
         }
         let (reader, _writer) = pipe(0);
         raw(notes, "no socket", accept(reader.as_raw_fd(), 0));
-        raw(notes, "not listening", accept(socket(libc::AF_INET, libc::SOCK_STREAM).as_raw_fd(), 0));
-        raw(notes, "no connections", accept(socket(libc::AF_INET, libc::SOCK_DGRAM).as_raw_fd(), 0));
+        raw(
+            notes,
+            "not listening",
+            accept(socket(libc::AF_INET, libc::SOCK_STREAM).as_raw_fd(), 0),
+        );
+        raw(
+            notes,
+            "no connections",
+            accept(socket(libc::AF_INET, libc::SOCK_DGRAM).as_raw_fd(), 0),
+        );
         raw(notes, "bad flags", accept(fd, 0x77));
         for (address_at, length_at) in
             [(16 as *mut libc::sockaddr, null_mut()), (16 as *mut _, 16 as *mut u32)]
@@ -261,8 +273,9 @@ fn the_peers_address_is_told_as_far_as_there_is_room() {
                 expected
             };
             // SAFETY: both are plain bytes.
-            let [peer, expected] = [peer, expected]
-                .map(|address| unsafe { std::mem::transmute::<libc::sockaddr_storage, [u8; 128]>(address) });
+            let [peer, expected] = [peer, expected].map(|address| unsafe {
+                std::mem::transmute::<libc::sockaddr_storage, [u8; 128]>(address)
+            });
             notes.push(format!("{room}: {length} {} {:?}", peer == expected, &peer[..2]));
             client();
         }

@@ -8,13 +8,21 @@ use std::os::unix::ffi::OsStrExt;
 use std::ptr::{null, null_mut};
 use std::thread;
 
-use libc::{c_char, c_int, c_ulong, c_void, nfds_t, pollfd, size_t, sockaddr, socklen_t, ssize_t, timespec};
+use libc::{
+    c_char, c_int, c_ulong, c_void, nfds_t, pollfd, size_t, sockaddr, socklen_t, ssize_t, timespec,
+};
 
 unsafe extern "C" {
     fn __read(fd: c_int, buffer: *mut c_void, length: size_t) -> ssize_t;
     fn __write(fd: c_int, buffer: *const c_void, length: size_t) -> ssize_t;
     fn __read_chk(fd: c_int, buffer: *mut c_void, length: size_t, room: size_t) -> ssize_t;
-    fn __recv_chk(fd: c_int, buffer: *mut c_void, length: size_t, room: size_t, flags: c_int) -> ssize_t;
+    fn __recv_chk(
+        fd: c_int,
+        buffer: *mut c_void,
+        length: size_t,
+        room: size_t,
+        flags: c_int,
+    ) -> ssize_t;
     fn __recvfrom_chk(
         fd: c_int,
         buffer: *mut c_void,
@@ -55,12 +63,29 @@ unsafe extern "C" {
     fn __openat_2(directory: c_int, name: *const c_char, flags: c_int) -> c_int;
     fn __openat64_2(directory: c_int, name: *const c_char, flags: c_int) -> c_int;
     fn __pread64(fd: c_int, buffer: *mut c_void, length: size_t, offset: i64) -> ssize_t;
-    fn __pread_chk(fd: c_int, buffer: *mut c_void, length: size_t, offset: i64, room: size_t) -> ssize_t;
-    fn __pread64_chk(fd: c_int, buffer: *mut c_void, length: size_t, offset: i64, room: size_t) -> ssize_t;
+    fn __pread_chk(
+        fd: c_int,
+        buffer: *mut c_void,
+        length: size_t,
+        offset: i64,
+        room: size_t,
+    ) -> ssize_t;
+    fn __pread64_chk(
+        fd: c_int,
+        buffer: *mut c_void,
+        length: size_t,
+        offset: i64,
+        room: size_t,
+    ) -> ssize_t;
     fn __pwrite64(fd: c_int, buffer: *const c_void, length: size_t, offset: i64) -> ssize_t;
     fn lockf64(fd: c_int, command: c_int, length: i64) -> c_int;
-    fn preadv64v2(fd: c_int, vectors: *const libc::iovec, count: c_int, offset: i64, flags: c_int)
-    -> ssize_t;
+    fn preadv64v2(
+        fd: c_int,
+        vectors: *const libc::iovec,
+        count: c_int,
+        offset: i64,
+        flags: c_int,
+    ) -> ssize_t;
     fn pwritev64v2(
         fd: c_int,
         vectors: *const libc::iovec,
@@ -90,7 +115,11 @@ fn the_other_names_of_calls_wait_like_the_calls() {
             raw_size(notes, "__read", __read(near, at, 1));
             raw_size(notes, "__read_chk", __read_chk(near, at, 1, 1));
             raw_size(notes, "__recv_chk", __recv_chk(near, at, 1, 1, 0));
-            raw_size(notes, "__recvfrom_chk", __recvfrom_chk(near, at, 1, 1, 0, null_mut(), null_mut()));
+            raw_size(
+                notes,
+                "__recvfrom_chk",
+                __recvfrom_chk(near, at, 1, 1, 0, null_mut(), null_mut()),
+            );
             let one = size_of::<pollfd>();
             raw(notes, "__poll", __poll(&mut entry(near, libc::POLLIN), 1, -1));
             raw_size(notes, "__read", __read(near, at, 1));
@@ -102,7 +131,11 @@ fn the_other_names_of_calls_wait_like_the_calls() {
             raw_size(notes, "__read", __read(near, at, 1));
             let mut set = std::mem::zeroed();
             libc::FD_SET(near, &mut set);
-            raw(notes, "__select", __select(near + 1, &mut set, null_mut(), null_mut(), null_mut()));
+            raw(
+                notes,
+                "__select",
+                __select(near + 1, &mut set, null_mut(), null_mut(), null_mut()),
+            );
             raw_size(notes, "__read", __read(near, at, 1));
             raw_size(notes, "__send", __send(near, at, 1, 0));
             let moment = timespec { tv_sec: 0, tv_nsec: 2_000_000 };
@@ -198,7 +231,17 @@ fn a_call_beyond_its_buffer_ends_the_program() {
                 || __read_chk(-1, [0u8; 4].as_mut_ptr().cast(), 4, 4) as i64,
                 || __read_chk(-1, [0u8; 4].as_mut_ptr().cast(), 5, 4) as i64,
                 || __recv_chk(-1, [0u8; 4].as_mut_ptr().cast(), 5, 4, 0) as i64,
-                || __recvfrom_chk(-1, [0u8; 4].as_mut_ptr().cast(), 5, 4, 0, null_mut(), null_mut()) as i64,
+                || {
+                    __recvfrom_chk(
+                        -1,
+                        [0u8; 4].as_mut_ptr().cast(),
+                        5,
+                        4,
+                        0,
+                        null_mut(),
+                        null_mut(),
+                    ) as i64
+                },
                 || __pread_chk(-1, [0u8; 4].as_mut_ptr().cast(), 5, 0, 4) as i64,
                 || __poll_chk(&mut entry(-1, 0), 2, 0, size_of::<pollfd>()).into(),
                 || __ppoll_chk(&mut entry(-1, 0), 2, null(), null(), size_of::<pollfd>()).into(),

@@ -45,7 +45,10 @@ fn in_two(start: *const u8, length: usize) -> [libc::iovec; 2] {
     let first = length / 2;
     [
         libc::iovec { iov_base: start.cast_mut().cast(), iov_len: first },
-        libc::iovec { iov_base: start.wrapping_add(first).cast_mut().cast(), iov_len: length - first },
+        libc::iovec {
+            iov_base: start.wrapping_add(first).cast_mut().cast(),
+            iov_len: length - first,
+        },
     ]
 }
 
@@ -219,7 +222,10 @@ pub fn set_option(fd: RawFd, level: i32, option: i32, value: i32) -> i32 {
 pub fn option(fd: RawFd, level: i32, option: i32) -> i32 {
     let (mut value, mut length) = (-1i32, size_of::<i32>() as libc::socklen_t);
     // SAFETY: the option fills an int.
-    assert_eq!(unsafe { libc::getsockopt(fd, level, option, (&raw mut value).cast(), &raw mut length) }, 0);
+    assert_eq!(
+        unsafe { libc::getsockopt(fd, level, option, (&raw mut value).cast(), &raw mut length) },
+        0
+    );
     value
 }
 
@@ -262,7 +268,10 @@ pub fn listener(backlog: i32) -> (OwnedFd, SocketAddr) {
     unsafe {
         assert_eq!(libc::bind(fd.as_raw_fd(), (&raw const address).cast(), length), 0);
         assert_eq!(libc::listen(fd.as_raw_fd(), backlog), 0);
-        assert_eq!(libc::getsockname(fd.as_raw_fd(), (&raw mut address).cast(), &raw mut length), 0);
+        assert_eq!(
+            libc::getsockname(fd.as_raw_fd(), (&raw mut address).cast(), &raw mut length),
+            0
+        );
     }
     (fd, SocketAddr::from((Ipv4Addr::LOCALHOST, u16::from_be(address.sin_port))))
 }

@@ -137,7 +137,11 @@ fn a_descriptor_is_closed_once() {
         // Far above the numbers that other tests are given meanwhile.
         // SAFETY: no memory is involved.
         let high = unsafe {
-            libc::fcntl(duplicate(2).as_raw_fd(), libc::F_DUPFD_CLOEXEC, crate::harness::own_number())
+            libc::fcntl(
+                duplicate(2).as_raw_fd(),
+                libc::F_DUPFD_CLOEXEC,
+                crate::harness::own_number(),
+            )
         };
         raw(notes, "close", close(high));
         raw(notes, "again", close(high));
@@ -242,7 +246,11 @@ fn duplicating_calls_judge_their_arguments() {
             raw(notes, "dupfd of nothing", libc::fcntl(-1, libc::F_DUPFD, 0));
             raw(notes, "dupfd from a negative", libc::fcntl(fd, libc::F_DUPFD, -1));
             let high = libc::fcntl(fd, libc::F_DUPFD, 900);
-            notes.push(format!("from 900 on: {} {}", high >= 900, libc::fcntl(high, libc::F_GETFD)));
+            notes.push(format!(
+                "from 900 on: {} {}",
+                high >= 900,
+                libc::fcntl(high, libc::F_GETFD)
+            ));
             let cloexec = libc::fcntl(fd, libc::F_DUPFD_CLOEXEC, 900);
             notes.push(format!("cloexec: {}", libc::fcntl(cloexec, libc::F_GETFD)));
             let replaced = libc::dup3(fd, high, libc::O_CLOEXEC);
@@ -264,7 +272,8 @@ fn a_number_closed_past_the_hooks_means_what_it_means_now() {
         send(theirs.as_raw_fd(), b"x");
         // SAFETY: the number is above what other tests are given, and the stream takes the descriptor over.
         unsafe {
-            let number = libc::fcntl(ours.as_raw_fd(), libc::F_DUPFD_CLOEXEC, crate::harness::own_number());
+            let number =
+                libc::fcntl(ours.as_raw_fd(), libc::F_DUPFD_CLOEXEC, crate::harness::own_number());
             raw_size(notes, "a socket", read(number, &mut [0; 5]));
             let stream = libc::fdopen(number, c"r".as_ptr());
             // libc closes the descriptor inside itself.
@@ -341,7 +350,10 @@ fn every_call_that_closes_ends_the_waits() {
     );
     // SAFETY: no memory is involved; nobody else has these numbers.
     unsafe {
-        assert_eq!(wait_is_ended_by(|fd| assert_eq!(close_range(fd as u32, fd as u32, 0), 0)), badf);
+        assert_eq!(
+            wait_is_ended_by(|fd| assert_eq!(close_range(fd as u32, fd as u32, 0), 0)),
+            badf
+        );
         assert_eq!(wait_is_ended_by(|fd| closefrom(fd)), badf);
     }
 }

@@ -14,7 +14,11 @@ fn connect_is_refused_or_times_out_as_ever() {
     differ(false, |notes| {
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         kind(notes, "refused", TcpStream::connect(address).map(|_| ()));
-        kind(notes, "refused with a timeout", TcpStream::connect_timeout(&address, pause()).map(|_| ()));
+        kind(
+            notes,
+            "refused with a timeout",
+            TcpStream::connect_timeout(&address, pause()).map(|_| ()),
+        );
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         kind(
@@ -134,8 +138,10 @@ fn a_nonblocking_connect_is_in_progress_and_then_done() {
     differ(true, |notes| {
         let (_listener, address) = listener(5);
         for from_birth in [true, false] {
-            let ours =
-                socket(libc::AF_INET, libc::SOCK_STREAM | if from_birth { libc::SOCK_NONBLOCK } else { 0 });
+            let ours = socket(
+                libc::AF_INET,
+                libc::SOCK_STREAM | if from_birth { libc::SOCK_NONBLOCK } else { 0 },
+            );
             let fd = ours.as_raw_fd();
             set_nonblocking(fd, true);
             raw(notes, "connect", connect(fd, address));
@@ -246,7 +252,8 @@ fn what_cannot_be_reached_is_said_at_once() {
 #[test]
 fn datagram_sockets_connect_reconnect_and_disconnect() {
     differ(false, |notes| {
-        let peers = [UdpSocket::bind("127.0.0.1:0").unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap()];
+        let peers =
+            [UdpSocket::bind("127.0.0.1:0").unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap()];
         let ours = socket(libc::AF_INET, libc::SOCK_DGRAM);
         let fd = ours.as_raw_fd();
         for peer in &peers {

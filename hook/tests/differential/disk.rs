@@ -25,7 +25,9 @@ const OPENS: [(&str, Open); 4] = [
     // SAFETY: as above.
     ("openat", |path, flags| unsafe { libc::openat(libc::AT_FDCWD, path.as_ptr(), flags, 0o600) }),
     // SAFETY: as above.
-    ("openat64", |path, flags| unsafe { libc::openat64(libc::AT_FDCWD, path.as_ptr(), flags, 0o600) }),
+    ("openat64", |path, flags| unsafe {
+        libc::openat64(libc::AT_FDCWD, path.as_ptr(), flags, 0o600)
+    }),
 ];
 
 /// Notes whether a call opened something, and closes it again.
@@ -44,7 +46,11 @@ fn files_are_opened_as_asked() {
         let path = name(&directory.path().join("file"));
         for (call, open) in OPENS {
             opened(notes, call, open(&path, libc::O_RDONLY));
-            opened(notes, call, open(&path, libc::O_RDWR | libc::O_CREAT | libc::O_EXCL | libc::O_CLOEXEC));
+            opened(
+                notes,
+                call,
+                open(&path, libc::O_RDWR | libc::O_CREAT | libc::O_EXCL | libc::O_CLOEXEC),
+            );
             opened(notes, call, open(&path, libc::O_RDWR | libc::O_CREAT | libc::O_EXCL));
             opened(notes, call, open(&path, libc::O_WRONLY | libc::O_APPEND | libc::O_NONBLOCK));
             opened(notes, call, open(&path, libc::O_RDONLY | libc::O_DIRECTORY));
@@ -108,9 +114,13 @@ type WriteAt = fn(RawFd, &[u8], i64) -> isize;
 /// Each call that reads at an offset.
 const READS: [(&str, ReadAt); 4] = [
     // SAFETY: a live buffer or vector, in these and below.
-    ("pread", |fd, buffer, at| unsafe { libc::pread(fd, buffer.as_mut_ptr().cast(), buffer.len(), at) }),
+    ("pread", |fd, buffer, at| unsafe {
+        libc::pread(fd, buffer.as_mut_ptr().cast(), buffer.len(), at)
+    }),
     // SAFETY: as above.
-    ("pread64", |fd, buffer, at| unsafe { libc::pread64(fd, buffer.as_mut_ptr().cast(), buffer.len(), at) }),
+    ("pread64", |fd, buffer, at| unsafe {
+        libc::pread64(fd, buffer.as_mut_ptr().cast(), buffer.len(), at)
+    }),
     ("preadv", |fd, buffer, at| {
         let vector = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
         // SAFETY: as above.
@@ -128,14 +138,18 @@ const WRITES: [(&str, WriteAt); 4] = [
     // SAFETY: live bytes or a live vector, in these and below.
     ("pwrite", |fd, bytes, at| unsafe { libc::pwrite(fd, bytes.as_ptr().cast(), bytes.len(), at) }),
     // SAFETY: as above.
-    ("pwrite64", |fd, bytes, at| unsafe { libc::pwrite64(fd, bytes.as_ptr().cast(), bytes.len(), at) }),
+    ("pwrite64", |fd, bytes, at| unsafe {
+        libc::pwrite64(fd, bytes.as_ptr().cast(), bytes.len(), at)
+    }),
     ("pwritev", |fd, bytes, at| {
-        let vector = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
+        let vector =
+            libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
         // SAFETY: as above.
         unsafe { libc::pwritev(fd, &vector, 1, at) }
     }),
     ("pwritev2", |fd, bytes, at| {
-        let vector = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
+        let vector =
+            libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
         // SAFETY: as above.
         unsafe { libc::pwritev2(fd, &vector, 1, at, libc::RWF_DSYNC) }
     }),
@@ -202,7 +216,8 @@ fn writes_past_the_page_cache_are_whole_or_refused() {
             raw(notes, "position", unsafe { libc::lseek(fd, 0, libc::SEEK_CUR) });
             notes.push(format!(
                 "{:?}",
-                std::fs::read(&path).map(|content| (content.len(), content == vec![7; content.len()]))
+                std::fs::read(&path)
+                    .map(|content| (content.len(), content == vec![7; content.len()]))
             ));
         }
     });
@@ -240,7 +255,9 @@ fn what_has_no_offsets_says_so() {
         let (reader, writer) = pipe(0);
         let (socket, _peer) = socketpair(libc::SOCK_STREAM);
         let read_only = File::open("/dev/null").unwrap();
-        for fd in [reader.as_raw_fd(), writer.as_raw_fd(), socket.as_raw_fd(), read_only.as_raw_fd(), -1] {
+        for fd in
+            [reader.as_raw_fd(), writer.as_raw_fd(), socket.as_raw_fd(), read_only.as_raw_fd(), -1]
+        {
             for (call, read) in READS {
                 raw_size(notes, call, read(fd, &mut [0; 4], 0));
             }

@@ -16,13 +16,19 @@ fn epoll_waits_reports_and_times_out() {
         let mut interest = libc::epoll_event { events: libc::EPOLLIN as u32, u64: 77 };
         // SAFETY: one live event.
         unsafe {
-            libc::epoll_ctl(epoll.as_raw_fd(), libc::EPOLL_CTL_ADD, server.as_raw_fd(), &mut interest);
+            libc::epoll_ctl(
+                epoll.as_raw_fd(),
+                libc::EPOLL_CTL_ADD,
+                server.as_raw_fd(),
+                &mut interest,
+            );
         }
         let wait = |notes: &mut Notes, capacity: i32, timeout_ms| {
             let mut events = [libc::epoll_event { events: 0, u64: 0 }; 4];
             // SAFETY: room for four events, and the capacity is at most that.
-            let count =
-                unsafe { libc::epoll_wait(epoll.as_raw_fd(), events.as_mut_ptr(), capacity, timeout_ms) };
+            let count = unsafe {
+                libc::epoll_wait(epoll.as_raw_fd(), events.as_mut_ptr(), capacity, timeout_ms)
+            };
             raw(notes, "epoll_wait", count);
             let (bits, data) = (events[0].events, events[0].u64);
             notes.push(format!("{bits} {data}"));
@@ -72,8 +78,10 @@ fn wait(notes: &mut Notes, what: &str, epoll: RawFd, capacity: i32, timeout_ms: 
     // SAFETY: room for eight events, and the capacity is at most that.
     let count = unsafe { libc::epoll_wait(epoll, events.as_mut_ptr(), capacity, timeout_ms) };
     raw(notes, what, count);
-    let mut seen: Vec<_> =
-        events[..count.max(0) as usize].iter().map(|event| ({ event.u64 }, { event.events })).collect();
+    let mut seen: Vec<_> = events[..count.max(0) as usize]
+        .iter()
+        .map(|event| ({ event.u64 }, { event.events }))
+        .collect();
     seen.sort_unstable();
     notes.push(format!("{seen:?}"));
     count
@@ -284,7 +292,11 @@ fn what_epoll_refuses() {
         // SAFETY: the kernel judges the arguments.
         unsafe {
             raw(notes, "null", libc::epoll_wait(epoll.as_raw_fd(), std::ptr::null_mut(), 1, 0));
-            raw(notes, "far too much room", libc::epoll_wait(epoll.as_raw_fd(), &mut event, i32::MAX, 0));
+            raw(
+                notes,
+                "far too much room",
+                libc::epoll_wait(epoll.as_raw_fd(), &mut event, i32::MAX, 0),
+            );
         }
     });
 }

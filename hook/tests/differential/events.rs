@@ -172,7 +172,10 @@ fn arm(fd: i32, flags: i32, first: Duration, interval: Duration) {
     };
     let spec = libc::itimerspec { it_value: spec(first), it_interval: spec(interval) };
     // SAFETY: a live spec.
-    assert_eq!(unsafe { libc::timerfd_settime(fd, flags, &raw const spec, std::ptr::null_mut()) }, 0);
+    assert_eq!(
+        unsafe { libc::timerfd_settime(fd, flags, &raw const spec, std::ptr::null_mut()) },
+        0
+    );
 }
 
 #[test]

@@ -104,7 +104,11 @@ fn devices_are_what_they_are() {
         let random = File::open("/dev/urandom").unwrap();
         raw_size(notes, "random", read(random.as_raw_fd(), &mut [0; 100]));
         let mut text = String::new();
-        kind(notes, "proc", File::open("/proc/self/comm").unwrap().read_to_string(&mut text).map(|_| ()));
+        kind(
+            notes,
+            "proc",
+            File::open("/proc/self/comm").unwrap().read_to_string(&mut text).map(|_| ()),
+        );
         // SAFETY: a C string.
         let memory = owned(unsafe { libc::memfd_create(c"memory".as_ptr(), 0) });
         raw_size(notes, "memory", write(memory.as_raw_fd(), b"abc"));
@@ -117,8 +121,9 @@ fn terminal() -> (OwnedFd, OwnedFd) {
     let (mut controller, mut terminal) = (-1, -1);
     let null = std::ptr::null_mut();
     // SAFETY: fills the two descriptors.
-    let result =
-        unsafe { libc::openpty(&mut controller, &mut terminal, null, std::ptr::null(), std::ptr::null()) };
+    let result = unsafe {
+        libc::openpty(&mut controller, &mut terminal, null, std::ptr::null(), std::ptr::null())
+    };
     assert_eq!(result, 0);
     (owned(controller), owned(terminal))
 }
@@ -267,7 +272,9 @@ fn sendfile_sends_all_that_is_there() {
                 }
             }
             assert_eq!(received.len(), 999_000 + 1000);
-            assert!(received[..999_000] == content[1000..] && received[999_000..] == content[..1000]);
+            assert!(
+                received[..999_000] == content[1000..] && received[999_000..] == content[..1000]
+            );
         });
         let (out, input) = (client.as_raw_fd(), file.as_raw_fd());
         let mut offset = 1000i64;
@@ -307,7 +314,11 @@ fn sendfile_into_a_pipe_waits_for_its_reader() {
     differ(true, |notes| {
         let file = file_of(&vec![7; 300_000]);
         let (reader, writer) = pipe(0);
-        raw_size(notes, "as much as it holds", sendfile(writer.as_raw_fd(), file.as_raw_fd(), None, 400_000));
+        raw_size(
+            notes,
+            "as much as it holds",
+            sendfile(writer.as_raw_fd(), file.as_raw_fd(), None, 400_000),
+        );
         let drainer = companion(move || {
             thread::sleep(pause());
             assert_eq!(drain(reader.as_raw_fd()), 300_000);
@@ -336,7 +347,11 @@ fn sendfile_judges_its_arguments() {
         raw_size(notes, "a bad offset", sendfile(out, input, Some(&mut -1), 10));
         // SAFETY: the kernel judges the pointer.
         raw_size(notes, "a bad pointer", unsafe { libc::sendfile(out, input, 16 as *mut _, 10) });
-        raw_size(notes, "to a file", sendfile(tempfile::tempfile().unwrap().as_raw_fd(), input, None, 10));
+        raw_size(
+            notes,
+            "to a file",
+            sendfile(tempfile::tempfile().unwrap().as_raw_fd(), input, None, 10),
+        );
         drop(theirs);
         raw_size(notes, "nobody reads", sendfile(out, input, Some(&mut 0), 10));
     });

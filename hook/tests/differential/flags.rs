@@ -13,10 +13,18 @@ fn dontwait_never_waits() {
             let fd = ours.as_raw_fd();
             raw_size(notes, name, recv_with(fd, &mut [0; 5], libc::MSG_DONTWAIT));
             raw_size(notes, name, recvmsg_with(fd, &mut [0; 5], libc::MSG_DONTWAIT).0);
-            raw_size(notes, name, recv_with(fd, &mut [0; 5], libc::MSG_DONTWAIT | libc::MSG_WAITALL));
+            raw_size(
+                notes,
+                name,
+                recv_with(fd, &mut [0; 5], libc::MSG_DONTWAIT | libc::MSG_WAITALL),
+            );
             raw_size(notes, name, recv_with(fd, &mut [0; 5], libc::MSG_DONTWAIT | libc::MSG_PEEK));
             send(theirs.as_raw_fd(), b"abc");
-            raw_size(notes, name, recv_with(fd, &mut [0; 5], libc::MSG_DONTWAIT | libc::MSG_WAITALL));
+            raw_size(
+                notes,
+                name,
+                recv_with(fd, &mut [0; 5], libc::MSG_DONTWAIT | libc::MSG_WAITALL),
+            );
             fill(fd);
             raw_size(notes, name, send_with(fd, b"abc", libc::MSG_DONTWAIT));
             notes.push(format!("{}", getfl(fd) & libc::O_NONBLOCK));
@@ -123,7 +131,11 @@ fn waitall_means_nothing_to_datagrams() {
             let (ours, theirs) = socketpair(kind);
             let sender = piecemeal(theirs, &[b"ab", b"cd"]);
             for _ in 0..2 {
-                raw_size(notes, "receive", recv_with(ours.as_raw_fd(), &mut [0; 7], libc::MSG_WAITALL));
+                raw_size(
+                    notes,
+                    "receive",
+                    recv_with(ours.as_raw_fd(), &mut [0; 7], libc::MSG_WAITALL),
+                );
             }
             sender();
         }
@@ -325,9 +337,17 @@ fn impossible_lengths_are_refused() {
                 raw_size(notes, "write to a pipe", libc::write(writer.as_raw_fd(), at, length));
                 let vectors = [libc::iovec { iov_base: at, iov_len: length }; 2];
                 raw_size(notes, "writev", libc::writev(ours.as_raw_fd(), vectors.as_ptr(), 2));
-                raw_size(notes, "writev to a pipe", libc::writev(writer.as_raw_fd(), vectors.as_ptr(), 2));
+                raw_size(
+                    notes,
+                    "writev to a pipe",
+                    libc::writev(writer.as_raw_fd(), vectors.as_ptr(), 2),
+                );
                 raw_size(notes, "readv", libc::readv(ours.as_raw_fd(), vectors.as_ptr(), 2));
-                raw_size(notes, "readv of a pipe", libc::readv(reader.as_raw_fd(), vectors.as_ptr(), 2));
+                raw_size(
+                    notes,
+                    "readv of a pipe",
+                    libc::readv(reader.as_raw_fd(), vectors.as_ptr(), 2),
+                );
             }
             let mut message: libc::msghdr = std::mem::zeroed();
             let mut vectors = [libc::iovec { iov_base: at, iov_len: usize::MAX }; 2];
@@ -338,13 +358,25 @@ fn impossible_lengths_are_refused() {
             raw_size(notes, "too many vectors", libc::sendmsg(ours.as_raw_fd(), &message, 0));
             raw_size(notes, "too many vectors", libc::recvmsg(ours.as_raw_fd(), &mut message, 0));
             raw_size(notes, "too many", libc::readv(ours.as_raw_fd(), vectors.as_ptr(), 1025));
-            raw_size(notes, "a negative count", libc::writev(ours.as_raw_fd(), vectors.as_ptr(), -1));
+            raw_size(
+                notes,
+                "a negative count",
+                libc::writev(ours.as_raw_fd(), vectors.as_ptr(), -1),
+            );
             raw_size(notes, "no vectors", libc::readv(ours.as_raw_fd(), vectors.as_ptr(), 0));
             raw_size(notes, "no vectors", libc::writev(ours.as_raw_fd(), vectors.as_ptr(), 0));
             raw_size(notes, "null vectors", libc::readv(ours.as_raw_fd(), std::ptr::null(), 2));
             raw_size(notes, "null message", libc::sendmsg(ours.as_raw_fd(), std::ptr::null(), 0));
-            raw_size(notes, "null message", libc::recvmsg(ours.as_raw_fd(), std::ptr::null_mut(), 0));
-            raw_size(notes, "null buffer", libc::recv(ours.as_raw_fd(), std::ptr::null_mut(), 2, 0));
+            raw_size(
+                notes,
+                "null message",
+                libc::recvmsg(ours.as_raw_fd(), std::ptr::null_mut(), 0),
+            );
+            raw_size(
+                notes,
+                "null buffer",
+                libc::recv(ours.as_raw_fd(), std::ptr::null_mut(), 2, 0),
+            );
             raw_size(notes, "null buffer", libc::read(ours.as_raw_fd(), std::ptr::null_mut(), 2));
             raw_size(notes, "null buffer", libc::read(reader.as_raw_fd(), std::ptr::null_mut(), 2));
             raw_size(notes, "null buffer", libc::send(ours.as_raw_fd(), std::ptr::null(), 2, 0));

@@ -32,11 +32,12 @@ static SLOWNESS: AtomicU32 = AtomicU32::new(1);
 pub fn differ(waits: bool, case: fn(&mut Notes)) {
     for slowness in [1, 4, 16] {
         SLOWNESS.fetch_add(slowness - 1, Ordering::Relaxed);
-        let (result, has_overslept) = beside_a_sleeper(PAUSE * slowness / 2, || compare(waits, case));
+        let (result, has_overslept) =
+            beside_a_sleeper(PAUSE * slowness / 2, || compare(waits, case));
         SLOWNESS.fetch_sub(slowness - 1, Ordering::Relaxed);
         let Err(difference) = result else { return };
-        let is_excused =
-            (has_overslept && !difference.has_foreign_error()) || difference.varies_on_threads(case);
+        let is_excused = (has_overslept && !difference.has_foreign_error())
+            || difference.varies_on_threads(case);
         assert!(is_excused && slowness < 16, "{difference:#?}");
         println!("again, slower, because threads vary too: {difference:?}");
     }
@@ -69,7 +70,12 @@ struct Difference {
 
 impl Difference {
     fn varies_on_threads(&self, case: fn(&mut Notes)) -> bool {
-        let first = self.plain.iter().zip(&self.hooked).take_while(|(plain, hooked)| plain == hooked).count();
+        let first = self
+            .plain
+            .iter()
+            .zip(&self.hooked)
+            .take_while(|(plain, hooked)| plain == hooked)
+            .count();
         (0..10).any(|_| {
             let mut again = Notes::new();
             case(&mut again);
@@ -79,7 +85,9 @@ impl Difference {
 
     /// Whether only the fiber has noted an errno that no change of timing can cause.
     fn has_foreign_error(&self) -> bool {
-        let has = |notes: &Notes, errno| notes.iter().any(|note| note.contains(&format!("Some({errno}))")));
+        let has = |notes: &Notes, errno| {
+            notes.iter().any(|note| note.contains(&format!("Some({errno}))")))
+        };
         let of_timing = [
             libc::EAGAIN,
             libc::EINTR,
@@ -90,8 +98,9 @@ impl Difference {
             libc::ECONNRESET,
             libc::EBADF,
         ];
-        (1..=libc::EHWPOISON)
-            .any(|errno| !of_timing.contains(&errno) && has(&self.hooked, errno) && !has(&self.plain, errno))
+        (1..=libc::EHWPOISON).any(|errno| {
+            !of_timing.contains(&errno) && has(&self.hooked, errno) && !has(&self.plain, errno)
+        })
     }
 }
 
@@ -211,7 +220,10 @@ pub fn raw_size(notes: &mut Notes, what: &str, result: isize) {
 
 /// Notes what a call of std returned.
 pub fn kind<T: std::fmt::Debug>(notes: &mut Notes, what: &str, result: std::io::Result<T>) {
-    notes.push(format!("{what}: {:?}", result.map_err(|error| (error.kind(), error.raw_os_error()))));
+    notes.push(format!(
+        "{what}: {:?}",
+        result.map_err(|error| (error.kind(), error.raw_os_error()))
+    ));
 }
 
 /// A high descriptor number for one run alone. The runs of a case are concurrent, and must not
@@ -230,8 +242,10 @@ pub fn tcp_pair() -> (TcpStream, TcpStream) {
 
 /// Sets SO_RCVTIMEO or SO_SNDTIMEO.
 pub fn set_timeout(fd: RawFd, option: libc::c_int, timeout: Duration) {
-    let value =
-        libc::timeval { tv_sec: timeout.as_secs() as i64, tv_usec: i64::from(timeout.subsec_micros()) };
+    let value = libc::timeval {
+        tv_sec: timeout.as_secs() as i64,
+        tv_usec: i64::from(timeout.subsec_micros()),
+    };
     // SAFETY: the option takes a timeval.
     let result = unsafe {
         libc::setsockopt(
@@ -316,7 +330,9 @@ pub fn fill(fd: RawFd) -> usize {
     let mut total = 0;
     loop {
         let before = total;
-        while let Ok(count @ 1..) = usize::try_from(calls::send_with(fd, &piece, libc::MSG_DONTWAIT)) {
+        while let Ok(count @ 1..) =
+            usize::try_from(calls::send_with(fd, &piece, libc::MSG_DONTWAIT))
+        {
             total += count;
         }
         if total == before {

@@ -38,9 +38,11 @@ fn a_lock_is_waited_for() {
     differ(true, |notes| {
         let (ours, theirs) = two_opens();
         let fd = ours.as_raw_fd();
-        for (held, wanted) in
-            [(libc::LOCK_EX, libc::LOCK_EX), (libc::LOCK_EX, libc::LOCK_SH), (libc::LOCK_SH, libc::LOCK_EX)]
-        {
+        for (held, wanted) in [
+            (libc::LOCK_EX, libc::LOCK_EX),
+            (libc::LOCK_EX, libc::LOCK_SH),
+            (libc::LOCK_SH, libc::LOCK_EX),
+        ] {
             let log = Log::default();
             let order = log.clone();
             let other = theirs.try_clone().unwrap();
@@ -99,7 +101,11 @@ fn locking_judges_its_arguments() {
         raw(notes, "lockf", lockf(read_only.as_raw_fd(), libc::F_LOCK, 0));
         raw(notes, "fcntl", record_lock(fd, libc::F_SETLKW, 99, 0, 0));
         raw(notes, "fcntl", record_lock(fd, libc::F_SETLKW, libc::F_WRLCK, -1, 0));
-        raw(notes, "fcntl", record_lock(read_only.as_raw_fd(), libc::F_SETLKW, libc::F_WRLCK, 0, 0));
+        raw(
+            notes,
+            "fcntl",
+            record_lock(read_only.as_raw_fd(), libc::F_SETLKW, libc::F_WRLCK, 0, 0),
+        );
         let (reader, _writer) = pipe(0);
         raw(notes, "of a pipe", flock(reader.as_raw_fd(), libc::LOCK_EX));
     });

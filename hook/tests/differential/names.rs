@@ -8,9 +8,13 @@ use std::net::ToSocketAddrs;
 #[test]
 fn names_resolve() {
     differ(false, |notes| {
-        notes.push(format!("{:?}", ("127.0.0.1", 80).to_socket_addrs().unwrap().collect::<Vec<_>>()));
+        notes.push(format!(
+            "{:?}",
+            ("127.0.0.1", 80).to_socket_addrs().unwrap().collect::<Vec<_>>()
+        ));
         notes.push(format!("{:?}", ("::1", 80).to_socket_addrs().unwrap().collect::<Vec<_>>()));
-        let local = ("localhost", 80).to_socket_addrs().unwrap().all(|address| address.ip().is_loopback());
+        let local =
+            ("localhost", 80).to_socket_addrs().unwrap().all(|address| address.ip().is_loopback());
         notes.push(format!("{local}"));
     });
 }
@@ -27,7 +31,8 @@ fn look_up(notes: &mut Notes, node: Option<&CStr>, service: Option<&CStr>, hints
         notes.push(format!("{}", libc::getaddrinfo(node, service, &wanted, &mut list)));
         let mut at = list;
         while let Some(entry) = at.as_ref() {
-            let bytes = std::slice::from_raw_parts(entry.ai_addr.cast::<u8>(), entry.ai_addrlen as usize);
+            let bytes =
+                std::slice::from_raw_parts(entry.ai_addr.cast::<u8>(), entry.ai_addrlen as usize);
             notes.push(format!("{} {} {bytes:?}", entry.ai_family, entry.ai_socktype));
             at = entry.ai_next;
         }
@@ -41,7 +46,12 @@ fn look_up(notes: &mut Notes, node: Option<&CStr>, service: Option<&CStr>, hints
 fn numbers_and_services_are_translated() {
     differ(false, |notes| {
         let stream = libc::SOCK_STREAM;
-        look_up(notes, Some(c"127.0.0.1"), Some(c"80"), [libc::AF_INET, stream, libc::AI_NUMERICHOST]);
+        look_up(
+            notes,
+            Some(c"127.0.0.1"),
+            Some(c"80"),
+            [libc::AF_INET, stream, libc::AI_NUMERICHOST],
+        );
         look_up(notes, Some(c"127.0.0.1"), Some(c"80"), [0, 0, 0]);
         look_up(notes, None, Some(c"80"), [libc::AF_INET, stream, libc::AI_PASSIVE]);
         look_up(notes, None, Some(c"80"), [libc::AF_INET, stream, 0]);
@@ -70,7 +80,8 @@ fn errors_are_those_of_the_resolver() {
 fn looking_up_keeps_errno() {
     differ(false, |notes| {
         set_errno(libc::EXDEV);
-        let numeric = [libc::AF_INET, libc::SOCK_STREAM, libc::AI_NUMERICHOST | libc::AI_NUMERICSERV];
+        let numeric =
+            [libc::AF_INET, libc::SOCK_STREAM, libc::AI_NUMERICHOST | libc::AI_NUMERICSERV];
         look_up(notes, Some(c"127.0.0.1"), Some(c"80"), numeric);
         notes.push(format!("{}", errno()));
     });
@@ -83,7 +94,9 @@ fn many_may_look_up_at_once() {
             .map(|port| {
                 companion(move || {
                     let found: Vec<_> = ("localhost", port).to_socket_addrs().unwrap().collect();
-                    assert!(!found.is_empty() && found.iter().all(|address| address.port() == port));
+                    assert!(
+                        !found.is_empty() && found.iter().all(|address| address.port() == port)
+                    );
                 })
             })
             .collect();
@@ -101,8 +114,10 @@ fn host(notes: &mut Notes, what: &str, host: *const libc::hostent) {
         // SAFETY: as above: a C string, and a list of addresses of that length that ends with null.
         Some(host) => unsafe {
             let name = CStr::from_ptr(host.h_name);
-            let address =
-                std::slice::from_raw_parts((*host.h_addr_list).cast::<u8>(), host.h_length as usize);
+            let address = std::slice::from_raw_parts(
+                (*host.h_addr_list).cast::<u8>(),
+                host.h_length as usize,
+            );
             format!("{what}: {name:?} {} {address:?}", host.h_addrtype)
         },
     });
@@ -135,7 +150,11 @@ fn the_older_calls_look_names_up() {
             host(notes, "by number", gethostbyname2(c"127.0.0.1".as_ptr(), libc::AF_INET));
             host(notes, "another family", gethostbyname2(c"127.0.0.1".as_ptr(), libc::AF_INET6));
             host(notes, "by name", gethostbyname(c"localhost".as_ptr()));
-            host(notes, "by address", gethostbyaddr([127u8, 0, 0, 1].as_ptr().cast(), 4, libc::AF_INET));
+            host(
+                notes,
+                "by address",
+                gethostbyaddr([127u8, 0, 0, 1].as_ptr().cast(), 4, libc::AF_INET),
+            );
             let none = gethostbyaddr([127u8, 0, 0, 1].as_ptr().cast(), 3, libc::AF_INET);
             notes.push(format!("{} {}", none.is_null(), *__h_errno_location()));
         }
@@ -170,7 +189,8 @@ fn addresses_are_named() {
     differ(false, |notes| {
         let address = sockaddr(std::net::SocketAddr::from(([127, 0, 0, 1], 80)));
         let numeric = libc::NI_NUMERICHOST | libc::NI_NUMERICSERV;
-        for (flags, room) in [(numeric, 64), (numeric, 3), (0x4000, 64), (libc::NI_NUMERICSERV, 64)] {
+        for (flags, room) in [(numeric, 64), (numeric, 3), (0x4000, 64), (libc::NI_NUMERICSERV, 64)]
+        {
             let (mut name, mut service) = ([0; 64], [0; 64]);
             // SAFETY: a live address and room for the names, as said.
             let answer = unsafe {

@@ -34,8 +34,9 @@ fn pipes_block_a_reader_and_a_writer_and_end() {
 /// Fills a pipe without waiting; says how much it took.
 fn fill_pipe(fd: i32) -> usize {
     set_nonblocking(fd, true);
-    let total =
-        std::iter::repeat_with(|| write(fd, &[0; 4096])).take_while(|count| *count > 0).sum::<isize>();
+    let total = std::iter::repeat_with(|| write(fd, &[0; 4096]))
+        .take_while(|count| *count > 0)
+        .sum::<isize>();
     set_nonblocking(fd, false);
     total as usize
 }
@@ -171,7 +172,8 @@ fn records_stay_whole(notes: &mut Notes, write_record: fn(i32, u8)) {
     }
     writers.into_iter().for_each(|writer| writer());
     let records: Vec<&[u8]> = received[65536..].chunks(RECORD).collect();
-    let whole = records.iter().filter(|record| record.iter().all(|byte| byte == &record[0])).count();
+    let whole =
+        records.iter().filter(|record| record.iter().all(|byte| byte == &record[0])).count();
     notes.push(format!("{whole} of {}", records.len()));
 }
 
@@ -180,7 +182,9 @@ const RECORD: usize = 3000;
 #[test]
 fn short_writes_to_a_pipe_stay_in_one_piece() {
     differ(true, |notes| {
-        records_stay_whole(notes, |fd, number| assert_eq!(write(fd, &[number; RECORD]), RECORD as isize));
+        records_stay_whole(notes, |fd, number| {
+            assert_eq!(write(fd, &[number; RECORD]), RECORD as isize)
+        });
     });
 }
 
@@ -190,7 +194,8 @@ fn short_writes_from_many_pieces_stay_in_one_piece() {
         records_stay_whole(notes, |fd, number| {
             let piece = [number; RECORD / 100];
             let vectors =
-                [libc::iovec { iov_base: piece.as_ptr().cast_mut().cast(), iov_len: piece.len() }; 100];
+                [libc::iovec { iov_base: piece.as_ptr().cast_mut().cast(), iov_len: piece.len() };
+                    100];
             // SAFETY: a hundred vectors, all of the same live bytes.
             assert_eq!(unsafe { libc::writev(fd, vectors.as_ptr(), 100) }, RECORD as isize);
         });

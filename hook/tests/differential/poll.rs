@@ -12,8 +12,11 @@ fn poll_waits_reports_and_times_out() {
     differ(true, |notes| {
         let (mut client, server) = tcp_pair();
         let (reader, writer_end) = std::io::pipe().unwrap();
-        let mut entries =
-            [entry(server.as_raw_fd(), libc::POLLIN), entry(reader.as_raw_fd(), libc::POLLIN), entry(-1, 7)];
+        let mut entries = [
+            entry(server.as_raw_fd(), libc::POLLIN),
+            entry(reader.as_raw_fd(), libc::POLLIN),
+            entry(-1, 7),
+        ];
         raw(notes, "nothing", poll(&mut entries, 20));
         let writer = companion(move || {
             thread::sleep(pause());
@@ -51,7 +54,8 @@ fn poll_knows_files_devices_and_bad_descriptors() {
 fn a_timeout_of_nothing_looks_only() {
     differ(false, |notes| {
         let (reader, writer) = pipe(0);
-        let mut entries = [entry(reader.as_raw_fd(), libc::POLLIN), entry(writer.as_raw_fd(), libc::POLLOUT)];
+        let mut entries =
+            [entry(reader.as_raw_fd(), libc::POLLIN), entry(writer.as_raw_fd(), libc::POLLOUT)];
         look(notes, "writable", &mut entries, 0);
         look(notes, "nothing", &mut entries[..1], 0);
         write(writer.as_raw_fd(), b"x");
@@ -97,8 +101,12 @@ fn the_same_descriptor_may_come_twice() {
     differ(true, |notes| {
         for (name, ours, theirs) in stream_pairs() {
             let fd = ours.as_raw_fd();
-            let mut entries =
-                [entry(fd, libc::POLLIN), entry(fd, libc::POLLPRI), entry(fd, libc::POLLIN), entry(fd, 0)];
+            let mut entries = [
+                entry(fd, libc::POLLIN),
+                entry(fd, libc::POLLPRI),
+                entry(fd, libc::POLLIN),
+                entry(fd, 0),
+            ];
             look(notes, name, &mut entries, 20);
             let sender = companion(move || {
                 thread::sleep(pause());
@@ -138,7 +146,9 @@ fn the_longest_timeout_does_not_overflow() {
         look(notes, "poll", &mut entries, i32::MAX);
         let longest = libc::timespec { tv_sec: i64::MAX, tv_nsec: 999_999_999 };
         // SAFETY: a live entry and a live timespec.
-        raw(notes, "ppoll", unsafe { libc::ppoll(entries.as_mut_ptr(), 1, &longest, std::ptr::null()) });
+        raw(notes, "ppoll", unsafe {
+            libc::ppoll(entries.as_mut_ptr(), 1, &longest, std::ptr::null())
+        });
         sender();
     });
 }
@@ -325,7 +335,9 @@ fn ppoll_judges_its_timeout_and_leaves_it_alone() {
         for (tv_sec, tv_nsec) in [(0, 20_000_000), (0, 0), (0, -1), (0, 1_000_000_000), (-1, 0)] {
             let timeout = libc::timespec { tv_sec, tv_nsec };
             // SAFETY: a live entry and a live timespec.
-            let count = unsafe { libc::ppoll(entries.as_mut_ptr(), 1, &raw const timeout, std::ptr::null()) };
+            let count = unsafe {
+                libc::ppoll(entries.as_mut_ptr(), 1, &raw const timeout, std::ptr::null())
+            };
             raw(notes, "ppoll", count);
             notes.push(format!("{} {}", timeout.tv_sec, timeout.tv_nsec));
         }
@@ -349,7 +361,11 @@ fn bad_arguments_are_refused() {
         // SAFETY: the kernel judges the arguments.
         unsafe {
             raw(notes, "null", libc::poll(std::ptr::null_mut(), 1, 0));
-            raw(notes, "null", libc::ppoll(std::ptr::null_mut(), 1, std::ptr::null(), std::ptr::null()));
+            raw(
+                notes,
+                "null",
+                libc::ppoll(std::ptr::null_mut(), 1, std::ptr::null(), std::ptr::null()),
+            );
             raw(notes, "null and none", libc::poll(std::ptr::null_mut(), 0, 0));
             raw(notes, "impossibly many", libc::poll(16 as *mut _, libc::nfds_t::MAX, 0));
         }

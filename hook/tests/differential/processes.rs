@@ -53,7 +53,9 @@ fn a_child_that_is_killed_says_by_what() {
 fn a_child_that_stops_and_goes_on_is_told_of_on_demand() {
     differ(true, |notes| {
         let pid = child("exec sleep 100");
-        for (signal, option) in [(libc::SIGSTOP, libc::WUNTRACED), (libc::SIGCONT, libc::WCONTINUED)] {
+        for (signal, option) in
+            [(libc::SIGSTOP, libc::WUNTRACED), (libc::SIGCONT, libc::WCONTINUED)]
+        {
             let signaller = companion(move || {
                 thread::sleep(pause());
                 // SAFETY: the child was not waited for to the end, so the number is still its own.
@@ -149,7 +151,8 @@ const WAITS: [(&str, Wait); 4] = [
         // SAFETY: room for the information.
         unsafe {
             let mut info: libc::siginfo_t = std::mem::zeroed();
-            let answer = libc::waitid(libc::P_PID, pid as libc::id_t, &mut info, options | libc::WEXITED);
+            let answer =
+                libc::waitid(libc::P_PID, pid as libc::id_t, &mut info, options | libc::WEXITED);
             let found = if answer == 0 { info.si_pid() } else { answer };
             (found, if found > 0 { info.si_status() | info.si_code << 8 } else { 0 })
         }
@@ -169,7 +172,8 @@ fn every_call_waits_for_a_child() {
     differ(true, |notes| {
         for (name, wait) in WAITS {
             let pid = child_in_group("sleep 0.05; exit 7");
-            let relative = |(answer, status): (i32, i32)| (if answer == pid { 1 } else { answer }, status);
+            let relative =
+                |(answer, status): (i32, i32)| (if answer == pid { 1 } else { answer }, status);
             for options in [libc::WNOHANG, 0, 0, libc::WNOHANG] {
                 let (answer, status) = relative(wait(pid, options));
                 raw(notes, name, answer);
@@ -188,7 +192,11 @@ fn whoever_only_looks_leaves_the_child() {
             unsafe {
                 let mut info: libc::siginfo_t = std::mem::zeroed();
                 let options = options | libc::WEXITED;
-                raw(notes, "waitid", libc::waitid(libc::P_PID, pid as libc::id_t, &mut info, options));
+                raw(
+                    notes,
+                    "waitid",
+                    libc::waitid(libc::P_PID, pid as libc::id_t, &mut info, options),
+                );
                 notes.push(format!("{} {}", info.si_pid() == pid, info.si_status()));
             }
         }
@@ -237,7 +245,8 @@ fn a_pipe_to_a_command_is_opened_and_closed() {
             notes.push(format!("{}", libc::fgets(line.as_mut_ptr().cast(), 16, stream).is_null()));
             notes.push(format!("{line:?}"));
             raw(notes, "pclose", libc::pclose(stream));
-            let stream = libc::popen(c"read x; sleep 0.03; test \"$x\" = abc".as_ptr(), c"we".as_ptr());
+            let stream =
+                libc::popen(c"read x; sleep 0.03; test \"$x\" = abc".as_ptr(), c"we".as_ptr());
             notes.push(format!("{}", libc::fputs(c"abc\n".as_ptr(), stream)));
             raw(notes, "pclose", libc::pclose(stream));
             notes.push(format!("{}", libc::popen(c"true".as_ptr(), c"x".as_ptr()).is_null()));
@@ -254,11 +263,25 @@ fn programs_are_spawned() {
         let calls: [(&str, Spawn); 2] = [
             // SAFETY: room for the number, C strings in a list that ends with null.
             ("posix_spawn", |pid, path, arguments| unsafe {
-                libc::posix_spawn(pid, path, std::ptr::null(), std::ptr::null(), arguments, std::ptr::null())
+                libc::posix_spawn(
+                    pid,
+                    path,
+                    std::ptr::null(),
+                    std::ptr::null(),
+                    arguments,
+                    std::ptr::null(),
+                )
             }),
             // SAFETY: as above.
             ("posix_spawnp", |pid, path, arguments| unsafe {
-                libc::posix_spawnp(pid, path, std::ptr::null(), std::ptr::null(), arguments, std::ptr::null())
+                libc::posix_spawnp(
+                    pid,
+                    path,
+                    std::ptr::null(),
+                    std::ptr::null(),
+                    arguments,
+                    std::ptr::null(),
+                )
             }),
         ];
         for (name, spawn) in calls {

@@ -179,7 +179,8 @@ fn posix_queue(flags: i32, messages: i64) -> std::os::fd::OwnedFd {
         let mut attributes: libc::mq_attr = std::mem::zeroed();
         (attributes.mq_maxmsg, attributes.mq_msgsize) = (messages, 16);
         let open = libc::O_CREAT | libc::O_EXCL | libc::O_RDWR | flags;
-        let queue = owned(libc::mq_open(name.as_ptr(), open, 0o600 as libc::mode_t, &raw mut attributes));
+        let queue =
+            owned(libc::mq_open(name.as_ptr(), open, 0o600 as libc::mode_t, &raw mut attributes));
         libc::mq_unlink(name.as_ptr());
         queue
     }
@@ -231,7 +232,11 @@ fn an_empty_posix_queue_is_waited_for() {
         sender();
         raw_size(notes, "not in time", take_in_time(id, soon(30)));
         raw_size(notes, "time over", take_in_time(id, libc::timespec { tv_sec: 1, tv_nsec: 0 }));
-        raw_size(notes, "no such time", take_in_time(id, libc::timespec { tv_sec: 1, tv_nsec: -1 }));
+        raw_size(
+            notes,
+            "no such time",
+            take_in_time(id, libc::timespec { tv_sec: 1, tv_nsec: -1 }),
+        );
         raw(notes, "post", post(id, b"abc", 1));
         raw_size(notes, "too little room", take(id, 3).0);
         raw_size(

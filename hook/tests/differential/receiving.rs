@@ -137,7 +137,8 @@ fn waits_again_once_blocking_again(notes: &mut Notes, receive: Receive) {
         let copy = duplicate(fd);
         // What the hooks remember of one wait must not outlive the change after it.
         type Switch = fn(i32, bool);
-        let switches = [(fd, set_nonblocking as Switch), (fd, fionbio), (copy.as_raw_fd(), set_nonblocking)];
+        let switches =
+            [(fd, set_nonblocking as Switch), (fd, fionbio), (copy.as_raw_fd(), set_nonblocking)];
         for (switched, switch) in switches {
             switch(switched, true);
             raw_size(notes, name, receive(fd, &mut [0; 5]));

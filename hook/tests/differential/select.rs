@@ -16,8 +16,8 @@ fn select_waits_reports_and_times_out() {
             unsafe {
                 let mut read: libc::fd_set = std::mem::zeroed();
                 fds.iter().for_each(|fd| libc::FD_SET(*fd, &mut read));
-                let mut time =
-                    timeout_ms.map(|ms| libc::timeval { tv_sec: ms / 1000, tv_usec: ms % 1000 * 1000 });
+                let mut time = timeout_ms
+                    .map(|ms| libc::timeval { tv_sec: ms / 1000, tv_usec: ms % 1000 * 1000 });
                 let time = time.as_mut().map_or(std::ptr::null_mut(), |time| time as *mut _);
                 let (none, limit) = (std::ptr::null_mut(), fds.iter().max().unwrap() + 1);
                 raw(notes, "select", libc::select(limit, &mut read, none, none, time));
@@ -76,7 +76,8 @@ fn each_set_is_answered_for_itself() {
             let mut sets = [set(&fds), set(if ask_write { &fds[..2] } else { &[] }), set(&fds)];
             let [read, write, except] = &mut sets;
             // SAFETY: live sets.
-            let count = unsafe { libc::select(limit(&fds), read, write, except, std::ptr::null_mut()) };
+            let count =
+                unsafe { libc::select(limit(&fds), read, write, except, std::ptr::null_mut()) };
             raw(notes, "select", count.min(1));
             notes.push(format!("{:?}", members(&sets[1], &fds)));
             thread::sleep(pause());
@@ -85,7 +86,9 @@ fn each_set_is_answered_for_itself() {
         let mut sets = [set(&fds), set(&fds), set(&fds)];
         let [read, write, except] = &mut sets;
         // SAFETY: live sets.
-        raw(notes, "select", unsafe { libc::select(limit(&fds), read, write, except, std::ptr::null_mut()) });
+        raw(notes, "select", unsafe {
+            libc::select(limit(&fds), read, write, except, std::ptr::null_mut())
+        });
         notes.push(format!("{:?}", sets.map(|set| members(&set, &fds))));
         sender();
     });
@@ -108,8 +111,15 @@ fn the_time_left_is_told() {
             let mut read = set(&fds);
             let null = std::ptr::null_mut();
             // SAFETY: a live set and a live time.
-            raw(notes, "select", unsafe { libc::select(limit(&fds), &mut read, null, null, &mut time) });
-            notes.push(format!("{:?} {} {}", members(&read, &fds), time.tv_sec > 900, time.tv_usec > 0));
+            raw(notes, "select", unsafe {
+                libc::select(limit(&fds), &mut read, null, null, &mut time)
+            });
+            notes.push(format!(
+                "{:?} {} {}",
+                members(&read, &fds),
+                time.tv_sec > 900,
+                time.tv_usec > 0
+            ));
         }
     });
 }
@@ -143,10 +153,12 @@ fn bad_arguments_are_refused_and_the_sets_left() {
         let null = std::ptr::null_mut();
         // Above the numbers of other tests, but not above the kernel's table, beyond which it does not look.
         // SAFETY: no memory is involved.
-        let bad = owned(unsafe { libc::fcntl(fd, libc::F_DUPFD_CLOEXEC, crate::harness::own_number()) })
-            .as_raw_fd();
+        let bad =
+            owned(unsafe { libc::fcntl(fd, libc::F_DUPFD_CLOEXEC, crate::harness::own_number()) })
+                .as_raw_fd();
         let mut read = set(&[fd, bad]);
-        let mut times = [(0, -1), (-1, 0)].map(|(tv_sec, tv_usec)| libc::timeval { tv_sec, tv_usec });
+        let mut times =
+            [(0, -1), (-1, 0)].map(|(tv_sec, tv_usec)| libc::timeval { tv_sec, tv_usec });
         // SAFETY: live sets and times.
         unsafe {
             raw(
@@ -155,12 +167,20 @@ fn bad_arguments_are_refused_and_the_sets_left() {
                 libc::select(limit(&[fd, bad]), &mut read, null, null, std::ptr::null_mut()),
             );
             notes.push(format!("{:?}", members(&read, &[fd, bad])));
-            raw(notes, "a negative limit", libc::select(-1, &mut read, null, null, std::ptr::null_mut()));
+            raw(
+                notes,
+                "a negative limit",
+                libc::select(-1, &mut read, null, null, std::ptr::null_mut()),
+            );
             for time in &mut times {
                 raw(notes, "a bad time", libc::select(fd + 1, &mut read, null, null, time));
             }
             let bad = libc::timespec { tv_sec: 0, tv_nsec: 1_000_000_000 };
-            raw(notes, "a bad time", libc::pselect(fd + 1, &mut read, null, null, &bad, std::ptr::null()));
+            raw(
+                notes,
+                "a bad time",
+                libc::pselect(fd + 1, &mut read, null, null, &bad, std::ptr::null()),
+            );
             notes.push(format!("{:?}", members(&read, &[fd])));
         }
     });
@@ -205,7 +225,8 @@ fn select_waits_for_room() {
         let mut write = set(&fds);
         let null = std::ptr::null_mut();
         // SAFETY: a live set.
-        let count = unsafe { libc::select(limit(&fds), null, &mut write, null, std::ptr::null_mut()) };
+        let count =
+            unsafe { libc::select(limit(&fds), null, &mut write, null, std::ptr::null_mut()) };
         log.note(format!("{count} {:?}", members(&write, &fds)));
         reader();
         log.close(notes);

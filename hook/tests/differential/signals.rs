@@ -19,7 +19,10 @@ use std::time::Duration;
 #[unsafe(link_section = ".init_array")]
 static BLOCK: extern "C" fn() = {
     extern "C" fn block() {
-        change_mask(libc::SIG_BLOCK, &set_of(libc::SIGRTMIN() + FIRST..libc::SIGRTMIN() + FIRST + COUNT));
+        change_mask(
+            libc::SIG_BLOCK,
+            &set_of(libc::SIGRTMIN() + FIRST..libc::SIGRTMIN() + FIRST + COUNT),
+        );
     }
     block
 };
@@ -189,7 +192,9 @@ fn a_wait_for_a_signal_ends_when_its_time_is_up() {
         for (sec, nsec) in [(0, 0), (0, 30_000_000), (0, 1_000_000_000), (-1, 0), (0, -1)] {
             let time = libc::timespec { tv_sec: sec, tv_nsec: nsec };
             // SAFETY: a live set and time.
-            raw(notes, "sigtimedwait", unsafe { libc::sigtimedwait(&signal.set(), null_mut(), &time) });
+            raw(notes, "sigtimedwait", unsafe {
+                libc::sigtimedwait(&signal.set(), null_mut(), &time)
+            });
         }
     });
 }
@@ -207,7 +212,12 @@ fn queued_signals_come_in_order_with_their_values() {
             let mut info = MaybeUninit::<libc::siginfo_t>::uninit();
             // SAFETY: the call fills the information.
             unsafe {
-                relative(notes, "taken", libc::sigwaitinfo(&signal.set(), info.as_mut_ptr()), &signal);
+                relative(
+                    notes,
+                    "taken",
+                    libc::sigwaitinfo(&signal.set(), info.as_mut_ptr()),
+                    &signal,
+                );
                 let info = info.assume_init();
                 let (value, code) = (info.si_value().sival_ptr as usize, info.si_code);
                 notes.push(format!("{value} {code} {}", info.si_signo == signal.0));
@@ -449,10 +459,18 @@ fn a_handler_with_sa_restart_leaves_waits_going() {
     differ(true, |notes| {
         let (reader, writer) = pipe(0);
         let (input, output) = (reader.as_raw_fd(), writer.as_raw_fd());
-        is_restarted(notes, || read(input, &mut [0; 5]) as i64, move || assert_eq!(write(output, b"abc"), 3));
+        is_restarted(
+            notes,
+            || read(input, &mut [0; 5]) as i64,
+            move || assert_eq!(write(output, b"abc"), 3),
+        );
         let (a, b) = socketpair(libc::SOCK_STREAM);
         let (near, far) = (a.as_raw_fd(), b.as_raw_fd());
-        is_restarted(notes, || recv(near, &mut [0; 5]) as i64, move || assert_eq!(write(far, b"abc"), 3));
+        is_restarted(
+            notes,
+            || recv(near, &mut [0; 5]) as i64,
+            move || assert_eq!(write(far, b"abc"), 3),
+        );
         let held = fill(near);
         let receive_all = move || {
             let mut left = held + 5000;
@@ -474,7 +492,9 @@ fn a_handler_with_sa_restart_leaves_waits_going() {
             || {
                 let wait = libc::FUTEX_WAIT | libc::FUTEX_PRIVATE_FLAG;
                 // SAFETY: a live word.
-                unsafe { libc::syscall(libc::SYS_futex, word.as_ptr(), wait, 0, null::<libc::timespec>()) }
+                unsafe {
+                    libc::syscall(libc::SYS_futex, word.as_ptr(), wait, 0, null::<libc::timespec>())
+                }
             },
             move || {
                 let wake = libc::FUTEX_WAKE | libc::FUTEX_PRIVATE_FLAG;
@@ -552,7 +572,9 @@ fn every_write_that_finds_nobody_raises_sigpipe_once() {
         for (name, call) in calls {
             broken(notes, name, call(fd, b"abc"));
         }
-        for flags in [libc::MSG_NOSIGNAL, libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT, libc::MSG_DONTWAIT] {
+        for flags in
+            [libc::MSG_NOSIGNAL, libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT, libc::MSG_DONTWAIT]
+        {
             broken(notes, "send with flags", send_with(fd, b"abc", flags));
         }
         let (reader, writer) = pipe(0);

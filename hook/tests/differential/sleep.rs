@@ -120,7 +120,9 @@ fn every_clock_has_its_own_answer() {
 #[test]
 fn a_moment_on_a_clock_is_waited_for() {
     differ(true, |notes| {
-        for clock in [libc::CLOCK_REALTIME, libc::CLOCK_MONOTONIC, libc::CLOCK_BOOTTIME, libc::CLOCK_TAI] {
+        for clock in
+            [libc::CLOCK_REALTIME, libc::CLOCK_MONOTONIC, libc::CLOCK_BOOTTIME, libc::CLOCK_TAI]
+        {
             let mut moment = libc::timespec { tv_sec: 0, tv_nsec: 0 };
             let mut after = moment;
             let null = std::ptr::null_mut();
@@ -129,7 +131,8 @@ fn a_moment_on_a_clock_is_waited_for() {
                 libc::clock_gettime(clock, &mut moment);
                 moment.tv_nsec += 20_000_000;
                 if moment.tv_nsec >= 1_000_000_000 {
-                    (moment.tv_sec, moment.tv_nsec) = (moment.tv_sec + 1, moment.tv_nsec - 1_000_000_000);
+                    (moment.tv_sec, moment.tv_nsec) =
+                        (moment.tv_sec + 1, moment.tv_nsec - 1_000_000_000);
                 }
                 let answer = libc::clock_nanosleep(clock, libc::TIMER_ABSTIME, &moment, null);
                 raw(notes, "clock_nanosleep", answer);

@@ -77,8 +77,9 @@ fn vectored_writes_and_reads_keep_order_across_partial_transfers() {
         let mut received = Vec::new();
         loop {
             let (mut a, mut b) = ([0; 1000], [0; 5000]);
-            let count =
-                server.read_vectored(&mut [IoSliceMut::new(&mut a), IoSliceMut::new(&mut b)]).unwrap();
+            let count = server
+                .read_vectored(&mut [IoSliceMut::new(&mut a), IoSliceMut::new(&mut b)])
+                .unwrap();
             if count == 0 {
                 break;
             }

@@ -13,10 +13,18 @@ use std::thread;
 const NO_TIME: *const libc::timespec = std::ptr::null();
 
 /// `syscall(SYS_futex, ...)` for an operation that has a timeout or none.
-fn futex(word: &AtomicU32, operation: i32, value: u32, time: *const libc::timespec, bits: u32) -> i64 {
+fn futex(
+    word: &AtomicU32,
+    operation: i32,
+    value: u32,
+    time: *const libc::timespec,
+    bits: u32,
+) -> i64 {
     let no_second_word = std::ptr::null::<u32>();
     // SAFETY: the word is live, and the time is null, live or wrong on purpose.
-    unsafe { libc::syscall(libc::SYS_futex, word.as_ptr(), operation, value, time, no_second_word, bits) }
+    unsafe {
+        libc::syscall(libc::SYS_futex, word.as_ptr(), operation, value, time, no_second_word, bits)
+    }
 }
 
 fn wait(word: &AtomicU32, value: u32, time: *const libc::timespec) -> i64 {
@@ -65,7 +73,9 @@ fn a_wait_ends_when_its_time_is_up() {
         raw(notes, "relative", wait(&word, 5, &in_ms(20)));
         raw(notes, "no time", wait(&word, 5, &in_ms(0)));
         raw(notes, "shared", futex(&word, FUTEX_WAIT, 5, &in_ms(20), 0));
-        for (clock, flag) in [(libc::CLOCK_MONOTONIC, 0), (libc::CLOCK_REALTIME, FUTEX_CLOCK_REALTIME)] {
+        for (clock, flag) in
+            [(libc::CLOCK_MONOTONIC, 0), (libc::CLOCK_REALTIME, FUTEX_CLOCK_REALTIME)]
+        {
             let mut moment = in_ms(0);
             // SAFETY: a live timespec.
             unsafe { libc::clock_gettime(clock, &mut moment) };
@@ -74,7 +84,8 @@ fn a_wait_ends_when_its_time_is_up() {
             moment.tv_sec += 1;
             moment.tv_nsec -= 980_000_000;
             if moment.tv_nsec < 0 {
-                (moment.tv_sec, moment.tv_nsec) = (moment.tv_sec - 1, moment.tv_nsec + 1_000_000_000);
+                (moment.tv_sec, moment.tv_nsec) =
+                    (moment.tv_sec - 1, moment.tv_nsec + 1_000_000_000);
             }
             raw(notes, "a moment", futex(&word, operation, 5, &moment, u32::MAX));
             raw(notes, "long past", futex(&word, operation, 5, &in_ms(1), u32::MAX));
@@ -192,7 +203,14 @@ fn a_thread_and_whoever_runs_here_wake_each_other() {
 }
 
 /// `FUTEX_REQUEUE` and its comparing sibling: wakes some, and moves others to the second word.
-fn requeue(from: &AtomicU32, operation: i32, wake: u32, moves: u64, to: &AtomicU32, expected: u32) -> i64 {
+fn requeue(
+    from: &AtomicU32,
+    operation: i32,
+    wake: u32,
+    moves: u64,
+    to: &AtomicU32,
+    expected: u32,
+) -> i64 {
     // SAFETY: both words are live; the fourth argument is a number here.
     unsafe {
         libc::syscall(
@@ -245,7 +263,8 @@ extern "C" fn gives_back(value: *mut libc::c_void) -> *mut libc::c_void {
 fn start(value: usize, attributes: *const libc::pthread_attr_t) -> libc::pthread_t {
     let mut thread = 0;
     // SAFETY: the function takes any value.
-    let answer = unsafe { libc::pthread_create(&mut thread, attributes, gives_back, value as *mut _) };
+    let answer =
+        unsafe { libc::pthread_create(&mut thread, attributes, gives_back, value as *mut _) };
     assert_eq!(answer, 0);
     thread
 }

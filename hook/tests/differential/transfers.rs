@@ -27,7 +27,8 @@ fn vmsplice(fd: RawFd, bytes: &[u8], flags: u32) -> isize {
 /// As much as a pipe holds, without waiting.
 fn fill_pipe(fd: RawFd) -> usize {
     set_nonblocking(fd, true);
-    let total: isize = std::iter::repeat_with(|| write(fd, &[0; 4096])).take_while(|count| *count > 0).sum();
+    let total: isize =
+        std::iter::repeat_with(|| write(fd, &[0; 4096])).take_while(|count| *count > 0).sum();
     set_nonblocking(fd, false);
     total as usize
 }
@@ -135,7 +136,11 @@ fn a_nonblocking_socket_is_not_waited_for() {
         set_nonblocking(a.as_raw_fd(), true);
         raw_size(notes, "splice", splice(a.as_raw_fd(), writer.as_raw_fd(), 100, 0));
         let (reader, _writer) = pipe(libc::O_NONBLOCK);
-        raw_size(notes, "from a nonblocking pipe", splice(reader.as_raw_fd(), writer.as_raw_fd(), 9, 0));
+        raw_size(
+            notes,
+            "from a nonblocking pipe",
+            splice(reader.as_raw_fd(), writer.as_raw_fd(), 9, 0),
+        );
     });
 }
 
@@ -147,7 +152,9 @@ fn a_file_is_spliced_from_an_offset() {
         let (reader, writer) = pipe(0);
         let mut at = 4;
         // SAFETY: a live offset.
-        let count = unsafe { libc::splice(file.as_raw_fd(), &mut at, writer.as_raw_fd(), null_mut(), 3, 0) };
+        let count = unsafe {
+            libc::splice(file.as_raw_fd(), &mut at, writer.as_raw_fd(), null_mut(), 3, 0)
+        };
         raw_size(notes, "splice", count);
         let mut got = [0; 10];
         raw_size(notes, "read", read(reader.as_raw_fd(), &mut got));
@@ -166,13 +173,21 @@ fn transfers_judge_their_arguments() {
         let (a, b) = socketpair(libc::SOCK_STREAM);
         raw_size(notes, "nothing", splice(input, output, 0, 0));
         raw_size(notes, "the same pipe", splice(input, output, 5, 0));
-        raw_size(notes, "no pipe", splice(a.as_raw_fd(), b.as_raw_fd(), 5, libc::SPLICE_F_NONBLOCK));
+        raw_size(
+            notes,
+            "no pipe",
+            splice(a.as_raw_fd(), b.as_raw_fd(), 5, libc::SPLICE_F_NONBLOCK),
+        );
         raw_size(notes, "bad flags", splice(input, output, 5, 0x8000));
         raw_size(notes, "bad descriptor", splice(-1, output, 5, 0));
         raw_size(notes, "bad descriptor", splice(input, -1, 5, 0));
         raw_size(notes, "tee of nothing", tee(input, output, 0, 0));
         raw_size(notes, "tee to the same pipe", tee(input, output, 5, 0));
-        raw_size(notes, "tee without a pipe", tee(a.as_raw_fd(), output, 5, libc::SPLICE_F_NONBLOCK));
+        raw_size(
+            notes,
+            "tee without a pipe",
+            tee(a.as_raw_fd(), output, 5, libc::SPLICE_F_NONBLOCK),
+        );
         raw_size(notes, "tee of a bad descriptor", tee(-1, output, 5, 0));
         let mut at = 0;
         // SAFETY: a live offset, which a pipe does not have.
@@ -189,7 +204,8 @@ fn ranges_are_copied_between_files() {
         assert_eq!(write(input, b"0123456789"), 10);
         let copy = |input, mut at: i64, output, mut to: i64, length, flags| {
             // SAFETY: live offsets.
-            let count = unsafe { libc::copy_file_range(input, &mut at, output, &mut to, length, flags) };
+            let count =
+                unsafe { libc::copy_file_range(input, &mut at, output, &mut to, length, flags) };
             (count, at, to)
         };
         let mut note = |what: &str, (count, at, to): (isize, i64, i64)| {

@@ -40,7 +40,10 @@ fn several_datagrams_in_one_call() {
             let mut pieces = [*b"one..", *b"two..", *b"three"];
             let mut vectors: Vec<libc::iovec> = pieces
                 .iter_mut()
-                .map(|piece| libc::iovec { iov_base: piece.as_mut_ptr().cast(), iov_len: piece.len() })
+                .map(|piece| libc::iovec {
+                    iov_base: piece.as_mut_ptr().cast(),
+                    iov_len: piece.len(),
+                })
                 .collect();
             let mut messages = messages(&mut vectors);
             // SAFETY: three live messages.
@@ -49,16 +52,28 @@ fn several_datagrams_in_one_call() {
         let mut buffers = [[0u8; 8]; 4];
         let mut vectors: Vec<libc::iovec> = buffers
             .iter_mut()
-            .map(|buffer| libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() })
+            .map(|buffer| libc::iovec {
+                iov_base: buffer.as_mut_ptr().cast(),
+                iov_len: buffer.len(),
+            })
             .collect();
         let mut messages = messages(&mut vectors);
         let mut receive = |notes: &mut Notes, count, flags| {
             // SAFETY: four live messages, and the count is at most that.
             let received = unsafe {
-                libc::recvmmsg(b.as_raw_fd(), messages.as_mut_ptr(), count, flags, std::ptr::null_mut())
+                libc::recvmmsg(
+                    b.as_raw_fd(),
+                    messages.as_mut_ptr(),
+                    count,
+                    flags,
+                    std::ptr::null_mut(),
+                )
             };
             raw(notes, "recvmmsg", received);
-            notes.push(format!("{:?}", messages.iter().map(|message| message.msg_len).collect::<Vec<_>>()));
+            notes.push(format!(
+                "{:?}",
+                messages.iter().map(|message| message.msg_len).collect::<Vec<_>>()
+            ));
         };
         receive(notes, 2, 0);
         receive(notes, 4, libc::MSG_WAITFORONE);
@@ -96,7 +111,10 @@ fn receive_several(
     // SAFETY: four live messages, and the count is at most that.
     raw(notes, what, unsafe { libc::recvmmsg(fd, messages.as_mut_ptr(), count, flags, timeout) });
     notes.push(format!("{:?}", messages.iter().map(|message| message.msg_len).collect::<Vec<_>>()));
-    notes.push(format!("{:?}", messages.iter().map(|message| message.msg_hdr.msg_flags).collect::<Vec<_>>()));
+    notes.push(format!(
+        "{:?}",
+        messages.iter().map(|message| message.msg_hdr.msg_flags).collect::<Vec<_>>()
+    ));
     notes.push(format!("{buffers:?}"));
 }
 
@@ -147,7 +165,14 @@ fn recvmmsg_for_one_takes_what_else_there_is() {
         sender();
         receive_several(notes, "for one", fd, 4, libc::MSG_WAITFORONE, None);
         receive_several(notes, "not waiting", fd, 4, libc::MSG_DONTWAIT, None);
-        receive_several(notes, "not waiting for one", fd, 4, libc::MSG_WAITFORONE | libc::MSG_DONTWAIT, None);
+        receive_several(
+            notes,
+            "not waiting for one",
+            fd,
+            4,
+            libc::MSG_WAITFORONE | libc::MSG_DONTWAIT,
+            None,
+        );
     });
 }
 
@@ -226,9 +251,16 @@ fn sendmmsg_stops_at_the_first_that_fails() {
         // SAFETY: live messages.
         unsafe {
             raw(notes, "all", libc::sendmmsg(ours.as_raw_fd(), messages.as_mut_ptr(), 3, 0));
-            raw(notes, "the bad one", libc::sendmmsg(ours.as_raw_fd(), messages.as_mut_ptr().add(1), 2, 0));
+            raw(
+                notes,
+                "the bad one",
+                libc::sendmmsg(ours.as_raw_fd(), messages.as_mut_ptr().add(1), 2, 0),
+            );
         }
-        notes.push(format!("{:?}", messages.iter().map(|message| message.msg_len).collect::<Vec<_>>()));
+        notes.push(format!(
+            "{:?}",
+            messages.iter().map(|message| message.msg_len).collect::<Vec<_>>()
+        ));
         theirs.set_nonblocking(true).unwrap();
         kind(notes, "arrived", theirs.recv(&mut [0; 9]));
         kind(notes, "no more", theirs.recv(&mut [0; 9]));
@@ -268,7 +300,8 @@ fn sources_are_told_as_far_as_there_is_room() {
 #[test]
 fn a_send_goes_where_it_is_told() {
     differ(false, |notes| {
-        let (a, b) = (UdpSocket::bind("127.0.0.1:0").unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap());
+        let (a, b) =
+            (UdpSocket::bind("127.0.0.1:0").unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap());
         let ours = UdpSocket::bind("127.0.0.1:0").unwrap();
         ours.connect(a.local_addr().unwrap()).unwrap();
         kind(notes, "to another than the peer", ours.send_to(b"x", b.local_addr().unwrap()));

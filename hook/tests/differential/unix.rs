@@ -97,7 +97,8 @@ fn sending_to_a_full_queue_when_connected_waits_until_the_receiver_has_read() {
         let sender = UnixDatagram::unbound().unwrap();
         sender.connect(directory.path().join("receiver")).unwrap();
         let fd = sender.as_raw_fd();
-        let held = (0..10_000).take_while(|_| send_with(fd, b"filler", libc::MSG_DONTWAIT) > 0).count();
+        let held =
+            (0..10_000).take_while(|_| send_with(fd, b"filler", libc::MSG_DONTWAIT) > 0).count();
         for call in [send as Send, write, sendmsg, sendmmsg] {
             let receiver = receiver.try_clone().unwrap();
             let reader = companion(move || {

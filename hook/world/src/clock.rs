@@ -45,7 +45,10 @@ unsafe extern "C" fn gettimeofday(result: *mut timeval, zone: *mut c_void) -> c_
             let time = world.clock(current, libc::CLOCK_REALTIME);
             // SAFETY: the caller passes a timeval, or null.
             if let Some(result) = unsafe { result.as_mut() } {
-                *result = timeval { tv_sec: time.as_secs() as i64, tv_usec: i64::from(time.subsec_micros()) };
+                *result = timeval {
+                    tv_sec: time.as_secs() as i64,
+                    tv_usec: i64::from(time.subsec_micros()),
+                };
             }
             0
         },
@@ -77,8 +80,9 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uin
         |current, world| {
             if length > 0 {
                 // SAFETY: the caller passes a buffer of that length.
-                let buffer =
-                    unsafe { core::slice::from_raw_parts_mut(buffer.cast::<MaybeUninit<u8>>(), length) };
+                let buffer = unsafe {
+                    core::slice::from_raw_parts_mut(buffer.cast::<MaybeUninit<u8>>(), length)
+                };
                 world.fill_random(current, buffer);
             }
             length as ssize_t

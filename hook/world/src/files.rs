@@ -58,7 +58,9 @@ unsafe fn stat_in_world(
 unsafe extern "C" fn fstat(fd: c_int, result: *mut libc::stat) -> c_int {
     in_world_or(
         // SAFETY: the caller passes room for a stat.
-        |current, world| unsafe { stat_in_world(current, world, Ok(FileName::Descriptor(fd)), result) },
+        |current, world| unsafe {
+            stat_in_world(current, world, Ok(FileName::Descriptor(fd)), result)
+        },
         // SAFETY: the caller's own arguments.
         || unsafe { real::fstat(fd, result) },
     )
@@ -68,7 +70,9 @@ unsafe extern "C" fn fstat(fd: c_int, result: *mut libc::stat) -> c_int {
 unsafe extern "C" fn stat(name: *const c_char, result: *mut libc::stat) -> c_int {
     in_world_or(
         // SAFETY: the caller passes a C string and room for a stat.
-        |current, world| unsafe { stat_in_world(current, world, path(name).map(FileName::Path), result) },
+        |current, world| unsafe {
+            stat_in_world(current, world, path(name).map(FileName::Path), result)
+        },
         // SAFETY: the caller's own arguments.
         || unsafe { real::stat(name, result) },
     )
@@ -79,7 +83,9 @@ unsafe extern "C" fn stat(name: *const c_char, result: *mut libc::stat) -> c_int
 unsafe extern "C" fn lstat(name: *const c_char, result: *mut libc::stat) -> c_int {
     in_world_or(
         // SAFETY: as in `stat`.
-        |current, world| unsafe { stat_in_world(current, world, path(name).map(FileName::Path), result) },
+        |current, world| unsafe {
+            stat_in_world(current, world, path(name).map(FileName::Path), result)
+        },
         // SAFETY: the caller's own arguments.
         || unsafe { real::lstat(name, result) },
     )

@@ -41,7 +41,8 @@ struct Free {
 // SAFETY: the pointers are to memory that nobody else has.
 unsafe impl Send for Free {}
 
-static FREE: Lock<Free> = Lock::new(Free { first: [null_mut(); CLASSES], rest: null_mut(), rest_bytes: 0 });
+static FREE: Lock<Free> =
+    Lock::new(Free { first: [null_mut(); CLASSES], rest: null_mut(), rest_bytes: 0 });
 
 /// The class of a piece; `None` if the system has to provide it.
 #[inline]

@@ -15,7 +15,8 @@ unsafe extern "C" fn bind(fd: c_int, address: *const sockaddr, length: socklen_t
                 return answer_done(Err(Errno(libc::EFAULT)));
             }
             // SAFETY: the caller passes an address of that length.
-            let address = unsafe { core::slice::from_raw_parts(address.cast::<u8>(), length as usize) };
+            let address =
+                unsafe { core::slice::from_raw_parts(address.cast::<u8>(), length as usize) };
             answer_done(world.bind(current, fd, address))
         },
         // SAFETY: the caller's own arguments.
@@ -33,7 +34,11 @@ unsafe extern "C" fn listen(fd: c_int, backlog: c_int) -> c_int {
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn getsockname(fd: c_int, address: *mut sockaddr, length: *mut socklen_t) -> c_int {
+unsafe extern "C" fn getsockname(
+    fd: c_int,
+    address: *mut sockaddr,
+    length: *mut socklen_t,
+) -> c_int {
     in_world_or(
         |current, world| {
             // SAFETY: the caller passes room for an address of that length.
@@ -46,7 +51,11 @@ unsafe extern "C" fn getsockname(fd: c_int, address: *mut sockaddr, length: *mut
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn getpeername(fd: c_int, address: *mut sockaddr, length: *mut socklen_t) -> c_int {
+unsafe extern "C" fn getpeername(
+    fd: c_int,
+    address: *mut sockaddr,
+    length: *mut socklen_t,
+) -> c_int {
     in_world_or(
         |current, world| {
             // SAFETY: the caller passes room for an address of that length.

@@ -21,8 +21,10 @@ fn threads_and_fibers_of_the_real_world_see_the_real_one() {
     let look = || {
         let before = (Instant::now(), SystemTime::now());
         let directory = std::env::current_exe().unwrap().parent().unwrap().to_owned();
-        let names: Vec<_> =
-            std::fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        let names: Vec<_> = std::fs::read_dir(&directory)
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name())
+            .collect();
         let bytes = std::fs::metadata(std::env::current_exe().unwrap()).unwrap().len();
         assert!(!names.is_empty() && bytes > 0);
         assert!(before.0 <= Instant::now());

@@ -73,8 +73,10 @@ impl ChangeBuffer {
     /// What follows revision `seen`, which is at least [`Kept::first_after`].
     pub fn after(&self, seen: u64) -> impl Iterator<Item = (u64, Noted<'_>)> {
         let first = self.pieces.partition_point(|piece| piece.after <= seen).saturating_sub(1);
-        let entries =
-            self.pieces.range(first..).flat_map(|piece| (piece.after + 1..).zip(piece.changes.iter()));
+        let entries = self
+            .pieces
+            .range(first..)
+            .flat_map(|piece| (piece.after + 1..).zip(piece.changes.iter()));
         entries.skip_while(move |(revision, _)| *revision <= seen)
     }
 }
@@ -100,7 +102,8 @@ mod tests {
                 expires_at_ms
             }),
             (key(), value()).prop_map(|(key, suffix)| ChangeKind::Appended { key, suffix }),
-            (key(), time()).prop_map(|(key, expires_at_ms)| ChangeKind::Expiry { key, expires_at_ms }),
+            (key(), time())
+                .prop_map(|(key, expires_at_ms)| ChangeKind::Expiry { key, expires_at_ms }),
             key().prop_map(|key| ChangeKind::Removed { key }),
             key().prop_map(|key| ChangeKind::Expired { key }),
             Just(ChangeKind::Cleared),

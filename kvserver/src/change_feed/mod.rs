@@ -86,7 +86,13 @@ struct Watcher {
 
 impl State {
     /// What follows `seen`, as far as it is here, but for changes that are not asked for.
-    fn read(&self, database: u8, seen: u64, filter: &Filter, count_max: usize) -> Result<Page, Compacted> {
+    fn read(
+        &self,
+        database: u8,
+        seen: u64,
+        filter: &Filter,
+        count_max: usize,
+    ) -> Result<Page, Compacted> {
         let first_after = self.changes.first_after();
         if seen < first_after {
             return Err(Compacted { seen, first_after });
@@ -112,7 +118,14 @@ impl ChangeFeed {
     /// A history without changes that keeps `bytes_max` bytes of them, about.
     pub fn new(bytes_max: usize) -> Self {
         let changes = ChangeBuffer::new(bytes_max);
-        Self { state: Mutex::new(State { changes, watchers: Vec::new(), next_watcher: 0, is_closed: false }) }
+        Self {
+            state: Mutex::new(State {
+                changes,
+                watchers: Vec::new(),
+                next_watcher: 0,
+                is_closed: false,
+            }),
+        }
     }
 
     /// Adds changes that follow those recorded before, and wakes those who wait for one of them.
@@ -199,7 +212,11 @@ impl ChangeFeed {
                 seen = page.seen;
                 let id = state.next_watcher;
                 state.next_watcher += 1;
-                state.watchers.push(Watcher { id, filter: filter.clone(), thread: thread::current() });
+                state.watchers.push(Watcher {
+                    id,
+                    filter: filter.clone(),
+                    thread: thread::current(),
+                });
                 id
             };
             thread::park_timeout(wait.saturating_sub(started.elapsed()));
@@ -235,10 +252,12 @@ mod tests {
     #[test]
     fn a_page_has_what_was_asked_for_and_says_how_far_it_goes() {
         let change_feed = ChangeFeed::new(usize::MAX);
-        change_feed
-            .record((1..=6).map(|revision| removed(revision, ["a", "ab", "b"][revision as usize % 3])));
-        let read =
-            |seen, filter: &Filter, count| change_feed.read(seen, filter, count, Duration::ZERO).unwrap();
+        change_feed.record(
+            (1..=6).map(|revision| removed(revision, ["a", "ab", "b"][revision as usize % 3])),
+        );
+        let read = |seen, filter: &Filter, count| {
+            change_feed.read(seen, filter, count, Duration::ZERO).unwrap()
+        };
         let page = read(0, &Filter::Everything, 4);
         assert_eq!((revisions(&page), page.seen), (vec![1, 2, 3, 4], 4));
         let page = read(4, &Filter::Key(b"a".to_vec()), 4);
@@ -248,7 +267,11 @@ mod tests {
         let page = read(0, &Filter::Key(b"none".to_vec()), 1);
         assert_eq!((revisions(&page), page.seen), (vec![], 6));
         let page = read(9, &Filter::Everything, 1);
-        assert_eq!((revisions(&page), page.seen), (vec![], 9), "another node was ahead of this one");
+        assert_eq!(
+            (revisions(&page), page.seen),
+            (vec![], 9),
+            "another node was ahead of this one"
+        );
         change_feed.record([Change { revision: 7, kind: ChangeKind::Cleared }].into_iter());
         assert_eq!(revisions(&read(6, &Filter::Key(b"none".to_vec()), 9)), [7]);
     }
@@ -272,8 +295,11 @@ mod tests {
     fn a_watcher_is_woken_by_what_it_asks_for_and_by_the_end() {
         let change_feed = Arc::new(ChangeFeed::new(usize::MAX));
         let watch = |key: &str, seen| {
-            let (change_feed, filter) = (Arc::clone(&change_feed), Filter::Key(key.as_bytes().to_vec()));
-            thread::spawn(move || change_feed.read(seen, &filter, 10, Duration::from_secs(60)).unwrap())
+            let (change_feed, filter) =
+                (Arc::clone(&change_feed), Filter::Key(key.as_bytes().to_vec()));
+            thread::spawn(move || {
+                change_feed.read(seen, &filter, 10, Duration::from_secs(60)).unwrap()
+            })
         };
         let (a, b) = (watch("a", 0), watch("b", 0));
         while change_feed.watchers() != 2 {

@@ -65,7 +65,9 @@ impl Batch {
 
     /// Whether a release below feature level 4 would not understand it.
     pub fn needs_types(&self) -> bool {
-        self.database != 0 || self.waiting != Waiting::Never || self.calls.iter().any(Call::needs_types)
+        self.database != 0
+            || self.waiting != Waiting::Never
+            || self.calls.iter().any(Call::needs_types)
     }
 
     pub fn cost(&self) -> usize {
@@ -105,7 +107,9 @@ impl Batch {
             0 => Waiting::Never,
             1 => Waiting::Allowed { owner: (number()?, number()?), token: number()? },
             2 => Waiting::Cancel,
-            3 => Waiting::Absent((0..number()?).map(|_| number().zip(number())).collect::<Option<_>>()?),
+            3 => Waiting::Absent(
+                (0..number()?).map(|_| number().zip(number())).collect::<Option<_>>()?,
+            ),
             _ => return None,
         };
         let protocol = if flags & 1 == 0 { Protocol::Resp2 } else { Protocol::Resp3 };
@@ -144,7 +148,8 @@ fn take_calls(whole: &Bytes, rest: &mut &[u8], is_top: bool) -> Option<Vec<Call>
     let mut calls = Vec::with_capacity(count.min(16) as usize);
     for _ in 0..count {
         let (spec, count) = (Spec::numbered(take_varint(rest)?)?, take_varint(rest)?);
-        let mut call = Call { spec, args: Vec::with_capacity(count.min(32) as usize + 1), inner: Vec::new() };
+        let mut call =
+            Call { spec, args: Vec::with_capacity(count.min(32) as usize + 1), inner: Vec::new() };
         call.args.push(Bytes::from_static(spec.word.as_bytes()));
         for _ in 0..count {
             call.args.push(whole.slice_ref(take_slice(rest)?));

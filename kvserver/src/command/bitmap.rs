@@ -8,8 +8,8 @@ use super::string::substring;
 /// Parses a bit offset. With a width, `#n` is the offset of the n-th field.
 fn offset(argument: &[u8], width: Option<usize>) -> Parsed<usize> {
     let (digits, factor) = argument.strip_prefix(b"#").zip(width).unwrap_or((argument, 1));
-    let offset =
-        parse_integer(digits).and_then(|number| u32::try_from(number.checked_mul(factor as i64)?).ok());
+    let offset = parse_integer(digits)
+        .and_then(|number| u32::try_from(number.checked_mul(factor as i64)?).ok());
     Ok(offset.ok_or(Frame::error("ERR bit offset is not an integer or out of range"))? as usize)
 }
 
@@ -41,8 +41,9 @@ impl Field {
 
     /// Returns the bytes that hold the field as a number, and the bits in it below the field.
     fn window(self, string: &[u8]) -> (i128, usize) {
-        let window =
-            self.bytes().fold(0, |window, at| window << 8 | i128::from(string.get(at).copied().unwrap_or(0)));
+        let window = self
+            .bytes()
+            .fold(0, |window, at| window << 8 | i128::from(string.get(at).copied().unwrap_or(0)));
         (window, self.bytes().end * 8 - self.offset - self.width)
     }
 
@@ -131,7 +132,8 @@ pub fn bitpos(args: &[Bytes]) -> Parsed<impl Query> {
             return Ok(Frame::Integer(-i64::from(wanted)));
         };
         ensure!(args.len() <= 6, SYNTAX_ERROR);
-        let number = |at: usize, default| args.get(at).map_or(Ok(default), |number| integer(number));
+        let number =
+            |at: usize, default| args.get(at).map_or(Ok(default), |number| integer(number));
         let (start, unit, stop) = (number(3, 0)?, unit(args.get(5))?, number(4, -1)?);
         let len = string.len() * 8 / unit;
         let units = ranks(start, stop.max(-(len as i64)), len);
@@ -139,8 +141,10 @@ pub fn bitpos(args: &[Bytes]) -> Parsed<impl Query> {
         let padding = (args.len() < 5 && !units.is_empty()).then_some(string.len() * 8);
         let [before, mut bytes, after] = align(units, unit);
         let skipped = if wanted { 0 } else { u8::MAX };
-        let byte = offload_if(bytes.len() >= LONG_BYTES, || bytes.find(|at| string[*at] != skipped));
-        let mut candidates = before.chain(byte.map_or(after, |at| at * 8..at * 8 + 8)).chain(padding);
+        let byte =
+            offload_if(bytes.len() >= LONG_BYTES, || bytes.find(|at| string[*at] != skipped));
+        let mut candidates =
+            before.chain(byte.map_or(after, |at| at * 8..at * 8 + 8)).chain(padding);
         Ok(candidates.find(|at| bit(string, *at) == wanted).map_or(Frame::Integer(-1), Frame::from))
     })
 }
@@ -152,15 +156,17 @@ pub fn bitop(args: &[Bytes]) -> Parsed<impl Update> {
             result.iter_mut().zip(source).for_each(|(result, byte)| *result &= byte);
             result[source.len()..].fill(0);
         }),
-        "OR" => {
-            (0, |result, source| result.iter_mut().zip(source).for_each(|(result, byte)| *result |= byte))
-        }
+        "OR" => (0, |result, source| {
+            result.iter_mut().zip(source).for_each(|(result, byte)| *result |= byte)
+        }),
         "NOT" if args.len() > 4 => {
             return Err(Frame::error("ERR BITOP NOT must be called with a single source key."));
         }
-        operation @ ("XOR" | "NOT") => (if operation == "NOT" { u8::MAX } else { 0 }, |result, source| {
-            result.iter_mut().zip(source).for_each(|(result, byte)| *result ^= byte);
-        }),
+        operation @ ("XOR" | "NOT") => {
+            (if operation == "NOT" { u8::MAX } else { 0 }, |result, source| {
+                result.iter_mut().zip(source).for_each(|(result, byte)| *result ^= byte);
+            })
+        }
         _ => return Err(SYNTAX_ERROR),
     };
     Ok(move |db: &mut Writer| {
@@ -196,7 +202,8 @@ struct Assignment {
 }
 
 fn operations(args: &[Bytes]) -> Parsed<Vec<(Field, Option<Assignment>)>> {
-    let (mut operations, mut overflow, mut options) = (Vec::new(), Overflow::Wrap, Options(&args[2..]));
+    let (mut operations, mut overflow, mut options) =
+        (Vec::new(), Overflow::Wrap, Options(&args[2..]));
     while let Some(option) = options.keyword() {
         let operands = match &*option {
             "GET" => options.values(2)?,
@@ -222,7 +229,11 @@ fn operations(args: &[Bytes]) -> Parsed<Vec<(Field, Option<Assignment>)>> {
         let operand = operands.get(2).map(|operand| integer(operand)).transpose()?;
         operations.push((
             field,
-            operand.map(|operand| Assignment { is_increment: &*option == "INCRBY", operand, overflow }),
+            operand.map(|operand| Assignment {
+                is_increment: &*option == "INCRBY",
+                operand,
+                overflow,
+            }),
         ));
     }
     Ok(operations)
@@ -264,7 +275,9 @@ pub fn bitfield(args: &[Bytes]) -> Parsed<impl Update> {
             };
             let new = match overflow {
                 Overflow::Wrap => Some(field.wrap(exact)),
-                Overflow::Saturate => Some(exact.clamp(field.values().start, field.values().end - 1)),
+                Overflow::Saturate => {
+                    Some(exact.clamp(field.values().start, field.values().end - 1))
+                }
                 Overflow::Fail => field.values().contains(&exact).then_some(exact),
             };
             is_changed |= field.set(db, key, new.unwrap_or(old), Event::silent("setbit"))?;

@@ -79,10 +79,9 @@ impl Call {
 
     /// Returns the arguments as a client would send them.
     pub fn flatten(&self) -> Vec<Bytes> {
-        let inner = self
-            .inner
-            .iter()
-            .flat_map(|call| std::iter::once(call.args.len().to_string().into()).chain(call.args.clone()));
+        let inner = self.inner.iter().flat_map(|call| {
+            std::iter::once(call.args.len().to_string().into()).chain(call.args.clone())
+        });
         self.args.iter().cloned().chain(inner).collect()
     }
 
@@ -117,7 +116,9 @@ impl Call {
     /// Returns the timeout of a call that may block; 0 for none.
     pub fn timeout_ms(&self) -> u64 {
         let timeout_ms = match self.spec.keys.first().map(|keys| keys.search) {
-            Some(Search::Streams) => stream::Read::parse(&self.args).map(|read| read.timeout_ms.unwrap_or(0)),
+            Some(Search::Streams) => {
+                stream::Read::parse(&self.args).map(|read| read.timeout_ms.unwrap_or(0))
+            }
             Some(Search::Counted) => collection::timeout(&self.args[1]),
             _ => collection::timeout(&self.args[self.args.len() - 1]),
         };
@@ -143,7 +144,9 @@ impl Call {
 
     pub fn query(&self, db: Reader) -> Frame {
         match self.spec.action {
-            Action { query: Some(query), .. } => query(db, &self.args).unwrap_or_else(|error| error),
+            Action { query: Some(query), .. } => {
+                query(db, &self.args).unwrap_or_else(|error| error)
+            }
             Action { update: Some(_), .. } => error!("ERR '{}' is not a read", self.spec.name),
             _ => error!("ERR '{}' is not a command of the store", self.spec.name),
         }

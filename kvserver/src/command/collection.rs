@@ -9,14 +9,18 @@ use crate::store::types::{End, Typed};
 
 /// The most that one command may produce by repeating what is stored.
 pub const REPEATED_BYTES_MAX: usize = 512 << 20;
-pub const TOO_LARGE: Frame = Frame::error("ERR value is out of range: the result would exceed 512 MiB");
+pub const TOO_LARGE: Frame =
+    Frame::error("ERR value is out of range: the result would exceed 512 MiB");
 
 pub fn len<T: Typed>(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| Ok(db.get::<T>(&args[1])?.len().into()))
 }
 
 /// Replies with pairs: nested in RESP3, flat in RESP2.
-pub fn pairs<'a>(protocol: Protocol, pairs: impl Iterator<Item = (&'a [u8], impl Into<Frame>)>) -> Frame {
+pub fn pairs<'a>(
+    protocol: Protocol,
+    pairs: impl Iterator<Item = (&'a [u8], impl Into<Frame>)>,
+) -> Frame {
     let pairs = pairs.map(|(member, value)| [member.into(), value.into()]);
     if protocol == Protocol::Resp3 {
         Frame::array(pairs.map(Frame::array))
@@ -39,9 +43,9 @@ impl<'a> Scan<'a> {
     fn cursor(argument: &[u8]) -> Parsed<u64> {
         let cursor = match &*text(argument) {
             "" => Ok(0),
-            text => {
-                text.strip_prefix('-').map_or(text.parse(), |digits| digits.parse().map(u64::wrapping_neg))
-            }
+            text => text
+                .strip_prefix('-')
+                .map_or(text.parse(), |digits| digits.parse().map(u64::wrapping_neg)),
         };
         cursor.map_err(|_| Frame::error("ERR invalid cursor"))
     }
@@ -49,7 +53,8 @@ impl<'a> Scan<'a> {
     /// Parses a cursor and options, for a collection of this type or for keys.
     pub fn parse(args: &'a [Bytes], of: Option<Type>) -> Parsed<Self> {
         let cursor = Self::cursor(&args[0])?;
-        let mut scan = Self { cursor, count: 10, pattern: None, type_name: None, with_values: true };
+        let mut scan =
+            Self { cursor, count: 10, pattern: None, type_name: None, with_values: true };
         let mut options = Options(&args[1..]);
         while let Some(option) = options.keyword() {
             match &*option {
@@ -67,7 +72,9 @@ impl<'a> Scan<'a> {
     pub fn matches(&self, member: &[u8]) -> bool {
         // Matching can take the product of the lengths.
         let matches = |pattern: &[u8]| {
-            offload_if(pattern.len() * member.len() >= LONG_BYTES, || glob::matches(pattern, member))
+            offload_if(pattern.len() * member.len() >= LONG_BYTES, || {
+                glob::matches(pattern, member)
+            })
         };
         self.pattern.is_none_or(matches)
     }
@@ -76,7 +83,9 @@ impl<'a> Scan<'a> {
 pub fn scan<T: Typed>(args: &[Bytes], page: fn(&T, &Scan) -> (u64, Frame)) -> Parsed<impl Query> {
     Scan::cursor(&args[2])?;
     Ok(move |db: Reader| {
-        let Some(collection) = db.find::<T>(&args[1])? else { return Ok(array!["0", Frame::EMPTY]) };
+        let Some(collection) = db.find::<T>(&args[1])? else {
+            return Ok(array!["0", Frame::EMPTY]);
+        };
         let (cursor, items) = page(&collection, &Scan::parse(&args[2..], Some(T::TYPE))?);
         Ok(array![cursor.to_string(), items])
     })
@@ -84,7 +93,8 @@ pub fn scan<T: Typed>(args: &[Bytes], page: fn(&T, &Scan) -> (u64, Frame)) -> Pa
 
 /// Draws ranks below `len`: distinct ones unless `count` is negative.
 fn sample(mut random: Random, len: usize, count: i64) -> impl Iterator<Item = usize> {
-    let wanted = if count < 0 && len > 0 { count.unsigned_abs() as usize } else { len.min(count as usize) };
+    let wanted =
+        if count < 0 && len > 0 { count.unsigned_abs() as usize } else { len.min(count as usize) };
     // A Fisher-Yates shuffle that stores only the places which it has changed.
     let mut moved = BTreeMap::new();
     paced(0..wanted).map(move |drawn| match count {
@@ -101,7 +111,11 @@ fn sample(mut random: Random, len: usize, count: i64) -> impl Iterator<Item = us
 type MemberAt<T> = fn(&T, usize) -> Option<(&[u8], Frame)>;
 
 /// `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`. `option` asks for the values, too.
-pub fn random<T: Typed>(args: &[Bytes], option: Option<&'static str>, at: MemberAt<T>) -> Parsed<impl Query> {
+pub fn random<T: Typed>(
+    args: &[Bytes],
+    option: Option<&'static str>,
+    at: MemberAt<T>,
+) -> Parsed<impl Query> {
     const ITEM_BYTES: usize = 128;
     ensure!(option.is_some() || args.len() <= 3, SYNTAX_ERROR);
     let mut options = Options(&args[2..]);
@@ -115,8 +129,8 @@ pub fn random<T: Typed>(args: &[Bytes], option: Option<&'static str>, at: Member
     Ok(move |db: Reader| {
         let collection = db.get::<T>(&args[1])?;
         let (mut drawn, mut bytes) = (Vec::new(), 0);
-        for (member, value) in
-            sample(db.random, collection.len(), count.unwrap_or(1)).filter_map(|rank| at(&collection, rank))
+        for (member, value) in sample(db.random, collection.len(), count.unwrap_or(1))
+            .filter_map(|rank| at(&collection, rank))
         {
             bytes += ITEM_BYTES + member.len() + value.encoded_bytes_min();
             ensure!(count > Some(0) || bytes <= REPEATED_BYTES_MAX, TOO_LARGE);
@@ -132,7 +146,8 @@ pub fn random<T: Typed>(args: &[Bytes], option: Option<&'static str>, at: Member
 
 /// Parses a timeout in seconds, and returns milliseconds.
 pub fn timeout(argument: &[u8]) -> Parsed<u64> {
-    let seconds = parse_double(argument).ok_or(Frame::error("ERR timeout is not a float or out of range"))?;
+    let seconds =
+        parse_double(argument).ok_or(Frame::error("ERR timeout is not a float or out of range"))?;
     let timeout_ms = (seconds * 1000.0).ceil();
     ensure!(timeout_ms >= 0.0, "ERR timeout is negative");
     ensure!(timeout_ms < (1_u64 << 62) as f64, "ERR timeout is out of range");
@@ -161,7 +176,9 @@ pub fn pop<T: Queue>(db: &mut Writer, key: &[u8], end: End, count: usize) -> Par
 /// Replaces arrays by their items.
 pub fn flatten(items: impl IntoIterator<Item = Frame>) -> Frame {
     Frame::array(
-        items.into_iter().flat_map(|item| if let Frame::Array(items) = item { items } else { vec![item] }),
+        items
+            .into_iter()
+            .flat_map(|item| if let Frame::Array(items) = item { items } else { vec![item] }),
     )
 }
 
@@ -175,7 +192,11 @@ fn pop_first<T: Queue>(
 ) -> impl Update {
     move |db: &mut Writer| {
         for key in keys {
-            let popped = if db.tries(key) { pop::<T>(db, key, end, count.unwrap_or(1))? } else { Vec::new() };
+            let popped = if db.tries(key) {
+                pop::<T>(db, key, end, count.unwrap_or(1))?
+            } else {
+                Vec::new()
+            };
             match count {
                 _ if popped.is_empty() => {}
                 Some(_) => return Ok(array![key, Frame::Array(popped)]),
@@ -204,5 +225,11 @@ pub fn multi_pop<T: Queue>(args: &[Bytes], is_blocking: bool) -> Parsed<impl Upd
         1
     };
     options.end()?;
-    Ok(pop_first::<T>(args, keys, end, Some(count), is_blocking.then(|| timeout(&args[1])).transpose()?))
+    Ok(pop_first::<T>(
+        args,
+        keys,
+        end,
+        Some(count),
+        is_blocking.then(|| timeout(&args[1])).transpose()?,
+    ))
 }

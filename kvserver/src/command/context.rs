@@ -119,7 +119,12 @@ pub(crate) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(store: &'a mut Store, engine: &'a mut Engine, context: &super::Context, index: u64) -> Self {
+    pub fn new(
+        store: &'a mut Store,
+        engine: &'a mut Engine,
+        context: &super::Context,
+        index: u64,
+    ) -> Self {
         let random = Random(Random(store.seed() ^ index).next() ^ store.revision());
         Self {
             store,
@@ -192,12 +197,23 @@ impl<'a> Writer<'a> {
     }
 
     /// Makes the client wait for one of `keys`, if it has a timeout and may wait.
-    pub fn wait(&mut self, args: &[Bytes], keys: &[Bytes], value_type: Type, timeout_ms: Option<u64>) {
+    pub fn wait(
+        &mut self,
+        args: &[Bytes],
+        keys: &[Bytes],
+        value_type: Type,
+        timeout_ms: Option<u64>,
+    ) {
         if let Some(timeout_ms) = timeout_ms.filter(|_| !matches!(self.blocking, Blocking::Never)) {
             // A slice would keep a whole message between nodes in memory.
-            let copy = |all: &[Bytes]| all.iter().map(|bytes| Bytes::copy_from_slice(bytes)).collect();
-            self.blocking =
-                Blocking::Waits(Wait { keys: copy(keys), value_type, timeout_ms, args: copy(args) });
+            let copy =
+                |all: &[Bytes]| all.iter().map(|bytes| Bytes::copy_from_slice(bytes)).collect();
+            self.blocking = Blocking::Waits(Wait {
+                keys: copy(keys),
+                value_type,
+                timeout_ms,
+                args: copy(args),
+            });
         }
     }
 }

@@ -24,9 +24,16 @@ impl Unit {
     /// Replies with an expiry, or -1. Seconds are rounded down after `rounding_ms` is added.
     pub fn reply(self, db: Reader, expiry_ms: Option<u64>, rounding_ms: u64) -> Frame {
         let Some(at_ms) = expiry_ms else { return Frame::Integer(-1) };
-        let time_ms =
-            if self.is_relative { at_ms.saturating_sub(db.now_ms) } else { db.store.to_unix_ms(at_ms) };
-        if self.ms == 1 { time_ms.into() } else { (time_ms.saturating_add(rounding_ms) / 1000).into() }
+        let time_ms = if self.is_relative {
+            at_ms.saturating_sub(db.now_ms)
+        } else {
+            db.store.to_unix_ms(at_ms)
+        };
+        if self.ms == 1 {
+            time_ms.into()
+        } else {
+            (time_ms.saturating_add(rounding_ms) / 1000).into()
+        }
     }
 }
 
@@ -57,7 +64,10 @@ impl<'a> Deadline<'a> {
     /// Returns log time in milliseconds. A time before the epoch is as past as the epoch.
     pub fn resolve(self, db: Reader) -> Parsed<u64> {
         let at_ms = match self.is_relative {
-            true => self.amount_ms.checked_add_unsigned(db.now_ms).ok_or_else(|| invalid_time(self.args))?,
+            true => self
+                .amount_ms
+                .checked_add_unsigned(db.now_ms)
+                .ok_or_else(|| invalid_time(self.args))?,
             false => self.amount_ms.saturating_add(db.store.skew_ms()),
         };
         Ok(at_ms.max(0) as u64)
@@ -113,8 +123,10 @@ pub fn expire(args: &[Bytes], unit: Unit) -> Parsed<impl Update> {
     let deadline = Deadline::parse(args, &args[2], unit, i64::MIN)?;
     Ok(move |db: &mut Writer| {
         let at_ms = deadline.resolve(db.read())?;
-        let applies =
-            db.read().record(&args[1]).is_some_and(|record| condition.allows(at_ms, record.expires_at_ms()));
+        let applies = db
+            .read()
+            .record(&args[1])
+            .is_some_and(|record| condition.allows(at_ms, record.expires_at_ms()));
         if applies {
             expire_at(db, &args[1], at_ms);
         }

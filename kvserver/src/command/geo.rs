@@ -26,7 +26,8 @@ fn unit_m(argument: &[u8]) -> Parsed<f64> {
 
 /// Parses a radius, or a width and a height, then a unit. Returns the unit in metres, too.
 fn shape(args: &[Bytes]) -> Parsed<(Shape, f64)> {
-    let length = |at: usize, name| parse_double(&args[at]).ok_or_else(|| error!("ERR need numeric {name}"));
+    let length =
+        |at: usize, name| parse_double(&args[at]).ok_or_else(|| error!("ERR need numeric {name}"));
     if args.len() == 2 {
         let radius = length(0, "radius")?;
         ensure!(radius >= 0.0, "ERR radius cannot be negative");
@@ -40,7 +41,9 @@ fn shape(args: &[Bytes]) -> Parsed<(Shape, f64)> {
 fn coordinates(db: Reader, score: f64) -> Frame {
     let Point { longitude, latitude } = Point::of_score(score);
     Frame::array([longitude, latitude].map(|degrees| match db.protocol {
-        Protocol::Resp2 => Frame::bulk(format!("{degrees:.17}").trim_end_matches('0').trim_end_matches('.')),
+        Protocol::Resp2 => {
+            Frame::bulk(format!("{degrees:.17}").trim_end_matches('0').trim_end_matches('.'))
+        }
         Protocol::Resp3 => Frame::Double(format!("{degrees:.17}").parse().unwrap_or(degrees)),
     }))
 }
@@ -57,18 +60,18 @@ pub fn geoadd(args: &[Bytes]) -> Parsed<impl Update> {
 pub fn geopos(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
         let set = db.get::<SortedSet>(&args[1])?;
-        Ok(Frame::array(
-            args[2..]
-                .iter()
-                .map(|member| set.score(member).map_or(Frame::NilArray, |score| coordinates(db, score))),
-        ))
+        Ok(Frame::array(args[2..].iter().map(|member| {
+            set.score(member).map_or(Frame::NilArray, |score| coordinates(db, score))
+        })))
     })
 }
 
 pub fn geohash(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
         let set = db.get::<SortedSet>(&args[1])?;
-        Ok(Frame::array(args[2..].iter().map(|member| Some(Point::of_score(set.score(member)?).text()))))
+        Ok(Frame::array(
+            args[2..].iter().map(|member| Some(Point::of_score(set.score(member)?).text())),
+        ))
     })
 }
 
@@ -112,7 +115,9 @@ impl<'a> Search<'a> {
     fn parse(set: &SortedSet, args: &'a [Bytes], form: Form, may_store: bool) -> Parsed<Self> {
         let member = |name: &[u8]| {
             let score = set.score(name).or((set.len() == 0).then_some(0.0));
-            score.map(Point::of_score).ok_or(Frame::error("ERR could not decode requested zset member"))
+            score
+                .map(Point::of_score)
+                .ok_or(Frame::error("ERR could not decode requested zset member"))
         };
         let (mut search, mut options, is_search) =
             (Self::default(), Options(&args[2..]), form == Form::Search);
@@ -126,7 +131,8 @@ impl<'a> Search<'a> {
         }
         if !is_search {
             let shape = shape(options.values(2)?);
-            search.shape = if form == Form::RadiusByMember && set.len() == 0 { None } else { Some(shape?) };
+            search.shape =
+                if form == Form::RadiusByMember && set.len() == 0 { None } else { Some(shape?) };
         }
         while let Some(option) = options.keyword() {
             match (&*option, search.centre, search.shape) {
@@ -174,7 +180,10 @@ impl<'a> Search<'a> {
             search.shape.is_some() || !is_search,
             "ERR exactly one of BYRADIUS and BYBOX can be specified for {name}"
         );
-        ensure!(search.count.is_some() || !search.takes_any, "ERR the ANY argument requires COUNT argument");
+        ensure!(
+            search.count.is_some() || !search.takes_any,
+            "ERR the ANY argument requires COUNT argument"
+        );
         Ok(search)
     }
 
@@ -183,9 +192,13 @@ impl<'a> Search<'a> {
     }
 
     fn find<'s>(&self, set: &'s SortedSet) -> Vec<Found<'s>> {
-        let Some(((centre, _), (shape, unit))) = self.centre.zip(self.shape) else { return Vec::new() };
-        let (rank, count) =
-            (|score: u64| set.count_below_score(score as f64, false), self.count.unwrap_or(usize::MAX));
+        let Some(((centre, _), (shape, unit))) = self.centre.zip(self.shape) else {
+            return Vec::new();
+        };
+        let (rank, count) = (
+            |score: u64| set.count_below_score(score as f64, false),
+            self.count.unwrap_or(usize::MAX),
+        );
         let candidates = shape
             .cover(centre)
             .into_iter()
@@ -193,7 +206,8 @@ impl<'a> Search<'a> {
         let found = candidates.filter_map(|(member, score)| {
             Some((member, score, shape.distance_m(centre, Point::of_score(score))? / unit))
         });
-        let mut found: Vec<Found> = found.take(if self.takes_any { count } else { usize::MAX }).collect();
+        let mut found: Vec<Found> =
+            found.take(if self.takes_any { count } else { usize::MAX }).collect();
         if self.is_descending.is_some() || (self.count.is_some() && !self.takes_any) {
             let sign = if self.is_descending == Some(true) { -1.0 } else { 1.0 };
             offload_if(found.len() >= LONG_COST, || {
@@ -212,7 +226,11 @@ impl<'a> Search<'a> {
                 self.with_hash.then_some(Frame::Integer(score as i64)),
                 self.with_coordinates.then(|| coordinates(db, score)),
             ];
-            if self.has_details() { Frame::array(details.into_iter().flatten()) } else { member.into() }
+            if self.has_details() {
+                Frame::array(details.into_iter().flatten())
+            } else {
+                member.into()
+            }
         }))
     }
 }
@@ -225,14 +243,20 @@ pub fn search(args: &[Bytes], form: Form) -> Parsed<impl Query> {
 }
 
 pub fn store(args: &[Bytes], form: Form) -> Parsed<impl Update> {
-    let (key, event) =
-        if form == Form::Search { (&args[2], "geosearchstore") } else { (&args[1], "georadiusstore") };
+    let (key, event) = if form == Form::Search {
+        (&args[2], "geosearchstore")
+    } else {
+        (&args[1], "georadiusstore")
+    };
     Ok(move |db: &mut Writer| {
         let set = db.read().get::<SortedSet>(key)?;
         let search = Search::parse(&set, args, form, true)?;
-        let Some(destination) = search.destination else { return Ok(search.reply(db.read(), &set)) };
-        let scored =
-            |(member, score, distance)| (member, if search.stores_distance { distance } else { score });
+        let Some(destination) = search.destination else {
+            return Ok(search.reply(db.read(), &set));
+        };
+        let scored = |(member, score, distance)| {
+            (member, if search.stores_distance { distance } else { score })
+        };
         let result = sorted_set::collect(db.read(), search.find(&set).into_iter().map(scored));
         db.replace(destination, event, result)
     })

@@ -49,13 +49,17 @@ impl Point {
             let edge = |part: u64| -max + part as f64 / f64::from(1 << BITS) * (2.0 * max);
             ((edge(part) + edge(part + 1)) / 2.0).clamp(-max, max)
         };
-        Self { longitude: centre(score as u64 >> 1, 180.0), latitude: centre(score as u64, LATITUDE_MAX) }
+        Self {
+            longitude: centre(score as u64 >> 1, 180.0),
+            latitude: centre(score as u64, LATITUDE_MAX),
+        }
     }
 
     /// Returns the standard geohash, whose latitudes reach the poles.
     pub fn text(self) -> Vec<u8> {
         let digit = |index: u32| {
-            b"0123456789bcdefghjkmnpqrstuvwxyz"[(self.hash(90.0) >> (2 * BITS - 5 * index) & 31) as usize]
+            b"0123456789bcdefghjkmnpqrstuvwxyz"
+                [(self.hash(90.0) >> (2 * BITS - 5 * index) & 31) as usize]
         };
         (1..=10).map(digit).chain([b'0']).collect()
     }
@@ -66,7 +70,9 @@ impl Point {
         let north = libm::sin((to - from) / 2.0);
         let east = libm::sin((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0);
         2.0 * EARTH_RADIUS_M
-            * libm::asin((north * north + libm::cos(from) * libm::cos(to) * east * east).sqrt().min(1.0))
+            * libm::asin(
+                (north * north + libm::cos(from) * libm::cos(to) * east * east).sqrt().min(1.0),
+            )
     }
 }
 
@@ -87,7 +93,9 @@ impl Shape {
     pub fn cover(self, centre: Point) -> Vec<Range<u64>> {
         let (east_m, north_m, radius) = match self {
             Shape::Circle { radius } => (radius, radius, radius),
-            Shape::Box { width, height } => (width / 2.0, height / 2.0, libm::hypot(width, height) / 2.0),
+            Shape::Box { width, height } => {
+                (width / 2.0, height / 2.0, libm::hypot(width, height) / 2.0)
+            }
         };
         let north = (north_m / EARTH_RADIUS_M).to_degrees().min(180.0);
         // The parallel nearest to a pole is the shortest.
@@ -98,19 +106,27 @@ impl Shape {
             [-reach, 0.0, reach].map(|shift| part(middle + shift, max, bits))
         };
         let grid = |bits| {
-            [parts(centre.longitude, east, 180.0, bits), parts(centre.latitude, north, LATITUDE_MAX, bits)]
+            [
+                parts(centre.longitude, east, 180.0, bits),
+                parts(centre.latitude, north, LATITUDE_MAX, bits),
+            ]
         };
 
-        let doublings = (0..30).take_while(|bits| radius * f64::from(1 << bits) < HALF_EQUATOR_M).count();
-        let margin = 1 + [66.0, 80.0].iter().filter(|polar| centre.latitude.abs() > **polar).count();
+        let doublings =
+            (0..30).take_while(|bits| radius * f64::from(1 << bits) < HALF_EQUATOR_M).count();
+        let margin =
+            1 + [66.0, 80.0].iter().filter(|polar| centre.latitude.abs() > **polar).count();
         let fits = |bits: &u32| {
             grid(*bits).iter().all(|[low, middle, high]| middle - low <= 1 && high - middle <= 1)
         };
         let bits = (1..=BITS.min(doublings.saturating_sub(margin) as u32)).rfind(fits).unwrap_or(1);
 
         let ([[west, x, east], [south, y, north]], mut cells) = (grid(bits), Vec::new());
-        for (right, up) in [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)] {
-            let hash = interleave((x + right).rem_euclid(1 << bits), (y + up).rem_euclid(1 << bits));
+        for (right, up) in
+            [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)]
+        {
+            let hash =
+                interleave((x + right).rem_euclid(1 << bits), (y + up).rem_euclid(1 << bits));
             let cell = hash << (2 * (BITS - bits))..(hash + 1) << (2 * (BITS - bits));
             if (west..=east).contains(&(x + right))
                 && (south..=north).contains(&(y + up))

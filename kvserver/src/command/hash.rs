@@ -21,12 +21,15 @@ pub fn hset(args: &[Bytes], replies_ok: bool) -> Parsed<impl Update> {
 }
 
 pub fn hsetnx(args: &[Bytes]) -> Parsed<impl Update> {
-    let set = |hash: &mut Hash| (hash.get(&args[2]).is_none() && hash.set(&args[2], &args[3], None)).into();
+    let set = |hash: &mut Hash| {
+        (hash.get(&args[2]).is_none() && hash.set(&args[2], &args[3], None)).into()
+    };
     Ok(move |db: &mut Writer| db.edit(&args[1], "hset", set))
 }
 
 pub fn hdel(args: &[Bytes]) -> Parsed<impl Update> {
-    let remove = |hash: &mut Hash| args[2..].iter().filter(|field| hash.remove(field)).count().into();
+    let remove =
+        |hash: &mut Hash| args[2..].iter().filter(|field| hash.remove(field)).count().into();
     Ok(move |db: &mut Writer| db.edit(&args[1], "hdel", remove))
 }
 
@@ -39,7 +42,9 @@ pub fn hexists(args: &[Bytes]) -> Parsed<impl Query> {
 }
 
 pub fn hstrlen(args: &[Bytes]) -> Parsed<impl Query> {
-    Ok(move |db: Reader| Ok(db.get::<Hash>(&args[1])?.get(&args[2]).unwrap_or_default().len().into()))
+    Ok(move |db: Reader| {
+        Ok(db.get::<Hash>(&args[1])?.get(&args[2]).unwrap_or_default().len().into())
+    })
 }
 
 pub fn hmget(args: &[Bytes]) -> Parsed<impl Query> {
@@ -62,7 +67,10 @@ pub fn hvals(args: &[Bytes]) -> Parsed<impl Query> {
 
 pub fn hgetall(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
-        Ok(Frame::Bulks(Aggregate::Map, db.get::<Hash>(&args[1])?.iter().flat_map(<[_; 2]>::from).collect()))
+        Ok(Frame::Bulks(
+            Aggregate::Map,
+            db.get::<Hash>(&args[1])?.iter().flat_map(<[_; 2]>::from).collect(),
+        ))
     })
 }
 
@@ -87,7 +95,8 @@ pub fn hincrbyfloat(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
         db.edit(&args[1], "hincrbyfloat", |hash: &mut Hash| {
             let current = LongDouble::parse(hash.get(field).unwrap_or(b"0"));
-            let sum = current.map_err(|_| Frame::error("ERR hash value is not a float"))?.add(step)?;
+            let sum =
+                current.map_err(|_| Frame::error("ERR hash value is not a float"))?.add(step)?;
             hash.set(field, sum.as_bytes(), hash.expiry_ms(field));
             Ok(sum.into())
         })?
@@ -107,7 +116,9 @@ pub fn hscan(args: &[Bytes]) -> Parsed<impl Query> {
         (
             cursor,
             Frame::bulks(
-                found.flat_map(|(field, value)| [Some(field), scan.with_values.then_some(value)]).flatten(),
+                found
+                    .flat_map(|(field, value)| [Some(field), scan.with_values.then_some(value)])
+                    .flatten(),
             ),
         )
     })
@@ -116,9 +127,16 @@ pub fn hscan(args: &[Bytes]) -> Parsed<impl Query> {
 /// Parses `FIELDS count field…`.
 fn fields(args: &[Bytes]) -> Parsed<&[Bytes]> {
     let mut options = Options(args);
-    ensure!(options.flag("FIELDS"), "ERR Mandatory argument FIELDS is missing or not at the right position");
-    let count = at_least(1, options.value()?, "ERR Parameter `numFields` should be greater than 0")?;
-    ensure!(count == options.0.len(), "ERR The `numfields` parameter must match the number of arguments");
+    ensure!(
+        options.flag("FIELDS"),
+        "ERR Mandatory argument FIELDS is missing or not at the right position"
+    );
+    let count =
+        at_least(1, options.value()?, "ERR Parameter `numFields` should be greater than 0")?;
+    ensure!(
+        count == options.0.len(),
+        "ERR The `numfields` parameter must match the number of arguments"
+    );
     Ok(options.0)
 }
 

@@ -99,9 +99,9 @@ impl Sketch {
             match (run[0], run.len() - 1) {
                 (0, count @ ..64) => out.push(count as u8),
                 (0, count) => out.extend((0x4000 | count as u16).to_be_bytes()),
-                (value @ ..=SPARSE_VALUE_MAX, _) => {
-                    out.extend(run.chunks(4).map(|part| 0x80 | (value - 1) << 2 | (part.len() as u8 - 1)))
-                }
+                (value @ ..=SPARSE_VALUE_MAX, _) => out.extend(
+                    run.chunks(4).map(|part| 0x80 | (value - 1) << 2 | (part.len() as u8 - 1)),
+                ),
                 _ => return None,
             }
         }
@@ -114,7 +114,10 @@ impl Sketch {
             let mut out = HEADER.to_vec();
             for group in self.registers.chunks_exact(4) {
                 out.extend(
-                    &group.iter().rfold(0, |bits, value| bits << 6 | u32::from(*value)).to_le_bytes()[..3],
+                    &group
+                        .iter()
+                        .rfold(0, |bits, value| bits << 6 | u32::from(*value))
+                        .to_le_bytes()[..3],
                 );
             }
             out
@@ -132,7 +135,8 @@ impl Sketch {
         let (histogram, all) = (histogram.map(f64::from), REGISTERS as f64);
         let full = all * tau(1.0 - histogram[VALUE_BITS + 1] / all);
         let sum = histogram[1..=VALUE_BITS].iter().rfold(full, |sum, count| (sum + count) / 2.0);
-        (std::f64::consts::LOG2_E / 2.0 * all * all / (sum + all * sigma(histogram[0] / all))).round() as u64
+        (std::f64::consts::LOG2_E / 2.0 * all * all / (sum + all * sigma(histogram[0] / all)))
+            .round() as u64
     }
 }
 
@@ -173,7 +177,8 @@ pub fn pfadd(args: &[Bytes]) -> Parsed<impl Update> {
             return Ok(false.into());
         }
         let mut sketch = Sketch::union(db.read(), &args[1..2])?;
-        let is_changed = located.filter(|register| sketch.raise(*register)).count() > 0 || stored.is_none();
+        let is_changed =
+            located.filter(|register| sketch.raise(*register)).count() > 0 || stored.is_none();
         if is_changed {
             sketch.save(db, &args[1]);
         }
@@ -194,9 +199,10 @@ pub fn pfmerge(args: &[Bytes]) -> Parsed<impl Update> {
 
 pub fn pfdebug(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
-        let (is_dense, _) =
-            stored(db.read(), &args[2])?.ok_or(Frame::error("ERR The specified key does not exist"))?;
-        let dense = Sketch::union(db.read(), &args[2..]).map(|sketch| Sketch { is_dense: true, ..sketch });
+        let (is_dense, _) = stored(db.read(), &args[2])?
+            .ok_or(Frame::error("ERR The specified key does not exist"))?;
+        let dense =
+            Sketch::union(db.read(), &args[2..]).map(|sketch| Sketch { is_dense: true, ..sketch });
         match &*keyword(&args[1]) {
             "ENCODING" => Ok(Frame::status(if is_dense { "dense" } else { "sparse" })),
             "GETREG" => Ok(Frame::array(dense?.registers.into_iter().map(u64::from))),
@@ -219,7 +225,8 @@ pub fn pfselftest(_: &[Bytes]) -> Parsed<impl Query> {
                 let (mut copy, encoded) = (Sketch::new(), sketch.encode(3000));
                 copy.merge(encoded[ENCODING_AT] == 0, &encoded[HEADER.len()..])?;
                 ensure!(
-                    copy.registers == sketch.registers && copy.count().abs_diff(count) <= count / 20,
+                    copy.registers == sketch.registers
+                        && copy.count().abs_diff(count) <= count / 20,
                     "ERR TESTFAILED at {count} elements"
                 );
             }

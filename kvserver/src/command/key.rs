@@ -38,7 +38,8 @@ fn page(db: Reader, scan: &Scan) -> (u64, Frame) {
     let cost = scan.count.min(records).saturating_mul(1 + pattern_bytes * record_cost);
     offload_if(cost >= LONG_COST || pattern_bytes > 64, || {
         let page = db.database.scan(scan.cursor, scan.count, scan.pattern, db.now_ms);
-        let has_type = |key: &&Bytes| scan.type_name.is_none_or(|wanted| is(wanted, type_name(db, key)));
+        let has_type =
+            |key: &&Bytes| scan.type_name.is_none_or(|wanted| is(wanted, type_name(db, key)));
         (page.cursor, Frame::bulks(page.keys.iter().filter(has_type)))
     })
 }
@@ -52,20 +53,28 @@ pub fn scan(args: &[Bytes]) -> Parsed<impl Query> {
 }
 
 pub fn keys(args: &[Bytes]) -> Parsed<impl Query> {
-    let scan =
-        Scan { cursor: 0, count: usize::MAX, pattern: Some(&args[1]), type_name: None, with_values: false };
+    let scan = Scan {
+        cursor: 0,
+        count: usize::MAX,
+        pattern: Some(&args[1]),
+        type_name: None,
+        with_values: false,
+    };
     Ok(move |db: Reader| Ok(page(db, &scan).1))
 }
 
 pub fn dbsize(_: &[Bytes]) -> Parsed<impl Query> {
-    Ok(|db: Reader| Ok(offload_if(skipped_max(db) >= LONG_COST, || db.database.len(db.now_ms)).into()))
+    Ok(|db: Reader| {
+        Ok(offload_if(skipped_max(db) >= LONG_COST, || db.database.len(db.now_ms)).into())
+    })
 }
 
 pub fn randomkey(_: &[Bytes]) -> Parsed<impl Query> {
     Ok(|db: Reader| {
         // Members of an earlier release choose by the time.
         let seed = if db.store.has_types() { db.random.0 } else { db.now_ms };
-        Ok(offload_if(skipped_max(db) >= LONG_COST, || db.database.random_key(seed, db.now_ms)).into())
+        Ok(offload_if(skipped_max(db) >= LONG_COST, || db.database.random_key(seed, db.now_ms))
+            .into())
     })
 }
 
@@ -94,7 +103,12 @@ fn source(
     Ok(db.read().record(from).filter(|_| is_free).cloned())
 }
 
-fn place(db: &mut Writer, record: &Record, (database, key): (usize, &[u8]), event: &'static str) -> Outcome {
+fn place(
+    db: &mut Writer,
+    record: &Record,
+    (database, key): (usize, &[u8]),
+    event: &'static str,
+) -> Outcome {
     let selected = db.store.select(database);
     db.store.set_copy(key, record, Event::generic(event));
     db.store.select(selected);

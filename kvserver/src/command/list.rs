@@ -47,7 +47,9 @@ pub fn pop(args: &[Bytes], end: End) -> Parsed<impl Update> {
 /// `LMOVE` and `RPOPLPUSH`, and their blocking forms.
 pub fn lmove(args: &[Bytes]) -> Parsed<impl Update> {
     let (from_end, to_end, timeout) = match &args[3..] {
-        [from, to, rest @ ..] => (collection::end(from, List::ENDS)?, collection::end(to, List::ENDS)?, rest),
+        [from, to, rest @ ..] => {
+            (collection::end(from, List::ENDS)?, collection::end(to, List::ENDS)?, rest)
+        }
         rest => (End::Right, End::Left, rest),
     };
     let timeout_ms = timeout.first().map(|timeout| collection::timeout(timeout)).transpose()?;
@@ -59,7 +61,9 @@ pub fn lmove(args: &[Bytes]) -> Parsed<impl Update> {
             return Ok(Frame::Nil);
         };
         // The push comes first: it checks the type, and a list that rotates keeps its expiry.
-        db.edit(to, PUSH_EVENTS[to_end as usize], |list: &mut List| list.push_at(to_end, &element))?;
+        db.edit(to, PUSH_EVENTS[to_end as usize], |list: &mut List| {
+            list.push_at(to_end, &element)
+        })?;
         if !(planted(PlantedBug::WokenMoveCopies) && matches!(db.blocking, Blocking::Woken(_))) {
             collection::pop::<List>(db, from, from_end, 1)?;
         }
@@ -90,7 +94,10 @@ pub fn lset(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
         db.edit(&args[1], "lset", |list: &mut List| {
             ensure!(list.len() > 0, NO_SUCH_KEY);
-            list.replace(rank(list, &args[2])?.ok_or(Frame::error("ERR index out of range"))?, &[&args[3]]);
+            list.replace(
+                rank(list, &args[2])?.ok_or(Frame::error("ERR index out of range"))?,
+                &[&args[3]],
+            );
             Ok(Frame::OK)
         })?
     })
@@ -123,7 +130,12 @@ pub fn ltrim(args: &[Bytes]) -> Parsed<impl Update> {
 }
 
 /// Returns the ranks of `element` among the first or last `inspected` ones.
-fn positions(list: &List, element: &[u8], is_reverse: bool, inspected: usize) -> impl Iterator<Item = usize> {
+fn positions(
+    list: &List,
+    element: &[u8],
+    is_reverse: bool,
+    inspected: usize,
+) -> impl Iterator<Item = usize> {
     let found = list
         .range(0..list.len(), is_reverse)
         .take(inspected)
@@ -141,8 +153,8 @@ pub fn lrem(args: &[Bytes]) -> Parsed<impl Update> {
     let count = integer(&args[2])?;
     Ok(move |db: &mut Writer| {
         db.edit(&args[1], "lrem", |list: &mut List| {
-            let found =
-                positions(list, &args[3], count < 0, usize::MAX).take(or_all(count.unsigned_abs() as usize));
+            let found = positions(list, &args[3], count < 0, usize::MAX)
+                .take(or_all(count.unsigned_abs() as usize));
             let mut found: Vec<usize> = found.collect();
             found.sort_unstable();
             paced(found.iter().rev()).for_each(|rank| list.remove(*rank..rank + 1));
@@ -168,8 +180,8 @@ pub fn lpos(args: &[Bytes]) -> Parsed<impl Query> {
     }
     Ok(move |db: Reader| {
         let list = db.get::<List>(&args[1])?;
-        let mut found =
-            positions(&list, &args[2], rank < 0, or_all(inspected)).skip(rank.unsigned_abs() as usize - 1);
+        let mut found = positions(&list, &args[2], rank < 0, or_all(inspected))
+            .skip(rank.unsigned_abs() as usize - 1);
         Ok(if let Some(count) = count {
             Frame::array(found.take(or_all(count)))
         } else {

@@ -14,15 +14,19 @@ pub struct LongDouble(X87DoubleExtended);
 
 impl LongDouble {
     pub fn parse(bytes: &[u8]) -> Parsed<Self> {
-        let text =
-            std::str::from_utf8(bytes).ok().filter(|text| text.len() < TEXT_BYTES_MAX).ok_or(NOT_A_FLOAT)?;
-        let is_decimal = text.parse::<f64>().is_ok() && text.contains(|sign: char| sign.is_ascii_digit());
+        let text = std::str::from_utf8(bytes)
+            .ok()
+            .filter(|text| text.len() < TEXT_BYTES_MAX)
+            .ok_or(NOT_A_FLOAT)?;
+        let is_decimal =
+            text.parse::<f64>().is_ok() && text.contains(|sign: char| sign.is_ascii_digit());
         // Infinity and hexadecimal numbers take the way of a double.
         let text = if is_decimal { text } else { &double(bytes)?.to_string() };
-        let exponent = text.split_once(['e', 'E']).map_or(Ok(0), |(_, exponent)| exponent.parse::<i16>());
+        let exponent =
+            text.split_once(['e', 'E']).map_or(Ok(0), |(_, exponent)| exponent.parse::<i16>());
         ensure!(exponent.is_ok_and(|exponent| exponent.unsigned_abs() < 12_000), NOT_A_FLOAT);
-        let parsed =
-            X87DoubleExtended::from_str_r(text, Round::NearestTiesToEven).map_err(|_| NOT_A_FLOAT)?;
+        let parsed = X87DoubleExtended::from_str_r(text, Round::NearestTiesToEven)
+            .map_err(|_| NOT_A_FLOAT)?;
         ensure!(parsed.status == Status::OK || parsed.value.is_finite_non_zero(), NOT_A_FLOAT);
         Ok(Self(parsed.value))
     }
@@ -36,7 +40,8 @@ impl LongDouble {
         let sum = (self.0 + other.0).value;
         ensure!(sum.is_finite(), "ERR increment would produce NaN or Infinity");
         let bits = sum.to_bits();
-        let (mantissa, exponent) = (u128::from(bits as u64), (bits >> 64 & 0x7fff) as i32 - 16383 - 63);
+        let (mantissa, exponent) =
+            (u128::from(bits as u64), (bits >> 64 & 0x7fff) as i32 - 16383 - 63);
         // Digits to the base SCALE, lowest first. The first holds the decimals.
         let scaled = shift_rounded(mantissa * SCALE, exponent.clamp(-127, 0).unsigned_abs());
         let mut digits = vec![scaled % SCALE, scaled / SCALE % SCALE, scaled / SCALE / SCALE];

@@ -135,9 +135,12 @@ fn of_the_store(arguments: &[Bytes]) -> Result<Call, Frame> {
 pub fn refusal_reply(refusal: &Refusal, limits: &Limits) -> Reply {
     let (bytes, limit) = (refusal.bytes, limits.request_bytes_max);
     let (first, last, step) = Spec::named(&refusal.name).map(Spec::key_range).unwrap_or_default();
-    let is_key = |at: i64| step > 0 && at >= first && (last < 0 || at <= last) && (at - first) % step == 0;
+    let is_key =
+        |at: i64| step > 0 && at >= first && (last < 0 || at <= last) && (at - first) % step == 0;
     Reply::from(match refusal.argument {
-        None => error!("ERR request is at least {bytes} bytes, the limit is {limit} (request_bytes_max)"),
+        None => error!(
+            "ERR request is at least {bytes} bytes, the limit is {limit} (request_bytes_max)"
+        ),
         Some(at) if is_key(at as i64) => key_too_long(bytes, limits),
         Some(_) => value_too_long(bytes, limits.value_bytes_max),
     })

@@ -25,9 +25,9 @@ fn encoding_of(db: Reader, record: &Record) -> Parsed<&'static str> {
         Type::Hash => {
             let hash = db.get::<Hash>(key)?;
             let is_small = fits(hash.len(), Setting::HashEntries)
-                && hash
-                    .iter()
-                    .all(|(field, value)| fits(field.len().max(value.len()), Setting::HashValueBytes));
+                && hash.iter().all(|(field, value)| {
+                    fits(field.len().max(value.len()), Setting::HashValueBytes)
+                });
             if is_small { "listpack" } else { "hashtable" }
         }
         Type::SortedSet => {
@@ -40,7 +40,9 @@ fn encoding_of(db: Reader, record: &Record) -> Parsed<&'static str> {
 }
 
 pub fn encoding(args: &[Bytes]) -> Parsed<impl Query> {
-    Ok(move |db: Reader| Ok(db.record(&args[2]).map(|record| encoding_of(db, record)).transpose()?.into()))
+    Ok(move |db: Reader| {
+        Ok(db.record(&args[2]).map(|record| encoding_of(db, record)).transpose()?.into())
+    })
 }
 
 /// Replies what Redis would for this content.
@@ -70,7 +72,8 @@ pub fn memory_usage(args: &[Bytes]) -> Parsed<impl Query> {
 /// Returns the length and the checksum of a value's encoding.
 fn summed(record: &Record) -> (usize, u32) {
     let (mut length, mut sum) = (0, record.value_type() as u32 + 1);
-    let mut add = |bytes: &[u8]| (length, sum) = (length + bytes.len(), crc32c::crc32c_append(sum, bytes));
+    let mut add =
+        |bytes: &[u8]| (length, sum) = (length + bytes.len(), crc32c::crc32c_append(sum, bytes));
     offload_if(record.bytes() >= LONG_BYTES as u64, || record.encode_value(&mut add));
     (length, sum)
 }
@@ -80,7 +83,8 @@ pub fn debug_object(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
         let (record, slot) =
             (db.record(&args[2]).ok_or(NO_SUCH_KEY)?, crate::store::hash::key_slot(&args[2]));
-        let (encoding, length, version) = (encoding_of(db, record)?, summed(record).0, record.version());
+        let (encoding, length, version) =
+            (encoding_of(db, record)?, summed(record).0, record.version());
         Ok(Frame::Status(format!("Value at:{slot:#x} refcount:1 encoding:{encoding} serializedlength:{length} version:{version}").into()))
     })
 }
@@ -92,9 +96,9 @@ fn digest_reply(digest: u64) -> Frame {
 pub fn digest_value(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
         Ok(Frame::array(
-            args[2..]
-                .iter()
-                .map(|key| digest_reply(db.record(key).map_or(0, |record| summed(record).1.into()))),
+            args[2..].iter().map(|key| {
+                digest_reply(db.record(key).map_or(0, |record| summed(record).1.into()))
+            }),
         ))
     })
 }
@@ -112,7 +116,9 @@ pub fn digest(_: &[Bytes]) -> Parsed<impl Query> {
 
 pub fn reload(_: &[Bytes]) -> Parsed<impl Update> {
     Ok(|db: &mut Writer| {
-        offload_if(true, || db.store.reload()).map(|()| Frame::OK).map_err(|error| error!("ERR {error}"))
+        offload_if(true, || db.store.reload())
+            .map(|()| Frame::OK)
+            .map_err(|error| error!("ERR {error}"))
     })
 }
 

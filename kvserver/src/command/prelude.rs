@@ -8,7 +8,9 @@ use std::ops::{Deref, Range};
 
 pub(crate) use bytes::Bytes;
 pub(crate) use squall_raft::offload_if;
-pub(crate) use squall_resp::{Aggregate, Frame, Protocol, array, error, glob, parse_double, parse_integer};
+pub(crate) use squall_resp::{
+    Aggregate, Frame, Protocol, array, error, glob, parse_double, parse_integer,
+};
 
 pub(crate) use super::LONG_COST;
 pub(crate) use super::context::{Reader, Writer};
@@ -29,7 +31,8 @@ pub(crate) trait Update: FnOnce(&mut Writer) -> Outcome {}
 impl<F: FnOnce(&mut Writer) -> Outcome> Update for F {}
 
 pub(crate) const SYNTAX_ERROR: Frame = Frame::error("ERR syntax error");
-pub(crate) const NOT_AN_INTEGER: Frame = Frame::error("ERR value is not an integer or out of range");
+pub(crate) const NOT_AN_INTEGER: Frame =
+    Frame::error("ERR value is not an integer or out of range");
 pub(crate) const NOT_A_FLOAT: Frame = Frame::error("ERR value is not a valid float");
 pub(crate) const NO_SUCH_KEY: Frame = Frame::error("ERR no such key");
 pub(crate) const OVERFLOW: Frame = Frame::error("ERR increment or decrement would overflow");
@@ -98,15 +101,18 @@ pub(crate) fn signed_count(argument: &[u8]) -> Parsed<i64> {
 
 pub(crate) fn database_index(argument: &[u8]) -> Parsed<usize> {
     let (index, min, max) = (integer(argument)?, i32::MIN, i32::MAX);
-    ensure!(i32::try_from(index).is_ok(), "ERR value is out of range, value must between {min} and {max}");
+    ensure!(
+        i32::try_from(index).is_ok(),
+        "ERR value is out of range, value must between {min} and {max}"
+    );
     ensure!((0..crate::store::DATABASES as i64).contains(&index), "ERR DB index is out of range");
     Ok(index as usize)
 }
 
 /// Parses a timeout in milliseconds.
 pub(crate) fn timeout_ms(argument: &[u8]) -> Parsed<u64> {
-    let timeout =
-        parse_integer(argument).ok_or(Frame::error("ERR timeout is not an integer or out of range"))?;
+    let timeout = parse_integer(argument)
+        .ok_or(Frame::error("ERR timeout is not an integer or out of range"))?;
     u64::try_from(timeout).map_err(|_| Frame::error("ERR timeout is negative"))
 }
 
@@ -152,7 +158,8 @@ impl<'a> Options<'a> {
 
     /// Takes the next argument if it is this keyword.
     pub fn flag(&mut self, keyword: &str) -> bool {
-        self.0.first().is_some_and(|argument| is(argument, keyword)) && self.0.split_off_first().is_some()
+        self.0.first().is_some_and(|argument| is(argument, keyword))
+            && self.0.split_off_first().is_some()
     }
 
     pub fn value(&mut self) -> Parsed<&'a Bytes> {

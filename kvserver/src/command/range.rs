@@ -82,16 +82,31 @@ pub(super) fn range(arguments: &[Bytes]) -> Parsed<impl Query> {
 /// `PREFIX prefix [FROM bound] [LIMIT count] [KEYSONLY] [WITHVERSIONS]`.
 pub(super) fn prefix(arguments: &[Bytes]) -> Parsed<impl Query> {
     let prefix = &arguments[1];
-    range_options(Range::new(Bound::Included(prefix), RangeEnd::Prefix(prefix)), &arguments[2..], true)
+    range_options(
+        Range::new(Bound::Included(prefix), RangeEnd::Prefix(prefix)),
+        &arguments[2..],
+        true,
+    )
 }
 
 impl<'a> Range<'a> {
     fn new(from: Bound<&'a [u8]>, to: RangeEnd<'a>) -> Self {
-        Self { from, to, limit: RANGE_LIMIT, reverse: false, with_values: true, with_versions: false }
+        Self {
+            from,
+            to,
+            limit: RANGE_LIMIT,
+            reverse: false,
+            with_values: true,
+            with_versions: false,
+        }
     }
 }
 
-fn range_options<'a>(mut range: Range<'a>, options: &'a [Bytes], is_prefix: bool) -> Parsed<impl Query> {
+fn range_options<'a>(
+    mut range: Range<'a>,
+    options: &'a [Bytes],
+    is_prefix: bool,
+) -> Parsed<impl Query> {
     let mut options = options.iter();
     while let Some(option) = options.next() {
         match option.to_ascii_uppercase().as_slice() {

@@ -38,7 +38,9 @@ impl Spec {
     pub fn kind(&self) -> Kind {
         if self.action.local.is_some() || !self.action.is_of_store() {
             let named = NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(self.word));
-            return Kind::Connection(named.map_or(ConnectionCommand::Client, |(_, command)| *command));
+            return Kind::Connection(
+                named.map_or(ConnectionCommand::Client, |(_, command)| *command),
+            );
         }
         if self.action.query.is_some() { Kind::Read } else { Kind::Write }
     }

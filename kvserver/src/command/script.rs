@@ -22,10 +22,16 @@ struct StoreHost<'a, 'b> {
 }
 
 impl StoreHost<'_, '_> {
-    fn admit_call(&self, spec: Option<&'static Spec>, args: Vec<Bytes>, read_only: bool) -> Parsed<Call> {
+    fn admit_call(
+        &self,
+        spec: Option<&'static Spec>,
+        args: Vec<Bytes>,
+        read_only: bool,
+    ) -> Parsed<Call> {
         let spec = spec.ok_or(Frame::error("ERR Unknown Redis command called from script"))?;
-        let call = Call::new(spec, args)
-            .map_err(|_| Frame::error("ERR Wrong number of args calling Redis command from script"))?;
+        let call = Call::new(spec, args).map_err(|_| {
+            Frame::error("ERR Wrong number of args calling Redis command from script")
+        })?;
         ensure!(
             spec.action.is_of_store() && !spec.has(flag::NOSCRIPT),
             "ERR This Redis command is not allowed from script"
@@ -37,7 +43,10 @@ impl StoreHost<'_, '_> {
         ensure!(!self.denies_growth || self.has_written || !spec.has(flag::DENYOOM), OUT_OF_MEMORY);
         ensure!(
             spec.group != "stream" || !call.may_block(),
-            error!("ERR {} command is not allowed with BLOCK option from scripts", text(&call.args[0]))
+            error!(
+                "ERR {} command is not allowed with BLOCK option from scripts",
+                text(&call.args[0])
+            )
         );
         call.args.iter().try_for_each(|argument| self.db.check_length(argument.len()))?;
         Ok(call)
@@ -46,8 +55,9 @@ impl StoreHost<'_, '_> {
     /// Returns how many elements a call may visit beyond those in its arguments and its reply.
     fn visits(&self, call: &Call) -> usize {
         let db = self.db.read();
-        let size =
-            |record: &Record| record.large().map_or(record.value_slice().len() / 16, |large| large.len());
+        let size = |record: &Record| {
+            record.large().map_or(record.value_slice().len() / 16, |large| large.len())
+        };
         let sizes = || call.keys().filter_map(|key| db.record(key)).map(size);
         match call.spec.name {
             "keys" => db.database.counts().0,
@@ -114,8 +124,10 @@ impl Host for StoreHost<'_, '_> {
 /// The commands that run or change scripts.
 pub fn execute(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
-        let engine =
-            db.engine.take().ok_or(Frame::error("ERR This Redis command is not allowed from script"))?;
+        let engine = db
+            .engine
+            .take()
+            .ok_or(Frame::error("ERR This Redis command is not allowed from script"))?;
         let steps_max = db.store.settings.get(Setting::ScriptStepsMax);
         let is_trial = (1..steps_max).contains(&db.script_steps) && !is(&args[0], "FUNCTION");
         let limits = Limits {
@@ -141,7 +153,9 @@ pub fn execute(args: &[Bytes]) -> Parsed<impl Update> {
 /// The commands that read the loaded scripts.
 pub fn query(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
-        Ok(offload_if(db.store.scripts.stats().bytes >= LONG_BYTES as u64, || db.store.scripts.query(args)))
+        Ok(offload_if(db.store.scripts.stats().bytes >= LONG_BYTES as u64, || {
+            db.store.scripts.query(args)
+        }))
     })
 }
 

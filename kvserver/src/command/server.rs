@@ -30,7 +30,11 @@ pub fn info(_: &[Bytes]) -> Parsed<impl Query> {
 /// `PUBLISH` within an entry of the log. The replicated state knows no subscribers to count.
 pub fn publish(args: &[Bytes], is_sharded: bool) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
-        db.store.messages.push(Message { is_sharded, channel: args[1].clone(), payload: args[2].clone() });
+        db.store.messages.push(Message {
+            is_sharded,
+            channel: args[1].clone(),
+            payload: args[2].clone(),
+        });
         Ok(Frame::Integer(0))
     })
 }

@@ -24,7 +24,8 @@ pub fn sadd(args: &[Bytes]) -> Parsed<impl Update> {
 }
 
 pub fn srem(args: &[Bytes]) -> Parsed<impl Update> {
-    let remove = |set: &mut Set| args[2..].iter().filter(|member| set.remove(member)).count().into();
+    let remove =
+        |set: &mut Set| args[2..].iter().filter(|member| set.remove(member)).count().into();
     Ok(move |db: &mut Writer| db.edit(&args[1], "srem", remove))
 }
 
@@ -98,7 +99,8 @@ fn combined(db: Reader, keys: &[Bytes], operation: Operation, limit: usize) -> P
     if operation == Operation::Inter {
         sets.sort_by_key(|set| set.len());
     }
-    let (sources, filters) = sets.split_at(if operation == Operation::Union { sets.len() } else { 1 });
+    let (sources, filters) =
+        sets.split_at(if operation == Operation::Union { sets.len() } else { 1 });
     let cost = sources.iter().map(|set| set.len()).sum::<usize>().saturating_mul(1 + filters.len());
     Ok(offload_if(cost >= LONG_COST, || {
         let passes = |member: &&[u8]| {
@@ -129,7 +131,8 @@ pub fn store(args: &[Bytes], operation: Operation) -> Parsed<impl Update> {
 pub fn sintercard(args: &[Bytes]) -> Parsed<impl Query> {
     let (mut options, mut limit) = (Options(&args[2..]), 0);
     let keys = options.values(at_least(1, &args[1], "ERR numkeys should be greater than 0")?);
-    let keys = keys.map_err(|_| Frame::error("ERR Number of keys can't be greater than number of args"))?;
+    let keys =
+        keys.map_err(|_| Frame::error("ERR Number of keys can't be greater than number of args"))?;
     while options.flag("LIMIT") {
         limit = at_least(0, options.value()?, "ERR LIMIT can't be negative")?;
     }

@@ -24,18 +24,22 @@ fn look_up(db: Reader, pattern: &[u8], element: &Bytes) -> Option<Bytes> {
         return Some(element.clone());
     }
     let star = memchr::memchr(b'*', pattern)?;
-    let (key, rest) = (|suffix: &[u8]| [&pattern[..star], element, suffix].concat(), &pattern[star + 1..]);
+    let (key, rest) =
+        (|suffix: &[u8]| [&pattern[..star], element, suffix].concat(), &pattern[star + 1..]);
     match memchr::memmem::find(rest, b"->").filter(|arrow| arrow + 2 < rest.len()) {
-        Some(arrow) => {
-            db.get::<Hash>(&key(&rest[..arrow])).ok()?.get(&rest[arrow + 2..]).map(Bytes::copy_from_slice)
-        }
+        Some(arrow) => db
+            .get::<Hash>(&key(&rest[..arrow]))
+            .ok()?
+            .get(&rest[arrow + 2..])
+            .map(Bytes::copy_from_slice),
         None => db.string(&key(rest)).ok()?.map(Record::to_value),
     }
 }
 
 impl<'a> Sort<'a> {
     fn parse(args: &'a [Bytes], may_store: bool) -> Parsed<Self> {
-        let (mut sort, mut options) = (Self { key: &args[1], ..Self::default() }, Options(&args[2..]));
+        let (mut sort, mut options) =
+            (Self { key: &args[1], ..Self::default() }, Options(&args[2..]));
         while let Some(option) = options.keyword() {
             match &*option {
                 "ASC" => sort.is_descending = false,
@@ -92,9 +96,10 @@ impl<'a> Sort<'a> {
                     .as_ref()
                     .and_then(|weight| weight.split(|byte| *byte == 0).next())
                     .filter(|digits| !digits.is_empty());
-                let score = digits.map_or(Some(0.0), |digits| parse_double(digits.trim_ascii_start()));
                 let score =
-                    score.ok_or(Frame::error("ERR One or more scores can't be converted into double"))?;
+                    digits.map_or(Some(0.0), |digits| parse_double(digits.trim_ascii_start()));
+                let score = score
+                    .ok_or(Frame::error("ERR One or more scores can't be converted into double"))?;
                 Ok(((score, Some(element.clone())), element))
             };
             let mut weighed: Vec<_> = elements.into_iter().map(weigh).collect::<Parsed<_>>()?;
@@ -108,7 +113,8 @@ impl<'a> Sort<'a> {
         }
         let (offset, count) = self.limit.unwrap_or((0, -1));
         let page = elements.iter().skip(offset.max(0) as usize).take(count as usize);
-        let wanted = page.flat_map(|element| self.gets.iter().map(move |pattern| (pattern, element)));
+        let wanted =
+            page.flat_map(|element| self.gets.iter().map(move |pattern| (pattern, element)));
         wanted.map(|(pattern, element)| fetch(pattern, element)).collect()
     }
 }
@@ -121,7 +127,9 @@ pub fn sort_ro(args: &[Bytes]) -> Parsed<impl Query> {
 pub fn sort(args: &[Bytes]) -> Parsed<impl Update> {
     let sort = Sort::parse(args, true)?;
     Ok(move |db: &mut Writer| {
-        let Some(destination) = sort.destination else { return sort.run(db.read()).map(Frame::array) };
+        let Some(destination) = sort.destination else {
+            return sort.run(db.read()).map(Frame::array);
+        };
         let mut list = List::default();
         paced(sort.run(db.read())?).for_each(|value| list.push(&[&value.unwrap_or_default()]));
         db.replace(destination, "sortstore", list)

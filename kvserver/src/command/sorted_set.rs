@@ -11,7 +11,11 @@ use super::prelude::*;
 use super::set::Operation;
 use crate::store::types::{End, Set, SortedSet};
 
-fn reply<'a>(db: Reader, members: impl Iterator<Item = (&'a [u8], f64)>, with_scores: bool) -> Frame {
+fn reply<'a>(
+    db: Reader,
+    members: impl Iterator<Item = (&'a [u8], f64)>,
+    with_scores: bool,
+) -> Frame {
     if with_scores {
         collection::pairs(db.protocol, members)
     } else {
@@ -88,13 +92,17 @@ pub fn zadd(args: &[Bytes], incr: bool) -> Parsed<impl Update> {
     ensure!(!(add.nx && add.xx), "ERR XX and NX options at the same time are not compatible");
     let conditions = u8::from(add.nx) + u8::from(add.gt) + u8::from(add.lt);
     ensure!(conditions <= 1, "ERR GT, LT, and/or NX options at the same time are not compatible");
-    ensure!(!add.incr || pairs.len() == 1, "ERR INCR option supports a single increment-element pair");
+    ensure!(
+        !add.incr || pairs.len() == 1,
+        "ERR INCR option supports a single increment-element pair"
+    );
     let members = pairs.iter().map(|[score, member]| Ok((double(score)?, member)));
     Ok(add.run(&args[1], members.collect::<Parsed<_>>()?))
 }
 
 pub fn zrem(args: &[Bytes]) -> Parsed<impl Update> {
-    let remove = |set: &mut SortedSet| args[2..].iter().filter(|member| set.remove(member)).count().into();
+    let remove =
+        |set: &mut SortedSet| args[2..].iter().filter(|member| set.remove(member)).count().into();
     Ok(move |db: &mut Writer| db.edit(&args[1], "zrem", remove))
 }
 
@@ -131,7 +139,10 @@ pub fn zscan(args: &[Bytes]) -> Parsed<impl Query> {
         let found = paced(members).filter(|(member, _)| scan.matches(member));
         (
             cursor,
-            collection::pairs(Protocol::Resp2, found.map(|(member, score)| (member, format_double(score)))),
+            collection::pairs(
+                Protocol::Resp2,
+                found.map(|(member, score)| (member, format_double(score))),
+            ),
         )
     })
 }
@@ -183,7 +194,8 @@ impl<'a> Bound<'a> {
     fn parse(argument: &'a [u8], by: By) -> Parsed<Self> {
         // Unlike a score, a bound may be empty, indented or out of range.
         let score = |number: &[u8]| {
-            let lenient = || text(number).trim_start().parse().ok().filter(|score: &f64| !score.is_nan());
+            let lenient =
+                || text(number).trim_start().parse().ok().filter(|score: &f64| !score.is_nan());
             let score = parse_double(number).or_else(lenient).or(number.is_empty().then_some(0.0));
             score.ok_or(Frame::error("ERR min or max is not a float"))
         };
@@ -193,7 +205,9 @@ impl<'a> Bound<'a> {
             (By::Score, _) => Bound::Score(score(argument)?, true),
             (By::Lex, b"-") => Bound::Lowest,
             (By::Lex, b"+") => Bound::Highest,
-            (By::Lex, [bracket @ (b'(' | b'['), member @ ..]) => Bound::Member(member, *bracket == b'['),
+            (By::Lex, [bracket @ (b'(' | b'['), member @ ..]) => {
+                Bound::Member(member, *bracket == b'[')
+            }
             (By::Lex, _) => return Err(Frame::error("ERR min or max not valid string range item")),
         })
     }
@@ -223,7 +237,8 @@ struct Selection<'a> {
 impl<'a> Selection<'a> {
     /// Parses two bounds and options. A command may fix the kind of bounds and the direction.
     fn parse(args: &'a [Bytes], fixed: Option<(By, bool)>, allows_scores: bool) -> Parsed<Self> {
-        let ((mut by, mut is_reverse), mut with_scores, mut limit) = (fixed.unzip(), false, (0, -1));
+        let ((mut by, mut is_reverse), mut with_scores, mut limit) =
+            (fixed.unzip(), false, (0, -1));
         let mut options = Options(&args[2..]);
         while let Some(option) = options.keyword() {
             match &*option {
@@ -252,7 +267,13 @@ impl<'a> Selection<'a> {
             (max, min) if is_reverse => (min, max),
             bounds => bounds,
         };
-        Ok(Self { min, max, is_reverse, with_scores, limit: if by == By::Rank { (0, -1) } else { limit } })
+        Ok(Self {
+            min,
+            max,
+            is_reverse,
+            with_scores,
+            limit: if by == By::Rank { (0, -1) } else { limit },
+        })
     }
 
     fn ranks(&self, set: &SortedSet) -> Range<usize> {
@@ -355,8 +376,10 @@ fn combined(
     while let Some(option) = options.keyword() {
         match (&*option, own_option) {
             ("WEIGHTS", _) if has_weights => {
-                for (text, (_, weight)) in options.values(operands.len())?.iter().zip(&mut operands) {
-                    *weight = parse_double(text).ok_or(Frame::error("ERR weight value is not a float"))?;
+                for (text, (_, weight)) in options.values(operands.len())?.iter().zip(&mut operands)
+                {
+                    *weight = parse_double(text)
+                        .ok_or(Frame::error("ERR weight value is not a float"))?;
                 }
             }
             ("AGGREGATE", _) if has_weights => match &*keyword(options.value()?) {
@@ -378,12 +401,17 @@ fn combined(
     }
     let (sources, filters) =
         operands.split_at(if operation == Operation::Union { operands.len() } else { 1 });
-    let cost =
-        sources.iter().map(|(operand, _)| operand.len()).sum::<usize>().saturating_mul(1 + filters.len());
+    let cost = sources
+        .iter()
+        .map(|(operand, _)| operand.len())
+        .sum::<usize>()
+        .saturating_mul(1 + filters.len());
     let filtered = |member, score| {
-        filters.iter().try_fold(score, |score, (operand, weight)| match (operation, operand.score(member)) {
-            (Operation::Diff, other) => other.is_none().then_some(score),
-            (_, other) => Some(aggregate(score, other? * weight)),
+        filters.iter().try_fold(score, |score, (operand, weight)| {
+            match (operation, operand.score(member)) {
+                (Operation::Diff, other) => other.is_none().then_some(score),
+                (_, other) => Some(aggregate(score, other? * weight)),
+            }
         })
     };
     let mut result = db.empty::<SortedSet>();
@@ -391,8 +419,9 @@ fn combined(
         let weighted = sources.iter().flat_map(|(operand, weight)| {
             operand.iter().map(move |(member, score)| (member, or_zero(score * weight)))
         });
-        for (member, score) in
-            weighted.filter_map(|(member, score)| Some((member, filtered(member, score)?))).take(limit)
+        for (member, score) in weighted
+            .filter_map(|(member, score)| Some((member, filtered(member, score)?)))
+            .take(limit)
         {
             let old = result.score(member);
             result.set(member, old, old.map_or(score, |old| aggregate(old, score)));
@@ -410,7 +439,9 @@ pub fn combine(args: &[Bytes], operation: Operation) -> Parsed<impl Query> {
 
 pub fn store(args: &[Bytes], operation: Operation) -> Parsed<impl Update> {
     let event = ["zunionstore", "zinterstore", "zdiffstore"][operation as usize];
-    Ok(move |db: &mut Writer| db.replace(&args[1], event, combined(db.read(), args, 2, operation, "")?.0))
+    Ok(move |db: &mut Writer| {
+        db.replace(&args[1], event, combined(db.read(), args, 2, operation, "")?.0)
+    })
 }
 
 pub fn zintercard(args: &[Bytes]) -> Parsed<impl Query> {

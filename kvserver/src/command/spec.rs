@@ -73,18 +73,25 @@ pub(crate) struct KeySpec {
 
 impl KeySpec {
     pub fn positions(&self, args: &[Bytes]) -> impl Iterator<Item = usize> + use<> {
-        let after =
-            |word| (self.start..args.len()).find(|at| is(&args[*at], word)).map_or(args.len(), |at| at + 1);
+        let after = |word| {
+            (self.start..args.len()).find(|at| is(&args[*at], word)).map_or(args.len(), |at| at + 1)
+        };
         let (start, count, step) = match self.search {
             Search::Range { last, step } => {
                 (self.start, ranks(self.start as i64, last, args.len()).len(), step)
             }
-            Search::Counted => {
-                (self.start + 1, args.get(self.start).and_then(|keys| count(keys).ok()).unwrap_or(0), 1)
-            }
-            Search::After(word) => {
-                ((self.start + 1..args.len()).rfind(|at| is(&args[at - 1], word)).unwrap_or(args.len()), 1, 1)
-            }
+            Search::Counted => (
+                self.start + 1,
+                args.get(self.start).and_then(|keys| count(keys).ok()).unwrap_or(0),
+                1,
+            ),
+            Search::After(word) => (
+                (self.start + 1..args.len())
+                    .rfind(|at| is(&args[at - 1], word))
+                    .unwrap_or(args.len()),
+                1,
+                1,
+            ),
             Search::Streams => (after("STREAMS"), (args.len() - after("STREAMS")) / 2, 1),
         };
         (start..(start + count).min(args.len())).step_by(step)
@@ -166,7 +173,10 @@ struct Index {
 impl Index {
     const fn add(&mut self, mut specs: &'static [Spec], is_top: bool) {
         while let [spec, rest @ ..] = specs {
-            assert!(self.by_number[spec.number as usize].replace(spec).is_none(), "a number is used twice");
+            assert!(
+                self.by_number[spec.number as usize].replace(spec).is_none(),
+                "a number is used twice"
+            );
             let mut at = place(spec.name.as_bytes());
             while self.by_name[at].is_some() {
                 at = (at + 1) % PLACES;
@@ -226,22 +236,35 @@ impl Spec {
 
     /// Finds a command or a subcommand by its name in the table.
     pub(crate) fn with_full_name(name: &[u8]) -> Option<&'static Spec> {
-        Self::named(name.split(|byte| *byte == b'|').next()?)?.family().find(|spec| is(name, spec.name))
+        Self::named(name.split(|byte| *byte == b'|').next()?)?
+            .family()
+            .find(|spec| is(name, spec.name))
     }
 
     /// Finds the command or subcommand of a request.
     pub(crate) fn of(args: &[Bytes]) -> Parsed<&'static Spec> {
-        let spec = args.first().and_then(|name| Self::named(name)).ok_or_else(|| unknown_command(args))?;
-        let Some(word) = args.get(1).filter(|_| !spec.subcommands.is_empty()) else { return Ok(spec) };
-        let found = spec.subcommands.iter().find(|child| is(word, &child.name[spec.name.len() + 1..]));
+        let spec =
+            args.first().and_then(|name| Self::named(name)).ok_or_else(|| unknown_command(args))?;
+        let Some(word) = args.get(1).filter(|_| !spec.subcommands.is_empty()) else {
+            return Ok(spec);
+        };
+        let found =
+            spec.subcommands.iter().find(|child| is(word, &child.name[spec.name.len() + 1..]));
         found.ok_or_else(|| {
-            error!("ERR unknown subcommand '{}'. Try {} HELP.", text(word), spec.name.to_uppercase())
+            error!(
+                "ERR unknown subcommand '{}'. Try {} HELP.",
+                text(word),
+                spec.name.to_uppercase()
+            )
         })
     }
 
     pub(crate) fn check_arity(&'static self, arguments: usize) -> Parsed<&'static Spec> {
         let expected = self.arity.unsigned_abs() as usize;
-        ensure!(arguments == expected || (self.arity < 0 && arguments > expected), wrong_arity(self.name));
+        ensure!(
+            arguments == expected || (self.arity < 0 && arguments > expected),
+            wrong_arity(self.name)
+        );
         Ok(self)
     }
 

@@ -8,9 +8,11 @@ use super::prelude::*;
 use crate::store::types::Stream;
 use crate::store::types::stream::{Entry, Id};
 
-const INVALID_ID: Frame = Frame::error("ERR Invalid stream ID specified as stream command argument");
-const ID_TOO_SMALL: Frame =
-    Frame::error("ERR The ID specified in XADD is equal or smaller than the target stream top item");
+const INVALID_ID: Frame =
+    Frame::error("ERR Invalid stream ID specified as stream command argument");
+const ID_TOO_SMALL: Frame = Frame::error(
+    "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+);
 
 impl From<Id> for Frame {
     fn from(id: Id) -> Frame {
@@ -162,15 +164,20 @@ pub fn xadd(args: &[Bytes]) -> Parsed<impl Update> {
     trim.check(false)?;
     let fields = options.0;
     ensure!(!fields.is_empty() && fields.len().is_multiple_of(2), wrong_arity("xadd"));
-    ensure!(wanted != Some((Id::MIN, Id::MIN)), "ERR The ID specified in XADD must be greater than 0-0");
+    ensure!(
+        wanted != Some((Id::MIN, Id::MIN)),
+        "ERR The ID specified in XADD must be greater than 0-0"
+    );
     Ok(move |db: &mut Writer| {
         if must_exist && db.read().record(&args[1]).is_none() {
             return Ok(Frame::Nil);
         }
-        let (lowest, highest) = wanted.unwrap_or((Id::new(db.store.to_unix_ms(db.now_ms), 0), Id::MAX));
+        let (lowest, highest) =
+            wanted.unwrap_or((Id::new(db.store.to_unix_ms(db.now_ms), 0), Id::MAX));
         let id = db.edit(&args[1], "xadd", |stream: &mut Stream| {
-            let exhausted =
-                Frame::error("ERR The stream has exhausted the last possible ID, unable to add more items");
+            let exhausted = Frame::error(
+                "ERR The stream has exhausted the last possible ID, unable to add more items",
+            );
             let id = stream.counters().last_id.next().ok_or(exhausted)?.max(lowest);
             ensure!(id <= highest, ID_TOO_SMALL);
             stream.add(id, fields);
@@ -194,7 +201,8 @@ pub fn xdel(args: &[Bytes]) -> Parsed<impl Update> {
 }
 
 pub fn xrange(args: &[Bytes], is_reverse: bool) -> Parsed<impl Query> {
-    let ids = if is_reverse { interval(&args[3], &args[2])? } else { interval(&args[2], &args[3])? };
+    let ids =
+        if is_reverse { interval(&args[3], &args[2])? } else { interval(&args[2], &args[3])? };
     let (mut count, mut options) = (usize::MAX, Options(&args[4..]));
     while options.flag("COUNT") {
         count = options.integer()?.max(0) as usize;
@@ -202,7 +210,11 @@ pub fn xrange(args: &[Bytes], is_reverse: bool) -> Parsed<impl Query> {
     options.end()?;
     Ok(move |db: Reader| {
         let Some(stream) = db.find::<Stream>(&args[1])? else { return Ok(Frame::EMPTY) };
-        Ok(if count == 0 { Frame::NilArray } else { Frame::array(stream.range(ids, is_reverse).take(count)) })
+        Ok(if count == 0 {
+            Frame::NilArray
+        } else {
+            Frame::array(stream.range(ids, is_reverse).take(count))
+        })
     })
 }
 
@@ -212,7 +224,10 @@ pub fn xsetid(args: &[Bytes]) -> Parsed<impl Update> {
     while let Some(option) = options.keyword() {
         match &*option {
             "ENTRIESADDED" => {
-                ensure!(*added.insert(options.integer()?) >= 0, "ERR entries_added must be positive")
+                ensure!(
+                    *added.insert(options.integer()?) >= 0,
+                    "ERR entries_added must be positive"
+                )
             }
             "MAXDELETEDID" => deleted_id = id(options.value()?)?,
             _ => return Err(SYNTAX_ERROR),
@@ -301,7 +316,12 @@ impl<'a> Read<'a> {
     }
 
     /// Returns the id after which a stream is read, and the entries, if there are any.
-    fn entries(&self, db: Reader, key: &Bytes, after: &Bytes) -> Parsed<(Id, Option<(Frame, Frame)>)> {
+    fn entries(
+        &self,
+        db: Reader,
+        key: &Bytes,
+        after: &Bytes,
+    ) -> Parsed<(Id, Option<(Frame, Frame)>)> {
         let stream = db.get::<Stream>(key)?;
         ensure!(
             after != ">",
@@ -318,7 +338,9 @@ impl<'a> Read<'a> {
 pub fn by_stream(protocol: Protocol, found: Vec<(Frame, Frame)>) -> Frame {
     match protocol {
         _ if found.is_empty() => Frame::NilArray,
-        Protocol::Resp2 => Frame::array(found.into_iter().map(|(key, entries)| array![key, entries])),
+        Protocol::Resp2 => {
+            Frame::array(found.into_iter().map(|(key, entries)| array![key, entries]))
+        }
         Protocol::Resp3 => Frame::Map(found),
     }
 }

@@ -28,13 +28,19 @@ fn group<'a>(stream: &'a Stream, key: &[u8], name: &[u8], context: &str) -> Pars
 /// Finds the group of a subcommand of `XGROUP` or `XINFO`.
 fn named_group<'a>(stream: &'a Stream, args: &[Bytes]) -> Parsed<&'a Group> {
     stream.group(&args[3]).ok_or_else(|| {
-        error!("NOGROUP No such consumer group '{}' for key name '{}'", text(&args[3]), text(&args[2]))
+        error!(
+            "NOGROUP No such consumer group '{}' for key name '{}'",
+            text(&args[3]),
+            text(&args[2])
+        )
     })
 }
 
 fn subcommand_syntax(args: &[Bytes]) -> Frame {
     let (subcommand, command) = (text(&args[1]), &*keyword(&args[0]));
-    error!("ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP.")
+    error!(
+        "ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP."
+    )
 }
 
 /// Runs a subcommand of `XGROUP` on a stream that must exist.
@@ -63,23 +69,27 @@ pub fn position(args: &[Bytes], creates: bool) -> Parsed<impl Update> {
     }
     Ok(move |db: &mut Writer| {
         ensure!(makes_stream || db.read().record(&args[2]).is_some(), NO_STREAM);
-        db.edit(&args[2], if creates { "xgroup-create" } else { "xgroup-setid" }, |stream: &mut Stream| {
-            if !creates {
-                named_group(stream, args)?;
-            }
-            let last_id = match &*args[4] {
-                b"$" => stream.counters().last_id,
-                b"-" | b"+" if !creates => bound(&args[4], false)?,
-                _ => id(&args[4])?,
-            };
-            ensure!(
-                !creates || stream.group(&args[3]).is_none(),
-                "BUSYGROUP Consumer Group name already exists"
-            );
-            let group = stream.group_mut(&args[3]);
-            (group.last_id, group.entries_read) = (last_id, entries_read.try_into().ok());
-            Ok(Frame::OK)
-        })?
+        db.edit(
+            &args[2],
+            if creates { "xgroup-create" } else { "xgroup-setid" },
+            |stream: &mut Stream| {
+                if !creates {
+                    named_group(stream, args)?;
+                }
+                let last_id = match &*args[4] {
+                    b"$" => stream.counters().last_id,
+                    b"-" | b"+" if !creates => bound(&args[4], false)?,
+                    _ => id(&args[4])?,
+                };
+                ensure!(
+                    !creates || stream.group(&args[3]).is_none(),
+                    "BUSYGROUP Consumer Group name already exists"
+                );
+                let group = stream.group_mut(&args[3]);
+                (group.last_id, group.entries_read) = (last_id, entries_read.try_into().ok());
+                Ok(Frame::OK)
+            },
+        )?
     })
 }
 
@@ -144,10 +154,14 @@ fn deliver_pending(stream: &mut Stream, read: &Read, after: Id, now_ms: u64) -> 
         .group_mut(name)
         .pending_in(after..=Id::MAX, Some(consumer))
         .filter(|pending| pending.id > after);
-    let pending: Vec<_> =
-        pending.take(read.count).map(|pending| (pending.id, pending.deliveries.saturating_add(1))).collect();
+    let pending: Vec<_> = pending
+        .take(read.count)
+        .map(|pending| (pending.id, pending.deliveries.saturating_add(1)))
+        .collect();
     Frame::array(paced(pending).map(|(id, deliveries)| {
-        let Some(entry) = stream.get(id).map(Frame::from) else { return array![id, Frame::NilArray] };
+        let Some(entry) = stream.get(id).map(Frame::from) else {
+            return array![id, Frame::NilArray];
+        };
         stream.group_mut(name).assign(Pending { id, delivered_ms: now_ms, deliveries, consumer });
         entry
     }))
@@ -162,7 +176,8 @@ pub fn xreadgroup(args: &[Bytes]) -> Parsed<impl Update> {
         for (key, after) in read.keys.iter().zip(read.ids).filter(|(key, _)| db.tries(key)) {
             if is_woken {
                 let stream = db.read().find::<Stream>(key).ok().flatten();
-                let stream = stream.ok_or(Frame::error("UNBLOCKED the stream key no longer exists"))?;
+                let stream =
+                    stream.ok_or(Frame::error("UNBLOCKED the stream key no longer exists"))?;
                 ensure!(
                     stream.group(name).is_some(),
                     "NOGROUP the consumer group this client was blocked on no longer exists"
@@ -222,7 +237,8 @@ pub fn xpending(args: &[Bytes]) -> Parsed<impl Query> {
             return Ok(array![0_i64, Frame::Nil, Frame::Nil, Frame::NilArray]);
         };
         let owners = group.consumers().iter().filter(|(_, consumer)| consumer.pending_len() > 0);
-        let owners = owners.map(|(name, consumer)| array![&**name, consumer.pending_len().to_string()]);
+        let owners =
+            owners.map(|(name, consumer)| array![&**name, consumer.pending_len().to_string()]);
         Ok(array![group.pending_len(), first, last, Frame::array(owners)])
     })
 }
@@ -243,8 +259,9 @@ struct Claim<'a> {
 
 impl<'a> Claim<'a> {
     fn new(args: &'a [Bytes]) -> Parsed<Self> {
-        let idle_ms = parse_integer(&args[4])
-            .ok_or_else(|| error!("ERR Invalid min-idle-time argument for {}", &*keyword(&args[0])))?;
+        let idle_ms = parse_integer(&args[4]).ok_or_else(|| {
+            error!("ERR Invalid min-idle-time argument for {}", &*keyword(&args[0]))
+        })?;
         Ok(Self { args, idle_ms_min: idle_ms.max(0) as u64, ..Self::default() })
     }
 
@@ -254,14 +271,17 @@ impl<'a> Claim<'a> {
             return self.deleted.extend(stream.group_mut(name).acknowledge(id).then(|| id.into()));
         };
         let deliveries = match stream.group(name).and_then(|group| group.pending(id)) {
-            Some(pending) if self.now_ms.saturating_sub(pending.delivered_ms) >= self.idle_ms_min => {
+            Some(pending)
+                if self.now_ms.saturating_sub(pending.delivered_ms) >= self.idle_ms_min =>
+            {
                 pending.deliveries
             }
             None if self.is_forced => 1,
             _ => return,
         };
         self.claimed.push(if self.just_id { id.into() } else { entry.into() });
-        let deliveries = self.deliveries.unwrap_or(deliveries.saturating_add((!self.just_id).into()));
+        let deliveries =
+            self.deliveries.unwrap_or(deliveries.saturating_add((!self.just_id).into()));
         let delivered_ms = self.delivered_ms.unwrap_or(u64::MAX).min(self.now_ms);
         let group = stream.group_mut(name);
         group.touch(consumer, self.now_ms);
@@ -277,14 +297,18 @@ pub fn xclaim(args: &[Bytes]) -> Parsed<impl Update> {
         let mut options = Options(&args[5 + ids.len()..]);
         while let Ok(option) = options.value() {
             let (word, has_value) = (&*keyword(option), !options.0.is_empty());
-            let mut number =
-                || options.integer().map_err(|_| error!("ERR Invalid {word} option argument for XCLAIM"));
+            let mut number = || {
+                options
+                    .integer()
+                    .map_err(|_| error!("ERR Invalid {word} option argument for XCLAIM"))
+            };
             match (word, has_value) {
                 ("FORCE", _) => claim.is_forced = true,
                 ("JUSTID", _) => claim.just_id = true,
                 ("IDLE", true) => claim.delivered_ms = db.now_ms.checked_sub(number()? as u64),
                 ("TIME", true) => {
-                    claim.delivered_ms = number()?.saturating_add(db.store.skew_ms()).try_into().ok()
+                    claim.delivered_ms =
+                        number()?.saturating_add(db.store.skew_ms()).try_into().ok()
                 }
                 ("RETRYCOUNT", true) => claim.deliveries = number()?.try_into().ok(),
                 ("LASTID", true) => last_id = id(options.value()?)?,
@@ -317,12 +341,17 @@ pub fn xautoclaim(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
         claim.now_ms = db.now_ms;
         consume(db, &args[1], &args[2], "xclaim", |stream| {
-            let (count, pending) =
-                (count as usize, group(stream, &args[1], &args[2], "")?.pending_in(start..=Id::MAX, None));
-            let ids: Vec<Id> = pending.take(count * ATTEMPTS + 1).map(|pending| pending.id).collect();
+            let (count, pending) = (
+                count as usize,
+                group(stream, &args[1], &args[2], "")?.pending_in(start..=Id::MAX, None),
+            );
+            let ids: Vec<Id> =
+                pending.take(count * ATTEMPTS + 1).map(|pending| pending.id).collect();
             let mut next = Id::MIN;
             for (inspected, id) in paced(ids).enumerate() {
-                if inspected == count * ATTEMPTS || claim.claimed.len() + claim.deleted.len() == count {
+                if inspected == count * ATTEMPTS
+                    || claim.claimed.len() + claim.deleted.len() == count
+                {
                     next = id;
                     break;
                 }
@@ -380,8 +409,10 @@ pub fn info_stream(args: &[Bytes]) -> Parsed<impl Query> {
             }
             _ => return Err(subcommand_syntax(args)),
         };
-        let (counters, nodes) =
-            (stream.counters(), stream.len().div_ceil(db.setting(Setting::StreamNodeEntries).max(1)));
+        let (counters, nodes) = (
+            stream.counters(),
+            stream.len().div_ceil(db.setting(Setting::StreamNodeEntries).max(1)),
+        );
         let mut fields = vec![
             ("length", stream.len().into()),
             ("radix-tree-keys", nodes.into()),
@@ -401,7 +432,9 @@ pub fn info_stream(args: &[Bytes]) -> Parsed<impl Query> {
                 ("entries", Frame::array(stream.after(Id::MIN).take(count))),
                 (
                     "groups",
-                    Frame::array(stream.groups().map(|named| describe_group(db, &stream, named, count))),
+                    Frame::array(
+                        stream.groups().map(|named| describe_group(db, &stream, named, count)),
+                    ),
                 ),
             ]),
         }
@@ -409,7 +442,12 @@ pub fn info_stream(args: &[Bytes]) -> Parsed<impl Query> {
     })
 }
 
-fn describe_group(db: Reader, stream: &Stream, (name, group): (&[u8], &Group), count: usize) -> Frame {
+fn describe_group(
+    db: Reader,
+    stream: &Stream,
+    (name, group): (&[u8], &Group),
+    count: usize,
+) -> Frame {
     let pending = |of: Option<&[u8]>| {
         Frame::array(group.pending_in(Id::MIN..=Id::MAX, of).take(count).map(
             |Pending { id, delivered_ms, deliveries, consumer }| {

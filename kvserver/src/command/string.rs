@@ -53,7 +53,10 @@ impl<'a> SetOptions<'a> {
         let (mut set, mut options) = (Self::default(), Options(args));
         while let Some(option) = options.keyword() {
             if let Some(unit) = Unit::named(&option) {
-                ensure!(!set.has_ttl_flag && set.time.is_none_or(|(other, _)| other == unit), SYNTAX_ERROR);
+                ensure!(
+                    !set.has_ttl_flag && set.time.is_none_or(|(other, _)| other == unit),
+                    SYNTAX_ERROR
+                );
                 set.repeats_time = set.time.replace((unit, options.value()?)).is_some();
                 continue;
             }
@@ -92,17 +95,23 @@ impl<'a> SetOptions<'a> {
         let key = &args[1];
         Ok(move |db: &mut Writer| {
             let current = match self {
-                Self { get: true, .. } | Self { must_equal: Some(_), .. } => db.read().string(key)?,
+                Self { get: true, .. } | Self { must_equal: Some(_), .. } => {
+                    db.read().string(key)?
+                }
                 Self { must_exist: None, version: None, .. } => None,
                 _ => db.read().record(key),
             };
             let expiry_ms = self.expiry_ms(db.read(), args)?;
             ensure!(
-                current.zip(self.version).is_none_or(|(record, version)| record.version() == version),
+                current
+                    .zip(self.version)
+                    .is_none_or(|(record, version)| record.version() == version),
                 "ERR update version is stale"
             );
             let holds = self.must_exist.is_none_or(|exists| exists == current.is_some())
-                && self.must_equal.is_none_or(|value| current.map(Record::value_slice) == Some(value));
+                && self
+                    .must_equal
+                    .is_none_or(|value| current.map(Record::value_slice) == Some(value));
             let reply = match holds {
                 _ if self.get => current.map(Record::to_value).into(),
                 false => Frame::Nil,
@@ -121,8 +130,9 @@ impl<'a> SetOptions<'a> {
 }
 
 pub fn set(args: &[Bytes]) -> Parsed<impl Update> {
-    let with_options =
-        || SetOptions::parse(&args[3..], &["NX", "XX", "GET", "KEEPTTL", "IFEQ"])?.run(args, &args[2]);
+    let with_options = || {
+        SetOptions::parse(&args[3..], &["NX", "XX", "GET", "KEEPTTL", "IFEQ"])?.run(args, &args[2])
+    };
     let with_options = if args.len() > 3 { Some(with_options()?) } else { None };
     Ok(move |db: &mut Writer| {
         if let Some(set) = with_options {
@@ -134,7 +144,8 @@ pub fn set(args: &[Bytes]) -> Parsed<impl Update> {
 }
 
 pub fn exset(args: &[Bytes]) -> Parsed<impl Update> {
-    SetOptions::parse(&args[3..], &["NX", "XX", "KEEPTTL", "VER", "WITHVERSION"])?.run(args, &args[2])
+    SetOptions::parse(&args[3..], &["NX", "XX", "KEEPTTL", "VER", "WITHVERSION"])?
+        .run(args, &args[2])
 }
 
 pub fn setex(args: &[Bytes], unit: Unit) -> Parsed<impl Update> {
@@ -148,7 +159,9 @@ pub fn getset(args: &[Bytes]) -> Parsed<impl Update> {
 pub fn getex(args: &[Bytes]) -> Parsed<impl Update> {
     let options = SetOptions::parse(&args[2..], &["PERSIST"])?;
     Ok(move |db: &mut Writer| {
-        let Some(value) = db.read().string(&args[1])?.map(Record::to_value) else { return Ok(Frame::Nil) };
+        let Some(value) = db.read().string(&args[1])?.map(Record::to_value) else {
+            return Ok(Frame::Nil);
+        };
         if let Some(deadline) = options.deadline(args)? {
             expiry::expire_at(db, &args[1], deadline.resolve(db.read())?);
         } else if options.has_ttl_flag {
@@ -191,8 +204,8 @@ pub fn append(args: &[Bytes]) -> Parsed<impl Update> {
 }
 
 pub fn setrange(args: &[Bytes]) -> Parsed<impl Update> {
-    let offset =
-        usize::try_from(integer(&args[2])?).map_err(|_| Frame::error("ERR offset is out of range"))?;
+    let offset = usize::try_from(integer(&args[2])?)
+        .map_err(|_| Frame::error("ERR offset is out of range"))?;
     let (key, part) = (&args[1], &args[3]);
     Ok(move |db: &mut Writer| {
         let length = db.read().bytes(key)?.len();
@@ -214,7 +227,12 @@ pub fn increment(args: &[Bytes], sign: i64) -> Parsed<impl Update> {
         let number = current.map_or(Ok(0), |record| integer(record.value_slice()))?;
         let (number, expiry_ms) =
             (number.checked_add(step).ok_or(OVERFLOW)?, current.and_then(Record::expires_at_ms));
-        db.store.set_string(&args[1], number.to_string().as_bytes(), expiry_ms, Event::string("incrby"));
+        db.store.set_string(
+            &args[1],
+            number.to_string().as_bytes(),
+            expiry_ms,
+            Event::string("incrby"),
+        );
         Ok(number.into())
     })
 }
@@ -274,8 +292,11 @@ fn common_subsequence(first: &[u8], second: &[u8]) -> Vec<(usize, usize)> {
     for (row, left) in first.iter().enumerate() {
         for (column, right) in second.iter().enumerate() {
             let at = row * width + column;
-            lengths[at + width + 1] =
-                if left == right { lengths[at] + 1 } else { lengths[at + 1].max(lengths[at + width]) };
+            lengths[at + width + 1] = if left == right {
+                lengths[at] + 1
+            } else {
+                lengths[at + 1].max(lengths[at + width])
+            };
         }
     }
     let (mut row, mut column, mut common) = (first.len(), second.len(), Vec::new());

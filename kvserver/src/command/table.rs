@@ -14,12 +14,13 @@ use super::set::Operation::{Diff, Inter, Union};
 use super::sorted_set::By::{Lex, Rank, Score};
 use super::spec::{Action, KeySpec, Search, Spec, first_word, flag};
 use super::{
-    bitmap, collection, expiry, geo, hash, hyperloglog, key, list, object, range, script, server, set, sort,
-    sorted_set, stream, stream_group, string, transaction, version,
+    bitmap, collection, expiry, geo, hash, hyperloglog, key, list, object, range, script, server,
+    set, sort, sorted_set, stream, stream_group, string, transaction, version,
 };
 use crate::resp::Topic::{Channel, Pattern, Shard};
 use crate::resp::local::{
-    changes, client, config, describe, info, memory, multi, node, pubsub, scripts, session, slowlog, stats,
+    changes, client, config, describe, info, memory, multi, node, pubsub, scripts, session,
+    slowlog, stats,
 };
 use crate::store::types::End::{Left, Right};
 use crate::store::types::{Hash, List, Set, SortedSet, Stream};

@@ -16,7 +16,15 @@ impl Client {
 
     fn words(line: &str) -> Vec<Bytes> {
         line.split(' ')
-            .map(|word| if word == "''" { Bytes::new() } else { Bytes::copy_from_slice(word.as_bytes()) })
+            .map(
+                |word| {
+                    if word == "''" {
+                        Bytes::new()
+                    } else {
+                        Bytes::copy_from_slice(word.as_bytes())
+                    }
+                },
+            )
             .collect()
     }
 
@@ -36,7 +44,10 @@ impl Client {
         let expected = (find(&arguments).unwrap().kind() == Kind::Read)
             .then(|| query(&self.store, &context, &arguments));
         let reply = execute(&mut self.store, &context, &arguments);
-        assert!(expected.is_none_or(|expected| expected == reply), "a read answers alike either way");
+        assert!(
+            expected.is_none_or(|expected| expected == reply),
+            "a read answers alike either way"
+        );
         reply
     }
 
@@ -69,7 +80,9 @@ fn show(reply: &Reply) -> String {
         Reply::Integer(number) => number.to_string(),
         Reply::Bulk(bytes) => format!("\"{}\"", String::from_utf8_lossy(bytes)),
         Reply::Nil => "nil".into(),
-        Reply::Array(items) => format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(" ")),
+        Reply::Array(items) => {
+            format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(" "))
+        }
         Reply::Map(pairs) => format!(
             "{{{}}}",
             pairs
@@ -88,7 +101,8 @@ fn the_table_is_sorted_so_that_it_can_be_searched() {
         assert!(spec.name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'));
         assert_eq!(Spec::named(spec.name.to_uppercase().as_bytes()).unwrap().number, spec.number);
         // No parser may look at an argument that the arity does not promise.
-        let fewest = vec![Bytes::from_static(spec.name.as_bytes()); spec.arity.unsigned_abs() as usize];
+        let fewest =
+            vec![Bytes::from_static(spec.name.as_bytes()); spec.arity.unsigned_abs() as usize];
         let _ = validate(&fewest, &Limits::DEFAULT);
     }
 }
@@ -105,7 +119,10 @@ fn unknown_commands_and_wrong_arities() {
          mget => -ERR wrong number of arguments for 'mget' command
          dbsize x => -ERR wrong number of arguments for 'dbsize' command",
     );
-    assert_eq!(show(&find(&[]).err().unwrap()), "-ERR unknown command '', with args beginning with: ");
+    assert_eq!(
+        show(&find(&[]).err().unwrap()),
+        "-ERR unknown command '', with args beginning with: "
+    );
     let long = Client::words(&format!("{} {}", "n".repeat(200), "a".repeat(200)));
     let expected = format!(
         "-ERR unknown command '{}', with args beginning with: '{}' ",
@@ -123,7 +140,10 @@ fn commands_of_the_connection_do_not_reach_the_store() {
     let refused = "-ERR 'ping' is not a command of the store";
     assert_eq!(show(&execute(&mut client.store, &context, &ping)), refused);
     assert_eq!(show(&query(&client.store, &context, &ping)), refused);
-    assert_eq!(show(&query(&client.store, &context, &Client::words("set a 1"))), "-ERR 'set' is not a read");
+    assert_eq!(
+        show(&query(&client.store, &context, &Client::words("set a 1"))),
+        "-ERR 'set' is not a read"
+    );
 }
 
 #[test]
@@ -591,13 +611,25 @@ fn a_transaction_is_executed_whole_or_not_at_all() {
 #[test]
 fn what_may_make_the_store_larger() {
     let may_grow = |line: &str| super::may_grow(&Client::words(line));
-    for line in ["set a 1", "append a b", "mset a 1", "cas a 1 2", "transaction 0 2 del a 2 incr a", "incr a"]
-    {
+    for line in [
+        "set a 1",
+        "append a b",
+        "mset a 1",
+        "cas a 1 2",
+        "transaction 0 2 del a 2 incr a",
+        "incr a",
+    ] {
         assert!(may_grow(line), "{line}");
     }
-    for line in
-        ["del a", "expire a 1", "get a", "flushall", "cad a 1", "transaction 0 2 del a 2 get a", "ping"]
-    {
+    for line in [
+        "del a",
+        "expire a 1",
+        "get a",
+        "flushall",
+        "cad a 1",
+        "transaction 0 2 del a 2 get a",
+        "ping",
+    ] {
         assert!(!may_grow(line), "{line}");
     }
 }
@@ -620,7 +652,10 @@ fn limits_on_keys_and_values() {
         show(&refusal_reply(&Refusal { name: Bytes::from(name), argument, bytes }, &limits))
     };
     assert_eq!(refusal("GET", Some(1), 9), "-ERR key is 9 bytes, the limit is 3 (key_bytes_max)");
-    assert_eq!(refusal("SET", Some(2), 9), "-ERR value is 9 bytes, the limit is 5 (value_bytes_max)");
+    assert_eq!(
+        refusal("SET", Some(2), 9),
+        "-ERR value is 9 bytes, the limit is 5 (value_bytes_max)"
+    );
     assert_eq!(
         refusal("MSET", None, 1001),
         "-ERR request is at least 1001 bytes, the limit is 1000 (request_bytes_max)"
@@ -651,7 +686,8 @@ fn small_collections_have_the_order_that_redis_has() {
 
 #[test]
 fn the_numbers_in_released_logs_keep_their_commands() {
-    let names: Vec<_> = (0..=375).map(|number| Spec::numbered(number).map_or("", Spec::name)).collect();
+    let names: Vec<_> =
+        (0..=375).map(|number| Spec::numbered(number).map_or("", Spec::name)).collect();
     assert_eq!(crc32c::crc32c(names.join(" ").as_bytes()), 2_360_271_632);
 }
 
@@ -665,7 +701,8 @@ fn the_manual_lists_the_table() {
             spec.group == group && spec.subcommands.is_empty() && !spec.name.ends_with("|help")
         };
         for Spec { name, syntax, summary, .. } in Spec::all().filter(is_listed) {
-            let usage = format!("{} {}", name.to_uppercase().replace('|', " "), syntax.replace('|', "\\|"));
+            let usage =
+                format!("{} {}", name.to_uppercase().replace('|', " "), syntax.replace('|', "\\|"));
             list += &format!("| `{}` | {summary} |\n", usage.trim_end());
         }
     }

@@ -90,12 +90,14 @@ pub(super) fn unflatten(mut call: Call) -> Parsed<Call> {
 
 /// Checks the guards. The error is the nil reply.
 pub(super) fn guards(args: &[Bytes]) -> Parsed<impl Update> {
-    let guards = args[2..].as_chunks().0.iter().map(|[key, version]| Ok((key, number(version)? as u64)));
+    let guards =
+        args[2..].as_chunks().0.iter().map(|[key, version]| Ok((key, number(version)? as u64)));
     let guards: Vec<_> = guards.collect::<Parsed<_>>()?;
     Ok(move |db: &mut Writer| {
         let (mut database, mut since) = (db.store.selected(), u64::MAX);
         for (key, version) in paced(guards) {
-            let marked = |prefix| Some(u64::from_le_bytes(key.strip_prefix(prefix)?.try_into().ok()?));
+            let marked =
+                |prefix| Some(u64::from_le_bytes(key.strip_prefix(prefix)?.try_into().ok()?));
             if let Some(index) = marked(IN_DATABASE) {
                 database = db.store.database(index as usize % crate::store::DATABASES);
                 continue;
@@ -116,11 +118,14 @@ pub(super) fn guards(args: &[Bytes]) -> Parsed<impl Update> {
 pub(super) fn run(db: &mut Writer, call: &Call) -> Outcome {
     guards(&call.args)?(db)?;
     // A script in here cannot be postponed.
-    let (selected, script_steps) = (db.store.selected_index(), std::mem::take(&mut db.script_steps));
+    let (selected, script_steps) =
+        (db.store.selected_index(), std::mem::take(&mut db.script_steps));
     let mut replies = Vec::with_capacity(call.inner.len());
     for inner in paced(&call.inner) {
         replies.push(inner.run(db));
-        if planted(PlantedBug::TransactionEndsAtError) && replies.last().is_some_and(Frame::is_error) {
+        if planted(PlantedBug::TransactionEndsAtError)
+            && replies.last().is_some_and(Frame::is_error)
+        {
             break;
         }
     }

@@ -37,7 +37,8 @@ impl MemberAddress {
         let mut parts = std::str::from_utf8(address).ok()?.split(' ');
         let ip = parts.next()?.parse().ok()?;
         let mut port = || parts.next()?.parse().ok();
-        let node = NodeConfig { id, ip, rpc_port: port()?, redis_port: port()?, admin_port: port()? };
+        let node =
+            NodeConfig { id, ip, rpc_port: port()?, redis_port: port()?, admin_port: port()? };
         Some(Self { node, name: parts.next().filter(|name| is_host_name(name)).map(str::to_owned) })
     }
 

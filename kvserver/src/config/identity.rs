@@ -21,7 +21,9 @@ impl ClusterConfig {
     pub fn adopt_stored_id(&mut self, data: &Path, id: u64) -> bool {
         let stored = || Wal::stored_identity(&data_dir(data, id).join("wal"));
         let found = self.settings.cluster_id_is_derived.then(stored).flatten();
-        found.inspect(|found| self.settings.cluster_id = u128::from_be_bytes(found.cluster_id)).is_some()
+        found
+            .inspect(|found| self.settings.cluster_id = u128::from_be_bytes(found.cluster_id))
+            .is_some()
     }
 
     /// Takes the id from the first node that answers at its admin port, unless the file names one.
@@ -39,7 +41,9 @@ impl ClusterConfig {
             // All together: a frozen node must not delay the answer of another.
             let _ = std::thread::Builder::new().spawn(move || {
                 let status = get_json(&settings, node.admin_address(), "/status").ok()?;
-                let id = status["derived_cluster_id"].as_str().filter(|_| status["node_id"] == node.id)?;
+                let id = status["derived_cluster_id"]
+                    .as_str()
+                    .filter(|_| status["node_id"] == node.id)?;
                 sender.send(u128::from_str_radix(id, 16).ok()?).ok()
             });
         }

@@ -353,7 +353,9 @@ static NUMBERS: &[Number] = &[
         default: 0,
         min: 0,
         max: 31_536_000,
-        meaning: &["A Redis client that sends nothing for this many seconds is disconnected; 0 for never."],
+        meaning: &[
+            "A Redis client that sends nothing for this many seconds is disconnected; 0 for never.",
+        ],
         field: |settings| &mut settings.timeout_seconds,
     },
     Number {
@@ -369,7 +371,9 @@ static NUMBERS: &[Number] = &[
         default: 3_600_000,
         min: 0,
         max: 31_536_000_000,
-        meaning: &["The pause between two passes that verify a node's files at 16 MiB/s; 0 for none."],
+        meaning: &[
+            "The pause between two passes that verify a node's files at 16 MiB/s; 0 for none.",
+        ],
         field: |settings| &mut settings.scrub_interval_ms,
     },
     Number {
@@ -377,7 +381,9 @@ static NUMBERS: &[Number] = &[
         default: 64 * MIB,
         min: 64 * KIB,
         max: 16 * GIB,
-        meaning: &["How many bytes of replies are kept for a Redis client that does not read them yet."],
+        meaning: &[
+            "How many bytes of replies are kept for a Redis client that does not read them yet.",
+        ],
         field: |settings| &mut settings.output_bytes_max,
     },
     Number {
@@ -497,18 +503,24 @@ impl ClusterConfig {
 
     /// Checks the content of a file, and resolves no name.
     pub(crate) fn check(path: &Path, bytes: &[u8]) -> Result<Self, ConfigError> {
-        let raw = raw::decode(bytes).and_then(if is_toml(path) { raw::parse_toml } else { raw::parse_lines });
+        let raw = raw::decode(bytes).and_then(if is_toml(path) {
+            raw::parse_toml
+        } else {
+            raw::parse_lines
+        });
         for setting in raw.iter().flatten() {
             if let Some(warning) = setting.warning {
                 log::warn!("{}:{}: {}: {warning}", path.display(), setting.line, setting.key);
             }
         }
         let folder = path.parent().unwrap_or(Path::new(""));
-        raw.and_then(|raw| validate(&raw, is_toml(path), folder)).map_err(|malformed| ConfigError::Invalid {
-            path: path.to_owned(),
-            line: malformed.line,
-            key: malformed.key,
-            problem: malformed.problem,
+        raw.and_then(|raw| validate(&raw, is_toml(path), folder)).map_err(|malformed| {
+            ConfigError::Invalid {
+                path: path.to_owned(),
+                line: malformed.line,
+                key: malformed.key,
+                problem: malformed.problem,
+            }
         })
     }
 
@@ -527,7 +539,10 @@ impl ClusterConfig {
             redis_port: DEFAULT_REDIS_PORT + index,
             admin_port: DEFAULT_ADMIN_PORT + index,
         };
-        Ok(Self { nodes: (0..nodes as u16).map(node).collect(), settings: Settings::with_id(cluster_id) })
+        Ok(Self {
+            nodes: (0..nodes as u16).map(node).collect(),
+            settings: Settings::with_id(cluster_id),
+        })
     }
 
     /// The node with this id.
@@ -570,15 +585,19 @@ fn validate(raw: &[RawSetting], is_toml: bool, folder: &Path) -> Result<ClusterC
     let mut tls_files = [None; TLS_KEYS.len()];
     for setting in raw {
         if let Some(first) = seen.insert((setting.node, &setting.name), setting) {
-            return Err(malformed(setting, format!("set twice, first on line {}; remove one", first.line)));
+            return Err(malformed(
+                setting,
+                format!("set twice, first on line {}; remove one", first.line),
+            ));
         }
         let Some(index) = setting.node else {
             match setting.name.as_str() {
                 "cluster_id" => cluster_id = Some(parse_cluster_id(setting)?),
                 "password" => {
                     let problem = "a password has 1 to 16384 bytes; remove the line to have none";
-                    settings.password =
-                        Some(Password::new(&setting.value).ok_or_else(|| malformed(setting, problem))?);
+                    settings.password = Some(
+                        Password::new(&setting.value).ok_or_else(|| malformed(setting, problem))?,
+                    );
                 }
                 "listen" => settings.listen = Some(parse_ip(setting)?),
                 "admin_hosts" => settings.admin_hosts = parse_names(setting)?,
@@ -611,7 +630,8 @@ fn validate(raw: &[RawSetting], is_toml: bool, folder: &Path) -> Result<ClusterC
 
     let heartbeat_ms_max = settings.election_timeout_ms / 3;
     if settings.heartbeat_ms > heartbeat_ms_max {
-        let at_fault = seen.get(&(None, "heartbeat_ms")).or_else(|| seen.get(&(None, "election_timeout_ms")));
+        let at_fault =
+            seen.get(&(None, "heartbeat_ms")).or_else(|| seen.get(&(None, "election_timeout_ms")));
         let problem = format!(
             "heartbeat_ms is {}, but may be at most a third of election_timeout_ms ({}), {heartbeat_ms_max}: one lost \
              heartbeat must not cause an election",
@@ -633,10 +653,16 @@ fn validate(raw: &[RawSetting], is_toml: bool, folder: &Path) -> Result<ClusterC
 }
 
 /// The certificates, if the file names them. Paths are relative to it.
-fn load_tls(files: [Option<&RawSetting>; TLS_KEYS.len()], folder: &Path) -> Result<Option<Tls>, Malformed> {
+fn load_tls(
+    files: [Option<&RawSetting>; TLS_KEYS.len()],
+    folder: &Path,
+) -> Result<Option<Tls>, Malformed> {
     let Some(first) = files.into_iter().flatten().next() else { return Ok(None) };
     let [Some(certificate), Some(key), Some(authority)] = files else {
-        return Err(malformed(first, format!("encryption needs all three of {}", TLS_KEYS.join(", "))));
+        return Err(malformed(
+            first,
+            format!("encryption needs all three of {}", TLS_KEYS.join(", ")),
+        ));
     };
     let path = |file: &RawSetting| folder.join(&file.value);
     Tls::load(&path(certificate), &path(key), &path(authority)).map(Some).map_err(|error| {
@@ -655,8 +681,11 @@ fn validate_nodes(
         false => format!("node{index}{}", name.replace('_', "")),
     };
     let Some(last) = raw_nodes.last_key_value().map(|(index, _)| *index) else {
-        let example =
-            if is_toml { "add a [[node]] with ip and port" } else { "add node0ip=… and node0port=…" };
+        let example = if is_toml {
+            "add a [[node]] with ip and port"
+        } else {
+            "add node0ip=… and node0port=…"
+        };
         return Err(Malformed {
             line: None,
             key: None,
@@ -678,13 +707,14 @@ fn validate_nodes(
             host_names.insert(index as u64 + 1, raw_ip.value.to_ascii_lowercase());
             (UNRESOLVED, raw_ip.value.to_ascii_lowercase())
         } else {
-            let ip = parse_ip(raw_ip)
-                .map_err(|error| Malformed { problem: error.problem + ", nor a host name", ..error })?;
+            let ip = parse_ip(raw_ip).map_err(|error| Malformed {
+                problem: error.problem + ", nor a host name",
+                ..error
+            })?;
             (ip, ip.to_string())
         };
         if !has_name && (ip.is_unspecified() || ip.is_multicast()) {
-            let problem =
-                "an address at which the others reach the node is needed; `listen` sets what to bind to";
+            let problem = "an address at which the others reach the node is needed; `listen` sets what to bind to";
             return Err(malformed(raw_ip, problem));
         }
         let raw_port = raw.port.ok_or_else(|| missing("port"))?;
@@ -693,8 +723,10 @@ fn validate_nodes(
             Some(setting) => parse_port(setting),
             None => rpc_port.checked_add(offset).ok_or_else(|| {
                 let default = u32::from(rpc_port) + u32::from(offset);
-                let problem =
-                    format!("{default}, the default {name} for it, is above 65535; set {}", key(index, name));
+                let problem = format!(
+                    "{default}, the default {name} for it, is above 65535; set {}",
+                    key(index, name)
+                );
                 malformed(raw_port, problem)
             }),
         };
@@ -708,8 +740,9 @@ fn validate_nodes(
             let owner = key(index, name);
             if let Some(other) = taken.insert((host.clone(), port), owner.clone()) {
                 let at_fault = given.unwrap_or(raw_port);
-                let problem =
-                    format!("{owner} is {port}, and so is {other} at {host}; give each its own port");
+                let problem = format!(
+                    "{owner} is {port}, and so is {other} at {host}; give each its own port"
+                );
                 return Err(malformed(at_fault, problem));
             }
         }
@@ -748,15 +781,18 @@ fn parse_number(setting: &RawSetting, number: &Number) -> Result<u64, Malformed>
 
 fn parse_ip(setting: &RawSetting) -> Result<IpAddr, Malformed> {
     let value = &setting.value;
-    value
-        .parse()
-        .map_err(|_| malformed(setting, format!("`{value}` is not an IP address such as 127.0.0.1 or ::1")))
+    value.parse().map_err(|_| {
+        malformed(setting, format!("`{value}` is not an IP address such as 127.0.0.1 or ::1"))
+    })
 }
 
 fn parse_names(setting: &RawSetting) -> Result<Vec<String>, Malformed> {
     let check = |name: &str| match is_host_name(name) {
         true => Ok(name.to_owned()),
-        false => Err(malformed(setting, format!("`{name}` is not a host name; separate names by commas"))),
+        false => Err(malformed(
+            setting,
+            format!("`{name}` is not a host name; separate names by commas"),
+        )),
     };
     setting.value.split(',').map(str::trim).map(check).collect()
 }
@@ -782,7 +818,9 @@ fn parse_cluster_id(setting: &RawSetting) -> Result<u128, Malformed> {
     let digits = setting.value.replace('-', "");
     let valid = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
     let id = valid.then(|| u128::from_str_radix(&digits, 16).ok()).flatten();
-    id.ok_or_else(|| malformed(setting, format!("`{}` is not an id of 32 hexadecimal digits", setting.value)))
+    id.ok_or_else(|| {
+        malformed(setting, format!("`{}` is not an id of 32 hexadecimal digits", setting.value))
+    })
 }
 
 /// The id of a cluster whose file has none: made of the nodes' addresses, so that all nodes find the same.
@@ -798,7 +836,8 @@ fn derived_cluster_id(config: &ClusterConfig) -> u128 {
 mod tests {
     use super::*;
 
-    const TWO_NODES: &str = "node0ip=127.0.0.1\nnode0port=29016\nnode1ip=127.0.0.1\nnode1port=29017\n";
+    const TWO_NODES: &str =
+        "node0ip=127.0.0.1\nnode0port=29016\nnode1ip=127.0.0.1\nnode1port=29017\n";
 
     fn lines(text: &str) -> Result<ClusterConfig, ConfigError> {
         ClusterConfig::parse(Path::new("test.conf"), text)
@@ -833,7 +872,8 @@ mod tests {
     fn both_forms_say_the_same() {
         let settings = "password=secret\nlisten=0.0.0.0\nelection_timeout_ms=900\nvalue_bytes_max=1000\n\
              cluster_id=01234567-89ab-cdef-0123-456789abcdef\n";
-        let a = lines(&format!("{settings}{TWO_NODES}node1redisport=1\nnode1adminport=2\n")).unwrap();
+        let a =
+            lines(&format!("{settings}{TWO_NODES}node1redisport=1\nnode1adminport=2\n")).unwrap();
         let b = toml(
             "password = \"secret\"\nlisten = \"0.0.0.0\"\nelection_timeout_ms = 900\nvalue_bytes_max = 1000\n\
              cluster_id = \"0123456789ABCDEF0123456789abcdef\"\n[[node]]\nip = \"127.0.0.1\"\nport = 29016\n[[node]]\n\
@@ -879,7 +919,10 @@ mod tests {
             ("node3port=1", "test.conf: node2ip: missing"),
             ("node31port=1", "test.conf:5: node31port: a cluster has at most 31 nodes"),
             ("node0redisport=0", "test.conf:5: node0redisport: `0` is not a port from 1 to 65535"),
-            ("node0redisport=65536", "test.conf:5: node0redisport: `65536` is not a port from 1 to 65535"),
+            (
+                "node0redisport=65536",
+                "test.conf:5: node0redisport: `65536` is not a port from 1 to 65535",
+            ),
             ("node0redisport=-1", "test.conf:5: node0redisport: `-1` is not a port"),
             (
                 "node0redisport=29017",
@@ -907,7 +950,10 @@ mod tests {
                 "test.conf:5: value_bytes_max: `99999999999999999999` is not",
             ),
             ("password=", "test.conf:5: password: a password has 1 to 16384 bytes"),
-            ("cluster_id=xyz", "test.conf:5: cluster_id: `xyz` is not an id of 32 hexadecimal digits"),
+            (
+                "cluster_id=xyz",
+                "test.conf:5: cluster_id: `xyz` is not an id of 32 hexadecimal digits",
+            ),
             (
                 "tls_key=node.key",
                 "test.conf:5: tls_key: encryption needs all three of tls_certificate, tls_key, tls_authority",
@@ -940,22 +986,32 @@ mod tests {
             assert!(error.starts_with(expected), "{error}");
         }
         assert!(
-            lines("# nothing\n").unwrap_err().to_string().starts_with("test.conf: no nodes; add node0ip=")
+            lines("# nothing\n")
+                .unwrap_err()
+                .to_string()
+                .starts_with("test.conf: no nodes; add node0ip=")
         );
         let high = "node0ip=127.0.0.1\nnode0port=65000\n";
         assert_eq!(
             lines(high).unwrap_err().to_string(),
             "test.conf:2: node0port: 66000, the default redis_port for it, is above 65535; set node0redisport"
         );
-        let error = ClusterConfig::load(Path::new("/nonexistent/test.conf")).unwrap_err().to_string();
-        assert!(error.starts_with("/nonexistent/test.conf: cannot read the configuration: "), "{error}");
+        let error =
+            ClusterConfig::load(Path::new("/nonexistent/test.conf")).unwrap_err().to_string();
+        assert!(
+            error.starts_with("/nonexistent/test.conf: cannot read the configuration: "),
+            "{error}"
+        );
     }
 
     #[test]
     fn the_default_cluster() {
         let config = ClusterConfig::default_cluster(3, 7).unwrap();
-        let ports: Vec<_> =
-            config.nodes.iter().map(|node| (node.rpc_port, node.redis_port, node.admin_port)).collect();
+        let ports: Vec<_> = config
+            .nodes
+            .iter()
+            .map(|node| (node.rpc_port, node.redis_port, node.admin_port))
+            .collect();
         assert_eq!(ports, [(7001, 7379, 7479), (7002, 7380, 7480), (7003, 7381, 7481)]);
         for nodes in [0, NODES_MAX + 1] {
             assert!(ClusterConfig::default_cluster(nodes, 7).is_err());

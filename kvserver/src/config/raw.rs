@@ -34,10 +34,16 @@ pub(super) const FILE_BYTES_MAX: usize = 1 << 20;
 pub(super) fn decode(bytes: &[u8]) -> Result<&str, Malformed> {
     let fault = |line, problem: &str| Malformed { line, key: None, problem: problem.into() };
     if bytes.len() > FILE_BYTES_MAX {
-        return Err(fault(None, "the file is larger than 1 MiB; name the cluster's configuration file"));
+        return Err(fault(
+            None,
+            "the file is larger than 1 MiB; name the cluster's configuration file",
+        ));
     }
     if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..]) {
-        return Err(fault(Some(1), "the file is in UTF-16; save it as UTF-8 (iconv -f UTF-16 -t UTF-8)"));
+        return Err(fault(
+            Some(1),
+            "the file is in UTF-16; save it as UTF-8 (iconv -f UTF-16 -t UTF-8)",
+        ));
     }
     std::str::from_utf8(bytes).map_err(|error| {
         let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
@@ -50,9 +56,12 @@ pub(super) fn decode(bytes: &[u8]) -> Result<&str, Malformed> {
 
 const BAD_QUOTES: &str = "the value begins with a quote but is no TOML string; close the quote, put only \
  a comment after it, and use '…' around a value that contains \" or \\";
-const AMBIGUOUS_HASH: &str = "` #` may begin a comment or belong to the value; put the value in quotes";
-const QUOTES_REMOVED: &str = "the quotes are not part of the password; if clients send them, write '\"…\"'";
-const COMMENT_REMOVED: &str = "the text from ` #` on is a comment; if it belongs to the password, use quotes";
+const AMBIGUOUS_HASH: &str =
+    "` #` may begin a comment or belong to the value; put the value in quotes";
+const QUOTES_REMOVED: &str =
+    "the quotes are not part of the password; if clients send them, write '\"…\"'";
+const COMMENT_REMOVED: &str =
+    "the text from ` #` on is a comment; if it belongs to the password, use quotes";
 
 /// Takes quotes and comment off what follows a `=`. Returns the value and a warning.
 fn parse_value(key: &str, text: &str) -> Result<(String, Option<&'static str>), &'static str> {
@@ -61,7 +70,11 @@ fn parse_value(key: &str, text: &str) -> Result<(String, Option<&'static str>), 
     if text.trim_start().starts_with(['"', '\'']) {
         let line = format!("value={text}");
         let table = DeTable::parse(&line).map_err(|_| BAD_QUOTES)?;
-        let value = table.get_ref().values().find_map(|value| value.get_ref().as_str()).ok_or(BAD_QUOTES)?;
+        let value = table
+            .get_ref()
+            .values()
+            .find_map(|value| value.get_ref().as_str())
+            .ok_or(BAD_QUOTES)?;
         return Ok((value.to_owned(), is_password.then_some(QUOTES_REMOVED)));
     }
     let comment = [" #", "\t#"].iter().filter_map(|mark| text.find(mark)).min();
@@ -82,8 +95,11 @@ pub(super) fn parse_lines(text: &str) -> Result<Vec<RawSetting>, Malformed> {
             continue;
         }
         let Some((key, value)) = content.split_once('=') else {
-            let remedy =
-                if content.starts_with('[') { "; the name of a TOML file must end in .toml" } else { "" };
+            let remedy = if content.starts_with('[') {
+                "; the name of a TOML file must end in .toml"
+            } else {
+                ""
+            };
             let problem = format!("expected `key=value`, found `{content}`{remedy}");
             return Err(Malformed { line: Some(line), key: None, problem });
         };
@@ -94,7 +110,14 @@ pub(super) fn parse_lines(text: &str) -> Result<Vec<RawSetting>, Malformed> {
             problem: problem.into(),
         })?;
         let (node, name) = split_node_key(key);
-        settings.push(RawSetting { line, key: key.to_owned(), node, name: name.to_owned(), value, warning });
+        settings.push(RawSetting {
+            line,
+            key: key.to_owned(),
+            node,
+            name: name.to_owned(),
+            value,
+            warning,
+        });
     }
     Ok(settings)
 }
@@ -116,7 +139,8 @@ pub(super) fn parse_toml(text: &str) -> Result<Vec<RawSetting>, Malformed> {
     let document = DeTable::parse(text).map_err(|error| {
         let mut problem = error.message().to_owned();
         if text.lines().any(|line| split_node_key(line.trim_start()).0.is_some()) {
-            problem += "; a .toml file is read as TOML: for `node0ip=…` lines, rename it to end in .conf";
+            problem +=
+                "; a .toml file is read as TOML: for `node0ip=…` lines, rename it to end in .conf";
         }
         Malformed { line: error.span().map(|span| line_of(span.start)), key: None, problem }
     })?;
@@ -170,9 +194,11 @@ mod tests {
 
     #[test]
     fn quoted_values_are_those_of_toml() {
-        for (text, value) in
-            [(r#""my secret #1" # note"#, "my secret #1"), (r#"'"a\b"'"#, r#""a\b""#), (r#" "a\tb""#, "a\tb")]
-        {
+        for (text, value) in [
+            (r#""my secret #1" # note"#, "my secret #1"),
+            (r#"'"a\b"'"#, r#""a\b""#),
+            (r#" "a\tb""#, "a\tb"),
+        ] {
             for line in [format!("password={text}"), format!("reads={text}")] {
                 assert_eq!(parse_lines(&line).unwrap()[0].value, value);
                 assert_eq!(parse_toml(&line).unwrap()[0].value, value);
@@ -244,9 +270,13 @@ mod tests {
                 "7: node[1].port [Some(1) port] = 1",
             ]
         );
-        for (text, line) in
-            [("a = 1\nb = \n", 2), ("a = 1\na = 2\n", 2), ("\nnode = 1\n", 2), ("x = 1.5\n", 1), ("[t]\n", 1)]
-        {
+        for (text, line) in [
+            ("a = 1\nb = \n", 2),
+            ("a = 1\na = 2\n", 2),
+            ("\nnode = 1\n", 2),
+            ("x = 1.5\n", 1),
+            ("[t]\n", 1),
+        ] {
             assert_eq!(parse_toml(text).unwrap_err().line, Some(line), "{text:?}");
         }
     }

@@ -21,7 +21,8 @@ impl ClusterConfig {
     pub fn write_default(path: &Path, nodes: usize) -> Result<Self, ConfigError> {
         let failed = |source| ConfigError::Write { path: path.to_owned(), source };
         let mut random = [0; 16];
-        getrandom::fill(&mut random).map_err(|error| failed(io::Error::other(error.to_string())))?;
+        getrandom::fill(&mut random)
+            .map_err(|error| failed(io::Error::other(error.to_string())))?;
         let config = Self::default_cluster(nodes, u128::from_le_bytes(random))?;
         write_new(
             path,
@@ -52,7 +53,10 @@ impl ClusterConfig {
         let id = format!("{:032x}", self.settings.cluster_id);
         let (a, b, c, d, e) = (&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]);
         writeln!(text, "cluster_id{equals}{quote}{a}-{b}-{c}-{d}-{e}{quote}\n")?;
-        writeln!(text, "# What clients must authenticate with. Without it, only this machine may connect.")?;
+        writeln!(
+            text,
+            "# What clients must authenticate with. Without it, only this machine may connect."
+        )?;
         writeln!(text, "# password{equals}{quote}…{quote}\n")?;
         writeln!(
             text,
@@ -63,7 +67,10 @@ impl ClusterConfig {
             writeln!(text, "# {key}{equals}{quote}{file}{quote}")?;
         }
         writeln!(text)?;
-        writeln!(text, "# The address to bind to, if it is not the node's own, as in a container.")?;
+        writeln!(
+            text,
+            "# The address to bind to, if it is not the node's own, as in a container."
+        )?;
         writeln!(text, "# listen{equals}{quote}0.0.0.0{quote}\n")?;
         writeln!(
             text,
@@ -73,7 +80,10 @@ impl ClusterConfig {
             text,
             "# that wait. `lease` does not while they have promised not to elect another, and is faster; it relies on clocks that"
         )?;
-        writeln!(text, "# go on: not for virtual machines that are paused or moved while they run.")?;
+        writeln!(
+            text,
+            "# go on: not for virtual machines that are paused or moved while they run."
+        )?;
         writeln!(text, "# reads{equals}{quote}quorum{quote}\n")?;
         for number in NUMBERS {
             for line in number.meaning {
@@ -86,7 +96,8 @@ impl ClusterConfig {
             "# The nodes: an address, and the ports for the nodes, for Redis clients, and for status and metrics."
         )?;
         for (index, node) in self.nodes.iter().enumerate() {
-            let (ip, rpc, redis, admin) = (node.ip, node.rpc_port, node.redis_port, node.admin_port);
+            let (ip, rpc, redis, admin) =
+                (node.ip, node.rpc_port, node.redis_port, node.admin_port);
             if is_toml {
                 writeln!(
                     text,
@@ -115,7 +126,8 @@ fn write_new(path: &Path, text: &str, unique: u64) -> io::Result<()> {
     })();
     let _ = fs::remove_file(temporary);
     result?;
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory =
+        path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs::File::open(directory)?.sync_all()
 }
 
@@ -164,7 +176,10 @@ mod tests {
         let path = directory.path().join("test.conf");
         let written = ClusterConfig::write_default(&path, 3).unwrap();
         let text = fs::read_to_string(&path).unwrap();
-        assert_eq!(ClusterConfig::load(&path).unwrap().settings.cluster_id, written.settings.cluster_id);
+        assert_eq!(
+            ClusterConfig::load(&path).unwrap().settings.cluster_id,
+            written.settings.cluster_id
+        );
         let error = ClusterConfig::write_default(&path, 5).unwrap_err();
         assert!(
             matches!(error, ConfigError::Write { source, .. } if source.kind() == io::ErrorKind::AlreadyExists)

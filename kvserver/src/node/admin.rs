@@ -128,7 +128,9 @@ impl Admin {
             http::read_request(stream)
         })?;
         let response = match request {
-            Ok(request) => self.refusal(peer.ip(), &request).unwrap_or_else(|| self.answer(&request)),
+            Ok(request) => {
+                self.refusal(peer.ip(), &request).unwrap_or_else(|| self.answer(&request))
+            }
             Err(problem) => problem,
         };
         http::within(CLIENT_TIMEOUT, &stream, |stream| response.write_to(stream))
@@ -159,7 +161,8 @@ impl Admin {
             .map(|own| own.trim_end_matches('.'))
             .chain(["localhost"])
             .any(|own| own.eq_ignore_ascii_case(name));
-        let remedy = "Host is not a name of this node; use its address, or add the name to admin_hosts\n";
+        let remedy =
+            "Host is not a name of this node; use its address, or add the name to admin_hosts\n";
         (!is_own).then(|| Response::text("403 Forbidden", remedy))
     }
 
@@ -186,7 +189,10 @@ impl Admin {
                 let id = query_value(path, "id").and_then(|id| u64::from_str_radix(id, 16).ok());
                 match id.and_then(NonZeroU64::new) {
                     Some(id) => Response::json(&self.traces.to_json(id)),
-                    None => Response::text("400 Bad Request", "id is the hexadecimal number of a trace\n"),
+                    None => Response::text(
+                        "400 Bad Request",
+                        "id is the hexadecimal number of a trace\n",
+                    ),
                 }
             }
             "/fibers" => Response::text("200 OK", fibers(query_has(path, "backtraces"))),
@@ -204,7 +210,9 @@ impl Admin {
             query_number(path, "rate", rate_default, PROFILE_RATE_HZ_MAX),
         ) {
             (Ok(seconds), Ok(rate)) => (seconds, rate as u32),
-            (Err(problem), _) | (_, Err(problem)) => return Response::text("400 Bad Request", problem),
+            (Err(problem), _) | (_, Err(problem)) => {
+                return Response::text("400 Bad Request", problem);
+            }
         };
         let duration = Duration::from_secs(seconds);
         let mut profile = match subject {
@@ -231,7 +239,8 @@ impl Admin {
     fn status(&self) -> Value {
         let machine = self.gauges.stats();
         let settings = &self.config.settings;
-        let derived_id = settings.cluster_id_is_derived.then(|| format!("{:032x}", settings.cluster_id));
+        let derived_id =
+            settings.cluster_id_is_derived.then(|| format!("{:032x}", settings.cluster_id));
         let clock_offset_ms = self.clock.offset_ms(self.gauges.skew_ms());
         let mut status = json!({
             "cluster_id": self.config.settings.cluster_id_short(),
@@ -290,7 +299,9 @@ impl Admin {
                     })
                 })
                 .collect();
-            let Value::Object(fields) = &mut status else { unreachable!("made as an object above") };
+            let Value::Object(fields) = &mut status else {
+                unreachable!("made as an object above")
+            };
             let raft_fields = json!({
                 "role": role_name(raft.role),
                 "term": raft.term,
@@ -329,12 +340,20 @@ impl Admin {
         gauge("store_bytes", "Memory of keys and values", machine.store_bytes);
         gauge("sessions", "Client sessions remembered", machine.sessions);
         gauge("feature_level", "Up to which level the cluster uses features", machine.level.into());
-        gauge("redis_clients", "Redis clients connected", self.front_end.clients().connected() as u64);
+        gauge(
+            "redis_clients",
+            "Redis clients connected",
+            self.front_end.clients().connected() as u64,
+        );
         gauge("uptime_seconds", "Time since the start", self.started.elapsed().as_secs());
         if let Some(group) = self.group.status() {
             let raft = group.raft;
             gauge("raft_term", "The current term", raft.term);
-            gauge("raft_is_leader", "Whether this node leads", u64::from(raft.leader == Some(raft.id)));
+            gauge(
+                "raft_is_leader",
+                "Whether this node leads",
+                u64::from(raft.leader == Some(raft.id)),
+            );
             gauge("raft_commit_index", "Committed up to here", raft.committed);
             gauge("raft_applied_index", "Applied up to here", raft.applied);
             gauge("raft_last_index", "The last entry of the log", raft.last_index);
@@ -345,7 +364,11 @@ impl Admin {
                 "Whether the disk is short of room for log or snapshots",
                 group.disk_full.into(),
             );
-            gauge("raft_proposal_bytes", "Proposals that wait for an answer", group.proposal_bytes as u64);
+            gauge(
+                "raft_proposal_bytes",
+                "Proposals that wait for an answer",
+                group.proposal_bytes as u64,
+            );
         }
         let fibers = squall_fiber::current_metrics();
         let process = squall_fiber::metrics();
@@ -353,18 +376,30 @@ impl Admin {
         gauge("fibers_ready", "Fibers that are ready to run", fibers.run_queue as u64);
         gauge("timers", "Timers that are set", fibers.timers as u64);
         gauge("stacks", "Stacks that exist, in use or free", process.stacks_mapped as u64);
-        gauge("stack_address_bytes", "Address space of the stacks", process.stack_bytes_mapped as u64);
+        gauge(
+            "stack_address_bytes",
+            "Address space of the stacks",
+            process.stack_bytes_mapped as u64,
+        );
         gauge(
             "stack_high_water_bytes",
             "The deepest use of a stack seen",
             process.stack_high_water_bytes as u64,
         );
         let blocking = process.blocking;
-        gauge("blocking_jobs", "Calls that wait for a thread of the blocking pool", blocking.queued as u64);
+        gauge(
+            "blocking_jobs",
+            "Calls that wait for a thread of the blocking pool",
+            blocking.queued as u64,
+        );
         gauge("blocking_threads", "Threads of the blocking pool", blocking.threads as u64);
 
         let offset = ConstGauge::new(self.clock.offset_ms(self.gauges.skew_ms()) as f64 / 1000.0);
-        registry.register("clock_offset_seconds", "The wall clock minus the cluster's time", offset);
+        registry.register(
+            "clock_offset_seconds",
+            "The wall clock minus the cluster's time",
+            offset,
+        );
         let rpc = &self.rpc_metrics;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         for (name, help, value) in [
@@ -377,7 +412,11 @@ impl Admin {
             ("worker_sleeps", "Times a worker went to sleep", fibers.parks),
             ("fibers_spawned", "Fibers ever spawned", fibers.fibers_spawned),
             ("fiber_steals", "Times a worker took fibers from another", fibers.steals),
-            ("watchdog_incidents", "Fibers that kept a worker for too long", process.watchdog_incidents),
+            (
+                "watchdog_incidents",
+                "Fibers that kept a worker for too long",
+                process.watchdog_incidents,
+            ),
             ("hook_hits", "Calls in fibers that the hooks served", fibers.hook_hits),
             ("hook_bypasses", "Calls in fibers that went straight to libc", process.hook_bypasses),
             ("blocking_calls", "Calls handed to the blocking pool", blocking.calls),
@@ -406,8 +445,12 @@ struct WriteLatencies(Arc<Latencies>);
 impl Collector for WriteLatencies {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let help = "Where the time of writes led by this node went; wal and quorum begin together";
-        let mut family =
-            encoder.encode_descriptor("write", help, Some(&Unit::Seconds), MetricType::Histogram)?;
+        let mut family = encoder.encode_descriptor(
+            "write",
+            help,
+            Some(&Unit::Seconds),
+            MetricType::Histogram,
+        )?;
         for (stage, histogram) in self.0.iter() {
             let counted = histogram.counted();
             let mut buckets: Vec<(f64, u64)> =
@@ -449,11 +492,14 @@ fn latencies(latencies: &Latencies) -> Value {
 /// Converts OpenMetrics to Prometheus' text format, which declares a counter with its `_total`.
 fn to_text_format(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len());
-    let mut lines =
-        open_metrics.lines().filter(|line| !line.starts_with("# UNIT ") && *line != "# EOF").peekable();
+    let mut lines = open_metrics
+        .lines()
+        .filter(|line| !line.starts_with("# UNIT ") && *line != "# EOF")
+        .peekable();
     while let Some(line) = lines.next() {
         // A family's HELP comes right before its TYPE.
-        let declaration = if line.starts_with("# HELP ") { lines.peek().copied() } else { Some(line) };
+        let declaration =
+            if line.starts_with("# HELP ") { lines.peek().copied() } else { Some(line) };
         match declaration.and_then(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")) {
             Some(name) => text += &line.replacen(name, &format!("{name}_total"), 1),
             None => text += line,
@@ -500,7 +546,9 @@ fn register_workers(registry: &mut Registry, workers: &[WorkerMetrics]) {
     type Labels = Vec<(&'static str, String)>;
     type Figure = (&'static str, &'static str, fn(&WorkerMetrics) -> u64);
     let gauges: [Figure; 2] = [
-        ("worker_run_queue", "Fibers that are ready to run on the worker", |worker| worker.run_queue as u64),
+        ("worker_run_queue", "Fibers that are ready to run on the worker", |worker| {
+            worker.run_queue as u64
+        }),
         ("worker_timers", "Timers that the worker keeps", |worker| worker.timers as u64),
     ];
     for (name, help, value) in gauges {
@@ -548,11 +596,15 @@ mod tests {
 
     #[test]
     fn numbers_of_a_query_are_checked() {
-        let seconds = |query: &str| query_number(&format!("/debug/profile{query}"), "seconds", 10, 600);
+        let seconds =
+            |query: &str| query_number(&format!("/debug/profile{query}"), "seconds", 10, 600);
         assert_eq!(seconds(""), Ok(10));
         assert_eq!(seconds("?folded=1&seconds=600"), Ok(600));
         for wrong in ["?seconds=0", "?seconds=601", "?seconds", "?seconds=-1", "?seconds=1e3"] {
-            assert!(seconds(wrong).is_err_and(|problem| problem.contains("from 1 to 600")), "{wrong}");
+            assert!(
+                seconds(wrong).is_err_and(|problem| problem.contains("from 1 to 600")),
+                "{wrong}"
+            );
         }
     }
 }

@@ -54,7 +54,8 @@ impl NodeBackend {
             sessions: Mutex::default(),
             broadcast: Broadcast::default(),
             waiting_bytes: AtomicUsize::new(0),
-            proposal_bytes_max: super::PROPOSED_COMMANDS_MAX * super::command_bytes_max(&settings.limits()),
+            proposal_bytes_max: super::PROPOSED_COMMANDS_MAX
+                * super::command_bytes_max(&settings.limits()),
         }
     }
 
@@ -99,8 +100,8 @@ impl NodeBackend {
         // On full disks the session may never open, and the refusal must not wait for that.
         self.executor.check_room(request)?;
         let (bytes, limit) = (request.commands.bytes(), self.proposal_bytes_max);
-        let in_flight_bytes =
-            self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + self.executor.group.proposal_bytes();
+        let in_flight_bytes = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed)
+            + self.executor.group.proposal_bytes();
         let opened = match in_flight_bytes + bytes <= limit {
             true => self.open_session(),
             false => Err(ExecuteFailure::Overloaded(
@@ -123,7 +124,9 @@ impl NodeBackend {
             match self.executor.execute(&request) {
                 Err(ExecuteFailure::Indefinite(_))
                     if request.received.elapsed() < self.executor.no_leader_wait => {}
-                Err(ExecuteFailure::Indefinite(_)) => return Err(ExecuteFailure::NotLeader { leader: None }),
+                Err(ExecuteFailure::Indefinite(_)) => {
+                    return Err(ExecuteFailure::NotLeader { leader: None });
+                }
                 result => return result.map(|_| session),
             }
         }
@@ -137,7 +140,9 @@ impl NodeBackend {
 impl From<ExecuteFailure> for BackendError {
     fn from(failure: ExecuteFailure) -> Self {
         match failure {
-            ExecuteFailure::NotLeader { .. } | ExecuteFailure::Unreachable(_) => BackendError::NoLeader,
+            ExecuteFailure::NotLeader { .. } | ExecuteFailure::Unreachable(_) => {
+                BackendError::NoLeader
+            }
             ExecuteFailure::Indefinite(reason) => BackendError::Uncertain(reason),
             ExecuteFailure::Overloaded(reason) => BackendError::Overloaded(reason),
             ExecuteFailure::Session(error) => BackendError::Refused(error.to_string()),
@@ -161,13 +166,20 @@ impl Cluster for NodeBackend {
     ) -> Result<Vec<Frame>, BackendError> {
         let mut request =
             Request { session: None, commands, read_only, received: session.received, trace: None };
-        let executed =
-            if read_only { self.executor.execute(&request) } else { self.write(session, &mut request) }?;
+        let executed = if read_only {
+            self.executor.execute(&request)
+        } else {
+            self.write(session, &mut request)
+        }?;
         session.times = executed.times;
         Ok(executed.replies)
     }
 
-    fn repeat(&self, session: (u128, u64), batch: Arc<Batch>) -> Result<Option<Frame>, BackendError> {
+    fn repeat(
+        &self,
+        session: (u128, u64),
+        batch: Arc<Batch>,
+    ) -> Result<Option<Frame>, BackendError> {
         match self.executor.execute(&Request::of(Some(session), batch)) {
             Ok(mut executed) => Ok(executed.replies.pop()),
             Err(ExecuteFailure::Session(_) | ExecuteFailure::Refused(_)) => Ok(None),
@@ -199,8 +211,11 @@ impl Cluster for NodeBackend {
         let Executor { group, peers, .. } = &self.executor;
         let of_leader =
             || Some(super::follower_reads::ask(group, peers).ok()?.map_or(0, |point| point.index));
-        let index =
-            if group.soft_state().leader == Some(group.id()) { group.read_index().ok() } else { of_leader() };
+        let index = if group.soft_state().leader == Some(group.id()) {
+            group.read_index().ok()
+        } else {
+            of_leader()
+        };
         if index.is_none() {
             // A quiesced group would not notice that its leader has failed.
             group.unquiesce();
@@ -233,7 +248,8 @@ impl Cluster for NodeBackend {
             node_id: group.id(),
             redis_port: self.redis_port,
             uptime_seconds: self.started.elapsed().as_secs(),
-            raft_role: raft.map_or_else(|| "stopped".into(), |raft| role_name(raft.role).to_owned()),
+            raft_role: raft
+                .map_or_else(|| "stopped".into(), |raft| role_name(raft.role).to_owned()),
             raft_term: raft.map_or(0, |raft| raft.term),
             raft_leader: raft.and_then(|raft| raft.leader),
             raft_members: raft.map_or_else(String::new, |raft| raft.membership.to_string()),

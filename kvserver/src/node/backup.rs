@@ -56,7 +56,11 @@ impl Backups {
         group: &GroupHandle<ReplicatedMachine>,
         request: &BackupRequest,
     ) -> Result<BackupResponse, Status> {
-        if request.backup_id == 0 { self.begin(group, request.any_node) } else { self.read(request) }
+        if request.backup_id == 0 {
+            self.begin(group, request.any_node)
+        } else {
+            self.read(request)
+        }
     }
 
     fn begin(
@@ -75,8 +79,10 @@ impl Backups {
         open.forget_idle()?;
         open.last_id += 1;
         let (backup_id, index) = (open.last_id, snapshot.index);
-        open.files
-            .insert(backup_id, Backup { file: Arc::new(file), index, total_bytes, read_at: Instant::now() });
+        open.files.insert(
+            backup_id,
+            Backup { file: Arc::new(file), index, total_bytes, read_at: Instant::now() },
+        );
         log::info!("the snapshot at {index} is read as backup {backup_id}, {total_bytes} bytes");
         Ok(BackupResponse { backup_id, index, total_bytes, ..BackupResponse::default() })
     }
@@ -87,8 +93,10 @@ impl Backups {
         let gone = || failed("the backup was given up; begin again");
         let backup = open.files.get_mut(&backup_id).ok_or_else(gone)?;
         backup.read_at = Instant::now();
-        let (file, index, total_bytes) = (Arc::clone(&backup.file), backup.index, backup.total_bytes);
-        let left = total_bytes.checked_sub(offset).ok_or_else(|| failed("the backup ends before"))?;
+        let (file, index, total_bytes) =
+            (Arc::clone(&backup.file), backup.index, backup.total_bytes);
+        let left =
+            total_bytes.checked_sub(offset).ok_or_else(|| failed("the backup ends before"))?;
         if left == 0 {
             // Who asks for what follows the end has it all.
             open.files.remove(&backup_id);
@@ -111,7 +119,9 @@ impl Open {
         self.files.retain(|_, backup| backup.read_at.elapsed() < IDLE_MAX);
         match self.files.len() < BACKUPS_MAX {
             true => Ok(()),
-            false => Err(failed(format!("{BACKUPS_MAX} backups of this node are being read already"))),
+            false => {
+                Err(failed(format!("{BACKUPS_MAX} backups of this node are being read already")))
+            }
         }
     }
 }

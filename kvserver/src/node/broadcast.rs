@@ -28,14 +28,17 @@ fn call(client: &Client, body: Bytes) -> Result<Bytes, RpcError> {
 
 pub(super) fn encode(frame: &Frame) -> Bytes {
     let mut body = Vec::new();
-    squall_raft::offload_if(frame.encoded_bytes_min() >= 1 << 20, || frame.encode_lossless(&mut body));
+    squall_raft::offload_if(frame.encoded_bytes_min() >= 1 << 20, || {
+        frame.encode_lossless(&mut body)
+    });
     body.into()
 }
 
 impl Broadcast {
     /// Sends `request`, and returns the responses if `waits`.
     pub fn send(&self, executor: &Executor, request: &Frame, waits: bool) -> Vec<Frame> {
-        let (body, members, mut responses) = (encode(request), executor.disk_admission.members(), Vec::new());
+        let (body, members, mut responses) =
+            (encode(request), executor.disk_admission.members(), Vec::new());
         for (id, client) in members.ids().filter_map(|id| Some((id, executor.peers.get(id)?))) {
             if !waits || lock(&self.silent).contains(&id) {
                 let _ = client.notify(Method::KV_BROADCAST, body.clone());

@@ -64,11 +64,15 @@ mod tests {
     #[test]
     fn different_states_have_different_sums_and_equal_ones_the_same() {
         let sum = |lines: &[&[&str]]| {
-            let mut machine =
-                KvStateMachine::new(MachineOptions { hash_key: 1, sessions: SessionLimits::DEFAULT });
-            let words = |line: &&[&str]| line.iter().map(|word| (*word).to_owned().into()).collect();
+            let mut machine = KvStateMachine::new(MachineOptions {
+                hash_key: 1,
+                sessions: SessionLimits::DEFAULT,
+            });
+            let words =
+                |line: &&[&str]| line.iter().map(|word| (*word).to_owned().into()).collect();
             let commands: Vec<Vec<bytes::Bytes>> = lines.iter().map(words).collect();
-            let proposal = Proposal { now_ms: 1, value_bytes_max: 100, commands, ..Proposal::default() };
+            let proposal =
+                Proposal { now_ms: 1, value_bytes_max: 100, commands, ..Proposal::default() };
             machine.apply(&proposal.encode()).unwrap();
             Check::of(1, 2, machine.view())
         };

@@ -71,7 +71,10 @@ pub(super) fn is_off(offset_ms: i64) -> bool {
 
 impl Clock {
     pub fn new(id: NodeId) -> Self {
-        Self { id, state: Mutex::new(State { wall: wall_ms() - monotonic_ms(), ..State::default() }) }
+        Self {
+            id,
+            state: Mutex::new(State { wall: wall_ms() - monotonic_ms(), ..State::default() }),
+        }
     }
 
     /// Returns log time in milliseconds; `None` before the clock is set.
@@ -171,9 +174,12 @@ impl State {
 
     /// Returns a wall clock that a quorum agrees with; the own one if possible, which has no delay.
     fn agreed(&self, own: NodeId, members: &Membership) -> Option<i64> {
-        let wall_of =
-            |id| if id == own { Some(self.wall) } else { self.peers.get(&id).map(|(wall, _)| *wall) };
+        let wall_of = |id| {
+            if id == own { Some(self.wall) } else { self.peers.get(&id).map(|(wall, _)| *wall) }
+        };
         let mut walls = std::iter::once(own).chain(members.ids()).filter_map(wall_of);
-        walls.find(|wall| members.has_quorum(|id| wall_of(id).is_some_and(|other| !is_off(other - wall))))
+        walls.find(|wall| {
+            members.has_quorum(|id| wall_of(id).is_some_and(|other| !is_off(other - wall)))
+        })
     }
 }

@@ -35,7 +35,8 @@ struct Peers {
 
 impl DiskAdmission {
     pub fn new(id: NodeId, own: Arc<DiskSpace>) -> Self {
-        let peers = Peers { members: Membership::default(), heard: BTreeMap::new(), since: Instant::now() };
+        let peers =
+            Peers { members: Membership::default(), heard: BTreeMap::new(), since: Instant::now() };
         Self { id, own, is_any_short: AtomicBool::new(false), peers: Mutex::new(peers) }
     }
 
@@ -47,11 +48,15 @@ impl DiskAdmission {
     /// Whether this node or a member that it receives messages from is short of space.
     pub fn is_any_short(&self) -> bool {
         self.own.is_short()
-            || (self.is_any_short.load(Ordering::Relaxed) && self.members().ids().any(|id| self.is_short(id)))
+            || (self.is_any_short.load(Ordering::Relaxed)
+                && self.members().ids().any(|id| self.is_short(id)))
     }
 
     pub fn is_short(&self, peer: NodeId) -> bool {
-        self.lock().heard.get(&peer).is_some_and(|(at, is_short)| *is_short && at.elapsed() < SILENCE_MAX)
+        self.lock()
+            .heard
+            .get(&peer)
+            .is_some_and(|(at, is_short)| *is_short && at.elapsed() < SILENCE_MAX)
     }
 
     pub fn members(&self) -> Membership {
@@ -108,7 +113,9 @@ impl DiskAdmission {
         let has_room = |id: NodeId| match peers.heard.get(&id) {
             _ if id == self.id => !self.own.is_short(),
             Some((at, is_short)) => !is_short && at.elapsed() < SILENCE_MAX,
-            None => !self.is_any_short.load(Ordering::Relaxed) || peers.since.elapsed() < SILENCE_MAX,
+            None => {
+                !self.is_any_short.load(Ordering::Relaxed) || peers.since.elapsed() < SILENCE_MAX
+            }
         };
         let short = peers.members.ids().filter(|id| !has_room(*id)).map(|id| id.to_string());
         (!peers.members.has_quorum(has_room)).then(|| short.collect())
@@ -127,8 +134,9 @@ mod tests {
     fn writes_are_refused_when_no_quorum_has_room_and_deletes_never() {
         let disk_admission = DiskAdmission::new(1, Arc::default());
         disk_admission.members_changed(&Membership::of_voters([1, 2, 3]));
-        let command =
-            |line: &str| Batch::from(vec![line.split(' ').map(|word| word.to_owned().into()).collect()]);
+        let command = |line: &str| {
+            Batch::from(vec![line.split(' ').map(|word| word.to_owned().into()).collect()])
+        };
         let (set, del) = (command("SET a 1"), command("DEL a"));
         assert_eq!(disk_admission.check(&set), Ok(()));
         disk_admission.note(2, true);

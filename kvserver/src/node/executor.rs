@@ -72,14 +72,26 @@ impl Request {
 
     /// A request that arrives now.
     pub fn new(session: Option<(u128, u64)>, commands: Vec<Vec<Bytes>>, read_only: bool) -> Self {
-        Self { session, commands: commands.into(), read_only, received: Instant::now(), trace: None }
+        Self {
+            session,
+            commands: commands.into(),
+            read_only,
+            received: Instant::now(),
+            trace: None,
+        }
     }
 }
 
 impl Request<Batch> {
     /// Makes a write that arrives now.
     pub(super) fn of(session: Option<(u128, u64)>, batch: impl Into<Arc<Batch>>) -> Self {
-        Self { session, commands: batch.into(), read_only: false, received: Instant::now(), trace: None }
+        Self {
+            session,
+            commands: batch.into(),
+            read_only: false,
+            received: Instant::now(),
+            trace: None,
+        }
     }
 
     fn opens_session(&self) -> bool {
@@ -166,7 +178,8 @@ impl MemoryLimit {
                 "the store has {bytes} bytes, the limit is {bytes_max} (memory_bytes_max): delete keys, or raise it on every node"
             ));
         }
-        let is_full = (1..bytes + StoreFigures::OVERHEAD_BYTES).contains(&self.gauges.memory_bytes_max());
+        let is_full =
+            (1..bytes + StoreFigures::OVERHEAD_BYTES).contains(&self.gauges.memory_bytes_max());
         is_full.then(|| "command not allowed when used memory > 'maxmemory'.".into())
     }
 }
@@ -187,7 +200,11 @@ impl Executor {
     fn start_clock(&self) -> Result<u64, ExecuteFailure> {
         self.group.read(Query::default()).map_err(from_read_error)?;
         let gauges = &self.memory.gauges;
-        Ok(self.clock.start(&self.disk_admission.members(), gauges.stats().log_time_ms, gauges.skew_ms()))
+        Ok(self.clock.start(
+            &self.disk_admission.members(),
+            gauges.stats().log_time_ms,
+            gauges.skew_ms(),
+        ))
     }
 
     /// Returns the feature level that all members have, if the cluster's is lower.
@@ -214,12 +231,20 @@ impl Executor {
 
     fn query(&self, request: &Request<Batch>, now_ms: u64) -> Query {
         // On full disks a tick may never commit, and reads must continue.
-        Query { is_strict: self.disk_admission.has_quorum(), now_ms, commands: Arc::clone(&request.commands) }
+        Query {
+            is_strict: self.disk_admission.has_quorum(),
+            now_ms,
+            commands: Arc::clone(&request.commands),
+        }
     }
 
     /// Repeats a read after log time has reached its time.
     #[cold]
-    fn read_after_tick(&self, request: &Request<Batch>, now_ms: u64) -> Result<Output, ExecuteFailure> {
+    fn read_after_tick(
+        &self,
+        request: &Request<Batch>,
+        now_ms: u64,
+    ) -> Result<Output, ExecuteFailure> {
         self.group.propose(Proposal::tick(now_ms).encode()).map_err(|error| {
             match from_propose_error(error) {
                 ExecuteFailure::Indefinite(_) => ExecuteFailure::NotLeader { leader: None },
@@ -239,7 +264,9 @@ impl Executor {
         let (batch, full) = (&*request.commands, self.memory.refusal());
         let is_full = full.is_some();
         // A waiter that repeats its request must get through. A blocking move needs no memory.
-        if let Some(reason) = full.filter(|_| batch.has(flag::DENYOOM) && batch.waiting == Waiting::Never) {
+        if let Some(reason) =
+            full.filter(|_| batch.has(flag::DENYOOM) && batch.waiting == Waiting::Never)
+        {
             return Err(ExecuteFailure::OutOfMemory(reason));
         }
         self.check_room(request)?;
@@ -260,10 +287,12 @@ impl Executor {
             value_bytes_max: self.value_bytes_max,
             commands: batch,
         };
-        offload_if(batch.cost() >= LONG_COST, || match proposal.level.unwrap_or(self.memory.gauges.level()) {
-            features::TYPES.. => Ok(proposal.encode_batch(is_full)),
-            _ if needs_types() => Err(ExecuteFailure::Refused(NEEDS_UPGRADE.into())),
-            _ => Ok(proposal.map(Batch::flatten).encode()),
+        offload_if(batch.cost() >= LONG_COST, || {
+            match proposal.level.unwrap_or(self.memory.gauges.level()) {
+                features::TYPES.. => Ok(proposal.encode_batch(is_full)),
+                _ if needs_types() => Err(ExecuteFailure::Refused(NEEDS_UPGRADE.into())),
+                _ => Ok(proposal.map(Batch::flatten).encode()),
+            }
         })
     }
 
@@ -271,7 +300,10 @@ impl Executor {
     ///
     /// # Blocking
     /// Until it is applied, or known not to be, or in doubt.
-    pub fn execute_here(&self, request: &Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure> {
+    pub fn execute_here(
+        &self,
+        request: &Request<Batch>,
+    ) -> Result<Executed<Frame>, ExecuteFailure> {
         let (sender, answer) = oneshot::pair();
         // Nobody asks where the time of a read went.
         let is_timed = !request.read_only || request.trace.is_some();
@@ -298,8 +330,11 @@ impl Executor {
         let replies = from_result(result)?;
         if let Some(trace) = request.trace {
             let now = Instant::now();
-            let steps =
-                [(Step::Received, request.received), (Step::Proposed, proposed), (Step::Answered, now)];
+            let steps = [
+                (Step::Received, request.received),
+                (Step::Proposed, proposed),
+                (Step::Answered, now),
+            ];
             self.traces.note(trace, &steps);
         }
         let times = if request.read_only || request.opens_session() {
@@ -336,7 +371,11 @@ impl Executor {
 
     /// Answers a read from this node's state, though another node leads.
     #[inline(never)] // Its frame would deepen the stack of every connection.
-    fn read_here(&self, leader: NodeId, request: &Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure> {
+    fn read_here(
+        &self,
+        leader: NodeId,
+        request: &Request<Batch>,
+    ) -> Result<Executed<Frame>, ExecuteFailure> {
         let read_check = self.group.read_check();
         let Some(ReadPoint { index, now_ms }) = self.follower_reads.next_moment()? else {
             return self.forward(leader, request);
@@ -365,7 +404,8 @@ impl Executor {
     /// # Blocking
     /// As long as a leader is found and works on the request.
     pub fn execute(&self, request: &Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure> {
-        let may_repeat = request.read_only || (request.session.is_some() && !request.opens_session());
+        let may_repeat =
+            request.read_only || (request.session.is_some() && !request.opens_session());
         let received = request.received;
         let mut request = Cow::Borrowed(request);
         let mut in_doubt: Option<ExecuteFailure> = None;
@@ -383,7 +423,9 @@ impl Executor {
                 Err(failure) => failure,
             };
             match &failure {
-                ExecuteFailure::NotLeader { leader: other } => hint = other.filter(|id| Some(*id) != leader),
+                ExecuteFailure::NotLeader { leader: other } => {
+                    hint = other.filter(|id| Some(*id) != leader)
+                }
                 ExecuteFailure::Unreachable(_) => {}
                 ExecuteFailure::Indefinite(_) if may_repeat => in_doubt = Some(failure.clone()),
                 // The session was forgotten between two attempts: whether the first was executed is not known
@@ -408,7 +450,11 @@ impl Executor {
     }
 
     #[inline(never)] // As `read_here`.
-    fn forward(&self, leader: NodeId, request: &Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure> {
+    fn forward(
+        &self,
+        leader: NodeId,
+        request: &Request<Batch>,
+    ) -> Result<Executed<Frame>, ExecuteFailure> {
         let Some(client) = self.peers.get(leader) else {
             return Err(ExecuteFailure::NotLeader { leader: None });
         };
@@ -476,7 +522,8 @@ pub(crate) fn call(
     timeout: Duration,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<Executed, ExecuteFailure> {
-    let is_large = request.commands.iter().map(|args| command::size_cost(args)).sum::<usize>() >= LONG_COST;
+    let is_large =
+        request.commands.iter().map(|args| command::size_cost(args)).sum::<usize>() >= LONG_COST;
     let message = offload_if(is_large, || by_names(request, request.commands.to_vec(), forwarded));
     let Executed { replies, times } = send(client, message, request.trace, timeout, is_wanted)?;
     Ok(Executed { replies: Reply::all(replies), times })
@@ -489,12 +536,23 @@ fn session_to_wire(session: Option<(u128, u64)>) -> (Bytes, u64) {
 }
 
 /// Encodes a request in the form that every release understands.
-fn by_names<C>(request: &Request<C>, commands: Vec<Vec<Bytes>>, forwarded: bool) -> (Method, Bytes) {
+fn by_names<C>(
+    request: &Request<C>,
+    commands: Vec<Vec<Bytes>>,
+    forwarded: bool,
+) -> (Method, Bytes) {
     let ((client_id, seq), read_only) = (session_to_wire(request.session), request.read_only);
     let commands = commands.into_iter().map(|args| Command { args }).collect();
     (
         Method::KV_EXECUTE,
-        proto::encode(&ExecuteRequest { client_id, seq, commands, read_only, forwarded, deadline_ms: 0 }),
+        proto::encode(&ExecuteRequest {
+            client_id,
+            seq,
+            commands,
+            read_only,
+            forwarded,
+            deadline_ms: 0,
+        }),
     )
 }
 
@@ -519,7 +577,10 @@ fn response_from_wire(answer: Bytes) -> Result<Executed<Frame>, ExecuteFailure> 
     }
     let decode = |mut bytes: Bytes| Frame::decode(&mut bytes).map_err(|_| undecodable());
     let times = StageTimes::from_wire(&response.stage_us);
-    Ok(Executed { replies: response.replies.into_iter().map(decode).collect::<Result<_, _>>()?, times })
+    Ok(Executed {
+        replies: response.replies.into_iter().map(decode).collect::<Result<_, _>>()?,
+        times,
+    })
 }
 
 pub(super) fn from_rpc_error(error: RpcError) -> ExecuteFailure {
@@ -543,7 +604,8 @@ pub(super) fn response_to_wire(
         Ok(Executed { replies, times }) => {
             let encode = |reply: Frame| {
                 // Clerks of every release know the types of `Reply`.
-                let reply = if method == Method::KV_EXECUTE { Reply::from(reply).into() } else { reply };
+                let reply =
+                    if method == Method::KV_EXECUTE { Reply::from(reply).into() } else { reply };
                 let mut out = Vec::with_capacity(reply.encoded_bytes_min() + 24);
                 reply.encode_lossless(&mut out);
                 Bytes::from(out)

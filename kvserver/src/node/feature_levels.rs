@@ -25,7 +25,10 @@ impl FeatureLevels {
 
     /// Notes what a node says. One that says nothing is of a release without levels.
     pub fn hear(&self, node: NodeId, level: u32) {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner).insert(node, level.max(LEVEL_FIRST));
+        self.heard
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(node, level.max(LEVEL_FIRST));
     }
 
     /// What all of them can do; `None` while one of them was not heard.

@@ -48,7 +48,9 @@ impl FollowerReads {
     /// The system gives no activity.
     pub fn start(group: GroupHandle<ReplicatedMachine>, peers: Arc<Peers>) -> io::Result<Self> {
         let (questions, queue) = mpsc::channel();
-        crate::spawn(format!("follower-reads-{}", group.id()), move || serve(&queue, &group, &peers))?;
+        crate::spawn(format!("follower-reads-{}", group.id()), move || {
+            serve(&queue, &group, &peers)
+        })?;
         Ok(Self { questions })
     }
 
@@ -74,7 +76,8 @@ fn serve(
     while let Ok(first) = questions.recv() {
         // Those who come from now on must wait for the next question: this one does not see what is written after it.
         let mut readers: Vec<_> = iter::once(first).chain(questions.try_iter()).collect();
-        let answer = ask(group, peers).map(|moment| moment.filter(|moment| catches_up(group, moment.index)));
+        let answer =
+            ask(group, peers).map(|moment| moment.filter(|moment| catches_up(group, moment.index)));
         if planted(PlantedBug::ReadJoinsOldQuestion) {
             readers.extend(questions.try_iter());
         }
@@ -90,11 +93,14 @@ pub(super) fn ask(group: &GroupHandle<ReplicatedMachine>, peers: &Peers) -> Answ
         return Err(ExecuteFailure::NotLeader { leader });
     };
     let body = proto::encode(&ReadIndexRequest {});
-    let answer = client.call_while(Method::KV_READ_INDEX, body, REQUEST_TIMEOUT, 0, &leads(group, id));
+    let answer =
+        client.call_while(Method::KV_READ_INDEX, body, REQUEST_TIMEOUT, 0, &leads(group, id));
     let body = match answer {
         Ok(body) => body,
         // A leader of an earlier release can still answer the reads themselves.
-        Err(RpcError::Remote(status)) if status.code == StatusCode::Unimplemented => return Ok(None),
+        Err(RpcError::Remote(status)) if status.code == StatusCode::Unimplemented => {
+            return Ok(None);
+        }
         Err(error) => return Err(from_rpc_error(error)),
     };
     let undecodable = |_| ExecuteFailure::Indefinite("the answer cannot be understood".into());

@@ -80,10 +80,13 @@ pub(crate) fn read_request(mut stream: impl Read) -> io::Result<Result<Request, 
         return Ok(match request.parse(&head) {
             Ok(httparse::Status::Complete(_)) => interpret(&request),
             Ok(httparse::Status::Partial) if head.len() < REQUEST_BYTES_MAX => continue,
-            Ok(httparse::Status::Partial) => {
-                Err(Response::text("431 Request Header Fields Too Large", "the request is too long\n"))
+            Ok(httparse::Status::Partial) => Err(Response::text(
+                "431 Request Header Fields Too Large",
+                "the request is too long\n",
+            )),
+            Err(error) => {
+                Err(Response::text("400 Bad Request", format!("not an HTTP request: {error}\n")))
             }
-            Err(error) => Err(Response::text("400 Bad Request", format!("not an HTTP request: {error}\n"))),
         });
     }
 }
@@ -92,8 +95,9 @@ fn interpret(request: &httparse::Request<'_, '_>) -> Result<Request, Response> {
     let (Some("GET"), Some(path)) = (request.method, request.path) else {
         return Err(Response::text("405 Method Not Allowed", "only GET is served\n"));
     };
-    let header =
-        |name| Some(request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?.value);
+    let header = |name| {
+        Some(request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?.value)
+    };
     let accept = String::from_utf8_lossy(header("accept").unwrap_or_default());
     let open_metrics = quality(&accept, "application/openmetrics-text");
     Ok(Request {
@@ -110,8 +114,10 @@ fn bearer(authorization: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn host_name(host: &str) -> Option<String> {
-    let name =
-        host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(name, _)| name);
+    let name = host
+        .rsplit_once(':')
+        .filter(|(_, port)| port.parse::<u16>().is_ok())
+        .map_or(host, |(name, _)| name);
     name.trim_matches(['[', ']']).parse::<IpAddr>().is_err().then(|| name.to_owned())
 }
 

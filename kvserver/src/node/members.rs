@@ -30,13 +30,17 @@ pub(super) fn serve(executor: &Executor, request: &MembersRequest) -> MembersRes
     let id = request.node_id;
     let change = |change| group.change_members(vec![change]).map(drop);
     let result = match Action::try_from(request.action) {
-        Ok(Action::List) if group.status().is_none() => Err((Kind::NotLeader, "the node is stopping".into())),
+        Ok(Action::List) if group.status().is_none() => {
+            Err((Kind::NotLeader, "the node is stopping".into()))
+        }
         Ok(Action::List) => Ok(()),
         Ok(Action::Add) => {
-            match request.address.as_ref().and_then(|address| MemberAddress::from_wire(id, address)) {
+            match request.address.as_ref().and_then(|address| MemberAddress::from_wire(id, address))
+            {
                 Some(node) => {
                     let (address, incarnation) = (node.encode(), request.incarnation);
-                    change(MemberChange::AddLearner { id, address, incarnation }).map_err(error_to_wire)
+                    change(MemberChange::AddLearner { id, address, incarnation })
+                        .map_err(error_to_wire)
                 }
                 None => Err((Kind::Refused, "an address has an IP and three ports".into())),
             }

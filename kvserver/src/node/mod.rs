@@ -34,7 +34,9 @@ use std::time::{Duration, Instant};
 use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{Membership, Role};
-use squall_raft::group::{DiskSpace, Group, GroupConfig, GroupHandle, Observer, ReadMode, Storage, Timeline};
+use squall_raft::group::{
+    DiskSpace, Group, GroupConfig, GroupHandle, Observer, ReadMode, Storage, Timeline,
+};
 use squall_raft::snapshot::SnapshotError;
 use squall_raft::wal::{Identity, WalError, WalOptions};
 use squall_rpc::tls::Tls;
@@ -236,10 +238,13 @@ impl Node {
         let settings = &config.settings;
         // First the ports: a second start of the same node must not get as far as its data.
         let ip = config.bind_ip(node);
-        if let Some(name) =
-            settings.host_names.get(&id).filter(|_| ip.is_unspecified() && settings.listen.is_none())
+        if let Some(name) = settings
+            .host_names
+            .get(&id)
+            .filter(|_| ip.is_unspecified() && settings.listen.is_none())
         {
-            let problem = format!("its name {name} cannot be resolved; correct the name, or set `listen`");
+            let problem =
+                format!("its name {name} cannot be resolved; correct the name, or set `listen`");
             return Err(NodeError::System { id, source: io::Error::other(problem) });
         }
         let redis_listener = listen(id, SocketAddr::new(ip, node.redis_port), "Redis clients")?;
@@ -251,7 +256,8 @@ impl Node {
         let body_bytes_max = body_bytes_max(&limits);
         let metrics = Arc::new(RpcMetrics::default());
         let feature_level = settings.feature_level_max as u32;
-        let local = LocalIdentity { cluster_id: settings.handshake_id(), node_id: id, feature_level };
+        let local =
+            LocalIdentity { cluster_id: settings.handshake_id(), node_id: id, feature_level };
         let disk_space = Arc::new(DiskSpace::default());
         let disk_admission = Arc::new(DiskAdmission::new(id, disk_space.clone()));
         let clock = Arc::new(Clock::new(id));
@@ -282,8 +288,10 @@ impl Node {
         let change_feed = Arc::new(ChangeFeed::new(history_bytes_max));
         let (timeline, latencies) = (Arc::<Timeline>::default(), Arc::<Latencies>::default());
         let traces = Arc::new(Traces::new(id, timeline.clone()));
-        let start = getrandom::u64()
-            .map_err(|error| NodeError::System { id, source: io::Error::other(error.to_string()) })?;
+        let start = getrandom::u64().map_err(|error| NodeError::System {
+            id,
+            source: io::Error::other(error.to_string()),
+        })?;
         let hub = Arc::new(Hub::new((id, start)));
         let machine = ReplicatedMachine::new(
             options,
@@ -301,12 +309,14 @@ impl Node {
         };
         group_config.raft.append_bytes_max = append_bytes_max.unwrap_or(APPEND_BYTES_MAX);
         group_config.log_keep_bytes = log_keep_bytes.unwrap_or(group_config.log_keep_bytes);
-        let group = Group::start(group_config, storage, peers.clone(), machine).map_err(data_error)?;
+        let group =
+            Group::start(group_config, storage, peers.clone(), machine).map_err(data_error)?;
 
-        let follower_reads = FollowerReads::start(group.clone(), peers.clone()).map_err(|source| {
-            stop_group(&group);
-            NodeError::System { id, source }
-        })?;
+        let follower_reads =
+            FollowerReads::start(group.clone(), peers.clone()).map_err(|source| {
+                stop_group(&group);
+                NodeError::System { id, source }
+            })?;
         let executor = Executor {
             group: group.clone(),
             peers: peers.clone(),
@@ -342,9 +352,12 @@ impl Node {
             Err(error) => {
                 stop_group(&group);
                 return Err(match error {
-                    RpcError::Bind { kind, .. } => {
-                        NodeError::Listen { id, address, purpose: "the other nodes", source: kind.into() }
-                    }
+                    RpcError::Bind { kind, .. } => NodeError::Listen {
+                        id,
+                        address,
+                        purpose: "the other nodes",
+                        source: kind.into(),
+                    },
                     source => NodeError::Rpc { id, source },
                 });
             }
@@ -395,7 +408,8 @@ impl Node {
         let system = |source| NodeError::System { id, source };
         let for_upkeep = executor.clone();
         crate::spawn(format!("upkeep-{id}"), move || upkeep::run(&for_upkeep)).map_err(system)?;
-        crate::spawn(format!("free-space-{id}"), move || upkeep::free_space(&executor)).map_err(system)?;
+        crate::spawn(format!("free-space-{id}"), move || upkeep::free_space(&executor))
+            .map_err(system)?;
         let redis = RedisServer::start(redis_listener, front_end).map_err(system)?;
         let admin = AdminServer::start(admin_listener, admin).map_err(system)?;
         log::info!(
@@ -462,7 +476,11 @@ pub(crate) fn body_bytes_max(limits: &Limits) -> usize {
     command_bytes_max(limits) + APPEND_BYTES_MAX + BATCH_SLACK_BYTES
 }
 
-fn listen(id: NodeId, address: SocketAddr, purpose: &'static str) -> Result<TcpListener, NodeError> {
+fn listen(
+    id: NodeId,
+    address: SocketAddr,
+    purpose: &'static str,
+) -> Result<TcpListener, NodeError> {
     let listen = || {
         let listener = TcpListener::bind(address)?;
         socket2::SockRef::from(&listener).listen(BACKLOG)?;
@@ -471,7 +489,11 @@ fn listen(id: NodeId, address: SocketAddr, purpose: &'static str) -> Result<TcpL
     listen().map_err(|source| NodeError::Listen { id, address, purpose, source })
 }
 
-fn client_config(body_bytes_max: usize, tls: Option<Tls>, metrics: &Arc<RpcMetrics>) -> ClientConfig {
+fn client_config(
+    body_bytes_max: usize,
+    tls: Option<Tls>,
+    metrics: &Arc<RpcMetrics>,
+) -> ClientConfig {
     ClientConfig {
         body_bytes_max,
         queue_bytes_max: 2 * body_bytes_max,
@@ -490,7 +512,12 @@ fn wal_options(snapshot_log_bytes: u64) -> WalOptions {
     WalOptions { segment_bytes, reserve_bytes: segment_bytes.min(options.reserve_bytes), ..options }
 }
 
-fn group_config(config: &ClusterConfig, id: NodeId, join: bool, command_bytes_max: usize) -> GroupConfig {
+fn group_config(
+    config: &ClusterConfig,
+    id: NodeId,
+    join: bool,
+    command_bytes_max: usize,
+) -> GroupConfig {
     let settings = &config.settings;
     // Two ticks to a heartbeat, so that rounding an election timeout to ticks costs little.
     let tick_ms = (settings.heartbeat_ms / 2).max(1);
@@ -507,7 +534,11 @@ fn group_config(config: &ClusterConfig, id: NodeId, join: bool, command_bytes_ma
         initial_members: if join { Membership::default() } else { config.initial_members() },
         scrub_interval: Duration::from_millis(settings.scrub_interval_ms),
         tick: Duration::from_millis(tick_ms),
-        reads: if settings.lease_reads { ReadMode::Lease { drift_percent } } else { ReadMode::Quorum },
+        reads: if settings.lease_reads {
+            ReadMode::Lease { drift_percent }
+        } else {
+            ReadMode::Quorum
+        },
         command_bytes_max,
         proposal_bytes_max: PROPOSED_COMMANDS_MAX * command_bytes_max,
         snapshot_log_bytes: settings.snapshot_log_bytes,

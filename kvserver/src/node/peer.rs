@@ -90,7 +90,8 @@ impl Peer {
         }
         let Some(first) = appends.first().and_then(position) else { return Sent::Queued };
         if is_large {
-            if bulk.latest.is_some_and(|(at, sent)| sent == first && at.elapsed() < REPEAT_INTERVAL) {
+            if bulk.latest.is_some_and(|(at, sent)| sent == first && at.elapsed() < REPEAT_INTERVAL)
+            {
                 return Sent::Queued;
             }
             bulk.latest = Some((Instant::now(), first));

@@ -82,7 +82,9 @@ pub(super) fn respond(executor: &Executor, request: &[u8]) -> Bytes {
 fn report(executor: &Executor, term: Term, absent: Vec<Owner>) {
     if leads(executor, term) {
         // After a failure the owners are still listed, and the next round finds them.
-        let _ = executor
-            .execute_here(&Request::of(None, Batch { waiting: Waiting::Absent(absent), ..Batch::default() }));
+        let _ = executor.execute_here(&Request::of(
+            None,
+            Batch { waiting: Waiting::Absent(absent), ..Batch::default() },
+        ));
     }
 }

@@ -42,7 +42,8 @@ impl Handler for Service {
         if peer.knows_cluster || (local && !self.clients_must_know_the_cluster) {
             return Ok(());
         }
-        Err("a client must know the cluster's id and password, which are in its configuration file".into())
+        Err("a client must know the cluster's id and password, which are in its configuration file"
+            .into())
     }
 
     fn call(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
@@ -60,7 +61,9 @@ impl Handler for Service {
                 Ok(proto::encode(&self.backups.serve(&self.executor.group, &request)?))
             }
             Method::RAFT_SNAPSHOT_CHUNK => self.snapshot_chunk(context.peer.node_id, body),
-            method => Err(Status::new(StatusCode::Unimplemented, format!("unknown method {method}"))),
+            method => {
+                Err(Status::new(StatusCode::Unimplemented, format!("unknown method {method}")))
+            }
         }
     }
 
@@ -88,7 +91,9 @@ impl Handler for Service {
         for message in batch.messages {
             match wire::from_wire(message) {
                 Some(message) => self.executor.group.receive(from, message),
-                None => log::warn!("node {from} sent a message of a kind that this release does not know"),
+                None => log::warn!(
+                    "node {from} sent a message of a kind that this release does not know"
+                ),
             }
         }
     }
@@ -96,34 +101,45 @@ impl Handler for Service {
 
 impl Service {
     fn receive_broadcast(&self, mut body: Bytes) -> Frame {
-        let request = offload_if(command::is_large_message(body.len()), || Frame::decode(&mut body));
+        let request =
+            offload_if(command::is_large_message(body.len()), || Frame::decode(&mut body));
         request.map_or(Frame::EMPTY, |request| self.executor.hub.respond(&request))
     }
 
     fn execute(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
-        let (received, method, trace) = (Instant::now(), context.method, NonZeroU64::new(context.trace_id));
-        let (client_id, seq, read_only, batch) = offload_if(command::is_large_message(body.len()), || {
-            if method == Method::KV_EXECUTE {
-                let ExecuteRequest { client_id, seq, commands, read_only, .. } = proto::decode(body)?;
-                let calls = commands.into_iter().map(|command| self.admit_call(command.args, read_only));
-                let batch = calls.collect::<Result<_, _>>().map(|calls| Batch { calls, ..Batch::default() });
-                return Ok((client_id, seq, read_only, batch));
-            }
-            let BatchRequest { client_id, seq, batch, read_only } = proto::decode(body)?;
-            Ok::<_, Status>((
-                client_id,
-                seq,
-                read_only,
-                Batch::decode(&batch, &batch).ok_or_else(|| "a malformed batch".into()),
-            ))
-        })?;
-        let request = session(&client_id, seq)
-            .and_then(|session| Ok(Request { session, commands: batch?.into(), read_only, received, trace }));
-        let result =
-            request.map_err(ExecuteFailure::Refused).and_then(|request| self.executor.execute_here(&request));
+        let (received, method, trace) =
+            (Instant::now(), context.method, NonZeroU64::new(context.trace_id));
+        let (client_id, seq, read_only, batch) =
+            offload_if(command::is_large_message(body.len()), || {
+                if method == Method::KV_EXECUTE {
+                    let ExecuteRequest { client_id, seq, commands, read_only, .. } =
+                        proto::decode(body)?;
+                    let calls = commands
+                        .into_iter()
+                        .map(|command| self.admit_call(command.args, read_only));
+                    let batch = calls
+                        .collect::<Result<_, _>>()
+                        .map(|calls| Batch { calls, ..Batch::default() });
+                    return Ok((client_id, seq, read_only, batch));
+                }
+                let BatchRequest { client_id, seq, batch, read_only } = proto::decode(body)?;
+                Ok::<_, Status>((
+                    client_id,
+                    seq,
+                    read_only,
+                    Batch::decode(&batch, &batch).ok_or_else(|| "a malformed batch".into()),
+                ))
+            })?;
+        let request = session(&client_id, seq).and_then(|session| {
+            Ok(Request { session, commands: batch?.into(), read_only, received, trace })
+        });
+        let result = request
+            .map_err(ExecuteFailure::Refused)
+            .and_then(|request| self.executor.execute_here(&request));
         let replies = result.as_ref().map_or(&[][..], |executed| &executed.replies);
         // Counted first: replies share their values, so their encoding can be of any size.
-        let (count, mut bytes) = (replies.len(), replies.iter().map(Frame::encoded_bytes_min).sum());
+        let (count, mut bytes) =
+            (replies.len(), replies.iter().map(Frame::encoded_bytes_min).sum());
         if bytes <= self.answer_bytes_max {
             let answer = offload_if(command::is_large_message(bytes), || {
                 proto::encode(&response_to_wire(result, method))
@@ -151,10 +167,12 @@ impl Service {
 
     /// Checks what came from outside as the Redis front end does, so that nonsense never enters the log.
     fn admit_call(&self, args: Vec<Bytes>, read_only: bool) -> Result<Call, String> {
-        let checked = Call::find(args)
-            .and_then(|call| call.check_limits(&self.limits).and_then(|()| call.check()).map(|()| call));
-        let call = checked
-            .map_err(|reply| if let Frame::Error(text) = reply { text } else { "invalid command".into() })?;
+        let checked = Call::find(args).and_then(|call| {
+            call.check_limits(&self.limits).and_then(|()| call.check()).map(|()| call)
+        });
+        let call = checked.map_err(|reply| {
+            if let Frame::Error(text) = reply { text } else { "invalid command".into() }
+        })?;
         match call.spec.kind() {
             Kind::Write if read_only => Err(format!("'{}' writes", call.spec.name)),
             Kind::Read | Kind::Write if !call.spec.has(flag::LOOPBACK) => Ok(call),
@@ -173,21 +191,32 @@ impl Service {
             from,
             to: group.id(),
             term: chunk.term,
-            snapshot: wire::meta_from_wire(chunk.meta.ok_or_else(|| bad("a chunk without its snapshot"))?),
+            snapshot: wire::meta_from_wire(
+                chunk.meta.ok_or_else(|| bad("a chunk without its snapshot"))?,
+            ),
             total_bytes: chunk.total_bytes,
         };
         let term = group.soft_state().term;
         if term > chunk.term {
-            return Ok(proto::encode(&SnapshotChunkResponse { term, next_offset: 0, accepted: false }));
+            return Ok(proto::encode(&SnapshotChunkResponse {
+                term,
+                next_offset: 0,
+                accepted: false,
+            }));
         }
         if group.applied() >= header.snapshot.index {
             // The answer to the last chunk was lost, or the log has brought it meanwhile.
-            return Ok(proto::encode(&SnapshotChunkResponse { term, next_offset: 0, accepted: true }));
+            return Ok(proto::encode(&SnapshotChunkResponse {
+                term,
+                next_offset: 0,
+                accepted: true,
+            }));
         }
         let store = || {
             let mut next_offset = group.begin_snapshot(header)?;
             if next_offset == chunk.offset && !chunk.data.is_empty() {
-                next_offset = group.snapshot_chunk(&header, chunk.offset, &chunk.data, chunk.data_crc)?;
+                next_offset =
+                    group.snapshot_chunk(&header, chunk.offset, &chunk.data, chunk.data_crc)?;
             }
             let accepted = chunk.done && next_offset == header.total_bytes;
             if accepted {
@@ -208,8 +237,9 @@ fn session(client_id: &[u8], seq: u64) -> Result<Option<(u128, u64)>, String> {
         ([], 0) => Ok(None),
         ([], _) => Err("a request number without a client id".into()),
         (_, 0) => Err("request numbers begin at 1".into()),
-        (id, seq) => {
-            Ok(Some((u128::from_be_bytes(id.try_into().map_err(|_| "a client id has 16 bytes")?), seq)))
-        }
+        (id, seq) => Ok(Some((
+            u128::from_be_bytes(id.try_into().map_err(|_| "a client id has 16 bytes")?),
+            seq,
+        ))),
     }
 }

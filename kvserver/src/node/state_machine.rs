@@ -18,7 +18,9 @@ use crate::change_feed::ChangeFeed;
 use crate::command::{self, Batch, LONG_COST, Owner, Random, flag};
 use crate::lock;
 use crate::resp::{Hub, StoreFigures};
-use crate::state_machine::{ApplyError, Entry, KvStateMachine, MachineOptions, MachineStats, MachineView};
+use crate::state_machine::{
+    ApplyError, Entry, KvStateMachine, MachineOptions, MachineStats, MachineView,
+};
 use crate::store::Setting;
 
 /// How often somebody who waits for a node to start hears from it.
@@ -165,7 +167,16 @@ impl ReplicatedMachine {
     ) -> Self {
         let machine = KvStateMachine::new(options);
         gauges.publish(&machine, 0);
-        Self { machine, gauges, change_feed, level_max, traces, spent: 0, random: Random(hub.owner.1), hub }
+        Self {
+            machine,
+            gauges,
+            change_feed,
+            level_max,
+            traces,
+            spent: 0,
+            random: Random(hub.owner.1),
+            hub,
+        }
     }
 
     /// Runs commands of this cost so that consensus does not wait for them.
@@ -230,8 +241,9 @@ impl StateMachine for ReplicatedMachine {
             // Lua needs this fiber's stack.
             cost = (cost + SCRIPT_COST).min(LONG_COST - 1);
         }
-        let result =
-            self.run(cost, move |this| this.machine.apply_entry(&entry, (index, term), Some(&*this.hub)));
+        let result = self.run(cost, move |this| {
+            this.machine.apply_entry(&entry, (index, term), Some(&*this.hub))
+        });
         let expired_keys = self.machine.feed(&self.change_feed);
         let (messages, wakeups) = self.machine.take_news();
         self.hub.applied(index, messages, wakeups);
@@ -270,9 +282,11 @@ impl StateMachine for ReplicatedMachine {
     }
 
     fn restore(&mut self, content: &mut dyn Read) -> io::Result<()> {
-        let mut content = ProgressLog { content, bytes: 0, started: Instant::now(), told: Instant::now() };
+        let mut content =
+            ProgressLog { content, bytes: 0, started: Instant::now(), told: Instant::now() };
         self.machine.restore(&mut content).map_err(io::Error::other)?;
-        let (keys, mib, took) = (self.machine.stats(0).keys, content.bytes >> 20, content.started.elapsed());
+        let (keys, mib, took) =
+            (self.machine.stats(0).keys, content.bytes >> 20, content.started.elapsed());
         log::info!("loaded {keys} keys from a snapshot of {mib} MiB in {took:.1?}");
         self.check_level()?;
         self.gauges.publish(&self.machine, 0);

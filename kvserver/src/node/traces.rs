@@ -66,7 +66,9 @@ impl Traces {
         let mut latest = self.lock();
         let trace = trace(&mut latest, id);
         trace.index = Some(index);
-        for (step, stage) in [(Step::Appended, Stage::Appended), (Step::Committed, Stage::Committed)] {
+        for (step, stage) in
+            [(Step::Appended, Stage::Appended), (Step::Committed, Stage::Committed)]
+        {
             trace.steps.extend(self.timeline.when(stage, index).map(|at| (step, at)));
         }
         trace.steps.push((Step::Applied, Instant::now()));
@@ -78,7 +80,9 @@ impl Traces {
     fn find_sync(&self, trace: &mut Trace) {
         let is_known = trace.steps.iter().any(|(step, _)| *step == Step::Synced);
         if let Some(index) = trace.index.filter(|_| !is_known) {
-            trace.steps.extend(self.timeline.when(Stage::Synced, index).map(|at| (Step::Synced, at)));
+            trace
+                .steps
+                .extend(self.timeline.when(Stage::Synced, index).map(|at| (Step::Synced, at)));
         }
     }
 

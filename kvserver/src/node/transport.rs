@@ -77,9 +77,11 @@ impl Peers {
         clock: Arc<Clock>,
     ) -> Result<Self, RpcError> {
         // Who has small snapshots has small pieces of them.
-        let chunk_bytes = (config.settings.snapshot_log_bytes / 4).clamp(1, CHUNK_BYTES_MAX) as usize;
+        let chunk_bytes =
+            (config.settings.snapshot_log_bytes / 4).clamp(1, CHUNK_BYTES_MAX) as usize;
         let (own_encoded, rpc, known) = (own.encode(), rpc.clone(), RwLock::default());
-        let peers = Self { own, own_encoded, rpc, local, disk_admission, clock, chunk_bytes, known };
+        let peers =
+            Self { own, own_encoded, rpc, local, disk_admission, clock, chunk_bytes, known };
         config.nodes.iter().try_for_each(|node| peers.learn(Source::File, config.address(node)))?;
         Ok(peers)
     }
@@ -109,7 +111,9 @@ impl Peers {
     pub fn introduce(&self, id: NodeId, address: &[u8]) {
         if self.with(id, |known| known.announced == address) != Some(true) {
             self.learn_encoded(Source::Announced, id, address);
-            if let Some(known) = self.known.write().unwrap_or_else(PoisonError::into_inner).get_mut(&id) {
+            if let Some(known) =
+                self.known.write().unwrap_or_else(PoisonError::into_inner).get_mut(&id)
+            {
                 known.announced = address.to_vec();
             }
         }
@@ -141,7 +145,10 @@ impl Peers {
         let endpoints = known.endpoints();
         if endpoints != before && !before.is_empty() {
             let list: Vec<_> = endpoints.iter().map(Endpoint::to_string).collect();
-            log::info!("node {id} has changed its address; connections try {}", list.join(", then "));
+            log::info!(
+                "node {id} has changed its address; connections try {}",
+                list.join(", then ")
+            );
             known.peer.set_endpoints(endpoints);
         }
         Ok(())
@@ -150,14 +157,16 @@ impl Peers {
     /// # Blocking
     /// Until the activities of all clients have ended.
     pub fn close(&self) {
-        let known = std::mem::take(&mut *self.known.write().unwrap_or_else(PoisonError::into_inner));
+        let known =
+            std::mem::take(&mut *self.known.write().unwrap_or_else(PoisonError::into_inner));
         known.values().for_each(|known| known.peer.close());
     }
 }
 
 impl Known {
     fn endpoints(&self) -> Vec<Endpoint> {
-        let mut endpoints: Vec<_> = self.addresses.values().map(MemberAddress::rpc_endpoint).collect();
+        let mut endpoints: Vec<_> =
+            self.addresses.values().map(MemberAddress::rpc_endpoint).collect();
         endpoints.dedup();
         endpoints
     }
@@ -166,7 +175,9 @@ impl Known {
 impl Transport for Peers {
     fn members_changed(&self, members: &Membership) {
         self.disk_admission.members_changed(members);
-        members.iter().for_each(|(id, member, _)| self.learn_encoded(Source::Log, id, &member.address));
+        members
+            .iter()
+            .for_each(|(id, member, _)| self.learn_encoded(Source::Log, id, &member.address));
     }
 
     fn is_disk_full(&self, peer: NodeId) -> bool {
@@ -175,10 +186,17 @@ impl Transport for Peers {
 
     fn send(&self, to: NodeId, messages: Vec<Message>) -> Sent {
         let Some(peer) = self.with(to, |known| known.peer.clone()) else { return Sent::Dropped };
-        let (disk_full, sender_address) = (self.disk_admission.is_own_short(), self.own_encoded.clone());
+        let (disk_full, sender_address) =
+            (self.disk_admission.is_own_short(), self.own_encoded.clone());
         let (wall_ms, log_time_ms) = self.clock.readings();
         peer.send(
-            MessageBatch { disk_full, sender_address, wall_ms, log_time_ms, ..MessageBatch::default() },
+            MessageBatch {
+                disk_full,
+                sender_address,
+                wall_ms,
+                log_time_ms,
+                ..MessageBatch::default()
+            },
             messages,
         )
     }
@@ -191,7 +209,9 @@ impl Transport for Peers {
             log::info!("sending the snapshot at {index} to node {to}");
             match send_file(&client, transfer, chunk_bytes) {
                 Ok(bytes) => log::info!("node {to} has the snapshot at {index} ({bytes} bytes)"),
-                Err(error) => log::warn!("the snapshot at {index} did not reach node {to}: {error}"),
+                Err(error) => {
+                    log::warn!("the snapshot at {index} did not reach node {to}: {error}")
+                }
             }
         });
         if let Err(error) = started {
@@ -217,7 +237,11 @@ enum SendError {
 
 /// Sends the whole file, from where the peer says it wants it. One chunk is under way at a time: a peer with a slow disk slows
 /// the transfer down and holds no memory here or there. Returns the file's length.
-fn send_file(client: &Client, transfer: SnapshotTransfer, chunk_bytes: usize) -> Result<u64, SendError> {
+fn send_file(
+    client: &Client,
+    transfer: SnapshotTransfer,
+    chunk_bytes: usize,
+) -> Result<u64, SendError> {
     let header = transfer.header;
     let total = header.total_bytes;
     let mut refusals = 0;
@@ -236,7 +260,8 @@ fn send_file(client: &Client, transfer: SnapshotTransfer, chunk_bytes: usize) ->
             done: !data.is_empty() && offset + data.len() as u64 == total,
             data,
         };
-        let answer = client.call(Method::RAFT_SNAPSHOT_CHUNK, proto::encode(&chunk), CHUNK_TIMEOUT, 0);
+        let answer =
+            client.call(Method::RAFT_SNAPSHOT_CHUNK, proto::encode(&chunk), CHUNK_TIMEOUT, 0);
         refusals += u32::from(matches!(answer, Err(RpcError::Remote(_))));
         let answer: SnapshotChunkResponse = match answer {
             Ok(answer) => proto::decode(answer).map_err(|_| SendError::Undecodable)?,

@@ -35,9 +35,13 @@ pub(super) fn run(executor: &Executor) {
         let offset_ms = executor.clock.offset_ms(gauges.skew_ms());
         match (was_off, clock::is_off(offset_ms)) {
             (false, true) => {
-                log::warn!("node {id}: the wall clock is {offset_ms:+} ms off the cluster's time; check NTP")
+                log::warn!(
+                    "node {id}: the wall clock is {offset_ms:+} ms off the cluster's time; check NTP"
+                )
             }
-            (true, false) => log::info!("node {id}: the wall clock agrees with the cluster's time again"),
+            (true, false) => {
+                log::info!("node {id}: the wall clock agrees with the cluster's time again")
+            }
             _ => {}
         }
         was_off = clock::is_off(offset_ms);
@@ -76,8 +80,10 @@ pub(super) fn free_space(executor: &Executor) {
     loop {
         std::thread::sleep(SPACE_INTERVAL);
         let Some(status) = group.status() else { return };
-        let has_shrunk =
-            || 2 * executor.memory.gauges.store_bytes() < status.log_disk_bytes + group.snapshot_disk_bytes();
+        let has_shrunk = || {
+            2 * executor.memory.gauges.store_bytes()
+                < status.log_disk_bytes + group.snapshot_disk_bytes()
+        };
         if executor.disk_admission.is_any_short()
             && status.raft.applied > status.raft.snapshot.index
             && has_shrunk()

@@ -9,9 +9,12 @@ use squall_rpc::proto::raft::message::Body as WireBody;
 /// A message as it is sent.
 pub(crate) fn to_wire(message: Message) -> wire::Message {
     let Message { from, to, incarnation, term, body } = message;
-    let vote = |last_index, last_term, transfer| wire::VoteRequest { last_index, last_term, transfer };
+    let vote =
+        |last_index, last_term, transfer| wire::VoteRequest { last_index, last_term, transfer };
     let body = match body {
-        Body::PreVote { last_index, last_term } => WireBody::PreVote(vote(last_index, last_term, false)),
+        Body::PreVote { last_index, last_term } => {
+            WireBody::PreVote(vote(last_index, last_term, false))
+        }
         Body::PreVoteReply { granted } => WireBody::PreVoteReply(wire::VoteReply { granted }),
         Body::Vote { last_index, last_term, transfer } => {
             WireBody::Vote(vote(last_index, last_term, transfer))
@@ -23,14 +26,18 @@ pub(crate) fn to_wire(message: Message) -> wire::Message {
             entries: entries.into_iter().map(entry_to_wire).collect(),
             commit,
         }),
-        Body::AppendAccepted { matched } => WireBody::AppendAccepted(wire::AppendAccepted { matched }),
+        Body::AppendAccepted { matched } => {
+            WireBody::AppendAccepted(wire::AppendAccepted { matched })
+        }
         Body::AppendRejected { rejected, hint_index, hint_term } => {
             WireBody::AppendRejected(wire::AppendRejected { rejected, hint_index, hint_term })
         }
         Body::Heartbeat { commit, context, quiesce_ticks } => {
             WireBody::Heartbeat(wire::Heartbeat { commit, context, quiesce_ticks })
         }
-        Body::HeartbeatReply { context } => WireBody::HeartbeatReply(wire::HeartbeatReply { context }),
+        Body::HeartbeatReply { context } => {
+            WireBody::HeartbeatReply(wire::HeartbeatReply { context })
+        }
         // Its members are in the file, without which it says nothing.
         Body::InstallSnapshot { snapshot, .. } => WireBody::InstallSnapshot(meta_to_wire(snapshot)),
         Body::TimeoutNow => WireBody::TimeoutNow(wire::TimeoutNow {}),
@@ -45,7 +52,9 @@ pub(crate) fn to_wire(message: Message) -> wire::Message {
 pub(crate) fn from_wire(message: wire::Message) -> Option<Message> {
     let wire::Message { from, to, term, body, incarnation } = message;
     let body = match body? {
-        WireBody::PreVote(vote) => Body::PreVote { last_index: vote.last_index, last_term: vote.last_term },
+        WireBody::PreVote(vote) => {
+            Body::PreVote { last_index: vote.last_index, last_term: vote.last_term }
+        }
         WireBody::PreVoteReply(reply) => Body::PreVoteReply { granted: reply.granted },
         WireBody::Vote(wire::VoteRequest { last_index, last_term, transfer }) => {
             Body::Vote { last_index, last_term, transfer }
@@ -147,8 +156,13 @@ mod tests {
         assert_eq!(from_wire(message), None);
         let entry = wire::Entry { index: 1, term: 1, kind: 99, data: Bytes::new() };
         let append = wire::Append { prev_index: 0, prev_term: 0, entries: vec![entry], commit: 0 };
-        let message =
-            wire::Message { from: 1, to: 2, term: 3, body: Some(WireBody::Append(append)), incarnation: 0 };
+        let message = wire::Message {
+            from: 1,
+            to: 2,
+            term: 3,
+            body: Some(WireBody::Append(append)),
+            incarnation: 0,
+        };
         assert_eq!(from_wire(message), None);
     }
 }

@@ -117,7 +117,11 @@ pub(crate) trait Cluster: Send + Sync {
     fn figures(&self) -> StoreFigures;
 
     /// Repeats or cancels a request that waits. `None`: the cluster has forgotten it.
-    fn repeat(&self, _session: (u128, u64), _batch: Arc<Batch>) -> Result<Option<Frame>, BackendError> {
+    fn repeat(
+        &self,
+        _session: (u128, u64),
+        _batch: Arc<Batch>,
+    ) -> Result<Option<Frame>, BackendError> {
         Ok(None)
     }
 

@@ -108,7 +108,9 @@ fn read_reply(input: &mut impl BufRead, budget: &mut usize, depth: usize) -> io:
     if line.is_empty() {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let [kind, text @ .., b'\r', b'\n'] = &line[..] else { return Err(malformed("a line without an end")) };
+    let [kind, text @ .., b'\r', b'\n'] = &line[..] else {
+        return Err(malformed("a line without an end"));
+    };
     *budget = budget.checked_sub(line.len()).ok_or_else(|| malformed("too long"))?;
     let text = String::from_utf8_lossy(text).into_owned();
     let number = || text.parse::<i64>().map_err(|_| malformed("a number that is none"));
@@ -130,7 +132,11 @@ fn read_reply(input: &mut impl BufRead, budget: &mut usize, depth: usize) -> io:
         }
         b'*' if depth < DEPTH_MAX => {
             let count = number()?;
-            Reply::Array((0..count).map(|_| read_reply(input, budget, depth + 1)).collect::<io::Result<_>>()?)
+            Reply::Array(
+                (0..count)
+                    .map(|_| read_reply(input, budget, depth + 1))
+                    .collect::<io::Result<_>>()?,
+            )
         }
         _ => return Err(malformed("an unknown type")),
     })
@@ -146,7 +152,8 @@ mod tests {
 
     #[test]
     fn replies_of_every_kind() {
-        let reply = read(b"*6\r\n+OK\r\n-ERR x\r\n:-3\r\n$3\r\na\r\n\r\n$-1\r\n*1\r\n_\r\n").unwrap();
+        let reply =
+            read(b"*6\r\n+OK\r\n-ERR x\r\n:-3\r\n$3\r\na\r\n\r\n$-1\r\n*1\r\n_\r\n").unwrap();
         let nested = Reply::Array(vec![Reply::Nil]);
         let error = Reply::Error("ERR x".into());
         assert_eq!(
@@ -164,7 +171,8 @@ mod tests {
 
     #[test]
     fn what_is_no_reply_is_an_error() {
-        for bad in [&b"+OK"[..], b"?\r\n", b":x\r\n", b"$1\r\n", b"$200\r\n", b"*2\r\n:1\r\n", b""] {
+        for bad in [&b"+OK"[..], b"?\r\n", b":x\r\n", b"$1\r\n", b"$200\r\n", b"*2\r\n:1\r\n", b""]
+        {
             assert!(read(bad).is_err(), "{}", String::from_utf8_lossy(bad));
         }
         assert!(read(&b"*1\r\n".repeat(20)).is_err(), "nested too deeply");

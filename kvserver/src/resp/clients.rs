@@ -148,19 +148,24 @@ impl Client {
             self.connected_at.elapsed().as_secs(),
             state.active_at.unwrap_or(self.connected_at).elapsed().as_secs(),
         );
-        let (fd, [sub, psub, ssub]) =
-            (self.stream.as_ref().map_or(-1, |stream| stream.socket().as_raw_fd()), state.subscriptions);
+        let (fd, [sub, psub, ssub]) = (
+            self.stream.as_ref().map_or(-1, |stream| stream.socket().as_raw_fd()),
+            state.subscriptions,
+        );
         let flags = [
             (state.is_monitor, 'O'),
             (sub + psub + ssub > 0, 'P'),
             (state.queued.is_some(), 'x'),
             (state.is_blocked, 'b'),
         ];
-        let flags: String = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, letter)| letter).collect();
-        let (multi, multi_bytes) = state.queued.map_or((-1, 0), |(count, bytes)| (count as i64, bytes));
+        let flags: String =
+            flags.iter().filter(|(is_set, _)| *is_set).map(|(_, letter)| letter).collect();
+        let (multi, multi_bytes) =
+            state.queued.map_or((-1, 0), |(count, bytes)| (count as i64, bytes));
         let mail = lock(&self.mailbox.mail);
         let (messages, message_bytes) = (mail.messages.len(), mail.message_bytes);
-        let (total_bytes, resp) = (buffer_bytes + multi_bytes + message_bytes, state.protocol as u8 + 2);
+        let (total_bytes, resp) =
+            (buffer_bytes + multi_bytes + message_bytes, state.protocol as u8 + 2);
         format!(
             "id={id} addr={peer} laddr={local} fd={fd} name={name} age={age} idle={idle} flags={flags:N<1} \
              db={database} sub={sub} psub={psub} ssub={ssub} multi={multi} qbuf={read_bytes} \

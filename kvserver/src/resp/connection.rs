@@ -60,14 +60,25 @@ impl Drop for Connection<'_> {
 }
 
 impl<'a> Connection<'a> {
-    pub(super) fn new(front: &'a FrontEnd, writer: &'a mut dyn Write, client: Arc<Client>) -> Box<Self> {
+    pub(super) fn new(
+        front: &'a FrontEnd,
+        writer: &'a mut dyn Write,
+        client: Arc<Client>,
+    ) -> Box<Self> {
         let Client { id, peer, .. } = *client;
         let mut connection = Box::new(Self {
             front,
             client,
             out: Output::new(writer),
             parser: RequestParser::new(front.options().limits),
-            session: ClientSession { id, peer, client_id: 0, seq: 0, received: Instant::now(), times: None },
+            session: ClientSession {
+                id,
+                peer,
+                client_id: 0,
+                seq: 0,
+                received: Instant::now(),
+                times: None,
+            },
             protocol: Protocol::Resp2,
             database: 0,
             is_authenticated: false,
@@ -90,7 +101,9 @@ impl<'a> Connection<'a> {
 
     pub(super) fn run(&mut self, mut reader: &mut dyn Read) -> io::Result<()> {
         while !self.is_closing {
-            if self.is_read_delegated || (self.subscriptions.is_listening() && self.client.stream.is_some()) {
+            if self.is_read_delegated
+                || (self.subscriptions.is_listening() && self.client.stream.is_some())
+            {
                 self.wait_for_input();
             } else {
                 match self.parser.read_from(&mut reader) {
@@ -120,9 +133,10 @@ impl<'a> Connection<'a> {
             Ok(None) => return false,
             Ok(Some(Request::Command(args))) => self.take(args),
             Ok(Some(Request::Refused(_))) if !self.is_authenticated => self.refuse(None, NO_AUTH),
-            Ok(Some(Request::Refused(refusal))) => {
-                self.refuse(None, command::refusal_reply(&refusal, &self.front.options().limits).into())
-            }
+            Ok(Some(Request::Refused(refusal))) => self.refuse(
+                None,
+                command::refusal_reply(&refusal, &self.front.options().limits).into(),
+            ),
             Err(error) => {
                 log::debug!("Redis client {} violates the protocol: {error}", self.session.peer);
                 self.refuse(None, error!("ERR {error}"));
@@ -137,7 +151,10 @@ impl<'a> Connection<'a> {
             Ok(spec) => spec,
             Err(_) if is(&args[0], "POST") || is(&args[0], "Host:") => {
                 // A web page made the browser talk to this port. The request's body must not run.
-                log::warn!("client {} speaks HTTP to the Redis port; disconnected", self.session.peer);
+                log::warn!(
+                    "client {} speaks HTTP to the Redis port; disconnected",
+                    self.session.peer
+                );
                 self.out.discard();
                 self.is_closing = true;
                 return self.calls.clear();
@@ -218,12 +235,18 @@ impl<'a> Connection<'a> {
     }
 
     fn add_to_batch(&mut self, call: Call) {
-        if self.calls.first().is_some_and(|first| first.spec.has(flag::PUBSUB) != call.spec.has(flag::PUBSUB))
+        if self
+            .calls
+            .first()
+            .is_some_and(|first| first.spec.has(flag::PUBSUB) != call.spec.has(flag::PUBSUB))
         {
             self.run_batch();
         }
-        self.calls_bytes +=
-            if call.inner.is_empty() { call.args.iter().map(Bytes::len).sum() } else { BATCH_BYTES_MAX };
+        self.calls_bytes += if call.inner.is_empty() {
+            call.args.iter().map(Bytes::len).sum()
+        } else {
+            BATCH_BYTES_MAX
+        };
         self.calls.push(call);
         if self.calls.len() >= BATCH_COMMANDS_MAX || self.calls_bytes >= BATCH_BYTES_MAX {
             self.run_batch();
@@ -232,7 +255,8 @@ impl<'a> Connection<'a> {
 
     /// Executes the collected calls and writes their replies.
     pub(super) fn run_batch(&mut self) {
-        let (mut calls, _) = (std::mem::take(&mut self.calls), std::mem::take(&mut self.calls_bytes));
+        let (mut calls, _) =
+            (std::mem::take(&mut self.calls), std::mem::take(&mut self.calls_bytes));
         while !calls.is_empty() {
             calls = self.run_calls(calls);
         }
@@ -316,7 +340,8 @@ impl<'a> Connection<'a> {
         self.check(written);
         // Freeing millions of items takes long enough to delay consensus.
         offload_if(
-            matches!(frame, Frame::Array(_)) && command::is_large_message(frame.encoded_bytes_min() / 8),
+            matches!(frame, Frame::Array(_))
+                && command::is_large_message(frame.encoded_bytes_min() / 8),
             || drop(frame),
         );
     }
@@ -341,7 +366,8 @@ impl<'a> Connection<'a> {
         (state.subscriptions, state.is_monitor) =
             (self.subscriptions.counts(), self.subscriptions.is_monitor);
         (state.command, state.read_bytes) = (self.last_command, self.last_read_bytes);
-        (state.active_at, state.buffer_bytes) = (Some(self.session.received), self.parser.buffered().1);
+        (state.active_at, state.buffer_bytes) =
+            (Some(self.session.received), self.parser.buffered().1);
     }
 
     pub(super) fn set_authenticated(&mut self, is_authenticated: bool) {

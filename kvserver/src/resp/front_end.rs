@@ -72,7 +72,12 @@ pub struct FrontEnd {
 impl FrontEnd {
     /// A front end to `backend`.
     pub fn new(backend: Arc<dyn Backend>, options: FrontEndOptions) -> Self {
-        Self::of_cluster(Arc::new(backend), Arc::new(Hub::new((0, 0))), options, NodeLimits::default())
+        Self::of_cluster(
+            Arc::new(backend),
+            Arc::new(Hub::new((0, 0))),
+            options,
+            NodeLimits::default(),
+        )
     }
 
     pub(crate) fn of_cluster(
@@ -82,7 +87,15 @@ impl FrontEnd {
         node: NodeLimits,
     ) -> Self {
         let (slow_log, long_scripts, replicas) = Default::default();
-        Self { config: Config::new(&options, node), options, cluster, hub, slow_log, long_scripts, replicas }
+        Self {
+            config: Config::new(&options, node),
+            options,
+            cluster,
+            hub,
+            slow_log,
+            long_scripts,
+            replicas,
+        }
     }
 
     /// Has the hubs of all nodes execute requests. Returns the results of each request: that of

@@ -45,8 +45,17 @@ pub(crate) struct Hub {
 
 impl Hub {
     pub fn new(owner: Owner) -> Self {
-        let (is_stopping, clients, subscribers, stats, pauses, monitored, blocked, next_token, applied_index) =
-            Default::default();
+        let (
+            is_stopping,
+            clients,
+            subscribers,
+            stats,
+            pauses,
+            monitored,
+            blocked,
+            next_token,
+            applied_index,
+        ) = Default::default();
         let (started, accesses) = (Instant::now(), Accesses::new());
         Self {
             owner,
@@ -118,7 +127,9 @@ impl Hub {
                 index,
             );
         }
-        for Wakeup { token, reply, .. } in wakeups.into_iter().filter(|wakeup| wakeup.owner == self.owner) {
+        for Wakeup { token, reply, .. } in
+            wakeups.into_iter().filter(|wakeup| wakeup.owner == self.owner)
+        {
             if let Some(client) = lock(&self.blocked).get(&token) {
                 client.mailbox.post(|mail| (mail.must_repeat, mail.reply) = (true, reply));
             }
@@ -127,7 +138,9 @@ impl Hub {
 
     /// A snapshot has replaced entries that may have served waiters.
     pub fn restored(&self) {
-        lock(&self.blocked).values().for_each(|client| client.mailbox.post(|mail| mail.must_repeat = true));
+        lock(&self.blocked)
+            .values()
+            .for_each(|client| client.mailbox.post(|mail| mail.must_repeat = true));
     }
 
     /// Executes an array of requests that a node has sent to all; see [`FrontEnd::everywhere`].
@@ -181,7 +194,8 @@ impl ScriptObserver for Hub {
         self.stats.count_scripted(call.spec, reply);
         self.accesses.note(call, Instant::now());
         if self.is_monitored() {
-            lock(&self.subscribers).show(super::local::pubsub::monitor_line(database, &"lua", call));
+            lock(&self.subscribers)
+                .show(super::local::pubsub::monitor_line(database, &"lua", call));
         }
     }
 }

@@ -68,7 +68,8 @@ impl OutputBuffer {
     /// If the timeout cannot be set.
     pub fn new(stream: Arc<Stream>, bytes_max: usize) -> io::Result<Self> {
         stream.socket().set_write_timeout(Some(TIMEOUT))?;
-        let shared = Shared { stream, backlog: Mutex::new(Backlog::default()), changed: Condvar::new() };
+        let shared =
+            Shared { stream, backlog: Mutex::new(Backlog::default()), changed: Condvar::new() };
         Ok(Self { shared: Arc::new(shared), bytes_max })
     }
 
@@ -84,7 +85,8 @@ impl OutputBuffer {
 
     /// Adds to the backlog and sees to it that it is written out.
     fn hold_back(&self, bytes: &[u8]) -> io::Result<usize> {
-        let full = |backlog: &mut Backlog| backlog.bytes >= self.bytes_max && backlog.failed.is_none();
+        let full =
+            |backlog: &mut Backlog| backlog.bytes >= self.bytes_max && backlog.failed.is_none();
         let backlog = lock(&self.shared.backlog);
         let mut backlog =
             self.shared.changed.wait_while(backlog, full).unwrap_or_else(PoisonError::into_inner);
@@ -167,7 +169,8 @@ impl Shared {
         let mut progress_at = Instant::now();
         while !bytes.is_empty() || self.stream.has_unsent() {
             let mut stream = &*self.stream;
-            let result = if bytes.is_empty() { stream.flush().map(|()| 0) } else { stream.write(bytes) };
+            let result =
+                if bytes.is_empty() { stream.flush().map(|()| 0) } else { stream.write(bytes) };
             match result {
                 Ok(0) if !bytes.is_empty() => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {

@@ -256,7 +256,9 @@ impl RequestParser {
                     });
                 }
                 Some(_) => {
-                    let Some(line) = self.take_line(ProtocolError::TooBigInline)? else { return Ok(None) };
+                    let Some(line) = self.take_line(ProtocolError::TooBigInline)? else {
+                        return Ok(None);
+                    };
                     if self.buffer[line.clone()].contains(&0) {
                         // For Redis such a line never ends. Binary noise then runs no command.
                         (self.position, self.scanned) = (0, 0);
@@ -266,7 +268,8 @@ impl RequestParser {
                             Ok(None)
                         };
                     }
-                    let words = split_inline(&self.buffer[line]).ok_or(ProtocolError::UnbalancedQuotes)?;
+                    let words =
+                        split_inline(&self.buffer[line]).ok_or(ProtocolError::UnbalancedQuotes)?;
                     self.discard();
                     if !words.is_empty() {
                         return Ok(Some(Request::Command(words)));
@@ -277,7 +280,10 @@ impl RequestParser {
     }
 
     /// Continues an array of bulk strings as far as the buffer reaches.
-    fn next_argument(&mut self, mut multibulk: Multibulk) -> Result<Option<Request>, ProtocolError> {
+    fn next_argument(
+        &mut self,
+        mut multibulk: Multibulk,
+    ) -> Result<Option<Request>, ProtocolError> {
         while multibulk.remaining > 0 {
             if self.skip > 0 {
                 let skipped = self.skip.min(self.buffer.len());
@@ -291,7 +297,9 @@ impl RequestParser {
             }
             let Some(bulk_bytes) = multibulk.bulk_bytes else {
                 if self.buffer.get(self.position).is_some_and(|byte| *byte != b'$') {
-                    return Err(ProtocolError::ExpectedBulk(char::from(self.buffer[self.position])));
+                    return Err(ProtocolError::ExpectedBulk(char::from(
+                        self.buffer[self.position],
+                    )));
                 }
                 let Some(line) = self.take_line(ProtocolError::TooBigBulkCount)? else { break };
                 let bulk_bytes = parse_integer(&self.buffer[line.start + 1..line.end])
@@ -323,7 +331,9 @@ impl RequestParser {
         self.scanned = 0;
         let request = match multibulk.refusal {
             Some(refusal) => Request::Refused(refusal),
-            None => Request::Command(multibulk.arguments.drain(..).map(|range| whole.slice(range)).collect()),
+            None => Request::Command(
+                multibulk.arguments.drain(..).map(|range| whole.slice(range)).collect(),
+            ),
         };
         if multibulk.arguments.capacity() <= ARGUMENTS_KEPT {
             self.spare = multibulk.arguments;
@@ -363,14 +373,22 @@ impl RequestParser {
 
     /// Consumes a line and returns where it stands, without its end; `None` when that has not arrived.
     /// `too_long` is the error for a line over the limit.
-    fn take_line(&mut self, too_long: ProtocolError) -> Result<Option<Range<usize>>, ProtocolError> {
+    fn take_line(
+        &mut self,
+        too_long: ProtocolError,
+    ) -> Result<Option<Range<usize>>, ProtocolError> {
         let start = self.position;
         let from = self.scanned.max(start);
-        match self.buffer[from..].iter().position(|byte| *byte == b'\n').map(|offset| from + offset) {
+        match self.buffer[from..].iter().position(|byte| *byte == b'\n').map(|offset| from + offset)
+        {
             Some(newline) if newline - start <= LINE_BYTES_MAX => {
                 self.position = newline + 1;
                 self.scanned = self.position;
-                let end = if self.buffer[start..newline].ends_with(b"\r") { newline - 1 } else { newline };
+                let end = if self.buffer[start..newline].ends_with(b"\r") {
+                    newline - 1
+                } else {
+                    newline
+                };
                 Ok(Some(start..end))
             }
             None if self.buffer.len() - start <= LINE_BYTES_MAX => {
@@ -492,7 +510,9 @@ mod tests {
     }
 
     fn check_error(input: &[u8], expected: &str) {
-        for (requests, error) in [parse_pieces(SMALL, [input]), parse_pieces(SMALL, input.chunks(1))] {
+        for (requests, error) in
+            [parse_pieces(SMALL, [input]), parse_pieces(SMALL, input.chunks(1))]
+        {
             assert_eq!(requests, [], "{input:?}");
             assert_eq!(error.map(|error| error.to_string()).as_deref(), Some(expected));
         }
@@ -518,7 +538,10 @@ mod tests {
         check(b"\r\n   \r\nPING\n", &[command(&["PING"])]);
         check(br#"set "a b" 'c "d"'"#, &[]);
         check(b"set \"a b\" 'c \"d\"'\n", &[command(&["set", "a b", "c \"d\""])]);
-        check(b"echo \"\\x41\\n\\\"\\q\\x4\" '\\'\\n'\n", &[command(&["echo", "A\n\"qx4", "'\\n"])]);
+        check(
+            b"echo \"\\x41\\n\\\"\\q\\x4\" '\\'\\n'\n",
+            &[command(&["echo", "A\n\"qx4", "'\\n"])],
+        );
         check(b"echo \"\"\n", &[command(&["echo", ""])]);
         for line in ["echo \"a\n", "echo 'a\n", "echo \"a\"b\n", "echo 'a'b\n", "echo \"a\\\n"] {
             check_error(line.as_bytes(), "Protocol error: unbalanced quotes in request");
@@ -527,12 +550,17 @@ mod tests {
 
     #[test]
     fn protocol_errors_have_the_texts_of_redis() {
-        for length in ["-1", "536870913", "10737418240", "99999999999999999999", "1x", "", "+1", "01", " 1"] {
+        for length in
+            ["-1", "536870913", "10737418240", "99999999999999999999", "1x", "", "+1", "01", " 1"]
+        {
             let input = format!("*1\r\n${length}\r\n");
             check_error(input.as_bytes(), "Protocol error: invalid bulk length");
         }
         for count in ["2147483648", "9223372036854775808", "x", "", "+1"] {
-            check_error(format!("*{count}\r\n").as_bytes(), "Protocol error: invalid multibulk length");
+            check_error(
+                format!("*{count}\r\n").as_bytes(),
+                "Protocol error: invalid multibulk length",
+            );
         }
         check_error(b"*1\r\n:3\r\n", "Protocol error: expected '$', got ':'");
         check_error(&[b'a'; LINE_BYTES_MAX + 1], "Protocol error: too big inline request");
@@ -608,7 +636,9 @@ mod tests {
         ] {
             assert_eq!(parse_integer(text.as_bytes()), Some(number));
         }
-        for text in ["", "-", "-0", "00", "01", "+1", " 1", "1 ", "1.0", "a", "9223372036854775808", "0x1"] {
+        for text in
+            ["", "-", "-0", "00", "01", "+1", " 1", "1 ", "1.0", "a", "9223372036854775808", "0x1"]
+        {
             assert_eq!(parse_integer(text.as_bytes()), None, "{text:?}");
         }
     }
@@ -617,13 +647,16 @@ mod tests {
     fn nearly_requests() -> impl Strategy<Value = Vec<u8>> {
         let word = prop_oneof![
             prop::sample::select(vec![
-                "*1\r\n", "*2\r\n", "*-1\r\n", "$3\r\n", "$0\r\n", "$20\r\n", "\r\n", "\n", "\"", "'", "\\x4"
+                "*1\r\n", "*2\r\n", "*-1\r\n", "$3\r\n", "$0\r\n", "$20\r\n", "\r\n", "\n", "\"",
+                "'", "\\x4"
             ])
             .prop_map(|word| word.as_bytes().to_vec()),
             prop::collection::vec(any::<u8>(), 0..24),
             prop::collection::vec("[a-z]{0,20}", 1..5).prop_map(|words| {
                 let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-                words.iter().for_each(|word| bytes.extend(format!("${}\r\n{word}\r\n", word.len()).bytes()));
+                words.iter().for_each(|word| {
+                    bytes.extend(format!("${}\r\n{word}\r\n", word.len()).bytes())
+                });
                 bytes
             }),
         ];

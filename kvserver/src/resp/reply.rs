@@ -88,10 +88,12 @@ impl From<Frame> for Reply {
             Frame::Integer(number) => Reply::Integer(number),
             Frame::Bulk(bytes) => Reply::Bulk(bytes),
             Frame::Nil | Frame::NilArray => Reply::Nil,
-            Frame::Array(items) | Frame::Set(items) | Frame::Push(items) => Reply::Array(Reply::all(items)),
-            Frame::Map(pairs) => {
-                Reply::Map(pairs.into_iter().map(|(key, value)| (key.into(), value.into())).collect())
+            Frame::Array(items) | Frame::Set(items) | Frame::Push(items) => {
+                Reply::Array(Reply::all(items))
             }
+            Frame::Map(pairs) => Reply::Map(
+                pairs.into_iter().map(|(key, value)| (key.into(), value.into())).collect(),
+            ),
             Frame::Double(number) => Reply::bulk(format_double(number)),
             Frame::Boolean(truth) => Reply::Integer(truth.into()),
             Frame::BigNumber(digits) => Reply::bulk(digits),
@@ -110,9 +112,9 @@ impl From<Reply> for Frame {
             Reply::Bulk(bytes) => Frame::Bulk(bytes),
             Reply::Nil => Frame::Nil,
             Reply::Array(items) => Frame::array(items),
-            Reply::Map(pairs) => {
-                Frame::Map(pairs.into_iter().map(|(key, value)| (key.into(), value.into())).collect())
-            }
+            Reply::Map(pairs) => Frame::Map(
+                pairs.into_iter().map(|(key, value)| (key.into(), value.into())).collect(),
+            ),
         }
     }
 }
@@ -194,8 +196,16 @@ mod tests {
 
     #[test]
     fn hostile_replies_are_refused() {
-        for bytes in ["", "+OK", "$5\r\nabc", "*1000000000\r\n", "%9\r\n:1\r\n", "$-2\r\n", ":x\r\n", "!\r\n"]
-        {
+        for bytes in [
+            "",
+            "+OK",
+            "$5\r\nabc",
+            "*1000000000\r\n",
+            "%9\r\n:1\r\n",
+            "$-2\r\n",
+            ":x\r\n",
+            "!\r\n",
+        ] {
             assert!(Reply::decode(&mut Bytes::from(bytes)).is_err(), "{bytes:?}");
         }
         let nested = "*1\r\n".repeat(100_000) + ":1\r\n";

@@ -160,9 +160,9 @@ fn accept(stream: TcpStream, peer: SocketAddr, front_end: &Arc<FrontEnd>, shared
     let (options, connections_max) =
         (front_end.options(), front_end.config.get(Tunable::ConnectionsMax) as usize);
     let refusal = match protected_mode_refusal(peer.ip(), options.password.is_some()) {
-        None if connections > connections_max => {
-            Some(format!("-ERR max number of clients reached: {connections_max} (connections_max)\r\n"))
-        }
+        None if connections > connections_max => Some(format!(
+            "-ERR max number of clients reached: {connections_max} (connections_max)\r\n"
+        )),
         refusal => refusal.map(str::to_owned),
     };
     let (front_end, ending) = (front_end.clone(), shared.clone());
@@ -196,12 +196,14 @@ fn serve(stream: &Arc<Stream>, peer: SocketAddr, front_end: &FrontEnd) -> io::Re
     // Replies are written in whole bursts, so waiting for more to send could only delay them.
     stream.socket().set_nodelay(true)?;
     let seconds = |tunable| {
-        Some(Duration::from_secs(front_end.config.get(tunable) as u64)).filter(|time| !time.is_zero())
+        Some(Duration::from_secs(front_end.config.get(tunable) as u64))
+            .filter(|time| !time.is_zero())
     };
     if let Some(time) = seconds(Tunable::KeepaliveSeconds) {
         // As in Redis: a silent host is given up after twice this time.
         let interval = (time / 3).max(Duration::from_secs(1));
-        let keepalive = socket2::TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(3);
+        let keepalive =
+            socket2::TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(3);
         socket2::SockRef::from(stream.socket()).set_tcp_keepalive(&keepalive)?;
     }
     if let Some(timeout) = seconds(Tunable::IdleTimeoutSeconds) {
@@ -209,7 +211,8 @@ fn serve(stream: &Arc<Stream>, peer: SocketAddr, front_end: &FrontEnd) -> io::Re
     }
     let local = stream.socket().local_addr()?;
     let mut writer = OutputBuffer::new(stream.clone(), front_end.options().output_bytes_max)?;
-    let result = front_end.connect(&mut writer, [peer, local], Some(stream.clone())).run(&mut &**stream);
+    let result =
+        front_end.connect(&mut writer, [peer, local], Some(stream.clone())).run(&mut &**stream);
     writer.finish();
     result
 }

@@ -48,7 +48,10 @@ impl Subscribers {
 
     pub fn remove(&mut self, topic: Topic, name: &[u8], id: u64) {
         let names = &mut self.topics[topic as usize];
-        if names.get_mut(name).is_some_and(|audience| audience.remove(&id).is_some() && audience.is_empty()) {
+        if names
+            .get_mut(name)
+            .is_some_and(|audience| audience.remove(&id).is_some() && audience.is_empty())
+        {
             names.remove(name);
         }
     }
@@ -62,11 +65,20 @@ impl Subscribers {
     }
 
     /// Counts the receivers on a channel, and sends them the payload of the entry at `index`.
-    pub fn publish(&self, topic: Topic, channel: &Bytes, payload: Option<&Bytes>, index: u64) -> usize {
-        let exact = self.topics[topic as usize].get(channel).map(|audience| (topic, None, audience));
+    pub fn publish(
+        &self,
+        topic: Topic,
+        channel: &Bytes,
+        payload: Option<&Bytes>,
+        index: u64,
+    ) -> usize {
+        let exact =
+            self.topics[topic as usize].get(channel).map(|audience| (topic, None, audience));
         let patterns = paced(&self.topics[Topic::Pattern as usize]).filter(|(pattern, _)| {
             topic == Topic::Channel
-                && offload_if(pattern.len() * channel.len() >= LONG_BYTES, || glob::matches(pattern, channel))
+                && offload_if(pattern.len() * channel.len() >= LONG_BYTES, || {
+                    glob::matches(pattern, channel)
+                })
         });
         let mut receivers = 0;
         for (topic, pattern, audience) in exact
@@ -76,11 +88,14 @@ impl Subscribers {
             receivers += audience.len();
             let Some(payload) = payload else { continue };
             let strings = pattern.into_iter().chain([channel, payload]).cloned().map(Frame::Bulk);
-            let message =
-                Arc::new(Frame::Push([topic.label("message")].into_iter().chain(strings).collect()));
+            let message = Arc::new(Frame::Push(
+                [topic.label("message")].into_iter().chain(strings).collect(),
+            ));
             audience
                 .values()
-                .filter(|(_, after_index)| index > *after_index || planted(PlantedBug::PastMessagesPublished))
+                .filter(|(_, after_index)| {
+                    index > *after_index || planted(PlantedBug::PastMessagesPublished)
+                })
                 .for_each(|(client, _)| client.push(&message));
         }
         receivers

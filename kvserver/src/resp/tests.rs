@@ -36,8 +36,12 @@ impl Backend for Recorder {
         if read_only {
             return Ok(machine.query(1000, &batch));
         }
-        let proposal =
-            Proposal { now_ms: 1000, value_bytes_max: 1 << 20, commands: batch, ..Proposal::default() };
+        let proposal = Proposal {
+            now_ms: 1000,
+            value_bytes_max: 1 << 20,
+            commands: batch,
+            ..Proposal::default()
+        };
         let result = machine.apply(&proposal.encode());
         self.change_feed.record(machine.take_changes());
         result.map_err(|error| BackendError::Refused(error.to_string()))
@@ -162,8 +166,9 @@ fn an_oversized_argument_costs_only_its_own_request() {
 #[test]
 fn what_is_queued_is_executed_as_one() {
     let fixture = Fixture::new(None);
-    let output =
-        fixture.talk("SET a 1\nMULTI\nINCR a\nGET a\nNOSUCH2\nDISCARD\nMULTI\nINCR a\nGET b\nEXEC\nEXEC\n");
+    let output = fixture.talk(
+        "SET a 1\nMULTI\nINCR a\nGET a\nNOSUCH2\nDISCARD\nMULTI\nINCR a\nGET b\nEXEC\nEXEC\n",
+    );
     assert_eq!(
         output,
         "+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n-ERR unknown command 'NOSUCH2', with args beginning with: \r\n+OK\r\n\
@@ -224,7 +229,10 @@ fn changes_are_told_in_order_from_any_revision() {
              *3\r\n:5\r\n$3\r\ndel\r\n$1\r\na\r\n\
              *2\r\n:6\r\n$5\r\nclear\r\n"
     );
-    assert_eq!(fixture.talk("CHANGES 5 PREFIX x\n"), "*2\r\n:6\r\n*1\r\n*2\r\n:6\r\n$5\r\nclear\r\n");
+    assert_eq!(
+        fixture.talk("CHANGES 5 PREFIX x\n"),
+        "*2\r\n:6\r\n*1\r\n*2\r\n:6\r\n$5\r\nclear\r\n"
+    );
     assert_eq!(fixture.talk("CHANGES 6 BLOCK 1\n"), "*2\r\n:6\r\n*0\r\n");
     assert!(fixture.talk("CHANGES 0 COUNT 1\n").starts_with("*2\r\n:1\r\n*1\r\n"));
     for bad in [
@@ -259,7 +267,10 @@ fn a_password_guards_everything() {
     assert_eq!(fixture.talk("AUTH wrong\nGET a\n"), format!("{wrong}{no_auth}"));
     assert_eq!(fixture.talk("AUTH other secret\n"), wrong);
     assert_eq!(fixture.talk("AUTH secret\nGET a\n"), "+OK\r\n$-1\r\n");
-    assert_eq!(fixture.talk("AUTH default secret\nAUTH wrong\nGET a\n"), format!("+OK\r\n{wrong}$-1\r\n"));
+    assert_eq!(
+        fixture.talk("AUTH default secret\nAUTH wrong\nGET a\n"),
+        format!("+OK\r\n{wrong}$-1\r\n")
+    );
     assert_eq!(fixture.talk("AUTH secret\nRESET\nGET a\n"), format!("+OK\r\n+RESET\r\n{no_auth}"));
     assert_eq!(fixture.talk("AUTH a b c\nQUIT\n"), "-ERR syntax error\r\n+OK\r\n");
     assert!(fixture.talk("HELLO 3\n").starts_with("-NOAUTH HELLO must be called"));
@@ -275,7 +286,9 @@ fn a_password_guards_everything() {
 fn auth_without_a_password() {
     let fixture = Fixture::new(None);
     assert!(
-        fixture.talk("AUTH x\n").starts_with("-ERR AUTH <password> called without any password configured")
+        fixture
+            .talk("AUTH x\n")
+            .starts_with("-ERR AUTH <password> called without any password configured")
     );
     assert_eq!(fixture.talk("AUTH default x\n"), "+OK\r\n");
 }
@@ -288,7 +301,10 @@ fn hello_switches_the_protocol() {
     assert!(output.contains("_\r\n*14\r\n$6\r\nserver\r\n"), "{output}");
     assert!(output.ends_with("$-1\r\n"));
     assert_eq!(fixture.talk("HELLO 4\n"), "-NOPROTO unsupported protocol version\r\n");
-    assert_eq!(fixture.talk("HELLO x\n"), "-ERR Protocol version is not an integer or out of range\r\n");
+    assert_eq!(
+        fixture.talk("HELLO x\n"),
+        "-ERR Protocol version is not an integer or out of range\r\n"
+    );
     assert_eq!(fixture.talk("HELLO 2 foo\n"), "-ERR Syntax error in HELLO option 'foo'\r\n");
     assert!(fixture.talk("HELLO 2 SETNAME me\nCLIENT GETNAME\n").ends_with("$2\r\nme\r\n"));
 }
@@ -304,9 +320,15 @@ fn client_and_its_subcommands() {
         fixture.talk("CLIENT SETNAME \"a b\"\n"),
         "-ERR Client names cannot contain spaces, newlines or special characters.\r\n"
     );
-    assert_eq!(fixture.talk("CLIENT SETINFO LIB-NAME x\nCLIENT SETINFO lib-ver 1\n"), "+OK\r\n+OK\r\n");
+    assert_eq!(
+        fixture.talk("CLIENT SETINFO LIB-NAME x\nCLIENT SETINFO lib-ver 1\n"),
+        "+OK\r\n+OK\r\n"
+    );
     assert_eq!(fixture.talk("CLIENT SETINFO foo x\n"), "-ERR Unrecognized option 'foo'\r\n");
-    assert_eq!(fixture.talk("CLIENT NO-EVICT on\nCLIENT NO-EVICT x\n"), "+OK\r\n-ERR syntax error\r\n");
+    assert_eq!(
+        fixture.talk("CLIENT NO-EVICT on\nCLIENT NO-EVICT x\n"),
+        "+OK\r\n-ERR syntax error\r\n"
+    );
     assert_eq!(fixture.talk("CLIENT FOO\n"), "-ERR unknown subcommand 'FOO'. Try CLIENT HELP.\r\n");
     assert_eq!(
         fixture.talk("CLIENT SETNAME\n"),
@@ -328,14 +350,16 @@ fn the_commands_about_the_server() {
     assert_eq!(fixture.talk("CONFIG GET save\n"), "*2\r\n$4\r\nsave\r\n$0\r\n\r\n");
     assert_eq!(fixture.talk("CONFIG GET appendo*\n"), "*2\r\n$10\r\nappendonly\r\n$3\r\nyes\r\n");
     assert_eq!(fixture.talk("CONFIG GET nothing\n"), "*0\r\n");
-    assert_eq!(fixture.talk("CONFIG GET\n"), "-ERR wrong number of arguments for 'config|get' command\r\n");
+    assert_eq!(
+        fixture.talk("CONFIG GET\n"),
+        "-ERR wrong number of arguments for 'config|get' command\r\n"
+    );
     assert!(fixture.talk("COMMAND DOCS\n").contains("$5\r\ntoken\r\n$7\r\nKEEPTTL\r\n"));
     assert_eq!(fixture.talk("COMMAND COUNT\n"), format!(":{}\r\n", command::table().len()));
     assert!(
-        fixture
-            .talk("COMMAND INFO nosuch get\n")
-            .replace("\r\n", " ")
-            .starts_with("*2 $-1 *10 $3 get :2 *2 +readonly +fast :1 :1 :1 *3 +@read +@string +@fast")
+        fixture.talk("COMMAND INFO nosuch get\n").replace("\r\n", " ").starts_with(
+            "*2 $-1 *10 $3 get :2 *2 +readonly +fast :1 :1 :1 *3 +@read +@string +@fast"
+        )
     );
     assert!(fixture.talk("COMMAND\n").starts_with(&format!("*{}\r\n", command::table().len())));
 }
@@ -344,7 +368,9 @@ fn the_commands_about_the_server() {
 fn info_and_its_sections() {
     let fixture = Fixture::new(None);
     let all = fixture.talk("SET a 1\nINFO\n");
-    for part in ["# Server\r\n", "redis_version:7.0.15\r\n", "\r\n\r\n# Raft\r\n", "raft_role:leader\r\n"] {
+    for part in
+        ["# Server\r\n", "redis_version:7.0.15\r\n", "\r\n\r\n# Raft\r\n", "raft_role:leader\r\n"]
+    {
         assert!(all.contains(part), "{part:?} in {all}");
     }
     assert!(all.contains("# Keyspace\r\ndb0:keys=1,expires=0,avg_ttl=0\r\n"));

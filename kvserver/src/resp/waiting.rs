@@ -75,36 +75,42 @@ fn read_on_demand(client: &Client) {
         .is_closed
     {
         let mut bytes = vec![0; READ_BYTES];
-        let input =
-            (&**stream).read(&mut bytes).map(|count| bytes.truncate(count)).map_err(|error| error.kind());
+        let input = (&**stream)
+            .read(&mut bytes)
+            .map(|count| bytes.truncate(count))
+            .map_err(|error| error.kind());
         mailbox.post(|mail| (mail.wants_input, mail.input) = (false, Some(input.map(|()| bytes))));
     }
 }
 
 impl Connection<'_> {
     fn delegate_read(&mut self) {
-        let is_full = self.parser.buffered().0 as u64 > self.front.options().limits.request_bytes_max;
+        let is_full =
+            self.parser.buffered().0 as u64 > self.front.options().limits.request_bytes_max;
         if self.is_read_delegated || self.client.stream.is_none() || is_full {
             return;
         }
         let (mut mail, client) = (lock(&self.client.mailbox.mail), Arc::clone(&self.client));
         (self.is_read_delegated, mail.wants_input) = (true, true);
         if !std::mem::replace(&mut mail.has_reader, true) {
-            mail.is_closed |=
-                crate::spawn(format!("redis-reader-{}", client.peer), move || read_on_demand(&client))
-                    .is_err();
+            mail.is_closed |= crate::spawn(format!("redis-reader-{}", client.peer), move || {
+                read_on_demand(&client)
+            })
+            .is_err();
         }
         self.client.mailbox.input_wanted.notify_one();
     }
 
     pub(super) fn deliver_messages(&mut self) {
         let mut mail = lock(&self.client.mailbox.mail);
-        let (messages, _) = (std::mem::take(&mut mail.messages), std::mem::take(&mut mail.message_bytes));
+        let (messages, _) =
+            (std::mem::take(&mut mail.messages), std::mem::take(&mut mail.message_bytes));
         drop(mail);
         // In RESP2 a late message would pass for a reply.
         if self.protocol == Protocol::Resp3 || self.subscriptions.is_listening() {
-            let written =
-                messages.iter().try_for_each(|message| message.write_to(self.protocol, &mut self.out));
+            let written = messages
+                .iter()
+                .try_for_each(|message| message.write_to(self.protocol, &mut self.out));
             self.check(written);
         }
     }
@@ -137,7 +143,8 @@ impl Connection<'_> {
     /// is idle for too long.
     #[inline(never)]
     pub(super) fn wait_for_input(&mut self) {
-        let timeout = pubsub::join_log(self).or(pubsub::renew_monitor(self)).unwrap_or(REPEAT_INTERVAL);
+        let timeout =
+            pubsub::join_log(self).or(pubsub::renew_monitor(self)).unwrap_or(REPEAT_INTERVAL);
         self.wait_once(timeout, &|_| false);
     }
 
@@ -145,7 +152,8 @@ impl Connection<'_> {
     pub(super) fn wait_until(&mut self, deadline: Instant, is_done: impl Fn(&Mail) -> bool) {
         self.publish_state();
         self.client.state().is_blocked = true;
-        while let Some(left) = deadline.checked_duration_since(Instant::now()).filter(|left| !left.is_zero())
+        while let Some(left) =
+            deadline.checked_duration_since(Instant::now()).filter(|left| !left.is_zero())
         {
             self.flush();
             if self.is_closing || is_done(&lock(&self.client.mailbox.mail)) {
@@ -174,20 +182,24 @@ impl Connection<'_> {
             Err(error) => error.into(),
         };
         hub.forget_wakeup(token);
-        self.client.mailbox.post(|mail| (mail.reply, mail.must_repeat, mail.unblocked) = (None, false, None));
+        self.client
+            .mailbox
+            .post(|mail| (mail.reply, mail.must_repeat, mail.unblocked) = (None, false, None));
         self.recorded(&batch.calls[0], reply)
     }
 
     /// Returns only when the cluster has decided: giving up earlier could lose an element.
     fn wait_for_reply(&mut self, batch: &Arc<Batch>, mut repeat_after: Duration) -> Frame {
-        let timeout = Some(batch.calls[0].timeout_ms()).filter(|ms| *ms > 0).map(Duration::from_millis);
+        let timeout =
+            Some(batch.calls[0].timeout_ms()).filter(|ms| *ms > 0).map(Duration::from_millis);
         let deadline = timeout.and_then(|timeout| self.session.received.checked_add(timeout));
         let (session, cluster) = ((self.session.client_id, self.session.seq), &self.front.cluster);
         let reply = loop {
             let repeat_at = Instant::now() + repeat_after;
-            self.wait_until(deadline.map_or(repeat_at, |deadline| deadline.min(repeat_at)), |mail| {
-                mail.reply.is_some() || mail.must_repeat || mail.unblocked.is_some()
-            });
+            self.wait_until(
+                deadline.map_or(repeat_at, |deadline| deadline.min(repeat_at)),
+                |mail| mail.reply.is_some() || mail.must_repeat || mail.unblocked.is_some(),
+            );
             let (reply, unblocked, _) = self.client.mailbox.post(|mail| {
                 (mail.reply.take(), mail.unblocked.clone(), std::mem::take(&mut mail.must_repeat))
             });
@@ -206,9 +218,12 @@ impl Connection<'_> {
                 Ok(Some(reply)) if reply == PENDING => repeat_after = REPEAT_INTERVAL,
                 Ok(Some(Frame::NilArray)) => break unblocked.unwrap_or(Frame::NilArray),
                 // The session does not keep a very long reply.
-                Ok(Some(reply)) => break self.client.mailbox.post(|mail| mail.reply.take()).unwrap_or(reply),
+                Ok(Some(reply)) => {
+                    break self.client.mailbox.post(|mail| mail.reply.take()).unwrap_or(reply);
+                }
                 Err(error)
-                    if error != BackendError::Stopping && !self.front.hub.is_stopping.load(Relaxed) =>
+                    if error != BackendError::Stopping
+                        && !self.front.hub.is_stopping.load(Relaxed) =>
                 {
                     repeat_after = RETRY_PAUSE;
                     std::thread::sleep(RETRY_PAUSE);
@@ -216,7 +231,11 @@ impl Connection<'_> {
                 _ => {
                     self.session.client_id = 0;
                     let lost = BackendError::Uncertain("the end of the wait is not known".into());
-                    return self.client.mailbox.post(|mail| mail.reply.take()).unwrap_or_else(|| lost.into());
+                    return self
+                        .client
+                        .mailbox
+                        .post(|mail| mail.reply.take())
+                        .unwrap_or_else(|| lost.into());
                 }
             }
         };

@@ -20,7 +20,9 @@ use std::num::NonZeroU64;
 use squall_script::Engine;
 
 use crate::command::prelude::*;
-use crate::command::{Batch, Blocking, Call, Context, PENDING, Random, ScriptObserver, Waiting, flag};
+use crate::command::{
+    Batch, Blocking, Call, Context, PENDING, Random, ScriptObserver, Waiting, flag,
+};
 use crate::features::{self, LEVEL_FIRST};
 use crate::resp::Reply;
 use crate::session::{NOT_KEPT, SessionError, SessionLimits, Sessions};
@@ -152,7 +154,9 @@ impl KvStateMachine {
 
     /// The same for commands that are answered next.
     pub fn expect_queries<'a>(&self, commands: impl Iterator<Item = &'a Vec<Bytes>>) {
-        self.store.fetch(commands.filter_map(|arguments| Some(&**arguments.get(1)?)).take(FETCHED_KEYS_MAX));
+        self.store.fetch(
+            commands.filter_map(|arguments| Some(&**arguments.get(1)?)).take(FETCHED_KEYS_MAX),
+        );
     }
 
     /// Applies a committed entry and returns a reply for each of its commands.
@@ -189,7 +193,8 @@ impl KvStateMachine {
     pub(crate) fn expect_batches<'a>(&self, batches: impl Iterator<Item = &'a Batch>) {
         let mut batches = batches.peekable();
         let database = self.store.database(batches.peek().map_or(0, |first| first.database.into()));
-        let keys = batches.flat_map(|batch| &batch.calls).filter_map(|call| Some(&**call.args.get(1)?));
+        let keys =
+            batches.flat_map(|batch| &batch.calls).filter_map(|call| Some(&**call.args.get(1)?));
         database.fetch(keys.take(FETCHED_KEYS_MAX));
     }
 
@@ -198,7 +203,11 @@ impl KvStateMachine {
     pub(crate) fn shows_unlogged_expiry(&self, now_ms: u64, batch: &Batch) -> bool {
         let database = self.store.database(batch.database.into());
         let expires = |record: &Record| {
-            record.expires_at_ms().into_iter().chain(record.field_expiry_ms()).any(|at_ms| at_ms <= now_ms)
+            record
+                .expires_at_ms()
+                .into_iter()
+                .chain(record.field_expiry_ms())
+                .any(|at_ms| at_ms <= now_ms)
         };
         let shows = |call: &Call| {
             call.spec.has(flag::ALL_KEYS)
@@ -242,12 +251,18 @@ impl KvStateMachine {
             self.store.set_skew_ms(skew_ms);
             return Ok(vec![Frame::OK]);
         }
-        let context = Context { now_ms: self.log_time_ms, value_bytes_max: proposal.value_bytes_max };
+        let context =
+            Context { now_ms: self.log_time_ms, value_bytes_max: proposal.value_bytes_max };
         // Counted in arguments as a client sends them, as members of earlier releases do.
-        let arguments: usize =
-            batch.calls.iter().flat_map(Call::all).map(|call| call.args.len() + call.inner.len()).sum();
+        let arguments: usize = batch
+            .calls
+            .iter()
+            .flat_map(Call::all)
+            .map(|call| call.args.len() + call.inner.len())
+            .sum();
         let seen = self.store.changes.end();
-        self.store.purge_expired(context.now_ms, PURGED_PER_ENTRY + PURGED_PER_ARGUMENT * arguments);
+        self.store
+            .purge_expired(context.now_ms, PURGED_PER_ENTRY + PURGED_PER_ARGUMENT * arguments);
         self.store.free_cleared();
 
         self.store.select(batch.database.into());
@@ -259,8 +274,9 @@ impl KvStateMachine {
             observer,
             ..Writer::new(&mut self.store, &mut self.engine, &context, index)
         };
-        let replies = Execution { db, sessions: &mut self.sessions, waiters: &mut self.waiters, term }
-            .run(proposal, seen);
+        let replies =
+            Execution { db, sessions: &mut self.sessions, waiters: &mut self.waiters, term }
+                .run(proposal, seen);
         self.store.select(0);
         replies
     }
@@ -271,7 +287,12 @@ impl KvStateMachine {
         Reply::all(self.query_batch(now_ms, &commands.to_vec().into(), &mut Random(now_ms)))
     }
 
-    pub(crate) fn query_batch(&self, now_ms: u64, batch: &Batch, random: &mut Random) -> Vec<Frame> {
+    pub(crate) fn query_batch(
+        &self,
+        now_ms: u64,
+        batch: &Batch,
+        random: &mut Random,
+    ) -> Vec<Frame> {
         let (store, now_ms, protocol) = (&self.store, self.log_time_ms.max(now_ms), batch.protocol);
         let database = store.database(batch.database.into());
         let mut copied_bytes = 0;
@@ -279,8 +300,13 @@ impl KvStateMachine {
             if batch.script_steps > 0 && copied_bytes > QUERY_BYTES_MAX {
                 return PENDING;
             }
-            let reply =
-                call.query(Reader { store, database, now_ms, protocol, random: Random(random.next()) });
+            let reply = call.query(Reader {
+                store,
+                database,
+                now_ms,
+                protocol,
+                random: Random(random.next()),
+            });
             // A string shares the store's memory.
             if !matches!(reply, Frame::Bulk(_)) {
                 copied_bytes += reply.encoded_bytes_min();
@@ -297,15 +323,22 @@ impl KvStateMachine {
 
     /// From when on [`KvMachine::is_tick_due`] says so, if nothing is written meanwhile; `None` if never.
     pub fn tick_due_ms(&self) -> Option<u64> {
-        [self.store.has_cleared().then_some(0), self.store.next_expiry_ms(), self.waiters.next_end_ms()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.store.has_cleared().then_some(0),
+            self.store.next_expiry_ms(),
+            self.waiters.next_end_ms(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Figures about the state at `now_ms`.
     pub fn stats(&self, now_ms: u64) -> MachineStats {
-        MachineStats { keys: self.store.len(now_ms.max(self.log_time_ms)) as u64, ..self.stored_stats() }
+        MachineStats {
+            keys: self.store.len(now_ms.max(self.log_time_ms)) as u64,
+            ..self.stored_stats()
+        }
     }
 
     /// Returns the figures in constant time: expired keys count until they are removed.
@@ -375,7 +408,8 @@ impl Execution<'_> {
             }
             return Ok(replies);
         }
-        let replies: Vec<Frame> = batch.calls.iter().map(|call| self.run_call(call, proposal)).collect();
+        let replies: Vec<Frame> =
+            batch.calls.iter().map(|call| self.run_call(call, proposal)).collect();
         if let Some((client_id, seq)) = proposal.session {
             self.sessions.keep(client_id, seq, now_ms, &replies);
         }
@@ -419,8 +453,9 @@ mod tests {
     };
 
     fn entry(session: Option<(u128, u64)>, now_ms: u64, lines: &[&str]) -> Bytes {
-        let words =
-            |line: &&str| line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+        let words = |line: &&str| {
+            line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
+        };
         let commands: Vec<Vec<Bytes>> = lines.iter().map(words).collect();
         Proposal { session, now_ms, value_bytes_max: 100, commands, ..Proposal::default() }.encode()
     }
@@ -451,7 +486,8 @@ mod tests {
         let commits = |level, between: &[&str]| {
             let mut machine = at_level(level);
             machine.apply(&entry(None, 1, &["SET key expired PXAT 1"])).unwrap();
-            let guard = Guard { database: 0, key: "key".into(), version: 0, revision: machine.revision() };
+            let guard =
+                Guard { database: 0, key: "key".into(), version: 0, revision: machine.revision() };
             machine.apply(&entry(None, 2, between)).unwrap();
             let exec = Proposal {
                 commands: vec![guarded(0, [guard].into_iter(), Vec::new()).unwrap().flatten()],
@@ -461,7 +497,10 @@ mod tests {
         };
         assert!(commits(3, &["DEL key", "SET other 1", "DEL other"]));
         for vanish in ["DEL key", "GETDEL key", "PEXPIRE key 1", "FLUSHALL"] {
-            assert!(!commits(3, &["SET key 1", vanish]) && !commits(4, &["SET key 1", vanish]), "{vanish}");
+            assert!(
+                !commits(3, &["SET key 1", vanish]) && !commits(4, &["SET key 1", vanish]),
+                "{vanish}"
+            );
             assert!(commits(2, &["SET key 1", vanish]), "replicas of the earlier release commit");
         }
     }
@@ -470,7 +509,8 @@ mod tests {
     fn full_table_keeps_recent_sessions_and_drops_long_replies() {
         let mut machine = at_level(3);
         let set = format!("SET long {}", "x".repeat(2000));
-        let requests = [entry(Some((1, 1)), 0, &["INCR count"]), entry(Some((2, 1)), 0, &[&set, "GET long"])];
+        let requests =
+            [entry(Some((1, 1)), 0, &["INCR count"]), entry(Some((2, 1)), 0, &[&set, "GET long"])];
         requests.iter().for_each(|request| drop(machine.apply(request)));
         (3..100).for_each(|client| drop(machine.apply(&entry(Some((client, 1)), 10, &[]))));
         let mut machine = restore(&snapshot(&machine)).unwrap();
@@ -483,8 +523,9 @@ mod tests {
     #[test]
     fn a_batch_is_executed_in_order() {
         let mut machine = KvStateMachine::new(OPTIONS);
-        let replies =
-            machine.apply(&entry(None, 1, &["SET a 1", "INCR a", "GET a", "NOSUCH", "INCR a"])).unwrap();
+        let replies = machine
+            .apply(&entry(None, 1, &["SET a 1", "INCR a", "GET a", "NOSUCH", "INCR a"]))
+            .unwrap();
         assert_eq!(replies[..3], [Reply::OK, Reply::Integer(2), Reply::bulk("2")]);
         assert!(replies[3].is_error());
         assert_eq!(replies[4], Reply::Integer(3));
@@ -530,8 +571,9 @@ mod tests {
         machine.apply(&entry(None, 1000, &["SET a 1 PX 10", "SET b 1 PX 100"])).unwrap();
         machine.apply(&entry(None, 1050, &[])).unwrap();
         assert_eq!(get(&machine, 0, "a"), Reply::Nil);
-        let replies =
-            machine.apply(&entry(None, 5, &["GET a", "PTTL b", "SET c 1 PX 10", "PEXPIRETIME c"])).unwrap();
+        let replies = machine
+            .apply(&entry(None, 5, &["GET a", "PTTL b", "SET c 1 PX 10", "PEXPIRETIME c"]))
+            .unwrap();
         assert_eq!(replies, [Reply::Nil, Reply::Integer(50), Reply::OK, Reply::Integer(1060)]);
         assert_eq!(get(&machine, 1100, "b"), Reply::Nil, "a later reader sees the later expiry");
     }
@@ -550,7 +592,10 @@ mod tests {
             ticks += 1;
         }
         assert_eq!(ticks, 3);
-        assert_eq!(machine.stats(0), MachineStats { log_time_ms: 11, level: 1, ..MachineStats::default() });
+        assert_eq!(
+            machine.stats(0),
+            MachineStats { log_time_ms: 11, level: 1, ..MachineStats::default() }
+        );
     }
 
     #[test]
@@ -607,11 +652,12 @@ mod tests {
             Just("SET a 1 EX nonsense".to_owned()),
         ];
         let session = prop::option::of((1_u128..7, 1_u64..5));
-        let proposal =
-            (session, 0_u64..300, prop::collection::vec(line, 0..4)).prop_map(|(session, now_ms, lines)| {
+        let proposal = (session, 0_u64..300, prop::collection::vec(line, 0..4)).prop_map(
+            |(session, now_ms, lines)| {
                 let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
                 entry(session, now_ms, &lines)
-            });
+            },
+        );
         let garbage = prop::collection::vec(any::<u8>(), 0..30).prop_map(Bytes::from);
         prop::collection::vec(prop_oneof![9 => proposal, 1 => garbage], 0..60)
     }

@@ -95,7 +95,8 @@ impl<Commands: Borrow<Vec<Vec<Bytes>>>> Proposal<Commands> {
     pub fn encode(&self) -> Bytes {
         let commands = self.commands.borrow();
         let arguments = commands.iter().flatten();
-        let estimate = 64 + 4 * commands.len() + arguments.map(|argument| argument.len() + 4).sum::<usize>();
+        let estimate =
+            64 + 4 * commands.len() + arguments.map(|argument| argument.len() + 4).sum::<usize>();
         let mut out = self.encode_head(VERSION_WITH_NAMES, false, estimate);
         codec::put_varint(&mut out, commands.len() as u64);
         for arguments in commands {
@@ -129,7 +130,8 @@ impl Entry {
         }
         let mut rest = &entry[..];
         let head = Proposal::take_head(&mut rest)?;
-        let batch = Batch::decode(entry, rest).ok_or(ProposalError::Malformed("a malformed batch"))?;
+        let batch =
+            Batch::decode(entry, rest).ok_or(ProposalError::Malformed("a malformed batch"))?;
         Ok(Self { proposal: head.map(|_| batch), is_full: entry[1] & IS_FULL != 0 })
     }
 
@@ -198,7 +200,8 @@ impl Proposal {
             let mut arguments = Vec::new();
             for _ in 0..number(&mut rest)? {
                 arguments.push(
-                    codec::take_bytes(&mut rest).ok_or(ProposalError::Malformed("a truncated argument"))?,
+                    codec::take_bytes(&mut rest)
+                        .ok_or(ProposalError::Malformed("a truncated argument"))?,
                 );
             }
             commands.push(arguments);
@@ -238,7 +241,10 @@ impl Proposal {
             return Err(ProposalError::UnknownVersion { found });
         }
         let flags = rest.get_u8();
-        if flags & !(HAS_SESSION | HAS_TRACE | HAS_LEVEL | if found == VERSION { IS_FULL } else { 0 }) != 0 {
+        if flags
+            & !(HAS_SESSION | HAS_TRACE | HAS_LEVEL | if found == VERSION { IS_FULL } else { 0 })
+            != 0
+        {
             return Err(ProposalError::Malformed("unknown flags"));
         }
         let too_short = |_| ProposalError::Malformed("too short");
@@ -283,8 +289,10 @@ mod tests {
     use super::*;
 
     fn proposals() -> impl Strategy<Value = Proposal> {
-        let words =
-            prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200).prop_map(Bytes::from), 0..4);
+        let words = prop::collection::vec(
+            prop::collection::vec(any::<u8>(), 0..200).prop_map(Bytes::from),
+            0..4,
+        );
         let session = prop::option::of((any::<u128>(), 1_u64..));
         let commands = prop::collection::vec(words, 0..4);
         let trace = any::<u64>().prop_map(NonZeroU64::new);
@@ -327,7 +335,10 @@ mod tests {
     fn a_hostile_count_is_refused_without_an_allocation() {
         let mut entry = BytesMut::from(&[VERSION_WITH_NAMES, 0, 0, 0][..]);
         codec::put_varint(&mut entry, u64::MAX);
-        assert_eq!(Proposal::decode(&entry.freeze()), Err(ProposalError::Malformed("a malformed number")));
+        assert_eq!(
+            Proposal::decode(&entry.freeze()),
+            Err(ProposalError::Malformed("a malformed number"))
+        );
         assert_eq!(
             Proposal::decode(&Bytes::from_static(&[3, 0])),
             Err(ProposalError::UnknownVersion { found: 3 })

@@ -52,8 +52,11 @@ impl Replicas {
 
     fn apply(&mut self, client: u64, batch: &Batch) -> String {
         let session = (client > 0).then_some((client.into(), 1));
-        let proposal =
-            Proposal { session, value_bytes_max: 1 << 16, ..Proposal::raise(features::TYPES, self.now_ms) };
+        let proposal = Proposal {
+            session,
+            value_bytes_max: 1 << 16,
+            ..Proposal::raise(features::TYPES, self.now_ms)
+        };
         let entry = Entry::decode(&proposal.map(|_| batch).encode_batch(false)).unwrap();
         let [first, second] = self.machines.each_mut().map(|machine| {
             let replies = machine.apply_entry(&entry, (self.now_ms, self.term), None).unwrap();
@@ -111,7 +114,9 @@ fn waiters_are_served_in_order_after_the_script_and_a_retry_gets_the_same_elemen
     }
     assert_eq!(replicas.block(3, "BLPOP a 0"), "pending");
     assert_eq!(
-        replicas.run(r#"EVAL "redis.call('rpush','a','x','y') return redis.call('llen','a')" 0; DBSIZE"#),
+        replicas.run(
+            r#"EVAL "redis.call('rpush','a','x','y') return redis.call('llen','a')" 0; DBSIZE"#
+        ),
         "2, 0"
     );
     assert_eq!(replicas.woken(), "3: [a x], 1: y, 2: [b y]");
@@ -125,10 +130,20 @@ fn waiters_that_timed_out_or_were_cancelled_take_nothing() {
     replicas.block(1, "BLPOP a 1");
     replicas.block(2, "BLPOP a 0");
     replicas.now_ms += 1001;
-    assert_eq!([2, 3].map(|client| replicas.request(client, Waiting::Cancel, "BLPOP a 0")), ["NilArray"; 2]);
+    assert_eq!(
+        [2, 3].map(|client| replicas.request(client, Waiting::Cancel, "BLPOP a 0")),
+        ["NilArray"; 2]
+    );
     assert_eq!(replicas.run("RPUSH a x"), "1");
-    assert_eq!(replicas.block(3, "BLPOP a 0"), "NilArray", "a request that comes after its cancellation");
-    assert_eq!((replicas.run("LLEN a"), replicas.woken()), ("1".into(), "1: NilArray, 2: NilArray".into()));
+    assert_eq!(
+        replicas.block(3, "BLPOP a 0"),
+        "NilArray",
+        "a request that comes after its cancellation"
+    );
+    assert_eq!(
+        (replicas.run("LLEN a"), replicas.woken()),
+        ("1".into(), "1: NilArray, 2: NilArray".into())
+    );
 }
 
 #[test]
@@ -149,15 +164,21 @@ fn expired_fields_are_absent_before_they_are_purged_and_the_last_takes_the_key()
     let mut replicas = Replicas::new();
     let set = "HSET h a 1 b 2 c 3 d 4; HPEXPIRE h 10 FIELDS 2 a x; HEXPIRE h 2 GT FIELDS 1 b; HEXPIRE h 2 NX FIELDS 3 a b c";
     assert_eq!(replicas.run(set), "4, [1 -2], [0], [0 1 1]");
-    let change =
-        "HINCRBY h b 1; HSET h c 5; HTTL h FIELDS 3 a b c; HPERSIST h FIELDS 1 c; HEXPIREAT h 1 FIELDS 2 c d";
+    let change = "HINCRBY h b 1; HSET h c 5; HTTL h FIELDS 3 a b c; HPERSIST h FIELDS 1 c; HEXPIREAT h 1 FIELDS 2 c d";
     assert_eq!(replicas.run(change), "3, 0, [1 2 -1], [-1], [2 2]");
     let reads = Batch::from(["HKEYS h", "HLEN h", "EXISTS h", "DBSIZE"].map(words).to_vec());
     let read_after = |ms| {
-        show(&Frame::Array(replicas.machines[0].query_batch(replicas.now_ms + ms, &reads, &mut Random(0))))
+        show(&Frame::Array(replicas.machines[0].query_batch(
+            replicas.now_ms + ms,
+            &reads,
+            &mut Random(0),
+        )))
     };
     assert_eq!([9, 10, 2000].map(read_after), ["[[a b] 2 1 1]", "[[b] 1 1 1]", "[[] 0 0 0]"]);
-    assert!(replicas.machines[0].shows_unlogged_expiry(replicas.now_ms + 10, &vec![words("HLEN h")].into()));
+    assert!(
+        replicas.machines[0]
+            .shows_unlogged_expiry(replicas.now_ms + 10, &vec![words("HLEN h")].into())
+    );
     replicas.now_ms += 2000;
     replicas.run("");
     assert_eq!(replicas.machines[0].stats(0).store_bytes, 0);
@@ -183,14 +204,22 @@ fn the_upgrade_keeps_every_key_and_orders_one_large_slot() {
         .collect();
     let entry = Proposal { commands, ..Proposal::raise(3, 1) }.encode();
     for machine in &mut replicas.machines {
-        assert!(machine.apply(&entry).unwrap()[3000].is_error(), "an earlier release knows no lists");
+        assert!(
+            machine.apply(&entry).unwrap()[3000].is_error(),
+            "an earlier release knows no lists"
+        );
         machine.take_changes().for_each(drop);
     }
-    assert_eq!(replicas.run("LPUSH {tag} 1; DEL {tag}7; VERSION {tag}8; DBSIZE"), "1, 1, [9], 3000");
+    assert_eq!(
+        replicas.run("LPUSH {tag} 1; DEL {tag}7; VERSION {tag}8; DBSIZE"),
+        "1, 1, [9], 3000"
+    );
     let (mut cursor, mut keys) = (0, std::collections::BTreeSet::new());
     for _ in 0..30 {
         let page = replicas.machines[0].store.scan(cursor, 100, None, 0);
-        assert!(page.cursor == 0 || page.cursor >> 34 == crate::store::hash::key_slot(b"tag") as u64);
+        assert!(
+            page.cursor == 0 || page.cursor >> 34 == crate::store::hash::key_slot(b"tag") as u64
+        );
         keys.extend(page.keys);
         cursor = page.cursor;
     }
@@ -221,7 +250,10 @@ fn random_command(random: &mut Rng, spec: &Spec, edges: &[Bytes]) -> Vec<Bytes> 
                     .map(|_| Bytes::from(random.u16(..900).to_string())),
             ),
             _ if !word.contains(char::is_lowercase) => args.push(word.to_owned().into()),
-            _ if ["key", "source", "dest", "src", "dst"].iter().any(|key| word.starts_with(key)) => {
+            _ if ["key", "source", "dest", "src", "dst"]
+                .iter()
+                .any(|key| word.starts_with(key)) =>
+            {
                 let group = if spec.group == "generic" || random.u8(..20) == 0 {
                     random.choice(table()).unwrap().group
                 } else {
@@ -244,7 +276,8 @@ fn random_command(random: &mut Rng, spec: &Spec, edges: &[Bytes]) -> Vec<Bytes> 
 /// `SQUALL_FUZZ_SECONDS` makes it run that long, from a fresh seed.
 #[test]
 fn fuzzed_commands_leave_equal_replicas_and_a_stopped_script_leaves_nothing() {
-    let seconds = std::env::var("SQUALL_FUZZ_SECONDS").ok().map(|seconds| seconds.parse::<u64>().unwrap());
+    let seconds =
+        std::env::var("SQUALL_FUZZ_SECONDS").ok().map(|seconds| seconds.parse::<u64>().unwrap());
     let (mut random, started) =
         (seconds.map_or(Rng::with_seed(1), |_| Rng::new()), std::time::Instant::now());
     println!("seed {}", random.get_seed());
@@ -253,11 +286,12 @@ fn fuzzed_commands_leave_equal_replicas_and_a_stopped_script_leaves_nothing() {
     };
     let (specs, edges, mut replicas) =
         (Vec::from_iter(Spec::all().filter(is_drawn)), words(EDGES), Replicas::new());
-    let stopped = r#"EVAL "redis.pcall(unpack(ARGV)) redis.pcall(unpack(ARGV)) while true do end" 0"#;
+    let stopped =
+        r#"EVAL "redis.pcall(unpack(ARGV)) redis.pcall(unpack(ARGV)) while true do end" 0"#;
     replicas.run("CONFIG SET notify-keyspace-events KEAn script-steps-max 200000");
-    for round in (1..)
-        .take_while(|round| seconds.map_or(*round < 20_000, |seconds| started.elapsed().as_secs() < seconds))
-    {
+    for round in (1..).take_while(|round| {
+        seconds.map_or(*round < 20_000, |seconds| started.elapsed().as_secs() < seconds)
+    }) {
         let spec = *random.choice(&specs).unwrap();
         let args = random_command(&mut random, spec, &edges);
         // Such counts only make replies of 512 MiB.
@@ -269,17 +303,21 @@ fn fuzzed_commands_leave_equal_replicas_and_a_stopped_script_leaves_nothing() {
             replicas.run(stopped);
             let records = |replicas: &Replicas| {
                 let mut bytes = Vec::new();
-                let mut store =
-                    KvStateMachine::read_snapshot(OPTIONS, &mut &snapshot(&replicas.machines[0])[..])
-                        .unwrap()
-                        .store;
+                let mut store = KvStateMachine::read_snapshot(
+                    OPTIONS,
+                    &mut &snapshot(&replicas.machines[0])[..],
+                )
+                .unwrap()
+                .store;
                 store.scripts = Default::default();
                 store.view().write_records(&mut bytes).unwrap();
                 bytes
             };
             let before = records(&replicas);
             assert!(
-                replicas.apply(0, &vec![[words(stopped), args].concat()].into()).contains("script-steps-max")
+                replicas
+                    .apply(0, &vec![[words(stopped), args].concat()].into())
+                    .contains("script-steps-max")
             );
             assert!(records(&replicas) == before, "{call:?}");
         }
@@ -290,7 +328,8 @@ fn fuzzed_commands_leave_equal_replicas_and_a_stopped_script_leaves_nothing() {
                 (0, Waiting::Never)
             };
             let protocol = [Protocol::Resp2, Protocol::Resp3][random.usize(..2)];
-            replicas.apply(client, &Batch { waiting, protocol, calls: vec![call], ..Batch::default() });
+            replicas
+                .apply(client, &Batch { waiting, protocol, calls: vec![call], ..Batch::default() });
         }
         if round % 5000 == 0 {
             replicas.request(0, Waiting::Absent(vec![(1, 1)]), "");

@@ -58,7 +58,8 @@ impl MachineView {
     /// # Blocking
     /// As `out` does; it is written to in pieces of 64 KiB or more, and between them others get their turn, however fast `out` is.
     pub fn write_snapshot(self, out: &mut dyn Write) -> io::Result<()> {
-        let mut buffered = BufWriter::with_capacity(BUFFER_BYTES, ChecksumWriter { out, checksum: 0 });
+        let mut buffered =
+            BufWriter::with_capacity(BUFFER_BYTES, ChecksumWriter { out, checksum: 0 });
         buffered.write_all(&MAGIC)?;
         let mut header = version_at(self.level).to_le_bytes().to_vec();
         if self.level != LEVEL_FIRST {
@@ -86,9 +87,18 @@ impl KvStateMachine {
     ///
     /// # Blocking
     /// As `input` does.
-    pub fn read_snapshot(options: MachineOptions, input: &mut dyn Read) -> Result<Self, SnapshotError> {
-        let mut input =
-            ChecksumReader { input, buffer: vec![0; BUFFER_BYTES], start: 0, end: 0, summed: 0, checksum: 0 };
+    pub fn read_snapshot(
+        options: MachineOptions,
+        input: &mut dyn Read,
+    ) -> Result<Self, SnapshotError> {
+        let mut input = ChecksumReader {
+            input,
+            buffer: vec![0; BUFFER_BYTES],
+            start: 0,
+            end: 0,
+            summed: 0,
+            checksum: 0,
+        };
         let (level, log_time_ms) = read_header(&mut input)?;
         let mut word = [0; 4];
         let mut store = Store::read_records(options.hash_key, level >= TYPES, &mut input)?;
@@ -102,7 +112,8 @@ impl KvStateMachine {
         let mut waiters = Waiters::default();
         if level >= TYPES {
             let decoded = Waiters::decode(&codec::read_bytes(&mut input, u64::MAX)?.into());
-            waiters = decoded.ok_or(SnapshotError::Damaged("a blocked client cannot be understood"))?;
+            waiters =
+                decoded.ok_or(SnapshotError::Damaged("a blocked client cannot be understood"))?;
         }
         let computed = input.checksum();
         input.read_exact(&mut word)?;
@@ -166,7 +177,11 @@ impl SnapshotSummary {
     /// [`SnapshotError`]. Nothing of what follows is looked at.
     pub fn read(input: &mut impl Read) -> Result<Self, SnapshotError> {
         let (_, log_time_ms) = read_header(input)?;
-        Ok(Self { log_time_ms, revision: codec::read_varint(input)?, keys: codec::read_varint(input)? })
+        Ok(Self {
+            log_time_ms,
+            revision: codec::read_varint(input)?,
+            keys: codec::read_varint(input)?,
+        })
     }
 }
 

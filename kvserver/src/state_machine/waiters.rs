@@ -163,7 +163,9 @@ impl Waiters {
     pub fn confirm(&mut self, absent: &[Owner], now_ms: u64, term: u64) {
         self.owners.retain(|owner| !absent.contains(owner));
         self.term = term;
-        for (ticket, waiter) in paced(self.all.clone()).filter(|(_, waiter)| waiter.suspended_ms == NEVER) {
+        for (ticket, waiter) in
+            paced(self.all.clone()).filter(|(_, waiter)| waiter.suspended_ms == NEVER)
+        {
             if absent.contains(&waiter.wakeup(None).owner) {
                 let waiter = Waiter { suspended_ms: now_ms, ..self.remove(ticket) };
                 self.wakeups.push(waiter.wakeup(None));
@@ -234,12 +236,16 @@ impl Waiters {
             };
             // The readers of a group also learn that their stream is gone.
             if place.2 != Type::Stream as u8
-                && db.read().record(&place.1).is_none_or(|record| record.value_type() as u8 != place.2)
+                && db
+                    .read()
+                    .record(&place.1)
+                    .is_none_or(|record| record.value_type() as u8 != place.2)
             {
                 return;
             }
             let batch = &self.all[&ticket].batch;
-            (db.protocol, db.blocking, from) = (batch.protocol, Blocking::Woken(place.1.clone()), ticket + 1);
+            (db.protocol, db.blocking, from) =
+                (batch.protocol, Blocking::Woken(place.1.clone()), ticket + 1);
             let reply = batch.calls[0].run(db);
             if !matches!(std::mem::replace(&mut db.blocking, Blocking::Never), Blocking::Waits(_)) {
                 self.finish(ticket, reply, sessions, db.now_ms);
@@ -258,9 +264,12 @@ impl Waiters {
         for waiter in self.all.values() {
             out.extend(waiter.session.0.to_le_bytes());
             out.push(waiter.value_type);
-            for number in
-                [waiter.session.1, waiter.deadline_ms, waiter.suspended_ms, waiter.keys.len() as u64]
-            {
+            for number in [
+                waiter.session.1,
+                waiter.deadline_ms,
+                waiter.suspended_ms,
+                waiter.keys.len() as u64,
+            ] {
                 put_varint(&mut out, number);
             }
             waiter.keys.iter().for_each(|key| put_bytes(&mut out, key));

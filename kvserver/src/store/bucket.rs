@@ -61,7 +61,9 @@ impl Bucket {
         }
         let mut records = records.into_iter().peekable();
         Bucket::Divided(Arc::new(std::array::from_fn(|piece| {
-            let own = std::iter::from_fn(|| records.next_if(|next| piece_of(next.position(), bits) == piece));
+            let own = std::iter::from_fn(|| {
+                records.next_if(|next| piece_of(next.position(), bits) == piece)
+            });
             Bucket::new(own.collect(), bits - PIECE_BITS)
         })))
     }
@@ -104,9 +106,11 @@ impl Bucket {
                 let found = search(records, guess(records, position, bits), position, key);
                 (Arc::make_mut(records), found)
             }
-            Bucket::Divided(pieces) => {
-                Arc::make_mut(pieces)[piece_of(position, bits)].entry(position, key, bits - PIECE_BITS)
-            }
+            Bucket::Divided(pieces) => Arc::make_mut(pieces)[piece_of(position, bits)].entry(
+                position,
+                key,
+                bits - PIECE_BITS,
+            ),
             Bucket::Empty => unreachable!("it was replaced above"),
         }
     }
@@ -115,9 +119,9 @@ impl Bucket {
     pub fn records_from(&self, start: u64, bits: u32) -> Box<dyn Iterator<Item = &Record> + '_> {
         match self {
             Bucket::Empty => Box::new(std::iter::empty()),
-            Bucket::Whole(records) => {
-                Box::new(records[records.partition_point(|record| record.position() < start)..].iter())
-            }
+            Bucket::Whole(records) => Box::new(
+                records[records.partition_point(|record| record.position() < start)..].iter(),
+            ),
             Bucket::Divided(pieces) => {
                 Box::new(records_from(&pieces[piece_of(start, bits)..], start, bits - PIECE_BITS))
             }
@@ -126,7 +130,13 @@ impl Bucket {
 }
 
 /// Returns the records of adjacent buckets from `start` on, a position of the first one or 0.
-pub(super) fn records_from(buckets: &[Bucket], start: u64, bits: u32) -> impl Iterator<Item = &Record> {
+pub(super) fn records_from(
+    buckets: &[Bucket],
+    start: u64,
+    bits: u32,
+) -> impl Iterator<Item = &Record> {
     let used = buckets.iter().enumerate().filter(|(_, bucket)| !matches!(bucket, Bucket::Empty));
-    used.flat_map(move |(index, bucket)| bucket.records_from(if index == 0 { start } else { 0 }, bits))
+    used.flat_map(move |(index, bucket)| {
+        bucket.records_from(if index == 0 { start } else { 0 }, bits)
+    })
 }

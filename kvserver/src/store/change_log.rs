@@ -54,7 +54,9 @@ impl<'a> Noted<'a> {
             Kind::Set => ChangeKind::Set { key, value, expires_at_ms },
             Kind::Appended => ChangeKind::Appended { key, suffix: value },
             Kind::Expiry => ChangeKind::Expiry { key, expires_at_ms },
-            Kind::Modified => ChangeKind::Modified { key, event: String::from_utf8_lossy(&value).into() },
+            Kind::Modified => {
+                ChangeKind::Modified { key, event: String::from_utf8_lossy(&value).into() }
+            }
             Kind::Removed => ChangeKind::Removed { key },
             Kind::Expired => ChangeKind::Expired { key },
             Kind::Cleared => ChangeKind::Cleared,
@@ -82,7 +84,9 @@ impl<'a> From<&'a ChangeKind> for Noted<'a> {
             ChangeKind::Expired { key } => Self::new(Kind::Expired, key, &[]),
             ChangeKind::Cleared => Self::new(Kind::Cleared, &[], &[]),
             ChangeKind::Swapped => Self::new(Kind::Swapped, &[], &[]),
-            ChangeKind::InDatabase(database, kind) => Self { database: *database, ..Self::from(&**kind) },
+            ChangeKind::InDatabase(database, kind) => {
+                Self { database: *database, ..Self::from(&**kind) }
+            }
         }
     }
 }
@@ -125,11 +129,17 @@ impl ChangeLog {
     pub fn push(&mut self, change: Noted) -> usize {
         let (before, is_shared) = (self.encoded.len(), change.value.len() >= SHARED_BYTES_MIN);
         self.len += 1;
-        self.encoded.push(change.database << 4 | if is_shared { IS_SHARED } else { 0 } | change.kind as u8);
+        self.encoded
+            .push(change.database << 4 | if is_shared { IS_SHARED } else { 0 } | change.kind as u8);
         put_bytes(&mut self.encoded, change.key);
-        put_varint(&mut self.encoded, change.expires_at_ms.map_or(0, |at_ms| at_ms.saturating_add(1)));
+        put_varint(
+            &mut self.encoded,
+            change.expires_at_ms.map_or(0, |at_ms| at_ms.saturating_add(1)),
+        );
         if is_shared {
-            self.shared.push(change.shared.cloned().unwrap_or_else(|| Bytes::copy_from_slice(change.value)));
+            self.shared.push(
+                change.shared.cloned().unwrap_or_else(|| Bytes::copy_from_slice(change.value)),
+            );
         } else {
             put_bytes(&mut self.encoded, change.value);
         }

@@ -70,8 +70,8 @@ impl Database {
         let is_emptied = |record: &Record| {
             !record.is_live(now_ms) && record.expires_at_ms().is_none_or(|at_ms| at_ms > now_ms)
         };
-        let emptied =
-            due(&self.field_expiries, now_ms).filter(|key| self.stored(key).is_some_and(is_emptied));
+        let emptied = due(&self.field_expiries, now_ms)
+            .filter(|key| self.stored(key).is_some_and(is_emptied));
         self.len - due(&self.expiries, now_ms).count() - emptied.count()
     }
 
@@ -86,7 +86,12 @@ impl Database {
 
     /// Returns when the first key or field in memory expires.
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        self.expiries.first().into_iter().chain(self.field_expiries.first()).map(|(at_ms, _)| *at_ms).min()
+        self.expiries
+            .first()
+            .into_iter()
+            .chain(self.field_expiries.first())
+            .map(|(at_ms, _)| *at_ms)
+            .min()
     }
 
     /// Whether a key or a field may expire after `from_ms` and no later than `to_ms`.
@@ -119,7 +124,11 @@ impl Database {
     }
 
     /// Returns the collection of `key` without the fields that have expired.
-    pub fn collection<T: Typed>(&self, key: &[u8], now_ms: u64) -> Result<Option<Cow<'_, T>>, WrongType> {
+    pub fn collection<T: Typed>(
+        &self,
+        key: &[u8],
+        now_ms: u64,
+    ) -> Result<Option<Cow<'_, T>>, WrongType> {
         let Some(record) = self.get(key, now_ms) else { return Ok(None) };
         if record.field_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms) {
             let mut hash = record.collection::<Hash>(self.order.seed)?.into_owned();
@@ -137,8 +146,10 @@ impl Database {
             return;
         }
         let positions: Vec<u64> = keys.map(|key| self.order.position(key)).collect();
-        let places: Vec<_> =
-            positions.iter().map(|position| self.buckets[slot_of(*position)].around(*position)).collect();
+        let places: Vec<_> = positions
+            .iter()
+            .map(|position| self.buckets[slot_of(*position)].around(*position))
+            .collect();
         for (records, guess) in &places {
             std::hint::black_box(records.get(*guess).map(Record::position));
         }
@@ -150,7 +161,11 @@ impl Database {
 
     /// Returns the records in memory from position `start` on, in order.
     pub fn records_from(&self, start: u64) -> impl Iterator<Item = &Record> {
-        bucket::records_from(self.buckets.get(slot_of(start)..).unwrap_or_default(), start, HASH_BITS)
+        bucket::records_from(
+            self.buckets.get(slot_of(start)..).unwrap_or_default(),
+            start,
+            HASH_BITS,
+        )
     }
 
     /// See [`Store::scan`](super::Store::scan).
@@ -158,10 +173,13 @@ impl Database {
         let (mut keys, mut last_position) = (Vec::new(), None);
         for (seen, record) in self.records_from(cursor).enumerate() {
             // Keys of one position stay on one page: a cursor cannot point between them.
-            if last_position.replace(record.position()) != Some(record.position()) && seen >= count {
+            if last_position.replace(record.position()) != Some(record.position()) && seen >= count
+            {
                 return ScanPage { cursor: record.position(), keys };
             }
-            if record.is_live(now_ms) && pattern.is_none_or(|pattern| glob::matches(pattern, record.key())) {
+            if record.is_live(now_ms)
+                && pattern.is_none_or(|pattern| glob::matches(pattern, record.key()))
+            {
                 keys.push(Bytes::copy_from_slice(record.key()));
             }
         }
@@ -189,13 +207,16 @@ impl Database {
     /// See [`Store::random_key`](super::Store::random_key).
     pub fn random_key(&self, seed: u64, now_ms: u64) -> Option<&[u8]> {
         let next = |start| {
-            self.records_from(start).chain(self.records_from(0)).find(|record| record.is_live(now_ms))
+            self.records_from(start)
+                .chain(self.records_from(0))
+                .find(|record| record.is_live(now_ms))
         };
         let start = self.order.hash(&seed.to_le_bytes());
         let mut record = next(start)?;
         if self.order.is_by_slot {
             // Else a slot after empty ones would always yield its first key.
-            record = next(record.position() >> HASH_BITS << HASH_BITS | (start % (1 << HASH_BITS)))?;
+            record =
+                next(record.position() >> HASH_BITS << HASH_BITS | (start % (1 << HASH_BITS)))?;
         }
         Some(record.key())
     }
@@ -230,7 +251,8 @@ impl Database {
         key: &[u8],
         change: impl FnOnce(&mut Record) -> R,
     ) -> Option<R> {
-        let (records, found) = self.buckets.get_mut(slot_of(position))?.entry(position, key, HASH_BITS);
+        let (records, found) =
+            self.buckets.get_mut(slot_of(position))?.entry(position, key, HASH_BITS);
         let record = &mut records[found.ok()?];
         let (old, result, new) = (Indexed::from(&*record), change(record), Indexed::from(&*record));
         self.reindex(key, old, new);
@@ -264,7 +286,8 @@ impl Database {
         self.buckets = vec![Bucket::Empty; if records.is_empty() { 0 } else { SLOTS }];
         let mut records = records.into_iter().peekable();
         while let Some(slot) = records.peek().map(|first| slot_of(first.position())) {
-            let own = std::iter::from_fn(|| records.next_if(|next| slot_of(next.position()) == slot));
+            let own =
+                std::iter::from_fn(|| records.next_if(|next| slot_of(next.position()) == slot));
             self.buckets[slot] = Bucket::new(own.collect(), HASH_BITS);
         }
     }

@@ -54,7 +54,9 @@ fn bit(class: u8) -> Option<u64> {
 }
 
 pub(super) fn parse_classes(letters: &[u8]) -> Option<u64> {
-    letters.iter().try_fold(0, |bits, letter| Some(bits | if *letter == b'A' { ALL } else { bit(*letter)? }))
+    letters
+        .iter()
+        .try_fold(0, |bits, letter| Some(bits | if *letter == b'A' { ALL } else { bit(*letter)? }))
 }
 
 pub(super) fn format_classes(bits: u64) -> String {
@@ -76,10 +78,13 @@ impl Store {
         let classes = self.settings.get(Setting::KeyspaceEvents);
         let is_on = |class| bit(class).is_some_and(|bit| classes & bit != 0);
         let name = event.name.as_bytes();
-        for (class, kind, subject, payload) in [(b'K', "space", key, name), (b'E', "event", name, key)] {
+        for (class, kind, subject, payload) in
+            [(b'K', "space", key, name), (b'E', "event", name, key)]
+        {
             if is_on(class) && is_on(event.class) && !SILENT.contains(&event.name) {
-                let channel =
-                    [format!("__key{kind}@{}__:", self.selected).as_bytes(), subject].concat().into();
+                let channel = [format!("__key{kind}@{}__:", self.selected).as_bytes(), subject]
+                    .concat()
+                    .into();
                 self.messages.push(Message {
                     is_sharded: false,
                     channel,

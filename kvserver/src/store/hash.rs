@@ -18,7 +18,8 @@ pub(super) fn position(hash_key: u128, bytes: &[u8]) -> u64 {
 pub(super) const HASH_BITS: u32 = 34;
 pub(super) const SLOTS: usize = 1 << (POSITION_BITS - HASH_BITS);
 
-static CRC16: crc::Crc<u16, crc::Table<16>> = crc::Crc::<u16, crc::Table<16>>::new(&crc::CRC_16_XMODEM);
+static CRC16: crc::Crc<u16, crc::Table<16>> =
+    crc::Crc::<u16, crc::Table<16>>::new(&crc::CRC_16_XMODEM);
 
 /// How the keys of a database, and the members of its collections, are ordered.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +32,11 @@ pub(super) struct Order {
 
 impl Order {
     pub fn new(hash_key: u128, is_by_slot: bool) -> Self {
-        Self { hash_key, seed: siphash_1_3((hash_key >> 64) as u64, hash_key as u64, b"members"), is_by_slot }
+        Self {
+            hash_key,
+            seed: siphash_1_3((hash_key >> 64) as u64, hash_key as u64, b"members"),
+            is_by_slot,
+        }
     }
 
     pub fn hash(&self, bytes: &[u8]) -> u64 {
@@ -45,7 +50,11 @@ impl Order {
 
     pub fn position(&self, key: &[u8]) -> u64 {
         let hash = self.hash(key);
-        if self.is_by_slot { (key_slot(key) as u64) << HASH_BITS | (hash % (1 << HASH_BITS)) } else { hash }
+        if self.is_by_slot {
+            (key_slot(key) as u64) << HASH_BITS | (hash % (1 << HASH_BITS))
+        } else {
+            hash
+        }
     }
 }
 

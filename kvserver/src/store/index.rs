@@ -76,7 +76,9 @@ impl KeyIndex {
 
     /// Removes a key that is in the index.
     pub fn remove(&mut self, key: &[u8]) {
-        let Some((bound, leaf)) = self.0.range_mut::<[u8], _>((Unbounded, Included(key))).next_back() else {
+        let Some((bound, leaf)) =
+            self.0.range_mut::<[u8], _>((Unbounded, Included(key))).next_back()
+        else {
             return;
         };
         let at = offset_of(leaf, key);
@@ -102,8 +104,10 @@ impl KeyIndex {
             }
             Unbounded => None,
         };
-        let leaves = self.0.range::<[u8], _>((first.map_or(Unbounded, |(bound, _)| Included(&**bound)), to));
-        let keys = leaves.flat_map(|(_, leaf)| keys_of(leaf).map(|(_, key)| key).collect::<Vec<_>>());
+        let leaves =
+            self.0.range::<[u8], _>((first.map_or(Unbounded, |(bound, _)| Included(&**bound)), to));
+        let keys =
+            leaves.flat_map(|(_, leaf)| keys_of(leaf).map(|(_, key)| key).collect::<Vec<_>>());
         keys.filter(move |key| RangeBounds::<[u8]>::contains(&(from, to), *key))
     }
 
@@ -145,9 +149,11 @@ mod tests {
             let mut ends = [key(), key()];
             ends.sort();
             let (from, to) = (&ends[0][..], &ends[1][..]);
-            let (from, to) =
-                [(Excluded(from), Included(to)), (Included(from), Excluded(to)), (Unbounded, Unbounded)]
-                    [round % 3];
+            let (from, to) = [
+                (Excluded(from), Included(to)),
+                (Included(from), Excluded(to)),
+                (Unbounded, Unbounded),
+            ][round % 3];
             assert!(index.range(from, to).rev().eq(model.range::<[u8], _>((from, to)).rev()));
         }
     }

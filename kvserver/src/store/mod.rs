@@ -108,8 +108,12 @@ impl Store {
 
     /// Makes an empty store that packs short values: that of the state machine.
     pub(crate) fn packed(hash_key: u128, has_types: bool) -> Self {
-        let database =
-            |_| Database::new(Order::new(hash_key, has_types), has_types.then(|| RemovedVersions::new(0)));
+        let database = |_| {
+            Database::new(
+                Order::new(hash_key, has_types),
+                has_types.then(|| RemovedVersions::new(0)),
+            )
+        };
         Self {
             databases: Box::new(std::array::from_fn(database)),
             selected: 0,
@@ -253,14 +257,15 @@ impl Store {
     /// What has changed since this was called last, in order.
     pub fn take_changes(&mut self) -> std::vec::Drain<'_, Change> {
         let revisions = self.revision + 1 - self.changes.len() as u64..;
-        self.taken.extend(revisions.zip(self.changes.iter()).map(
-            |(revision, change)| match change.database {
+        self.taken.extend(revisions.zip(self.changes.iter()).map(|(revision, change)| {
+            match change.database {
                 0 => Change { revision, kind: change.to_kind() },
-                database => {
-                    Change { revision, kind: ChangeKind::InDatabase(database, change.to_kind().into()) }
-                }
-            },
-        ));
+                database => Change {
+                    revision,
+                    kind: ChangeKind::InDatabase(database, change.to_kind().into()),
+                },
+            }
+        }));
         self.changes.truncate(Mark::default());
         self.taken.drain(..)
     }
@@ -338,7 +343,9 @@ impl StoreView {
 
     /// The records by database, position and key.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
-        self.databases.iter().flat_map(|(_, buckets)| bucket::records_from(buckets, 0, hash::HASH_BITS))
+        self.databases
+            .iter()
+            .flat_map(|(_, buckets)| bucket::records_from(buckets, 0, hash::HASH_BITS))
     }
 }
 
@@ -367,8 +374,9 @@ mod tests {
         assert!(records.iter().all(|record| store.stored(record.key()).is_some()));
         assert_eq!(store.len, records.len());
         assert_eq!(store.bytes, records.iter().map(|record| record.bytes()).sum::<u64>());
-        let expiries =
-            records.iter().filter_map(|record| Some((record.expires_at_ms()?, Arc::from(record.key()))));
+        let expiries = records
+            .iter()
+            .filter_map(|record| Some((record.expires_at_ms()?, Arc::from(record.key()))));
         assert_eq!(store.expiries, expiries.collect());
         let keys: BTreeSet<_> = records.iter().map(|record| record.key()).collect();
         assert!(store.keys.range(Bound::Unbounded, Bound::Unbounded).eq(keys));
@@ -410,7 +418,11 @@ mod tests {
         assert_eq!(store.next_expiry_ms(), Some(10));
         assert_eq!(store.purge_expired(9, 100), 0);
         assert_eq!(store.purge_expired(25, 2), 2);
-        assert_eq!(store.next_expiry_ms(), Some(20), "the earlier of the two keys of the same time went");
+        assert_eq!(
+            store.next_expiry_ms(),
+            Some(20),
+            "the earlier of the two keys of the same time went"
+        );
         assert!(store.get(b"b2", 15).is_some() && store.get(b"b", 15).is_none());
         assert_eq!(store.purge_expired(100, 100), 2);
         assert_eq!(store.len(0), 1);

@@ -91,10 +91,16 @@ impl Record {
                 scratch.extend_from_slice(value);
                 Layout::Packed(position, value_type, ThinArc::from_header_and_slice((), scratch))
             }
-            Value::Shared(value) => Layout::Shared(position, ThinArc::from_header_and_slice(value, scratch)),
+            Value::Shared(value) => {
+                Layout::Shared(position, ThinArc::from_header_and_slice(value, scratch))
+            }
             Value::Collection(collection) if collection.is_small() => {
                 collection.encode(&mut |bytes| scratch.extend_from_slice(bytes));
-                Layout::Packed(position, collection.value_type(), ThinArc::from_header_and_slice((), scratch))
+                Layout::Packed(
+                    position,
+                    collection.value_type(),
+                    ThinArc::from_header_and_slice((), scratch),
+                )
             }
             Value::Collection(collection) => Layout::Large(
                 position,
@@ -104,15 +110,17 @@ impl Record {
     }
 
     pub(super) fn position(&self) -> u64 {
-        let (Layout::Packed(position, ..) | Layout::Shared(position, _) | Layout::Large(position, _)) =
-            self.0;
+        let (Layout::Packed(position, ..)
+        | Layout::Shared(position, _)
+        | Layout::Large(position, _)) = self.0;
         let [a, b, c, d, e, f] = position;
         u64::from_le_bytes([a, b, c, d, e, f, 0, 0])
     }
 
     /// Returns the same record at another position.
     pub(super) fn at(mut self, position: u64) -> Self {
-        let (Layout::Packed(own, ..) | Layout::Shared(own, _) | Layout::Large(own, _)) = &mut self.0;
+        let (Layout::Packed(own, ..) | Layout::Shared(own, _) | Layout::Large(own, _)) =
+            &mut self.0;
         own.copy_from_slice(&position.to_le_bytes()[..6]);
         self
     }
@@ -144,7 +152,9 @@ impl Record {
     pub(super) fn collection<T: Typed>(&self, seed: u64) -> Result<Cow<'_, T>, WrongType> {
         let typed = match self.large() {
             Some(large) => T::of(large).map(Cow::Borrowed),
-            None if self.value_type() == T::TYPE => T::decode(&mut self.value_slice(), seed).map(Cow::Owned),
+            None if self.value_type() == T::TYPE => {
+                T::decode(&mut self.value_slice(), seed).map(Cow::Owned)
+            }
             None => None,
         };
         typed.ok_or(WrongType)
@@ -248,7 +258,10 @@ impl Record {
 
     pub(super) fn is_live(&self, now_ms: u64) -> bool {
         self.expires_at_ms().is_none_or(|expires_at_ms| now_ms < expires_at_ms)
-            && self.large().and_then(Hash::of).is_none_or(|hash| hash.expired_len(now_ms) < hash.len())
+            && self
+                .large()
+                .and_then(Hash::of)
+                .is_none_or(|hash| hash.expired_len(now_ms) < hash.len())
     }
 
     /// Estimates the memory that the record takes in the store, the same on every replica.
@@ -264,7 +277,8 @@ impl Record {
             allocated(encoded + size_of::<Bytes>()) + allocated(value.len())
         });
         let index = key + 1 + key.min(PACKED_BYTES_MAX) / 4;
-        let expiry = self.expires_at_ms().map_or(0, |_| EXPIRY_BYTES + allocated(HEADER_BYTES + key));
+        let expiry =
+            self.expires_at_ms().map_or(0, |_| EXPIRY_BYTES + allocated(HEADER_BYTES + key));
         // With the unused space of leaves, and the inner nodes.
         let large = self.large().map_or(0, |large| LARGE_BYTES + large.bytes() * 5 / 4);
         (PLACE_BYTES + own + large + index + expiry) as u64

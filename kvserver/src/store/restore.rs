@@ -77,7 +77,11 @@ pub(super) fn read(
     assemble(database, made)
 }
 
-fn make_in_parallel(count: u64, input: &mut impl BufRead, rules: Rules) -> Result<Vec<Made>, SnapshotError> {
+fn make_in_parallel(
+    count: u64,
+    input: &mut impl BufRead,
+    rules: Rules,
+) -> Result<Vec<Made>, SnapshotError> {
     thread::scope(|scope| {
         let start = |_| {
             let (sender, pieces) = mpsc::sync_channel(2);
@@ -90,7 +94,8 @@ fn make_in_parallel(count: u64, input: &mut impl BufRead, rules: Rules) -> Resul
             Ok(())
         });
         drop(senders);
-        let made = threads.into_iter().map(|thread| thread.join().expect("making records does not panic"));
+        let made =
+            threads.into_iter().map(|thread| thread.join().expect("making records does not panic"));
         let made: Result<Vec<Made>, SnapshotError> = made.collect();
         cut.and(made)
     })
@@ -244,7 +249,8 @@ mod tests {
     fn filled(keys: u32) -> (Store, Vec<u8>) {
         let mut store = Store::packed(7, false);
         for key in 0..keys {
-            let value = vec![key as u8; if key % 500 == 0 { PIECE_BYTES + 10 } else { key as usize % 700 }];
+            let value =
+                vec![key as u8; if key % 500 == 0 { PIECE_BYTES + 10 } else { key as usize % 700 }];
             let expires_at_ms = (key % 3 == 0).then_some(u64::from(key) + 1);
             store.set(format!("key:{key}").as_bytes(), &value, expires_at_ms);
         }
@@ -273,7 +279,10 @@ mod tests {
         for (hash_key, parallel) in [(7, false), (7, true), (8, false), (8, true)] {
             let loaded = load(&bytes, hash_key, parallel).unwrap();
             crate::store::tests::check_invariants(&loaded);
-            assert_eq!((loaded.len(0), loaded.bytes(), loaded.revision()), (3000, store.bytes(), 3000));
+            assert_eq!(
+                (loaded.len(0), loaded.bytes(), loaded.revision()),
+                (3000, store.bytes(), 3000)
+            );
             let all = |store: &Store| {
                 store.range(Bound::Unbounded, Bound::Unbounded, 0).cloned().collect::<Vec<_>>()
             };
@@ -285,7 +294,10 @@ mod tests {
     fn a_damaged_record_is_an_error_and_nobody_waits_for_ever() {
         let (store, bytes) = filled(2000);
         for parallel in [false, true] {
-            assert!(matches!(load(&bytes[..bytes.len() - 1], 7, parallel), Err(SnapshotError::Io(_))));
+            assert!(matches!(
+                load(&bytes[..bytes.len() - 1], 7, parallel),
+                Err(SnapshotError::Io(_))
+            ));
             // Every record but one has a version beyond this revision.
             let mut damaged = Vec::new();
             codec::put_varint(&mut damaged, 1);

@@ -51,9 +51,8 @@ impl Setting {
 
     pub fn parse(self, text: &[u8]) -> Result<u64, &'static str> {
         match self {
-            Setting::KeyspaceEvents => {
-                events::parse_classes(text).ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
-            }
+            Setting::KeyspaceEvents => events::parse_classes(text)
+                .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
             _ => parse_amount(text).ok_or("argument must be a memory value"),
         }
     }
@@ -104,7 +103,9 @@ impl Settings {
     pub(super) fn read(input: &mut impl Read) -> Result<Self, SnapshotError> {
         let mut settings = Self::default();
         let count = codec::read_varint(input)? as usize;
-        for value in settings.0.get_mut(..count).ok_or(SnapshotError::Damaged("an unknown setting"))? {
+        for value in
+            settings.0.get_mut(..count).ok_or(SnapshotError::Damaged("an unknown setting"))?
+        {
             *value = codec::read_varint(input)?;
         }
         Ok(settings)

@@ -144,7 +144,8 @@ impl Store {
         if self.has_types() {
             self.settings = Settings::read(input)?;
             let scripts = Catalog::decode(&codec::read_bytes(input, u64::MAX)?);
-            self.scripts = scripts.ok_or(SnapshotError::Damaged("the scripts cannot be understood"))?;
+            self.scripts =
+                scripts.ok_or(SnapshotError::Damaged("the scripts cannot be understood"))?;
         }
         Ok(())
     }
@@ -154,10 +155,12 @@ impl Store {
         let mut bytes = Vec::new();
         self.view().write_records(&mut bytes)?;
         let input = &mut &bytes[..];
-        let mut copy = Self::read_records(self.databases[0].order.hash_key, self.has_types(), input)?;
+        let mut copy =
+            Self::read_records(self.databases[0].order.hash_key, self.has_types(), input)?;
         copy.read_trailer(input)?;
         if self.packs {
-            (self.databases, self.settings, self.scripts) = (copy.databases, copy.settings, copy.scripts);
+            (self.databases, self.settings, self.scripts) =
+                (copy.databases, copy.settings, copy.scripts);
         }
         Ok(())
     }
@@ -177,7 +180,9 @@ impl Store {
             store.used = if count > 0 { index + 1 } else { store.used };
         }
         if store.stored_len() as u64 != total || store.revision.leading_zeros() <= TYPE_BITS {
-            return Err(SnapshotError::Damaged("the number of records or the revision is out of range"));
+            return Err(SnapshotError::Damaged(
+                "the number of records or the revision is out of range",
+            ));
         }
         Ok(store)
     }

@@ -150,7 +150,8 @@ impl Node {
         match &mut self.content {
             Content::Leaf(leaf) => {
                 let bytes = leaf.len() + parts.iter().map(|part| part.len()).sum::<usize>();
-                let is_full = replaced == 0 && (bytes >= LEAF_BYTES_MAX || self.len >= LEAF_ENTRIES_MAX);
+                let is_full =
+                    replaced == 0 && (bytes >= LEAF_BYTES_MAX || self.len >= LEAF_ENTRIES_MAX);
                 // At its ends a full leaf stays as it is: queues then have full leaves, and a
                 // large entry is not copied for its neighbour.
                 if is_full && rank == 0 {
@@ -244,7 +245,8 @@ impl Node {
 
 /// Merges two neighbours if the result is at most three quarters full.
 fn merge_with_previous(children: &mut Vec<Node>, index: usize) {
-    let Some([left, right]) = index.checked_sub(1).and_then(|previous| children.get_mut(previous..=index))
+    let Some([left, right]) =
+        index.checked_sub(1).and_then(|previous| children.get_mut(previous..=index))
     else {
         return;
     };
@@ -255,7 +257,9 @@ fn merge_with_previous(children: &mut Vec<Node>, index: usize) {
         {
             Arc::make_mut(left).extend_from_slice(right);
         }
-        (Content::Inner(left), Content::Inner(right)) if left.len() + right.len() <= CHILDREN_MAX * 3 / 4 => {
+        (Content::Inner(left), Content::Inner(right))
+            if left.len() + right.len() <= CHILDREN_MAX * 3 / 4 =>
+        {
             Arc::make_mut(left).extend_from_slice(right);
         }
         _ => return,
@@ -308,7 +312,9 @@ impl Tree {
         self.edits += 1;
         match self.root.as_mut().map(|root| root.put(rank, replaced, parts)) {
             None => self.root = Some(Node::single(parts)),
-            Some(Some(sibling)) => self.root = self.root.take().map(|root| Node::inner(vec![root, sibling])),
+            Some(Some(sibling)) => {
+                self.root = self.root.take().map(|root| Node::inner(vec![root, sibling]))
+            }
             Some(None) => {}
         }
     }
@@ -337,8 +343,9 @@ impl Tree {
         loop {
             match &node.content {
                 Content::Inner(children) => {
-                    let is_less =
-                        |child: &Node| child.head < wanted || (child.head == wanted && child.first() < probe);
+                    let is_less = |child: &Node| {
+                        child.head < wanted || (child.head == wanted && child.first() < probe)
+                    };
                     let index = children[1..].partition_point(is_less);
                     rank += children[..index].iter().map(|child| child.len).sum::<usize>();
                     (node, next) = (&children[index], children.get(index + 1).or(next));
@@ -408,7 +415,8 @@ impl Tree {
             nodes.push(leaf);
         }
         while nodes.len() > 1 {
-            nodes = nodes.chunks(CHILDREN_MAX).map(|children| Node::inner(children.to_vec())).collect();
+            nodes =
+                nodes.chunks(CHILDREN_MAX).map(|children| Node::inner(children.to_vec())).collect();
         }
         Some(Self { root: nodes.pop(), edits: 0 })
     }
@@ -469,7 +477,9 @@ mod tests {
             Content::Leaf(leaf) => (Node::leaf(leaf.to_vec(), entries(leaf).count()), 0),
             Content::Inner(children) => {
                 let depths: Vec<_> = children.iter().map(check).collect();
-                assert!(depths.len() <= CHILDREN_MAX && depths.iter().all(|depth| *depth == depths[0]));
+                assert!(
+                    depths.len() <= CHILDREN_MAX && depths.iter().all(|depth| *depth == depths[0])
+                );
                 (Node::inner(children.to_vec()), depths[0] + 1)
             }
         };

@@ -24,7 +24,13 @@ impl Store {
         self.set_string(key, value, expires_at_ms, Event::string("set"));
     }
 
-    pub(crate) fn set_string(&mut self, key: &[u8], value: &[u8], expires_at_ms: Option<u64>, event: Event) {
+    pub(crate) fn set_string(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        expires_at_ms: Option<u64>,
+        event: Event,
+    ) {
         let stored = Value::copy(value, self.packs);
         self.set_value(key, stored, expires_at_ms, event);
     }
@@ -50,11 +56,19 @@ impl Store {
         }
     }
 
-    fn set_value(&mut self, key: &[u8], value: Value<'_>, expires_at_ms: Option<u64>, event: Event) {
+    fn set_value(
+        &mut self,
+        key: &[u8],
+        value: Value<'_>,
+        expires_at_ms: Option<u64>,
+        event: Event,
+    ) {
         let change = match value.string() {
-            Some(string) => {
-                Noted { shared: value.shared(), expires_at_ms, ..Noted::new(Kind::Set, key, string) }
-            }
+            Some(string) => Noted {
+                shared: value.shared(),
+                expires_at_ms,
+                ..Noted::new(Kind::Set, key, string)
+            },
             None => Noted::new(Kind::Modified, key, event.name.as_bytes()),
         };
         self.log(change);
@@ -73,26 +87,45 @@ impl Store {
     }
 
     /// Overwrites a part of a string, which is created or padded with zeros as needed.
-    pub(crate) fn patch(&mut self, key: &[u8], offset: usize, bytes: &[u8], event: Event, now_ms: u64) {
-        let length = self.get(key, now_ms).map(|record| record.value_slice().len()).unwrap_or_else(|| {
-            self.insert(key, Value::copy(&[], self.packs), None);
-            0
-        });
+    pub(crate) fn patch(
+        &mut self,
+        key: &[u8],
+        offset: usize,
+        bytes: &[u8],
+        event: Event,
+        now_ms: u64,
+    ) {
+        let length =
+            self.get(key, now_ms).map(|record| record.value_slice().len()).unwrap_or_else(|| {
+                self.insert(key, Value::copy(&[], self.packs), None);
+                0
+            });
         self.write_at(key, offset, bytes, length.max(offset + bytes.len()), self.revision + 1);
         self.note_modified(key, event);
     }
 
     /// Gives a string `length` bytes and writes at `offset`: in place, unless a view or a reply
     /// holds the string.
-    pub(super) fn write_at(&mut self, key: &[u8], offset: usize, bytes: &[u8], length: usize, version: u64) {
+    pub(super) fn write_at(
+        &mut self,
+        key: &[u8],
+        offset: usize,
+        bytes: &[u8],
+        length: usize,
+        version: u64,
+    ) {
         let Self { databases, selected, scratch, undo, packs, .. } = self;
         let position = databases[*selected].order.position(key);
         databases[*selected].update(position, key, |record| {
             let (old, expiry_ms) = (record.to_value(), record.expires_at_ms());
             if let Some(undo) = undo {
-                let (length, version, offset) = (old.len(), record.version(), offset.min(old.len()));
+                let (length, version, offset) =
+                    (old.len(), record.version(), offset.min(old.len()));
                 let bytes = old[offset..length.min(offset + bytes.len())].to_vec();
-                undo.push(*selected, Undo::Patch { key: key.into(), offset, bytes, length, version });
+                undo.push(
+                    *selected,
+                    Undo::Patch { key: key.into(), offset, bytes, length, version },
+                );
             }
             *record = Record::new(position, key, Value::Shared(Bytes::new()), None, 0, scratch);
             let copied = if old.is_unique() { length.saturating_sub(old.len()) } else { length };
@@ -102,8 +135,11 @@ impl Store {
                 new[offset..offset + bytes.len()].copy_from_slice(bytes);
                 new.freeze()
             });
-            let value =
-                if length <= PACKED_BYTES_MAX { Value::copy(&new, *packs) } else { Value::Shared(new) };
+            let value = if length <= PACKED_BYTES_MAX {
+                Value::copy(&new, *packs)
+            } else {
+                Value::Shared(new)
+            };
             *record = Record::new(position, key, value, expiry_ms, version, scratch);
         });
     }
@@ -117,8 +153,10 @@ impl Store {
         now_ms: u64,
         change: impl FnOnce(&mut T) -> R,
     ) -> Result<R, WrongType> {
-        let has_expired = |record: &Record| record.field_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms);
-        if !self.selected().field_expiries.is_empty() && self.selected().stored(key).is_some_and(has_expired)
+        let has_expired =
+            |record: &Record| record.field_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms);
+        if !self.selected().field_expiries.is_empty()
+            && self.selected().stored(key).is_some_and(has_expired)
         {
             self.purge_fields(key, now_ms);
         }
@@ -127,8 +165,9 @@ impl Store {
 
     fn purge_fields(&mut self, key: &[u8], now_ms: u64) {
         // At time 0 the hash is visible, though all of its fields may have expired.
-        let _ =
-            self.edit_stored(key, Event::of(Hash::TYPE, "hexpired"), 0, |hash: &mut Hash| hash.purge(now_ms));
+        let _ = self.edit_stored(key, Event::of(Hash::TYPE, "hexpired"), 0, |hash: &mut Hash| {
+            hash.purge(now_ms)
+        });
     }
 
     fn edit_stored<T: Typed, R>(
@@ -153,8 +192,9 @@ impl Store {
                 if let Some(undo) = undo {
                     undo.save_once(*selected, record);
                 }
-                let edited = database
-                    .update(position, key, |record| record.edit_large(*revision + 1, scratch, tracked));
+                let edited = database.update(position, key, |record| {
+                    record.edit_large(*revision + 1, scratch, tracked)
+                });
                 edited.flatten().ok_or(WrongType)?
             }
             _ => {
@@ -198,8 +238,10 @@ impl Store {
     pub(crate) fn delete(&mut self, key: &[u8], now_ms: u64, event: Event) -> bool {
         let database = &mut self.databases[self.selected];
         let Some(record) = database.take(key) else { return false };
-        let (group, was_live) = (database.order.removal_group(record.position()), record.is_live(now_ms));
-        let highest = database.removed.as_mut().and_then(|removed| removed.note(group, record.version()));
+        let (group, was_live) =
+            (database.order.removal_group(record.position()), record.is_live(now_ms));
+        let highest =
+            database.removed.as_mut().and_then(|removed| removed.note(group, record.version()));
         self.save(|| Undo::Removal { group, highest });
         self.retire(record);
         match was_live {
@@ -305,8 +347,15 @@ impl Store {
     }
 
     /// Puts a record in place, with the version of the next change.
-    fn insert_at(&mut self, position: u64, key: &[u8], value: Value<'_>, expires_at_ms: Option<u64>) {
-        let record = Record::new(position, key, value, expires_at_ms, self.revision + 1, &mut self.scratch);
+    fn insert_at(
+        &mut self,
+        position: u64,
+        key: &[u8],
+        value: Value<'_>,
+        expires_at_ms: Option<u64>,
+    ) {
+        let record =
+            Record::new(position, key, value, expires_at_ms, self.revision + 1, &mut self.scratch);
         match self.databases[self.selected].put(key, record) {
             Some(replaced) => self.retire(replaced),
             None => {
@@ -321,7 +370,9 @@ impl Store {
         match &mut self.undo {
             Some(undo) => undo.push(self.selected, Undo::Record(record)),
             None => {
-                offload_if(record.large().is_some_and(|large| large.bytes() >= LONG_BYTES), || drop(record))
+                offload_if(record.large().is_some_and(|large| large.bytes() >= LONG_BYTES), || {
+                    drop(record)
+                })
             }
         }
     }

@@ -40,7 +40,8 @@ fn the_clusters_id_without_its_password_opens_no_port() {
     cluster.wait_for_leader();
     let mut config = cluster.config();
     assert_eq!(KvClient::new(&config).unwrap().with_timeout(TIMEOUT).get("a").unwrap(), None);
-    let get = |config| KvClient::new(&config).unwrap().with_timeout(Duration::from_secs(1)).get("a");
+    let get =
+        |config| KvClient::new(&config).unwrap().with_timeout(Duration::from_secs(1)).get("a");
     config.settings.password = None;
     assert!(get(config.clone()).is_err());
     config.settings.password = Password::new("wrong");

@@ -53,7 +53,8 @@ fn a_backup_made_under_load_is_one_moment_and_begins_a_new_cluster() {
                 }
             });
         }
-        let figures = || acknowledged.iter().map(|count| count.load(Ordering::SeqCst)).collect::<Vec<_>>();
+        let figures =
+            || acknowledged.iter().map(|count| count.load(Ordering::SeqCst)).collect::<Vec<_>>();
         eventually("everybody writes", || figures().iter().all(|count| *count > 50).then_some(()));
         let before = figures();
         let (saved, _) = kvctl(&cluster, 0, &["snapshot", "save", path, "--json"]);
@@ -77,7 +78,10 @@ fn a_backup_made_under_load_is_one_moment_and_begins_a_new_cluster() {
     flipped[bytes.len() / 2] ^= 4;
     fs::write(&damaged, flipped).unwrap();
     let (_, error) = kvctl(&cluster, 1, &["snapshot", "status", damaged.to_str().unwrap()]);
-    assert!(error.contains("is damaged at byte") && error.contains("use another backup"), "{error}");
+    assert!(
+        error.contains("is damaged at byte") && error.contains("use another backup"),
+        "{error}"
+    );
 
     // Nobody may mix with the old cluster, and nothing is overwritten.
     let data = cluster.data_dir();
@@ -90,7 +94,10 @@ fn a_backup_made_under_load_is_one_moment_and_begins_a_new_cluster() {
     let old_data = cluster.data_dir().with_file_name("old-data");
     fs::rename(cluster.data_dir(), &old_data).unwrap();
     let (_, error) = kvctl(&cluster, 2, &["snapshot", "restore", path, "--data", data]);
-    assert!(error.contains("an id of its own") && error.contains("for example cluster_id="), "{error}");
+    assert!(
+        error.contains("an id of its own") && error.contains("for example cluster_id="),
+        "{error}"
+    );
     assert!(!cluster.data_dir().exists());
 
     cluster.write_config("127.0.0.1", &[PATIENT, NEW_ID]);
@@ -102,13 +109,18 @@ fn a_backup_made_under_load_is_one_moment_and_begins_a_new_cluster() {
     cluster.wait_until_replicas_agree();
     for (writer, (before, after)) in before.into_iter().zip(after).enumerate() {
         let mut redis = cluster.redis(writer as u64 + 1);
-        let (left, right) =
-            (number(&mut redis, &format!("left {writer}")), number(&mut redis, &format!("right {writer}")));
+        let (left, right) = (
+            number(&mut redis, &format!("left {writer}")),
+            number(&mut redis, &format!("right {writer}")),
+        );
         println!(
             "writer {writer}: {before} acknowledged before the backup, {left} in it, {after} in the end"
         );
         assert_eq!(left, right, "both were set by one command");
-        assert!((before..=after).contains(&left), "{before} were acknowledged before, {after} in the end");
+        assert!(
+            (before..=after).contains(&left),
+            "{before} were acknowledged before, {after} in the end"
+        );
     }
     let mut redis = cluster.redis(1);
     assert_eq!(redis.call(&["GET", "lease"]), Reply::bulk("held"));

@@ -21,7 +21,10 @@ fn assert_refuses(cluster: &Cluster, node: u64, words: &[&str]) {
 fn write_keys(cluster: &Cluster, count: usize) {
     let mut redis = cluster.redis(1);
     for number in 0..count {
-        assert_eq!(redis.call(&["SET", &format!("key {number}"), &number.to_string()]), Reply::ok());
+        assert_eq!(
+            redis.call(&["SET", &format!("key {number}"), &number.to_string()]),
+            Reply::ok()
+        );
     }
 }
 
@@ -102,7 +105,8 @@ fn data_of_another_cluster_or_another_node_is_refused_and_left_alone() {
         assert_refuses(&cluster, id, &["belongs to", "nothing was changed", &format!("node-{id}")]);
     }
     cluster.write_config("127.0.0.1", &[MINE]);
-    let (one, two, aside) = (cluster.node_dir(1), cluster.node_dir(2), cluster.data_dir().join("aside"));
+    let (one, two, aside) =
+        (cluster.node_dir(1), cluster.node_dir(2), cluster.data_dir().join("aside"));
     let swap = || {
         fs::rename(&one, &aside).unwrap();
         fs::rename(&two, &one).unwrap();
@@ -168,7 +172,11 @@ fn a_log_whose_last_vote_may_be_lost_stops_its_node_and_no_other() {
     let damaged = files_below(&cluster.node_dir(victim));
 
     let file = path.file_name().unwrap().to_str().unwrap();
-    assert_refuses(&cluster, victim, &[file, "is corrupt at byte", "nothing was changed", "join anew"]);
+    assert_refuses(
+        &cluster,
+        victim,
+        &[file, "is corrupt at byte", "nothing was changed", "join anew"],
+    );
     assert!(files_below(&cluster.node_dir(victim)) == damaged, "the refusal changed files");
     let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != victim).collect();
     cluster.wait_for_other_leader(victim);
@@ -185,7 +193,10 @@ fn a_log_whose_last_vote_may_be_lost_stops_its_node_and_no_other() {
 fn write_keys_through(cluster: &Cluster, node: u64, count: usize) {
     let mut redis = cluster.redis(node);
     for number in 0..count {
-        assert_eq!(redis.call(&["SET", &format!("key {number}"), &number.to_string()]), Reply::ok());
+        assert_eq!(
+            redis.call(&["SET", &format!("key {number}"), &number.to_string()]),
+            Reply::ok()
+        );
     }
 }
 
@@ -264,7 +275,10 @@ fn what_is_over_a_limit_is_refused_and_the_connection_goes_on() {
             error("ERR key is 101 bytes, the limit is 100 (key_bytes_max)")
         );
         assert_eq!(redis.call(&["GET"]), error("ERR wrong number of arguments for 'get' command"));
-        assert_eq!(redis.call(&["SET", &key]), error("ERR wrong number of arguments for 'set' command"));
+        assert_eq!(
+            redis.call(&["SET", &key]),
+            error("ERR wrong number of arguments for 'set' command")
+        );
         let unknown = redis.call(&["NOSUCH", "a"]).text();
         assert!(unknown.starts_with("ERR unknown command 'NOSUCH'"), "{unknown}");
         assert_eq!(redis.call(&["GET", &key]), Reply::bulk(&large[1..]));
@@ -289,13 +303,17 @@ fn garbage_on_any_port_hurts_nobody_else() {
     let mut random = 0x5eed_u64;
     let mut garbage = |length: usize| -> Vec<u8> {
         let next = std::iter::repeat_with(|| {
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            random = random
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             (random >> 56) as u8
         });
         next.take(length).collect()
     };
     for node in cluster.ids() {
-        for address in [cluster.redis_address(node), cluster.rpc_address(node), cluster.admin_address(node)] {
+        for address in
+            [cluster.redis_address(node), cluster.rpc_address(node), cluster.admin_address(node)]
+        {
             for length in [1, 7, 64, 5_000, 300_000] {
                 pester(address, &garbage(length));
             }
@@ -306,7 +324,8 @@ fn garbage_on_any_port_hurts_nobody_else() {
             // TLS, as a client that was told the wrong port would begin.
             pester(
                 address,
-                &[b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".as_slice(), &garbage(506)].concat(),
+                &[b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".as_slice(), &garbage(506)]
+                    .concat(),
             );
         }
     }

@@ -41,11 +41,16 @@ fn a_connection_to_any_node_takes_pipelines_inline_commands_and_select() {
         assert_eq!(replies, [Reply::ok(), Reply::bulk("two words"), Reply::Status("PONG".into())]);
 
         assert_eq!(redis.call(&["SELECT", "0"]), Reply::ok());
-        assert_eq!(redis.call(&["SELECT", "16"]), Reply::Error("ERR DB index is out of range".into()));
+        assert_eq!(
+            redis.call(&["SELECT", "16"]),
+            Reply::Error("ERR DB index is out of range".into())
+        );
 
         // Reads and writes of one pipeline see each other in order.
         let key = format!("order {node}");
-        let words = |line: &str| line.split(' ').map(str::to_owned).chain([key.clone()]).collect::<Vec<_>>();
+        let words = |line: &str| {
+            line.split(' ').map(str::to_owned).chain([key.clone()]).collect::<Vec<_>>()
+        };
         let replies = redis
             .pipeline(&[
                 words("INCR"),
@@ -57,7 +62,10 @@ fn a_connection_to_any_node_takes_pipelines_inline_commands_and_select() {
             ])
             .unwrap();
         let one = Reply::Integer(1);
-        assert_eq!(replies, [one.clone(), Reply::bulk("1"), one.clone(), Reply::Integer(2), one, Reply::Nil]);
+        assert_eq!(
+            replies,
+            [one.clone(), Reply::bulk("1"), one.clone(), Reply::Integer(2), one, Reply::Nil]
+        );
     }
 }
 
@@ -148,7 +156,8 @@ fn redis_cli_works_with_any_node() {
     let cluster = Cluster::start(&[]);
     let run = |node: usize, arguments: &[&str]| {
         let port = cluster.ports[node - 1].redis.to_string();
-        let output = Command::new("redis-cli").args(["-p", &port]).args(arguments).output().unwrap();
+        let output =
+            Command::new("redis-cli").args(["-p", &port]).args(arguments).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
     assert_eq!(run(1, &["set", "a", "1"]), "OK\n");
@@ -168,9 +177,13 @@ fn a_pipeline_of_large_reads_is_answered_whole_and_in_order() {
     }
     for node in cluster.ids() {
         let mut redis = cluster.redis(node);
-        redis.send("LRANGE list 0 0\nLRANGE list 1 1\nLRANGE list 2 2\n".repeat(4).as_bytes()).unwrap();
+        redis
+            .send("LRANGE list 0 0\nLRANGE list 1 1\nLRANGE list 2 2\n".repeat(4).as_bytes())
+            .unwrap();
         for number in 0..12 {
-            assert!(redis.receive().unwrap() == Reply::Array(vec![Reply::bulk(element(number % 3))]));
+            assert!(
+                redis.receive().unwrap() == Reply::Array(vec![Reply::bulk(element(number % 3))])
+            );
         }
     }
 }

@@ -10,7 +10,9 @@ fn block(cluster: &Cluster, node: u64, line: &str) -> Redis {
     let mut redis = cluster.redis(node);
     let list = format!("CLIENT LIST ID {}", redis.run("CLIENT ID"));
     redis.send(format!("{line}\r\n").as_bytes()).unwrap();
-    eventually("the client waits", || cluster.redis(node).run(&list).contains("flags=b").then_some(()));
+    eventually("the client waits", || {
+        cluster.redis(node).run(&list).contains("flags=b").then_some(())
+    });
     redis
 }
 
@@ -22,7 +24,10 @@ fn waiters_of_all_nodes_are_served_in_the_order_of_arrival() {
         cluster.redis(2).run("MULTI; RPUSH queue a b c d e; LPOP queue; EXEC; DBSIZE"),
         "OK, QUEUED, QUEUED, [5 a], 0"
     );
-    assert_eq!(waiters.each_mut().map(Redis::next), ["[queue b]", "[queue c]", "[queue d]", "[queue e]"]);
+    assert_eq!(
+        waiters.each_mut().map(Redis::next),
+        ["[queue b]", "[queue c]", "[queue d]", "[queue e]"]
+    );
     assert_eq!(waiters[0].run("BLPOP queue 0.01; PING"), "nil, PONG");
 }
 
@@ -50,7 +55,9 @@ fn a_client_that_leaves_or_is_unblocked_takes_nothing() {
     let (mut redis, mut unblocked) = (cluster.redis(1), block(&cluster, 1, "BZPOPMIN queue 0"));
     let id = redis.call(&["CLIENT", "ID"]).integer();
     drop(block(&cluster, 1, "BZPOPMAX queue 0"));
-    eventually("the client has left", || (!redis.run("CLIENT LIST").contains("bzpopmax")).then_some(()));
+    eventually("the client has left", || {
+        (!redis.run("CLIENT LIST").contains("bzpopmax")).then_some(())
+    });
     assert_eq!(redis.run(&format!("CLIENT UNBLOCK {} ERROR", id + 1)), "1");
     assert!(unblocked.next().starts_with("UNBLOCKED"));
     assert_eq!(redis.run("ZADD queue 1 a; ZCARD queue"), "1, 1");
@@ -64,7 +71,9 @@ fn a_failover_under_load_loses_and_repeats_no_element() {
     let consumers = [0, 1, 2, 3].map(survivor).map(|mut redis| {
         thread::spawn(move || {
             let replies = std::iter::repeat_with(|| redis.run("BLPOP queue 0.02"));
-            Vec::from_iter(replies.filter(|reply| reply != "nil").take_while(|reply| reply != "[queue end]"))
+            Vec::from_iter(
+                replies.filter(|reply| reply != "nil").take_while(|reply| reply != "[queue end]"),
+            )
         })
     });
     let mut producer = survivor(0);
@@ -78,5 +87,8 @@ fn a_failover_under_load_loses_and_repeats_no_element() {
     producer.run("RPUSH queue end end end end");
     let taken = consumers.map(|consumer| consumer.join().unwrap()).concat();
     assert_eq!(taken.len(), 300);
-    assert_eq!(BTreeSet::from_iter(taken), (0..300).map(|element| format!("[queue {element}]")).collect());
+    assert_eq!(
+        BTreeSet::from_iter(taken),
+        (0..300).map(|element| format!("[queue {element}]")).collect()
+    );
 }

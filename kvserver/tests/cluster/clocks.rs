@@ -9,15 +9,25 @@ use crate::harness::{Cluster, Redis, Reply, eventually, http_get};
 
 /// Starts node 1 with a clock that is ahead until the returned file is removed.
 fn start_ahead(cluster: &mut Cluster) -> PathBuf {
-    let [library, switch] = ["clock.so", "ahead"].map(|name| cluster.data_dir().with_file_name(name));
+    let [library, switch] =
+        ["clock.so", "ahead"].map(|name| cluster.data_dir().with_file_name(name));
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/wall_clock.c");
     assert!(
-        Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&library).status().unwrap().success()
+        Command::new("cc")
+            .args(["-shared", "-fPIC", source, "-o"])
+            .arg(&library)
+            .status()
+            .unwrap()
+            .success()
     );
     fs::write(&switch, "").unwrap();
     cluster.start_node_under(
         1,
-        &["env", &format!("LD_PRELOAD={}", library.display()), &format!("CLOCK_AHEAD={}", switch.display())],
+        &[
+            "env",
+            &format!("LD_PRELOAD={}", library.display()),
+            &format!("CLOCK_AHEAD={}", switch.display()),
+        ],
     );
     switch
 }
@@ -48,9 +58,14 @@ fn one_wrong_clock_is_outvoted_and_reported() {
     }
     assert!(cluster.kvctl_ok(&["status"]).contains("node 1: its clock is 315"));
     assert!(
-        http_get(cluster.admin_address(1), "/metrics").unwrap().1.contains("squall_clock_offset_seconds 315")
+        http_get(cluster.admin_address(1), "/metrics")
+            .unwrap()
+            .1
+            .contains("squall_clock_offset_seconds 315")
     );
-    eventually("the node logs it", || cluster.log("node-1").contains("off the cluster's time").then_some(()));
+    eventually("the node logs it", || {
+        cluster.log("node-1").contains("off the cluster's time").then_some(())
+    });
 }
 
 #[test]
@@ -59,7 +74,9 @@ fn cluster_returns_from_the_future_with_its_lifetimes() {
     let switch = start_ahead(&mut cluster);
     assert_eq!(cluster.redis(1).call(&["SET", "hour", "x", "EX", "3600"]), Reply::ok());
     fs::remove_file(switch).unwrap();
-    eventually("the time is corrected", || (cluster.status(1)?["clock_is_off"] == false).then_some(()));
+    eventually("the time is corrected", || {
+        (cluster.status(1)?["clock_is_off"] == false).then_some(())
+    });
     check_lifetimes(&mut cluster.redis(1));
     cluster.kvctl_ok(&["compact"]);
     cluster.kill_all();

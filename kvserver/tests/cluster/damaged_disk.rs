@@ -13,7 +13,8 @@ const PATIENT: &str = "no_leader_wait_ms=30000";
 /// Runs `kvctl wal … --json` on a node's files; returns its exit code and what it prints.
 fn wal(cluster: &Cluster, id: u64, command: &str, options: &[&str]) -> (Option<i32>, Value) {
     let dir = cluster.node_dir(id);
-    let output = cluster.kvctl(&[&["wal", command, dir.to_str().unwrap(), "--json"], options].concat());
+    let output =
+        cluster.kvctl(&[&["wal", command, dir.to_str().unwrap(), "--json"], options].concat());
     (output.status.code(), serde_json::from_slice(&output.stdout).unwrap_or_default())
 }
 
@@ -22,7 +23,8 @@ fn damage(cluster: &Cluster, id: u64) -> u64 {
     let (code, report) = wal(cluster, id, "inspect", &["--records"]);
     assert_eq!((code, &report["verdict"]), (Some(0), &Value::from("whole")), "{report}");
     let records = report["records"].as_array().unwrap();
-    let entries: Vec<&Value> = records.iter().filter(|record| record["kind"] == "entries").collect();
+    let entries: Vec<&Value> =
+        records.iter().filter(|record| record["kind"] == "entries").collect();
     let victim = entries[entries.len() / 2];
     let file = PathBuf::from(victim["file"].as_str().unwrap());
     let at = victim["offset"].as_u64().unwrap() as usize + 50;
@@ -89,7 +91,8 @@ fn a_damaged_snapshot_is_mended_from_the_other_members() {
     );
     cluster.stop_node(victim);
     let snapshots = fs::read_dir(cluster.node_dir(victim).join("snapshots")).unwrap();
-    let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "snap");
+    let is_snapshot =
+        |path: &PathBuf| path.extension().is_some_and(|extension| extension == "snap");
     let snapshot = snapshots.map(|file| file.unwrap().path()).find(is_snapshot).unwrap();
     let mut bytes = fs::read(&snapshot).unwrap();
     let middle = bytes.len() / 2;

@@ -17,7 +17,8 @@ const COMMANDS: [&str; 3] = [
 fn make_certificates(folder: &Path) {
     std::fs::create_dir(folder).unwrap();
     for command in COMMANDS {
-        let output = Command::new("openssl").args(command.split(' ')).current_dir(folder).output().unwrap();
+        let output =
+            Command::new("openssl").args(command.split(' ')).current_dir(folder).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 }
@@ -70,11 +71,18 @@ fn all_connections_are_encrypted_and_strangers_are_no_members() {
 
     // Whoever does not encrypt is not understood, and whoever does is served by any client that knows the authority.
     for node in cluster.ids() {
-        assert!(Redis::connect(cluster.redis_address(node)).unwrap().try_call(&["GET", "greeting"]).is_err());
+        assert!(
+            Redis::connect(cluster.redis_address(node))
+                .unwrap()
+                .try_call(&["GET", "greeting"])
+                .is_err()
+        );
     }
     let url = format!("https://{}/status", cluster.admin_address(1));
-    if let Ok(output) =
-        Command::new("curl").args(["-sS", "--cacert", "ours/ca.pem", &url]).current_dir(&folder).output()
+    if let Ok(output) = Command::new("curl")
+        .args(["-sS", "--cacert", "ours/ca.pem", &url])
+        .current_dir(&folder)
+        .output()
     {
         assert!(done(&output).contains("\"feature_level\""));
     }
@@ -83,7 +91,8 @@ fn all_connections_are_encrypted_and_strangers_are_no_members() {
     const REPLIES: usize = 300;
     let config = cluster.config();
     let mut client =
-        RespClient::connect(cluster.redis_address(2), config.settings.tls.as_ref(), None, TIMEOUT).unwrap();
+        RespClient::connect(cluster.redis_address(2), config.settings.tls.as_ref(), None, TIMEOUT)
+            .unwrap();
     let value = "0123456789".repeat(10_000);
     assert_eq!(client.call(&[b"SET", b"large", value.as_bytes()]).unwrap(), Answer::OK);
     for number in 0..REPLIES {

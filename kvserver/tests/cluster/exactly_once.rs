@@ -32,7 +32,8 @@ fn every_append_of_every_clerk_is_applied_exactly_once() {
         }
     };
     let wait_until_all_go_on = || {
-        let goals: Vec<u64> = acknowledged.iter().map(|count| count.load(Ordering::SeqCst) + 20).collect();
+        let goals: Vec<u64> =
+            acknowledged.iter().map(|count| count.load(Ordering::SeqCst) + 20).collect();
         eventually("every clerk goes on", || {
             let counts = acknowledged.iter().map(|count| count.load(Ordering::SeqCst));
             counts.zip(&goals).all(|(count, goal)| count >= *goal).then_some(())
@@ -72,7 +73,8 @@ fn every_append_of_every_clerk_is_applied_exactly_once() {
         assert_eq!(count.parse(), Ok(next[number]), "append {} of clerk {number}", next[number]);
         next[number] += 1;
     }
-    let acknowledged: Vec<u64> = acknowledged.iter().map(|count| count.load(Ordering::SeqCst)).collect();
+    let acknowledged: Vec<u64> =
+        acknowledged.iter().map(|count| count.load(Ordering::SeqCst)).collect();
     assert_eq!(next.to_vec(), acknowledged);
     println!("{acknowledged:?} appends");
 }
@@ -109,8 +111,11 @@ fn a_clerk_whose_session_was_forgotten_opens_another() {
     let kv_client = KvClient::new(&config).unwrap().with_timeout(TIMEOUT);
     kv_client.append("a", "1").unwrap();
     // So many others come that the cluster does not remember this one.
-    let local =
-        LocalIdentity { cluster_id: config.settings.cluster_id.to_be_bytes(), node_id: 0, feature_level: 0 };
+    let local = LocalIdentity {
+        cluster_id: config.settings.cluster_id.to_be_bytes(),
+        node_id: 0,
+        feature_level: 0,
+    };
     let others = Client::new(cluster.rpc_address(leader), ClientConfig::default(), local).unwrap();
     thread::scope(|scope| {
         for client in 0..CLIENTS {

@@ -31,9 +31,14 @@ fn keys_expire_on_every_node_alike() {
     for node in &ids {
         let mut redis = cluster.redis(*node);
         let last = format!("short {}", SHORT - 1);
-        eventually("the last key has expired", || (redis.call(&["GET", &last]) == Reply::Nil).then_some(()));
+        eventually("the last key has expired", || {
+            (redis.call(&["GET", &last]) == Reply::Nil).then_some(())
+        });
         assert_eq!(redis.call(&["DBSIZE"]), Reply::Integer(4), "node {node}");
-        assert_eq!(redis.call(&["EXISTS", "short 0", "long", "forever", "kept", "later"]), Reply::Integer(4));
+        assert_eq!(
+            redis.call(&["EXISTS", "short 0", "long", "forever", "kept", "later"]),
+            Reply::Integer(4)
+        );
     }
     // Nobody writes any more, and still every replica gives the memory back.
     for node in &ids {

@@ -9,7 +9,8 @@ use crate::harness::history::Clients;
 use crate::harness::{Cluster, Reply, eventually};
 
 fn newest(cluster: &Cluster, id: u64, folder: &str, extension: &str) -> PathBuf {
-    let files = fs::read_dir(cluster.node_dir(id).join(folder)).unwrap().map(|file| file.unwrap().path());
+    let files =
+        fs::read_dir(cluster.node_dir(id).join(folder)).unwrap().map(|file| file.unwrap().path());
     files.filter(|path| path.extension().is_some_and(|found| found == extension)).max().unwrap()
 }
 
@@ -23,7 +24,8 @@ fn flip(path: &Path, offset: u64) {
 
 /// Starts a node whose `calls` on `file` fail with EIO from the `first` on.
 fn start_failing(cluster: &mut Cluster, id: u64, file: &Path, calls: &str, first: u32) {
-    let (trace, inject) = (format!("--trace={calls}"), format!("--inject={calls}:error=EIO:when={first}+"));
+    let (trace, inject) =
+        (format!("--trace={calls}"), format!("--inject={calls}:error=EIO:when={first}+"));
     cluster.start_node_under(
         id,
         &["strace", "-Dfqq", "-o/dev/null", "-P", file.to_str().unwrap(), &trace, &inject],
@@ -32,7 +34,11 @@ fn start_failing(cluster: &mut Cluster, id: u64, file: &Path, calls: &str, first
 
 #[test]
 fn history_is_linearizable_while_writes_and_reads_of_a_disk_fail() {
-    if !Command::new("strace").args(["-D", "true"]).output().is_ok_and(|output| output.status.success()) {
+    if !Command::new("strace")
+        .args(["-D", "true"])
+        .output()
+        .is_ok_and(|output| output.status.success())
+    {
         return squall_test_support::skip!("strace is missing, or may not trace");
     }
     for reads in ["reads=quorum", "reads=lease"] {
@@ -60,7 +66,9 @@ fn supervisor_keeps_the_majority_when_one_node_cannot_run() {
     cluster.wait_for_all_features();
     flip(&newest(&cluster, 2, "wal", "wal"), 100);
     cluster.kill_node(2);
-    eventually("the node is given up", || cluster.log("cluster").contains("node 2 cannot run").then_some(()));
+    eventually("the node is given up", || {
+        cluster.log("cluster").contains("node 2 cannot run").then_some(())
+    });
     assert_eq!(cluster.redis(1).call(&["SET", "key", "value"]), Reply::ok());
 }
 
@@ -69,7 +77,10 @@ fn leader_replaces_a_rotten_snapshot_before_it_sends_it() {
     let mut cluster = Cluster::start(&["snapshot_log_bytes=1048576", "no_leader_wait_ms=30000"]);
     cluster.kill_node(3);
     for key in 0..40 {
-        assert_eq!(cluster.redis(1).call(&["SET", &key.to_string(), &"x".repeat(100_000)]), Reply::ok());
+        assert_eq!(
+            cluster.redis(1).call(&["SET", &key.to_string(), &"x".repeat(100_000)]),
+            Reply::ok()
+        );
     }
     cluster.kvctl(&["compact"]);
     (1..=2).for_each(|id| flip(&newest(&cluster, id, "snapshots", "snap"), 500_000));
@@ -82,7 +93,9 @@ fn scrub_replaces_rotten_files_of_a_running_node() {
     let mut cluster = Cluster::prepare_to_grow(1, 1, &["scrub_interval_ms=100"]);
     cluster.start_all();
     assert_eq!(cluster.redis(1).call(&["SET", "key", "value"]), Reply::ok());
-    eventually("the files are scrubbed", || cluster.number(1, "scrubs").filter(|passes| *passes > 2));
+    eventually("the files are scrubbed", || {
+        cluster.number(1, "scrubs").filter(|passes| *passes > 2)
+    });
     assert_eq!(cluster.number(1, "damaged_files"), Some(0));
 
     let segment = newest(&cluster, 1, "wal", "wal");

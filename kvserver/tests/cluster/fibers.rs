@@ -39,13 +39,15 @@ fn sigusr1_writes_all_fibers_with_backtraces_to_standard_error() {
         // The last fiber's last line may not be there yet, those of the group's owner are what matters.
         log.contains("src/group/owner.rs:").then_some(log)
     });
-    let start = log.lines().position(|line| line.ends_with("workers")).expect("a line that says how many");
+    let start =
+        log.lines().position(|line| line.ends_with("workers")).expect("a line that says how many");
     let lines: Vec<&str> = log.lines().skip(start).collect();
     assert!(lines[0].contains(" fibers on 1 workers"), "{}", lines[0]);
     let owner = lines.iter().position(|line| line.contains("'raft-1-owner' on worker 0: "));
     let owner = owner.unwrap_or_else(|| panic!("no owner: {log}"));
     assert!(lines[owner].contains(" for "), "since when: {}", lines[owner]);
-    let backtrace: Vec<_> = lines[owner + 1..].iter().take_while(|line| line.starts_with("    ")).collect();
+    let backtrace: Vec<_> =
+        lines[owner + 1..].iter().take_while(|line| line.starts_with("    ")).collect();
     assert!(backtrace.iter().any(|line| line.contains("src/group/owner.rs:")), "{backtrace:#?}");
     // It goes on as if nothing had happened.
     assert!(cluster.status(1).is_some());
@@ -84,8 +86,13 @@ fn a_node_draws_flame_graphs_of_itself() {
     let svg = svg.unwrap();
     assert!(svg.starts_with("<?xml") && svg.contains("squall_kvserver::resp::connection"), "{svg}");
 
-    for wrong in ["/debug/profile?seconds=0", "/debug/offcpu?seconds=never", "/debug/profile?rate=1000000"] {
+    for wrong in
+        ["/debug/profile?seconds=0", "/debug/offcpu?seconds=never", "/debug/profile?rate=1000000"]
+    {
         let error = get(wrong).unwrap_err().to_string();
-        assert!(error.contains("400") && error.contains("is a number from 1 to"), "{wrong}: {error}");
+        assert!(
+            error.contains("400") && error.contains("is a number from 1 to"),
+            "{wrong}: {error}"
+        );
     }
 }

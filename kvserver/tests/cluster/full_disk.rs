@@ -23,8 +23,10 @@ impl SmallDisks {
         for dir in dirs {
             fs::create_dir_all(dir).unwrap();
             let mut mount = Command::new("mount");
-            let mount =
-                mount.args(["-t", "tmpfs", "-o", &format!("size={DISK_MIB}m"), "tmpfs"]).arg(dir).output();
+            let mount = mount
+                .args(["-t", "tmpfs", "-o", &format!("size={DISK_MIB}m"), "tmpfs"])
+                .arg(dir)
+                .output();
             match mount {
                 Ok(output) if output.status.success() => disks.0.push(dir.clone()),
                 other => {
@@ -83,7 +85,11 @@ fn when_all_disks_are_full_reads_and_deletes_go_on_and_deletes_make_room() {
 
     let check = |redis: &mut Redis, keys: std::ops::Range<usize>| {
         for key in keys {
-            assert_eq!(redis.call(&["GET", &key.to_string()]), Reply::bulk(value(key)), "key {key}");
+            assert_eq!(
+                redis.call(&["GET", &key.to_string()]),
+                Reply::bulk(value(key)),
+                "key {key}"
+            );
         }
     };
     check(&mut redis, 0..written);
@@ -148,12 +154,17 @@ fn follower_waits_and_catches_up(reads: &str) {
         assert!(written < 10_000, "{:?}", cluster.status(id));
     }
     let status = cluster.kvctl(&["status"]);
-    assert!(String::from_utf8_lossy(&status.stderr).contains("node 2: its disk is full"), "{status:?}");
+    assert!(
+        String::from_utf8_lossy(&status.stderr).contains("node 2: its disk is full"),
+        "{status:?}"
+    );
     clients.wait_for_operations(100);
     fs::remove_file(foreign).unwrap();
     println!("{} operations", clients.check());
     cluster.wait_until_replicas_agree();
-    eventually("it says that it has room", || (cluster.status(id)?["disk_full"] == false).then_some(()));
+    eventually("it says that it has room", || {
+        (cluster.status(id)?["disk_full"] == false).then_some(())
+    });
     assert!(!cluster.log("node-2").contains("the raft group stops"));
 }
 
@@ -167,8 +178,9 @@ fn follower_recovers_when_the_data_shrink(settings: &[&str], values: usize, rest
     for key in 0..values {
         assert_eq!(redis.call(&["SET", &key.to_string(), &value(key)]), Reply::ok());
     }
-    let is_full =
-        |cluster: &Cluster, is_full: bool| (cluster.status(3)?["disk_full"] == is_full).then_some(());
+    let is_full = |cluster: &Cluster, is_full: bool| {
+        (cluster.status(3)?["disk_full"] == is_full).then_some(())
+    };
     eventually("the disk is full", || is_full(&cluster, true));
     if restarts {
         cluster.kill_node(3);

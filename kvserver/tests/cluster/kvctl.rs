@@ -73,7 +73,11 @@ fn nodes_that_hold_the_same_say_so_and_a_missing_one_is_told() {
         (output.status.code().unwrap(), report)
     };
     let (code, report) = check(&cluster, "30");
-    assert_eq!((code, &report["agree"], &report["complete"]), (0, &true.into(), &true.into()), "{report}");
+    assert_eq!(
+        (code, &report["agree"], &report["complete"]),
+        (0, &true.into(), &true.into()),
+        "{report}"
+    );
     let first = report["nodes"][0]["check"].clone();
     assert!(first["bytes"].as_u64().unwrap() > 100 * 8, "{first}");
     assert_eq!(redis.call(&["SET", "one more", "v"]), Reply::ok());
@@ -82,7 +86,11 @@ fn nodes_that_hold_the_same_say_so_and_a_missing_one_is_told() {
     let follower = cluster.ids().into_iter().find(|id| Some(*id) != cluster.leader()).unwrap();
     cluster.kill_node(follower);
     let (code, report) = check(&cluster, "5");
-    assert_eq!((code, &report["agree"], &report["complete"]), (2, &true.into(), &false.into()), "{report}");
+    assert_eq!(
+        (code, &report["agree"], &report["complete"]),
+        (2, &true.into(), &false.into()),
+        "{report}"
+    );
 }
 
 #[test]

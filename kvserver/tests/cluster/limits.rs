@@ -13,7 +13,9 @@ use crate::pause::Frozen;
 fn a_client_too_many_is_told_the_limit() {
     let cluster = Cluster::start(&["connections_max=3"]);
     let mut served: Vec<Redis> = (0..3).map(|_| cluster.redis(1)).collect();
-    served.iter_mut().for_each(|redis| assert_eq!(redis.call(&["PING"]), Reply::Status("PONG".into())));
+    served
+        .iter_mut()
+        .for_each(|redis| assert_eq!(redis.call(&["PING"]), Reply::Status("PONG".into())));
     let refusal = cluster.redis(1).rest();
     assert_eq!(refusal, "-ERR max number of clients reached: 3 (connections_max)\r\n");
     served.pop();
@@ -54,12 +56,19 @@ fn a_leader_takes_on_so_many_bytes_of_writes_and_refuses_more_with_the_limit() {
     const VALUE_BYTES: usize = 1_000_000;
     const CLIENTS: usize = 40;
     // It must not step down meanwhile.
-    let cluster =
-        Cluster::start(&["value_bytes_max=1000000", "election_timeout_ms=3000", "no_leader_wait_ms=60000"]);
+    let cluster = Cluster::start(&[
+        "value_bytes_max=1000000",
+        "election_timeout_ms=3000",
+        "no_leader_wait_ms=60000",
+    ]);
     let leader = cluster.wait_for_leader();
     let (sender, replies) = mpsc::channel();
-    let frozen: Vec<Frozen<'_>> =
-        cluster.ids().into_iter().filter(|id| *id != leader).map(|id| Frozen::new(&cluster, id)).collect();
+    let frozen: Vec<Frozen<'_>> = cluster
+        .ids()
+        .into_iter()
+        .filter(|id| *id != leader)
+        .map(|id| Frozen::new(&cluster, id))
+        .collect();
     let clients: Vec<_> = (0..CLIENTS)
         .map(|number| {
             let (sender, mut redis) = (sender.clone(), cluster.redis(leader));

@@ -17,13 +17,21 @@ fn nodes_commit_and_elect_while_a_command_computes_on_all_of_them() {
     redis.send(format!("MULTI\r\nSET done 1\r\n{keys}EXEC\r\n").as_bytes()).unwrap();
     let all_commit = |index| {
         eventually("all nodes commit", || {
-            cluster.ids().into_iter().all(|id| cluster.number(id, "commit") >= Some(index)).then_some(())
+            cluster
+                .ids()
+                .into_iter()
+                .all(|id| cluster.number(id, "commit") >= Some(index))
+                .then_some(())
         });
     };
     all_commit(before + 1);
     cluster.make_leader(leader % 3 + 1);
     all_commit(before + 2);
-    assert_eq!(eventually("the node answers", || cluster.number(leader, "keys")), 1, "the command has ended");
+    assert_eq!(
+        eventually("the node answers", || cluster.number(leader, "keys")),
+        1,
+        "the command has ended"
+    );
 }
 
 #[test]
@@ -47,13 +55,23 @@ fn memory_of_clients_that_read_nothing_returns() {
     cluster.start_all();
     let resident_mib = || {
         let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).unwrap();
-        status.split("RssAnon:").nth(1).unwrap().split_whitespace().next().unwrap().parse::<u64>().unwrap()
+        status
+            .split("RssAnon:")
+            .nth(1)
+            .unwrap()
+            .split_whitespace()
+            .next()
+            .unwrap()
+            .parse::<u64>()
+            .unwrap()
             >> 10
     };
     cluster.redis(1).call(&["SET", "large", &"x".repeat(1 << 20)]);
     let before = resident_mib();
     let mut clients = [cluster.redis(1), cluster.redis(1)];
-    clients.iter_mut().for_each(|client| client.send("GET large\r\n".repeat(200).as_bytes()).unwrap());
+    clients
+        .iter_mut()
+        .for_each(|client| client.send("GET large\r\n".repeat(200).as_bytes()).unwrap());
     eventually("the replies pile up", || (resident_mib() > before + 100).then_some(()));
     drop(clients);
     eventually("the memory returns", || (resident_mib() < before + 16).then_some(()));

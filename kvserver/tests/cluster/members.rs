@@ -15,7 +15,8 @@ const CLUSTER_ID: &str = "cluster_id=5e0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
 #[track_caller]
 fn kvctl(cluster: &Cluster, arguments: &[&str]) -> Value {
     let output = cluster.kvctl(&[&["--timeout", "50"], arguments, &["--json"]].concat());
-    let (out, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let (out, error) =
+        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "kvctl {arguments:?}: {error}");
     serde_json::from_str(&out).unwrap()
 }
@@ -24,7 +25,8 @@ fn kvctl(cluster: &Cluster, arguments: &[&str]) -> Value {
 fn members(cluster: &Cluster) -> String {
     let list = kvctl(cluster, &["member", "list"]);
     let members = list["members"].as_array().unwrap().iter();
-    let shown = members.map(|member| format!("{} {}", member["node_id"], member["part"].as_str().unwrap()));
+    let shown =
+        members.map(|member| format!("{} {}", member["node_id"], member["part"].as_str().unwrap()));
     shown.collect::<Vec<_>>().join(", ")
 }
 
@@ -41,8 +43,9 @@ fn a_cluster_grows_from_one_to_three_to_five_and_shrinks_to_three_while_clients_
     cluster.start_node(1);
     cluster.wait_for_leader();
     cluster.write_config_of(5, &[PATIENT, CLUSTER_ID]);
-    let redis =
-        |cluster: &Cluster, ids: &[u64]| ids.iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>();
+    let redis = |cluster: &Cluster, ids: &[u64]| {
+        ids.iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>()
+    };
     let clients = Clients::start(&redis(&cluster, &[1]));
     clients.wait_for_operations(50);
     for id in [2, 3] {
@@ -62,8 +65,14 @@ fn a_cluster_grows_from_one_to_three_to_five_and_shrinks_to_three_while_clients_
     for _ in 0..2 {
         let leader = cluster.wait_for_leader();
         kvctl(&cluster, &["member", "remove", &leader.to_string()]);
-        assert_eq!(cluster.wait_for_node(leader).code(), Some(3), "it says that it was removed, and stops");
-        assert!(cluster.log(&format!("node-{leader}")).contains("the group does not know this node"));
+        assert_eq!(
+            cluster.wait_for_node(leader).code(),
+            Some(3),
+            "it says that it was removed, and stops"
+        );
+        assert!(
+            cluster.log(&format!("node-{leader}")).contains("the group does not know this node")
+        );
         clients.wait_for_operations(50);
     }
     let left: Vec<u64> = cluster.running();
@@ -85,8 +94,9 @@ fn a_cluster_grows_from_one_to_three_to_five_and_shrinks_to_three_while_clients_
 #[test]
 fn a_node_whose_data_were_lost_is_refused_and_joins_anew_under_its_id() {
     let mut cluster = Cluster::start(&[PATIENT, CLUSTER_ID]);
-    let clients =
-        Clients::start(&cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>());
+    let clients = Clients::start(
+        &cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>(),
+    );
     clients.wait_for_operations(100);
     let lost = 1 + cluster.wait_for_leader() % 3;
     eventually("every member's disk is known", || {
@@ -110,7 +120,8 @@ fn a_node_whose_data_were_lost_is_refused_and_joins_anew_under_its_id() {
     grow(&mut cluster, lost);
     assert_eq!(members(&cluster), "1 voter, 2 voter, 3 voter");
     // Now it is needed: without it, and one that never failed, there is no quorum.
-    let other = cluster.ids().into_iter().find(|id| *id != lost && Some(*id) != cluster.leader()).unwrap();
+    let other =
+        cluster.ids().into_iter().find(|id| *id != lost && Some(*id) != cluster.leader()).unwrap();
     cluster.kill_node(other);
     clients.wait_for_operations(50);
     clients.check();
@@ -121,8 +132,9 @@ fn a_node_whose_data_were_lost_is_refused_and_joins_anew_under_its_id() {
 #[test]
 fn leadership_goes_round_under_load_and_no_client_is_left_in_doubt() {
     let cluster = Cluster::start(&[PATIENT]);
-    let clients =
-        Clients::start(&cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>());
+    let clients = Clients::start(
+        &cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>(),
+    );
     clients.wait_for_operations(50);
     for to in [1, 2, 3, 1, 2, 3] {
         if cluster.wait_for_leader() != to {
@@ -133,7 +145,10 @@ fn leadership_goes_round_under_load_and_no_client_is_left_in_doubt() {
     }
     let nobody = cluster.kvctl(&["transfer", "9"]);
     assert_eq!(nobody.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&nobody.stderr).contains("node 9 is not another voter"), "{nobody:?}");
+    assert!(
+        String::from_utf8_lossy(&nobody.stderr).contains("node 9 is not another voter"),
+        "{nobody:?}"
+    );
     clients.check();
 }
 

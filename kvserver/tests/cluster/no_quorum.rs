@@ -23,7 +23,11 @@ fn a_node_alone_neither_writes_nor_reads_until_a_second_one_returns() {
         assert_eq!(redis.call(&["GET", "a"]), cluster_down());
         assert_eq!(redis.call(&["DBSIZE"]), cluster_down());
     }
-    assert_eq!(redis.call(&["PING"]), Reply::Status("PONG".into()), "the connection itself is fine");
+    assert_eq!(
+        redis.call(&["PING"]),
+        Reply::Status("PONG".into()),
+        "the connection itself is fine"
+    );
     let info = redis.call(&["INFO", "raft"]).text();
     assert!(info.contains("raft_leader:none"), "{info}");
 

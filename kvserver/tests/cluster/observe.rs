@@ -16,13 +16,16 @@ fn kvctl(cluster: &Cluster, arguments: &[&str]) -> Value {
 fn a_write_is_followed_from_its_client_to_every_node_s_disk() {
     let cluster = Cluster::start(&[]);
     for id in cluster.ids() {
-        eventually("traces are followed", || cluster.number(id, "feature_level").filter(|level| *level >= 2));
+        eventually("traces are followed", || {
+            cluster.number(id, "feature_level").filter(|level| *level >= 2)
+        });
     }
     let trace = kvctl(&cluster, &["trace", "--json", "INCR", "a"]);
     assert_eq!(trace["reply"], 1);
     let events = trace["events"].as_array().unwrap();
     let at = |node: Option<u64>, what: &str| {
-        let event = events.iter().find(|event| event["node_id"].as_u64() == node && event["what"] == what);
+        let event =
+            events.iter().find(|event| event["node_id"].as_u64() == node && event["what"] == what);
         event.unwrap_or_else(|| panic!("node {node:?} {what}: {trace:#}"))["us"].as_i64().unwrap()
     };
     for id in cluster.ids() {
@@ -30,19 +33,25 @@ fn a_write_is_followed_from_its_client_to_every_node_s_disk() {
         assert!(at(Some(id), "has it in its log") <= at(Some(id), "has applied it"));
     }
     // One machine has one clock.
-    let leader = events.iter().find(|event| event["what"] == "answers").unwrap()["node_id"].as_u64();
-    let way = ["has received it", "has it in its log", "knows that a majority has it on disk", "answers"];
+    let leader =
+        events.iter().find(|event| event["what"] == "answers").unwrap()["node_id"].as_u64();
+    let way =
+        ["has received it", "has it in its log", "knows that a majority has it on disk", "answers"];
     let mut times: Vec<i64> = way.iter().map(|what| at(leader, what)).collect();
     times.push(at(None, "has the reply"));
     assert!(times.is_sorted(), "{times:?} in {trace:#}");
-    let on_disk = cluster.ids().into_iter().filter(|id| at(Some(*id), "has it on disk") <= times[2]).count();
+    let on_disk =
+        cluster.ids().into_iter().filter(|id| at(Some(*id), "has it on disk") <= times[2]).count();
     assert!(on_disk >= 2, "committed before a majority had it: {trace:#}");
 }
 
 #[test]
 fn requests_over_the_threshold_are_told_with_the_time_of_each_stage() {
-    let cluster =
-        Cluster::start(&["slowlog_threshold_us=0", "slowlog_entries_max=3", "election_timeout_ms=2000"]);
+    let cluster = Cluster::start(&[
+        "slowlog_threshold_us=0",
+        "slowlog_entries_max=3",
+        "election_timeout_ms=2000",
+    ]);
     let leader = cluster.wait_for_leader();
     // Also where the write was only passed on.
     for node in cluster.ids() {
@@ -50,7 +59,9 @@ fn requests_over_the_threshold_are_told_with_the_time_of_each_stage() {
         for number in 0..5 {
             assert_eq!(redis.call(&["SET", &format!("key {number}"), "secret"]), Reply::ok());
         }
-        let Reply::Array(entries) = redis.call(&["SLOWLOG", "GET", "1"]) else { panic!("no entries") };
+        let Reply::Array(entries) = redis.call(&["SLOWLOG", "GET", "1"]) else {
+            panic!("no entries")
+        };
         let Reply::Array(entry) = &entries[0] else { panic!("{entries:?}") };
         assert_eq!(
             entry[3],

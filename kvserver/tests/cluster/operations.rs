@@ -67,7 +67,10 @@ fn node_continues_when_its_log_is_not_read() {
 fn hangup_and_repeated_sigterm_stop_a_leader_in_order() {
     let mut cluster = Cluster::prepare(&[]);
     // The tests themselves may run under nohup.
-    cluster.ids().into_iter().for_each(|id| cluster.start_node_under(id, &["env", "--default-signal=HUP"]));
+    cluster
+        .ids()
+        .into_iter()
+        .for_each(|id| cluster.start_node_under(id, &["env", "--default-signal=HUP"]));
     cluster.wait_for_all_features();
     for signals in [&[Signal::SIGHUP][..], &[Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]] {
         let leader = cluster.wait_for_leader();

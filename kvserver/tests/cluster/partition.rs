@@ -77,7 +77,8 @@ fn leadership_does_not_go_to_and_fro_between_two_nodes_that_do_not_see_each_othe
     let leader = cluster.wait_for_leader();
     cluster.network().unlink(leader, 1 + leader % 3);
     clients.wait_for_operations(50);
-    let term = || eventually("a leader tells its term", || cluster.number(cluster.leader()?, "term"));
+    let term =
+        || eventually("a leader tells its term", || cluster.number(cluster.leader()?, "term"));
     let before = term();
     thread::sleep(SEVERAL_ELECTIONS);
     clients.wait_for_operations(100);

@@ -6,7 +6,10 @@ use crate::harness::{Cluster, eventually};
 fn subscribers_receive_each_message_once_from_any_node() {
     let mut cluster = Cluster::start_with_all_features();
     let [mut exact, mut pattern, mut publisher] = [1, 2, 3].map(|node| cluster.redis(node));
-    assert_eq!(exact.run("SUBSCRIBE news; SSUBSCRIBE news"), "[subscribe news 1], [ssubscribe news 1]");
+    assert_eq!(
+        exact.run("SUBSCRIBE news; SSUBSCRIBE news"),
+        "[subscribe news 1], [ssubscribe news 1]"
+    );
     assert_eq!(pattern.run("PSUBSCRIBE n*"), "[psubscribe n* 1]");
     eventually("the nodes reach each other", || {
         (publisher.run("PUBSUB NUMSUB news; PUBSUB NUMPAT") == "[news 1], 1").then_some(())
@@ -33,7 +36,9 @@ fn keyspace_events_and_the_change_feed_name_the_command() {
     let cluster = Cluster::start_with_all_features();
     let (mut subscriber, mut redis) = (cluster.redis(1), cluster.redis(2));
     subscriber.run("SUBSCRIBE __keyspace@3__:key");
-    redis.run("CONFIG SET notify-keyspace-events KA; SET key 0; SELECT 3; LPUSH key a; PEXPIRE key 1");
+    redis.run(
+        "CONFIG SET notify-keyspace-events KA; SET key 0; SELECT 3; LPUSH key a; PEXPIRE key 1",
+    );
     for event in ["lpush", "expire", "expired"] {
         assert_eq!(subscriber.next(), format!("[message __keyspace@3__:key {event}]"));
     }
@@ -58,5 +63,7 @@ fn a_subscriber_that_reads_nothing_is_disconnected() {
     let (mut subscriber, mut redis) = (cluster.redis(1), cluster.redis(1));
     subscriber.run("SUBSCRIBE news");
     let message = "x".repeat(1 << 20);
-    eventually("it is gone", || (redis.call(&["PUBLISH", "news", &message]).integer() == 0).then_some(()));
+    eventually("it is gone", || {
+        (redis.call(&["PUBLISH", "news", &message]).integer() == 0).then_some(())
+    });
 }

@@ -80,9 +80,16 @@ fn snapshots_cut_the_log_and_bring_back_a_node_that_was_away_for_long() {
     load.wait_for_rounds(&cluster.ids(), 5);
     let record = load.stop();
     cluster.wait_until_replicas_agree();
-    assert!(cluster.number(away, "snapshot_index").unwrap() > missed_from, "{:?}", cluster.status(away));
+    assert!(
+        cluster.number(away, "snapshot_index").unwrap() > missed_from,
+        "{:?}",
+        cluster.status(away)
+    );
     let logs: String = cluster.ids().iter().map(|id| cluster.log(&format!("node-{id}"))).collect();
-    assert!(logs.contains(&format!("node {away} has the snapshot at")), "no snapshot was sent:\n{logs}");
+    assert!(
+        logs.contains(&format!("node {away} has the snapshot at")),
+        "no snapshot was sent:\n{logs}"
+    );
     for id in cluster.ids() {
         let log_bytes = cluster.number(id, "log_bytes").unwrap();
         println!("node {id}: {log_bytes} bytes of log after {} of writes", written * pad.len());

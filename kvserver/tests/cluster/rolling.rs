@@ -80,7 +80,9 @@ fn a_rolling_upgrade_fails_no_request_and_new_features_wait_for_the_last_node() 
             restart(cluster, id);
         }
         for id in cluster.ids() {
-            eventually("the new features are used", || level(cluster, id).filter(|level| *level == 4));
+            eventually("the new features are used", || {
+                level(cluster, id).filter(|level| *level == 4)
+            });
         }
     });
 

@@ -20,7 +20,9 @@ fn random_scripts_leave_equal_replicas_and_stay_loaded_after_a_restart() {
 fn an_endless_script_that_has_written_is_killed_and_leaves_nothing() {
     let cluster = Cluster::start_with_all_features();
     let (mut runner, mut killer) = (cluster.redis(2), cluster.redis(2));
-    runner.send(b"INCR a\r\nEVAL \"redis.call('flushall') while true do end\" 0\r\nINCR a\r\n").unwrap();
+    runner
+        .send(b"INCR a\r\nEVAL \"redis.call('flushall') while true do end\" 0\r\nINCR a\r\n")
+        .unwrap();
     eventually("the script is killed", || (killer.run("SCRIPT KILL") == "OK").then_some(()));
     assert_eq!(
         [runner.next(), runner.next(), runner.next()],
@@ -34,13 +36,23 @@ fn nodes_commit_and_elect_while_a_script_runs_on_all_of_them() {
     let cluster = Cluster::start_with_all_features();
     let leader = cluster.wait_for_leader();
     let mut redis = cluster.redis(leader);
-    redis.run(r#"CONFIG SET script-steps-max 1000g; MULTI; SET done 1; EVAL "while true do end" 0"#);
+    redis
+        .run(r#"CONFIG SET script-steps-max 1000g; MULTI; SET done 1; EVAL "while true do end" 0"#);
     let before = cluster.number(leader, "last_index").unwrap();
     redis.send(b"EXEC\r\n").unwrap();
-    let all_commit =
-        |index| cluster.ids().into_iter().all(|id| cluster.number(id, "commit") >= Some(index)).then_some(());
+    let all_commit = |index| {
+        cluster
+            .ids()
+            .into_iter()
+            .all(|id| cluster.number(id, "commit") >= Some(index))
+            .then_some(())
+    };
     eventually("all commit the script", || all_commit(before + 1));
     cluster.make_leader(leader % 3 + 1);
     eventually("all commit in the new term", || all_commit(before + 2));
-    assert_eq!(eventually("the node answers", || cluster.number(leader, "keys")), 0, "the script has ended");
+    assert_eq!(
+        eventually("the node answers", || cluster.number(leader, "keys")),
+        0,
+        "the script has ended"
+    );
 }

@@ -20,7 +20,10 @@ fn unpack(cluster: &Cluster, level: u32, name: &str) {
 fn check(redis: &mut Redis, numbers: std::ops::Range<i64>, suffix: &str) {
     assert_eq!(redis.call(&["DBSIZE"]).integer(), numbers.end - numbers.start + 3);
     for number in numbers {
-        assert_eq!(redis.call(&["GET", &format!("key:{number}")]), Reply::bulk(format!("value {number}")));
+        assert_eq!(
+            redis.call(&["GET", &format!("key:{number}")]),
+            Reply::bulk(format!("value {number}"))
+        );
     }
     assert_eq!(redis.call(&["PEXPIRETIME", "expiring"]).integer(), 4_102_444_800_000);
     assert_eq!(redis.call(&["GET", "empty"]), Reply::bulk(""));
@@ -41,7 +44,9 @@ fn check_types(redis: &mut Redis, database: &str) {
         assert_eq!(deadline, Reply::Array(vec![Reply::Integer(4_102_444_800_000)]));
         assert_eq!(ask(&format!("SISMEMBER set:{size} e2")).integer(), 1);
         assert_eq!(ask(&format!("ZSCORE zset:{size} e2")), Reply::bulk("2.5"));
-        let Reply::Array(pending) = ask(&format!("XPENDING stream:{size} group")) else { panic!("no group") };
+        let Reply::Array(pending) = ask(&format!("XPENDING stream:{size} group")) else {
+            panic!("no group")
+        };
         assert_eq!(pending[..3], [Reply::Integer(2), Reply::bulk("1-0"), Reply::bulk("2-0")]);
     }
     assert_eq!(ask("PFCOUNT visitors").integer(), 3);

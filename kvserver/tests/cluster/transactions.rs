@@ -59,7 +59,10 @@ fn a_key_is_put_only_with_the_version_expected() {
     let cluster = Cluster::start(&[]);
     let mut nodes: Vec<Redis> = cluster.ids().into_iter().map(|id| cluster.redis(id)).collect();
     assert_eq!(nodes[0].call(&["EXSET", "k", "a", "WITHVERSION"]), Reply::Integer(1));
-    assert_eq!(nodes[1].call(&["EXGET", "k"]), Reply::Array(vec![Reply::bulk("a"), Reply::Integer(1)]));
+    assert_eq!(
+        nodes[1].call(&["EXGET", "k"]),
+        Reply::Array(vec![Reply::bulk("a"), Reply::Integer(1)])
+    );
     let Reply::Array(done) = nodes[1].call(&["EXCAS", "k", "b", "1"]) else { panic!() };
     assert_eq!(done[2], Reply::Integer(2));
     let Reply::Array(failed) = nodes[2].call(&["EXCAS", "k", "c", "1"]) else { panic!() };

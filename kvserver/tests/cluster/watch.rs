@@ -15,7 +15,8 @@ impl Watcher {
     /// Asks once; false if the node is not there, or dies meanwhile.
     fn ask(&mut self, redis: &mut Redis) -> bool {
         let seen = self.seen.to_string();
-        let Ok(reply) = redis.try_call(&["CHANGES", &seen, "PREFIX", "watched:", "BLOCK", "200"]) else {
+        let Ok(reply) = redis.try_call(&["CHANGES", &seen, "PREFIX", "watched:", "BLOCK", "200"])
+        else {
             return false;
         };
         let Reply::Array(page) = reply else { panic!("{reply:?}") };
@@ -69,12 +70,14 @@ fn nothing_is_lost_repeated_or_out_of_order_while_nodes_die() {
         watcher.numbers
     };
     let (written, seen) = thread::scope(|scope| {
-        let watchers: Vec<_> = (0..addresses.len()).map(|first| scope.spawn(move || watch(first))).collect();
+        let watchers: Vec<_> =
+            (0..addresses.len()).map(|first| scope.spawn(move || watch(first))).collect();
         let finish = Finish(&finished);
         let mut written = Vec::new();
         for round in 0..4_u64 {
             let leader = cluster.wait_for_leader();
-            let mut redis = cluster.redis(cluster.ids().into_iter().find(|id| *id != leader).unwrap());
+            let mut redis =
+                cluster.redis(cluster.ids().into_iter().find(|id| *id != leader).unwrap());
             for number in round * 100..round * 100 + 100 {
                 let key = format!("watched:{}", number % 7);
                 assert_eq!(redis.call(&["SET", &key, &number.to_string()]), Reply::ok());

@@ -57,17 +57,25 @@ impl State {
     fn step(self, operation: Operation) -> Option<State> {
         let written = |value| State { value, ..State::default() };
         let if_held = |held: Option<bool>, holds: bool, value| {
-            held.is_none_or(|held| held == holds).then_some(if holds { written(value) } else { self })
+            held.is_none_or(|held| held == holds).then_some(if holds {
+                written(value)
+            } else {
+                self
+            })
         };
         match operation {
             Operation::Write(value) => Some(written(Some(value))),
-            Operation::WriteExpiring(value) => Some(State { expires: true, ..written(Some(value)) }),
+            Operation::WriteExpiring(value) => {
+                Some(State { expires: true, ..written(Some(value)) })
+            }
             Operation::Read(seen) => (seen == self.value).then_some(self),
             Operation::Replace { expected, value, held } => {
                 if_held(held, self.value == Some(expected), Some(value))
             }
             Operation::Delete(held) => if_held(held, self.value.is_some(), None),
-            Operation::Watch { client } => Some(State { watchers: self.watchers | 1 << client, ..self }),
+            Operation::Watch { client } => {
+                Some(State { watchers: self.watchers | 1 << client, ..self })
+            }
             Operation::Commit { client, value } => {
                 (self.watchers & 1 << client != 0).then_some(written(Some(value)))
             }
@@ -93,7 +101,10 @@ impl Model for Register {
 fn model_rejects_a_missed_deletion_and_a_revived_key() {
     use Operation::{Commit, Delete, Read, Watch, Write, WriteExpiring};
     let is_legal = |history: &[Operation]| {
-        history.iter().try_fold(State::default(), |state, next| Register.step(&state, next)).is_some()
+        history
+            .iter()
+            .try_fold(State::default(), |state, next| Register.step(&state, next))
+            .is_some()
     };
     let (watch, commit) = (Watch { client: 1 }, Commit { client: 1, value: 9 });
     assert!(is_legal(&[WriteExpiring(1), watch, Read(None), Delete(Some(false)), commit]));
@@ -130,7 +141,8 @@ impl Clients {
     pub fn of(cluster: &Cluster, password: Option<&'static str>) -> Clients {
         cluster.wait_for_all_features();
         let nodes = Mutex::new(cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect());
-        let clients = Clients::spawn(Shared { nodes, password, watches: true, ..Shared::default() });
+        let clients =
+            Clients::spawn(Shared { nodes, password, watches: true, ..Shared::default() });
         clients.wait_for_operations(100);
         clients
     }
@@ -158,7 +170,9 @@ impl Clients {
     #[track_caller]
     pub fn wait_for_operations(&self, more: u64) {
         let goal = self.shared.done.load(Ordering::SeqCst) + more;
-        eventually("the clients get on", || (self.shared.done.load(Ordering::SeqCst) >= goal).then_some(()));
+        eventually("the clients get on", || {
+            (self.shared.done.load(Ordering::SeqCst) >= goal).then_some(())
+        });
     }
 
     /// Stops the clients and checks what they have seen. Returns how many operations have succeeded.
@@ -174,7 +188,9 @@ impl Clients {
         for (register, history) in histories {
             match check(&Register, &history, SEARCH_STEPS_MAX) {
                 Verdict::Linearizable => {}
-                Verdict::Undecided => panic!("the history of register {register} was too long to check"),
+                Verdict::Undecided => {
+                    panic!("the history of register {register} was too long to check")
+                }
                 Verdict::Illegal { longest } => {
                     let rest: Vec<_> = (0..history.len())
                         .filter(|at| !longest.contains(at))
@@ -221,11 +237,15 @@ fn work(number: u64, shared: &Shared, started: Instant) -> Histories {
         // A value that was there lately: often still the right one.
         let expected = seen.get(&register).copied();
         let (lines, begun) = match (random.u8(..9), expected) {
-            _ if commits.is_some() => {
-                (format!("MULTI\nSET {key} {value}\nEXEC"), Operation::Commit { client: number, value })
-            }
+            _ if commits.is_some() => (
+                format!("MULTI\nSET {key} {value}\nEXEC"),
+                Operation::Commit { client: number, value },
+            ),
             (0, _) => (format!("SET {key} {value}"), Operation::Write(value)),
-            (1, _) => (format!("SET {key} {value} PX {}", random.u8(1..40)), Operation::WriteExpiring(value)),
+            (1, _) => (
+                format!("SET {key} {value} PX {}", random.u8(1..40)),
+                Operation::WriteExpiring(value),
+            ),
             (2, _) => (format!("DEL {key}"), Operation::Delete(None)),
             (3 | 4, Some(expected)) => (
                 format!("SET {key} {value} IFEQ {expected}"),

@@ -55,8 +55,9 @@ impl Load {
                 let (address, stopping) = (cluster.redis_address(node), stopping.clone());
                 let acknowledged = Arc::new(AtomicU64::new(0));
                 let count = acknowledged.clone();
-                let thread =
-                    thread::spawn(move || write(format!("{node}.{number}"), address, &stopping, &count));
+                let thread = thread::spawn(move || {
+                    write(format!("{node}.{number}"), address, &stopping, &count)
+                });
                 writers.push(Writer { node, acknowledged, thread });
             }
         }
@@ -72,7 +73,9 @@ impl Load {
             of_nodes().map(|writer| writer.acknowledged.load(Ordering::SeqCst) + rounds).collect();
         for (writer, goal) in of_nodes().zip(goals) {
             let what = format!("the writers of node {} go on", writer.node);
-            eventually(&what, || (writer.acknowledged.load(Ordering::SeqCst) >= goal).then_some(()));
+            eventually(&what, || {
+                (writer.acknowledged.load(Ordering::SeqCst) >= goal).then_some(())
+            });
         }
         started.elapsed()
     }
@@ -183,7 +186,8 @@ impl Record {
 
     /// How many rounds of one node's clients ended without their knowing what became of them.
     pub fn in_doubt(&self, node: u64) -> usize {
-        let of_node = self.journals.iter().filter(|journal| journal.name.starts_with(&format!("{node}.")));
+        let of_node =
+            self.journals.iter().filter(|journal| journal.name.starts_with(&format!("{node}.")));
         of_node.map(|journal| journal.uncertain.len()).sum()
     }
 
@@ -220,7 +224,9 @@ impl Journal {
             let mut values = Vec::new();
             for rounds in rounds.chunks(MGET_KEYS) {
                 let keys = rounds.iter().map(|round| self.key(*round));
-                match redis.call(&std::iter::once("MGET".to_owned()).chain(keys).collect::<Vec<_>>()) {
+                match redis
+                    .call(&std::iter::once("MGET".to_owned()).chain(keys).collect::<Vec<_>>())
+                {
                     Reply::Array(replies) => values.extend(replies),
                     other => panic!("MGET through node {node}: {other:?}"),
                 }
@@ -236,7 +242,12 @@ impl Journal {
             );
         }
         for (round, value) in self.refused.iter().zip(values(&self.refused)) {
-            assert_eq!(value, Reply::Nil, "node {node} has {}, which was refused", self.key(*round));
+            assert_eq!(
+                value,
+                Reply::Nil,
+                "node {node} has {}, which was refused",
+                self.key(*round)
+            );
         }
         let register = match redis.call(&["GET", &self.register()]) {
             Reply::Nil => 0,

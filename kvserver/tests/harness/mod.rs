@@ -85,8 +85,10 @@ impl Cluster {
         let turn = Turn::take();
         let dir = tempfile::tempdir().unwrap();
         let free = free_ports(3 * nodes);
-        let ports: Vec<Ports> =
-            free.chunks(3).map(|free| Ports { rpc: free[0], redis: free[1], admin: free[2] }).collect();
+        let ports: Vec<Ports> = free
+            .chunks(3)
+            .map(|free| Ports { rpc: free[0], redis: free[1], admin: free[2] })
+            .collect();
         Cluster { ports, nodes: BTreeMap::new(), supervisor: None, dir, network: None, _turn: turn }
     }
 
@@ -104,7 +106,8 @@ impl Cluster {
         let mut text: String = settings.iter().map(|line| format!("{line}\n")).collect();
         for (index, ports) in self.ports.iter().enumerate().take(nodes) {
             let Ports { rpc, redis, admin } = ports;
-            let ip = self.network.as_ref().map_or(ip.to_owned(), |_| Network::address(index as u64 + 1));
+            let ip =
+                self.network.as_ref().map_or(ip.to_owned(), |_| Network::address(index as u64 + 1));
             text += &format!("node{index}ip={ip}\nnode{index}port={rpc}\n");
             text += &format!("node{index}redisport={redis}\nnode{index}adminport={admin}\n");
         }
@@ -190,8 +193,11 @@ impl Cluster {
     }
 
     pub fn wait_for_all_features(&self) {
-        let has_all = |id| self.number(id, "feature_level") == Some(squall_kvserver::features::LEVEL.into());
-        eventually("the feature level is raised", || self.ids().into_iter().all(has_all).then_some(()));
+        let has_all =
+            |id| self.number(id, "feature_level") == Some(squall_kvserver::features::LEVEL.into());
+        eventually("the feature level is raised", || {
+            self.ids().into_iter().all(has_all).then_some(())
+        });
     }
 
     /// Starts a cluster whose clients wait out an election on a busy machine.
@@ -217,7 +223,10 @@ impl Cluster {
     }
 
     fn spawn_node(&mut self, id: u64, mut command: Command) {
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(self.open_log(&format!("node-{id}")));
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(self.open_log(&format!("node-{id}")));
         let _there = self.network.as_ref().map(|network| network.visit(id));
         let previous = self.nodes.insert(id, command.spawn().unwrap());
         assert!(previous.is_none(), "node {id} runs already");
@@ -232,8 +241,12 @@ impl Cluster {
     pub fn run_node_to_its_end_with(&self, id: u64, options: &[&str]) -> (Option<i32>, String) {
         let mut command = self.kvserver(&["node", "--supervised", "--id", &id.to_string()]);
         command.args(options);
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
         let give_up_at = Instant::now() + TIMEOUT;
         while child.try_wait().unwrap().is_none() {
             if Instant::now() > give_up_at {
@@ -248,7 +261,12 @@ impl Cluster {
     /// The server program with this cluster's configuration and data.
     pub fn kvserver(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(KVSERVER);
-        command.args(arguments).arg("-f").arg(self.config_file()).arg("--data").arg(self.data_dir());
+        command
+            .args(arguments)
+            .arg("-f")
+            .arg(self.config_file())
+            .arg("--data")
+            .arg(self.data_dir());
         command.env("RUST_LOG", "info");
         command
     }
@@ -297,13 +315,16 @@ impl Cluster {
 
     /// A connection to a node's Redis port, as soon as there is one.
     pub fn redis(&self, id: u64) -> Redis {
-        eventually(&format!("node {id} accepts connections"), || Redis::connect(self.redis_address(id)).ok())
+        eventually(&format!("node {id} accepts connections"), || {
+            Redis::connect(self.redis_address(id)).ok()
+        })
     }
 
     /// What a node says about itself; `None` if it does not answer.
     pub fn status(&self, id: u64) -> Option<Value> {
         let settings = self.config().settings;
-        let password = settings.password.as_ref().map(|password| str::from_utf8(password.expose()).unwrap());
+        let password =
+            settings.password.as_ref().map(|password| str::from_utf8(password.expose()).unwrap());
         let (code, body) = http_get_as(self.admin_address(id), "/status", password).ok()?;
         assert_eq!(code, 200, "{body}");
         Some(serde_json::from_str(&body).unwrap())
@@ -319,8 +340,8 @@ impl Cluster {
     pub fn leader(&self) -> Option<u64> {
         let configured = self.config().nodes.into_iter().map(|node| node.id);
         let statuses = configured.filter_map(|id| Some((id, self.status(id)?)));
-        let (id, newest) =
-            statuses.max_by_key(|(_, status)| (status["term"].as_u64(), status["role"] == "leader"))?;
+        let (id, newest) = statuses
+            .max_by_key(|(_, status)| (status["term"].as_u64(), status["role"] == "leader"))?;
         (newest["role"] == "leader").then_some(id)
     }
 
@@ -511,7 +532,10 @@ fn wait_for(child: &mut Child) -> ExitStatus {
 pub fn is_alive(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The state follows the name, which is in parentheses and may contain anything.
-    stat.rsplit(')').next().and_then(|rest| rest.split_whitespace().next()).is_some_and(|state| state != "Z")
+    stat.rsplit(')')
+        .next()
+        .and_then(|rest| rest.split_whitespace().next())
+        .is_some_and(|state| state != "Z")
 }
 
 fn children_of(parent: u32) -> Vec<Pid> {
@@ -519,8 +543,9 @@ fn children_of(parent: u32) -> Vec<Pid> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         stat.rsplit(')').next()?.split_whitespace().nth(1)?.parse().ok()
     };
-    let pids =
-        fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let pids = fs::read_dir("/proc")
+        .unwrap()
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     pids.filter(|pid| parent_of(*pid) == Some(parent)).map(Pid::from_raw).collect()
 }
 

@@ -100,7 +100,10 @@ impl Network {
 
     fn aim(&self, from: u64, to: u64, mac: &str) {
         let _there = self.visit(from);
-        ip(&format!("neighbor replace {} lladdr {mac} dev eth0 nud permanent", Network::address(to)));
+        ip(&format!(
+            "neighbor replace {} lladdr {mac} dev eth0 nud permanent",
+            Network::address(to)
+        ));
     }
 }
 

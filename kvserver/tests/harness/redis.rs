@@ -110,7 +110,9 @@ impl Redis {
             match reply {
                 Reply::Integer(number) => number.to_string(),
                 Reply::Nil => "nil".into(),
-                Reply::Array(items) => format!("[{}]", Vec::from_iter(items.iter().map(show)).join(" ")),
+                Reply::Array(items) => {
+                    format!("[{}]", Vec::from_iter(items.iter().map(show)).join(" "))
+                }
                 text => text.text(),
             }
         }
@@ -122,7 +124,8 @@ impl Redis {
         if self.stream.read_line(&mut line)? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let malformed = || io::Error::new(io::ErrorKind::InvalidData, format!("malformed reply {line:?}"));
+        let malformed =
+            || io::Error::new(io::ErrorKind::InvalidData, format!("malformed reply {line:?}"));
         let (kind, text) = line.trim_end().split_at_checked(1).ok_or_else(malformed)?;
         let number = || text.parse::<i64>().map_err(|_| malformed());
         Ok(match kind {

@@ -83,7 +83,8 @@ impl Session {
         let folder = out.join("test_results_comprehensive").join(format!("session_{time}"));
         let perf_folder = out.join("perf_results_comprehensive");
         for folder in [&folder, &perf_folder] {
-            fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+            fs::create_dir_all(folder)
+                .with_context(|| format!("cannot create {}", folder.display()))?;
         }
         Ok(Self {
             date,
@@ -130,7 +131,8 @@ impl Session {
     /// Runs a test program and keeps what it says in a file of the session.
     fn test(&mut self, test: &Test<'_>) -> anyhow::Result<()> {
         let Some(program) = self.program(test.program) else { return Ok(()) };
-        let arguments: Vec<String> = test.arguments.iter().map(|argument| (*argument).to_owned()).collect();
+        let arguments: Vec<String> =
+            test.arguments.iter().map(|argument| (*argument).to_owned()).collect();
         let mut outcome =
             programs::run(&program, &arguments, LIMIT).with_context(|| test.program.to_owned())?;
         for wanted in test.must_say {
@@ -148,7 +150,13 @@ impl Session {
         let result = outcome.failure.as_deref().unwrap_or("done");
         self.say(&format!("{}: {result}, {:.1} s", test.title, outcome.took.as_secs_f64()));
         let Test { title, what, file, .. } = test;
-        self.entries.push(Entry { title: (*title).into(), what, outcome, file: (*file).into(), figures });
+        self.entries.push(Entry {
+            title: (*title).into(),
+            what,
+            outcome,
+            file: (*file).into(),
+            figures,
+        });
         Ok(())
     }
 
@@ -223,7 +231,8 @@ fn system(session: &mut Session) -> anyhow::Result<()> {
     ];
     let mut text = String::new();
     for (title, program, arguments) in commands {
-        let arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
+        let arguments: Vec<String> =
+            arguments.iter().map(|argument| (*argument).to_owned()).collect();
         text += &format!("=== {title} ===\n");
         match programs::run(Path::new(program), &arguments, LIMIT) {
             Ok(outcome) => text += &outcome.stdout,
@@ -264,7 +273,13 @@ fn perf_session(session: &mut Session) -> anyhow::Result<()> {
     }
     let folded = perf::fold(&data).context("folding perf's samples")?;
     session.write(&session.perf_file("perf", "folded"), &folded)?;
-    draw(session, &folded, flame::Subject::OnCpuSamples, "simple_stress_test, on the CPU", "flamegraph")
+    draw(
+        session,
+        &folded,
+        flame::Subject::OnCpuSamples,
+        "simple_stress_test, on the CPU",
+        "flamegraph",
+    )
 }
 
 /// Draws a graph, for the report, too. A profile without samples is said, not an error.
@@ -299,10 +314,16 @@ fn flame_graphs(session: &mut Session) -> anyhow::Result<()> {
         ),
     ] {
         let svg = session.perf_file(file, "svg");
-        let mut arguments = vec!["run".to_owned(), "--title".into(), title.into(), "--output".into()];
+        let mut arguments =
+            vec!["run".to_owned(), "--title".into(), title.into(), "--output".into()];
         arguments.push(svg.display().to_string());
         arguments.extend(options.map(str::to_owned));
-        arguments.extend(["--".into(), program.display().to_string(), "--seconds".into(), seconds.into()]);
+        arguments.extend([
+            "--".into(),
+            program.display().to_string(),
+            "--seconds".into(),
+            seconds.into(),
+        ]);
         let outcome = programs::run(&profiler, &arguments, LIMIT).context("squall-profile")?;
         match outcome.failure {
             None => {

@@ -42,9 +42,9 @@ fn text(value: &Value) -> String {
         Value::String(text) => text.clone(),
         Value::Number(figure) if figure.is_f64() => number(figure.as_f64().unwrap_or_default()),
         // Counts are exact.
-        Value::Number(figure) => {
-            figure.as_u64().map_or_else(|| figure.to_string(), |figure| grouped(&figure.to_string()))
-        }
+        Value::Number(figure) => figure
+            .as_u64()
+            .map_or_else(|| figure.to_string(), |figure| grouped(&figure.to_string())),
         other => other.to_string(),
     }
 }
@@ -55,18 +55,27 @@ fn section(entry: &Entry) -> Option<Section<'_>> {
     let (mut columns, mut rows, mut plots) = (Vec::new(), Vec::new(), Vec::new());
     let list = |name: &str| figures[name].as_array();
     let bars = |items: &[Value], name: &str, title: &str, unit: &str, field: &str, factor: f64| {
-        let value = |item: &Value| Some((item[name].as_str()?.to_owned(), item[field].as_f64()? * factor));
+        let value =
+            |item: &Value| Some((item[name].as_str()?.to_owned(), item[field].as_f64()? * factor));
         plot::bars(title, unit, &items.iter().filter_map(value).collect::<Vec<_>>())
     };
     if let Some(phases) = list("phases") {
         columns = vec!["phase", "operations", "failed", "operations/s"];
         let cells = ["phase", "operations", "failed", "operations_per_second"];
         rows = phases.iter().map(|phase| cells.map(|cell| text(&phase[cell])).to_vec()).collect();
-        plots.push(bars(phases, "phase", &entry.title, "operations/s", "operations_per_second", 1.0));
+        plots.push(bars(
+            phases,
+            "phase",
+            &entry.title,
+            "operations/s",
+            "operations_per_second",
+            1.0,
+        ));
     } else if let Some(tests) = list("tests") {
         columns = vec!["test", "MiB/s"];
         let row = |test: &Value| {
-            let figure = if test["skipped"].is_null() { &test["mib_per_second"] } else { &test["skipped"] };
+            let figure =
+                if test["skipped"].is_null() { &test["mib_per_second"] } else { &test["skipped"] };
             vec![text(&test["test"]), text(figure)]
         };
         rows = tests.iter().map(row).collect();
@@ -74,7 +83,9 @@ fn section(entry: &Entry) -> Option<Section<'_>> {
     } else if let Some(loads) = list("loads") {
         columns = vec!["load", "requests/s", "p50 ms", "p99 ms", "p99.9 ms", "errors"];
         let row = |load: &Value| {
-            let ms = |field: &str| load[field].as_f64().map_or_else(String::new, |us| number(us / 1000.0));
+            let ms = |field: &str| {
+                load[field].as_f64().map_or_else(String::new, |us| number(us / 1000.0))
+            };
             let name = format!("{}: {}", text(&load["load"]), text(&load["what"]));
             let (rate, errors) = (text(&load["requests_per_second"]), text(&load["errors"]));
             vec![name, rate, ms("p50_us"), ms("p99_us"), ms("p99.9_us"), errors]
@@ -92,21 +103,25 @@ fn section(entry: &Entry) -> Option<Section<'_>> {
             let entries = experiment["entries"].as_array().map(Vec::as_slice).unwrap_or_default();
             let row = |entry: &Value| {
                 let median = |field: &str, factor: f64| {
-                    entry[field]["median"].as_f64().map_or_else(String::new, |value| number(value * factor))
+                    entry[field]["median"]
+                        .as_f64()
+                        .map_or_else(String::new, |value| number(value * factor))
                 };
                 let name = format!("{}: {}", text(&experiment["title"]), text(&entry["label"]));
                 let (rate, cpu) = (median("requests_per_s", 1.0), median("server_cpu_us", 1.0));
                 vec![name, rate, median("p50_us", 0.001), median("p99_us", 0.001), cpu]
             };
             rows.extend(entries.iter().map(row));
-            let rate =
-                |entry: &Value| Some((text(&entry["label"]), entry["requests_per_s"]["median"].as_f64()?));
+            let rate = |entry: &Value| {
+                Some((text(&entry["label"]), entry["requests_per_s"]["median"].as_f64()?))
+            };
             let rates: Vec<_> = entries.iter().filter_map(rate).collect();
             plots.push(plot::bars(&text(&experiment["title"]), "requests/s", &rates));
         }
     } else if let Some(parts) = figures.as_object() {
         columns = vec!["figure", "value"];
-        rows = parts.iter().map(|(name, value)| vec![name.replace('_', " "), text(value)]).collect();
+        rows =
+            parts.iter().map(|(name, value)| vec![name.replace('_', " "), text(value)]).collect();
     }
     Some(Section { entry, columns, rows, plots })
 }
@@ -114,7 +129,10 @@ fn section(entry: &Entry) -> Option<Section<'_>> {
 /// The requests of each second of a load.
 fn timeline(load: &Value) -> Option<(String, Vec<f64>)> {
     let seconds = load["timeline"].as_array()?.iter();
-    Some((load["load"].as_str()?.to_owned(), seconds.filter_map(|second| second[0].as_f64()).collect()))
+    Some((
+        load["load"].as_str()?.to_owned(),
+        seconds.filter_map(|second| second[0].as_f64()).collect(),
+    ))
 }
 
 /// What figures depend on, in a line.
@@ -123,12 +141,15 @@ fn machine(session: &Session) -> String {
     let length = if session.quick { "quick run" } else { "full run" };
     let (date, took) = (&session.date, session.started.elapsed().as_secs());
     let memory_gib = number(memory_mib as f64 / 1024.0);
-    format!("{date} · {processors} x {processor} · {memory_gib} GiB · Linux {kernel} · {length} of {took} s")
+    format!(
+        "{date} · {processors} x {processor} · {memory_gib} GiB · Linux {kernel} · {length} of {took} s"
+    )
 }
 
 /// Whether all is well, in a line.
 fn summary(session: &Session) -> String {
-    let (all, failed, skipped) = (session.entries.len(), session.failures().len(), session.skipped.len());
+    let (all, failed, skipped) =
+        (session.entries.len(), session.failures().len(), session.skipped.len());
     let checks = match failed {
         0 => format!("All {all} programs passed their checks."),
         _ => format!("{failed} of {all} programs FAILED."),
@@ -140,10 +161,19 @@ const CHECKS: [&str; 5] = ["program", "command", "result", "seconds", "output"];
 
 fn checks(session: &Session) -> Vec<Vec<String>> {
     let row = |entry: &Entry| {
-        let result =
-            entry.outcome.failure.as_ref().map_or("passed".into(), |failure| format!("FAILED: {failure}"));
+        let result = entry
+            .outcome
+            .failure
+            .as_ref()
+            .map_or("passed".into(), |failure| format!("FAILED: {failure}"));
         let seconds = format!("{:.1}", entry.outcome.took.as_secs_f64());
-        vec![entry.title.clone(), entry.outcome.command.clone(), result, seconds, entry.file.clone()]
+        vec![
+            entry.title.clone(),
+            entry.outcome.command.clone(),
+            result,
+            seconds,
+            entry.file.clone(),
+        ]
     };
     session.entries.iter().map(row).collect()
 }
@@ -152,13 +182,21 @@ const FLAMES: &str = "Each box is a function, on top of the one that called it; 
     worked; where fibers wait, it is what they spent waiting, which no profile of threads shows.";
 
 fn markdown(session: &Session) -> String {
-    let mut out = format!("# Comprehensive test report\n\n{}\n\n{}\n", machine(session), summary(session));
+    let mut out =
+        format!("# Comprehensive test report\n\n{}\n\n{}\n", machine(session), summary(session));
     let escape = |rows: Vec<Vec<String>>| -> Vec<Vec<String>> {
-        rows.into_iter().map(|row| row.iter().map(|cell| cell.replace('|', "\\|")).collect()).collect()
+        rows.into_iter()
+            .map(|row| row.iter().map(|cell| cell.replace('|', "\\|")).collect())
+            .collect()
     };
     out += &format!("\n## Checks\n\n{}", table(&CHECKS, &escape(checks(session))));
     for Section { entry, columns, rows, .. } in session.entries.iter().filter_map(section) {
-        out += &format!("\n## {}\n\n{}\n\n{}", entry.title, entry.what, table(&columns, &escape(rows)));
+        out += &format!(
+            "\n## {}\n\n{}\n\n{}",
+            entry.title,
+            entry.what,
+            table(&columns, &escape(rows))
+        );
     }
     if !session.graphs.is_empty() {
         // Writing to a string cannot fail.
@@ -213,7 +251,9 @@ fn html(session: &Session) -> String {
         out += &format!("<div>{}</div></div>\n", plots.join("<br>"));
     }
     if !session.graphs.is_empty() {
-        out += &format!("<h2>Where the time goes</h2>\n<p>{FLAMES} Click to zoom, Ctrl-F to search.</p>\n");
+        out += &format!(
+            "<h2>Where the time goes</h2>\n<p>{FLAMES} Click to zoom, Ctrl-F to search.</p>\n"
+        );
     }
     for graph in &session.graphs {
         // Each is a document of its own, because each has a script of its own, with the same names.
@@ -232,7 +272,10 @@ fn html(session: &Session) -> String {
     }
     out += "<h2>Output</h2>\n";
     for entry in &session.entries {
-        let said = format!("$ {}\n{}{}", entry.outcome.command, entry.outcome.stdout, entry.outcome.stderr);
+        let said = format!(
+            "$ {}\n{}{}",
+            entry.outcome.command, entry.outcome.stdout, entry.outcome.stderr
+        );
         let _ = writeln!(
             out,
             "<details><summary>{}</summary><pre>{}</pre></details>",
@@ -245,7 +288,8 @@ fn html(session: &Session) -> String {
 
 /// How high a graph is, in pixels, and a little more, so that it needs no bar to scroll; at most what fits on a screen.
 fn height(svg: &str) -> u32 {
-    let height = svg.split_once("height=\"").and_then(|(_, rest)| rest.split_once('"')?.0.parse().ok());
+    let height =
+        svg.split_once("height=\"").and_then(|(_, rest)| rest.split_once('"')?.0.parse().ok());
     height.map_or(600, |height: u32| (height + 20).min(900))
 }
 

@@ -14,7 +14,8 @@ struct Session {
 impl Session {
     fn read(&self, file: &str) -> String {
         let path = self.folder.join(file);
-        fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}; {}", path.display(), self.said))
+        fs::read_to_string(&path)
+            .unwrap_or_else(|error| panic!("{}: {error}; {}", path.display(), self.said))
     }
 }
 
@@ -31,8 +32,9 @@ fn run(folder: &Path, arguments: &[&str]) -> Session {
         .args(arguments)
         .output()
         .expect("it runs");
-    let said =
-        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+    let said = [output.stdout, output.stderr]
+        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+        .concat();
     let sessions = fs::read_dir(folder.join("test_results_comprehensive"));
     let session = sessions.ok().and_then(|mut entries| entries.next()?.ok());
     let path = session.map(|entry| entry.path()).unwrap_or_default();
@@ -52,7 +54,11 @@ fn every_part_is_in_the_report() {
     script(at, "test_hook", "echo 'task2 sleep for 2s'");
     script(at, "test_iomanager", "echo 'write callback'; echo 'connect success'");
     script(at, "conn_pool_test", r#"echo '{"requests":20000,"wrong":0}'"#);
-    script(at, "io_speed_test", r#"echo '{"tests":[{"test":"write <direct>","mib_per_second":55.5}]}'"#);
+    script(
+        at,
+        "io_speed_test",
+        r#"echo '{"tests":[{"test":"write <direct>","mib_per_second":55.5}]}'"#,
+    );
     let load = r#"{"loads":[{"load":"write","what":"writes alone","requests_per_second":1000.5,"errors":0,"p50_us":1500,"p99_us":9000,"p99.9_us":9500,"timeline":[[1000,9],[1001,8],[999,7]]}]}"#;
     script(at, "kv_raft_performance_test", &format!("echo '{load}'"));
     let median = |value: f64| format!(r#"{{"median":{value}}}"#);
@@ -93,12 +99,15 @@ fn every_part_is_in_the_report() {
     }
     let html = session.read("report.html");
     assert!(
-        html.contains("write &lt;direct&gt;") && html.contains("<polyline") && html.contains("<rect"),
+        html.contains("write &lt;direct&gt;")
+            && html.contains("<polyline")
+            && html.contains("<rect"),
         "{html}"
     );
     assert!(
         !html.contains("http://")
-            || html.matches("http://").count() == html.matches("http://www.w3.org/2000/svg").count()
+            || html.matches("http://").count()
+                == html.matches("http://www.w3.org/2000/svg").count()
     );
 }
 
@@ -109,7 +118,9 @@ fn a_check_that_fails_is_told_by_the_status() {
     let session = run(folder.path(), &["--only", "2"]);
     assert_eq!(session.status, Some(1), "{}", session.said);
     assert!(
-        session.read("COMPREHENSIVE_TEST_REPORT.md").contains("FAILED: it did not say `task2 sleep for 2s`")
+        session
+            .read("COMPREHENSIVE_TEST_REPORT.md")
+            .contains("FAILED: it did not say `task2 sleep for 2s`")
     );
 }
 

@@ -112,7 +112,8 @@ impl HookFigure {
 fn status_bytes(key: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix(key));
-    let kibibytes = line.and_then(|line| line.trim_matches([':', ' ', '\t', 'k', 'B']).parse::<u64>().ok());
+    let kibibytes =
+        line.and_then(|line| line.trim_matches([':', ' ', '\t', 'k', 'B']).parse::<u64>().ok());
     kibibytes.unwrap_or(0) * 1024
 }
 
@@ -215,7 +216,11 @@ pub fn run(variants: &[(&str, &dyn Runtime)]) -> ExitCode {
                 return ExitCode::FAILURE;
             }
         }
-        return if runtime.echo(listener, arguments.workers) { ExitCode::SUCCESS } else { ExitCode::from(3) };
+        return if runtime.echo(listener, arguments.workers) {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::from(3)
+        };
     }
     let Some(measured) = runtime.run(arguments.test, arguments.count, arguments.workers) else {
         return ExitCode::from(3);

@@ -84,7 +84,9 @@ fn progress(text: &str) {
 
 fn rustc() -> String {
     let output = Command::new("rustc").arg("--version").output();
-    output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default()
+    output
+        .map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        .unwrap_or_default()
 }
 
 fn measure(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> anyhow::Result<()> {
@@ -105,7 +107,8 @@ fn measure(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> anyhow
     let rows: Vec<_> = results
         .iter()
         .map(|result| {
-            let (cpu, wall) = (result.summary(each(|m| m.cpu_ns)), result.summary(each(|m| m.wall_ns)));
+            let (cpu, wall) =
+                (result.summary(each(|m| m.cpu_ns)), result.summary(each(|m| m.wall_ns)));
             let mut row = vec![result.label.clone()];
             row.extend(cpu.map(|cpu| number(cpu.median)));
             row.extend(cpu.map(|cpu| format!("{}-{}", number(cpu.min), number(cpu.max))));
@@ -124,7 +127,11 @@ fn measure(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> anyhow
 }
 
 /// Counts, compares, and returns what has become dearer.
-fn count(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> anyhow::Result<Vec<String>> {
+fn count(
+    arguments: &Arguments,
+    programs: &Programs,
+    parts: &[Part],
+) -> anyhow::Result<Vec<String>> {
     let text = fs::read_to_string(&arguments.record).unwrap_or_default();
     let mut on_record: OnRecord = if text.is_empty() {
         OnRecord::default()
@@ -167,9 +174,13 @@ fn count(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> anyhow::
 }
 
 fn run(arguments: &Arguments) -> anyhow::Result<()> {
-    let programs =
-        Programs::new(program::folders(repository()), program::default_cpu(), Duration::from_secs(60));
-    let wanted = |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name);
+    let programs = Programs::new(
+        program::folders(repository()),
+        program::default_cpu(),
+        Duration::from_secs(60),
+    );
+    let wanted =
+        |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name);
     let parts: Vec<Part> = PARTS.into_iter().filter(|(name, ..)| wanted(name)).collect();
     if !arguments.instructions {
         return measure(arguments, &programs, &parts);
@@ -190,7 +201,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if let Some(unknown) = arguments.only.iter().find(|only| PARTS.iter().all(|(name, ..)| name != only)) {
+    if let Some(unknown) =
+        arguments.only.iter().find(|only| PARTS.iter().all(|(name, ..)| name != only))
+    {
         let names = PARTS.map(|(name, ..)| name).join(", ");
         eprintln!("micro_bench: there is no `{unknown}`; there are {names}");
         return ExitCode::from(2);

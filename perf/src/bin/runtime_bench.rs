@@ -79,17 +79,22 @@ impl Session {
     fn takes_part(&self, contender: &Contender, is_baseline: bool) -> bool {
         let name = contender.label.to_lowercase();
         let filter = &self.arguments.runtimes;
-        let wanted =
-            is_baseline || filter.is_empty() || filter.iter().any(|part| name.contains(&part.to_lowercase()));
+        let wanted = is_baseline
+            || filter.is_empty()
+            || filter.iter().any(|part| name.contains(&part.to_lowercase()));
         wanted && !self.missing.contains(contender.program)
     }
 
     /// The contender, and after one of Squall's the same in the other build.
     fn with_other_build(&self, own: Contender) -> impl Iterator<Item = Contender> {
-        let other =
-            |program| Contender { label: format!("{} (other build)", own.label).leak(), program, ..own };
-        std::iter::once(own)
-            .chain(self.arguments.against.filter(|_| own.program == plan::PRIVATE.program).map(other))
+        let other = |program| Contender {
+            label: format!("{} (other build)", own.label).leak(),
+            program,
+            ..own
+        };
+        std::iter::once(own).chain(
+            self.arguments.against.filter(|_| own.program == plan::PRIVATE.program).map(other),
+        )
     }
 
     fn rounds(&self, most: u16) -> u16 {
@@ -108,7 +113,8 @@ impl Session {
             .iter()
             .filter(|entry| self.takes_part(&entry.contender, is_baseline(&entry.label())))
             .flat_map(|entry| {
-                self.with_other_build(entry.contender).map(|contender| Entry { contender, ..*entry })
+                self.with_other_build(entry.contender)
+                    .map(|contender| Entry { contender, ..*entry })
             })
             .collect();
         let mut results: Vec<Rounds<Measured>> =
@@ -116,10 +122,14 @@ impl Session {
         let rounds = self.rounds(experiment.rounds_max);
         for round in 0..=rounds {
             for (entry, result) in entries.iter().zip(&mut results) {
-                self.progress(&format!("{}: round {round} of {rounds}, {}", experiment.key, result.label));
+                self.progress(&format!(
+                    "{}: round {round} of {rounds}, {}",
+                    experiment.key, result.label
+                ));
                 if result.goes_on() {
                     let Contender { program, variant, .. } = entry.contender;
-                    let outcome = self.programs.run(program, variant, entry.test, self.count(entry), 1);
+                    let outcome =
+                        self.programs.run(program, variant, entry.test, self.count(entry), 1);
                     result.add(outcome, round > 0);
                 }
             }
@@ -141,8 +151,10 @@ impl Session {
             Metric::WallSeconds => ("s", "s CPU"),
             Metric::MemoryBytes => ("bytes", "ns CPU each"),
         };
-        let baseline =
-            results.iter().find(|result| is_baseline(&result.label)).map(|result| result.select(metric));
+        let baseline = results
+            .iter()
+            .find(|result| is_baseline(&result.label))
+            .map(|result| result.select(metric));
         let mut head = vec![experiment.title, figure, "[min-max]", further];
         if experiment.metric == Metric::WallSeconds {
             head.push("peak MiB");
@@ -152,22 +164,32 @@ impl Session {
         head.push("target");
         let (mut rows, mut values) = (Vec::new(), Vec::new());
         for (entry, result) in entries.iter().zip(&results) {
-            let relative = baseline.as_ref().and_then(|baseline| ratio(&result.select(metric), baseline));
+            let relative =
+                baseline.as_ref().and_then(|baseline| ratio(&result.select(metric), baseline));
             let mut row = vec![result.label.clone()];
             match result.summary(metric) {
                 Some(summary) => {
                     row.push(number(summary.median));
                     row.push(format!("{}-{}", number(summary.min), number(summary.max)));
-                    row.push(result.summary(extra).map_or(String::new(), |summary| number(summary.median)));
+                    row.push(
+                        result
+                            .summary(extra)
+                            .map_or(String::new(), |summary| number(summary.median)),
+                    );
                     if experiment.metric == Metric::WallSeconds {
                         row.push(
-                            result.summary(peak_mib).map_or(String::new(), |summary| number(summary.median)),
+                            result
+                                .summary(peak_mib)
+                                .map_or(String::new(), |summary| number(summary.median)),
                         );
                     }
                     if experiment.baseline.is_some() {
-                        row.push(relative.map_or(String::new(), |ratio| format!("{:.2}", ratio.median)));
+                        row.push(
+                            relative.map_or(String::new(), |ratio| format!("{:.2}", ratio.median)),
+                        );
                     }
-                    let judged = if experiment.baseline.is_some() { relative } else { Some(summary) };
+                    let judged =
+                        if experiment.baseline.is_some() { relative } else { Some(summary) };
                     row.push(target(entry.target, judged.map(|judged| judged.median)));
                 }
                 None => row.resize(head.len(), "-".into()),
@@ -194,7 +216,8 @@ impl Session {
             .filter(|experiment| experiment.metric == Metric::CpuNs && self.wants(experiment.key))
             .flat_map(|experiment| experiment.entries.iter().map(move |entry| (experiment, entry)))
             .filter(|(_, entry)| {
-                self.takes_part(&entry.contender, false) && plan::counts_instructions(&entry.contender)
+                self.takes_part(&entry.contender, false)
+                    && plan::counts_instructions(&entry.contender)
             });
         let head = ["instructions per operation (user mode, callgrind)", "instructions"];
         let (mut rows, mut values) = (Vec::new(), Vec::new());
@@ -202,14 +225,21 @@ impl Session {
             let label = format!("{}: {}", experiment.key, entry.label());
             self.progress(&label);
             let Contender { program, variant, .. } = entry.contender;
-            match self.programs.instructions(program, variant, entry.test, (entry.count / 100).max(5 * BATCH))
-            {
+            match self.programs.instructions(
+                program,
+                variant,
+                entry.test,
+                (entry.count / 100).max(5 * BATCH),
+            ) {
                 Ok(instructions) => {
                     rows.push(vec![label.clone(), number(instructions)]);
-                    values.push(json!({ "label": label, "program": program, "instructions": instructions }));
+                    values.push(
+                        json!({ "label": label, "program": program, "instructions": instructions }),
+                    );
                 }
-                Err(error) => values
-                    .push(json!({ "label": label, "program": program, "failure": format!("{error:#}") })),
+                Err(error) => values.push(
+                    json!({ "label": label, "program": program, "failure": format!("{error:#}") }),
+                ),
             }
         }
         self.progress("");
@@ -266,9 +296,11 @@ impl Session {
         ];
         let (mut rows, mut values) = (Vec::new(), Vec::new());
         for (contender, result) in contenders.iter().zip(&results) {
-            let relative =
-                |figure: &dyn Fn(&Echo) -> f64| ratio(&result.select(figure), &baseline?.select(figure));
-            let (by_cpu, by_p99) = (relative(&per_cpu_second), relative(&|echo: &Echo| echo.p99_us));
+            let relative = |figure: &dyn Fn(&Echo) -> f64| {
+                ratio(&result.select(figure), &baseline?.select(figure))
+            };
+            let (by_cpu, by_p99) =
+                (relative(&per_cpu_second), relative(&|echo: &Echo| echo.p99_us));
             let by_rate = relative(&|echo: &Echo| echo.requests_per_s);
             let mut row = vec![contender.label.to_owned()];
             let median = |figure: &dyn Fn(&Echo) -> f64| {
@@ -380,7 +412,8 @@ impl Session {
 /// The table, and below it why some of it is empty.
 fn print_table<T>(head: &[&str], rows: &[Vec<String>], results: &[Rounds<T>]) {
     println!("{}", table(head, rows));
-    let failures = results.iter().filter_map(|result| Some((&result.label, result.failure.as_ref()?)));
+    let failures =
+        results.iter().filter_map(|result| Some((&result.label, result.failure.as_ref()?)));
     let mut any = false;
     for (label, failure) in failures.filter(|(_, failure)| *failure != "-") {
         println!("{label}: {failure}");
@@ -417,7 +450,9 @@ fn failures(experiments: &[Value]) -> Vec<String> {
     });
     entries
         .filter(|entry| entry["program"].as_str().is_none_or(|program| own.contains(&program)))
-        .filter_map(|entry| entry["failure"].as_str().filter(|failure| *failure != "-").map(str::to_owned))
+        .filter_map(|entry| {
+            entry["failure"].as_str().filter(|failure| *failure != "-").map(str::to_owned)
+        })
         .collect()
 }
 
@@ -425,10 +460,15 @@ fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
     let cpu = arguments.cpu.unwrap_or_else(program::default_cpu);
     let programs = Programs::new(program::folders(repository()), cpu, Duration::from_secs(60));
-    let missing: BTreeSet<_> =
-        programs_of_the_plan().into_iter().filter(|program| programs.find(program).is_none()).collect();
+    let missing: BTreeSet<_> = programs_of_the_plan()
+        .into_iter()
+        .filter(|program| programs.find(program).is_none())
+        .collect();
     for own in ["bench_squall", "bench_load"] {
-        ensure!(programs.find(own).is_some(), "{own} is not built: `cargo build --release --workspace`");
+        ensure!(
+            programs.find(own).is_some(),
+            "{own} is not built: `cargo build --release --workspace`"
+        );
     }
     for program in &missing {
         println!("SKIPPED: {program} is not built (see perf/runtime.md)");
@@ -438,7 +478,9 @@ fn main() -> anyhow::Result<()> {
     let session = Session { arguments, programs, missing };
     let mut experiments = Vec::new();
     for experiment in plan::experiments() {
-        if session.wants(experiment.key) && !(session.arguments.quick && experiment.key == "million") {
+        if session.wants(experiment.key)
+            && !(session.arguments.quick && experiment.key == "million")
+        {
             experiments.push(session.experiment(&experiment));
         }
     }
@@ -457,7 +499,8 @@ fn main() -> anyhow::Result<()> {
         }
     }
     if let Some(folder) = &session.arguments.out {
-        let lock = fs::read_to_string(repository().join("perf/peers/Cargo.lock")).unwrap_or_default();
+        let lock =
+            fs::read_to_string(repository().join("perf/peers/Cargo.lock")).unwrap_or_default();
         let version = |package| (package, locked_version(&lock, package));
         let versions: serde_json::Map<String, Value> = ["tokio", "may", "open-coroutine"]
             .map(version)
@@ -487,7 +530,8 @@ mod tests {
             { "program": "bench_may", "failure": "aborts" },
         ]});
         assert_eq!(failures(&[experiment, Value::Null]), Vec::<String>::new());
-        let hangs = json!({ "entries": [{ "program": "bench_squall", "failure": "took more than 60 s" }] });
+        let hangs =
+            json!({ "entries": [{ "program": "bench_squall", "failure": "took more than 60 s" }] });
         let hooks = json!({ "key": "hooks", "failure": "no such file" });
         assert_eq!(failures(&[hangs, hooks]), ["took more than 60 s", "no such file"]);
     }

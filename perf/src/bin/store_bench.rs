@@ -145,7 +145,8 @@ impl Session {
     /// Whether something is to be run; what is too long for a quick run must be asked for.
     fn wants(&self, key: &str, is_quick: bool) -> bool {
         let only = &self.arguments.only;
-        (only.is_empty() && (is_quick || !self.arguments.quick)) || only.iter().any(|wanted| wanted == key)
+        (only.is_empty() && (is_quick || !self.arguments.quick))
+            || only.iter().any(|wanted| wanted == key)
     }
 
     fn wants_store(&self, kind: Kind) -> bool {
@@ -211,17 +212,30 @@ impl Session {
     }
 
     /// Has the load generator work on the leader of a store.
-    fn put_under(&self, contender: &mut Contender, mut words: Vec<String>) -> anyhow::Result<StoreFigures> {
+    fn put_under(
+        &self,
+        contender: &mut Contender,
+        mut words: Vec<String>,
+    ) -> anyhow::Result<StoreFigures> {
         let leader = contender.store.leader()?;
         words.push(contender.store.address(leader).to_string());
-        words.extend(contender.store.processes().iter().map(|process| format!("--server={process}")));
+        words.extend(
+            contender.store.processes().iter().map(|process| format!("--server={process}")),
+        );
         if contender.kind == Kind::Etcd {
-            words.extend(["--protocol=etcd".into(), format!("--share={ETCD_CLIENTS_PER_CONNECTION}")]);
+            words.extend([
+                "--protocol=etcd".into(),
+                format!("--share={ETCD_CLIENTS_PER_CONNECTION}"),
+            ]);
         }
         let figures = self.programs.store_load(&words);
         self.check_stop()?;
         let figures = figures?;
-        ensure!(figures.requests > 0 && figures.failures == 0, "{} requests failed", figures.failures);
+        ensure!(
+            figures.requests > 0 && figures.failures == 0,
+            "{} requests failed",
+            figures.failures
+        );
         Ok(figures)
     }
 
@@ -229,14 +243,19 @@ impl Session {
     fn load(&mut self, load: &Load, contenders: &mut [Contender]) -> anyhow::Result<Value> {
         let mut taking_part: Vec<_> = contenders
             .iter_mut()
-            .filter(|contender| contender.kind == Kind::Squall || load.peers.contains(&contender.kind))
+            .filter(|contender| {
+                contender.kind == Kind::Squall || load.peers.contains(&contender.kind)
+            })
             .collect();
         let mut results: Vec<Rounds<StoreFigures>> =
             taking_part.iter().map(|contender| Rounds::new(contender.label.clone())).collect();
         let (rounds, seconds) = (self.rounds(u16::MAX), self.seconds());
         for round in 1..=rounds {
             for (contender, result) in taking_part.iter_mut().zip(&mut results) {
-                self.progress(&format!("{}: round {round} of {rounds}, {}", load.title, contender.label));
+                self.progress(&format!(
+                    "{}: round {round} of {rounds}, {}",
+                    load.title, contender.label
+                ));
                 if result.goes_on() {
                     let outcome = self.put_under(contender, words(load, seconds));
                     self.check_stop()?;
@@ -286,7 +305,8 @@ impl Session {
                 rows.push(row);
                 continue;
             };
-            let rates = |result: &Rounds<StoreFigures>| result.select(|figures| figures.requests_per_s);
+            let rates =
+                |result: &Rounds<StoreFigures>| result.select(|figures| figures.requests_per_s);
             let relative = squall
                 .filter(|squall| squall.label != result.label)
                 .and_then(|squall| ratio(&rates(squall), &rates(result)));
@@ -311,11 +331,17 @@ impl Session {
     }
 
     /// Compares Squall, the first, with the targets of a load.
-    fn judge(&mut self, load: &Load, kinds: &[Kind], results: &[Rounds<StoreFigures>]) -> Vec<Value> {
+    fn judge(
+        &mut self,
+        load: &Load,
+        kinds: &[Kind],
+        results: &[Rounds<StoreFigures>],
+    ) -> Vec<Value> {
         let mut judged = Vec::new();
         for target in load.targets {
             let peer = kinds.iter().position(|kind| *kind == target.peer);
-            let select = |result: &Rounds<StoreFigures>| result.select(|figures| target.figure.of(figures));
+            let select =
+                |result: &Rounds<StoreFigures>| result.select(|figures| target.figure.of(figures));
             let ratio = peer
                 .filter(|_| kinds[0] == Kind::Squall)
                 .and_then(|peer| ratio(&select(&results[0]), &select(&results[peer])));
@@ -338,8 +364,7 @@ impl Session {
         measured: Summary,
         is_met: bool,
     ) -> Value {
-        let value =
-            json!({ "what": what, "target": target, "limit": limit, "measured": measured, "met": is_met });
+        let value = json!({ "what": what, "target": target, "limit": limit, "measured": measured, "met": is_met });
         let met = if is_met { "met" } else { "missed" };
         self.judged.push(vec![what, target, number(measured.median), range(&measured), met.into()]);
         value
@@ -422,7 +447,8 @@ impl Session {
             let follower = (squall.store.leader()? + 1) % 3;
             squall.store.kill_node(follower);
             squall.store.start_node(follower)?;
-            let took = self.wait_for(&squall.store, follower, |status| status["keys"] == MANY_KEYS)?;
+            let took =
+                self.wait_for(&squall.store, follower, |status| status["keys"] == MANY_KEYS)?;
             took_s.push(took.as_secs_f64());
         }
         self.progress("");
@@ -438,7 +464,11 @@ impl Session {
     }
 
     /// The slowest writes of a cluster that takes snapshots all the time, and of one that takes none.
-    fn snapshots(&mut self, with: &mut Contender, without: &mut Contender) -> anyhow::Result<Value> {
+    fn snapshots(
+        &mut self,
+        with: &mut Contender,
+        without: &mut Contender,
+    ) -> anyhow::Result<Value> {
         let rounds = self.rounds(LONG_ROUNDS_MAX);
         let (mut results, mut taken) =
             ([&*with, &*without].map(|contender| Rounds::new(contender.label.clone())), 0);
@@ -447,7 +477,10 @@ impl Session {
         words.push(format!("--keys={MANY_KEYS}"));
         for round in 1..=rounds {
             for (contender, result) in [&mut *with, without].into_iter().zip(&mut results) {
-                self.progress(&format!("{SNAPSHOTS}: round {round} of {rounds}, {}", contender.label));
+                self.progress(&format!(
+                    "{SNAPSHOTS}: round {round} of {rounds}, {}",
+                    contender.label
+                ));
                 let leader = contender.store.leader()?;
                 let before = contender.store.status(leader).context("the leader says nothing")?;
                 result.add(self.put_under(contender, words.clone()).map(Some), true);
@@ -459,7 +492,10 @@ impl Session {
         }
         self.progress("");
         self.print_load(&load, &results);
-        ensure!(taken >= u32::from(rounds), "snapshots were taken in {taken} of {rounds} rounds only");
+        ensure!(
+            taken >= u32::from(rounds),
+            "snapshots were taken in {taken} of {rounds} rounds only"
+        );
         let slowest = results.each_ref().map(|result| result.select(|figures| figures.p999_us));
         let summary = ratio(&slowest[0], &slowest[1]).context("no round")?;
         let limit = plan::SNAPSHOTS_P999_MAX;
@@ -469,8 +505,11 @@ impl Session {
             summary,
             summary.median <= limit,
         );
-        let entries = results.map(|result| json!({ "label": result.label, "rounds": result.rounds }));
-        Ok(json!({ "key": SNAPSHOTS, "title": load.title, "entries": entries, "targets": [judged] }))
+        let entries =
+            results.map(|result| json!({ "label": result.label, "rounds": result.rounds }));
+        Ok(
+            json!({ "key": SNAPSHOTS, "title": load.title, "entries": entries, "targets": [judged] }),
+        )
     }
 
     /// What an experiment has yielded, or why it has not; the others go on, unless the user wants no more.
@@ -495,14 +534,16 @@ impl Session {
             for load in &loads {
                 experiments.push(self.load(load, &mut contenders)?);
             }
-            if let Some(squall) = contenders.iter_mut().find(|contender| contender.kind == Kind::Squall)
+            if let Some(squall) =
+                contenders.iter_mut().find(|contender| contender.kind == Kind::Squall)
                 && wants_failover
             {
                 let outcome = self.failover(squall);
                 experiments.push(self.outcome(FAILOVER, outcome)?);
             }
         }
-        let (wants_recovery, wants_snapshots) = (self.wants(RECOVERY, false), self.wants(SNAPSHOTS, false));
+        let (wants_recovery, wants_snapshots) =
+            (self.wants(RECOVERY, false), self.wants(SNAPSHOTS, false));
         if self.wants_store(Kind::Squall) && (wants_recovery || wants_snapshots) {
             let mut with = self.start_large("with snapshots", LOG_BYTES_FOR_MANY_SNAPSHOTS)?;
             if wants_snapshots {
@@ -536,7 +577,9 @@ fn sync_us(disk: &Path) -> anyhow::Result<f64> {
 /// The first line of what a program says about its version.
 fn version(program: &Path) -> String {
     let output = Command::new(program).arg("--version").output();
-    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    let text = output
+        .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+        .unwrap_or_default();
     text.lines().next().unwrap_or_default().to_owned()
 }
 
@@ -559,7 +602,9 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
     let versions: Value = Kind::ALL
         .iter()
-        .filter_map(|kind| Some((kind.program().to_owned(), version(&programs.find(kind.program())?))))
+        .filter_map(|kind| {
+            Some((kind.program().to_owned(), version(&programs.find(kind.program())?)))
+        })
         .collect();
     let mut session = Session { arguments, programs, stopping, judged: Vec::new() };
     let experiments = session.run();
@@ -568,8 +613,8 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     if !session.judged.is_empty() {
         session.say(&table(&["what", "target", "measured", "[min-max]", ""], &session.judged));
     }
-    let figures =
-        record.with(json!({ "sync_us": sync_us, "versions": versions, "experiments": experiments }));
+    let figures = record
+        .with(json!({ "sync_us": sync_us, "versions": versions, "experiments": experiments }));
     if session.arguments.json {
         println!("{figures}");
     }
@@ -578,7 +623,8 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
     for experiment in &experiments {
         let entries = experiment["entries"].as_array().into_iter().flatten();
-        if let Some(failed) = entries.chain([experiment]).find(|entry| entry["failure"].is_string()) {
+        if let Some(failed) = entries.chain([experiment]).find(|entry| entry["failure"].is_string())
+        {
             let what = failed["label"].as_str().or(failed["key"].as_str()).unwrap_or_default();
             bail!("{what}: {}", failed["failure"].as_str().unwrap_or_default());
         }

@@ -208,7 +208,11 @@ pub const LOADS: [Load; 9] = [
     Load {
         key: "read-64",
         title: "linearizable reads, 64 B, 64 clients",
-        targets: &[etcd(Figure::Rate, 10.0), redis(Figure::Rate, 0.85), redis(Figure::ServerCpu, 1.4)],
+        targets: &[
+            etcd(Figure::Rate, 10.0),
+            redis(Figure::Rate, 0.85),
+            redis(Figure::ServerCpu, 1.4),
+        ],
         ..READ
     },
 ];
@@ -227,7 +231,11 @@ mod tests {
     #[test]
     fn targets_are_about_stores_that_take_part() {
         for load in LOADS {
-            assert!(load.targets.iter().all(|target| load.peers.contains(&target.peer)), "{}", load.key);
+            assert!(
+                load.targets.iter().all(|target| load.peers.contains(&target.peer)),
+                "{}",
+                load.key
+            );
         }
     }
 

@@ -42,8 +42,9 @@ pub struct Store {
 /// Ports that nobody has. Another program may take one before it is used: then the start fails, and says so.
 fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
     // All are held until the last is found, so that no two are the same.
-    let listeners: Vec<TcpListener> =
-        (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
+    let listeners: Vec<TcpListener> = (0..count)
+        .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
+        .collect::<Result<_, _>>()?;
     Ok(listeners
         .iter()
         .map(|listener| listener.local_addr().map(|address| address.port()))
@@ -72,9 +73,12 @@ impl Store {
             Kind::Squall => {
                 let mut file = settings.to_owned();
                 for (index, ports) in free_ports(9)?.chunks(3).enumerate() {
-                    let [rpc, redis, admin] = ports else { unreachable!("of nine, three at a time") };
+                    let [rpc, redis, admin] = ports else {
+                        unreachable!("of nine, three at a time")
+                    };
                     file += &format!("node{index}ip=127.0.0.1\nnode{index}port={rpc}\n");
-                    file += &format!("node{index}redisport={redis}\nnode{index}adminport={admin}\n");
+                    file +=
+                        &format!("node{index}redisport={redis}\nnode{index}adminport={admin}\n");
                     addresses.push((local(*redis), local(*admin)));
                     let id = (index + 1).to_string();
                     let (file, data) = (path("cluster.conf"), path("data"));
@@ -121,9 +125,22 @@ impl Store {
                 addresses.push((local(port), local(port)));
                 // It would rewrite its file in a process of its own now and then, at a cost that the others are spared.
                 let rewrite = ["--auto-aof-rewrite-percentage", "0"];
-                let mut line =
-                    words(&["--port", &port.to_string(), "--bind", "127.0.0.1", "--dir", &path("")]);
-                line.extend(words(&["--appendonly", "yes", "--appendfsync", "always", "--save", ""]));
+                let mut line = words(&[
+                    "--port",
+                    &port.to_string(),
+                    "--bind",
+                    "127.0.0.1",
+                    "--dir",
+                    &path(""),
+                ]);
+                line.extend(words(&[
+                    "--appendonly",
+                    "yes",
+                    "--appendfsync",
+                    "always",
+                    "--save",
+                    "",
+                ]));
                 line.extend(words(&rewrite));
                 arguments.push(line);
             }
@@ -203,7 +220,11 @@ impl Store {
             for number in 0..self.nodes.len() {
                 let Some(child) = &mut self.nodes[number].child else { continue };
                 if let Some(status) = child.try_wait()? {
-                    bail!("{} has ended ({status}): {}", self.kind.program(), self.last_words(number));
+                    bail!(
+                        "{} has ended ({status}): {}",
+                        self.kind.program(),
+                        self.last_words(number)
+                    );
                 }
             }
             ensure!(started.elapsed() < READY_TIMEOUT, "{} does not serve", self.kind.program());
@@ -231,7 +252,9 @@ impl Drop for Store {
 
 fn leads(kind: Kind, node: &Node) -> bool {
     match kind {
-        Kind::Squall => ask(node.status, "GET /status", "").is_ok_and(|status| status["role"] == "leader"),
+        Kind::Squall => {
+            ask(node.status, "GET /status", "").is_ok_and(|status| status["role"] == "leader")
+        }
         Kind::Etcd => ask(node.status, "POST /v3/maintenance/status", "{}").is_ok_and(|status| {
             status["leader"].is_string() && status["leader"] == status["header"]["member_id"]
         }),

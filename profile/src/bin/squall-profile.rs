@@ -166,8 +166,9 @@ fn act(action: Action) -> anyhow::Result<()> {
         }
         Action::Diff { before, after, output } => {
             let title = output.title.clone();
-            let title =
-                title.unwrap_or_else(|| format!("{} compared with {}", after.display(), before.display()));
+            let title = title.unwrap_or_else(|| {
+                format!("{} compared with {}", after.display(), before.display())
+            });
             let svg = flame::difference(&read(&before)?, &read(&after)?, Subject::Unknown, &title)?;
             write(&output.output, &svg)?;
             tell(&output, serde_json::json!({ "svg": output.output }))
@@ -184,9 +185,14 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
 }
 
 fn finish(taken: &Taken, output: &Output) -> anyhow::Result<()> {
-    let svg = flame::graph(&taken.folded, taken.subject, output.title.as_ref().unwrap_or(&taken.title))?;
+    let svg =
+        flame::graph(&taken.folded, taken.subject, output.title.as_ref().unwrap_or(&taken.title))?;
     let folded = output.output.with_extension("folded");
-    ensure!(folded != output.output, "the graph cannot go to {}: its stacks go there", folded.display());
+    ensure!(
+        folded != output.output,
+        "the graph cannot go to {}: its stacks go there",
+        folded.display()
+    );
     write(&folded, &taken.folded)?;
     write(&output.output, &svg)?;
     let stacks = taken.folded.lines().count();
@@ -213,10 +219,14 @@ impl Look {
     /// Whether perf is to look.
     fn by_perf(&self) -> anyhow::Result<bool> {
         if self.off_cpu {
-            ensure!(self.sampler != Sampler::Perf, "perf sees no fibers that wait: leave --sampler away");
+            ensure!(
+                self.sampler != Sampler::Perf,
+                "perf sees no fibers that wait: leave --sampler away"
+            );
             return Ok(false);
         }
-        let objection = if self.sampler == Sampler::Runtime { return Ok(false) } else { perf::objection() };
+        let objection =
+            if self.sampler == Sampler::Runtime { return Ok(false) } else { perf::objection() };
         match objection {
             None => Ok(true),
             Some(reason) if self.sampler == Sampler::Perf => bail!("{reason}"),
@@ -344,19 +354,22 @@ impl Drop for Progress {
 
 fn attach(look: &Look, duration: Duration, target: &str) -> anyhow::Result<Taken> {
     let Ok(pid) = target.parse::<u32>() else {
-        let admin = target
-            .to_socket_addrs()
-            .ok()
-            .and_then(|mut addresses| addresses.next())
-            .with_context(|| format!("{target} is neither the number of a process nor HOST:PORT"))?;
-        ensure!(look.sampler != Sampler::Perf, "perf needs the number of a process, not an address");
+        let admin =
+            target.to_socket_addrs().ok().and_then(|mut addresses| addresses.next()).with_context(
+                || format!("{target} is neither the number of a process nor HOST:PORT"),
+            )?;
+        ensure!(
+            look.sampler != Sampler::Perf,
+            "perf needs the number of a process, not an address"
+        );
         return ask(look, duration, admin, target);
     };
     ensure!(Path::new(&format!("/proc/{pid}")).exists(), "there is no process {pid}");
     if look.by_perf()? {
         return attach_perf(look, duration, pid);
     }
-    let admin = node::admin_port_of(pid).with_context(|| format!("cannot look at process {pid}"))?;
+    let admin =
+        node::admin_port_of(pid).with_context(|| format!("cannot look at process {pid}"))?;
     let admin = admin.with_context(|| {
         format!("process {pid} has no admin port: only a kvserver can be asked; start other programs with `squall-profile run`")
     })?;
@@ -380,7 +393,8 @@ fn attach_perf(look: &Look, duration: Duration, pid: u32) -> anyhow::Result<Take
 /// Asks a node.
 fn ask(look: &Look, duration: Duration, admin: SocketAddr, target: &str) -> anyhow::Result<Taken> {
     let page = if look.off_cpu { "offcpu" } else { "profile" };
-    let path = format!("/debug/{page}?seconds={}&rate={}&folded=1", duration.as_secs(), look.rate(false));
+    let path =
+        format!("/debug/{page}?seconds={}&rate={}&folded=1", duration.as_secs(), look.rate(false));
     let progress = Progress::new();
     let asking = std::thread::spawn(move || node::get(admin, &path, duration));
     let started = Instant::now();

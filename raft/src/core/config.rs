@@ -92,7 +92,11 @@ impl Config {
             false => Err(ConfigError::TooSmall { field, value, least }),
         };
         at_least("heartbeat_ticks", self.heartbeat_ticks.into(), 1)?;
-        at_least("election_ticks", self.election_ticks.into(), u64::from(self.heartbeat_ticks) + 1)?;
+        at_least(
+            "election_ticks",
+            self.election_ticks.into(),
+            u64::from(self.heartbeat_ticks) + 1,
+        )?;
         at_least("inflight_messages_max", self.inflight_messages_max as u64, 1)?;
         at_least("inflight_bytes_max", self.inflight_bytes_max as u64, 1)
     }
@@ -121,7 +125,9 @@ mod tests {
             (Box::new(|c| c.inflight_messages_max = 0), "inflight_messages_max"),
             (Box::new(|c| c.inflight_bytes_max = 0), "inflight_bytes_max"),
         ] {
-            assert!(matches!(check(change), Err(ConfigError::TooSmall { field, .. }) if field == name));
+            assert!(
+                matches!(check(change), Err(ConfigError::TooSmall { field, .. }) if field == name)
+            );
         }
     }
 }

@@ -115,11 +115,16 @@ impl Log {
             }
             if entry.term < previous.term || entry.term > hard_state.term {
                 let (index, term) = (entry.index, entry.term);
-                return Err(LogError::Term { index, term, least: previous.term, most: hard_state.term });
+                return Err(LogError::Term {
+                    index,
+                    term,
+                    least: previous.term,
+                    most: hard_state.term,
+                });
             }
             if entry.kind == EntryKind::Members && entry.index > snapshot.index {
-                let membership =
-                    Membership::decode(&entry.data).ok_or(LogError::Members { index: entry.index })?;
+                let membership = Membership::decode(&entry.data)
+                    .ok_or(LogError::Members { index: entry.index })?;
                 memberships.push((entry.index, Arc::new(membership)));
             }
             previous = SnapshotMeta { index: entry.index, term: entry.term };
@@ -167,7 +172,10 @@ impl Log {
 
     /// The latest configuration in the log, which is the one in force, and where it stands (or the snapshot that has it).
     pub fn membership(&self) -> (Index, &Arc<Membership>) {
-        self.memberships.last().map(|(index, membership)| (*index, membership)).expect("never empty")
+        self.memberships
+            .last()
+            .map(|(index, membership)| (*index, membership))
+            .expect("never empty")
     }
 
     /// The configuration at `index`, not below the latest snapshot.
@@ -179,7 +187,9 @@ impl Log {
     /// Whether `id` votes in a configuration that may be the group's: the last committed one, or a later one.
     pub fn may_vote(&self, id: NodeId) -> bool {
         let committed = self.memberships.partition_point(|(index, _)| *index <= self.committed);
-        self.memberships[committed.max(1) - 1..].iter().any(|(_, membership)| membership.is_voter(id))
+        self.memberships[committed.max(1) - 1..]
+            .iter()
+            .any(|(_, membership)| membership.is_voter(id))
     }
 
     /// How many configurations in the log are not known to be committed.
@@ -226,7 +236,9 @@ impl Log {
         let mut start = last + 1;
         let mut bytes = 0;
         while start > self.first_index() && last + 1 - start < count {
-            let Some(entry) = self.position(start - 1).and_then(|at| self.entries.get(at)) else { break };
+            let Some(entry) = self.position(start - 1).and_then(|at| self.entries.get(at)) else {
+                break;
+            };
             bytes += entry.data.len() as u64;
             if bytes > bytes_max {
                 break;
@@ -373,7 +385,10 @@ impl Log {
     }
 
     pub fn check_invariants(&self) {
-        assert!(self.base.index <= self.snapshot.index && self.snapshot.index <= self.applying, "{self:?}");
+        assert!(
+            self.base.index <= self.snapshot.index && self.snapshot.index <= self.applying,
+            "{self:?}"
+        );
         assert!(self.applied <= self.applying && self.applying <= self.committed, "{self:?}");
         assert!(self.committed <= self.last_index(), "{self:?}");
         assert!(self.persisted <= self.writing && self.writing <= self.last_index(), "{self:?}");
@@ -430,8 +445,14 @@ mod tests {
             recovered(SnapshotMeta::default(), entries, HardState { term: 5, ..Default::default() })
         };
         assert_eq!(new(vec![entry(2, 1)]).unwrap_err(), LogError::Gap { expected: 1, found: 2 });
-        assert_eq!(new(vec![entry(1, 1), entry(3, 1)]).unwrap_err(), LogError::Gap { expected: 2, found: 3 });
-        assert!(matches!(new(vec![entry(1, 3), entry(2, 2)]), Err(LogError::Term { index: 2, .. })));
+        assert_eq!(
+            new(vec![entry(1, 1), entry(3, 1)]).unwrap_err(),
+            LogError::Gap { expected: 2, found: 3 }
+        );
+        assert!(matches!(
+            new(vec![entry(1, 3), entry(2, 2)]),
+            Err(LogError::Term { index: 2, .. })
+        ));
         assert!(matches!(new(vec![entry(1, 6)]), Err(LogError::Term { index: 1, most: 5, .. })));
     }
 
@@ -440,12 +461,21 @@ mod tests {
         let hard_state = HardState { term: 5, ..HardState::default() };
         let entries = || vec![entry(3, 1), entry(4, 2), entry(5, 2)];
         let log = recovered(SnapshotMeta { index: 4, term: 2 }, entries(), hard_state).unwrap();
-        assert_eq!((log.first_index(), log.term(3), log.last_index(), log.committed), (4, Some(1), 5, 4));
+        assert_eq!(
+            (log.first_index(), log.term(3), log.last_index(), log.committed),
+            (4, Some(1), 5, 4)
+        );
         log.check_invariants();
         let snapshot = SnapshotMeta { index: 4, term: 3 };
-        assert_eq!(recovered(snapshot, entries(), hard_state).unwrap_err(), LogError::Snapshot { snapshot });
+        assert_eq!(
+            recovered(snapshot, entries(), hard_state).unwrap_err(),
+            LogError::Snapshot { snapshot }
+        );
         let snapshot = SnapshotMeta { index: 9, term: 3 };
-        assert_eq!(recovered(snapshot, entries(), hard_state).unwrap_err(), LogError::Snapshot { snapshot });
+        assert_eq!(
+            recovered(snapshot, entries(), hard_state).unwrap_err(),
+            LogError::Snapshot { snapshot }
+        );
     }
 
     #[test]
@@ -456,7 +486,11 @@ mod tests {
         assert_eq!(in_force(&log), (6, "voters 1 2 3".into()));
         assert_eq!(log.memberships_uncommitted(), 2);
         log.replace_suffix([entry(5, 3)]);
-        assert_eq!(in_force(&log), (4, "voters 1 2".into()), "what was cut away is no longer in force");
+        assert_eq!(
+            in_force(&log),
+            (4, "voters 1 2".into()),
+            "what was cut away is no longer in force"
+        );
         log.replace_suffix([entry(4, 4)]);
         assert_eq!(in_force(&log), (2, "voters 1".into()));
         log.push(5, EntryKind::Members, Membership::of_voters([9]).encode());
@@ -468,7 +502,11 @@ mod tests {
     #[test]
     fn compaction_keeps_the_configuration_at_the_snapshot() {
         let mut log = log(&[]);
-        log.replace_suffix([members(3, 2, &[1, 2]), members(4, 2, &[1, 2, 3]), members(5, 2, &[3])]);
+        log.replace_suffix([
+            members(3, 2, &[1, 2]),
+            members(4, 2, &[1, 2, 3]),
+            members(5, 2, &[3]),
+        ]);
         log.take_unwritten();
         let seq = log.begin_write(HardState::default());
         log.end_writes(seq);
@@ -586,7 +624,10 @@ mod tests {
         let mut log = log(&[1, 1]);
         log.restore(SnapshotMeta { index: 50, term: 4 }, Membership::of_voters([7]));
         assert_eq!(in_force(&log), (50, "voters 7".into()));
-        assert_eq!((log.last_index(), log.last_term(), log.committed, log.persisted), (50, 4, 50, 0));
+        assert_eq!(
+            (log.last_index(), log.last_term(), log.committed, log.persisted),
+            (50, 4, 50, 0)
+        );
         assert_eq!(log.take_unwritten(), (Some(SnapshotMeta { index: 50, term: 4 }), vec![]));
         let seq = log.begin_write(HardState::default());
         log.end_writes(seq);

@@ -423,7 +423,10 @@ mod tests {
         assert_eq!(refused(add(0)), MembershipError::ZeroId);
         assert_eq!(refused(add(1)), MembershipError::AlreadyMember { id: 1 });
         assert_eq!(refused(add(2)), MembershipError::AlreadyMember { id: 2 });
-        assert_eq!(refused(MemberChange::Promote { id: 1 }), MembershipError::AlreadyVoter { id: 1 });
+        assert_eq!(
+            refused(MemberChange::Promote { id: 1 }),
+            MembershipError::AlreadyVoter { id: 1 }
+        );
         assert_eq!(refused(MemberChange::Promote { id: 3 }), MembershipError::NotAMember { id: 3 });
         assert_eq!(refused(MemberChange::Remove { id: 3 }), MembershipError::NotAMember { id: 3 });
         assert_eq!(refused(MemberChange::Remove { id: 1 }), MembershipError::NoVoterLeft);

@@ -117,7 +117,10 @@ impl Body {
     pub(crate) fn is_from_leader(&self) -> bool {
         matches!(
             self,
-            Body::Append { .. } | Body::Heartbeat { .. } | Body::InstallSnapshot { .. } | Body::TimeoutNow
+            Body::Append { .. }
+                | Body::Heartbeat { .. }
+                | Body::InstallSnapshot { .. }
+                | Body::TimeoutNow
         )
     }
 
@@ -157,7 +160,8 @@ impl Message {
                     if entry.term < term || entry.term > self.term {
                         return Err("entry terms are not in order");
                     }
-                    if entry.kind == EntryKind::Members && Membership::decode(&entry.data).is_none() {
+                    if entry.kind == EntryKind::Members && Membership::decode(&entry.data).is_none()
+                    {
                         return Err("a configuration that cannot be read");
                     }
                     index = entry.index;

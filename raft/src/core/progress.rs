@@ -98,7 +98,9 @@ impl Progress {
             ProgressState::Probe => self.become_replicate(),
             ProgressState::Replicate => self.inflight.free_up_to(matched),
             // The snapshot arrived, or the peer caught up by other means: either way the log serves it again.
-            ProgressState::Snapshot { .. } if self.matched + 1 >= first_index => self.become_replicate(),
+            ProgressState::Snapshot { .. } if self.matched + 1 >= first_index => {
+                self.become_replicate()
+            }
             ProgressState::Snapshot { .. } => {}
         }
         news
@@ -111,7 +113,9 @@ impl Progress {
         match self.state {
             ProgressState::Snapshot { .. } => false,
             // Beyond doubt an old answer. Any other may be, too, but costs only a probe.
-            ProgressState::Replicate if rejected <= self.matched && agree_max >= self.matched => false,
+            ProgressState::Replicate if rejected <= self.matched && agree_max >= self.matched => {
+                false
+            }
             ProgressState::Replicate => {
                 self.become_probe();
                 true

@@ -99,7 +99,8 @@ impl Quorum {
 
     /// Whether `id` votes in either set.
     pub fn contains(&self, id: NodeId) -> bool {
-        self.incoming.contains(id) || self.outgoing.as_ref().is_some_and(|outgoing| outgoing.contains(id))
+        self.incoming.contains(id)
+            || self.outgoing.as_ref().is_some_and(|outgoing| outgoing.contains(id))
     }
 
     /// The highest value that a quorum has reached or passed; see [`Majority::reached`].
@@ -111,7 +112,8 @@ impl Quorum {
     /// How an election stands; see [`Majority::vote_result`].
     pub fn vote_result(&self, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
         let incoming = self.incoming.vote_result(&vote);
-        let outgoing = self.outgoing.as_ref().map_or(VoteResult::Won, |outgoing| outgoing.vote_result(&vote));
+        let outgoing =
+            self.outgoing.as_ref().map_or(VoteResult::Won, |outgoing| outgoing.vote_result(&vote));
         match (incoming, outgoing) {
             (VoteResult::Lost, _) | (_, VoteResult::Lost) => VoteResult::Lost,
             (VoteResult::Won, VoteResult::Won) => VoteResult::Won,

@@ -436,8 +436,8 @@ impl Raft {
     /// for a little less than that the committed entries of this node are all there are, and it may answer reads from
     /// them alone. How much less is for the owner to say, who knows the clocks.
     pub fn lease_start(&self) -> Option<u64> {
-        let keeps =
-            (self.transfer.is_none() && !self.sent_timeout_now) || planted(PlantedBug::LeaseKeptInTransfer);
+        let keeps = (self.transfer.is_none() && !self.sent_timeout_now)
+            || planted(PlantedBug::LeaseKeptInTransfer);
         let may = keeps && self.has_committed_in_term();
         self.lease_start.filter(|_| may)
     }
@@ -607,7 +607,8 @@ impl Raft {
             let MemberChange::Promote { id } = *change else { continue };
             let peer = self.peers.get(&id);
             let matched = peer.map_or(0, |peer| peer.matched);
-            let ready = peer.is_some_and(|peer| peer.recent_active && peer.state == ProgressState::Replicate);
+            let ready = peer
+                .is_some_and(|peer| peer.recent_active && peer.state == ProgressState::Replicate);
             // It votes only once it has read that the group knows its disk.
             let is_named = self.membership.get(id).is_some_and(|member| {
                 member.incarnation == peer.map_or(0, |peer| peer.incarnation)
@@ -798,7 +799,8 @@ impl Raft {
             ready.seq = self.log.begin_write(hard_state);
         }
         ready.committed = self.log.take_committed();
-        ready.membership = std::mem::take(&mut self.membership_news).then(|| Arc::clone(&self.membership));
+        ready.membership =
+            std::mem::take(&mut self.membership_news).then(|| Arc::clone(&self.membership));
         ready.is_removed = std::mem::take(&mut self.is_removed);
         let soft_state = self.soft_state();
         if soft_state != self.told {
@@ -818,7 +820,9 @@ impl Raft {
             match message.body {
                 // A node that hears a leader does not help to depose it: else one that cannot hear the
                 // leader would disturb all others again and again (dissertation, section 4.2.3).
-                Body::PreVote { .. } | Body::Vote { transfer: false, .. } if self.in_leader_lease() => {
+                Body::PreVote { .. } | Body::Vote { transfer: false, .. }
+                    if self.in_leader_lease() =>
+                {
                     // But somebody misses the leader. If that one rests, it shows itself now; if it does not, the next to ask gets a vote.
                     self.heartbeat_due |= self.is_quiesced();
                     if std::mem::take(&mut self.quiesce_grace) > 0 {
@@ -860,18 +864,25 @@ impl Raft {
         match body {
             Body::PreVote { last_index, last_term } => {
                 let is_behind = self.is_up_to_date(last_index, last_term);
-                let granted = term > self.term && (is_behind || planted(PlantedBug::VoteForShorterLog));
-                if term > self.term && !is_behind && self.role == Role::Follower && self.promotable() {
+                let granted =
+                    term > self.term && (is_behind || planted(PlantedBug::VoteForShorterLog));
+                if term > self.term
+                    && !is_behind
+                    && self.role == Role::Follower
+                    && self.promotable()
+                {
                     // Two miss the leader, and the one that asks cannot take its place: this one need not wait any longer. A thrifty leader that
                     // fails leaves most of its followers behind the others.
-                    (self.election_timeout, self.quiesce_grace) = (Some(self.election_elapsed + 1), 0);
+                    (self.election_timeout, self.quiesce_grace) =
+                        (Some(self.election_elapsed + 1), 0);
                 }
                 // A grant answers for the term that was asked about, a refusal tells ours.
                 let term = if granted { term } else { self.term };
                 self.send_in_term(from, term, Body::PreVoteReply { granted });
             }
             Body::Vote { last_index, last_term, transfer } => {
-                let free = self.vote == Some(from) || (self.vote.is_none() && self.leader.is_none());
+                let free =
+                    self.vote == Some(from) || (self.vote.is_none() && self.leader.is_none());
                 // The term may have come with another message, while the leader of the last one still counts on this node.
                 let free = free && (transfer || !self.in_leader_lease());
                 let free = free || planted(PlantedBug::VoteTwice);
@@ -912,11 +923,16 @@ impl Raft {
                 self.send(from, Body::HeartbeatReply { context });
                 if commit > last_index {
                     let (hint_index, hint_term) = (last_index, self.log.last_term());
-                    self.send(from, Body::AppendRejected { rejected: commit, hint_index, hint_term });
+                    self.send(
+                        from,
+                        Body::AppendRejected { rejected: commit, hint_index, hint_term },
+                    );
                     return Err(StepError::LostEntries { from, commit, last_index });
                 }
             }
-            Body::InstallSnapshot { snapshot, members } => self.handle_snapshot(from, snapshot, members),
+            Body::InstallSnapshot { snapshot, members } => {
+                self.handle_snapshot(from, snapshot, members)
+            }
             Body::TimeoutNow => {
                 if self.promotable() {
                     self.campaign(true);
@@ -944,7 +960,8 @@ impl Raft {
     /// little: a founder that has lost its disk and begins anew by mistake, or one that is just being taken in, too.
     fn waits_to_be_taken_in(&self) -> bool {
         let Config { id, incarnation, joining, .. } = self.config;
-        let is_named = self.membership.get(id).is_some_and(|member| member.incarnation == incarnation);
+        let is_named =
+            self.membership.get(id).is_some_and(|member| member.incarnation == incarnation);
         self.vote_floor.index == 0 && (self.membership.is_empty() || (joining && !is_named))
     }
 
@@ -1002,7 +1019,10 @@ impl Raft {
             return;
         }
         self.role = Role::PreCandidate;
-        self.ask_for_votes(self.term + 1, |last_index, last_term| Body::PreVote { last_index, last_term });
+        self.ask_for_votes(self.term + 1, |last_index, last_term| Body::PreVote {
+            last_index,
+            last_term,
+        });
     }
 
     /// `transfer`: on behalf of the leader.
@@ -1064,7 +1084,9 @@ impl Raft {
         if self.election_elapsed >= self.config.election_ticks {
             self.election_elapsed = 0;
             let id = self.config.id;
-            let active = |voter| Some(voter == id || self.peers.get(&voter).is_some_and(|p| p.recent_active));
+            let active = |voter| {
+                Some(voter == id || self.peers.get(&voter).is_some_and(|p| p.recent_active))
+            };
             if self.quorum.vote_result(active) != VoteResult::Won {
                 self.become_follower(self.term, None);
                 return;
@@ -1082,7 +1104,8 @@ impl Raft {
         }
         self.watch_disk();
         self.heartbeat_elapsed += 1;
-        let interval = if is_quiesced { self.config.quiesce_ticks } else { self.config.heartbeat_ticks };
+        let interval =
+            if is_quiesced { self.config.quiesce_ticks } else { self.config.heartbeat_ticks };
         if self.heartbeat_elapsed >= interval {
             self.heartbeat_due = true;
         }
@@ -1091,8 +1114,9 @@ impl Raft {
     /// Whether all peers have all entries, know that these are committed, and have answered the latest round.
     fn can_quiesce(&self) -> bool {
         let (last, round) = (self.log.last_index(), self.round);
-        let knows_all =
-            |peer: &Progress| peer.commit_sent == last && peer.matched == last && peer.round == round;
+        let knows_all = |peer: &Progress| {
+            peer.commit_sent == last && peer.matched == last && peer.round == round
+        };
         self.log.committed == last && self.transfer.is_none() && self.peers.values().all(knows_all)
     }
 
@@ -1102,16 +1126,19 @@ impl Raft {
     }
 
     fn announced_quiesce_ticks(&self) -> u32 {
-        let enough =
-            self.idle_rounds.saturating_mul(self.config.heartbeat_ticks) >= self.config.election_ticks;
+        let enough = self.idle_rounds.saturating_mul(self.config.heartbeat_ticks)
+            >= self.config.election_ticks;
         if enough { self.config.quiesce_ticks } else { 0 }
     }
 
     /// How long the disk may take for the entries up to `index`. A large entry is no slow disk.
     fn write_ticks_max(&self, index: Index) -> u32 {
         let (entries, _) = self.log.slice(self.log.persisted + 1, usize::MAX);
-        let bytes: usize =
-            entries.iter().take_while(|entry| entry.index <= index).map(|entry| entry.data.len()).sum();
+        let bytes: usize = entries
+            .iter()
+            .take_while(|entry| entry.index <= index)
+            .map(|entry| entry.data.len())
+            .sum();
         self.config.election_ticks.saturating_add((bytes / DISK_BYTES_PER_TICK) as u32)
     }
 
@@ -1119,12 +1146,15 @@ impl Raft {
     /// long, is in the way: every entry it applies waits for its own disk.
     fn watch_disk(&mut self) {
         self.slow_write = match self.slow_write {
-            Some((index, ticks)) if self.log.persisted < index && ticks < self.write_ticks_max(index) => {
+            Some((index, ticks))
+                if self.log.persisted < index && ticks < self.write_ticks_max(index) =>
+            {
                 Some((index, ticks + 1))
             }
             Some((index, _)) if self.log.persisted < index => {
-                let better =
-                    self.successor().filter(|id| self.peers.get(id).is_some_and(|p| p.matched >= index));
+                let better = self
+                    .successor()
+                    .filter(|id| self.peers.get(id).is_some_and(|p| p.matched >= index));
                 if let (Some(to), None) = (better, self.transfer) {
                     self.transfer = Some(Transfer { to, elapsed: 0, told: false });
                     self.maybe_transfer_leadership();
@@ -1160,7 +1190,8 @@ impl Raft {
         self.membership_news = true;
         if self.role == Role::Leader {
             self.track_peers(Some(self.round));
-            let stays = self.transfer.is_some_and(|transfer| self.membership.stays_voter(transfer.to));
+            let stays =
+                self.transfer.is_some_and(|transfer| self.membership.stays_voter(transfer.to));
             self.transfer = self.transfer.filter(|_| stays);
             // A smaller quorum may have been reached already.
             self.confirm_rounds();
@@ -1227,8 +1258,8 @@ impl Raft {
             return;
         }
         let rightful = self.membership.admits(self.config.id, self.config.incarnation);
-        self.is_removed |=
-            members_index > self.membership_index || (members_index == self.membership_index && !rightful);
+        self.is_removed |= members_index > self.membership_index
+            || (members_index == self.membership_index && !rightful);
     }
 
     /// Remembers who spoke, to be bound to the member's id.
@@ -1254,8 +1285,10 @@ impl Raft {
             false => self.peers.get(&id).map_or(0, |peer| peer.incarnation),
         };
         let unbound = self.membership.iter().filter(|(_, member, _)| member.incarnation == 0);
-        let bound: Vec<(NodeId, u64)> =
-            unbound.map(|(id, ..)| (id, heard(id))).filter(|(_, incarnation)| *incarnation != 0).collect();
+        let bound: Vec<(NodeId, u64)> = unbound
+            .map(|(id, ..)| (id, heard(id)))
+            .filter(|(_, incarnation)| *incarnation != 0)
+            .collect();
         if !bound.is_empty() {
             let next = self.membership.bound(&bound);
             self.append_membership(&next);
@@ -1304,11 +1337,13 @@ impl Raft {
         let committed = self.log.committed;
         if prev_index < committed {
             // An old or repeated message, or a leader that does not know yet how much is known to be equal.
-            let matched = if planted(PlantedBug::AckOwnLog) { self.log.last_index() } else { committed };
+            let matched =
+                if planted(PlantedBug::AckOwnLog) { self.log.last_index() } else { committed };
             self.send_after_persist(from, Body::AppendAccepted { matched });
             return;
         }
-        let skips_check = planted(PlantedBug::NoPreviousCheck) && prev_index <= self.log.last_index();
+        let skips_check =
+            planted(PlantedBug::NoPreviousCheck) && prev_index <= self.log.last_index();
         if !self.log.matches(prev_index, prev_term) && !skips_check {
             let rejected = prev_index;
             let (hint_index, hint_term) =
@@ -1332,7 +1367,8 @@ impl Raft {
             self.adopt_membership();
         }
         // Entries after `matched` may be an old leader's: this message says nothing of them.
-        let known = if planted(PlantedBug::CommitBeyondMatch) { self.log.last_index() } else { matched };
+        let known =
+            if planted(PlantedBug::CommitBeyondMatch) { self.log.last_index() } else { matched };
         let _ = self.log.commit_to(commit.min(known));
         let matched = if planted(PlantedBug::AckOwnLog) { self.log.last_index() } else { matched };
         if planted(PlantedBug::AckBeforeSync) {
@@ -1379,7 +1415,13 @@ impl Raft {
         Ok(())
     }
 
-    fn handle_rejected(&mut self, from: NodeId, rejected: Index, hint_index: Index, hint_term: Term) {
+    fn handle_rejected(
+        &mut self,
+        from: NodeId,
+        rejected: Index,
+        hint_index: Index,
+        hint_term: Term,
+    ) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         peer.recent_active = true;
         let (agree_max, _) = self.log.agree_at_most(hint_index, hint_term);
@@ -1415,7 +1457,11 @@ impl Raft {
         let is_own = self.log.matches(reached, self.term) || planted(PlantedBug::CommitByCount);
         if is_own && self.log.commit_to(reached) {
             for context in std::mem::take(&mut self.pending_read_index) {
-                self.reads.push_back(PendingRead { context, index: reached, round: self.round + 1 });
+                self.reads.push_back(PendingRead {
+                    context,
+                    index: reached,
+                    round: self.round + 1,
+                });
             }
             self.notify_removed();
         }
@@ -1457,7 +1503,8 @@ impl Raft {
         }
         let latest = self.rounds.back().map(|(_, sent)| *sent);
         while let Some((_, sent)) = self.rounds.take_front_if(|(round, _)| *round <= confirmed) {
-            self.lease_start = if planted(PlantedBug::LeaseFromAnswer) { latest } else { Some(sent) };
+            self.lease_start =
+                if planted(PlantedBug::LeaseFromAnswer) { latest } else { Some(sent) };
         }
     }
 
@@ -1469,7 +1516,8 @@ impl Raft {
         if !due && !asked {
             return;
         }
-        self.idle_rounds = if !asked && self.can_quiesce() { self.idle_rounds.saturating_add(1) } else { 0 };
+        self.idle_rounds =
+            if !asked && self.can_quiesce() { self.idle_rounds.saturating_add(1) } else { 0 };
         self.round += 1;
         self.rounds.push_back((self.round, now));
         self.confirm_rounds(); // Alone in its group, a leader needs nobody's answer.
@@ -1483,7 +1531,8 @@ impl Raft {
         for id in asked {
             let matched = self.peers.get(&id).map_or(0, |p| p.matched);
             let unmatched = planted(PlantedBug::HeartbeatCommitsUnmatched);
-            let commit = if unmatched { self.log.committed } else { self.log.committed.min(matched) };
+            let commit =
+                if unmatched { self.log.committed } else { self.log.committed.min(matched) };
             self.send(
                 id,
                 Body::Heartbeat {
@@ -1501,7 +1550,8 @@ impl Raft {
         let mut ids = self.peer_ids();
         ids.sort_by_key(|id| Reverse(self.peers.get(id).map_or(0, |peer| peer.round)));
         let suffices = |&count: &usize| {
-            self.membership.has_quorum(|voter| voter == self.config.id || ids[..count].contains(&voter))
+            self.membership
+                .has_quorum(|voter| voter == self.config.id || ids[..count].contains(&voter))
         };
         let count = (0..ids.len()).find(suffices).unwrap_or(ids.len());
         ids.truncate(count);
@@ -1518,8 +1568,9 @@ impl Raft {
         if !self.config.quorum_first || self.all_due || self.transfer.is_some() {
             return Vec::new();
         }
-        let follows =
-            |peer: &Progress| peer.state == ProgressState::Replicate && !peer.resend && !peer.is_paused();
+        let follows = |peer: &Progress| {
+            peer.state == ProgressState::Replicate && !peer.resend && !peer.is_paused()
+        };
         let mut ahead: Vec<(Reverse<Index>, NodeId)> = self
             .peers
             .iter()
@@ -1528,8 +1579,9 @@ impl Raft {
             .collect();
         ahead.sort_unstable();
         let suffices = |&count: &usize| {
-            let is_asked =
-                |voter| voter == self.config.id || ahead[..count].iter().any(|(_, id)| *id == voter);
+            let is_asked = |voter| {
+                voter == self.config.id || ahead[..count].iter().any(|(_, id)| *id == voter)
+            };
             self.membership.has_quorum(is_asked)
         };
         let count = (0..=ahead.len()).find(suffices).unwrap_or(ahead.len());

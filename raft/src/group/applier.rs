@@ -80,7 +80,8 @@ impl<M: StateMachine> Applier<M> {
                 ApplyJob::End => return Ok(()),
             }
             let applied = self.applied.index;
-            let may_answer = |index: Index| index <= applied || planted(PlantedBug::ReadBeforeApplied);
+            let may_answer =
+                |index: Index| index <= applied || planted(PlantedBug::ReadBeforeApplied);
             while let Some((_, reads)) = self.reads.take_front_if(|(index, _)| may_answer(*index)) {
                 let mut reads = reads.into_iter();
                 while !reads.as_slice().is_empty() {

@@ -19,7 +19,8 @@ use super::log_writer::{Batch, Extent, LogWriter, Waiting};
 use super::raft_loop::{Channels, PendingRead, RaftLoop};
 use super::recovery::{self, Restart, Storage};
 use super::reply::{
-    InFlight, MemberError, Permit, ProposeError, ProposeReply, ReadError, ReadReply, TakeSnapshotError,
+    InFlight, MemberError, Permit, ProposeError, ProposeReply, ReadError, ReadReply,
+    TakeSnapshotError,
 };
 use super::schedule::SnapshotReply;
 use super::scrubber::{Damage, Scrubber};
@@ -123,7 +124,8 @@ impl Shared {
     /// The index that a read must see which came before this call, if this node's lease holds.
     pub fn index_by_lease(&self) -> Option<Index> {
         // Asked before the clock is looked at: after that this node may be held up, and its answer is right all the same.
-        let replaceable = self.observer.as_ref().filter(|(node, observer)| observer.may_be_replaced(*node));
+        let replaceable =
+            self.observer.as_ref().filter(|(node, observer)| observer.may_be_replaced(*node));
         let index = self.lease.read_index();
         if let (Some((node, observer)), Some(_)) = (replaceable, index) {
             observer.lease_is_wrong(*node);
@@ -187,15 +189,25 @@ impl Group {
         config.raft.joining = config.initial_members.is_empty();
         let id = config.raft.id;
         let Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor } =
-            recovery::restart(&mut *log, recovered, &snapshots, &mut machine, &config.initial_members, id)?;
+            recovery::restart(
+                &mut *log,
+                recovered,
+                &snapshots,
+                &mut machine,
+                &config.initial_members,
+                id,
+            )?;
         if let Some(observer) = &config.observer {
             let (incarnation, joining) = (config.raft.incarnation, config.raft.joining);
-            observer
-                .recovers(config.raft.id, RecoveredState { hard_state, incarnation, joining, vote_floor });
+            observer.recovers(
+                config.raft.id,
+                RecoveredState { hard_state, incarnation, joining, vote_floor },
+            );
             observer.writes(config.raft.id, 0, Some(snapshot), &entries);
         }
         let first_index = entries.first().map_or(log_snapshot + 1, |entry| entry.index);
-        let mut core = Raft::new(config.raft.clone(), hard_state, snapshot, members.clone(), entries)?;
+        let mut core =
+            Raft::new(config.raft.clone(), hard_state, snapshot, members.clone(), entries)?;
         core.set_vote_floor(vote_floor);
         if core.is_below_vote_floor() && core.membership().has_quorum(|voter| voter == id) {
             let (last_index, vote_floor) = (core.status().last_index, vote_floor.index);
@@ -247,7 +259,11 @@ impl Group {
         };
         let writer = LogWriter {
             log,
-            extent: Extent { snapshot: log_snapshot, first: first_index, last: core.status().last_index },
+            extent: Extent {
+                snapshot: log_snapshot,
+                first: first_index,
+                last: core.status().last_index,
+            },
             snapshots: Arc::clone(&snapshots),
             hard_state,
             jobs: log_queue,
@@ -280,21 +296,33 @@ impl Group {
             shared: Arc::clone(&shared),
         };
         let mut tasks = vec![
-            start_task(&name, "log writer", STACK_BYTES_DEFAULT, events.clone(), move || writer.run())?,
+            start_task(&name, "log writer", STACK_BYTES_DEFAULT, events.clone(), move || {
+                writer.run()
+            })?,
             start_task(&name, "applier", M::stack_bytes(), events.clone(), move || applier.run())?,
             start_task(&name, "snapshot keeper", STACK_BYTES_DEFAULT, events.clone(), move || {
                 snapshot_worker.run()
             })?,
         ];
         if !scrubber.interval.is_zero() {
-            tasks.push(start_task(&name, "scrubber", STACK_BYTES_DEFAULT, events, move || scrubber.run())?);
+            tasks.push(start_task(&name, "scrubber", STACK_BYTES_DEFAULT, events, move || {
+                scrubber.run()
+            })?);
         }
         let last_job = LastJob(apply_jobs.clone());
         let channels = Channels { mailbox, log_jobs, apply_jobs, snapshot_jobs };
-        let raft_loop =
-            RaftLoop::new(core, config, channels, transport, Arc::clone(&shared), seed, log_snapshot);
+        let raft_loop = RaftLoop::new(
+            core,
+            config,
+            channels,
+            transport,
+            Arc::clone(&shared),
+            seed,
+            log_snapshot,
+        );
         spawn(format!("{name}-owner"), STACK_BYTES_DEFAULT, move || {
-            let mut end = End { shared, incoming, cause: Some(RaftError::TaskPanicked { task: "owner" }) };
+            let mut end =
+                End { shared, incoming, cause: Some(RaftError::TaskPanicked { task: "owner" }) };
             let last_job = last_job;
             let result = raft_loop.run();
             // The owner is gone, and with it the queues: now the others run dry.
@@ -448,7 +476,8 @@ impl<M: StateMachine> GroupHandle<M> {
         query: M::Query,
         reply: impl FnOnce(Result<M::Output, ReadError>) + Send + 'static,
     ) {
-        let read = PendingRead { query, reply: ReadReply::new(reply), read_check: self.read_check() };
+        let read =
+            PendingRead { query, reply: ReadReply::new(reply), read_check: self.read_check() };
         if self.shared.lease.is_given() {
             // The owner need not know. Whether the lease holds is seen when the read's turn has come.
             let _ = self.apply_jobs.send(ApplyJob::LeaseRead(read));
@@ -503,7 +532,8 @@ impl<M: StateMachine> GroupHandle<M> {
         query: M::Query,
         reply: impl FnOnce(Result<M::Output, ReadError>) + Send + 'static,
     ) {
-        let read = PendingRead { query, reply: ReadReply::new(reply), read_check: ReadCheck::default() };
+        let read =
+            PendingRead { query, reply: ReadReply::new(reply), read_check: ReadCheck::default() };
         let reads = vec![read];
         let _ = self.apply_jobs.send(ApplyJob::Read { index, reads });
     }
@@ -609,7 +639,10 @@ impl<M: StateMachine> GroupHandle<M> {
     ///
     /// # Errors
     /// [`MemberError`].
-    pub fn change_members(&self, changes: Vec<MemberChange>) -> Result<Arc<Membership>, MemberError> {
+    pub fn change_members(
+        &self,
+        changes: Vec<MemberChange>,
+    ) -> Result<Arc<Membership>, MemberError> {
         let (reply, answer) = mpsc::channel();
         let _ = self.events.send(Event::ChangeMembers { changes, reply });
         answer.recv().unwrap_or(Err(MemberError::Stopped))

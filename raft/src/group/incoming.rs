@@ -86,10 +86,13 @@ impl Incoming {
         }
         let mut state = self.lock();
         match &state.transfer {
-            Some(transfer) if transfer.header == header => return Ok(transfer.receiver.next_offset()),
+            Some(transfer) if transfer.header == header => {
+                return Ok(transfer.receiver.next_offset());
+            }
             // Two transfers of one leader would otherwise restart each other for ever.
             Some(Transfer { header: current, .. })
-                if (current.term, current.snapshot.index) > (header.term, header.snapshot.index) =>
+                if (current.term, current.snapshot.index)
+                    > (header.term, header.snapshot.index) =>
             {
                 return Err(IncomingError::NotBegun);
             }
@@ -114,7 +117,8 @@ impl Incoming {
             return Err(IncomingError::Damaged { offset });
         }
         let slot = &mut self.lock().transfer;
-        let transfer = slot.as_mut().filter(|t| t.header == *header).ok_or(IncomingError::NotBegun)?;
+        let transfer =
+            slot.as_mut().filter(|t| t.header == *header).ok_or(IncomingError::NotBegun)?;
         let result = transfer.receiver.chunk(offset, bytes);
         if result.is_err() {
             *slot = None;
@@ -126,11 +130,18 @@ impl Incoming {
     pub fn finish(&self, header: &SnapshotHeader) -> Result<Message, IncomingError> {
         // The lock is held to the end: the leader may begin anew while a slow disk still works on this one.
         let mut state = self.lock();
-        let transfer = state.transfer.take_if(|t| t.header == *header).ok_or(IncomingError::NotBegun)?;
+        let transfer =
+            state.transfer.take_if(|t| t.header == *header).ok_or(IncomingError::NotBegun)?;
         let (snapshot, members, _) = transfer.receiver.finish()?;
         let SnapshotHeader { from, to, term, .. } = *header;
         // Whatever sends a snapshot leads its term, and a leader is believed whichever disk it has.
-        Ok(Message { from, to, incarnation: 0, term, body: Body::InstallSnapshot { snapshot, members } })
+        Ok(Message {
+            from,
+            to,
+            incarnation: 0,
+            term,
+            body: Body::InstallSnapshot { snapshot, members },
+        })
     }
 
     /// The newest snapshot, opened to be read by somebody else than a peer.

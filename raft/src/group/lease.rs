@@ -25,7 +25,8 @@ impl Lease {
     /// To be called before any message leaves that follows from the same events. A follower that has learned of an entry may show it to a
     /// reader, who must then find it here, too; and a node that is told to take over may do so at once.
     pub fn publish(&self, until: u64, committed: Index) {
-        let until = if planted(PlantedBug::LeaseByOldClock) && now() < until { u64::MAX } else { until };
+        let until =
+            if planted(PlantedBug::LeaseByOldClock) && now() < until { u64::MAX } else { until };
         self.committed.store(committed, Ordering::Release);
         self.until.store(until, Ordering::Release);
     }

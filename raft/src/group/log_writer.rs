@@ -256,11 +256,16 @@ impl<M: StateMachine> LogWriter<M> {
         self.hard_state = write.hard_state.unwrap_or(self.hard_state);
         if let Some(snapshot) = write.snapshot {
             // A crash may come before the entries that a later commit index speaks of.
-            if !fits(self.log.reset(snapshot, HardState { commit: snapshot.index, ..self.hard_state }))? {
+            if !fits(
+                self.log.reset(snapshot, HardState { commit: snapshot.index, ..self.hard_state }),
+            )? {
                 return Ok(false);
             }
-            self.extent =
-                Extent { snapshot: snapshot.index, first: snapshot.index + 1, last: snapshot.index };
+            self.extent = Extent {
+                snapshot: snapshot.index,
+                first: snapshot.index + 1,
+                last: snapshot.index,
+            };
             self.shared.lacks_snapshot.store(false, Ordering::Relaxed);
             self.batch.compacted = true;
             (write.snapshot, write.hard_state) = (None, None);
@@ -268,9 +273,12 @@ impl<M: StateMachine> LogWriter<M> {
         if let (Some(hard_state), Some(first)) = (&mut write.hard_state, write.entries.first()) {
             hard_state.commit = hard_state.commit.min(first.index - 1);
         }
-        let is_large = write.entries.iter().map(|entry| entry.data.len()).sum::<usize>() >= OFFLOAD_BYTES_MIN;
+        let is_large =
+            write.entries.iter().map(|entry| entry.data.len()).sum::<usize>() >= OFFLOAD_BYTES_MIN;
         let append = || self.log.append(write.hard_state.as_ref(), &write.entries);
-        if self.shared.lacks_snapshot.load(Ordering::Relaxed) || !fits(crate::offload_if(is_large, append))? {
+        if self.shared.lacks_snapshot.load(Ordering::Relaxed)
+            || !fits(crate::offload_if(is_large, append))?
+        {
             return Ok(false);
         }
         if let Some(last) = write.entries.last() {
@@ -311,7 +319,12 @@ impl<M: StateMachine> LogWriter<M> {
     /// Entry `offered` is committed and was never on this disk, so a majority of other members has
     /// all that is removed. The member acknowledges nothing until it has a snapshot again. After a
     /// crash it starts empty and keeps its last position as a promise (`recovery.rs`).
-    fn discard(&mut self, applied: SnapshotMeta, offered: Index, bytes: u64) -> Result<(), RaftError> {
+    fn discard(
+        &mut self,
+        applied: SnapshotMeta,
+        offered: Index,
+        bytes: u64,
+    ) -> Result<(), RaftError> {
         self.log.release_space()?;
         let own_bytes = self.log.size_bytes() + self.snapshots.size_bytes()?;
         let Extent { snapshot, last, .. } = self.extent;
@@ -342,7 +355,8 @@ impl<M: StateMachine> LogWriter<M> {
     fn look_for_room(&mut self) -> Result<(), RaftError> {
         self.waiting.reserve_wanted = Some(Instant::now());
         // The space that a discard has freed is the snapshot's.
-        let has_reserve = !self.shared.lacks_snapshot.load(Ordering::Relaxed) && self.log.make_reserve()?;
+        let has_reserve =
+            !self.shared.lacks_snapshot.load(Ordering::Relaxed) && self.log.make_reserve()?;
         self.shared.disk_space.set_log(!has_reserve || !self.waiting.is_empty());
         Ok(())
     }

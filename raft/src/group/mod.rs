@@ -51,8 +51,8 @@ pub use recovery::Storage;
 pub use reply::{MemberError, ProposeError, ReadError, TakeSnapshotError};
 pub use timeline::{Stage, Timeline};
 pub use traits::{
-    LogStore, Observer, ReadCheck, RecoveredState, Sent, SnapshotTransfer, SnapshotView, StateMachine,
-    Transport,
+    LogStore, Observer, ReadCheck, RecoveredState, Sent, SnapshotTransfer, SnapshotView,
+    StateMachine, Transport,
 };
 
 /// How a leader makes sure that it still leads when it answers a read. Both are linearizable; members may differ.
@@ -134,7 +134,8 @@ impl GroupConfig {
             ReadMode::Quorum => Duration::ZERO,
             // A heartbeat may come just before a tick, so the first of them says nothing.
             ReadMode::Lease { drift_percent } => {
-                self.tick * (self.raft.election_ticks - 1) * 100u32.saturating_sub(drift_percent) / 100
+                self.tick * (self.raft.election_ticks - 1) * 100u32.saturating_sub(drift_percent)
+                    / 100
             }
         }
     }

@@ -14,14 +14,18 @@ use super::applier::ApplyJob;
 use super::handle::{Event, GroupStatus, MemberReply, Shared};
 use super::lease;
 use super::log_writer::{LogJob, Write};
-use super::reply::{MemberError, ProposeError, ProposeReply, ReadError, ReadReply, TakeSnapshotError};
+use super::reply::{
+    MemberError, ProposeError, ProposeReply, ReadError, ReadReply, TakeSnapshotError,
+};
 use super::schedule::{SnapshotReply, SnapshotSchedule};
 use super::scrubber::Damage;
 use super::snapshot_worker::SnapshotJob;
 use super::timeline::Stage;
 use super::traits::{Observer, ReadCheck, Sent, StateMachine, Transport};
 use crate::core::types::{Index, NodeId, SnapshotMeta, Term};
-use crate::core::{Body, MemberChange, Membership, Message, NotLeader, Raft, Ready, Role, SoftState};
+use crate::core::{
+    Body, MemberChange, Membership, Message, NotLeader, Raft, Ready, Role, SoftState,
+};
 use crate::error::RaftError;
 use crate::planted::{PlantedBug, planted};
 
@@ -71,8 +75,12 @@ impl<M: StateMachine> ReadBatch<M> {
     }
 
     fn refuse(self, leader: Option<NodeId>) {
-        self.queries.into_iter().for_each(|read| read.reply.answer(Err(ReadError::NotLeader { leader })));
-        self.questions.into_iter().for_each(|reply| reply.answer(Err(ReadError::NotLeader { leader })));
+        self.queries
+            .into_iter()
+            .for_each(|read| read.reply.answer(Err(ReadError::NotLeader { leader })));
+        self.questions
+            .into_iter()
+            .for_each(|reply| reply.answer(Err(ReadError::NotLeader { leader })));
     }
 }
 
@@ -170,8 +178,11 @@ impl<M: StateMachine> RaftLoop<M> {
         self.carry_out_all()?; // What the log is known to have committed is applied at once.
         loop {
             let until_tick = next_tick.saturating_duration_since(Instant::now());
-            let wait =
-                if self.core.has_deferred_peers() { until_tick.min(DEFER_IDLE_MAX) } else { until_tick };
+            let wait = if self.core.has_deferred_peers() {
+                until_tick.min(DEFER_IDLE_MAX)
+            } else {
+                until_tick
+            };
             let mut event = match self.channels.mailbox.recv_timeout(wait) {
                 Ok(event) => Some(event),
                 Err(RecvTimeoutError::Timeout) => {
@@ -188,7 +199,8 @@ impl<M: StateMachine> RaftLoop<M> {
                     other => self.take(other)?,
                 }
                 events += 1;
-                event = if events < EVENTS_MAX { self.channels.mailbox.try_recv().ok() } else { None };
+                event =
+                    if events < EVENTS_MAX { self.channels.mailbox.try_recv().ok() } else { None };
             }
             let now = Instant::now();
             if now >= next_tick {
@@ -202,7 +214,8 @@ impl<M: StateMachine> RaftLoop<M> {
                 // leader's lease relies on how long they take.
                 next_tick = now + self.config.tick;
             }
-            if deferred_since.is_some_and(|since| now.saturating_duration_since(since) >= DEFER_MAX) {
+            if deferred_since.is_some_and(|since| now.saturating_duration_since(since) >= DEFER_MAX)
+            {
                 self.core.flush_deferred();
                 deferred_since = None;
             }
@@ -215,12 +228,14 @@ impl<M: StateMachine> RaftLoop<M> {
                     break;
                 }
             }
-            deferred_since = deferred_since.or(Some(now)).filter(|_| self.core.has_deferred_peers());
+            deferred_since =
+                deferred_since.or(Some(now)).filter(|_| self.core.has_deferred_peers());
             self.report_received()?;
             if self.refused_snapshot.take_if(|index| *index <= self.core.committed()).is_some() {
                 self.shared.disk_space.set_snapshots(false);
             }
-            if self.lacks_snapshot() && self.shared.receives_snapshot.swap(false, Ordering::Relaxed) {
+            if self.lacks_snapshot() && self.shared.receives_snapshot.swap(false, Ordering::Relaxed)
+            {
                 self.schedule.retry_at(now + DISCARD_GRACE);
             }
             if self.schedule.begin(now) {
@@ -268,7 +283,8 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::Persisted(seq) => self.core.persisted(seq),
             Event::TakeSnapshot(reply) => self.take_snapshot(reply),
             Event::SnapshotTaken(result) => self.snapshot_taken(result)?,
-            Event::SnapshotSent { ok: false, .. } if planted(PlantedBug::FailedSnapshotUnreported) => {}
+            Event::SnapshotSent { ok: false, .. }
+                if planted(PlantedBug::FailedSnapshotUnreported) => {}
             Event::SnapshotSent { to, ok } => self.core.report_snapshot(to, ok),
             Event::Status(reply) => {
                 let _ = reply.send(self.status());
@@ -282,7 +298,10 @@ impl<M: StateMachine> RaftLoop<M> {
     fn change_members(&mut self, changes: &[MemberChange], reply: MemberReply<Arc<Membership>>) {
         match self.core.change_members(changes) {
             Ok(index) => {
-                log::info!("node {}: changes members with entry {index}: {changes:?}", self.core.id());
+                log::info!(
+                    "node {}: changes members with entry {index}: {changes:?}",
+                    self.core.id()
+                );
                 self.change = Some((self.core.soft_state().term, reply));
             }
             Err(error) => {
@@ -318,7 +337,8 @@ impl<M: StateMachine> RaftLoop<M> {
         self.core.step_down();
         self.shared.lease.publish(0, self.core.committed());
         let messages = self.core.ready(lease::now()).map_or_else(Vec::new, |ready| ready.messages);
-        let farewell = messages.into_iter().filter(|message| matches!(message.body, Body::TimeoutNow));
+        let farewell =
+            messages.into_iter().filter(|message| matches!(message.body, Body::TimeoutNow));
         send_messages(&*self.transport, None, farewell.collect(), |_| ());
     }
 
@@ -368,7 +388,8 @@ impl<M: StateMachine> RaftLoop<M> {
     fn carry_out_all(&mut self) -> Result<(), RaftError> {
         let now = lease::now();
         let lease_ns = self.config.lease().as_nanos() as u64;
-        let until = self.core.lease_start().filter(|_| lease_ns != 0).map_or(0, |start| start + lease_ns);
+        let until =
+            self.core.lease_start().filter(|_| lease_ns != 0).map_or(0, |start| start + lease_ns);
         self.shared.lease.publish(until, self.core.committed());
         if let Some(observer) = &self.config.observer {
             observer.in_leader_lease(self.core.id(), self.core.in_leader_lease());
@@ -434,7 +455,9 @@ impl<M: StateMachine> RaftLoop<M> {
             self.apply(ApplyJob::Apply { entries: committed, proposals })?;
         }
         for state in read_states {
-            if let Some((_, reads)) = self.read_round.take_if(|(context, _)| *context == state.context) {
+            if let Some((_, reads)) =
+                self.read_round.take_if(|(context, _)| *context == state.context)
+            {
                 reads.questions.into_iter().for_each(|reply| reply.answer(Ok(state.index)));
                 self.apply(ApplyJob::Read { index: state.index, reads: reads.queries })?;
             }
@@ -456,9 +479,15 @@ impl<M: StateMachine> RaftLoop<M> {
             match message.body {
                 Body::InstallSnapshot { snapshot, .. } => {
                     let Message { from, to, term, .. } = message;
-                    log::info!("node {from}: sends the snapshot at {} to node {to}", snapshot.index);
+                    log::info!(
+                        "node {from}: sends the snapshot at {} to node {to}",
+                        snapshot.index
+                    );
                     let job = SnapshotJob::Send { from, to, term, snapshot };
-                    self.channels.snapshot_jobs.send(job).map_err(|_| self.death("snapshot keeper"))?;
+                    self.channels
+                        .snapshot_jobs
+                        .send(job)
+                        .map_err(|_| self.death("snapshot keeper"))?;
                 }
                 _ => plain.push(message),
             }
@@ -488,7 +517,8 @@ impl<M: StateMachine> RaftLoop<M> {
         let kept = self.pending.partition_point(|p| p.index <= committed);
         for proposal in self.pending.drain(kept..) {
             let refused = planted(PlantedBug::UncertainReportedAsRefused);
-            let error = if refused { ProposeError::NotLeader { leader } } else { ProposeError::Indefinite };
+            let error =
+                if refused { ProposeError::NotLeader { leader } } else { ProposeError::Indefinite };
             proposal.reply.answer(Err(error));
         }
         mem::take(&mut self.reads).refuse(leader);
@@ -501,21 +531,31 @@ impl<M: StateMachine> RaftLoop<M> {
         let (applied, latest) = (self.shared.applied.load(Ordering::Acquire), self.core.snapshot());
         if applied == 0 {
             let _ = reply.send(Err(TakeSnapshotError::Nothing));
-        } else if applied == latest.index && self.log_snapshot == applied && self.schedule.is_idle() {
+        } else if applied == latest.index && self.log_snapshot == applied && self.schedule.is_idle()
+        {
             let _ = reply.send(Ok(latest));
         } else {
             self.schedule.ask(applied, reply);
         }
     }
 
-    fn snapshot_taken(&mut self, result: Result<SnapshotMeta, TakeSnapshotError>) -> Result<(), RaftError> {
+    fn snapshot_taken(
+        &mut self,
+        result: Result<SnapshotMeta, TakeSnapshotError>,
+    ) -> Result<(), RaftError> {
         if let Ok(snapshot) = result {
             self.core.applied(self.shared.applied.load(Ordering::Acquire));
-            let GroupConfig { log_keep_entries, log_keep_bytes, log_keep_lagging_bytes, .. } = self.config;
-            let keep_from =
-                self.core.keep_from(snapshot.index, log_keep_entries, log_keep_bytes, log_keep_lagging_bytes);
-            let keep_from =
-                self.keep_from_on_full_disks(snapshot.index).map_or(keep_from, |from| from.max(keep_from));
+            let GroupConfig { log_keep_entries, log_keep_bytes, log_keep_lagging_bytes, .. } =
+                self.config;
+            let keep_from = self.core.keep_from(
+                snapshot.index,
+                log_keep_entries,
+                log_keep_bytes,
+                log_keep_lagging_bytes,
+            );
+            let keep_from = self
+                .keep_from_on_full_disks(snapshot.index)
+                .map_or(keep_from, |from| from.max(keep_from));
             self.core.compacted(snapshot, keep_from);
             for peer in self.core.status().peers {
                 // It may hold all entries in memory, and would never be offered the snapshot.
@@ -525,7 +565,8 @@ impl<M: StateMachine> RaftLoop<M> {
             }
             // One from the leader may have overtaken it.
             if self.core.snapshot() == snapshot && snapshot.index >= self.log_snapshot {
-                let keep_from = if self.damaged_to.is_some() { snapshot.index + 1 } else { keep_from };
+                let keep_from =
+                    if self.damaged_to.is_some() { snapshot.index + 1 } else { keep_from };
                 self.damaged_to.take_if(|last| *last <= snapshot.index);
                 self.log_snapshot = snapshot.index;
                 self.write(LogJob::Compact { snapshot, keep_from })?;
@@ -550,8 +591,12 @@ impl<M: StateMachine> RaftLoop<M> {
 
     /// If any disk is full, returns the first entry that an active peer with free space needs.
     fn keep_from_on_full_disks(&self, snapshot: Index) -> Option<Index> {
-        let (full, others): (Vec<_>, Vec<_>) =
-            self.core.status().peers.into_iter().partition(|peer| self.transport.is_disk_full(peer.id));
+        let (full, others): (Vec<_>, Vec<_>) = self
+            .core
+            .status()
+            .peers
+            .into_iter()
+            .partition(|peer| self.transport.is_disk_full(peer.id));
         let matched = others
             .iter()
             .filter(|peer| peer.recent_active)
@@ -596,7 +641,8 @@ impl<M: StateMachine> RaftLoop<M> {
     /// in memory. They may not fit on the disk.
     fn report_received(&mut self) -> Result<(), RaftError> {
         let Some(snapshot) = self.received.take() else { return Ok(()) };
-        let is_in_log = (self.core.snapshot().index + 1..=self.core.committed()).contains(&snapshot.index);
+        let is_in_log =
+            (self.core.snapshot().index + 1..=self.core.committed()).contains(&snapshot.index);
         if is_in_log { self.write(LogJob::Received(snapshot)) } else { Ok(()) }
     }
 

@@ -52,8 +52,10 @@ impl Storage {
         wal: WalOptions,
         peers_have_quorum: bool,
     ) -> Result<Storage, RaftError> {
-        let (log, recovered) = Wal::open_replica(&dir.join("wal"), identity, wal, peers_have_quorum)?;
-        let snapshots = SnapshotStore::open(&dir.join("snapshots"), identity, SnapshotOptions::default())?;
+        let (log, recovered) =
+            Wal::open_replica(&dir.join("wal"), identity, wal, peers_have_quorum)?;
+        let snapshots =
+            SnapshotStore::open(&dir.join("snapshots"), identity, SnapshotOptions::default())?;
         Ok(Storage { log: Box::new(log), recovered, snapshots: Arc::new(snapshots) })
     }
 }
@@ -110,7 +112,14 @@ pub(super) fn restart(
         if fit == Fit::InLog {
             damaged.iter().try_for_each(|(meta, _)| snapshots.remove(*meta))?;
             let entries = recovered.entries;
-            return Ok(Restart { hard_state, snapshot: meta, members, entries, log_snapshot, vote_floor });
+            return Ok(Restart {
+                hard_state,
+                snapshot: meta,
+                members,
+                entries,
+                log_snapshot,
+                vote_floor,
+            });
         }
         if hard_state.term < meta.term {
             hard_state = HardState { term: meta.term, vote: None, commit: meta.index };
@@ -119,7 +128,14 @@ pub(super) fn restart(
         log.reset(meta, hard_state)?;
         let entries = Vec::new();
         let log_snapshot = meta.index;
-        return Ok(Restart { hard_state, snapshot: meta, members, entries, log_snapshot, vote_floor });
+        return Ok(Restart {
+            hard_state,
+            snapshot: meta,
+            members,
+            entries,
+            log_snapshot,
+            vote_floor,
+        });
     }
     if recovered.entries_after(0).is_none() {
         let first_index = recovered.entries.first().map_or(log_snapshot + 1, |entry| entry.index);
@@ -130,16 +146,19 @@ pub(super) fn restart(
             }));
         }
         let last = recovered.entries.last();
-        let last =
-            last.map_or(recovered.snapshot, |last| SnapshotMeta { index: last.index, term: last.term });
+        let last = last
+            .map_or(recovered.snapshot, |last| SnapshotMeta { index: last.index, term: last.term });
         log::error!(
             "no snapshot is left that entry {first_index} of the log could follow: this member begins from nothing, gets everything up to \
              entry {} from the others, and until then does not lead",
             last.index
         );
         log.forget(last)?;
-        let vote_floor =
-            if (last.term, last.index) > (vote_floor.term, vote_floor.index) { last } else { vote_floor };
+        let vote_floor = if (last.term, last.index) > (vote_floor.term, vote_floor.index) {
+            last
+        } else {
+            vote_floor
+        };
         let hard_state = HardState { commit: 0, ..recovered.hard_state };
         let ((snapshot, members), entries) = Default::default();
         return Ok(Restart { hard_state, snapshot, members, entries, log_snapshot: 0, vote_floor });
@@ -152,7 +171,8 @@ pub(super) fn restart(
     damaged.iter().try_for_each(|(meta, _)| snapshots.remove(*meta))?;
     let Recovered { mut hard_state, mut entries, .. } = recovered;
     if hard_state == HardState::default() && entries.is_empty() && !initial_members.is_empty() {
-        let entry = Entry { index: 1, term: 1, kind: EntryKind::Members, data: initial_members.encode() };
+        let entry =
+            Entry { index: 1, term: 1, kind: EntryKind::Members, data: initial_members.encode() };
         hard_state = HardState { term: 1, vote: None, commit: 1 };
         entries.push(entry);
         log.append(Some(&hard_state), &entries)?;
@@ -209,7 +229,8 @@ enum Fit {
 }
 
 fn fit(recovered: &Recovered, meta: SnapshotMeta) -> Fit {
-    let in_entries = recovered.entries.iter().find(|entry| entry.index == meta.index).map(|entry| entry.term);
+    let in_entries =
+        recovered.entries.iter().find(|entry| entry.index == meta.index).map(|entry| entry.term);
     let noted = (recovered.snapshot.index == meta.index).then_some(recovered.snapshot.term);
     // An entry just before the first one kept was compacted, so it was committed: its term cannot differ.
     let term = in_entries.or(noted).unwrap_or(meta.term);

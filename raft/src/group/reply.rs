@@ -131,8 +131,9 @@ impl Permit {
     /// The bytes in flight, when these would go beyond `limit`; a proposal that is alone always passes, else one
     /// larger than the limit could never be made.
     pub fn acquire(in_flight: &Arc<InFlight>, bytes: usize, limit: usize) -> Result<Permit, usize> {
-        let fits =
-            |now: usize| (now == 0 || now.saturating_add(bytes) <= limit).then(|| now.saturating_add(bytes));
+        let fits = |now: usize| {
+            (now == 0 || now.saturating_add(bytes) <= limit).then(|| now.saturating_add(bytes))
+        };
         in_flight.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits)?;
         Ok(Permit { in_flight: Arc::clone(in_flight), bytes })
     }
@@ -220,7 +221,8 @@ mod tests {
     #[test]
     fn a_dropped_reply_says_whether_the_command_can_have_been_applied() {
         let (results, answers) = mpsc::channel();
-        let reply = |results: mpsc::Sender<_>| ProposeReply::<()>::new(move |r| results.send(r).unwrap());
+        let reply =
+            |results: mpsc::Sender<_>| ProposeReply::<()>::new(move |r| results.send(r).unwrap());
         drop(reply(results.clone()));
         assert_eq!(answers.recv().unwrap(), Err(ProposeError::Stopped));
         let mut logged = reply(results);

@@ -54,7 +54,8 @@ impl SnapshotSchedule {
     /// These entries were committed.
     pub fn count(&mut self, entries: &[Entry]) {
         self.entries += entries.len() as u64;
-        self.bytes += entries.iter().map(|e| e.data.len() as u64 + ENTRY_OVERHEAD_BYTES).sum::<u64>();
+        self.bytes +=
+            entries.iter().map(|e| e.data.len() as u64 + ENTRY_OVERHEAD_BYTES).sum::<u64>();
     }
 
     /// Another node's snapshot has taken the place of the log.
@@ -103,8 +104,9 @@ impl SnapshotSchedule {
         self.running = false;
         let waited = self.retry.take().map(|(_, waited)| waited);
         if result.is_err() {
-            let wait =
-                waited.map_or(RETRY_AFTER_MIN, |waited| (waited * 2).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX));
+            let wait = waited.map_or(RETRY_AFTER_MIN, |waited| {
+                (waited * 2).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX)
+            });
             self.retry = Some((now + wait, wait));
         }
         // Who has come after it began may want more than is in it.

@@ -70,9 +70,16 @@ impl<M: StateMachine> Scrubber<M> {
             unpaced %= SLICE_BYTES;
             slices == 0 || self.sleep(SLICE_PAUSE * slices)
         };
-        let corrupt = |file: PathBuf, offset| format!("{} is corrupt at byte {offset}", file.display());
-        match self.log.as_ref().map_or(Ok(()), |(dir, identity)| scrub::scrub(dir, identity, &mut pace)) {
-            Err(WalError::Corrupt { file, offset, .. }) => return Some((Damage::Log, corrupt(file, offset))),
+        let corrupt =
+            |file: PathBuf, offset| format!("{} is corrupt at byte {offset}", file.display());
+        match self
+            .log
+            .as_ref()
+            .map_or(Ok(()), |(dir, identity)| scrub::scrub(dir, identity, &mut pace))
+        {
+            Err(WalError::Corrupt { file, offset, .. }) => {
+                return Some((Damage::Log, corrupt(file, offset)));
+            }
             Err(error @ WalError::Io { action: "read", .. }) => {
                 return Some((Damage::Log, error.to_string()));
             }

@@ -53,14 +53,18 @@ impl<M: StateMachine> SnapshotWorker<M> {
                         }
                         Err(error) => {
                             log::error!("cannot write the snapshot at {}: {error}", snapshot.index);
-                            let disk_full =
-                                matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+                            let disk_full = matches!(
+                                error.kind(),
+                                ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+                            );
                             Err(TakeSnapshotError::Failed { reason: error.to_string(), disk_full })
                         }
                     };
                     let _ = self.events.send(Event::SnapshotTaken(taken));
                 }
-                SnapshotJob::Send { from, to, term, snapshot } => self.send(from, to, term, snapshot),
+                SnapshotJob::Send { from, to, term, snapshot } => {
+                    self.send(from, to, term, snapshot)
+                }
                 SnapshotJob::Purge(index) => {
                     // The applier may still have to restore one that it has not reached.
                     let unapplied = self.shared.applied.load(Ordering::Acquire) + 1;
@@ -107,7 +111,9 @@ impl<M: StateMachine> SnapshotWorker<M> {
                     error => matches!(error, SnapshotError::Corrupt { .. }),
                 };
                 if is_lost {
-                    log::error!("the snapshot at {index} is corrupt or missing; node {to} gets a new one");
+                    log::error!(
+                        "the snapshot at {index} is corrupt or missing; node {to} gets a new one"
+                    );
                     let _ = self.events.send(Event::Damaged(Damage::Snapshot));
                 } else {
                     log::warn!("cannot send the snapshot at {index} to node {to}: {error}");

@@ -45,8 +45,10 @@ struct Mark {
 
 impl Default for Timeline {
     fn default() -> Timeline {
-        let track =
-            || Track { count: AtomicU64::new(0), marks: (0..MARKS).map(|_| Mark::default()).collect() };
+        let track = || Track {
+            count: AtomicU64::new(0),
+            marks: (0..MARKS).map(|_| Mark::default()).collect(),
+        };
         Timeline { started: Instant::now(), tracks: [track(), track(), track()] }
     }
 }
@@ -78,7 +80,9 @@ impl Timeline {
             at_ns = Some(mark.at_ns.load(Ordering::Relaxed));
         }
         // The first mark of all may be the one that is looked for; else an older one is forgotten.
-        at_ns.filter(|_| count < MARKS as u64).map(|at_ns| self.started + Duration::from_nanos(at_ns))
+        at_ns
+            .filter(|_| count < MARKS as u64)
+            .map(|at_ns| self.started + Duration::from_nanos(at_ns))
     }
 }
 

@@ -280,7 +280,8 @@ pub trait LogStore: Send + 'static {
     ///
     /// # Errors
     /// The write failed.
-    fn append(&mut self, hard_state: Option<&HardState>, entries: &[Entry]) -> Result<(), WalError>;
+    fn append(&mut self, hard_state: Option<&HardState>, entries: &[Entry])
+    -> Result<(), WalError>;
 
     /// Makes everything appended durable.
     ///
@@ -341,7 +342,11 @@ pub trait LogStore: Send + 'static {
 }
 
 impl LogStore for Wal {
-    fn append(&mut self, hard_state: Option<&HardState>, entries: &[Entry]) -> Result<(), WalError> {
+    fn append(
+        &mut self,
+        hard_state: Option<&HardState>,
+        entries: &[Entry],
+    ) -> Result<(), WalError> {
         Wal::append(self, hard_state, entries)
     }
 

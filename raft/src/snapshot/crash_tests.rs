@@ -28,7 +28,11 @@ fn body(meta: SnapshotMeta) -> Vec<u8> {
 }
 
 /// Writes one snapshot, receives it in another store as a later one, writes that again, and purges.
-fn work(disk: &Arc<CrashDisk>, dir: &Path, finished: &mut Vec<SnapshotMeta>) -> Result<(), SnapshotError> {
+fn work(
+    disk: &Arc<CrashDisk>,
+    dir: &Path,
+    finished: &mut Vec<SnapshotMeta>,
+) -> Result<(), SnapshotError> {
     let store = SnapshotStore::open_on(disk.clone(), &dir.join("snapshots"), IDENTITY, OPTIONS)?;
     for meta in [METAS[0], METAS[1]] {
         let mut writer = store.create(meta, &members())?;
@@ -43,7 +47,8 @@ fn work(disk: &Arc<CrashDisk>, dir: &Path, finished: &mut Vec<SnapshotMeta>) -> 
         finished.push(meta);
     }
     let sender = dir.join("sender");
-    let sender = SnapshotStore::open(&sender, Identity { node_id: 2, ..IDENTITY }, OPTIONS).unwrap();
+    let sender =
+        SnapshotStore::open(&sender, Identity { node_id: 2, ..IDENTITY }, OPTIONS).unwrap();
     let mut writer = sender.create(METAS[2], &members()).unwrap();
     writer.write_all(&body(METAS[2])).unwrap();
     let bytes = fs::read(writer.finish().unwrap()).unwrap();
@@ -69,9 +74,15 @@ fn a_failed_call_or_a_loss_of_power_leaves_whole_snapshots_only() {
             let dir = root.path().join("snapshots");
             if let Err(error) = &result {
                 failures += 1;
-                assert_eq!(matches!(error, SnapshotError::NoSpace { .. }), code == ENOSPC, "{error}");
+                assert_eq!(
+                    matches!(error, SnapshotError::NoSpace { .. }),
+                    code == ENOSPC,
+                    "{error}"
+                );
                 let leftovers = fs::read_dir(&dir).map_or(0, |files| {
-                    files.filter(|file| file.as_ref().unwrap().path().extension().unwrap() == "tmp").count()
+                    files
+                        .filter(|file| file.as_ref().unwrap().path().extension().unwrap() == "tmp")
+                        .count()
                 });
                 assert_eq!(leftovers, 0, "call {call}: {error}");
             }

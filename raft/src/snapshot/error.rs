@@ -101,7 +101,9 @@ impl From<DiskFault> for SnapshotError {
 impl From<SnapshotError> for io::Error {
     fn from(error: SnapshotError) -> io::Error {
         let kind = match &error {
-            SnapshotError::NoSpace { source, .. } | SnapshotError::Io { source, .. } => source.kind(),
+            SnapshotError::NoSpace { source, .. } | SnapshotError::Io { source, .. } => {
+                source.kind()
+            }
             SnapshotError::Corrupt { .. } => io::ErrorKind::InvalidData,
             _ => io::ErrorKind::Other,
         };

@@ -165,7 +165,12 @@ impl<R: Read> Decoder<R> {
         let start = self.offset;
         let mut footer = [0; FOOTER_BYTES];
         footer[..BLOCK_HEADER_BYTES].copy_from_slice(&prefix);
-        fill(&mut self.source, &mut footer[BLOCK_HEADER_BYTES..], start, "the file ends in its footer")?;
+        fill(
+            &mut self.source,
+            &mut footer[BLOCK_HEADER_BYTES..],
+            start,
+            "the file ends in its footer",
+        )?;
         if u32_at(&footer, 12) != crc32c::crc32c_append(self.file_crc, &footer[..12]) {
             return Err(Bad::Damaged(start, "the file does not match its checksum"));
         }
@@ -175,13 +180,20 @@ impl<R: Read> Decoder<R> {
         let mut beyond = [0];
         match self.source.read(&mut beyond) {
             Ok(0) => Ok(()),
-            Ok(_) => Err(Bad::Damaged(start + FOOTER_BYTES as u64, "the file goes on behind its footer")),
+            Ok(_) => {
+                Err(Bad::Damaged(start + FOOTER_BYTES as u64, "the file goes on behind its footer"))
+            }
             Err(error) => Err(Bad::Io(error)),
         }
     }
 }
 
-fn fill(source: &mut impl Read, bytes: &mut [u8], offset: u64, short: &'static str) -> Result<(), Bad> {
+fn fill(
+    source: &mut impl Read,
+    bytes: &mut [u8],
+    offset: u64,
+    short: &'static str,
+) -> Result<(), Bad> {
     source.read_exact(bytes).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => Bad::Damaged(offset, short),
         _ => Bad::Io(error),
@@ -249,9 +261,11 @@ mod tests {
     #[test]
     fn a_block_in_the_place_of_another_does_not_pass() {
         let file = file(&[b"one1", b"two2"]);
-        let (first, second) = (HEADER_BYTES..HEADER_BYTES + 12, HEADER_BYTES + 12..HEADER_BYTES + 24);
+        let (first, second) =
+            (HEADER_BYTES..HEADER_BYTES + 12, HEADER_BYTES + 12..HEADER_BYTES + 24);
         let swapped =
-            [&file[..first.start], &file[second.clone()], &file[first], &file[second.end..]].concat();
+            [&file[..first.start], &file[second.clone()], &file[first], &file[second.end..]]
+                .concat();
         assert!(matches!(read(&swapped), Err(Bad::Damaged(at, _)) if at == HEADER_BYTES as u64));
     }
 

@@ -137,13 +137,16 @@ impl SnapshotStore {
         for meta in list(dir)? {
             let file = dir.join(file_name(meta));
             // Any other trouble with a file is reported when that snapshot is asked for.
-            if let Err(error @ SnapshotError::WrongIdentity { .. }) = open_file(&file, &identity, meta) {
+            if let Err(error @ SnapshotError::WrongIdentity { .. }) =
+                open_file(&file, &identity, meta)
+            {
                 return Err(error);
             }
         }
         create_dir_durably(&*disk, dir)?;
         let lock_path = dir.join(LOCK_NAME);
-        let lock = DirLock::acquire(&lock_path)?.ok_or(SnapshotError::Locked { path: lock_path })?;
+        let lock =
+            DirLock::acquire(&lock_path)?.ok_or(SnapshotError::Locked { path: lock_path })?;
         for name in file_names(dir)? {
             if name.starts_with("snapshot-") && name.ends_with(".tmp") {
                 let path = dir.join(name);
@@ -192,7 +195,11 @@ impl SnapshotStore {
     /// # Errors
     ///
     /// [`SnapshotError::NoSpace`], [`SnapshotError::Io`].
-    pub fn receive(&self, meta: SnapshotMeta, total_bytes: u64) -> Result<SnapshotReceiver, SnapshotError> {
+    pub fn receive(
+        &self,
+        meta: SnapshotMeta,
+        total_bytes: u64,
+    ) -> Result<SnapshotReceiver, SnapshotError> {
         Ok(SnapshotReceiver { draft: self.draft(meta)?, total_bytes, identity: self.identity })
     }
 
@@ -246,7 +253,8 @@ impl SnapshotStore {
         let file = Reader::open(&path, Access::Direct).map_err(DiskFault::of("open", &path))?;
         let mut decoder = Decoder::new(file).map_err(|bad| bad_file(bad, &path))?;
         let mut block = Vec::new();
-        while decoder.next_block(&mut block).map_err(|bad| bad_file(bad, &path))? && pace(block.len() as u64)
+        while decoder.next_block(&mut block).map_err(|bad| bad_file(bad, &path))?
+            && pace(block.len() as u64)
         {
             block.clear();
         }
@@ -255,7 +263,10 @@ impl SnapshotStore {
 
     /// Removes the snapshots before `index`.
     pub(crate) fn remove_before(&self, index: u64) -> Result<(), SnapshotError> {
-        self.list()?.into_iter().filter(|meta| meta.index < index).try_for_each(|meta| self.remove(meta))
+        self.list()?
+            .into_iter()
+            .filter(|meta| meta.index < index)
+            .try_for_each(|meta| self.remove(meta))
     }
 
     /// Opens a snapshot's content, verified block by block as it is read.
@@ -288,8 +299,10 @@ impl SnapshotStore {
     ///
     /// [`SnapshotError::Io`].
     pub fn size_bytes(&self) -> Result<u64, SnapshotError> {
-        let sizes =
-            self.list()?.into_iter().map(|meta| self.path(meta).metadata().map_or(0, |file| file.len()));
+        let sizes = self
+            .list()?
+            .into_iter()
+            .map(|meta| self.path(meta).metadata().map_or(0, |file| file.len()));
         Ok(sizes.sum())
     }
 
@@ -362,7 +375,11 @@ fn list(dir: &Path) -> Result<Vec<SnapshotMeta>, DiskFault> {
 }
 
 /// Opens a file and checks that its header is that of the snapshot at `meta`.
-fn open_file(path: &Path, identity: &Identity, meta: SnapshotMeta) -> Result<Decoder<Reader>, SnapshotError> {
+fn open_file(
+    path: &Path,
+    identity: &Identity,
+    meta: SnapshotMeta,
+) -> Result<Decoder<Reader>, SnapshotError> {
     let file = Reader::open(path, Access::Cached).map_err(DiskFault::of("open", path))?;
     let decoder = Decoder::new(file).map_err(|bad| bad_file(bad, path))?;
     let header = decoder.header();
@@ -412,7 +429,8 @@ impl Draft {
     fn write(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         self.attempt(|draft| {
             let disk = &draft.directory.disk;
-            disk.write_at(&draft.file, bytes, draft.bytes).map_err(DiskFault::of("write", &draft.path))?;
+            disk.write_at(&draft.file, bytes, draft.bytes)
+                .map_err(DiskFault::of("write", &draft.path))?;
             draft.bytes += bytes.len() as u64;
             let unsynced_bytes = draft.bytes - draft.synced_bytes;
             if draft.in_background && unsynced_bytes >= BACKGROUND_SYNC_EVERY_BYTES {
@@ -562,7 +580,10 @@ impl SnapshotReader {
     /// [`SnapshotError::Corrupt`], [`SnapshotError::Unsupported`], [`SnapshotError::Io`].
     pub fn open(path: &Path) -> Result<SnapshotReader, SnapshotError> {
         let file = Reader::open(path, Access::Cached).map_err(DiskFault::of("open", path))?;
-        SnapshotReader::begin(path.to_path_buf(), Decoder::new(file).map_err(|bad| bad_file(bad, path))?)
+        SnapshotReader::begin(
+            path.to_path_buf(),
+            Decoder::new(file).map_err(|bad| bad_file(bad, path))?,
+        )
     }
 
     /// The node that took the snapshot.
@@ -580,7 +601,8 @@ impl SnapshotReader {
     /// Reads up to where the state begins.
     fn begin(path: PathBuf, decoder: Decoder<Reader>) -> Result<SnapshotReader, SnapshotError> {
         let members = Membership::default();
-        let mut reader = SnapshotReader { path, members, decoder, block: Vec::new(), taken: 0, ended: false };
+        let mut reader =
+            SnapshotReader { path, members, decoder, block: Vec::new(), taken: 0, ended: false };
         let mut length = [0; 4];
         reader.fill(&mut length)?;
         let length = u32::from_le_bytes(length);
@@ -717,9 +739,10 @@ impl SnapshotReceiver {
     /// removed then. Else as [`SnapshotFileWriter::finish`].
     pub fn finish(mut self) -> Result<(SnapshotMeta, Membership, PathBuf), SnapshotError> {
         if self.draft.bytes != self.total_bytes {
-            return Err(
-                self.bad_transfer(format!("{} of {} bytes arrived", self.draft.bytes, self.total_bytes))
-            );
+            return Err(self.bad_transfer(format!(
+                "{} of {} bytes arrived",
+                self.draft.bytes, self.total_bytes
+            )));
         }
         let path = self.draft.path.clone();
         let verified = open_file(&path, &self.identity, self.draft.meta).and_then(|decoder| {

@@ -51,7 +51,8 @@ impl LogState {
     pub(super) fn is_sound(&self) -> bool {
         let after_snapshot = self.snapshot.index.checked_add(1);
         self.first_index >= 1
-            && after_snapshot.is_some_and(|after| self.first_index <= after && after <= self.next_index)
+            && after_snapshot
+                .is_some_and(|after| self.first_index <= after && after <= self.next_index)
     }
 }
 
@@ -145,7 +146,8 @@ impl SegmentHeader {
             return Some(Err(BadHeader::Version(version)));
         }
         let salt = fields.u32()?;
-        let identity = Identity { cluster_id: fields.take(16)?.try_into().ok()?, node_id: fields.u64()? };
+        let identity =
+            Identity { cluster_id: fields.take(16)?.try_into().ok()?, node_id: fields.u64()? };
         let incarnation = fields.u64()?;
         let sequence = fields.u64()?;
         let restarts = fields.u32()? != 0;
@@ -158,7 +160,8 @@ impl SegmentHeader {
             next_index: fields.u64()?,
             vote_floor: SnapshotMeta { index: fields.u64()?, term: fields.u64()? },
         };
-        let header = SegmentHeader { identity, incarnation, sequence, salt, restarts, previous, state };
+        let header =
+            SegmentHeader { identity, incarnation, sequence, salt, restarts, previous, state };
         (state.is_sound() && incarnation != 0).then_some(Ok(header))
     }
 }
@@ -337,11 +340,13 @@ fn decode_entries(payload: &Bytes) -> Result<Decoded, BadPayload> {
     }
     let mut entries = Vec::with_capacity((count as usize).min(payload.len() / ENTRY_PREFIX_BYTES));
     for index in first..first + count {
-        let (term, length, kind) = (|| Some((fields.u64()?, fields.u32()? as usize, fields.u32()?)))()
-            .ok_or(BadPayload::Malformed)?;
+        let (term, length, kind) =
+            (|| Some((fields.u64()?, fields.u32()? as usize, fields.u32()?)))()
+                .ok_or(BadPayload::Malformed)?;
         let start = payload.len() - fields.0.len();
         fields.take(length).ok_or(BadPayload::Malformed)?;
-        let kind = entry_kind(kind).ok_or_else(|| BadPayload::Unknown(format!("an entry of kind {kind}")))?;
+        let kind = entry_kind(kind)
+            .ok_or_else(|| BadPayload::Unknown(format!("an entry of kind {kind}")))?;
         entries.push(Entry { index, term, kind, data: payload.slice(start..start + length) });
     }
     if fields.0.is_empty() { Ok(Decoded::Entries(entries)) } else { Err(BadPayload::Malformed) }
@@ -447,7 +452,12 @@ mod tests {
     }
 
     fn entry(index: Index, bytes: usize) -> Entry {
-        Entry { index, term: index / 2, kind: EntryKind::Command, data: vec![index as u8; bytes].into() }
+        Entry {
+            index,
+            term: index / 2,
+            kind: EntryKind::Command,
+            data: vec![index as u8; bytes].into(),
+        }
     }
 
     fn encoded(payload: &Payload) -> Bytes {

@@ -155,8 +155,11 @@ impl CrashDisk {
                     let sector = 512 - (*offset as usize + at) % 512;
                     let piece = &bytes[at..bytes.len().min(at + sector)];
                     if rng.percent(kept_percent) {
-                        let kept =
-                            if rng.percent(3) { rng.below(piece.len() as u64) as usize } else { piece.len() };
+                        let kept = if rng.percent(3) {
+                            rng.below(piece.len() as u64) as usize
+                        } else {
+                            piece.len()
+                        };
                         left.write(offset + at as u64, &piece[..kept]);
                     }
                     at += piece.len();

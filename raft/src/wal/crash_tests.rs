@@ -84,7 +84,8 @@ impl Tested {
     }
 
     fn open(&mut self) -> Result<(), WalError> {
-        let (wal, recovered) = Wal::open_on(self.disk.clone(), &self.dir(), IDENTITY, self.options, false)?;
+        let (wal, recovered) =
+            Wal::open_on(self.disk.clone(), &self.dir(), IDENTITY, self.options, false)?;
         self.wal = Some(wal);
         let recovered = Model::from(recovered);
         let Some(found) = self.possible.iter().find(|model| model.recovered() == recovered) else {
@@ -128,7 +129,8 @@ impl Tested {
                 }
                 let lowest = model.snapshot.index + 1;
                 let next = model.next_index();
-                let first = if rng.percent(20) { lowest + rng.below(next - lowest + 1) } else { next };
+                let first =
+                    if rng.percent(20) { lowest + rng.below(next - lowest + 1) } else { next };
                 let count = rng.below(4);
                 let entries: Vec<Entry> = (first..first + count)
                     .map(|index| Entry {
@@ -150,9 +152,11 @@ impl Tested {
                 Ok(())
             }
             85..=95 => {
-                let index = model.snapshot.index + rng.below(model.next_index() - model.snapshot.index);
+                let index =
+                    model.snapshot.index + rng.below(model.next_index() - model.snapshot.index);
                 let term = rng.below(9);
-                let oldest = model.entries.first().map_or(model.snapshot.index + 1, |entry| entry.index);
+                let oldest =
+                    model.entries.first().map_or(model.snapshot.index + 1, |entry| entry.index);
                 let keep_from = oldest + rng.below(index + 2 - oldest);
                 model.snapshot = SnapshotMeta { index, term };
                 model.entries.retain(|entry| entry.index >= keep_from);
@@ -162,7 +166,8 @@ impl Tested {
                 Ok(())
             }
             _ => {
-                model.snapshot = SnapshotMeta { index: model.next_index() + rng.below(50), term: 3 };
+                model.snapshot =
+                    SnapshotMeta { index: model.next_index() + rng.below(50), term: 3 };
                 model.entries.clear();
                 model.hard_state.term += 1;
                 self.possible.push(model.clone());
@@ -203,7 +208,8 @@ fn a_log_that_is_mended_while_calls_fail_has_or_promises_all_that_it_had() {
     for call in 1.. {
         let mut tested = Tested::new();
         tested.open().unwrap();
-        let entry = |index| Entry { index, term: 1, kind: EntryKind::Command, data: vec![7; 100].into() };
+        let entry =
+            |index| Entry { index, term: 1, kind: EntryKind::Command, data: vec![7; 100].into() };
         for index in 1..=20 {
             tested.wal().append(None, &[entry(index)]).unwrap();
             tested.wal().sync().unwrap();
@@ -249,13 +255,20 @@ fn every_single_failed_call_is_final_and_loses_nothing() {
             for round in 0..3 {
                 while tested.wal.is_none() {
                     if let Err(error) = tested.open() {
-                        assert!(matches!(error, WalError::Io { .. } | WalError::NoSpace { .. }), "{error}");
+                        assert!(
+                            matches!(error, WalError::Io { .. } | WalError::NoSpace { .. }),
+                            "{error}"
+                        );
                     }
                 }
                 for _ in 0..50 {
                     let before = tested.possible.clone();
                     let Err(error) = tested.step(&mut rng) else { continue };
-                    assert_eq!(matches!(error, WalError::NoSpace { .. }), code == ENOSPC, "{error}");
+                    assert_eq!(
+                        matches!(error, WalError::NoSpace { .. }),
+                        code == ENOSPC,
+                        "{error}"
+                    );
                     match tested.wal().sync() {
                         Ok(()) => {
                             assert_eq!(code, ENOSPC);
@@ -320,8 +333,12 @@ fn records_read_back_after_a_kill_are_made_durable_first() {
             let context = SeedOnPanic(seed);
             let mut tested = Tested::new();
             tested.open().unwrap();
-            let entries =
-                [1, 2].map(|index| Entry { index, term: 1, kind: EntryKind::Noop, data: Default::default() });
+            let entries = [1, 2].map(|index| Entry {
+                index,
+                term: 1,
+                kind: EntryKind::Noop,
+                data: Default::default(),
+            });
             let mut model = tested.current();
             model.append(&entries);
             tested.possible.push(model);

@@ -131,6 +131,10 @@ impl From<DiskFault> for WalError {
     fn from(fault: DiskFault) -> WalError {
         let full = fault.is_full();
         let DiskFault { action, path, source } = fault;
-        if full { WalError::NoSpace { action, path, source } } else { WalError::Io { action, path, source } }
+        if full {
+            WalError::NoSpace { action, path, source }
+        } else {
+            WalError::Io { action, path, source }
+        }
     }
 }

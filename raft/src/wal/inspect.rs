@@ -2,9 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use super::codec::{self, BadPayload, Decoded, HEADER_BYTES, Kind, RecordHeader, SegmentHeader, Tail};
+use super::codec::{
+    self, BadPayload, Decoded, HEADER_BYTES, Kind, RecordHeader, SegmentHeader, Tail,
+};
 use super::disk::{DirLock, DiskFault, file_names};
-use super::recovery::{self, Found, FoundSegment, Window, noted_end, parse_name, read_segment_header};
+use super::recovery::{
+    self, Found, FoundSegment, Window, noted_end, parse_name, read_segment_header,
+};
 use super::{Identity, LOCK_NAME, TornTail, WalError, repair};
 use crate::core::types::{HardState, Index, SnapshotMeta, Term};
 
@@ -138,7 +142,8 @@ pub fn inspect(
         }
     }
     files.sort_unstable();
-    let Some((identity, incarnation)) = files.iter().rev().find_map(|(_, path)| identity_of(path)) else {
+    let Some((identity, incarnation)) = files.iter().rev().find_map(|(_, path)| identity_of(path))
+    else {
         let reason = "there is no segment with a whole header; is it a node's log?".into();
         return Err(WalError::Corrupt { file: dir.to_path_buf(), offset: 0, index: 0, reason });
     };
@@ -160,7 +165,14 @@ pub fn inspect(
                 each(path, RecordInfo { offset: 0, bytes: HEADER_BYTES as u64, content });
                 let file_bytes = path.metadata().map_err(DiskFault::of("look at", path))?.len();
                 let (used_bytes, records, entries, damaged) = (0, 0, None, 1);
-                SegmentInfo { file: path.clone(), file_bytes, used_bytes, records, entries, damaged }
+                SegmentInfo {
+                    file: path.clone(),
+                    file_bytes,
+                    used_bytes,
+                    records,
+                    entries,
+                    damaged,
+                }
             }
         });
     }
@@ -193,7 +205,8 @@ pub fn inspect(
 
 fn identity_of(path: &Path) -> Option<(Identity, u64)> {
     let mut window = Window::open(path.to_path_buf(), HEADER_BYTES as u64).ok()?;
-    let (header, _) = SegmentHeader::decode(window.get(0, HEADER_BYTES).ok()?.try_into().ok()?).ok()?;
+    let (header, _) =
+        SegmentHeader::decode(window.get(0, HEADER_BYTES).ok()?.try_into().ok()?).ok()?;
     Some((header.identity, header.incarnation))
 }
 
@@ -214,8 +227,10 @@ fn read_segment(
             Found::Record { header, crc, payload } => {
                 let content = content(header.kind, &payload);
                 if let RecordContent::Entries { first, last, .. } = content {
-                    entries =
-                        Some(entries.map_or((first, last), |(low, high)| (low.min(first), high.max(last))));
+                    entries = Some(
+                        entries
+                            .map_or((first, last), |(low, high)| (low.min(first), high.max(last))),
+                    );
                 }
                 records += 1;
                 each(path, RecordInfo { offset, bytes: header.record_bytes(), content });
@@ -227,21 +242,30 @@ fn read_segment(
             Found::Damage(reason) => reason,
         };
         if end.is_none()
-            && window.later_headers(*chain, offset)?.synced_to.max(noted_end(path, *chain)?) <= offset
+            && window.later_headers(*chain, offset)?.synced_to.max(noted_end(path, *chain)?)
+                <= offset
         {
             // The end of the log, or a tail that was never finished: the verdict tells.
             break;
         }
         let bytes = window.get(offset, codec::RECORD_HEADER_BYTES)?;
-        let genuine = RecordHeader::decode(bytes, *chain, offset)
-            .filter(|(header, _)| header.kind != Kind::Seal as u8 && header.record_bytes() <= limit - offset);
+        let genuine = RecordHeader::decode(bytes, *chain, offset).filter(|(header, _)| {
+            header.kind != Kind::Seal as u8 && header.record_bytes() <= limit - offset
+        });
         let next = match genuine {
             Some((header, link)) => Some(Tail { end: offset + header.record_bytes(), link }),
             None => window.next_header(*chain, offset + codec::ALIGN as u64)?,
         };
         let next = next.unwrap_or(Tail { end: limit, link: 0 });
         damaged += 1;
-        each(path, RecordInfo { offset, bytes: next.end - offset, content: RecordContent::Damaged(reason) });
+        each(
+            path,
+            RecordInfo {
+                offset,
+                bytes: next.end - offset,
+                content: RecordContent::Damaged(reason),
+            },
+        );
         tail = next;
     }
     let (file, file_bytes, used_bytes) = (path.clone(), *file_bytes, tail.end);
@@ -251,7 +275,9 @@ fn read_segment(
 fn content(kind: u8, payload: &bytes::Bytes) -> RecordContent {
     match codec::decode_payload(kind, payload) {
         Ok(Decoded::HardState(hard_state)) => RecordContent::HardState(hard_state),
-        Ok(Decoded::Compaction(snapshot, keep_from)) => RecordContent::Compaction { snapshot, keep_from },
+        Ok(Decoded::Compaction(snapshot, keep_from)) => {
+            RecordContent::Compaction { snapshot, keep_from }
+        }
         Ok(Decoded::Entries(entries)) => {
             let (first, last) = (&entries[0], &entries[entries.len() - 1]);
             RecordContent::Entries { first: first.index, last: last.index, term: last.term }

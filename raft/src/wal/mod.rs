@@ -133,7 +133,9 @@ use std::sync::Arc;
 use crate::core::deque::TakeFront;
 use crate::core::types::{Entry, HardState, Index, SnapshotMeta};
 use crate::planted::{PlantedBug, planted};
-use codec::{ENTRY_BYTES_MAX, HEADER_BYTES, LogState, Payload, RECORD_HEADER_BYTES, RecordHeader, Tail};
+use codec::{
+    ENTRY_BYTES_MAX, HEADER_BYTES, LogState, Payload, RECORD_HEADER_BYTES, RecordHeader, Tail,
+};
 use disk::{DirLock, Disk, DiskFault, OsDisk, create_dir_durably};
 pub use error::WalError;
 use recovery::Recovery;
@@ -260,7 +262,11 @@ impl Wal {
     ///
     /// [`WalError::WrongIdentity`], [`WalError::Locked`], [`WalError::Unsupported`] and [`WalError::Corrupt`]
     /// leave the directory as it was. [`WalError::NoSpace`] and [`WalError::Io`] lose nothing.
-    pub fn open(dir: &Path, identity: Identity, options: WalOptions) -> Result<(Wal, Recovered), WalError> {
+    pub fn open(
+        dir: &Path,
+        identity: Identity,
+        options: WalOptions,
+    ) -> Result<(Wal, Recovered), WalError> {
         Wal::open_on(Arc::new(OsDisk), dir, identity, options, false)
     }
 
@@ -305,7 +311,9 @@ impl Wal {
             Err(error) if error.is_unreadable() && peers_have_quorum => {
                 let path = dir.join(LOCK_NAME);
                 let lock = DirLock::acquire(&path)?.ok_or(WalError::Locked { path })?;
-                let Some(plan) = term_copy::plan_empty_log(dir, &identity)? else { return Err(error) };
+                let Some(plan) = term_copy::plan_empty_log(dir, &identity)? else {
+                    return Err(error);
+                };
                 let store = SegmentStore::new(
                     Arc::new(OsDisk),
                     dir,
@@ -370,7 +378,8 @@ impl Wal {
             Err(error) if mends && error.is_damage() => {
                 let Some(repair) = repair::plan_repair(dir, &identity)? else { return Err(error) };
                 let incarnation = Some(repair.incarnation);
-                let store = SegmentStore::new(disk, dir, identity, incarnation, options, Vec::new())?;
+                let store =
+                    SegmentStore::new(disk, dir, identity, incarnation, options, Vec::new())?;
                 return Wal::repair(store, lock, repair, &error);
             }
             read => read?,
@@ -378,7 +387,8 @@ impl Wal {
         let incarnation = recovery.segments.last().map(|segment| segment.header.incarnation);
 
         // The directory is sound and ours: from here on it may be changed.
-        let mut store = SegmentStore::new(disk, dir, identity, incarnation, options, listing.spares)?;
+        let mut store =
+            SegmentStore::new(disk, dir, identity, incarnation, options, listing.spares)?;
         store.fill_reserve()?;
         for path in &listing.leftovers {
             store.remove(path)?;
@@ -392,9 +402,12 @@ impl Wal {
             store.sync_dir()?;
         }
         let (closed, active) = store.resume(&segments, state, end.as_ref())?;
-        let has_caught_up =
-            entries.last().map_or(state.snapshot, |last| SnapshotMeta { index: last.index, term: last.term });
-        if (has_caught_up.term, has_caught_up.index) >= (state.vote_floor.term, state.vote_floor.index) {
+        let has_caught_up = entries
+            .last()
+            .map_or(state.snapshot, |last| SnapshotMeta { index: last.index, term: last.term });
+        if (has_caught_up.term, has_caught_up.index)
+            >= (state.vote_floor.term, state.vote_floor.index)
+        {
             for path in &listing.damaged {
                 store.remove(path)?;
             }
@@ -415,7 +428,8 @@ impl Wal {
         let hard_state = HardState { commit, ..state.hard_state };
         let incarnation = store.incarnation;
         let LogState { snapshot, vote_floor, .. } = state;
-        let recovered = Recovered { hard_state, snapshot, entries, vote_floor, incarnation, torn_tail };
+        let recovered =
+            Recovered { hard_state, snapshot, entries, vote_floor, incarnation, torn_tail };
         let wal = Wal {
             store,
             closed,
@@ -453,8 +467,9 @@ impl Wal {
             );
         }
         // As soon as the new segment has its name it is the log, and a crash may come before it has the entries: then they are promised.
-        if let Some(last) =
-            entries.last().filter(|last| (last.term, last.index) > (vote_floor.term, vote_floor.index))
+        if let Some(last) = entries
+            .last()
+            .filter(|last| (last.term, last.index) > (vote_floor.term, vote_floor.index))
         {
             state.vote_floor = SnapshotMeta { index: last.index, term: last.term };
         }
@@ -463,7 +478,8 @@ impl Wal {
         let draft = store.draft(last_sequence + 1, Tail { end: 0, link: 0 }, state, true)?;
         let active = store.publish(draft)?;
         let (closed, buffer, poison) = (VecDeque::new(), Vec::new(), None);
-        let mut wal = Wal { store, closed, active, buffer, state, poison, copied_term: None, _lock: lock };
+        let mut wal =
+            Wal { store, closed, active, buffer, state, poison, copied_term: None, _lock: lock };
         wal.append(None, &entries)?;
         wal.sync()?;
         // Only now: until here a crash may leave the damaged log alone, from which the same is made again.
@@ -471,7 +487,10 @@ impl Wal {
             wal.store.set_aside(&file)?;
         }
         wal.store.sync_dir()?;
-        Ok((wal, Recovered { hard_state, snapshot, entries, vote_floor, incarnation, torn_tail: None }))
+        Ok((
+            wal,
+            Recovered { hard_state, snapshot, entries, vote_floor, incarnation, torn_tail: None },
+        ))
     }
 
     /// Appends a hard state, entries, or both in this order. Nothing is durable before [`Wal::sync`]; a crash
@@ -489,7 +508,11 @@ impl Wal {
     ///
     /// [`WalError::OutOfOrder`] and [`WalError::TooLarge`]: the caller's bug, no effect. [`WalError::NoSpace`] without
     /// poison (see the module's text): no effect. All else is fatal.
-    pub fn append(&mut self, hard_state: Option<&HardState>, entries: &[Entry]) -> Result<(), WalError> {
+    pub fn append(
+        &mut self,
+        hard_state: Option<&HardState>,
+        entries: &[Entry],
+    ) -> Result<(), WalError> {
         self.check_poison()?;
         self.check_entries(entries)?;
         let hard_state_payload = hard_state.map(Payload::HardState);
@@ -499,7 +522,8 @@ impl Wal {
         if bytes == 0 {
             return Ok(());
         }
-        let deferred = if entries.is_empty() || self.has_reserve() { 0 } else { COMPACTION_SPACE_BYTES };
+        let deferred =
+            if entries.is_empty() || self.has_reserve() { 0 } else { COMPACTION_SPACE_BYTES };
         self.make_room(bytes + deferred)?;
         if let Some(payload) = hard_state_payload {
             self.push(&payload)?;
@@ -557,7 +581,8 @@ impl Wal {
     pub fn compact(&mut self, snapshot: SnapshotMeta, keep_from: Index) -> Result<(), WalError> {
         self.check_poison()?;
         let state = LogState { snapshot, first_index: keep_from, ..self.state };
-        let backwards = snapshot.index < self.state.snapshot.index || keep_from < self.state.first_index;
+        let backwards =
+            snapshot.index < self.state.snapshot.index || keep_from < self.state.first_index;
         if backwards || !state.is_sound() {
             return Err(self.bad_compaction(snapshot, keep_from));
         }
@@ -586,7 +611,8 @@ impl Wal {
         self.check_poison()?;
         let next_index = snapshot.index.saturating_add(1);
         let vote_floor = self.state.vote_floor;
-        let state = LogState { hard_state, snapshot, first_index: next_index, next_index, vote_floor };
+        let state =
+            LogState { hard_state, snapshot, first_index: next_index, next_index, vote_floor };
         if snapshot.index < self.state.snapshot.index || !state.is_sound() {
             return Err(self.bad_compaction(snapshot, next_index));
         }
@@ -607,7 +633,8 @@ impl Wal {
     pub fn forget(&mut self, last: SnapshotMeta) -> Result<(), WalError> {
         self.check_poison()?;
         let before = self.state.vote_floor;
-        let vote_floor = if (last.term, last.index) > (before.term, before.index) { last } else { before };
+        let vote_floor =
+            if (last.term, last.index) > (before.term, before.index) { last } else { before };
         let hard_state = HardState { commit: 0, ..self.state.hard_state };
         self.roll(LogState { hard_state, vote_floor, ..LogState::EMPTY }, true)?;
         self.drop_closed(|_| true)
@@ -773,7 +800,10 @@ impl Wal {
     }
 
     /// Takes the oldest closed segments out of use for as long as `is_obsolete` says so.
-    fn drop_closed(&mut self, is_obsolete: impl Fn(&ClosedSegment) -> bool) -> Result<(), WalError> {
+    fn drop_closed(
+        &mut self,
+        is_obsolete: impl Fn(&ClosedSegment) -> bool,
+    ) -> Result<(), WalError> {
         let mut dropped = false;
         while let Some(segment) = self.closed.take_front_if(&is_obsolete) {
             self.store.retire(&segment).map_err(|fault| self.fatal(fault))?;

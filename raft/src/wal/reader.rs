@@ -34,7 +34,13 @@ impl Reader {
         let flags = if access == Access::Direct { libc::O_DIRECT } else { 0 };
         match OpenOptions::new().read(true).custom_flags(flags).open(path) {
             Err(error) if is_refused(access, &error) => Reader::open(path, Access::Cached),
-            file => Ok(Reader { file: file?, path: path.into(), access, position: 0, memory: Vec::new() }),
+            file => Ok(Reader {
+                file: file?,
+                path: path.into(),
+                access,
+                position: 0,
+                memory: Vec::new(),
+            }),
         }
     }
 

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::codec::{
-    self, ALIGN, BadHeader, BadPayload, Chain, Decoded, HEADER_BYTES, Kind, LogState, RECORD_HEADER_BYTES,
-    RecordHeader, SegmentHeader, Tail,
+    self, ALIGN, BadHeader, BadPayload, Chain, Decoded, HEADER_BYTES, Kind, LogState,
+    RECORD_HEADER_BYTES, RecordHeader, SegmentHeader, Tail,
 };
 use super::disk::{Access, BLOCK_BYTES, DiskFault, file_names};
 use super::reader::{Reader, is_unreadable};
@@ -84,10 +84,13 @@ pub(super) fn list(dir: &Path, identity: &Identity) -> Result<Listing, WalError>
         }
     }
     listing.segments.sort_unstable_by_key(|segment| segment.header.sequence);
-    let foreign =
-        listing.segments.windows(2).find(|pair| pair[0].header.incarnation != pair[1].header.incarnation);
+    let foreign = listing
+        .segments
+        .windows(2)
+        .find(|pair| pair[0].header.incarnation != pair[1].header.incarnation);
     if let Some(pair) = foreign {
-        let reason = "the segment is of another life of this node's log than the one before it".into();
+        let reason =
+            "the segment is of another life of this node's log than the one before it".into();
         let index = pair[1].header.state.next_index;
         return Err(WalError::Corrupt { file: pair[1].path.clone(), offset: 0, index, reason });
     }
@@ -128,19 +131,36 @@ pub(super) fn read_segment_header(
     let (header, chain) = match decoded {
         Ok(decoded) => decoded,
         Err(BadHeader::Version(version)) => {
-            return Err(WalError::Unsupported { file: path, what: format!("format version {version}") });
+            return Err(WalError::Unsupported {
+                file: path,
+                what: format!("format version {version}"),
+            });
         }
         // A header is synced before its file gets its name, so no crash leaves a bad one.
         Err(BadHeader::Damaged(reason)) => {
-            return Err(WalError::Corrupt { file: path, offset: 0, index: 0, reason: reason.into() });
+            return Err(WalError::Corrupt {
+                file: path,
+                offset: 0,
+                index: 0,
+                reason: reason.into(),
+            });
         }
     };
     if header.identity != *identity {
-        return Err(WalError::WrongIdentity { file: path, expected: *identity, found: header.identity });
+        return Err(WalError::WrongIdentity {
+            file: path,
+            expected: *identity,
+            found: header.identity,
+        });
     }
     if header.sequence != sequence {
         let reason = format!("the file is segment {} under another name", header.sequence);
-        return Err(WalError::Corrupt { file: path, offset: 0, index: header.state.next_index, reason });
+        return Err(WalError::Corrupt {
+            file: path,
+            offset: 0,
+            index: header.state.next_index,
+            reason,
+        });
     }
     Ok(FoundSegment { path, header, chain, file_bytes, last_live: 0 })
 }
@@ -205,7 +225,10 @@ impl Replay {
         if at == 0 || header.restarts {
             self.restart(header.state);
         } else if self.state != header.state {
-            let reason = format!("its header continues {:?}, but the log has {:?}", header.state, self.state);
+            let reason = format!(
+                "its header continues {:?}, but the log has {:?}",
+                header.state, self.state
+            );
             return Err(self.corrupt(&path, 0, reason));
         }
 
@@ -370,10 +393,12 @@ pub(super) fn noted_end(segment: &Path, chain: Chain) -> Result<u64, WalError> {
     let path = segment.with_file_name(NOTE_NAME);
     for _ in 0..READS {
         let mut note = [0; BLOCK_BYTES];
-        let read =
-            Reader::open(&path, Access::Direct).and_then(|mut file| io::Read::read(&mut file, &mut note));
+        let read = Reader::open(&path, Access::Direct)
+            .and_then(|mut file| io::Read::read(&mut file, &mut note));
         let note = match read {
-            Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => return Ok(0),
+            Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => {
+                return Ok(0);
+            }
             count => &note[..count.map_err(DiskFault::of("read", &path))?],
         };
         let genuine = note.chunks_exact(NOTE_BYTES).find_map(|copy| {
@@ -439,7 +464,9 @@ impl Window {
             self.bytes.resize(ahead, 0);
             self.bytes.shrink_to(WINDOW_BYTES);
             self.start = offset;
-            self.file.read_exact_at(&mut self.bytes, offset).map_err(DiskFault::of("read", &self.path))?;
+            self.file
+                .read_exact_at(&mut self.bytes, offset)
+                .map_err(DiskFault::of("read", &self.path))?;
         }
         let from = (offset - self.start) as usize;
         Ok(&self.bytes[from..from + length])
@@ -474,7 +501,11 @@ impl Window {
     }
 
     /// The first genuine header at or after `from`, and the link that it carries.
-    pub(super) fn next_header(&mut self, chain: Chain, from: u64) -> Result<Option<Tail>, WalError> {
+    pub(super) fn next_header(
+        &mut self,
+        chain: Chain,
+        from: u64,
+    ) -> Result<Option<Tail>, WalError> {
         let mut offset = from;
         while offset + RECORD_HEADER_BYTES as u64 <= self.limit {
             let bytes = self.get(offset, WINDOW_BYTES)?;
@@ -564,10 +595,13 @@ mod tests {
     #[test]
     fn a_record_that_does_not_continue_the_one_before_ends_the_log() {
         let terms = [1, 2, 3].map(|term| HardState { term, vote: None, commit: 0 });
-        let payloads = terms.each_ref().map(|hard_state| payload(codec::Payload::HardState(hard_state)));
-        let recovery = recover_records(&[(1, &payloads[0], 0), (1, &payloads[1], 0), (1, &payloads[2], 0)]);
+        let payloads =
+            terms.each_ref().map(|hard_state| payload(codec::Payload::HardState(hard_state)));
+        let recovery =
+            recover_records(&[(1, &payloads[0], 0), (1, &payloads[1], 0), (1, &payloads[2], 0)]);
         assert_eq!(recovery.unwrap().state.hard_state, terms[2]);
-        let recovery = recover_records(&[(1, &payloads[0], 0), (1, &payloads[1], 1), (1, &payloads[2], 0)]);
+        let recovery =
+            recover_records(&[(1, &payloads[0], 0), (1, &payloads[1], 1), (1, &payloads[2], 0)]);
         let recovery = recovery.unwrap();
         assert_eq!(recovery.state.hard_state, terms[0]);
         assert_eq!(recovery.end.unwrap().torn.unwrap().later_records, 2);
@@ -586,8 +620,10 @@ mod tests {
 
     #[test]
     fn a_seal_behind_the_last_record_proves_that_it_was_synced() {
-        let vote = payload(codec::Payload::HardState(&HardState { term: 1, vote: Some(2), commit: 0 }));
-        for (records, is_proven) in [(&[(1, &vote[..], 0), (4, &[], 0)][..], true), (&[(1, &vote, 0)], false)]
+        let vote =
+            payload(codec::Payload::HardState(&HardState { term: 1, vote: Some(2), commit: 0 }));
+        for (records, is_proven) in
+            [(&[(1, &vote[..], 0), (4, &[], 0)][..], true), (&[(1, &vote, 0)], false)]
         {
             let end = recover_records(records).unwrap().end.unwrap();
             assert!(end.torn.is_none());
@@ -599,6 +635,9 @@ mod tests {
     #[test]
     fn a_record_of_a_newer_release_is_not_dropped_but_refused() {
         let error = recover_records(&[(77, &[0; 8], 0)]).map(drop).unwrap_err();
-        assert!(matches!(&error, WalError::Unsupported { what, .. } if what.contains("77")), "{error}");
+        assert!(
+            matches!(&error, WalError::Unsupported { what, .. } if what.contains("77")),
+            "{error}"
+        );
     }
 }

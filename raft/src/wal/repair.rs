@@ -27,7 +27,9 @@ use std::path::{Path, PathBuf};
 
 use super::codec::{self, Decoded, HEADER_BYTES, Kind, LogState, RecordHeader, Tail};
 use super::disk::file_names;
-use super::recovery::{Found, FoundSegment, READS, Window, noted_end, parse_name, read_segment_header};
+use super::recovery::{
+    Found, FoundSegment, READS, Window, noted_end, parse_name, read_segment_header,
+};
 use super::{Identity, WalError};
 use crate::core::types::{Entry, HardState, Index, SnapshotMeta};
 
@@ -93,7 +95,10 @@ fn read(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>, WalError>
             Some(segment) if segment.header.incarnation != incarnation => return Ok(None),
             Some(segment) => {
                 let next = segments.get(at + 1);
-                match scan.segment(segment, next.map(|next| next.as_ref().map(|next| next.header.previous))) {
+                match scan.segment(
+                    segment,
+                    next.map(|next| next.as_ref().map(|next| next.header.previous)),
+                ) {
                     Err(error) if error.is_unreadable() => scan.lose(0, true),
                     scanned => scanned?,
                 }
@@ -104,7 +109,13 @@ fn read(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>, WalError>
     }
     let plan = scan.end();
     let files = files.into_iter().map(|(_, path)| path).collect();
-    Ok(plan.map(|(state, entries)| RepairPlan { state, entries, files, incarnation, last_sequence }))
+    Ok(plan.map(|(state, entries)| RepairPlan {
+        state,
+        entries,
+        files,
+        incarnation,
+        last_sequence,
+    }))
 }
 
 #[derive(Default)]
@@ -125,7 +136,11 @@ struct Scan {
 
 impl Scan {
     /// `end`: where the segment ends, if it is not the last one and that is known.
-    fn segment(&mut self, segment: &FoundSegment, end: Option<Option<Tail>>) -> Result<(), WalError> {
+    fn segment(
+        &mut self,
+        segment: &FoundSegment,
+        end: Option<Option<Tail>>,
+    ) -> Result<(), WalError> {
         let LogState { hard_state, snapshot, next_index, vote_floor, .. } = segment.header.state;
         if segment.header.restarts {
             *self = Scan::default();
@@ -138,7 +153,8 @@ impl Scan {
         self.last_index_max = next_index - 1;
 
         let is_last = end.is_none();
-        let limit = end.flatten().map_or(segment.file_bytes, |tail| tail.end.min(segment.file_bytes));
+        let limit =
+            end.flatten().map_or(segment.file_bytes, |tail| tail.end.min(segment.file_bytes));
         let chain = segment.chain;
         let mut window = Window::open(segment.path.clone(), limit)?;
         let mut tail = Tail { end: HEADER_BYTES as u64, link: chain.seed };
@@ -159,9 +175,10 @@ impl Scan {
                 Found::Nothing | Found::Damage(_) => {}
             }
             let synced_to = match is_last {
-                true => {
-                    window.later_headers(chain, tail.end)?.synced_to.max(noted_end(&segment.path, chain)?)
-                }
+                true => window
+                    .later_headers(chain, tail.end)?
+                    .synced_to
+                    .max(noted_end(&segment.path, chain)?),
                 false => limit,
             };
             if synced_to <= tail.end {
@@ -210,7 +227,8 @@ impl Scan {
         let before = mem::take(&mut self.entries);
         if self.intact.is_none() {
             let commit = self.hard_state.map_or(0, |hard_state| hard_state.commit);
-            self.intact = Some(before.into_iter().take_while(|entry| entry.index <= commit).collect());
+            self.intact =
+                Some(before.into_iter().take_while(|entry| entry.index <= commit).collect());
         }
         self.is_exact = false;
         self.last_index_max += bytes / ENTRY_BYTES_MIN;
@@ -220,14 +238,22 @@ impl Scan {
     }
 
     fn end(self) -> Option<(LogState, Vec<Entry>)> {
-        let Scan { mut hard_state, snapshot, mut vote_floor, mut entries, last_index_max, is_exact, intact } =
-            self;
+        let Scan {
+            mut hard_state,
+            snapshot,
+            mut vote_floor,
+            mut entries,
+            last_index_max,
+            is_exact,
+            intact,
+        } = self;
         let hard_state = hard_state.as_mut()?;
         let is_whole = last_index_max <= snapshot.index
             || (is_exact && entries.first().is_some_and(|first| first.index <= snapshot.index + 1));
         if !is_whole {
             let last = entries.last().filter(|_| is_exact);
-            let last = last.map_or((hard_state.term, last_index_max), |last| (last.term, last.index));
+            let last =
+                last.map_or((hard_state.term, last_index_max), |last| (last.term, last.index));
             if last > (vote_floor.term, vote_floor.index) {
                 vote_floor = SnapshotMeta { term: last.0, index: last.1 };
             }
@@ -244,8 +270,13 @@ impl Scan {
             false => last_index,
         };
         let next_index = snapshot.index + 1;
-        let state =
-            LogState { hard_state: *hard_state, snapshot, first_index: next_index, next_index, vote_floor };
+        let state = LogState {
+            hard_state: *hard_state,
+            snapshot,
+            first_index: next_index,
+            next_index,
+            vote_floor,
+        };
         Some((state, entries))
     }
 }

@@ -32,7 +32,11 @@ pub(crate) fn scrub(
     Ok(())
 }
 
-fn verify(segment: &FoundSegment, end: u64, pace: &mut dyn FnMut(u64) -> bool) -> Result<(), WalError> {
+fn verify(
+    segment: &FoundSegment,
+    end: u64,
+    pace: &mut dyn FnMut(u64) -> bool,
+) -> Result<(), WalError> {
     let mut window = Window::open(segment.path.clone(), end)?;
     let mut tail = Tail { end: HEADER_BYTES as u64, link: segment.chain.seed };
     while tail.end < end {

@@ -121,8 +121,17 @@ impl SegmentStore {
         };
         let note = note.map_err(DiskFault::of("open the note in", &dir))?;
         let (reserve, blocks) = (None, Blocks::default());
-        let mut store =
-            SegmentStore { disk, dir, identity, incarnation, options, spares, reserve, note, blocks };
+        let mut store = SegmentStore {
+            disk,
+            dir,
+            identity,
+            incarnation,
+            options,
+            spares,
+            reserve,
+            note,
+            blocks,
+        };
         while store.spares.len() > options.spare_segments_max
             && let Some(surplus) = store.spares.pop()
         {
@@ -225,8 +234,10 @@ impl SegmentStore {
     /// Whether the next segment can be one that has its blocks already, enough for records of so many bytes. To be asked when the disk
     /// is full, and only by who makes that segment then: it may be the reserve, which is among the spares from now on.
     pub(super) fn has_blocks_for(&mut self, bytes: u64) -> bool {
-        let next = self.spares.last().or(self.reserve.as_ref()).and_then(|path| fs::metadata(path).ok());
-        let has = next.is_some_and(|file| file.len() >= HEADER_BYTES as u64 + bytes.next_multiple_of(BLOCK));
+        let next =
+            self.spares.last().or(self.reserve.as_ref()).and_then(|path| fs::metadata(path).ok());
+        let has = next
+            .is_some_and(|file| file.len() >= HEADER_BYTES as u64 + bytes.next_multiple_of(BLOCK));
         if has && self.spares.is_empty() {
             self.spares.extend(self.reserve.take());
         }
@@ -261,7 +272,8 @@ impl SegmentStore {
             .max(1);
         let SegmentStore { identity, incarnation, .. } = *self;
         let (header, chain) =
-            SegmentHeader { identity, incarnation, sequence, salt, restarts, previous, state }.encode();
+            SegmentHeader { identity, incarnation, sequence, salt, restarts, previous, state }
+                .encode();
         let path = match self.spares.pop() {
             Some(spare) => spare,
             None => {
@@ -270,7 +282,8 @@ impl SegmentStore {
                 fresh
             }
         };
-        let (file, access) = open_for_blocks(&path, Access::Direct).map_err(DiskFault::of("open", &path))?;
+        let (file, access) =
+            open_for_blocks(&path, Access::Direct).map_err(DiskFault::of("open", &path))?;
         let file_bytes = file.metadata().map_err(DiskFault::of("look at", &path))?.len();
         let start = HEADER_BYTES as u64;
         let mut draft = ActiveSegment {
@@ -353,10 +366,19 @@ impl SegmentStore {
         if segment.noted_to == end {
             return Ok(());
         }
-        let header = RecordHeader { kind: Kind::Seal as u8, length: 0, payload_crc: 0, link, synced_to: end };
+        let header = RecordHeader {
+            kind: Kind::Seal as u8,
+            length: 0,
+            payload_crc: 0,
+            link,
+            synced_to: end,
+        };
         let (seal, _) = header.encode(segment.chain, end);
         let note = [&end.to_le_bytes()[..], &seal].concat().repeat(NOTE_COPIES);
-        match self.disk.write_at(&self.note, &note, 0).map_err(DiskFault::of("write the note in", &self.dir))
+        match self
+            .disk
+            .write_at(&self.note, &note, 0)
+            .map_err(DiskFault::of("write the note in", &self.dir))
         {
             // A log that began on a full disk does without.
             Err(fault) if !fault.is_full() => return Err(fault),
@@ -372,7 +394,9 @@ impl SegmentStore {
             segment.file_bytes <= self.options.segment_bytes.next_multiple_of(BLOCK).max(2 * BLOCK);
         if has_usual_size && self.spares.len() < self.options.spare_segments_max {
             let spare = segment.path.with_extension("spare");
-            self.disk.rename(&segment.path, &spare).map_err(DiskFault::of("rename", &segment.path))?;
+            self.disk
+                .rename(&segment.path, &spare)
+                .map_err(DiskFault::of("rename", &segment.path))?;
             self.spares.push(spare);
             Ok(())
         } else {
@@ -384,7 +408,8 @@ impl SegmentStore {
     /// log keeps enough for votes and deletions, in case another program takes the space.
     pub(super) fn release_space(&mut self, active: &mut ActiveSegment) -> Result<(), DiskFault> {
         const KEPT_BYTES: u64 = 1 << 20;
-        let is_large = |spare: &mut PathBuf| fs::metadata(spare).is_ok_and(|file| file.len() > KEPT_BYTES);
+        let is_large =
+            |spare: &mut PathBuf| fs::metadata(spare).is_ok_and(|file| file.len() > KEPT_BYTES);
         for spare in self.spares.extract_if(.., is_large).collect::<Vec<_>>() {
             self.remove(&spare)?;
         }
@@ -402,7 +427,9 @@ impl SegmentStore {
 
     /// Takes a damaged segment out of the log without removing it. Not durable before [`SegmentStore::sync_dir`].
     pub(super) fn set_aside(&self, path: &Path) -> Result<(), DiskFault> {
-        self.disk.rename(path, &path.with_extension("damaged")).map_err(DiskFault::of("rename", path))
+        self.disk
+            .rename(path, &path.with_extension("damaged"))
+            .map_err(DiskFault::of("rename", path))
     }
 
     pub(super) fn remove(&self, path: &Path) -> Result<(), DiskFault> {
@@ -419,16 +446,23 @@ impl SegmentStore {
 }
 
 /// Writes whole blocks, durably.
-fn write(disk: &dyn Disk, segment: &mut ActiveSegment, blocks: &[u8], offset: u64) -> Result<(), DiskFault> {
+fn write(
+    disk: &dyn Disk,
+    segment: &mut ActiveSegment,
+    blocks: &[u8],
+    offset: u64,
+) -> Result<(), DiskFault> {
     let mut written = disk.write_blocks(&segment.file, blocks, offset);
-    let is_refused = written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidInput);
+    let is_refused =
+        written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidInput);
     if is_refused && segment.access == Access::Direct {
         // There are file systems that take O_DIRECT and then no such write.
         let opened = open_for_blocks(&segment.path, Access::Cached);
         (segment.file, segment.access) = opened.map_err(DiskFault::of("open", &segment.path))?;
         written = disk.write_blocks(&segment.file, blocks, offset);
     }
-    if written.is_err() && planted(PlantedBug::SyncRetried) && disk.sync_data(&segment.file).is_ok() {
+    if written.is_err() && planted(PlantedBug::SyncRetried) && disk.sync_data(&segment.file).is_ok()
+    {
         written = Ok(());
     }
     written.map_err(DiskFault::of("write", &segment.path))?;

@@ -58,21 +58,29 @@ pub(super) fn write(
     };
     match write().map_err(DiskFault::of("write", &path)) {
         Err(fault) if fault.is_full() && !path.exists() => Ok(()),
-        Err(fault) if fault.is_full() => {
-            disk.remove(&path).and_then(|()| disk.sync_dir(dir)).map_err(DiskFault::of("remove", &path))
-        }
+        Err(fault) if fault.is_full() => disk
+            .remove(&path)
+            .and_then(|()| disk.sync_dir(dir))
+            .map_err(DiskFault::of("remove", &path)),
         written => written,
     }
 }
 
 /// Plans an empty log from the copy; `None` without a valid one.
-pub(super) fn plan_empty_log(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>, WalError> {
+pub(super) fn plan_empty_log(
+    dir: &Path,
+    identity: &Identity,
+) -> Result<Option<RepairPlan>, WalError> {
     let Some((incarnation, term)) = read(dir, identity) else { return Ok(None) };
     let term = term.saturating_add(1);
     let hard_state = HardState { term, ..HardState::default() };
     let files = segment_files(dir)?;
     Ok(Some(RepairPlan {
-        state: LogState { hard_state, vote_floor: SnapshotMeta { index: 1, term }, ..LogState::EMPTY },
+        state: LogState {
+            hard_state,
+            vote_floor: SnapshotMeta { index: 1, term },
+            ..LogState::EMPTY
+        },
         entries: Vec::new(),
         incarnation,
         last_sequence: files.last().map_or(0, |(sequence, _)| *sequence),

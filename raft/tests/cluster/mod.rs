@@ -15,8 +15,8 @@ use squall_raft::RaftError;
 use squall_raft::core::types::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 use squall_raft::core::{Config, Membership, Message, Role};
 use squall_raft::group::{
-    Group, GroupConfig, GroupHandle, LogStore, Sent, SnapshotTransfer, SnapshotView, StateMachine, Storage,
-    Transport,
+    Group, GroupConfig, GroupHandle, LogStore, Sent, SnapshotTransfer, SnapshotView, StateMachine,
+    Storage, Transport,
 };
 use squall_raft::snapshot::SnapshotOptions;
 use squall_raft::wal::{Identity, WalError, WalOptions};
@@ -103,7 +103,11 @@ struct TestLog {
 }
 
 impl LogStore for TestLog {
-    fn append(&mut self, hard_state: Option<&HardState>, entries: &[Entry]) -> Result<(), WalError> {
+    fn append(
+        &mut self,
+        hard_state: Option<&HardState>,
+        entries: &[Entry],
+    ) -> Result<(), WalError> {
         self.log.append(hard_state, entries)
     }
 
@@ -183,7 +187,12 @@ impl Transport for Link {
     }
 }
 
-fn deliver_snapshot(links: &Links, from: NodeId, to: NodeId, transfer: &SnapshotTransfer) -> Option<()> {
+fn deliver_snapshot(
+    links: &Links,
+    from: NodeId,
+    to: NodeId,
+    transfer: &SnapshotTransfer,
+) -> Option<()> {
     let header = transfer.header;
     let mut offset = links.target(from, to)?.begin_snapshot(header).ok()?;
     let mut file = Vec::new();
@@ -217,7 +226,8 @@ impl Cluster {
 
     pub fn tuned(size: u64, tune: fn(&mut GroupConfig)) -> Cluster {
         let dir = tempfile::tempdir().unwrap();
-        let mut cluster = Cluster { links: Arc::default(), disks: BTreeMap::new(), size, dir, tune };
+        let mut cluster =
+            Cluster { links: Arc::default(), disks: BTreeMap::new(), size, dir, tune };
         for id in 1..=size {
             cluster.start(id);
         }
@@ -325,7 +335,8 @@ impl Cluster {
     /// Waits until every running node has applied the same index.
     pub fn converge(&self) {
         wait_for("the nodes to agree", || {
-            let statuses: Vec<_> = self.ids().iter().filter_map(|&id| self.node(id).status()).collect();
+            let statuses: Vec<_> =
+                self.ids().iter().filter_map(|&id| self.node(id).status()).collect();
             let last = statuses.iter().map(|s| s.raft.last_index).max()?;
             statuses.iter().all(|s| s.raft.applied == last).then_some(())
         });

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use squall_raft::core::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
-use squall_raft::core::{Body, Config, MemberChange, Membership, Message, Raft, Ready, Role, StepError};
+use squall_raft::core::{
+    Body, Config, MemberChange, Membership, Message, Raft, Ready, Role, StepError,
+};
 
 /// A small seeded generator (splitmix64), so that every run can be repeated.
 pub struct Rng(pub u64);
@@ -27,7 +29,10 @@ impl Rng {
     /// A position in `weights`, each as likely as its weight.
     pub fn weighted(&mut self, weights: &[usize]) -> usize {
         let mut at = self.below(weights.iter().sum());
-        weights.iter().position(|&weight| at.checked_sub(weight).map(|rest| at = rest).is_none()).unwrap_or(0)
+        weights
+            .iter()
+            .position(|&weight| at.checked_sub(weight).map(|rest| at = rest).is_none())
+            .unwrap_or(0)
     }
 
     pub fn chance(&mut self, percent: u64) -> bool {
@@ -195,8 +200,9 @@ impl Network {
     pub fn members_at(&self, index: Index) -> Membership {
         let entries = self.committed.range(..=index).rev().map(|(_, entry)| entry);
         let latest = entries.into_iter().find(|entry| entry.kind == EntryKind::Members);
-        latest
-            .map_or(self.initial_members.clone(), |entry| Membership::decode(&entry.data).expect("committed"))
+        latest.map_or(self.initial_members.clone(), |entry| {
+            Membership::decode(&entry.data).expect("committed")
+        })
     }
 
     /// The latest configuration that anybody has applied.
@@ -317,12 +323,20 @@ impl Network {
 
     fn carry_out(&mut self, id: NodeId, mut ready: Ready) {
         for entry in &ready.entries {
-            let data = self.created.entry((entry.index, entry.term)).or_insert_with(|| entry.data.clone());
-            assert_eq!(*data, entry.data, "two entries with index {} and term {}", entry.index, entry.term);
+            let data =
+                self.created.entry((entry.index, entry.term)).or_insert_with(|| entry.data.clone());
+            assert_eq!(
+                *data, entry.data,
+                "two entries with index {} and term {}",
+                entry.index, entry.term
+            );
         }
         self.messages.append(&mut ready.messages);
         if let Some(snapshot) = ready.snapshot {
-            assert_eq!(self.committed[&snapshot.index].term, snapshot.term, "snapshot of another history");
+            assert_eq!(
+                self.committed[&snapshot.index].term, snapshot.term,
+                "snapshot of another history"
+            );
             self.node_mut(id).state = (snapshot.index, self.digests[&snapshot.index]);
             self.raft(id).applied(snapshot.index);
         }
@@ -332,7 +346,11 @@ impl Network {
         for read in std::mem::take(&mut ready.read_states) {
             let node = self.node_mut(id);
             let at_least = node.reads.remove(&read.context).expect("a read that was asked for");
-            assert!(read.index >= at_least, "stale read: sees {}, {at_least} was committed", read.index);
+            assert!(
+                read.index >= at_least,
+                "stale read: sees {}, {at_least} was committed",
+                read.index
+            );
             node.reads_done += 1;
         }
         let is_removed = ready.is_removed;
@@ -429,7 +447,10 @@ impl Network {
             let step = self.raft(to).step(message);
             // Only a node that has lost its disk hears of entries that it should have.
             let lost_disk = self.disks_lost && matches!(step, Err(StepError::LostEntries { .. }));
-            assert!(lost_disk || step.is_ok(), "well-behaved nodes send nothing that is refused: {step:?}");
+            assert!(
+                lost_disk || step.is_ok(),
+                "well-behaved nodes send nothing that is refused: {step:?}"
+            );
             self.drain(to);
         }
         if snapshot && self.is_up(from) {
@@ -518,7 +539,10 @@ impl Network {
     pub fn elect_instead(&mut self, id: NodeId) {
         for other in self.ids() {
             for _ in 0..10 {
-                if other != id && self.is_up(other) && self.raft(other).soft_state().role != Role::Leader {
+                if other != id
+                    && self.is_up(other)
+                    && self.raft(other).soft_state().role != Role::Leader
+                {
                     self.tick(other);
                 }
             }
@@ -587,8 +611,11 @@ impl Network {
 
     /// A line on each node, for failures.
     pub fn summary(&self) -> Vec<String> {
-        let mut lines =
-            vec![format!("committed: {} at {:?}", self.members(), self.committed.keys().next_back())];
+        let mut lines = vec![format!(
+            "committed: {} at {:?}",
+            self.members(),
+            self.committed.keys().next_back()
+        )];
         for (id, node) in &self.nodes {
             let incarnation = node.disk.incarnation;
             lines.push(match node.raft.as_ref().map(Raft::status) {

@@ -14,8 +14,8 @@ use prost::Message;
 use squall_rpc::frame::{FrameReader, Header, Kind};
 use squall_rpc::proto::rpc::Hello;
 use squall_rpc::{
-    CallContext, Client, ClientConfig, Handler, LocalIdentity, Method, Server, ServerConfig, Status,
-    StatusCode,
+    CallContext, Client, ClientConfig, Handler, LocalIdentity, Method, Server, ServerConfig,
+    Status, StatusCode,
 };
 
 /// Only ever reached when something hangs.
@@ -81,14 +81,16 @@ impl Handler for TestHandler {
             }
             PANIC => panic!("as asked"),
             TIME_LEFT => {
-                let deadline =
-                    context.deadline.ok_or_else(|| Status::new(StatusCode::BadRequest, "no deadline"))?;
+                let deadline = context
+                    .deadline
+                    .ok_or_else(|| Status::new(StatusCode::BadRequest, "no deadline"))?;
                 let left = deadline.saturating_duration_since(std::time::Instant::now());
                 Ok(Bytes::from(left.as_millis().to_string()))
             }
             BYTES => {
                 let text = String::from_utf8_lossy(&body);
-                let n: usize = text.parse().map_err(|_| Status::new(StatusCode::BadRequest, "no number"))?;
+                let n: usize =
+                    text.parse().map_err(|_| Status::new(StatusCode::BadRequest, "no number"))?;
                 Ok(Bytes::from(vec![b'x'; n]))
             }
             other => Err(Status::new(StatusCode::Unimplemented, other.to_string())),

@@ -9,11 +9,14 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
         context.define(table, name, move |call| bits(call, 1).map(operation))
     };
     let shift = |name, operation: fn(i32, u32) -> i32| {
-        context.define(table, name, move |call| Ok(operation(bits(call, 1)?, bits(call, 2)? as u32 & 31)))
+        context.define(table, name, move |call| {
+            Ok(operation(bits(call, 1)?, bits(call, 2)? as u32 & 31))
+        })
     };
     let fold = |name, operation: fn(i32, i32) -> i32| {
         context.define(table, name, move |call| {
-            (2..=call.count()).try_fold(bits(call, 1)?, |result, at| Ok(operation(result, bits(call, at)?)))
+            (2..=call.count())
+                .try_fold(bits(call, 1)?, |result, at| Ok(operation(result, bits(call, at)?)))
         })
     };
     unary("tobit", |x| x)?;

@@ -16,14 +16,19 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     table.raw_set("STEP_BYTES", STEP_BYTES)?;
     context.define(table, "charge", |call| call.charge(call.number(1)? as usize))?;
     context.define(table, "loadstring", load)?;
-    context.define(table, "raw_metatable", |call| Ok(call.value(1).as_table().and_then(Table::metatable)))?;
+    context.define(table, "raw_metatable", |call| {
+        Ok(call.value(1).as_table().and_then(Table::metatable))
+    })?;
     // Like every function it fails once the run is stopped. Lua reports a lack of memory by text.
     context.define(table, "pass_on_stop", |call| match call.value(1) {
-        Value::String(text) if *text == "not enough memory" => Err(call.state().meter.stop(Stop::Memory)),
+        Value::String(text) if *text == "not enough memory" => {
+            Err(call.state().meter.stop(Stop::Memory))
+        }
         _ => Ok(()),
     })?;
     context.define(table, "add_flag", |call| {
-        let name = call.coerce(call.value(2))?.map(|name| name.to_ascii_lowercase()).unwrap_or_default();
+        let name =
+            call.coerce(call.value(2))?.map(|name| name.to_ascii_lowercase()).unwrap_or_default();
         FlagSet(call.integer(1)? as u8)
             .with(&name)
             .map_or_else(|| refuse("ERR unknown flag given"), |set| Ok(set.0))
@@ -35,10 +40,12 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     // It runs in error handlers, so it reports a stop instead of raising it.
     let explain = context.lua.create_function(move |lua, error| {
         let context = Context { lua, shared: &shared };
-        Ok(explain(context, error).map(|(error, place)| (error, place, false)).unwrap_or_else(|error| {
-            context.state().meter.record(Stop::of(&error));
-            (Value::Nil, None, true)
-        }))
+        Ok(explain(context, error).map(|(error, place)| (error, place, false)).unwrap_or_else(
+            |error| {
+                context.state().meter.record(Stop::of(&error));
+                (Value::Nil, None, true)
+            },
+        ))
     })?;
     table.raw_set("explain", explain)
 }
@@ -58,14 +65,17 @@ fn load(call: &Call) -> Result<(Value, Option<String>)> {
 fn explain(context: Context, error: Value) -> Result<(Value, Option<String>)> {
     context.charge(500)?;
     let (prefix, place) = user_position(context.lua).unzip();
-    let positioned = |text: &[u8]| context.string([prefix.unwrap_or_default().as_bytes(), text].concat());
+    let positioned =
+        |text: &[u8]| context.string([prefix.unwrap_or_default().as_bytes(), text].concat());
     let error = match &error {
         Value::Error(cause) => match raised(cause) {
             Some(Raised::Message(text)) => positioned(text.as_bytes())?,
             Some(Raised::Reply(text)) => tagged(context, "err", *text)?,
             None => return Err(*cause.clone()),
         },
-        Value::String(text) => without_builtin_position(&text.as_bytes()).map_or(Ok(error), positioned)?,
+        Value::String(text) => {
+            without_builtin_position(&text.as_bytes()).map_or(Ok(error), positioned)?
+        }
         _ => error,
     };
     Ok((error, place))

@@ -75,7 +75,12 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     })
 }
 
-fn set_number(call: &Call, position: usize, range: RangeInclusive<i64>, field: Field<i64>) -> Result<i64> {
+fn set_number(
+    call: &Call,
+    position: usize,
+    range: RangeInclusive<i64>,
+    field: Field<i64>,
+) -> Result<i64> {
     let current = *field(&mut call.state().json);
     let value = call.integer_or(position, current)?;
     call.require(
@@ -100,5 +105,9 @@ fn set_switch(call: &Call, has_null: bool, field: Field<Switch>) -> Result<Value
         },
     };
     *field(&mut call.state().json) = value;
-    if value == Switch::Null { call.string("null") } else { Ok(Value::Boolean(value == Switch::On)) }
+    if value == Switch::Null {
+        call.string("null")
+    } else {
+        Ok(Value::Boolean(value == Switch::On))
+    }
 }

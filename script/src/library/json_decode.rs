@@ -13,7 +13,8 @@ pub(super) fn decode(call: &Call) -> Result<Value> {
     if let [0, _, ..] | [_, 0, ..] = &*text {
         return fail("JSON parser does not support UTF-16 or UTF-32");
     }
-    let mut parser = Parser { context: **call, settings: call.state().json, text: &text, at: 0, token_at: 0 };
+    let mut parser =
+        Parser { context: **call, settings: call.state().json, text: &text, at: 0, token_at: 0 };
     let value = parser.token().and_then(|token| parser.value(token, 0))?;
     match parser.token()? {
         Token::End => Ok(value),
@@ -112,7 +113,9 @@ impl Parser<'_> {
             _ if rest.starts_with(b"null") => (4, Token::Scalar(Value::NULL)),
             first => match number(rest, self.settings.decode_invalid == Switch::On) {
                 Some((length, number)) => (length, Token::Scalar(Value::Number(number))),
-                None if matches!(first, b'+' | b'-' | b'0'..=b'9') => (0, Token::Invalid("invalid number")),
+                None if matches!(first, b'+' | b'-' | b'0'..=b'9') => {
+                    (0, Token::Invalid("invalid number"))
+                }
                 None => (0, Token::Invalid("invalid token")),
             },
         };
@@ -125,7 +128,8 @@ impl Parser<'_> {
         self.at += 1;
         loop {
             let rest = &self.text[self.at..];
-            let (plain, rest) = rest.split_at(memchr::memchr3(b'"', b'\\', 0, rest).unwrap_or(rest.len()));
+            let (plain, rest) =
+                rest.split_at(memchr::memchr3(b'"', b'\\', 0, rest).unwrap_or(rest.len()));
             self.context.append(&mut out, plain)?;
             self.at += plain.len();
             let escaped = match rest {
@@ -133,7 +137,9 @@ impl Parser<'_> {
                 [b'\\', b'u', ..] => unicode_escape(rest).ok_or("invalid unicode escape code"),
                 [b'\\', code @ ..] => {
                     let index = code.first().and_then(|&code| memchr::memchr(code, b"\"\\/btnfr"));
-                    index.map(|index| (2, b"\"\\/\x08\t\n\x0c\r"[index].into())).ok_or("invalid escape code")
+                    index
+                        .map(|index| (2, b"\"\\/\x08\t\n\x0c\r"[index].into()))
+                        .ok_or("invalid escape code")
                 }
                 _ => Err("unexpected end of string"),
             };
@@ -155,12 +161,15 @@ fn span(text: &[u8], accept: fn(&u8) -> bool) -> usize {
 }
 
 fn hexadecimal(digits: &[u8]) -> Option<f64> {
-    digits.iter().try_fold(0.0, |sum, &digit| Some(sum * 16.0 + f64::from(char::from(digit).to_digit(16)?)))
+    digits
+        .iter()
+        .try_fold(0.0, |sum, &digit| Some(sum * 16.0 + f64::from(char::from(digit).to_digit(16)?)))
 }
 
 fn unicode_escape(text: &[u8]) -> Option<(usize, char)> {
-    let units =
-        text.chunks_exact(6).map_while(|escape| Some(hexadecimal(escape.strip_prefix(b"\\u")?)? as u16));
+    let units = text
+        .chunks_exact(6)
+        .map_while(|escape| Some(hexadecimal(escape.strip_prefix(b"\\u")?)? as u16));
     char::decode_utf16(units).next()?.ok().map(|letter| (6 * letter.len_utf16(), letter))
 }
 
@@ -172,7 +181,8 @@ fn number(text: &[u8], is_lenient: bool) -> Option<(usize, f64)> {
         [b'.', ..] => return None,
         _ => (1.0, text),
     };
-    let parse = |length| Some((length, str::from_utf8(rest.get(..length)?).ok()?.parse::<f64>().ok()?));
+    let parse =
+        |length| Some((length, str::from_utf8(rest.get(..length)?).ok()?.parse::<f64>().ok()?));
     let (length, magnitude) = match rest {
         [b'0', b'x' | b'X' | b'0'..=b'9', ..] | [b'A'..=b'z', ..] if !is_lenient => return None,
         [b'0', b'x' | b'X', digits @ ..] if digits.first().is_some_and(u8::is_ascii_hexdigit) => {

@@ -44,7 +44,9 @@ impl Encoder<'_> {
 
     fn number(&mut self, number: f64) -> Result<()> {
         match self.settings.encode_invalid {
-            _ if number.is_finite() => self.put(&general_form(number, self.settings.precision as i32)),
+            _ if number.is_finite() => {
+                self.put(&general_form(number, self.settings.precision as i32))
+            }
             Switch::Off => cannot("number", "must not be NaN or Inf"),
             Switch::On => self.put(&number.to_string().to_ascii_lowercase()),
             Switch::Null => self.put("null"),
@@ -110,7 +112,9 @@ impl Encoder<'_> {
 
     fn key(&mut self, key: &Value) -> Result<()> {
         match (key, as_number(key)) {
-            (Value::String(string), _) => self.string(&string.as_bytes()).map(|()| self.out.push(b':')),
+            (Value::String(string), _) => {
+                self.string(&string.as_bytes()).map(|()| self.out.push(b':'))
+            }
             (_, Some(number)) => {
                 self.out.push(b'"');
                 self.number(number)?;

@@ -25,7 +25,9 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
         context.define(table, name, move |call| Ok(canonical(function(call.number(1)?))))
     };
     let binary = |name, function: fn(f64, f64) -> f64| {
-        context.define(table, name, move |call| Ok(canonical(function(call.number(1)?, call.number(2)?))))
+        context.define(table, name, move |call| {
+            Ok(canonical(function(call.number(1)?, call.number(2)?)))
+        })
     };
     unary("acos", libm::acos)?;
     unary("asin", libm::asin)?;
@@ -47,7 +49,8 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     binary("ldexp", |fraction, exponent| libm::ldexp(fraction, exponent as i32))?;
     context.define(table, "random", random)?;
     context.define(table, "randomseed", |call| {
-        call.integer(1).map(|seed| call.state().random = Random(u64::from(seed as u32) << 16 | 0x330e))
+        call.integer(1)
+            .map(|seed| call.state().random = Random(u64::from(seed as u32) << 16 | 0x330e))
     })
 }
 

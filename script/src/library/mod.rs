@@ -27,7 +27,8 @@ const NESTING_MAX: i64 = 1000;
 /// Returns the table that the files in `lua/` share, with their entry points.
 pub(crate) fn install(context: Context) -> Result<Table> {
     let (lua, globals) = (context.lua, context.lua.globals());
-    let library = |name| lua.create_table().and_then(|table| globals.raw_set(name, &table).map(|()| table));
+    let library =
+        |name| lua.create_table().and_then(|table| globals.raw_set(name, &table).map(|()| table));
     bit::install(context, &library("bit")?)?;
     json::install(context, &library("cjson")?)?;
     msgpack::install(context, &library("cmsgpack")?)?;

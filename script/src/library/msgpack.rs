@@ -17,12 +17,15 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     context.define(table, "pack", |call| {
         call.require(call.count() > 0, 0, "MessagePack pack needs input.")?;
         let mut out = Vec::new();
-        (1..=call.count()).try_for_each(|position| pack(call, call.value(position), 0, &mut out))?;
+        (1..=call.count())
+            .try_for_each(|position| pack(call, call.value(position), 0, &mut out))?;
         call.string(out)
     })?;
     context.define(table, "unpack", |call| unpack(call, 0, 0))?;
     context.define(table, "unpack_one", |call| unpack(call, 1, call.integer_or(2, 0)?))?;
-    context.define(table, "unpack_limit", |call| unpack(call, call.integer(2)?, call.integer_or(3, 0)?))
+    context.define(table, "unpack_limit", |call| {
+        unpack(call, call.integer(2)?, call.integer_or(3, 0)?)
+    })
 }
 
 fn pack(context: &Context, value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<()> {
@@ -41,7 +44,9 @@ fn pack(context: &Context, value: &Value, depth: usize, out: &mut Vec<u8>) -> Re
             encode::write_str_len(out, bytes.len() as u32).into_lua_err()?;
             context.append(out, &bytes)
         }
-        (Value::Table(table), _) if depth < PACK_DEPTH_MAX => pack_table(context, table, depth + 1, out),
+        (Value::Table(table), _) if depth < PACK_DEPTH_MAX => {
+            pack_table(context, table, depth + 1, out)
+        }
         _ => encode::write_nil(out).into_lua_err(),
     }
 }
@@ -68,10 +73,15 @@ fn pack_table(context: &Context, table: &Table, depth: usize, out: &mut Vec<u8>)
 fn unpack(call: &Call, limit: i64, offset: i64) -> Result<MultiValue> {
     let text = call.bytes(1)?;
     if limit < 0 || offset < 0 {
-        return fail(format_args!("Invalid request to unpack with offset of {offset} and limit of {limit}."));
+        return fail(format_args!(
+            "Invalid request to unpack with offset of {offset} and limit of {limit}."
+        ));
     }
     let Some(rest) = text.get(offset as usize..) else {
-        return fail(format_args!("Start offset {offset} greater than input length {}.", text.len()));
+        return fail(format_args!(
+            "Start offset {offset} greater than input length {}.",
+            text.len()
+        ));
     };
     let reads_all = limit == 0 && offset == 0;
     let (mut reader, mut values) = (Reader { context: **call, rest }, MultiValue::new());
@@ -84,7 +94,8 @@ fn unpack(call: &Call, limit: i64, offset: i64) -> Result<MultiValue> {
         values.push_back(reader.value(0)?);
     }
     if !reads_all {
-        let next = if reader.rest.is_empty() { -1 } else { (text.len() - reader.rest.len()) as i64 };
+        let next =
+            if reader.rest.is_empty() { -1 } else { (text.len() - reader.rest.len()) as i64 };
         values.push_front(Value::Integer(next));
     }
     Ok(values)
@@ -147,8 +158,12 @@ impl<'a> Reader<'a> {
     fn value(&mut self, depth: i64) -> Result<Value> {
         let (count, has_keys) = match self.item()? {
             Item::Scalar(value) => return Ok(value),
-            Item::String(length) => return self.take(length).and_then(|bytes| self.context.string(bytes)),
-            _ if depth == NESTING_MAX => return fail("stack overflow (too many nested data structures)"),
+            Item::String(length) => {
+                return self.take(length).and_then(|bytes| self.context.string(bytes));
+            }
+            _ if depth == NESTING_MAX => {
+                return fail("stack overflow (too many nested data structures)");
+            }
             Item::Array(count) => (count, false),
             Item::Map(count) => (count, true),
         };

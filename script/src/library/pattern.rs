@@ -58,10 +58,19 @@ impl<'a> Matcher<'a> {
 
     fn spend(&mut self, steps: usize) -> Result<()> {
         self.steps += steps;
-        if self.steps < BATCH_STEPS { Ok(()) } else { self.context.charge(std::mem::take(&mut self.steps)) }
+        if self.steps < BATCH_STEPS {
+            Ok(())
+        } else {
+            self.context.charge(std::mem::take(&mut self.steps))
+        }
     }
 
-    fn end_of_match(&mut self, mut at: usize, mut pattern: &[u8], depth: usize) -> Result<Option<usize>> {
+    fn end_of_match(
+        &mut self,
+        mut at: usize,
+        mut pattern: &[u8],
+        depth: usize,
+    ) -> Result<Option<usize>> {
         if depth > DEPTH_MAX {
             return fail("pattern too complex");
         }
@@ -70,7 +79,9 @@ impl<'a> Matcher<'a> {
             let (length, rest) = match pattern {
                 [] => return Ok(Some(at)),
                 [b'$'] => return Ok((at == self.text.len()).then_some(at)),
-                [b'(', b')', rest @ ..] => return self.open(Capture::Position(at), at, rest, depth + 1),
+                [b'(', b')', rest @ ..] => {
+                    return self.open(Capture::Position(at), at, rest, depth + 1);
+                }
                 [b'(', rest @ ..] => return self.open(Capture::Open(at), at, rest, depth + 1),
                 [b')', rest @ ..] => return self.close(at, rest, depth + 1),
                 [b'%', b'b', open, close, rest @ ..] => (self.balanced(at, *open, *close)?, rest),
@@ -84,7 +95,9 @@ impl<'a> Matcher<'a> {
                 [b'%', b'f', ..] => return fail("missing '[' after '%f' in pattern"),
                 [b'%', digit @ b'0'..=b'9', rest @ ..] => (self.back_reference(at, *digit)?, rest),
                 _ => match split_item(pattern)? {
-                    (item, [b'?', rest @ ..]) => return self.longest(at, item, (0, 1), rest, depth + 1),
+                    (item, [b'?', rest @ ..]) => {
+                        return self.longest(at, item, (0, 1), rest, depth + 1);
+                    }
                     (item, [b'*', rest @ ..]) => {
                         return self.longest(at, item, (0, usize::MAX), rest, depth + 1);
                     }
@@ -125,7 +138,13 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    fn shortest(&mut self, mut at: usize, item: &[u8], rest: &[u8], depth: usize) -> Result<Option<usize>> {
+    fn shortest(
+        &mut self,
+        mut at: usize,
+        item: &[u8],
+        rest: &[u8],
+        depth: usize,
+    ) -> Result<Option<usize>> {
         self.spend(item.len())?;
         loop {
             let end = self.end_of_match(at, rest, depth)?;
@@ -136,7 +155,13 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn open(&mut self, capture: Capture, at: usize, rest: &[u8], depth: usize) -> Result<Option<usize>> {
+    fn open(
+        &mut self,
+        capture: Capture,
+        at: usize,
+        rest: &[u8],
+        depth: usize,
+    ) -> Result<Option<usize>> {
         if self.captures.len() == CAPTURES_MAX {
             return fail("too many captures");
         }

@@ -39,23 +39,30 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
         call.string(sha(text))
     })?;
     context.define(table, "setresp", |call| {
-        call.state().protocol = match only_integer(call, "ERR redis.setresp() requires one argument.")? {
-            2 => Protocol::Resp2,
-            3 => Protocol::Resp3,
-            _ => return refuse("ERR RESP version must be 2 or 3."),
-        };
+        call.state().protocol =
+            match only_integer(call, "ERR redis.setresp() requires one argument.")? {
+                2 => Protocol::Resp2,
+                3 => Protocol::Resp3,
+                _ => return refuse("ERR RESP version must be 2 or 3."),
+            };
         Ok(())
     })?;
     context.define(table, "set_repl", |call| {
         match only_integer(call, "ERR redis.set_repl() requires two arguments.")? {
             0..=3 => Ok(()),
-            _ => refuse("ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE."),
+            _ => refuse(
+                "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
+            ),
         }
     })
 }
 
 fn only_integer(call: &Call, wrong_count: &'static str) -> Result<i64> {
-    if call.count() == 1 { Ok(call.try_number(1)?.unwrap_or(0.0) as i64) } else { refuse(wrong_count) }
+    if call.count() == 1 {
+        Ok(call.try_number(1)?.unwrap_or(0.0) as i64)
+    } else {
+        refuse(wrong_count)
+    }
 }
 
 fn reply(call: &Call, tag: &str, prepare: fn(&[u8]) -> Vec<u8>) -> Result<Value> {

@@ -23,7 +23,9 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
         let (text, pattern) = (call.bytes(1)?, call.bytes(2)?);
         let mut matcher = Matcher::new(**call, &text, &pattern, !call.value(4).is_nil());
         let found = matcher.search(call.integer(3)? as usize)?;
-        found.map_or_else(no_match, |found| bounds(&found).chain(captures(&matcher, &found, 1)).collect())
+        found.map_or_else(no_match, |found| {
+            bounds(&found).chain(captures(&matcher, &found, 1)).collect()
+        })
     })?;
     context.define(table, "rep", |call| {
         let (text, count) = (call.bytes(1)?, call.number(2)? as usize);
@@ -81,17 +83,19 @@ fn find(call: &Call) -> Result<MultiValue> {
     if is_plain {
         let offset = memchr::memmem::find(&text[from..], &pattern);
         call.charge(pattern.len() + offset.unwrap_or(text.len() - from) / STEP_BYTES)?;
-        return offset.map_or_else(no_match, |at| bounds(&(from + at..from + at + pattern.len())).collect());
+        return offset
+            .map_or_else(no_match, |at| bounds(&(from + at..from + at + pattern.len())).collect());
     }
     let mut matcher = Matcher::new(**call, &text, &pattern, true);
-    matcher
-        .search(from)?
-        .map_or_else(no_match, |found| bounds(&found).chain(captures(&matcher, &found, 0)).collect())
+    matcher.search(from)?.map_or_else(no_match, |found| {
+        bounds(&found).chain(captures(&matcher, &found, 0)).collect()
+    })
 }
 
 /// `string.gsub` with a string as the replacement.
 fn substitute(call: &Call) -> Result<(Value, i64)> {
-    let (text, pattern, count_max) = (call.bytes(1)?, call.bytes(2)?, call.integer_or(4, i64::MAX)?);
+    let (text, pattern, count_max) =
+        (call.bytes(1)?, call.bytes(2)?, call.integer_or(4, i64::MAX)?);
     let Some(template) = call.coerce(call.value(3))? else {
         return call.bad(3, "string/function/table expected");
     };

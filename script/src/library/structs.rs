@@ -15,7 +15,11 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
         let mut size = 0usize;
         for_each_field(call, |field| {
             call.require(field.letter != b's', 1, "option 's' has no fixed size")?;
-            call.require(field.letter != b'c' || field.size > 0, 1, "option 'c0' has no fixed size")?;
+            call.require(
+                field.letter != b'c' || field.size > 0,
+                1,
+                "option 'c0' has no fixed size",
+            )?;
             size = size.next_multiple_of(field.alignment) + field.size;
             Ok(())
         })?;
@@ -48,7 +52,8 @@ impl Field {
 
     fn read(&self, bytes: &[u8]) -> f64 {
         let add = |sum: u64, byte: &u8| sum << 8 | u64::from(*byte);
-        let bits = if self.is_big_endian { bytes.iter().fold(0, add) } else { bytes.iter().rfold(0, add) };
+        let bits =
+            if self.is_big_endian { bytes.iter().fold(0, add) } else { bytes.iter().rfold(0, add) };
         let unused = 64 - 8 * self.size.clamp(1, 8);
         canonical(match self.letter {
             b'f' => f32::from_bits(bits as u32).into(),
@@ -85,9 +90,13 @@ fn for_each_field(call: &Call, mut visit: impl FnMut(Field) -> Result<()>) -> Re
             b'c' => take_number(&mut rest, 1)?,
             b'i' | b'I' => match take_number(&mut rest, 4)? {
                 size @ ..=INTEGER_BYTES_MAX => size,
-                size => return fail(format_args!("integral size {size} is larger than limit of 32")),
+                size => {
+                    return fail(format_args!("integral size {size} is larger than limit of 32"));
+                }
             },
-            _ => return call.bad(1, format_args!("invalid format option '{}'", char::from(letter))),
+            _ => {
+                return call.bad(1, format_args!("invalid format option '{}'", char::from(letter)));
+            }
         };
         let alignment = if letter == b'c' { 1 } else { size.clamp(1, alignment_max) };
         visit(Field { letter, size, alignment, is_big_endian })?;

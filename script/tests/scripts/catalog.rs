@@ -5,7 +5,8 @@ use squall_script::Catalog;
 
 use crate::Replica;
 
-const LIBRARY: &str = "#!lua name=l\nredis.register_function{function_name = 'f', description = 'd',
+const LIBRARY: &str =
+    "#!lua name=l\nredis.register_function{function_name = 'f', description = 'd',
     flags = {'no-writes'}, callback = function(keys) return keys[1] end}";
 
 fn encoded(catalog: &Catalog) -> Vec<u8> {
@@ -35,7 +36,9 @@ fn snapshot_restores_everything_and_refuses_truncation() {
 fn dump_restores_libraries_and_a_conflict_changes_nothing() {
     let (mut first, mut second) = (Replica::new(), Replica::new());
     first.execute(&["FUNCTION", "LOAD", LIBRARY]);
-    let Frame::Bulk(dump) = first.catalog.query(&["FUNCTION".into(), "DUMP".into()]) else { panic!() };
+    let Frame::Bulk(dump) = first.catalog.query(&["FUNCTION".into(), "DUMP".into()]) else {
+        panic!()
+    };
     let restore = [b"FUNCTION", &b"RESTORE"[..], &dump];
     assert_eq!(second.execute(&restore), Frame::OK);
     assert!(second.execute(&restore).is_error());

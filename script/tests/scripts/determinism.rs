@@ -54,7 +54,9 @@ fn step_limit_has_the_same_edge_in_every_interpreter() {
 #[test]
 fn shared_tables_refuse_every_kind_of_write() {
     let mut replica = Replica::new();
-    for table in ["_G", "redis", "math", "coroutine", "getmetatable(_G)", "getmetatable('').__index"] {
+    for table in
+        ["_G", "redis", "math", "coroutine", "getmetatable(_G)", "getmetatable('').__index"]
+    {
         for write in ["t.a = 1", "rawset(t, 1, 1)", "table.insert(t, 1)", "setmetatable(t, {})"] {
             replica.fails(&format!("local t = {table} {write}"), "readonly table");
         }
@@ -68,7 +70,8 @@ fn shared_tables_refuse_every_kind_of_write() {
 #[test]
 fn upvalues_of_a_library_start_again_at_each_call() {
     let mut replica = Replica::new();
-    let library = "#!lua name=l\nlocal n = 0 redis.register_function('f', function() n = n + 1 return n end)";
+    let library =
+        "#!lua name=l\nlocal n = 0 redis.register_function('f', function() n = n + 1 return n end)";
     replica.execute(&["FUNCTION", "LOAD", library]);
     for _ in 0..2 {
         assert_eq!(replica.execute(&["FCALL", "F", "0"]), Frame::Integer(1));

@@ -32,7 +32,8 @@ fn endless_work_stops_and_leaves_nothing() {
         "local t = {} for i = 1, 9 do t[i] = t end cmsgpack.pack(t)",
         "redis.pcall('slow') return 1",
     ] {
-        let start = "redis.call('set') local big, spin = ('a'):rep(1e6), function() while 1 do end end";
+        let start =
+            "redis.call('set') local big, spin = ('a'):rep(1e6), function() while 1 do end end";
         replica.fails(&format!("{start} while 1 do {work} end"), "script-steps-max");
         assert!(replica.host.calls.is_empty(), "{work}");
     }
@@ -100,5 +101,10 @@ fn deep_recursion_fails_within_half_of_the_stack() {
             replica.fails(&script, problem);
         }
     };
-    std::thread::Builder::new().stack_size(STACK_BYTES_MIN / 2).spawn(check).unwrap().join().unwrap();
+    std::thread::Builder::new()
+        .stack_size(STACK_BYTES_MIN / 2)
+        .spawn(check)
+        .unwrap()
+        .join()
+        .unwrap();
 }

@@ -65,11 +65,17 @@ impl Replica {
 
     fn with_limits(limits: Limits) -> Self {
         let run = Run { seed: 1, protocol: Protocol::Resp2, limits };
-        Self { engine: Engine::default(), catalog: Catalog::default(), host: Recorder::default(), run }
+        Self {
+            engine: Engine::default(),
+            catalog: Catalog::default(),
+            host: Recorder::default(),
+            run,
+        }
     }
 
     fn execute(&mut self, words: &[impl AsRef<[u8]>]) -> Frame {
-        let arguments: Vec<_> = words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
+        let arguments: Vec<_> =
+            words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
         self.engine.execute(&mut self.catalog, &mut self.host, self.run, &arguments)
     }
 

@@ -42,12 +42,14 @@ fn flags_reach_the_host_and_errors_name_the_line() {
 
 #[test]
 fn command_takes_as_many_strings_as_unpack_returns() {
-    let script = "local t = {} for i = 1, 7999 do t[i] = 'k' .. i end return #redis.call('echo', unpack(t))";
+    let script =
+        "local t = {} for i = 1, 7999 do t[i] = 'k' .. i end return #redis.call('echo', unpack(t))";
     assert_eq!(Replica::new().eval(script), Frame::Integer(7999));
 }
 
 #[test]
 fn cyclic_reply_ends_at_depth_48() {
-    let expected = (0..48).fold(Frame::error("ERR reached lua stack limit"), |inner, _| array![inner]);
+    let expected =
+        (0..48).fold(Frame::error("ERR reached lua stack limit"), |inner, _| array![inner]);
     assert_eq!(Replica::new().eval("local t = {} t[1] = t return t"), expected);
 }

@@ -28,14 +28,17 @@ impl Changes {
         let in_order = revisions.windows(2).all(|pair| pair[0] < pair[1]);
         let inside = revisions.iter().all(|revision| (after + 1..=seen).contains(revision));
         if !in_order || !inside || seen < after {
-            let text =
-                format!("node {node} told the changes {revisions:?} as those after {after} up to {seen}");
+            let text = format!(
+                "node {node} told the changes {revisions:?} as those after {after} up to {seen}"
+            );
             told.violations.push(text);
         }
         for (revision, what) in changes {
             let first = told.known.entry(revision).or_insert_with(|| what.clone());
             if *first != what {
-                let text = format!("node {node} told of revision {revision}: {what}; another told: {first}");
+                let text = format!(
+                    "node {node} told of revision {revision}: {what}; another told: {first}"
+                );
                 told.violations.push(text);
             }
         }
@@ -57,8 +60,10 @@ impl Changes {
         let told = self.told();
         let mut violations = told.violations.clone();
         for (after, seen, revisions) in told.pages.iter().filter(|(after, seen, _)| after < seen) {
-            let missing =
-                told.known.range(after + 1..=*seen).find(|(revision, _)| !revisions.contains(revision));
+            let missing = told
+                .known
+                .range(after + 1..=*seen)
+                .find(|(revision, _)| !revisions.contains(revision));
             if let Some((revision, what)) = missing {
                 violations.push(format!(
                     "a watcher was told the changes after {after} up to {seen} without {revision}: {what}"
@@ -78,7 +83,8 @@ mod tests {
     fn told(pages: &[Page<'_>]) -> usize {
         let changes = Changes::default();
         for (after, seen, page) in pages {
-            let page = page.iter().map(|(revision, what)| (*revision, (*what).to_owned())).collect();
+            let page =
+                page.iter().map(|(revision, what)| (*revision, (*what).to_owned())).collect();
             changes.page(1, *after, *seen, page);
         }
         changes.violations().len()
@@ -87,7 +93,10 @@ mod tests {
     #[test]
     fn what_is_lost_repeated_or_out_of_order_is_seen() {
         let whole: Page<'_> = (0, 4, &[(1, "a"), (2, "b"), (4, "c")]);
-        assert_eq!(told(&[whole, (0, 0, &[]), (0, 2, &[(1, "a"), (2, "b")]), (2, 4, &[(4, "c")])]), 0);
+        assert_eq!(
+            told(&[whole, (0, 0, &[]), (0, 2, &[(1, "a"), (2, "b")]), (2, 4, &[(4, "c")])]),
+            0
+        );
         assert_eq!(told(&[whole, (0, 3, &[(1, "a")])]), 1, "lost");
         assert_eq!(told(&[whole, (2, 4, &[(2, "b"), (4, "c")])]), 1, "repeated");
         assert_eq!(told(&[(0, 2, &[(2, "b"), (1, "a")])]), 1, "out of order");

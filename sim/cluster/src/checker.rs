@@ -89,7 +89,8 @@ impl Checker {
         let mut seen = self.seen();
         let before = seen.members.remove(&node).unwrap_or_default();
         let Member { kept, owes, is_harmed, disk, found, .. } = before;
-        seen.members.insert(node, Member { kept, owes, is_harmed, disk, found, ..Member::default() });
+        seen.members
+            .insert(node, Member { kept, owes, is_harmed, disk, found, ..Member::default() });
         if seen.discarded.remove(&node) {
             drop(seen);
             self.may_lack_entries(node);
@@ -140,8 +141,9 @@ impl Checker {
     /// # Blocking
     /// Until then.
     pub fn wait_for_election(&self, after: Term, limit: Duration) -> Option<(Term, NodeId)> {
-        let next =
-            |seen: &Seen| seen.leaders.range(after + 1..).next_back().map(|(term, leader)| (*term, *leader));
+        let next = |seen: &Seen| {
+            seen.leaders.range(after + 1..).next_back().map(|(term, leader)| (*term, *leader))
+        };
         let waits = |seen: &mut Seen| next(seen).is_none();
         let waited = self.elected.wait_timeout_while(self.seen(), limit, waits);
         next(&waited.unwrap_or_else(PoisonError::into_inner).0)
@@ -169,7 +171,11 @@ impl Checker {
 
     /// The last entry that each node has applied.
     pub fn applied(&self) -> BTreeMap<NodeId, Index> {
-        self.seen().members.iter().map(|(node, member)| (*node, member.applied.unwrap_or(0))).collect()
+        self.seen()
+            .members
+            .iter()
+            .map(|(node, member)| (*node, member.applied.unwrap_or(0)))
+            .collect()
     }
 }
 
@@ -178,17 +184,23 @@ impl Seen {
     fn vote(&mut self, node: NodeId, term: Term, candidate: NodeId) {
         let first = *self.votes.entry((node, term)).or_insert(candidate);
         if first != candidate {
-            let text = format!("node {node} has voted for both {first} and {candidate} in term {term}");
+            let text =
+                format!("node {node} has voted for both {first} and {candidate} in term {term}");
             self.violations.push(text);
         }
     }
 
     /// The entries that were applied anywhere, are of earlier terms, and should be in a node's log, but are not.
     fn missing_in(&self, node: NodeId, term: Term) -> Vec<Index> {
-        let Some(log) = self.members.get(&node).map(|member| &member.log) else { return Vec::new() };
+        let Some(log) = self.members.get(&node).map(|member| &member.log) else {
+            return Vec::new();
+        };
         let Some((first, _)) = log.first_key_value() else { return Vec::new() };
         let applied = self.log.range(first..).filter(|(_, (of, _))| *of < term);
-        applied.filter(|(index, (of, _))| log.get(index) != Some(of)).map(|(index, _)| *index).collect()
+        applied
+            .filter(|(index, (of, _))| log.get(index) != Some(of))
+            .map(|(index, _)| *index)
+            .collect()
     }
 }
 
@@ -231,7 +243,8 @@ impl Seen {
             let known = self.membership_of(&member.disk).and_then(|known| known.get(id));
             known.is_some_and(|known| known.incarnation == incarnation)
         };
-        member.votes_as() != (0, 0) && (!member.found.is_some_and(|found| found.joining) || is_named())
+        member.votes_as() != (0, 0)
+            && (!member.found.is_some_and(|found| found.joining) || is_named())
     }
 
     /// The configuration in force for who has this log.
@@ -242,7 +255,11 @@ impl Seen {
             true => self.log.get(index).is_some_and(|(of, _)| of == term),
             false => log.get(index) == Some(term),
         };
-        self.memberships.iter().rev().find(|((index, term), _)| has(index, term)).map(|(_, known)| known)
+        self.memberships
+            .iter()
+            .rev()
+            .find(|((index, term), _)| has(index, term))
+            .map(|(_, known)| known)
     }
 
     /// What is committed has to be in the log of whoever may be elected from now on (Raft paper, section 5.4.3). To wait until somebody without
@@ -251,12 +268,14 @@ impl Seen {
     fn check_that_nothing_can_be_lost(&mut self) {
         let (index, term) = self.committed;
         let lacks = |log: &&Log| {
-            log.first_key_value().is_some_and(|(first, _)| *first <= index) && log.get(&index) != Some(&term)
+            log.first_key_value().is_some_and(|(first, _)| *first <= index)
+                && log.get(&index) != Some(&term)
         };
         for (id, candidate) in &self.members {
             for log in [&candidate.log, &candidate.disk].into_iter().filter(lacks) {
                 let last = position(log);
-                let Some(membership) = self.membership_of(log).filter(|known| known.is_voter(*id)) else {
+                let Some(membership) = self.membership_of(log).filter(|known| known.is_voter(*id))
+                else {
                     continue;
                 };
                 let votes = |voter: NodeId| {
@@ -295,7 +314,9 @@ impl Observer for Checker {
         }
         let hard_state = found.hard_state;
         let last = seen.votes.range((node, 0)..=(node, Term::MAX)).next_back();
-        let Some((term, candidate)) = last.map(|((_, term), candidate)| (*term, *candidate)) else { return };
+        let Some((term, candidate)) = last.map(|((_, term), candidate)| (*term, *candidate)) else {
+            return;
+        };
         let HardState { term: found, vote, .. } = hard_state;
         if found < term || (found == term && vote != Some(candidate)) {
             seen.violations.push(format!(
@@ -318,13 +339,15 @@ impl Observer for Checker {
             }
         }
         let member = seen.members.entry(node).or_default();
-        let positions: Vec<(Index, Term)> = entries.iter().map(|entry| (entry.index, entry.term)).collect();
+        let positions: Vec<(Index, Term)> =
+            entries.iter().map(|entry| (entry.index, entry.term)).collect();
         if seq == 0 {
             let before = position(&member.disk);
             member.disk.clear();
             write(&mut member.disk, snapshot, &positions);
             if member.votes_as() < before {
-                let text = format!("node {node} had synced entry {} of term {}", before.1, before.0);
+                let text =
+                    format!("node {node} had synced entry {} of term {}", before.1, before.0);
                 seen.violations.push(format!("{text}, and neither has nor promises it"));
             }
         } else {
@@ -334,8 +357,10 @@ impl Observer for Checker {
             member.log = BTreeMap::from([(snapshot.index, snapshot.term)]);
             let last = entries.last().map_or(0, |last| last.index).max(snapshot.index);
             if last < member.kept {
-                let text =
-                    format!("node {node} had entry {} on its disk, and has only {last} now", member.kept);
+                let text = format!(
+                    "node {node} had entry {} on its disk, and has only {last} now",
+                    member.kept
+                );
                 seen.violations.push(text);
             }
         }
@@ -355,8 +380,10 @@ impl Observer for Checker {
             let known = seen.written.entry(key).or_insert_with(|| (entry.data.clone(), before));
             known.1 = known.1.or(before);
             if known.0 != entry.data || before.is_some_and(|before| known.1 != Some(before)) {
-                let text = format!("node {node} has another entry {} of term {}", entry.index, entry.term);
-                seen.violations.push(format!("{text} than somebody else, or another one before it"));
+                let text =
+                    format!("node {node} has another entry {} of term {}", entry.index, entry.term);
+                seen.violations
+                    .push(format!("{text} than somebody else, or another one before it"));
             }
         }
         if seq == 0 {
@@ -369,8 +396,9 @@ impl Observer for Checker {
         let seen = &mut *self.seen();
         let (_, last) = position(&seen.members.entry(node).or_default().disk);
         if offered <= last || offered > seen.committed.0 {
-            seen.violations
-                .push(format!("node {node} discards entries up to {last} for a snapshot at {offered}"));
+            seen.violations.push(format!(
+                "node {node} discards entries up to {last} for a snapshot at {offered}"
+            ));
         }
         seen.discarded.insert(node);
     }
@@ -380,8 +408,9 @@ impl Observer for Checker {
         let seen = &mut *self.seen();
         let in_log = seen.members.get(&node).and_then(|member| seen.membership_of(&member.log));
         if let Some(in_log) = in_log.filter(|in_log| *in_log != members) {
-            let text =
-                format!("node {node} uses another configuration ({members}) than its log has ({in_log})");
+            let text = format!(
+                "node {node} uses another configuration ({members}) than its log has ({in_log})"
+            );
             seen.violations.push(text);
         }
     }
@@ -410,8 +439,9 @@ impl Observer for Checker {
     /// A read sees what was committed when it began, wherever that was.
     fn reads(&self, node: NodeId, wanted: Index, seen_index: Index) {
         if seen_index < wanted {
-            let text =
-                format!("node {node} answered a read from entry {seen_index}, though {wanted} was committed");
+            let text = format!(
+                "node {node} answered a read from entry {seen_index}, though {wanted} was committed"
+            );
             self.seen().violations.push(format!("{text} when it began"));
         }
     }
@@ -429,7 +459,9 @@ impl Observer for Checker {
 
     /// Nobody relies on a lease while others could elect somebody else.
     fn lease_is_wrong(&self, node: NodeId) {
-        let text = format!("node {node} relies on its lease, though a majority may vote for another already");
+        let text = format!(
+            "node {node} relies on its lease, though a majority may vote for another already"
+        );
         self.seen().violations.push(text);
     }
 
@@ -443,8 +475,9 @@ impl Observer for Checker {
                 .push(format!("node {node} went back from commit {} to {index}", member.committed));
         }
         if index > last {
-            seen.violations
-                .push(format!("node {node} takes {index} for committed, but its log ends at {last}"));
+            seen.violations.push(format!(
+                "node {node} takes {index} for committed, but its log ends at {last}"
+            ));
         }
         member.committed = index;
         if let Some(term) = member.log.get(&index).copied().filter(|_| index > seen.committed.0) {
@@ -468,12 +501,15 @@ impl Observer for Checker {
             seen.vote(node, state.term, node);
             let leader = *seen.leaders.entry(state.term).or_insert(node);
             if leader != node {
-                seen.violations.push(format!("nodes {leader} and {node} both lead in term {}", state.term));
+                seen.violations
+                    .push(format!("nodes {leader} and {node} both lead in term {}", state.term));
             }
             let missing = seen.missing_in(node, state.term);
             if let (Some(first), Some(last)) = (missing.first(), missing.last()) {
-                let text =
-                    format!("node {node} leads in term {} without entries that were applied", state.term);
+                let text = format!(
+                    "node {node} leads in term {} without entries that were applied",
+                    state.term
+                );
                 seen.violations.push(format!("{text}, among {first} to {last}"));
             }
         }
@@ -484,7 +520,8 @@ impl Observer for Checker {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
         if let Some(before) = member.applied.filter(|before| before + 1 != entry.index) {
-            seen.violations.push(format!("node {node} applied entry {} after {before}", entry.index));
+            seen.violations
+                .push(format!("node {node} applied entry {} after {before}", entry.index));
         }
         member.applied = Some(entry.index);
         member.kept = member.kept.max(entry.index);
@@ -497,7 +534,8 @@ impl Observer for Checker {
         if entry.kind == EntryKind::Members
             && seen.membership.as_ref().is_none_or(|(known, _)| *known < entry.index)
         {
-            seen.membership = Membership::decode(&entry.data).map(|membership| (entry.index, membership));
+            seen.membership =
+                Membership::decode(&entry.data).map(|membership| (entry.index, membership));
         }
         let first = seen.log.entry(entry.index).or_insert_with(|| (entry.term, entry.data.clone()));
         if *first != (entry.term, entry.data.clone()) {
@@ -513,13 +551,17 @@ impl Observer for Checker {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
         if member.applied.is_some_and(|before| before > snapshot.index) {
-            seen.violations.push(format!("node {node} went back to the snapshot at {}", snapshot.index));
+            seen.violations
+                .push(format!("node {node} went back to the snapshot at {}", snapshot.index));
         }
         member.applied = Some(snapshot.index);
         member.kept = member.kept.max(snapshot.index);
         let known = seen.log.get(&snapshot.index).map(|(term, _)| *term);
         if known.is_some_and(|term| term != snapshot.term) {
-            let text = format!("node {node} has a snapshot of term {} at {}", snapshot.term, snapshot.index);
+            let text = format!(
+                "node {node} has a snapshot of term {} at {}",
+                snapshot.term, snapshot.index
+            );
             seen.violations.push(text);
         }
     }
@@ -548,7 +590,12 @@ mod tests {
     }
 
     fn found(hard_state: HardState) -> RecoveredState {
-        RecoveredState { hard_state, incarnation: 0, joining: false, vote_floor: SnapshotMeta::default() }
+        RecoveredState {
+            hard_state,
+            incarnation: 0,
+            joining: false,
+            vote_floor: SnapshotMeta::default(),
+        }
     }
 
     /// Three nodes whose disks have the group's first entry, and a first leader.
@@ -556,7 +603,8 @@ mod tests {
         let members = Membership::of_voters(1..=3).encode();
         for node in 1..=3 {
             checker.recovers(node, found(HardState::default()));
-            let bootstrap = Entry { index: 1, term: 1, kind: EntryKind::Members, data: members.clone() };
+            let bootstrap =
+                Entry { index: 1, term: 1, kind: EntryKind::Members, data: members.clone() };
             checker.writes(node, 0, Some(SnapshotMeta::default()), &[bootstrap]);
             checker.in_leader_lease(node, true);
         }
@@ -591,7 +639,12 @@ mod tests {
                 checker.recovers(node, found(HardState { term: 1, vote: Some(1), commit: 0 }));
                 checker.votes(node, 2, 2);
                 checker.recovers(node, found(HardState { term: 3, vote: None, commit: 0 }));
-                checker.writes(node, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 1, "b")]);
+                checker.writes(
+                    node,
+                    0,
+                    Some(SnapshotMeta::default()),
+                    &[entry(1, 1, "a"), entry(2, 1, "b")],
+                );
                 checker.writes(node, 1, None, &[entry(3, 1, "c")]);
                 checker.commits(node, 2);
                 checker.writes(node, 1, None, &[entry(3, 2, "d")]);
@@ -636,7 +689,8 @@ mod tests {
                 checker.synced(2, 1);
                 checker.starts(2);
                 let members = Membership::of_voters(1..=3).encode();
-                let bootstrap = Entry { index: 1, term: 1, kind: EntryKind::Members, data: members };
+                let bootstrap =
+                    Entry { index: 1, term: 1, kind: EntryKind::Members, data: members };
                 checker.writes(2, 0, Some(SnapshotMeta::default()), &[bootstrap]);
             },
             |checker| {
@@ -645,7 +699,12 @@ mod tests {
             },
             // Reads: of too old a state, by a lease that others do not respect, or no more.
             |checker| {
-                checker.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 1, "b")]);
+                checker.writes(
+                    1,
+                    0,
+                    Some(SnapshotMeta::default()),
+                    &[entry(1, 1, "a"), entry(2, 1, "b")],
+                );
                 checker.commits(1, 2);
                 checker.reads(2, checker.committed(), 1);
             },
@@ -675,18 +734,38 @@ mod tests {
                 checker.writes(2, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "b")]);
             },
             |checker| {
-                checker.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 3, "b")]);
-                checker.writes(2, 0, Some(SnapshotMeta::default()), &[entry(1, 2, "a"), entry(2, 3, "b")]);
+                checker.writes(
+                    1,
+                    0,
+                    Some(SnapshotMeta::default()),
+                    &[entry(1, 1, "a"), entry(2, 3, "b")],
+                );
+                checker.writes(
+                    2,
+                    0,
+                    Some(SnapshotMeta::default()),
+                    &[entry(1, 2, "a"), entry(2, 3, "b")],
+                );
             },
             // Commit index: back, beyond the log, given up.
             |checker| {
-                checker.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 1, "b")]);
+                checker.writes(
+                    1,
+                    0,
+                    Some(SnapshotMeta::default()),
+                    &[entry(1, 1, "a"), entry(2, 1, "b")],
+                );
                 checker.commits(1, 2);
                 checker.commits(1, 1);
             },
             |checker| checker.commits(1, 1),
             |checker| {
-                checker.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a"), entry(2, 1, "b")]);
+                checker.writes(
+                    1,
+                    0,
+                    Some(SnapshotMeta::default()),
+                    &[entry(1, 1, "a"), entry(2, 1, "b")],
+                );
                 checker.commits(1, 2);
                 checker.writes(1, 1, None, &[entry(2, 2, "c")]);
             },

@@ -161,7 +161,13 @@ pub(crate) fn checker(traffic: &Arc<Traffic>, first: usize) {
             slot = connect(traffic, node).ok();
         }
         let ask = |connection: &mut redis::Connection| {
-            redis::cmd("CHANGES").arg(seen).arg("COUNT").arg(100).arg("BLOCK").arg(300).query(connection)
+            redis::cmd("CHANGES")
+                .arg(seen)
+                .arg("COUNT")
+                .arg(100)
+                .arg("BLOCK")
+                .arg(300)
+                .query(connection)
         };
         let answer: Option<redis::RedisResult<redis::Value>> = slot.as_mut().map(ask);
         let quiet = match answer {
@@ -211,7 +217,9 @@ fn page(reply: &redis::Value) -> Option<(u64, Vec<(u64, String)>)> {
     let [Int(seen), Array(changes)] = parts.as_slice() else { return None };
     let change = |change: &redis::Value| match change {
         Array(parts) => match parts.as_slice() {
-            [Int(revision), what @ ..] => Some((u64::try_from(*revision).ok()?, format!("{what:?}"))),
+            [Int(revision), what @ ..] => {
+                Some((u64::try_from(*revision).ok()?, format!("{what:?}")))
+            }
             _ => None,
         },
         _ => None,
@@ -233,7 +241,8 @@ pub(crate) fn read_all(traffic: &Arc<Traffic>, world: &World, client: usize) -> 
     let mut random = world.random("reader");
     let mut means = ClientKind::KvClient(new_kv_client(traffic, &mut random));
     let keys = traffic.history.keys();
-    keys.iter().all(|key| (0..20).any(|_| step(traffic, &mut means, client, key, ClientOp::Get).is_some()))
+    keys.iter()
+        .all(|key| (0..20).any(|_| step(traffic, &mut means, client, key, ClientOp::Get).is_some()))
 }
 
 fn new_kv_client(traffic: &Traffic, random: &mut Random) -> Option<KvClient> {
@@ -290,7 +299,9 @@ fn step(
             }
         }
         OpResult::Refused => {}
-        OpResult::Nonsense(text) => traffic.complain(format!("client {client}, {wish:?} of {key}: {text}")),
+        OpResult::Nonsense(text) => {
+            traffic.complain(format!("client {client}, {wish:?} of {key}: {text}"))
+        }
     }
     None
 }
@@ -329,7 +340,21 @@ fn by_kv_client(kv_client: &KvClient, key: &str, wish: &ClientOp) -> OpResult {
         // One of its commands fails, and the others are executed all the same.
         ClientOp::Append(token) if key.starts_with(TWINS) => {
             let token = encode(*token);
-            words(["TRANSACTION", "0", "3", "APPEND", &a, &token, "2", "INCR", &a, "3", "APPEND", &b, &token])
+            words([
+                "TRANSACTION",
+                "0",
+                "3",
+                "APPEND",
+                &a,
+                &token,
+                "2",
+                "INCR",
+                &a,
+                "3",
+                "APPEND",
+                &b,
+                &token,
+            ])
         }
         ClientOp::Set(token) => words(["SET", key, &encode(*token)]),
         ClientOp::SetIfAbsent(token) => words(["SET", key, &encode(*token), "NX"]),
@@ -343,7 +368,11 @@ fn by_kv_client(kv_client: &KvClient, key: &str, wish: &ClientOp) -> OpResult {
     let replies = match kv_client.execute(vec![command], *wish == ClientOp::Get) {
         Ok(replies) => replies,
         Err(KvClientError::Uncertain(_)) => return OpResult::Unknown,
-        Err(KvClientError::NoLeader { .. } | KvClientError::Refused(_) | KvClientError::SessionForgotten) => {
+        Err(
+            KvClientError::NoLeader { .. }
+            | KvClientError::Refused(_)
+            | KvClientError::SessionForgotten,
+        ) => {
             return OpResult::Refused;
         }
         Err(error) => return OpResult::Nonsense(error.to_string()),
@@ -372,7 +401,9 @@ fn by_kv_client(kv_client: &KvClient, key: &str, wish: &ClientOp) -> OpResult {
             }
             replies => OpResult::Nonsense(format!("{replies:?}")),
         },
-        (ClientOp::Delete, [Reply::Integer(count)]) => OpResult::Done(Operation::Delete(Some(*count > 0))),
+        (ClientOp::Delete, [Reply::Integer(count)]) => {
+            OpResult::Done(Operation::Delete(Some(*count > 0)))
+        }
         (_, replies) => OpResult::Nonsense(format!("{replies:?}")),
     }
 }
@@ -397,7 +428,9 @@ fn by_redis(connection: &mut redis::Connection, key: &str, wish: &ClientOp) -> O
         reply => OpResult::Nonsense(format!("{reply:?}")),
     };
     let answer = match wish {
-        ClientOp::Get if key.starts_with(TWINS) => redis::cmd("MGET").arg(a).arg(b).query(connection),
+        ClientOp::Get if key.starts_with(TWINS) => {
+            redis::cmd("MGET").arg(a).arg(b).query(connection)
+        }
         ClientOp::Get => redis::cmd("GET").arg(key).query(connection),
         ClientOp::Append(token) if key.starts_with(TWINS) => {
             let token = encode(*token);
@@ -409,7 +442,9 @@ fn by_redis(connection: &mut redis::Connection, key: &str, wish: &ClientOp) -> O
         ClientOp::SetIfAbsent(token) => {
             redis::cmd("SET").arg(key).arg(encode(*token)).arg("NX").query(connection)
         }
-        ClientOp::Append(token) => redis::cmd("APPEND").arg(key).arg(encode(*token)).query(connection),
+        ClientOp::Append(token) => {
+            redis::cmd("APPEND").arg(key).arg(encode(*token)).query(connection)
+        }
         ClientOp::Swap(seen, token) => swap(connection, key, seen, *token),
         ClientOp::Delete => redis::cmd("DEL").arg(key).query(connection),
     };
@@ -429,10 +464,14 @@ fn by_redis(connection: &mut redis::Connection, key: &str, wish: &ClientOp) -> O
         }
         (ClientOp::Append(token), Ok(Value::Int(length))) => appended(*token, length),
         (ClientOp::Append(token), Ok(Value::Array(replies))) => match replies.as_slice() {
-            [Value::Int(one), Value::Int(other)] => both(appended(*token, *one), appended(*token, *other)),
+            [Value::Int(one), Value::Int(other)] => {
+                both(appended(*token, *one), appended(*token, *other))
+            }
             replies => OpResult::Nonsense(format!("{replies:?}")),
         },
-        (ClientOp::Delete, Ok(Value::Int(count))) => OpResult::Done(Operation::Delete(Some(count > 0))),
+        (ClientOp::Delete, Ok(Value::Int(count))) => {
+            OpResult::Done(Operation::Delete(Some(count > 0)))
+        }
         (_, Ok(value)) => OpResult::Nonsense(format!("{value:?}")),
         (_, Err(error)) => match error.code() {
             Some("CLUSTERDOWN" | "TRYAGAIN" | "MOVED" | "DISKFULL") => OpResult::Refused,

@@ -69,7 +69,9 @@ impl Model for Key {
                 let next = if swaps { Some(vec![*token]) } else { state.clone() };
                 told.is_none_or(|told| told == swaps).then_some(next)
             }
-            Operation::Delete(told) => told.is_none_or(|told| told == state.is_some()).then_some(None),
+            Operation::Delete(told) => {
+                told.is_none_or(|told| told == state.is_some()).then_some(None)
+            }
         }
     }
 }
@@ -103,7 +105,14 @@ impl History {
 
     /// Records an operation that was called at a moment and has returned now, or of which nothing is known (`returned` is false). What is
     /// known not to have been executed, and a read without an answer, are not recorded.
-    pub fn record(&self, client: usize, key: &str, operation: Operation, called: u64, returned: bool) {
+    pub fn record(
+        &self,
+        client: usize,
+        key: &str,
+        operation: Operation,
+        called: u64,
+        returned: bool,
+    ) {
         let returned = returned.then(|| self.moment());
         let mut recorded = self.recorded();
         match returned {
@@ -129,7 +138,8 @@ impl History {
         let recorded = self.recorded();
         let (mut illegal, mut undecided) = (Vec::new(), Vec::new());
         for (key, of_key) in &recorded.keys {
-            let entries: Vec<Entry<Operation>> = of_key.iter().map(|(_, entry)| entry.clone()).collect();
+            let entries: Vec<Entry<Operation>> =
+                of_key.iter().map(|(_, entry)| entry.clone()).collect();
             match linearizability::check(&Key, &entries, STEPS_MAX) {
                 Verdict::Linearizable => {}
                 Verdict::Undecided => undecided.push(key.clone()),
@@ -142,8 +152,9 @@ impl History {
 
 /// A history that has no order, for people: its operations in the order of their calls, marked if the longest order explains them.
 fn explain(key: &str, of_key: &OfKey, longest: &[usize]) -> String {
-    let mut lines =
-        vec![format!("the operations on {key} are not linearizable (explained are those with a number):")];
+    let mut lines = vec![format!(
+        "the operations on {key} are not linearizable (explained are those with a number):"
+    )];
     let mut order: Vec<usize> = (0..of_key.len()).collect();
     order.sort_by_key(|index| of_key[*index].1.called);
     for index in order {

@@ -72,7 +72,8 @@ pub(crate) fn transfer(cluster: &Arc<Cluster>, to: &Arc<Member>) {
     let (cluster, id) = (Arc::clone(cluster), to.id);
     cluster.world.count_fault("transfer");
     squall_hook::spawn(move || {
-        let result = AdminClient::new(&cluster.traffic.config, Duration::from_secs(1)).transfer(Some(id));
+        let result =
+            AdminClient::new(&cluster.traffic.config, Duration::from_secs(1)).transfer(Some(id));
         let text = result.map_or_else(|error| error.to_string(), |_| "done".to_owned());
         cluster.world.note(format!("operator: transfer to node {id}: {text}"));
     });
@@ -118,7 +119,8 @@ pub(crate) fn remove(cluster: &Arc<Cluster>, member: &Arc<Member>) {
     let member = Arc::clone(member);
     cluster.world.count_fault("member removed");
     later(cluster, move |work| {
-        let left: Vec<_> = work.cluster.voters().into_iter().filter(|voter| voter.id != member.id).collect();
+        let left: Vec<_> =
+            work.cluster.voters().into_iter().filter(|voter| voter.id != member.id).collect();
         let sound = left.iter().filter(|voter| work.cluster.is_sound(voter)).count();
         // While nobody knows what became of the last change, nobody knows either who would be left.
         if left.len() >= 2 && sound > left.len() / 2 && !*work.in_doubt {
@@ -131,7 +133,9 @@ pub(crate) fn remove(cluster: &Arc<Cluster>, member: &Arc<Member>) {
 pub(crate) fn wipe(cluster: &Arc<Cluster>, target: Target) {
     let Some(membership) = cluster.checker.membership() else { return };
     let are_bound = membership.iter().all(|(_, member, _)| member.incarnation != 0);
-    let Some(member) = cluster.find_to_harm(target).filter(|member| membership.stays_voter(member.id)) else {
+    let Some(member) =
+        cluster.find_to_harm(target).filter(|member| membership.stays_voter(member.id))
+    else {
         return;
     };
     if !are_bound || membership.is_joint() || member.is_lost() {
@@ -155,10 +159,14 @@ pub(crate) fn settle(cluster: &Cluster, limit: Duration) -> bool {
     let mut operator = AdminClient::new(&cluster.traffic.config, TIMEOUT);
     while cluster.world.now() < until {
         let known = operator.members().unwrap_or_default();
-        let is_settled = known.iter().all(|member| member.part == "voter" || member.part == "learner");
+        let is_settled =
+            known.iter().all(|member| member.part == "voter" || member.part == "learner");
         // As its leader says: others may have missed the latest. But where nobody leads any more, others are asked.
         let voters: Vec<NodeId> = cluster.voters().iter().map(|voter| voter.id).collect();
-        if is_settled && known.iter().any(|member| member.leads) && !cluster.checker.is_changing(&voters) {
+        if is_settled
+            && known.iter().any(|member| member.leads)
+            && !cluster.checker.is_changing(&voters)
+        {
             return true;
         }
         std::thread::sleep(Duration::from_millis(50));

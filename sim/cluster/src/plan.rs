@@ -190,13 +190,14 @@ impl Profile {
                 MisdirectedReads,
                 Rot,
             ],
-            Profile::Net => {
-                &[Churn, Isolate, Hide, Mute, Deafen, Unlink, Scatter, Reset, SlowLinks, LossyLinks, Transfer]
-            }
+            Profile::Net => &[
+                Churn, Isolate, Hide, Mute, Deafen, Unlink, Scatter, Reset, SlowLinks, LossyLinks,
+                Transfer,
+            ],
             Profile::Clock => &[Kill, KillInCall, Pause, Clock, Transfer],
             Profile::Membership => &[
-                Add, Add, Remove, Remove, Wipe, Transfer, Kill, Unplug, Isolate, Unlink, Pause, SlowLinks,
-                Churn,
+                Add, Add, Remove, Remove, Wipe, Transfer, Kill, Unplug, Isolate, Unlink, Pause,
+                SlowLinks, Churn,
             ],
             Profile::Calm => &[],
         }
@@ -305,8 +306,11 @@ fn draw_fault(kind: Kind, nodes: u64, random: &mut Random) -> Fault {
         Kind::KillInNameCall => Fault::KillInCall(target, random.below(30), Counted::NameCalls),
         Kind::Unplug => Fault::Unplug(target, time),
         Kind::UnplugInCall => {
-            let (of, most) =
-                *random.choice(&[(Counted::Calls, 500), (Counted::DiskCalls, 200), (Counted::NameCalls, 30)]);
+            let (of, most) = *random.choice(&[
+                (Counted::Calls, 500),
+                (Counted::DiskCalls, 200),
+                (Counted::NameCalls, 30),
+            ]);
             Fault::UnplugInCall(target, random.below(most), of, time)
         }
         Kind::UnplugAll => Fault::UnplugAll(time),
@@ -333,7 +337,11 @@ fn draw_fault(kind: Kind, nodes: u64, random: &mut Random) -> Fault {
             let sign = if random.chance(0.5) { 1 } else { -1 };
             // Right again, seconds off, or up to twenty years.
             let off_ms_max = *random.choice(&[1, 3_000, 100_000, 20 * 365 * 86_400_000]);
-            Fault::Clock(target, sign * random.below(off_ms_max) as i64, sign * random.below(500) as i64)
+            Fault::Clock(
+                target,
+                sign * random.below(off_ms_max) as i64,
+                sign * random.below(500) as i64,
+            )
         }
         Kind::Transfer => Fault::Transfer(other),
         Kind::Add => Fault::Add(other),
@@ -374,7 +382,9 @@ impl fmt::Display for Fault {
         match self {
             Fault::Kill(node) => write!(f, "kill {node}"),
             Fault::Stop(node) => write!(f, "stop {node}"),
-            Fault::KillInCall(node, calls, of) => write!(f, "kill {node} after {calls} {}", word(*of)),
+            Fault::KillInCall(node, calls, of) => {
+                write!(f, "kill {node} after {calls} {}", word(*of))
+            }
             Fault::Unplug(node, long) => write!(f, "unplug {node} for {}", time(long)),
             Fault::UnplugInCall(node, calls, of, long) => {
                 write!(f, "unplug {node} after {calls} {} for {}", word(*of), time(long))
@@ -390,12 +400,16 @@ impl fmt::Display for Fault {
             Fault::Scatter(long) => write!(f, "scatter for {}", time(long)),
             Fault::Reset(node) => write!(f, "reset {node}"),
             Fault::SlowLinks(ms, long) => write!(f, "slow-links {ms} ms for {}", time(long)),
-            Fault::LossyLinks(percent, long) => write!(f, "lossy-links {percent} percent for {}", time(long)),
+            Fault::LossyLinks(percent, long) => {
+                write!(f, "lossy-links {percent} percent for {}", time(long))
+            }
             Fault::SlowDisk(node, times, long) => {
                 write!(f, "slow-disk {node} {times} times for {}", time(long))
             }
             Fault::FailingSyncs(node, long) => write!(f, "failing-syncs {node} for {}", time(long)),
-            Fault::FailingWrites(node, long) => write!(f, "failing-writes {node} for {}", time(long)),
+            Fault::FailingWrites(node, long) => {
+                write!(f, "failing-writes {node} for {}", time(long))
+            }
             Fault::FullDisk(node, long) => write!(f, "full-disk {node} for {}", time(long)),
             Fault::HangingDisk(node, long) => write!(f, "hanging-disk {node} for {}", time(long)),
             Fault::FailingReads(node, long) => write!(f, "failing-reads {node} for {}", time(long)),
@@ -446,7 +460,9 @@ fn parse_target(word: &str) -> Option<Target> {
 }
 
 fn parse_counted(word_of: &str) -> Option<Counted> {
-    [Counted::Calls, Counted::DiskCalls, Counted::NameCalls].into_iter().find(|of| word(*of) == word_of)
+    [Counted::Calls, Counted::DiskCalls, Counted::NameCalls]
+        .into_iter()
+        .find(|of| word(*of) == word_of)
 }
 
 fn parse_step(line: &str) -> Option<Step> {
@@ -475,18 +491,28 @@ fn parse_step(line: &str) -> Option<Step> {
         }
         ["scatter", "for", time] => Fault::Scatter(parse_time(time)?),
         ["reset", node] => Fault::Reset(parse_target(node)?),
-        ["slow-links", ms, "ms", "for", time] => Fault::SlowLinks(ms.parse().ok()?, parse_time(time)?),
+        ["slow-links", ms, "ms", "for", time] => {
+            Fault::SlowLinks(ms.parse().ok()?, parse_time(time)?)
+        }
         ["lossy-links", percent, "percent", "for", time] => {
             Fault::LossyLinks(percent.parse().ok()?, parse_time(time)?)
         }
         ["slow-disk", node, times, "times", "for", time] => {
             Fault::SlowDisk(parse_target(node)?, times.parse().ok()?, parse_time(time)?)
         }
-        ["failing-syncs", node, "for", time] => Fault::FailingSyncs(parse_target(node)?, parse_time(time)?),
-        ["failing-writes", node, "for", time] => Fault::FailingWrites(parse_target(node)?, parse_time(time)?),
+        ["failing-syncs", node, "for", time] => {
+            Fault::FailingSyncs(parse_target(node)?, parse_time(time)?)
+        }
+        ["failing-writes", node, "for", time] => {
+            Fault::FailingWrites(parse_target(node)?, parse_time(time)?)
+        }
         ["full-disk", node, "for", time] => Fault::FullDisk(parse_target(node)?, parse_time(time)?),
-        ["hanging-disk", node, "for", time] => Fault::HangingDisk(parse_target(node)?, parse_time(time)?),
-        ["failing-reads", node, "for", time] => Fault::FailingReads(parse_target(node)?, parse_time(time)?),
+        ["hanging-disk", node, "for", time] => {
+            Fault::HangingDisk(parse_target(node)?, parse_time(time)?)
+        }
+        ["failing-reads", node, "for", time] => {
+            Fault::FailingReads(parse_target(node)?, parse_time(time)?)
+        }
         ["misdirected-reads", node, "for", time] => {
             Fault::MisdirectedReads(parse_target(node)?, parse_time(time)?)
         }
@@ -555,7 +581,8 @@ mod tests {
             for profile in Profile::FAULTY {
                 for step in draw(profile, 3, Duration::from_secs(60), &mut random) {
                     // Written in milliseconds.
-                    let step = Step { at: Duration::from_millis(step.at.as_millis() as u64), ..step };
+                    let step =
+                        Step { at: Duration::from_millis(step.at.as_millis() as u64), ..step };
                     assert_eq!(step.to_string().parse(), Ok(step));
                     kinds.insert(step.fault.to_string().split(' ').next().unwrap_or("").to_owned());
                 }

@@ -21,8 +21,8 @@ pub(crate) fn probe(traffic: &Traffic, checker: &Checker, world: &World) -> bool
             continue;
         }
         let Ok(mut connection) = connect(traffic, random.index(100)) else { continue };
-        has_lasting =
-            has_lasting || cmd("SETEX").arg("lasting").arg(86_400).arg(1).exec(&mut connection).is_ok();
+        has_lasting = has_lasting
+            || cmd("SETEX").arg("lasting").arg(86_400).arg(1).exec(&mut connection).is_ok();
         let key = format!("probe-{}", traffic.token());
         // An error leaves the outcome open, and the key is never used again.
         let _ = if random.chance(0.5) && checker.level() >= features::REMOVED_VERSIONS {
@@ -53,7 +53,12 @@ fn watch_absent(
 }
 
 /// Reads a key while a `PERSIST` races with its expiry.
-fn expire(traffic: &Traffic, connection: &mut Connection, key: &str, random: &mut Random) -> RedisResult<()> {
+fn expire(
+    traffic: &Traffic,
+    connection: &mut Connection,
+    key: &str,
+    random: &mut Random,
+) -> RedisResult<()> {
     let mut other = connect(traffic, random.index(100))?;
     cmd("PSETEX").arg(key).arg(50).arg(1).exec(connection)?;
     std::thread::sleep(random.duration(Duration::from_millis(25)..Duration::from_millis(50)));
@@ -74,7 +79,8 @@ fn expire(traffic: &Traffic, connection: &mut Connection, key: &str, random: &mu
 pub(crate) fn check_lifetimes(traffic: &Traffic, expects_lasting: bool) {
     let Ok(kv_client) = squall_kvserver::client::KvClient::new(&traffic.config) else { return };
     if expects_lasting && matches!(kv_client.get("lasting"), Ok(None)) {
-        traffic.complain("a key with a day to live has expired, though most clocks were right".into());
+        traffic
+            .complain("a key with a day to live has expired, though most clocks were right".into());
     }
     let _ = kv_client.execute(vec![crate::clients::words(["PSETEX", "brief", "100", "1"])], false);
     let has_expired = |_| {
@@ -82,6 +88,8 @@ pub(crate) fn check_lifetimes(traffic: &Traffic, expects_lasting: bool) {
         matches!(kv_client.get("brief"), Ok(None))
     };
     if !(0..300).any(has_expired) {
-        traffic.complain("without faults a key with 100 ms to live has not expired in a minute".into());
+        traffic.complain(
+            "without faults a key with 100 ms to live has not expired in a minute".into(),
+        );
     }
 }

@@ -94,7 +94,8 @@ pub struct Report {
 
 /// The faults that a seed brings.
 pub fn steps_of(seed: u64, options: &Options) -> Vec<Step> {
-    let drawn = || draw(options.profile, options.nodes, options.length, &mut Random::new(seed, "plan"));
+    let drawn =
+        || draw(options.profile, options.nodes, options.length, &mut Random::new(seed, "plan"));
     options.steps.clone().unwrap_or_else(drawn)
 }
 
@@ -140,7 +141,9 @@ pub fn run(seed: u64, options: &Options) -> Report {
     };
     // The power would have to fail within a few calls to show the harm.
     if report.faults.contains_key(squall_sim::WRITE_AFTER_UNSYNCED_RENAME) {
-        report.failures.push("a node wrote to a renamed file before it synced the directory".into());
+        report
+            .failures
+            .push("a node wrote to a renamed file before it synced the directory".into());
     }
     match outcome.result {
         Ok(seen) => {
@@ -280,8 +283,10 @@ struct Tuning {
 fn make_config(hosts: &[Host], tuning: Tuning) -> ClusterConfig {
     let mut text = format!("password={PASSWORD}\n");
     for (index, host) in hosts.iter().enumerate() {
-        text +=
-            &format!("node{index}ip={}\nnode{index}port=7000\nnode{index}redisport=6379\n", host.address());
+        text += &format!(
+            "node{index}ip={}\nnode{index}port=7000\nnode{index}redisport=6379\n",
+            host.address()
+        );
         text += &format!("node{index}adminport=8080\n");
     }
     let mut config = ClusterConfig::parse(Path::new("sim.conf"), &text)
@@ -300,7 +305,8 @@ fn make_config(hosts: &[Host], tuning: Tuning) -> ClusterConfig {
 }
 
 fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning: Tuning) -> Seen {
-    let machines = if steps.iter().any(|step| step.fault.changes_members()) { nodes + SPARES } else { nodes };
+    let machines =
+        if steps.iter().any(|step| step.fault.changes_members()) { nodes + SPARES } else { nodes };
     let hosts: Vec<Host> = (1..=machines).map(|id| world.add_host(&format!("node{id}"))).collect();
     let config = make_config(&hosts, tuning);
     world.note(format!("{tuning:?}"));
@@ -338,7 +344,9 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     let watchers: Vec<Process> = (0..WATCHERS)
         .map(|watcher| {
             let traffic = Arc::clone(&cluster.traffic);
-            world.add_host(&format!("watcher{watcher}")).start("watcher", move || checker(&traffic, watcher))
+            world
+                .add_host(&format!("watcher{watcher}"))
+                .start("watcher", move || checker(&traffic, watcher))
         })
         .collect();
 
@@ -416,7 +424,8 @@ fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
                 inner.check_no_repair(&own);
                 let node = Arc::new(node);
                 let stopper = inner.has_stops.then(|| {
-                    let (cluster, member, node) = (Arc::clone(&inner), Arc::clone(&own), Arc::clone(&node));
+                    let (cluster, member, node) =
+                        (Arc::clone(&inner), Arc::clone(&own), Arc::clone(&node));
                     squall_hook::spawn(move || cluster.stop_on_request(&member, &node))
                 });
                 node.wait().map(|()| drop(stopper.map(|stopper| stopper.join())))
@@ -448,7 +457,9 @@ fn blames_data(error: &NodeError) -> bool {
         RaftError::Log(error) => {
             matches!(
                 error,
-                WalError::Corrupt { .. } | WalError::Unsupported { .. } | WalError::WrongIdentity { .. }
+                WalError::Corrupt { .. }
+                    | WalError::Unsupported { .. }
+                    | WalError::WrongIdentity { .. }
             )
         }
         RaftError::Snapshot(error) => matches!(
@@ -469,7 +480,10 @@ impl Cluster {
             member.retired.store(true, Ordering::Relaxed);
             self.world.note(format!("node {} is retired", member.id));
         } else if !member.misled.load(Ordering::Relaxed) {
-            self.complain(format!("node {} refuses data that nobody has harmed: {error}", member.id));
+            self.complain(format!(
+                "node {} refuses data that nobody has harmed: {error}",
+                member.id
+            ));
         }
     }
 
@@ -477,7 +491,10 @@ impl Cluster {
     fn check_no_repair(&self, member: &Member) {
         let is_excused = member.is_harmed() || member.was_misled.load(Ordering::Relaxed);
         if !is_excused && member.host.files("/data").iter().any(|file| file.ends_with(".damaged")) {
-            self.complain(format!("node {} has repaired a log that no fault has damaged", member.id));
+            self.complain(format!(
+                "node {} has repaired a log that no fault has damaged",
+                member.id
+            ));
         }
     }
 
@@ -486,7 +503,10 @@ impl Cluster {
         if member.leaves.load(Ordering::Relaxed) {
             member.set_start(Start::Not);
         } else if !member.wiped.load(Ordering::Relaxed) {
-            self.complain(format!("node {} was turned away, though nobody has removed it", member.id));
+            self.complain(format!(
+                "node {} was turned away, though nobody has removed it",
+                member.id
+            ));
         }
         member.retired.store(true, Ordering::Relaxed);
         // Whatever it has on its disk, it is not started again.
@@ -544,7 +564,8 @@ impl Cluster {
     /// And not while members change, because then two majorities count.
     pub(crate) fn find_to_harm(&self, target: Target) -> Option<&Arc<Member>> {
         let (member, voters) = (self.find(target), self.voters());
-        let others = voters.iter().filter(|other| other.id != member.id && !self.is_sound(other)).count();
+        let others =
+            voters.iter().filter(|other| other.id != member.id && !self.is_sound(other)).count();
         let is_settled = self.operator.try_lock().is_ok_and(|in_doubt| !*in_doubt);
         (others < (voters.len() - 1) / 2 && member.host.is_up() && is_settled).then_some(member)
     }
@@ -577,7 +598,12 @@ impl Cluster {
     }
 
     /// Cuts ways between nodes for a time.
-    fn cut(self: &Arc<Self>, is_meant: impl Fn(&Host, &Host) -> bool, time: Duration, fault: &'static str) {
+    fn cut(
+        self: &Arc<Self>,
+        is_meant: impl Fn(&Host, &Host) -> bool,
+        time: Duration,
+        fault: &'static str,
+    ) {
         self.world.count_fault(fault);
         let cuts: Vec<(Host, Host)> = self
             .pairs()
@@ -614,7 +640,13 @@ impl Cluster {
     }
 
     /// Of nodes and of clients: what a client has sent may arrive when it has long asked somebody else, and gone on.
-    fn set_links(self: &Arc<Self>, latency: Duration, loss: f64, time: Duration, fault: &'static str) {
+    fn set_links(
+        self: &Arc<Self>,
+        latency: Duration,
+        loss: f64,
+        time: Duration,
+        fault: &'static str,
+    ) {
         self.world.count_fault(fault);
         let set = |cluster: &Self, latency, loss| {
             for (from, to) in cluster.pairs() {
@@ -636,7 +668,13 @@ impl Cluster {
         });
     }
 
-    fn set_disk(self: &Arc<Self>, target: Target, faults: DiskFaults, time: Duration, fault: &'static str) {
+    fn set_disk(
+        self: &Arc<Self>,
+        target: Target,
+        faults: DiskFaults,
+        time: Duration,
+        fault: &'static str,
+    ) {
         self.world.count_fault(fault);
         let host = self.find(target).host.clone();
         host.set_disk_faults(faults);
@@ -654,8 +692,15 @@ impl Cluster {
         }
     }
 
-    fn unplug_in_call(self: &Arc<Self>, member: &Arc<Member>, calls: u64, of: Counted, time: Duration) {
-        let Some(process) = member.process().filter(|_| !member.rotten.load(Ordering::Relaxed)) else {
+    fn unplug_in_call(
+        self: &Arc<Self>,
+        member: &Arc<Member>,
+        calls: u64,
+        of: Counted,
+        time: Duration,
+    ) {
+        let Some(process) = member.process().filter(|_| !member.rotten.load(Ordering::Relaxed))
+        else {
             return;
         };
         process.unplug_after(calls, of);
@@ -721,7 +766,9 @@ fn make(cluster: &Arc<Cluster>, fault: Fault) {
         }
         Fault::Churn(time) => churn(cluster, time),
         Fault::Unplug(target, time) => cluster.unplug(cluster.find(target), time),
-        Fault::UnplugAll(time) => cluster.members.iter().for_each(|member| cluster.unplug(member, time)),
+        Fault::UnplugAll(time) => {
+            cluster.members.iter().for_each(|member| cluster.unplug(member, time))
+        }
         Fault::Pause(target, time) => {
             if let Some(process) = cluster.find(target).process() {
                 process.pause();
@@ -735,15 +782,23 @@ fn make(cluster: &Arc<Cluster>, fault: Fault) {
         Fault::Mute(node, time) => cluster.cut(|from, _| is(from, node), time, "one-way cut"),
         Fault::Deafen(node, time) => cluster.cut(|_, to| is(to, node), time, "one-way cut"),
         Fault::Unlink(one, other, time) => {
-            let joining =
-                |from: &Host, to: &Host| is(from, one) && is(to, other) || is(from, other) && is(to, one);
+            let joining = |from: &Host, to: &Host| {
+                is(from, one) && is(to, other) || is(from, other) && is(to, one)
+            };
             cluster.cut(joining, time, "partial cut");
         }
         Fault::Scatter(time) => cluster.cut(|_, _| true, time, "full cut"),
         Fault::Reset(node) => cluster.find(node).host.reset_connections(),
-        Fault::SlowLinks(ms, time) => cluster.set_links(Duration::from_millis(ms), 0.0, time, "slow links"),
+        Fault::SlowLinks(ms, time) => {
+            cluster.set_links(Duration::from_millis(ms), 0.0, time, "slow links")
+        }
         Fault::LossyLinks(percent, time) => {
-            cluster.set_links(Duration::from_millis(1), percent as f64 / 100.0, time, "lossy links");
+            cluster.set_links(
+                Duration::from_millis(1),
+                percent as f64 / 100.0,
+                time,
+                "lossy links",
+            );
         }
         Fault::SlowDisk(node, times, time) => {
             let faults = DiskFaults { slowness: times as f64, ..DiskFaults::default() };
@@ -801,19 +856,21 @@ fn make(cluster: &Arc<Cluster>, fault: Fault) {
         // What the smallest logs keep in reserve is less than a single entry.
         Fault::ExpectDeletes(_) if cluster.tuning.snapshot_log_bytes < 50 << 10 => {}
         Fault::ExpectDeletes(limit) => {
-            let kv_client =
-                KvClient::new(&cluster.traffic.config).map(|kv_client| kv_client.with_timeout(limit));
+            let kv_client = KvClient::new(&cluster.traffic.config)
+                .map(|kv_client| kv_client.with_timeout(limit));
             // A read first: what was written must be there, too.
-            let delete =
-                |kv_client: &KvClient| kv_client.get("progress").and_then(|_| kv_client.delete("progress"));
+            let delete = |kv_client: &KvClient| {
+                kv_client.get("progress").and_then(|_| kv_client.delete("progress"))
+            };
             if let Err(error) = kv_client.and_then(|kv_client| delete(&kv_client)) {
                 cluster.complain(format!("no key could be deleted within {limit:?}: {error}"));
             }
         }
         Fault::ExpectProgress(limit) => {
             if !write_within(cluster, limit) {
-                cluster
-                    .complain(format!("no write succeeded within {limit:?}, though the scenario expects it"));
+                cluster.complain(format!(
+                    "no write succeeded within {limit:?}, though the scenario expects it"
+                ));
             }
         }
         Fault::Transfer(to) => members::transfer(cluster, cluster.find(to)),
@@ -844,7 +901,8 @@ fn churn(cluster: &Arc<Cluster>, time: Duration) {
         // Whoever leads now is the first.
         let mut term = cluster.checker.term().saturating_sub(1);
         loop {
-            let election = cluster.checker.wait_for_election(term, until.saturating_sub(cluster.world.now()));
+            let election =
+                cluster.checker.wait_for_election(term, until.saturating_sub(cluster.world.now()));
             let Some((next, leader)) = election.filter(|_| !cluster.is_calm()) else { return };
             term = next;
             let (member, leader) = (cluster.find(Target::Node(leader)), Target::Node(leader));
@@ -852,7 +910,9 @@ fn churn(cluster: &Arc<Cluster>, time: Duration) {
             match (random.below(4), member.process()) {
                 (0, Some(process)) => process.kill_after(random.below(100), Counted::Calls),
                 (1, _) => cluster.unplug_in_call(member, random.below(60), Counted::Calls, pause),
-                (2, _) => cluster.unplug_in_call(member, random.below(10), Counted::DiskCalls, pause),
+                (2, _) => {
+                    cluster.unplug_in_call(member, random.below(10), Counted::DiskCalls, pause)
+                }
                 _ => make(&cluster, Fault::Isolate(leader, pause)),
             }
         }
@@ -877,7 +937,9 @@ fn calm_down(cluster: &Arc<Cluster>) -> Vec<String> {
         }
     }
     if !members::settle(cluster, RECOVERY_MAX) {
-        return vec![format!("a change of members without faults did not end within {RECOVERY_MAX:?}")];
+        return vec![format!(
+            "a change of members without faults did not end within {RECOVERY_MAX:?}"
+        )];
     }
     let mut voters = cluster.voters();
     random.shuffle(&mut voters);
@@ -903,7 +965,8 @@ fn calm_down(cluster: &Arc<Cluster>) -> Vec<String> {
         let known = cluster.checker.applied();
         let membership = cluster.checker.membership();
         let belongs = |member: &&Arc<Member>| {
-            membership.as_ref().is_none_or(|known| known.contains(member.id)) && !member.is_retired()
+            membership.as_ref().is_none_or(|known| known.contains(member.id))
+                && !member.is_retired()
         };
         let working = cluster.members.iter().filter(belongs);
         let applied: Vec<(NodeId, Option<u64>)> =
@@ -914,7 +977,9 @@ fn calm_down(cluster: &Arc<Cluster>) -> Vec<String> {
             return Vec::new();
         }
         if world.now() > until {
-            return vec![format!("the nodes are at different entries for {CATCH_UP_MAX:?}: {applied:?}")];
+            return vec![format!(
+                "the nodes are at different entries for {CATCH_UP_MAX:?}: {applied:?}"
+            )];
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -922,7 +987,8 @@ fn calm_down(cluster: &Arc<Cluster>) -> Vec<String> {
 
 /// Tries again when it is refused: nodes whose disks were full a moment ago take a second to find out that they have room.
 fn write_within(cluster: &Cluster, limit: Duration) -> bool {
-    let Ok(kv_client) = KvClient::new(&cluster.traffic.config).map(|kv_client| kv_client.with_timeout(limit))
+    let Ok(kv_client) =
+        KvClient::new(&cluster.traffic.config).map(|kv_client| kv_client.with_timeout(limit))
     else {
         return false;
     };

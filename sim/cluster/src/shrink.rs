@@ -4,7 +4,11 @@ use crate::plan::Step;
 
 /// Leaves out as many steps as possible so that `fails` still holds, asking it at most `runs_max` times. In a deterministic world the rest
 /// of the run stays as it was up to the first step that is missing.
-pub fn shrink(steps: &[Step], runs_max: usize, mut fails: impl FnMut(&[Step]) -> bool) -> Vec<Step> {
+pub fn shrink(
+    steps: &[Step],
+    runs_max: usize,
+    mut fails: impl FnMut(&[Step]) -> bool,
+) -> Vec<Step> {
     let mut kept = steps.to_vec();
     let mut piece = kept.len().div_ceil(2);
     let mut runs = 0;

@@ -10,16 +10,27 @@ const SEEDS: u64 = if cfg!(debug_assertions) { 1 } else { 10 };
 
 /// Runs a script.
 fn passes(name: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios").join(name).with_extension("txt");
-    let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    let path =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios").join(name).with_extension("txt");
+    let text = std::fs::read_to_string(&path)
+        .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     let Scenario { nodes, steps } = text.parse().unwrap();
     assert!(!steps.is_empty());
-    let options =
-        Options { nodes, length: Duration::from_secs(22), steps: Some(steps), ..Options::default() };
+    let options = Options {
+        nodes,
+        length: Duration::from_secs(22),
+        steps: Some(steps),
+        ..Options::default()
+    };
     for seed in 1..=SEEDS {
         let report = run(seed, &options);
         let lines: Vec<String> = report.timeline.iter().map(ToString::to_string).collect();
-        assert!(report.failures.is_empty(), "seed {seed}: {:#?}\n{}", report.failures, lines.join("\n"));
+        assert!(
+            report.failures.is_empty(),
+            "seed {seed}: {:#?}\n{}",
+            report.failures,
+            lines.join("\n")
+        );
         assert!(!report.faults.is_empty(), "nothing went wrong");
     }
 }

@@ -11,7 +11,12 @@ fn options(profile: Profile) -> Options {
 fn passes(seed: u64, options: &Options) -> u64 {
     let report = run(seed, options);
     let lines: Vec<String> = report.timeline.iter().map(ToString::to_string).collect();
-    assert!(report.failures.is_empty(), "seed {seed}: {:#?}\n{}", report.failures, lines.join("\n"));
+    assert!(
+        report.failures.is_empty(),
+        "seed {seed}: {:#?}\n{}",
+        report.failures,
+        lines.join("\n")
+    );
     assert!(report.operations.0 > 100, "only {} operations", report.operations.0);
     assert!(report.elections > 0);
     report.digest

@@ -62,7 +62,11 @@ impl Address {
 
     /// What a socket that was not bound has.
     pub(crate) fn unbound(unix: bool) -> Self {
-        if unix { Self::Unix(Vec::new()) } else { Self::Inet(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0)) }
+        if unix {
+            Self::Unix(Vec::new())
+        } else {
+            Self::Inet(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0))
+        }
     }
 
     pub(crate) fn is_unix(&self) -> bool {

@@ -91,7 +91,9 @@ impl State {
                 return Err(Errno(libc::ECONNREFUSED).into());
             };
             if inbox.inbox.len() >= INBOX_MAX {
-                return Err(target.map_or(Errno::AGAIN.into(), |target| Stop::Wait(Queue::Object(target))));
+                return Err(
+                    target.map_or(Errno::AGAIN.into(), |target| Stop::Wait(Queue::Object(target)))
+                );
             }
             inbox.inbox.push_back((from, bytes.to_vec()));
             inbox.waiters.wake();
@@ -115,9 +117,15 @@ impl State {
         let lost = link.cut || (link.loss > 0.0 && self.random.network.chance(link.loss));
         let copies = match lost {
             true => 0,
-            false => 1 + usize::from(link.loss > 0.0 && self.random.network.chance(link.loss / 4.0)),
+            false => {
+                1 + usize::from(link.loss > 0.0 && self.random.network.chance(link.loss / 4.0))
+            }
         };
-        self.record_datagram(to.host, if lost { Passage::Lost } else { Passage::Sent }, bytes.len());
+        self.record_datagram(
+            to.host,
+            if lost { Passage::Lost } else { Passage::Sent },
+            bytes.len(),
+        );
         for _ in 0..copies {
             let at = self.now + self.random.network.skewed(link.latency).as_nanos() as u64;
             let (to, port, bytes) = (to.host, to.port, bytes.to_vec());
@@ -127,7 +135,13 @@ impl State {
     }
 
     /// A datagram has come to the end of its way.
-    pub(crate) fn arrive_datagram(&mut self, from: SocketAddrV4, to: HostId, port: Port, bytes: Vec<u8>) {
+    pub(crate) fn arrive_datagram(
+        &mut self,
+        from: SocketAddrV4,
+        to: HostId,
+        port: Port,
+        bytes: Vec<u8>,
+    ) {
         let object = self.listeners.get(&(to, port)).copied().filter(|_| self.hosts[to].up);
         let taken = object.and_then(|object| self.datagrams(object)).is_some_and(|socket| {
             let from = Address::Inet(from);
@@ -144,11 +158,22 @@ impl State {
 
     fn record_datagram(&mut self, to: HostId, what: Passage, bytes: usize) {
         let kind = SegmentKind::Datagram;
-        self.record_world(Event::Segment { connection: u64::MAX, to, what, kind, bytes: bytes as u32 });
+        self.record_world(Event::Segment {
+            connection: u64::MAX,
+            to,
+            what,
+            kind,
+            bytes: bytes as u32,
+        });
     }
 
     /// Gives a UDP socket a port; 0 for any.
-    pub(crate) fn name_datagrams(&mut self, host: HostId, object: ObjectId, port: u16) -> Result<(), Errno> {
+    pub(crate) fn name_datagrams(
+        &mut self,
+        host: HostId,
+        object: ObjectId,
+        port: u16,
+    ) -> Result<(), Errno> {
         let port = match port {
             0 => self.free_port(host, Port::Udp),
             port if self.listeners.contains_key(&(host, Port::Udp(port))) => {

@@ -215,7 +215,11 @@ impl Disk {
         Ok((parent, name))
     }
 
-    fn change_names(&mut self, directory: Inode, step: Vec<(Vec<u8>, Option<Inode>)>) -> Result<()> {
+    fn change_names(
+        &mut self,
+        directory: Inode,
+        step: Vec<(Vec<u8>, Option<Inode>)>,
+    ) -> Result<()> {
         let directory = self.directory_mut(directory)?;
         apply_names(&mut directory.names, &step);
         directory.pending.push(step);
@@ -257,7 +261,8 @@ impl Disk {
     pub(crate) fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<()> {
         let (from_parent, from_name) = self.parent(from)?;
         let (to_parent, to_name) = self.parent(to)?;
-        let inode = *self.directory(from_parent)?.names.get(from_name).ok_or(Errno(libc::ENOENT))?;
+        let inode =
+            *self.directory(from_parent)?.names.get(from_name).ok_or(Errno(libc::ENOENT))?;
         if let Some(replaced) = self.directory(to_parent)?.names.get(to_name).copied() {
             match (self.is_directory(inode), self.is_directory(replaced)) {
                 _ if replaced == inode => return Ok(()),
@@ -337,7 +342,8 @@ impl Disk {
     /// The paths of the files below a directory, in order.
     pub(crate) fn files(&self, directory: &[u8]) -> Vec<Vec<u8>> {
         let mut found = Vec::new();
-        let names = self.find(directory).and_then(|inode| self.directory(inode)).map(|found| &found.names);
+        let names =
+            self.find(directory).and_then(|inode| self.directory(inode)).map(|found| &found.names);
         for (name, inode) in names.into_iter().flatten() {
             let path = [directory.strip_suffix(b"/").unwrap_or(directory), b"/", name].concat();
             match &self.nodes[*inode] {
@@ -348,7 +354,13 @@ impl Disk {
         found
     }
 
-    pub(crate) fn write(&mut self, inode: Inode, offset: usize, bytes: &[u8], now: u64) -> Result<()> {
+    pub(crate) fn write(
+        &mut self,
+        inode: Inode,
+        offset: usize,
+        bytes: &[u8],
+        now: u64,
+    ) -> Result<()> {
         let capacity = self.faults.capacity_bytes;
         let used = self.used_bytes;
         let file = self.file_mut(inode)?;
@@ -428,11 +440,13 @@ impl Disk {
                                     apply(&mut file.durable, &change);
                                 }
                             }
-                            (Loss::Some, Change::Write { offset, bytes }) => match random.below(3) {
-                                0 => {}
-                                1 => apply(&mut file.durable, &change),
-                                _ => tear(&mut file.durable, *offset, bytes, random),
-                            },
+                            (Loss::Some, Change::Write { offset, bytes }) => {
+                                match random.below(3) {
+                                    0 => {}
+                                    1 => apply(&mut file.durable, &change),
+                                    _ => tear(&mut file.durable, *offset, bytes, random),
+                                }
+                            }
                         }
                     }
                     file.bytes.clone_from(&file.durable);
@@ -441,7 +455,8 @@ impl Disk {
                     directory.settled += directory.pending.len() as u64;
                     let mut lost_names = Vec::new();
                     for step in directory.pending.drain(..) {
-                        let is_kept = loss == Loss::None || (loss == Loss::Some && random.chance(0.6));
+                        let is_kept =
+                            loss == Loss::None || (loss == Loss::Some && random.chance(0.6));
                         if is_kept && !step.iter().any(|(name, _)| lost_names.contains(name)) {
                             apply_names(&mut directory.durable, &step);
                         } else {
@@ -528,7 +543,10 @@ mod tests {
 
     fn names(disk: &Disk, path: &[u8]) -> Vec<String> {
         let inode = disk.find(path).unwrap();
-        disk.names(inode).unwrap().map(|(name, _)| String::from_utf8_lossy(name).into_owned()).collect()
+        disk.names(inode)
+            .unwrap()
+            .map(|(name, _)| String::from_utf8_lossy(name).into_owned())
+            .collect()
     }
 
     #[test]
@@ -549,7 +567,10 @@ mod tests {
             (vec!["b".into(), "c".into()], &b"LOST!"[..])
         );
         disk.lose_power(Loss::All, &mut random);
-        assert_eq!((names(&disk, b"/d"), disk.read(file, 0, 9).unwrap()), (vec!["a".into()], &b"first"[..]));
+        assert_eq!(
+            (names(&disk, b"/d"), disk.read(file, 0, 9).unwrap()),
+            (vec!["a".into()], &b"first"[..])
+        );
     }
 
     #[test]
@@ -583,7 +604,9 @@ mod tests {
             assert_eq!(names(&disk, b"/").len(), 1);
             let bytes = disk.read(file, 0, 4000).unwrap();
             let sectors: Vec<_> = bytes.chunks(512).map(|sector| sector.contains(&1)).collect();
-            torn += usize::from(sectors.contains(&true) && (sectors.contains(&false) || sectors.len() < 5));
+            torn += usize::from(
+                sectors.contains(&true) && (sectors.contains(&false) || sectors.len() < 5),
+            );
             let kept = bytes.chunks(512).enumerate().filter(|(_, sector)| sector.contains(&1));
             for (index, sector) in kept {
                 let start = if index == 0 { 100 } else { 0 };

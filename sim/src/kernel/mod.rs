@@ -164,7 +164,8 @@ impl Clock {
         if self.drift_ppm == 0 {
             return self.shown + (now - self.since);
         }
-        let passed = i128::from(now - self.since) * i128::from(1_000_000 + self.drift_ppm) / 1_000_000;
+        let passed =
+            i128::from(now - self.since) * i128::from(1_000_000 + self.drift_ppm) / 1_000_000;
         self.shown + passed as u64
     }
 
@@ -235,7 +236,8 @@ pub enum Counted {
 
 impl Counted {
     fn has(self, call: Call) -> bool {
-        let is_name = matches!(call, Call::Open | Call::Rename | Call::Remove | Call::MakeDirectory);
+        let is_name =
+            matches!(call, Call::Open | Call::Rename | Call::Remove | Call::MakeDirectory);
         let is_content = matches!(call, Call::Write | Call::WriteAt | Call::SetLength | Call::Sync);
         match self {
             Counted::Calls => true,
@@ -348,8 +350,11 @@ pub(crate) struct Kernel {
 impl Kernel {
     pub(crate) fn new(seed: u64, conditions: Conditions, detailed: bool) -> Self {
         let stream = |purpose| Random::new(seed, purpose);
-        let random =
-            Streams { schedule: stream("schedule"), network: stream("network"), disk: stream("disk") };
+        let random = Streams {
+            schedule: stream("schedule"),
+            network: stream("network"),
+            disk: stream("disk"),
+        };
         let state = State {
             now: 0,
             happenings: BinaryHeap::new(),
@@ -405,7 +410,9 @@ impl State {
         while self.next_happening().is_some_and(|at| at <= self.now) {
             let Some(Reverse(Scheduled { what, .. })) = self.happenings.pop() else { return };
             match what {
-                NetworkEvent::Arrival { connection, to, segment } => self.arrive(connection, to, segment),
+                NetworkEvent::Arrival { connection, to, segment } => {
+                    self.arrive(connection, to, segment)
+                }
                 NetworkEvent::Resumption { connection, to } => self.resume(connection, to),
                 NetworkEvent::Datagram { from, to, port, bytes } => {
                     self.arrive_datagram(from, to, port, bytes)
@@ -467,7 +474,9 @@ impl State {
     pub(crate) fn break_sector(&mut self, host: HostId, path: &[u8]) -> bool {
         let State { hosts, random, .. } = self;
         let disk = &mut hosts[host].disk;
-        let Some(inode) = disk.find(path).ok().filter(|inode| disk.length(*inode) > 0) else { return false };
+        let Some(inode) = disk.find(path).ok().filter(|inode| disk.length(*inode) > 0) else {
+            return false;
+        };
         let page = random.disk.index(disk.length(inode)) / cache::PAGE_BYTES;
         disk.pages(inode).map(|pages| pages.break_page(page)).is_ok()
     }
@@ -482,18 +491,22 @@ impl State {
         direct: bool,
     ) -> squall_hook::Result<Vec<u8>> {
         let disk = &mut self.hosts[host].disk;
-        let (mut bytes, read_error) = (disk.read(inode, start, length)?.to_vec(), disk.faults.read_error);
+        let (mut bytes, read_error) =
+            (disk.read(inode, start, length)?.to_vec(), disk.faults.read_error);
         let pages = disk.pages(inode)?;
         let missing = pages.missing(&(start..start + bytes.len()), direct);
         let is_broken = missing.iter().any(|page| pages.is_unreadable(*page));
-        if is_broken || (!missing.is_empty() && read_error > 0.0 && self.draw_disk_fault(read_error)) {
+        if is_broken
+            || (!missing.is_empty() && read_error > 0.0 && self.draw_disk_fault(read_error))
+        {
             self.note(Some(host), format!("a read fails with EIO (file {inode})"));
             self.count_fault("disk read error");
             return Err(Errno(libc::EIO));
         }
         let (disk, random) = (&mut self.hosts[host].disk, &mut self.random.disk);
         let is_misdirected = !missing.is_empty() && disk.mistakes(random);
-        let wrong = is_misdirected.then(|| disk.read_elsewhere(missing.len() * cache::PAGE_BYTES, random));
+        let wrong =
+            is_misdirected.then(|| disk.read_elsewhere(missing.len() * cache::PAGE_BYTES, random));
         let mut uncached = cache::Pages::default();
         let pages = if direct { &mut uncached } else { disk.pages(inode)? };
         pages.fill(&missing, wrong.as_deref());
@@ -678,7 +691,8 @@ impl State {
     pub(crate) fn assign(&mut self, process: ProcessId, object: ObjectId, least: RawFd) -> RawFd {
         let fds = &mut self.processes[process].fds;
         let least = (least.max(FIRST_FD) - FIRST_FD) as usize;
-        let free = (least..fds.len()).find(|place| fds[*place].is_none()).unwrap_or(fds.len().max(least));
+        let free =
+            (least..fds.len()).find(|place| fds[*place].is_none()).unwrap_or(fds.len().max(least));
         if free >= fds.len() {
             fds.resize(free + 1, None);
         }
@@ -751,9 +765,10 @@ impl State {
                 let readable = if socket.inbox.is_empty() { 0 } else { libc::POLLIN };
                 (readable | libc::POLLOUT, Some(Queue::Object(id)))
             }
-            Kind::Listener { listener, .. } => {
-                (if listener.backlog.is_empty() { 0 } else { libc::POLLIN }, Some(Queue::Object(id)))
-            }
+            Kind::Listener { listener, .. } => (
+                if listener.backlog.is_empty() { 0 } else { libc::POLLIN },
+                Some(Queue::Object(id)),
+            ),
             Kind::Connection { id: connection, side } => {
                 let (connection, side) = (*connection, *side);
                 let Some(end) = self.end(connection, side) else { return (libc::POLLNVAL, None) };
@@ -803,7 +818,9 @@ impl State {
                 Kind::Counter(counter) => Some(&mut counter.waiters),
                 _ => None,
             },
-            Queue::File(host, inode) => Some(&mut self.hosts[host].file_locks.get_mut(&inode)?.waiters),
+            Queue::File(host, inode) => {
+                Some(&mut self.hosts[host].file_locks.get_mut(&inode)?.waiters)
+            }
             Queue::Process(process) => Some(&mut self.processes[process].waiters),
         }
     }
@@ -853,7 +870,12 @@ impl State {
     }
 
     /// Gives a socket an address.
-    pub(crate) fn bind(&mut self, process: ProcessId, fd: RawFd, address: Address) -> Result<(), Errno> {
+    pub(crate) fn bind(
+        &mut self,
+        process: ProcessId,
+        fd: RawFd,
+        address: Address,
+    ) -> Result<(), Errno> {
         let host = self.processes[process].host;
         let id = self.object_id(process, fd)?;
         let (unix, datagrams) = match &self.objects[id].kind {
@@ -905,11 +927,17 @@ impl State {
     }
 
     /// Two sockets without names that are connected to each other.
-    pub(crate) fn pair(&mut self, process: ProcessId, datagrams: bool, nonblocking: bool) -> [RawFd; 2] {
+    pub(crate) fn pair(
+        &mut self,
+        process: ProcessId,
+        datagrams: bool,
+        nonblocking: bool,
+    ) -> [RawFd; 2] {
         let host = self.processes[process].host;
         if !datagrams {
             let id = self.connect_within(host);
-            return [0, 1].map(|side| self.install(process, Kind::Connection { id, side }, nonblocking));
+            return [0, 1]
+                .map(|side| self.install(process, Kind::Connection { id, side }, nonblocking));
         }
         let ports = [0, 1].map(|side| Port::Unnamed(self.next_pair + side));
         self.next_pair += 2;
@@ -927,10 +955,17 @@ impl State {
 
     // Locks of files.
 
-    pub(crate) fn lock_file(&mut self, process: ProcessId, fd: RawFd, operation: i32) -> Attempt<()> {
+    pub(crate) fn lock_file(
+        &mut self,
+        process: ProcessId,
+        fd: RawFd,
+        operation: i32,
+    ) -> Attempt<()> {
         let host = self.processes[process].host;
         let id = self.object_id(process, fd)?;
-        let Kind::File { inode, .. } = self.objects[id].kind else { return Err(Errno::BADF.into()) };
+        let Kind::File { inode, .. } = self.objects[id].kind else {
+            return Err(Errno::BADF.into());
+        };
         let exclusive = match operation & !libc::LOCK_NB {
             libc::LOCK_UN => {
                 self.unlock(host, inode, id);

@@ -161,7 +161,9 @@ impl State {
 
     /// Those that are not over, with their numbers.
     fn open_connections(&self) -> impl Iterator<Item = (ConnectionId, &Connection)> {
-        (0..).zip(&self.connections).filter_map(|(id, connection)| Some((id, connection.as_deref()?)))
+        (0..)
+            .zip(&self.connections)
+            .filter_map(|(id, connection)| Some((id, connection.as_deref()?)))
     }
 
     #[inline]
@@ -170,10 +172,15 @@ impl State {
     }
 
     /// Asks for a connection from a host to an address.
-    pub(crate) fn open_connection(&mut self, from: HostId, address: Address) -> Result<ConnectionId, Errno> {
+    pub(crate) fn open_connection(
+        &mut self,
+        from: HostId,
+        address: Address,
+    ) -> Result<ConnectionId, Errno> {
         let (to, port, own) = match &address {
             Address::Inet(inet) => {
-                let own_ip = if inet.ip().is_loopback() { Ipv4Addr::LOCALHOST } else { self.hosts[from].ip };
+                let own_ip =
+                    if inet.ip().is_loopback() { Ipv4Addr::LOCALHOST } else { self.hosts[from].ip };
                 let to = match inet.ip().is_loopback() {
                     true => Some(from),
                     false => self.hosts.iter().position(|host| host.ip == *inet.ip()),
@@ -233,7 +240,13 @@ impl State {
         self.transmit_after(id, side, segment, latency);
     }
 
-    fn transmit_after(&mut self, id: ConnectionId, side: usize, segment: Segment, latency: Duration) {
+    fn transmit_after(
+        &mut self,
+        id: ConnectionId,
+        side: usize,
+        segment: Segment,
+        latency: Duration,
+    ) {
         let now = self.now;
         let Some(connection) = self.connection_mut(id) else { return };
         let end = &mut connection.ends[side];
@@ -241,8 +254,17 @@ impl State {
         end.next_arrival = arrival + 1;
         connection.in_flight += 1;
         let (kind, bytes) = (segment.kind(), segment.bytes());
-        self.record_world(Event::Segment { connection: id, to: 1 - side, what: Passage::Sent, kind, bytes });
-        self.schedule(arrival, super::NetworkEvent::Arrival { connection: id, to: 1 - side, segment });
+        self.record_world(Event::Segment {
+            connection: id,
+            to: 1 - side,
+            what: Passage::Sent,
+            kind,
+            bytes,
+        });
+        self.schedule(
+            arrival,
+            super::NetworkEvent::Arrival { connection: id, to: 1 - side, segment },
+        );
     }
 
     /// A segment has come to the end of its way.
@@ -255,7 +277,13 @@ impl State {
         let Some(end) = self.end(id, to) else { return };
         let stalls = held_up || !end.stalled.is_empty();
         let what = if stalls { Passage::Stalled } else { Passage::Arrived };
-        let event = Event::Segment { connection: id, to, what, kind: segment.kind(), bytes: segment.bytes() };
+        let event = Event::Segment {
+            connection: id,
+            to,
+            what,
+            kind: segment.kind(),
+            bytes: segment.bytes(),
+        };
         if stalls {
             if end.stalled.is_empty() {
                 end.stalled_since = now;
@@ -335,7 +363,10 @@ impl State {
     /// Resets what connects a host with others, at both ends.
     pub(crate) fn reset_connections_of(&mut self, host: HostId) {
         let is_meant = |[one, other]: &[End; 2]| {
-            one.open && other.open && one.host != other.host && (one.host == host || other.host == host)
+            one.open
+                && other.open
+                && one.host != other.host
+                && (one.host == host || other.host == host)
         };
         let meant = self.open_connections().filter(|(_, connection)| is_meant(&connection.ends));
         for id in meant.map(|(id, _)| id).collect::<Vec<_>>() {
@@ -447,7 +478,13 @@ impl State {
         let Some(end) = self.end(id, to) else { return };
         for segment in core::mem::take(&mut end.stalled) {
             let (kind, bytes) = (segment.kind(), segment.bytes());
-            self.record_world(Event::Segment { connection: id, to, what: Passage::Arrived, kind, bytes });
+            self.record_world(Event::Segment {
+                connection: id,
+                to,
+                what: Passage::Arrived,
+                kind,
+                bytes,
+            });
             self.deliver(id, to, segment);
         }
         self.forget_if_over(id);

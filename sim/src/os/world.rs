@@ -57,8 +57,8 @@ impl World for ProcessOs {
             let host = state.hosts.iter().find(|host| host.name.as_bytes() == wanted);
             host.map(|host| host.ip).ok_or(Errno(libc::ENOENT))
         };
-        let address =
-            self.call(current, Call::Resolve, digest(wanted), resolve, |ip| u64::from(ip.to_bits()));
+        let address = self
+            .call(current, Call::Resolve, digest(wanted), resolve, |ip| u64::from(ip.to_bits()));
         address.ok().map(IpAddr::V4)
     }
 
@@ -80,7 +80,13 @@ impl World for ProcessOs {
         self.call(current, Call::Socket, kind as u64, make, |fd| *fd as u64)
     }
 
-    fn socket_pair(&self, current: Current<'_>, domain: c_int, kind: c_int, _: c_int) -> Result<[RawFd; 2]> {
+    fn socket_pair(
+        &self,
+        current: Current<'_>,
+        domain: c_int,
+        kind: c_int,
+        _: c_int,
+    ) -> Result<[RawFd; 2]> {
         let make = |state: &mut State| {
             let datagrams = match kind & !(libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK) {
                 _ if domain != libc::AF_UNIX => return Err(Errno(libc::EOPNOTSUPP)),
@@ -99,7 +105,8 @@ impl World for ProcessOs {
     }
 
     fn create_epoll(&self, current: Current<'_>, _: c_int) -> Result<RawFd> {
-        let make = |state: &mut State| Ok(state.install(self.id, Kind::Epoll(Epoll::default()), false));
+        let make =
+            |state: &mut State| Ok(state.install(self.id, Kind::Epoll(Epoll::default()), false));
         self.call(current, Call::Socket, 0, make, |fd| *fd as u64)
     }
 
@@ -112,7 +119,8 @@ impl World for ProcessOs {
         event: Option<libc::epoll_event>,
     ) -> Result<()> {
         let wanted = event.map(|event| (event.events, event.u64));
-        let control = |state: &mut State| state.control_epoll(self.id, epoll, operation, fd, wanted);
+        let control =
+            |state: &mut State| state.control_epoll(self.id, epoll, operation, fd, wanted);
         self.call(current, Call::Control, fd as u64, control, |()| 0)
     }
 
@@ -122,7 +130,8 @@ impl World for ProcessOs {
         }
         let counter = Counter { value: value.into(), ..Counter::default() };
         let nonblocking = (flags & libc::EFD_NONBLOCK) != 0;
-        let make = |state: &mut State| Ok(state.install(self.id, Kind::Counter(counter), nonblocking));
+        let make =
+            |state: &mut State| Ok(state.install(self.id, Kind::Counter(counter), nonblocking));
         self.call(current, Call::Socket, 0, make, |fd| *fd as u64)
     }
 
@@ -182,7 +191,10 @@ impl World for ProcessOs {
             if !is_open {
                 return Err(Errno(libc::ENOTCONN));
             }
-            state.end(connection, 1 - side).map(|end| end.address.clone()).ok_or(Errno(libc::ENOTCONN))
+            state
+                .end(connection, 1 - side)
+                .map(|end| end.address.clone())
+                .ok_or(Errno(libc::ENOTCONN))
         };
         let peer = self.call(current, Call::Peer, fd as u64, look, |_| 0)?;
         address.set(&peer.encode());
@@ -239,8 +251,12 @@ impl World for ProcessOs {
         let set = |state: &mut State| {
             let object = state.object(self.id, fd)?;
             match (level, option) {
-                (libc::SOL_SOCKET, libc::SO_RCVTIMEO) => object.receive_timeout = decode_timeval(value)?,
-                (libc::SOL_SOCKET, libc::SO_SNDTIMEO) => object.send_timeout = decode_timeval(value)?,
+                (libc::SOL_SOCKET, libc::SO_RCVTIMEO) => {
+                    object.receive_timeout = decode_timeval(value)?
+                }
+                (libc::SOL_SOCKET, libc::SO_SNDTIMEO) => {
+                    object.send_timeout = decode_timeval(value)?
+                }
                 (libc::SOL_SOCKET, libc::SO_LINGER) => {
                     // A struct of two ints: whether, and for how long.
                     let is_on = value.get(..4).is_some_and(|bytes| bytes != [0; 4]);
@@ -248,8 +264,10 @@ impl World for ProcessOs {
                     object.options.insert((level, option), c_int::from(!(is_on && is_zero)));
                 }
                 _ => {
-                    let number =
-                        value.get(..4).and_then(|bytes| bytes.try_into().ok()).map(c_int::from_ne_bytes);
+                    let number = value
+                        .get(..4)
+                        .and_then(|bytes| bytes.try_into().ok())
+                        .map(c_int::from_ne_bytes);
                     object.options.insert((level, option), number.unwrap_or(0));
                 }
             }
@@ -258,7 +276,13 @@ impl World for ProcessOs {
         self.call(current, Call::Option, option as u64, set, |()| 0)
     }
 
-    fn io_control(&self, current: Current<'_>, fd: RawFd, request: u64, argument: &mut c_int) -> Result<()> {
+    fn io_control(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        request: u64,
+        argument: &mut c_int,
+    ) -> Result<()> {
         let control = |state: &mut State| {
             if request == libc::FIONBIO {
                 state.object(self.id, fd)?.nonblocking = *argument != 0;
@@ -283,7 +307,9 @@ impl World for ProcessOs {
                     return Err(Errno(libc::EEXIST));
                 }
                 Ok(inode) => inode,
-                Err(Errno(libc::ENOENT)) if (flags & libc::O_CREAT) != 0 => disk.create_file(path, now)?,
+                Err(Errno(libc::ENOENT)) if (flags & libc::O_CREAT) != 0 => {
+                    disk.create_file(path, now)?
+                }
                 Err(errno) => return Err(errno),
             };
             if disk.is_directory(inode) {
@@ -333,9 +359,18 @@ impl World for ProcessOs {
             let wall = state.wall_clock(self.host);
             let now = state.now;
             let disk = &state.hosts[self.host].disk;
-            let mode = if disk.is_directory(inode) { libc::S_IFDIR | 0o755 } else { libc::S_IFREG | 0o644 };
+            let mode = if disk.is_directory(inode) {
+                libc::S_IFDIR | 0o755
+            } else {
+                libc::S_IFREG | 0o644
+            };
             let modified = wall.saturating_sub(Duration::from_nanos(now - disk.modified(inode)));
-            Ok(FileStatus { inode: inode as u64 + 1, mode, size: disk.length(inode) as u64, modified })
+            Ok(FileStatus {
+                inode: inode as u64 + 1,
+                mode,
+                size: disk.length(inode) as u64,
+                modified,
+            })
         };
         self.call(current, Call::Status, about, look, |status| status.size)
     }
@@ -351,7 +386,13 @@ impl World for ProcessOs {
         self.call(current, Call::ReadAt, offset, read, |size| *size as u64)
     }
 
-    fn write_at(&self, current: Current<'_>, fd: RawFd, buffers: &[Buffer], offset: u64) -> Result<usize> {
+    fn write_at(
+        &self,
+        current: Current<'_>,
+        fd: RawFd,
+        buffers: &[Buffer],
+        offset: u64,
+    ) -> Result<usize> {
         let write = |state: &mut State| self.write_file(state, fd, buffers, Some(offset));
         let about = offset ^ content_of(buffers);
         let written = self.call(current, Call::WriteAt, about, write, |size| *size as u64)?;
@@ -372,7 +413,8 @@ impl World for ProcessOs {
                 libc::SEEK_END => length,
                 _ => return Err(Errno::INVAL),
             };
-            *offset = from.checked_add(by).and_then(|to| u64::try_from(to).ok()).ok_or(Errno::INVAL)?;
+            *offset =
+                from.checked_add(by).and_then(|to| u64::try_from(to).ok()).ok_or(Errno::INVAL)?;
             Ok(*offset)
         };
         self.call(current, Call::Seek, fd as u64, seek, |offset| *offset)
@@ -431,7 +473,11 @@ impl World for ProcessOs {
             let entries = disk.names(inode)?.filter_map(|(name, inode)| {
                 // A name came in as a C string, so it has no NUL.
                 let name = CString::new(name).ok()?;
-                Some(DirectoryEntry { name, inode: inode as u64 + 1, is_directory: disk.is_directory(inode) })
+                Some(DirectoryEntry {
+                    name,
+                    inode: inode as u64 + 1,
+                    is_directory: disk.is_directory(inode),
+                })
             });
             Ok(entries.collect::<Vec<_>>())
         };
@@ -455,7 +501,9 @@ impl World for ProcessOs {
         let mut state = self.gate(current);
         state.record_call(self.id, Call::Refused, digest(call.as_bytes()), Ok(0));
         let host = state.hosts[self.host].name.clone();
-        state.failures.push(format!("a program on {host} made a call that this world does not have: {call}"));
+        state
+            .failures
+            .push(format!("a program on {host} made a call that this world does not have: {call}"));
         Errno(libc::ENOSYS)
     }
 }

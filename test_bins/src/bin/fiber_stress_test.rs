@@ -74,7 +74,10 @@ fn main() -> anyhow::Result<ExitCode> {
             rounds += 1;
             for ((name, phase), tally) in PHASES.iter().zip(&mut tallies) {
                 if shows_progress {
-                    eprint!("\r{:6.1} s, round {rounds}: {name:<10}", started.elapsed().as_secs_f64());
+                    eprint!(
+                        "\r{:6.1} s, round {rounds}: {name:<10}",
+                        started.elapsed().as_secs_f64()
+                    );
                 }
                 let begun = Instant::now();
                 let (operations, failed) = phase(fibers);
@@ -91,8 +94,12 @@ fn main() -> anyhow::Result<ExitCode> {
         eprintln!();
     }
     let metrics = squall::metrics();
-    let steals: u64 =
-        metrics.schedulers.iter().flat_map(|scheduler| &scheduler.workers).map(|worker| worker.steals).sum();
+    let steals: u64 = metrics
+        .schedulers
+        .iter()
+        .flat_map(|scheduler| &scheduler.workers)
+        .map(|worker| worker.steals)
+        .sum();
     let switches: u64 = metrics
         .schedulers
         .iter()
@@ -120,7 +127,12 @@ fn main() -> anyhow::Result<ExitCode> {
         );
         println!("{:<10} {:>12} {:>8} {:>14}", "phase", "operations", "failed", "operations/s");
         for ((name, _), tally) in PHASES.iter().zip(&tallies) {
-            println!("{name:<10} {:>12} {:>8} {:>14.0}", tally.operations, tally.failed, rate(tally));
+            println!(
+                "{name:<10} {:>12} {:>8} {:>14.0}",
+                tally.operations,
+                tally.failed,
+                rate(tally)
+            );
         }
         println!("switches: {switches}, steals: {steals}");
         println!("failed: {failed}");
@@ -189,9 +201,12 @@ fn channels(fibers: u32) -> (u64, u64) {
             }
         });
     }
-    squall::spawn(move || (0..u64::from(MESSAGES)).for_each(|number| first.send(number).unwrap_or(())));
+    squall::spawn(move || {
+        (0..u64::from(MESSAGES)).for_each(|number| first.send(number).unwrap_or(()))
+    });
     let received: Vec<u64> = input.iter().collect();
-    let expected: Vec<u64> = (0..u64::from(MESSAGES)).map(|number| number + u64::from(fibers)).collect();
+    let expected: Vec<u64> =
+        (0..u64::from(MESSAGES)).map(|number| number + u64::from(fibers)).collect();
     (u64::from(fibers) * u64::from(MESSAGES), u64::from(received != expected))
 }
 
@@ -250,8 +265,9 @@ fn echo(number: u32) -> std::io::Result<bool> {
         }
     });
     for message in 0..MESSAGES {
-        let sent: Vec<u8> =
-            (0..1 + (number + message) % 3000).map(|byte| (byte ^ number ^ message) as u8).collect();
+        let sent: Vec<u8> = (0..1 + (number + message) % 3000)
+            .map(|byte| (byte ^ number ^ message) as u8)
+            .collect();
         here.write_all(&sent)?;
         let mut received = vec![0; sent.len()];
         here.read_exact(&mut received)?;

@@ -149,9 +149,11 @@ fn measure_all(arguments: &Arguments, path: &PathBuf) -> anyhow::Result<(Vec<Mea
     }
     // All of it once more, for the reads.
     write(path, blocks, &mut buffer, 0, true).with_context(|| path.display().to_string())?;
-    for (name, flags, cold) in
-        [("read, cached", 0, false), ("read, not cached", 0, true), ("read, direct", libc::O_DIRECT, true)]
-    {
+    for (name, flags, cold) in [
+        ("read, cached", 0, false),
+        ("read, not cached", 0, true),
+        ("read, direct", libc::O_DIRECT, true),
+    ] {
         announce(name);
         let seconds = read(path, blocks, &mut buffer, flags, cold).map(|(seconds, wrong)| {
             differences += wrong;
@@ -162,11 +164,21 @@ fn measure_all(arguments: &Arguments, path: &PathBuf) -> anyhow::Result<(Vec<Mea
     Ok((measurements, differences))
 }
 
-fn write(path: &PathBuf, blocks: u64, buffer: &mut Aligned, flags: i32, sync: bool) -> anyhow::Result<f64> {
+fn write(
+    path: &PathBuf,
+    blocks: u64,
+    buffer: &mut Aligned,
+    flags: i32,
+    sync: bool,
+) -> anyhow::Result<f64> {
     // A new file each time: to write over blocks that exist is another question.
     let _ = std::fs::remove_file(path);
-    let mut file =
-        OpenOptions::new().write(true).create(true).truncate(true).custom_flags(flags).open(path)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .custom_flags(flags)
+        .open(path)?;
     let started = Instant::now();
     for block in 0..blocks {
         fill(block, buffer.bytes());

@@ -96,7 +96,13 @@ const PARTS: [Part; 9] = [
         keys: Some(500),
         ..PART
     },
-    Part { name: "one", what: "one client, one write at a time", mix: [0, 1, 0], clients: Some(1), ..PART },
+    Part {
+        name: "one",
+        what: "one client, one write at a time",
+        mix: [0, 1, 0],
+        clients: Some(1),
+        ..PART
+    },
     Part { name: "paced", what: "at a fixed rate", paced: true, ..PART },
 ];
 const PERCENTILES: [f64; 5] = [50.0, 90.0, 99.0, 99.9, 100.0];
@@ -111,7 +117,10 @@ fn main() -> anyhow::Result<ExitCode> {
     if let Some(unknown) =
         arguments.only.iter().find(|name| PARTS.iter().all(|part| part.name != name.as_str()))
     {
-        bail!("there is no part `{unknown}`; the parts are {}", PARTS.map(|part| part.name).join(", "));
+        bail!(
+            "there is no part `{unknown}`; the parts are {}",
+            PARTS.map(|part| part.name).join(", ")
+        );
     }
     // The first one ends the measurement, whose figures so far are shown, and the cluster in order; a second one the program.
     let interrupted = Arc::new(AtomicBool::new(false));
@@ -135,10 +144,9 @@ fn main() -> anyhow::Result<ExitCode> {
             "part", "", "requests/s", "errors", "p50", "p90", "p99", "p99.9", "max"
         );
     }
-    for part in PARTS
-        .iter()
-        .filter(|part| arguments.only.is_empty() || arguments.only.iter().any(|name| name == part.name))
-    {
+    for part in PARTS.iter().filter(|part| {
+        arguments.only.is_empty() || arguments.only.iter().any(|name| name == part.name)
+    }) {
         let load = part.load(&arguments, &config, seconds, rate)?;
         let report = run(part, load, &arguments, &interrupted)?;
         if part.name == "mixed" && rate.is_none() {
@@ -152,7 +160,9 @@ fn main() -> anyhow::Result<ExitCode> {
             break;
         }
     }
-    if let Some(folder) = arguments.profile.as_ref().filter(|_| !interrupted.load(Ordering::Relaxed)) {
+    if let Some(folder) =
+        arguments.profile.as_ref().filter(|_| !interrupted.load(Ordering::Relaxed))
+    {
         profile(&arguments, &config, folder)?;
     }
     if arguments.json {
@@ -200,7 +210,12 @@ impl Part {
     }
 }
 
-fn run(part: &Part, load: Load, arguments: &Arguments, interrupted: &AtomicBool) -> anyhow::Result<Report> {
+fn run(
+    part: &Part,
+    load: Load,
+    arguments: &Arguments,
+    interrupted: &AtomicBool,
+) -> anyhow::Result<Report> {
     let shows_progress = std::io::stderr().is_terminal() && !arguments.json;
     let report = load_generator::run(load, |progress| {
         if shows_progress {
@@ -262,7 +277,8 @@ fn profile(arguments: &Arguments, config: &ClusterConfig, folder: &Path) -> anyh
             http::request(leader, &format!("GET /debug/{page}?seconds={seconds}"), "", HTTP_TIMEOUT)
         });
         load_generator::run(load, |_| true)?;
-        let svg = drawing.join().expect("it does not panic").with_context(|| format!("/debug/{page}"))?;
+        let svg =
+            drawing.join().expect("it does not panic").with_context(|| format!("/debug/{page}"))?;
         std::fs::write(folder.join(file), svg).with_context(|| format!("writing {file}"))?;
     }
     Ok(())
@@ -272,7 +288,10 @@ fn profile(arguments: &Arguments, config: &ClusterConfig, folder: &Path) -> anyh
 fn start_cluster() -> anyhow::Result<Store> {
     let program = std::env::current_exe()?.with_file_name("kvserver");
     if !program.exists() {
-        bail!("{} is not there to be started; name a cluster that runs with --file", program.display());
+        bail!(
+            "{} is not there to be started; name a cluster that runs with --file",
+            program.display()
+        );
     }
     Store::start(Kind::Squall, &program, &std::env::temp_dir(), "")
 }

@@ -70,7 +70,8 @@ fn work(thread: u64, operations: u64, report: bool) -> u64 {
         if report && operation % 100 == 0 {
             println!("thread {thread} has completed {operation} operations");
         }
-        let mut numbers: Vec<u64> = (0..NUMBERS_PER_OPERATION).map(|_| xorshift(&mut random)).collect();
+        let mut numbers: Vec<u64> =
+            (0..NUMBERS_PER_OPERATION).map(|_| xorshift(&mut random)).collect();
         let sum = numbers.iter().fold(0u64, |sum, number| sum.wrapping_add(*number));
         black_box(&mut numbers).sort_unstable();
         let sorted_sum = numbers.iter().fold(0u64, |sum, number| sum.wrapping_add(*number));

@@ -33,28 +33,31 @@ fn main() -> anyhow::Result<()> {
     let id = std::process::id();
     say(json, &format!("[TASK] tid = {id},test_fiber_sleep begin"));
     let manager = IoManager::new(1, true)?;
-    let sleepers = [("task 1 sleep for 6s", 6), ("task2 sleep for 2s", 2)].map(|(line, seconds)| {
-        let pause = Duration::from_secs(seconds);
-        let sleeper = manager.spawn(move || {
-            let mut woken = 0;
-            loop {
-                let left = end.map_or(pause, |end| end.saturating_duration_since(Instant::now()));
-                thread::sleep(pause.min(left));
-                if left < pause {
-                    return woken;
+    let sleepers =
+        [("task 1 sleep for 6s", 6), ("task2 sleep for 2s", 2)].map(|(line, seconds)| {
+            let pause = Duration::from_secs(seconds);
+            let sleeper = manager.spawn(move || {
+                let mut woken = 0;
+                loop {
+                    let left =
+                        end.map_or(pause, |end| end.saturating_duration_since(Instant::now()));
+                    thread::sleep(pause.min(left));
+                    if left < pause {
+                        return woken;
+                    }
+                    woken += 1;
+                    say(json, line);
                 }
-                woken += 1;
-                say(json, line);
-            }
+            });
+            (format!("sleeps_of_{seconds}_s"), sleeper)
         });
-        (format!("sleeps_of_{seconds}_s"), sleeper)
-    });
     say(json, &format!("[TASK] tid = {id},test_fiber_sleep finish"));
     // The calling thread is the only worker: from here on it runs the fibers.
     manager.stop();
     if json {
-        let woken =
-            sleepers.into_iter().map(|(name, sleeper)| (name, sleeper.join().expect("it only sleeps")));
+        let woken = sleepers
+            .into_iter()
+            .map(|(name, sleeper)| (name, sleeper.join().expect("it only sleeps")));
         println!("{}", woken.collect::<serde_json::Value>());
     }
     Ok(())

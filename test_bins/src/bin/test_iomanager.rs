@@ -32,8 +32,10 @@ fn main() -> anyhow::Result<()> {
     log_milestones(json);
     let (address, _listener) = match &arguments.addr {
         Some(text) => {
-            let address =
-                text.to_socket_addrs().with_context(|| format!("--addr {text} is not HOST:PORT"))?.next();
+            let address = text
+                .to_socket_addrs()
+                .with_context(|| format!("--addr {text} is not HOST:PORT"))?
+                .next();
             (address.with_context(|| format!("--addr {text} has no address"))?, None)
         }
         None => {

@@ -39,8 +39,11 @@ pub fn in_own_process(body: impl FnOnce()) -> String {
         std::process::exit(PASSED);
     }
     let mut command = Command::new(env::current_exe().expect("the test has a path"));
-    let output =
-        command.args([&test_name(), "--exact", "--nocapture"]).env(INSIDE, "").output().expect("it starts");
+    let output = command
+        .args([&test_name(), "--exact", "--nocapture"])
+        .env(INSIDE, "")
+        .output()
+        .expect("it starts");
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(PASSED), "{}: {errors}", output.status);
     errors

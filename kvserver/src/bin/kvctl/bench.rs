@@ -14,8 +14,14 @@ use squall_kvserver::load_generator::{self, Distribution, Load, OPERATIONS, Prog
 use crate::output::say;
 use crate::{Cluster, FAILED};
 
-const PERCENTILES: [(&str, f64); 6] =
-    [("p50", 50.0), ("p90", 90.0), ("p99", 99.0), ("p99.9", 99.9), ("p99.99", 99.99), ("max", 100.0)];
+const PERCENTILES: [(&str, f64); 6] = [
+    ("p50", 50.0),
+    ("p90", 90.0),
+    ("p99", 99.0),
+    ("p99.9", 99.9),
+    ("p99.99", 99.99),
+    ("max", 100.0),
+];
 const BAR_WIDTH: usize = 50;
 
 const AFTER_HELP: &str = "\
@@ -63,8 +69,10 @@ fn parse_mix(text: &str) -> Result<[u32; 3], String> {
     for part in text.split(',') {
         let known = || format!("`{part}` is not get=N, put=N or append=N");
         let (name, weight) = part.split_once('=').ok_or_else(known)?;
-        let index =
-            OPERATIONS.iter().position(|operation| operation.name() == name.trim()).ok_or_else(known)?;
+        let index = OPERATIONS
+            .iter()
+            .position(|operation| operation.name() == name.trim())
+            .ok_or_else(known)?;
         mix[index] = weight.trim().parse::<u16>().map_err(|_| known())?.into();
     }
     if mix == [0; 3] { Err("nothing to do".into()) } else { Ok(mix) }
@@ -102,7 +110,8 @@ impl Bench {
         signal_hook::flag::register(SIGINT, Arc::clone(&interrupted))?;
         let report = load_generator::run(load, |now| {
             if shows_progress && now.elapsed > last.elapsed {
-                let rate = (now.requests - last.requests) as f64 / (now.elapsed - last.elapsed).as_secs_f64();
+                let rate = (now.requests - last.requests) as f64
+                    / (now.elapsed - last.elapsed).as_secs_f64();
                 eprint!(
                     "\r{:6.1} s {rate:10.0} requests/s {:8} errors ",
                     now.elapsed.as_secs_f64(),
@@ -166,11 +175,13 @@ fn to_text(report: &Report) -> String {
         text += &format!("{name:>10}");
     }
     text.push('\n');
-    let used = OPERATIONS.iter().zip(&report.latency_us).filter(|(_, latency_us)| !latency_us.is_empty());
+    let used =
+        OPERATIONS.iter().zip(&report.latency_us).filter(|(_, latency_us)| !latency_us.is_empty());
     for (operation, latency_us) in used {
         text += &format!("{:8}{:>10}", operation.name(), latency_us.len());
         for (_, percentile) in PERCENTILES {
-            text += &format!("{:>10.3}", latency_us.value_at_percentile(percentile) as f64 / 1000.0);
+            text +=
+                &format!("{:>10.3}", latency_us.value_at_percentile(percentile) as f64 / 1000.0);
         }
         text.push('\n');
     }
@@ -213,7 +224,9 @@ mod tests {
             latency_us.record(value).unwrap();
         }
         let text = bars(&latency_us);
-        let counts = text.lines().map(|line| line.split_whitespace().nth(4).unwrap().parse::<u64>().unwrap());
+        let counts = text
+            .lines()
+            .map(|line| line.split_whitespace().nth(4).unwrap().parse::<u64>().unwrap());
         assert_eq!(counts.sum::<u64>(), 5);
     }
 }

@@ -29,7 +29,9 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     while sums.iter().any(Option::is_none) && started.elapsed() < cluster.timeout {
         for (node, sum) in nodes.iter().zip(&mut sums).filter(|(_, sum)| sum.is_none()) {
             let status = get_json(cluster, node.admin_address(), "/status").ok();
-            *sum = status.map(|status| status["check"].clone()).filter(|check| check["number"] == number);
+            *sum = status
+                .map(|status| status["check"].clone())
+                .filter(|check| check["number"] == number);
         }
         std::thread::sleep(POLL_INTERVAL);
     }

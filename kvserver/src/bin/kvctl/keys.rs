@@ -97,12 +97,18 @@ pub fn execute(cluster: &Cluster, command: Vec<Bytes>) -> anyhow::Result<Reply> 
         Ok(spec) => match spec.kind() {
             Kind::Read => true,
             Kind::Write => false,
-            Kind::Connection(_) => bail!("'{}' concerns a connection; use redis-cli for it", spec.name()),
+            Kind::Connection(_) => {
+                bail!("'{}' concerns a connection; use redis-cli for it", spec.name())
+            }
         },
         Err(reply) => return Ok(reply),
     };
     let mut replies = cluster.kv_client()?.execute(vec![command], is_read)?;
-    anyhow::ensure!(replies.len() == 1, "the cluster answered one command with {} replies", replies.len());
+    anyhow::ensure!(
+        replies.len() == 1,
+        "the cluster answered one command with {} replies",
+        replies.len()
+    );
     Ok(replies.remove(0))
 }
 
@@ -153,7 +159,9 @@ impl Put {
         }
         Ok(match execute(cluster, command)? {
             Reply::Status(_) => done(cluster),
-            Reply::Nil if self.if_absent => refuse(cluster, &format!("there is a key '{key}' already")),
+            Reply::Nil if self.if_absent => {
+                refuse(cluster, &format!("there is a key '{key}' already"))
+            }
             Reply::Nil => refuse(cluster, &format!("'{key}' does not have that value")),
             other => bail!("{}", reply_text(&other)),
         })
@@ -186,7 +194,9 @@ impl Get {
 impl Append {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         match execute(cluster, words(&["APPEND", &self.key, &self.value]))? {
-            Reply::Integer(bytes) if cluster.json => say!("{}", json!({ "done": true, "bytes": bytes })),
+            Reply::Integer(bytes) if cluster.json => {
+                say!("{}", json!({ "done": true, "bytes": bytes }))
+            }
             Reply::Integer(bytes) => say!("{bytes}"),
             other => bail!("{}", reply_text(&other)),
         }
@@ -224,7 +234,11 @@ impl List {
         let from = self.from.as_deref().unwrap_or_default().as_bytes();
         let mut from = bound(b"[", from.max(prefix));
         let ends = [prefix_end(prefix), self.to.map(String::into_bytes)];
-        let to = ends.into_iter().flatten().min().map_or(Bytes::from_static(b"+"), |end| bound(b"(", &end));
+        let to = ends
+            .into_iter()
+            .flatten()
+            .min()
+            .map_or(Bytes::from_static(b"+"), |end| bound(b"(", &end));
         let mut left = self.limit.unwrap_or(usize::MAX);
         while left > 0 {
             let mut command = vec![Bytes::from_static(b"RANGE"), from.clone(), to.clone()];
@@ -234,9 +248,14 @@ impl List {
             }
             let reply = kv_client.execute(vec![command], true)?.pop();
             let Some(Reply::Array(page)) = reply else {
-                bail!("the cluster answered {}", reply.as_ref().map(reply_text).unwrap_or_default());
+                bail!(
+                    "the cluster answered {}",
+                    reply.as_ref().map(reply_text).unwrap_or_default()
+                );
             };
-            let [next, Reply::Array(found)] = &page[..] else { bail!("the cluster's answer is no range") };
+            let [next, Reply::Array(found)] = &page[..] else {
+                bail!("the cluster's answer is no range")
+            };
             for item in found.chunks(if self.values { 2 } else { 1 }) {
                 let bytes = |index: usize| match item.get(index) {
                     Some(Reply::Bulk(bytes)) => bytes.clone(),

@@ -16,7 +16,9 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     for node in cluster.members() {
         match get_json(cluster, node.admin_address(), "/latency") {
             Ok(stages) => nodes.push((node.id, stages)),
-            Err(error) => eprintln!("kvctl: node {}: {}", node.id, squall_kvserver::explain(error.as_ref())),
+            Err(error) => {
+                eprintln!("kvctl: node {}: {}", node.id, squall_kvserver::explain(error.as_ref()))
+            }
         }
     }
     if cluster.json {
@@ -33,8 +35,14 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
                 headings.concat()
             );
             for stage in stages.as_array().into_iter().flatten() {
-                let ms = |column: &str| format!("{:>10.3}", stage[column].as_f64().unwrap_or(0.0) / 1000.0);
-                say!("{:8}{}", stage["stage"].as_str().unwrap_or_default(), COLUMNS.map(ms).concat());
+                let ms = |column: &str| {
+                    format!("{:>10.3}", stage[column].as_f64().unwrap_or(0.0) / 1000.0)
+                };
+                say!(
+                    "{:8}{}",
+                    stage["stage"].as_str().unwrap_or_default(),
+                    COLUMNS.map(ms).concat()
+                );
             }
             say!();
         }

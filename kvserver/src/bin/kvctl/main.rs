@@ -137,7 +137,9 @@ fn main() -> ExitCode {
 
 /// Whoever read the output has seen enough, as `head` does.
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
+    error
+        .downcast_ref::<std::io::Error>()
+        .is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
 fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
@@ -227,13 +229,15 @@ impl Cluster {
             }
             _ => node,
         };
-        let members: Vec<_> = members.into_iter().filter_map(|member| member.node).map(resolved).collect();
+        let members: Vec<_> =
+            members.into_iter().filter_map(|member| member.node).map(resolved).collect();
         if members.is_empty() { self.config.nodes.clone() } else { members }
     }
 
     /// The Redis ports of the nodes that answer.
     fn redis_addresses(&self) -> anyhow::Result<Vec<SocketAddr>> {
-        let is_there = |address: &SocketAddr| TcpStream::connect_timeout(address, self.timeout).is_ok();
+        let is_there =
+            |address: &SocketAddr| TcpStream::connect_timeout(address, self.timeout).is_ok();
         let all = self.config.nodes.iter().map(|node| node.redis_address());
         let answering: Vec<_> = all.filter(is_there).collect();
         anyhow::ensure!(
@@ -254,7 +258,8 @@ impl Cluster {
             match RespClient::connect(address, tls, self.password(), self.timeout + patience) {
                 Ok(client) => return Ok(client),
                 Err(error) => {
-                    last_error = Some(anyhow::Error::new(error).context(format!("cannot use {address}")))
+                    last_error =
+                        Some(anyhow::Error::new(error).context(format!("cannot use {address}")))
                 }
             }
             *node += 1;

@@ -59,8 +59,10 @@ impl Member {
                 let found = address
                     .to_socket_addrs()
                     .with_context(|| format!("cannot resolve {address} as HOST:PORT"))?;
-                let address = found.min_by_key(SocketAddr::is_ipv6).context("the host has no address")?;
-                let in_file = cluster.config.node(id).ok().filter(|node| node.rpc_port == address.port());
+                let address =
+                    found.min_by_key(SocketAddr::is_ipv6).context("the host has no address")?;
+                let in_file =
+                    cluster.config.node(id).ok().filter(|node| node.rpc_port == address.port());
                 let redis_port = redis_port.or(in_file.map(|node| node.redis_port));
                 let admin_port = admin_port.or(in_file.map(|node| node.admin_port));
                 let above = |given: Option<u16>, offset| {
@@ -71,8 +73,10 @@ impl Member {
                     id,
                     ip: address.ip(),
                     rpc_port: address.port(),
-                    redis_port: above(redis_port, REDIS_PORT_OFFSET).context("give --redis-port")?,
-                    admin_port: above(admin_port, ADMIN_PORT_OFFSET).context("give --admin-port")?,
+                    redis_port: above(redis_port, REDIS_PORT_OFFSET)
+                        .context("give --redis-port")?,
+                    admin_port: above(admin_port, ADMIN_PORT_OFFSET)
+                        .context("give --admin-port")?,
                 };
                 admin.add_named(&node, name)?
             }

@@ -29,7 +29,9 @@ pub fn write_line(text: fmt::Arguments<'_>) {
 pub fn bytes_json(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => json!(text),
-        Err(_) => json!({ "hex": bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>() }),
+        Err(_) => {
+            json!({ "hex": bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>() })
+        }
     }
 }
 
@@ -70,9 +72,11 @@ pub fn reply_text(reply: &Reply) -> String {
         Reply::Nil => "(nil)".into(),
         Reply::Array(items) if items.is_empty() => "(empty array)".into(),
         Reply::Array(items) => numbered(items.iter().map(reply_text)),
-        Reply::Map(pairs) => {
-            numbered(pairs.iter().map(|(key, value)| format!("{} => {}", reply_text(key), reply_text(value))))
-        }
+        Reply::Map(pairs) => numbered(
+            pairs
+                .iter()
+                .map(|(key, value)| format!("{} => {}", reply_text(key), reply_text(value))),
+        ),
     }
 }
 

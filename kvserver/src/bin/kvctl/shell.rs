@@ -19,7 +19,10 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     if !std::io::stdin().is_terminal() {
         return run_script(cluster);
     }
-    say!("Connected to a cluster of {} nodes. HELP tells what can be typed.", cluster.config.nodes.len());
+    say!(
+        "Connected to a cluster of {} nodes. HELP tells what can be typed.",
+        cluster.config.nodes.len()
+    );
     let mut editor = rustyline::DefaultEditor::new()?;
     let change_feed = history_file();
     if let Some(file) = &change_feed {

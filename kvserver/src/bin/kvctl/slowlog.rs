@@ -42,7 +42,11 @@ impl Slowlog {
                     entries.extend(found);
                 }
                 Err(error) => {
-                    eprintln!("kvctl: node {}: {}", node.id, squall_kvserver::explain(error.as_ref()))
+                    eprintln!(
+                        "kvctl: node {}: {}",
+                        node.id,
+                        squall_kvserver::explain(error.as_ref())
+                    )
                 }
             }
         }
@@ -56,8 +60,9 @@ impl Slowlog {
                 cluster.config.settings.slowlog_threshold_us as f64 / 1000.0
             );
         } else {
-            let now_s =
-                SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64);
+            let now_s = SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .map_or(0, |since| since.as_secs() as i64);
             entries.iter().for_each(|entry| say!("{}", entry.to_text(now_s)));
         }
         Ok(if answered == 0 { ExitCode::from(FAILED) } else { ExitCode::SUCCESS })
@@ -83,7 +88,11 @@ impl Slowlog {
 }
 
 fn text(reply: &Reply) -> Option<String> {
-    if let Reply::Bulk(bytes) = reply { Some(String::from_utf8_lossy(bytes).into_owned()) } else { None }
+    if let Reply::Bulk(bytes) = reply {
+        Some(String::from_utf8_lossy(bytes).into_owned())
+    } else {
+        None
+    }
 }
 
 fn integer(reply: &Reply) -> Option<i64> {
@@ -93,7 +102,9 @@ fn integer(reply: &Reply) -> Option<i64> {
 impl Entry {
     fn read(node: u64, reply: &Reply) -> Option<Self> {
         let Reply::Array(fields) = reply else { return None };
-        let [_, at_s, took_us, Reply::Array(command), client, _, Reply::Array(stages)] = &fields[..] else {
+        let [_, at_s, took_us, Reply::Array(command), client, _, Reply::Array(stages)] =
+            &fields[..]
+        else {
             return None;
         };
         Some(Self {

@@ -145,8 +145,17 @@ fn print(info: &BackupInfo) {
     say!("cluster    {:032x}, as node {} had it", info.cluster_id, info.node_id);
     say!("entry      {} of term {}", info.index, info.term);
     say!("keys       {}, revision {}", info.content.keys, info.content.revision);
-    let age =
-        UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().saturating_sub(info.content.log_time_ms / 1000);
-    say!("last write {} d {:02}:{:02}:{:02} ago", age / 86400, age / 3600 % 24, age / 60 % 60, age % 60);
+    let age = UNIX_EPOCH
+        .elapsed()
+        .unwrap_or_default()
+        .as_secs()
+        .saturating_sub(info.content.log_time_ms / 1000);
+    say!(
+        "last write {} d {:02}:{:02}:{:02} ago",
+        age / 86400,
+        age / 3600 % 24,
+        age / 60 % 60,
+        age % 60
+    );
     say!("bytes      {}, every one of them verified", info.bytes);
 }

@@ -32,7 +32,8 @@ impl Status {
             let leader = nodes.iter().find(|status| status["role"] == "leader");
             // As far as it was when this began: under load nobody ever has all.
             goal = goal.or(leader.and_then(|status| status["commit"].as_u64()));
-            let has_caught_up = |status: &Value| status["applied"].as_u64() >= goal.or(Some(u64::MAX));
+            let has_caught_up =
+                |status: &Value| status["applied"].as_u64() >= goal.or(Some(u64::MAX));
             let is_well = leader.is_some() && (!self.wait || nodes.iter().all(has_caught_up));
             if is_well || !self.wait || started.elapsed() >= cluster.timeout {
                 break (members, nodes, is_well);
@@ -45,7 +46,10 @@ impl Status {
             print_table(&members, &nodes);
         }
         if self.wait && !is_well {
-            eprintln!("kvctl: not every member has caught up with a leader within {:?}", cluster.timeout);
+            eprintln!(
+                "kvctl: not every member has caught up with a leader within {:?}",
+                cluster.timeout
+            );
         }
         Ok(if is_well { ExitCode::SUCCESS } else { ExitCode::from(FAILED) })
     }
@@ -63,10 +67,12 @@ fn print_table(members: &[NodeConfig], nodes: &[Value]) {
         "node  role           term  leader      commit     applied        keys   log MiB  snapshot MiB  redis"
     );
     for (node, status) in members.iter().zip(nodes) {
-        let number = |name: &str| status[name].as_u64().map_or("-".to_owned(), |value| value.to_string());
+        let number =
+            |name: &str| status[name].as_u64().map_or("-".to_owned(), |value| value.to_string());
         let mib = |name: &str| {
             let bytes = status[name].as_u64();
-            bytes.map_or("-".to_owned(), |bytes| format!("{:.1}", bytes as f64 / f64::from(1 << 20)))
+            bytes
+                .map_or("-".to_owned(), |bytes| format!("{:.1}", bytes as f64 / f64::from(1 << 20)))
         };
         say!(
             "{:<5} {:<13} {:>5}  {:>6} {:>11} {:>11} {:>11} {:>9} {:>13}  {}",
@@ -94,14 +100,19 @@ fn print_table(members: &[NodeConfig], nodes: &[Value]) {
                 status["clock_offset_ms"]
             );
         }
-        for (field, what) in [("clock_jumps", "jumps of its clock"), ("damaged_files", "damaged files")] {
+        for (field, what) in
+            [("clock_jumps", "jumps of its clock"), ("damaged_files", "damaged files")]
+        {
             if status[field].as_u64() > Some(0) {
                 eprintln!("kvctl: node {id}: {what} since its start: {}", status[field]);
             }
         }
     }
     for status in nodes.iter().filter(|status| status["disk_full"] == true) {
-        eprintln!("kvctl: node {}: its disk is full; it takes only what makes room", status["node_id"]);
+        eprintln!(
+            "kvctl: node {}: its disk is full; it takes only what makes room",
+            status["node_id"]
+        );
     }
 }
 

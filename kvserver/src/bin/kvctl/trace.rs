@@ -33,7 +33,8 @@ struct Event {
 impl Trace {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let command: Vec<Bytes> = self.command.into_iter().map(Bytes::from).collect();
-        let spec = command::find(&command).map_err(|reply| anyhow::anyhow!("{}", reply_text(&reply)))?;
+        let spec =
+            command::find(&command).map_err(|reply| anyhow::anyhow!("{}", reply_text(&reply)))?;
         anyhow::ensure!(
             spec.kind() == Kind::Write,
             "'{}' writes nothing, so it leaves no trace",
@@ -83,7 +84,11 @@ impl Trace {
             clock_errors_us.extend((apart_us != 0).then_some(error_us));
             for step in found["steps"].as_array().into_iter().flatten() {
                 let at_us = step["at_us"].as_i64().unwrap_or(0) - apart_us;
-                events.push(Event { at_us, node: Some(node.id), what: words(step["step"].as_str()).into() });
+                events.push(Event {
+                    at_us,
+                    node: Some(node.id),
+                    what: words(step["step"].as_str()).into(),
+                });
             }
         }
         if !is_followed {

@@ -55,7 +55,9 @@ impl Wal {
         anyhow::ensure!(wal.is_dir(), "{} is no directory", wal.display());
         let mut records = Vec::new();
         let mut each = |file: &Path, record: RecordInfo| match (&record.content, as_json) {
-            (RecordContent::Damaged(_), _) if !shows_records => records.push(to_json(file, &record)),
+            (RecordContent::Damaged(_), _) if !shows_records => {
+                records.push(to_json(file, &record))
+            }
             _ if !shows_records => {}
             (_, true) => records.push(to_json(file, &record)),
             (_, false) => say!("{}", to_text(file, &record)),
@@ -132,7 +134,12 @@ fn to_json(file: &Path, record: &RecordInfo) -> Value {
     json!({ "file": file, "offset": record.offset, "bytes": record.bytes, "kind": kind.to_lowercase(), "text": text })
 }
 
-fn report(found: &Inspection, snapshots: &[Value], records: &[Value], shows_records: bool) -> Value {
+fn report(
+    found: &Inspection,
+    snapshots: &[Value],
+    records: &[Value],
+    shows_records: bool,
+) -> Value {
     let segments: Vec<Value> = found
         .segments
         .iter()
@@ -149,7 +156,9 @@ fn report(found: &Inspection, snapshots: &[Value], records: &[Value], shows_reco
         })
         .collect();
     let (verdict, damage, vote_floor) = match &found.verdict {
-        Verdict::Sound { torn_tail } => (if torn_tail.is_some() { "torn" } else { "whole" }, None, None),
+        Verdict::Sound { torn_tail } => {
+            (if torn_tail.is_some() { "torn" } else { "whole" }, None, None)
+        }
         Verdict::Mendable { damage, vote_floor } => {
             ("mendable", Some(damage.to_string()), Some(vote_floor.index))
         }
@@ -192,7 +201,8 @@ fn print_segments(found: &Inspection, snapshots: &[Value]) {
     }
     say!("\nsegment      used MiB   records   first entry    last entry  damaged places");
     for segment in &found.segments {
-        let index = |index: Option<u64>| index.map_or_else(|| "-".to_owned(), |index| index.to_string());
+        let index =
+            |index: Option<u64>| index.map_or_else(|| "-".to_owned(), |index| index.to_string());
         say!(
             "{:<10} {:>10.1} {:>9} {:>13} {:>13}  {}",
             name(&segment.file),

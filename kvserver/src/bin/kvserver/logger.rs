@@ -55,7 +55,11 @@ impl Write for Queue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut text = Vec::new();
         if self.dropped > 0 {
-            writeln!(text, "kvserver: {} log lines were dropped: standard error was blocked", self.dropped)?;
+            writeln!(
+                text,
+                "kvserver: {} log lines were dropped: standard error was blocked",
+                self.dropped
+            )?;
         }
         text.extend_from_slice(line);
         self.dropped = if self.lines.try_send(Some(text)).is_ok() { 0 } else { self.dropped + 1 };

@@ -109,11 +109,17 @@ fn main() -> ExitCode {
             run_node(id, &file, &data, join, workers, supervised)
         }
         Some(Action::Completions { shell }) => {
-            clap_complete::generate(shell, &mut Arguments::command(), "kvserver", &mut io::stdout());
+            clap_complete::generate(
+                shell,
+                &mut Arguments::command(),
+                "kvserver",
+                &mut io::stdout(),
+            );
             Ok(())
         }
     };
-    let failure = result.as_ref().err().map(|error| format!("kvserver: {}\n", explain(error.as_ref())));
+    let failure =
+        result.as_ref().err().map(|error| format!("kvserver: {}\n", explain(error.as_ref())));
     logger.finish(failure.unwrap_or_default());
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -202,7 +208,9 @@ fn run_node(
         NodeEvent::Ended(result) => {
             if result.as_ref().is_err_and(NodeError::is_removed) {
                 // Somebody may wait for the answer to the very request that removed this node.
-                squall_hook::spawn(move || stopping.stop()).join().expect("stopping a node does not panic");
+                squall_hook::spawn(move || stopping.stop())
+                    .join()
+                    .expect("stopping a node does not panic");
             }
             Ok(result?)
         }
@@ -250,8 +258,9 @@ fn find_cluster(
 /// Whether the process was started by `nohup`.
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask =
-        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    let mask = status
+        .lines()
+        .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
     mask.is_some_and(|mask| mask & 1 << (SIGHUP - 1) != 0)
 }
 

@@ -47,9 +47,15 @@ fn parse(arguments: &[Bytes]) -> Result<Request, Frame> {
     for option in &mut options {
         let value = &option[1];
         match option[0].to_ascii_uppercase().as_slice() {
-            b"KEY" if query.filter == Filter::Everything => query.filter = Filter::Key(value.to_vec()),
-            b"PREFIX" if query.filter == Filter::Everything => query.filter = Filter::Prefix(value.to_vec()),
-            b"COUNT" => query.count_max = usize::try_from(positive(value)?).unwrap_or(usize::MAX).max(1),
+            b"KEY" if query.filter == Filter::Everything => {
+                query.filter = Filter::Key(value.to_vec())
+            }
+            b"PREFIX" if query.filter == Filter::Everything => {
+                query.filter = Filter::Prefix(value.to_vec())
+            }
+            b"COUNT" => {
+                query.count_max = usize::try_from(positive(value)?).unwrap_or(usize::MAX).max(1)
+            }
             // 0 stands for as long as possible, as in Redis.
             b"BLOCK" => {
                 query.wait = match positive(value)? {
@@ -67,7 +73,8 @@ pub fn changes(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let Request { seen, filter, count_max, wait } = parse(args)?;
     // Earlier replies must not wait for the next change.
     connection.flush();
-    let page = connection.front.cluster.changes(connection.database, seen, &filter, count_max, wait);
+    let page =
+        connection.front.cluster.changes(connection.database, seen, &filter, count_max, wait);
     // The wait does not make a request slow.
     connection.session.received = Instant::now();
     let page = page.map_err(|error| error!("COMPACTED {error}"))?;
@@ -76,16 +83,21 @@ pub fn changes(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 
 fn change(change: Change) -> Frame {
     let bytes = |bytes: &[u8]| Frame::Bulk(Bytes::copy_from_slice(bytes));
-    let expiry = |at_ms: Option<u64>| at_ms.map_or(Frame::Nil, |at_ms| Frame::Integer(at_ms as i64));
+    let expiry =
+        |at_ms: Option<u64>| at_ms.map_or(Frame::Nil, |at_ms| Frame::Integer(at_ms as i64));
     let (kind, rest) = match change.kind {
         ChangeKind::Set { key, value, expires_at_ms } => {
             ("set", vec![bytes(&key), Frame::Bulk(value), expiry(expires_at_ms)])
         }
         ChangeKind::Appended { key, suffix } => ("append", vec![bytes(&key), Frame::Bulk(suffix)]),
-        ChangeKind::Expiry { key, expires_at_ms } => ("expiry", vec![bytes(&key), expiry(expires_at_ms)]),
+        ChangeKind::Expiry { key, expires_at_ms } => {
+            ("expiry", vec![bytes(&key), expiry(expires_at_ms)])
+        }
         ChangeKind::Removed { key } => ("del", vec![bytes(&key)]),
         ChangeKind::Expired { key } => ("expired", vec![bytes(&key)]),
-        ChangeKind::Modified { key, event } => ("modified", vec![bytes(&key), Frame::bulk(&*event)]),
+        ChangeKind::Modified { key, event } => {
+            ("modified", vec![bytes(&key), Frame::bulk(&*event)])
+        }
         ChangeKind::Swapped => ("swapdb", vec![]),
         ChangeKind::InDatabase(_, kind) => return self::change(Change { kind: *kind, ..change }),
         ChangeKind::Cleared => ("clear", vec![]),

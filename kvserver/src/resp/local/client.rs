@@ -173,15 +173,20 @@ pub fn wait_while_paused(connection: &mut Connection, call: &Call) -> bool {
 fn wait_out(connection: &mut Connection, call: &Call) -> bool {
     const WAIT_MS_MAX: u64 = 60_000;
     connection.run_batch();
-    let calls =
-        if call.spec.name == "exec" { connection.transaction.calls().to_vec() } else { vec![call.clone()] };
+    let calls = if call.spec.name == "exec" {
+        connection.transaction.calls().to_vec()
+    } else {
+        vec![call.clone()]
+    };
     let writes = calls.iter().any(|call| may_write(connection, call));
     let hub = &connection.front.hub;
-    let left_ms = || hub.left_ms(&hub.pauses[1]).max(if writes { hub.left_ms(&hub.pauses[0]) } else { 0 });
+    let left_ms =
+        || hub.left_ms(&hub.pauses[1]).max(if writes { hub.left_ms(&hub.pauses[0]) } else { 0 });
     while left_ms() > 0 && !connection.is_closing {
-        connection.wait_until(Instant::now() + Duration::from_millis(left_ms().min(WAIT_MS_MAX)), |_| {
-            left_ms() == 0
-        });
+        connection
+            .wait_until(Instant::now() + Duration::from_millis(left_ms().min(WAIT_MS_MAX)), |_| {
+                left_ms() == 0
+            });
     }
     !connection.is_closing
 }

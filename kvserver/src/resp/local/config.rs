@@ -98,7 +98,11 @@ impl Config {
 
     /// Returns the lower of `maxmemory` and the limit of the configuration file; 0 for none.
     pub fn memory_bytes_max(&self, replicated: u64) -> u64 {
-        [replicated, self.node.memory_bytes_max].into_iter().filter(|limit| *limit > 0).min().unwrap_or(0)
+        [replicated, self.node.memory_bytes_max]
+            .into_iter()
+            .filter(|limit| *limit > 0)
+            .min()
+            .unwrap_or(0)
     }
 }
 
@@ -134,14 +138,16 @@ fn parameters(connection: &Connection) -> BTreeMap<&'static str, Parameter> {
 pub fn get(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let (front, all, mut found) = (connection.front, parameters(connection), BTreeMap::new());
     offload_if(crate::command::size_cost(args) >= 64, || {
-        for (wanted, pattern) in args[2..].iter().map(|wanted| (wanted, wanted.to_ascii_lowercase())) {
-            for (name, alias) in all
-                .keys()
-                .flat_map(|name| [(*name, name.to_string()), (*name, name.replace("listpack", "ziplist"))])
-            {
+        for (wanted, pattern) in
+            args[2..].iter().map(|wanted| (wanted, wanted.to_ascii_lowercase()))
+        {
+            for (name, alias) in all.keys().flat_map(|name| {
+                [(*name, name.to_string()), (*name, name.replace("listpack", "ziplist"))]
+            }) {
                 if glob::matches(&pattern, alias.as_bytes()) {
                     // An exact name is repeated as the client spelled it.
-                    let shown = if is(wanted, &alias) { Frame::from(wanted) } else { Frame::bulk(&alias) };
+                    let shown =
+                        if is(wanted, &alias) { Frame::from(wanted) } else { Frame::bulk(&alias) };
                     found.entry(alias).or_insert((shown, name));
                 }
             }
@@ -175,13 +181,15 @@ fn check(parameter: &Parameter, value: &[u8]) -> Result<(), String> {
         Parameter::Tunable(tunable, min) => {
             // The kernel refuses a longer keepalive time.
             let max = if *tunable == Tunable::KeepaliveSeconds { i16::MAX.into() } else { max };
-            if !(*min..=max)
-                .contains(&parse_integer(value).ok_or("argument couldn't be parsed into an integer")?)
-            {
+            if !(*min..=max).contains(
+                &parse_integer(value).ok_or("argument couldn't be parsed into an integer")?,
+            ) {
                 return Err(format!("argument must be between {min} and {max} inclusive"));
             }
         }
-        Parameter::Fixed(present) if !is(value, present) => return Err("can't set immutable config".into()),
+        Parameter::Fixed(present) if !is(value, present) => {
+            return Err("can't set immutable config".into());
+        }
         Parameter::Overruled(present) if present.parse::<u64>().is_ok() => {
             _ = parse_amount(value).ok_or("argument must be a memory value")?
         }
@@ -193,12 +201,14 @@ fn check(parameter: &Parameter, value: &[u8]) -> Result<(), String> {
 /// Changes all settings, or none.
 pub fn set(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let (pairs, []) = args[2..].as_chunks() else { return Err(SYNTAX_ERROR) };
-    let (all, config, mut wanted) = (parameters(connection), &connection.front.config, BTreeMap::new());
+    let (all, config, mut wanted) =
+        (parameters(connection), &connection.front.config, BTreeMap::new());
     for [given, value] in pairs {
         let given = text(given);
         let found = all.get_key_value(&*given.to_ascii_lowercase().replace("ziplist", "listpack"));
-        let (name, parameter) = found
-            .ok_or_else(|| error!("ERR Unknown option or number of arguments for CONFIG SET - '{given}'"))?;
+        let (name, parameter) = found.ok_or_else(|| {
+            error!("ERR Unknown option or number of arguments for CONFIG SET - '{given}'")
+        })?;
         let checked = if wanted.insert(*name, value).is_some() {
             Err("duplicate parameter".into())
         } else {
@@ -208,7 +218,8 @@ pub fn set(connection: &mut Connection, args: &[Bytes]) -> Outcome {
             error!("ERR CONFIG SET failed (possibly related to argument '{given}') - {cause}")
         })?;
     }
-    let replicated = wanted.iter().filter(|(name, _)| matches!(all[*name], Parameter::Replicated(_)));
+    let replicated =
+        wanted.iter().filter(|(name, _)| matches!(all[*name], Parameter::Replicated(_)));
     let replicated: Vec<Bytes> =
         replicated.flat_map(|(name, value)| [Bytes::from(*name), Bytes::clone(value)]).collect();
     if !replicated.is_empty() {

@@ -13,11 +13,14 @@ fn words<'a>(words: impl IntoIterator<Item = &'a str>) -> Frame {
 pub fn help(_: &mut Connection, args: &[Bytes]) -> Outcome {
     let parent = Spec::of(&args[..1])?;
     let lines = parent.subcommands.iter().flat_map(|child| {
-        let usage = format!("{} {}", child.name[parent.name.len() + 1..].to_uppercase(), child.syntax);
+        let usage =
+            format!("{} {}", child.name[parent.name.len() + 1..].to_uppercase(), child.syntax);
         [usage.trim_end().to_owned(), format!("    {}", child.summary)]
     });
-    let title =
-        format!("{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", parent.name.to_uppercase());
+    let title = format!(
+        "{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+        parent.name.to_uppercase()
+    );
     Ok(Frame::array([title].into_iter().chain(lines).map(|line| Frame::Status(line.into()))))
 }
 
@@ -41,7 +44,9 @@ pub fn list(_: &mut Connection, args: &[Bytes]) -> Outcome {
     match (&*keyword(option), &*keyword(filter)) {
         ("FILTERBY", "MODULE") => Ok(Frame::EMPTY),
         ("FILTERBY", "ACLCAT") => Ok(in_category(value)),
-        ("FILTERBY", "PATTERN") => Ok(names(|spec| glob::matches(pattern.as_bytes(), spec.name.as_bytes()))),
+        ("FILTERBY", "PATTERN") => {
+            Ok(names(|spec| glob::matches(pattern.as_bytes(), spec.name.as_bytes())))
+        }
         _ => Err(SYNTAX_ERROR),
     }
 }
@@ -49,7 +54,10 @@ pub fn list(_: &mut Connection, args: &[Bytes]) -> Outcome {
 pub fn categories(_: &mut Connection, args: &[Bytes]) -> Outcome {
     let all: BTreeSet<&str> = Spec::all().flat_map(Spec::categories).collect();
     let Some(category) = args.get(2) else { return Ok(Frame::bulks(all)) };
-    ensure!(all.iter().any(|known| is(category, known)), error!("ERR Unknown category '{}'", text(category)));
+    ensure!(
+        all.iter().any(|known| is(category, known)),
+        error!("ERR Unknown category '{}'", text(category))
+    );
     Ok(in_category(category))
 }
 
@@ -67,16 +75,22 @@ pub fn info(_: &mut Connection, args: &[Bytes]) -> Outcome {
 }
 
 fn describe(spec: &Spec) -> Frame {
-    let has_movable_keys =
-        spec.keys.iter().any(|keys| !matches!(keys.search, Search::Range { .. }) || spec.has(flag::ALL_KEYS));
+    let has_movable_keys = spec
+        .keys
+        .iter()
+        .any(|keys| !matches!(keys.search, Search::Range { .. }) || spec.has(flag::ALL_KEYS));
     let flags = flag::NAMES.iter().filter(|(flag, _)| spec.has(*flag)).map(|(_, name)| *name);
     let (flags, (first, last, step)) =
         (words(flags.chain(has_movable_keys.then_some("movablekeys"))), spec.key_range());
-    let categories =
-        Frame::Set(spec.categories().map(|name| Frame::Status(format!("@{name}").into())).collect());
-    let (keys, subcommands) =
-        (Frame::Set(spec.keys.iter().map(describe_keys).collect()), spec.subcommands.iter().map(describe));
-    let subcommands = if spec.subcommands.is_empty() { words([]) } else { Frame::array(subcommands) };
+    let categories = Frame::Set(
+        spec.categories().map(|name| Frame::Status(format!("@{name}").into())).collect(),
+    );
+    let (keys, subcommands) = (
+        Frame::Set(spec.keys.iter().map(describe_keys).collect()),
+        spec.subcommands.iter().map(describe),
+    );
+    let subcommands =
+        if spec.subcommands.is_empty() { words([]) } else { Frame::array(subcommands) };
     array![
         spec.name,
         i64::from(spec.arity),
@@ -96,9 +110,13 @@ fn describe_keys(&KeySpec { start, search, access }: &KeySpec) -> Frame {
         Frame::fields([("type", name.into()), ("spec", Frame::fields(spec.to_vec()))])
     };
     let index = typed("index", &[("index", start.into())]);
-    let after = |word: &str| typed("keyword", &[("keyword", word.into()), ("startfrom", start.into())]);
+    let after =
+        |word: &str| typed("keyword", &[("keyword", word.into()), ("startfrom", start.into())]);
     let range = |last: i64, step: usize, limit: usize| {
-        typed("range", &[("lastkey", last.into()), ("keystep", step.into()), ("limit", limit.into())])
+        typed(
+            "range",
+            &[("lastkey", last.into()), ("keystep", step.into()), ("limit", limit.into())],
+        )
     };
     let (begin, find) = match search {
         Search::Range { last, step } => {
@@ -115,23 +133,40 @@ fn describe_keys(&KeySpec { start, search, access }: &KeySpec) -> Frame {
         Search::After(word) => (after(word), range(0, 1, 0)),
         Search::Streams => (after("STREAMS"), range(-1, 1, 2)),
     };
-    Frame::fields([("flags", words(access.split(' '))), ("begin_search", begin), ("find_keys", find)])
+    Frame::fields([
+        ("flags", words(access.split(' '))),
+        ("begin_search", begin),
+        ("find_keys", find),
+    ])
 }
 
 pub fn getkeys(_: &mut Connection, args: &[Bytes], with_flags: bool) -> Outcome {
     let args = &args[2..];
     let spec = Spec::of(args).map_err(|_| Frame::error("ERR Invalid command specified"))?;
-    ensure!(spec.keys.iter().any(|keys| keys.access != "not_key"), "ERR The command has no key arguments");
-    ensure!(spec.check_arity(args.len()).is_ok(), "ERR Invalid number of arguments specified for command");
+    ensure!(
+        spec.keys.iter().any(|keys| keys.access != "not_key"),
+        "ERR The command has no key arguments"
+    );
+    ensure!(
+        spec.check_arity(args.len()).is_ok(),
+        "ERR Invalid number of arguments specified for command"
+    );
     let only_overwrites = spec.name == "set" && !args[3..].iter().any(|option| is(option, "GET"));
     let keys = spec.keys.iter().flat_map(|keys| {
         let access = if only_overwrites { "OW update" } else { keys.access };
         keys.positions(args).map(move |at| {
-            if with_flags { array![&args[at], words(access.split(' '))] } else { Frame::from(&args[at]) }
+            if with_flags {
+                array![&args[at], words(access.split(' '))]
+            } else {
+                Frame::from(&args[at])
+            }
         })
     });
     let keys = Frame::array(paced(keys));
-    ensure!(keys != Frame::EMPTY || spec.has(flag::LUA), "ERR Invalid arguments specified for command");
+    ensure!(
+        keys != Frame::EMPTY || spec.has(flag::LUA),
+        "ERR Invalid arguments specified for command"
+    );
     Ok(keys)
 }
 
@@ -140,13 +175,18 @@ pub fn docs(_: &mut Connection, args: &[Bytes]) -> Outcome {
 }
 
 fn document(spec: &Spec) -> (&str, Frame) {
-    let mut fields =
-        vec![("summary", spec.summary.into()), ("since", "7.0.0".into()), ("group", spec.group.into())];
+    let mut fields = vec![
+        ("summary", spec.summary.into()),
+        ("since", "7.0.0".into()),
+        ("group", spec.group.into()),
+    ];
     if !spec.syntax.is_empty() {
-        let spaced = ["[", "]", "<", ">", "|"]
-            .iter()
-            .fold(spec.syntax.to_owned(), |syntax, sign| syntax.replace(sign, &format!(" {sign} ")));
-        fields.push(("arguments", Frame::array(sequence(&mut spaced.split_whitespace().peekable()))));
+        let spaced =
+            ["[", "]", "<", ">", "|"].iter().fold(spec.syntax.to_owned(), |syntax, sign| {
+                syntax.replace(sign, &format!(" {sign} "))
+            });
+        fields
+            .push(("arguments", Frame::array(sequence(&mut spaced.split_whitespace().peekable()))));
     }
     if !spec.subcommands.is_empty() {
         fields.push(("subcommands", Frame::fields(spec.subcommands.iter().map(document))));

@@ -117,9 +117,14 @@ impl Report<'_> {
 }
 
 pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let (front, is_named) = (connection.front, |name| args[1..].iter().any(|section| is(section, name)));
-    let mut report =
-        Report { front, info: &front.cluster.info(), figures: &front.cluster.figures(), text: String::new() };
+    let (front, is_named) =
+        (connection.front, |name| args[1..].iter().any(|section| is(section, name)));
+    let mut report = Report {
+        front,
+        info: &front.cluster.info(),
+        figures: &front.cluster.figures(),
+        text: String::new(),
+    };
     let (wants_all, wants_default) =
         (is_named("all") || is_named("everything"), args.len() == 1 || is_named("default"));
     for (title, section) in SECTIONS {
@@ -165,13 +170,19 @@ fn memory(report: &mut Report) {
         ("used_memory_rss", resident),
         ("used_memory_peak", figures.peak_bytes.max(figures.used_bytes())),
         ("used_memory_scripts", figures.scripts.bytes),
-        ("maxmemory", report.front.config.memory_bytes_max(figures.settings.get(Setting::MemoryBytesMax))),
+        (
+            "maxmemory",
+            report.front.config.memory_bytes_max(figures.settings.get(Setting::MemoryBytesMax)),
+        ),
     ] {
         let power = bytes.max(1).ilog2() as usize / 10;
         let (amount, decimals) = (bytes as f64 / (1_u64 << (10 * power)) as f64, 2 * power.min(1));
         report.add(&[
             (name, &bytes),
-            (&format!("{name}_human"), &format_args!("{amount:.decimals$}{}", &"BKMGTPE"[power..=power])),
+            (
+                &format!("{name}_human"),
+                &format_args!("{amount:.decimals$}{}", &"BKMGTPE"[power..=power]),
+            ),
         ]);
     }
     report.add(&[
@@ -180,7 +191,10 @@ fn memory(report: &mut Report) {
         ("number_of_functions", &figures.scripts.functions),
         ("number_of_libraries", &figures.scripts.libraries),
         ("maxmemory_policy", &"noeviction"),
-        ("mem_fragmentation_ratio", &format_args!("{:.2}", resident as f64 / figures.used_bytes() as f64)),
+        (
+            "mem_fragmentation_ratio",
+            &format_args!("{:.2}", resident as f64 / figures.used_bytes() as f64),
+        ),
         ("mem_allocator", &"libc"),
         ("lazyfree_pending_objects", &u8::from(figures.has_cleared)),
         ("lazyfreed_objects", &0),
@@ -195,7 +209,10 @@ fn persistence(report: &mut Report) {
     report.add(&[
         ("loading", &0),
         ("async_loading", &0),
-        ("rdb_changes_since_last_save", &report.figures.revision.saturating_sub(state.saved_revision)),
+        (
+            "rdb_changes_since_last_save",
+            &report.figures.revision.saturating_sub(state.saved_revision),
+        ),
         ("rdb_bgsave_in_progress", &is_saving),
         ("rdb_last_save_time", &unix_time().as_secs()),
         ("rdb_last_bgsave_status", &status),
@@ -209,7 +226,8 @@ fn persistence(report: &mut Report) {
 
 fn stats(report: &mut Report) {
     let hub = &report.front.hub;
-    let [channels, patterns, shards] = Topic::ALL.map(|topic| lock(&hub.subscribers).names(topic).len());
+    let [channels, patterns, shards] =
+        Topic::ALL.map(|topic| lock(&hub.subscribers).names(topic).len());
     let state = hub.stats.lock();
     report.add(&[
         ("total_connections_received", &hub.clients.total()),
@@ -250,7 +268,10 @@ fn commands(report: &mut Report) {
     for (spec, CommandCounters { calls, total_us, rejected, failed, .. }) in
         report.front.hub.stats.lock().counters.used()
     {
-        let times = format!("usec={total_us},usec_per_call={:.2}", *total_us as f64 / (*calls).max(1) as f64);
+        let times = format!(
+            "usec={total_us},usec_per_call={:.2}",
+            *total_us as f64 / (*calls).max(1) as f64
+        );
         report.add(&[(
             &format!("cmdstat_{}", spec.name),
             &format_args!("calls={calls},{times},rejected_calls={rejected},failed_calls={failed}"),
@@ -286,8 +307,12 @@ fn raft(report: &mut Report) {
 }
 
 fn keyspace(report: &mut Report) {
-    for (index, (keys, expires)) in report.figures.keys.iter().enumerate().filter(|(_, (keys, _))| *keys > 0)
+    for (index, (keys, expires)) in
+        report.figures.keys.iter().enumerate().filter(|(_, (keys, _))| *keys > 0)
     {
-        report.add(&[(&format!("db{index}"), &format_args!("keys={keys},expires={expires},avg_ttl=0"))]);
+        report.add(&[(
+            &format!("db{index}"),
+            &format_args!("keys={keys},expires={expires},avg_ttl=0"),
+        )]);
     }
 }

@@ -35,7 +35,9 @@ impl Accesses {
             let seconds = now.saturating_duration_since(self.started).as_secs() as u32;
             let touch = |key: &Bytes| self.place(key).store(seconds, Relaxed);
             match call.spec.keys {
-                [KeySpec { start: 1, search: Search::Range { last: 1, .. }, .. }] => touch(&call.args[1]),
+                [KeySpec { start: 1, search: Search::Range { last: 1, .. }, .. }] => {
+                    touch(&call.args[1])
+                }
                 _ => call.keys().for_each(touch),
             }
         }
@@ -60,7 +62,8 @@ pub fn resident_bytes() -> [u64; 2] {
 
 pub fn stats(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     let (figures, [resident, _]) = (connection.front.cluster.figures(), resident_bytes());
-    let (keys, used) = (figures.keys.iter().map(|(keys, _)| *keys as u64).sum::<u64>(), figures.used_bytes());
+    let (keys, used) =
+        (figures.keys.iter().map(|(keys, _)| *keys as u64).sum::<u64>(), figures.used_bytes());
     Ok(Frame::fields([
         ("peak.allocated", figures.peak_bytes.max(used).into()),
         ("total.allocated", used.into()),

@@ -72,8 +72,10 @@ fn aborted(cause: Frame) -> Frame {
 }
 
 fn check_memory(front: &FrontEnd, calls: &[Call]) -> Parsed<()> {
-    let refusal =
-        calls.iter().any(|call| call.spec.has(flag::DENYOOM)).then(|| front.cluster.memory_refusal());
+    let refusal = calls
+        .iter()
+        .any(|call| call.spec.has(flag::DENYOOM))
+        .then(|| front.cluster.memory_refusal());
     refusal.flatten().map_or(Ok(()), |reason| Err(BackendError::OutOfMemory(reason).into()))
 }
 
@@ -81,7 +83,8 @@ pub fn queue(connection: &mut Connection, call: Call) -> Parsed<()> {
     ensure!(!call.spec.has(flag::NO_MULTI), "ERR Command not allowed inside a transaction");
     check_memory(connection.front, std::slice::from_ref(&call))?;
     let queue = connection.transaction.queue.get_or_insert_default();
-    queue.bytes += call.args.iter().map(|argument| argument.len() + ARGUMENT_OVERHEAD_BYTES).sum::<usize>();
+    queue.bytes +=
+        call.args.iter().map(|argument| argument.len() + ARGUMENT_OVERHEAD_BYTES).sum::<usize>();
     let (bytes, limit) = (queue.bytes as u64, connection.front.options().limits.request_bytes_max);
     ensure!(
         bytes <= limit,
@@ -110,9 +113,14 @@ pub fn unwatch(connection: &mut Connection, _: &[Bytes]) -> Outcome {
 
 pub fn watch(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     ensure!(!connection.transaction.is_queueing(), "ERR WATCH inside MULTI is not allowed");
-    let (bytes, limit) =
-        (connection.transaction.watched_bytes as u64, connection.front.options().limits.request_bytes_max);
-    ensure!(bytes <= limit, "ERR watched keys are {bytes} bytes, the limit is {limit} (request_bytes_max)");
+    let (bytes, limit) = (
+        connection.transaction.watched_bytes as u64,
+        connection.front.options().limits.request_bytes_max,
+    );
+    ensure!(
+        bytes <= limit,
+        "ERR watched keys are {bytes} bytes, the limit is {limit} (request_bytes_max)"
+    );
     let batch = connection.batch(vec![Call::of("version", &args[1..]), Call::of("revision", &[])]);
     let mut replies = connection.try_execute(&Arc::new(batch))?;
     let [Frame::Array(versions), Frame::Integer(revision)] = &replies[..] else {
@@ -130,18 +138,22 @@ pub fn watch(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 }
 
 pub fn exec(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let queue = connection.transaction.queue.take().ok_or(Frame::error("ERR EXEC without MULTI"))?;
+    let queue =
+        connection.transaction.queue.take().ok_or(Frame::error("ERR EXEC without MULTI"))?;
     let watched = std::mem::take(&mut connection.transaction).watched;
-    paced(&queue.calls).chain([&Call::find(args.to_vec())?]).for_each(|call| connection.observe(call));
+    paced(&queue.calls)
+        .chain([&Call::find(args.to_vec())?])
+        .for_each(|call| connection.observe(call));
     ensure!(!queue.has_errors, "EXECABORT Transaction discarded because of previous errors.");
     check_memory(connection.front, &queue.calls).map_err(aborted)?;
     super::node::check_replicas(connection.front, &queue.calls).map_err(aborted)?;
 
     let (mut steps, mut stored, mut database) = (Vec::new(), Vec::new(), connection.database);
     for call in paced(queue.calls) {
-        let selected = if call.spec.name == "select" { database_index(&call.args[1]).ok() } else { None };
-        let switches =
-            selected.is_some_and(|index| std::mem::replace(&mut database, index as u8) != index as u8);
+        let selected =
+            if call.spec.name == "select" { database_index(&call.args[1]).ok() } else { None };
+        let switches = selected
+            .is_some_and(|index| std::mem::replace(&mut database, index as u8) != index as u8);
         steps.push(match (call.check(), call.spec.action.local) {
             (Err(error), _) => Step::Known(connection.recorded(&call, error)),
             (_, Some(local)) if !switches => Step::Local(local, call),
@@ -176,15 +188,17 @@ fn run_stored(
 ) -> Parsed<Vec<Frame>> {
     if guards.len() == 0 && calls.iter().all(Call::is_query) {
         let batch = Arc::new(connection.batch(calls));
-        let replies = if batch.calls.is_empty() { Vec::new() } else { connection.try_execute(&batch)? };
+        let replies =
+            if batch.calls.is_empty() { Vec::new() } else { connection.try_execute(&batch)? };
         stats::record(connection, &batch.calls, &replies);
         return Ok(replies);
     }
     let (database, publishes) = (connection.database, |call: &&Call| call.spec.has(flag::PUBSUB));
     let receivers = pubsub::receivers(connection.front, calls.iter().filter(publishes));
-    let batch = Arc::new(
-        connection.batch(vec![offload_if(guards.len() >= LONG_COST, || guarded(database, guards, calls))?]),
-    );
+    let batch =
+        Arc::new(connection.batch(vec![offload_if(guards.len() >= LONG_COST, || {
+            guarded(database, guards, calls)
+        })?]));
     let (calls, mut replies) = match connection.try_execute(&batch)?.remove(0) {
         Frame::Array(replies) => (&batch.calls[0].inner, replies),
         Frame::Nil => return Err(Frame::NilArray),

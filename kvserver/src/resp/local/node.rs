@@ -15,9 +15,14 @@ pub fn wait(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     loop {
         let applied = connection.front.everywhere([array!["applied"]]).remove(0);
         let target = *target.get_or_insert(numbers(&applied).max());
-        let replicas = (numbers(&applied).filter(|index| Some(*index) >= target).count() as i64 - 1).max(0);
+        let replicas =
+            (numbers(&applied).filter(|index| Some(*index) >= target).count() as i64 - 1).max(0);
         let is_late = timeout_ms > 0 && started.elapsed() >= Duration::from_millis(timeout_ms);
-        if replicas >= wanted || is_late || connection.is_closing || connection.transaction.is_running {
+        if replicas >= wanted
+            || is_late
+            || connection.is_closing
+            || connection.transaction.is_running
+        {
             return Ok(replicas.into());
         }
         connection.wait_until(Instant::now() + WAIT_INTERVAL.min(started.elapsed()), |_| false);
@@ -29,7 +34,8 @@ pub fn wait(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 pub fn check_replicas(front: &FrontEnd, calls: &[Call]) -> Parsed<()> {
     let wanted = front.config.get(super::config::Tunable::ReplicasMin) as usize;
     let writes = |call: &Call| {
-        call.spec.has(flag::WRITE) || (call.spec.has(flag::LUA) && call.spec.has(flag::MAY_REPLICATE))
+        call.spec.has(flag::WRITE)
+            || (call.spec.has(flag::LUA) && call.spec.has(flag::MAY_REPLICATE))
     };
     ensure!(
         wanted == 0 || !calls.iter().any(writes) || replicas(front) >= wanted,
@@ -42,7 +48,9 @@ pub fn check_replicas(front: &FrontEnd, calls: &[Call]) -> Parsed<()> {
 fn replicas(front: &FrontEnd) -> usize {
     let counted = &mut *lock(&front.replicas);
     counted.take_if(|(at, _)| at.elapsed() >= Duration::from_secs(1));
-    counted.get_or_insert_with(|| (Instant::now(), front.cluster.broadcast(&Frame::EMPTY, true).len())).1
+    counted
+        .get_or_insert_with(|| (Instant::now(), front.cluster.broadcast(&Frame::EMPTY, true).len()))
+        .1
 }
 
 pub fn role(connection: &mut Connection, _: &[Bytes]) -> Outcome {
@@ -115,10 +123,10 @@ pub fn keyslot(_: &mut Connection, args: &[Bytes]) -> Outcome {
 
 pub fn sleep(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let received = connection.session.received;
-    connection
-        .wait_until(Instant::now() + Duration::from_secs_f64(double(&args[2])?.clamp(0.0, 86_400.0)), |_| {
-            false
-        });
+    connection.wait_until(
+        Instant::now() + Duration::from_secs_f64(double(&args[2])?.clamp(0.0, 86_400.0)),
+        |_| false,
+    );
     connection.session.received = received;
     Ok(Frame::OK)
 }
@@ -139,8 +147,9 @@ pub fn protocol(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         connection.trailing.push(Frame::Push(vec!["server-cpu-usage".into(), Frame::Integer(42)]));
         return Ok("Some real reply following the push reply".into());
     } else if is(&args[2], "ATTRIB") && is_resp3 {
-        let written =
-            connection.out.write_all(b"|1\r\n$14\r\nkey-popularity\r\n*2\r\n$7\r\nkey:123\r\n:90\r\n");
+        let written = connection
+            .out
+            .write_all(b"|1\r\n$14\r\nkey-popularity\r\n*2\r\n$7\r\nkey:123\r\n:90\r\n");
         connection.check(written);
     }
     crate::command::example(&args[2])

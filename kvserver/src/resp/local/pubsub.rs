@@ -48,7 +48,10 @@ impl Subscriptions {
 pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
     let (cluster, started) = (&connection.front.cluster, Instant::now());
     let mut index = cluster.committed_index();
-    while index.is_none() && !connection.subscriptions.lacks_index && started.elapsed() < LEADER_WAIT {
+    while index.is_none()
+        && !connection.subscriptions.lacks_index
+        && started.elapsed() < LEADER_WAIT
+    {
         std::thread::sleep(LEADER_RETRY);
         index = cluster.committed_index();
     }
@@ -56,9 +59,18 @@ pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> O
     let (first, after_index) = (connection.trailing.len(), index.unwrap_or(UNKNOWN_INDEX));
     for name in paced(&args[1..]).map(|name| Bytes::copy_from_slice(name)) {
         if connection.subscriptions.names[topic as usize].insert(name.clone()) {
-            lock(&connection.front.hub.subscribers).add(topic, &name, &connection.client, after_index);
+            lock(&connection.front.hub.subscribers).add(
+                topic,
+                &name,
+                &connection.client,
+                after_index,
+            );
         }
-        connection.trailing.push(connection.subscriptions.confirmation(topic, "subscribe", Some(&name)));
+        connection.trailing.push(connection.subscriptions.confirmation(
+            topic,
+            "subscribe",
+            Some(&name),
+        ));
     }
     Ok(connection.trailing.remove(first))
 }
@@ -102,7 +114,9 @@ pub fn unsubscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) ->
 pub fn leave_all(connection: &mut Connection) {
     let (mut subscribers, id) = (lock(&connection.front.hub.subscribers), connection.client.id);
     subscribers.monitors.remove(&id);
-    for (topic, names) in Topic::ALL.into_iter().zip(std::mem::take(&mut connection.subscriptions).names) {
+    for (topic, names) in
+        Topic::ALL.into_iter().zip(std::mem::take(&mut connection.subscriptions).names)
+    {
         names.iter().for_each(|name| subscribers.remove(topic, name, id));
     }
 }
@@ -117,7 +131,9 @@ fn totals(front: &FrontEnd, requests: impl Iterator<Item = Frame>) -> Vec<Frame>
 }
 
 pub fn numbers(results: &[Frame]) -> impl Iterator<Item = i64> {
-    results.iter().filter_map(|result| if let Frame::Integer(number) = result { Some(*number) } else { None })
+    results
+        .iter()
+        .filter_map(|result| if let Frame::Integer(number) = result { Some(*number) } else { None })
 }
 
 fn request(call: &Call, sends: bool) -> Frame {
@@ -138,13 +154,17 @@ pub fn receivers<'a>(front: &FrontEnd, calls: impl Iterator<Item = &'a Call>) ->
 
 fn names(front: &FrontEnd, topic: Topic) -> BTreeSet<Bytes> {
     let lists = front.everywhere([array!["channels", topic as i64]]).into_iter().flatten();
-    let names = lists.flat_map(|list| if let Frame::Array(names) = list { names } else { Vec::new() });
-    paced(names).filter_map(|name| if let Frame::Bulk(name) = name { Some(name) } else { None }).collect()
+    let names =
+        lists.flat_map(|list| if let Frame::Array(names) = list { names } else { Vec::new() });
+    paced(names)
+        .filter_map(|name| if let Frame::Bulk(name) = name { Some(name) } else { None })
+        .collect()
 }
 
 pub fn channels(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
     ensure!(args.len() <= 3, SYNTAX_ERROR);
-    let (names, pattern) = (names(connection.front, topic), args.get(2).map_or(&b"*"[..], |pattern| pattern));
+    let (names, pattern) =
+        (names(connection.front, topic), args.get(2).map_or(&b"*"[..], |pattern| pattern));
     Ok(offload_if(names.len() * pattern.len() >= LONG_COST, || {
         Frame::bulks(names.iter().filter(|name| glob::matches(pattern, name)))
     }))
@@ -155,13 +175,16 @@ pub fn numpat(connection: &mut Connection, _: &[Bytes]) -> Outcome {
 }
 
 pub fn numsub(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
-    let counts = totals(connection.front, args[2..].iter().map(|name| array!["numsub", topic as i64, name]));
+    let counts =
+        totals(connection.front, args[2..].iter().map(|name| array!["numsub", topic as i64, name]));
     Ok(Frame::array(args[2..].iter().zip(counts).flat_map(|(name, count)| [name.into(), count])))
 }
 
 pub fn monitor(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     connection.subscriptions.is_monitor = true;
-    lock(&connection.front.hub.subscribers).monitors.insert(connection.client.id, connection.client.clone());
+    lock(&connection.front.hub.subscribers)
+        .monitors
+        .insert(connection.client.id, connection.client.clone());
     renew_monitor(connection);
     Ok(Frame::OK)
 }
@@ -169,7 +192,9 @@ pub fn monitor(connection: &mut Connection, _: &[Bytes]) -> Outcome {
 /// Keeps the nodes reporting to a monitor, and returns how soon to call this again.
 pub fn renew_monitor(connection: &mut Connection) -> Option<Duration> {
     let (interval, subscriptions) = (MONITOR_LEASE / 4, &mut connection.subscriptions);
-    if subscriptions.is_monitor && subscriptions.lease_renewed.is_none_or(|at| at.elapsed() >= interval) {
+    if subscriptions.is_monitor
+        && subscriptions.lease_renewed.is_none_or(|at| at.elapsed() >= interval)
+    {
         subscriptions.lease_renewed = Some(Instant::now());
         connection.front.everywhere([array!["monitor", MONITOR_LEASE.as_millis() as u64]]);
     }
@@ -179,8 +204,10 @@ pub fn renew_monitor(connection: &mut Connection) -> Option<Duration> {
 #[cold]
 pub fn show(connection: &Connection, call: &Call) {
     if !call.spec.has(flag::ADMIN) {
-        let request =
-            array![array!["show", monitor_line(connection.database.into(), &connection.session.peer, call)]];
+        let request = array![array![
+            "show",
+            monitor_line(connection.database.into(), &connection.session.peer, call)
+        ]];
         connection.front.hub.respond(&request);
         connection.front.cluster.broadcast(&request, false);
     }

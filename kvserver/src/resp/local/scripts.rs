@@ -77,12 +77,10 @@ pub fn finish_postponed(connection: &mut Connection, batch: &Batch, replies: &mu
         replies.truncate(at);
         replies.push(run_long(connection, &batch.calls[at]));
         if let rest @ [_, ..] = &batch.calls[at + 1..] {
-            replies.extend(
-                connection.execute(&Arc::new(Batch {
-                    script_steps: FIRST_STEPS,
-                    ..connection.batch(rest.to_vec())
-                })),
-            );
+            replies.extend(connection.execute(&Arc::new(Batch {
+                script_steps: FIRST_STEPS,
+                ..connection.batch(rest.to_vec())
+            })));
         }
     }
 }
@@ -107,8 +105,9 @@ fn run_long(connection: &mut Connection, call: &Call) -> Frame {
     connection.session.received = started;
     scripts.change(|all| all.retain(|other| !Arc::ptr_eq(other, &running)));
     let hit_limit = matches!(&reply, Frame::Error(text) if text.contains("script-steps-max"));
-    let was_killed =
-        running.was_killed.get_or_init(|| running.must_stop.load(Relaxed) && (reply == PENDING || hit_limit));
+    let was_killed = running
+        .was_killed
+        .get_or_init(|| running.must_stop.load(Relaxed) && (reply == PENDING || hit_limit));
     if *was_killed {
         error!("ERR Script killed by user with {} KILL. Nothing was written.", running.family())
     } else {
@@ -134,7 +133,8 @@ pub fn stats(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     if let (Frame::Map(fields), Some(running)) = (&mut reply, running)
         && let Some((_, script)) = fields.first_mut()
     {
-        let (args, duration_ms) = (&running.call.args, running.started.elapsed().as_millis() as u64);
+        let (args, duration_ms) =
+            (&running.call.args, running.started.elapsed().as_millis() as u64);
         *script = Frame::fields([
             ("name", Frame::bulk(&args[1])),
             ("command", Frame::bulks(args)),

@@ -27,8 +27,10 @@ pub fn quit(connection: &mut Connection, _: &[Bytes]) -> Outcome {
 
 pub fn reset(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     pubsub::leave_all(connection);
-    (connection.transaction, connection.replies) = (multi::Transaction::default(), client::Replies::On);
-    (connection.protocol, connection.database, connection.touches_keys) = (Protocol::Resp2, 0, true);
+    (connection.transaction, connection.replies) =
+        (multi::Transaction::default(), client::Replies::On);
+    (connection.protocol, connection.database, connection.touches_keys) =
+        (Protocol::Resp2, 0, true);
     connection.set_authenticated(connection.front.options().password.is_none());
     connection.client.state().name.clear();
     Ok(Frame::status("RESET"))
@@ -52,8 +54,12 @@ pub fn auth(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 
 /// Authenticates the client, or leaves it as it was.
 fn log_in(connection: &mut Connection, user: &[u8], password: &[u8]) -> Outcome {
-    let is_right =
-        connection.front.options().password.as_ref().is_none_or(|expected| expected.matches(password));
+    let is_right = connection
+        .front
+        .options()
+        .password
+        .as_ref()
+        .is_none_or(|expected| expected.matches(password));
     if !is_right || user != b"default" {
         log::warn!("Redis client {} failed to authenticate", connection.session.peer);
         return Err(Frame::error("WRONGPASS invalid username-password pair or user is disabled."));
@@ -69,7 +75,9 @@ pub fn hello(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         Some(Some(2)) => Protocol::Resp2,
         Some(Some(3)) => Protocol::Resp3,
         Some(Some(_)) => return Err(Frame::error("NOPROTO unsupported protocol version")),
-        Some(None) => return Err(Frame::error("ERR Protocol version is not an integer or out of range")),
+        Some(None) => {
+            return Err(Frame::error("ERR Protocol version is not an integer or out of range"));
+        }
     };
     while let Ok(option) = options.value() {
         match (&*keyword(option), options.0.len()) {

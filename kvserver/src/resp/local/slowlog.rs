@@ -27,8 +27,9 @@ fn summary(first: &Call, other_commands: usize, shows_values: bool) -> Frame {
         ..=ARGUMENTS_MAX => ARGUMENTS_MAX,
         _ => ARGUMENTS_MAX - 1,
     };
-    let more =
-        |count: usize, what: &str| (count > 0).then(|| format!("... ({count} more {what})").into_bytes());
+    let more = |count: usize, what: &str| {
+        (count > 0).then(|| format!("... ({count} more {what})").into_bytes())
+    };
     let shortened = super::pubsub::redacted(first).take(shown).map(|argument| {
         let (kept, rest) = argument.split_at(argument.len().min(ARGUMENT_BYTES_MAX));
         [kept, &more(rest.len(), "bytes").unwrap_or_default()].concat()
@@ -47,14 +48,16 @@ pub fn add(connection: &Connection, calls: &[Call], took: Duration) {
     let Some(first) = calls.first().filter(|first| first.spec.name != "exec") else { return };
     let (front, times, us) =
         (connection.front, connection.session.times, |time: Duration| time.as_micros() as u64);
-    let waited =
-        times.map(|times| took.saturating_sub(times.total())).filter(|waited| *waited >= LEADER_WAIT_MIN);
+    let waited = times
+        .map(|times| took.saturating_sub(times.total()))
+        .filter(|waited| *waited >= LEADER_WAIT_MIN);
     let stages = times.iter().flat_map(StageTimes::iter).map(|(stage, time)| (stage.name(), time));
     let stages = stages
         .chain(waited.map(|waited| ("leader", waited)))
         .flat_map(|(stage, time)| [Frame::from(stage), us(time).into()]);
     let command = summary(first, calls.len() - 1, front.config.shows_values.load(Relaxed));
-    let (peer, name) = (connection.session.peer.to_string(), connection.client.state().name.clone());
+    let (peer, name) =
+        (connection.session.peer.to_string(), connection.client.state().name.clone());
     let SlowLog { entries, next_id } = &mut *lock(&front.slow_log);
     entries.push_front(array![
         *next_id,
@@ -71,9 +74,9 @@ pub fn add(connection: &Connection, calls: &[Call], took: Duration) {
 
 pub fn get(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     ensure!(args.len() <= 3, wrong_arity("slowlog|get"));
-    let count = args
-        .get(2)
-        .map_or(Ok(10), |count| at_least(-1, count, "ERR count should be greater than or equal to -1"))?;
+    let count = args.get(2).map_or(Ok(10), |count| {
+        at_least(-1, count, "ERR count should be greater than or equal to -1")
+    })?;
     Ok(Frame::array(lock(&connection.front.slow_log).entries.iter().take(count).cloned()))
 }
 

@@ -63,7 +63,9 @@ impl Counters {
     }
 
     pub fn used(&self) -> impl Iterator<Item = (&'static Spec, &CommandCounters)> {
-        Spec::all().filter_map(|spec| Some((spec, self.commands.get(usize::from(spec.number))?.as_deref()?)))
+        Spec::all().filter_map(|spec| {
+            Some((spec, self.commands.get(usize::from(spec.number))?.as_deref()?))
+        })
     }
 
     fn count(&mut self, spec: &Spec, reply: &Frame, took_us: u64) {
@@ -91,8 +93,8 @@ impl Counters {
             return;
         }
         let code = text.split_once(' ').map(|(code, _)| code).filter(|code| {
-            let is_plain =
-                code.len() <= 32 && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+            let is_plain = code.len() <= 32
+                && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
             is_plain && (self.errors.len() < ERROR_CODES_MAX || self.errors.contains_key(*code))
         });
         *self.errors.entry(code.unwrap_or("ERR").to_owned()).or_default() += 1;
@@ -137,7 +139,8 @@ impl Stats {
 #[inline(never)]
 pub fn record(connection: &mut Connection, calls: &[Call], replies: &[Frame]) {
     let (now, config) = (Instant::now(), &connection.front.config);
-    let took = now.saturating_duration_since(std::mem::replace(&mut connection.session.received, now));
+    let took =
+        now.saturating_duration_since(std::mem::replace(&mut connection.session.received, now));
     let (took_us, mut state) = (took.as_micros() as u64, connection.front.hub.stats.lock());
     let (sample, each_us) = ((now, state.commands_total), took_us / calls.len().max(1) as u64);
     let samples = state.samples.get_or_insert([sample; 2]);
@@ -172,34 +175,43 @@ pub fn histogram(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         .map(|spec| spec.number)
         .collect();
     let state = connection.front.hub.stats.lock();
-    let wanted = state
-        .counters
-        .used()
-        .filter(|(spec, counters)| counters.calls > 0 && (args.len() == 2 || named.contains(&spec.number)));
+    let wanted = state.counters.used().filter(|(spec, counters)| {
+        counters.calls > 0 && (args.len() == 2 || named.contains(&spec.number))
+    });
     Ok(Frame::fields(wanted.map(|(spec, CommandCounters { calls, histogram, .. })| {
         let used = (0..histogram.len()).filter(|bit| histogram[*bit] > 0);
-        let buckets = used.map(|bit| ((1_u64 << bit).into(), histogram[..=bit].iter().sum::<u64>().into()));
+        let buckets =
+            used.map(|bit| ((1_u64 << bit).into(), histogram[..=bit].iter().sum::<u64>().into()));
         (
             spec.name,
-            Frame::fields([("calls", (*calls).into()), ("histogram_usec", Frame::Map(buckets.collect()))]),
+            Frame::fields([
+                ("calls", (*calls).into()),
+                ("histogram_usec", Frame::Map(buckets.collect())),
+            ]),
         )
     })))
 }
 
 /// `command` is the only event.
 fn spikes(connection: &Connection, event: &[u8]) -> VecDeque<(u64, u64)> {
-    if event == b"command" { connection.front.hub.stats.lock().spikes.clone() } else { VecDeque::new() }
+    if event == b"command" {
+        connection.front.hub.stats.lock().spikes.clone()
+    } else {
+        VecDeque::new()
+    }
 }
 
 pub fn change_feed(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    Ok(Frame::array(spikes(connection, &args[2]).into_iter().map(|(at, took_ms)| array![at, took_ms])))
+    Ok(Frame::array(
+        spikes(connection, &args[2]).into_iter().map(|(at, took_ms)| array![at, took_ms]),
+    ))
 }
 
 pub fn graph(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let (spikes, now) = (spikes(connection, &args[2]), unix_time().as_secs());
     let highest_ms = spikes.iter().map(|(_, took_ms)| *took_ms).max();
-    let highest_ms =
-        highest_ms.ok_or_else(|| error!("ERR No samples available for event '{}'", text(&args[2])))?;
+    let highest_ms = highest_ms
+        .ok_or_else(|| error!("ERR No samples available for event '{}'", text(&args[2])))?;
     let bar = |(at, took_ms): (u64, u64)| {
         format!(
             "{:>6} s ago {took_ms:>6} ms {}\n",
@@ -213,14 +225,17 @@ pub fn graph(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 pub fn latest(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     let state = connection.front.hub.stats.lock();
     Ok(Frame::array(
-        state.spikes.back().map(|(at, took_ms)| array!["command", *at, *took_ms, state.spike_ms_max]),
+        state
+            .spikes
+            .back()
+            .map(|(at, took_ms)| array!["command", *at, *took_ms, state.spike_ms_max]),
     ))
 }
 
 pub fn forget(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let state = &mut *connection.front.hub.stats.lock();
-    let forgets =
-        !state.spikes.is_empty() && (args.len() == 2 || args[2..].iter().any(|event| event == "command"));
+    let forgets = !state.spikes.is_empty()
+        && (args.len() == 2 || args[2..].iter().any(|event| event == "command"));
     if forgets {
         (state.spikes, state.spike_ms_max) = Default::default();
     }
@@ -229,11 +244,18 @@ pub fn forget(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 
 pub fn doctor(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     let State { spikes, spike_ms_max, .. } = &*connection.front.hub.stats.lock();
-    Ok(Frame::text(&match (connection.front.config.get(Tunable::LatencyThresholdMs), spikes.len()) {
-        (0, _) => "The monitor is off. Turn it on with CONFIG SET latency-monitor-threshold <ms>.\n".into(),
-        (threshold_ms, 0) => format!("No request took {threshold_ms} ms or longer.\n"),
-        (_, count) => {
-            format!("{count} spikes, the highest of {spike_ms_max} ms. SLOWLOG GET shows their stages.\n")
-        }
-    }))
+    Ok(Frame::text(
+        &match (connection.front.config.get(Tunable::LatencyThresholdMs), spikes.len()) {
+            (0, _) => {
+                "The monitor is off. Turn it on with CONFIG SET latency-monitor-threshold <ms>.\n"
+                    .into()
+            }
+            (threshold_ms, 0) => format!("No request took {threshold_ms} ms or longer.\n"),
+            (_, count) => {
+                format!(
+                    "{count} spikes, the highest of {spike_ms_max} ms. SLOWLOG GET shows their stages.\n"
+                )
+            }
+        },
+    ))
 }

@@ -16,7 +16,8 @@ impl Set {
     /// Returns whether the member is new.
     pub fn add(&mut self, member: &[u8]) -> bool {
         let number = if self.is_hashed() { None } else { parse_integer(member) };
-        let place = number.and_then(|_| self.members().position(|other| parse_integer(other) > number));
+        let place =
+            number.and_then(|_| self.members().position(|other| parse_integer(other) > number));
         !self.contains(member) && self.put(member, [&[], &[]], place.unwrap_or(self.len()))
     }
 

@@ -48,7 +48,8 @@ impl SortedSet {
         }
         self.by_score.insert_sorted(&join_u64(ordinal(score), member));
         let is_indexed = self.index.is_hashed();
-        let mut index = |(member, score)| _ = self.index.put(member, [&ordinal(score).to_be_bytes(), &[]], 0);
+        let mut index =
+            |(member, score)| _ = self.index.put(member, [&ordinal(score).to_be_bytes(), &[]], 0);
         if is_indexed {
             index((member, score));
         } else if self.by_score.len() > SMALL_LEN_MAX {
@@ -64,7 +65,9 @@ impl SortedSet {
     }
 
     pub fn remove_range(&mut self, ranks: Range<usize>) {
-        self.by_score.range(ranks.clone(), false).for_each(|entry| _ = self.index.remove(split(entry).0));
+        self.by_score
+            .range(ranks.clone(), false)
+            .for_each(|entry| _ = self.index.remove(split(entry).0));
         self.by_score.remove(ranks);
     }
 
@@ -79,7 +82,11 @@ impl SortedSet {
         while low < high {
             let middle = low.midpoint(high);
             let other = split(self.by_score.get(middle).unwrap_or_default()).0;
-            if other < member || (is_inclusive && other == member) { low = middle + 1 } else { high = middle }
+            if other < member || (is_inclusive && other == member) {
+                low = middle + 1
+            } else {
+                high = middle
+            }
         }
         low
     }
@@ -88,7 +95,11 @@ impl SortedSet {
         self.by_score.iter().map(split)
     }
 
-    pub fn range(&self, ranks: Range<usize>, is_reverse: bool) -> impl Iterator<Item = (&[u8], f64)> {
+    pub fn range(
+        &self,
+        ranks: Range<usize>,
+        is_reverse: bool,
+    ) -> impl Iterator<Item = (&[u8], f64)> {
         self.by_score.range(ranks, is_reverse).map(split)
     }
 
@@ -98,7 +109,13 @@ impl SortedSet {
             return (0, self.iter().collect());
         }
         let (next, ranks) = self.index.scan(cursor, count);
-        (next, self.index.pairs_in(ranks).map(|(member, ordinal)| (member, split(ordinal).1)).collect())
+        (
+            next,
+            self.index
+                .pairs_in(ranks)
+                .map(|(member, ordinal)| (member, split(ordinal).1))
+                .collect(),
+        )
     }
 }
 

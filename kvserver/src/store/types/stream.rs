@@ -54,7 +54,8 @@ impl fmt::Display for Id {
 
 /// Returns the ranks of these ids in a tree whose entries begin with one.
 fn ranks(tree: &Tree, ids: RangeInclusive<Id>) -> Range<usize> {
-    tree.seek(&ids.start().key()).0..ids.end().next().map_or(tree.len(), |end| tree.seek(&end.key()).0)
+    tree.seek(&ids.start().key()).0
+        ..ids.end().next().map_or(tree.len(), |end| tree.seek(&end.key()).0)
 }
 
 #[derive(Clone, Copy)]
@@ -139,7 +140,11 @@ impl Stream {
         self.entries.last().map(Entry::new)
     }
 
-    pub fn range(&self, ids: RangeInclusive<Id>, is_reverse: bool) -> impl Iterator<Item = Entry<'_>> {
+    pub fn range(
+        &self,
+        ids: RangeInclusive<Id>,
+        is_reverse: bool,
+    ) -> impl Iterator<Item = Entry<'_>> {
         self.entries.range(ranks(&self.entries, ids), is_reverse).map(Entry::new)
     }
 
@@ -275,7 +280,8 @@ impl Group {
         ids: RangeInclusive<Id>,
         consumer: Option<&[u8]>,
     ) -> impl Iterator<Item = Pending<'a>> + use<'a> {
-        let tree = consumer.map_or(Some(&self.pending), |name| Some(&self.consumers.get(name)?.pending));
+        let tree =
+            consumer.map_or(Some(&self.pending), |name| Some(&self.consumers.get(name)?.pending));
         let entries = tree.map(|tree| tree.range(ranks(tree, ids), false));
         entries.into_iter().flatten().filter_map(|entry| self.pending(Id::of(entry)))
     }
@@ -285,7 +291,8 @@ impl Group {
         self.acknowledge(id);
         if let Some(owner) = self.consumers.get_mut(consumer) {
             owner.pending.insert_sorted(&id.key());
-            let parts = [&id.key()[..], &delivered_ms.to_be_bytes(), &deliveries.to_be_bytes(), consumer];
+            let parts =
+                [&id.key()[..], &delivered_ms.to_be_bytes(), &deliveries.to_be_bytes(), consumer];
             self.pending.insert(self.pending.seek(&id.key()).0, &parts);
         }
     }
@@ -293,7 +300,9 @@ impl Group {
     /// Returns whether the entry was pending.
     pub fn acknowledge(&mut self, id: Id) -> bool {
         let (rank, entry) = self.pending.seek(&id.key());
-        let Some(pending) = entry.map(Pending::new).filter(|pending| pending.id == id) else { return false };
+        let Some(pending) = entry.map(Pending::new).filter(|pending| pending.id == id) else {
+            return false;
+        };
         if let Some(owner) = self.consumers.get_mut(pending.consumer) {
             owner.pending.remove_sorted(&id.key());
         }
@@ -302,7 +311,11 @@ impl Group {
     }
 }
 
-fn encode_named<T>(all: &BTreeMap<Arc<[u8]>, T>, out: &mut Sink<'_>, encode: impl Fn(&T, &mut Sink<'_>)) {
+fn encode_named<T>(
+    all: &BTreeMap<Arc<[u8]>, T>,
+    out: &mut Sink<'_>,
+    encode: impl Fn(&T, &mut Sink<'_>),
+) {
     out(&Varint::new(all.len() as u64));
     for (name, item) in all {
         out(&Varint::new(name.len() as u64));
@@ -330,8 +343,9 @@ impl Contents for Stream {
     }
 
     fn bytes(&self) -> usize {
-        let bytes =
-            |group: &Arc<Group>| group.pending.bytes() * 3 / 2 + NAMED_BYTES * (1 + group.consumers.len());
+        let bytes = |group: &Arc<Group>| {
+            group.pending.bytes() * 3 / 2 + NAMED_BYTES * (1 + group.consumers.len())
+        };
         self.entries.bytes() + self.groups.values().map(bytes).sum::<usize>()
     }
 
@@ -358,14 +372,18 @@ impl Contents for Stream {
     fn decode(input: &mut &[u8], _: u64) -> Option<Self> {
         let entries = Tree::decode(input)?;
         let (last_id, max_deleted_id) = (Id::take(input)?, Id::take(input)?);
-        let counters = Counters { last_id, max_deleted_id, entries_added: codec::take_varint(input)? };
+        let counters =
+            Counters { last_id, max_deleted_id, entries_added: codec::take_varint(input)? };
         let groups = decode_named(input, |input| {
             Some(Arc::new(Group {
                 last_id: Id::take(input)?,
                 entries_read: codec::take_varint(input)?.checked_sub(1),
                 pending: Tree::decode(input)?,
                 consumers: decode_named(input, |input| {
-                    Some(Consumer { seen_ms: codec::take_varint(input)?, pending: Tree::decode(input)? })
+                    Some(Consumer {
+                        seen_ms: codec::take_varint(input)?,
+                        pending: Tree::decode(input)?,
+                    })
                 })?,
             }))
         })?;

@@ -27,7 +27,8 @@ impl Table {
     }
 
     fn split<'a>(&self, entry: &'a [u8]) -> (&'a [u8], &'a [u8]) {
-        let mut rest = if self.is_hashed { entry.get(HASH_BYTES..).unwrap_or_default() } else { entry };
+        let mut rest =
+            if self.is_hashed { entry.get(HASH_BYTES..).unwrap_or_default() } else { entry };
         (codec::take_slice(&mut rest).unwrap_or_default(), rest)
     }
 
@@ -99,7 +100,8 @@ impl Table {
             return (0, 0..self.len());
         }
         let rank = |cursor: u64| {
-            u32::try_from(cursor).map_or(self.len(), |hash| self.entries.seek(&hash.to_be_bytes()).0)
+            u32::try_from(cursor)
+                .map_or(self.len(), |hash| self.entries.seek(&hash.to_be_bytes()).0)
         };
         let start = rank(cursor);
         // A page ends after all members of one hash: a cursor cannot point between them.

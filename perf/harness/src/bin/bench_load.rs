@@ -54,7 +54,9 @@ fn main() -> anyhow::Result<()> {
         // One round trip each, blocking: the server has accepted it and is at work on it.
         stream.set_read_timeout(Some(Duration::from_secs(30)))?;
         stream.write_all(&message)?;
-        stream.read_exact(&mut [0; MESSAGE_BYTES]).with_context(|| format!("first echo on {index}"))?;
+        stream
+            .read_exact(&mut [0; MESSAGE_BYTES])
+            .with_context(|| format!("first echo on {index}"))?;
         stream.set_nonblocking(true)?;
         let data = epoll::EventData::new_u64(index as u64);
         epoll::add(&poll, &stream, data, epoll::EventFlags::IN)?;
@@ -80,7 +82,10 @@ fn main() -> anyhow::Result<()> {
             spare_capacity(&mut events),
             Some(&rustix::time::Timespec { tv_sec: 1, tv_nsec: 0 }),
         )?;
-        ensure!(!events.is_empty() || now.elapsed() < Duration::from_secs(10), "the server does not answer");
+        ensure!(
+            !events.is_empty() || now.elapsed() < Duration::from_secs(10),
+            "the server does not answer"
+        );
         for event in &events {
             let data = event.data;
             let connection = &mut connections[data.u64() as usize];
@@ -97,7 +102,8 @@ fn main() -> anyhow::Result<()> {
             );
             now = Instant::now();
             if counting {
-                latencies_ns.push(u32::try_from((now - connection.sent).as_nanos()).unwrap_or(u32::MAX));
+                latencies_ns
+                    .push(u32::try_from((now - connection.sent).as_nanos()).unwrap_or(u32::MAX));
             }
             connection.received = 0;
             connection.sent = now;
@@ -121,7 +127,8 @@ fn main() -> anyhow::Result<()> {
     };
     let requests = latencies_ns.len() as u64;
     latencies_ns.sort_unstable();
-    let per_request_us = |time: Duration| rounded(time.as_secs_f64() * 1e6 / requests.max(1) as f64);
+    let per_request_us =
+        |time: Duration| rounded(time.as_secs_f64() * 1e6 / requests.max(1) as f64);
     println!(
         "{}",
         json!({

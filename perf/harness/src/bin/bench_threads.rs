@@ -2,7 +2,9 @@
 
 #![forbid(unsafe_code)]
 
-use squall_bench_harness::{BATCH, BUFFER_BYTES, Measured, Measuring, Runtime, Test, Turn, measure, run};
+use squall_bench_harness::{
+    BATCH, BUFFER_BYTES, Measured, Measuring, Runtime, Test, Turn, measure, run,
+};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::ExitCode;
@@ -78,8 +80,8 @@ impl Runtime for Threads {
     fn run(&self, test: Test, count: u64, _workers: usize) -> Option<Measured> {
         Some(match test {
             Test::Yield | Test::YieldNow => measure(count, || {
-                let threads =
-                    [(); 2].map(|()| spawn(move || (0..count / 2).for_each(|_| thread::yield_now())));
+                let threads = [(); 2]
+                    .map(|()| spawn(move || (0..count / 2).for_each(|_| thread::yield_now())));
                 threads.into_iter().for_each(|thread| thread.join().expect("it only yields"));
             }),
             Test::SpawnJoin => measure(count, || {

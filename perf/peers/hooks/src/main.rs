@@ -109,7 +109,9 @@ fn call(
                 Call::Write => libc::write(descriptor, pointer, MESSAGE_BYTES) as i64,
                 Call::Recv => libc::recv(descriptor, pointer, MESSAGE_BYTES, 0) as i64,
                 Call::Send => libc::send(descriptor, pointer, MESSAGE_BYTES, 0) as i64,
-                Call::FutexWake => libc::syscall(libc::SYS_futex, &raw const word, FUTEX_WAKE_PRIVATE, 1_i64),
+                Call::FutexWake => {
+                    libc::syscall(libc::SYS_futex, &raw const word, FUTEX_WAKE_PRIVATE, 1_i64)
+                }
             }
         },
         // SAFETY: as above.
@@ -151,7 +153,12 @@ fn median(values: &mut [f64]) -> f64 {
 ///
 /// Without sockets on a descriptor that is not open: outside a fiber a hook looks at nothing that it passes on, and beside the cheapest call there is its
 /// share can be seen.
-fn measure(turns: usize, place: &str, which: Call, sockets: Option<&[UnixStream; 2]>) -> HookFigure {
+fn measure(
+    turns: usize,
+    place: &str,
+    which: Call,
+    sockets: Option<&[UnixStream; 2]>,
+) -> HookFigure {
     let [near, far] = sockets.map_or([-1; 2], |sockets| sockets.each_ref().map(AsRawFd::as_raw_fd));
     let ways = [Way::Hooked, Way::Libc, Way::Raw];
     let functions = functions(which);
@@ -177,8 +184,14 @@ fn measure(turns: usize, place: &str, which: Call, sockets: Option<&[UnixStream;
         let mut buffer = [0u8; MESSAGE_BYTES * CALLS];
         let mut left = buffer.len() as i64;
         while left > 0 {
-            let arguments =
-                [i64::from(descriptor), buffer.as_mut_ptr() as i64, left, libc::MSG_DONTWAIT.into(), 0, 0];
+            let arguments = [
+                i64::from(descriptor),
+                buffer.as_mut_ptr() as i64,
+                left,
+                libc::MSG_DONTWAIT.into(),
+                0,
+                0,
+            ];
             let bytes = raw(libc::SYS_recvfrom, arguments);
             assert!(bytes > 0, "what was sent is there: {bytes}");
             left -= bytes;
@@ -241,7 +254,8 @@ fn measure_all(turns: usize, place: &str, sockets: Option<&[UnixStream; 2]>) {
 }
 
 fn main() {
-    let turns = std::env::args().nth(1).and_then(|turns| turns.parse().ok()).unwrap_or(TURNS_DEFAULT);
+    let turns =
+        std::env::args().nth(1).and_then(|turns| turns.parse().ok()).unwrap_or(TURNS_DEFAULT);
     measure_all(turns, "thread", None);
     for (place, tls) in [("fiber, private TLS", Tls::Private), ("fiber, shared TLS", Tls::Shared)] {
         let manager = IoManager::new(1, false).expect("a worker");

@@ -82,7 +82,8 @@ fn parked(count: u64) -> Measured {
 fn test(test: Test, count: u64) -> Option<Measured> {
     Some(match test {
         Test::Yield | Test::YieldNow => measure(count, || {
-            let tasks = [(); 2].map(|()| spawn(move || (0..count / 2).for_each(|_| coroutine::yield_now())));
+            let tasks = [(); 2]
+                .map(|()| spawn(move || (0..count / 2).for_each(|_| coroutine::yield_now())));
             tasks.into_iter().for_each(|task| task.join().expect("it only yields"));
         }),
         Test::SpawnJoin => measure(count, || {

@@ -27,9 +27,13 @@ impl Runtime for OpenCoroutine {
         let measured = match test {
             Test::SpawnJoin => measure(count, || {
                 for _ in 0..count / BATCH {
-                    let tasks: Vec<_> = (0..BATCH).map(|number| task!(|number| number, number)).collect();
+                    let tasks: Vec<_> =
+                        (0..BATCH).map(|number| task!(|number| number, number)).collect();
                     let results = tasks.into_iter().map(|task| task.join().expect("it returns"));
-                    assert_eq!(results.map(Option::unwrap_or_default).sum::<u64>(), BATCH * (BATCH - 1) / 2);
+                    assert_eq!(
+                        results.map(Option::unwrap_or_default).sum::<u64>(),
+                        BATCH * (BATCH - 1) / 2
+                    );
                 }
             }),
             _ => measure(count, || {

@@ -5,7 +5,9 @@
 mod parts;
 
 use squall::{Builder, IoManager, JoinHandle, Tls};
-use squall_bench_harness::{BATCH, BUFFER_BYTES, Measured, Measuring, Runtime, Test, Turn, measure, run};
+use squall_bench_harness::{
+    BATCH, BUFFER_BYTES, Measured, Measuring, Runtime, Test, Turn, measure, run,
+};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::ExitCode;
@@ -87,14 +89,15 @@ fn parked(tls: Tls, count: u64) -> Measured {
 fn test(test: Test, count: u64, tls: Tls) -> Option<Measured> {
     Some(match test {
         Test::Yield | Test::YieldNow => measure(count, || {
-            let fibers =
-                [(); 2].map(|()| spawn(tls, move || (0..count / 2).for_each(|_| squall::yield_now())));
+            let fibers = [(); 2]
+                .map(|()| spawn(tls, move || (0..count / 2).for_each(|_| squall::yield_now())));
             fibers.into_iter().for_each(|fiber| fiber.join().expect("it only yields"));
         }),
         Test::SpawnJoin => measure(count, || {
             for _ in 0..count / BATCH {
                 let fibers: Vec<_> = (0..BATCH).map(|number| spawn(tls, move || number)).collect();
-                let sum: u64 = fibers.into_iter().map(|fiber| fiber.join().expect("it returns")).sum();
+                let sum: u64 =
+                    fibers.into_iter().map(|fiber| fiber.join().expect("it returns")).sum();
                 assert_eq!(sum, BATCH * (BATCH - 1) / 2);
             }
         }),
@@ -112,8 +115,9 @@ fn test(test: Test, count: u64, tls: Tls) -> Option<Measured> {
         Test::HandOver => hand_over(tls, count),
         Test::Parked => parked(tls, count),
         Test::Sleep => measure(count, || {
-            let fibers: Vec<_> =
-                (0..count).map(|_| spawn(tls, || std::thread::sleep(Duration::from_secs(1)))).collect();
+            let fibers: Vec<_> = (0..count)
+                .map(|_| spawn(tls, || std::thread::sleep(Duration::from_secs(1))))
+                .collect();
             fibers.into_iter().for_each(|fiber| fiber.join().expect("it only sleeps"));
         }),
         Test::Timer => parts::timer(count),
@@ -137,7 +141,11 @@ fn serve(mut connection: TcpStream) -> std::io::Result<()> {
 }
 
 /// Runs `f` in a fiber. The process ends with it: fibers that are left are not waited for.
-fn in_fiber<T: Send + 'static>(tls: Tls, workers: usize, f: impl FnOnce() -> T + Send + 'static) -> T {
+fn in_fiber<T: Send + 'static>(
+    tls: Tls,
+    workers: usize,
+    f: impl FnOnce() -> T + Send + 'static,
+) -> T {
     let manager = IoManager::new(workers, false).expect("a worker thread and an epoll descriptor");
     let fiber = manager.spawn_with(Builder::new().tls(tls), f);
     std::mem::forget(manager);

@@ -69,7 +69,8 @@ pub fn rpc_calls(count: u64) -> Measured {
     };
     let client = Client::new(server.local_addr(), config, local(2)).expect("good settings");
     let body = Bytes::from(vec![7; MESSAGE_BYTES]);
-    let call = || client.call(Method(1_000), body.clone(), CALL_TIMEOUT, 0).expect("the server is there");
+    let call =
+        || client.call(Method(1_000), body.clone(), CALL_TIMEOUT, 0).expect("the server is there");
     // The first connects.
     assert_eq!(call(), body);
     let measured = measure(count, || (0..count).for_each(|_| drop(call())));
@@ -86,7 +87,8 @@ fn command() -> Bytes {
 pub fn wal_appends(count: u64) -> Measured {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let identity = Identity { cluster_id: [1; 16], node_id: 1 };
-    let (mut wal, _) = Wal::open(folder.path(), identity, WalOptions::default()).expect("an empty folder");
+    let (mut wal, _) =
+        Wal::open(folder.path(), identity, WalOptions::default()).expect("an empty folder");
     let data = command();
     measure(count, || {
         for index in 1..=count {
@@ -110,13 +112,24 @@ impl Group {
     fn new() -> Self {
         let member = |id: NodeId| {
             let voters = Membership::of_voters(1..=3);
-            Raft::new(Config::new(id), HardState::default(), SnapshotMeta::default(), voters, Vec::new())
-                .expect("the defaults are sound")
+            Raft::new(
+                Config::new(id),
+                HardState::default(),
+                SnapshotMeta::default(),
+                voters,
+                Vec::new(),
+            )
+            .expect("the defaults are sound")
         };
-        let mut group = Self { members: [1, 2, 3].map(member), under_way: VecDeque::new(), applied: 0 };
+        let mut group =
+            Self { members: [1, 2, 3].map(member), under_way: VecDeque::new(), applied: 0 };
         // The first waits the shortest time before it stands for election, so that it is the one to lead.
         while group.members[0].soft_state().role != Role::Leader {
-            group.members.iter_mut().zip([0, 5, 9]).for_each(|(member, random)| member.tick(random));
+            group
+                .members
+                .iter_mut()
+                .zip([0, 5, 9])
+                .for_each(|(member, random)| member.tick(random));
             group.settle();
         }
         group

@@ -46,7 +46,8 @@ impl Ground {
     /// All of them, in turn and for ever, with the seeds that are to be tried there.
     fn all(scripts: &Path) -> anyhow::Result<impl Iterator<Item = (Ground, u64, u64)> + Clone> {
         let entries = std::fs::read_dir(scripts).with_context(|| scripts.display().to_string())?;
-        let mut scripts = entries.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<Vec<_>>>()?;
+        let mut scripts =
+            entries.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<Vec<_>>>()?;
         scripts.sort();
         let profiles =
             Profile::FAULTY.into_iter().map(|profile| (Ground::Profile(profile), SEEDS_OF_PROFILE));
@@ -73,7 +74,9 @@ impl Ground {
     fn arguments(&self) -> Vec<OsString> {
         match self {
             Ground::Profile(profile) => vec!["--profile".into(), profile.name().into()],
-            Ground::Script(path) => vec!["--length".into(), "22s".into(), "--scenario".into(), path.into()],
+            Ground::Script(path) => {
+                vec!["--length".into(), "22s".into(), "--scenario".into(), path.into()]
+            }
         }
     }
 }
@@ -92,8 +95,9 @@ fn main() -> anyhow::Result<ExitCode> {
         cfg!(feature = "planted-bugs"),
         "this build cannot make mistakes; `make planted` builds one that can, and runs it"
     );
-    let is_meant =
-        |bug: &PlantedBug| arguments.bugs.is_empty() || arguments.bugs.iter().any(|name| name == bug.name());
+    let is_meant = |bug: &PlantedBug| {
+        arguments.bugs.is_empty() || arguments.bugs.iter().any(|name| name == bug.name())
+    };
     let bugs: Vec<PlantedBug> = PlantedBug::ALL.iter().copied().filter(is_meant).collect();
     ensure!(!bugs.is_empty(), "no mistake has that name");
     let grounds = Ground::all(&arguments.scripts)?;
@@ -121,9 +125,9 @@ fn main() -> anyhow::Result<ExitCode> {
             }
         };
         let workers: Vec<_> = (0..arguments.jobs.max(1)).map(|_| scope.spawn(work)).collect();
-        workers
-            .into_iter()
-            .try_for_each(|worker| worker.join().unwrap_or_else(|_| anyhow::bail!("a worker panicked")))
+        workers.into_iter().try_for_each(|worker| {
+            worker.join().unwrap_or_else(|_| anyhow::bail!("a worker panicked"))
+        })
     })?;
     let missed = *missed.lock().unwrap_or_else(PoisonError::into_inner);
     Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -143,7 +147,8 @@ fn find(
             return Ok(None);
         }
         let found = |seeds, failure: &str| {
-            let failure: String = failure.split(" | ").next().unwrap_or("").chars().take(110).collect();
+            let failure: String =
+                failure.split(" | ").next().unwrap_or("").chars().take(110).collect();
             let (ground, took) = (ground.name(), started.elapsed());
             Some(Found { seeds, ground, took, failure: failure.replace('|', "/") })
         };
@@ -156,7 +161,8 @@ fn find(
                 .stderr(Stdio::null())
                 .spawn()
                 .with_context(|| format!("cannot start {}", sim.display()))?;
-            for line in BufReader::new(child.stdout.take().context("the child has a pipe")?).lines() {
+            for line in BufReader::new(child.stdout.take().context("the child has a pipe")?).lines()
+            {
                 let line = line?;
                 (tried, first) = (tried + 1, first + 1);
                 let failure = line.rsplit('\t').next().unwrap_or("");

@@ -116,13 +116,17 @@ fn parse_seeds(text: &str) -> Result<(u64, u64), String> {
 
 fn parse_time(text: &str) -> Result<Duration, String> {
     let seconds = text.strip_suffix('s').unwrap_or(text).parse::<u64>();
-    seconds.map(Duration::from_secs).map_err(|_| format!("`{text}` is not a number of seconds, such as 60s"))
+    seconds
+        .map(Duration::from_secs)
+        .map_err(|_| format!("`{text}` is not a number of seconds, such as 60s"))
 }
 
 fn parse_profiles(text: &str) -> Result<Profiles, String> {
-    let names = || Profile::value_variants().iter().map(|profile| profile.name()).collect::<Vec<_>>();
+    let names =
+        || Profile::value_variants().iter().map(|profile| profile.name()).collect::<Vec<_>>();
     let profile = |name: &str| {
-        let found = Profile::value_variants().iter().copied().find(|profile| profile.name() == name);
+        let found =
+            Profile::value_variants().iter().copied().find(|profile| profile.name() == name);
         found.ok_or_else(|| format!("`{name}` is none of {} and all", names().join(", ")))
     };
     match text {
@@ -143,7 +147,10 @@ fn main() -> anyhow::Result<ExitCode> {
     let options = Options {
         profile: arguments.profile.0[0],
         length: arguments.length,
-        nodes: arguments.nodes.or(scenario.as_ref().map(|known| known.nodes)).unwrap_or(plan::NODES),
+        nodes: arguments
+            .nodes
+            .or(scenario.as_ref().map(|known| known.nodes))
+            .unwrap_or(plan::NODES),
         steps: scenario.map(|known| known.steps),
         detailed: false,
     };
@@ -164,8 +171,9 @@ fn replay(seed: u64, options: &Options, arguments: &Arguments) -> anyhow::Result
     let report = run(seed, &detailed);
     let mut out = std::io::stdout().lock();
     if let Some(path) = &arguments.trace {
-        let mut file =
-            std::io::BufWriter::new(std::fs::File::create(path).with_context(|| path.display().to_string())?);
+        let mut file = std::io::BufWriter::new(
+            std::fs::File::create(path).with_context(|| path.display().to_string())?,
+        );
         for line in &report.timeline {
             writeln!(file, "{line}")?;
         }
@@ -200,7 +208,10 @@ fn show_timeline(out: &mut impl Write, report: &Report) -> std::io::Result<()> {
 }
 
 fn show_failures(out: &mut impl Write, report: &Report) -> std::io::Result<()> {
-    report.failures.iter().try_for_each(|failure| writeln!(out, "\nFAILED, seed {}: {failure}", report.seed))
+    report
+        .failures
+        .iter()
+        .try_for_each(|failure| writeln!(out, "\nFAILED, seed {}: {failure}", report.seed))
 }
 
 fn summary(report: &Report) -> String {
@@ -223,9 +234,9 @@ fn run_here((first, last): (u64, u64), options: &Options) -> anyhow::Result<()> 
         if seed.is_multiple_of(TWICE_EVERY) {
             let again = run(seed, options);
             if (again.digest, again.events) != (report.digest, report.events) {
-                report
-                    .failures
-                    .push("two runs of the same seed differ: something of the machine leaks in".into());
+                report.failures.push(
+                    "two runs of the same seed differ: something of the machine leaks in".into(),
+                );
             }
         }
         let faults: Vec<String> =
@@ -261,7 +272,8 @@ struct Line {
 impl Line {
     fn parse(text: &str) -> anyhow::Result<Self> {
         let fields: Vec<&str> = text.split('\t').collect();
-        let [seed, ms, operations, unknown, undecided, elections, faults, failure] = fields[..] else {
+        let [seed, ms, operations, unknown, undecided, elections, faults, failure] = fields[..]
+        else {
             bail!("a child said: {text}");
         };
         let fault = |pair: &str| {
@@ -324,7 +336,10 @@ impl Sum {
     }
 
     fn fail(&mut self, seed: u64, profile: Profile, failure: String) {
-        println_unless_broken(&format!("FAILED, seed {seed} of profile {}: {failure}", profile.name()));
+        println_unless_broken(&format!(
+            "FAILED, seed {seed} of profile {}: {failure}",
+            profile.name()
+        ));
         self.failures.push(Failure { seed, profile: profile.name(), failure });
     }
 }
@@ -375,8 +390,11 @@ fn run_all(arguments: &Arguments) -> anyhow::Result<bool> {
         stopped: false,
         shown: None,
     };
-    let runner =
-        Arc::new(Runner { arguments: arguments.clone(), started: Instant::now(), state: Mutex::new(state) });
+    let runner = Arc::new(Runner {
+        arguments: arguments.clone(),
+        started: Instant::now(),
+        state: Mutex::new(state),
+    });
     let (stopper, mut signals) =
         (Arc::clone(&runner), signal_hook::iterator::Signals::new([SIGINT, SIGTERM])?);
     std::thread::spawn(move || signals.forever().for_each(|_| stopper.stop()));
@@ -388,7 +406,8 @@ fn run_all(arguments: &Arguments) -> anyhow::Result<bool> {
         });
     }
     let results: Vec<anyhow::Result<()>> = std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..arguments.jobs.max(1)).map(|_| scope.spawn(|| runner.work())).collect();
+        let workers: Vec<_> =
+            (0..arguments.jobs.max(1)).map(|_| scope.spawn(|| runner.work())).collect();
         workers
             .into_iter()
             .map(|worker| worker.join().unwrap_or_else(|_| bail!("a worker panicked")))
@@ -506,7 +525,8 @@ impl Runner {
         let mut command = same_options(&self.arguments, profile.name())?;
         command.args(["--child", "--seeds", &format!("{first}..{last}")]);
         // In a group of its own, so that Ctrl-C reaches this process alone, which then sums up.
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).spawn()?;
+        let mut child =
+            command.stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).spawn()?;
         let lines = BufReader::new(child.stdout.take().context("the child has a pipe")?).lines();
         let words = child.stderr.take().context("the child has a pipe")?;
         let child = Arc::new(Mutex::new(child));
@@ -559,7 +579,9 @@ mod tests {
         assert_eq!(parse_seeds("3"), Ok((3, 3)));
         assert_eq!(parse_seeds("3.."), Ok((3, u64::MAX)));
         assert!(parse_seeds("7..3").is_err() && parse_seeds("x").is_err());
-        assert!(parse_seeds("fresh").is_ok_and(|(first, last)| first < FRESH_MAX && last == u64::MAX));
+        assert!(
+            parse_seeds("fresh").is_ok_and(|(first, last)| first < FRESH_MAX && last == u64::MAX)
+        );
         assert_eq!(parse_time("60s"), Ok(Duration::from_secs(60)));
         assert_eq!(parse_profiles("net,disk").unwrap().0, [Profile::Net, Profile::Disk]);
         assert_eq!(parse_profiles("all").unwrap().0, Profile::FAULTY);

@@ -36,7 +36,8 @@ pub(super) struct Client {
 
 impl Client {
     pub fn new(cluster: &Arc<Cluster>, number: usize) -> Self {
-        let (random, cluster) = (cluster.world.random(&format!("workload {number}")), Arc::clone(cluster));
+        let (random, cluster) =
+            (cluster.world.random(&format!("workload {number}")), Arc::clone(cluster));
         Self { cluster, random, database: 0, next_timeout: None, node: number, connection: None }
     }
 
@@ -62,7 +63,10 @@ impl Client {
     }
 
     /// Repeats a request until it succeeds, which it must without faults.
-    pub fn insist<T>(&mut self, mut request: impl FnMut(&mut Self) -> Verdict<Outcome<T>>) -> Verdict<T> {
+    pub fn insist<T>(
+        &mut self,
+        mut request: impl FnMut(&mut Self) -> Verdict<Outcome<T>>,
+    ) -> Verdict<T> {
         for _ in 0..ATTEMPTS_MAX {
             if let Ok(reply) = request(self)? {
                 return Ok(reply);
@@ -110,7 +114,8 @@ impl Client {
 }
 
 fn exchange(connection: &mut Connection, commands: &[&[&str]]) -> RedisResult<Value> {
-    let packed = commands.iter().flat_map(|words| cmd(words[0]).arg(&words[1..]).get_packed_command());
+    let packed =
+        commands.iter().flat_map(|words| cmd(words[0]).arg(&words[1..]).get_packed_command());
     connection.send_packed_command(&packed.collect::<Vec<u8>>())?;
     commands.iter().try_fold(Value::Nil, |_, _| connection.recv_response())?.extract_error()
 }

@@ -114,7 +114,10 @@ mod tests {
     fn fences_reject_repeated_late_and_unexplained_numbers() {
         let mut fences = Fences { unknown: 2, ..Fences::default() };
         assert!(fences.grant(3, 0).is_ok() && fences.grant(1, 0).is_ok());
-        assert_eq!([2, 3, 4, 5].map(|counter| fences.check(counter).is_ok()), [false, true, true, false]);
+        assert_eq!(
+            [2, 3, 4, 5].map(|counter| fences.check(counter).is_ok()),
+            [false, true, true, false]
+        );
         assert!(fences.grant(3, 0).is_err() && fences.grant(2, 3).is_err());
     }
 }

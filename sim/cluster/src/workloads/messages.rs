@@ -15,8 +15,7 @@ const SUBSCRIBERS: usize = 3;
 /// Keyspace events use this channel, with the key as the message. So do all publishers.
 const CHANNEL: &str = "__keyevent@5__:sadd";
 const DATABASE: u8 = 5;
-const SCRIPT: &str =
-    "redis.call('INCR', 'unseen-count') redis.call('PUBLISH', ARGV[1], ARGV[2]) while ARGV[3] do end";
+const SCRIPT: &str = "redis.call('INCR', 'unseen-count') redis.call('PUBLISH', ARGV[1], ARGV[2]) while ARGV[3] do end";
 
 /// How a message is published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +44,10 @@ struct Subscription {
 
 impl Record {
     fn subscription(&self) -> Subscription {
-        let past = self.acknowledged.union(&self.received).filter(|message| !self.plain.contains(*message));
+        let past = self
+            .acknowledged
+            .union(&self.received)
+            .filter(|message| !self.plain.contains(*message));
         Subscription { past: past.cloned().collect(), received: BTreeSet::new() }
     }
 
@@ -54,14 +56,19 @@ impl Record {
             !subscription.past.contains(message),
             "a subscriber received {message}, committed before it subscribed"
         );
-        require!(subscription.received.insert(message.into()), "a subscriber received {message} twice");
+        require!(
+            subscription.received.insert(message.into()),
+            "a subscriber received {message} twice"
+        );
         self.received.insert(message.into());
         Ok(())
     }
 
     fn check(&self) -> Verdict {
         let refused = self.refused.intersection(&self.received).next();
-        refused.map_or(Ok(()), |message| Err(format!("a subscriber received {message}, which was refused")))
+        refused.map_or(Ok(()), |message| {
+            Err(format!("a subscriber received {message}, which was refused"))
+        })
     }
 }
 
@@ -94,7 +101,9 @@ impl Messages {
             }
             Source::Script => client.call(&["EVAL", SCRIPT, "0", CHANNEL, &message]),
             Source::Event => client.transaction(&[&["SADD", &message, "x"], &["DEL", &message]]),
-            Source::StoppedScript => client.call(&["EVAL", SCRIPT, "0", CHANNEL, &message, "endless"]),
+            Source::StoppedScript => {
+                client.call(&["EVAL", SCRIPT, "0", CHANNEL, &message, "endless"])
+            }
         }?;
         match outcome {
             Ok(_) => _ = lock(&self.0).acknowledged.insert(message.clone()),
@@ -169,12 +178,16 @@ mod tests {
     #[test]
     fn record_rejects_past_repeated_and_refused_messages() {
         let set = |letters: &str| letters.chars().map(String::from).collect();
-        let mut record =
-            Record { plain: set("p"), refused: set("r"), acknowledged: set("ap"), received: set("b") };
+        let mut record = Record {
+            plain: set("p"),
+            refused: set("r"),
+            acknowledged: set("ap"),
+            received: set("b"),
+        };
         let mut subscription = record.subscription();
         assert!(record.check().is_ok());
-        let passes =
-            ["a", "b", "p", "p", "r"].map(|message| record.receive(&mut subscription, message).is_ok());
+        let passes = ["a", "b", "p", "p", "r"]
+            .map(|message| record.receive(&mut subscription, message).is_ok());
         assert_eq!(passes, [false, false, true, false, true]);
         assert!(record.check().is_err());
     }

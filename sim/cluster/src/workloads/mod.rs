@@ -100,7 +100,8 @@ impl Running {
         }
         // A member that is lost from the start keeps the level down. A client that has ended at a
         // violation leaves its records incomplete.
-        if cluster.checker.level() < features::TYPES || !lock(&cluster.traffic.nonsense).is_empty() {
+        if cluster.checker.level() < features::TYPES || !lock(&cluster.traffic.nonsense).is_empty()
+        {
             return Ok(());
         }
         let client = &mut Client::new(cluster, self.clients.len());

@@ -34,7 +34,8 @@ impl Ledger {
         let mut seen = BTreeSet::new();
         for element in found {
             require!(seen.insert(element), "{name}: element {element} appears twice");
-            let may_exist = matches!(self.offered.get(element), Some(Ok(()) | Err(Failure::Unknown)));
+            let may_exist =
+                matches!(self.offered.get(element), Some(Ok(()) | Err(Failure::Unknown)));
             require!(may_exist, "{name}: element {element} was refused or never added");
         }
         let is_lost = |element: &&String| self.offered[*element].is_ok() && !seen.contains(element);
@@ -63,7 +64,12 @@ impl Queues {
         client.database = database;
         let (count, outcome) = match client.random.below(4) {
             0 => (2, client.transaction(&[&first, &second])?),
-            1 => (1, client.call(&[&["EVAL", "return redis.call(unpack(ARGV))", "0"], &first[..]].concat())?),
+            1 => (
+                1,
+                client.call(
+                    &[&["EVAL", "return redis.call(unpack(ARGV))", "0"], &first[..]].concat(),
+                )?,
+            ),
             _ => (1, client.call(&first)?),
         };
         let outcome = outcome.map(drop);

@@ -38,8 +38,9 @@ impl Sleepers {
     /// Pushes repeatedly: the waiter of a broken connection may take an element.
     pub fn wake(&self, client: &mut Client) -> Verdict {
         let cluster = Arc::clone(&client.cluster);
-        let waits =
-            |node: &usize| !self.0[*node].load(Relaxed) && cluster.must_serve(&cluster.members[*node]);
+        let waits = |node: &usize| {
+            !self.0[*node].load(Relaxed) && cluster.must_serve(&cluster.members[*node])
+        };
         let waiting = || (0..self.0.len()).filter(waits);
         for _ in (0..PUSHES_MAX).take_while(|_| waiting().next().is_some()) {
             for node in waiting() {
@@ -47,7 +48,8 @@ impl Sleepers {
             }
             std::thread::sleep(INTERVAL);
         }
-        let violation = |node| format!("without faults node {} does not serve a blocked client", node + 1);
+        let violation =
+            |node| format!("without faults node {} does not serve a blocked client", node + 1);
         waiting().next().map(violation).map_or(Ok(()), Err)
     }
 }
@@ -56,8 +58,9 @@ impl Sleepers {
 fn pop(cluster: &Cluster, node: usize) -> io::Result<bool> {
     let stream = TcpStream::connect(cluster.traffic.config.nodes[node].redis_address())?;
     stream.set_read_timeout(Some(INTERVAL))?;
-    (&stream)
-        .write_all(format!("AUTH {}\r\nBLPOP wake-{node} 0\r\n", cluster.traffic.password).as_bytes())?;
+    (&stream).write_all(
+        format!("AUTH {}\r\nBLPOP wake-{node} 0\r\n", cluster.traffic.password).as_bytes(),
+    )?;
     let (mut replies, mut text) = (BufReader::new(&stream), String::new());
     loop {
         match replies.read_line(&mut text) {

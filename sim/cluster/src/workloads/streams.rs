@@ -55,15 +55,19 @@ impl Streams {
             true => (2, client.transaction(&[&first, &second])?.map(drop)),
             false => (1, client.call(&first)?.map(drop)),
         };
-        lock(&self.ledger).offered.extend(tokens.into_iter().take(count).map(|token| (token, outcome)));
+        lock(&self.ledger)
+            .offered
+            .extend(tokens.into_iter().take(count).map(|token| (token, outcome)));
         Ok(())
     }
 
     /// Reads new entries, and returns their ids.
     fn read(&self, consumer: &str, client: &mut Client) -> Verdict<Vec<String>> {
-        let (count, block_ms) = (1 + client.random.index(3), *client.random.choice(&["100", "1000", "4000"]));
-        let line =
-            format!("XREADGROUP GROUP {GROUP} {consumer} COUNT {count} BLOCK {block_ms} STREAMS {KEY} >");
+        let (count, block_ms) =
+            (1 + client.random.index(3), *client.random.choice(&["100", "1000", "4000"]));
+        let line = format!(
+            "XREADGROUP GROUP {GROUP} {consumer} COUNT {count} BLOCK {block_ms} STREAMS {KEY} >"
+        );
         let outcome = client.call(&line.split(' ').collect::<Vec<_>>())?;
         self.note_unknown(&outcome, count);
         let (ids, tokens) = outcome.map(|reply| entries(&words(&reply))).unwrap_or_default();
@@ -81,7 +85,8 @@ impl Streams {
     /// Takes over idle entries, and returns their ids.
     fn claim(&self, consumer: &str, client: &mut Client) -> Verdict<Vec<String>> {
         let done = lock(&self.acks).done.clone();
-        let outcome = client.call(&["XAUTOCLAIM", KEY, GROUP, consumer, "500", "0", "COUNT", "4"])?;
+        let outcome =
+            client.call(&["XAUTOCLAIM", KEY, GROUP, consumer, "500", "0", "COUNT", "4"])?;
         let (ids, _) = outcome.map(|reply| entries(&words(&reply))).unwrap_or_default();
         require!(
             !ids.iter().any(|id| done.contains(id)),
@@ -150,7 +155,8 @@ mod tests {
     #[test]
     fn entry_must_be_either_acknowledged_or_pending() {
         let acks = Acks { done: ["1-0".into()].into(), unknown: ["2-0".into()].into() };
-        let passes = |is_pending| ["1-0", "2-0", "3-0"].map(|id| acks.check(id, is_pending).is_ok());
+        let passes =
+            |is_pending| ["1-0", "2-0", "3-0"].map(|id| acks.check(id, is_pending).is_ok());
         assert_eq!((passes(false), passes(true)), ([true, true, false], [false, true, true]));
     }
 }

@@ -120,7 +120,9 @@ impl Protocol for Etcd {
         answered: &mut dyn FnMut(u32, bool),
     ) -> anyhow::Result<usize> {
         let mut at = 0;
-        while let Some(&[a, b, c, kind, flags, d, e, f, g]) = input[at..].first_chunk::<HEAD_BYTES>() {
+        while let Some(&[a, b, c, kind, flags, d, e, f, g]) =
+            input[at..].first_chunk::<HEAD_BYTES>()
+        {
             let end = at + HEAD_BYTES + u32::from_be_bytes([0, a, b, c]) as usize;
             let Some(payload) = input.get(at + HEAD_BYTES..end) else { break };
             at = end;

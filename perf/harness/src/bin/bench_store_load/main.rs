@@ -88,7 +88,8 @@ struct Connection {
 
 impl Connection {
     fn open(address: SocketAddr, arguments: &Arguments) -> anyhow::Result<Self> {
-        let stream = TcpStream::connect(address).with_context(|| format!("connecting to {address}"))?;
+        let stream =
+            TcpStream::connect(address).with_context(|| format!("connecting to {address}"))?;
         stream.set_nodelay(true)?;
         let mut protocol: Box<dyn Protocol> = match arguments.protocol {
             Speaks::Redis => Box::new(Redis::new(arguments.operation)),
@@ -164,7 +165,8 @@ impl Measuring {
         let (own, all) = (cpu_time() - self.own_cpu, cpu_of_all(servers)? - self.servers_cpu);
         let requests = self.latencies_ns.len() as u64;
         self.latencies_ns.sort_unstable();
-        let per_request_us = |time: Duration| rounded(time.as_secs_f64() * 1e6 / requests.max(1) as f64);
+        let per_request_us =
+            |time: Duration| rounded(time.as_secs_f64() * 1e6 / requests.max(1) as f64);
         let percentile = |part| percentile_us(&self.latencies_ns, part);
         Ok(StoreFigures {
             requests,
@@ -203,7 +205,8 @@ fn main() -> anyhow::Result<()> {
     let value: Vec<u8> = std::iter::repeat_with(|| fastrand::alphanumeric() as u8)
         .take(arguments.value_bytes.into())
         .collect();
-    let mut keys = Keys { count: arguments.keys, next: arguments.fill.then_some(0), name: Vec::new() };
+    let mut keys =
+        Keys { count: arguments.keys, next: arguments.fill.then_some(0), name: Vec::new() };
     let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     let mut connections = Vec::with_capacity(arguments.clients);
     let count = arguments.clients.div_ceil(arguments.share);
@@ -252,7 +255,10 @@ fn main() -> anyhow::Result<()> {
         }
         events.clear();
         epoll::wait(&poll, spare_capacity(&mut events), Some(&timeout))?;
-        ensure!(!events.is_empty() || last_heard.elapsed() < SILENCE_MAX, "the store does not answer");
+        ensure!(
+            !events.is_empty() || last_heard.elapsed() < SILENCE_MAX,
+            "the store does not answer"
+        );
         let failures_before = measuring.failures;
         for event in &events {
             let data = event.data;
@@ -268,15 +274,20 @@ fn main() -> anyhow::Result<()> {
                 let Some((_, at)) = at.and_then(|at| sent.remove(at)) else { return };
                 free += 1;
                 if done {
-                    measuring.latencies_ns.push(u32::try_from((now - at).as_nanos()).unwrap_or(u32::MAX));
+                    measuring
+                        .latencies_ns
+                        .push(u32::try_from((now - at).as_nanos()).unwrap_or(u32::MAX));
                     measuring.gap_max = measuring.gap_max.max(now - measuring.last_success);
                     measuring.last_success = now;
                 } else {
                     measuring.failures += 1;
                 }
             };
-            let used =
-                connection.protocol.receive(&connection.input, &mut connection.output, &mut answered)?;
+            let used = connection.protocol.receive(
+                &connection.input,
+                &mut connection.output,
+                &mut answered,
+            )?;
             connection.input.drain(..used);
             match (arguments.pipeline, connection.sent.is_empty()) {
                 (1, _) => send(connection, free)?,

@@ -83,10 +83,12 @@ mod tests {
         let mut redis = Redis::new(Operation::Get);
         let all = b"$2\r\na\n\r\n$-1\r\n-ERR no\r\n+OK\r\n$1";
         let mut told = Vec::new();
-        let used = redis.receive(all, &mut Vec::new(), &mut |number, done| told.push((number, done)));
+        let used =
+            redis.receive(all, &mut Vec::new(), &mut |number, done| told.push((number, done)));
         assert_eq!(used.expect("all is well"), all.len() - 2);
         assert_eq!(told, [(1, true), (2, false), (3, false), (4, true)]);
-        let part = redis.receive(b"$2\r\na\n", &mut Vec::new(), &mut |_, _| panic!("half an answer"));
+        let part =
+            redis.receive(b"$2\r\na\n", &mut Vec::new(), &mut |_, _| panic!("half an answer"));
         assert_eq!(part.expect("all is well"), 0);
         assert!(redis.receive(b"*1\r\n", &mut Vec::new(), &mut |_, _| ()).is_err());
     }
