@@ -1,14 +1,12 @@
-//! The byte-level pieces shared by log entries and snapshots: variable-length integers and length-prefixed
-//! byte strings. A length found in the input is never trusted with an allocation of that size.
+//! Varints and length-prefixed byte strings, for log entries and snapshots.
 
 use std::io::{self, Read};
 
 use bytes::{Buf, BufMut, Bytes};
 
-/// A varint of a `u64` takes at most this many bytes.
 pub(crate) const VARINT_BYTES_MAX: usize = 10;
 
-/// How much may be reserved on the word of a length field alone.
+/// The largest allocation that an untrusted length field can cause.
 const TRUSTED_BYTES_MAX: usize = 64 * 1024;
 
 /// Appends `value` in LEB128.
@@ -90,7 +88,7 @@ pub(crate) fn take_bytes(input: &mut Bytes) -> Option<Bytes> {
     (length <= input.len()).then(|| input.split_to(length))
 }
 
-/// The same from a slice.
+/// Takes a length-prefixed byte string off the front.
 #[inline(always)] // It is the inner loop of every search in a leaf.
 pub(crate) fn take_slice<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let [length @ ..0x80, ref rest @ ..] = **input else { return take_long_slice(input) };

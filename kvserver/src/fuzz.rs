@@ -67,7 +67,8 @@ fn mutate(input: &mut Vec<u8>, random: &mut Rng) {
     }
 }
 
-/// Runs `decode` on the samples, and on `rounds` mutations or for the time that the environment names.
+/// Runs `decode` on the samples, and on `rounds` mutations or for the time that the environment
+/// names.
 fn fuzz(rounds: usize, samples: &[&[u8]], mut decode: impl FnMut(&[u8])) {
     let time = std::env::var("SQUALL_FUZZ_SECONDS")
         .ok()

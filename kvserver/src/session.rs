@@ -1,24 +1,22 @@
-//! Sessions: what makes a request that a client repeats run once.
+//! Client sessions, which make a retried request run exactly once.
 //!
-//! A client that retries names itself by a random `client_id` and numbers its requests from 1, one
-//! outstanding at a time. The table is part of the replicated state, so every replica decides alike, also
-//! after a restart, a change of leader or from a snapshot:
+//! A client picks a random `client_id` and numbers its requests from 1, with one outstanding at a
+//! time. The table is replicated state, so it survives restarts, elections and snapshots.
 //!
-//! | request | answer |
+//! | request | result |
 //! |---|---|
 //! | number above the last one | executed, and its replies kept |
 //! | the last number again | the kept replies, a few mebibytes of them at most; not executed |
 //! | a smaller number | [`SessionError::Stale`]; not executed |
 //! | above 1 of an unknown session | [`SessionError::Expired`]; not executed |
 //!
-//! The table is bounded: beyond a number of sessions, a size of their replies, or an idle time, all measured
-//! in log time, the least recently active session is forgotten. A request numbered 1 cannot be told from the
-//! first of a new session then, so a client that must be exact even past that opens its session with an empty
-//! batch as request 1: that is harmless to repeat, and every later request of a forgotten session is refused.
+//! Beyond the [`SessionLimits`], the table evicts the least recently active session. A retry of
+//! request 1 then looks like a new session, so a strict client sends an empty batch as request 1.
+//! That is harmless to repeat, and all later requests of an evicted session fail.
 //!
-//! From feature level 3 on a session stays beyond the bounds while its client may still retry: for
-//! a quarter of the idle time, and up to 64 times the number. If the replies take too much memory
-//! then, the oldest long ones go and their sessions stay.
+//! From feature level 3 on, a session outlives the limits while its client may still retry: for a
+//! quarter of the idle time, and up to 64 times the count. If the replies then take too much
+//! memory, the table drops the oldest long ones and keeps their sessions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Write};
@@ -32,14 +30,14 @@ use crate::resp::Reply;
 use crate::store::SnapshotError;
 use squall_raft::planted::{PlantedBug, planted};
 
-/// What a kept reply is counted for beside its bytes.
+/// The memory accounted to a reply in addition to its content.
 const REPLY_OVERHEAD_BYTES: u64 = 64;
 
-/// Turns that were passed on are cleared away when there are so many more of them than sessions.
+/// `turns` is compacted when its stale entries exceed the sessions by this many.
 const STALE_TURNS_MAX: usize = 1024;
 
-/// So much is kept of one request's replies; beyond, it is kept only that there were some. A burst of reads beside one write could make any number
-/// of bytes otherwise, on every replica, and push out all other sessions.
+/// Replies of one request beyond this size become [`NOT_KEPT`]. Otherwise a burst of reads with one
+/// write could take any amount of memory on every replica, and evict all other sessions.
 const KEPT_BYTES_MAX: u64 = 4 << 20;
 /// Recent sessions may exceed [`SessionLimits::sessions_max`] by this factor.
 const RECENT_SESSIONS_FACTOR: usize = 64;
@@ -50,17 +48,17 @@ pub(crate) const NOT_KEPT: Frame = Frame::error(
     "ERR the command was executed, but its reply was lost on the way and is too long to have been kept",
 );
 
-/// The replies of one request are never longer than this when encoded.
+/// The limit for the encoded replies of one request in a snapshot.
 const REPLIES_BYTES_MAX: u64 = 16 << 30;
 
-/// The bounds of the table. They decide what replicas remember, so they must be the same on all of them.
+/// The bounds of the session table. They must be equal on all replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionLimits {
-    /// How many sessions are remembered.
+    /// The number of sessions.
     pub sessions_max: usize,
-    /// How long an idle session is remembered, in milliseconds of log time.
+    /// The lifetime of an idle session, in log time.
     pub idle_ms_max: u64,
-    /// How large the kept replies may be together, in bytes. The latest session's are kept in any case.
+    /// The total size of cached replies. Those of the latest request always stay.
     pub reply_bytes_max: u64,
 }
 
@@ -81,26 +79,17 @@ impl Default for SessionLimits {
 
 /// A request that was not executed because of its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum SessionError {
-    /// A later request of the session was executed already. The client has gone on; nobody should wait for
-    /// this.
+    /// A later request of the session has run, so the client no longer waits for this one.
     #[error("request {seq} of the session is stale: request {last_seq} was executed")]
-    Stale {
-        /// The number of the request.
-        seq: u64,
-        /// The last number executed.
-        last_seq: u64,
-    },
-    /// The session was forgotten, or never existed. The request was not executed now; whether an earlier
-    /// attempt was is no longer known.
+    Stale { seq: u64, last_seq: u64 },
+    /// The session was evicted or never existed. An earlier attempt may have run.
     #[error("the session of request {seq} is not known; it has expired")]
-    Expired {
-        /// The number of the request.
-        seq: u64,
-    },
+    Expired { seq: u64 },
 }
 
-/// What to do with a request.
+/// The table's decision on a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Admission {
     /// Execute it, then [`Sessions::record`] its replies.
@@ -113,7 +102,7 @@ pub enum Admission {
 struct Session {
     seq: u64,
     last_active_ms: u64,
-    /// The session's place in the order of activity.
+    /// Its position in the LRU order.
     turn: u64,
     replies: Arc<[Frame]>,
     reply_bytes: u64,
@@ -124,8 +113,8 @@ struct Session {
 pub struct Sessions {
     limits: SessionLimits,
     by_client: BTreeMap<u128, Session>,
-    /// Who has taken which turn, in their order. Log time never goes back, so this is also by activity. A turn that is not its client's latest
-    /// is stale, and passed over: to look for it at each request would cost more than all else here.
+    /// The LRU queue of turns and client ids. A client's earlier turns are stale and removed
+    /// lazily: searching for them would dominate the cost of a request.
     ///
     /// Invariants: the latest turn of each client of `by_client` is here; the first is not stale.
     turns: VecDeque<(u64, u128)>,
@@ -140,7 +129,7 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// An empty table.
+    /// Creates an empty table.
     pub fn new(limits: SessionLimits) -> Self {
         Self {
             limits,
@@ -154,12 +143,12 @@ impl Sessions {
         }
     }
 
-    /// How many sessions are remembered.
+    /// Counts the sessions.
     pub fn len(&self) -> usize {
         self.by_client.len()
     }
 
-    /// Whether no session is remembered.
+    /// Whether the table has no session.
     pub fn is_empty(&self) -> bool {
         self.by_client.is_empty()
     }
@@ -204,8 +193,7 @@ impl Sessions {
         Ok(Some(replies.to_vec()))
     }
 
-    /// Keeps the replies of an executed request, and forgets the oldest sessions if that takes the table over
-    /// a bound.
+    /// Caches the replies of an executed request, and evicts the oldest sessions beyond the limits.
     pub fn record(&mut self, client_id: u128, seq: u64, now_ms: u64, replies: &[Reply]) {
         self.keep(
             client_id,
@@ -276,7 +264,7 @@ impl Sessions {
         }
     }
 
-    /// A view of the table as it is now, for another activity.
+    /// Returns a point-in-time view for another task.
     pub(crate) fn view(&self) -> SessionsView {
         let in_turn = self.turns.iter().filter_map(|(turn, client_id)| {
             let session = self.by_client.get(client_id).filter(|session| session.turn == *turn)?;
@@ -315,7 +303,7 @@ impl Sessions {
         Ok(sessions)
     }
 
-    /// Puts a session at the end of the order.
+    /// Makes a session the most recently active one.
     fn put(&mut self, client_id: u128, seq: u64, now_ms: u64, replies: Arc<[Frame]>) {
         let reply_bytes = replies.iter().map(reply_bytes).sum();
         let turn = self.next_turn;
@@ -338,7 +326,7 @@ impl Sessions {
         while turns.front_mut().is_some_and(is_stale) {
             turns.pop_front();
         }
-        // Behind a session that rests they would pile up.
+        // Stale turns would pile up behind an idle session.
         if turns.len() > 2 * by_client.len() + STALE_TURNS_MAX {
             turns.retain_mut(|turn| !is_stale(turn));
         }
@@ -364,14 +352,13 @@ impl Sessions {
     }
 }
 
-/// The table as it was at one moment, in the order of activity.
+/// A point-in-time view of the table, least recently active first.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionsView(Vec<(u128, Session)>);
 
 impl SessionsView {
-    /// Writes the number of sessions, and for each: the client's id in 16 bytes, little-endian; the last
-    /// request's number; the time of activity; and the replies in RESP3 with their length. Numbers are
-    /// varints.
+    /// Writes the count, then for each session: client id (16 bytes, little-endian), `seq`,
+    /// `last_active_ms`, and the length-prefixed replies in RESP3. Numbers are varints.
     pub(crate) fn write(&self, out: &mut impl Write) -> io::Result<()> {
         let mut buffer = BytesMut::new();
         codec::put_varint(&mut buffer, self.0.len() as u64);

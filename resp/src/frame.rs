@@ -29,13 +29,13 @@ pub enum Frame {
     Nil,
     /// An absent array. RESP3 does not distinguish it from [`Frame::Nil`].
     NilArray,
-    /// A sequence.
+    /// An ordered sequence.
     Array(Vec<Frame>),
     /// A flat array in RESP2.
     Map(Vec<(Frame, Frame)>),
     /// An array in RESP2.
     Set(Vec<Frame>),
-    /// A message that no request asked for. An array in RESP2.
+    /// An out-of-band message. An array in RESP2.
     Push(Vec<Frame>),
     /// A string in RESP2.
     Double(f64),
@@ -150,7 +150,7 @@ impl Frame {
         matches!(self, Frame::Error(_))
     }
 
-    /// Replaces [`Frame::Bulks`] at every depth by the aggregate that it stands for.
+    /// Replaces [`Frame::Bulks`] at every depth by the equivalent aggregate.
     pub fn expand(self) -> Frame {
         let all = |items: Vec<Frame>| items.into_iter().map(Frame::expand).collect();
         match self {

@@ -1,11 +1,10 @@
-//! The patterns of `KEYS`, `SCAN MATCH` and `CONFIG GET`: `*`, `?`, `[abc]`, `[^a-z]`, and `\` before a
-//! literal byte.
+//! The patterns of `KEYS`, `SCAN` and `CONFIG GET`: `*`, `?`, `[abc]`, `[^a-z]`, and `\` to escape.
 
-/// Whether all of `text` matches `pattern`. Takes time at most proportional to the product of their lengths,
-/// whatever the pattern: on a mismatch only the last `*` is tried again, one byte later.
+/// Whether all of `text` matches `pattern`. The time is at most proportional to the product of
+/// their lengths, because a mismatch backtracks only to the last `*`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut pattern_at, mut text_at) = (0, 0);
-    // After the last star: where the pattern goes on, and the text position the star was last tried up to.
+    // The positions in the pattern and the text after the last star.
     let mut star: Option<(usize, usize)> = None;
     while text_at < text.len() {
         if pattern.get(pattern_at) == Some(&b'*') {
@@ -24,7 +23,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     pattern[pattern_at..].iter().all(|byte| *byte == b'*')
 }
 
-/// Matches one byte against the element of the pattern at `at`; returns where the next element starts.
+/// Matches one byte against the element at `at`, and returns the start of the next element.
 fn match_one(pattern: &[u8], at: usize, byte: u8) -> Option<usize> {
     match *pattern.get(at)? {
         b'?' => Some(at + 1),
@@ -37,8 +36,7 @@ fn match_one(pattern: &[u8], at: usize, byte: u8) -> Option<usize> {
     }
 }
 
-/// Matches one byte against the class whose inside starts at `at`. A class that is not closed reaches to the
-/// end of the pattern.
+/// Matches one byte against the class after `[`. An unclosed class ends with the pattern.
 fn match_class(pattern: &[u8], mut at: usize, byte: u8) -> (bool, usize) {
     let negated = pattern.get(at) == Some(&b'^');
     at += usize::from(negated);

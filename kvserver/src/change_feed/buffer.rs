@@ -1,22 +1,20 @@
-//! Changes as they are kept: encoded one after the other, in pieces that are forgotten whole.
+//! The buffer of the change feed: packed changes, in chunks that are evicted whole.
 //!
-//! Kept as they are, changes hold on to keys and values all over the memory, and by the time they are forgotten, after a hundred thousand
-//! others, none of that is in a cache any more. Freeing them one by one took a sixth of a follower's time under load.
+//! Freeing changes one by one costs a sixth of a loaded follower's time, in cache misses.
 
 use std::collections::VecDeque;
 
 use crate::store::{ChangeLog, Noted};
 
-/// A piece is full when it has so many bytes, or an eighth of all that may be kept.
+/// A chunk is full at this size, or at an eighth of the buffer's limit.
 const PIECE_BYTES_MAX: usize = 64 * 1024;
 
-/// The latest changes, up to a number of bytes.
 #[derive(Debug)]
 pub(super) struct ChangeBuffer {
     bytes_max: usize,
-    /// Invariant: none is empty; each begins where the one before ends.
+    /// Invariant: the chunks are contiguous, and none is empty.
     pieces: VecDeque<Piece>,
-    /// Invariant: the sum of the pieces' bytes.
+    /// Invariant: the sum of the chunks' bytes.
     bytes: usize,
     last: u64,
 }
@@ -34,27 +32,27 @@ impl ChangeBuffer {
         Self { bytes_max, pieces: VecDeque::new(), bytes: 0, last: 0 }
     }
 
-    /// The revision of the last change.
+    /// Returns the revision of the last change.
     pub fn last(&self) -> u64 {
         self.last
     }
 
-    /// Changes up to this revision are not here any more.
+    /// Returns the last evicted revision.
     pub fn first_after(&self) -> u64 {
         self.pieces.front().map_or(self.last, |piece| piece.after)
     }
 
-    /// Forgets everything: `revision` is the last one now.
+    /// Empties the buffer, and continues after `revision`.
     pub fn restart(&mut self, revision: u64) {
         self.pieces.clear();
         (self.bytes, self.last) = (0, revision);
     }
 
-    /// Adds the change that follows the last one, and forgets the oldest if that is too much.
+    /// Appends the next change, and evicts the oldest chunks beyond the limit.
     pub fn push(&mut self, change: Noted) {
         let piece_bytes = PIECE_BYTES_MAX.min(self.bytes_max / 8);
         if self.pieces.back().is_none_or(|piece| piece.bytes >= piece_bytes) {
-            // What is written behind the limit rarely needs more than this.
+            // The change that crosses the limit usually fits into the extra capacity.
             let changes = ChangeLog::with_capacity(piece_bytes + piece_bytes / 16);
             self.pieces.push_back(Piece { after: self.last, changes, bytes: 0 });
         }
@@ -70,7 +68,7 @@ impl ChangeBuffer {
         }
     }
 
-    /// What follows revision `seen`, which is at least [`Kept::first_after`].
+    /// Returns the changes after `seen`, which is at least [`Self::first_after`].
     pub fn after(&self, seen: u64) -> impl Iterator<Item = (u64, Noted<'_>)> {
         let first = self.pieces.partition_point(|piece| piece.after <= seen).saturating_sub(1);
         let entries = self

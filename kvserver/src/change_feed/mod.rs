@@ -1,12 +1,11 @@
-//! The latest changes of a machine, for those who watch keys.
+//! The change feed: the latest changes of the store, for watchers.
 //!
-//! Every replica makes the same changes with the same revisions, so a watcher that has seen everything up to a revision can go on from there at
-//! any node: nothing is lost, repeated or out of order. What a node no longer has, because it is too old or because the node has
-//! started from a snapshot, it refuses to skip: the watcher is told, and reads the keys again.
+//! All replicas assign the same revisions, so a watcher can resume at any node without loss,
+//! repetition or reordering. A node that lacks the next changes (evicted, or covered by a snapshot)
+//! returns [`Compacted`], and the watcher reads the keys again.
 //!
-//! Whoever applies entries records what they have changed; anybody reads. It is no part of the replicated state, which shares nothing: see
-//! [`KvMachine::take_changes`](crate::machine::KvMachine::take_changes). A watcher is woken only by changes that it asks for, so a thousand of
-//! them cost a write a thousand comparisons and not a thousand wake-ups.
+//! The applier writes the feed and connections read it. It is not replicated state. A write wakes
+//! only the watchers whose filter matches.
 
 mod buffer;
 
@@ -17,22 +16,22 @@ use std::time::{Duration, Instant};
 use self::buffer::ChangeBuffer;
 use crate::store::{Change, Noted};
 
-/// A page ends when its changes have more bytes than this.
+/// A page ends once it exceeds this size.
 const PAGE_BYTES: usize = 1024 * 1024;
 
-/// Which changes a watcher asks for. Those that concern all keys are always among them.
+/// Selects the changes that a watcher receives. Changes of all keys always match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Filter {
-    /// All.
+    /// Every key.
     Everything,
-    /// Those of one key.
+    /// Exactly this key.
     Key(Vec<u8>),
-    /// Those of the keys that begin with this.
+    /// The keys with this prefix.
     Prefix(Vec<u8>),
 }
 
 impl Filter {
-    /// Whether changes of `key` are asked for; `None` stands for all keys.
+    /// Whether a change of `key` matches; `None` means all keys.
     pub fn matches(&self, key: Option<&[u8]>) -> bool {
         key.is_none_or(|key| match self {
             Filter::Everything => true,
@@ -42,22 +41,22 @@ impl Filter {
     }
 }
 
-/// Some changes that follow each other, of those asked for.
+/// Consecutive changes that match a filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// The watcher has now seen everything up to this revision.
+    /// The revision to resume from.
     pub seen: u64,
     /// The changes, in order.
     pub changes: Vec<Change>,
 }
 
-/// Changes that follow the revision a watcher has seen are no longer here.
+/// The feed no longer has the changes that a watcher needs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "changes up to revision {first_after} are no longer kept, and {seen} was the last seen; read the keys again and watch from the revision of that"
 )]
 pub struct Compacted {
-    /// What the watcher has seen.
+    /// The watcher's last revision.
     pub seen: u64,
     /// The first kept change follows this revision.
     pub first_after: u64,
@@ -85,7 +84,7 @@ struct Watcher {
 }
 
 impl State {
-    /// What follows `seen`, as far as it is here, but for changes that are not asked for.
+    /// Returns the matching changes after `seen`.
     fn read(
         &self,
         database: u8,
@@ -115,7 +114,7 @@ impl State {
 }
 
 impl ChangeFeed {
-    /// A history without changes that keeps `bytes_max` bytes of them, about.
+    /// Creates an empty feed that retains about `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Self {
         let changes = ChangeBuffer::new(bytes_max);
         Self {
@@ -128,7 +127,7 @@ impl ChangeFeed {
         }
     }
 
-    /// Adds changes that follow those recorded before, and wakes those who wait for one of them.
+    /// Appends the next changes, and wakes the watchers that they match.
     pub fn record(&self, changes: impl Iterator<Item = Change>) {
         self.record_noted(Vec::from_iter(changes).iter().map(|change| (&change.kind).into()));
     }
@@ -148,39 +147,38 @@ impl ChangeFeed {
         }
     }
 
-    /// Forgets all changes: the state is another one now, after `revision`.
+    /// Drops all changes after the state was replaced, and continues after `revision`.
     pub fn restart(&self, revision: u64) {
         let mut state = self.lock();
         state.changes.restart(revision);
         wake_all(&mut state);
     }
 
-    /// Ends every wait, now and later. The node stops.
+    /// Ends all current and future waits, for shutdown.
     pub fn close(&self) {
         let mut state = self.lock();
         state.is_closed = true;
         wake_all(&mut state);
     }
 
-    /// The number of the last change.
+    /// Returns the revision of the last change.
     pub fn revision(&self) -> u64 {
         self.lock().changes.last()
     }
 
-    /// How many calls wait for changes.
+    /// Counts the calls that wait for a change.
     pub fn watchers(&self) -> usize {
         self.lock().watchers.len()
     }
 
-    /// The changes that follow revision `seen` and are asked for, `count_max` at most, and not much more than a
-    /// mebibyte; waits for one if there is none yet. An empty page after
-    /// `wait` says how far the watcher has come.
+    /// Returns the matching changes after `seen`: at most `count_max`, and about 1 MiB. Waits if
+    /// there is none. After a timeout the page is empty, but [`Page::seen`] is current.
     ///
     /// # Errors
-    /// [`Compacted`] if some of them are no longer here.
+    /// [`Compacted`] if the feed lacks some of them.
     ///
     /// # Blocking
-    /// Up to `wait`, and not after [`History::close`].
+    /// Up to `wait`, and not after [`Self::close`].
     pub fn read(
         &self,
         seen: u64,
@@ -191,7 +189,7 @@ impl ChangeFeed {
         self.read_in(0, seen, filter, count_max, wait)
     }
 
-    /// As [`History::read`], for any database.
+    /// As [`Self::read`], for any database.
     pub(crate) fn read_in(
         &self,
         database: u8,
@@ -208,7 +206,7 @@ impl ChangeFeed {
                 if !page.changes.is_empty() || state.is_closed || started.elapsed() >= wait {
                     return Ok(page);
                 }
-                // What was not asked for is not looked at again.
+                // The next round skips the changes that did not match.
                 seen = page.seen;
                 let id = state.next_watcher;
                 state.next_watcher += 1;
@@ -225,7 +223,6 @@ impl ChangeFeed {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing in here panics between two changes that belong together.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

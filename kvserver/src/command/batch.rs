@@ -22,7 +22,7 @@ pub(crate) type Owner = (u64, u64);
 /// The reply to a call that is not done: it waits, or is postponed. No command replies so.
 pub(crate) const PENDING: Frame = Frame::Push(Vec::new());
 
-/// What a batch has to do with blocked clients; see `machine/waiters.rs`.
+/// The role of a batch for blocked clients; see `state_machine/waiters.rs`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Waiting {
     #[default]
@@ -74,7 +74,7 @@ impl Batch {
         self.calls.iter().map(Call::cost).sum()
     }
 
-    /// Returns the size of its arguments with their lengths, about.
+    /// Estimates the encoded size of its arguments.
     pub fn bytes(&self) -> usize {
         let own = |call: &Call| call.args.iter().map(|argument| argument.len() + 3).sum::<usize>();
         self.calls.iter().map(|call| own(call) + call.inner.iter().map(own).sum::<usize>()).sum()
@@ -143,7 +143,7 @@ fn encode_calls(calls: &[Call], out: &mut Vec<u8>) {
 }
 
 fn take_calls(whole: &Bytes, rest: &mut &[u8], is_top: bool) -> Option<Vec<Call>> {
-    // An announced count reserves next to nothing: an item must be there to take memory.
+    // Counts are untrusted: memory grows only with the items that are present.
     let count = take_varint(rest)?;
     let mut calls = Vec::with_capacity(count.min(16) as usize);
     for _ in 0..count {

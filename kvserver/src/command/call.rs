@@ -1,5 +1,4 @@
-//! A command that has been looked up: the form in which it travels from the node that received it
-//! through the log to every replica.
+//! A command after the lookup, as it travels from the receiving node through the log.
 
 use super::prelude::*;
 use super::spec::{Action, Search, Spec, flag, unknown_command};

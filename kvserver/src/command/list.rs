@@ -144,7 +144,7 @@ fn positions(
     found.map(move |(index, _)| if is_reverse { list.len() - 1 - index } else { index })
 }
 
-/// A limit of 0 stands for none.
+/// Treats a limit of 0 as unlimited.
 pub fn or_all(limit: usize) -> usize {
     if limit == 0 { usize::MAX } else { limit }
 }

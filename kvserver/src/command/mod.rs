@@ -1,10 +1,9 @@
-//! What each command means.
+//! The commands: their table, parsing and execution.
 //!
-//! `table.rs` says everything about every command. The node that receives a request looks it up
-//! there and parses it (`call.rs`). Commands about the connection run in [`crate::resp`]. Those of
-//! the store are in one file for each type, in the shape that `prelude.rs` describes. They are
-//! deterministic: the store, the log entry and the arguments decide the reply and the new state on
-//! every replica alike. The texts of errors are those of Redis 7.0.
+//! The node that receives a request looks it up in `table.rs` and parses it (`call.rs`). Commands
+//! about the connection run in [`crate::resp`]. Those of the store have one file for each type, in
+//! the shape that `prelude.rs` describes. They are deterministic: the store and the log entry
+//! decide the reply and the new state. Error texts are those of Redis 7.0.
 //!
 //! A command that can take long lets consensus continue. The iterators of collections and
 //! `paced` yield; other long work runs in `offload_if`.
@@ -65,21 +64,21 @@ pub(crate) fn is_large_message(bytes: usize) -> bool {
     bytes >= 16 * LONG_COST
 }
 
-/// What a command may depend on besides the store: stamped by the leader, the same on every replica.
+/// The inputs of a command that the leader stamps into the log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Context {
     /// The time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// The longest value that appending may make, in bytes.
+    /// The length that a string may grow to.
     pub value_bytes_max: u64,
 }
 
-/// All commands, sorted by name.
+/// Returns all commands, sorted by name.
 pub fn table() -> &'static [Spec] {
     table::COMMANDS
 }
 
-/// The command of a request, whose name may be in any case.
+/// Looks up the command of a request, ignoring case.
 ///
 /// # Errors
 /// The reply for an unknown command or a wrong number of arguments.
@@ -89,11 +88,10 @@ pub fn find(arguments: &[Bytes]) -> Result<&'static Spec, Reply> {
     Ok(parent.unwrap_or(spec))
 }
 
-/// Finds the command and checks all that can be checked without the store. A command that passes may be
-/// proposed.
+/// Looks up a command, and runs all checks that need no store. Call it before proposing.
 ///
 /// # Errors
-/// The reply for what is wrong.
+/// The error reply for the client.
 pub fn validate(arguments: &[Bytes], limits: &Limits) -> Result<&'static Spec, Reply> {
     let call = Call::find(arguments.to_vec())?;
     call.check_limits(limits)?;
@@ -106,7 +104,7 @@ pub fn may_grow(arguments: &[Bytes]) -> bool {
     Batch::from(vec![arguments.to_vec()]).has(flag::DENYOOM)
 }
 
-/// Executes a command of the store. Anything else is answered with an error.
+/// Executes a command of the store. Any other command gets an error reply.
 pub fn execute(store: &mut Store, context: &Context, arguments: &[Bytes]) -> Reply {
     let mut engine = squall_script::Engine::default();
     let mut db = Writer::new(store, &mut engine, context, 0);
@@ -115,7 +113,7 @@ pub fn execute(store: &mut Store, context: &Context, arguments: &[Bytes]) -> Rep
     reply
 }
 
-/// Executes a command that only reads. Anything else is answered with an error.
+/// Executes a command that only reads. Any other command gets an error reply.
 pub fn query(store: &Store, context: &Context, arguments: &[Bytes]) -> Reply {
     let (now_ms, protocol) = (context.now_ms, Protocol::Resp2);
     let db = Reader { store, database: store.selected(), now_ms, protocol, random: Random(now_ms) };
@@ -131,7 +129,7 @@ fn of_the_store(arguments: &[Bytes]) -> Result<Call, Frame> {
     }
 }
 
-/// The error for a request that the parser skipped because of its size.
+/// Returns the reply to a request that the parser skipped for its size.
 pub fn refusal_reply(refusal: &Refusal, limits: &Limits) -> Reply {
     let (bytes, limit) = (refusal.bytes, limits.request_bytes_max);
     let (first, last, step) = Spec::named(&refusal.name).map(Spec::key_range).unwrap_or_default();

@@ -5,12 +5,12 @@ use std::ops::Bound;
 use super::prelude::*;
 use crate::store::{Database, prefix_end};
 
-/// How many keys a range returns unless told.
+/// The default of `LIMIT`.
 const RANGE_LIMIT: usize = 1000;
-/// A range stops, to be gone on with, when what it returns has more bytes than this.
+/// A page ends once it exceeds this size.
 const RANGE_BYTES: usize = 1024 * 1024;
 
-/// Which keys a range covers and what is told of them.
+/// The arguments of `RANGE` and `PREFIX`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Range<'a> {
     /// The first key, or the last if `reverse`.
@@ -23,7 +23,6 @@ pub struct Range<'a> {
     with_versions: bool,
 }
 
-/// Where a range ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum RangeEnd<'a> {
     At(Bound<&'a [u8]>),
@@ -32,7 +31,7 @@ enum RangeEnd<'a> {
 }
 
 impl Range<'_> {
-    /// An array of two: the `from` with which to go on, nil if there is no more, and what was found.
+    /// Replies with the `from` of the next page (nil after the last), and the items.
     fn run(&self, database: &Database, now_ms: u64) -> Frame {
         let end;
         let to = match self.to {
@@ -73,13 +72,12 @@ impl Range<'_> {
     }
 }
 
-/// `RANGE from to [REV] [LIMIT count] [KEYSONLY] [WITHVERSIONS]`, the bounds as those of `ZRANGE … BYLEX`.
+/// The bounds are those of `ZRANGE … BYLEX`.
 pub(super) fn range(arguments: &[Bytes]) -> Parsed<impl Query> {
     let (from, to) = (bound(&arguments[1])?, bound(&arguments[2])?);
     range_options(Range::new(from, RangeEnd::At(to)), &arguments[3..], false)
 }
 
-/// `PREFIX prefix [FROM bound] [LIMIT count] [KEYSONLY] [WITHVERSIONS]`.
 pub(super) fn prefix(arguments: &[Bytes]) -> Parsed<impl Query> {
     let prefix = &arguments[1];
     range_options(
@@ -140,7 +138,7 @@ fn range_options<'a>(
     })
 }
 
-/// `-` and `+` for before and after all keys, `[key` with the key itself, `(key` without it.
+/// Parses `-` or `+` (unbounded), `[key` (inclusive) or `(key` (exclusive).
 fn bound(argument: &[u8]) -> Result<Bound<&[u8]>, Frame> {
     match argument {
         b"-" | b"+" => Ok(Bound::Unbounded),

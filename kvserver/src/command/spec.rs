@@ -122,7 +122,7 @@ impl Action {
 
 /// A command of the table.
 pub struct Spec {
-    /// Stands for the command in the log, for ever.
+    /// Identifies the command in the log, so it never changes.
     pub(crate) number: u16,
     /// `parent|child` for a subcommand.
     pub(crate) name: &'static str,
@@ -195,18 +195,17 @@ static INDEX: Index = {
 };
 
 impl Spec {
-    /// The name, in lower case.
+    /// Returns the name in lower case.
     pub fn name(&self) -> &'static str {
         self.name
     }
 
-    /// How many arguments it takes, the name included; negative for "at least that many".
+    /// Returns the number of arguments, including the name. A negative number is a minimum.
     pub fn arity(&self) -> i32 {
         self.arity
     }
 
-    /// The fixed positions of its keys as Redis states them: the first, the last (-1 for the last
-    /// argument), the step.
+    /// Returns the fixed key positions as Redis does: first, last (-1: the last argument), step.
     pub fn key_range(&self) -> (i64, i64, i64) {
         let ranges = self.keys.iter().filter_map(|keys| match keys.search {
             Search::Range { last, step } => Some((keys.start as i64, last, step as i64)),

@@ -18,7 +18,7 @@ pub fn strlen(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| Ok(db.bytes(&args[1])?.len().into()))
 }
 
-/// As [`ranks`], but a `stop` before the string stands for its first element, as in Redis.
+/// As [`ranks`], but a `stop` before the string means its first element, as in Redis.
 pub fn substring(start: i64, stop: i64, len: usize) -> std::ops::Range<usize> {
     if start < 0 && stop < start { 0..0 } else { ranks(start, stop.max(-(len as i64)), len) }
 }

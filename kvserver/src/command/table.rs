@@ -1,4 +1,4 @@
-//! The one table of commands. Routing, limits, `COMMAND`, `HELP` and `docs/commands.md` come from it.
+//! The command table. Routing, limits, `COMMAND`, `HELP` and `docs/commands.md` derive from it.
 //!
 //! ```text
 //! number "name" arity "group" [flags] [keys] actions => "syntax" "summary" { subcommands };

@@ -1,9 +1,8 @@
-//! Each command: what it does, what it answers, and the texts of its errors.
+//! The effects, replies and error texts of commands.
 
 use super::*;
 
-/// A store with a settable clock, driven by command lines. Words are separated by single spaces; `''` is
-/// empty.
+/// A store with a manual clock. In a command line, spaces separate words and `''` is empty.
 struct Client {
     store: Store,
     now_ms: u64,
@@ -72,7 +71,7 @@ fn check(session: &str) {
     Client::new().check(session);
 }
 
-/// As `redis-cli` would print it, roughly.
+/// Formats a reply roughly as `redis-cli` does.
 fn show(reply: &Reply) -> String {
     match reply {
         Reply::Status(text) => text.to_string(),
@@ -100,7 +99,7 @@ fn the_table_is_sorted_so_that_it_can_be_searched() {
     for spec in table() {
         assert!(spec.name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'));
         assert_eq!(Spec::named(spec.name.to_uppercase().as_bytes()).unwrap().number, spec.number);
-        // No parser may look at an argument that the arity does not promise.
+        // No parser may index an argument that the arity does not guarantee.
         let fewest =
             vec![Bytes::from_static(spec.name.as_bytes()); spec.arity.unsigned_abs() as usize];
         let _ = validate(&fewest, &Limits::DEFAULT);

@@ -1,12 +1,12 @@
-//! Several commands as one: all of them are executed, one after the other with nothing in between, or none.
+//! Runs several commands atomically. The front end builds a transaction from `MULTI` … `EXEC`.
 //!
 //! ```text
 //! TRANSACTION guards [key version]… [arguments argument…]…
 //! ```
 //!
-//! `guards` is how many keys with versions follow. If one of the keys does not have its version (0: does not exist), nothing is executed and the
-//! reply is nil. Then come the commands, each after the number of its arguments, its name among them; the reply is the array of
-//! theirs. The front end makes one of what a client queues between `MULTI` and `EXEC`.
+//! `guards` counts the pairs of key and version (0: absent). If a key has another version, nothing
+//! runs and the reply is nil. Each command follows its number of arguments, name included. The
+//! reply is the array of their replies.
 //!
 //! Two reserved prefixes make a guard a marker for those after it. `ABSENT_SINCE` names the
 //! revision from which absent keys must not have existed; to a node below feature level 3 it is
@@ -17,7 +17,7 @@ use squall_raft::planted::{PlantedBug, planted};
 use super::prelude::*;
 use super::{Call, Spec, flag};
 
-/// A transaction as a command, of keys with the versions that they must have and of commands.
+/// Builds a `TRANSACTION` that runs `commands` if each key in `guards` has its version.
 pub fn transaction(guards: &[(Bytes, u64)], commands: Vec<Vec<Bytes>>) -> Vec<Bytes> {
     let number = |number: usize| Bytes::from(number.to_string());
     let mut arguments = vec![Bytes::from_static(b"TRANSACTION"), number(guards.len())];

@@ -1,4 +1,4 @@
-//! What the front end needs from the node behind it.
+//! The interface between the front end and the node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,14 +12,13 @@ use crate::change_feed::{Compacted, Filter, Page};
 use crate::command::{Batch, Call};
 use crate::latency::StageTimes;
 
-/// What executes the commands of the store, in a program with a store of its own. It serves
-/// database 0, and no command blocks.
+/// Executes commands for a program with its own store. Only database 0 exists, and nothing blocks.
 pub trait Backend: Send + Sync {
-    /// Executes a batch of validated commands in order, and returns a reply for each. `read_only` says that
-    /// none of them writes. The reads must be linearizable.
+    /// Executes a batch of validated commands in order, and returns a reply for each. `read_only`
+    /// says that none of them writes. The reads must be linearizable.
     ///
     /// # Errors
-    /// [`BackendError`], which then answers each command of the batch.
+    /// [`BackendError`], which becomes the reply to each command of the batch.
     ///
     /// # Blocking
     /// Until the batch is executed or cannot be.
@@ -30,7 +29,7 @@ pub trait Backend: Send + Sync {
         read_only: bool,
     ) -> Result<Vec<Reply>, BackendError>;
 
-    /// The changes that follow revision `seen`, as [`History::read`](crate::history::History::read) tells them, from this node.
+    /// Reads this node's change feed; see [`crate::change_feed::ChangeFeed::read`].
     ///
     /// # Errors
     /// [`Compacted`].
@@ -45,55 +44,54 @@ pub trait Backend: Send + Sync {
         wait: Duration,
     ) -> Result<Page, Compacted>;
 
-    /// What `INFO` tells.
+    /// Returns the values for `INFO`.
     fn info(&self) -> ServerInfo;
 }
 
-/// Why a batch has no replies. Its text is the error reply.
+/// The failure of a batch, worded as the error reply. Except for `Uncertain`, it did not run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackendError {
-    /// No leader was found in time. The batch was not executed.
+    /// No leader was found in time.
     #[error("CLUSTERDOWN no leader")]
     NoLeader,
-    /// The node is shutting down. The batch was not executed.
+    /// The node is shutting down.
     #[error("CLUSTERDOWN the node is stopping")]
     Stopping,
-    /// There is more to do than the node takes on. The batch was not executed.
+    /// The node has too many requests in progress.
     #[error("TRYAGAIN the node is overloaded: {0}")]
     Overloaded(String),
-    /// The batch was proposed, but its fate is not known: it may or may not have been executed, or be
-    /// executed later.
+    /// The batch was proposed. It may have run, may run later, or may never run.
     #[error("UNCERTAIN the command may or may not have been executed: {0}")]
     Uncertain(String),
-    /// The batch was refused. It was not executed.
+    /// Another cause, which the text names.
     #[error("ERR {0}")]
     Refused(String),
-    /// The batch may take memory, of which too much is taken. It was not executed.
+    /// The batch may grow the store, which is at its memory limit.
     #[error("OOM {0}")]
     OutOfMemory(String),
-    /// The batch may take room on disk, of which there is none. It was not executed.
+    /// The batch needs disk space, and none is free.
     #[error("DISKFULL {0}")]
     DiskFull(String),
 }
 
-/// What the backend is told about a connection, and may remember with it.
+/// The backend's state for one connection.
 #[derive(Clone, Debug)]
 pub struct ClientSession {
-    /// The connection's number on this node, as `CLIENT ID` tells it.
+    /// The reply of `CLIENT ID`.
     pub id: u64,
     /// The client's address.
     pub peer: SocketAddr,
-    /// The backend's own: the id of the connection's replicated session, 0 until the backend sets it.
+    /// Set by the backend: the id of the replicated session; initially 0.
     pub client_id: u128,
-    /// The backend's own: the number of the last request of that session.
+    /// Set by the backend: the number of the session's last request.
     pub seq: u64,
-    /// When the batch that is to be executed arrived, or the one before it was done, whichever was later.
+    /// When the current batch arrived or the previous one finished, whichever was later.
     pub received: Instant,
-    /// Set by the backend: how long the stages of the last batch took, if it knows.
+    /// Set by the backend: the stage durations of the last batch, if known.
     pub times: Option<StageTimes>,
 }
 
-/// A node of a cluster. The defaults are those of a [`Backend`], which stands alone.
+/// A node of a cluster. The defaults serve a standalone [`Backend`].
 pub(crate) trait Cluster: Send + Sync {
     /// As [`Backend::execute`]. While a request waits, `session` names it.
     fn execute(

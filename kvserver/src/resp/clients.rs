@@ -20,7 +20,7 @@ const MESSAGE_OVERHEAD_BYTES: usize = 128;
 #[derive(Debug, Default)]
 pub struct Clients {
     connected: Mutex<BTreeMap<u64, Arc<Client>>>,
-    /// How many clients ever connected; also the latest one's id.
+    /// The number of connections so far, which is also the latest id.
     total: AtomicU64,
 }
 
@@ -57,12 +57,12 @@ pub(super) struct ClientState {
 }
 
 impl Clients {
-    /// How many clients are connected.
+    /// Counts the connected clients.
     pub fn connected(&self) -> usize {
         lock(&self.connected).len()
     }
 
-    /// How many clients ever connected.
+    /// Counts all connections since the start.
     pub fn total(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
     }

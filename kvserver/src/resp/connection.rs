@@ -1,8 +1,8 @@
 //! The loop that serves one connection. The commands about the connection are in `local/`.
 //!
 //! The loop reads what is there, takes all whole requests from it, hands runs of store commands to
-//! the cluster as one batch, and writes the replies in order, once per burst. Memory is bounded: the
-//! parser limits a request, the batch is limited here, and replies go out as they are made.
+//! the cluster as one batch, and writes the replies in order, once per burst. Memory is bounded:
+//! the parser limits a request, the batch is limited here, and replies go out as they are made.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use super::{BackendError, ClientSession, FrontEnd, Request, RequestParser};
 use crate::command::prelude::*;
 use crate::command::{self, Batch, Call, Local, PENDING, Spec, flag};
 
-/// A batch is handed over when it reaches either of these, though more requests have arrived.
+/// A batch is submitted at either limit, even if more requests have arrived.
 pub(super) const BATCH_COMMANDS_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// Other fibers run after a read of this size: a client that keeps sending never suspends its own.
+/// Yield after a read of this size: a client that keeps sending never blocks its fiber.
 const YIELD_AFTER_BYTES: usize = 32 * 1024;
 
 const NO_AUTH: Frame = Frame::error("NOAUTH Authentication required.");
@@ -44,7 +44,7 @@ pub(crate) struct Connection<'a> {
     pub(super) is_read_delegated: bool,
     /// The connection ends after what was written.
     pub(super) is_closing: bool,
-    /// Checked calls that were not handed over yet. All publish, or none does.
+    /// Checked calls that are not submitted yet. All publish, or none does.
     calls: Vec<Call>,
     calls_bytes: usize,
     last_command: &'static str,

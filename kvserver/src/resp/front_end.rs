@@ -1,4 +1,4 @@
-//! What all Redis connections of a node have in common.
+//! Creates the Redis connections of a node, and holds their shared state.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr};
@@ -17,24 +17,23 @@ use crate::config::Password;
 /// The settings of a front end.
 #[derive(Clone, Debug)]
 pub struct FrontEndOptions {
-    /// What clients must authenticate with, if anything.
+    /// The password that `AUTH` requires.
     pub password: Option<Password>,
-    /// With it, connections are encrypted.
+    /// Encrypts all connections if set.
     pub tls: Option<Tls>,
-    /// How large the parts of a request may be.
+    /// The size limits of a request.
     pub limits: Limits,
-    /// How many connections are served at a time; further ones are refused with a message.
+    /// Further connections are refused with an error.
     pub connections_max: usize,
-    /// How many bytes of replies are kept for a client that does not read them yet, about.
+    /// The approximate limit of a client's output buffer.
     pub output_bytes_max: usize,
-    /// From how long on a request is kept in the slow log.
+    /// The duration from which a request enters the slow log.
     pub slowlog_threshold: Duration,
-    /// How many requests the slow log keeps.
+    /// The capacity of the slow log.
     pub slowlog_entries_max: usize,
 }
 
 impl Default for FrontEndOptions {
-    /// No password, [`Limits::DEFAULT`], 10,000 connections, 64 MiB; the latest 128 requests of 10 ms and more.
     fn default() -> Self {
         Self {
             password: None,
@@ -57,7 +56,7 @@ pub(crate) struct NodeLimits {
     pub memory_bytes_max: u64,
 }
 
-/// What all Redis connections of a node have in common.
+/// The state that all Redis connections of a node share.
 pub struct FrontEnd {
     options: FrontEndOptions,
     pub(super) cluster: Arc<dyn Cluster>,
@@ -70,7 +69,7 @@ pub struct FrontEnd {
 }
 
 impl FrontEnd {
-    /// A front end to `backend`.
+    /// Creates a front end for `backend`.
     pub fn new(backend: Arc<dyn Backend>, options: FrontEndOptions) -> Self {
         Self::of_cluster(
             Arc::new(backend),
@@ -98,8 +97,7 @@ impl FrontEnd {
         }
     }
 
-    /// Has the hubs of all nodes execute requests. Returns the results of each request: that of
-    /// this node, then those of the nodes that responded.
+    /// Runs requests on all hubs. Returns the results that arrive for each, this node's first.
     pub(super) fn everywhere(&self, requests: impl IntoIterator<Item = Frame>) -> Vec<Vec<Frame>> {
         let requests: Vec<Frame> = requests.into_iter().collect();
         let (mut results, requests) = (vec![Vec::new(); requests.len()], Frame::Array(requests));
@@ -116,17 +114,17 @@ impl FrontEnd {
         results
     }
 
-    /// The settings.
+    /// Returns the options that it was created with.
     pub fn options(&self) -> &FrontEndOptions {
         &self.options
     }
 
-    /// The connected clients.
+    /// Returns the connected clients.
     pub fn clients(&self) -> &Clients {
         &self.hub.clients
     }
 
-    /// How many commands were taken on, by all connections.
+    /// Counts the commands of all connections.
     pub fn commands_total(&self) -> u64 {
         self.hub.stats.lock().commands_total
     }
@@ -135,7 +133,7 @@ impl FrontEnd {
     /// the next reply; [`RedisServer`](super::RedisServer) sends them immediately.
     ///
     /// # Errors
-    /// Those of `reader` and `writer`. A client that violates the protocol is told so, and is no error here.
+    /// Those of `reader` and `writer`. A protocol violation only gets an error reply.
     ///
     /// # Blocking
     /// For as long as the connection lasts.
@@ -164,8 +162,7 @@ impl FrontEnd {
     }
 }
 
-/// The message for a client at `peer` that may not connect, as Redis's protected mode has it: without a
-/// password, only this machine may.
+/// Returns the error of Redis's protected mode: without a password only loopback clients connect.
 pub fn protected_mode_refusal(peer: IpAddr, has_password: bool) -> Option<&'static str> {
     if has_password || peer.to_canonical().is_loopback() {
         return None;

@@ -18,7 +18,7 @@ use crate::lock;
 use crate::state_machine::Wakeup;
 use crate::store::Message;
 
-/// Something that holds until a time, and costs one load while it does not.
+/// A flag with a deadline. Checking it costs one load while it is unset.
 #[derive(Default)]
 pub(super) struct Lease {
     /// In milliseconds since the hub's start; 0 if it does not hold.

@@ -1,8 +1,7 @@
 //! The Redis protocol: requests in, replies out, and the loop that serves one connection.
 //!
-//! [`RequestParser`] turns bytes into requests, [`Reply`] turns results into bytes, [`FrontEnd`] does both
-//! for a connection and hands the commands that need the store to a [`Backend`]. Nothing here knows what a
-//! command on keys means (see [`crate::command`]) or how it is replicated.
+//! [`RequestParser`] decodes requests and [`Reply`] encodes results. [`FrontEnd`] serves
+//! connections, and passes the commands of the store ([`crate::command`]) to a [`Backend`].
 
 mod backend;
 mod client;

@@ -1,10 +1,8 @@
-//! Output to a client that does not read yet.
+//! The output buffer of a client that does not read its replies yet.
 //!
-//! Many clients write a whole pipeline before they read the first reply. A server that blocks on the full
-//! socket would then stop reading, the client would block on its own full socket, and both would wait
-//! forever. So a write that the socket does not take for a moment goes to a backlog in memory, which another
-//! activity writes out, and the connection goes on reading. The usual write goes straight to the socket, with
-//! no activity to wake.
+//! Many clients write a whole pipeline before they read. If the server blocked on the full socket,
+//! both sides would deadlock. So a write that times out goes to a backlog in memory, which another
+//! task drains while the connection keeps reading. Other writes go directly to the socket.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -19,25 +17,24 @@ use crate::lock;
 
 /// How long a direct write waits before the backlog takes over.
 const TIMEOUT: Duration = Duration::from_millis(20);
-/// A client that takes no byte for so long is cut off.
+/// A client that reads nothing for this long is disconnected.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// How often a stalled client is tried again, unless it takes bytes.
+/// The write timeout while the backlog drains.
 const STALL_INTERVAL: Duration = Duration::from_secs(1);
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// A part of the backlog in pages of its own. The allocator would keep freed memory for itself.
+/// A part of the backlog in its own mapping: the allocator would retain freed memory.
 #[derive(Debug)]
 struct Chunk {
     pages: MmapMut,
     used: usize,
 }
 
-/// Writes to a socket, by way of a backlog when the client does not keep up.
+/// Writes to a socket, or to a backlog while the client does not keep up.
 ///
 /// # Blocking
-/// Writing blocks for at most a moment, except when the backlog is full: then until there is room, or until
-/// the client has taken nothing for a minute and the connection is cut.
+/// Up to 20 ms. With a full backlog: until the client reads, or is disconnected after a minute.
 #[derive(Debug)]
 pub struct OutputBuffer {
     shared: Arc<Shared>,
@@ -56,13 +53,13 @@ struct Backlog {
     chunks: VecDeque<Chunk>,
     /// Invariant: the bytes of the chunks and of the one being written.
     bytes: usize,
-    /// Whether an activity is writing the backlog out. If not, it is empty.
+    /// A task drains the backlog. If not, the backlog is empty.
     active: bool,
     failed: Option<io::ErrorKind>,
 }
 
 impl OutputBuffer {
-    /// A writer that holds back up to about `bytes_max` bytes. Sets the socket's write timeout.
+    /// Creates a writer that buffers up to about `bytes_max`. Sets the socket's write timeout.
     ///
     /// # Errors
     /// If the timeout cannot be set.
@@ -73,17 +70,17 @@ impl OutputBuffer {
         Ok(Self { shared: Arc::new(shared), bytes_max })
     }
 
-    /// Waits until everything written has been handed to the system, or could not be.
+    /// Waits until the backlog is sent or the connection has failed.
     ///
     /// # Blocking
-    /// As long as the client keeps taking bytes, and a minute longer.
+    /// As long as the client keeps reading, and a minute longer.
     pub fn finish(self) {
         let backlog = lock(&self.shared.backlog);
         let wait = self.shared.changed.wait_while(backlog, |backlog| backlog.active);
         drop(wait.unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Adds to the backlog and sees to it that it is written out.
+    /// Appends to the backlog, and starts the task that drains it.
     fn hold_back(&self, bytes: &[u8]) -> io::Result<usize> {
         let full =
             |backlog: &mut Backlog| backlog.bytes >= self.bytes_max && backlog.failed.is_none();
@@ -118,7 +115,7 @@ impl Write for OutputBuffer {
         match (&*self.shared.stream).write(bytes) {
             Err(error) if is_timeout(&error) => self.hold_back(bytes),
             Ok(written) if self.shared.stream.has_unsent() => {
-                // Encrypted bytes count as written before the socket has taken them: somebody must see to that.
+                // TLS has buffered bytes that the backlog's task must flush.
                 self.hold_back(&[])?;
                 Ok(written)
             }
@@ -132,7 +129,7 @@ impl Write for OutputBuffer {
 }
 
 impl Shared {
-    /// Writes the backlog out until it is empty or the client is given up.
+    /// Drains the backlog until it is empty or the connection fails.
     fn write_out(&self) {
         loop {
             let chunk = {
@@ -154,8 +151,7 @@ impl Shared {
             backlog.bytes -= chunk.used;
             if let Err(error) = result {
                 *backlog = Backlog { failed: Some(error.kind()), ..Backlog::default() };
-                // Wakes the reader, which would otherwise wait for requests that it could not answer. An
-                // error here means that the connection is gone already.
+                // Wakes the reader, which can no longer reply. An error means it is closed already.
                 let _ = self.stream.socket().shutdown(Shutdown::Both);
                 self.changed.notify_all();
                 return;
@@ -164,7 +160,7 @@ impl Shared {
         }
     }
 
-    /// Writes all of `bytes`, as long as some are taken every now and then.
+    /// Writes all of `bytes`, unless the client stalls for [`STALL_MAX`].
     fn write_patiently(&self, mut bytes: &[u8]) -> io::Result<()> {
         let mut progress_at = Instant::now();
         while !bytes.is_empty() || self.stream.has_unsent() {

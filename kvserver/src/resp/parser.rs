@@ -1,10 +1,8 @@
 //! The incremental parser of requests: arrays of bulk strings, and inline commands.
 //!
-//! The parser owns the connection's input buffer. A request's arguments are slices of that buffer, not
-//! copies. No announced length is ever allocated: the buffer grows with the bytes that arrive, and an
-//! argument that is legal but over the configured limit is skipped as it streams in, so that the connection
-//! stays usable. The texts of protocol errors are Redis's; after one the connection cannot be resynchronised
-//! and must close.
+//! The parser owns the input buffer, and arguments are slices of it. The buffer grows with the
+//! bytes that arrive, never with an announced length. An argument over the configured limit is
+//! skipped as it arrives, so the connection stays usable.
 
 use std::io::{self, Read};
 use std::ops::Range;
@@ -18,27 +16,27 @@ const BULK_BYTES_MAX: i64 = 512 * 1024 * 1024;
 const ARGUMENTS_MAX: i64 = i32::MAX as i64;
 /// The longest line: an inline command or a length.
 const LINE_BYTES_MAX: usize = 64 * 1024;
-/// Before it has authenticated, a client may send no more than these.
+/// The limits before authentication.
 const UNAUTHENTICATED_ARGUMENTS_MAX: i64 = 10;
 const UNAUTHENTICATED_BULK_BYTES_MAX: i64 = 16 * 1024;
-/// A read asks for this much at first, and doubles up to the second figure while the input keeps up.
+/// The size of a read doubles within these bounds while the input fills it.
 const READ_BYTES_MIN: usize = 4 * 1024;
 const READ_BYTES_MAX: usize = 256 * 1024;
 /// Until a read fills this much, a client has no larger buffer: most idle clients never need one.
 const FIRST_READ_BYTES: usize = 256;
 /// An idle connection keeps a buffer of at most this size.
 const IDLE_BUFFER_BYTES_MAX: usize = 64 * 1024;
-/// Room for the places of so many arguments is kept for the next request.
+/// The largest argument list whose allocation the next request reuses.
 const ARGUMENTS_KEPT: usize = 16;
-/// What one argument costs beside its bytes: its place in the list. It counts towards the size of a request.
+/// The size accounted to an argument in addition to its bytes.
 const ARGUMENT_OVERHEAD_BYTES: u64 = 64;
 
-/// How large the parts of a request may be, in bytes. A request over a limit is refused, and nothing else.
+/// Size limits of a request. A larger request is refused, and the connection stays open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The longest key.
     pub key_bytes_max: u64,
-    /// The longest value, and the longest that appending may make.
+    /// The longest value, also after appending.
     pub value_bytes_max: u64,
     /// The largest request: all its arguments together, each with an overhead of 64 bytes.
     pub request_bytes_max: u64,
@@ -49,7 +47,6 @@ impl Limits {
     pub const DEFAULT: Limits =
         Limits { key_bytes_max: 1 << 20, value_bytes_max: 128 << 20, request_bytes_max: 130 << 20 };
 
-    /// The longest argument of any kind.
     fn argument_bytes_max(&self) -> u64 {
         self.key_bytes_max.max(self.value_bytes_max)
     }
@@ -66,7 +63,7 @@ impl Default for Limits {
 pub enum Request {
     /// The command's name and its arguments; never empty.
     Command(Vec<Bytes>),
-    /// A well-formed request that was too large. Its bytes were skipped; it deserves an error reply.
+    /// A well-formed request that was skipped for its size. It needs an error reply.
     Refused(Refusal),
 }
 
@@ -77,59 +74,51 @@ pub struct Refusal {
     pub name: Bytes,
     /// The argument that was too long (0 is the name), or `None` when it was the whole request.
     pub argument: Option<usize>,
-    /// The size that was refused; for a whole request, its size up to the argument that was one too many.
+    /// The size of that argument, or of the request up to the argument that exceeded the limit.
     pub bytes: u64,
 }
 
-/// The client does not speak the protocol: after the error reply the connection must be closed.
+/// A protocol violation, with Redis's text. The connection must close after the error reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum ProtocolError {
-    /// A number of arguments that is malformed or too large.
     #[error("Protocol error: invalid multibulk length")]
     InvalidMultibulkLength,
-    /// The length of an argument is malformed, negative or above 512 MiB.
     #[error("Protocol error: invalid bulk length")]
     InvalidBulkLength,
-    /// Something else stands where an argument should start.
     #[error("Protocol error: expected '$', got '{0}'")]
     ExpectedBulk(char),
-    /// An argument is not followed by a line end. The parser accepts that, as Redis does.
+    /// Never returned: like Redis, the parser does not check the line end.
     #[error("Protocol error: expected a line end after the bulk string")]
     ExpectedLineEnd,
-    /// An inline command that does not end within 64 KiB.
     #[error("Protocol error: too big inline request")]
     TooBigInline,
-    /// A number of arguments that does not end within 64 KiB.
     #[error("Protocol error: too big mbulk count string")]
     TooBigMultibulkCount,
-    /// The length of an argument does not end within 64 KiB.
     #[error("Protocol error: too big bulk count string")]
     TooBigBulkCount,
-    /// An inline command with an open quote, or with text right after a closing one.
     #[error("Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
-    /// Too many arguments from a client that has not authenticated.
     #[error("Protocol error: unauthenticated multibulk length")]
     UnauthenticatedMultibulkLength,
-    /// Too long an argument from a client that has not authenticated.
     #[error("Protocol error: unauthenticated bulk length")]
     UnauthenticatedBulkLength,
 }
 
-/// An array of bulk strings of which a part has arrived.
+/// A partly received array of bulk strings.
 #[derive(Debug)]
 struct Multibulk {
-    /// How many arguments are still to come.
+    /// The number of missing arguments.
     remaining: usize,
-    /// The arguments that have arrived whole, as positions in the buffer.
+    /// The complete arguments, as ranges of the buffer.
     arguments: Vec<Range<usize>>,
     /// The length of the argument whose bytes come next.
     bulk_bytes: Option<usize>,
-    /// What the arguments so far count towards the limit on requests.
+    /// The size so far, as [`Limits::request_bytes_max`] counts it.
     request_bytes: u64,
     /// Set once a limit is exceeded: the rest of the request is skipped.
     refusal: Option<Refusal>,
-    /// How many arguments, skipped or kept, were announced so far.
+    /// The number of arguments so far, including skipped ones.
     announced: usize,
 }
 
@@ -141,7 +130,7 @@ pub struct RequestParser {
     position: usize,
     /// No line end was found before this position.
     scanned: usize,
-    /// How many bytes of a refused argument are still to be skipped.
+    /// The remaining bytes of a refused argument.
     skip: usize,
     multibulk: Option<Multibulk>,
     /// Memory for the next [`Multibulk::arguments`].
@@ -149,13 +138,12 @@ pub struct RequestParser {
     limits: Limits,
     authenticated: bool,
     read_bytes: usize,
-    /// Where small reads go first. Reading into `buffer` means to fill what it reads into with zeroes before, and 4 KiB of them cost more
-    /// than the copy of a usual request.
+    /// Receives small reads: zeroing 4 KiB of `buffer` costs more than copying a typical request.
     small_reads: Box<[u8]>,
 }
 
 impl RequestParser {
-    /// A parser with an empty buffer, for a client that has authenticated or need not.
+    /// Creates a parser that treats the client as authenticated.
     pub fn new(limits: Limits) -> Self {
         Self {
             buffer: BytesMut::new(),
@@ -171,12 +159,12 @@ impl RequestParser {
         }
     }
 
-    /// Says whether the client has authenticated; before that it gets only small requests through.
+    /// Sets whether the client has authenticated. If not, only small requests pass.
     pub fn set_authenticated(&mut self, authenticated: bool) {
         self.authenticated = authenticated;
     }
 
-    /// Reads once from `source` and returns how many bytes came; 0 is the end of the stream.
+    /// Reads once from `source`, and returns the number of bytes; 0 at the end of the stream.
     ///
     /// # Errors
     /// Those of `source`.
@@ -241,7 +229,7 @@ impl RequestParser {
                     if !self.authenticated && count > UNAUTHENTICATED_ARGUMENTS_MAX {
                         return Err(ProtocolError::UnauthenticatedMultibulkLength);
                     }
-                    // An empty or null array is no request: Redis passes over it without a reply.
+                    // Redis ignores an empty or null array, without a reply.
                     if count <= 0 {
                         self.discard();
                         continue;
@@ -341,7 +329,7 @@ impl RequestParser {
         Ok(Some(request))
     }
 
-    /// Notes the announced length of the next argument, or gives the whole request up when it is too long.
+    /// Records the length of the next argument, or refuses the request if that exceeds a limit.
     fn begin_argument(&mut self, multibulk: &mut Multibulk, bulk_bytes: usize) {
         let argument = multibulk.announced;
         multibulk.announced += 1;
@@ -364,15 +352,14 @@ impl RequestParser {
         self.skip = bulk_bytes + 2;
     }
 
-    /// Drops what was consumed so far; positions in the buffer start anew.
+    /// Drops the consumed bytes, which invalidates all positions in the buffer.
     fn discard(&mut self) {
         self.buffer.advance(self.position.min(self.buffer.len()));
         self.position = 0;
         self.scanned = 0;
     }
 
-    /// Consumes a line and returns where it stands, without its end; `None` when that has not arrived.
-    /// `too_long` is the error for a line over the limit.
+    /// Consumes a line, and returns its range without the line end; `None` if it is incomplete.
     fn take_line(
         &mut self,
         too_long: ProtocolError,
@@ -400,8 +387,8 @@ impl RequestParser {
     }
 }
 
-/// Splits an inline command into words as a shell would: `"…"` with escapes, `'…'` literally but for `\'`.
-/// `None` when a quote is not closed, or is closed in the middle of a word.
+/// Splits an inline command into words: `"…"` has escapes, `'…'` only `\'`. Returns `None` if a
+/// quote is not closed, or is closed in the middle of a word.
 pub fn split_inline(line: &[u8]) -> Option<Vec<Bytes>> {
     let mut words = Vec::new();
     let mut rest = line;
@@ -467,7 +454,7 @@ fn take_quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<
     }
 }
 
-/// What C's `isspace` says.
+/// Matches C's `isspace`.
 fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c)
 }
@@ -643,7 +630,7 @@ mod tests {
         }
     }
 
-    /// Bytes that are likely to come close to requests.
+    /// Generates almost valid requests.
     fn nearly_requests() -> impl Strategy<Value = Vec<u8>> {
         let word = prop_oneof![
             prop::sample::select(vec![

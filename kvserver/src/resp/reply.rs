@@ -1,5 +1,4 @@
-//! Replies as the Rust clients and the public functions have them: the types of RESP2, and maps.
-//! The server itself works with [`Frame`], which has all types of RESP3.
+//! Replies in the public API: the types of RESP2, and maps. The server itself uses [`Frame`].
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -7,14 +6,14 @@ use std::io::{self, Write};
 use bytes::{BufMut, Bytes, BytesMut};
 use squall_resp::{DecodeError, Frame, Protocol, format_double};
 
-/// What a command answers.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// A short status such as `OK`.
     Status(Cow<'static, str>),
     /// An error: a code in capitals, a space, and the text.
     Error(Cow<'static, str>),
-    /// A number.
+    /// A signed number.
     Integer(i64),
     /// A binary-safe string.
     Bulk(Bytes),
@@ -30,17 +29,17 @@ impl Reply {
     /// The status `OK`.
     pub const OK: Reply = Reply::Status(Cow::Borrowed("OK"));
 
-    /// An error with a fixed text.
+    /// Creates an error with a fixed text.
     pub const fn error(text: &'static str) -> Reply {
         Reply::Error(Cow::Borrowed(text))
     }
 
-    /// A bulk string copied from `bytes`.
+    /// Copies `bytes` into a bulk string.
     pub fn bulk(bytes: impl AsRef<[u8]>) -> Reply {
         Reply::Bulk(Bytes::copy_from_slice(bytes.as_ref()))
     }
 
-    /// A bulk string, or nil for `None`.
+    /// Creates a bulk string, or nil for `None`.
     pub fn bulk_or_nil(bytes: Option<Bytes>) -> Reply {
         bytes.map_or(Reply::Nil, Reply::Bulk)
     }
@@ -60,7 +59,7 @@ impl Reply {
     /// Those of `out`.
     ///
     /// # Blocking
-    /// As `out` does. Large bulk strings are written in one piece straight from the stored value.
+    /// As `out` does. A large string is written in one piece, without a copy.
     pub fn write_to(&self, protocol: Protocol, out: &mut impl Write) -> io::Result<()> {
         Frame::from(self.clone()).write_to(protocol, out)
     }
@@ -73,8 +72,7 @@ impl Reply {
     /// Takes one reply in RESP3 (or RESP2) off the front of `input`. Bulk strings share its memory.
     ///
     /// # Errors
-    /// [`DecodeError`] when the front of the input is not a whole reply; `input` is then in an unspecified
-    /// position.
+    /// If the input does not begin with a whole reply. Its position is then unspecified.
     pub fn decode(input: &mut Bytes) -> Result<Reply, DecodeError> {
         Frame::decode(input).map(Reply::from)
     }

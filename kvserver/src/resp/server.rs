@@ -1,4 +1,4 @@
-//! The listener of the Redis protocol: one activity accepts, one serves each connection.
+//! The Redis listener: one task accepts, and one serves each connection.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -12,14 +12,14 @@ use super::local::config::Tunable;
 use super::{FrontEnd, OutputBuffer, protected_mode_refusal};
 use crate::lock;
 
-/// How long to wait after a failed accept: the usual cause, too many open files, does not pass at once.
+/// The pause after a failed accept. The usual cause, too many open files, persists for a while.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
-/// How long, and for how many bytes, a connection that the server ends is still read from.
+/// The limits for draining the input of a connection that the server closes.
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// How long a client may take to agree on encryption.
+/// The timeout of the TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-/// How long connections may take to end by themselves when the server stops.
+/// The time that connections get to finish when the server stops.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
 /// A running listener. Dropping it does not stop it; see [`RedisServer::stop`].
@@ -47,7 +47,7 @@ impl RedisServer {
     /// Starts to accept connections on `listener`.
     ///
     /// # Errors
-    /// If the listener has no address or no activity can be started.
+    /// If the listener has no address or the task cannot start.
     pub fn start(listener: TcpListener, front_end: Arc<FrontEnd>) -> io::Result<Self> {
         let address = listener.local_addr()?;
         let shared = Arc::new(Shared::default());
@@ -55,7 +55,7 @@ impl RedisServer {
         let accepting = shared.clone();
         crate::spawn("redis-accept", move || {
             accept_all(&listener, &front_end, &accepting);
-            // Closed before the end is told, so that nobody can connect after `stop`.
+            // Close first, so that no client can connect after `stop` returns.
             drop(listener);
             lock(&accepting.state).accepting = false;
             accepting.changed.notify_all();
@@ -63,32 +63,30 @@ impl RedisServer {
         Ok(Self { address, shared })
     }
 
-    /// Where it listens.
+    /// Returns the address that it listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Stops accepting, ends all connections and waits until they have ended. Requests that have arrived are
-    /// answered, except to a client that keeps sending, or does not read its answers, for more than five
-    /// seconds.
+    /// Stops accepting, and closes all connections. Received requests get their replies, unless the
+    /// client keeps sending or does not read for more than 5 s.
     ///
     /// # Blocking
-    /// For those seconds at most, and until the backend has answered what it was asked.
+    /// Up to 5 s, and until the backend has finished its requests.
     pub fn stop(&self) {
         self.stop_with(|| ());
     }
 
-    /// As [`Self::stop`]. `interrupt` ends the requests that outlast the grace period; their
-    /// clients are disconnected by then.
+    /// As [`Self::stop`]. After the grace period it disconnects the clients and calls `interrupt`.
     pub(crate) fn stop_with(&self, interrupt: impl FnOnce()) {
         let mut state = lock(&self.shared.state);
         state.stopping = true;
         for stream in state.connections.values() {
-            // Ends the wait for the next request. An error means that the connection is gone already.
+            // Wakes the reader. An error means that the connection is closed already.
             let _ = stream.socket().shutdown(Shutdown::Read);
         }
         if state.accepting {
-            // Ends the wait for the next connection.
+            // Wakes the acceptor.
             drop(state);
             let _ = TcpStream::connect_timeout(&self.wake_address(), Duration::from_secs(1));
             state = lock(&self.shared.state);
@@ -111,7 +109,7 @@ impl RedisServer {
         );
     }
 
-    /// The listener's address as seen from this machine.
+    /// Returns the listener's address as seen from this host.
     fn wake_address(&self) -> SocketAddr {
         let ip = match self.address.ip() {
             IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -135,7 +133,7 @@ fn accept_all(listener: &TcpListener, front_end: &Arc<FrontEnd>, shared: &Arc<Sh
                 accept(stream, peer, front_end, shared);
             }
             Err(error) => {
-                // One line for a series of failures: they come in storms.
+                // Failures come in bursts: log only the first.
                 if !failing {
                     log::warn!("accepting a Redis connection: {error}");
                 }
@@ -184,7 +182,7 @@ fn accept(stream: TcpStream, peer: SocketAddr, front_end: &Arc<FrontEnd>, shared
     }
 }
 
-/// Encrypts the connection, if the cluster's are.
+/// Runs the TLS handshake, if TLS is configured.
 #[inline(never)] // Its frame would deepen the stack of every connection.
 fn encrypt(stream: &Stream, front_end: &FrontEnd) -> io::Result<()> {
     let Some(tls) = &front_end.options().tls else { return Ok(()) };
@@ -193,14 +191,14 @@ fn encrypt(stream: &Stream, front_end: &FrontEnd) -> io::Result<()> {
 }
 
 fn serve(stream: &Arc<Stream>, peer: SocketAddr, front_end: &FrontEnd) -> io::Result<()> {
-    // Replies are written in whole bursts, so waiting for more to send could only delay them.
+    // Replies are batched already, so Nagle's algorithm would only delay them.
     stream.socket().set_nodelay(true)?;
     let seconds = |tunable| {
         Some(Duration::from_secs(front_end.config.get(tunable) as u64))
             .filter(|time| !time.is_zero())
     };
     if let Some(time) = seconds(Tunable::KeepaliveSeconds) {
-        // As in Redis: a silent host is given up after twice this time.
+        // As in Redis: a dead peer is detected after twice this time.
         let interval = (time / 3).max(Duration::from_secs(1));
         let keepalive =
             socket2::TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(3);
@@ -217,14 +215,14 @@ fn serve(stream: &Arc<Stream>, peer: SocketAddr, front_end: &FrontEnd) -> io::Re
     result
 }
 
-/// Ends a connection so that the last reply arrives: closing a socket with unread input resets the
-/// connection, and a reset discards what the peer has not read yet, such as the error that explains it.
+/// Drains the input before the close. Unread input would cause a reset, which discards replies that
+/// the client has not read yet.
 fn linger(stream: &Stream) {
     let give_up_at = Instant::now() + LINGER;
     let mut discarded = 0;
     // Not on the stack, where it would cost every connection a page.
     let mut buffer = vec![0; 4096];
-    // Errors mean that the connection is gone, which is what is wanted.
+    // An error means that the connection is closed already.
     let ended = stream.end().and_then(|()| stream.socket().set_read_timeout(Some(LINGER)));
     while ended.is_ok() && discarded < LINGER_BYTES_MAX && Instant::now() < give_up_at {
         match stream.socket().read(&mut buffer) {

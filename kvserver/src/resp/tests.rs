@@ -1,4 +1,4 @@
-//! Conversations with a front end whose backend is one state machine.
+//! Tests the front end against one state machine.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::config::Password;
 use crate::session::SessionLimits;
 use crate::state_machine::{KvStateMachine, MachineOptions, Proposal};
 
-/// A machine behind a mutex, which notes the batches it got.
+/// A backend that records its batches.
 struct Recorder {
     machine: Mutex<KvStateMachine>,
     change_feed: ChangeFeed,
@@ -87,7 +87,7 @@ impl Fixture {
         Self { front: FrontEnd::new(backend.clone(), options), backend }
     }
 
-    /// Sends everything in one piece, then ends the stream; returns all that was answered.
+    /// Sends all input in one write, closes the stream, and returns the replies.
     fn talk(&self, input: &str) -> String {
         let address = "127.0.0.1:1000".parse().unwrap();
         let mut output = Vec::new();

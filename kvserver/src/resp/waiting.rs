@@ -1,5 +1,4 @@
-//! How a connection waits for more than its client: for messages, for the end of a pause, or for
-//! the reply to a blocking command.
+//! How a connection waits for messages, the end of a pause, or the reply to a blocking command.
 //!
 //! A second fiber then reads the socket and puts the bytes into the client's mailbox, so the
 //! connection waits in one place and notices a client that leaves. Only the connection writes.
@@ -21,14 +20,14 @@ const READ_BYTES: usize = 4096;
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// What other fibers have for a connection.
+/// Events from other fibers for a connection.
 #[derive(Debug, Default)]
 pub(super) struct Mail {
     pub messages: Vec<Arc<Frame>>,
     pub message_bytes: usize,
     /// The reply to the blocking command.
     pub reply: Option<Frame>,
-    /// The blocking command must be repeated, to learn what has become of it.
+    /// The connection must repeat the blocking command to get its result.
     pub must_repeat: bool,
     /// What the blocking command replies if `CLIENT UNBLOCK` is in time.
     pub unblocked: Option<Frame>,

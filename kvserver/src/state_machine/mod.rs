@@ -1,12 +1,11 @@
 //! The replicated state machine: the store and the sessions, changed by log entries alone.
 //!
-//! Two machines that were given the same entries hold the same state, byte for byte in their snapshots. All
-//! that may differ between nodes, the leader's clock and its configured limits, is stamped into the entry.
-//! Log time never goes back: an entry stamped by a leader whose clock is behind runs at the time of the one
-//! before it.
+//! The same entries produce byte-identical snapshots. The leader stamps its time and its limits
+//! into each entry. Log time never decreases: an entry with an earlier stamp runs at the time of
+//! its predecessor.
 //!
-//! Expired keys are removed as entries are applied, a bounded number for each. On an idle cluster nothing is
-//! applied, so the leader should propose [`Proposal::tick`] while [`KvMachine::is_tick_due`] says so.
+//! Each entry purges a bounded number of expired keys. On an idle cluster the leader should propose
+//! [`Proposal::tick`] while [`KvStateMachine::is_tick_due`] is true.
 
 mod proposal;
 #[cfg(test)]
@@ -37,30 +36,29 @@ pub use proposal::{Proposal, ProposalError};
 pub use snapshot::{MachineView, SnapshotSummary};
 pub(crate) use waiters::{Waiters, Wakeup};
 
-/// How many expired keys an entry removes, and how many more for each argument of its commands. A command gives an
-/// expiry to one key at most and has more arguments than one, so removal keeps pace with any traffic.
+/// A command sets fewer expiries than it has arguments, so the purge keeps pace with any load.
 const PURGED_PER_ENTRY: usize = 64;
 const PURGED_PER_ARGUMENT: usize = 1;
 
 /// Prefetching more keys than this would only push the first ones out of the caches.
 const FETCHED_KEYS_MAX: usize = 512;
 
-/// What must be the same on all replicas of a cluster, or they diverge.
+/// Options that must be equal on all replicas, or they diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MachineOptions {
-    /// Keys the hash that orders the store. The cluster's id serves well: clients are not told it.
+    /// Keys the hash that orders the store. The cluster id is suitable: clients do not see it.
     pub hash_key: u128,
     /// The bounds of the session table.
     pub sessions: SessionLimits,
 }
 
-/// A committed entry that was not executed. Every replica finds the same.
+/// The reason why every replica skipped a committed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    /// The client's request may not run.
+    /// The session table rejected the request.
     #[error(transparent)]
     Session(#[from] SessionError),
-    /// The entry's bytes are not a proposal of a release that this one knows.
+    /// The entry is malformed or of an unknown format.
     #[error(transparent)]
     Proposal(#[from] ProposalError),
 }
@@ -68,17 +66,17 @@ pub enum ApplyError {
 /// Figures about the state, for display.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MachineStats {
-    /// How many keys are visible.
+    /// The number of visible keys.
     pub keys: u64,
-    /// How many keys have an expiry, the expired ones still in memory among them.
+    /// The number of keys with an expiry, including expired ones that await a purge.
     pub expiring_keys: u64,
     /// The memory accounted to keys and values, in bytes.
     pub store_bytes: u64,
-    /// How many sessions are remembered.
+    /// The size of the session table.
     pub sessions: u64,
     /// The latest log time, in milliseconds since the Unix epoch.
     pub log_time_ms: u64,
-    /// The cluster's level of features, see [`crate::features`].
+    /// The cluster's feature level; see [`crate::features`].
     pub level: u32,
 }
 
@@ -98,7 +96,7 @@ pub struct KvStateMachine {
 }
 
 impl KvStateMachine {
-    /// The machine before the first entry.
+    /// Creates the state before the first entry.
     pub fn new(options: MachineOptions) -> Self {
         Self {
             options,
@@ -112,38 +110,37 @@ impl KvStateMachine {
         }
     }
 
-    /// What entries have changed since this was called last. To be called after each [`KvMachine::apply`]: until then it takes memory.
+    /// Takes the changes since the last call. They accumulate, so call it after each entry.
     pub fn take_changes(&mut self) -> impl Iterator<Item = Change> + '_ {
         self.store.take_changes()
     }
 
-    /// The number of a check that an entry has asked for since this was called last: a sum over the state as it is now is wanted, on every
-    /// replica.
+    /// Takes the number of a pending `CHECK`: every replica must checksum its current state.
     pub fn take_check(&mut self) -> Option<u64> {
         self.store.take_check()
     }
 
-    /// Under which number the request is traced that was applied last, if it is.
+    /// Returns the trace id of the last applied entry.
     pub fn trace(&self) -> Option<NonZeroU64> {
         self.trace
     }
 
-    /// The cluster's level of features.
+    /// Returns the cluster's feature level.
     pub fn level(&self) -> u32 {
         self.level
     }
 
-    /// How many changes there have been.
+    /// Returns the revision of the last change.
     pub fn revision(&self) -> u64 {
         self.store.revision()
     }
 
-    /// Leaves out so many revisions, for a state that begins another history: none of those that clients may remember comes again.
+    /// Advances the revision, so that a restored backup reuses none that clients may remember.
     pub fn skip_revisions(&mut self, count: u64) {
         self.store.skip_revisions(count);
     }
 
-    /// To be called before entries are applied, a handful at a time: has the memory that they need fetched for all of them at once. Changes nothing.
+    /// Prefetches the records of the next few entries. Changes no state.
     pub fn expect<'a>(&self, entries: impl Iterator<Item = &'a Bytes>) {
         let mut entries = entries.peekable();
         let (database, _) = entries.peek().and_then(|first| Entry::peek(first)).unwrap_or_default();
@@ -152,7 +149,7 @@ impl KvStateMachine {
             .fetch(entries.flat_map(|entry| Proposal::keys(entry)).take(FETCHED_KEYS_MAX));
     }
 
-    /// The same for commands that are answered next.
+    /// Prefetches the records of the next few reads.
     pub fn expect_queries<'a>(&self, commands: impl Iterator<Item = &'a Vec<Bytes>>) {
         self.store.fetch(
             commands.filter_map(|arguments| Some(&**arguments.get(1)?)).take(FETCHED_KEYS_MAX),
@@ -236,7 +233,7 @@ impl KvStateMachine {
             now_ms = std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
         }
         self.log_time_ms = self.log_time_ms.max(now_ms);
-        // Two leaders may have proposed to raise it, the later one less far.
+        // A later leader may have proposed a lower level.
         self.level = self.level.max(proposal.level.unwrap_or(LEVEL_FIRST));
         if self.level >= features::REMOVED_VERSIONS {
             self.store.track_removals();
@@ -281,8 +278,7 @@ impl KvStateMachine {
         replies
     }
 
-    /// Answers commands that only read, as of `now_ms` or the log's time, whichever is later. What an applied
-    /// entry saw expire stays expired, even for a reader whose clock is behind.
+    /// Runs reads at the later of `now_ms` and log time, so that an expired key stays expired.
     pub fn query(&self, now_ms: u64, commands: &[Vec<Bytes>]) -> Vec<Reply> {
         Reply::all(self.query_batch(now_ms, &commands.to_vec().into(), &mut Random(now_ms)))
     }
@@ -321,7 +317,7 @@ impl KvStateMachine {
         self.tick_due_ms().is_some_and(|due_ms| due_ms <= now_ms.max(self.log_time_ms))
     }
 
-    /// From when on [`KvMachine::is_tick_due`] says so, if nothing is written meanwhile; `None` if never.
+    /// Returns when [`Self::is_tick_due`] becomes true without further writes; `None` if never.
     pub fn tick_due_ms(&self) -> Option<u64> {
         [
             self.store.has_cleared().then_some(0),
@@ -333,7 +329,7 @@ impl KvStateMachine {
         .min()
     }
 
-    /// Figures about the state at `now_ms`.
+    /// Returns statistics as of `now_ms`.
     pub fn stats(&self, now_ms: u64) -> MachineStats {
         MachineStats {
             keys: self.store.len(now_ms.max(self.log_time_ms)) as u64,
@@ -353,17 +349,16 @@ impl KvStateMachine {
         }
     }
 
-    /// A view of the state as it is now, to be written as a snapshot by another activity while entries are
-    /// applied. Takes well under a millisecond for the store, and time proportional to the number of
-    /// sessions.
+    /// Returns a point-in-time view, which another task can write as a snapshot. Takes well under 1
+    /// ms for the store, plus time linear in the number of sessions.
     pub fn view(&self) -> MachineView {
         MachineView::new(self)
     }
 
-    /// Replaces the state by that of a snapshot, or leaves it as it is if that cannot be read.
+    /// Replaces the state by that of a snapshot. After an error the state is unchanged.
     ///
     /// # Errors
-    /// As [`KvMachine::read_snapshot`].
+    /// As [`Self::read_snapshot`].
     ///
     /// # Blocking
     /// As `input` does, and until the former state is freed.
@@ -396,7 +391,7 @@ impl Execution<'_> {
             (_, None) => {}
         }
         self.waiters.serve(&mut self.db, seen, self.sessions, self.term);
-        // The session of a waiter may be forgotten meanwhile; it returns with the reply.
+        // A waiter's session may have been evicted; the reply recreates it.
         if ticket(self.waiters).is_some() {
             return Ok(vec![PENDING]);
         }
@@ -634,7 +629,7 @@ mod tests {
         assert!(matches!(restore(b"something else"), Err(SnapshotError::NotASnapshot)));
     }
 
-    /// Log entries that touch few keys, so that they meet often.
+    /// Log entries on few keys, so that they often conflict.
     fn entries() -> impl Strategy<Value = Vec<Bytes>> {
         let key = || prop::sample::select(vec!["a", "b", "c", "d"]);
         let line = prop_oneof![

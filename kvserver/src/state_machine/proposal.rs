@@ -16,8 +16,7 @@
 //!
 //! Format 2 has a batch (`command/batch.rs`) in the place of the commands.
 //!
-//! The log's own records carry a checksum, so this one has none. What the flags add is written from the level on that [`crate::features`] has
-//! for it.
+//! The WAL checksums each entry. [`crate::features`] has the level that each flag requires.
 
 use std::borrow::Borrow;
 use std::num::NonZeroU64;
@@ -37,43 +36,39 @@ const IS_FULL: u8 = 8;
 
 /// The command that sets the skew of log time. It is not in the table, so no client can send it.
 const SET_SKEW: &[u8] = b"\0skew";
-/// Leaves room to add any relative time to it without leaving the range of `i64`.
+/// Adding any relative time to this stays within `i64`.
 const NOW_MS_MAX: u64 = 1 << 62;
 
-/// Why an entry could not be decoded.
+/// A failure to decode a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum ProposalError {
-    /// The format is of another release.
     #[error("log entry format {found} is not known; this release reads format {VERSION}")]
-    UnknownVersion {
-        /// The version found in the entry.
-        found: u8,
-    },
-    /// The bytes are not an entry.
+    UnknownVersion { found: u8 },
     #[error("malformed log entry: {0}")]
     Malformed(&'static str),
 }
 
-/// A batch of commands to be executed together, in order: what a log entry holds. Whoever keeps the commands for another attempt
-/// encodes them behind an `Arc`.
+/// The content of a log entry: commands that run together, in order. A caller that retries can keep
+/// them in an `Arc`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Proposal<Commands = Vec<Vec<Bytes>>> {
-    /// The client's id and the number of its request, from 1; `None` for a client that does not retry.
+    /// The client id and the request number, from 1; `None` for a client that does not retry.
     pub session: Option<(u128, u64)>,
-    /// Under which number the request is traced; `None` for almost all.
+    /// The trace id, if the request is traced.
     pub trace: Option<NonZeroU64>,
-    /// What the cluster's level of features is to be from now on; `None` to leave it.
+    /// The cluster's new feature level, if it changes.
     pub level: Option<u32>,
     /// The leader's time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// The leader's limit on what appending may make, in bytes.
+    /// The leader's limit on the length that a string may grow to.
     pub value_bytes_max: u64,
     /// The commands with their arguments. They should have passed [`crate::command::validate`].
     pub commands: Commands,
 }
 
 impl Proposal {
-    /// A proposal that does nothing but carry the time, and so removes some expired keys.
+    /// Creates an empty proposal, which advances log time and purges some expired keys.
     pub fn tick(now_ms: u64) -> Self {
         Self { now_ms, ..Self::default() }
     }
@@ -84,14 +79,14 @@ impl Proposal {
         Self { now_ms, commands: vec![command], ..Self::default() }
     }
 
-    /// A proposal to raise the cluster's level.
+    /// Creates a proposal that raises the cluster's feature level.
     pub fn raise(level: u32, now_ms: u64) -> Self {
         Self { level: Some(level), now_ms, ..Self::default() }
     }
 }
 
 impl<Commands: Borrow<Vec<Vec<Bytes>>>> Proposal<Commands> {
-    /// The bytes of the log entry. A time beyond 2^62 is lowered to that.
+    /// Encodes an entry of format 1. The time is capped at 2^62.
     pub fn encode(&self) -> Bytes {
         let commands = self.commands.borrow();
         let arguments = commands.iter().flatten();
@@ -193,7 +188,7 @@ impl Proposal {
         }
         let mut rest = entry.clone();
         let proposal = Self::take_head(&mut rest)?;
-        // The announced counts reserve next to nothing: each command and argument must be there to take memory.
+        // Counts are untrusted: memory grows only with the items that are present.
         let count = number(&mut rest)?;
         let mut commands = Vec::with_capacity(count.min(16) as usize);
         for _ in 0..count {
@@ -212,7 +207,7 @@ impl Proposal {
         Ok(Self { commands, ..proposal })
     }
 
-    /// The first argument of each command in a log entry: a key, for nearly all commands. Fewer if it is not an entry.
+    /// Returns each command's first argument, usually a key. Stops at malformed bytes.
     pub fn keys(entry: &[u8]) -> impl Iterator<Item = &[u8]> {
         let (_, mut rest) = Entry::peek(entry).unwrap_or_default();
         (0..number(&mut rest).unwrap_or(0)).map_while(move |_| {
@@ -231,7 +226,7 @@ impl Proposal {
         })
     }
 
-    /// Everything before the commands.
+    /// Decodes the fields before the commands.
     fn take_head(rest: &mut impl Buf) -> Result<Self, ProposalError> {
         if rest.remaining() < 2 {
             return Err(ProposalError::Malformed("too short"));

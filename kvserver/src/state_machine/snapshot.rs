@@ -27,7 +27,7 @@ const VERSION_FIRST_LEVEL: u32 = 2;
 const VERSION: u32 = 5;
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// The state as it was at one moment. See [`KvMachine::view`].
+/// A point-in-time view of the state; see [`KvStateMachine::view`].
 #[derive(Clone, Debug)]
 pub struct MachineView {
     store: StoreView,
@@ -50,13 +50,13 @@ impl MachineView {
         }
     }
 
-    /// Writes the snapshot, and lets go of the state as it is written.
+    /// Writes the snapshot, and releases each bucket once it is written.
     ///
     /// # Errors
     /// Those of `out`.
     ///
     /// # Blocking
-    /// As `out` does; it is written to in pieces of 64 KiB or more, and between them others get their turn, however fast `out` is.
+    /// As `out` does. Yields after each write of about 64 KiB.
     pub fn write_snapshot(self, out: &mut dyn Write) -> io::Result<()> {
         let mut buffered =
             BufWriter::with_capacity(BUFFER_BYTES, ChecksumWriter { out, checksum: 0 });
@@ -80,10 +80,10 @@ impl MachineView {
 }
 
 impl KvStateMachine {
-    /// Reads a snapshot, up to the end of `input`, into a new machine.
+    /// Creates a state machine from a snapshot. Reads `input` to its end.
     ///
     /// # Errors
-    /// [`SnapshotError`] if the source fails, or holds anything but one whole, undamaged snapshot.
+    /// If `input` fails, or holds anything but one whole, undamaged snapshot.
     ///
     /// # Blocking
     /// As `input` does.
@@ -136,7 +136,7 @@ fn version_at(level: u32) -> u32 {
     level.saturating_add(1).min(VERSION)
 }
 
-/// Returns the level of features and the log time.
+/// Returns the feature level and the log time.
 fn read_header(input: &mut impl Read) -> Result<(u32, u64), SnapshotError> {
     let mut magic = [0; MAGIC.len()];
     input.read_exact(&mut magic)?;
@@ -159,14 +159,14 @@ fn read_header(input: &mut impl Read) -> Result<(u32, u64), SnapshotError> {
     Ok((level, codec::read_varint(input)?))
 }
 
-/// What a snapshot says of itself before its records.
+/// The header of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotSummary {
     /// The latest log time, in milliseconds since the Unix epoch.
     pub log_time_ms: u64,
-    /// How many changes there had been.
+    /// The revision of the last change.
     pub revision: u64,
-    /// How many keys there are, the expired ones that were not yet removed among them.
+    /// Includes expired keys that await a purge.
     pub keys: u64,
 }
 
@@ -174,7 +174,7 @@ impl SnapshotSummary {
     /// Reads the beginning of a snapshot.
     ///
     /// # Errors
-    /// [`SnapshotError`]. Nothing of what follows is looked at.
+    /// If `input` fails or the header is malformed. The checksum is not verified.
     pub fn read(input: &mut impl Read) -> Result<Self, SnapshotError> {
         let (_, log_time_ms) = read_header(input)?;
         Ok(Self {
@@ -185,7 +185,6 @@ impl SnapshotSummary {
     }
 }
 
-/// Sums what is written through it.
 struct ChecksumWriter<'a> {
     out: &'a mut dyn Write,
     checksum: u32,
@@ -195,7 +194,7 @@ impl Write for ChecksumWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.out.write(bytes)?;
         self.checksum = crc32c::crc32c_append(self.checksum, &bytes[..written]);
-        // Else whoever applies entries on this processor would stand still until the disk is waited for.
+        // Otherwise the applier on this worker would stall until a write blocks.
         std::thread::yield_now();
         Ok(written)
     }
@@ -205,21 +204,20 @@ impl Write for ChecksumWriter<'_> {
     }
 }
 
-/// Buffers its input, and sums what is taken from the buffer: in large pieces, because most reads are of a
-/// few bytes.
+/// A buffered reader that checksums consumed bytes in bulk, because most reads are tiny.
 struct ChecksumReader<'a> {
     input: &'a mut dyn Read,
     buffer: Vec<u8>,
-    /// What is left to be taken is `buffer[start..end]`.
+    /// `buffer[start..end]` is unread.
     start: usize,
     end: usize,
-    /// What was taken but is not yet in the checksum is `buffer[summed..start]`.
+    /// `buffer[summed..start]` is consumed, but not in the checksum yet.
     summed: usize,
     checksum: u32,
 }
 
 impl ChecksumReader<'_> {
-    /// The checksum of everything taken so far.
+    /// Returns the checksum of all consumed bytes.
     fn checksum(&mut self) -> u32 {
         self.checksum = crc32c::crc32c_append(self.checksum, &self.buffer[self.summed..self.start]);
         self.summed = self.start;

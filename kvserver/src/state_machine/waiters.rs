@@ -22,7 +22,7 @@ use crate::store::{Mark, Noted};
 const SUSPENDED_MS_MAX: u64 = 10 * 60 * 1000;
 const NEVER: u64 = u64::MAX;
 
-/// News for the connection that waits.
+/// A notification for a blocked connection.
 #[derive(Debug)]
 pub(crate) struct Wakeup {
     pub owner: Owner,

@@ -1,66 +1,39 @@
-//! What happened to the records, in the order in which it happened: for those who watch keys.
+//! Changes of the store, as watchers receive them.
 //!
-//! Every change of a store has a revision, one more than that of the change before it. A record's version is the revision of the last change
-//! to it, so no two states of a key, nor of two keys that follow each other under one name, have the same version.
+//! Each change increments the store's revision. A record's version is the revision of its last
+//! change, so a key never repeats a version, even if it is deleted and created again.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// One change.
+/// One change of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The number of the change, from 1, without gaps.
+    /// Counts from 1, without gaps.
     pub revision: u64,
-    /// What happened.
+    /// The operation and its operands.
     pub kind: ChangeKind,
 }
 
-/// What happened to a record, or to all of them.
+/// A change of one key or of all keys. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the variants explain their fields")]
 pub enum ChangeKind {
-    /// The key has this value and expiry now, whatever it had before.
-    Set {
-        /// The key.
-        key: Arc<[u8]>,
-        /// Its value.
-        value: Bytes,
-        /// When it expires, in milliseconds since the Unix epoch.
-        expires_at_ms: Option<u64>,
-    },
-    /// This was appended to the key's value.
-    Appended {
-        /// The key.
-        key: Arc<[u8]>,
-        /// What was appended.
-        suffix: Bytes,
-    },
-    /// The key expires at another time now, or not at all.
-    Expiry {
-        /// The key.
-        key: Arc<[u8]>,
-        /// When it expires, in milliseconds since the Unix epoch.
-        expires_at_ms: Option<u64>,
-    },
-    /// The key was removed.
-    Removed {
-        /// The key.
-        key: Arc<[u8]>,
-    },
-    /// The key was removed because its time had come.
-    Expired {
-        /// The key.
-        key: Arc<[u8]>,
-    },
+    /// The key was created or overwritten.
+    Set { key: Arc<[u8]>, value: Bytes, expires_at_ms: Option<u64> },
+    /// The value grew by `suffix`.
+    Appended { key: Arc<[u8]>, suffix: Bytes },
+    /// The expiry was set or removed.
+    Expiry { key: Arc<[u8]>, expires_at_ms: Option<u64> },
+    /// A command deleted the key.
+    Removed { key: Arc<[u8]> },
+    /// The key expired and was removed.
+    Expired { key: Arc<[u8]> },
     /// All keys were removed.
     Cleared,
-    /// A collection or a part of a string has changed. The watcher reads what it needs.
-    Modified {
-        /// The key of the value.
-        key: Arc<[u8]>,
-        /// The name of Redis's keyspace event, such as `lpush`.
-        event: String,
-    },
+    /// A collection or a part of a string changed. `event` is the keyspace event, such as `lpush`.
+    Modified { key: Arc<[u8]>, event: String },
     /// All keys were exchanged for those of another database.
     Swapped,
     /// A change in the database of this number, which is not 0.
@@ -68,12 +41,12 @@ pub enum ChangeKind {
 }
 
 impl Change {
-    /// The key that it concerns; `None` if all.
+    /// Returns the changed key, or `None` if all keys changed.
     pub fn key(&self) -> Option<&[u8]> {
         super::Noted::from(&self.kind).key()
     }
 
-    /// What it takes in memory, in bytes, about.
+    /// Estimates its size in memory.
     pub(crate) fn bytes(&self) -> usize {
         let payload = match &self.kind {
             ChangeKind::Set { value, .. } => value.len(),

@@ -1,5 +1,4 @@
-//! Changes, encoded one after the other. The store notes those of an entry so, and the change
-//! feed keeps them so: neither allocates for a change.
+//! A packed sequence of changes: the store and the change feed add one without an allocation.
 
 use bytes::Bytes;
 

@@ -13,7 +13,7 @@ use super::hash::{HASH_BITS, Order, SLOTS, slot_of};
 use super::types::{Collection, Hash, Typed};
 use super::{KeyIndex, Record, RemovedVersions, ScanPage, WrongType};
 
-/// How many records of a cleared database are freed at a time, about.
+/// The approximate number of records that one step frees of a cleared database.
 const FREED_RECORDS_MAX: usize = 1024;
 
 /// Keys by a time.
@@ -37,7 +37,7 @@ pub(crate) struct Database {
     pub(super) removed: Option<RemovedVersions>,
 }
 
-/// What the indexes know of a record.
+/// The fields of a record that the indexes use.
 #[derive(Clone, Copy, Default)]
 struct Indexed {
     bytes: u64,
@@ -138,7 +138,7 @@ impl Database {
         record.collection(self.order.seed).map(Some)
     }
 
-    /// Brings several records into the processor's caches, so that their cache misses overlap.
+    /// Prefetches several records, so that their cache misses overlap.
     pub fn fetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
         /// Fewer records stay in the caches by themselves.
         const RECORDS_MIN: usize = 2048;
@@ -168,7 +168,6 @@ impl Database {
         )
     }
 
-    /// See [`Store::scan`](super::Store::scan).
     pub fn scan(&self, cursor: u64, count: usize, pattern: Option<&[u8]>, now_ms: u64) -> ScanPage {
         let (mut keys, mut last_position) = (Vec::new(), None);
         for (seen, record) in self.records_from(cursor).enumerate() {
@@ -186,7 +185,6 @@ impl Database {
         ScanPage { cursor: 0, keys }
     }
 
-    /// See [`Store::range`](super::Store::range).
     pub fn range<'a>(
         &'a self,
         from: Bound<&'a [u8]>,
@@ -204,7 +202,6 @@ impl Database {
         keys.into_iter().flatten().filter_map(move |key| self.get(key, now_ms))
     }
 
-    /// See [`Store::random_key`](super::Store::random_key).
     pub fn random_key(&self, seed: u64, now_ms: u64) -> Option<&[u8]> {
         let next = |start| {
             self.records_from(start)

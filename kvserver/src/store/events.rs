@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::types::Type;
 use super::{Setting, Store};
 
-/// The letters of `notify-keyspace-events`, by their bits. `A` stands for the first ten.
+/// The letters of `notify-keyspace-events`, by their bits. `A` means the first ten.
 const CLASSES: &[u8] = b"g$lshzxetdnKEm";
 const ALL: u64 = (1 << 10) - 1;
 /// Redis has no events for these changes of a consumer group.

@@ -1,15 +1,12 @@
-//! Where a key stands in the store: its slot in Redis Cluster, then SipHash-1-3 of the key, keyed
-//! per cluster. Below feature level 4 the position is the hash alone.
+//! The position of a key: its Redis Cluster slot, then its SipHash-1-3. Below feature level 4 the
+//! position is the hash alone.
 //!
-//! The hash is written out here because positions are part of the protocol: scan cursors and snapshots must mean
-//! the same on every replica and in every release, which `std`'s hasher does not promise. The key is the
-//! cluster's secret enough that a client cannot pick keys which all fall into one piece of a bucket.
+//! Scan cursors and snapshots need the same hash in every release, which std does not guarantee.
+//! The hash key is the cluster's secret, so clients cannot choose keys that collide.
 
-/// Positions have this many bits: every client, also one that keeps numbers as doubles, carries a scan cursor
-/// of this size unharmed.
+/// A scan cursor of this size is exact in clients that store numbers as doubles.
 pub(super) const POSITION_BITS: u32 = 48;
 
-/// The position of `bytes` under the cluster's `hash_key`.
 pub(super) fn position(hash_key: u128, bytes: &[u8]) -> u64 {
     siphash_1_3(hash_key as u64, (hash_key >> 64) as u64, bytes) >> (u64::BITS - POSITION_BITS)
 }

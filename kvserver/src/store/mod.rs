@@ -1,23 +1,21 @@
 //! The keys and values of one node, in memory.
 //!
-//! **Order.** Every key has a position, its slot and a keyed hash (see `hash.rs`), and all iteration goes by
-//! position and then by key. The order is therefore the same on every replica and independent of history, and
-//! a scan cursor is nothing but the position to go on from: a key present throughout a scan is returned
-//! exactly once, no matter what is added, removed or restarted meanwhile.
+//! **Order.** Iteration goes by position (slot and keyed hash, see `hash.rs`), then by key, alike
+//! on every replica. A scan cursor is the next position, so a scan returns a key that exists
+//! throughout exactly once, despite writes and restarts.
 //!
-//! **Views.** Buckets, records and the nodes of collections are shared until they are written.
-//! [`Store::view`] clones one pointer for each slot, and a snapshot is written while changes continue.
+//! **Views.** Buckets, records and the nodes of collections are copy-on-write. [`Store::view`]
+//! clones one pointer for each slot, and a snapshot is written while changes continue.
 //!
 //! **Databases.** There are 16. The public functions act on database 0.
 //!
-//! **Ranges.** The keys alone are also kept in the order of their bytes, for ranges and prefixes. Values are looked up by position.
+//! **Ranges.** A second index holds the keys in byte order, for ranges and prefixes.
 //!
-//! **Versions.** Every change has a number, the store's revision after it, and a record's version is the number of the last change to
-//! it. What changed is noted until [`Store::take_changes`], for those who watch.
+//! **Versions.** Each change increments the revision, which becomes the record's version. The store
+//! buffers changes for watchers until [`Store::take_changes`].
 //!
-//! **Time.** The store has no clock. A record past its expiry is invisible to every operation that is told
-//! such a time, and stays in memory until [`Store::purge_expired`]; which records are there at all is a
-//! function of the calls made, so replicas that apply the same log hold the same records.
+//! **Time.** The store has no clock: callers pass the time. An expired record is invisible, and
+//! stays in memory until [`Store::purge_expired`], so all replicas hold the same records.
 
 mod bucket;
 mod change;
@@ -62,9 +60,9 @@ pub(crate) struct WrongType;
 /// One page of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanPage {
-    /// Where to go on; 0 when the scan is complete.
+    /// The start of the next page; 0 when the scan is complete.
     pub cursor: u64,
-    /// The keys found.
+    /// May be empty before the scan is complete.
     pub keys: Vec<Bytes>,
 }
 
@@ -78,12 +76,11 @@ pub struct Store {
     used: usize,
     pub(crate) settings: Settings,
     pub(crate) scripts: Catalog,
-    /// How many changes there have been.
     revision: u64,
     /// Log time minus Unix time, in milliseconds.
     skew_ms: i64,
 
-    /// What entries have produced and the node has not taken yet.
+    /// Output of applied entries that the node has not taken yet.
     pub(crate) changes: ChangeLog,
     pub(crate) expired_keys: u64,
     pub(crate) messages: Vec<Message>,
@@ -91,7 +88,7 @@ pub struct Store {
 
     /// `Some` while a script runs.
     undo: Option<undo::UndoLog>,
-    /// What [`Store::clear`] took out. Freeing a million records in one step takes a second.
+    /// Cleared databases, freed in steps: a million records take a second.
     cleared: Vec<Database>,
     /// Short values share their record's allocation, where [`Record::value`] cannot reach them.
     packs: bool,
@@ -100,8 +97,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// An empty store. All replicas of a cluster must use the same `hash_key`, and clients should not know
-    /// it.
+    /// Creates an empty store. All replicas must use the same `hash_key`; keep it from clients.
     pub fn new(hash_key: u128) -> Self {
         Self { packs: false, ..Self::packed(hash_key, true) }
     }
@@ -185,8 +181,7 @@ impl Store {
         &self.databases[..self.used]
     }
 
-    /// How many records are visible at `now_ms`, in all databases. Takes time proportional to those
-    /// expired but not yet purged.
+    /// Counts the visible records of all databases, in time linear in those that await a purge.
     pub fn len(&self, now_ms: u64) -> usize {
         self.used_databases().iter().map(|database| database.len(now_ms)).sum()
     }
@@ -201,23 +196,22 @@ impl Store {
         self.len(now_ms) == 0
     }
 
-    /// The memory accounted to the records, in bytes: keys, values, and their places in the indexes.
+    /// Returns the memory accounted to keys, values and indexes.
     pub fn bytes(&self) -> u64 {
         self.used_databases().iter().map(Database::bytes).sum()
     }
 
-    /// How many records have an expiry.
+    /// Counts the records with an expiry.
     pub fn expiring_len(&self) -> usize {
         self.used_databases().iter().map(|database| database.expiries.len()).sum()
     }
 
-    /// When the next record expires or, if in the past, since when one waits to be purged.
+    /// Returns the earliest expiry in memory, which may be in the past.
     pub fn next_expiry_ms(&self) -> Option<u64> {
         self.used_databases().iter().filter_map(Database::next_expiry_ms).min()
     }
 
-    /// Converts log time to milliseconds since the Unix epoch. The two differ only after the
-    /// clocks of most nodes were set.
+    /// Converts log time to Unix time. They differ only after the clocks of most nodes were set.
     pub fn to_unix_ms(&self, log_time_ms: u64) -> u64 {
         log_time_ms.saturating_add_signed(self.skew_ms.saturating_neg())
     }
@@ -230,22 +224,22 @@ impl Store {
         self.skew_ms = skew_ms;
     }
 
-    /// Brings several records into the processor's caches, so that their cache misses overlap.
+    /// Prefetches several records, so that their cache misses overlap.
     pub fn fetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
         self.selected().fetch(keys);
     }
 
-    /// The record of `key`, if visible at `now_ms`.
+    /// Returns the record of `key` if it is visible at `now_ms`.
     pub fn get(&self, key: &[u8], now_ms: u64) -> Option<&Record> {
         self.selected().get(key, now_ms)
     }
 
-    /// The number of the last change; 0 before the first.
+    /// Returns the revision of the last change; 0 before the first.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Leaves out so many numbers.
+    /// Advances the revision by `count` without a change.
     pub fn skip_revisions(&mut self, count: u64) {
         // The buckets may have been those of another hash key.
         for removed in self.databases.iter_mut().filter_map(|database| database.removed.as_mut()) {
@@ -254,7 +248,7 @@ impl Store {
         self.revision = self.revision.saturating_add(count);
     }
 
-    /// What has changed since this was called last, in order.
+    /// Takes the changes since the last call, in order.
     pub fn take_changes(&mut self) -> std::vec::Drain<'_, Change> {
         let revisions = self.revision + 1 - self.changes.len() as u64..;
         self.taken.extend(revisions.zip(self.changes.iter()).map(|(revision, change)| {
@@ -270,23 +264,22 @@ impl Store {
         self.taken.drain(..)
     }
 
-    /// Asks the applier to sum up the state as it is then, under this number.
+    /// Requests a checksum of the state from the applier, identified by `number`.
     pub fn request_check(&mut self, number: u64) {
         self.check = Some(number);
     }
 
-    /// The number of the check that was asked for since this was called last, if any.
+    /// Takes the number of the pending checksum request.
     pub fn take_check(&mut self) -> Option<u64> {
         self.check.take()
     }
 
-    /// One page of the visible keys that match the glob `pattern`, from `cursor` on: about `count` keys are
-    /// inspected. A scan starts with cursor 0.
+    /// Inspects about `count` keys from `cursor` (0 at first), and returns those matching the glob.
     pub fn scan(&self, cursor: u64, count: usize, pattern: Option<&[u8]>, now_ms: u64) -> ScanPage {
         self.selected().scan(cursor, count, pattern, now_ms)
     }
 
-    /// The visible records with keys within the bounds, by the bytes of their keys.
+    /// Returns the visible records within the bounds, in the byte order of their keys.
     pub fn range<'a>(
         &'a self,
         from: Bound<&'a [u8]>,
@@ -296,17 +289,17 @@ impl Store {
         self.selected().range(from, to, now_ms)
     }
 
-    /// All visible keys that match the glob `pattern`.
+    /// Returns all visible keys that match the glob `pattern`.
     pub fn keys(&self, pattern: &[u8], now_ms: u64) -> Vec<Bytes> {
         self.scan(0, usize::MAX, Some(pattern), now_ms).keys
     }
 
-    /// A visible key chosen by `seed`: the same for the same seed and records.
+    /// Picks a visible key, determined by `seed` and the records.
     pub fn random_key(&self, seed: u64, now_ms: u64) -> Option<Bytes> {
         self.selected().random_key(seed, now_ms).map(Bytes::copy_from_slice)
     }
 
-    /// A view of all records as they are now, for another task. Costs one pointer per bucket.
+    /// Returns a point-in-time view for another task. Copies one pointer per bucket.
     pub fn view(&self) -> StoreView {
         let databases = self.databases[..self.stored_databases()].iter();
         StoreView {
@@ -318,7 +311,7 @@ impl Store {
     }
 }
 
-/// All records of a store as they were at one moment. See [`Store::view`].
+/// A point-in-time view of all records; see [`Store::view`].
 #[derive(Clone, Debug)]
 pub struct StoreView {
     /// The number of records and the buckets of each.
@@ -331,7 +324,7 @@ pub struct StoreView {
 }
 
 impl StoreView {
-    /// How many records there are, the expired ones that were not yet purged among them.
+    /// Counts the records, including expired ones that await a purge.
     pub fn len(&self) -> usize {
         self.databases.iter().map(|(len, _)| len).sum()
     }
@@ -341,7 +334,7 @@ impl StoreView {
         self.len() == 0
     }
 
-    /// The records by database, position and key.
+    /// Returns the records, ordered by database, position and key.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
         self.databases
             .iter()
@@ -349,7 +342,7 @@ impl StoreView {
     }
 }
 
-/// The end of the keys that begin with `prefix`: the first that does not and comes after all that do.
+/// Returns the exclusive upper bound of the keys with `prefix`; `None` if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
     let mut end = prefix[..=last].to_vec();

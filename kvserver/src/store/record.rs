@@ -225,7 +225,7 @@ impl Record {
         codec::take_slice(&mut self.encoded()).expect("`new` wrote a key")
     }
 
-    /// Returns the value of a record of [`Store::new`](super::Store::new); empty unless it is a string.
+    /// Returns the string in a store from [`Store::new`](super::Store::new); empty for other types.
     // The crate itself uses `value_slice` and `to_value`: its store packs values.
     pub fn value(&self) -> &Bytes {
         static NO_STRING: Bytes = Bytes::new();
@@ -245,8 +245,7 @@ impl Record {
         self.shared().cloned().unwrap_or_else(|| Bytes::copy_from_slice(self.value_slice()))
     }
 
-    /// Returns when the record expires, in milliseconds of log time; see
-    /// [`Store::to_unix_ms`](super::Store::to_unix_ms).
+    /// Returns the expiry in log time; see [`Store::to_unix_ms`](super::Store::to_unix_ms).
     pub fn expires_at_ms(&self) -> Option<u64> {
         self.number(1).0.checked_sub(1)
     }

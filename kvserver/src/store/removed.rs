@@ -1,8 +1,8 @@
 //! The highest version that a removed key had, for each group of keys. Owned by the store.
 //!
-//! A key that was absent at revision R and is absent again has existed in between only if a
-//! record with a version above R was removed. Keys share groups, so the answer can be "perhaps"
-//! for a key that never existed; it is never "no" for one that did.
+//! A key that was absent at revision R and is absent again has existed in between only if a record
+//! with a version above R was removed. Keys share groups: false positives occur, false negatives do
+//! not.
 
 use std::collections::BTreeMap;
 use std::io::Read;

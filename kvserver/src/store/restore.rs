@@ -1,7 +1,7 @@
-//! Reads the records of a snapshot into a store, on several processors if there are many.
+//! Restores a database from a snapshot, in parallel if it is large.
 //!
-//! The caller reads the stream and cuts it between records; threads make records of the pieces and sort their keys; the pieces are put
-//! together in order. What is made does not depend on who was faster.
+//! The caller splits the stream into chunks of whole records. Threads decode the chunks and sort
+//! their keys. The merged result does not depend on timing.
 
 use std::io::{self, BufRead};
 use std::mem;
@@ -18,36 +18,34 @@ use super::types::Collection;
 use super::{Database, KeyIndex, Record};
 use crate::codec;
 
-/// Threads beyond the second gain little: the stream itself is read and checked by one.
+/// More threads gain little: one thread reads and checksums the stream.
 const THREADS: usize = 3;
-/// Fewer records are not worth a thread. A simulation, in which there are none, never has so many.
+/// Fewer records are not worth a thread. Simulations have no threads, and stay below this.
 const PARALLEL_FROM: u64 = 100_000;
-/// The size of a piece, about.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Some records that follow each other in the stream.
 struct Piece {
     number: usize,
     bytes: Vec<u8>,
 }
 
-/// What every record is held against.
+/// What decoding needs to know of the store.
 #[derive(Clone, Copy)]
 struct Rules {
     order: Order,
     revision: u64,
 }
 
-/// What one thread has made.
+/// The output of one thread.
 #[derive(Default)]
 struct Made {
-    /// In one block, which returns to the system. Small ones would leave holes between the records.
+    /// One large allocation returns to the system. Small ones would fragment the heap.
     records: Vec<Record>,
-    /// All keys, sorted, each behind its first bytes: most are told apart without a look at the key itself, which is not in the cache.
+    /// Sorted by key. The prefix decides most comparisons without a cache miss.
     keys: Vec<(u128, Record)>,
 }
 
-/// In the order of the keys, as far as it goes.
+/// Returns the key's prefix as a number of the same order.
 fn first_bytes(key: &[u8]) -> u128 {
     let mut first = [0; size_of::<u128>()];
     let count = key.len().min(first.len());
@@ -88,7 +86,7 @@ fn make_in_parallel(
             (sender, scope.spawn(move || make(&pieces, rules)))
         };
         let (senders, threads): (Vec<_>, Vec<_>) = (0..THREADS).map(start).unzip();
-        // In turn: the pieces are of one size.
+        // Round robin: the chunks have about the same size.
         let cut = cut(count, input, |piece| {
             senders[piece.number % THREADS].send(piece).expect("a thread takes all of its pieces");
             Ok(())
@@ -105,13 +103,13 @@ fn make(pieces: &Receiver<Piece>, rules: Rules) -> Result<Made, SnapshotError> {
     let mut made = Made::default();
     let mut result = Ok(());
     for piece in pieces {
-        // After a bad one the rest is still taken: the reader would wait for ever.
+        // Drain the channel after an error, too: the reader keeps sending.
         result = result.and_then(|()| made.take(piece, rules));
     }
     result.map(|()| made.sorted())
 }
 
-/// Hands out the stream in pieces of whole records.
+/// Splits the stream into chunks of whole records.
 fn cut(
     count: u64,
     input: &mut impl BufRead,
@@ -134,7 +132,7 @@ fn cut(
         piece.bytes.extend_from_slice(&buffered[..whole]);
         input.consume(whole);
         if left > 0 {
-            // The next one goes beyond the buffer.
+            // The next record extends beyond the buffer.
             copy_record(input, &mut piece.bytes)?;
             left -= 1;
         }
@@ -147,7 +145,7 @@ fn cut(
     Ok(())
 }
 
-/// How long the record is that `bytes` begin with; `None` if it is not all there, or damaged.
+/// Returns the length of the first record; `None` if it is incomplete or damaged.
 fn record_bytes(bytes: &[u8]) -> Option<usize> {
     let mut rest = bytes;
     codec::take_varint(&mut rest)?;
@@ -231,7 +229,7 @@ fn assemble(database: &mut Database, made: Vec<Made>) -> Result<(), SnapshotErro
         database.field_expiries.extend(record.field_expiry_ms().map(deadline));
     }
     database.fill_buckets(records);
-    // Sorted runs are merged, and the sets are built at once: a fraction of the time of a million insertions.
+    // Bulk construction takes a fraction of the time of a million insertions.
     database.expiries = expiries.into_iter().collect();
     keys.sort_by(by_key);
     database.keys = KeyIndex::from_sorted(keys.iter().map(|(_, record)| record.key()));
@@ -245,7 +243,7 @@ mod tests {
     use super::*;
     use crate::store::Store;
 
-    /// Records of many sizes, some larger than a piece.
+    /// Returns a store and its encoding. Some records are larger than a chunk.
     fn filled(keys: u32) -> (Store, Vec<u8>) {
         let mut store = Store::packed(7, false);
         for key in 0..keys {

@@ -1,4 +1,4 @@
-//! The records of a store as a stream of bytes: the store's revision, the number of records, then each record as
+//! The store's part of a snapshot: its revision, the number of records, then each record as
 //!
 //! ```text
 //! version  varint   the revision of the last change to it
@@ -7,9 +7,8 @@
 //! value    varint length, bytes
 //! ```
 //!
-//! in the store's order. The order is not relied on when reading, so a snapshot can seed a cluster with
-//! another hash key. The frame around this (version, sessions, checksum) is the state machine's, see
-//! [`crate::machine`].
+//! in the store's order. The reader accepts any order, so a snapshot can seed a cluster with
+//! another hash key. [`crate::state_machine`] adds the version, the sessions and the checksum.
 //!
 //! From format 4 on a trailer follows the records: the skew of log time (i64, little-endian) and
 //! the versions of removed keys (`removed.rs`).
@@ -28,38 +27,23 @@ use super::{Record, RemovedVersions, Settings, Store, StoreView, restore};
 use crate::codec;
 
 pub(super) const TYPE_BITS: u32 = 3;
-/// No key is longer: it is what a single bulk string of the protocol can carry.
+/// The longest key: the protocol's limit for a bulk string.
 pub(super) const BYTES_MAX: u64 = 512 * 1024 * 1024;
 
-/// Why a snapshot could not be read. All but [`SnapshotError::Io`] say that its bytes are damaged, or not
-/// those of a snapshot of a release that this one knows.
+/// A failure to read a snapshot. Except for `Io`, the bytes are damaged or of an unknown format.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum SnapshotError {
-    /// The source failed, or ended too early.
     #[error("reading the snapshot: {0}")]
     Io(#[from] io::Error),
-    /// The first bytes are not those of a snapshot.
     #[error("not a snapshot of a Squall store")]
     NotASnapshot,
-    /// The format is of another release.
     #[error("snapshot format {found} is not known; this release reads format {known}")]
-    UnknownVersion {
-        /// The version found in the snapshot.
-        found: u32,
-        /// The version this release reads.
-        known: u32,
-    },
-    /// The bytes contradict themselves.
+    UnknownVersion { found: u32, known: u32 },
     #[error("damaged snapshot: {0}")]
     Damaged(&'static str),
-    /// The bytes were changed since they were written.
     #[error("damaged snapshot: its checksum is {computed:#010x}, and {stored:#010x} was stored")]
-    ChecksumMismatch {
-        /// The checksum of what was read.
-        computed: u32,
-        /// The checksum that was stored.
-        stored: u32,
-    },
+    ChecksumMismatch { computed: u32, stored: u32 },
 }
 
 impl StoreView {

@@ -1,11 +1,10 @@
-//! Takes back what a script has written when a limit stops it. Records are shared, so keeping
-//! the old ones copies nothing.
+//! Rolls back a script that a limit has stopped. Records are shared, so saving one copies nothing.
 
 use std::sync::Arc;
 
 use super::{Database, Mark, Record, RemovedVersions, Store};
 
-/// What one change has destroyed.
+/// The state that one change overwrote.
 #[derive(Debug)]
 pub(super) enum Undo {
     Creation(Arc<[u8]>),
@@ -51,7 +50,7 @@ impl UndoLog {
 }
 
 impl Store {
-    /// Starts to keep what changes destroy.
+    /// Starts an undo log.
     pub(crate) fn begin(&mut self) {
         self.undo = Some(UndoLog {
             steps: Vec::new(),

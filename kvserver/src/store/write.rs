@@ -1,5 +1,5 @@
-//! Every change of the store. Each gets a revision, is noted for those who watch, and can be
-//! undone while a script runs. All act on the selected database.
+//! All writes to the selected database. Each gets a revision, enters the change log, and can be
+//! rolled back while a script runs.
 
 use std::sync::Arc;
 
@@ -17,9 +17,7 @@ use super::{Event, Record, RemovedVersions, Store, WrongType};
 const LONG_BYTES: usize = 8 << 20;
 
 impl Store {
-    /// Sets `key` to a copy of `value`, replacing what was there.
-    ///
-    /// It is a copy because a slice would keep its whole request or log entry in memory.
+    /// Sets `key` to a copy of `value`. A slice would keep its whole log entry in memory.
     pub fn set(&mut self, key: &[u8], value: &[u8], expires_at_ms: Option<u64>) {
         self.set_string(key, value, expires_at_ms, Event::string("set"));
     }
@@ -77,8 +75,7 @@ impl Store {
         self.notify(key, event);
     }
 
-    /// Appends `suffix` to the value of the record of `key`, keeping its expiry, and returns the
-    /// new length; `None` if no such record is in memory.
+    /// Appends to a string and keeps its expiry. Returns the new length, or `None` if it is absent.
     pub fn append(&mut self, key: &[u8], suffix: &[u8]) -> Option<usize> {
         let offset = self.selected().stored(key)?.value_slice().len();
         self.write_at(key, offset, suffix, offset + suffix.len(), self.revision + 1);
@@ -104,8 +101,7 @@ impl Store {
         self.note_modified(key, event);
     }
 
-    /// Gives a string `length` bytes and writes at `offset`: in place, unless a view or a reply
-    /// holds the string.
+    /// Resizes a string and writes at `offset`: in place, unless a view or a reply shares it.
     pub(super) fn write_at(
         &mut self,
         key: &[u8],

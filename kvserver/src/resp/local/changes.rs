@@ -1,11 +1,10 @@
-//! `CHANGES`: what happened to the keys after a revision, as a request and its reply.
+//! `CHANGES`: reads the change feed after a revision.
 //!
 //! ```text
 //! CHANGES seen [KEY key | PREFIX prefix] [COUNT count] [BLOCK milliseconds]
 //! ```
 //!
-//! The reply is an array of two: the revision up to which the client has now seen everything, to be asked with next, and the changes, each an array of
-//! its revision, what happened, the key, and what belongs to it:
+//! The reply is a pair: the revision for the next request, and the changes. Each is an array:
 //!
 //! ```text
 //! revision "set" key value expiry       the expiry in milliseconds since the Unix epoch, or nil
@@ -23,10 +22,9 @@ use crate::change_feed::Filter;
 use crate::store::{Change, ChangeKind};
 
 const COUNT_DEFAULT: usize = 1000;
-/// A request waits no longer, though it says so: a client that has gone would not be noticed.
+/// Caps `BLOCK`, because the wait does not notice a client that disconnects.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A parsed request.
 #[derive(Debug, PartialEq, Eq)]
 struct Request {
     seen: u64,
@@ -56,7 +54,7 @@ fn parse(arguments: &[Bytes]) -> Result<Request, Frame> {
             b"COUNT" => {
                 query.count_max = usize::try_from(positive(value)?).unwrap_or(usize::MAX).max(1)
             }
-            // 0 stands for as long as possible, as in Redis.
+            // 0 means as long as possible, as in Redis.
             b"BLOCK" => {
                 query.wait = match positive(value)? {
                     0 => WAIT_MAX,

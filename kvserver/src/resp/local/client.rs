@@ -9,7 +9,7 @@ use crate::resp::clients::Client;
 pub(crate) enum Replies {
     On,
     Off,
-    /// The next so many are left out.
+    /// Skips this many replies.
     Skip(u8),
 }
 

@@ -1,5 +1,4 @@
-//! `CONFIG`. The replicated settings are in `store/settings.rs`. Those here belong to one node,
-//! until it restarts.
+//! `CONFIG`. The settings here last until the node restarts; `store/settings.rs` is replicated.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64};

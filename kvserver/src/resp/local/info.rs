@@ -13,43 +13,33 @@ use crate::resp::Topic;
 use crate::state_machine::MachineStats;
 use crate::store::{DATABASES, Settings, Store};
 
-/// The version of Redis whose behaviour is followed; client libraries look at it.
+/// The version of Redis that the server emulates. Client libraries check it.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
 
-/// What a node tells about itself.
+/// The state of a node, for `INFO`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs, reason = "named after the fields of `INFO`")]
 pub struct ServerInfo {
     /// The cluster's id, or a part of it that clients may know.
     pub cluster_id: String,
-    /// The node's id.
     pub node_id: u64,
-    /// The port of the Redis protocol.
     pub redis_port: u16,
-    /// How long the node has been up, in seconds.
     pub uptime_seconds: u64,
     /// `leader`, `follower`, `candidate`, …
     pub raft_role: String,
-    /// The current term.
     pub raft_term: u64,
-    /// The leader's node id, if known.
     pub raft_leader: Option<u64>,
     /// The members: `voters 1 2 3, learners 4`.
     pub raft_members: String,
-    /// The highest index known to be committed.
     pub raft_commit_index: u64,
-    /// The highest index applied.
     pub raft_applied_index: u64,
-    /// The first index in the log.
     pub raft_first_index: u64,
-    /// The last index in the log.
     pub raft_last_index: u64,
-    /// The size of the log on disk, in bytes.
     pub raft_log_bytes: u64,
-    /// Figures about the store.
     pub machine: MachineStats,
 }
 
-/// What the applier publishes about the store.
+/// The statistics of the store that the applier publishes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StoreFigures {
     /// Of each database: the keys, and those with an expiry.
@@ -64,7 +54,7 @@ pub(crate) struct StoreFigures {
 }
 
 impl StoreFigures {
-    /// What a store is counted for besides its records: the table of slots.
+    /// The memory accounted to the table of slots.
     pub const OVERHEAD_BYTES: u64 = 256 * 1024;
 
     pub fn used_bytes(&self) -> u64 {
@@ -201,7 +191,7 @@ fn memory(report: &mut Report) {
     ]);
 }
 
-/// The log stands for the append-only file, and `SAVE` writes a snapshot.
+/// Reports the Raft log as the append-only file, and snapshots as RDB saves.
 fn persistence(report: &mut Report) {
     let state = report.front.hub.stats.lock();
     let (is_saving, status) =

@@ -53,7 +53,7 @@ impl Transaction {
         self.queue.as_ref().map_or(&[], |queue| &queue.calls)
     }
 
-    /// Keeps what was meant as a whole from running in part. Returns the reply.
+    /// Fails the open transaction after a refused command. Returns the reply.
     pub fn note_refusal(&mut self, spec: Option<&Spec>, error: Frame) -> Frame {
         if spec.is_some_and(|spec| spec.name == "exec") {
             *self = Self::default();

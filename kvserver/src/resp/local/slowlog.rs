@@ -1,5 +1,4 @@
-//! The latest requests that took long, as Redis's `SLOWLOG` shows them, and where each spent its
-//! time.
+//! `SLOWLOG`: the latest slow requests, with the duration of each stage.
 
 use std::collections::VecDeque;
 
@@ -13,7 +12,6 @@ const ARGUMENT_BYTES_MAX: usize = 128;
 /// The time that a write took to reach a leader is shown from this length on.
 const LEADER_WAIT_MIN: Duration = Duration::from_millis(50);
 
-/// The slow requests of one node's clients.
 #[derive(Default)]
 pub(crate) struct SlowLog {
     /// Newest first.

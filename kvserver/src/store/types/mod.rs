@@ -19,7 +19,7 @@ pub(crate) use sorted_set::SortedSet;
 pub(crate) use stream::Stream;
 use table::Table;
 
-/// What the store needs to know of every collection.
+/// The operations that the store needs of every collection.
 pub(crate) trait Contents: Sized {
     /// Makes an empty one. `seed` keys the hash that orders members.
     fn new(seed: u64) -> Self;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{Contents, Sink, Tree, split_u64};
 use crate::codec::{self, Varint};
 
-/// What a group or a consumer is counted for.
+/// The memory accounted to a group or a consumer.
 const NAMED_BYTES: usize = 128;
 
 /// Milliseconds in the upper half, a sequence number in the lower.
@@ -75,7 +75,7 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// What a stream remembers of entries that may be gone.
+/// Counters that outlive deleted entries.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counters {
     pub last_id: Id,
@@ -248,7 +248,7 @@ impl Group {
         &self.consumers
     }
 
-    /// Notes a consumer's activity, and returns whether the consumer is new.
+    /// Updates a consumer's `seen_ms`, and returns whether the consumer is new.
     pub fn touch(&mut self, consumer: &[u8], now_ms: u64) -> bool {
         let known = self.consumers.len();
         self.consumers.entry(consumer.into()).or_default().seen_ms = now_ms;
