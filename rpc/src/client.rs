@@ -1,8 +1,7 @@
-//! The calling side: a [`Client`] stands for one peer, however often the connections to it break.
+//! The calling side. A [`Client`] represents one peer across any number of connections.
 //!
-//! Owns connecting, reconnecting and the table of calls that wait for answers. A connection is made when
-//! somebody wants to say something, by an activity of its own that then reads the answers until the
-//! connection ends; there is nothing to keep running for a peer that nobody talks to.
+//! Owns connecting, reconnecting and the table of pending calls. Connections open on demand. One
+//! task opens each and then reads its responses, so an unused peer costs no task.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{SocketAddr, TcpStream};
@@ -12,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message;
+use squall_hook::spawn_named;
 
 use crate::config::{ClientConfig, TIMEOUT_CEILING};
 use crate::endpoint::Endpoint;
@@ -22,12 +22,10 @@ use crate::method::Method;
 use crate::metrics::{RpcMetrics, add, count};
 use crate::proto;
 use crate::proto::rpc::goaway::Code;
-use crate::spawn::spawn;
 use crate::stream::TimedStream;
 use crate::write_half::{Outgoing, WriteHalf, wait_until};
 
-/// One peer, as its callers see it. Shared by reference or in an `Arc`; dropping it closes it without
-/// waiting.
+/// The client of one peer. Dropping it closes it without waiting.
 #[derive(Debug)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -40,11 +38,11 @@ struct Shared {
     config: ClientConfig,
     local: LocalIdentity,
     slots: Box<[Slot]>,
-    /// Whose turn it is to carry the next call.
+    /// Selects the slot of the next call, round-robin.
     turn: AtomicUsize,
 }
 
-/// A place in the pool, taken by one connection after the other.
+/// A position in the pool. It has at most one live connection.
 #[derive(Debug)]
 struct Slot {
     state: Mutex<SlotState>,
@@ -57,24 +55,25 @@ struct SlotState {
     phase: Phase,
     /// Attempts since the last connection that lasted.
     failures: u32,
-    /// Every connection whose activity runs: the live one, and those that a goaway took out of use.
+    /// The live connection, and those that drain after a goaway.
     running: Vec<Arc<Connection>>,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// Nobody asked for a connection since the last one ended.
     Idle,
-    /// Being connected, or connected.
+    /// Connecting or connected.
     Live(Arc<Connection>),
     /// No attempt before `until`, because the last one failed.
-    Backoff { until: Instant, cause: CloseReason },
-    /// For good.
+    Backoff {
+        until: Instant,
+        cause: CloseReason,
+    },
     Closed,
 }
 
 impl Client {
-    /// A client of the peer at `addr`. Nothing is connected yet.
+    /// Creates a client of the peer at `addr`, without connecting.
     ///
     /// # Errors
     /// [`RpcError::BadConfig`].
@@ -108,33 +107,33 @@ impl Client {
         Ok(Client { shared })
     }
 
-    /// The peer's address. For a name, the unspecified address with the port.
+    /// Returns the peer's address. For a name, the unspecified address with the port.
     pub fn addr(&self) -> SocketAddr {
         self.shared.endpoint().unresolved()
     }
 
-    /// Sets the places that new connections try, in turn until one works. Connections that exist
-    /// stay. An empty list has no effect.
+    /// Sets the endpoints that new connections try in turn. An empty list has no effect.
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         if !endpoints.is_empty() {
             *self.shared.endpoints() = endpoints.into();
         }
     }
 
-    /// What happened so far.
+    /// Returns the counters.
     pub fn metrics(&self) -> &RpcMetrics {
         &self.shared.config.metrics
     }
 
-    /// Asks the peer to do `method` and returns its answer. `timeout` bounds everything, connecting included,
-    /// and the peer is told what is left of it. `trace_id` travels along; 0: none.
+    /// Sends a request and returns the response. `timeout` includes connecting, and the peer
+    /// receives the remainder. A `trace_id` of 0 means none.
     ///
     /// # Errors
-    /// Any but [`RpcError::BadConfig`], [`RpcError::Bind`], [`RpcError::Full`] and [`RpcError::GivenUp`];
-    /// [`RpcError::definitely_not_executed`] says which of them leave the outcome open.
+    /// Any but [`RpcError::BadConfig`], [`RpcError::Bind`], [`RpcError::Full`] and
+    /// [`RpcError::GivenUp`]; [`RpcError::definitely_not_executed`] says which of them leave the
+    /// outcome open.
     ///
     /// # Blocking
-    /// Until the answer, an error, or the timeout.
+    /// Suspends the fiber until the response, an error or the timeout.
     pub fn call(
         &self,
         method: Method,
@@ -145,9 +144,8 @@ impl Client {
         self.call_if_wanted(method, body, timeout, trace_id, None)
     }
 
-    /// Like [`Client::call`], but gives up once `is_wanted`, asked every fifty milliseconds, is false: for a caller who may
-    /// learn elsewhere that this peer is not the one to ask any more. A peer that froze, or that the network no longer
-    /// reaches, says nothing, and only the timeouts would end the wait.
+    /// Like [`Client::call`], but polls `is_wanted` every 50 ms and gives up when it is false. A
+    /// frozen or unreachable peer would otherwise hold the caller until the timeout.
     ///
     /// # Errors
     /// Those of [`Client::call`], and [`RpcError::GivenUp`].
@@ -179,14 +177,15 @@ impl Client {
         let deadline = Instant::now() + timeout.min(TIMEOUT_CEILING);
         let header = Header { method, trace_id, ..Header::new(Kind::Request, &body) };
         let slot = shared.slot_for_calls();
-        let patience = shared.config.wait_while_unavailable.then_some(deadline);
+        let wait_deadline = shared.config.wait_while_unavailable.then_some(deadline);
         loop {
-            let connection = shared.connection(slot, patience)?;
+            let connection = shared.connection(slot, wait_deadline)?;
             let result = connection.call(header, body.clone(), deadline, is_wanted);
             match result {
-                // Its place in the pool is taken by another from now on.
+                // Another connection takes its slot.
                 Err(RpcError::NotSent(GOING_AWAY)) if connection.is_going_away() => {}
-                Err(RpcError::NotSent(_)) if patience.is_some() && Instant::now() < deadline => {}
+                Err(RpcError::NotSent(_))
+                    if wait_deadline.is_some() && Instant::now() < deadline => {}
                 Err(RpcError::DeadlineExceeded { .. }) => {
                     count(&shared.config.metrics.calls_expired);
                     return result;
@@ -196,13 +195,11 @@ impl Client {
         }
     }
 
-    /// Sends the peer a message that wants no answer. Messages arrive in the order of these calls, or not at
-    /// all: what is queued when a connection ends is lost.
+    /// Sends a one-way message. Messages arrive in order; a broken connection loses its queue.
     ///
     /// # Errors
-    /// All mean that it was not sent: [`RpcError::Full`] when the peer takes less than it is given,
-    /// [`RpcError::Unavailable`] between attempts to connect, [`RpcError::NotSent`],
-    /// [`RpcError::BodyTooLong`], [`RpcError::Closed`].
+    /// The message was not sent: [`RpcError::Full`], [`RpcError::Unavailable`],
+    /// [`RpcError::NotSent`], [`RpcError::BodyTooLong`], [`RpcError::Closed`].
     ///
     /// # Blocking
     /// Never.
@@ -222,8 +219,7 @@ impl Client {
     /// Ends all connections. Calls in progress fail; later ones fail with [`RpcError::Closed`].
     ///
     /// # Blocking
-    /// Until every activity of this client has ended; one that is connecting ends after `connect_timeout` at
-    /// the latest.
+    /// Suspends the fiber until the client's tasks have ended, up to `connect_timeout`.
     pub fn close(&self) {
         self.shared.close();
         for slot in &self.shared.slots {
@@ -241,11 +237,9 @@ impl Drop for Client {
     }
 }
 
-/// How a connection ends whose peer is shutting down.
 const GOING_AWAY: CloseReason = CloseReason::Refused(Code::ShuttingDown);
-/// How often a call that may be given up asks whether it is still wanted.
 const WANTED_INTERVAL: Duration = Duration::from_millis(50);
-/// All one-way messages go through the same connection: that is what keeps them in order.
+/// All one-way messages use one connection, which keeps them in order.
 const NOTIFICATION_SLOT: usize = 0;
 
 impl Shared {
@@ -260,8 +254,10 @@ impl Shared {
     /// Connects to the first address of an endpoint that accepts.
     fn dial(&self, endpoint: &Endpoint) -> Result<(TcpStream, SocketAddr), End> {
         let mut kind = std::io::ErrorKind::NotFound;
-        let unresolved =
-            |error: std::io::Error| End { reason: CloseReason::Io(kind), words: error.to_string() };
+        let unresolved = |error: std::io::Error| End {
+            reason: CloseReason::Io(kind),
+            detail: error.to_string(),
+        };
         for addr in endpoint.resolve().map_err(unresolved)? {
             match TcpStream::connect_timeout(&addr, self.config.connect_timeout) {
                 Ok(stream) => return Ok((stream, addr)),
@@ -291,34 +287,33 @@ impl Shared {
         }
     }
 
-    /// The connection of a slot, being made if there is none. What is queued on it while it is being made
-    /// goes out as soon as it stands.
+    /// Returns the slot's connection, opening one if needed. It can queue frames immediately.
     ///
     /// # Blocking
-    /// Never without `patience`; with it, until then, while no attempt to connect is due.
+    /// Waits out a backoff only if there is a `wait_deadline`.
     fn connection(
         self: &Arc<Self>,
         index: usize,
-        patience: Option<Instant>,
+        wait_deadline: Option<Instant>,
     ) -> Result<Arc<Connection>, RpcError> {
         let slot = &self.slots[index];
         let mut state = slot.lock();
         loop {
             match state.phase {
                 Phase::Closed => return Err(RpcError::Closed),
-                Phase::Live(ref connection) if !connection.is_going_away() => match patience {
-                    // It broke and is about to give up its place; whoever has time waits for the next.
+                Phase::Live(ref connection) if !connection.is_going_away() => match wait_deadline {
+                    // The connection broke and will leave its slot: wait for the next.
                     Some(deadline)
                         if connection.write_half.close_reason().is_some()
                             && Instant::now() < deadline =>
                     {
-                        state = wait_until(&slot.changed, state, patience).0;
+                        state = wait_until(&slot.changed, state, wait_deadline).0;
                     }
                     _ => return Ok(connection.clone()),
                 },
                 Phase::Backoff { until, cause } => {
                     let retry_after = until.saturating_duration_since(Instant::now());
-                    match patience {
+                    match wait_deadline {
                         _ if retry_after.is_zero() => break,
                         Some(deadline) if Instant::now() < deadline => {
                             state = wait_until(&slot.changed, state, Some(until.min(deadline))).0;
@@ -334,16 +329,13 @@ impl Shared {
             let (shared, connection) = (self.clone(), connection.clone());
             move || shared.run(index, &connection)
         };
-        if let Err(error) = spawn("rpc-client", task) {
-            let (retry_after, cause) = (self.config.backoff_min, CloseReason::Io(error.kind()));
-            return Err(RpcError::Unavailable { retry_after, cause });
-        }
+        spawn_named("rpc-client", task);
         state.running.push(connection.clone());
         state.phase = Phase::Live(connection.clone());
         Ok(connection)
     }
 
-    /// A connection's activity: connects, reads until the end, cleans up.
+    /// The task of a connection: connects, reads until the end, cleans up.
     fn run(&self, index: usize, connection: &Arc<Connection>) {
         let began = Instant::now();
         let endpoint = self.endpoint();
@@ -359,15 +351,13 @@ impl Shared {
 
         let slot = &self.slots[index];
         let mut state = slot.lock();
-        // The slot first: a caller that is told of the end and tries again at once must not meet this
-        // connection.
+        // Free the slot first, so that a caller's immediate retry cannot find this connection.
         if matches!(&state.phase, Phase::Live(live) if Arc::ptr_eq(live, connection)) {
             if connection.was_opened() && began.elapsed() >= self.config.backoff_max {
                 state.failures = 0;
                 state.phase = Phase::Idle;
             } else {
-                // A peer that accepts connections only to drop them must not be dialled in a tight loop,
-                // either.
+                // Also back off from a peer that accepts connections and then drops them.
                 state.failures = state.failures.saturating_add(1);
                 let until = Instant::now() + self.backoff(state.failures);
                 state.phase = Phase::Backoff { until, cause: reason };
@@ -375,27 +365,27 @@ impl Shared {
         }
         let failures = state.failures;
         drop(state);
-        Self::log_end(&endpoint, reason, &end.words, failures);
+        Self::log_end(&endpoint, reason, &end.detail, failures);
         connection.end(reason);
 
         slot.lock().running.retain(|running| !Arc::ptr_eq(running, connection));
         slot.changed.notify_all();
     }
 
-    fn log_end(endpoint: &Endpoint, reason: CloseReason, words: &str, failures: u32) {
+    fn log_end(endpoint: &Endpoint, reason: CloseReason, detail: &str, failures: u32) {
         let level = match reason {
             CloseReason::Local => log::Level::Debug,
             _ if reason.is_misbehaviour() => log::Level::Warn,
             CloseReason::Refused(_) | CloseReason::PeerRefused(_) if failures <= 1 => {
                 log::Level::Warn
             }
-            // A peer that is down is news once, not at each attempt.
+            // Report a peer that is down once, not at each attempt.
             _ if failures <= 1 => log::Level::Info,
             _ => log::Level::Debug,
         };
-        // The words are the peer's; escaped, they cannot pose as lines of this log.
-        let (colon, words) = (if words.is_empty() { "" } else { ": " }, words.escape_debug());
-        log::log!(level, "rpc: connection to {endpoint} ended: {reason}{colon}{words}");
+        // Escape the peer's text, so that it cannot forge log lines.
+        let (colon, detail) = (if detail.is_empty() { "" } else { ": " }, detail.escape_debug());
+        log::log!(level, "rpc: connection to {endpoint} ended: {reason}{colon}{detail}");
     }
 
     /// The pause after the `failures`-th failure in a row.
@@ -410,7 +400,6 @@ impl Shared {
         pause.mul_f64(1.0 - fraction / 2.0)
     }
 
-    /// Connects, introduces itself, reads answers; returns why it ended.
     fn run_connection(&self, connection: &Arc<Connection>, endpoint: &Endpoint) -> End {
         let (mut reader, heartbeat_interval) = match self.connect(connection, endpoint) {
             Ok(opened) => opened,
@@ -423,11 +412,8 @@ impl Shared {
             let stream = reader.source_mut().clone();
             move || connection.write_half.run_writer(&stream, heartbeat_interval, &metrics)
         };
-        let writer = match spawn("rpc-client-writer", writer) {
-            Ok(writer) => writer,
-            Err(error) => return CloseReason::Io(error.kind()).into(),
-        };
-        let reason = connection.write_half.close(self.read_answers(connection, &mut reader));
+        let writer = spawn_named("rpc-client-writer", writer);
+        let reason = connection.write_half.close(self.read_responses(connection, &mut reader));
         writer.join().expect("the writer does not panic");
         reason.into()
     }
@@ -440,8 +426,8 @@ impl Shared {
         let config = &self.config;
         let io_reason = |error: std::io::Error| CloseReason::Io(error.kind());
         let (stream, addr) = self.dial(endpoint)?;
-        // Connecting to a local port on which nobody listens can pick that very port as the local end and so
-        // succeed, with itself; the port would then be in use when the real peer starts.
+        // Without a listener, TCP can connect a local port to itself. The real peer would then find
+        // its port in use.
         if stream.local_addr().map_err(io_reason)? == addr {
             return Err(CloseReason::Io(std::io::ErrorKind::ConnectionRefused).into());
         }
@@ -462,11 +448,11 @@ impl Shared {
             Opening::Goaway(goaway) => {
                 return Err(End {
                     reason: CloseReason::Refused(goaway.code()),
-                    words: goaway.message,
+                    detail: goaway.message,
                 });
             }
         };
-        let judged = handshake::check_hello(&self.local, &hello, addr).and_then(|peer| match self
+        let checked = handshake::check_hello(&self.local, &hello, addr).and_then(|peer| match self
             .config
             .expected_node_id
         {
@@ -476,17 +462,17 @@ impl Shared {
             )),
             _ => Ok(()),
         });
-        if let Err(refusal) = judged {
+        if let Err(refusal) = checked {
             handshake::send_goaway(&stream, &refusal)?;
             return Err(End {
                 reason: CloseReason::PeerRefused(refusal.code),
-                words: refusal.message,
+                detail: refusal.message,
             });
         }
         Ok((reader, handshake::heartbeat_interval(&hello)))
     }
 
-    fn read_answers(
+    fn read_responses(
         &self,
         connection: &Connection,
         reader: &mut FrameReader<TimedStream>,
@@ -501,7 +487,7 @@ impl Shared {
             let metrics = &self.config.metrics;
             count(&metrics.frames_in);
             add(&metrics.bytes_in, HEADER_BYTES + body.len());
-            let answer = match header.kind {
+            let response = match header.kind {
                 Kind::Heartbeat => continue,
                 Kind::Goaway => {
                     log::debug!("rpc: {} is going away", self.endpoint());
@@ -517,7 +503,7 @@ impl Shared {
                     return CloseReason::UnexpectedFrame(header.kind);
                 }
             };
-            if !connection.answer(header.stream, answer) {
+            if !connection.complete(header.stream, response) {
                 count(&metrics.answers_late);
             }
         }
@@ -533,22 +519,21 @@ impl Slot {
 /// How a connection or an attempt ended.
 struct End {
     reason: CloseReason,
-    /// What the side that refused says about it; may be empty.
-    words: String,
+    /// The explanation of a refusal; may be empty.
+    detail: String,
 }
 
 impl From<CloseReason> for End {
     fn from(reason: CloseReason) -> End {
-        End { reason, words: String::new() }
+        End { reason, detail: String::new() }
     }
 }
 
-/// One connection to the peer, from the wish to have it to its end.
 #[derive(Debug)]
 struct Connection {
     write_half: WriteHalf,
     calls: Mutex<Calls>,
-    /// Both sides have said hello.
+    /// The handshake is complete.
     opened: AtomicBool,
 }
 
@@ -557,9 +542,8 @@ struct Calls {
     /// Invariant: empty once `ended` is set, so no call waits for a connection that is gone.
     waiting: BTreeMap<u32, Arc<Waiter>>,
     last_stream: u32,
-    /// The peer takes no new requests on this connection; when the last call has left, this side closes it.
-    /// The peer waits for that before it closes it itself, so that no request crosses its end on the wire and
-    /// leaves its caller in doubt.
+    /// The peer sent a goaway. This side closes after its last call, and the peer waits for that.
+    /// So no request races with the close and gets an unknown outcome.
     going_away: bool,
     ended: Option<CloseReason>,
 }
@@ -598,7 +582,6 @@ impl Connection {
         }
     }
 
-    /// Takes a call out of the table, if it is still in.
     fn leave(&self, stream: u32) -> Option<Arc<Waiter>> {
         let mut calls = self.lock();
         let waiter = calls.waiting.remove(&stream);
@@ -634,14 +617,13 @@ impl Connection {
             }
         };
         match outcome {
-            Some(Outcome::Answer(answer)) => Ok(answer?),
+            Some(Outcome::Response(response)) => Ok(response?),
             Some(Outcome::Ended(reason)) => {
                 Err(RpcError::disconnected(reason, self.write_half.was_taken(ticket)))
             }
             None => {
                 self.leave(stream);
-                // The writer drops a frame whose deadline has passed, so what it has not taken by now stays
-                // unsent.
+                // The writer drops expired frames, so one that it has not taken stays unsent.
                 Err(RpcError::DeadlineExceeded { sent: self.write_half.was_taken(ticket) })
             }
         }
@@ -653,8 +635,7 @@ impl Connection {
         if let Some(reason) = calls.ended {
             return Err(reason);
         }
-        // Ids come round after 4 billion calls; one that is still waiting by then keeps its own, and 0 means
-        // none.
+        // Ids wrap after 2^32 calls. Skip those in use, and 0, which means none.
         let mut stream = calls.last_stream.wrapping_add(1);
         while stream == 0 || calls.waiting.contains_key(&stream) {
             stream = stream.wrapping_add(1);
@@ -664,10 +645,10 @@ impl Connection {
         Ok(stream)
     }
 
-    /// Gives an answer to its call; false when nobody waits for it.
-    fn answer(&self, stream: u32, answer: Result<Bytes, Status>) -> bool {
+    /// Delivers a response. Returns false if no call waits for it.
+    fn complete(&self, stream: u32, response: Result<Bytes, Status>) -> bool {
         self.leave(stream).is_some_and(|waiter| {
-            waiter.wake(Outcome::Answer(answer));
+            waiter.wake(Outcome::Response(response));
             true
         })
     }
@@ -689,14 +670,12 @@ impl Connection {
     }
 }
 
-/// How a wait ended.
 #[derive(Debug)]
 enum Outcome {
-    Answer(Result<Bytes, Status>),
+    Response(Result<Bytes, Status>),
     Ended(CloseReason),
 }
 
-/// Where one call waits.
 #[derive(Debug, Default)]
 struct Waiter {
     outcome: Mutex<Option<Outcome>>,
@@ -709,7 +688,7 @@ impl Waiter {
         self.ready.notify_one();
     }
 
-    /// The outcome, or nothing when the deadline passes first.
+    /// Returns `None` if the deadline passes first.
     fn wait(&self, deadline: Instant) -> Option<Outcome> {
         let mut outcome = self.lock();
         loop {

@@ -1,4 +1,4 @@
-//! The settings of both ends, with their units and defaults. Checked once, when a server or client is made.
+//! The settings of both ends. The constructors of server and client validate them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,41 +9,36 @@ use crate::tls::Tls;
 
 /// The longest body by default: 64 MiB.
 pub const BODY_BYTES_MAX_DEFAULT: usize = 64 << 20;
-/// No setting makes a body longer than this, so that lengths fit the header's 32 bits.
+/// The upper bound of `body_bytes_max`: lengths must fit the header's 32 bits.
 const BODY_BYTES_CEILING: usize = 1 << 30;
 const QUEUE_BYTES_MAX_DEFAULT: usize = 2 * BODY_BYTES_MAX_DEFAULT;
-/// What the wire's milliseconds can say: 49 days.
+/// The longest timeout that the header can carry: 49 days.
 pub(crate) const TIMEOUT_CEILING: Duration = Duration::from_millis(u32::MAX as u64);
 
 /// The settings of a [`Server`](crate::Server).
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
-    /// Connections at once; one more is refused. Default 10,000.
+    /// Concurrent connections; more are refused. Default 10,000.
     pub connections_max: usize,
-    /// Requests of one connection that are served at once. When as many are, nothing more is read from it:
-    /// the peer feels it as a slow network. Default 1,024.
+    /// Concurrent requests per connection. At the limit, reading pauses. Default 1,024.
     pub requests_in_flight_max: usize,
-    /// Bytes of bodies of requests of one connection that are being served. Like the limit above, except that
-    /// a single request is always let in. Default 128 MiB.
+    /// The same limit in body bytes. A single request always passes. Default 128 MiB.
     pub bytes_in_flight_max: usize,
     /// The longest body, in bytes, read or written; at most 1 GiB. Default 64 MiB.
     pub body_bytes_max: usize,
-    /// Bytes of answers that wait to be written to one connection; requests that finish wait while it is
-    /// full. At least one frame. Default 128 MiB.
+    /// Queued response bytes per connection; at least one frame. Default 128 MiB.
     pub queue_bytes_max: usize,
-    /// How long a new connection may take to introduce itself. Default 5 s.
+    /// Time limit of the handshake. Default 5 s.
     pub handshake_timeout: Duration,
-    /// A connection on which nothing arrives for this long is closed; the peer is told the number and sends
-    /// heartbeats. Default 10 s.
+    /// A silent connection closes after this time. Peers adapt their heartbeats. Default 10 s.
     pub idle_timeout: Duration,
     /// A connection whose peer accepts no byte for this long is closed. Default 30 s.
     pub write_stall_timeout: Duration,
-    /// How long [`shutdown`](crate::Server::shutdown) waits for requests to be answered and peers to leave.
-    /// Default 2 s.
+    /// How long [`shutdown`](crate::Server::shutdown) waits for peers to finish. Default 2 s.
     pub drain_timeout: Duration,
-    /// With it, connections are encrypted, and only peers with a certificate of its authority are served. Default none.
+    /// Encrypts connections and requires a client certificate from the CA. Default none.
     pub tls: Option<Tls>,
-    /// Where to count; may be shared with others.
+    /// Counters, which several servers and clients may share.
     pub metrics: Arc<RpcMetrics>,
 }
 
@@ -80,9 +75,8 @@ impl ServerConfig {
 /// The settings of a [`Client`](crate::Client).
 #[derive(Debug, Clone)]
 pub struct ClientConfig {
-    /// Connections to the peer. With one (the default) everything shares it. With more, the first is for
-    /// one-way messages alone, so that a heartbeat never queues behind a megabyte; calls take turns on the
-    /// rest.
+    /// Connections to the peer. Default 1. With more, the first carries only one-way messages, so
+    /// that a heartbeat never queues behind a large call.
     pub connections: usize,
     /// The longest body, in bytes, sent or accepted; at most 1 GiB. Default 64 MiB.
     pub body_bytes_max: usize,
@@ -90,26 +84,23 @@ pub struct ClientConfig {
     pub queue_bytes_max: usize,
     /// How long the peer may take to accept a connection. Default 2 s.
     pub connect_timeout: Duration,
-    /// How long it may then take to introduce itself. Default 2 s.
+    /// Time limit of the handshake. Default 2 s.
     pub handshake_timeout: Duration,
-    /// A connection on which nothing arrives for this long is closed; the peer is told the number and sends
-    /// heartbeats. Default 10 s.
+    /// A silent connection closes after this time. Peers adapt their heartbeats. Default 10 s.
     pub idle_timeout: Duration,
     /// A connection whose peer accepts no byte for this long is closed. Default 30 s.
     pub write_stall_timeout: Duration,
-    /// The pause after the first failure to connect; it doubles with each further one, and a random part of
-    /// up to a half is taken off so that many clients do not return at once. Default 20 ms.
+    /// The first backoff. Each failure doubles it; jitter takes off up to half. Default 20 ms.
     pub backoff_min: Duration,
-    /// The longest pause. Default 1 s.
+    /// The longest backoff. Default 1 s.
     pub backoff_max: Duration,
-    /// During the pause a call waits, up to its deadline, instead of failing with
-    /// [`RpcError::Unavailable`]. Default false.
+    /// Calls wait out a backoff instead of failing with [`RpcError::Unavailable`]. Default false.
     pub wait_while_unavailable: bool,
-    /// Refuse to talk to any other node than this. Default: any.
+    /// Refuses a peer with another node id. Default: any.
     pub expected_node_id: Option<u64>,
-    /// With it, connections are encrypted, and the peer must have a certificate of its authority for the address. Default none.
+    /// Encrypts connections and verifies the server's certificate. Default none.
     pub tls: Option<Tls>,
-    /// Where to count; may be shared with others.
+    /// Counters, which several servers and clients may share.
     pub metrics: Arc<RpcMetrics>,
 }
 

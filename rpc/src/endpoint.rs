@@ -20,7 +20,7 @@ impl Endpoint {
     /// The name cannot be resolved.
     ///
     /// # Blocking
-    /// For the resolver.
+    /// Suspends the fiber during name resolution.
     pub fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
         let mut addresses: Vec<_> = match self {
             Endpoint::Address(address) => vec![*address],

@@ -1,8 +1,6 @@
-//! What can go wrong, split by who is at fault: [`CloseReason`] says why a connection ended, [`Status`] is a
-//! peer's answer "no", [`RpcError`] is what a caller gets.
+//! Errors of connections ([`CloseReason`]), of handlers ([`Status`]) and of calls ([`RpcError`]).
 //!
-//! The question a caller must always be able to answer is "may it have been executed?":
-//! [`RpcError::definitely_not_executed`].
+//! [`RpcError::definitely_not_executed`] tells a caller whether a retry is safe.
 
 use std::io;
 use std::time::Duration;
@@ -13,87 +11,53 @@ use crate::write_half::OUTGOING_BYTES;
 
 /// Why a connection ended. The first reason wins; later ones are consequences of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the variants and fields")]
 pub enum CloseReason {
-    /// This side closed it.
     #[error("closed by this side")]
     Local,
-    /// The peer closed it between two frames.
     #[error("closed by the peer")]
     PeerClosed,
-    /// The connection failed, or could not be made.
     #[error("connection failed: {0}")]
     Io(io::ErrorKind),
     /// The peer took no byte for `write_stall_timeout`.
     #[error("the peer accepts no data")]
     WriteStalled,
-    /// Nothing arrived for `idle_timeout`, though a live peer would have sent heartbeats: it is gone, or the
-    /// network between is.
+    /// Nothing arrived for `idle_timeout`, not even a heartbeat.
     #[error("nothing heard from the peer within the idle timeout")]
     IdleTimeout,
-    /// The peer was connected, but said no hello in time.
     #[error("the peer did not introduce itself in time")]
     HandshakeTimeout,
-    /// The two could not agree on an encrypted connection: one of them expects none, or does not trust the other's certificate. The log has the
-    /// details.
     #[error("no encrypted connection: the peer speaks no TLS, or a certificate is not trusted")]
     Tls,
-    /// The peer refused this side, and said why; its words are in the log.
+    /// The log has the peer's explanation.
     #[error("refused by the peer: {}", .0.as_str_name())]
     Refused(goaway::Code),
-    /// This side refused the peer.
     #[error("peer refused: {}", .0.as_str_name())]
     PeerRefused(goaway::Code),
-    /// The connection ended inside a frame.
     #[error("the connection ended {got} bytes into a frame part of {expected}")]
-    Truncated {
-        /// Bytes of the header or body that arrived.
-        got: usize,
-        /// Bytes it should have had.
-        expected: usize,
-    },
-    /// The first bytes of a frame are not a frame's: another protocol, or a lost frame boundary.
+    Truncated { got: usize, expected: usize },
+    /// The peer speaks another protocol, or a frame boundary was lost.
     #[error("bad magic number {0:#010x}: not a peer of this protocol")]
     BadMagic(u32),
-    /// The frame format is not one that this side knows.
     #[error("unknown frame version {0}")]
     UnknownVersion(u8),
-    /// The header does not match its checksum.
     #[error("corrupt frame header: checksum {computed:#010x}, announced {announced:#010x}")]
-    CorruptHeader {
-        /// What the header's bytes sum up to.
-        computed: u32,
-        /// What the header says.
-        announced: u32,
-    },
-    /// The body does not match its checksum.
+    CorruptHeader { computed: u32, announced: u32 },
     #[error("corrupt frame body: checksum {computed:#010x}, announced {announced:#010x}")]
-    CorruptBody {
-        /// What the body's bytes sum up to.
-        computed: u32,
-        /// What the header says.
-        announced: u32,
-    },
-    /// The frame is of a kind that this side does not know.
+    CorruptBody { computed: u32, announced: u32 },
     #[error("unknown frame kind {0}")]
     UnknownKind(u8),
-    /// The body is longer than this side takes.
     #[error("frame body of {announced} bytes, the limit is {limit} (body_bytes_max)")]
-    BodyTooLong {
-        /// Bytes the header announces.
-        announced: usize,
-        /// The most this side takes.
-        limit: usize,
-    },
+    BodyTooLong { announced: usize, limit: usize },
     /// A well-formed frame at the wrong moment or in the wrong direction.
     #[error("unexpected {0:?} frame")]
     UnexpectedFrame(Kind),
-    /// A frame of the connection's own protocol whose message cannot be decoded.
     #[error("undecodable {0:?} frame")]
     BadMessage(Kind),
 }
 
 impl CloseReason {
-    /// The reason's name in metrics and logs, whatever the numbers inside it.
+    /// Returns the label for metrics and logs.
     pub const fn name(self) -> &'static str {
         match self {
             CloseReason::Local => "local",
@@ -117,7 +81,7 @@ impl CloseReason {
         }
     }
 
-    /// Whether the peer broke the protocol, or something on the way broke the peer's bytes.
+    /// Returns whether the peer violated the protocol or the network corrupted its bytes.
     pub const fn is_misbehaviour(self) -> bool {
         match self {
             CloseReason::Local
@@ -142,20 +106,20 @@ impl CloseReason {
     }
 }
 
-/// Why a peer did not do what it was asked.
+/// Why a request failed at the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StatusCode {
-    /// The request makes no sense; nothing was executed.
+    /// The request is invalid; nothing was executed.
     BadRequest,
     /// The peer does not know the method; nothing was executed.
     Unimplemented,
-    /// The peer has no room for it now; nothing was executed.
+    /// The peer has no capacity; nothing was executed.
     Overloaded,
     /// The peer is shutting down; nothing was executed.
     ShuttingDown,
     /// The deadline had passed before the peer began; nothing was executed.
     Expired,
-    /// It was begun and failed; part of it may have been executed.
+    /// The handler failed; part of the request may have been executed.
     Failed,
     /// A code that this side does not know: the peer is newer.
     Unknown,
@@ -189,24 +153,24 @@ impl StatusCode {
 
 const STATUS_MESSAGE_CHARS_MAX: usize = 1_000;
 
-/// A peer's answer "no" to a request. A handler that returns one promises what its code says about execution.
+/// A peer's error response. The handler guarantees what the code says about execution.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{code:?}: {message}")]
 pub struct Status {
-    /// What kind of no.
+    /// Says whether anything was executed.
     pub code: StatusCode,
     /// For people; never to be parsed.
     pub message: String,
 }
 
 impl Status {
-    /// A status of this code; `message` is for people.
+    /// Creates a status.
     pub fn new(code: StatusCode, message: impl Into<String>) -> Status {
         Status { code, message: message.into() }
     }
 
     pub(crate) fn to_wire(&self) -> crate::proto::rpc::Status {
-        // However long a handler's message is, the frame around it must stay below every peer's limit.
+        // The frame must stay below every peer's size limit.
         let message = self.message.chars().take(STATUS_MESSAGE_CHARS_MAX).collect();
         crate::proto::rpc::Status { code: self.code.to_wire().into(), message }
     }
@@ -216,84 +180,47 @@ impl Status {
     }
 }
 
-/// What a caller gets instead of an answer.
+/// Why a call, or the start of a client or server, failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the variants and fields")]
 pub enum RpcError {
     /// The caller's fault: a setting that cannot work. Nothing was started.
     #[error("rpc setting {setting}: {problem}")]
-    BadConfig {
-        /// The field's name.
-        setting: &'static str,
-        /// What is wrong with it and what would be right.
-        problem: String,
-    },
-    /// The address cannot be listened on.
+    BadConfig { setting: &'static str, problem: String },
     #[error("cannot listen on {addr}: {kind}")]
-    Bind {
-        /// The address.
-        addr: std::net::SocketAddr,
-        /// What the system said.
-        kind: io::ErrorKind,
-    },
+    Bind { addr: std::net::SocketAddr, kind: io::ErrorKind },
     /// The caller's fault: the body is longer than a frame may be. Not sent.
     #[error("body of {bytes} bytes, the limit is {limit} (body_bytes_max)")]
-    BodyTooLong {
-        /// The body's bytes.
-        bytes: usize,
-        /// The most a frame may carry.
-        limit: usize,
-    },
-    /// The queue to this peer is full: it takes less than it is given. Not sent.
+    BodyTooLong { bytes: usize, limit: usize },
+    /// The peer reads too slowly. Not sent.
     #[error("{queued} of {limit} bytes are queued for the peer (queue_bytes_max)")]
-    Full {
-        /// Bytes queued, with what each frame takes beside its body.
-        queued: usize,
-        /// The most that may be.
-        limit: usize,
-    },
+    Full { queued: usize, limit: usize },
     /// There is no connection, and the next attempt is not due yet. Not sent.
     #[error("peer unavailable ({cause}), next attempt in {retry_after:?}")]
-    Unavailable {
-        /// When the next attempt is due.
-        retry_after: Duration,
-        /// How the last connection or attempt ended.
-        cause: CloseReason,
-    },
+    Unavailable { retry_after: Duration, cause: CloseReason },
     /// The connection ended before the request was handed to the network. Not executed.
     #[error("not sent: {0}")]
     NotSent(CloseReason),
-    /// The connection ended after the request was sent and before an answer came. Whether it is executed is
-    /// unknown.
+    /// The connection ended after the request was sent. The outcome is unknown.
     #[error("sent, but no answer: {0}")]
     OutcomeUnknown(CloseReason),
-    /// The peer, or the network, sent what no correct peer sends, and the connection was closed.
+    /// The connection was closed because of invalid bytes.
     #[error("the peer misbehaved: {reason}")]
-    PeerMisbehaved {
-        /// What it did.
-        reason: CloseReason,
-        /// Whether the request had been handed to the network.
-        sent: bool,
-    },
-    /// No answer came in time.
+    PeerMisbehaved { reason: CloseReason, sent: bool },
+    /// If `sent` is false, the request will never be sent.
     #[error("deadline exceeded ({})", if *.sent { "sent, outcome unknown" } else { "never sent" })]
-    DeadlineExceeded {
-        /// Whether the request had been handed to the network. When not, it never will be.
-        sent: bool,
-    },
-    /// The caller did not want the answer any more. Whether the request is executed is unknown.
+    DeadlineExceeded { sent: bool },
+    /// The caller cancelled the call. The outcome is unknown.
     #[error("given up before an answer came")]
     GivenUp,
-    /// The peer answered no.
     #[error("refused by the peer: {0}")]
     Remote(#[from] Status),
-    /// This client has been closed. Not sent.
     #[error("this client is closed")]
     Closed,
 }
 
 impl RpcError {
-    /// Whether the request certainly was not and will not be executed, so that it may be repeated, here or
-    /// elsewhere, without having it executed twice.
+    /// Returns whether the request was not and will not be executed, so that a retry is safe.
     pub fn definitely_not_executed(&self) -> bool {
         match self {
             RpcError::BadConfig { .. }
@@ -311,7 +238,6 @@ impl RpcError {
         }
     }
 
-    /// The error of a request whose connection ended for `reason`.
     pub(crate) fn disconnected(reason: CloseReason, sent: bool) -> RpcError {
         if reason.is_misbehaviour() {
             RpcError::PeerMisbehaved { reason, sent }
@@ -322,12 +248,11 @@ impl RpcError {
         }
     }
 
-    /// Checks a body that is to be sent against the limit.
     pub(crate) fn check_body(bytes: usize, limit: usize) -> Result<(), RpcError> {
         if bytes > limit { Err(RpcError::BodyTooLong { bytes, limit }) } else { Ok(()) }
     }
 
-    /// Checks that a queue takes the longest frame, so that no frame waits for room that never comes.
+    /// Checks that the longest frame fits the queue; else it would wait forever.
     pub(crate) fn check_queue(
         setting: &'static str,
         queue_bytes: usize,

@@ -1,32 +1,29 @@
-//! The frame: how bytes on a connection become requests, answers and heartbeats.
+//! Framing: turns a byte stream into requests, responses and heartbeats.
 //!
-//! Owns the layout, its encoder, and the reader that turns a byte stream back into frames. Knows nothing of
-//! what a body means, of threads, or of sockets. Used by both ends of a connection, and by tests that play a
-//! peer that misbehaves.
+//! Owns the layout, the encoder and the reader. Used by both ends, and by tests that play a peer.
 //!
 //! # Layout
 //!
-//! A frame is a header of 36 bytes and a body of 0 to `body_bytes_max` bytes. Numbers are little-endian.
+//! A frame is a 36-byte header and a body of up to `body_bytes_max`. Numbers are little-endian.
 //!
-//! | offset | bytes | field         | meaning                                                               |
-//! |-------:|------:|---------------|-----------------------------------------------------------------------|
-//! |      0 |     4 | `magic`       | the bytes `SQRP`                                                      |
-//! |      4 |     1 | `version`     | 1; together with `magic` the only part that every version shares      |
-//! |      5 |     1 | `kind`        | see [`Kind`]; the upper four bits are reserved for flags and zero     |
-//! |      6 |     2 | `method`      | what is asked for, in requests and one-way messages; else 0           |
-//! |      8 |     4 | `stream`      | ties an answer to its request, chosen by the requester; else 0        |
-//! |     12 |     4 | `deadline_ms` | in requests: how long the answer is of use, from now; 0: no deadline  |
-//! |     16 |     8 | `trace_id`    | follows a request through the cluster; 0: not traced                  |
-//! |     24 |     4 | `body_bytes`  | length of the body                                                    |
-//! |     28 |     4 | `body_crc`    | CRC32C of the body                                                    |
-//! |     32 |     4 | `header_crc`  | CRC32C of the 32 bytes before it                                      |
+//! | offset | bytes | field         | meaning                                                |
+//! |-------:|------:|---------------|--------------------------------------------------------|
+//! |      0 |     4 | `magic`       | the bytes `SQRP`                                       |
+//! |      4 |     1 | `version`     | 1; all versions share only this and `magic`            |
+//! |      5 |     1 | `kind`        | see [`Kind`]; the upper four bits are reserved, zero   |
+//! |      6 |     2 | `method`      | the operation of a request or one-way message          |
+//! |      8 |     4 | `stream`      | matches a response to its request; else 0              |
+//! |     12 |     4 | `deadline_ms` | the remaining time of a request; 0: no deadline        |
+//! |     16 |     8 | `trace_id`    | follows a request through the cluster; 0: not traced   |
+//! |     24 |     4 | `body_bytes`  | length of the body                                     |
+//! |     28 |     4 | `body_crc`    | CRC32C of the body                                     |
+//! |     32 |     4 | `header_crc`  | CRC32C of the 32 bytes before it                       |
 //!
-//! The header has a checksum of its own so that a length is believed only when it is what the peer wrote: a
-//! single flipped bit must not make the reader wait for, or skip, megabytes. The body's checksum lies inside
-//! the header's, so a body cannot pass under another frame's header. The deadline is relative because clocks
-//! differ.
+//! The header has its own checksum, so a flipped bit in the length cannot make the reader wait for
+//! or skip megabytes. It covers the body's checksum, which binds the body to its header. The
+//! deadline is relative because clocks differ.
 //!
-//! After any error the frame boundary is lost for good; the connection has to be closed.
+//! Any error loses the frame boundary, so the connection must close.
 
 use std::io::{self, Read};
 
@@ -46,10 +43,9 @@ const PREFIX_BYTES: usize = 5;
 /// Bytes of the header under its checksum.
 const CHECKED_BYTES: usize = HEADER_BYTES - 4;
 
-/// What is read at once at most while looking for frames. A body that fits in is read together with the
-/// frames around it; a longer one is read straight into its own memory.
+/// Size of the read buffer. A longer body is read directly into its own memory.
 const READ_BYTES: usize = 16 * 1024;
-/// The first step in which memory for a long body grows; then it doubles with what has arrived.
+/// The first allocation for a long body. It doubles as data arrives.
 const BODY_STEP_BYTES: usize = 64 * 1024;
 
 /// Other fibers run after each slice of a long body.
@@ -69,19 +65,19 @@ fn body_crc(body: &[u8]) -> u32 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// The first frame in each direction: who is there. Body: `rpc::Hello`.
+    /// The first frame in each direction. Body: `rpc::Hello`.
     Hello = 1,
-    /// No new request will be served on this connection; instead of a hello: refused. Body: `rpc::Goaway`.
+    /// Refuses new requests or, in place of a hello, the connection. Body: `rpc::Goaway`.
     Goaway = 2,
-    /// "I am still here"; sent when there was nothing else to say. No body.
+    /// Keeps an idle connection open. No body.
     Heartbeat = 3,
-    /// Wants exactly one [`Kind::Response`] or [`Kind::Error`] of the same stream.
+    /// Expects exactly one [`Kind::Response`] or [`Kind::Error`] on the same stream.
     Request = 4,
-    /// The answer to a request.
+    /// The result of a successful request.
     Response = 5,
     /// The failure of a request. Body: `rpc::Status`.
     Error = 6,
-    /// A message that wants no answer.
+    /// A message without a response.
     OneWay = 7,
 }
 
@@ -102,28 +98,22 @@ impl Kind {
 
 /// A frame's header, verified when it comes from [`FrameReader::read_header`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the table of the module explains the fields")]
 pub struct Header {
-    /// What the frame is for.
     pub kind: Kind,
-    /// What is asked for.
     pub method: Method,
-    /// Ties an answer to its request.
     pub stream: u32,
-    /// How long the answer is of use; 0: no deadline.
     pub deadline_ms: u32,
-    /// Follows a request through the cluster; 0: not traced.
     pub trace_id: u64,
-    /// Length of the body.
     pub body_bytes: u32,
-    /// CRC32C of the body.
     pub body_crc: u32,
 }
 
 impl Header {
-    /// The header in front of `body`, of the given kind, with all other fields zero.
+    /// Creates the header of `body`, with all optional fields zero.
     ///
     /// # Panics
-    /// When the body is longer than 4 GiB; every sender checks its limit, which is lower, first.
+    /// If the body is longer than 4 GiB. Senders check a lower limit first.
     pub fn new(kind: Kind, body: &[u8]) -> Header {
         Header {
             kind,
@@ -136,7 +126,7 @@ impl Header {
         }
     }
 
-    /// The header as it travels.
+    /// Encodes the header for the wire.
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut out = [0; HEADER_BYTES];
         out[0..4].copy_from_slice(&MAGIC.to_le_bytes());
@@ -153,7 +143,7 @@ impl Header {
         out
     }
 
-    /// The header in `bytes`, fully verified except for the length limit.
+    /// Decodes and verifies a header, except for the length limit.
     fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, CloseReason> {
         check_prefix(bytes)?;
         let computed = crc32c::crc32c(&bytes[..CHECKED_BYTES]);
@@ -195,25 +185,25 @@ fn check_prefix(bytes: &[u8]) -> Result<(), CloseReason> {
 
 /// Reads frames from a byte stream: header, then body, in turns.
 ///
-/// Memory: one buffer of 16 KiB, and the body being read, which grows with what arrives, whatever length was
-/// announced. Each body has memory of its own, so one that is kept long does not keep its neighbours.
+/// Takes a 16 KiB buffer. A body grows with the bytes that arrive, not with its announced length.
+/// Each body has its own allocation, so a retained one does not pin its neighbours.
 #[derive(Debug)]
 pub struct FrameReader<R> {
     source: R,
     body_bytes_max: usize,
     buffer: Box<[u8]>,
-    /// Invariant: `start <= end <= buffer.len()`; the bytes between have been read and not been consumed.
+    /// `buffer[start..end]` has been read but not consumed.
     start: usize,
     end: usize,
 }
 
 impl<R: Read> FrameReader<R> {
-    /// A reader that refuses bodies longer than `body_bytes_max`.
+    /// Creates a reader that refuses bodies longer than `body_bytes_max`.
     pub fn new(source: R, body_bytes_max: usize) -> FrameReader<R> {
         FrameReader { source, body_bytes_max, buffer: vec![0; READ_BYTES].into(), start: 0, end: 0 }
     }
 
-    /// What the frames are read from.
+    /// Returns the underlying stream.
     pub fn source_mut(&mut self) -> &mut R {
         &mut self.source
     }
@@ -226,8 +216,8 @@ impl<R: Read> FrameReader<R> {
     /// Reads the next header.
     ///
     /// # Errors
-    /// [`CloseReason::PeerClosed`] at the end of the stream, [`CloseReason::IdleTimeout`] when the source's
-    /// read timeout expires; else what is wrong with the header.
+    /// [`CloseReason::PeerClosed`] at the end of the stream, [`CloseReason::IdleTimeout`] when the
+    /// source's read timeout expires; else what is wrong with the header.
     ///
     /// # Blocking
     /// Until the source has delivered a header.
@@ -243,7 +233,7 @@ impl<R: Read> FrameReader<R> {
                 self.start += HEADER_BYTES;
                 return Ok(header);
             }
-            // A client of another protocol may send a few bytes and then wait for an answer: tell now.
+            // A client of another protocol may send a few bytes and then wait: fail early.
             check_prefix(unread)?;
             let got = unread.len();
             if self.fill()? == 0 {
@@ -297,7 +287,7 @@ impl<R: Read> FrameReader<R> {
         while got < expected {
             if got == body.len() {
                 if got == body.capacity() {
-                    // Exactly, so that a body that is kept long does not keep the slack of amortised growth.
+                    // Exact, so that a retained body has no slack.
                     body.reserve_exact(got.max(BODY_STEP_BYTES).min(expected - got));
                 }
                 body.resize(body.capacity().min(expected).min(got + SLICE_BYTES), 0);
@@ -313,7 +303,7 @@ impl<R: Read> FrameReader<R> {
         Ok(Bytes::from(body))
     }
 
-    /// Reads what is there, at least one byte, into the free part of the buffer; 0 at the end of the stream.
+    /// Reads into the free part of the buffer. Returns 0 at the end of the stream.
     fn fill(&mut self) -> Result<usize, CloseReason> {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
@@ -418,10 +408,11 @@ mod tests {
             frames in proptest::collection::vec(any_header(), 0..6),
             sizes in proptest::collection::vec(1..40_000usize, 1..5),
         ) {
-            let wire: Vec<u8> =
-                frames.iter().flat_map(|(header, body)| [&header.encode(), &body[..]].concat()).collect();
+            let parts = frames.iter().map(|(header, body)| [&header.encode(), &body[..]].concat());
+            let wire: Vec<u8> = parts.flatten().collect();
             let (read, end) = read_all(Pieces { data: &wire, sizes, turn: 0 });
-            let read: Vec<_> = read.into_iter().map(|(header, body)| (header, body.to_vec())).collect();
+            let read: Vec<_> =
+                read.into_iter().map(|(header, body)| (header, body.to_vec())).collect();
             prop_assert_eq!(read, frames);
             prop_assert_eq!(end, CloseReason::PeerClosed);
         }
@@ -432,7 +423,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_headers_with_a_valid_prefix_and_checksum_never_panic(mut bytes in any::<[u8; 32]>()) {
+        fn headers_with_a_valid_prefix_and_checksum_never_panic(mut bytes in any::<[u8; 32]>()) {
             bytes[..4].copy_from_slice(b"SQRP");
             bytes[4] = VERSION;
             let crc = crc32c::crc32c(&bytes).to_le_bytes();
@@ -472,7 +463,7 @@ mod tests {
 
     #[test]
     fn memory_grows_with_what_arrives_not_with_what_is_announced() {
-        /// Gives a byte at a time and notes how much room it was ever offered.
+        /// Returns one byte per read and records the largest buffer offered.
         struct Trickle {
             data: Vec<u8>,
             given: usize,

@@ -1,7 +1,7 @@
-//! The first frame in each direction: who is there, and whether the two may talk.
+//! The handshake: identities and the rules of admission. Used by client and server.
 //!
-//! Owns the identities and the rules of admission. The client speaks first. The server answers with its own
-//! hello, or with a goaway that says why not; then the client judges the server's hello by the same rules.
+//! The client sends a hello. The server responds with its own, or with a goaway and a reason. Both
+//! sides apply the same checks.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -20,44 +20,41 @@ pub const PROTOCOL_VERSION: u32 = 1;
 /// The oldest protocol version this crate speaks.
 pub const PROTOCOL_VERSION_MIN: u32 = 1;
 
-/// A stranger gets no more memory than this before it is known: longer hellos are refused.
+/// Bounds the memory that a peer can claim before admission.
 const HELLO_BYTES_MAX: usize = 4 << 10;
-/// How often a peer wants to be heard from at most; protects from one that asks for a storm of heartbeats.
+/// Protects against a peer that requests a flood of heartbeats.
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(20);
-/// How often one is sent to a peer that does not care.
+/// Also applies to a peer without an idle timeout.
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// Heartbeats sent within the peer's idle timeout: one may be late, and one more.
 const HEARTBEATS_PER_IDLE_TIMEOUT: u32 = 3;
 
-/// What this side says of itself.
+/// The identity that this side sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocalIdentity {
-    /// The cluster it belongs to, or, for a client, that it wants to talk to. A client that does not know
-    /// says zero; a server never does. Who names it is admitted, so it may be a secret: a server tells it only to whom it admits.
+    /// Zero in a client that does not know the cluster. The id grants admission, so a server
+    /// reveals it only to admitted peers.
     pub cluster_id: [u8; 16],
     /// Its node id; 0: not a member (a client, a tool).
     pub node_id: u64,
-    /// What its release can do, as the application counts it; 0: not said.
+    /// The release's feature level, defined by the application; 0: unknown.
     pub feature_level: u32,
 }
 
-/// What is known of the other side once it is admitted.
+/// The identity of an admitted peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerIdentity {
     /// Its node id; 0: not a member of the cluster.
     pub node_id: u64,
-    /// Whether it named this cluster's id. A client may come without; whether that is enough is the handler's
-    /// to decide.
+    /// Whether the peer sent this cluster's id. The handler decides if a client needs it.
     pub knows_cluster: bool,
-    /// Where the connection comes from or goes to.
+    /// The remote address.
     pub addr: SocketAddr,
     /// The newest protocol version that both sides speak.
     pub protocol_version: u32,
-    /// What its release can do, as the application counts it; 0: not said.
+    /// The release's feature level, defined by the application; 0: unknown.
     pub feature_level: u32,
 }
 
-/// Why a peer is refused: a code for its program, words for its operator.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub(crate) code: Code,
@@ -70,7 +67,6 @@ impl Refusal {
     }
 }
 
-/// How often to send a heartbeat to this peer when there is nothing else to send.
 pub(crate) fn heartbeat_interval(hello: &Hello) -> Duration {
     match hello.idle_timeout_ms {
         0 => HEARTBEAT_INTERVAL_MAX,
@@ -108,15 +104,14 @@ fn send(stream: &TimedStream, kind: Kind, message: &impl Message) -> Result<(), 
     write_all(stream, &[&Header::new(kind, &body).encode(), &body]).map(drop)
 }
 
-/// What the other side opens with.
+/// The peer's first frame.
 #[derive(Debug)]
 pub(crate) enum Opening {
     Hello(Hello),
     Goaway(Goaway),
 }
 
-/// Reads the first frame, which may take until `deadline`, and leaves the reader with the connection's
-/// limits.
+/// Reads the first frame by `deadline`, then restores the reader's normal limits.
 pub(crate) fn receive_opening(
     reader: &mut FrameReader<TimedStream>,
     deadline: Instant,
@@ -144,7 +139,6 @@ fn receive(reader: &mut FrameReader<TimedStream>) -> Result<Opening, CloseReason
     }
 }
 
-/// Judges the hello of a peer.
 pub(crate) fn check_hello(
     local: &LocalIdentity,
     hello: &Hello,
@@ -160,7 +154,7 @@ pub(crate) fn check_hello(
         && !unknowing(hello.node_id, cluster_id)
         && !unknowing(local.node_id, local.cluster_id)
     {
-        // Not a word of the own id: with a part of it a password in it could be guessed at leisure.
+        // Reveal none of the local id: a part would allow offline guessing of the password.
         let message =
             format!("this is not cluster {}…, or the password is another", start(&cluster_id));
         return Err(Refusal::new(Code::WrongCluster, message));
@@ -247,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_come_several_times_within_the_peers_patience() {
+    fn several_heartbeats_fit_the_idle_timeout() {
         let interval =
             |idle_timeout_ms| heartbeat_interval(&Hello { idle_timeout_ms, ..hello(&[], 0) });
         assert_eq!(interval(3_000), Duration::from_secs(1));

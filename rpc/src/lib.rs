@@ -1,20 +1,18 @@
 //! Framed, checksummed, multiplexed remote calls in blocking style over `std::net`.
 //!
-//! A [`Server`] hands requests to a [`Handler`]; a [`Client`] stands for one peer and has two verbs:
-//! [`Client::call`] asks and waits for the answer, [`Client::notify`] tells and does not. Any number of calls
-//! share a connection and are answered in any order. Both ends are ordinary blocking code, and every activity
-//! is a fiber: what waits here keeps no thread waiting.
+//! A [`Server`] passes requests to a [`Handler`]. A [`Client`] represents one peer:
+//! [`Client::call`] waits for a response, [`Client::notify`] does not. Calls share a connection and
+//! complete in any order. Both ends are blocking code, and every task is a fiber.
 //!
-//! - `frame`: how bytes become requests and answers, and how corruption is noticed.
-//! - `handshake`: who may talk to whom.
-//! - `link`: the sending half of a connection: queue, back-pressure, heartbeats.
+//! - `frame`: framing and checksums.
+//! - `handshake`: admission.
+//! - `write_half`: the send queue, back-pressure and heartbeats.
 //! - `server`, `client`: the two receiving halves.
-//! - `tls`: encryption, if the connections are to have one.
-//! - `proto`, `method`: what is said in bodies, and the numbers for asking it.
+//! - `tls`: optional encryption.
+//! - `proto`, `method`: message bodies and method numbers.
 //!
-//! What never happens here: a panic, an overflow or an allocation that a peer decides on; a request executed
-//! twice (nothing is repeated that may have been sent); a wait without an end (every one has a deadline, or
-//! ends with the connection, which ends when the peer falls silent).
+//! A peer cannot cause a panic, an overflow or an unbounded allocation. A request that may have
+//! been sent is never repeated. Every wait ends at a deadline or with the connection.
 //!
 //! ```
 //! use std::{sync::Arc, time::Duration};
@@ -31,10 +29,11 @@
 //! }
 //!
 //! let node = |node_id| LocalIdentity { cluster_id: [1; 16], node_id, feature_level: 0 };
-//! let server = Server::bind(([127, 0, 0, 1], 0).into(), ServerConfig::default(), node(1), Arc::new(Echo))?;
+//! let any_port = ([127, 0, 0, 1], 0).into();
+//! let server = Server::bind(any_port, ServerConfig::default(), node(1), Arc::new(Echo))?;
 //! let client = Client::new(server.local_addr(), ClientConfig::default(), node(2))?;
-//! let answer = client.call(Method(1_000), Bytes::from("hello"), Duration::from_secs(5), 0)?;
-//! assert_eq!(answer, "hello");
+//! let response = client.call(Method(1_000), "hello".into(), Duration::from_secs(5), 0)?;
+//! assert_eq!(response, "hello");
 //! client.close();
 //! server.shutdown();
 //! # Ok::<(), squall_rpc::RpcError>(())
@@ -52,7 +51,6 @@ mod method;
 mod metrics;
 pub mod proto;
 mod server;
-mod spawn;
 mod stream;
 pub mod tls;
 mod write_half;

@@ -1,11 +1,11 @@
-//! The ids of everything that can be asked for, in one place, so that two never collide.
+//! All method numbers, in one place so that none collide.
 //!
-//! Ids are for ever: a method that is dropped leaves its number unused.
+//! The number of a removed method is never reused.
 
 use std::fmt;
 
-/// What a request or a one-way message asks for. Any number may arrive; the handler refuses those it does
-/// not know with [`StatusCode::Unimplemented`](crate::StatusCode::Unimplemented).
+/// The operation of a request or one-way message. Handlers refuse unknown numbers with
+/// [`StatusCode::Unimplemented`](crate::StatusCode::Unimplemented).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Method(pub u16);
 
@@ -33,7 +33,7 @@ impl Method {
     /// be delayed → 1 if this is that run.
     pub const KV_PRESENCE: Method = Method(23);
 
-    /// A name for logs and metrics; `unknown` for a number without one.
+    /// Returns the name for logs and metrics, or `unknown`.
     pub const fn name(self) -> &'static str {
         match self {
             Method::RAFT_MESSAGES => "raft_messages",

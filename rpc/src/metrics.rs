@@ -1,4 +1,4 @@
-//! Counters of what happened, cheap enough to be always on.
+//! Counters of clients and servers, cheap enough to be always on.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,24 +6,20 @@ use std::sync::{Mutex, MutexGuard};
 
 use crate::error::CloseReason;
 
-/// Counts one event.
 pub(crate) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Counts several, or bytes.
 pub(crate) fn add(counter: &AtomicU64, n: usize) {
     counter.fetch_add(n as u64, Ordering::Relaxed);
 }
 
-/// What a server, a client, or several that share it, have done so far. All counters only grow; each may be
-/// read at any time, and two read one after the other need not be of one moment.
+/// Monotonic counters. Reading several of them is not atomic.
 #[derive(Debug, Default)]
 pub struct RpcMetrics {
     /// Connections that were established, hello included.
     pub connections_opened: AtomicU64,
-    /// Connections and attempts to connect that ended, by the name of the [`CloseReason`]. Too rare to need
-    /// atomics.
+    /// Ended connections and attempts by [`CloseReason::name`]. Too rare to need atomics.
     closed: Mutex<BTreeMap<&'static str, u64>>,
     /// Frames read, heartbeats included.
     pub frames_in: AtomicU64,
@@ -35,29 +31,29 @@ pub struct RpcMetrics {
     pub bytes_out: AtomicU64,
     /// Writes to connections; `frames_out / writes` is how many frames went out together.
     pub writes: AtomicU64,
-    /// Requests that a server answered.
+    /// Responses that a server sent.
     pub requests_served: AtomicU64,
-    /// Those of them that it answered with an error.
+    /// Error responses among them.
     pub requests_failed: AtomicU64,
     /// Handlers that panicked.
     pub handler_panics: AtomicU64,
     /// Calls that a client began.
     pub calls: AtomicU64,
-    /// Calls that had no answer when their deadline passed.
+    /// Calls without a response at their deadline.
     pub calls_expired: AtomicU64,
-    /// Answers that came when nobody waited for them any more.
+    /// Responses that arrived after their call had ended.
     pub answers_late: AtomicU64,
     /// One-way messages refused because the queue was full or the peer unavailable.
     pub notifications_refused: AtomicU64,
 }
 
 impl RpcMetrics {
-    /// Connections and attempts that ended for this kind of reason; the numbers inside it do not matter.
+    /// Counts the connections and attempts that ended with this variant of `reason`.
     pub fn closed(&self, reason: CloseReason) -> u64 {
         self.lock_closed().get(reason.name()).copied().unwrap_or(0)
     }
 
-    /// Connections and attempts that ended, by the name of the reason, for an exporter.
+    /// Lists these counts by the reason's name.
     pub fn closed_by_reason(&self) -> Vec<(&'static str, u64)> {
         self.lock_closed().iter().map(|(name, n)| (*name, *n)).collect()
     }
@@ -70,7 +66,7 @@ impl RpcMetrics {
         self.closed.lock().expect("nothing panics while it holds the counters")
     }
 
-    /// The counters by name, for an exporter.
+    /// Lists the counters by name.
     pub fn counters(&self) -> Vec<(&'static str, u64)> {
         [
             ("connections_opened", &self.connections_opened),

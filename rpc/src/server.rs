@@ -1,7 +1,6 @@
-//! The serving side: accepts connections, reads requests, has a [`Handler`] answer them.
+//! The serving side: accepts connections and passes their requests to a [`Handler`].
 //!
-//! Owns the listener, an activity per connection and one per request, and the limits that keep one peer from
-//! taking everything. Does not know what any method means.
+//! Owns the listener, one task per connection and per request, and the limits per peer.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message;
+use squall_hook::spawn_named;
 
 use crate::config::ServerConfig;
 use crate::error::{CloseReason, RpcError, Status, StatusCode};
@@ -22,55 +22,52 @@ use crate::method::Method;
 use crate::metrics::{RpcMetrics, add, count};
 use crate::proto::rpc::Goaway;
 use crate::proto::rpc::goaway::Code;
-use crate::spawn::spawn;
 use crate::stream::TimedStream;
 use crate::write_half::{Outgoing, WriteHalf, wait_until};
 
-/// Beyond `connections_max`, so many connections get a polite refusal at once; more are dropped.
+/// Connections beyond `connections_max` that get a goaway. More are dropped.
 const REFUSALS_MAX: usize = 64;
-/// Pause after a failed accept: out of descriptors, it would fail again at once.
+/// Without descriptors, an immediate retry of `accept` would fail again.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
-/// How long an attempt to wake the accepting activity may take, and the pause before the next.
+/// Timeout and retry interval for waking the accept task.
 const WAKE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// What a request comes with.
+/// The metadata of a request.
 #[derive(Debug, Clone, Copy)]
 pub struct CallContext {
-    /// Who asks.
+    /// The sender, as admitted by the handshake.
     pub peer: PeerIdentity,
-    /// What for.
+    /// The requested operation.
     pub method: Method,
-    /// When the answer is of no use any more.
+    /// When the caller stops waiting.
     pub deadline: Option<Instant>,
     /// Follows the request through the cluster; 0: not traced.
     pub trace_id: u64,
 }
 
-/// What a server does with what it is asked. Shared by all its connections.
+/// The application behind a server, shared by all its connections.
 pub trait Handler: Send + Sync {
-    /// Whether to talk to this peer, which is of the right cluster and version; asked once per connection.
-    /// The error is told to the peer's operator.
+    /// Admits a connection whose peer has the right cluster and version.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason for a refusal, which the peer logs.
     fn admit(&self, peer: &PeerIdentity) -> Result<(), String> {
         let _ = peer;
         Ok(())
     }
 
-    /// Serves a request, in an activity of its own: it may block, and should give up at the deadline, because
+    /// Serves a request in its own task. It may block, but should stop at the deadline, because
     /// [`Server::shutdown`] waits for it. A panic becomes [`StatusCode::Failed`].
     ///
     /// # Errors
-    /// What the caller is told. The code promises whether anything was executed.
+    /// The error response. Its code guarantees whether anything was executed.
     fn call(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status>;
 
-    /// Takes a one-way message. Those of one connection come one by one, in the order they were sent, and
-    /// nothing else is read from it meanwhile: be quick. A panic loses the message.
+    /// Receives one-way messages in order, blocking their connection. A panic loses the message.
     fn notify(&self, context: &CallContext, body: Bytes);
 }
 
-/// A listening server. Dropping it stops it without waiting; [`Server::shutdown`] does it in order.
+/// A listening server. Dropping it stops it immediately; [`Server::shutdown`] drains it.
 pub struct Server {
     shared: Arc<Shared>,
 }
@@ -81,15 +78,14 @@ struct Shared {
     local: LocalIdentity,
     handler: Arc<dyn Handler>,
     state: Mutex<State>,
-    /// Notified when a connection's activity ends and when the server stops.
+    /// Notified when a connection's task ends and when the server stops.
     changed: Condvar,
 }
 
 struct State {
     stopping: bool,
-    /// The accepting activity runs, and the port is taken.
+    /// The accept task runs and holds the port.
     accepting: bool,
-    /// Every connection whose activity runs.
     connections: BTreeMap<u64, Arc<Connection>>,
     connections_ever: u64,
 }
@@ -123,35 +119,31 @@ impl Server {
             state: Mutex::new(state),
             changed: Condvar::new(),
         });
-        let accepting = {
-            let shared = shared.clone();
-            move || shared.accept(listener)
-        };
-        spawn("rpc-accept", accepting).map_err(bind_error)?;
+        let accepting = shared.clone();
+        spawn_named("rpc-accept", move || accepting.accept(listener));
         Ok(Server { shared })
     }
 
-    /// Where it listens.
+    /// Returns the bound address.
     pub fn local_addr(&self) -> SocketAddr {
         self.shared.addr
     }
 
-    /// What happened so far.
+    /// Returns the counters.
     pub fn metrics(&self) -> &RpcMetrics {
         &self.shared.config.metrics
     }
 
-    /// Connections being served now.
+    /// Counts the open connections.
     pub fn connections(&self) -> usize {
         self.shared.lock().connections.len()
     }
 
-    /// Stops: accepts no more, tells every peer to go elsewhere, refuses new requests. A peer closes its
-    /// connection when its requests in progress are answered; what is left after `drain_timeout` is cut off.
-    /// A second call waits for the first one's work.
+    /// Stops accepting, sends a goaway to every peer and refuses new requests. Peers close after
+    /// their last response; the server closes the rest after `drain_timeout`. Idempotent.
     ///
     /// # Blocking
-    /// Until every handler has returned and every activity of this server has ended.
+    /// Suspends the fiber until all handlers and tasks have ended.
     pub fn shutdown(&self) {
         let connections = self.shared.stop();
         for connection in &connections {
@@ -181,7 +173,7 @@ impl Shared {
         self.state.lock().expect("nothing panics while it holds the server's state")
     }
 
-    /// From now on no connection is added; returns those that are there.
+    /// Prevents new connections and returns the open ones.
     fn stop(&self) -> Vec<Arc<Connection>> {
         let mut state = self.lock();
         state.stopping = true;
@@ -192,7 +184,7 @@ impl Shared {
     }
 
     /// # Blocking
-    /// Until the accepting activity has ended.
+    /// Until the accept task has ended.
     fn stop_accepting(&self) {
         let mut state = self.lock();
         while state.accepting {
@@ -215,18 +207,17 @@ impl Shared {
         }
     }
 
-    /// Makes a blocked accept return, by the one means that std has for it: a connection.
+    /// Connects to the listener: std has no other way to interrupt `accept`.
     fn wake_accept(&self) {
         let ip = match self.addr.ip() {
             IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
             IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
             ip => ip,
         };
-        // When it fails, accept was woken by somebody else, or the next attempt will do.
+        // On failure, another connection woke it or the caller retries.
         let _ = TcpStream::connect_timeout(&SocketAddr::new(ip, self.addr.port()), WAKE_TIMEOUT);
     }
 
-    /// The accepting activity.
     fn accept(self: &Arc<Self>, listener: TcpListener) {
         loop {
             let accepted = listener.accept();
@@ -242,7 +233,7 @@ impl Shared {
                 }
             }
         }
-        // The port first: whoever sees the end of `accepting` may bind it again.
+        // Release the port first: a caller may bind it again once `accepting` is false.
         drop(listener);
         self.lock().accepting = false;
         self.changed.notify_all();
@@ -278,19 +269,12 @@ impl Shared {
             let over_limit = present >= config.connections_max;
             move || shared.run(id, &connection, stream, over_limit)
         };
-        match spawn("rpc-server", task) {
-            Ok(_) => {
-                state.connections_ever += 1;
-                state.connections.insert(id, connection);
-            }
-            Err(error) => {
-                config.metrics.count_closed(CloseReason::Io(error.kind()));
-                log::warn!("rpc: cannot serve a connection from {addr}: {error}");
-            }
-        }
+        spawn_named("rpc-server", task);
+        state.connections_ever += 1;
+        state.connections.insert(id, connection);
     }
 
-    /// A connection's activity.
+    /// The task of a connection.
     fn run(
         self: &Arc<Self>,
         id: u64,
@@ -333,10 +317,7 @@ impl Shared {
             let (connection, metrics) = (connection.clone(), self.config.metrics.clone());
             move || connection.write_half.run_writer(&stream, heartbeat_interval, &metrics)
         };
-        let writer = match spawn("rpc-server-writer", writer) {
-            Ok(writer) => writer,
-            Err(error) => return CloseReason::Io(error.kind()),
-        };
+        let writer = spawn_named("rpc-server-writer", writer);
         let reason = connection.write_half.close(self.read_requests(connection, peer, &mut reader));
         writer.join().expect("the writer does not panic");
         reason
@@ -355,7 +336,7 @@ impl Shared {
             Opening::Hello(hello) => hello,
             Opening::Goaway(goaway) => return Err(CloseReason::Refused(goaway.code())),
         };
-        let judged =
+        let checked =
             handshake::check_hello(&self.local, &hello, connection.addr).and_then(|peer| {
                 if over_limit {
                     let message = format!(
@@ -372,7 +353,7 @@ impl Shared {
                     .map_err(|message| Refusal::new(Code::NotAdmitted, message))?;
                 Ok(peer)
             });
-        match judged {
+        match checked {
             Ok(peer) => {
                 connection.greeted.store(true, Ordering::Relaxed);
                 handshake::send_hello(stream, &self.local, self.config.idle_timeout)?;
@@ -407,7 +388,7 @@ impl Shared {
     ) -> Result<(), CloseReason> {
         let metrics = &self.config.metrics;
         let header = reader.read_header()?;
-        // Room first, the body after: what is not let in stays in the network's buffers.
+        // Get the permit before the body, so that excess data stays in the socket's buffer.
         let permit = (header.kind == Kind::Request)
             .then(|| Permit::wait_for(connection, header.body_bytes as usize, &self.config));
         let body = reader.read_body(&header)?;
@@ -442,24 +423,17 @@ impl Shared {
         context: CallContext,
         body: Bytes,
     ) {
-        let connection = permit.connection.clone();
+        let connection = &permit.connection;
         if connection.going_away.load(Ordering::Relaxed) {
             let refusal = Status::new(StatusCode::ShuttingDown, "this node is shutting down");
-            self.answer(&connection, header, Err(refusal));
+            self.respond(connection, header, Err(refusal));
             return;
         }
-        let task = {
-            let shared = self.clone();
-            move || {
-                let result = shared.execute(&context, body);
-                shared.answer(&permit.connection, header, result);
-            }
-        };
-        if let Err(error) = spawn("rpc-request", task) {
-            let refusal =
-                Status::new(StatusCode::Overloaded, format!("cannot start a request: {error}"));
-            self.answer(&connection, header, Err(refusal));
-        }
+        let shared = self.clone();
+        spawn_named("rpc-request", move || {
+            let result = shared.execute(&context, body);
+            shared.respond(&permit.connection, header, result);
+        });
     }
 
     fn execute(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
@@ -472,10 +446,10 @@ impl Shared {
         let result = catch_unwind(AssertUnwindSafe(|| self.handler.call(context, body)));
         let limit = self.config.body_bytes_max;
         match result {
-            Ok(Ok(answer)) if answer.len() > limit => {
+            Ok(Ok(response)) if response.len() > limit => {
                 let message = format!(
                     "answer of {} bytes, the limit is {limit} (body_bytes_max)",
-                    answer.len()
+                    response.len()
                 );
                 Err(Status::new(StatusCode::Failed, message))
             }
@@ -487,9 +461,8 @@ impl Shared {
         }
     }
 
-    /// Queues the answer, waiting for room: a peer that does not read its answers gets no more requests
-    /// served.
-    fn answer(&self, connection: &Connection, request: Header, result: Result<Bytes, Status>) {
+    /// Waits for space in the queue, which throttles a peer that does not read its responses.
+    fn respond(&self, connection: &Connection, request: Header, result: Result<Bytes, Status>) {
         count(&self.config.metrics.requests_served);
         let (kind, body) = match result {
             Ok(body) => (Kind::Response, body),
@@ -504,19 +477,18 @@ impl Shared {
             trace_id: request.trace_id,
             ..Header::new(kind, &body)
         };
-        // Fails only when the connection is gone, and with it whoever waits for the answer.
+        // Fails only if the connection is closed.
         let _ = connection.write_half.push_wait(Outgoing::new(header, body, None), None);
     }
 }
 
-/// One connection from a peer.
 struct Connection {
     addr: SocketAddr,
     write_half: WriteHalf,
     in_flight: InFlight,
-    /// This side has said hello, or is about to: from then on the peer may send requests.
+    /// Set just before this side's hello, after which the peer may send requests.
     greeted: AtomicBool,
-    /// The peer has been told to go elsewhere; new requests are refused.
+    /// A goaway was sent; new requests are refused.
     going_away: AtomicBool,
 }
 
@@ -524,7 +496,7 @@ impl Connection {
     fn notify_goaway(&self) {
         self.going_away.store(true, Ordering::Relaxed);
         if !self.greeted.load(Ordering::Relaxed) {
-            // It cannot have asked for anything, so it need not be waited for.
+            // The peer cannot have sent a request yet.
             self.write_half.close(CloseReason::Local);
             return;
         }
@@ -548,13 +520,13 @@ struct InFlight {
 struct InFlightCount {
     requests: usize,
     bytes: usize,
-    /// Whether anybody waits: notifying costs a system call even when nobody does.
+    /// Avoids a notification, and its system call, when no fiber waits.
     waiting: usize,
 }
 
 impl InFlight {
     /// # Blocking
-    /// Until what is in flight is `acceptable`. That comes in any case, since handlers return.
+    /// Until the count is `acceptable`. The wait ends because handlers return.
     fn wait_for(
         &self,
         acceptable: impl Fn(&InFlightCount) -> bool,
@@ -573,7 +545,7 @@ impl InFlight {
     }
 }
 
-/// The right of one request to be served, given back when it is dropped.
+/// One request's share of the limits, released on drop.
 struct Permit {
     connection: Arc<Connection>,
     bytes: usize,
@@ -581,10 +553,10 @@ struct Permit {
 
 impl Permit {
     /// # Blocking
-    /// Until the connection's requests in flight leave room for one more.
+    /// Until the request fits the connection's limits.
     fn wait_for(connection: &Arc<Connection>, bytes: usize, config: &ServerConfig) -> Permit {
         let mut count = connection.in_flight.wait_for(|count| {
-            // A request longer than the limit is let in alone; else it would wait for ever.
+            // A request above the limit runs alone; else it would wait forever.
             let fits = count.requests == 0
                 || count.bytes.saturating_add(bytes) <= config.bytes_in_flight_max;
             count.requests < config.requests_in_flight_max && fits

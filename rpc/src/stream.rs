@@ -1,4 +1,4 @@
-//! A TCP connection with the time limits that keep a silent or stuck peer from holding it for ever.
+//! A TCP connection with timeouts against silent or stuck peers. Used by client and server.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{IpAddr, Shutdown, TcpStream};
@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::error::CloseReason;
-use crate::tls::{Admission, Stream, Tls};
+use crate::tls::{Admission, Stream, Tls, is_timeout};
 
-/// A connection, shared by the activity that reads it, the one that writes it, and whoever closes it.
+/// A connection, shared by its reader task, its writer task and its owner.
 #[derive(Debug, Clone)]
 pub(crate) struct TimedStream {
     stream: Arc<Stream>,
     idle_timeout: Duration,
-    /// While set, reads fail when it has passed; else when nothing arrived for `idle_timeout`.
+    /// Replaces `idle_timeout` while set.
     read_deadline: Option<Instant>,
 }
 
@@ -28,25 +28,25 @@ impl TimedStream {
             idle_timeout,
             read_deadline: None,
         };
-        // Frames are already gathered into as few writes as possible; Nagle's delay would only add to each.
+        // The writer already batches frames, so Nagle's algorithm would only add delay.
         stream.stream.socket().set_nodelay(true).map_err(io_reason)?;
         stream.stream.socket().set_write_timeout(Some(write_stall_timeout)).map_err(io_reason)?;
         stream.read_with_idle_timeout()?;
         Ok(stream)
     }
 
-    /// Encrypts the connection to a client, if there is to be an encryption.
+    /// Runs the server's TLS handshake, if TLS is configured.
     ///
     /// # Blocking
-    /// Until both have agreed, or `deadline`.
+    /// Until the handshake ends, or `deadline`.
     pub(crate) fn accept(&self, tls: Option<&Tls>, deadline: Instant) -> Result<(), CloseReason> {
         self.encrypt(tls, |tls| self.stream.accept(tls, Admission::Members, deadline))
     }
 
-    /// Encrypts the connection to the server at `peer`, if there is to be an encryption.
+    /// Runs the client's TLS handshake, if TLS is configured.
     ///
     /// # Blocking
-    /// Until both have agreed, or `deadline`.
+    /// Until the handshake ends, or `deadline`.
     pub(crate) fn connect(
         &self,
         tls: Option<&Tls>,
@@ -59,10 +59,10 @@ impl TimedStream {
     fn encrypt(
         &self,
         tls: Option<&Tls>,
-        agree: impl FnOnce(&Tls) -> io::Result<()>,
+        handshake: impl FnOnce(&Tls) -> io::Result<()>,
     ) -> Result<(), CloseReason> {
         let Some(tls) = tls else { return Ok(()) };
-        agree(tls).map_err(|error| match error.kind() {
+        handshake(tls).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => CloseReason::HandshakeTimeout,
             _ => {
                 let peer = self
@@ -77,7 +77,7 @@ impl TimedStream {
         self.read_with_idle_timeout()
     }
 
-    /// Ends the connection; reads and writes in progress return at once.
+    /// Ends the connection; reads and writes in progress return immediately.
     pub(crate) fn shutdown(&self) {
         // Fails only when it is not connected any more.
         let _ = self.stream.socket().shutdown(Shutdown::Both);
@@ -100,8 +100,7 @@ impl TimedStream {
 impl Read for TimedStream {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if let Some(deadline) = self.read_deadline {
-            // The socket's own timeout starts anew with each byte; a peer that trickles must not live on
-            // that.
+            // The socket's timeout restarts with each byte, which a trickling peer could exploit.
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Err(io::ErrorKind::TimedOut.into());
@@ -116,7 +115,7 @@ fn io_reason(error: io::Error) -> CloseReason {
     CloseReason::Io(error.kind())
 }
 
-/// Writes all of `parts`, one after the other, in as few system calls as the socket allows; returns how many.
+/// Writes all `parts` with vectored writes, and returns the number of system calls.
 pub(crate) fn write_all(stream: &TimedStream, parts: &[&[u8]]) -> Result<usize, CloseReason> {
     let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
     let mut rest = &mut slices[..];
@@ -142,8 +141,4 @@ pub(crate) fn write_all(stream: &TimedStream, parts: &[&[u8]]) -> Result<usize, 
         Err(error) if is_timeout(&error) => Err(CloseReason::WriteStalled),
         Err(error) => Err(io_reason(error)),
     }
-}
-
-fn is_timeout(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
 }

@@ -1,7 +1,7 @@
 //! TLS over the same blocking sockets, for connections that leave the machine.
 //!
-//! Owns the certificates and the encryption of a byte stream; knows nothing of frames. The one thing that blocks is the socket: nobody waits for
-//! the peer while he holds the encryption's state, so a connection is read and written at the same time as without it.
+//! Owns certificates and the encryption of a byte stream, for all ports of a node. No task waits
+//! for the socket while it holds the TLS state, so reads and writes stay concurrent.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice, Read, Write};
@@ -17,34 +17,20 @@ use rustls::{
     ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection,
 };
 
-/// What is read from the socket at once.
 const INPUT_BYTES: usize = 16 * 1024;
 
-/// Why the certificates cannot be used. All are for the operator to mend.
+/// Why the operator's certificate files cannot be used.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the variants and fields")]
 pub enum TlsError {
-    /// A file cannot be read, or does not hold what it should.
     #[error("{}: no {what} in PEM form can be read: {source}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// What it should hold.
-        what: &'static str,
-        /// What is wrong.
-        source: pem::Error,
-    },
-    /// The files do not go together.
+    File { path: PathBuf, what: &'static str, source: pem::Error },
     #[error("{} cannot be used: {problem}", path.display())]
-    Unusable {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        problem: String,
-    },
+    Unusable { path: PathBuf, problem: String },
 }
 
 impl TlsError {
-    /// The file at fault.
+    /// Returns the file at fault.
     pub fn path(&self) -> &Path {
         match self {
             TlsError::File { path, .. } | TlsError::Unusable { path, .. } => path,
@@ -52,11 +38,11 @@ impl TlsError {
     }
 }
 
-/// A certificate of one's own, and the authority that vouches for the others'.
+/// The local certificate, and the CA that signs the peers' certificates.
 #[derive(Clone)]
 pub struct Tls {
-    for_members: Arc<ServerConfig>,
-    for_anybody: Arc<ServerConfig>,
+    with_client_auth: Arc<ServerConfig>,
+    without_client_auth: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     names: BTreeMap<IpAddr, String>,
 }
@@ -67,23 +53,23 @@ impl std::fmt::Debug for Tls {
     }
 }
 
-/// From whom a server takes connections.
+/// Which clients a server accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// From who has a certificate of the authority's.
+    /// Clients with a certificate from the CA.
     Members,
-    /// From anybody; who it is must be found out in another way.
+    /// All clients. The application must authenticate them.
     Anybody,
 }
 
 impl Tls {
-    /// Reads the files.
+    /// Loads PEM files.
     ///
     /// # Errors
     /// [`TlsError`], with the file at fault.
     ///
     /// # Blocking
-    /// On the files.
+    /// Suspends the fiber while it reads the files.
     pub fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Tls, TlsError> {
         let certificates = read_certificates(certificate)?;
         let private_key = PrivateKeyDer::from_pem_file(key).map_err(|source| TlsError::File {
@@ -96,10 +82,7 @@ impl Tls {
             roots.add(root).map_err(|error| unusable(authority, &error))?;
         }
         let roots = Arc::new(roots);
-        #[expect(
-            deprecated,
-            reason = "no key exchange is safe from quantum computers yet; the one that is takes a C++ toolchain"
-        )]
+        #[expect(deprecated, reason = "post-quantum key exchange needs a C++ toolchain")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let members =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
@@ -110,11 +93,11 @@ impl Tls {
                 .with_safe_default_protocol_versions()
                 .map_err(|error| unusable(certificate, &error))
         };
-        let for_members = server()?
+        let with_client_auth = server()?
             .with_client_cert_verifier(members)
             .with_single_cert(certificates.clone(), private_key.clone_key())
             .map_err(|error| unusable(certificate, &error))?;
-        let for_anybody = server()?
+        let without_client_auth = server()?
             .with_no_client_auth()
             .with_single_cert(certificates.clone(), private_key.clone_key())
             .map_err(|error| unusable(certificate, &error))?;
@@ -125,8 +108,8 @@ impl Tls {
             .with_client_auth_cert(certificates, private_key)
             .map_err(|error| unusable(certificate, &error))?;
         Ok(Tls {
-            for_members: Arc::new(for_members),
-            for_anybody: Arc::new(for_anybody),
+            with_client_auth: Arc::new(with_client_auth),
+            without_client_auth: Arc::new(without_client_auth),
             client: Arc::new(client),
             names: BTreeMap::new(),
         })
@@ -151,7 +134,7 @@ fn unusable(path: &Path, problem: &dyn std::fmt::Display) -> TlsError {
     TlsError::Unusable { path: path.to_owned(), problem: problem.to_string() }
 }
 
-/// A connection, encrypted once both ends have agreed on that. Reading and writing may go on at the same time, each by one activity.
+/// A plain or encrypted connection. One task may read while another writes.
 #[derive(Debug)]
 pub struct Stream {
     socket: TcpStream,
@@ -159,7 +142,7 @@ pub struct Stream {
     session: OnceLock<Box<Session>>,
 }
 
-/// Invariant: who holds `connection` does not wait for the peer. `output` is locked before it.
+/// The holder of `connection` never waits for the peer. Lock order: `output`, then `connection`.
 #[derive(Debug)]
 struct Session {
     connection: Mutex<Connection>,
@@ -167,7 +150,7 @@ struct Session {
     output: Mutex<Output>,
 }
 
-/// What has arrived and is not decrypted yet.
+/// Received ciphertext.
 #[derive(Debug)]
 struct Input {
     bytes: Box<[u8]>,
@@ -176,7 +159,7 @@ struct Input {
     has_ended: bool,
 }
 
-/// What is encrypted and not sent yet.
+/// Unsent ciphertext.
 #[derive(Debug, Default)]
 struct Output {
     bytes: Vec<u8>,
@@ -184,33 +167,33 @@ struct Output {
 }
 
 impl Stream {
-    /// A connection that is not encrypted yet.
+    /// Wraps a socket, without encryption so far.
     pub fn new(socket: TcpStream) -> Stream {
         Stream { socket, session: OnceLock::new() }
     }
 
-    /// The socket, for its settings and addresses.
+    /// Returns the socket, for its options and addresses.
     pub fn socket(&self) -> &TcpStream {
         &self.socket
     }
 
-    /// Encrypts a connection that was accepted, before anything else is said on it.
+    /// Runs the server's TLS handshake. Must precede all other I/O.
     ///
     /// # Errors
-    /// Those of the socket; [`io::ErrorKind::InvalidData`] if the peer does not speak TLS, or has no certificate that it needs.
+    /// A socket error, or [`io::ErrorKind::InvalidData`] for a peer without TLS or certificate.
     ///
     /// # Blocking
-    /// Until the two have agreed, or `deadline`.
+    /// Suspends the fiber until the handshake ends, or `deadline`.
     pub fn accept(&self, tls: &Tls, admission: Admission, deadline: Instant) -> io::Result<()> {
         let config = match admission {
-            Admission::Members => &tls.for_members,
-            Admission::Anybody => &tls.for_anybody,
+            Admission::Members => &tls.with_client_auth,
+            Admission::Anybody => &tls.without_client_auth,
         };
         let connection = ServerConnection::new(Arc::clone(config)).map_err(io::Error::other)?;
-        self.agree(connection.into(), deadline)
+        self.handshake(connection.into(), deadline)
     }
 
-    /// Encrypts a connection that was made to `peer`, whose certificate must be for that address.
+    /// Runs the client's TLS handshake. The certificate must be valid for `peer`.
     ///
     /// # Errors
     /// As [`Stream::accept`].
@@ -224,10 +207,10 @@ impl Stream {
         };
         let connection =
             ClientConnection::new(Arc::clone(&tls.client), name).map_err(io::Error::other)?;
-        self.agree(connection.into(), deadline)
+        self.handshake(connection.into(), deadline)
     }
 
-    fn agree(&self, mut connection: Connection, deadline: Instant) -> io::Result<()> {
+    fn handshake(&self, mut connection: Connection, deadline: Instant) -> io::Result<()> {
         let mut socket = UntilDeadline { socket: &self.socket, deadline };
         while connection.is_handshaking() || connection.wants_write() {
             connection.complete_io(&mut socket)?;
@@ -244,12 +227,12 @@ impl Stream {
             .map_err(|_| io::Error::other("the connection is encrypted already"))
     }
 
-    /// Whether bytes that [`Write::write`] has taken wait for the socket to take them: [`Write::flush`] tries again.
+    /// Returns whether written bytes are still buffered. [`Write::flush`] retries them.
     pub fn has_unsent(&self) -> bool {
         self.session.get().is_some_and(|session| !lock(&session.output).bytes.is_empty())
     }
 
-    /// Tells the peer that nothing more will be sent.
+    /// Shuts down the sending direction.
     ///
     /// # Errors
     /// Those of the socket: most likely the peer has left.
@@ -271,7 +254,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn is_timeout(error: &io::Error) -> bool {
+pub(crate) fn is_timeout(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
 }
 
@@ -284,12 +267,12 @@ impl Read for &Stream {
                 let mut connection = lock(&session.connection);
                 match connection.reader().read(into) {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                    // A peer that leaves without a word. All that is spoken here says how long it is, so nothing can be cut off unnoticed.
+                    // No close_notify. Our protocols carry lengths, so they detect truncation.
                     Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(0),
                     result => return result,
                 }
                 if input.start < input.end || input.has_ended {
-                    // What one call takes is decrypted and read before the next: more would not be kept.
+                    // Drain after each `read_tls`: rustls buffers only a limited amount.
                     let mut arrived = &input.bytes[input.start..input.end];
                     let taken = connection.read_tls(&mut arrived)?;
                     input.start += taken;
@@ -311,8 +294,7 @@ impl Write for &Stream {
         self.write_vectored(&[IoSlice::new(bytes)])
     }
 
-    /// Once bytes are encrypted they must be sent in order, so they count as written though the socket may not have taken them all: see
-    /// [`Stream::has_unsent`].
+    /// Encrypted bytes count as written even while buffered: see [`Stream::has_unsent`].
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         let Some(session) = self.session.get() else { return (&self.socket).write_vectored(parts) };
         let mut output = lock(&session.output);
@@ -369,7 +351,7 @@ impl Output {
     }
 }
 
-/// A socket whose reads end at one moment, however slowly the peer sends.
+/// A socket whose reads share one deadline, however slowly the peer sends.
 struct UntilDeadline<'a> {
     socket: &'a TcpStream,
     deadline: Instant,

@@ -1,8 +1,6 @@
-//! The sending half of a connection, the same on both ends: a queue of frames bounded in bytes, and the
-//! activity that writes whatever the queue holds in one go.
+//! The sending half of a connection, in client and server: a bounded queue and its writer task.
 //!
-//! Owns the order of frames on the wire, back-pressure, heartbeats, and the reason a connection ended for.
-//! Knows nothing of requests and answers.
+//! Owns the order of frames, back-pressure, heartbeats and the connection's close reason.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, OnceLock};
@@ -15,24 +13,21 @@ use crate::frame::{HEADER_BYTES, Header, Kind};
 use crate::metrics::{RpcMetrics, add};
 use crate::stream::{TimedStream, write_all};
 
-/// Bodies up to this length are copied next to their headers; copying is then cheaper than one more part of a
-/// vectored write. Longer ones are written from where they lie.
+/// Up to this length, copying a body is cheaper than another slice in a vectored write.
 const COPIED_BODY_BYTES_MAX: usize = 8 << 10;
-/// What a queued frame takes beside its body. Counted, because a queue of empty bodies takes memory, too.
+/// The overhead of a queued frame: empty bodies take memory too.
 pub(crate) const OUTGOING_BYTES: usize = size_of::<Outgoing>();
-/// Room for so many frames is kept for the next burst; more is given back.
+/// Queue capacity that remains allocated after a burst.
 const FRAMES_KEPT: usize = 1_024;
-/// Gathered bytes are written once there are this many, though more frames may wait.
+/// The writer flushes at this size, even if more frames wait.
 const GATHERED_BYTES_MAX: usize = 256 << 10;
 
-/// A frame that waits to be written.
 #[derive(Debug)]
 pub(crate) struct Outgoing {
     /// Complete but for `deadline_ms`.
     header: Header,
     body: Bytes,
-    /// When it is of no use any more. What is left is put into the header as late as possible, so that time
-    /// in the queue counts.
+    /// Converted to `deadline_ms` just before writing, so that time in the queue counts.
     deadline: Option<Instant>,
 }
 
@@ -41,7 +36,6 @@ impl Outgoing {
         Outgoing { header, body, deadline }
     }
 
-    /// The memory it takes while it waits.
     fn bytes(&self) -> usize {
         OUTGOING_BYTES + self.body.len()
     }
@@ -57,11 +51,10 @@ impl Outgoing {
     }
 }
 
-/// Which frame of a link this is, counted from 0 in the order of the wire.
+/// The position of a frame on the wire, from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket(u64);
 
-/// Why a frame was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PushError {
     Full { queued: usize, limit: usize },
@@ -81,21 +74,17 @@ struct Queue {
     /// Set once connected; before, frames merely queue.
     stream: Option<TimedStream>,
     closed: bool,
-    /// Whether anybody waits on `work` or `room`: notifying costs a system call even when nobody does.
+    /// Avoids a notification, and its system call, when no fiber waits.
     writer_waits: bool,
     pushers_wait: usize,
 }
 
-/// One connection's sending half, and its end.
 #[derive(Debug)]
 pub(crate) struct WriteHalf {
     queue: Mutex<Queue>,
-    /// The writer waits here for frames.
-    work: Condvar,
-    /// Pushers wait here for room.
-    room: Condvar,
+    not_empty: Condvar,
+    not_full: Condvar,
     bytes_max: usize,
-    /// Set once, by [`Link::close`].
     reason: OnceLock<CloseReason>,
 }
 
@@ -113,14 +102,13 @@ impl WriteHalf {
         };
         WriteHalf {
             queue: Mutex::new(queue),
-            work: Condvar::new(),
-            room: Condvar::new(),
+            not_empty: Condvar::new(),
+            not_full: Condvar::new(),
             bytes_max,
             reason: OnceLock::new(),
         }
     }
 
-    /// Gives the link its connection.
     pub(crate) fn attach(&self, stream: TimedStream) {
         let mut queue = self.lock();
         // Closed while the connection was being made: `close` found no stream to end.
@@ -130,7 +118,7 @@ impl WriteHalf {
         queue.stream = Some(stream);
     }
 
-    /// Ends the connection. The first reason is kept; returns it.
+    /// Ends the connection. Keeps and returns the first reason.
     pub(crate) fn close(&self, reason: CloseReason) -> CloseReason {
         let reason = *self.reason.get_or_init(|| reason);
         let mut queue = self.lock();
@@ -139,38 +127,37 @@ impl WriteHalf {
             stream.shutdown();
         }
         drop(queue);
-        self.work.notify_all();
-        self.room.notify_all();
+        self.not_empty.notify_all();
+        self.not_full.notify_all();
         reason
     }
 
-    /// Why the link was closed, if it was.
     pub(crate) fn close_reason(&self) -> Option<CloseReason> {
         self.reason.get().copied()
     }
 
-    /// Queues a frame, or says at once that there is no room.
+    /// Queues a frame without waiting.
     pub(crate) fn push(&self, frame: Outgoing) -> Result<Ticket, PushError> {
         let queue = self.lock();
-        if !self.has_room(&queue, &frame) && !queue.closed {
+        if !self.has_space(&queue, &frame) && !queue.closed {
             return Err(PushError::Full { queued: queue.bytes, limit: self.bytes_max });
         }
         self.push_locked(queue, frame)
     }
 
-    /// Queues a frame as soon as there is room.
+    /// Queues a frame.
     ///
     /// # Blocking
-    /// Until there is room, the link is closed, or `deadline` passes.
+    /// Until the queue has space, the connection closes, or `deadline` passes.
     pub(crate) fn push_wait(
         &self,
         frame: Outgoing,
         deadline: Option<Instant>,
     ) -> Result<Ticket, PushError> {
         let mut queue = self.lock();
-        while !self.has_room(&queue, &frame) && !queue.closed {
+        while !self.has_space(&queue, &frame) && !queue.closed {
             queue.pushers_wait += 1;
-            let (guard, expired) = wait_until(&self.room, queue, deadline);
+            let (guard, expired) = wait_until(&self.not_full, queue, deadline);
             queue = guard;
             queue.pushers_wait -= 1;
             if expired {
@@ -180,7 +167,7 @@ impl WriteHalf {
         self.push_locked(queue, frame)
     }
 
-    fn has_room(&self, queue: &Queue, frame: &Outgoing) -> bool {
+    fn has_space(&self, queue: &Queue, frame: &Outgoing) -> bool {
         queue.bytes + frame.bytes() <= self.bytes_max
     }
 
@@ -200,22 +187,20 @@ impl WriteHalf {
         let wake = std::mem::take(&mut queue.writer_waits);
         drop(queue);
         if wake {
-            self.work.notify_one();
+            self.not_empty.notify_one();
         }
         Ok(ticket)
     }
 
-    /// Whether the frame was handed to the network. After the link is closed the answer does not change any
-    /// more.
+    /// Returns whether the frame may have been sent. Final once the connection is closed.
     pub(crate) fn was_taken(&self, ticket: Ticket) -> bool {
         ticket.0 < self.lock().taken
     }
 
-    /// The writer's whole life: writes what is queued, as it is queued, and heartbeats in between, until the
-    /// link is closed. Closes it when writing fails.
+    /// The writer task: writes queued frames and heartbeats. A failed write closes the connection.
     ///
     /// # Blocking
-    /// Until the link is closed.
+    /// Until the connection closes.
     pub(crate) fn run_writer(
         &self,
         stream: &TimedStream,
@@ -231,14 +216,13 @@ impl WriteHalf {
         }
     }
 
-    /// Swaps everything queued into `frames`, which is empty; false when the link is closed. When nothing is
-    /// queued for the whole interval, a heartbeat is.
+    /// Swaps the queue, or a heartbeat if it stays empty, into `frames`. Returns false if closed.
     fn take(&self, frames: &mut VecDeque<Outgoing>, heartbeat_interval: Duration) -> bool {
         let heartbeat_at = Instant::now() + heartbeat_interval;
         let mut queue = self.lock();
         while queue.frames.is_empty() && !queue.closed {
             queue.writer_waits = true;
-            let (guard, expired) = wait_until(&self.work, queue, Some(heartbeat_at));
+            let (guard, expired) = wait_until(&self.not_empty, queue, Some(heartbeat_at));
             queue = guard;
             queue.writer_waits = false;
             if expired && queue.frames.is_empty() {
@@ -265,7 +249,7 @@ impl WriteHalf {
     ) -> Result<(), CloseReason> {
         let mut now = Instant::now();
         let mut gathered = Vec::new();
-        // Bytes of the queue that the next write gives back; more than are gathered when frames expired.
+        // Queue bytes that the next write frees, including expired frames.
         let mut done = 0;
         while let Some(mut frame) = frames.pop_front() {
             done += frame.bytes();
@@ -286,7 +270,7 @@ impl WriteHalf {
                 gathered.clear();
                 drop(frame);
                 self.written(std::mem::take(&mut done));
-                // The write may have waited for the peer, and the deadlines have not.
+                // The write may have blocked.
                 now = Instant::now();
             }
         }
@@ -294,12 +278,11 @@ impl WriteHalf {
         Ok(())
     }
 
-    /// Gives bytes that are written, or will never be, back to the pushers.
     fn written(&self, bytes: usize) {
         let mut queue = self.lock();
         queue.bytes -= bytes;
         if queue.pushers_wait > 0 {
-            self.room.notify_all();
+            self.not_full.notify_all();
         }
     }
 
@@ -321,11 +304,10 @@ pub(crate) fn wait_until<'a, T>(
         return (guard, true);
     }
     let (guard, wait) = condvar.wait_timeout(guard, left).expect(INVARIANT);
-    // That nothing is sent after its deadline hangs on this verdict, so it is the clock's, not the wait's.
+    // Confirm with the clock: callers conclude that an expired frame will never be sent.
     (guard, wait.timed_out() && Instant::now() >= deadline)
 }
 
-/// The error of a frame that was not queued.
 impl From<PushError> for RpcError {
     fn from(error: PushError) -> RpcError {
         match error {

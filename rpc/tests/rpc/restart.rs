@@ -1,13 +1,12 @@
 //! Servers that stop and start again, and what their clients see of it.
 
-mod util;
-
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::util::*;
 use bytes::Bytes;
 use prost::Message;
 use squall_rpc::frame::{Header, Kind};
@@ -15,7 +14,6 @@ use squall_rpc::proto::rpc as wire;
 use squall_rpc::{
     CallContext, Client, ClientConfig, CloseReason, Handler, RpcError, Server, ServerConfig, Status,
 };
-use util::*;
 use wire::Goaway;
 use wire::goaway::Code;
 
@@ -161,7 +159,7 @@ fn a_client_that_is_told_to_go_away_opens_another_connection() {
         let goaway =
             Goaway { code: Code::ShuttingDown.into(), message: String::new() }.encode_to_vec();
         old.send(&frame(Header::new(Kind::Goaway, &goaway), &goaway));
-        // An answer that nobody waits for shows that the client has read the goaway before it.
+        // A late response proves that the client has read the goaway before it.
         answer(&mut old, asked_first.wrapping_add(1));
         eventually("the goaway is read", || {
             client.metrics().answers_late.load(Ordering::Relaxed) == 1

@@ -1,5 +1,5 @@
-//! What the scenarios share: identities, a handler with a few useful methods, and a peer that writes raw
-//! bytes.
+//! What the scenarios share: identities, a handler with a few useful methods, and a peer that
+//! writes raw bytes.
 
 #![allow(dead_code, reason = "each scenario uses its part")]
 
@@ -35,7 +35,6 @@ pub fn loopback() -> SocketAddr {
 pub const ECHO: Method = Method(100);
 /// Waits until [`TestHandler::open`] is called, then answers the body.
 pub const WAIT: Method = Method(101);
-/// Panics.
 pub const PANIC: Method = Method(102);
 /// Answers with the milliseconds left until the deadline, as text.
 pub const TIME_LEFT: Method = Method(103);

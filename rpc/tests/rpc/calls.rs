@@ -1,6 +1,4 @@
-//! Calls that are answered, late, or never; and messages that want no answer.
-
-mod util;
+//! Calls with timely, late and missing responses, and one-way messages.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -8,13 +6,13 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
+use crate::util::*;
 use bytes::Bytes;
 use squall_rpc::frame::Kind;
 use squall_rpc::{
     Client, ClientConfig, CloseReason, Method, RpcError, RpcMetrics, Server, ServerConfig,
     StatusCode,
 };
-use util::*;
 
 #[test]
 fn handles_are_send_and_sync() {
@@ -75,11 +73,12 @@ fn bodies_of_every_size_up_to_the_limit_go_both_ways() {
 }
 
 #[test]
-fn a_call_ends_at_its_deadline_and_the_connection_goes_on() {
+fn a_call_ends_at_its_deadline_and_the_connection_survives() {
     let (server, handler) = serve(ServerConfig::default());
     let client = connect(&server);
     let expired = client.call(WAIT, Bytes::new(), Duration::from_millis(30), 0);
-    // Sent or not depends on how soon the connection stood; the late answer below tells that it was.
+    // Sent or not depends on how soon the connection stood; the late answer below tells that it
+    // was.
     assert!(matches!(expired, Err(RpcError::DeadlineExceeded { .. })), "{expired:?}");
 
     let expired = client.call(WAIT, Bytes::new(), Duration::from_secs(1), 0);
@@ -92,7 +91,7 @@ fn a_call_ends_at_its_deadline_and_the_connection_goes_on() {
 }
 
 #[test]
-fn a_call_that_is_not_wanted_any_more_is_given_up_and_the_connection_goes_on() {
+fn a_call_that_is_not_wanted_any_more_is_given_up_and_the_connection_survives() {
     let (server, handler) = serve(ServerConfig::default());
     let client = connect(&server);
     let given_up = client
@@ -256,7 +255,7 @@ fn a_request_longer_than_the_limit_in_flight_is_served_alone() {
 
 #[test]
 fn a_peer_that_is_not_there_fails_fast_between_attempts() {
-    // Bound and not listening any more: nobody is there.
+    // The port is free again, so connections are refused.
     let addr = TcpListener::bind(loopback()).expect("a free port").local_addr().expect("bound");
     let config = ClientConfig {
         backoff_min: Duration::from_secs(30),
@@ -286,16 +285,16 @@ fn a_patient_client_waits_for_its_peer() {
     let never = client.call(ECHO, Bytes::new(), Duration::from_millis(100), 0);
     assert!(matches!(&never, Err(error) if error.definitely_not_executed()), "{never:?}");
     thread::scope(|scope| {
-        let call = scope.spawn(|| client.call(ECHO, "patience".into(), TIMEOUT, 0));
+        let call = scope.spawn(|| client.call(ECHO, "waited".into(), TIMEOUT, 0));
         thread::sleep(Duration::from_millis(100));
         let _server =
             Server::bind(addr, ServerConfig::default(), node(1), TestHandler::new()).expect("free");
-        assert_eq!(call.join().expect("no panic"), Ok("patience".into()));
+        assert_eq!(call.join().expect("no panic"), Ok("waited".into()));
     });
 }
 
 #[test]
-fn closing_a_client_fails_its_calls_and_ends_its_activities() {
+fn closing_a_client_fails_its_calls_and_ends_its_tasks() {
     let (server, handler) = serve(ServerConfig::default());
     let client = Arc::new(connect(&server));
     thread::scope(|scope| {

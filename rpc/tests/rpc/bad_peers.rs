@@ -1,6 +1,5 @@
-//! Peers that break the protocol, fall silent, or belong elsewhere: each harms only its own connection.
-
-mod util;
+//! Peers that break the protocol, fall silent, or belong elsewhere: each harms only its own
+//! connection.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -8,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
+use crate::util::*;
 use bytes::Bytes;
 use prost::Message;
 use squall_rpc::frame::{HEADER_BYTES, Header, Kind};
@@ -17,7 +17,6 @@ use squall_rpc::{
     CallContext, Client, ClientConfig, CloseReason, Handler, LocalIdentity, PeerIdentity, RpcError,
     Server, ServerConfig, Status,
 };
-use util::*;
 
 fn request(body: &[u8]) -> Vec<u8> {
     let mut header = Header::new(Kind::Request, body);
@@ -97,7 +96,7 @@ fn a_node_of_another_cluster_is_refused_with_the_reason_on_both_sides() {
 
     let goaway = refusal(&server, stranger);
     assert_eq!(goaway.code(), Code::WrongCluster);
-    // Nothing of the id with which the stranger could come back.
+    // The refusal must not reveal the cluster id.
     assert_eq!(goaway.message, "this is not cluster 08080808…, or the password is another");
 }
 
@@ -228,7 +227,8 @@ fn heartbeats_keep_an_idle_connection_open() {
     let client = Client::new(server.local_addr(), config, node(2)).expect("valid");
     client.call(ECHO, Bytes::new(), TIMEOUT, 0).expect("served");
     thread::sleep(2 * idle_timeout);
-    // While this request is served for long, and while a message's handler keeps the server from reading.
+    // While this request is served for long, and while a message's handler keeps the server from
+    // reading.
     client.notify(WAIT, Bytes::new()).expect("queued");
     eventually("the server does not read", || handler.waited.load(Ordering::SeqCst) == 1);
     thread::sleep(2 * idle_timeout);
@@ -278,7 +278,7 @@ fn garbage_from_a_server_fails_the_call_as_its_peers_fault() {
 }
 
 #[test]
-fn answers_that_nobody_asked_for_are_ignored() {
+fn unsolicited_responses_are_ignored() {
     let listener = TcpListener::bind(loopback()).expect("a free port");
     let addr = listener.local_addr().expect("bound");
     let client = Client::new(addr, ClientConfig::default(), node(2)).expect("valid");
