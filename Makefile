@@ -1,14 +1,25 @@
-# Everything in release, programs in bin/. Nothing but Rust and a C compiler is needed.
-PROGRAMS = kvserver kvctl test_hook test_iomanager test_scheduler simple_stress_test \
-	fiber_stress_test conn_pool_test io_speed_test kv_raft_performance_test \
-	runtime_bench store_bench micro_bench bench_squall bench_threads bench_epoll bench_load bench_store_load squall-doctor \
-	squall-profile comprehensive_performance_test sim planted
+# `make` builds all programs in release mode into bin/. It needs only Rust and a C compiler.
+PROGRAMS = kvserver kvctl sim squall-test squall-bench bench_squall squall-doctor squall-profile \
+	libsquall_preload.so
+# Subcommands that also start under their own names.
+TESTS = test_hook test_iomanager test_scheduler simple_stress_test fiber_stress_test \
+	conn_pool_test io_speed_test kv_raft_performance_test
+BENCHES = runtime_bench store_bench micro_bench bench_threads bench_epoll bench_load \
+	bench_store_load comprehensive_performance_test
 
-.PHONY: all run test compat differential million connections models arm64 allocators glibc soak sim planted bench bench-runtime bench-store instructions perf clean
+.PHONY: all run check test compat differential million connections models arm64 allocators glibc \
+	soak sim planted bench bench-runtime bench-store instructions perf clean
 
 all:
 	cargo build --release --workspace
-	mkdir -p bin && cp $(addprefix target/release/,$(PROGRAMS)) target/release/libsquall_preload.so bin/
+	mkdir -p bin && cp -f $(addprefix target/release/,$(PROGRAMS)) bin/
+	for name in $(TESTS); do ln -sf squall-test bin/$$name; done
+	for name in $(BENCHES); do ln -sf squall-bench bin/$$name; done
+	ln -sf sim bin/planted
+
+# Format, lint and unit tests of the crates that differ from HEAD, or from BASE=COMMIT.
+check:
+	tools/check $(BASE)
 
 run:
 	cargo run --release
@@ -41,7 +52,7 @@ redis-benchmark: all
 differential:
 	cargo test -p squall-hook --test differential
 
-# A million fibers at once, each asleep for a second, with thread-locals of their own and with their worker's. Takes about 10 GB.
+# A million sleeping fibers, with private and with shared thread-locals. Takes about 10 GB.
 million: all
 	bin/bench_squall sleep --variant=private --count=1000000 --workers=2
 	bin/bench_squall sleep --variant=shared --count=1000000 --workers=2
@@ -49,18 +60,20 @@ million: all
 # The thread-per-connection server of examples/, on fibers, with 10,000 connections at once.
 connections:
 	cargo build --release --examples
-	ulimit -n $$(ulimit -H -n); target/release/examples/echo_fibers 127.0.0.1:7777 & server=$$!; sleep 1; \
-		target/release/examples/many_connections 127.0.0.1:7777 10000 10; status=$$?; kill $$server; exit $$status
+	ulimit -n $$(ulimit -H -n); \
+		target/release/examples/echo_fibers 127.0.0.1:7777 & server=$$!; sleep 1; \
+		target/release/examples/many_connections 127.0.0.1:7777 10000 10; \
+		status=$$?; kill $$server; exit $$status
 
 # The lock-free parts, checked by loom in every order of events.
 models:
 	RUSTFLAGS="--cfg loom" cargo test --release -p squall-fiber --lib --target-dir target/loom loom
 
-# On x86_64 Debian: lints and builds for ARM64, and tests in virtual machines with Linux 5.10 and 6.1.
+# On x86_64 Debian: lints and builds for ARM64, and tests in VMs with Linux 5.10 and 6.1.
 arm64:
 	tools/arm64/run
 
-# The runtime's tests with jemalloc, tcmalloc and mimalloc preloaded, or on newer versions of glibc.
+# The runtime's tests under jemalloc, tcmalloc and mimalloc, or on newer versions of glibc.
 allocators glibc:
 	tools/runtime-tests $@
 
@@ -69,19 +82,19 @@ soak:
 	cargo build -p squall-hook --example soak
 	LD_PRELOAD=libjemalloc.so.2 target/debug/examples/soak
 
-# Whole clusters with faults, each in a deterministic world: the same seeds every time, then seeds that nobody has run. `make sim SIM="--time 3600s"`.
+# Simulated clusters with faults: fixed seeds, then new ones. `make sim SIM="--time 3600s"`.
 SIM = --time 120s
 sim: all
 	bin/sim --seeds 1..300 --profile all --jobs 2
 	bin/sim --seeds fresh --profile all --jobs 2 $(SIM)
 
-# Known mistakes, and what it takes to find each: the table in sim/README.md. `make planted PLANTED=early-read` for one.
+# Finds the planted bugs: the table in sim/README.md. `make planted PLANTED=early-read` for one.
 planted:
-	cargo build --release -p squall-sim-cluster --features planted-bugs --target-dir target/planted
-	target/planted/release/planted --jobs 2 $(PLANTED)
+	cargo build --release -p squall-sim-cluster --features planted-bugs \
+		--target-dir target/planted
+	target/planted/release/sim planted --jobs 2 $(PLANTED)
 
-# Against the peers, the runtime's and the store's; figures to perf/results, where a table and plots over time are renewed.
-# A part of it: `make bench-runtime BENCH="--only yield,echo"`, `make bench-store BENCH="--only write-64"` (see the programs' --help).
+# Benchmarks against other systems, into perf/results. `make bench-store BENCH="--only write-64"`.
 bench: bench-runtime bench-store
 
 # The target folder is named because bin/runtime_bench looks for the peers' programs there.
@@ -97,12 +110,14 @@ bench-runtime: all
 bench-store: all
 	bin/store_bench --out perf/results $(BENCH)
 
-# Whether any part takes more instructions than it did: what noise cannot hide. Takes valgrind, and half a minute.
+# Compares instruction counts with the recorded ones. Needs valgrind; takes half a minute.
 instructions: all
 	bin/micro_bench --instructions
 
 perf: all
-	perf record -F 499 --call-graph fp -o target/perf.data bin/runtime_bench --quick --runtimes squall && perf report -i target/perf.data --no-children --stdio | head -60
+	perf record -F 499 --call-graph fp -o target/perf.data \
+		bin/runtime_bench --quick --runtimes squall
+	perf report -i target/perf.data --no-children --stdio | head -60
 
 clean:
 	cargo clean && rm -rf bin compat/target perf/peers/target

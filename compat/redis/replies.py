@@ -34,7 +34,7 @@ def shape(reply: Reply) -> Reply:
 
 
 def mask_pending(entries: Reply) -> Reply:
-    """Masks the time in each pending entry, which stands before the delivery count."""
+    """Masks the time in each pending entry, which precedes the delivery count."""
     masked = (
         rebuild(entry, [*entry.items[:-2], *map(shape, entry.items[-2:-1]), *entry.items[-1:]])
         for entry in entries.items

@@ -9,11 +9,11 @@ done
 # A quick run has no programs.
 [ -f kvserver ] || exit 0
 
-test_hook --seconds 3 >/tmp/output
+squall-test test_hook --seconds 3 >/tmp/output
 grep '^task2 sleep for 2s$' /tmp/output
-test_iomanager >/tmp/output
+squall-test test_iomanager >/tmp/output
 grep '^connect success$' /tmp/output
-fiber_stress_test --seconds 1 --fibers 2000
+squall-test fiber_stress_test --seconds 1 --fibers 2000
 squall-doctor
 
 echo "== three nodes"

@@ -1,8 +1,6 @@
-//! Invariants that are visible in the sources: what the server's crates may not know of, what the core of Raft may not do, and where
-//! `unsafe` may be written.
+//! The invariants of ARCHITECTURE.md that are visible in the sources.
 //!
-//! Every check says what it has scanned (`--nocapture`), and fails if that is suspiciously little: a moved folder must not turn a
-//! check into one that passes on nothing.
+//! Each check fails if it scanned too little, so that a moved folder cannot disable it.
 
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,10 +8,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// What a server in blocking style is made of.
-const SERVER: [&str; 3] = ["rpc", "raft", "kvserver"];
+const SERVER: [&str; 4] = ["rpc", "raft", "client", "kvserver"];
 /// Where `unsafe` may be written.
 const RUNTIME: [&str; 3] = ["fiber", "iomanager", "hook"];
-/// What rpc, raft and kvserver may neither name in their code nor depend on, directly or through others.
+/// What rpc, raft and kvserver may neither name in their code nor depend on, directly or through
+/// others.
 const EVENT_LOOPS: [&str; 12] = [
     "mio",
     "epoll",
@@ -59,7 +58,8 @@ fn sources(folder: &str) -> Vec<(PathBuf, String)> {
     found.into_iter().map(|path| (path.clone(), code(&read(&path)))).collect()
 }
 
-/// The text without its line comments. A `//` that follows a colon is taken for a part of an address in a string.
+/// The text without its line comments. A `//` that follows a colon is taken for a part of an
+/// address in a string.
 fn code(text: &str) -> String {
     let without_comment = |line: &str| {
         let comment =
@@ -204,94 +204,20 @@ fn tokens(source: &str) -> Vec<String> {
     all
 }
 
-/// All that the core of Raft may use from outside itself. A list of forbidden words would miss a
-/// clock under another name.
-const PURE: [&str; 19] = [
-    "bytes",
-    "thiserror",
-    "crate::core",
-    "crate::planted",
-    "std::array",
-    "std::cmp",
-    "std::collections::BTreeMap",
-    "std::collections::BTreeSet",
-    "std::collections::VecDeque",
-    "std::convert",
-    "std::fmt",
-    "std::iter",
-    "std::mem",
-    "std::num",
-    "std::ops",
-    "std::result",
-    "std::slice",
-    "std::str",
-    "std::sync::Arc",
-];
-const IMPURE_MACROS: [&str; 7] =
-    ["print", "println", "eprint", "eprintln", "dbg", "thread_local", "include"];
-
-/// The paths that begin at the first token: one, or those of a `use` tree.
-fn paths(tokens: &[String]) -> Vec<String> {
-    if tokens[0] == "{" {
-        let (mut depth, mut all) = (0, Vec::new());
-        for (at, token) in tokens.iter().enumerate() {
-            depth += i32::from(token == "{") - i32::from(token == "}");
-            match (depth, token.as_str()) {
-                (0, _) => break,
-                (1, "{" | ",") if tokens[at + 1] != "}" => all.extend(paths(&tokens[at + 1..])),
-                _ => {}
-            }
-        }
-        return all;
-    }
-    match tokens {
-        [first, separator, rest @ ..] if separator == "::" => {
-            paths(rest).iter().map(|rest| format!("{first}::{rest}")).collect()
-        }
-        _ => vec![tokens[0].clone()],
-    }
-}
-
-/// What a file uses beyond [`PURE`]. `outside`: the paths that leave the core from this file.
-fn impurities(source: &str, outside: &[&str]) -> Vec<String> {
-    let is_below = |path: &str, roots: &[&str]| {
-        roots.iter().any(|root| format!("{path}::").starts_with(&format!("{root}::")))
-    };
-    let tokens = tokens(&format!("; ; {source} ;"));
-    let mut found = Vec::new();
-    for (at, window) in tokens.windows(4).enumerate() {
-        let [parent, before, token, after] = [0, 1, 2, 3].map(|index| window[index].as_str());
-        let continues_a_path =
-            before == "::" && parent != "use" && parent.starts_with(char::is_alphabetic);
-        if (after == "::" || before == "use") && !continues_a_path {
-            found.extend(
-                paths(&tokens[at + 2..])
-                    .into_iter()
-                    .filter(|path| is_below(path, outside) && !is_below(path, &PURE)),
-            );
-        }
-        if token == "extern" || (after == "!" && IMPURE_MACROS.contains(&token)) {
-            found.push(token.to_owned());
-        }
-    }
-    found
+/// Without std the core has no clock, I/O or thread, unless a dependency brings one.
+#[test]
+fn the_core_of_raft_has_no_std() {
+    assert!(read(&root().join("raft/core/src/lib.rs")).contains("\n#![no_std]\n"));
+    let manifest = read(&root().join("raft/core/Cargo.toml"));
+    let shipped = manifest.split("[dev-dependencies]").next().unwrap();
+    assert_eq!(Vec::from_iter(dependencies(shipped)), ["bytes", "thiserror"]);
 }
 
 #[test]
-fn the_core_of_raft_is_pure() {
-    let scanned = sources("raft/src/core");
-    report("raft/src/core", &scanned, 5);
-    let crates = dependencies(&read(&root().join("raft/Cargo.toml")));
-    for (path, _) in &scanned {
-        let is_top = path.ends_with("core/mod.rs");
-        let mut outside =
-            vec!["std", "core", "alloc", "crate", if is_top { "super" } else { "super::super" }];
-        // In the top file `log` is the core's own module.
-        outside.extend(crates.iter().map(String::as_str).filter(|name| !is_top || *name != "log"));
-        let source = read(path);
-        let shipped = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
-        assert_eq!(impurities(shipped, &outside), [""; 0], "{}", path.display());
-    }
+fn the_client_does_not_depend_on_the_server() {
+    let used = &locked()["squall_client"];
+    assert!(used.contains("squall_rpc"));
+    assert!(!used.contains("squall_kvserver") && !used.contains("squall_script"), "{used:?}");
 }
 
 /// The members of the workspace by their folders; the root package is `.`.
@@ -301,6 +227,8 @@ fn members() -> Vec<String> {
     list.split(']')
         .next()
         .unwrap_or("")
+        .trim()
+        .trim_end_matches(',')
         .split(',')
         .map(|member| member.trim().trim_matches('"').to_owned())
         .collect()
@@ -345,7 +273,7 @@ fn unsafe_is_written_in_the_runtime_only() {
     }
 }
 
-/// What shares state between activities.
+/// Types that share state between tasks.
 const SHARING: [&str; 12] = [
     "Mutex",
     "RwLock",
@@ -361,9 +289,9 @@ const SHARING: [&str; 12] = [
     "thread_local",
 ];
 
-/// Invariant 5: one state, one owner. What the applier owns holds nothing through which a second activity could reach it.
+/// Invariant 5: one state, one owner. No second task can reach the applier's state.
 #[test]
-fn the_replicated_state_is_shared_with_nobody() {
+fn the_replicated_state_has_one_owner() {
     let mut scanned = sources("kvserver/src/store");
     for folder in ["kvserver/src/state_machine", "kvserver/src/command"] {
         scanned.extend(sources(folder));
@@ -421,15 +349,6 @@ fn the_checks_would_notice() {
         ["NEXT:Counter"]
     );
     assert_eq!(mutable_statics("thread_local! { static A: u8 = 0 }"), ["A:u8"]);
-    for (source, found) in [
-        ("fn tick() { squall_hook::uptime(); }", "squall_hook::uptime"),
-        ("use std::{fmt, time::{UNIX_EPOCH as ZERO}};", "std::time::UNIX_EPOCH"),
-        ("use std as library;", "std"),
-        ("assert!(::std::env::args().len() > 0)", "std::env::args"),
-        ("crate::group::now()", "crate::group::now"),
-    ] {
-        assert_eq!(impurities(source, &["std", "crate", "squall_hook"]), [found]);
-    }
     let notices = |text: &str, word| words(&code(text)).contains(word);
     assert!(notices("use mio::Poll;", "mio"));
     assert!(notices("let x = unsafe { y };", "unsafe"));

@@ -1,0 +1,4 @@
+//! Checks of the repository's own text.
+
+mod invariants;
+mod language;
