@@ -1,4 +1,4 @@
-//! How long a node's snapshots take: written, and loaded at the next start.
+//! Measures how long it takes to write and load a snapshot.
 //!
 //! `cargo run --release -p squall-kvserver --example snapshot_bench [KEYS [VALUE_BYTES]]`
 

@@ -1,4 +1,4 @@
-//! The operator's client: who belongs to the cluster, changes of that, and what nodes do with their data. Finds the leader by itself.
+//! The admin client: membership changes, leadership transfer, compaction and backups.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -13,100 +13,99 @@ use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, RpcError, proto};
 
 use crate::config::{ClusterConfig, MemberAddress, NodeConfig};
 
-/// The pause before all nodes are asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long one node may take to say who leads.
+/// The timeout for one node's list of members.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node that is to be added may take to say which disk it has.
+/// The timeout for the incarnation of a node that is being added.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a node may take to write a snapshot of all it has.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
-/// How often a piece of a backup is asked for again after an error that may pass.
+/// Attempts per backup chunk, for transient errors.
 const PIECE_ATTEMPTS: u32 = 5;
 
-/// Why nothing was changed, or nobody knows.
+/// Why a request failed. Only after [`AdminError::Uncertain`] may the members have changed.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum AdminError {
-    /// Nothing was changed: no leader could be reached within the time given.
     #[error("no leader was found within {waited:.1?}; the last node asked said: {last}")]
     NoLeader {
-        /// How long the search took.
         waited: Duration,
-        /// What the last node said.
         last: String,
     },
-    /// Nothing was changed: it makes no sense.
+    /// The request is invalid.
     #[error("{0}")]
     Refused(String),
-    /// Nothing was changed within the time given: the cluster was not ready for it.
+    /// The cluster was not ready for the change within the timeout.
     #[error("{0}")]
     NotNow(String),
-    /// It may have been changed.
+    /// The outcome is unknown.
     #[error("{0}")]
     Uncertain(String),
-    /// Nothing was changed: a node does not do what it was asked for.
+    /// A node refused the request or did not respond.
     #[error("node {id}: {source}")]
     Node {
-        /// The node.
         id: u64,
-        /// What it says, or why it does not answer.
         source: RpcError,
     },
-    /// What a node has sent cannot be written down here.
     #[error("cannot write the backup: {0}")]
     Output(#[from] io::Error),
-    /// The settings do not fit the RPC layer.
+    /// The RPC layer rejects the settings.
     #[error(transparent)]
     Rpc(#[from] RpcError),
 }
 
-/// What came of [`Operator::compact`].
+/// The result of [`AdminClient::compact`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Compaction {
-    /// Everything up to this entry is in the node's snapshot.
+    /// The last log entry that the snapshot includes.
     pub snapshot_index: u64,
-    /// The size of that.
+    /// The size of the snapshot.
     pub snapshot_bytes: u64,
-    /// The size of the log on disk before.
+    /// The log's size on disk before the compaction.
     pub log_bytes_before: u64,
-    /// The size of the log on disk now.
+    /// The log's size on disk after it.
     pub log_bytes: u64,
 }
 
-/// How far a backup is.
+/// The progress of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BackupProgress {
-    /// The node that it is of.
+    /// The node that sends the backup.
     pub node: u64,
-    /// Everything up to this entry is in it.
+    /// The last log entry that the backup includes.
     pub index: u64,
-    /// What has arrived.
+    /// Bytes received so far.
     pub bytes: u64,
-    /// What there is.
+    /// The size of the backup.
     pub total_bytes: u64,
 }
 
 /// A member as the cluster knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberInfo {
-    /// Its id.
+    /// The node id, from 1.
     pub id: u64,
-    /// `voter`, `learner`, and while voters change `incoming` or `outgoing`.
+    /// The peer role: `voter`, `learner`, or during a change `incoming` or `outgoing`.
     pub part: String,
-    /// Whether it leads.
+    /// Whether this member is the leader.
     pub leads: bool,
-    /// Which disk it has; 0 until the leader has heard from it.
+    /// Identifies the member's disk; 0 until the leader has received a message from it.
     pub incarnation: u64,
-    /// Where it is reached; `None` if the cluster was told nonsense.
+    /// The member's addresses; `None` if they are malformed.
     pub node: Option<NodeConfig>,
-    /// How far its log is known to be; 0 when no leader could be asked.
+    /// The last entry known to be replicated to it; 0 if no leader responded.
     pub matched: u64,
-    /// Whether the leader has heard from it lately.
+    /// Whether the leader has recently received a message from it.
     pub recently_active: bool,
 }
 
-/// A client for operators.
+/// A client that administers a cluster. It finds the leader and retries what had no effect.
+///
+/// # Errors
+/// Each request fails with an [`AdminError`], which tells whether it may have taken effect.
+///
+/// # Blocking
+/// Each request suspends the calling fiber or thread until it completes or times out.
 pub struct AdminClient {
     nodes: BTreeMap<u64, MemberAddress>,
     clients: BTreeMap<u64, Client>,
@@ -116,7 +115,7 @@ pub struct AdminClient {
 }
 
 impl AdminClient {
-    /// An operator of the cluster; nothing is connected yet.
+    /// Creates a client, which connects on first use.
     #[must_use]
     pub fn new(config: &ClusterConfig, timeout: Duration) -> Self {
         let cluster_id = config.settings.handshake_id();
@@ -125,19 +124,16 @@ impl AdminClient {
         Self { nodes, clients: BTreeMap::new(), local, tls: config.settings.tls.clone(), timeout }
     }
 
-    /// The members: as the leader knows them, or, if there is none, as any node does.
+    /// Returns the members as the leader knows them or, without a leader, as any node does.
     ///
     /// # Errors
-    /// [`OperatorError::NoLeader`] when no node answers at all.
-    ///
-    /// # Blocking
-    /// Until then, or the timeout.
+    /// [`AdminError::NoLeader`] if no node responds.
     pub fn members(&mut self) -> Result<Vec<MemberInfo>, AdminError> {
         let started = Instant::now();
         let mut last = String::from("nothing was asked");
         let mut known = None;
         let mut ask = self.nodes.keys().copied().collect::<Vec<_>>();
-        // Each node once; then whoever they say leads.
+        // Try each node once, and the leader next as soon as a node names it.
         while let Some(id) = ask.pop() {
             match self.ask(id, &MembersRequest::default(), LOOK_TIMEOUT) {
                 Ok(MembersResponse { error: Some(error), .. }) => last = error.message,
@@ -162,24 +158,12 @@ impl AdminClient {
     }
 
     /// Adds a node as a learner.
-    ///
-    /// # Errors
-    /// [`OperatorError`].
-    ///
-    /// # Blocking
-    /// Until the cluster has agreed, or the timeout.
     pub fn add(&mut self, node: &NodeConfig) -> Result<Vec<MemberInfo>, AdminError> {
         let known = self.nodes.get(&node.id).filter(|known| known.node.ip == node.ip);
         self.add_named(node, known.and_then(|known| known.name.clone()))
     }
 
-    /// Adds a node as a learner. If it has a host name, the members reach it by that.
-    ///
-    /// # Errors
-    /// [`OperatorError`].
-    ///
-    /// # Blocking
-    /// Until the cluster has agreed, or the timeout.
+    /// Adds a node as a learner, which the members reach by host name if it has one.
     pub fn add_named(
         &mut self,
         node: &NodeConfig,
@@ -188,7 +172,7 @@ impl AdminClient {
         let member = MemberAddress { node: node.clone(), name };
         let address = Some(member.to_wire());
         self.nodes.insert(node.id, member);
-        // If it does not run yet, the first disk that is heard under its id will be taken for its own.
+        // If the node is not running yet, the leader accepts the first incarnation that it sees.
         let asked = self.ask(node.id, &MembersRequest::default(), JOIN_TIMEOUT);
         let incarnation = asked.map_or(0, |response| response.incarnation);
         self.change(&MembersRequest {
@@ -200,38 +184,20 @@ impl AdminClient {
     }
 
     /// Makes a learner a voter, once it has caught up.
-    ///
-    /// # Errors
-    /// [`OperatorError`].
-    ///
-    /// # Blocking
-    /// Until the cluster has agreed, or the timeout.
     pub fn promote(&mut self, id: u64) -> Result<Vec<MemberInfo>, AdminError> {
         self.change(&request(Action::Promote, id))
     }
 
-    /// Removes a member. The leader, too: it hands leadership over.
-    ///
-    /// # Errors
-    /// [`OperatorError`].
-    ///
-    /// # Blocking
-    /// Until the cluster has agreed, or the timeout.
+    /// Removes a member. A leader that is removed transfers leadership.
     pub fn remove(&mut self, id: u64) -> Result<Vec<MemberInfo>, AdminError> {
         self.change(&request(Action::Remove, id))
     }
 
-    /// Has leadership handed over to a voter, or to the one that is furthest.
-    ///
-    /// # Errors
-    /// [`OperatorError`].
-    ///
-    /// # Blocking
-    /// Until it is, or the timeout.
+    /// Transfers leadership to a voter, by default to the most up-to-date one.
     pub fn transfer(&mut self, to: Option<u64>) -> Result<Vec<MemberInfo>, AdminError> {
         let started = Instant::now();
         let mut members = self.change(&request(Action::Transfer, to.unwrap_or(0)))?;
-        // The old leader has answered, and no longer knows how far the others are.
+        // The response came from the old leader, which no longer tracks progress.
         while started.elapsed() < self.timeout
             && !members.iter().any(|member| member.leads && member.matched > 0)
         {
@@ -241,13 +207,7 @@ impl AdminClient {
         Ok(members)
     }
 
-    /// Has a node take a snapshot of its state now, and cut its log.
-    ///
-    /// # Errors
-    /// [`OperatorError::Node`].
-    ///
-    /// # Blocking
-    /// Until the snapshot is durable.
+    /// Makes a node take a snapshot and compact its log. Waits up to an hour for the snapshot.
     pub fn compact(&mut self, id: u64) -> Result<Compaction, AdminError> {
         let answer: CompactResponse = self
             .call(id, Method::KV_COMPACT, &CompactRequest {}, SNAPSHOT_TIMEOUT)
@@ -257,15 +217,9 @@ impl AdminClient {
         Ok(Compaction { snapshot_index, snapshot_bytes, log_bytes_before, log_bytes })
     }
 
-    /// Writes a snapshot of the cluster's state to `out`. Of the leader's, unless a node is named: then everything that was acknowledged
-    /// before this call is in it. `progress` is called as it arrives, and ends it by returning false.
-    ///
-    /// # Errors
-    /// [`OperatorError::NoLeader`], [`OperatorError::Node`], [`OperatorError::Output`]. The bytes are not verified: see
-    /// [`crate::backup`].
-    ///
-    /// # Blocking
-    /// Until it is there.
+    /// Writes a snapshot to `out`, without verifying it. Unless `node` is given it comes from the
+    /// leader, and includes every write acknowledged before this call. Waits up to an hour for the
+    /// snapshot, then calls `progress` for each chunk; `false` cancels.
     pub fn backup(
         &mut self,
         node: Option<u64>,
@@ -319,7 +273,7 @@ impl AdminClient {
         }
     }
 
-    /// Asks the leader, wherever it is. What certainly had no effect is tried again.
+    /// Sends `request` to the leader, and retries attempts that certainly had no effect.
     fn change(&mut self, request: &MembersRequest) -> Result<Vec<MemberInfo>, AdminError> {
         let started = Instant::now();
         let mut last = String::from("nothing was asked");
@@ -336,7 +290,7 @@ impl AdminClient {
                 Ok(response) => {
                     self.learn(&response);
                     let Some(error) = &response.error else {
-                        // A leader that has removed itself has nothing more to say.
+                        // A leader that has removed itself lists no members.
                         return if response.members.is_empty() {
                             self.members()
                         } else {
@@ -367,7 +321,7 @@ impl AdminClient {
         }
     }
 
-    /// Who leads, as the first node says that knows. The error is what the last one said.
+    /// Returns the first leader that a node names, or the last error.
     fn find_leader(&mut self) -> Result<u64, String> {
         let mut last = String::from("nothing was asked");
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
@@ -417,7 +371,7 @@ impl AdminClient {
         proto::decode(answer).map_err(RpcError::Remote)
     }
 
-    /// Members that the configuration file does not know.
+    /// Records the members' addresses, which the configuration file may lack.
     fn learn(&mut self, response: &MembersResponse) {
         for member in &response.members {
             let id = member.node_id;

@@ -1,19 +1,17 @@
-//! Backups as files: saved from a running cluster, looked at, and made into the data of a new one.
+//! Saves, verifies and restores backups.
 //!
-//! A backup is a snapshot's file (see `squall_raft::snapshot` for the bytes): the state of a whole cluster after one entry of its log.
+//! A backup is a snapshot file (see `squall_raft::snapshot`): the state after one log entry.
 //!
 //! # What a restored cluster is
 //!
-//! Another cluster, which begins with that state. Nobody may take it for the old one, whose nodes may still live and hold more:
+//! A restore creates a new cluster, because the old nodes may still run and hold newer data.
 //!
-//! - **Identity.** It has an id of its own. Nodes, clerks and files of the old cluster are refused by it, and it by them.
-//! - **Members** are those of the new configuration, and nobody else. Their disks are bound to their ids anew.
-//! - **Revisions** leap ahead by [`REVISIONS_SKIPPED`], which is more than the old cluster can have made since the backup. A client that
-//!   remembers a version from then must not find it again on another value, and a watcher is told to read its keys again, instead of
-//!   waiting for changes that were lost.
-//! - **Sessions** are kept: they say which requests are in the state. One that was repeated across the restoration still runs once.
-//! - **Expiry times** stand as they were given. What has expired since the backup is gone when the cluster starts: a lock or a lease must not
-//!   come back to life.
+//! - **Identity.** It has a new id, so the clusters reject each other's nodes, clients and files.
+//! - **Members** are those of the new configuration, with new incarnations.
+//! - **Revisions** advance by [`REVISIONS_SKIPPED`]. A version from the old cluster then never
+//!   matches another value, and watchers reread their keys instead of waiting for lost changes.
+//! - **Sessions** are kept, so a request that is retried across the restore still runs once.
+//! - **Expiry times** are kept, so a lock or lease that has expired since the backup stays expired.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write};
@@ -30,69 +28,55 @@ use crate::session::SessionLimits;
 use crate::state_machine::{KvStateMachine, MachineOptions, SnapshotSummary};
 use crate::store;
 
-/// By how much the revision of a restored cluster is ahead of the backup's. A hundred thousand changes a second need 127 days for it; and
-/// after thousands of restorations a revision is still exact in a client that keeps numbers as doubles.
+/// How far a restore advances the revision: 127 days at 100,000 changes per second. After thousands
+/// of restores a revision is still exact as a double.
 pub const REVISIONS_SKIPPED: u64 = 1 << 40;
 
-/// Why there is no backup, or nothing was restored.
+/// Why a backup or a restore failed.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum BackupError {
-    /// The cluster's, or a node's.
+    /// The cluster or a node failed the request.
     #[error(transparent)]
     AdminClient(#[from] AdminError),
-    /// The file's: its bytes are not those that were written.
     #[error("{} is damaged at byte {offset}: {reason}; use another backup", file.display())]
     Damaged {
-        /// The backup.
         file: PathBuf,
-        /// Where in the file, in bytes.
         offset: u64,
-        /// What was found.
         reason: &'static str,
     },
-    /// The file's, or the disk's: any other failure.
+    /// Any other failure of the file or the disk.
     #[error(transparent)]
     File(SnapshotError),
-    /// The file's: it is whole, but its content is not that of a store.
+    /// The checksums match, but the content is not a store.
     #[error("{}: {source}", file.display())]
     Content {
-        /// The backup.
         file: PathBuf,
-        /// What is wrong.
         source: store::SnapshotError,
     },
-    /// The operator's: the configuration is that of the cluster that was backed up.
     #[error(
         "{} is a backup of the very cluster that the configuration names: nothing was written. Its nodes would mix with what is restored; \
          give the new cluster an id of its own in its configuration file, for example cluster_id={proposal:032x}",
         file.display()
     )]
     SameCluster {
-        /// The backup.
         file: PathBuf,
-        /// An id that nobody has.
         proposal: u128,
     },
-    /// The operator's: there is something where the data would go.
     #[error("{} is not empty: nothing was written; restore into a new directory, or remove what is there", dir.display())]
     NotEmpty {
-        /// A node's data directory.
         dir: PathBuf,
     },
-    /// The disk's, or the system's.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// What was attempted.
         action: &'static str,
-        /// On which file.
         path: PathBuf,
-        /// The system's error.
         source: io::Error,
     },
 }
 
 impl BackupError {
-    /// Whether a backup's bytes are not what was written.
+    /// Returns whether the backup file is damaged.
     pub fn is_damage(&self) -> bool {
         matches!(self, BackupError::Damaged { .. } | BackupError::Content { .. })
     }
@@ -101,7 +85,7 @@ impl BackupError {
 impl From<SnapshotError> for BackupError {
     fn from(error: SnapshotError) -> Self {
         match error {
-            // What that error advises is for a node's own snapshots.
+            // That error's advice applies only to a node's own snapshots.
             SnapshotError::Corrupt { file, offset, reason } => {
                 BackupError::Damaged { file, offset, reason }
             }
@@ -114,30 +98,30 @@ fn at(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupErro
     move |source| BackupError::Io { action, path: path.to_owned(), source }
 }
 
-/// What a backup is of.
+/// The origin and content of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BackupInfo {
-    /// The cluster.
+    /// The cluster that was backed up.
     pub cluster_id: u128,
     /// The node that took the snapshot.
     pub node_id: NodeId,
-    /// The last entry of the log that is in it.
+    /// The last log entry that the backup includes.
     pub index: Index,
-    /// The term of that.
+    /// The term of that entry.
     pub term: Term,
     /// The size of the file.
     pub bytes: u64,
-    /// What is in the store.
+    /// A summary of the store.
     pub content: SnapshotSummary,
 }
 
-/// Reads a backup from the first byte to the last, and says what it is of.
+/// Reads a whole backup and verifies its checksums.
 ///
 /// # Errors
-/// [`BackupError::File`], [`BackupError::Content`], [`BackupError::Io`].
+/// [`BackupError`] if the file is unreadable or damaged.
 ///
 /// # Blocking
-/// Reads the file.
+/// For disk I/O.
 pub fn verify(file: &Path) -> Result<BackupInfo, BackupError> {
     let bytes = fs::metadata(file).map_err(at("look at", file))?.len();
     let mut reader = SnapshotReader::open(file)?;
@@ -149,14 +133,13 @@ pub fn verify(file: &Path) -> Result<BackupInfo, BackupError> {
     Ok(BackupInfo { cluster_id, node_id: writer.node_id, index, term, bytes, content })
 }
 
-/// Saves the state of a running cluster: see [`Operator::backup`]. The file gets its name, and replaces what had it, when it is whole,
-/// verified and durable.
+/// Saves a running cluster's state with [`AdminClient::backup`]. Replaces `file` atomically.
 ///
 /// # Errors
-/// [`BackupError`]; an older file of that name is as it was.
+/// [`BackupError`]; an existing `file` is unchanged.
 ///
 /// # Blocking
-/// Until it is there.
+/// Until the backup is verified and durable.
 pub fn save(
     admin: &mut AdminClient,
     node: Option<NodeId>,
@@ -187,11 +170,11 @@ pub fn save(
     saved
 }
 
-/// Makes the data directories of these nodes, below `data`, from which they start a new cluster with the backup's state. All nodes of
-/// the new cluster must begin with the same backup.
+/// Creates the data directories of `nodes` below `data` from a backup. All nodes of the new cluster
+/// must start from the same backup.
 ///
 /// # Errors
-/// [`BackupError`]. What was written before a failure is removed.
+/// [`BackupError`]; partial results are removed.
 ///
 /// # Blocking
 /// Until everything is durable.
@@ -221,7 +204,7 @@ pub fn restore(
         let proposal = u128::from_be_bytes(proposal);
         return Err(BackupError::SameCluster { file: file.to_owned(), proposal });
     }
-    // Loaded as a node would load it: what is restored is known to start. It is also written in the order of the new cluster's hash key.
+    // Loading proves that a node can start from it, and reorders it by the new hash key.
     let mut reader = SnapshotReader::open(file)?;
     let options = MachineOptions { hash_key: cluster_id, sessions: SessionLimits::DEFAULT };
     let mut machine = KvStateMachine::read_snapshot(options, &mut reader)

@@ -1,4 +1,4 @@
-//! The clerk: the cluster's own client. It finds the leader, retries across nodes, and has every write applied exactly once.
+//! The key-value client: finds the leader, retries across nodes, and writes exactly once.
 
 use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,45 +16,51 @@ use crate::session::SessionError;
 
 /// The pause before all nodes are tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// How long a node may take at first, before the next one is asked: it may have frozen. Each time that was
-/// not enough it doubles, because a large write on a slow disk is legal.
+/// The first timeout per attempt, in case a node is frozen. It doubles whenever it expires, because
+/// a large write on a slow disk may take longer.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
-/// How long a node may take to say who the members are.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why an operation has no result.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum KvClientError {
-    /// Not executed: no node could be reached that knows a leader, within the time given.
+    /// Not executed: no leader was reached within the timeout.
     #[error("no leader was found within {waited:.1?}; the last node asked said: {last}")]
     NoLeader {
-        /// How long the clerk tried.
         waited: Duration,
-        /// The last failure.
         last: ExecuteFailure,
     },
-    /// It may have been executed, or be executed later: the time was up before the outcome was known.
+    /// The operation may have been executed, or may be executed later.
     #[error("the outcome is not known: {0}")]
     Uncertain(String),
-    /// The cluster refused it. Not executed.
+    /// Not executed: the cluster refused the operation.
     #[error("{0}")]
     Refused(String),
-    /// The cluster has forgotten this clerk's session, and the next one at once. Not executed.
+    /// Not executed: the session expired, and so did its replacement.
     #[error("the cluster forgets sessions faster than requests come")]
     SessionForgotten,
-    /// The settings do not fit the RPC layer.
+    /// The RPC layer rejects the settings.
     #[error(transparent)]
     Rpc(#[from] RpcError),
-    /// The system has no random numbers.
     #[error("no random numbers: {0}")]
     Random(String),
-    /// The answer is not what the operation answers.
+    /// The reply has the wrong type for the operation.
     #[error("the cluster answered {0:?}")]
     UnexpectedReply(Reply),
 }
 
-/// A client of the cluster. Its operations may be called from several activities; writes are then made one after the other.
+/// A client with linearizable reads and exactly-once writes. Fibers and threads can share it; their
+/// operations run one at a time.
+///
+/// # Errors
+/// Each operation fails with a [`KvClientError`], which tells whether it may have been executed.
+///
+/// # Blocking
+/// Each operation suspends the calling fiber or thread until its reply or the timeout.
+///
+/// # Examples
 ///
 /// ```no_run
 /// use squall_kvserver::{clerk::Clerk, config::ClusterConfig};
@@ -74,20 +80,20 @@ pub struct KvClient {
 }
 
 struct Session {
-    /// Of the nodes in the configuration, and of members that joined later. Never empty.
+    /// The configured nodes, and members that joined later. Never empty.
     clients: Vec<(u64, Client)>,
     /// 0 until the first write opens it.
     client_id: u128,
     seq: u64,
-    /// Which client was the leader's, last time.
+    /// The index in `clients` of the last known leader.
     leader: usize,
 }
 
 impl KvClient {
-    /// A clerk of the cluster; nothing is connected yet. Operations give up after ten seconds.
+    /// Creates a client, which connects on first use. The default timeout is 10 s.
     ///
     /// # Errors
-    /// [`ClerkError::Rpc`] if the RPC layer refuses the settings.
+    /// [`KvClientError::Rpc`] if the RPC layer rejects the settings.
     pub fn new(config: &ClusterConfig) -> Result<Self, KvClientError> {
         let cluster_id = config.settings.handshake_id();
         let local = LocalIdentity { cluster_id, node_id: 0, feature_level: 0 };
@@ -107,19 +113,13 @@ impl KvClient {
         Ok(Self { local, rpc, timeout: Duration::from_secs(10), session })
     }
 
-    /// Gives up an operation after this long.
+    /// Sets the timeout of each operation.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// The value of a key, linearizable; `None` if there is none.
-    ///
-    /// # Errors
-    /// [`ClerkError`].
-    ///
-    /// # Blocking
-    /// Until the answer, or the timeout.
+    /// Returns the value of a key, if it exists.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, KvClientError> {
         match self.one(&[b"GET", key.as_ref()], true)? {
             Reply::Bulk(value) => Ok(Some(value)),
@@ -129,12 +129,6 @@ impl KvClient {
     }
 
     /// Sets a key, exactly once.
-    ///
-    /// # Errors
-    /// [`ClerkError`].
-    ///
-    /// # Blocking
-    /// Until it is applied, or the timeout.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), KvClientError> {
         match self.one(&[b"SET", key.as_ref(), value.as_ref()], false)? {
             Reply::Status(_) => Ok(()),
@@ -143,12 +137,6 @@ impl KvClient {
     }
 
     /// Appends to a key's value, exactly once, and returns the new length.
-    ///
-    /// # Errors
-    /// [`ClerkError`].
-    ///
-    /// # Blocking
-    /// Until it is applied, or the timeout.
     pub fn append(
         &self,
         key: impl AsRef<[u8]>,
@@ -160,13 +148,7 @@ impl KvClient {
         }
     }
 
-    /// Deletes a key, exactly once. False if there was none.
-    ///
-    /// # Errors
-    /// [`ClerkError`].
-    ///
-    /// # Blocking
-    /// Until it is applied, or the timeout.
+    /// Deletes a key, exactly once, and returns whether it existed.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, KvClientError> {
         match self.one(&[b"DEL", key.as_ref()], false)? {
             Reply::Integer(count) => Ok(count > 0),
@@ -174,13 +156,7 @@ impl KvClient {
         }
     }
 
-    /// Executes a batch of Redis commands together, exactly once if it writes, and returns a reply for each.
-    ///
-    /// # Errors
-    /// [`ClerkError`].
-    ///
-    /// # Blocking
-    /// Until it is executed, or the timeout.
+    /// Executes a batch of Redis commands together, and returns a reply for each.
     pub fn execute(
         &self,
         commands: Vec<Vec<Bytes>>,
@@ -189,13 +165,7 @@ impl KvClient {
         self.execute_traced(commands, read_only, None)
     }
 
-    /// The same, under a number under which each node remembers for a while what it did with a write, and when.
-    ///
-    /// # Errors
-    /// [`ClerkError`].
-    ///
-    /// # Blocking
-    /// Until it is executed, or the timeout.
+    /// Executes a batch with a trace id, under which each node records the stages of a write.
     pub fn execute_traced(
         &self,
         commands: Vec<Vec<Bytes>>,
@@ -210,7 +180,7 @@ impl KvClient {
             );
         }
         let commands = Arc::new(commands);
-        // The cluster forgets a session that has been idle for long. The request was not executed then: a new session asks for it again.
+        // An idle session expires. The request was not executed then, so retry in a new session.
         match self.write(&mut session, &commands, trace) {
             Err(KvClientError::SessionForgotten) => self.write(&mut session, &commands, trace),
             result => result,
@@ -227,8 +197,8 @@ impl KvClient {
             let mut id = [0; 16];
             getrandom::fill(&mut id).map_err(|error| KvClientError::Random(error.to_string()))?;
             let client_id = u128::from_be_bytes(id).max(1);
-            // An empty first request opens the session: from the second on the cluster refuses a
-            // session that it has forgotten instead of taking a late retry for a new request.
+            // An empty request opens the session. From request 2 on, the cluster rejects an expired
+            // session instead of mistaking a late retry for a new request.
             let mut open = Request::new(Some((client_id, 1)), Vec::new(), false);
             self.attempt(session, &mut open)?;
             (session.client_id, session.seq) = open.session.unwrap_or_default();
@@ -243,7 +213,7 @@ impl KvClient {
         };
         let result = self.attempt(session, &mut request);
         if result.is_err() {
-            // Its number may still be under way somewhere: a later request must not follow in the same session.
+            // The request may still be in flight, so the next one needs a new session.
             session.client_id = 0;
         }
         result
@@ -265,7 +235,7 @@ impl KvClient {
     ) -> Result<Vec<Reply>, KvClientError> {
         let started = Instant::now();
         let mut in_doubt = None;
-        // Each node has its turn, whatever the hints say: stale ones can form a cycle.
+        // Try the nodes round-robin between hints: stale hints can form a cycle.
         let (mut turn, mut follows_hint, mut failures) = (session.leader, false, 0);
         let mut attempt_timeout = ATTEMPT_TIMEOUT_MIN;
         loop {
@@ -338,7 +308,7 @@ impl KvClient {
 }
 
 impl KvClient {
-    /// The leader joined after the configuration was written: whoever named it knows where it is.
+    /// Fetches the members from the node that named a leader which the configuration lacks.
     fn learn_members(&self, session: &mut Session) {
         let (_, client) = &session.clients[session.leader];
         let body = proto::encode(&MembersRequest::default());

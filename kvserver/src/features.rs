@@ -1,19 +1,18 @@
-//! What a release can do that an earlier one could not, counted in levels, so that releases can work together while a cluster is upgraded.
+//! Feature levels, which let different releases work together during a rolling upgrade.
 //!
-//! Each node says its level when it connects. The cluster has a level of its own, which is part of the replicated state: the leader raises it, by
-//! an entry of the log, once every member has said that it can more. What a feature adds to log entries or snapshots is written from its level on,
-//! and not before; so no member ever meets what it does not know. A node whose release, or configuration, stays below its cluster's level stops
-//! with a message that says so, instead of guessing.
+//! Each node sends its level in the handshake. The cluster's level is replicated state: the leader
+//! raises it with a log entry once every member supports a higher one. Log entries and snapshots
+//! use a feature only from its level on. A node below its cluster's level stops with an error.
 //!
-//! Whoever adds to what is replicated raises [`LEVEL`], gives the feature a constant here, and asks for it where it is used.
+//! To extend a replicated format, raise [`LEVEL`], add a constant here, and check it before use.
 
-/// What this release can do.
+/// The highest level that this release supports.
 pub const LEVEL: u32 = 4;
 
-/// The level of clusters that were founded by releases without levels, and of new ones until their members have found each other.
+/// The level of releases without levels, and of a new cluster until all members have connected.
 pub const LEVEL_FIRST: u32 = 1;
 
-/// From this level on a log entry may carry the number under which its request is traced through the cluster.
+/// From this level on a log entry may carry a trace id.
 pub const TRACED_ENTRIES: u32 = 2;
 
 /// From this level on the store remembers the versions of removed keys, for `WATCH`.

@@ -1,30 +1,31 @@
-//! Where the time of writes goes: how long each stage took, in histograms that cost a write some additions and no lock.
+//! The stages of a write, and lock-free histograms of their durations.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// A stage of a write, in the order in which it passes them. [`Stage::Wal`] and [`Stage::Quorum`] begin together: the leader's disk works while the
-/// followers' do, and only the latter is waited for.
+/// The stages of a write, in order. Metrics, the slow log and traces all use this list.
+///
+/// [`Stage::Wal`] and [`Stage::Quorum`] begin together, and a write waits only for the latter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// From the arrival of its bytes until it is known to make sense.
+    /// From the arrival of the request until it is validated.
     Parse,
-    /// It is encoded and handed to the Raft group.
+    /// Until it is encoded and proposed to the Raft group.
     Propose,
-    /// It waits until the group's owner appends it to the log.
+    /// Until the Raft loop appends it to the log.
     Queue,
-    /// The leader has it on its disk.
+    /// Until it is durable on this node.
     Wal,
-    /// The leader knows that a majority has it on disk.
+    /// Until this node knows that it is committed.
     Quorum,
-    /// It waits for its turn, and is applied.
+    /// Until it is applied.
     Apply,
-    /// Whoever waits for the reply wakes up.
+    /// Until the fiber that waits for the reply wakes.
     Reply,
 }
 
 impl Stage {
-    /// All, in order.
+    /// All stages, in order.
     pub const ALL: [Stage; 7] = [
         Stage::Parse,
         Stage::Propose,
@@ -35,7 +36,7 @@ impl Stage {
         Stage::Reply,
     ];
 
-    /// Its name in metrics, in the slow log and on the wire.
+    /// Returns the name in metrics and in the slow log.
     pub fn name(self) -> &'static str {
         match self {
             Stage::Parse => "parse",
@@ -49,28 +50,22 @@ impl Stage {
     }
 }
 
-/// The moments at which a write passed from stage to stage on the leader.
+/// When a write arrived at the leader, and when each [`Stage`] ended.
 #[derive(Clone, Copy, Debug)]
+#[allow(missing_docs, reason = "one field per stage")]
 pub struct StageTimestamps {
-    /// Its bytes arrived.
     pub received: Instant,
-    /// It was found to make sense.
     pub parsed: Instant,
-    /// The Raft group has it.
     pub proposed: Instant,
-    /// It is in the leader's log.
     pub appended: Instant,
-    /// It is on the leader's disk. `None` if others were faster.
+    /// `None` if the entry was committed before the leader's own sync.
     pub synced: Option<Instant>,
-    /// It is committed.
     pub committed: Instant,
-    /// It is applied.
     pub applied: Instant,
-    /// Who waited for it goes on.
     pub woken: Instant,
 }
 
-/// How long the stages took.
+/// The duration of each stage of one write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StageTimes([Duration; Stage::ALL.len()]);
 
@@ -91,7 +86,7 @@ impl From<StageTimestamps> for StageTimes {
             since(received, parsed),
             since(parsed, proposed),
             since(proposed, appended),
-            // Still under way when the write was committed: it took at least so long.
+            // A sync that was still in progress at the commit took at least this long.
             since(appended, synced.unwrap_or(committed)),
             since(appended, committed),
             since(committed, applied),
@@ -101,23 +96,23 @@ impl From<StageTimestamps> for StageTimes {
 }
 
 impl StageTimes {
-    /// As they are sent to the node that the client asked.
+    /// Encodes the durations as microseconds.
     pub(crate) fn to_wire(self) -> Vec<u32> {
         self.0.iter().map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)).collect()
     }
 
-    /// What another node sent; `None` if it counts other stages, or none.
+    /// Returns `None` if the sender has a different number of stages.
     pub(crate) fn from_wire(us: &[u32]) -> Option<Self> {
         let us: [u32; Stage::ALL.len()] = us.try_into().ok()?;
         Some(Self(us.map(|us| Duration::from_micros(us.into()))))
     }
 
-    /// Each stage with its time.
+    /// Returns each stage with its duration.
     pub fn iter(&self) -> impl Iterator<Item = (Stage, Duration)> {
         Stage::ALL.into_iter().zip(self.0)
     }
 
-    /// From the first stage to the last.
+    /// Returns the time from arrival to reply.
     pub fn total(&self) -> Duration {
         self.iter().filter(|(stage, _)| *stage != Stage::Wal).map(|(_, time)| time).sum()
     }
@@ -137,21 +132,20 @@ impl Latencies {
         self.total.record(times.total());
     }
 
-    /// The stages' histograms by name, and that of the whole.
+    /// Returns each stage's histogram by name, then that of the total.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, &Histogram)> {
         Stage::ALL.into_iter().map(Stage::name).zip(&self.stages).chain([("total", &self.total)])
     }
 }
 
-/// Times up to this power of two of nanoseconds, about a microsecond, are counted as one.
+/// Durations are clamped to these powers of two of nanoseconds: about 1 µs to 1 min.
 const FIRST_POWER: u32 = 10;
-/// And from this one on, about a minute.
 const LAST_POWER: u32 = 36;
-/// Each power of two is divided into so many buckets: a time is known to an eighth.
+/// Buckets per power of two.
 const STEPS: usize = 8;
 const BUCKETS: usize = (LAST_POWER - FIRST_POWER) as usize * STEPS;
 
-/// How many times lasted how long.
+/// A log-linear histogram of durations.
 #[derive(Debug)]
 pub struct Histogram {
     buckets: [AtomicU64; BUCKETS],
@@ -165,7 +159,7 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts a time.
+    /// Counts a duration.
     pub fn record(&self, time: Duration) {
         let ns = u64::try_from(time.as_nanos())
             .unwrap_or(u64::MAX)
@@ -177,7 +171,7 @@ impl Histogram {
         self.sum_ns.fetch_add(ns, Ordering::Relaxed);
     }
 
-    /// What has been counted until now.
+    /// Returns a snapshot of the counts.
     pub fn counted(&self) -> Counted {
         let buckets: Vec<u64> =
             self.buckets.iter().map(|count| count.load(Ordering::Relaxed)).collect();
@@ -185,21 +179,21 @@ impl Histogram {
     }
 }
 
-/// What a histogram held at one moment.
+/// A snapshot of a [`Histogram`].
 #[derive(Clone, Debug)]
 pub struct Counted {
     buckets: Vec<u64>,
-    /// Of all times.
+    /// The sum of all samples.
     pub sum: Duration,
 }
 
 impl Counted {
-    /// How many times there are.
+    /// Returns the number of samples.
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
 
-    /// Which time `share` of them do not exceed, to an eighth; zero if there are none.
+    /// Returns the quantile `share`, at most 12.5 % too high; zero without samples.
     pub fn quantile(&self, share: f64) -> Duration {
         let wanted = (self.count() as f64 * share).ceil().max(1.0) as u64;
         let mut seen = 0;
@@ -210,15 +204,13 @@ impl Counted {
         self.buckets.iter().position(reaches).map_or(Duration::ZERO, upper_bound)
     }
 
-    /// How many there are between one power of two of time, in nanoseconds, and the next, which is told. What was longer than the last is
-    /// counted there.
+    /// Returns upper bound and count for each power of two. The last includes all longer samples.
     pub fn powers(&self) -> impl Iterator<Item = (Duration, u64)> {
         let powers = self.buckets.chunks(STEPS).enumerate();
         powers.map(|(power, counts)| (upper_bound(power * STEPS + STEPS - 1), counts.iter().sum()))
     }
 }
 
-/// Where a bucket ends.
 fn upper_bound(bucket: usize) -> Duration {
     let power = FIRST_POWER + (bucket / STEPS) as u32;
     let step = (1_u64 << power) / STEPS as u64;

@@ -1,26 +1,15 @@
-//! The Squall server: a replicated, linearizable, durable key-value store that any Redis client can use.
+//! The Squall server: a replicated, linearizable, durable key-value store that any Redis client can
+//! use.
 //!
-//! This crate owns the store, the commands, the Redis front end and the configuration. It is ordinary
-//! blocking Rust over `std`: it knows neither fibers nor event loops, holds no global mutable state (several
-//! nodes may live in one process), and reads no clock below the front end: the time of an operation is part
-//! of it.
+//! The crate is blocking Rust over `std` without global mutable state, so several nodes can run in
+//! one process. The store reads no clock: each operation carries its time. The clients and the
+//! configuration are re-exported from `squall-client`.
 //!
-//! - [`resp`]: the Redis protocol and the loop that serves one connection;
-//! - [`command`]: what each command means, as a function of the store and the time given;
-//! - [`store`]: the keys and values, with point-in-time views;
-//! - [`session`]: the table that makes a retried request run once;
-//! - [`history`]: the latest changes of the store, for those who watch keys;
-//! - [`features`]: what this release can do, and how releases work together;
-//! - [`latency`]: how long each stage of a write takes;
-//! - [`machine`]: store and sessions as one deterministic state machine, and the format of its log entries;
-//! - [`config`]: the cluster's configuration file;
-//! - [`load`]: load on a cluster, measured;
-//! - [`node`]: one member of a cluster: the machine behind Raft, and its ports;
-//! - [`backup`]: backups as files, and new clusters made from them;
-//! - [`clerk`]: the cluster's own client, exactly once across failovers;
-//! - [`operator`]: the operator's client: who the members are, and changes of that;
-//! - [`status`]: the client of a node's admin port;
-//! - [`cluster`]: the supervisor that runs a process per node.
+//! - [`resp`] parses requests and serves Redis connections.
+//! - [`command`] defines each command as a function of the [`store`] and a time.
+//! - [`session`] deduplicates retried requests; [`change_feed`] keeps changes for watchers.
+//! - [`state_machine`] applies log entries to the store and the sessions.
+//! - [`node`] runs the state machine behind Raft; [`supervisor`] runs one process per node.
 
 #![forbid(unsafe_code)]
 
@@ -48,8 +37,7 @@ pub mod supervisor;
 #[doc(hidden)]
 pub use renamed::*;
 
-/// The message of an error for people, with its causes. Most errors of this workspace already say what caused them; a
-/// cause is added only where the message lacks it.
+/// Formats an error with those of its causes that its message does not already contain.
 pub fn explain(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
@@ -64,12 +52,12 @@ pub fn explain(error: &(dyn std::error::Error + 'static)) -> String {
     text
 }
 
-/// Locks a value that is consistent at every step, so that a panic elsewhere leaves it usable.
+/// Locks a value that is consistent at every step, and ignores poisoning.
 pub(crate) fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-/// Lets other fibers run now and then during a long loop, so that consensus does not wait for it.
+/// Yields periodically during a long loop, so that the loop does not delay consensus.
 pub(crate) fn paced<I: IntoIterator>(items: I) -> impl Iterator<Item = I::Item> {
     let mut count = 0_usize;
     items.into_iter().inspect(move |_| {
@@ -80,7 +68,7 @@ pub(crate) fn paced<I: IntoIterator>(items: I) -> impl Iterator<Item = I::Item> 
     })
 }
 
-/// Starts a concurrent activity. The one place where this crate does so.
+/// Starts a detached task.
 pub(crate) fn spawn<F>(name: impl Into<String>, body: F) -> std::io::Result<()>
 where
     F: FnOnce() + Send + 'static,

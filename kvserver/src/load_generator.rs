@@ -1,9 +1,7 @@
-//! Load on a cluster, and how it copes: many clients of the Redis port at once, in a closed loop (each as fast as it is answered) or in an
-//! open one (so many requests a second, whether answered or not).
+//! A load generator for the Redis port, with a closed loop or an open loop at a fixed rate.
 //!
-//! In an open loop the time of a request counts from when it was due, not from when a client that waited for the one before
-//! could send it: else a server that stalls for a second would be charged one slow request instead of all that should have been made in that
-//! second (Tene, "How NOT to Measure Latency", on coordinated omission).
+//! An open loop measures latency from when a request was due, not from when it was sent. This
+//! avoids coordinated omission (Tene, "How NOT to Measure Latency").
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,14 +14,14 @@ use squall_rpc::tls::Tls;
 
 use crate::resp::{Reply, RespClient};
 
-/// Longer times than this are counted as this.
+/// Longer latencies are clamped to this.
 const LATENCY_US_MAX: u64 = 600_000_000;
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause before a client that was refused or disconnected tries again.
+/// The pause after an error reply or a lost connection.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const ZIPF_EXPONENT: f64 = 0.99;
 
-/// What a request does.
+/// The command that a request sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
     /// `GET`.
@@ -38,7 +36,7 @@ pub enum Operation {
 pub const OPERATIONS: [Operation; 3] = [Operation::Get, Operation::Put, Operation::Append];
 
 impl Operation {
-    /// Its name in reports.
+    /// Returns the name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Operation::Get => "get",
@@ -48,84 +46,84 @@ impl Operation {
     }
 }
 
-/// Which keys are asked for.
+/// How keys are chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Distribution {
-    /// All equally often.
+    /// All keys are equally likely.
     Uniform,
-    /// Few of them most of the time, as in YCSB: the nth most popular with a weight of n to the power of -0.99.
+    /// As in YCSB: the key of rank n has the weight n^-0.99.
     Zipfian,
 }
 
-/// What load to make.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Load {
     /// The Redis ports of the nodes; the clients are spread over them.
     pub addresses: Vec<SocketAddr>,
-    /// What to authenticate with.
+    /// The password for `AUTH`.
     pub password: Option<Vec<u8>>,
-    /// What to encrypt the connections with.
+    /// The certificates, if connections are encrypted.
     pub tls: Option<Tls>,
-    /// How many connections.
+    /// The number of connections.
     pub clients: usize,
     /// How many requests a client sends before it waits for their replies.
     pub pipeline: usize,
-    /// How often each of [`OPERATIONS`] is made, as weights.
+    /// The weight of each of [`OPERATIONS`].
     pub mix: [u32; 3],
-    /// How many keys there are.
+    /// The number of distinct keys.
     pub keys: u64,
-    /// Which of them are asked for.
+    /// How keys are chosen.
     pub distribution: Distribution,
-    /// How long values are, in bytes. What is appended is 16 bytes at most.
+    /// The size of a value. `APPEND` sends at most 16 bytes.
     pub value_bytes: usize,
-    /// Requests a second, of all clients together; `None` for as many as are answered.
+    /// Requests per second over all clients; `None` for a closed loop.
     pub rate: Option<f64>,
     /// How long to measure.
     pub duration: Duration,
-    /// How long to work before that.
+    /// How long to run before measuring.
     pub warm_up: Duration,
 }
 
-/// What came of it.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Report {
-    /// How long was measured.
+    /// The measured time, without the warm-up.
     pub elapsed: Duration,
-    /// The times of each of [`OPERATIONS`] in microseconds.
+    /// The latencies of each of [`OPERATIONS`].
     pub latency_us: [Histogram<u64>; 3],
-    /// Requests that were answered with an error, or whose connection broke.
+    /// Error replies and failed connections.
     pub errors: u64,
-    /// The first error.
+    /// The text of the first error.
     pub first_error: Option<String>,
-    /// Requests answered in each whole second of the measurement.
+    /// Each whole second of the measurement.
     pub timeline: Vec<Second>,
 }
 
 /// One second of a measurement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Second {
-    /// Requests answered.
+    /// Successful requests.
     pub requests: u64,
-    /// The longest time of one of them, in microseconds.
+    /// The highest latency among them.
     pub latency_us_max: u64,
 }
 
 impl Report {
-    /// Requests answered without an error.
+    /// Returns the number of successful requests.
     pub fn requests(&self) -> u64 {
         self.latency_us.iter().map(Histogram::len).sum()
     }
 
-    /// Requests answered per second.
+    /// Returns the successful requests per second.
     pub fn rate(&self) -> f64 {
         self.requests() as f64 / self.elapsed.as_secs_f64()
     }
 
-    /// The times of all operations together.
+    /// Returns the latencies of all operations together.
     pub fn all_latency_us(&self) -> Histogram<u64> {
         let mut all = new_histogram();
         for latency_us in &self.latency_us {
-            // Of the same bounds, so it fits.
+            // Cannot fail: the bounds are equal.
             let _ = all.add(latency_us);
         }
         all
@@ -136,18 +134,18 @@ fn new_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("the bounds are in order")
 }
 
-/// How far a run is.
+/// The progress of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
-    /// Since the first request.
+    /// The time since the start.
     pub elapsed: Duration,
-    /// Requests answered so far, the warm-up's among them.
+    /// Successful requests so far, including the warm-up.
     pub requests: u64,
     /// Errors so far.
     pub errors: u64,
 }
 
-/// What the clients of a run have in common.
+/// The state that all clients share.
 struct Run {
     load: Load,
     keys: Keys,
@@ -158,15 +156,15 @@ struct Run {
     first_error: Mutex<Option<String>>,
 }
 
-/// Makes the load until it is done or `goes_on` says no; that is asked about four times a second.
+/// Generates load until the time is up or `proceed` returns false. Calls it every 250 ms.
 ///
 /// # Errors
-/// When no client can connect.
+/// If the first connection to any of the addresses fails.
 ///
 /// # Blocking
 /// For the duration of the run.
 pub fn run(load: Load, mut goes_on: impl FnMut(Progress) -> bool) -> io::Result<Report> {
-    // Fail at once, and with the system's words, rather than as so many clients that fail.
+    // Fail early with the system's error, instead of once per client.
     for address in &load.addresses {
         RespClient::connect(*address, load.tls.as_ref(), load.password.as_deref(), TIMEOUT)
             .map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))?;
@@ -224,7 +222,7 @@ pub fn run(load: Load, mut goes_on: impl FnMut(Progress) -> bool) -> io::Result<
             all.latency_us_max = all.latency_us_max.max(own.latency_us_max);
         }
     }
-    // What is left of the last second would look like a slow one.
+    // A partial last second would look like a slow one.
     report.timeline.truncate(elapsed.as_secs().max(1) as usize);
     report.errors = run.errors.load(Ordering::Relaxed);
     report.first_error = run.first_error.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -240,7 +238,7 @@ struct Client<'a> {
     run: &'a Run,
     random: fastrand::Rng,
     value: Vec<u8>,
-    /// When its next request is due, and how long after that the one that follows, in an open loop.
+    /// In an open loop: when the next request is due, and the interval.
     due: Option<(Instant, Duration)>,
     number: usize,
     measured: Measured,
@@ -253,7 +251,7 @@ impl<'a> Client<'a> {
         let value = (0..load.value_bytes).map(|_| random.alphanumeric() as u8).collect();
         let due = load.rate.map(|rate| {
             let interval = Duration::from_secs_f64(clients as f64 / rate);
-            // Spread, so that the clients do not all send at the same moments.
+            // Stagger the clients, so that they do not send in bursts.
             (run.started + interval.mul_f64(number as f64 / clients as f64), interval)
         });
         let measured =
@@ -313,7 +311,7 @@ impl<'a> Client<'a> {
         Ok(())
     }
 
-    /// When the next request is due, which is now; `None` if the run ends before.
+    /// Waits until the next request is due, and returns that time; `None` if the run ends first.
     fn wait_until_due(&mut self) -> Option<Instant> {
         let Some((due, interval)) = &mut self.due else { return Some(Instant::now()) };
         let next = *due;
@@ -373,10 +371,9 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Chooses keys.
 enum Keys {
     Uniform(u64),
-    /// The sums of the weights of the first keys by popularity.
+    /// Cumulative weights, by rank.
     Zipfian(Vec<f64>),
 }
 

@@ -12,37 +12,30 @@ use crate::config::Settings;
 const TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
-/// Why an admin port gave no JSON.
+/// Why an HTTP request failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum StatusError {
-    /// The node's name has no address.
     #[error("its name cannot be resolved")]
     Unresolved,
-    /// No connection was made.
     #[error("cannot reach {0}")]
     Connect(SocketAddr, #[source] io::Error),
-    /// The TLS handshake failed.
     #[error("no encrypted connection to {0}")]
     Tls(SocketAddr, #[source] io::Error),
-    /// The connection failed or timed out.
     #[error("{0} does not answer")]
     Io(SocketAddr, #[source] io::Error),
-    /// The node refused with this text.
+    /// The status is not 200; this is the body.
     #[error("{0}")]
     Refused(String),
-    /// The response lacks this format.
     #[error("the answer is not {0}")]
     Malformed(&'static str),
 }
 
-/// Requests `path` from the admin port at `address`.
+/// Requests `path` from the admin port at `address`. Blocks for up to 2 s per step.
 ///
 /// # Errors
-/// [`StatusError`].
-///
-/// # Blocking
-/// Up to 2 s for each step.
+/// [`StatusError`] unless the response is JSON with status 200.
 pub fn get_json(
     settings: &Settings,
     address: SocketAddr,

@@ -1,4 +1,4 @@
-//! The supervisor: one process per node on this machine, started, watched, and stopped together.
+//! The supervisor: starts one process per node on this machine, restarts them, and stops them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,64 +11,55 @@ use nix::unistd::Pid;
 
 use crate::config::ClusterConfig;
 
-/// What a node exits with when starting it again would fail in the same way.
+/// The exit code of a node that would fail in the same way after a restart.
 pub const EXIT_PERMANENT: i32 = 2;
-/// What a node exits with that the cluster has no place for: the others go on without it.
+/// The exit code of a node that is not a member. The other nodes continue without it.
 pub const EXIT_REMOVED: i32 = 3;
 
-/// The pause before a node that died is started again: at once if it had run for a while, later and later if it keeps dying.
+/// The bounds of the exponential backoff between restarts.
 const RESTART_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// A node that ran this long has earned a prompt restart.
+/// The backoff resets after a node has run this long.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// How long nodes may take to stop in order before they are killed.
+/// The time for a graceful stop, before SIGKILL.
 const STOP_GRACE: Duration = Duration::from_secs(15);
 
 /// Why the supervisor gave up.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum SupervisorError {
-    /// A node's process cannot be started.
     #[error("cannot start node {id}: {source}")]
     Start {
-        /// The node.
         id: u64,
-        /// What the system says.
         source: io::Error,
     },
-    /// A node ended with an error that a restart does not mend, and no majority is left or one of
-    /// its ports is taken.
+    /// A node failed permanently, and either no majority is left or one of its ports is taken.
     #[error("node {id} cannot run ({status}); its message is above")]
     Permanent {
-        /// The node.
         id: u64,
-        /// How it ended.
         status: ExitStatus,
     },
-    /// The system gives no thread.
+    /// The thread that waits for the process cannot be started.
     #[error("cannot watch node {id}: {source}")]
     Watch {
-        /// The node.
         id: u64,
-        /// What the system says.
         source: io::Error,
     },
 }
 
-/// What the supervisor reacts to.
+/// An input of the supervisor.
 pub enum Event {
     /// A node's process has ended.
     Ended(u64, ExitStatus),
-    /// The user wants everything to stop.
+    /// The user requests a stop.
     Stop,
 }
 
-/// Runs nodes `ids` of the cluster in `config_file` until told to stop by [`Event::Stop`] on `events`, the receiver of `sender`.
+/// Runs the nodes `ids`, and blocks until [`Event::Stop`] arrives on `events`, the receiver of
+/// `sender`.
 ///
 /// # Errors
-/// [`SupervisorError`]; the other nodes have been stopped.
-///
-/// # Blocking
-/// Until then.
+/// [`SupervisorError`], after the other nodes have been stopped.
 pub fn supervise(
     ids: &[u64],
     config_file: &Path,
@@ -82,7 +73,7 @@ pub fn supervise(
         let mut command = Command::new(&program);
         command.args(["node", "--supervised", "--id"]).arg(id.to_string());
         command.arg("-f").arg(config_file).arg("--data").arg(data_dir);
-        // The node ends when this pipe does, so none outlives a supervisor that was killed.
+        // The node stops when this pipe closes, so it cannot outlive a killed supervisor.
         command.stdin(Stdio::piped());
         command
     };
@@ -182,7 +173,7 @@ impl Supervised {
         let events = events.clone();
         let watch = move || {
             if let Ok(status) = child.wait() {
-                // Nobody listens any more when the supervisor has ended first.
+                // The supervisor may have ended first.
                 let _ = events.send(Event::Ended(id, status));
             }
         };
@@ -193,7 +184,7 @@ impl Supervised {
         Ok(())
     }
 
-    /// Notes that the process has ended; returns the pause before the next start.
+    /// Records the exit, and returns the pause before the next start.
     fn ended(&mut self) -> Duration {
         (self.lifeline, self.pid) = (None, None);
         if self.started.elapsed() >= STABLE_AFTER {
@@ -206,7 +197,7 @@ impl Supervised {
     }
 }
 
-/// Stops what runs: in order, and what does not end in time by force.
+/// Stops all nodes gracefully, and kills those that take too long.
 fn stop(nodes: &mut [Supervised], events: &mpsc::Receiver<Event>) {
     nodes.iter_mut().for_each(|node| node.lifeline = None);
     let deadline = Instant::now() + STOP_GRACE;
@@ -221,12 +212,12 @@ fn stop(nodes: &mut [Supervised], events: &mpsc::Receiver<Event>) {
     }
     for node in nodes.iter().filter_map(|node| Some((node.id, node.pid?))) {
         log::warn!("node {} does not stop; killing process {}", node.0, node.1);
-        // Its watcher has not reaped it yet, so the number is still its own. Gone already is as good as killed.
+        // The process is not reaped yet, so its pid cannot have been reused.
         let _ = kill(Pid::from_raw(node.1 as i32), Signal::SIGKILL);
     }
 }
 
-/// Where a cluster that is started without any arguments keeps everything.
+/// Returns the data directory of a cluster that is started without arguments.
 pub fn default_data_dir() -> PathBuf {
     PathBuf::from("squall-data")
 }

@@ -1,4 +1,4 @@
-//! Where a member is reached, in the forms that the log and the wire have for it.
+//! A member's address, and its encodings in the log and on the wire.
 
 use std::net::{IpAddr, Ipv4Addr};
 

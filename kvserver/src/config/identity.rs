@@ -1,7 +1,7 @@
-//! Finds the id of a cluster whose file names none. Called by the programs after they load the file.
+//! Finds the id of a cluster whose file names none. Programs call it after loading the file.
 //!
-//! Such a cluster got its id from the addresses that it was founded with. The id stays when the
-//! addresses change: it is then read from a data directory, or from a running node.
+//! Such an id is derived from the initial addresses. It outlives a change of addresses, and must
+//! then be read from a data directory or a running node.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -17,7 +17,7 @@ impl ClusterConfig {
     /// whether an id was taken.
     ///
     /// # Blocking
-    /// For the disk.
+    /// For disk I/O.
     pub fn adopt_stored_id(&mut self, data: &Path, id: u64) -> bool {
         let stored = || Wal::stored_identity(&data_dir(data, id).join("wal"));
         let found = self.settings.cluster_id_is_derived.then(stored).flatten();
@@ -26,11 +26,11 @@ impl ClusterConfig {
             .is_some()
     }
 
-    /// Takes the id from the first node that answers at its admin port, unless the file names one.
-    /// Returns whether an id was taken.
+    /// Takes the id from the first admin port that responds, unless the file names one. Returns
+    /// whether an id was taken.
     ///
     /// # Blocking
-    /// For a few seconds if no node answers.
+    /// For a few seconds if no node responds.
     pub fn adopt_running_id(&mut self) -> bool {
         if !self.settings.cluster_id_is_derived {
             return false;
@@ -38,7 +38,7 @@ impl ClusterConfig {
         let (sender, found) = mpsc::channel();
         for node in self.nodes.clone() {
             let (settings, sender) = (self.settings.clone(), sender.clone());
-            // All together: a frozen node must not delay the answer of another.
+            // In parallel: a frozen node must not delay the others.
             let _ = std::thread::Builder::new().spawn(move || {
                 let status = get_json(&settings, node.admin_address(), "/status").ok()?;
                 let id = status["derived_cluster_id"]

@@ -1,12 +1,10 @@
 //! The configuration of a cluster: one file, the same on every node.
 //!
-//! It is read in two stages. The first takes the file apart and keeps the line of every key (`raw.rs`); the
-//! second, here, checks everything and yields a [`ClusterConfig`] that the rest of the program need not
-//! doubt. Every error names the file, the line and the key, and says what to do.
+//! `raw.rs` parses the file, and this module validates it into a [`ClusterConfig`]. Every error
+//! names the file, the line, the key and the remedy.
 //!
-//! Two forms are read: lines of `node0ip=127.0.0.1`, and TOML with `[[node]]` tables if the file's name ends
-//! in `.toml`. The settings have the same names in both; [`ClusterConfig::write_default`] writes each with
-//! its explanation.
+//! A file has lines like `node0ip=127.0.0.1`, or TOML with `[[node]]` tables if its name ends in
+//! `.toml`. The settings have the same names in both forms; `docs/configuration.md` lists them.
 
 mod address;
 mod identity;
@@ -34,60 +32,47 @@ use address::{UNRESOLVED, is_host_name};
 pub use password::Password;
 use raw::{Malformed, RawSetting};
 
-/// The most nodes of a cluster. Each write is sent to all of them, so more only make it slower.
+/// The maximum cluster size. Every write goes to all nodes, so more would only be slower.
 pub const NODES_MAX: usize = 31;
 
-/// Ports of the nodes of a default cluster, each counting up from here.
+/// The ports of a default cluster's first node; the other nodes count up.
 const DEFAULT_RPC_PORT: u16 = 7001;
 const DEFAULT_REDIS_PORT: u16 = 7379;
 const DEFAULT_ADMIN_PORT: u16 = 7479;
-/// Where a node's other ports are, unless given: this far above its first one.
+/// The default offsets of a node's other ports from its RPC port.
 const REDIS_PORT_OFFSET: u16 = 1000;
 const ADMIN_PORT_OFFSET: u16 = 2000;
 
-/// Why there is no configuration. All are for the operator to mend.
+/// Why a configuration cannot be read or written.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum ConfigError {
-    /// The file cannot be read.
     #[error("{}: cannot read the configuration: {source}", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
-        /// What the system says.
         source: io::Error,
     },
     /// The file cannot be written, or exists already.
     #[error("{}: cannot write the configuration: {source}", path.display())]
     Write {
-        /// The file.
         path: PathBuf,
-        /// What the system says.
         source: io::Error,
     },
-    /// The file says something impossible.
+    /// The content is invalid. `line` counts from 1, and `problem` includes the remedy.
     #[error("{}{}: {}{problem}", path.display(), Shown(":", line), Shown("", &key.as_ref().map(|key| format!("{key}: "))))]
     Invalid {
-        /// The file.
         path: PathBuf,
-        /// The line, from 1, if one is at fault.
         line: Option<usize>,
-        /// The key at fault, if any.
         key: Option<String>,
-        /// What is wrong, and what to do.
         problem: String,
     },
-    /// A default cluster of this size is not possible.
     #[error("a cluster of {nodes} nodes is not possible; choose 1 to {NODES_MAX}")]
     NodeCount {
-        /// The number asked for.
         nodes: usize,
     },
-    /// The cluster has no such node.
     #[error("there is no node {id}; the configuration has nodes 1 to {nodes}")]
     NoSuchNode {
-        /// The id asked for.
         id: u64,
-        /// How many nodes there are.
         nodes: usize,
     },
 }
@@ -106,10 +91,10 @@ impl<T: fmt::Display> fmt::Display for Shown<'_, T> {
 pub struct NodeConfig {
     /// The node's id, from 1. Node 1 is `node0` in the file.
     pub id: u64,
-    /// Where the others and the clients reach it. For a node with a name, what the name resolved to
-    /// when the file was read, or the unspecified address.
+    /// The address for peers and clients. For a host name, what it resolved to when the file was
+    /// read, or the unspecified address.
     pub ip: IpAddr,
-    /// The port for the other nodes and for clerks.
+    /// The port for peers and the Rust clients.
     pub rpc_port: u16,
     /// The port of the Redis protocol.
     pub redis_port: u16,
@@ -118,17 +103,17 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// Where the other nodes and clerks reach it.
+    /// Returns the address for peers and the Rust clients.
     pub fn rpc_address(&self) -> SocketAddr {
         SocketAddr::new(self.ip, self.rpc_port)
     }
 
-    /// Where Redis clients reach it.
+    /// Returns the address for Redis clients.
     pub fn redis_address(&self) -> SocketAddr {
         SocketAddr::new(self.ip, self.redis_port)
     }
 
-    /// Where status and metrics are.
+    /// Returns the address for status and metrics.
     pub fn admin_address(&self) -> SocketAddr {
         SocketAddr::new(self.ip, self.admin_port)
     }
@@ -137,23 +122,23 @@ impl NodeConfig {
 /// The settings that all nodes share.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Tells this cluster from any other. Part of everything on disk and of every handshake. It also keys the
-    /// hash of the store, so the whole of it should not be shown to clients.
+    /// Identifies the cluster in every file and handshake. It also keys the store's hash, so
+    /// clients should not see all of it.
     pub cluster_id: u128,
-    /// The file does not name an id: it was made of the nodes' addresses at the founding.
+    /// The file names no id, so it was derived from the initial addresses.
     pub cluster_id_is_derived: bool,
-    /// What clients must authenticate with, if anything. Without it only this machine may connect.
+    /// The clients' password. Without one, only this machine may connect.
     pub password: Option<Password>,
-    /// The certificates with which all connections are encrypted, if they are to be.
+    /// The certificates, if connections are encrypted.
     pub tls: Option<Tls>,
-    /// What to bind to instead of a node's own address.
+    /// The address to bind to instead of the node's own.
     pub listen: Option<IpAddr>,
-    /// A follower that hears nothing from a leader for this long, and up to twice as long, stands for
-    /// election.
+    /// A follower that hears nothing from a leader for this long, and up to twice as long, stands
+    /// for election.
     pub election_timeout_ms: u64,
     /// How often an idle leader tells its followers that it is there.
     pub heartbeat_ms: u64,
-    /// A leader answers reads without asking the others while they have promised not to elect another.
+    /// Whether `read_mode` is `lease`.
     pub lease_reads: bool,
     /// By how much the clocks of two nodes may differ in speed; leases are shorter by that.
     pub clock_drift_percent: u64,
@@ -185,17 +170,16 @@ pub struct Settings {
     pub tcp_keepalive_seconds: u64,
     /// The pause between two passes that verify a node's files; 0 for none.
     pub scrub_interval_ms: u64,
-    /// The names of the nodes that have one in place of an address, by id.
+    /// The host names of the nodes that have one, by id.
     pub host_names: BTreeMap<u64, String>,
-    /// Further names that the admin port answers to.
+    /// Further `Host` names that the admin port accepts.
     pub admin_hosts: Vec<String>,
     /// The bounds of the session table. No file sets them: they must be equal on all nodes.
     pub sessions: SessionLimits,
 }
 
 impl Settings {
-    /// The limits on requests. The whole request has room for one key and one value of the greatest length
-    /// beside 1 MiB.
+    /// Returns the request limits. A request may hold the largest key and value, plus 1 MiB.
     pub fn limits(&self) -> Limits {
         Limits {
             key_bytes_max: self.key_bytes_max,
@@ -204,7 +188,7 @@ impl Settings {
         }
     }
 
-    /// What nodes and their clients name to each other. Who knows it may do anything, so a password is part of it.
+    /// Returns the id for the RPC handshake. It grants full access, so it depends on the password.
     pub(crate) fn handshake_id(&self) -> [u8; 16] {
         let Some(password) = &self.password else { return self.cluster_id.to_be_bytes() };
         let (high, low) = ((self.cluster_id >> 64) as u64, self.cluster_id as u64);
@@ -212,7 +196,7 @@ impl Settings {
         (half(0) << 64 | half(1)).to_be_bytes()
     }
 
-    /// The start of the cluster's id, to be shown.
+    /// Returns the first 8 digits of the cluster id, which are safe to show.
     pub fn cluster_id_short(&self) -> String {
         format!("{:08x}", self.cluster_id >> 96)
     }
@@ -253,18 +237,16 @@ impl Settings {
     }
 }
 
-/// A numeric setting. The one place for its name, bounds, and meaning.
 struct Number {
     name: &'static str,
     default: u64,
     min: u64,
     max: u64,
-    /// One or more lines for the written file.
+    /// The comment in a generated file.
     meaning: &'static [&'static str],
     field: fn(&mut Settings) -> &mut u64,
 }
 
-/// A node's certificate, its private key, and the authority that has signed the certificates of all.
 const TLS_KEYS: [&str; 3] = ["tls_certificate", "tls_key", "tls_authority"];
 
 const KIB: u64 = 1 << 10;
@@ -439,23 +421,20 @@ static NUMBERS: &[Number] = &[
     },
 ];
 
-/// A configuration that was checked.
+/// A validated configuration.
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
     /// The nodes, by id without gaps.
     pub nodes: Vec<NodeConfig>,
-    /// What they share.
+    /// The settings that all nodes share.
     pub settings: Settings,
 }
 
 impl ClusterConfig {
-    /// Reads and checks a file.
+    /// Reads and validates a file. Blocks on the disk and the resolver.
     ///
     /// # Errors
     /// [`ConfigError`] with the place and the remedy.
-    ///
-    /// # Blocking
-    /// On the file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let mut bytes = Vec::new();
         std::fs::File::open(path)
@@ -464,7 +443,7 @@ impl ClusterConfig {
         Ok(Self::check(path, &bytes)?.resolved())
     }
 
-    /// Checks the text of the file `path`, whose name tells its form.
+    /// Validates `text` as the content of `path`, whose extension selects the form.
     ///
     /// # Errors
     /// [`ConfigError::Invalid`] with the place and the remedy.
@@ -490,7 +469,7 @@ impl ClusterConfig {
         MemberAddress { node: node.clone(), name: self.settings.host_names.get(&node.id).cloned() }
     }
 
-    /// Returns the initial members: the same bytes on every node, whatever its resolver says.
+    /// Returns the initial members: the same bytes on every node, independent of its resolver.
     pub(crate) fn initial_members(&self) -> Membership {
         Membership::bootstrap(self.nodes.iter().map(|node| {
             let mut address = self.address(node);
@@ -501,7 +480,7 @@ impl ClusterConfig {
         }))
     }
 
-    /// Checks the content of a file, and resolves no name.
+    /// Validates the content of a file without resolving names.
     pub(crate) fn check(path: &Path, bytes: &[u8]) -> Result<Self, ConfigError> {
         let raw = raw::decode(bytes).and_then(if is_toml(path) {
             raw::parse_toml
@@ -524,10 +503,10 @@ impl ClusterConfig {
         })
     }
 
-    /// The cluster that runs without any file: `nodes` nodes on this machine.
+    /// Returns the default configuration for `nodes` nodes on this machine.
     ///
     /// # Errors
-    /// [`ConfigError::NodeCount`] if that many are not possible.
+    /// [`ConfigError::NodeCount`] unless `nodes` is 1 to [`NODES_MAX`].
     pub fn default_cluster(nodes: usize, cluster_id: u128) -> Result<Self, ConfigError> {
         if !(1..=NODES_MAX).contains(&nodes) {
             return Err(ConfigError::NodeCount { nodes });
@@ -545,16 +524,13 @@ impl ClusterConfig {
         })
     }
 
-    /// The node with this id.
-    ///
-    /// # Errors
-    /// [`ConfigError::NoSuchNode`].
+    /// Returns the node with this id, or [`ConfigError::NoSuchNode`].
     pub fn node(&self, id: u64) -> Result<&NodeConfig, ConfigError> {
         let nodes = self.nodes.len();
         self.nodes.iter().find(|node| node.id == id).ok_or(ConfigError::NoSuchNode { id, nodes })
     }
 
-    /// What `node` binds its ports to: its own address, unless `listen` says otherwise.
+    /// Returns the address that `node` binds to: `listen`, or else its own.
     pub fn bind_ip(&self, node: &NodeConfig) -> IpAddr {
         self.settings.listen.unwrap_or(node.ip)
     }
@@ -564,7 +540,6 @@ fn is_toml(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
 }
 
-/// What a file says about one node.
 #[derive(Default)]
 struct RawNode<'a> {
     ip: Option<&'a RawSetting>,
@@ -652,7 +627,7 @@ fn validate(raw: &[RawSetting], is_toml: bool, folder: &Path) -> Result<ClusterC
     Ok(config)
 }
 
-/// The certificates, if the file names them. Paths are relative to it.
+/// Loads the certificates, if the file names them. Paths are relative to `folder`.
 fn load_tls(
     files: [Option<&RawSetting>; TLS_KEYS.len()],
     folder: &Path,
@@ -797,7 +772,7 @@ fn parse_names(setting: &RawSetting) -> Result<Vec<String>, Malformed> {
     setting.value.split(',').map(str::trim).map(check).collect()
 }
 
-/// Whether leases are used.
+/// Returns whether reads use leases.
 fn parse_reads(setting: &RawSetting) -> Result<bool, Malformed> {
     match setting.value.as_str() {
         "quorum" => Ok(false),
@@ -823,7 +798,7 @@ fn parse_cluster_id(setting: &RawSetting) -> Result<u128, Malformed> {
     })
 }
 
-/// The id of a cluster whose file has none: made of the nodes' addresses, so that all nodes find the same.
+/// Derives a cluster id from the nodes' addresses, so that all nodes compute the same.
 fn derived_cluster_id(config: &ClusterConfig) -> u128 {
     let addresses: Vec<String> =
         config.nodes.iter().map(|node| config.address(node).rpc_endpoint().to_string()).collect();

@@ -3,20 +3,20 @@
 use std::fmt;
 use std::hint::black_box;
 
-/// A password that is never shown, and compared in a time that does not tell how much of a guess was right.
+/// A password that `Debug` hides and that is compared in constant time.
 #[derive(Clone)]
 pub struct Password(Box<[u8]>);
 
 impl Password {
-    /// The longest password: what a client that has not authenticated may send.
+    /// The maximum length: the most that an unauthenticated client may send.
     pub const BYTES_MAX: usize = 16 * 1024;
 
-    /// A password; `None` if it is empty or longer than 16 KiB.
+    /// Returns `None` if `password` is empty or longer than 16 KiB.
     pub fn new(password: &str) -> Option<Self> {
         (1..=Self::BYTES_MAX).contains(&password.len()).then(|| Self(password.as_bytes().into()))
     }
 
-    /// Whether `guess` is the password. The time taken depends on the length of the guess alone.
+    /// Compares with `guess`, in a time that depends only on the length of `guess`.
     pub fn matches(&self, guess: &[u8]) -> bool {
         let mut difference = u8::from(guess.len() != self.0.len());
         for (index, byte) in guess.iter().enumerate() {
@@ -26,7 +26,7 @@ impl Password {
         difference == 0
     }
 
-    /// The password itself, for a client of this project that must present it.
+    /// Returns the bytes, for a client that must send them.
     pub fn expose(&self) -> &[u8] {
         &self.0
     }

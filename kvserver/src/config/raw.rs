@@ -1,10 +1,7 @@
-//! The first stage: what a file says, key by key with its line, without asking whether it makes sense.
-//!
-//! Both forms of the file become the same list, so all checks are written once, in `mod.rs`.
+//! Parses both forms of the file into one list of settings, which `mod.rs` validates.
 
 use toml::de::{DeTable, DeValue};
 
-/// A setting as it stands in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RawSetting {
     pub(super) line: usize,
@@ -19,7 +16,6 @@ pub(super) struct RawSetting {
     pub(super) warning: Option<&'static str>,
 }
 
-/// What keeps a file from being read at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Malformed {
     pub(super) line: Option<usize>,
@@ -27,10 +23,8 @@ pub(super) struct Malformed {
     pub(super) problem: String,
 }
 
-/// The largest file.
 pub(super) const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// Returns the text of a file.
 pub(super) fn decode(bytes: &[u8]) -> Result<&str, Malformed> {
     let fault = |line, problem: &str| Malformed { line, key: None, problem: problem.into() };
     if bytes.len() > FILE_BYTES_MAX {
@@ -63,7 +57,7 @@ const QUOTES_REMOVED: &str =
 const COMMENT_REMOVED: &str =
     "the text from ` #` on is a comment; if it belongs to the password, use quotes";
 
-/// Takes quotes and comment off what follows a `=`. Returns the value and a warning.
+/// Strips quotes and comment from the text after `=`. Returns the value and a warning.
 fn parse_value(key: &str, text: &str) -> Result<(String, Option<&'static str>), &'static str> {
     // A wrong value of any other key is reported when it is checked.
     let is_password = key == "password";
@@ -85,8 +79,8 @@ fn parse_value(key: &str, text: &str) -> Result<(String, Option<&'static str>), 
     Ok((text[..comment].trim().to_owned(), is_password.then_some(COMMENT_REMOVED)))
 }
 
-/// Reads the form of one `key=value` a line: `node0ip=127.0.0.1`. A value in quotes is a TOML
-/// string. Outside quotes a `#` at the start of a line, or after a space, begins a comment.
+/// Parses `key=value` lines. A quoted value is a TOML string. Outside quotes, a `#` at the start of
+/// a line or after a space begins a comment.
 pub(super) fn parse_lines(text: &str) -> Result<Vec<RawSetting>, Malformed> {
     let mut settings = Vec::new();
     for (line, content) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
@@ -122,7 +116,7 @@ pub(super) fn parse_lines(text: &str) -> Result<Vec<RawSetting>, Malformed> {
     Ok(settings)
 }
 
-/// `node12port` is the `port` of node 12. Anything else is no key of a node.
+/// Splits `node12port` into 12 and `port`.
 fn split_node_key(key: &str) -> (Option<usize>, &str) {
     let Some(rest) = key.strip_prefix("node") else { return (None, key) };
     let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
@@ -132,7 +126,7 @@ fn split_node_key(key: &str) -> (Option<usize>, &str) {
     }
 }
 
-/// Reads TOML: the settings of the cluster as top-level keys, and a `[[node]]` for each node.
+/// Parses TOML: top-level keys for the cluster, and a `[[node]]` table for each node.
 pub(super) fn parse_toml(text: &str) -> Result<Vec<RawSetting>, Malformed> {
     let line_ends: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
     let line_of = |offset: usize| 1 + line_ends.partition_point(|end| *end < offset);

@@ -1,4 +1,4 @@
-//! Writing a configuration file that explains itself.
+//! Generates a commented configuration file.
 
 use std::fmt::Write as _;
 use std::fs::{self, OpenOptions};
@@ -8,13 +8,12 @@ use std::path::Path;
 use super::{ClusterConfig, ConfigError, NUMBERS, TLS_KEYS, is_toml};
 
 impl ClusterConfig {
-    /// Writes the configuration of a new cluster of `nodes` nodes on this machine, in the form that the name
-    /// of `path` tells, and returns it. The cluster gets a random id. The settings stand there with their
-    /// defaults, commented out.
+    /// Writes and returns the configuration of a new local cluster with a random id. The extension
+    /// of `path` selects the form. All settings appear with their defaults, commented out.
     ///
     /// # Errors
-    /// [`ConfigError`] if the number of nodes is impossible, or the file exists or cannot be written. A file
-    /// that exists is never changed, also if two processes write it at the same time.
+    /// [`ConfigError`] if `nodes` is out of range, or the file exists or cannot be written. An
+    /// existing file never changes, even if two processes race.
     ///
     /// # Blocking
     /// Until the file is on disk.
@@ -33,7 +32,6 @@ impl ClusterConfig {
         Ok(config)
     }
 
-    /// The text of the file, without a password.
     fn render(&self, is_toml: bool) -> String {
         let mut text = String::new();
         self.render_into(is_toml, &mut text).expect("writing to a string cannot fail");
@@ -112,7 +110,7 @@ impl ClusterConfig {
     }
 }
 
-/// Writes a file whole or not at all, and never over another.
+/// Creates a file atomically, and fails if it exists.
 fn write_new(path: &Path, text: &str, unique: u64) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(format!(".{unique:016x}.tmp"));
@@ -121,7 +119,7 @@ fn write_new(path: &Path, text: &str, unique: u64) -> io::Result<()> {
         let mut file = OpenOptions::new().write(true).create_new(true).open(temporary)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        // Unlike a rename, a link does not replace a file that another process has written meanwhile.
+        // Unlike a rename, a link cannot replace a file that another process just wrote.
         fs::hard_link(temporary, path)
     })();
     let _ = fs::remove_file(temporary);

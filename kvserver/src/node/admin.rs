@@ -1,6 +1,4 @@
-//! The admin port: status, metrics and fibers over HTTP, to be read by people, scripts and Prometheus.
-//!
-//! It only reads; a profile makes it do so for a while. Requests are `GET` with an empty body; a connection serves one request.
+//! The admin port: read-only status, metrics and profiles over HTTP, one `GET` per connection.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -36,13 +34,13 @@ use crate::config::{ClusterConfig, NodeConfig, Password};
 use crate::latency::{Histogram, Latencies};
 use crate::resp::{FrontEnd, protected_mode_refusal};
 
-/// How long a client may take to ask, and to read the answer.
+/// The time that a client has to send its request, and again to read the response.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 const PROFILE_SECONDS_MAX: u64 = 600;
 const PROFILE_RATE_HZ_MAX: u64 = 1000;
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-/// What the admin port tells about.
+/// The parts of a node that the admin port reports on.
 pub(super) struct Admin {
     pub config: ClusterConfig,
     pub node: NodeConfig,
@@ -57,15 +55,12 @@ pub(super) struct Admin {
     pub started: Instant,
 }
 
-/// The running port.
 pub(super) struct AdminServer {
     address: SocketAddr,
     stopping: Arc<AtomicBool>,
 }
 
 impl AdminServer {
-    /// # Errors
-    /// The listener has no address, or no activity can be started.
     pub fn start(listener: TcpListener, admin: Admin) -> io::Result<Self> {
         let address = listener.local_addr()?;
         let stopping = Arc::new(AtomicBool::new(false));
@@ -98,10 +93,10 @@ impl AdminServer {
         self.address
     }
 
-    /// Stops accepting. Requests under way end by themselves, within seconds.
+    /// Stops accepting. Requests in progress run to completion.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
-        // Ends the wait for the next connection; if that fails, there is no listener any more.
+        // Wakes `accept`. A failure means that the listener is already closed.
         let _ = TcpStream::connect_timeout(&self.address, Duration::from_secs(1));
     }
 }
@@ -202,7 +197,7 @@ impl Admin {
         }
     }
 
-    /// Looks at the fibers for a while, and draws what it saw.
+    /// Samples the fibers and draws a flame graph.
     fn profile(&self, path: &str, subject: Subject) -> Response {
         let rate_default = if subject == Subject::OffCpu { 20 } else { 99 };
         let (seconds, rate_hz) = match (
@@ -224,7 +219,7 @@ impl Admin {
             _ => format!("node {}: on the CPU, {seconds} s", self.node.id),
         };
         let as_text = query_has(path, "folded");
-        // On a thread of the blocking pool: looking up names takes time and stack.
+        // Symbolization needs too much time and stack for a fiber.
         let drawn = squall_fiber::run_blocking(move || {
             let folded = profile.folded();
             if as_text { Ok(folded) } else { flame::graph(&folded, subject, &title) }
@@ -328,7 +323,7 @@ impl Admin {
         status
     }
 
-    /// Gathered when asked for, so that serving metrics costs nothing in between.
+    /// Collects the metrics on demand, so that they cost nothing between scrapes.
     fn metrics(&self) -> Result<String, std::fmt::Error> {
         let mut registry = Registry::with_prefix("squall");
         let mut gauge = |name: &str, help: &str, value: u64| {
@@ -456,7 +451,7 @@ impl Collector for WriteLatencies {
             let mut buckets: Vec<(f64, u64)> =
                 counted.powers().map(|(up_to, count)| (up_to.as_secs_f64(), count)).collect();
             if let Some((up_to, _)) = buckets.last_mut() {
-                // Written as infinite.
+                // Encoded as `+Inf`.
                 *up_to = f64::MAX;
             }
             family.encode_family(&[("stage", stage)])?.encode_histogram::<NoLabelSet>(
@@ -509,19 +504,19 @@ fn to_text_format(open_metrics: &str) -> String {
     text
 }
 
-/// The value of a key in the query of a path; empty if there is only the key.
+/// Returns the value of a query parameter; empty if it has no `=`.
 fn query_value<'a>(path: &'a str, key: &str) -> Option<&'a str> {
     let query = path.split_once('?').map_or("", |(_, query)| query);
     let mut pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     pairs.find(|(name, _)| *name == key).map(|(_, value)| value)
 }
 
-/// Whether the query of a path names a key, with any value but 0.
+/// Whether a query parameter is present and not 0.
 fn query_has(path: &str, key: &str) -> bool {
     query_value(path, key).is_some_and(|value| value != "0")
 }
 
-/// A number from 1 in the query of a path. The error is the answer.
+/// Parses a query parameter from 1 to `max`. The error is the response body.
 fn query_number(path: &str, key: &str, default: u64, max: u64) -> Result<u64, String> {
     let Some(text) = query_value(path, key) else { return Ok(default) };
     let number = text.parse().ok().filter(|number| (1..=max).contains(number));
@@ -530,7 +525,7 @@ fn query_number(path: &str, key: &str, default: u64, max: u64) -> Result<u64, St
 
 fn fibers(with_backtraces: bool) -> String {
     if with_backtraces {
-        // On a thread of the blocking pool: looking up names takes time and stack.
+        // Symbolization needs too much time and stack for a fiber.
         return squall_fiber::run_blocking(|| squall_fiber::dump().to_string());
     }
     let fibers = squall_fiber::fibers();
@@ -541,7 +536,6 @@ fn fibers(with_backtraces: bool) -> String {
     text
 }
 
-/// What the runtime counts for each worker by itself.
 fn register_workers(registry: &mut Registry, workers: &[WorkerMetrics]) {
     type Labels = Vec<(&'static str, String)>;
     type Figure = (&'static str, &'static str, fn(&WorkerMetrics) -> u64);

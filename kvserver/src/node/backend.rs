@@ -1,4 +1,4 @@
-//! The Redis front end's way into the cluster.
+//! Connects the Redis front end to the cluster.
 //!
 //! A session matters only while a write is in progress, so connections borrow sessions from a pool.
 //! The replicated table then grows with concurrent writes, not with clients, and an idle client has

@@ -1,7 +1,7 @@
-//! What an operator has a node do with its snapshots: take one now, so that the log gets short, or hand one out as a backup.
+//! Serves the admin client's requests for compaction and backups.
 //!
-//! A backup is a snapshot's file, as it is: every byte of it is under a checksum, and whoever gets it must verify them. The node holds
-//! the file open meanwhile, so it stays whole when newer snapshots take its place.
+//! A backup is an unmodified snapshot file, whose checksums the receiver must verify. The node
+//! holds the file open, so it stays readable when a newer snapshot replaces it.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,12 +17,11 @@ use squall_rpc::{Status, StatusCode};
 
 use super::state_machine::{Query, ReplicatedMachine};
 
-/// Bytes of the file in one answer.
 const CHUNK_BYTES: u64 = 1 << 20;
-/// A backup that nobody has read from for so long was given up, and its file, which may be a purged one, takes room.
+/// An idle backup is dropped after this time: its open file may hold the space of a deleted one.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const BACKUPS_MAX: usize = 8;
-/// How long the log may take to be cut after the snapshot is there, before the answer says how long it is.
+/// How long `compact` waits for the log to shrink after the snapshot.
 const CUT_WAIT: Duration = Duration::from_millis(300);
 
 /// The backups that are being read.
@@ -47,10 +46,7 @@ fn failed(error: impl ToString) -> Status {
 }
 
 impl Backups {
-    /// Takes a snapshot, or reads on in one.
-    ///
-    /// # Blocking
-    /// For the disk.
+    /// Starts a backup, or reads its next chunk.
     pub fn serve(
         &self,
         group: &GroupHandle<ReplicatedMachine>,
@@ -70,7 +66,7 @@ impl Backups {
     ) -> Result<BackupResponse, Status> {
         self.open().forget_idle()?;
         if !any_node {
-            // Everything that was acknowledged before the request came is to be in it.
+            // The backup must include every write acknowledged before this request.
             group.read(Query::default()).map_err(failed)?;
         }
         group.take_snapshot().map_err(failed)?;
@@ -98,7 +94,7 @@ impl Backups {
         let left =
             total_bytes.checked_sub(offset).ok_or_else(|| failed("the backup ends before"))?;
         if left == 0 {
-            // Who asks for what follows the end has it all.
+            // A read at the end shows that the client has everything.
             open.files.remove(&backup_id);
         }
         drop(open);
@@ -114,7 +110,7 @@ impl Backups {
 
 impl Open {
     /// # Errors
-    /// There are enough left.
+    /// If too many backups remain open.
     fn forget_idle(&mut self) -> Result<(), Status> {
         self.files.retain(|_, backup| backup.read_at.elapsed() < IDLE_MAX);
         match self.files.len() < BACKUPS_MAX {
@@ -126,10 +122,7 @@ impl Open {
     }
 }
 
-/// Takes a snapshot now, and waits for the log to be cut.
-///
-/// # Blocking
-/// For the disk.
+/// Takes a snapshot, and waits for the log to be compacted.
 pub(super) fn compact(group: &GroupHandle<ReplicatedMachine>) -> Result<CompactResponse, Status> {
     let log_bytes = || group.status().map(|status| status.log_disk_bytes);
     let stopped = || failed("the node is stopping");
@@ -138,7 +131,7 @@ pub(super) fn compact(group: &GroupHandle<ReplicatedMachine>) -> Result<CompactR
     let (_, _, snapshot_bytes) = group.open_snapshot().map_err(failed)?;
     let started = Instant::now();
     let mut log_bytes_now = log_bytes().ok_or_else(stopped)?;
-    // The log goes by whole segments, and a short one may have none to give.
+    // Compaction removes whole segments, so a short log may not shrink.
     while log_bytes_now >= log_bytes_before && started.elapsed() < CUT_WAIT {
         std::thread::sleep(Duration::from_millis(20));
         log_bytes_now = log_bytes().ok_or_else(stopped)?;

@@ -1,5 +1,4 @@
-//! Sums over a node's whole state, taken by all nodes at the same entry of the log: replicas that have diverged, by a bug or a broken machine, give
-//! different ones.
+//! Checksums of the whole state at one log entry, which reveal replicas that have diverged.
 
 use std::io::{self, Write};
 
@@ -8,24 +7,19 @@ use squall_raft::core::types::Index;
 
 use crate::state_machine::MachineView;
 
-/// A sum over the state after one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Check {
-    /// Which check it answers.
+    /// The argument of the `CHECK` command.
     pub number: u64,
-    /// The entry after which the state was summed up.
     pub index: Index,
-    /// CRC-32C of the state, the one that its snapshot ends with.
+    /// The CRC-32C that ends a snapshot of the state.
     pub checksum: u32,
-    /// The length of that.
+    /// The size of that snapshot.
     pub bytes: u64,
 }
 
 impl Check {
-    /// Sums up a state.
-    ///
-    /// # Blocking
-    /// Neither the thread nor the fiber, but it takes a second for each gigabyte, and gives way to others meanwhile.
+    /// Computes the checksum. Takes about 1 s per GB, and yields meanwhile.
     pub fn of(number: u64, index: Index, view: MachineView) -> Self {
         let mut sum = Sum { last_write: [0; 4], bytes: 0 };
         view.write_snapshot(&mut sum).expect("adding up cannot fail");
@@ -38,7 +32,7 @@ impl Check {
 }
 
 struct Sum {
-    /// In the end the snapshot's checksum. A sum over all bytes, that one among them, would be the same for every state.
+    /// Ends up as the snapshot's own CRC. A CRC over all bytes, including it, would be constant.
     last_write: [u8; 4],
     bytes: u64,
 }

@@ -20,7 +20,7 @@ use squall_raft::core::types::{NodeId, Term};
 
 /// Clocks that differ by no more than this agree.
 const TOLERANCE_MS: i64 = 1000;
-/// What the leader corrects in one round of upkeep.
+/// The largest correction in one round of upkeep.
 const SLEW_MS: i64 = 2;
 /// A leader's time that is further behind than this comes from a delayed message.
 const DELAY_MS_MAX: i64 = 100;
@@ -165,14 +165,14 @@ impl Clock {
 impl State {
     fn follow(&mut self, term: Term, leader: i64) {
         self.log = Some(match self.log {
-            // One step back all the same: this host's clock may be the faster one.
+            // Still step back by 1 ms: this host's clock may be the faster one.
             Some(log) if term == self.term && leader < log - DELAY_MS_MAX => log - 1,
             _ => leader,
         });
         self.term = term;
     }
 
-    /// Returns a wall clock that a quorum agrees with; the own one if possible, which has no delay.
+    /// Returns a wall clock that a quorum agrees with. Prefers the local one, which has no delay.
     fn agreed(&self, own: NodeId, members: &Membership) -> Option<i64> {
         let wall_of = |id| {
             if id == own { Some(self.wall) } else { self.peers.get(&id).map(|(wall, _)| *wall) }

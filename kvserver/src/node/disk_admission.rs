@@ -1,7 +1,8 @@
-//! Which nodes' disks have room, and whether the cluster therefore takes writes that need some.
+//! Admits writes according to the free disk space of the members.
 //!
-//! Every message of a node says whether its disk is short of room. As long as a quorum has some, nothing is refused: the others catch
-//! up when they can. Without one the leader takes only what makes room, for which each log has a reserve.
+//! Every Raft message carries a disk-full flag. While a quorum has free space all writes pass, and
+//! the other nodes catch up later. Otherwise the leader admits only writes that cannot grow the
+//! store, for which each log has a reserve.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,20 +16,20 @@ use squall_raft::group::DiskSpace;
 use super::executor::ExecuteFailure;
 use crate::command::{Batch, Waiting, flag};
 
-/// A node that was not heard for so long does not count as one that has room.
+/// A peer that is silent for this long no longer counts as having free space.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 pub(super) struct DiskAdmission {
     id: NodeId,
     own: Arc<DiskSpace>,
-    /// Whether any peer has said so. While none has, nothing else is looked at.
+    /// Whether any peer reports a full disk. While none does, admission takes no lock.
     is_any_short: AtomicBool,
     peers: Mutex<Peers>,
 }
 
 struct Peers {
     members: Membership,
-    /// What was heard since the first peer was short: when, and whether it is.
+    /// Each peer's latest flag and its arrival time, tracked while any disk is full.
     heard: BTreeMap<NodeId, (Instant, bool)>,
     since: Instant,
 }
@@ -40,7 +41,6 @@ impl DiskAdmission {
         Self { id, own, is_any_short: AtomicBool::new(false), peers: Mutex::new(peers) }
     }
 
-    /// Whether this node's disk is short of room.
     pub fn is_own_short(&self) -> bool {
         self.own.is_short()
     }
@@ -67,7 +67,7 @@ impl DiskAdmission {
         self.lock().members = members.clone();
     }
 
-    /// A peer has said how its disk is.
+    /// Records a peer's disk-full flag.
     pub fn note(&self, peer: NodeId, is_short: bool) {
         if !is_short && !self.is_any_short.load(Ordering::Relaxed) {
             return;
@@ -87,7 +87,7 @@ impl DiskAdmission {
         }
     }
 
-    /// Refuses commands that may take room if too few disks have any.
+    /// Refuses commands that may need space, unless a quorum has some.
     pub fn check(&self, batch: &Batch) -> Result<(), ExecuteFailure> {
         let Some(short) = self.blocking_nodes() else { return Ok(()) };
         if !batch.has(flag::DENYOOM | flag::LUA) || batch.waiting == Waiting::Cancel {

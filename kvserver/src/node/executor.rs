@@ -1,9 +1,7 @@
-//! Executes requests wherever the leader is: on this node, or by asking the one that leads. Reads are answered here, once the leader has
-//! said what they must see.
+//! Executes requests: writes on the leader, forwarded if necessary, and reads on this node.
 //!
-//! A request of a client session keeps its number through every attempt, so an attempt whose outcome is not
-//! known is simply repeated: the session table runs it once. That is what makes a failover invisible to a
-//! client of a node that survives.
+//! A request keeps its session and sequence number across attempts, and the session table runs it
+//! once. So attempts with an unknown outcome are retried, which hides a failover from clients.
 
 use std::borrow::Cow;
 use std::num::NonZeroU64;
@@ -35,9 +33,9 @@ use crate::resp::{Hub, Limits, Reply, StoreFigures};
 use crate::session::SessionError;
 use crate::state_machine::{ApplyError, Proposal};
 
-/// How long the leader may take for one request. Long, because a write of 64 MiB on a slow disk is legal.
+/// The timeout of a forwarded request; long enough for a write of 64 MiB on a slow disk.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause before a request is tried again while leadership is settled.
+/// The pause between attempts while no leader is known.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// How long a command waits for its feature level: the members of a new cluster connect in turn.
@@ -50,16 +48,15 @@ const NEEDS_UPGRADE: &str = "this request needs feature level 4: start every mem
 /// A batch of commands to be executed together.
 #[derive(Clone, Debug)]
 pub struct Request<Commands = Vec<Vec<Bytes>>> {
-    /// The client's session and the request's number in it; `None` if the client does not retry, and for
-    /// reads.
+    /// The client id and sequence number; `None` for reads, and if the client does not retry.
     pub session: Option<(u128, u64)>,
-    /// The commands, validated.
+    /// The validated commands.
     pub commands: Arc<Commands>,
-    /// None of them writes.
+    /// Whether no command writes.
     pub read_only: bool,
-    /// When it arrived.
+    /// When the request arrived.
     pub received: Instant,
-    /// Under which number it is traced, if it is.
+    /// The trace id, if the request is traced.
     pub trace: Option<NonZeroU64>,
 }
 
@@ -70,7 +67,7 @@ impl Request {
         self.commands.is_empty() && matches!(self.session, Some((_, 1)))
     }
 
-    /// A request that arrives now.
+    /// Creates a request that arrives now.
     pub fn new(session: Option<(u128, u64)>, commands: Vec<Vec<Bytes>>, read_only: bool) -> Self {
         Self {
             session,
@@ -99,51 +96,51 @@ impl Request<Batch> {
     }
 }
 
-/// What a request has come to.
+/// The result of a request.
 #[derive(Debug)]
 pub struct Executed<R = Reply> {
-    /// One for each command.
+    /// One reply per command.
     pub replies: Vec<R>,
-    /// How long the stages of a write took, if the leader still knew.
+    /// The durations of a write's stages, if the leader still had them.
     pub times: Option<StageTimes>,
 }
 
-/// Why a request has no replies.
+/// Why a request has no replies. Only an `Indefinite` attempt may have been executed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExecuteFailure {
-    /// Not executed: another node leads, or none does.
+    /// Another node leads, or none does.
     #[error("not the leader")]
     NotLeader {
-        /// The leader, as far as the node asked knows.
+        /// The leader, if the responding node knows one.
         leader: Option<NodeId>,
     },
-    /// Not executed: the node that leads, or was asked, cannot be reached.
+    /// The node or its leader cannot be reached.
     #[error("{0}")]
     Unreachable(String),
-    /// It may have been executed, or be executed later.
+    /// The request may have been executed, or may be executed later.
     #[error("the outcome is not known: {0}")]
     Indefinite(String),
-    /// Not executed: there is too much to do.
+    /// Too many requests are in progress.
     #[error("{0}")]
     Overloaded(String),
-    /// Not executed now: the session was forgotten, or the request is older than its last one.
+    /// The session has expired, or the request is older than the session's latest.
     #[error("{0}")]
     Session(#[from] SessionError),
-    /// Not executed: the request cannot be.
+    /// The request is invalid.
     #[error("{0}")]
     Refused(String),
-    /// Not executed: the store has no room, and this may take some.
+    /// The store is at its memory limit, and the request may need more.
     #[error("{0}")]
     OutOfMemory(String),
-    /// Not executed: too few disks have room for it.
+    /// Too few disks have free space.
     #[error("{0}")]
     DiskFull(String),
-    /// Not executed: the node is stopping.
+    /// The node is stopping.
     #[error("the node is stopping")]
     Stopped,
 }
 
-/// The group and the way to the other nodes.
+/// The parts of a node that requests use.
 #[derive(Clone)]
 pub(super) struct Executor {
     pub group: GroupHandle<ReplicatedMachine>,
@@ -161,7 +158,7 @@ pub(super) struct Executor {
     pub hub: Arc<Hub>,
 }
 
-/// How much the store may take before writes that may take more are refused.
+/// The store size above which writes that may allocate are refused.
 #[derive(Clone)]
 pub(super) struct MemoryLimit {
     /// 0 for no limit.
@@ -296,16 +293,13 @@ impl Executor {
         })
     }
 
-    /// Executes a request on this node, as its leader.
-    ///
-    /// # Blocking
-    /// Until it is applied, or known not to be, or in doubt.
+    /// Executes a request as the leader. Blocks until it is applied, rejected or in doubt.
     pub fn execute_here(
         &self,
         request: &Request<Batch>,
     ) -> Result<Executed<Frame>, ExecuteFailure> {
         let (sender, answer) = oneshot::pair();
-        // Nobody asks where the time of a read went.
+        // Untraced reads skip the clock.
         let is_timed = !request.read_only || request.trace.is_some();
         let now = || if is_timed { Instant::now() } else { request.received };
         let parsed = now();
@@ -345,7 +339,7 @@ impl Executor {
         Ok(Executed { replies, times })
     }
 
-    /// Where the time of a write went that is done now; counts it.
+    /// Records and returns the stage durations of a completed write.
     fn times(
         &self,
         request: &Request<Batch>,
@@ -369,7 +363,7 @@ impl Executor {
         Some(times)
     }
 
-    /// Answers a read from this node's state, though another node leads.
+    /// Serves a read from this follower's state.
     #[inline(never)] // Its frame would deepen the stack of every connection.
     fn read_here(
         &self,
@@ -396,13 +390,10 @@ impl Executor {
         Ok(Executed { replies: from_result(output.result)?, times: None })
     }
 
-    /// Executes a request on the leader, waiting for one, and repeating what is safe to repeat.
+    /// Executes a request wherever the leader is, and retries attempts that are safe to repeat.
     ///
     /// # Errors
-    /// `NotLeader` or `Unreachable` when no leader was found within `no_leader_wait`; anything else at once.
-    ///
-    /// # Blocking
-    /// As long as a leader is found and works on the request.
+    /// `NotLeader` or `Unreachable` after `no_leader_wait` without a leader. Refusals are final.
     pub fn execute(&self, request: &Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure> {
         let may_repeat =
             request.read_only || (request.session.is_some() && !request.opens_session());
@@ -428,8 +419,7 @@ impl Executor {
                 }
                 ExecuteFailure::Unreachable(_) => {}
                 ExecuteFailure::Indefinite(_) if may_repeat => in_doubt = Some(failure.clone()),
-                // The session was forgotten between two attempts: whether the first was executed is not known
-                // any more.
+                // Even an expired session leaves an earlier attempt in doubt.
                 ExecuteFailure::Session(_) => return Err(in_doubt.unwrap_or(failure)),
                 _ => return Err(in_doubt.unwrap_or(failure)),
             }
@@ -440,7 +430,7 @@ impl Executor {
                 request.to_mut().session = None;
             }
             if hint.is_none() {
-                // The leader may have died while nothing happened, and this request is the first to miss it.
+                // A quiesced group would not notice that its leader has failed.
                 self.group.unquiesce();
                 std::thread::sleep(RETRY_PAUSE);
             }
@@ -475,10 +465,8 @@ impl Executor {
     }
 }
 
-/// Whether `leader` leads still, as far as `group` knows.
-///
-/// A leader whose machine froze, or lost its network, never answers. The others elect a new one, and that is the news for which a request
-/// that waits for the old one must not wait out a timeout.
+/// Returns a check that fails once `group` knows a successor of `leader`. It cancels calls to a
+/// frozen or partitioned leader, which would otherwise wait for their timeout.
 pub(super) fn leads(group: &GroupHandle<ReplicatedMachine>, leader: NodeId) -> impl Fn() -> bool {
     let term = group.soft_state().term;
     move || {
@@ -511,10 +499,7 @@ fn from_propose_error(error: ProposeError) -> ExecuteFailure {
     }
 }
 
-/// Asks another node to execute a request as its leader. Used by clerks.
-///
-/// # Blocking
-/// Until the answer, the timeout, or until `is_wanted` is false.
+/// Sends a client's request to a node that should be the leader, and waits for the response.
 pub(crate) fn call(
     client: &Client,
     request: &Request,
@@ -595,7 +580,6 @@ pub(super) fn from_rpc_error(error: RpcError) -> ExecuteFailure {
     }
 }
 
-/// What a node answers to [`call`].
 pub(super) fn response_to_wire(
     result: Result<Executed<Frame>, ExecuteFailure>,
     method: Method,
@@ -603,7 +587,7 @@ pub(super) fn response_to_wire(
     match result {
         Ok(Executed { replies, times }) => {
             let encode = |reply: Frame| {
-                // Clerks of every release know the types of `Reply`.
+                // Clients of every release know the types of `Reply`.
                 let reply =
                     if method == Method::KV_EXECUTE { Reply::from(reply).into() } else { reply };
                 let mut out = Vec::with_capacity(reply.encoded_bytes_min() + 24);
@@ -650,7 +634,7 @@ pub(super) fn failure_from_wire(error: ExecuteError) -> ExecuteFailure {
         Kind::DiskFull => ExecuteFailure::DiskFull(error.message),
         Kind::SessionExpired => ExecuteFailure::Session(SessionError::Expired { seq: 0 }),
         Kind::BadRequest => ExecuteFailure::Refused(error.message),
-        // An error that a newer release invented says nothing about what was done.
+        // An unknown error from a newer release leaves the outcome open.
         Kind::Indefinite | Kind::Unspecified => ExecuteFailure::Indefinite(error.message),
     }
 }

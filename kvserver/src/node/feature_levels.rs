@@ -1,4 +1,4 @@
-//! What the members can do, as each says when it connects, and the moment at which the cluster may make use of it. See [`crate::features`].
+//! Tracks the feature level that each member sends in its handshake. See [`crate::features`].
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -8,9 +8,7 @@ use squall_raft::core::types::NodeId;
 use crate::features::LEVEL_FIRST;
 
 pub(super) struct FeatureLevels {
-    /// What this node can do.
     own: (NodeId, u32),
-    /// What the others said last.
     heard: Mutex<BTreeMap<NodeId, u32>>,
 }
 
@@ -23,7 +21,7 @@ impl FeatureLevels {
         self.own.1
     }
 
-    /// Notes what a node says. One that says nothing is of a release without levels.
+    /// Records a peer's level. A release without levels sends 0.
     pub fn hear(&self, node: NodeId, level: u32) {
         self.heard
             .lock()
@@ -31,7 +29,7 @@ impl FeatureLevels {
             .insert(node, level.max(LEVEL_FIRST));
     }
 
-    /// What all of them can do; `None` while one of them was not heard.
+    /// Returns the lowest level of `members`; `None` while one is unknown.
     pub fn common(&self, members: impl IntoIterator<Item = NodeId>) -> Option<u32> {
         let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         let (own, level) = self.own;

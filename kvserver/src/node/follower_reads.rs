@@ -1,6 +1,6 @@
-//! Reads on a node that does not lead: the leader says what they must see, and the node answers from its own state.
+//! Follower reads: the node gets a read index from the leader, then reads its own state.
 //!
-//! One question is under way at a time, for all readers that wait: the more there are, the less each costs the leader.
+//! One request is in flight at a time, and it serves all readers that were waiting.
 
 use std::io;
 use std::iter;
@@ -22,30 +22,27 @@ use super::oneshot;
 use super::state_machine::{Query, ReplicatedMachine};
 use super::transport::Peers;
 
-/// How long this node may take to apply what its readers must see. While it is further behind, the leader answers them.
+/// How long a follower may take to apply the read index before its reads are forwarded.
 const CATCH_UP_MAX: Duration = Duration::from_millis(100);
 
-/// The moment that a reader sees.
+/// The state that a read must observe.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReadPoint {
-    /// The state includes the log up to here.
     pub index: Index,
-    /// What has expired by the leader's clock has expired for all.
+    /// The leader's log time, so that all nodes agree on what has expired.
     pub now_ms: u64,
 }
 
-/// `None`: this node is not far enough.
+/// `None` means that the read must be forwarded.
 type Answer = Result<Option<ReadPoint>, ExecuteFailure>;
 
-/// The way to the activity that asks. It ends when the last of these is gone.
+/// A handle of the task that requests read indexes. The task ends with the last handle.
 #[derive(Clone)]
 pub(super) struct FollowerReads {
     questions: Sender<oneshot::Sender<Answer>>,
 }
 
 impl FollowerReads {
-    /// # Errors
-    /// The system gives no activity.
     pub fn start(group: GroupHandle<ReplicatedMachine>, peers: Arc<Peers>) -> io::Result<Self> {
         let (questions, queue) = mpsc::channel();
         crate::spawn(format!("follower-reads-{}", group.id()), move || {
@@ -54,13 +51,7 @@ impl FollowerReads {
         Ok(Self { questions })
     }
 
-    /// A moment after this call that this node's state has reached; `None` if that is too far behind.
-    ///
-    /// # Errors
-    /// As of a read that is forwarded.
-    ///
-    /// # Blocking
-    /// Until the leader has answered, and this node has caught up.
+    /// Waits for a read point that is newer than this call and that this node has applied.
     pub fn next_moment(&self) -> Answer {
         let (reader, answer) = oneshot::pair();
         let _ = self.questions.send(reader);
@@ -74,7 +65,7 @@ fn serve(
     peers: &Peers,
 ) {
     while let Ok(first) = questions.recv() {
-        // Those who come from now on must wait for the next question: this one does not see what is written after it.
+        // Later readers need the next request: this one may miss writes that precede them.
         let mut readers: Vec<_> = iter::once(first).chain(questions.try_iter()).collect();
         let answer =
             ask(group, peers).map(|moment| moment.filter(|moment| catches_up(group, moment.index)));
@@ -97,7 +88,7 @@ pub(super) fn ask(group: &GroupHandle<ReplicatedMachine>, peers: &Peers) -> Answ
         client.call_while(Method::KV_READ_INDEX, body, REQUEST_TIMEOUT, 0, &leads(group, id));
     let body = match answer {
         Ok(body) => body,
-        // A leader of an earlier release can still answer the reads themselves.
+        // A leader of an earlier release can still serve forwarded reads.
         Err(RpcError::Remote(status)) if status.code == StatusCode::Unimplemented => {
             return Ok(None);
         }
@@ -108,7 +99,7 @@ pub(super) fn ask(group: &GroupHandle<ReplicatedMachine>, peers: &Peers) -> Answ
     error.map_or(Ok(Some(ReadPoint { index, now_ms })), |error| Err(failure_from_wire(error)))
 }
 
-/// Waits until this node has applied `index`, for a while.
+/// Returns whether this node applies `index` within [`CATCH_UP_MAX`].
 fn catches_up(group: &GroupHandle<ReplicatedMachine>, index: Index) -> bool {
     let (sender, reached) = mpsc::sync_channel(1);
     group.read_at(index, Query::default(), move |result| {
@@ -117,10 +108,7 @@ fn catches_up(group: &GroupHandle<ReplicatedMachine>, index: Index) -> bool {
     reached.recv_timeout(CATCH_UP_MAX).unwrap_or(false)
 }
 
-/// The leader's side.
-///
-/// # Blocking
-/// Until it is sure that it leads, or that it does not.
+/// Serves a follower's request. Blocks until leadership is confirmed or lost.
 pub(super) fn answer(executor: &Executor) -> ReadIndexResponse {
     let index = executor.group.read_index().map_err(from_read_error);
     match index.and_then(|index| Ok((index, executor.now_ms()?))) {

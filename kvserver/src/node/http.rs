@@ -1,4 +1,4 @@
-//! The HTTP of the admin port: one `GET` and its response, each within a deadline. Knows no page.
+//! The admin port's HTTP server side: one `GET` and its response, each within a deadline.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Shutdown};
@@ -14,7 +14,7 @@ const HEADERS_MAX: usize = 64;
 
 pub(crate) struct Request {
     pub path: String,
-    /// The password that the client presents, if it does.
+    /// The password in `Authorization`.
     pub bearer: Option<Vec<u8>>,
     /// The name in `Host`; `None` for an address, or without the header.
     pub host_name: Option<String>,

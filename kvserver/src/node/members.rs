@@ -1,4 +1,4 @@
-//! What operators ask about the cluster's members: translation between the wire and Raft, and nothing else.
+//! Translates membership requests between the wire and Raft.
 
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{ChangeError, MemberChange, Membership, PeerRole, TransferError};
@@ -11,7 +11,7 @@ use super::executor::Executor;
 use super::transport::Peers;
 use crate::config::MemberAddress;
 
-/// A part's name, as the wire, `/status` and `kvctl` spell it.
+/// Returns the name of a peer role on the wire, in `/status` and in `kvctl`.
 pub(super) fn peer_role_name(part: PeerRole) -> &'static str {
     match part {
         PeerRole::Voter => "voter",
@@ -21,10 +21,7 @@ pub(super) fn peer_role_name(part: PeerRole) -> &'static str {
     }
 }
 
-/// Carries out a request on this node.
-///
-/// # Blocking
-/// Until the change is complete, or known not to be, or in doubt.
+/// Serves a request. Blocks until a change is complete, rejected or in doubt.
 pub(super) fn serve(executor: &Executor, request: &MembersRequest) -> MembersResponse {
     let group = &executor.group;
     let id = request.node_id;

@@ -1,7 +1,6 @@
-//! One node: the Raft group with the state machine, the RPC server for its peers and for clerks, the Redis
-//! port, and the admin port.
+//! One node: the Raft group with the state machine, and the RPC, Redis and admin ports.
 //!
-//! A node is a value: everything it needs comes in, nothing is global, so several may live in one process.
+//! A node uses no global state, so several can run in one process.
 
 mod admin;
 mod backend;
@@ -64,12 +63,12 @@ use state_machine::{Gauges, ReplicatedMachine};
 use traces::Traces;
 use transport::Peers;
 
-/// How many election timeouts pass between two heartbeats while nobody writes.
+/// Election timeouts between two heartbeats of a quiesced leader.
 const QUIESCE_TIMEOUTS: u64 = 4;
 /// A batch of pipelined commands may be this much larger than the largest request.
 const BATCH_SLACK_BYTES: usize = 2 << 20;
-/// Connections that may wait to be accepted, if the system's limit (`somaxconn`) permits. std asks for 128. When a server comes back all its clients do
-/// at once, and those beyond that would stand still for a second or more.
+/// The listen backlog, capped by `somaxconn`. After a restart all clients reconnect together, and
+/// those beyond std's 128 would stall for a second or more.
 const BACKLOG: i32 = 4096;
 /// What an append message may carry besides its largest entry.
 const APPEND_BYTES_MAX: usize = 1 << 20;
@@ -78,67 +77,53 @@ const PROPOSED_COMMANDS_MAX: usize = 4;
 
 /// Why a node cannot start, or had to stop.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum NodeError {
-    /// The operator's: the configuration.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The operator's, usually: a port cannot be listened on.
     #[error(
         "node {id}: cannot listen on {address} for {purpose}: {source}; is another process using the port?"
     )]
     Listen {
-        /// The node.
         id: NodeId,
-        /// The address.
         address: SocketAddr,
-        /// What the port is for.
         purpose: &'static str,
-        /// What the system says.
         source: io::Error,
     },
-    /// The operator's, or the disk's: the data directory.
+    /// The data directory is unusable or damaged.
     #[error("node {id}: data in {}: {source}", dir.display())]
     Data {
-        /// The node.
         id: NodeId,
-        /// The directory.
         dir: PathBuf,
-        /// What is wrong, and what to do.
         source: RaftError,
     },
     /// The RPC layer refuses the settings.
     #[error("node {id}: {source}")]
     Rpc {
-        /// The node.
         id: NodeId,
-        /// Why.
         source: RpcError,
     },
-    /// The system gives no activity or random number.
+    /// The system cannot start a task, supply random numbers or resolve the node's name.
     #[error("node {id}: {source}")]
     System {
-        /// The node.
         id: NodeId,
-        /// What the system says.
         source: io::Error,
     },
-    /// The group stopped by itself, because of the disk or a bug. Nothing is retried.
+    /// The group stopped because of the disk, a bug or the node's removal.
     #[error("node {id} had to stop: {source}")]
     Stopped {
-        /// The node.
         id: NodeId,
-        /// Why.
         source: Arc<RaftError>,
     },
 }
 
 impl NodeError {
-    /// Whether starting the node again, with nothing changed, would fail in the same way.
+    /// Returns whether a restart would fail in the same way.
     pub fn is_permanent(&self) -> bool {
         let error = match self {
             NodeError::System { .. } => return false,
             NodeError::Listen { .. } | NodeError::Config(_) | NodeError::Rpc { .. } => return true,
-            // A start repairs what it can, and judges the rest.
+            // The next start repairs what it can, and reports the rest.
             NodeError::Stopped { source, .. } => {
                 return matches!(**source, RaftError::Evicted | RaftError::Apply { .. });
             }
@@ -158,7 +143,7 @@ impl NodeError {
         }
     }
 
-    /// Whether the node had to stop because the cluster has no place for it.
+    /// Returns whether the node stopped because it is not a member.
     pub fn is_removed(&self) -> bool {
         matches!(self, NodeError::Stopped { source, .. } if matches!(**source, RaftError::Evicted))
     }
@@ -167,16 +152,14 @@ impl NodeError {
 /// How a node is started.
 #[derive(Clone, Debug, Default)]
 pub struct NodeOptions {
-    /// The cluster exists, and the node waits to be added to it. Without it, a node without data founds the cluster, with all
-    /// nodes of its configuration. Of no effect on a node that has data.
+    /// Wait to be added to an existing cluster, instead of bootstrapping one with the configured
+    /// nodes. Ignored if the node has data.
     pub join: bool,
-    /// Who watches: for simulations and tests.
+    /// Receives the group's events, for simulations and tests.
     pub observer: Option<Arc<dyn Observer>>,
-    /// Bytes of commands in one message to a follower, if not as many as are good for throughput: simulations want many small
-    /// messages, so that there is more that can go wrong between them.
+    /// Overrides the size of an append message. Simulations use small ones for more interleavings.
     pub append_bytes_max: Option<usize>,
-    /// Bytes of commands that stay in the log though a snapshot has them, if not as many as spare a node that was away a snapshot: for
-    /// simulations, too.
+    /// Overrides how much log is kept behind a snapshot, for simulations.
     pub log_keep_bytes: Option<u64>,
 }
 
@@ -196,7 +179,7 @@ impl Node {
     /// Starts node `id` of the cluster, with its data below `data_dir` (in `node-<id>`).
     ///
     /// # Errors
-    /// [`NodeError`]; nothing runs then, and nothing on disk was changed by a wrong configuration.
+    /// [`NodeError`]. A wrong configuration changes nothing on disk.
     ///
     /// # Blocking
     /// While the state is read from disk.
@@ -204,13 +187,7 @@ impl Node {
         Self::start_observed(config, id, data_dir, None)
     }
 
-    /// As [`Node::start`], watched: for simulations and tests.
-    ///
-    /// # Errors
-    /// As [`Node::start`].
-    ///
-    /// # Blocking
-    /// As [`Node::start`].
+    /// Starts a node like [`Node::start`], with an observer.
     pub fn start_observed(
         config: &ClusterConfig,
         id: NodeId,
@@ -220,13 +197,7 @@ impl Node {
         Self::start_with(config, id, data_dir, NodeOptions { observer, ..NodeOptions::default() })
     }
 
-    /// As [`Node::start`], with options.
-    ///
-    /// # Errors
-    /// As [`Node::start`].
-    ///
-    /// # Blocking
-    /// As [`Node::start`].
+    /// Starts a node like [`Node::start`], with options.
     pub fn start_with(
         config: &ClusterConfig,
         id: NodeId,
@@ -236,7 +207,7 @@ impl Node {
         let NodeOptions { join, observer, append_bytes_max, log_keep_bytes } = options;
         let node = config.node(id)?;
         let settings = &config.settings;
-        // First the ports: a second start of the same node must not get as far as its data.
+        // Bind first: a second start of the same node must fail before it touches the data.
         let ip = config.bind_ip(node);
         if let Some(name) = settings
             .host_names
@@ -421,24 +392,21 @@ impl Node {
         Ok(Self { id, group, peers, rpc, redis, admin, change_feed, hub })
     }
 
-    /// Waits until the node has stopped: by [`Node::stop`], or because it had to.
+    /// Blocks until the node has stopped, by [`Node::stop`] or by a failure.
     ///
     /// # Errors
     /// [`NodeError::Stopped`]: the process should exit with it.
-    ///
-    /// # Blocking
-    /// Until then.
     pub fn wait(&self) -> Result<(), NodeError> {
         self.group.wait().map_err(|source| NodeError::Stopped { id: self.id, source })
     }
 
-    /// Stops the node in order: leadership handed over, no new requests, those under way answered, the files closed.
+    /// Stops gracefully: transfers leadership, drains requests and closes the files.
     ///
     /// # Blocking
     /// For some seconds at most.
     pub fn stop(&self) {
         if self.group.soft_state().role == Role::Leader {
-            // Else the others would notice only after an election timeout. If nobody takes over, they will.
+            // This spares the other nodes an election timeout.
             match self.group.transfer_leadership(None) {
                 Ok(to) => log::info!("node {} has handed leadership over to node {to}", self.id),
                 Err(error) => log::info!("node {} stops as the leader: {error}", self.id),
@@ -456,7 +424,7 @@ impl Node {
     }
 }
 
-/// Where a node has its files, below the directory that it was given.
+/// Returns the directory of node `id` below `data`.
 pub fn data_dir(data: &Path, id: NodeId) -> PathBuf {
     data.join(format!("node-{id}"))
 }
@@ -471,7 +439,7 @@ fn command_bytes_max(limits: &Limits) -> usize {
     limits.request_bytes_max as usize + BATCH_SLACK_BYTES
 }
 
-/// The longest message between nodes, and between them and clerks.
+/// Returns the size limit of an RPC message.
 pub(crate) fn body_bytes_max(limits: &Limits) -> usize {
     command_bytes_max(limits) + APPEND_BYTES_MAX + BATCH_SLACK_BYTES
 }
@@ -497,7 +465,7 @@ fn client_config(
     ClientConfig {
         body_bytes_max,
         queue_bytes_max: 2 * body_bytes_max,
-        // A node that was restarted must hear of the election that its absence caused at once.
+        // Reconnect quickly, so that a restarted node soon learns of the new leader.
         backoff_max: Duration::from_millis(250),
         tls,
         metrics: metrics.clone(),
@@ -505,7 +473,7 @@ fn client_config(
     }
 }
 
-/// The log is cut by whole segments, so they must be small against what it may grow to before a snapshot lets it be cut.
+/// Compaction removes whole segments, so they must be small relative to `snapshot_log_bytes`.
 fn wal_options(snapshot_log_bytes: u64) -> WalOptions {
     let options = WalOptions::default();
     let segment_bytes = (snapshot_log_bytes / 4).min(options.segment_bytes);
@@ -542,14 +510,14 @@ fn group_config(
         command_bytes_max,
         proposal_bytes_max: PROPOSED_COMMANDS_MAX * command_bytes_max,
         snapshot_log_bytes: settings.snapshot_log_bytes,
-        // Who wants a short log wants no long rest of it, either.
+        // A small limit on the log also limits what compaction keeps.
         log_keep_bytes: settings.snapshot_log_bytes.min(defaults.log_keep_bytes),
         log_keep_lagging_bytes: settings.snapshot_log_bytes.min(defaults.log_keep_lagging_bytes),
         ..defaults
     }
 }
 
-/// A role's name, as `INFO`, `/status` and the metrics spell it.
+/// Returns the name of a role in `INFO` and `/status`.
 fn role_name(role: Role) -> &'static str {
     match role {
         Role::Follower => "follower",
@@ -559,7 +527,7 @@ fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// Where the node of a cluster is reached, for messages to people.
+/// Formats a node's addresses for display.
 pub fn describe(config: &ClusterConfig, node: &NodeConfig) -> String {
     let scheme = if config.settings.tls.is_some() { "https" } else { "http" };
     format!(

@@ -1,5 +1,4 @@
-//! One answer from one activity to another: what a request waits for. A channel does it, too, with three allocations and four locks
-//! for each request.
+//! A oneshot channel. `std::sync::mpsc` would cost three allocations and four locks per request.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, Thread};
@@ -12,17 +11,15 @@ struct Shared<T> {
 enum State<T> {
     Awaited,
     Given(T),
-    /// Taken, or never to come.
+    /// The sender was dropped without a value.
     Over,
 }
 
-/// Gives the answer.
 pub(super) struct Sender<T>(Arc<Shared<T>>);
 
-/// Waits for the answer. Belongs to the activity that made the pair.
+/// Only the task that created the pair may wait on it.
 pub(super) struct Receiver<T>(Arc<Shared<T>>);
 
-/// Both ends, for an answer that the calling activity will wait for.
 pub(super) fn pair<T>() -> (Sender<T>, Receiver<T>) {
     let shared = Arc::new(Shared { state: Mutex::new(State::Awaited), waiting: thread::current() });
     (Sender(Arc::clone(&shared)), Receiver(shared))
@@ -30,16 +27,14 @@ pub(super) fn pair<T>() -> (Sender<T>, Receiver<T>) {
 
 impl<T> Shared<T> {
     fn replace(&self, state: State<T>) -> State<T> {
-        // Nothing panics while it is locked.
         std::mem::replace(&mut *self.state.lock().unwrap_or_else(PoisonError::into_inner), state)
     }
 }
 
 impl<T> Sender<T> {
-    /// Never blocks. An answer that nobody waits for any more is dropped with the last end.
     pub fn send(self, answer: T) {
         self.0.replace(State::Given(answer));
-        // Dropping this end wakes.
+        // `drop` wakes the receiver.
     }
 }
 
@@ -56,16 +51,13 @@ impl<T> Drop for Sender<T> {
 }
 
 impl<T> Receiver<T> {
-    /// The answer; `None` if the sender was dropped without one.
-    ///
-    /// # Blocking
-    /// Until either.
+    /// Blocks until the value arrives; `None` if the sender was dropped without one.
     pub fn wait(self) -> Option<T> {
         loop {
             match self.0.replace(State::Awaited) {
                 State::Given(answer) => return Some(answer),
                 State::Over => return None,
-                // Others may wake this activity for reasons of their own.
+                // Wakeups can be spurious.
                 State::Awaited => thread::park(),
             }
         }

@@ -35,7 +35,7 @@ pub(super) struct Peer {
 
 #[derive(Default)]
 struct Bulk {
-    /// `Some` while the fiber runs that sends them.
+    /// `Some` while the sending fiber runs.
     queue: Option<VecDeque<MessageBatch>>,
     /// When the latest large entries were queued, and the term and index before them.
     latest: Option<(Instant, (Term, Index))>,
@@ -60,8 +60,6 @@ impl Peer {
         self.bypass.set_endpoints(endpoints);
     }
 
-    /// # Blocking
-    /// Until the connections have ended.
     pub fn close(&self) {
         self.client.close();
         self.bypass.close();
@@ -109,7 +107,7 @@ impl Peer {
         if queue.len() >= QUEUED_BATCHES_MAX {
             return Sent::Dropped;
         }
-        // One frame each: together they may exceed the longest. Their clock readings would be old.
+        // One frame each, to stay below the frame limit. Queued clock readings would be stale.
         queue.extend(appends.into_iter().map(|append| MessageBatch {
             wall_ms: 0,
             log_time_ms: 0,

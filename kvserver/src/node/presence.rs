@@ -1,5 +1,5 @@
-//! The leader's watch over the nodes that have blocked clients; see `machine/waiters.rs`. Run by
-//! the upkeep.
+//! Detects failed nodes that have blocked clients; see `state_machine/waiters.rs`. The leader's
+//! upkeep runs it.
 //!
 //! The leader keeps one call open to each such node. When a process dies, its connections close,
 //! so the call fails immediately and no further element goes to its clients.
@@ -20,12 +20,12 @@ const HOLD: Duration = Duration::from_millis(500);
 /// How long a response may take in addition.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The fibers that watch, each alive while it holds its `Arc`.
+/// The monitoring fibers; each holds its `Arc` while it runs.
 #[derive(Default)]
 pub(super) struct Presence(BTreeMap<Owner, Weak<()>>);
 
 impl Presence {
-    /// Checks all owners once in each term, and then has each one watched.
+    /// Checks all owners once per term, then starts a monitor for each.
     pub fn check(&mut self, executor: &Executor, term: Term) {
         let (owners, checked_term) = executor.memory.gauges.presence();
         if checked_term != term && !owners.is_empty() {

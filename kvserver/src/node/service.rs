@@ -1,4 +1,4 @@
-//! What a node does when another node, or a clerk, asks it something.
+//! Handles the RPCs of peers and clients.
 
 use std::num::NonZeroU64;
 use std::time::Instant;
@@ -21,17 +21,17 @@ pub(super) struct Service {
     pub executor: Executor,
     pub limits: Limits,
     pub backups: Backups,
-    /// The longest answer that the RPC layer passes on.
+    /// The RPC layer's limit on a response.
     pub answer_bytes_max: usize,
-    /// Whether clients must know the cluster's id even on this machine, because the cluster has a password.
+    /// Set if the cluster has a password: local clients must then know the handshake id too.
     pub clients_must_know_the_cluster: bool,
 }
 
 impl Handler for Service {
     fn admit(&self, peer: &PeerIdentity) -> Result<(), String> {
         if peer.node_id != 0 {
-            // A node must name the cluster's id to get here. Whether it is a member is for Raft to judge: the one that
-            // leads now may have joined while this node was away.
+            // The handshake has checked the cluster id. Raft checks membership, because the current
+            // leader may have joined while this node was down.
             if peer.node_id == self.executor.group.id() {
                 return Err(format!("this is node {} itself", peer.node_id));
             }
@@ -151,7 +151,7 @@ impl Service {
         } else {
             offload_if(true, || drop(result));
         }
-        // A failure would pass for one that is worth another attempt, with the same end.
+        // Send error replies: the caller would retry a failure, with the same result.
         let text = format!(
             "ERR executed, but the replies have {} bytes together, and nodes pass on {} at most: ask for less at once, or connect to the leader",
             bytes, self.answer_bytes_max
@@ -165,7 +165,7 @@ impl Service {
         Ok(proto::encode(&members::serve(&self.executor, &request)))
     }
 
-    /// Checks what came from outside as the Redis front end does, so that nonsense never enters the log.
+    /// Validates a command as the Redis front end does, so that no invalid one enters the log.
     fn admit_call(&self, args: Vec<Bytes>, read_only: bool) -> Result<Call, String> {
         let checked = Call::find(args).and_then(|call| {
             call.check_limits(&self.limits).and_then(|()| call.check()).map(|()| call)
@@ -205,7 +205,7 @@ impl Service {
             }));
         }
         if group.applied() >= header.snapshot.index {
-            // The answer to the last chunk was lost, or the log has brought it meanwhile.
+            // The last response was lost, or the log has caught up meanwhile.
             return Ok(proto::encode(&SnapshotChunkResponse {
                 term,
                 next_offset: 0,

@@ -1,4 +1,4 @@
-//! The state machine as Raft drives it, and the figures about it that others may read without asking.
+//! Adapts the state machine to Raft, and publishes its gauges to other tasks.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -23,7 +23,7 @@ use crate::state_machine::{
 };
 use crate::store::Setting;
 
-/// How often somebody who waits for a node to start hears from it.
+/// The interval of log lines while a snapshot loads.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A script pauses by itself if it takes much longer than this.
@@ -38,7 +38,7 @@ pub(super) struct Query {
     pub commands: Arc<Batch>,
 }
 
-/// Replies in the order of the commands, or why none was executed, and by which entry; 0 for reads.
+/// The result of an entry or a read. `index` is 0 for reads.
 pub(super) struct Output {
     pub index: Index,
     /// The read was not executed: log time must first reach the reader's time.
@@ -56,12 +56,12 @@ pub(super) struct Gauges {
     log_time_ms: AtomicU64,
     level: AtomicU32,
     skew_ms: AtomicI64,
-    /// From when on the machine wants a tick; `u64::MAX` if it does not.
+    /// The log time at which a tick is due; `u64::MAX` for never.
     tick_due_ms: AtomicU64,
     /// The setting `maxmemory`.
     memory_bytes_max: AtomicU64,
     details: Mutex<Details>,
-    /// The latest sum over the state.
+    /// The latest completed check.
     check: Mutex<Option<Check>>,
 }
 
@@ -76,7 +76,7 @@ impl Gauges {
         lock(&self.details).figures
     }
 
-    /// See [`Waiters::presence`](crate::machine::Waiters::presence).
+    /// Returns the nodes with blocked clients, and the term in which they were last checked.
     pub fn presence(&self) -> (BTreeSet<Owner>, Term) {
         lock(&self.details).presence.clone()
     }
@@ -96,22 +96,20 @@ impl Gauges {
         }
     }
 
-    /// The cluster's level of features.
+    /// Returns the cluster's feature level.
     pub fn level(&self) -> u32 {
         self.level.load(Ordering::Relaxed)
     }
 
-    /// Log time minus Unix time, in milliseconds.
+    /// Returns log time minus Unix time.
     pub fn skew_ms(&self) -> i64 {
         self.skew_ms.load(Ordering::Relaxed)
     }
 
-    /// The memory accounted to keys and values, in bytes.
     pub fn store_bytes(&self) -> u64 {
         self.store_bytes.load(Ordering::Relaxed)
     }
 
-    /// The latest sum over the state that was asked for, if it is done.
     pub fn check(&self) -> Option<Check> {
         *self.check.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -141,12 +139,12 @@ impl Gauges {
     }
 }
 
-/// [`KvMachine`] behind Raft's contract.
+/// Implements Raft's [`StateMachine`] for a [`KvStateMachine`].
 pub(super) struct ReplicatedMachine {
     machine: KvStateMachine,
     gauges: Arc<Gauges>,
     change_feed: Arc<ChangeFeed>,
-    /// What this node can do.
+    /// The highest feature level that this node supports.
     level_max: u32,
     traces: Arc<Traces>,
     /// The cost of the commands since other fibers last ran.
@@ -189,7 +187,7 @@ impl ReplicatedMachine {
         offload_if(cost >= LONG_COST, || commands(self))
     }
 
-    /// Whether this node can do all that its cluster does.
+    /// Fails if the cluster's feature level is above this node's.
     fn check_level(&self) -> io::Result<()> {
         let level = self.machine.level();
         if level <= self.level_max {
@@ -204,7 +202,7 @@ impl ReplicatedMachine {
 }
 
 impl ReplicatedMachine {
-    /// Of the state as it is now, while entries are applied.
+    /// Computes the checksum of the current state in the background.
     fn sum_up(&self, number: u64, index: Index) {
         let (view, gauges) = (self.machine.view(), Arc::clone(&self.gauges));
         let started = crate::spawn("check", move || {
@@ -296,7 +294,7 @@ impl StateMachine for ReplicatedMachine {
     }
 }
 
-/// Says now and then how far a long read is.
+/// Logs the progress of a long read.
 struct ProgressLog<'a> {
     content: &'a mut dyn Read,
     bytes: u64,

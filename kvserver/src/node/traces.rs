@@ -1,4 +1,4 @@
-//! What happened to traced requests on this node, and when: from the number that a client gave a request to this node's disk.
+//! Records when traced requests complete each stage on this node. `/trace` serves the result.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU64;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use squall_raft::core::types::{Index, NodeId};
 use squall_raft::group::{Stage, Timeline};
 
-/// How many requests are remembered. They are rare: somebody looks at each.
+/// Traces are requested by hand, so few need to be kept.
 const TRACES_MAX: usize = 256;
 
 /// What can happen to a request, as `/trace` names it.
@@ -44,7 +44,6 @@ struct Trace {
     steps: Vec<(Step, Instant)>,
 }
 
-/// The latest traced requests.
 pub(super) struct Traces {
     node: NodeId,
     timeline: Arc<Timeline>,
@@ -56,12 +55,11 @@ impl Traces {
         Self { node, timeline, latest: Mutex::default() }
     }
 
-    /// Notes what has happened to a request.
     pub fn note(&self, id: NonZeroU64, steps: &[(Step, Instant)]) {
         trace(&mut self.lock(), id).steps.extend_from_slice(steps);
     }
 
-    /// Notes that a request, as the entry at `index`, has just been applied, and what the group knows of the way there.
+    /// Records that the request was just applied at `index`, and its earlier stages in the log.
     pub fn applied(&self, id: NonZeroU64, index: Index) {
         let mut latest = self.lock();
         let trace = trace(&mut latest, id);
@@ -76,7 +74,7 @@ impl Traces {
         log::debug!("node {}: trace {id:016x} is entry {index}, applied{}", self.node, Way(trace));
     }
 
-    /// The others may have committed an entry before it was on this node's disk.
+    /// An entry can be committed before it is durable on this node.
     fn find_sync(&self, trace: &mut Trace) {
         let is_known = trace.steps.iter().any(|(step, _)| *step == Step::Synced);
         if let Some(index) = trace.index.filter(|_| !is_known) {
@@ -86,7 +84,7 @@ impl Traces {
         }
     }
 
-    /// What is known of a request, with this node's time now, from which others may tell how far the clocks are apart.
+    /// Returns a trace with this node's current time, from which callers estimate the clock offset.
     pub fn to_json(&self, id: NonZeroU64) -> Value {
         let mut latest = self.lock();
         let (now, now_us) = (Instant::now(), SystemTime::now());
@@ -113,7 +111,7 @@ impl Traces {
     }
 }
 
-/// The trace with this number, or a new one.
+/// Finds or creates the trace `id`.
 fn trace(latest: &mut VecDeque<Trace>, id: NonZeroU64) -> &mut Trace {
     let at = latest.iter().position(|trace| trace.id == id).unwrap_or_else(|| {
         latest.push_front(Trace { id, index: None, steps: Vec::new() });
@@ -123,7 +121,7 @@ fn trace(latest: &mut VecDeque<Trace>, id: NonZeroU64) -> &mut Trace {
     &mut latest[at]
 }
 
-/// The steps of a trace with the time since the first.
+/// Displays the steps of a trace, relative to the first.
 struct Way<'a>(&'a Trace);
 
 impl std::fmt::Display for Way<'_> {

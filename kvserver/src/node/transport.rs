@@ -1,5 +1,4 @@
-//! The way to the peers: one RPC client each, for Raft's messages, for snapshots, and for requests forwarded
-//! to the leader. Follows the members as they come and go.
+//! Raft's transport: one RPC client per peer for messages, snapshots and forwarded requests.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -22,12 +21,12 @@ use crate::config::{ClusterConfig, MemberAddress};
 
 /// Bytes of a snapshot in one request, at most.
 const CHUNK_BYTES_MAX: u64 = 1 << 20;
-/// How long a peer may take to store one chunk; the last one has the whole file verified and synced.
+/// The timeout per chunk. For the last one the peer verifies and syncs the whole file.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
-/// After an error the transfer pauses, longer with each further one, and goes on where it was.
+/// The bounds of the backoff before a failed transfer resumes.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// A transfer that gets no further for so long is given up. The leader begins another one, with its latest snapshot.
+/// After this long without progress the leader starts again with its latest snapshot.
 const STALL_MAX: Duration = Duration::from_secs(120);
 
 /// After this many refusals the leader begins again, and verifies its latest snapshot for that.
@@ -43,7 +42,7 @@ pub(super) struct Peers {
     disk_admission: Arc<DiskAdmission>,
     clock: Arc<Clock>,
     chunk_bytes: usize,
-    /// A node that is no member any more stays: it costs nothing unless it is used.
+    /// Removed members stay: an unused client costs nothing.
     known: RwLock<BTreeMap<NodeId, Known>>,
 }
 
@@ -66,8 +65,6 @@ struct Known {
 }
 
 impl Peers {
-    /// # Errors
-    /// The settings do not fit the RPC layer.
     pub fn new(
         config: &ClusterConfig,
         own: MemberAddress,
@@ -76,7 +73,7 @@ impl Peers {
         disk_admission: Arc<DiskAdmission>,
         clock: Arc<Clock>,
     ) -> Result<Self, RpcError> {
-        // Who has small snapshots has small pieces of them.
+        // Small snapshots get small chunks.
         let chunk_bytes =
             (config.settings.snapshot_log_bytes / 4).clamp(1, CHUNK_BYTES_MAX) as usize;
         let (own_encoded, rpc, known) = (own.encode(), rpc.clone(), RwLock::default());
@@ -154,8 +151,6 @@ impl Peers {
         Ok(())
     }
 
-    /// # Blocking
-    /// Until the activities of all clients have ended.
     pub fn close(&self) {
         let known =
             std::mem::take(&mut *self.known.write().unwrap_or_else(PoisonError::into_inner));
@@ -215,7 +210,7 @@ impl Transport for Peers {
             }
         });
         if let Err(error) = started {
-            // The transfer was dropped with the activity, which reports it as failed: Raft tries again.
+            // Dropping the transfer reports it as failed, so Raft retries.
             log::warn!("no activity can be started to send a snapshot to node {to}: {error}");
         }
     }
@@ -235,8 +230,8 @@ enum SendError {
     Undecodable,
 }
 
-/// Sends the whole file, from where the peer says it wants it. One chunk is under way at a time: a peer with a slow disk slows
-/// the transfer down and holds no memory here or there. Returns the file's length.
+/// Sends the file from the offset that the peer requests, and returns its length. One chunk is in
+/// flight at a time, so a slow disk on the peer uses no extra memory on either side.
 fn send_file(
     client: &Client,
     transfer: SnapshotTransfer,
@@ -245,7 +240,7 @@ fn send_file(
     let header = transfer.header;
     let total = header.total_bytes;
     let mut refusals = 0;
-    // An empty chunk asks where to begin.
+    // An empty chunk requests the offset.
     let (mut offset, mut data) = (0, Bytes::new());
     let (mut stored, mut progress_at, mut pause) = (0, Instant::now(), RETRY_PAUSE_MIN);
     loop {
@@ -276,7 +271,7 @@ fn send_file(
                 log::debug!("the snapshot at {} makes a pause: {error}", header.snapshot.index);
                 std::thread::sleep(pause);
                 pause = (2 * pause).min(RETRY_PAUSE_MAX);
-                // The peer has what it has stored, unless it was restarted or has found it damaged.
+                // Request the offset again: the peer may have restarted or found damage.
                 (offset, data) = (0, Bytes::new());
                 continue;
             }

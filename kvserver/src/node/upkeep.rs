@@ -1,5 +1,5 @@
-//! What a node does without a request: it removes expired keys, raises the feature level, watches
-//! the clocks, announces its address and frees disk space. Started by the node.
+//! A node's background tasks: they remove expired keys, raise the feature level, monitor the
+//! clocks, announce the node's address and free disk space.
 
 use std::time::Duration;
 

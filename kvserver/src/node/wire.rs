@@ -1,12 +1,10 @@
-//! Raft's messages on the wire: translation between `squall_raft`'s types and the protobuf ones. Nothing
-//! else.
+//! Converts Raft's messages to and from their protobuf types.
 
 use squall_raft::core::types::{Entry, EntryKind, SnapshotMeta};
 use squall_raft::core::{Body, Message};
 use squall_rpc::proto::raft as wire;
 use squall_rpc::proto::raft::message::Body as WireBody;
 
-/// A message as it is sent.
 pub(crate) fn to_wire(message: Message) -> wire::Message {
     let Message { from, to, incarnation, term, body } = message;
     let vote =
@@ -38,7 +36,7 @@ pub(crate) fn to_wire(message: Message) -> wire::Message {
         Body::HeartbeatReply { context } => {
             WireBody::HeartbeatReply(wire::HeartbeatReply { context })
         }
-        // Its members are in the file, without which it says nothing.
+        // The members travel in the snapshot file.
         Body::InstallSnapshot { snapshot, .. } => WireBody::InstallSnapshot(meta_to_wire(snapshot)),
         Body::TimeoutNow => WireBody::TimeoutNow(wire::TimeoutNow {}),
         Body::Refused { members_index, id_is_taken } => {
@@ -48,7 +46,7 @@ pub(crate) fn to_wire(message: Message) -> wire::Message {
     wire::Message { from, to, term, body: Some(body), incarnation }
 }
 
-/// A message that arrived; `None` if a peer of another release sent what this one does not know, or a snapshot without its file.
+/// Returns `None` for a kind from a newer release, and for a snapshot without its file.
 pub(crate) fn from_wire(message: wire::Message) -> Option<Message> {
     let wire::Message { from, to, term, body, incarnation } = message;
     let body = match body? {
@@ -85,12 +83,10 @@ pub(crate) fn from_wire(message: wire::Message) -> Option<Message> {
     Some(Message { from, to, incarnation, term, body })
 }
 
-/// A snapshot's position as it is sent.
 pub(super) fn meta_to_wire(meta: SnapshotMeta) -> wire::SnapshotMeta {
     wire::SnapshotMeta { index: meta.index, term: meta.term }
 }
 
-/// A snapshot's position that arrived.
 pub(super) fn meta_from_wire(meta: wire::SnapshotMeta) -> SnapshotMeta {
     SnapshotMeta { index: meta.index, term: meta.term }
 }

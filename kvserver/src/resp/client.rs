@@ -1,5 +1,4 @@
-//! A client of the Redis protocol, for this project's own tools and measurements: blocking, one connection, no retries. Whoever wants
-//! retries and exactly-once writes uses the [`Clerk`](crate::clerk::Clerk).
+//! A Redis client for tools and benchmarks: one connection, no retries.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,11 +9,18 @@ use squall_rpc::tls::{Stream, Tls};
 
 use super::Reply;
 
-/// What a reply may hold in all: a value of the greatest length there is, and some more.
+/// The limit on one whole reply; above the largest possible value.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 const DEPTH_MAX: usize = 16;
 
-/// A connection to a Redis server.
+/// A connection to a Redis server. For exactly-once writes use [`KvClient`](crate::KvClient).
+///
+/// # Errors
+/// Methods return the socket's errors, and [`io::ErrorKind::InvalidData`] for a malformed reply. An
+/// error reply from the server is `Ok`.
+///
+/// # Blocking
+/// Each step of I/O suspends the calling fiber or thread for up to the timeout.
 #[derive(Debug)]
 pub struct RespClient {
     stream: BufReader<Stream>,
@@ -22,13 +28,10 @@ pub struct RespClient {
 }
 
 impl RespClient {
-    /// Connects, encrypted if there is `tls`, and authenticates if there is a password. Every wait for the server ends after `timeout`.
+    /// Connects, with TLS and `AUTH` if given.
     ///
     /// # Errors
-    /// Those of the connection; [`io::ErrorKind::PermissionDenied`] with the server's words if it refuses the password.
-    ///
-    /// # Blocking
-    /// Up to `timeout` for each step.
+    /// [`io::ErrorKind::PermissionDenied`] if the server rejects the password.
     pub fn connect(
         address: SocketAddr,
         tls: Option<&Tls>,
@@ -52,12 +55,6 @@ impl RespClient {
     }
 
     /// Sends a command and waits for its reply.
-    ///
-    /// # Errors
-    /// Those of the connection, and [`io::ErrorKind::InvalidData`] for what is no reply. An error that the server answers is a reply.
-    ///
-    /// # Blocking
-    /// Until the reply, or the timeout.
     pub fn call(&mut self, command: &[&[u8]]) -> io::Result<Reply> {
         self.push(command);
         self.flush()?;
@@ -74,13 +71,7 @@ impl RespClient {
         }
     }
 
-    /// Sends what was pushed.
-    ///
-    /// # Errors
-    /// Those of the connection.
-    ///
-    /// # Blocking
-    /// Until the server has room for it, or the timeout.
+    /// Sends the pushed commands.
     pub fn flush(&mut self) -> io::Result<()> {
         let result = self.stream.get_mut().write_all(&self.out);
         self.out.clear();
@@ -88,12 +79,6 @@ impl RespClient {
     }
 
     /// Waits for the next reply.
-    ///
-    /// # Errors
-    /// As [`RespClient::call`].
-    ///
-    /// # Blocking
-    /// Until the reply, or the timeout.
     pub fn receive(&mut self) -> io::Result<Reply> {
         let mut budget = REPLY_BYTES_MAX;
         read_reply(&mut self.stream, &mut budget, 0)

@@ -1,4 +1,4 @@
-//! Makes load and shows what came of it.
+//! Runs the load generator and prints its report.
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -35,7 +35,7 @@ Examples:
 #[derive(clap::Args)]
 #[command(after_help = AFTER_HELP)]
 pub struct Bench {
-    /// How many connections, spread over the nodes.
+    /// The number of connections, spread over the nodes.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     clients: u32,
     /// How many requests a client sends before it waits for their replies.
@@ -44,22 +44,22 @@ pub struct Bench {
     /// How long to measure.
     #[arg(long, default_value_t = 10.0)]
     seconds: f64,
-    /// How long to work before that.
+    /// Seconds to run before measuring.
     #[arg(long, default_value_t = 1.0)]
     warm_up: f64,
-    /// What to do how often.
+    /// The weight of each operation.
     #[arg(long, default_value = "get=1,put=1,append=0", value_parser = parse_mix)]
     mix: [u32; 3],
-    /// How many different keys.
+    /// The number of distinct keys.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     keys: u64,
-    /// A few keys most of the time (weights as in YCSB) instead of all equally often.
+    /// Favour a few hot keys, as YCSB does, instead of choosing uniformly.
     #[arg(long)]
     zipfian: bool,
-    /// How long values are, in bytes.
+    /// The size of a value.
     #[arg(long, default_value_t = 64)]
     value_bytes: usize,
-    /// Requests a second, of all clients together.
+    /// Requests per second, over all clients.
     #[arg(long, value_parser = parse_rate)]
     rate: Option<f64>,
 }
@@ -104,7 +104,7 @@ impl Bench {
         };
         let shows_progress = std::io::stderr().is_terminal() && !cluster.json;
         let mut last = Progress { elapsed: Duration::ZERO, requests: 0, errors: 0 };
-        // The first one ends the run, which is then reported; a second one the program.
+        // The first SIGINT ends the run and prints the report; the second ends the program.
         let interrupted = Arc::new(AtomicBool::new(false));
         signal_hook::flag::register_conditional_default(SIGINT, Arc::clone(&interrupted))?;
         signal_hook::flag::register(SIGINT, Arc::clone(&interrupted))?;
@@ -189,7 +189,7 @@ fn to_text(report: &Report) -> String {
     text + &bars(&report.all_latency_us())
 }
 
-/// How many requests took how long, in steps of a factor of two.
+/// Draws a histogram with one bar per power of two.
 fn bars(latency_us: &Histogram<u64>) -> String {
     let mut steps: Vec<(u64, u64)> = Vec::new();
     for step in latency_us.iter_log(1, 2.0) {

@@ -1,4 +1,4 @@
-//! Has all nodes sum up their state after the same entry of the log, and compares.
+//! Compares the checksums of all nodes' states at the same log entry.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -16,12 +16,11 @@ use crate::{Cluster, FAILED, NOT_DONE, keys};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
-    // Any number that nobody has used lately.
     let number = u64::from(fastrand::u32(1..));
     let command = vec![Bytes::from_static(b"CHECK"), Bytes::from(number.to_string())];
     let reply = keys::execute(cluster, command)?;
     anyhow::ensure!(reply == Reply::OK, "{}", reply_text(&reply));
-    // Those who belong to it now, which the file may not know.
+    // The file may lack current members.
     let members = AdminClient::new(&cluster.config, cluster.timeout).members()?;
     let nodes: Vec<NodeConfig> = members.into_iter().filter_map(|member| member.node).collect();
     let started = Instant::now();

@@ -1,4 +1,4 @@
-//! Has nodes take a snapshot now, and cut their logs.
+//! Makes nodes take a snapshot and compact their logs.
 
 use std::process::ExitCode;
 
@@ -9,8 +9,8 @@ use squall_kvserver::explain;
 use crate::output::say;
 use crate::{Cluster, FAILED};
 
-/// Have nodes take a snapshot now, and cut their logs behind it. They do so by themselves when a log has grown
-/// (snapshot_log_bytes); this is for before a backup of the disk, a restart, or when a disk is short of room.
+/// Take a snapshot and compact the log now. Nodes do so automatically at snapshot_log_bytes; use
+/// this before a disk backup or a restart, or when a disk is nearly full.
 #[derive(clap::Args)]
 pub struct Compact {
     /// Only these nodes; by default all members.
@@ -20,7 +20,7 @@ pub struct Compact {
 impl Compact {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let mut admin = AdminClient::new(&cluster.config, cluster.timeout);
-        // Also tells the operator where members are that the file does not know.
+        // This also fetches the addresses of members that the file lacks.
         let members = admin.members()?.into_iter().map(|member| member.id).collect();
         let nodes = if self.nodes.is_empty() { members } else { self.nodes };
         let mut failures = 0;

@@ -13,14 +13,14 @@ use squall_kvserver::store::prefix_end;
 use crate::output::{bytes_json, plain, reply_json, reply_text, say};
 use crate::{Cluster, NOT_DONE};
 
-/// How many keys are asked for at a time.
+/// Keys per `RANGE` request.
 const PAGE: usize = 1000;
 
 #[derive(clap::Args)]
 pub struct Put {
-    /// The key.
+    /// The key to set.
     key: String,
-    /// The value.
+    /// The new value.
     value: String,
     /// Only if there is no such key.
     #[arg(long, conflicts_with_all = ["if_value", "if_version"])]
@@ -28,26 +28,26 @@ pub struct Put {
     /// Only if the key has this value.
     #[arg(long, value_name = "VALUE", conflicts_with = "if_version")]
     if_value: Option<String>,
-    /// Only if the key has this version, which `get --with-version` tells.
+    /// Only if the key has this version, as `get --with-version` prints it.
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
-    /// Let the key expire after so many seconds.
+    /// Expire the key after this many seconds.
     #[arg(long, value_name = "SECONDS", conflicts_with = "if_version")]
     ttl: Option<u64>,
 }
 
 #[derive(clap::Args)]
 pub struct Get {
-    /// The key.
+    /// The key to read.
     key: String,
-    /// Print the version first, and a space: it changes with every change of the key.
+    /// Print the version and a space first. Every write to the key changes its version.
     #[arg(long)]
     with_version: bool,
 }
 
 #[derive(clap::Args)]
 pub struct Append {
-    /// The key.
+    /// The key to append to.
     key: String,
     /// What to append.
     value: String,
@@ -55,7 +55,7 @@ pub struct Append {
 
 #[derive(clap::Args)]
 pub struct Del {
-    /// The key.
+    /// The key to delete.
     key: String,
     /// Only if the key has this value.
     #[arg(long, value_name = "VALUE", conflicts_with = "if_version")]
@@ -76,7 +76,7 @@ pub struct List {
     /// End before this key.
     #[arg(long, value_name = "KEY")]
     to: Option<String>,
-    /// Print so many at most.
+    /// Print at most this many keys.
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
     /// Print the values, too, after a tab.
@@ -91,7 +91,7 @@ pub struct Exec {
     command: Vec<String>,
 }
 
-/// The replies to one command.
+/// Executes one command and returns its reply.
 pub fn execute(cluster: &Cluster, command: Vec<Bytes>) -> anyhow::Result<Reply> {
     let is_read = match command::find(&command) {
         Ok(spec) => match spec.kind() {

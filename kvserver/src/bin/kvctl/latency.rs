@@ -1,4 +1,4 @@
-//! Where the time of writes goes.
+//! Prints the latency of each stage, for the writes that each node has led.
 
 use std::process::ExitCode;
 
@@ -10,7 +10,6 @@ use crate::{Cluster, FAILED};
 
 const COLUMNS: [&str; 6] = ["mean_us", "p50_us", "p90_us", "p99_us", "p99.9_us", "max_us"];
 
-/// Asks every node for the writes that it has led.
 pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     let mut nodes = Vec::new();
     for node in cluster.members() {
@@ -47,7 +46,7 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
             say!();
         }
         if nodes.is_empty() {
-            // Said already.
+            // The errors are printed above.
         } else if nodes.iter().all(|(_, stages)| writes(stages) == 0) {
             say!("Nothing was written since the nodes were started.");
         } else {

@@ -1,6 +1,6 @@
-//! The operator's and scripter's tool: reads and writes keys, watches them, tells how the cluster is, and measures it.
+//! The `kvctl` program: its command line and its connections. Each subcommand has its own file.
 //!
-//! Here are the command line and the way to the cluster; what each command does is in the file of its name.
+//! `squall-kvserver` builds the executable, and supplies what needs the store as a [`Server`].
 
 #![forbid(unsafe_code)]
 
@@ -59,7 +59,7 @@ struct Arguments {
     /// The cluster's configuration file.
     #[arg(short, default_value = "squall-data/cluster.conf", value_name = "FILE", global = true)]
     file: PathBuf,
-    /// Give up after so many seconds.
+    /// Give up after this many seconds.
     #[arg(long, default_value_t = 10, value_name = "SECONDS", global = true)]
     timeout: u64,
     /// Print JSON, for scripts.
@@ -83,42 +83,42 @@ enum Action {
     List(keys::List),
     /// Execute a Redis command and print its reply.
     Exec(keys::Exec),
-    /// Print every change of a key, or of all that begin alike, as it happens.
+    /// Print the changes of a key or a prefix as they happen.
     Watch(watch::Watch),
     /// Type commands at a prompt, with a history.
     Shell,
-    /// Make load and measure how the cluster copes.
+    /// Generate load, and measure throughput and latency.
     Bench(bench::Bench),
     /// Show every node: its role, term and progress.
     Status(status::Status),
-    /// Show where the time of writes goes, stage by stage.
+    /// Show the latency of writes, stage by stage.
     Latency,
-    /// Show the requests of late that took long, and where each spent its time.
+    /// Show recent slow requests, with the time of each stage.
     Slowlog(slowlog::Slowlog),
-    /// Execute a Redis command, and show what became of it on every node, to the microsecond.
+    /// Execute a Redis command, and show its timeline on every node.
     Trace(trace::Trace),
-    /// Show who belongs to the cluster, or change it.
+    /// List or change the members.
     #[command(subcommand)]
     Member(members::Member),
-    /// Hand leadership over to a node, or to whichever is furthest.
+    /// Transfer leadership to a node, by default to the most up-to-date one.
     Transfer(members::Transfer),
-    /// Have all nodes sum up their state at the same entry of the log, and compare.
+    /// Compare the checksums of all nodes' states at the same log entry.
     Check,
-    /// Back up the cluster, look at a backup, or make a new cluster from one.
+    /// Save, verify or restore a backup.
     #[command(subcommand)]
     Snapshot(snapshot::Snapshot),
     Compact(compact::Compact),
-    /// Look at a stopped node's files.
+    /// Inspect a stopped node's files.
     #[command(subcommand)]
     Wal(wal::Wal),
     /// Print a completion script for a shell.
     Completions {
-        /// The shell.
+        /// The shell to complete for.
         shell: clap_complete::Shell,
     },
 }
 
-/// No such key, a condition that does not hold, or a file that is damaged.
+/// The exit code for a missing key, a failed condition or a damaged file.
 const NOT_DONE: u8 = 1;
 const FAILED: u8 = 2;
 
@@ -135,7 +135,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whoever read the output has seen enough, as `head` does.
+/// A reader such as `head` may close the pipe early.
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error
         .downcast_ref::<std::io::Error>()
@@ -198,7 +198,7 @@ fn load_config(file: &Path) -> anyhow::Result<ClusterConfig> {
     })
 }
 
-/// The cluster that the command line names, and how to speak of it.
+/// The target cluster, and the global options.
 struct Cluster {
     config: ClusterConfig,
     timeout: Duration,
@@ -207,7 +207,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// One for all that this process asks: it knows the leader after the first time.
+    /// Returns the shared client, which remembers the leader.
     fn kv_client(&self) -> anyhow::Result<&KvClient> {
         if self.kv_client.get().is_none() {
             let _ = self.kv_client.set(KvClient::new(&self.config)?.with_timeout(self.timeout));
@@ -219,7 +219,7 @@ impl Cluster {
         self.config.settings.password.as_ref().map(|password| password.expose())
     }
 
-    /// The nodes that belong to the cluster now, which the file may not know; those in the file if nobody can be asked.
+    /// Returns the current members or, if no node responds, the nodes in the file.
     fn members(&self) -> Vec<NodeConfig> {
         let members = AdminClient::new(&self.config, self.timeout).members().unwrap_or_default();
         // A name may resolve to another address here than on the node.
@@ -234,7 +234,7 @@ impl Cluster {
         if members.is_empty() { self.config.nodes.clone() } else { members }
     }
 
-    /// The Redis ports of the nodes that answer.
+    /// Returns the Redis addresses that accept connections.
     fn redis_addresses(&self) -> anyhow::Result<Vec<SocketAddr>> {
         let is_there =
             |address: &SocketAddr| TcpStream::connect_timeout(address, self.timeout).is_ok();
@@ -247,8 +247,7 @@ impl Cluster {
         Ok(answering)
     }
 
-    /// A connection to the Redis port of a node, the first that answers from `node` on. Waits for replies up to `patience` longer than
-    /// the timeout.
+    /// Connects to the first reachable Redis port from `node` on. Adds `block` to the timeout.
     fn redis(&self, node: &mut usize, patience: Duration) -> anyhow::Result<RespClient> {
         let nodes = &self.config.nodes;
         let mut last_error = None;

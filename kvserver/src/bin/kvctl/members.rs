@@ -1,4 +1,4 @@
-//! Who belongs to the cluster, changes of that, and who leads.
+//! Lists and changes the members, and transfers leadership.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::process::ExitCode;
@@ -12,7 +12,6 @@ use squall_kvserver::config::NodeConfig;
 use crate::Cluster;
 use crate::output::say;
 
-/// How far a node's other ports are from its first one, unless given.
 const REDIS_PORT_OFFSET: u16 = 1000;
 const ADMIN_PORT_OFFSET: u16 = 2000;
 
@@ -22,25 +21,25 @@ pub enum Member {
     List,
     /// Add a node as a learner: it gets the data and does not vote yet.
     Add {
-        /// The node's id; not one in use.
+        /// An unused node id.
         id: u64,
-        /// HOST:PORT where the other nodes reach it; by default as the configuration file says.
+        /// HOST:PORT for its peers; by default from the configuration file.
         address: Option<String>,
-        /// Its port for Redis clients; by default as the file says, or 1000 above the other.
+        /// Its port for Redis clients; by default from the file, or PORT + 1000.
         #[arg(long, requires = "address")]
         redis_port: Option<u16>,
-        /// Its port for status and metrics; by default as the file says, or 2000 above the other.
+        /// Its port for status and metrics; by default from the file, or PORT + 2000.
         #[arg(long, requires = "address")]
         admin_port: Option<u16>,
     },
     /// Make a learner a voter; waits until it has caught up.
     Promote {
-        /// The learner.
+        /// The learner's id.
         id: u64,
     },
-    /// Remove a member, which then stops. A leader hands leadership over first.
+    /// Remove a member, which then stops. A leader transfers leadership first.
     Remove {
-        /// The member.
+        /// The member's id.
         id: u64,
     },
 }
@@ -88,10 +87,9 @@ impl Member {
     }
 }
 
-/// Hand leadership over to a node, or to whichever is furthest.
 #[derive(clap::Args)]
 pub struct Transfer {
-    /// The node that is to lead.
+    /// The new leader's id.
     node: Option<u64>,
 }
 

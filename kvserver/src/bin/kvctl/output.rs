@@ -1,4 +1,4 @@
-//! How replies and keys are shown: to people as `redis-cli` does, to scripts as JSON.
+//! Formats replies and keys: as `redis-cli` does, or as JSON.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use serde_json::{Value, json};
 use squall_kvserver::resp::Reply;
 
-/// Writes a line to standard output, as `println!` does, which panics when whoever reads it has seen enough.
+/// Prints a line like `println!`, but exits quietly if a reader such as `head` closes the pipe.
 macro_rules! say {
     () => { $crate::output::write_line(format_args!("")) };
     ($($text:tt)*) => { $crate::output::write_line(format_args!($($text)*)) };
@@ -16,7 +16,6 @@ pub(crate) use say;
 pub fn write_line(text: fmt::Arguments<'_>) {
     match writeln!(io::stdout().lock(), "{text}") {
         Ok(()) => {}
-        // As `head` does: nobody has asked for the rest.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
         Err(error) => {
             eprintln!("kvctl: cannot write to standard output: {error}");
@@ -25,7 +24,7 @@ pub fn write_line(text: fmt::Arguments<'_>) {
     }
 }
 
-/// Bytes as JSON: a string if they are text, else their hexadecimal digits in an object.
+/// Returns a string for UTF-8, and `{"hex": …}` otherwise.
 pub fn bytes_json(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => json!(text),
@@ -35,12 +34,11 @@ pub fn bytes_json(bytes: &[u8]) -> Value {
     }
 }
 
-/// Bytes for a terminal, within quotation marks.
 pub fn quoted(bytes: &[u8]) -> String {
     format!("\"{}\"", bytes.escape_ascii())
 }
 
-/// Bytes for a line of output: as they are if they are text without line breaks, else quoted.
+/// Returns printable text unchanged, and anything else quoted.
 pub fn plain(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.contains(char::is_control) => text.to_owned(),
@@ -62,7 +60,7 @@ pub fn reply_json(reply: &Reply) -> Value {
     }
 }
 
-/// A reply as `redis-cli` prints it, in one or more lines.
+/// Formats a reply as `redis-cli` does.
 pub fn reply_text(reply: &Reply) -> String {
     match reply {
         Reply::Status(text) => text.to_string(),

@@ -1,4 +1,4 @@
-//! Commands typed at a prompt. Each is executed exactly once, like those of the command line.
+//! The interactive prompt. Each command runs exactly once.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     let mut editor = rustyline::DefaultEditor::new()?;
     let change_feed = history_file();
     if let Some(file) = &change_feed {
-        // There is none the first time.
+        // The file is missing on first use.
         let _ = editor.load_history(file);
     }
     loop {
@@ -56,7 +56,7 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Executes what comes in on a pipe or from a file, line by line, up to the first error.
+/// Executes standard input line by line, up to the first error.
 fn run_script(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     for line in std::io::stdin().lines() {
         let line = line?;
@@ -67,7 +67,7 @@ fn run_script(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// False if there was an error.
+/// Returns whether the command succeeded.
 fn execute(cluster: &Cluster, line: &str) -> bool {
     let Some(words) = split_inline(line.as_bytes()) else {
         eprintln!("kvctl: a quotation mark is missing in: {line}");
@@ -93,7 +93,7 @@ fn names() -> String {
     command::table().iter().map(|spec| spec.name().to_uppercase()).collect::<Vec<_>>().join(" ")
 }
 
-/// In the user's state folder, as the XDG base directory specification has it.
+/// Follows the XDG base directory specification.
 fn history_file() -> Option<PathBuf> {
     let state = std::env::var_os("XDG_STATE_HOME")
         .map(PathBuf::from)

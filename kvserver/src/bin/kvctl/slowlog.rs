@@ -13,15 +13,15 @@ use crate::{Cluster, FAILED};
 
 #[derive(clap::Args)]
 pub struct Slowlog {
-    /// Show so many at most, the latest.
+    /// Show at most this many, the latest first.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     count: u32,
-    /// Have all nodes forget them, after they are shown.
+    /// Clear every node's slow log after reading it.
     #[arg(long)]
     reset: bool,
 }
 
-/// A slow request, and the node that its client had asked.
+/// A slow request, and the node that received it.
 struct Entry {
     node: u64,
     at_s: i64,

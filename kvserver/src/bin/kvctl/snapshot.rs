@@ -1,4 +1,4 @@
-//! Backups: saved from the running cluster, looked at, and made into the data of a new one.
+//! Saves, verifies and restores backups.
 
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -39,26 +39,26 @@ pub enum Snapshot {
     /// Save a backup of the running cluster.
     #[command(after_help = SAVE_HELP)]
     Save {
-        /// Where to.
+        /// The file to write.
         output: PathBuf,
-        /// Take what this node has, instead of the leader: it may lack the latest writes.
+        /// Back up this node instead of the leader; it may lack the latest writes.
         #[arg(long, value_name = "ID")]
         node: Option<u64>,
     },
-    /// Verify a backup, and show what it is of. Exit code 1: it is damaged.
+    /// Verify a backup and describe it. Exit code 1: it is damaged.
     Status {
-        /// The backup.
+        /// The backup file.
         input: PathBuf,
     },
-    /// Make the data of a new cluster from a backup. No node may run there.
+    /// Create the data directories of a new cluster from a backup. Its nodes must be stopped.
     #[command(after_help = RESTORE_HELP)]
     Restore {
-        /// The backup.
+        /// The backup file.
         input: PathBuf,
-        /// Where the nodes will have their data, each in a directory of its own.
+        /// The new data directory; each node gets a subdirectory.
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
-        /// Only this node's; by default those of all nodes of the configuration.
+        /// Restore only this node; by default all nodes of the configuration.
         #[arg(long, value_name = "ID")]
         id: Option<u64>,
     },

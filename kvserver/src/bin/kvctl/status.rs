@@ -1,4 +1,4 @@
-//! How every node is.
+//! Prints the status of every member.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -15,14 +15,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args)]
 pub struct Status {
-    /// Wait until every member answers, one of them leads, and all have caught up with it, and fail if that takes longer than the timeout. To be
-    /// used after each step of a rolling restart.
+    /// Wait until every member has caught up with a leader, or fail after the timeout. Use it after
+    /// each step of a rolling restart.
     #[arg(long)]
     wait: bool,
 }
 
 impl Status {
-    /// Asks every member, and succeeds if one of them leads.
+    /// Succeeds if a member is the leader.
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let started = Instant::now();
         let mut goal = None;
@@ -30,7 +30,7 @@ impl Status {
             let members = cluster.members();
             let nodes: Vec<Value> = members.iter().map(|node| ask(cluster, node)).collect();
             let leader = nodes.iter().find(|status| status["role"] == "leader");
-            // As far as it was when this began: under load nobody ever has all.
+            // Keep the first commit index: under load, followers never reach the latest one.
             goal = goal.or(leader.and_then(|status| status["commit"].as_u64()));
             let has_caught_up =
                 |status: &Value| status["applied"].as_u64() >= goal.or(Some(u64::MAX));
@@ -116,7 +116,6 @@ fn print_table(members: &[NodeConfig], nodes: &[Value]) {
     }
 }
 
-/// What a node answers at its administrative port.
 pub fn get_json(cluster: &Cluster, address: SocketAddr, path: &str) -> anyhow::Result<Value> {
     Ok(squall_kvserver::status::get_json(&cluster.config.settings, address, path)?)
 }

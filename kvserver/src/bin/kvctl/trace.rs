@@ -1,4 +1,4 @@
-//! One request, followed from this client to every node's disk.
+//! Traces one write from this client to every node's disk.
 
 use std::num::NonZeroU64;
 use std::process::ExitCode;
@@ -12,18 +12,18 @@ use crate::output::{reply_json, reply_text, say};
 use crate::status::get_json;
 use crate::{Cluster, FAILED};
 
-/// How long a follower that has not applied the request yet is asked again.
+/// How long to poll followers that have not applied the write yet.
 const TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(clap::Args)]
 pub struct Trace {
-    /// The command and its arguments: one that writes.
+    /// A write command and its arguments.
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
 }
 
-/// Something that happened, by this machine's clock.
+/// An event, timed by this machine's clock.
 struct Event {
     at_us: i64,
     node: Option<u64>,
@@ -41,7 +41,7 @@ impl Trace {
             spec.name()
         );
         let kv_client = cluster.kv_client()?;
-        // Connects and opens the session, which is not what is to be measured.
+        // Connect and open the session first, outside the measurement.
         kv_client.execute(Vec::new(), false)?;
         let id = NonZeroU64::new(fastrand::u64(1..)).expect("from 1");
         let sent_us = now_us();
@@ -65,7 +65,7 @@ impl Trace {
                             std::thread::sleep(POLL_INTERVAL);
                             continue;
                         }
-                        // Its answer was made somewhere between the two.
+                        // The node read its clock between request and response.
                         let theirs = found["now_us"].as_i64().unwrap_or(asked_us);
                         let apart_us = theirs - (asked_us + answered_us) / 2;
                         break (found, (apart_us, (answered_us - asked_us) / 2));
@@ -79,7 +79,7 @@ impl Trace {
             };
             is_followed |= found["index"].is_u64();
             let (apart_us, error_us) = clock;
-            // Clocks that agree within what can be known are one clock: that of the same machine, most likely.
+            // An offset within the measurement error most likely means the same machine.
             let apart_us = if apart_us.abs() <= error_us { 0 } else { apart_us };
             clock_errors_us.extend((apart_us != 0).then_some(error_us));
             for step in found["steps"].as_array().into_iter().flatten() {
@@ -124,7 +124,6 @@ fn now_us() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as i64)
 }
 
-/// A step as a node names it, for people.
 fn words(step: Option<&str>) -> &str {
     match step.unwrap_or_default() {
         "received" => "has received it",

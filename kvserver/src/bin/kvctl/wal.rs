@@ -1,4 +1,4 @@
-//! Looks at a stopped node's log and snapshots: what is in them, whether they are whole, and what to do if they are not.
+//! Inspects and verifies a stopped node's log and snapshots.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -18,7 +18,7 @@ Exit codes: 0 whole (a torn end, as a power loss leaves it, is cut when the node
 
 #[derive(Subcommand)]
 pub enum Wal {
-    /// Show a log's segments and what they say, and each record with --records.
+    /// Show a log's state and segments, and each record with --records.
     #[command(after_help = AFTER_HELP)]
     Inspect {
         #[command(flatten)]
@@ -27,7 +27,7 @@ pub enum Wal {
         #[arg(long)]
         records: bool,
     },
-    /// Read a log and the snapshots from the first byte to the last, and say what a node would make of them.
+    /// Verify the whole log and the snapshots, and report whether the node can start.
     #[command(after_help = AFTER_HELP)]
     Verify {
         #[command(flatten)]
@@ -39,7 +39,7 @@ pub enum Wal {
 pub struct Target {
     /// The node's data directory.
     dir: PathBuf,
-    /// Look even if a node runs there. Then the end of the log may look unfinished.
+    /// Read even while the node runs. The end of the log may then look torn.
     #[arg(long)]
     running: bool,
 }
@@ -78,7 +78,7 @@ impl Wal {
     }
 }
 
-/// Every snapshot, verified.
+/// Verifies every snapshot in `dir`.
 fn snapshots(dir: &Path) -> anyhow::Result<Vec<Value>> {
     let mut found = Vec::new();
     if !dir.is_dir() {

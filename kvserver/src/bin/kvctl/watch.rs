@@ -1,4 +1,4 @@
-//! Prints changes as they happen. Goes on at another node when one fails, without losing or repeating any.
+//! Prints changes as they happen. Fails over to another node without losing or repeating any.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -11,21 +11,21 @@ use squall_kvserver::resp::Reply;
 use crate::Cluster;
 use crate::output::{plain, quoted, reply_json, reply_text};
 
-/// How long a node waits for a change before it says that there was none.
+/// The timeout of one long poll.
 const BLOCK: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args)]
 pub struct Watch {
-    /// The key; all if there is none.
+    /// The key to watch; by default all keys.
     key: Option<String>,
     /// All keys that begin with this.
     #[arg(long, conflicts_with = "key")]
     prefix: Option<String>,
-    /// Begin with the change that follows this revision; if not said, with the next one.
+    /// Start after this revision; by default with the next change.
     #[arg(long, value_name = "REVISION")]
     from: Option<u64>,
-    /// End after so many changes.
+    /// Exit after this many changes.
     #[arg(long, value_name = "COUNT")]
     count: Option<u64>,
 }
@@ -34,7 +34,7 @@ impl Watch {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let mut seen = match self.from {
             Some(revision) => i64::try_from(revision).context("no cluster has that revision")?,
-            // As of now, at the leader: so that what is acknowledged from now on is seen.
+            // Read the leader's revision, so that every write acknowledged from now on appears.
             None => match crate::keys::execute(cluster, vec!["REVISION".into()])? {
                 Reply::Integer(revision) => revision,
                 other => bail!("{}", reply_text(&other)),
@@ -104,7 +104,7 @@ fn print(cluster: &Cluster, change: &Reply) -> anyhow::Result<()> {
     Ok(out.flush()?)
 }
 
-/// What follows revision and kind, by name.
+/// Returns the names of the fields that follow revision and kind.
 fn names(kind: &str) -> &'static [&'static str] {
     match kind {
         "set" => &["key", "value", "expires_at_ms"],

@@ -1,6 +1,5 @@
-//! The program's log: lines go to standard error through a bounded queue and a thread of its own.
-//!
-//! A full pipe then costs lines, and stops no node.
+//! Logs to standard error through a bounded queue and a thread, so that a full pipe drops lines
+//! instead of blocking the node.
 
 use std::io::{self, Write};
 use std::sync::mpsc::{self, Receiver, SyncSender};
@@ -10,7 +9,6 @@ const QUEUED_LINES_MAX: usize = 4096;
 /// How long the program waits for its last lines when it exits.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Ends the log.
 pub struct Logger {
     /// `None` ends the thread.
     lines: SyncSender<Option<Vec<u8>>>,
@@ -43,7 +41,7 @@ impl Logger {
         Ok(Logger { lines, ended })
     }
 
-    /// Writes what is queued and `last_words`, if standard error takes them in time.
+    /// Flushes the queue and `last_line`, unless standard error blocks for too long.
     pub fn finish(self, last_words: String) {
         let _ = self.lines.try_send(Some(last_words.into_bytes()));
         let _ = self.lines.try_send(None);

@@ -19,7 +19,7 @@ use squall_kvserver::explain;
 use squall_kvserver::node::{self, Node, NodeError, NodeOptions};
 use squall_kvserver::supervisor::{self, EXIT_PERMANENT, EXIT_REMOVED};
 
-/// Signals within this time of each other are one request: wrappers and process groups repeat them.
+/// Signals within this time count as one: wrappers and process groups repeat them.
 const SIGNAL_REPEAT: Duration = Duration::from_secs(1);
 
 const AFTER_HELP: &str = "\
@@ -48,43 +48,43 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Run a cluster on this machine: one process per node, restarted when it dies, stopped together.
+    /// Run a cluster on this machine: one process per node, restarted if it fails.
     Cluster {
-        /// Nodes of a new configuration file; an existing one says by itself.
+        /// The number of nodes in a new configuration file; ignored if the file exists.
         #[arg(short, default_value_t = 3, value_name = "NODES")]
         n: usize,
         /// The configuration file; written if it is missing. TOML if the name ends in .toml.
         #[arg(short, value_name = "FILE")]
         file: PathBuf,
-        /// Where the nodes keep their data, each in a directory of its own.
+        /// The data directory; each node uses a subdirectory.
         #[arg(long, default_value = "squall-data", value_name = "DIR")]
         data: PathBuf,
     },
     /// Run one node in the foreground.
     Node {
-        /// Which one, from 1: node 1 is node0 in the file.
+        /// The node's id, from 1: node 1 is node0 in the file.
         #[arg(long)]
         id: u64,
         /// The cluster's configuration file, the same for every node.
         #[arg(short, value_name = "FILE")]
         file: PathBuf,
-        /// Where the node keeps its data, in a directory of its own.
+        /// The data directory; the node uses a subdirectory.
         #[arg(long, default_value = "squall-data", value_name = "DIR")]
         data: PathBuf,
-        /// Join a cluster that exists: a node without data waits until `kvctl member add` names it, instead of founding
-        /// a cluster with the others in the file. The file must name the cluster's id.
+        /// Join an existing cluster: a node without data waits for `kvctl member add` instead of
+        /// bootstrapping a new one. The cluster's id comes from the file or a running node.
         #[arg(long)]
         join: bool,
         /// Worker threads that run the node's fibers.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1024))]
         workers: u16,
-        /// Stop when standard input ends: how a supervisor makes sure that no node outlives it.
+        /// Stop when standard input closes, so that the node cannot outlive its supervisor.
         #[arg(long, hide = true)]
         supervised: bool,
     },
     /// Print a completion script for a shell.
     Completions {
-        /// The shell.
+        /// The shell to complete for.
         shell: clap_complete::Shell,
     },
 }
@@ -187,7 +187,7 @@ fn run_node(
     if supervised {
         let stop = sender.clone();
         thread::Builder::new().name("lifeline".into()).spawn(move || {
-            // Nothing is ever written to it: it ends when the supervisor does.
+            // The pipe carries no data, and closes when the supervisor exits.
             let _ = io::copy(&mut io::stdin(), &mut io::sink());
             let _ = stop.send(NodeEvent::Stop);
         })?;
@@ -207,7 +207,7 @@ fn run_node(
     match events.recv().context("nothing is left that could stop the node")? {
         NodeEvent::Ended(result) => {
             if result.as_ref().is_err_and(NodeError::is_removed) {
-                // Somebody may wait for the answer to the very request that removed this node.
+                // A client may still wait for the response to the removal.
                 squall_hook::spawn(move || stopping.stop())
                     .join()
                     .expect("stopping a node does not panic");
@@ -251,7 +251,7 @@ fn find_cluster(
     if !has_data {
         log::info!("node {id} is new, and waits for `kvctl member add {id}`");
     }
-    // These are not the initial members: to found the cluster with them would make a second one.
+    // These are not the initial members: bootstrapping with them would create a second cluster.
     Ok(true)
 }
 
