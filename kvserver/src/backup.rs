@@ -40,39 +40,23 @@ pub enum BackupError {
     #[error(transparent)]
     AdminClient(#[from] AdminError),
     #[error("{} is damaged at byte {offset}: {reason}; use another backup", file.display())]
-    Damaged {
-        file: PathBuf,
-        offset: u64,
-        reason: &'static str,
-    },
+    Damaged { file: PathBuf, offset: u64, reason: &'static str },
     /// Any other failure of the file or the disk.
     #[error(transparent)]
     File(SnapshotError),
     /// The checksums match, but the content is not a store.
     #[error("{}: {source}", file.display())]
-    Content {
-        file: PathBuf,
-        source: store::SnapshotError,
-    },
+    Content { file: PathBuf, source: store::SnapshotError },
     #[error(
         "{} is a backup of the very cluster that the configuration names: nothing was written. Its nodes would mix with what is restored; \
          give the new cluster an id of its own in its configuration file, for example cluster_id={proposal:032x}",
         file.display()
     )]
-    SameCluster {
-        file: PathBuf,
-        proposal: u128,
-    },
+    SameCluster { file: PathBuf, proposal: u128 },
     #[error("{} is not empty: nothing was written; restore into a new directory, or remove what is there", dir.display())]
-    NotEmpty {
-        dir: PathBuf,
-    },
+    NotEmpty { dir: PathBuf },
     #[error("cannot {action} {}: {source}", path.display())]
-    Io {
-        action: &'static str,
-        path: PathBuf,
-        source: io::Error,
-    },
+    Io { action: &'static str, path: PathBuf, source: io::Error },
 }
 
 impl BackupError {

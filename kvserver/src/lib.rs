@@ -13,44 +13,26 @@
 
 #![forbid(unsafe_code)]
 
-pub mod admin_client;
 pub mod backup;
 pub mod change_feed;
-pub mod client;
 mod codec;
 pub mod command;
-pub mod config;
-pub mod features;
 #[cfg(test)]
 mod fuzz;
-pub mod latency;
-pub mod load_generator;
 pub mod node;
 mod renamed;
 pub mod resp;
 pub mod session;
 pub mod state_machine;
-pub mod status;
 pub mod store;
 pub mod supervisor;
 
 #[doc(hidden)]
 pub use renamed::*;
-
-/// Formats an error with those of its causes that its message does not already contain.
-pub fn explain(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
-        let words = cause.to_string();
-        if !text.contains(&words) {
-            text += ": ";
-            text += &words;
-        }
-        next = cause.source();
-    }
-    text
-}
+pub use squall_client::{
+    admin_client, config, explain, features, http as status, kv_client as client, latency,
+    load_generator,
+};
 
 /// Locks a value that is consistent at every step, and ignores poisoning.
 pub(crate) fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -23,6 +23,8 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+pub use squall_client::SessionError;
+pub use squall_client::limits::SessionLimits;
 use squall_resp::Frame;
 
 use crate::codec;
@@ -50,44 +52,6 @@ pub(crate) const NOT_KEPT: Frame = Frame::error(
 
 /// The limit for the encoded replies of one request in a snapshot.
 const REPLIES_BYTES_MAX: u64 = 16 << 30;
-
-/// The bounds of the session table. They must be equal on all replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SessionLimits {
-    /// The number of sessions.
-    pub sessions_max: usize,
-    /// The lifetime of an idle session, in log time.
-    pub idle_ms_max: u64,
-    /// The total size of cached replies. Those of the latest request always stay.
-    pub reply_bytes_max: u64,
-}
-
-impl SessionLimits {
-    /// 16,384 sessions, an hour, 64 MiB.
-    pub const DEFAULT: SessionLimits = SessionLimits {
-        sessions_max: 16_384,
-        idle_ms_max: 60 * 60 * 1000,
-        reply_bytes_max: 64 * 1024 * 1024,
-    };
-}
-
-impl Default for SessionLimits {
-    fn default() -> Self {
-        Self::DEFAULT
-    }
-}
-
-/// A request that was not executed because of its number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages explain the fields")]
-pub enum SessionError {
-    /// A later request of the session has run, so the client no longer waits for this one.
-    #[error("request {seq} of the session is stale: request {last_seq} was executed")]
-    Stale { seq: u64, last_seq: u64 },
-    /// The session was evicted or never existed. An earlier attempt may have run.
-    #[error("the session of request {seq} is not known; it has expired")]
-    Expired { seq: u64 },
-}
 
 /// The table's decision on a request.
 #[derive(Clone, Debug, PartialEq, Eq)]

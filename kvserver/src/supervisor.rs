@@ -29,22 +29,13 @@ const STOP_GRACE: Duration = Duration::from_secs(15);
 #[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum SupervisorError {
     #[error("cannot start node {id}: {source}")]
-    Start {
-        id: u64,
-        source: io::Error,
-    },
+    Start { id: u64, source: io::Error },
     /// A node failed permanently, and either no majority is left or one of its ports is taken.
     #[error("node {id} cannot run ({status}); its message is above")]
-    Permanent {
-        id: u64,
-        status: ExitStatus,
-    },
+    Permanent { id: u64, status: ExitStatus },
     /// The thread that waits for the process cannot be started.
     #[error("cannot watch node {id}: {source}")]
-    Watch {
-        id: u64,
-        source: io::Error,
-    },
+    Watch { id: u64, source: io::Error },
 }
 
 /// An input of the supervisor.

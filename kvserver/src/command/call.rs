@@ -4,9 +4,8 @@ use super::prelude::*;
 use super::spec::{Action, Search, Spec, flag, unknown_command};
 use super::{collection, key_too_long, stream, transaction, value_too_long};
 use crate::resp::Limits;
+use squall_client::execute::size_cost;
 
-/// Copying or comparing this many bytes costs 1.
-const BYTES_PER_UNIT: usize = 256;
 /// A command that is not flagged fast pauses by itself if it takes much longer than this.
 const SLOW_COST: usize = 4;
 
@@ -36,11 +35,6 @@ pub(crate) struct Call {
     pub args: Vec<Bytes>,
     /// The commands of a transaction.
     pub inner: Vec<Call>,
-}
-
-/// Returns the cost of parsing, copying or encoding arguments. The unit is about a microsecond.
-pub(crate) fn size_cost(args: &[Bytes]) -> usize {
-    args.iter().map(|argument| 1 + argument.len() / BYTES_PER_UNIT).sum()
 }
 
 impl Call {

@@ -46,23 +46,16 @@ use crate::resp::{Limits, Refusal, Reply};
 use crate::store::Store;
 
 pub(crate) use batch::{Batch, Owner, PENDING, Waiting};
-pub(crate) use call::{Call, size_cost};
+pub(crate) use call::Call;
 pub(crate) use context::{Blocking, Random, ScriptObserver, Wait};
 pub(crate) use object::example;
 pub use range::Range;
 pub use released::{ConnectionCommand, Kind, Read, Write};
 pub use spec::Spec;
 pub(crate) use spec::{KeySpec, Local, NUMBERS, Search, flag};
+pub(crate) use squall_client::execute::{LONG_COST, is_large_message, size_cost};
 pub use transaction::transaction;
 pub(crate) use transaction::{Guard, guarded};
-
-/// Work from this cost on is too long for a fiber. The unit is about a microsecond.
-pub(crate) const LONG_COST: usize = 8192;
-
-/// Whether it may take long to decode a message of this size. An argument can be two bytes.
-pub(crate) fn is_large_message(bytes: usize) -> bool {
-    bytes >= 16 * LONG_COST
-}
 
 /// The inputs of a command that the leader stamps into the log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

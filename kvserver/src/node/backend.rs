@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_raft::group::ProposeError;
 use squall_resp::Frame;
 
 use super::broadcast::Broadcast;
-use super::executor::{ExecuteFailure, Executed, Executor, Request};
+use super::executor::Executor;
 use super::role_name;
 use super::state_machine::Gauges;
 use crate::change_feed::{ChangeFeed, Compacted, Filter, Page};
@@ -55,7 +56,7 @@ impl NodeBackend {
             broadcast: Broadcast::default(),
             waiting_bytes: AtomicUsize::new(0),
             proposal_bytes_max: super::PROPOSED_COMMANDS_MAX
-                * super::command_bytes_max(&settings.limits()),
+                * settings.limits().command_bytes_max(),
         }
     }
 

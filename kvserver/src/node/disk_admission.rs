@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use squall_client::execute::ExecuteFailure;
 use squall_raft::core::Membership;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::DiskSpace;
 
-use super::executor::ExecuteFailure;
 use crate::command::{Batch, Waiting, flag};
 
 /// A peer that is silent for this long no longer counts as having free space.

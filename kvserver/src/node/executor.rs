@@ -4,19 +4,20 @@
 //! once. So attempts with an unknown outcome are retried, which hides a failover from clients.
 
 use std::borrow::Cow;
-use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use squall_client::execute::{
+    ExecuteFailure, Executed, NEEDS_UPGRADE, Request, by_names, send, session_to_wire,
+};
 use squall_raft::core::types::{Index, NodeId};
 use squall_raft::group::{self, GroupHandle, ProposeError, ReadError, Timeline};
 use squall_raft::offload_if;
 use squall_raft::planted::{PlantedBug, planted};
 use squall_resp::Frame;
-use squall_rpc::proto::kv::execute_error::Kind;
-use squall_rpc::proto::kv::{BatchRequest, Command, ExecuteError, ExecuteRequest, ExecuteResponse};
-use squall_rpc::{Client, Method, RpcError, StatusCode, proto};
+use squall_rpc::proto::kv::BatchRequest;
+use squall_rpc::{Method, proto};
 
 use super::clock::Clock;
 use super::disk_admission::DiskAdmission;
@@ -26,11 +27,10 @@ use super::oneshot;
 use super::state_machine::{Gauges, Output, Query, ReplicatedMachine};
 use super::traces::{Step, Traces};
 use super::transport::Peers;
-use crate::command::{self, Batch, LONG_COST, Waiting, flag};
+use crate::command::{Batch, LONG_COST, Waiting, flag};
 use crate::features;
 use crate::latency::{Latencies, StageTimes, StageTimestamps};
-use crate::resp::{Hub, Limits, Reply, StoreFigures};
-use crate::session::SessionError;
+use crate::resp::{Hub, Limits, StoreFigures};
 use crate::state_machine::{ApplyError, Proposal};
 
 /// The timeout of a forwarded request; long enough for a write of 64 MiB on a slow disk.
@@ -42,102 +42,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
 /// What members below feature level 4 accept in one entry with their default limits.
 const RELEASED_ENTRY_BYTES_MAX: usize = 67 << 20;
-const NEEDS_UPGRADE: &str = "this request needs feature level 4: start every member with a release that has it, and \
-                             set no lower feature_level_max";
 
-/// A batch of commands to be executed together.
-#[derive(Clone, Debug)]
-pub struct Request<Commands = Vec<Vec<Bytes>>> {
-    /// The client id and sequence number; `None` for reads, and if the client does not retry.
-    pub session: Option<(u128, u64)>,
-    /// The validated commands.
-    pub commands: Arc<Commands>,
-    /// Whether no command writes.
-    pub read_only: bool,
-    /// When the request arrived.
-    pub received: Instant,
-    /// The trace id, if the request is traced.
-    pub trace: Option<NonZeroU64>,
-}
-
-impl Request {
-    /// Whether it only opens a session. Each attempt at that needs a new id: a late copy would
-    /// revive a forgotten session, in which an old request could run again.
-    pub(crate) fn opens_session(&self) -> bool {
-        self.commands.is_empty() && matches!(self.session, Some((_, 1)))
-    }
-
-    /// Creates a request that arrives now.
-    pub fn new(session: Option<(u128, u64)>, commands: Vec<Vec<Bytes>>, read_only: bool) -> Self {
-        Self {
-            session,
-            commands: commands.into(),
-            read_only,
-            received: Instant::now(),
-            trace: None,
-        }
-    }
-}
-
-impl Request<Batch> {
-    /// Makes a write that arrives now.
-    pub(super) fn of(session: Option<(u128, u64)>, batch: impl Into<Arc<Batch>>) -> Self {
-        Self {
-            session,
-            commands: batch.into(),
-            read_only: false,
-            received: Instant::now(),
-            trace: None,
-        }
-    }
-
-    fn opens_session(&self) -> bool {
-        self.commands.calls.is_empty() && matches!(self.session, Some((_, 1)))
-    }
-}
-
-/// The result of a request.
-#[derive(Debug)]
-pub struct Executed<R = Reply> {
-    /// One reply per command.
-    pub replies: Vec<R>,
-    /// The durations of a write's stages, if the leader still had them.
-    pub times: Option<StageTimes>,
-}
-
-/// Why a request has no replies. Only an `Indefinite` attempt may have been executed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ExecuteFailure {
-    /// Another node leads, or none does.
-    #[error("not the leader")]
-    NotLeader {
-        /// The leader, if the responding node knows one.
-        leader: Option<NodeId>,
-    },
-    /// The node or its leader cannot be reached.
-    #[error("{0}")]
-    Unreachable(String),
-    /// The request may have been executed, or may be executed later.
-    #[error("the outcome is not known: {0}")]
-    Indefinite(String),
-    /// Too many requests are in progress.
-    #[error("{0}")]
-    Overloaded(String),
-    /// The session has expired, or the request is older than the session's latest.
-    #[error("{0}")]
-    Session(#[from] SessionError),
-    /// The request is invalid.
-    #[error("{0}")]
-    Refused(String),
-    /// The store is at its memory limit, and the request may need more.
-    #[error("{0}")]
-    OutOfMemory(String),
-    /// Too few disks have free space.
-    #[error("{0}")]
-    DiskFull(String),
-    /// The node is stopping.
-    #[error("the node is stopping")]
-    Stopped,
+/// See [`Request::opens_session`].
+fn opens_session(request: &Request<Batch>) -> bool {
+    request.commands.calls.is_empty() && matches!(request.session, Some((_, 1)))
 }
 
 /// The parts of a node that requests use.
@@ -331,7 +239,7 @@ impl Executor {
             ];
             self.traces.note(trace, &steps);
         }
-        let times = if request.read_only || request.opens_session() {
+        let times = if request.read_only || opens_session(request) {
             None
         } else {
             self.times(request, index, parsed, proposed, applied)
@@ -396,7 +304,7 @@ impl Executor {
     /// `NotLeader` or `Unreachable` after `no_leader_wait` without a leader. Refusals are final.
     pub fn execute(&self, request: &Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure> {
         let may_repeat =
-            request.read_only || (request.session.is_some() && !request.opens_session());
+            request.read_only || (request.session.is_some() && !opens_session(request));
         let received = request.received;
         let mut request = Cow::Borrowed(request);
         let mut in_doubt: Option<ExecuteFailure> = None;
@@ -496,145 +404,5 @@ fn from_propose_error(error: ProposeError) -> ExecuteFailure {
         ProposeError::Stopped => ExecuteFailure::Stopped,
         ProposeError::TooLarge { .. } => ExecuteFailure::Refused(error.to_string()),
         error => ExecuteFailure::Overloaded(error.to_string()),
-    }
-}
-
-/// Sends a client's request to a node that should be the leader, and waits for the response.
-pub(crate) fn call(
-    client: &Client,
-    request: &Request,
-    forwarded: bool,
-    timeout: Duration,
-    is_wanted: &dyn Fn() -> bool,
-) -> Result<Executed, ExecuteFailure> {
-    let is_large =
-        request.commands.iter().map(|args| command::size_cost(args)).sum::<usize>() >= LONG_COST;
-    let message = offload_if(is_large, || by_names(request, request.commands.to_vec(), forwarded));
-    let Executed { replies, times } = send(client, message, request.trace, timeout, is_wanted)?;
-    Ok(Executed { replies: Reply::all(replies), times })
-}
-
-fn session_to_wire(session: Option<(u128, u64)>) -> (Bytes, u64) {
-    session
-        .map(|(client_id, seq)| (Bytes::copy_from_slice(&client_id.to_be_bytes()), seq))
-        .unwrap_or_default()
-}
-
-/// Encodes a request in the form that every release understands.
-fn by_names<C>(
-    request: &Request<C>,
-    commands: Vec<Vec<Bytes>>,
-    forwarded: bool,
-) -> (Method, Bytes) {
-    let ((client_id, seq), read_only) = (session_to_wire(request.session), request.read_only);
-    let commands = commands.into_iter().map(|args| Command { args }).collect();
-    (
-        Method::KV_EXECUTE,
-        proto::encode(&ExecuteRequest {
-            client_id,
-            seq,
-            commands,
-            read_only,
-            forwarded,
-            deadline_ms: 0,
-        }),
-    )
-}
-
-fn send(
-    client: &Client,
-    (method, body): (Method, Bytes),
-    trace: Option<NonZeroU64>,
-    timeout: Duration,
-    is_wanted: &dyn Fn() -> bool,
-) -> Result<Executed<Frame>, ExecuteFailure> {
-    let answer = client
-        .call_while(method, body, timeout, trace.map_or(0, NonZeroU64::get), is_wanted)
-        .map_err(from_rpc_error)?;
-    offload_if(command::is_large_message(answer.len()), || response_from_wire(answer))
-}
-
-fn response_from_wire(answer: Bytes) -> Result<Executed<Frame>, ExecuteFailure> {
-    let undecodable = || ExecuteFailure::Indefinite("the answer cannot be understood".into());
-    let response: ExecuteResponse = proto::decode(answer).map_err(|_| undecodable())?;
-    if let Some(error) = response.error {
-        return Err(failure_from_wire(error));
-    }
-    let decode = |mut bytes: Bytes| Frame::decode(&mut bytes).map_err(|_| undecodable());
-    let times = StageTimes::from_wire(&response.stage_us);
-    Ok(Executed {
-        replies: response.replies.into_iter().map(decode).collect::<Result<_, _>>()?,
-        times,
-    })
-}
-
-pub(super) fn from_rpc_error(error: RpcError) -> ExecuteFailure {
-    match error {
-        RpcError::BodyTooLong { .. } => ExecuteFailure::Refused(error.to_string()),
-        RpcError::Remote(status) if status.code == StatusCode::Unimplemented => {
-            ExecuteFailure::Refused(NEEDS_UPGRADE.into())
-        }
-        RpcError::Closed => ExecuteFailure::Stopped,
-        error if error.definitely_not_executed() => ExecuteFailure::Unreachable(error.to_string()),
-        error => ExecuteFailure::Indefinite(error.to_string()),
-    }
-}
-
-pub(super) fn response_to_wire(
-    result: Result<Executed<Frame>, ExecuteFailure>,
-    method: Method,
-) -> ExecuteResponse {
-    match result {
-        Ok(Executed { replies, times }) => {
-            let encode = |reply: Frame| {
-                // Clients of every release know the types of `Reply`.
-                let reply =
-                    if method == Method::KV_EXECUTE { Reply::from(reply).into() } else { reply };
-                let mut out = Vec::with_capacity(reply.encoded_bytes_min() + 24);
-                reply.encode_lossless(&mut out);
-                Bytes::from(out)
-            };
-            ExecuteResponse {
-                replies: replies.into_iter().map(encode).collect(),
-                error: None,
-                stage_us: times.map_or_else(Vec::new, StageTimes::to_wire),
-            }
-        }
-        Err(failure) => {
-            ExecuteResponse { error: Some(failure_to_wire(&failure)), ..ExecuteResponse::default() }
-        }
-    }
-}
-
-pub(super) fn failure_to_wire(failure: &ExecuteFailure) -> ExecuteError {
-    let (kind, leader_id) = match failure {
-        ExecuteFailure::NotLeader { leader: Some(leader) } => (Kind::NotLeader, *leader),
-        ExecuteFailure::NotLeader { leader: None }
-        | ExecuteFailure::Unreachable(_)
-        | ExecuteFailure::Stopped => (Kind::NoLeader, 0),
-        ExecuteFailure::Indefinite(_) => (Kind::Indefinite, 0),
-        ExecuteFailure::Overloaded(_) => (Kind::Overloaded, 0),
-        ExecuteFailure::OutOfMemory(_) => (Kind::OutOfMemory, 0),
-        ExecuteFailure::DiskFull(_) => (Kind::DiskFull, 0),
-        ExecuteFailure::Session(SessionError::Expired { .. }) => (Kind::SessionExpired, 0),
-        ExecuteFailure::Session(SessionError::Stale { .. }) | ExecuteFailure::Refused(_) => {
-            (Kind::BadRequest, 0)
-        }
-    };
-    ExecuteError { kind: kind.into(), message: failure.to_string(), leader_id }
-}
-
-pub(super) fn failure_from_wire(error: ExecuteError) -> ExecuteFailure {
-    let kind = Kind::try_from(error.kind).unwrap_or(Kind::Unspecified);
-    match kind {
-        Kind::NotLeader => ExecuteFailure::NotLeader { leader: Some(error.leader_id) },
-        Kind::NoLeader => ExecuteFailure::NotLeader { leader: None },
-        Kind::Overloaded => ExecuteFailure::Overloaded(error.message),
-        Kind::OutOfMemory => ExecuteFailure::OutOfMemory(error.message),
-        Kind::DiskFull => ExecuteFailure::DiskFull(error.message),
-        Kind::SessionExpired => ExecuteFailure::Session(SessionError::Expired { seq: 0 }),
-        Kind::BadRequest => ExecuteFailure::Refused(error.message),
-        // An unknown error from a newer release leaves the outcome open.
-        Kind::Indefinite | Kind::Unspecified => ExecuteFailure::Indefinite(error.message),
     }
 }

@@ -8,16 +8,14 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
 
+use squall_client::execute::{ExecuteFailure, failure_from_wire, failure_to_wire, from_rpc_error};
 use squall_raft::core::types::Index;
 use squall_raft::group::GroupHandle;
 use squall_raft::planted::{PlantedBug, planted};
 use squall_rpc::proto::kv::{ReadIndexRequest, ReadIndexResponse};
 use squall_rpc::{Method, RpcError, StatusCode, proto};
 
-use super::executor::{
-    ExecuteFailure, Executor, REQUEST_TIMEOUT, failure_from_wire, failure_to_wire, from_read_error,
-    from_rpc_error, leads,
-};
+use super::executor::{Executor, REQUEST_TIMEOUT, from_read_error, leads};
 use super::oneshot;
 use super::state_machine::{Query, ReplicatedMachine};
 use super::transport::Peers;

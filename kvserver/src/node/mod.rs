@@ -30,6 +30,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use squall_client::limits::APPEND_BYTES_MAX;
 use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{Membership, Role};
@@ -41,14 +42,13 @@ use squall_raft::wal::{Identity, WalError, WalOptions};
 use squall_rpc::tls::Tls;
 use squall_rpc::{ClientConfig, LocalIdentity, RpcError, RpcMetrics, Server, ServerConfig};
 
-pub use executor::{ExecuteFailure, Executed, Request};
-
-pub(crate) use executor::call;
+pub use squall_client::config::data_dir;
+pub use squall_client::execute::{ExecuteFailure, Executed, Request};
 
 use crate::change_feed::ChangeFeed;
 use crate::config::{ClusterConfig, ConfigError, NodeConfig};
 use crate::latency::Latencies;
-use crate::resp::{FrontEnd, FrontEndOptions, Hub, Limits, NodeLimits, RedisServer};
+use crate::resp::{FrontEnd, FrontEndOptions, Hub, NodeLimits, RedisServer};
 use crate::state_machine::MachineOptions;
 use admin::{Admin, AdminServer};
 use backend::NodeBackend;
@@ -65,13 +65,9 @@ use transport::Peers;
 
 /// Election timeouts between two heartbeats of a quiesced leader.
 const QUIESCE_TIMEOUTS: u64 = 4;
-/// A batch of pipelined commands may be this much larger than the largest request.
-const BATCH_SLACK_BYTES: usize = 2 << 20;
 /// The listen backlog, capped by `somaxconn`. After a restart all clients reconnect together, and
 /// those beyond std's 128 would stall for a second or more.
 const BACKLOG: i32 = 4096;
-/// What an append message may carry besides its largest entry.
-const APPEND_BYTES_MAX: usize = 1 << 20;
 /// Proposals in flight may have the size of this many of the largest.
 const PROPOSED_COMMANDS_MAX: usize = 4;
 
@@ -84,37 +80,19 @@ pub enum NodeError {
     #[error(
         "node {id}: cannot listen on {address} for {purpose}: {source}; is another process using the port?"
     )]
-    Listen {
-        id: NodeId,
-        address: SocketAddr,
-        purpose: &'static str,
-        source: io::Error,
-    },
+    Listen { id: NodeId, address: SocketAddr, purpose: &'static str, source: io::Error },
     /// The data directory is unusable or damaged.
     #[error("node {id}: data in {}: {source}", dir.display())]
-    Data {
-        id: NodeId,
-        dir: PathBuf,
-        source: RaftError,
-    },
+    Data { id: NodeId, dir: PathBuf, source: RaftError },
     /// The RPC layer refuses the settings.
     #[error("node {id}: {source}")]
-    Rpc {
-        id: NodeId,
-        source: RpcError,
-    },
+    Rpc { id: NodeId, source: RpcError },
     /// The system cannot start a task, supply random numbers or resolve the node's name.
     #[error("node {id}: {source}")]
-    System {
-        id: NodeId,
-        source: io::Error,
-    },
+    System { id: NodeId, source: io::Error },
     /// The group stopped because of the disk, a bug or the node's removal.
     #[error("node {id} had to stop: {source}")]
-    Stopped {
-        id: NodeId,
-        source: Arc<RaftError>,
-    },
+    Stopped { id: NodeId, source: Arc<RaftError> },
 }
 
 impl NodeError {
@@ -223,8 +201,8 @@ impl Node {
 
         let cluster_id = settings.cluster_id.to_be_bytes();
         let limits = settings.limits();
-        let command_bytes_max = command_bytes_max(&limits);
-        let body_bytes_max = body_bytes_max(&limits);
+        let command_bytes_max = limits.command_bytes_max();
+        let body_bytes_max = limits.body_bytes_max();
         let metrics = Arc::new(RpcMetrics::default());
         let feature_level = settings.feature_level_max as u32;
         let local =
@@ -424,24 +402,10 @@ impl Node {
     }
 }
 
-/// Returns the directory of node `id` below `data`.
-pub fn data_dir(data: &Path, id: NodeId) -> PathBuf {
-    data.join(format!("node-{id}"))
-}
-
 fn stop_group(group: &GroupHandle<ReplicatedMachine>) {
     if let Err(error) = group.shutdown() {
         log::debug!("the group had stopped before: {error}");
     }
-}
-
-fn command_bytes_max(limits: &Limits) -> usize {
-    limits.request_bytes_max as usize + BATCH_SLACK_BYTES
-}
-
-/// Returns the size limit of an RPC message.
-pub(crate) fn body_bytes_max(limits: &Limits) -> usize {
-    command_bytes_max(limits) + APPEND_BYTES_MAX + BATCH_SLACK_BYTES
 }
 
 fn listen(

@@ -9,10 +9,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use squall_client::execute::Request;
 use squall_raft::core::types::Term;
 use squall_rpc::Method;
 
-use super::executor::{Executor, Request};
+use super::executor::Executor;
 use crate::command::{Batch, Owner, Waiting};
 
 /// How long a node holds the open call.

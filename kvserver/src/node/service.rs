@@ -4,6 +4,7 @@ use std::num::NonZeroU64;
 use std::time::Instant;
 
 use bytes::Bytes;
+use squall_client::execute::{ExecuteFailure, Executed, Request, response_to_wire};
 use squall_raft::group::{IncomingError, SnapshotHeader};
 use squall_raft::offload_if;
 use squall_resp::Frame;
@@ -12,7 +13,7 @@ use squall_rpc::proto::raft::{MessageBatch, SnapshotChunkRequest, SnapshotChunkR
 use squall_rpc::{CallContext, Handler, Method, PeerIdentity, Status, StatusCode, proto};
 
 use super::backup::{self, Backups};
-use super::executor::{ExecuteFailure, Executed, Executor, Request, response_to_wire};
+use super::executor::Executor;
 use super::{broadcast, follower_reads, members, presence, wire};
 use crate::command::{self, Batch, Call, Kind, flag};
 use crate::resp::Limits;

@@ -4,7 +4,6 @@
 //! connections, and passes the commands of the store ([`crate::command`]) to a [`Backend`].
 
 mod backend;
-mod client;
 mod clients;
 mod connection;
 mod front_end;
@@ -13,7 +12,6 @@ pub(crate) mod local;
 mod output;
 mod output_buffer;
 mod parser;
-mod reply;
 mod server;
 mod subscribers;
 #[cfg(test)]
@@ -22,7 +20,6 @@ mod waiting;
 
 pub(crate) use backend::Cluster;
 pub use backend::{Backend, BackendError, ClientSession};
-pub use client::RespClient;
 pub use clients::Clients;
 pub(crate) use connection::Connection;
 pub(crate) use front_end::NodeLimits;
@@ -32,8 +29,8 @@ pub use local::info::ServerInfo;
 pub(crate) use local::info::StoreFigures;
 pub use output_buffer::OutputBuffer;
 pub use parser::{Limits, ProtocolError, Refusal, Request, RequestParser, split_inline};
-pub use reply::Reply;
 pub use server::RedisServer;
+pub use squall_client::{Reply, RespClient};
 pub use squall_resp::{DecodeError, Protocol};
 pub(crate) use subscribers::Topic;
 

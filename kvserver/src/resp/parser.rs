@@ -8,6 +8,7 @@ use std::io::{self, Read};
 use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
+pub use squall_client::limits::Limits;
 use squall_resp::parse_integer;
 
 /// The longest bulk string Redis's protocol allows.
@@ -30,33 +31,6 @@ const IDLE_BUFFER_BYTES_MAX: usize = 64 * 1024;
 const ARGUMENTS_KEPT: usize = 16;
 /// The size accounted to an argument in addition to its bytes.
 const ARGUMENT_OVERHEAD_BYTES: u64 = 64;
-
-/// Size limits of a request. A larger request is refused, and the connection stays open.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// The longest key.
-    pub key_bytes_max: u64,
-    /// The longest value, also after appending.
-    pub value_bytes_max: u64,
-    /// The largest request: all its arguments together, each with an overhead of 64 bytes.
-    pub request_bytes_max: u64,
-}
-
-impl Limits {
-    /// Keys of 1 MiB, values of 128 MiB, and requests with space for both and 1 MiB.
-    pub const DEFAULT: Limits =
-        Limits { key_bytes_max: 1 << 20, value_bytes_max: 128 << 20, request_bytes_max: 130 << 20 };
-
-    fn argument_bytes_max(&self) -> u64 {
-        self.key_bytes_max.max(self.value_bytes_max)
-    }
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self::DEFAULT
-    }
-}
 
 /// One request of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -50,6 +50,7 @@ pub use record::Record;
 use removed::RemovedVersions;
 pub(crate) use settings::{Setting, Settings, parse_amount};
 pub use snapshot::SnapshotError;
+pub use squall_client::prefix_end;
 
 pub(crate) const DATABASES: usize = 16;
 
@@ -340,14 +341,6 @@ impl StoreView {
             .iter()
             .flat_map(|(_, buckets)| bucket::records_from(buckets, 0, hash::HASH_BITS))
     }
-}
-
-/// Returns the exclusive upper bound of the keys with `prefix`; `None` if there is none.
-pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
-    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    Some(end)
 }
 
 #[cfg(test)]

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde_json::json;
-use squall_kvserver::resp::Reply;
 
-use crate::Cluster;
-use crate::output::{plain, quoted, reply_json, reply_text};
+use super::Cluster;
+use super::output::{plain, quoted, reply_json, reply_text};
+use crate::Reply;
 
 /// The timeout of one long poll.
 const BLOCK: Duration = Duration::from_secs(10);
@@ -35,7 +35,7 @@ impl Watch {
         let mut seen = match self.from {
             Some(revision) => i64::try_from(revision).context("no cluster has that revision")?,
             // Read the leader's revision, so that every write acknowledged from now on appears.
-            None => match crate::keys::execute(cluster, vec!["REVISION".into()])? {
+            None => match super::keys::execute(cluster, vec!["REVISION".into()])? {
                 Reply::Integer(revision) => revision,
                 other => bail!("{}", reply_text(&other)),
             },

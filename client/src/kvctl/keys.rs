@@ -6,12 +6,11 @@ use std::process::ExitCode;
 use anyhow::bail;
 use bytes::Bytes;
 use serde_json::json;
-use squall_kvserver::command::{self, Kind};
-use squall_kvserver::resp::Reply;
-use squall_kvserver::store::prefix_end;
 
-use crate::output::{bytes_json, plain, reply_json, reply_text, say};
-use crate::{Cluster, NOT_DONE};
+use super::output::{bytes_json, plain, reply_json, reply_text, say};
+use super::{Cluster, CommandKind, NOT_DONE};
+use crate::Reply;
+use crate::prefix_end;
 
 /// Keys per `RANGE` request.
 const PAGE: usize = 1000;
@@ -93,14 +92,11 @@ pub struct Exec {
 
 /// Executes one command and returns its reply.
 pub fn execute(cluster: &Cluster, command: Vec<Bytes>) -> anyhow::Result<Reply> {
-    let is_read = match command::find(&command) {
-        Ok(spec) => match spec.kind() {
-            Kind::Read => true,
-            Kind::Write => false,
-            Kind::Connection(_) => {
-                bail!("'{}' concerns a connection; use redis-cli for it", spec.name())
-            }
-        },
+    let is_read = match cluster.server.find_command(&command) {
+        Ok((name, CommandKind::Connection)) => {
+            bail!("'{name}' concerns a connection; use redis-cli for it")
+        }
+        Ok((_, kind)) => kind == CommandKind::Read,
         Err(reply) => return Ok(reply),
     };
     let mut replies = cluster.kv_client()?.execute(vec![command], is_read)?;
@@ -293,6 +289,6 @@ impl Exec {
         } else {
             say!("{}", reply_text(&reply));
         }
-        Ok(if reply.is_error() { ExitCode::from(crate::FAILED) } else { ExitCode::SUCCESS })
+        Ok(if reply.is_error() { ExitCode::from(super::FAILED) } else { ExitCode::SUCCESS })
     }
 }

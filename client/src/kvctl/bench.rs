@@ -9,10 +9,10 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 use signal_hook::consts::SIGINT;
-use squall_kvserver::load_generator::{self, Distribution, Load, OPERATIONS, Progress, Report};
 
-use crate::output::say;
-use crate::{Cluster, FAILED};
+use super::output::say;
+use super::{Cluster, FAILED};
+use crate::load_generator::{self, Distribution, Load, OPERATIONS, Progress, Report};
 
 const PERCENTILES: [(&str, f64); 6] = [
     ("p50", 50.0),

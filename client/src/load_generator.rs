@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use squall_rpc::tls::Tls;
 
-use crate::resp::{Reply, RespClient};
+use crate::{Reply, RespClient};
 
 /// Longer latencies are clamped to this.
 const LATENCY_US_MAX: u64 = 600_000_000;
@@ -183,9 +183,9 @@ pub fn run(load: Load, mut goes_on: impl FnMut(Progress) -> bool) -> io::Result<
     let (sender, measured) = mpsc::channel();
     for number in 0..clients {
         let (run, sender) = (Arc::clone(&run), sender.clone());
-        crate::spawn(format!("load-{number}"), move || {
+        squall_hook::spawn_named(format!("load-{number}"), move || {
             let _ = sender.send(Client::new(&run, number, clients).work());
-        })?;
+        });
     }
     drop(sender);
     while run.started.elapsed() < total {

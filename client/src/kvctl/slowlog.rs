@@ -5,11 +5,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
-use squall_kvserver::config::NodeConfig;
-use squall_kvserver::resp::{Reply, RespClient};
 
-use crate::output::{reply_text, say};
-use crate::{Cluster, FAILED};
+use super::output::{reply_text, say};
+use super::{Cluster, FAILED};
+use crate::config::NodeConfig;
+use crate::{Reply, RespClient};
 
 #[derive(clap::Args)]
 pub struct Slowlog {
@@ -42,11 +42,7 @@ impl Slowlog {
                     entries.extend(found);
                 }
                 Err(error) => {
-                    eprintln!(
-                        "kvctl: node {}: {}",
-                        node.id,
-                        squall_kvserver::explain(error.as_ref())
-                    )
+                    eprintln!("kvctl: node {}: {}", node.id, crate::explain(error.as_ref()))
                 }
             }
         }

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use squall_raft::snapshot::SnapshotReader;
 use squall_raft::wal::inspect::{Inspection, RecordContent, RecordInfo, Verdict, inspect};
 
-use crate::NOT_DONE;
-use crate::output::say;
+use super::NOT_DONE;
+use super::output::say;
 
 const AFTER_HELP: &str = "\
 DIR is a node's data directory, such as squall-data/node-1. Nothing in it is changed, and no cluster is needed.

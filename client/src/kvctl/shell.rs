@@ -5,11 +5,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use rustyline::error::ReadlineError;
-use squall_kvserver::command;
-use squall_kvserver::resp::split_inline;
 
-use crate::output::{reply_json, reply_text, say};
-use crate::{Cluster, FAILED, keys};
+use super::output::{reply_json, reply_text, say};
+use super::{Cluster, FAILED, keys};
 
 const HELP: &str = "\
 Type a Redis command, for example SET greeting 'hello world', GET greeting, RANGE - + LIMIT 10, EXGET greeting.
@@ -37,7 +35,9 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
                 match line.trim().to_ascii_lowercase().as_str() {
                     "exit" | "quit" => break,
                     "help" => say!("{HELP}"),
-                    "commands" => say!("{}", names()),
+                    "commands" => {
+                        say!("{}", cluster.server.command_names().join(" ").to_uppercase())
+                    }
                     _ => {
                         execute(cluster, &line);
                     }
@@ -69,7 +69,7 @@ fn run_script(cluster: &Cluster) -> anyhow::Result<ExitCode> {
 
 /// Returns whether the command succeeded.
 fn execute(cluster: &Cluster, line: &str) -> bool {
-    let Some(words) = split_inline(line.as_bytes()) else {
+    let Some(words) = cluster.server.split_inline(line.as_bytes()) else {
         eprintln!("kvctl: a quotation mark is missing in: {line}");
         return false;
     };
@@ -83,14 +83,10 @@ fn execute(cluster: &Cluster, line: &str) -> bool {
             !reply.is_error()
         }
         Err(error) => {
-            eprintln!("kvctl: {}", squall_kvserver::explain(error.as_ref()));
+            eprintln!("kvctl: {}", crate::explain(error.as_ref()));
             false
         }
     }
-}
-
-fn names() -> String {
-    command::table().iter().map(|spec| spec.name().to_uppercase()).collect::<Vec<_>>().join(" ")
 }
 
 /// Follows the XDG base directory specification.

@@ -49,7 +49,8 @@ impl Reply {
         matches!(self, Reply::Error(_))
     }
 
-    pub(crate) fn all(frames: Vec<Frame>) -> Vec<Reply> {
+    /// Converts each frame.
+    pub fn all(frames: Vec<Frame>) -> Vec<Reply> {
         frames.into_iter().map(Reply::from).collect()
     }
 

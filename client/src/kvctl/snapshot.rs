@@ -10,11 +10,9 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use clap::Subcommand;
 use serde_json::{Value, json};
 use signal_hook::consts::SIGINT;
-use squall_kvserver::admin_client::AdminClient;
-use squall_kvserver::backup::{self, BackupInfo};
 
-use crate::Cluster;
-use crate::output::say;
+use super::output::say;
+use super::{Backup, Cluster, Server};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -68,18 +66,18 @@ impl Snapshot {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         match self {
             Snapshot::Save { output, node } => save(cluster, &output, node),
-            Snapshot::Status { input } => status(&input, cluster.json),
+            Snapshot::Status { input } => status(cluster.server, &input, cluster.json),
             Snapshot::Restore { input, data, id } => {
                 let nodes = match id {
                     Some(id) => vec![cluster.config.node(id)?.id],
                     None => cluster.config.nodes.iter().map(|node| node.id).collect(),
                 };
-                let info = backup::restore(&input, &cluster.config, &nodes, &data)?;
+                let info = cluster.server.restore(&input, &cluster.config, &nodes, &data)?;
                 if cluster.json {
                     say!("{:#}", json!({ "backup": to_json(&info), "nodes": nodes }));
                 } else {
                     let names: Vec<String> = nodes.iter().map(u64::to_string).collect();
-                    let (keys, names) = (info.content.keys, names.join(" "));
+                    let (keys, names) = (info.keys, names.join(" "));
                     say!("{keys} keys for node {names} in {}: start them", data.display());
                 }
                 Ok(ExitCode::SUCCESS)
@@ -89,8 +87,8 @@ impl Snapshot {
 }
 
 /// Verifies a file; needs no cluster.
-pub fn status(input: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
-    let info = backup::verify(input)?;
+pub fn status(server: &dyn Server, input: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
+    let info = server.verify(input)?;
     if as_json {
         say!("{:#}", to_json(&info));
     } else {
@@ -104,8 +102,8 @@ fn save(cluster: &Cluster, output: &Path, node: Option<u64>) -> anyhow::Result<E
     signal_hook::flag::register(SIGINT, Arc::clone(&interrupted))?;
     let shows_progress = std::io::stderr().is_terminal() && !cluster.json;
     let (started, mut shown) = (Instant::now(), None::<Instant>);
-    let mut admin = AdminClient::new(&cluster.config, cluster.timeout);
-    let info = backup::save(&mut admin, node, output, |now| {
+    let mut admin = cluster.admin();
+    let info = cluster.server.save(&mut admin, node, output, &mut |now| {
         let is_due = shown.is_none_or(|shown| shown.elapsed() >= PROGRESS_INTERVAL);
         if shows_progress && (is_due || now.bytes == now.total_bytes) {
             let (percent, mib) = (100 * now.bytes / now.total_bytes.max(1), now.total_bytes >> 20);
@@ -128,28 +126,25 @@ fn save(cluster: &Cluster, output: &Path, node: Option<u64>) -> anyhow::Result<E
     Ok(ExitCode::SUCCESS)
 }
 
-fn to_json(info: &BackupInfo) -> Value {
+fn to_json(info: &Backup) -> Value {
     json!({
         "cluster_id": format!("{:032x}", info.cluster_id),
         "node_id": info.node_id,
         "index": info.index,
         "term": info.term,
         "bytes": info.bytes,
-        "keys": info.content.keys,
-        "revision": info.content.revision,
-        "log_time_ms": info.content.log_time_ms,
+        "keys": info.keys,
+        "revision": info.revision,
+        "log_time_ms": info.log_time_ms,
     })
 }
 
-fn print(info: &BackupInfo) {
+fn print(info: &Backup) {
     say!("cluster    {:032x}, as node {} had it", info.cluster_id, info.node_id);
     say!("entry      {} of term {}", info.index, info.term);
-    say!("keys       {}, revision {}", info.content.keys, info.content.revision);
-    let age = UNIX_EPOCH
-        .elapsed()
-        .unwrap_or_default()
-        .as_secs()
-        .saturating_sub(info.content.log_time_ms / 1000);
+    say!("keys       {}, revision {}", info.keys, info.revision);
+    let age =
+        UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().saturating_sub(info.log_time_ms / 1000);
     say!(
         "last write {} d {:02}:{:02}:{:02} ago",
         age / 86400,

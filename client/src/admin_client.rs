@@ -28,10 +28,7 @@ const PIECE_ATTEMPTS: u32 = 5;
 #[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum AdminError {
     #[error("no leader was found within {waited:.1?}; the last node asked said: {last}")]
-    NoLeader {
-        waited: Duration,
-        last: String,
-    },
+    NoLeader { waited: Duration, last: String },
     /// The request is invalid.
     #[error("{0}")]
     Refused(String),
@@ -43,10 +40,7 @@ pub enum AdminError {
     Uncertain(String),
     /// A node refused the request or did not respond.
     #[error("node {id}: {source}")]
-    Node {
-        id: u64,
-        source: RpcError,
-    },
+    Node { id: u64, source: RpcError },
     #[error("cannot write the backup: {0}")]
     Output(#[from] io::Error),
     /// The RPC layer rejects the settings.

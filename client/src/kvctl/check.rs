@@ -5,13 +5,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use squall_kvserver::admin_client::AdminClient;
-use squall_kvserver::config::NodeConfig;
-use squall_kvserver::resp::Reply;
 
-use crate::output::{reply_text, say};
-use crate::status::get_json;
-use crate::{Cluster, FAILED, NOT_DONE, keys};
+use super::output::{reply_text, say};
+use super::{Cluster, FAILED, NOT_DONE, keys};
+use crate::Reply;
+use crate::config::NodeConfig;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -21,13 +19,13 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     let reply = keys::execute(cluster, command)?;
     anyhow::ensure!(reply == Reply::OK, "{}", reply_text(&reply));
     // The file may lack current members.
-    let members = AdminClient::new(&cluster.config, cluster.timeout).members()?;
+    let members = cluster.admin().members()?;
     let nodes: Vec<NodeConfig> = members.into_iter().filter_map(|member| member.node).collect();
     let started = Instant::now();
     let mut sums: Vec<Option<Value>> = vec![None; nodes.len()];
     while sums.iter().any(Option::is_none) && started.elapsed() < cluster.timeout {
         for (node, sum) in nodes.iter().zip(&mut sums).filter(|(_, sum)| sum.is_none()) {
-            let status = get_json(cluster, node.admin_address(), "/status").ok();
+            let status = cluster.get_json(node, "/status").ok();
             *sum = status
                 .map(|status| status["check"].clone())
                 .filter(|check| check["number"] == number);

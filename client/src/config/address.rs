@@ -12,7 +12,8 @@ use super::NodeConfig;
 pub(super) const UNRESOLVED: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct MemberAddress {
+#[doc(hidden)]
+pub struct MemberAddress {
     pub node: NodeConfig,
     /// With a name, `node.ip` is only what the name resolved to at some time.
     pub name: Option<String>,

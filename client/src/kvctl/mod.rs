@@ -2,8 +2,6 @@
 //!
 //! `squall-kvserver` builds the executable, and supplies what needs the store as a [`Server`].
 
-#![forbid(unsafe_code)]
-
 mod bench;
 mod check;
 mod compact;
@@ -11,6 +9,7 @@ mod keys;
 mod latency;
 mod members;
 mod output;
+mod server;
 mod shell;
 mod slowlog;
 mod snapshot;
@@ -28,12 +27,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
-use squall_kvserver::admin_client::AdminClient;
-use squall_kvserver::backup::BackupError;
-use squall_kvserver::client::KvClient;
-use squall_kvserver::config::{ClusterConfig, ConfigError, NodeConfig};
-use squall_kvserver::explain;
-use squall_kvserver::resp::RespClient;
+use serde_json::Value;
+
+use crate::config::{ClusterConfig, ConfigError, NodeConfig};
+use crate::http::{self, StatusError};
+use crate::{AdminClient, KvClient, RespClient, explain};
+pub use server::{Backup, CommandKind, Server};
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -122,15 +121,15 @@ enum Action {
 const NOT_DONE: u8 = 1;
 const FAILED: u8 = 2;
 
-fn main() -> ExitCode {
+/// Runs `kvctl` with the arguments of this process.
+pub fn main(server: &'static dyn Server) -> ExitCode {
     env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("error")).init();
-    match run(Arguments::parse()) {
+    match run(Arguments::parse(), server) {
         Ok(code) => code,
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("kvctl: {}", explain(error.as_ref()));
-            let damaged = error.downcast_ref::<BackupError>().is_some_and(BackupError::is_damage);
-            ExitCode::from(if damaged { NOT_DONE } else { FAILED })
+            ExitCode::from(if server.is_damage(&error) { NOT_DONE } else { FAILED })
         }
     }
 }
@@ -142,7 +141,7 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
         .is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
-fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
+fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<ExitCode> {
     if let Action::Completions { shell } = arguments.action {
         let mut script = Vec::new();
         clap_complete::generate(shell, &mut Arguments::command(), "kvctl", &mut script);
@@ -150,7 +149,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     if let Action::Snapshot(snapshot::Snapshot::Status { input }) = &arguments.action {
-        return snapshot::status(input, arguments.json);
+        return snapshot::status(server, input, arguments.json);
     }
     if let Action::Wal(wal) = &arguments.action {
         return wal.run(arguments.json);
@@ -161,6 +160,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         config.adopt_running_id();
     }
     let cluster = Cluster {
+        server,
         config,
         timeout: Duration::from_secs(arguments.timeout),
         json: arguments.json,
@@ -200,6 +200,7 @@ fn load_config(file: &Path) -> anyhow::Result<ClusterConfig> {
 
 /// The target cluster, and the global options.
 struct Cluster {
+    server: &'static dyn Server,
     config: ClusterConfig,
     timeout: Duration,
     json: bool,
@@ -215,13 +216,21 @@ impl Cluster {
         Ok(self.kv_client.get().expect("set above"))
     }
 
+    fn admin(&self) -> AdminClient {
+        AdminClient::new(&self.config, self.timeout)
+    }
+
+    fn get_json(&self, node: &NodeConfig, path: &str) -> Result<Value, StatusError> {
+        http::get_json(&self.config.settings, node.admin_address(), path)
+    }
+
     fn password(&self) -> Option<&[u8]> {
         self.config.settings.password.as_ref().map(|password| password.expose())
     }
 
     /// Returns the current members or, if no node responds, the nodes in the file.
     fn members(&self) -> Vec<NodeConfig> {
-        let members = AdminClient::new(&self.config, self.timeout).members().unwrap_or_default();
+        let members = self.admin().members().unwrap_or_default();
         // A name may resolve to another address here than on the node.
         let resolved = |node: NodeConfig| match self.config.node(node.id) {
             Ok(own) if self.config.settings.host_names.contains_key(&node.id) => {

@@ -3,11 +3,10 @@
 use std::process::ExitCode;
 
 use serde_json::{Value, json};
-use squall_kvserver::admin_client::AdminClient;
-use squall_kvserver::explain;
 
-use crate::output::say;
-use crate::{Cluster, FAILED};
+use super::output::say;
+use super::{Cluster, FAILED};
+use crate::explain;
 
 /// Take a snapshot and compact the log now. Nodes do so automatically at snapshot_log_bytes; use
 /// this before a disk backup or a restart, or when a disk is nearly full.
@@ -19,7 +18,7 @@ pub struct Compact {
 
 impl Compact {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        let mut admin = AdminClient::new(&cluster.config, cluster.timeout);
+        let mut admin = cluster.admin();
         // This also fetches the addresses of members that the file lacks.
         let members = admin.members()?.into_iter().map(|member| member.id).collect();
         let nodes = if self.nodes.is_empty() { members } else { self.nodes };

@@ -8,9 +8,8 @@ use std::sync::mpsc;
 
 use squall_raft::wal::Wal;
 
-use super::ClusterConfig;
-use crate::node::data_dir;
-use crate::status::get_json;
+use super::{ClusterConfig, data_dir};
+use crate::http::get_json;
 
 impl ClusterConfig {
     /// Takes the id from the data of node `id` below `data`, unless the file names one. Returns

@@ -4,12 +4,13 @@ use std::fmt;
 use std::io::{self, Write};
 
 use serde_json::{Value, json};
-use squall_kvserver::resp::Reply;
+
+use crate::Reply;
 
 /// Prints a line like `println!`, but exits quietly if a reader such as `head` closes the pipe.
 macro_rules! say {
-    () => { $crate::output::write_line(format_args!("")) };
-    ($($text:tt)*) => { $crate::output::write_line(format_args!($($text)*)) };
+    () => { $crate::kvctl::output::write_line(format_args!("")) };
+    ($($text:tt)*) => { $crate::kvctl::output::write_line(format_args!($($text)*)) };
 }
 pub(crate) use say;
 
@@ -19,7 +20,7 @@ pub fn write_line(text: fmt::Arguments<'_>) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
         Err(error) => {
             eprintln!("kvctl: cannot write to standard output: {error}");
-            std::process::exit(crate::FAILED.into());
+            std::process::exit(super::FAILED.into());
         }
     }
 }

@@ -9,10 +9,9 @@ use squall_raft::planted::{PlantedBug, planted};
 use squall_rpc::proto::kv::{MembersRequest, MembersResponse};
 use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, RpcError, proto};
 
+use crate::Reply;
 use crate::config::{ClusterConfig, MemberAddress, NodeConfig};
-use crate::node::{self, ExecuteFailure, Request, call};
-use crate::resp::Reply;
-use crate::session::SessionError;
+use crate::execute::{ExecuteFailure, Request, SessionError, call};
 
 /// The pause before all nodes are tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -28,10 +27,7 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 pub enum KvClientError {
     /// Not executed: no leader was reached within the timeout.
     #[error("no leader was found within {waited:.1?}; the last node asked said: {last}")]
-    NoLeader {
-        waited: Duration,
-        last: ExecuteFailure,
-    },
+    NoLeader { waited: Duration, last: ExecuteFailure },
     /// The operation may have been executed, or may be executed later.
     #[error("the outcome is not known: {0}")]
     Uncertain(String),
@@ -63,13 +59,13 @@ pub enum KvClientError {
 /// # Examples
 ///
 /// ```no_run
-/// use squall_kvserver::{clerk::Clerk, config::ClusterConfig};
+/// use squall_client::{ClusterConfig, KvClient};
 ///
 /// let config = ClusterConfig::load("test.conf".as_ref())?;
-/// let clerk = Clerk::new(&config)?;
-/// clerk.put("greeting", "hello")?;
-/// clerk.append("greeting", " world")?;
-/// assert_eq!(clerk.get("greeting")?.unwrap(), "hello world");
+/// let client = KvClient::new(&config)?;
+/// client.put("greeting", "hello")?;
+/// client.append("greeting", " world")?;
+/// assert_eq!(client.get("greeting")?.unwrap(), "hello world");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct KvClient {
@@ -97,7 +93,7 @@ impl KvClient {
     pub fn new(config: &ClusterConfig) -> Result<Self, KvClientError> {
         let cluster_id = config.settings.handshake_id();
         let local = LocalIdentity { cluster_id, node_id: 0, feature_level: 0 };
-        let body_bytes_max = node::body_bytes_max(&config.settings.limits());
+        let body_bytes_max = config.settings.limits().body_bytes_max();
         let rpc = ClientConfig {
             body_bytes_max,
             queue_bytes_max: 2 * body_bytes_max,
@@ -242,8 +238,8 @@ impl KvClient {
             let (_, client) = &session.clients[session.leader];
             let asked = Instant::now();
             let timeout = attempt_timeout.min(self.timeout.saturating_sub(started.elapsed()));
-            let failure = match call(client, request, false, timeout, &|| true) {
-                Ok(executed) => return Ok(executed.replies),
+            let failure = match call(client, request, timeout) {
+                Ok(replies) => return Ok(replies),
                 Err(failure) => failure,
             };
             if request.opens_session() {

@@ -23,11 +23,11 @@ use squall_rpc::Endpoint;
 use squall_rpc::tls::Tls;
 
 use crate::features;
-use crate::resp::Limits;
-use crate::session::SessionLimits;
-use crate::store::hash;
+use crate::limits::{Limits, SessionLimits};
+use crate::siphash::siphash_1_3;
 
-pub(crate) use address::MemberAddress;
+#[doc(hidden)]
+pub use address::MemberAddress;
 use address::{UNRESOLVED, is_host_name};
 pub use password::Password;
 use raw::{Malformed, RawSetting};
@@ -40,41 +40,25 @@ const DEFAULT_RPC_PORT: u16 = 7001;
 const DEFAULT_REDIS_PORT: u16 = 7379;
 const DEFAULT_ADMIN_PORT: u16 = 7479;
 /// The default offsets of a node's other ports from its RPC port.
-const REDIS_PORT_OFFSET: u16 = 1000;
-const ADMIN_PORT_OFFSET: u16 = 2000;
+pub(crate) const REDIS_PORT_OFFSET: u16 = 1000;
+pub(crate) const ADMIN_PORT_OFFSET: u16 = 2000;
 
 /// Why a configuration cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum ConfigError {
     #[error("{}: cannot read the configuration: {source}", path.display())]
-    Read {
-        path: PathBuf,
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// The file cannot be written, or exists already.
     #[error("{}: cannot write the configuration: {source}", path.display())]
-    Write {
-        path: PathBuf,
-        source: io::Error,
-    },
+    Write { path: PathBuf, source: io::Error },
     /// The content is invalid. `line` counts from 1, and `problem` includes the remedy.
     #[error("{}{}: {}{problem}", path.display(), Shown(":", line), Shown("", &key.as_ref().map(|key| format!("{key}: "))))]
-    Invalid {
-        path: PathBuf,
-        line: Option<usize>,
-        key: Option<String>,
-        problem: String,
-    },
+    Invalid { path: PathBuf, line: Option<usize>, key: Option<String>, problem: String },
     #[error("a cluster of {nodes} nodes is not possible; choose 1 to {NODES_MAX}")]
-    NodeCount {
-        nodes: usize,
-    },
+    NodeCount { nodes: usize },
     #[error("there is no node {id}; the configuration has nodes 1 to {nodes}")]
-    NoSuchNode {
-        id: u64,
-        nodes: usize,
-    },
+    NoSuchNode { id: u64, nodes: usize },
 }
 
 /// Shows a prefix and a value, or nothing for `None`.
@@ -189,10 +173,11 @@ impl Settings {
     }
 
     /// Returns the id for the RPC handshake. It grants full access, so it depends on the password.
-    pub(crate) fn handshake_id(&self) -> [u8; 16] {
+    #[doc(hidden)]
+    pub fn handshake_id(&self) -> [u8; 16] {
         let Some(password) = &self.password else { return self.cluster_id.to_be_bytes() };
         let (high, low) = ((self.cluster_id >> 64) as u64, self.cluster_id as u64);
-        let half = |number| u128::from(hash::siphash_1_3(high, low ^ number, password.expose()));
+        let half = |number| u128::from(siphash_1_3(high, low ^ number, password.expose()));
         (half(0) << 64 | half(1)).to_be_bytes()
     }
 
@@ -465,12 +450,14 @@ impl ClusterConfig {
         self
     }
 
-    pub(crate) fn address(&self, node: &NodeConfig) -> MemberAddress {
+    #[doc(hidden)]
+    pub fn address(&self, node: &NodeConfig) -> MemberAddress {
         MemberAddress { node: node.clone(), name: self.settings.host_names.get(&node.id).cloned() }
     }
 
     /// Returns the initial members: the same bytes on every node, independent of its resolver.
-    pub(crate) fn initial_members(&self) -> Membership {
+    #[doc(hidden)]
+    pub fn initial_members(&self) -> Membership {
         Membership::bootstrap(self.nodes.iter().map(|node| {
             let mut address = self.address(node);
             if address.name.is_some() {
@@ -481,7 +468,8 @@ impl ClusterConfig {
     }
 
     /// Validates the content of a file without resolving names.
-    pub(crate) fn check(path: &Path, bytes: &[u8]) -> Result<Self, ConfigError> {
+    #[doc(hidden)]
+    pub fn check(path: &Path, bytes: &[u8]) -> Result<Self, ConfigError> {
         let raw = raw::decode(bytes).and_then(if is_toml(path) {
             raw::parse_toml
         } else {
@@ -534,6 +522,11 @@ impl ClusterConfig {
     pub fn bind_ip(&self, node: &NodeConfig) -> IpAddr {
         self.settings.listen.unwrap_or(node.ip)
     }
+}
+
+/// Returns the directory of node `id` below `data`.
+pub fn data_dir(data: &Path, id: u64) -> PathBuf {
+    data.join(format!("node-{id}"))
 }
 
 fn is_toml(path: &Path) -> bool {
@@ -803,7 +796,7 @@ fn derived_cluster_id(config: &ClusterConfig) -> u128 {
     let addresses: Vec<String> =
         config.nodes.iter().map(|node| config.address(node).rpc_endpoint().to_string()).collect();
     let text = addresses.join(",");
-    let half = |key| u128::from(hash::siphash_1_3(key, 0, text.as_bytes()));
+    let half = |key| u128::from(siphash_1_3(key, 0, text.as_bytes()));
     half(0) << 64 | half(1)
 }
 

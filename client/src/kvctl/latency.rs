@@ -4,19 +4,18 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 
-use crate::output::say;
-use crate::status::get_json;
-use crate::{Cluster, FAILED};
+use super::output::say;
+use super::{Cluster, FAILED};
 
 const COLUMNS: [&str; 6] = ["mean_us", "p50_us", "p90_us", "p99_us", "p99.9_us", "max_us"];
 
 pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     let mut nodes = Vec::new();
     for node in cluster.members() {
-        match get_json(cluster, node.admin_address(), "/latency") {
+        match cluster.get_json(&node, "/latency") {
             Ok(stages) => nodes.push((node.id, stages)),
             Err(error) => {
-                eprintln!("kvctl: node {}: {}", node.id, squall_kvserver::explain(error.as_ref()))
+                eprintln!("kvctl: node {}: {}", node.id, crate::explain(&error))
             }
         }
     }

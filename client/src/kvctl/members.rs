@@ -6,14 +6,11 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Subcommand;
 use serde_json::{Value, json};
-use squall_kvserver::admin_client::{AdminClient, MemberInfo};
-use squall_kvserver::config::NodeConfig;
 
-use crate::Cluster;
-use crate::output::say;
-
-const REDIS_PORT_OFFSET: u16 = 1000;
-const ADMIN_PORT_OFFSET: u16 = 2000;
+use super::Cluster;
+use super::output::say;
+use crate::admin_client::MemberInfo;
+use crate::config::{ADMIN_PORT_OFFSET, NodeConfig, REDIS_PORT_OFFSET};
 
 #[derive(Subcommand)]
 pub enum Member {
@@ -46,7 +43,7 @@ pub enum Member {
 
 impl Member {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        let mut admin = AdminClient::new(&cluster.config, cluster.timeout);
+        let mut admin = cluster.admin();
         let members = match self {
             Member::List => admin.members()?,
             Member::Add { id, address: None, .. } => admin.add(cluster.config.node(id)?)?,
@@ -95,7 +92,7 @@ pub struct Transfer {
 
 impl Transfer {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        print(cluster, &AdminClient::new(&cluster.config, cluster.timeout).transfer(self.node)?);
+        print(cluster, &cluster.admin().transfer(self.node)?);
         Ok(ExitCode::SUCCESS)
     }
 }

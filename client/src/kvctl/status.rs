@@ -1,15 +1,14 @@
 //! Prints the status of every member.
 
-use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use squall_kvserver::config::NodeConfig;
-use squall_kvserver::explain;
 
-use crate::output::say;
-use crate::{Cluster, FAILED};
+use super::output::say;
+use super::{Cluster, FAILED};
+use crate::config::NodeConfig;
+use crate::explain;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -56,8 +55,8 @@ impl Status {
 }
 
 fn ask(cluster: &Cluster, node: &NodeConfig) -> Value {
-    get_json(cluster, node.admin_address(), "/status").unwrap_or_else(|error| {
-        let error = explain(error.as_ref());
+    cluster.get_json(node, "/status").unwrap_or_else(|error| {
+        let error = explain(&error);
         json!({ "node_id": node.id, "role": "unreachable", "error": error })
     })
 }
@@ -114,8 +113,4 @@ fn print_table(members: &[NodeConfig], nodes: &[Value]) {
             status["node_id"]
         );
     }
-}
-
-pub fn get_json(cluster: &Cluster, address: SocketAddr, path: &str) -> anyhow::Result<Value> {
-    Ok(squall_kvserver::status::get_json(&cluster.config.settings, address, path)?)
 }

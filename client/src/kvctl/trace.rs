@@ -6,11 +6,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use squall_kvserver::command::{self, Kind};
 
-use crate::output::{reply_json, reply_text, say};
-use crate::status::get_json;
-use crate::{Cluster, FAILED};
+use super::output::{reply_json, reply_text, say};
+use super::{Cluster, CommandKind, FAILED};
 
 /// How long to poll followers that have not applied the write yet.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,12 +31,11 @@ struct Event {
 impl Trace {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let command: Vec<Bytes> = self.command.into_iter().map(Bytes::from).collect();
-        let spec =
-            command::find(&command).map_err(|reply| anyhow::anyhow!("{}", reply_text(&reply)))?;
+        let found = cluster.server.find_command(&command);
+        let (name, kind) = found.map_err(|reply| anyhow::anyhow!("{}", reply_text(&reply)))?;
         anyhow::ensure!(
-            spec.kind() == Kind::Write,
-            "'{}' writes nothing, so it leaves no trace",
-            spec.name()
+            kind == CommandKind::Write,
+            "'{name}' writes nothing, so it leaves no trace"
         );
         let kv_client = cluster.kv_client()?;
         // Connect and open the session first, outside the measurement.
@@ -58,7 +55,7 @@ impl Trace {
             let path = format!("/trace?id={id:x}");
             let (found, clock) = loop {
                 let asked_us = now_us();
-                match get_json(cluster, node.admin_address(), &path) {
+                match cluster.get_json(&node, &path) {
                     Ok(found) => {
                         let answered_us = now_us();
                         if found["index"].is_null() && asked_since.elapsed() < TIMEOUT {
@@ -71,7 +68,7 @@ impl Trace {
                         break (found, (apart_us, (answered_us - asked_us) / 2));
                     }
                     Err(error) => {
-                        let error = squall_kvserver::explain(error.as_ref());
+                        let error = crate::explain(&error);
                         eprintln!("kvctl: node {}: {error}", node.id);
                         break (Value::Null, (0, 0));
                     }

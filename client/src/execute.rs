@@ -1,0 +1,265 @@
+//! The RPC that executes commands on the leader: its types, and both sides of its encoding.
+//! Used by `KvClient` and by nodes that forward requests.
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use squall_raft::core::types::NodeId;
+use squall_raft::offload_if;
+use squall_resp::Frame;
+use squall_rpc::proto::kv::execute_error::Kind;
+use squall_rpc::proto::kv::{Command, ExecuteError, ExecuteRequest, ExecuteResponse};
+use squall_rpc::{Client, Method, RpcError, StatusCode, proto};
+
+use crate::Reply;
+use crate::latency::StageTimes;
+
+/// Work from this cost on is too long for a fiber. The unit is about a microsecond.
+pub const LONG_COST: usize = 8192;
+
+/// Copying or comparing this many bytes costs 1.
+const BYTES_PER_UNIT: usize = 256;
+
+pub const NEEDS_UPGRADE: &str = "this request needs feature level 4: start every member with a release that has it, and \
+                             set no lower feature_level_max";
+
+/// A batch of commands to be executed together.
+#[derive(Clone, Debug)]
+pub struct Request<Commands = Vec<Vec<Bytes>>> {
+    /// The client id and sequence number; `None` for reads, and if the client does not retry.
+    pub session: Option<(u128, u64)>,
+    /// The validated commands.
+    pub commands: Arc<Commands>,
+    /// Whether no command writes.
+    pub read_only: bool,
+    /// When the request arrived.
+    pub received: Instant,
+    /// The trace id, if the request is traced.
+    pub trace: Option<NonZeroU64>,
+}
+
+impl Request {
+    /// Whether it only opens a session. Each attempt at that needs a new id: a late copy would
+    /// revive a forgotten session, in which an old request could run again.
+    pub fn opens_session(&self) -> bool {
+        self.commands.is_empty() && matches!(self.session, Some((_, 1)))
+    }
+
+    /// Creates a request that arrives now.
+    pub fn new(session: Option<(u128, u64)>, commands: Vec<Vec<Bytes>>, read_only: bool) -> Self {
+        Self { read_only, ..Self::of(session, commands) }
+    }
+}
+
+impl<Commands> Request<Commands> {
+    /// Creates a write that arrives now.
+    pub fn of(session: Option<(u128, u64)>, commands: impl Into<Arc<Commands>>) -> Self {
+        let commands = commands.into();
+        Self { session, commands, read_only: false, received: Instant::now(), trace: None }
+    }
+}
+
+/// The result of a request.
+#[derive(Debug)]
+pub struct Executed<R = Reply> {
+    /// One reply per command.
+    pub replies: Vec<R>,
+    /// The durations of a write's stages, if the leader still had them.
+    pub times: Option<StageTimes>,
+}
+
+/// Why a request has no replies. Only an `Indefinite` attempt may have been executed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ExecuteFailure {
+    /// Another node leads, or none does.
+    #[error("not the leader")]
+    NotLeader {
+        /// The leader, if the responding node knows one.
+        leader: Option<NodeId>,
+    },
+    /// The node or its leader cannot be reached.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The request may have been executed, or may be executed later.
+    #[error("the outcome is not known: {0}")]
+    Indefinite(String),
+    /// Too many requests are in progress.
+    #[error("{0}")]
+    Overloaded(String),
+    /// The session has expired, or the request is older than the session's latest.
+    #[error("{0}")]
+    Session(#[from] SessionError),
+    /// The request is invalid.
+    #[error("{0}")]
+    Refused(String),
+    /// The store is at its memory limit, and the request may need more.
+    #[error("{0}")]
+    OutOfMemory(String),
+    /// Too few disks have free space.
+    #[error("{0}")]
+    DiskFull(String),
+    /// The node is stopping.
+    #[error("the node is stopping")]
+    Stopped,
+}
+
+/// A request that was not executed because of its number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
+pub enum SessionError {
+    /// A later request of the session has run, so the client no longer waits for this one.
+    #[error("request {seq} of the session is stale: request {last_seq} was executed")]
+    Stale { seq: u64, last_seq: u64 },
+    /// The session was evicted or never existed. An earlier attempt may have run.
+    #[error("the session of request {seq} is not known; it has expired")]
+    Expired { seq: u64 },
+}
+
+/// Returns the cost of parsing, copying or encoding arguments. The unit is about a microsecond.
+#[inline]
+pub fn size_cost(args: &[Bytes]) -> usize {
+    args.iter().map(|argument| 1 + argument.len() / BYTES_PER_UNIT).sum()
+}
+
+/// Whether it may take long to decode a message of this size. An argument can be two bytes.
+pub fn is_large_message(bytes: usize) -> bool {
+    bytes >= 16 * LONG_COST
+}
+
+/// Sends a client's request to a node that should be the leader, and waits for the replies.
+pub(crate) fn call(
+    client: &Client,
+    request: &Request,
+    timeout: Duration,
+) -> Result<Vec<Reply>, ExecuteFailure> {
+    let is_large = request.commands.iter().map(|args| size_cost(args)).sum::<usize>() >= LONG_COST;
+    let message = offload_if(is_large, || by_names(request, request.commands.to_vec(), false));
+    Ok(Reply::all(send(client, message, request.trace, timeout, &|| true)?.replies))
+}
+
+pub fn session_to_wire(session: Option<(u128, u64)>) -> (Bytes, u64) {
+    session
+        .map(|(client_id, seq)| (Bytes::copy_from_slice(&client_id.to_be_bytes()), seq))
+        .unwrap_or_default()
+}
+
+/// Encodes a request in the form that every release understands.
+pub fn by_names<C>(
+    request: &Request<C>,
+    commands: Vec<Vec<Bytes>>,
+    forwarded: bool,
+) -> (Method, Bytes) {
+    let ((client_id, seq), read_only) = (session_to_wire(request.session), request.read_only);
+    let commands = commands.into_iter().map(|args| Command { args }).collect();
+    (
+        Method::KV_EXECUTE,
+        proto::encode(&ExecuteRequest {
+            client_id,
+            seq,
+            commands,
+            read_only,
+            forwarded,
+            deadline_ms: 0,
+        }),
+    )
+}
+
+pub fn send(
+    client: &Client,
+    (method, body): (Method, Bytes),
+    trace: Option<NonZeroU64>,
+    timeout: Duration,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<Executed<Frame>, ExecuteFailure> {
+    let answer = client
+        .call_while(method, body, timeout, trace.map_or(0, NonZeroU64::get), is_wanted)
+        .map_err(from_rpc_error)?;
+    offload_if(is_large_message(answer.len()), || response_from_wire(answer))
+}
+
+fn response_from_wire(answer: Bytes) -> Result<Executed<Frame>, ExecuteFailure> {
+    let undecodable = || ExecuteFailure::Indefinite("the answer cannot be understood".into());
+    let response: ExecuteResponse = proto::decode(answer).map_err(|_| undecodable())?;
+    if let Some(error) = response.error {
+        return Err(failure_from_wire(error));
+    }
+    let decode = |mut bytes: Bytes| Frame::decode(&mut bytes).map_err(|_| undecodable());
+    let times = StageTimes::from_wire(&response.stage_us);
+    Ok(Executed {
+        replies: response.replies.into_iter().map(decode).collect::<Result<_, _>>()?,
+        times,
+    })
+}
+
+pub fn from_rpc_error(error: RpcError) -> ExecuteFailure {
+    match error {
+        RpcError::BodyTooLong { .. } => ExecuteFailure::Refused(error.to_string()),
+        RpcError::Remote(status) if status.code == StatusCode::Unimplemented => {
+            ExecuteFailure::Refused(NEEDS_UPGRADE.into())
+        }
+        RpcError::Closed => ExecuteFailure::Stopped,
+        error if error.definitely_not_executed() => ExecuteFailure::Unreachable(error.to_string()),
+        error => ExecuteFailure::Indefinite(error.to_string()),
+    }
+}
+
+pub fn response_to_wire(
+    result: Result<Executed<Frame>, ExecuteFailure>,
+    method: Method,
+) -> ExecuteResponse {
+    match result {
+        Ok(Executed { replies, times }) => {
+            let encode = |reply: Frame| {
+                // Clients of every release know the types of `Reply`.
+                let reply =
+                    if method == Method::KV_EXECUTE { Reply::from(reply).into() } else { reply };
+                let mut out = Vec::with_capacity(reply.encoded_bytes_min() + 24);
+                reply.encode_lossless(&mut out);
+                Bytes::from(out)
+            };
+            ExecuteResponse {
+                replies: replies.into_iter().map(encode).collect(),
+                error: None,
+                stage_us: times.map_or_else(Vec::new, StageTimes::to_wire),
+            }
+        }
+        Err(failure) => {
+            ExecuteResponse { error: Some(failure_to_wire(&failure)), ..ExecuteResponse::default() }
+        }
+    }
+}
+
+pub fn failure_to_wire(failure: &ExecuteFailure) -> ExecuteError {
+    let (kind, leader_id) = match failure {
+        ExecuteFailure::NotLeader { leader: Some(leader) } => (Kind::NotLeader, *leader),
+        ExecuteFailure::NotLeader { leader: None }
+        | ExecuteFailure::Unreachable(_)
+        | ExecuteFailure::Stopped => (Kind::NoLeader, 0),
+        ExecuteFailure::Indefinite(_) => (Kind::Indefinite, 0),
+        ExecuteFailure::Overloaded(_) => (Kind::Overloaded, 0),
+        ExecuteFailure::OutOfMemory(_) => (Kind::OutOfMemory, 0),
+        ExecuteFailure::DiskFull(_) => (Kind::DiskFull, 0),
+        ExecuteFailure::Session(SessionError::Expired { .. }) => (Kind::SessionExpired, 0),
+        ExecuteFailure::Session(SessionError::Stale { .. }) | ExecuteFailure::Refused(_) => {
+            (Kind::BadRequest, 0)
+        }
+    };
+    ExecuteError { kind: kind.into(), message: failure.to_string(), leader_id }
+}
+
+pub fn failure_from_wire(error: ExecuteError) -> ExecuteFailure {
+    let kind = Kind::try_from(error.kind).unwrap_or(Kind::Unspecified);
+    match kind {
+        Kind::NotLeader => ExecuteFailure::NotLeader { leader: Some(error.leader_id) },
+        Kind::NoLeader => ExecuteFailure::NotLeader { leader: None },
+        Kind::Overloaded => ExecuteFailure::Overloaded(error.message),
+        Kind::OutOfMemory => ExecuteFailure::OutOfMemory(error.message),
+        Kind::DiskFull => ExecuteFailure::DiskFull(error.message),
+        Kind::SessionExpired => ExecuteFailure::Session(SessionError::Expired { seq: 0 }),
+        Kind::BadRequest => ExecuteFailure::Refused(error.message),
+        // An unknown error from a newer release leaves the outcome open.
+        Kind::Indefinite | Kind::Unspecified => ExecuteFailure::Indefinite(error.message),
+    }
+}

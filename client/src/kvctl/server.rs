@@ -1,0 +1,56 @@
+//! What `kvctl` needs of the server's crate: the command table, and the store for backups.
+
+use std::path::Path;
+
+use anyhow::{Error, Result};
+use bytes::Bytes;
+
+use crate::admin_client::BackupProgress;
+use crate::{AdminClient, ClusterConfig, Reply};
+
+/// The functions of `squall-kvserver` that `kvctl` calls.
+pub trait Server {
+    /// Returns a command's name and kind, or the error reply for a wrong name or arity.
+    fn find_command(&self, command: &[Bytes]) -> Result<(&'static str, CommandKind), Reply>;
+    /// Returns the names of all commands.
+    fn command_names(&self) -> Vec<&'static str>;
+    /// Splits an inline command into words; `None` if its quotes are unbalanced.
+    fn split_inline(&self, line: &[u8]) -> Option<Vec<Bytes>>;
+    /// Saves a verified backup to `file`; see [`AdminClient::backup`].
+    fn save(
+        &self,
+        admin: &mut AdminClient,
+        node: Option<u64>,
+        file: &Path,
+        progress: &mut dyn FnMut(BackupProgress) -> bool,
+    ) -> Result<Backup>;
+    /// Verifies a backup.
+    fn verify(&self, file: &Path) -> Result<Backup>;
+    /// Creates the data of the nodes `ids` below `dir` from a backup.
+    fn restore(&self, file: &Path, new: &ClusterConfig, ids: &[u64], dir: &Path) -> Result<Backup>;
+    /// Returns whether `error` reports a damaged backup.
+    fn is_damage(&self, error: &Error) -> bool;
+}
+
+/// Whether a command reads the store, writes it, or concerns only a Redis connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names suffice")]
+pub enum CommandKind {
+    Read,
+    Write,
+    Connection,
+}
+
+/// What `kvctl` prints about a backup.
+#[derive(Debug)]
+#[allow(missing_docs, reason = "as in `squall_kvserver::backup::BackupInfo`")]
+pub struct Backup {
+    pub cluster_id: u128,
+    pub node_id: u64,
+    pub index: u64,
+    pub term: u64,
+    pub bytes: u64,
+    pub keys: u64,
+    pub revision: u64,
+    pub log_time_ms: u64,
+}

@@ -1,0 +1,56 @@
+//! Clients of a Squall cluster, and the types that they share with the server.
+//!
+//! - [`KvClient`] reads and writes keys, exactly once across failovers.
+//! - [`AdminClient`] changes the members and takes backups.
+//! - [`RespClient`] and [`http`] connect to one node's Redis port and admin port.
+//!
+//! All calls block, on a fiber or on a thread. This crate must not depend on the server.
+
+#![forbid(unsafe_code)]
+
+pub mod admin_client;
+pub mod config;
+#[doc(hidden)]
+pub mod execute;
+pub mod features;
+pub mod http;
+pub mod kv_client;
+#[cfg(feature = "kvctl")]
+pub mod kvctl;
+pub mod latency;
+pub mod limits;
+pub mod load_generator;
+mod reply;
+mod resp_client;
+#[doc(hidden)]
+pub mod siphash;
+
+pub use admin_client::{AdminClient, AdminError};
+pub use config::ClusterConfig;
+pub use execute::{ExecuteFailure, SessionError};
+pub use kv_client::{KvClient, KvClientError};
+pub use reply::Reply;
+pub use resp_client::RespClient;
+
+/// Formats an error with those of its causes that its message does not already contain.
+pub fn explain(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut text = error.to_string();
+    let mut next = error.source();
+    while let Some(cause) = next {
+        let words = cause.to_string();
+        if !text.contains(&words) {
+            text += ": ";
+            text += &words;
+        }
+        next = cause.source();
+    }
+    text
+}
+
+/// Returns the exclusive upper bound of the keys with `prefix`; `None` if there is none.
+pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    Some(end)
+}

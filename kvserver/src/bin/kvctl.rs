@@ -1,0 +1,66 @@
+//! The `kvctl` executable: `client/src/kvctl/`, plus the command table and the store.
+
+#![forbid(unsafe_code)]
+
+use std::path::Path;
+
+use anyhow::{Error, Result};
+use bytes::Bytes;
+use squall_client::admin_client::BackupProgress;
+use squall_client::kvctl::{self, Backup, CommandKind};
+use squall_client::{AdminClient, ClusterConfig, Reply};
+use squall_kvserver::backup::{self, BackupError, BackupInfo};
+use squall_kvserver::command::{self, Kind};
+
+fn main() -> std::process::ExitCode {
+    kvctl::main(&Server)
+}
+
+struct Server;
+
+impl kvctl::Server for Server {
+    fn find_command(&self, command: &[Bytes]) -> Result<(&'static str, CommandKind), Reply> {
+        let spec = command::find(command)?;
+        let kind = match spec.kind() {
+            Kind::Read => CommandKind::Read,
+            Kind::Write => CommandKind::Write,
+            Kind::Connection(_) => CommandKind::Connection,
+        };
+        Ok((spec.name(), kind))
+    }
+
+    fn command_names(&self) -> Vec<&'static str> {
+        command::table().iter().map(|spec| spec.name()).collect()
+    }
+
+    fn split_inline(&self, line: &[u8]) -> Option<Vec<Bytes>> {
+        squall_kvserver::resp::split_inline(line)
+    }
+
+    fn save(
+        &self,
+        admin: &mut AdminClient,
+        node: Option<u64>,
+        file: &Path,
+        progress: &mut dyn FnMut(BackupProgress) -> bool,
+    ) -> Result<Backup> {
+        Ok(describe(backup::save(admin, node, file, progress)?))
+    }
+
+    fn verify(&self, file: &Path) -> Result<Backup> {
+        Ok(describe(backup::verify(file)?))
+    }
+
+    fn restore(&self, file: &Path, new: &ClusterConfig, ids: &[u64], dir: &Path) -> Result<Backup> {
+        Ok(describe(backup::restore(file, new, ids, dir)?))
+    }
+
+    fn is_damage(&self, error: &Error) -> bool {
+        error.downcast_ref().is_some_and(BackupError::is_damage)
+    }
+}
+
+fn describe(BackupInfo { cluster_id, node_id, index, term, bytes, content }: BackupInfo) -> Backup {
+    let (keys, revision, log_time_ms) = (content.keys, content.revision, content.log_time_ms);
+    Backup { cluster_id, node_id, index, term, bytes, keys, revision, log_time_ms }
+}
