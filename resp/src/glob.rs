@@ -120,8 +120,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_the_recursive_definition(pattern in "[ab*?\\[\\]^\\\\-]{0,8}", text in "[ab\\[\\]-]{0,8}") {
-            prop_assert_eq!(matches(pattern.as_bytes(), text.as_bytes()), naive(pattern.as_bytes(), text.as_bytes()));
+        fn agrees_with_the_recursive_definition(
+            pattern in "[ab*?\\[\\]^\\\\-]{0,8}",
+            text in "[ab\\[\\]-]{0,8}",
+        ) {
+            prop_assert_eq!(
+                matches(pattern.as_bytes(), text.as_bytes()),
+                naive(pattern.as_bytes(), text.as_bytes())
+            );
         }
     }
 }

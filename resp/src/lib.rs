@@ -21,4 +21,4 @@ mod number;
 
 pub use decode::{DEPTH_MAX, DecodeError};
 pub use frame::{Aggregate, Bulks, Frame, Protocol};
-pub use number::{format_double, parse_double, parse_integer};
+pub use number::{format_digits, format_double, parse_double, parse_integer};

@@ -43,21 +43,31 @@ fn parse_hexadecimal(text: &str) -> Option<f64> {
 
 /// Prints a double as C's `%.17g` does.
 pub fn format_double(number: f64) -> String {
+    format_digits(number, 17)
+}
+
+/// Prints a double as C's `%.*g` does. `digits` must be from 1 to 17.
+#[inline]
+pub fn format_digits(number: f64, digits: i32) -> String {
+    fn trimmed(text: &str) -> &str {
+        if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
+    }
     if number.is_nan() {
         return "nan".into();
     }
     if number == 0.0 || number.is_infinite() {
         return number.to_string();
     }
-    if number.abs() < 1e17 && number == (number as i64) as f64 {
+    if number.abs() < 10_i64.pow(digits as u32) as f64 && number == (number as i64) as f64 {
         return itoa::Buffer::new().format(number as i64).into();
     }
-    let trimmed = |digits: &str| digits.trim_end_matches('0').trim_end_matches('.').to_owned();
-    let scientific = format!("{number:.16e}");
+    let scientific = format!("{number:.*e}", digits as usize - 1);
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
-    match exponent.parse::<i32>().unwrap_or_default() {
-        exponent @ -4..16 => trimmed(&format!("{number:.*}", (16 - exponent) as usize)),
-        exponent => format!("{}e{exponent:+03}", trimmed(mantissa)),
+    let exponent: i32 = exponent.parse().unwrap_or_default();
+    if (-4..digits).contains(&exponent) {
+        trimmed(&format!("{number:.*}", (digits - 1 - exponent) as usize)).into()
+    } else {
+        format!("{}e{exponent:+03}", trimmed(mantissa))
     }
 }
 

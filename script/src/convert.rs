@@ -5,7 +5,7 @@ use mlua::{IntoLua, Result, Table, Value};
 use squall_resp::{Frame, Protocol, format_double};
 
 use crate::native::{Context, VALUE_STEPS, as_number, canonical, to_signed};
-use crate::one_line;
+use crate::{Outcome, one_line};
 
 const REPLY_DEPTH_MAX: usize = 48;
 /// What a value in a reply counts as. `size_of` could differ between builds.
@@ -16,7 +16,7 @@ pub(crate) fn to_command(
     context: Context,
     values: &Table,
     count: usize,
-) -> Result<std::result::Result<Vec<Bytes>, Frame>> {
+) -> Result<Outcome<Vec<Bytes>>> {
     if count == 0 {
         return Ok(Err(Frame::error(
             "ERR Please specify at least one argument for this redis lib call",
@@ -169,23 +169,14 @@ impl Reply<'_> {
         if let Value::Table(map) = table.raw_get("map")? {
             let mut convert =
                 |(key, value)| Ok((self.value(&key, depth)?, self.value(&value, depth)?));
-            return context
-                .pairs(&map)?
-                .map(|pair| convert(pair?))
-                .collect::<Result<_>>()
-                .map(Frame::Map);
+            let pairs = context.pairs(&map)?.map(|pair| convert(pair?));
+            return pairs.collect::<Result<_>>().map(Frame::Map);
         }
         if let Value::Table(set) = table.raw_get("set")? {
-            return context
-                .pairs(&set)?
-                .map(|pair| self.value(&pair?.0, depth))
-                .collect::<Result<_>>()
-                .map(Frame::Set);
+            let members = context.pairs(&set)?.map(|pair| self.value(&pair?.0, depth));
+            return members.collect::<Result<_>>().map(Frame::Set);
         }
-        table
-            .sequence_values()
-            .map(|item| self.value(&item?, depth))
-            .collect::<Result<_>>()
-            .map(Frame::Array)
+        let items = table.sequence_values().map(|item| self.value(&item?, depth));
+        items.collect::<Result<_>>().map(Frame::Array)
     }
 }

@@ -9,7 +9,7 @@ use squall_resp::{Frame, error, parse_integer};
 use crate::catalog::{Libraries, Library, Script, Source, sha};
 use crate::interpreter::{Interpreter, Invocation, Kind};
 use crate::meter::{Stop, warm_bytes_max};
-use crate::{Catalog, Flags, Host, Limits, Run, dump, is, one_line, shebang};
+use crate::{Catalog, Flags, Host, Limits, Outcome, Run, dump, is, one_line, shebang};
 
 /// With a smaller heap, the fixed differences between a warm and a fresh one would matter.
 const WARM_BYTES_MIN: usize = 1 << 20;
@@ -63,7 +63,7 @@ struct Command<'a> {
 }
 
 impl Command<'_> {
-    fn dispatch(&mut self, catalog: &mut Catalog, arguments: &[Bytes]) -> Result<Frame, Frame> {
+    fn dispatch(&mut self, catalog: &mut Catalog, arguments: &[Bytes]) -> Outcome {
         let [name, first, rest @ ..] = arguments else { return Err(SYNTAX) };
         let name = name.to_ascii_lowercase();
         let read_only = name.ends_with(b"_ro");
@@ -84,7 +84,7 @@ impl Command<'_> {
         text: Option<&[u8]>,
         rest: &[Bytes],
         read_only: bool,
-    ) -> Result<Frame, Frame> {
+    ) -> Outcome {
         let (keys, arguments) = split_keys(rest, "ERR value is not an integer or out of range")?;
         let script = match catalog.scripts.get(sha) {
             Some(script) => script.clone(),
@@ -104,7 +104,7 @@ impl Command<'_> {
         name: &[u8],
         rest: &[Bytes],
         read_only: bool,
-    ) -> Result<Frame, Frame> {
+    ) -> Outcome {
         let (library, function) =
             libraries.function(name).ok_or(Frame::error("ERR Function not found"))?;
         let (keys, arguments) = split_keys(rest, "ERR Bad number of keys provided")?;
@@ -113,12 +113,7 @@ impl Command<'_> {
         self.invoke(&library.source, function.flags.flags(), invocation)
     }
 
-    fn script(
-        &mut self,
-        catalog: &mut Catalog,
-        subcommand: &[u8],
-        rest: &[Bytes],
-    ) -> Result<Frame, Frame> {
+    fn script(&mut self, catalog: &mut Catalog, subcommand: &[u8], rest: &[Bytes]) -> Outcome {
         match (&subcommand.to_ascii_lowercase()[..], rest) {
             (b"load", [text]) => {
                 let script = self.new_script(text)?;
@@ -139,7 +134,7 @@ impl Command<'_> {
         libraries: &mut Arc<Libraries>,
         subcommand: &[u8],
         rest: &[Bytes],
-    ) -> Result<Frame, Frame> {
+    ) -> Outcome {
         match (&subcommand.to_ascii_lowercase()[..], rest) {
             (b"load", [options @ .., text]) => return self.load(libraries, options, text),
             (b"delete", [name]) => {
@@ -161,12 +156,7 @@ impl Command<'_> {
         Ok(Frame::OK)
     }
 
-    fn load(
-        &mut self,
-        libraries: &mut Arc<Libraries>,
-        options: &[Bytes],
-        text: &[u8],
-    ) -> Result<Frame, Frame> {
+    fn load(&mut self, libraries: &mut Arc<Libraries>, options: &[Bytes], text: &[u8]) -> Outcome {
         if let Some(unknown) = options.iter().find(|option| !is(option, "replace")) {
             return Err(error!("ERR Unknown option given: {}", one_line(unknown)));
         }
@@ -184,13 +174,14 @@ impl Command<'_> {
         current: &Libraries,
         payload: &[u8],
         policy: &[u8],
-    ) -> Result<Libraries, Frame> {
+    ) -> Outcome<Libraries> {
         let mut kept = match &policy.to_ascii_lowercase()[..] {
             b"flush" => Libraries::default(),
             b"append" | b"replace" => current.clone(),
             _ => {
                 return Err(Frame::error(
-                    "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+                    "ERR Wrong restore policy given, value should be either FLUSH, APPEND or \
+                     REPLACE.",
                 ));
             }
         };
@@ -207,12 +198,12 @@ impl Command<'_> {
         restored.into_iter().try_fold(kept, Libraries::with)
     }
 
-    fn new_script(&mut self, text: &[u8]) -> Result<Script, Frame> {
+    fn new_script(&mut self, text: &[u8]) -> Outcome<Script> {
         let script = Script::new(text)?;
         compile(self.warm, Kind::Script, &script.source).map(|_| script)
     }
 
-    fn new_library(&mut self, text: &[u8], steps_max: u64) -> Result<Arc<Library>, Frame> {
+    fn new_library(&mut self, text: &[u8], steps_max: u64) -> Outcome<Arc<Library>> {
         let (name, source) = (shebang::library_name(text)?, Source::new(text));
         let limits = Limits { steps_max: steps_max.min(LOAD_STEPS_MAX), ..self.run.limits };
         let run = Run { limits, ..self.run };
@@ -231,12 +222,7 @@ impl Command<'_> {
         Ok(Arc::new(Library { name, source, functions }))
     }
 
-    fn invoke(
-        &mut self,
-        source: &Source,
-        flags: Flags,
-        mut invocation: Invocation,
-    ) -> Result<Frame, Frame> {
+    fn invoke(&mut self, source: &Source, flags: Flags, mut invocation: Invocation) -> Outcome {
         if invocation.read_only && flags.has_shebang && !flags.no_writes {
             return Err(Frame::error(
                 "ERR Can not execute a script with write flag using *_ro command.",
@@ -265,7 +251,7 @@ fn attempt<T>(
     kind: Kind,
     source: &Source,
     mut work: impl FnMut(&Interpreter, &Function) -> Result<T, Stop>,
-) -> Result<Result<T, Stop>, Frame> {
+) -> Outcome<Result<T, Stop>> {
     if warm_bytes_max(limits) >= WARM_BYTES_MIN {
         let outcome =
             compile(warm, kind, source).map(|(interpreter, chunk)| work(interpreter, &chunk))?;
@@ -286,7 +272,7 @@ fn compile<'a>(
     slot: &'a mut Option<Interpreter>,
     kind: Kind,
     source: &Source,
-) -> Result<(&'a mut Interpreter, Function), Frame> {
+) -> Outcome<(&'a mut Interpreter, Function)> {
     let interpreter = match slot {
         Some(interpreter) => interpreter,
         None => slot.insert(Interpreter::new().map_err(broken)?),
@@ -302,7 +288,7 @@ fn broken(error: mlua::Error) -> Frame {
 fn split_keys<'a>(
     rest: &'a [Bytes],
     not_a_number: &'static str,
-) -> Result<(&'a [Bytes], &'a [Bytes]), Frame> {
+) -> Outcome<(&'a [Bytes], &'a [Bytes])> {
     let (count, rest) = rest.split_first().ok_or(SYNTAX)?;
     let count = parse_integer(count).ok_or(Frame::error(not_a_number))?;
     let count =

@@ -15,7 +15,7 @@ use crate::library::{self, Random};
 use crate::meter::{self, HOOK_STEPS, Meter, Stop};
 use crate::native::{Context, Raised, RunState, Shared, VALUE_STEPS};
 use crate::shebang::{self, FlagSet};
-use crate::{Host, Run, convert, guard, one_line};
+use crate::{Host, Outcome, Run, convert, guard, one_line};
 
 /// Garbage below this size is not worth a collection between runs.
 const GARBAGE_BYTES_MIN: usize = 256 << 10;
@@ -71,16 +71,8 @@ impl Interpreter {
         )?;
         let (run, register) = (internal.raw_get("run")?, internal.raw_get("register")?);
         let live = meter::collect(&lua)?;
-        Ok(Self {
-            chunks: BTreeMap::new(),
-            run,
-            register,
-            shared,
-            baseline: live,
-            live,
-            is_warm: true,
-            lua,
-        })
+        let chunks = BTreeMap::new();
+        Ok(Self { chunks, run, register, shared, baseline: live, live, is_warm: true, lua })
     }
 
     fn context(&self) -> Context<'_> {
@@ -88,11 +80,7 @@ impl Interpreter {
     }
 
     /// Compiles outside the limits: whether the cache has the chunk differs between replicas.
-    pub fn compile(
-        &mut self,
-        kind: Kind,
-        source: &Source,
-    ) -> Result<std::result::Result<Function, Frame>> {
+    pub fn compile(&mut self, kind: Kind, source: &Source) -> Result<Outcome<Function>> {
         if let Some(key) = self.chunks.get(&(kind, source.sha)) {
             return self.lua.registry_value(key).map(Ok);
         }
@@ -178,10 +166,7 @@ impl Interpreter {
     }
 
     /// Runs the top level of a library, and returns its functions or the error reply.
-    pub fn register(
-        &self,
-        chunk: &Function,
-    ) -> Result<std::result::Result<Vec<FunctionInfo>, Frame>> {
+    pub fn register(&self, chunk: &Function) -> Result<Outcome<Vec<FunctionInfo>>> {
         let (functions, failure): (Table, Option<BString>) = self.enter(&self.register, chunk)?;
         if let Some(text) = failure {
             return Ok(Err(error!("ERR Error registering functions: {}", one_line(&text))));

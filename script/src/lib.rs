@@ -114,6 +114,9 @@ pub struct Run {
     pub limits: Limits,
 }
 
+/// A value, or the error reply.
+type Outcome<T = Frame> = Result<T, Frame>;
+
 /// Whether `argument` is the keyword `word`, in any case.
 fn is(argument: &[u8], word: &str) -> bool {
     argument.eq_ignore_ascii_case(word.as_bytes())

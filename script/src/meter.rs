@@ -76,25 +76,14 @@ impl Meter {
             if is_warm { (warm, 4 * warm) } else { (2 * warm, bytes_max) };
         lua.set_memory_limit(baseline + hard_limit)?;
         let steps_max = limits.steps_max;
-        Ok(Self {
-            stop: None,
-            bytes_max,
-            steps: 0,
-            steps_max,
-            next_yield: YIELD_STEPS,
-            is_warm,
-            baseline,
-            threshold,
-        })
+        let meter = Self { next_yield: YIELD_STEPS, ..Self::default() };
+        Ok(Self { bytes_max, steps_max, is_warm, baseline, threshold, ..meter })
     }
 
     /// Returns the first reason to stop.
     pub fn record(&mut self, stop: Stop) -> Stop {
-        *self.stop.get_or_insert(if !self.is_warm && self.steps > self.steps_max {
-            Stop::Steps
-        } else {
-            stop
-        })
+        let is_out_of_steps = !self.is_warm && self.steps > self.steps_max;
+        *self.stop.get_or_insert(if is_out_of_steps { Stop::Steps } else { stop })
     }
 
     /// Records the reason, and returns an error that unwinds the script.

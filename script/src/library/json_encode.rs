@@ -1,6 +1,7 @@
 //! `cjson.encode`. Strings are bytes, not UTF-8, and numbers have at most 14 digits.
 
 use mlua::{Result, Table, Value};
+use squall_resp::format_digits;
 
 use super::NESTING_MAX;
 use super::json::{JsonSettings, Switch};
@@ -45,7 +46,7 @@ impl Encoder<'_> {
     fn number(&mut self, number: f64) -> Result<()> {
         match self.settings.encode_invalid {
             _ if number.is_finite() => {
-                self.put(&general_form(number, self.settings.precision as i32))
+                self.put(&format_digits(number, self.settings.precision as i32))
             }
             Switch::Off => cannot("number", "must not be NaN or Inf"),
             Switch::On => self.put(&number.to_string().to_ascii_lowercase()),
@@ -127,22 +128,4 @@ impl Encoder<'_> {
 
 fn cannot<T>(kind: &str, reason: &str) -> Result<T> {
     fail(format_args!("Cannot serialise {kind}: {reason}"))
-}
-
-/// Prints a finite number as C's `%.*g` does.
-fn general_form(number: f64, digits: i32) -> String {
-    fn trimmed(text: &str) -> &str {
-        if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
-    }
-    if number.fract() == 0.0 && number.abs() < 10i64.pow(digits as u32) as f64 {
-        return number.to_string();
-    }
-    let scientific = format!("{number:.*e}", digits as usize - 1);
-    let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
-    let exponent: i32 = exponent.parse().unwrap_or_default();
-    if (-4..digits).contains(&exponent) {
-        trimmed(&format!("{number:.*}", (digits - 1 - exponent) as usize)).into()
-    } else {
-        format!("{}e{exponent:+03}", trimmed(mantissa))
-    }
 }

@@ -23,6 +23,8 @@ pub(crate) use math::Random;
 const BUILTIN: &str = "=[builtin]";
 /// Bounds recursion in `cjson` and `cmsgpack`.
 const NESTING_MAX: i64 = 1000;
+/// Lua's own limit for the results of a function.
+const RESULTS_MAX: usize = 8000;
 
 /// Returns the table that the files in `lua/` share, with their entry points.
 pub(crate) fn install(context: Context) -> Result<Table> {

@@ -3,13 +3,11 @@
 use mlua::{ExternalResult, MultiValue, Result, Table, Value};
 use rmp::{Marker, encode};
 
-use super::NESTING_MAX;
+use super::{NESTING_MAX, RESULTS_MAX};
 use crate::native::{Call, Context, VALUE_STEPS, as_number, canonical, fail};
 
 /// Deeper tables become nil, as in Redis.
 const PACK_DEPTH_MAX: usize = 16;
-/// Lua's own limit for the results of a function.
-const RESULTS_MAX: usize = 8000;
 
 pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     table.raw_set("_NAME", "cmsgpack")?;
@@ -88,7 +86,8 @@ fn unpack(call: &Call, limit: i64, offset: i64) -> Result<MultiValue> {
     while !reader.rest.is_empty() && (reads_all || values.len() < limit as usize) {
         if values.len() == RESULTS_MAX {
             return fail(
-                "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)",
+                "stack overflow (too many return values at once; use unpack_one or unpack_limit \
+                 instead.)",
             );
         }
         values.push_back(reader.value(0)?);

@@ -11,6 +11,9 @@ const DEPTH_MAX: usize = 1000;
 /// Steps that are charged together.
 const BATCH_STEPS: usize = 1024;
 
+/// The end or the length of a match, if there is one.
+type Matched = Result<Option<usize>>;
+
 #[derive(Clone)]
 pub(super) enum Capture {
     Open(usize),
@@ -32,14 +35,8 @@ impl<'a> Matcher<'a> {
         // In Lua 5.1 a NUL ends the pattern.
         let end = memchr::memchr(0, pattern).unwrap_or(pattern.len());
         let is_anchored = may_anchor && pattern.starts_with(b"^");
-        Self {
-            context,
-            text,
-            captures: Vec::new(),
-            is_anchored,
-            pattern: &pattern[is_anchored.into()..end],
-            steps: end,
-        }
+        let pattern = &pattern[is_anchored.into()..end];
+        Self { context, text, captures: Vec::new(), is_anchored, pattern, steps: end }
     }
 
     /// Finds the first match that starts at `from` or later.
@@ -65,25 +62,21 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn end_of_match(
-        &mut self,
-        mut at: usize,
-        mut pattern: &[u8],
-        depth: usize,
-    ) -> Result<Option<usize>> {
+    fn end_of_match(&mut self, mut at: usize, mut pattern: &[u8], depth: usize) -> Matched {
         if depth > DEPTH_MAX {
             return fail("pattern too complex");
         }
+        let depth = depth + 1;
         loop {
             self.spend(2)?;
             let (length, rest) = match pattern {
                 [] => return Ok(Some(at)),
                 [b'$'] => return Ok((at == self.text.len()).then_some(at)),
                 [b'(', b')', rest @ ..] => {
-                    return self.open(Capture::Position(at), at, rest, depth + 1);
+                    return self.open(Capture::Position(at), at, rest, depth);
                 }
-                [b'(', rest @ ..] => return self.open(Capture::Open(at), at, rest, depth + 1),
-                [b')', rest @ ..] => return self.close(at, rest, depth + 1),
+                [b'(', rest @ ..] => return self.open(Capture::Open(at), at, rest, depth),
+                [b')', rest @ ..] => return self.close(at, rest, depth),
                 [b'%', b'b', open, close, rest @ ..] => (self.balanced(at, *open, *close)?, rest),
                 [b'%', b'b', ..] => return fail("unbalanced pattern"),
                 [b'%', b'f', b'[', ..] => {
@@ -96,15 +89,15 @@ impl<'a> Matcher<'a> {
                 [b'%', digit @ b'0'..=b'9', rest @ ..] => (self.back_reference(at, *digit)?, rest),
                 _ => match split_item(pattern)? {
                     (item, [b'?', rest @ ..]) => {
-                        return self.longest(at, item, (0, 1), rest, depth + 1);
+                        return self.longest(at, item, (0, 1), rest, depth);
                     }
                     (item, [b'*', rest @ ..]) => {
-                        return self.longest(at, item, (0, usize::MAX), rest, depth + 1);
+                        return self.longest(at, item, (0, usize::MAX), rest, depth);
                     }
                     (item, [b'+', rest @ ..]) => {
-                        return self.longest(at, item, (1, usize::MAX), rest, depth + 1);
+                        return self.longest(at, item, (1, usize::MAX), rest, depth);
                     }
-                    (item, [b'-', rest @ ..]) => return self.shortest(at, item, rest, depth + 1),
+                    (item, [b'-', rest @ ..]) => return self.shortest(at, item, rest, depth),
                     (item, rest) => (self.has(at, item)?.then_some(1), rest),
                 },
             };
@@ -125,7 +118,7 @@ impl<'a> Matcher<'a> {
         (min, max): (usize, usize),
         rest: &[u8],
         depth: usize,
-    ) -> Result<Option<usize>> {
+    ) -> Matched {
         let mut count = 0;
         while count < max && self.has(at + count, item)? {
             count += 1;
@@ -138,13 +131,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    fn shortest(
-        &mut self,
-        mut at: usize,
-        item: &[u8],
-        rest: &[u8],
-        depth: usize,
-    ) -> Result<Option<usize>> {
+    fn shortest(&mut self, mut at: usize, item: &[u8], rest: &[u8], depth: usize) -> Matched {
         self.spend(item.len())?;
         loop {
             let end = self.end_of_match(at, rest, depth)?;
@@ -155,13 +142,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn open(
-        &mut self,
-        capture: Capture,
-        at: usize,
-        rest: &[u8],
-        depth: usize,
-    ) -> Result<Option<usize>> {
+    fn open(&mut self, capture: Capture, at: usize, rest: &[u8], depth: usize) -> Matched {
         if self.captures.len() == CAPTURES_MAX {
             return fail("too many captures");
         }
@@ -171,7 +152,7 @@ impl<'a> Matcher<'a> {
         Ok(end)
     }
 
-    fn close(&mut self, at: usize, rest: &[u8], depth: usize) -> Result<Option<usize>> {
+    fn close(&mut self, at: usize, rest: &[u8], depth: usize) -> Matched {
         for index in (0..self.captures.len()).rev() {
             if let Capture::Open(start) = self.captures[index] {
                 self.captures[index] = Capture::Text(start..at);
@@ -185,7 +166,7 @@ impl<'a> Matcher<'a> {
         fail("invalid pattern capture")
     }
 
-    fn balanced(&mut self, at: usize, open: u8, close: u8) -> Result<Option<usize>> {
+    fn balanced(&mut self, at: usize, open: u8, close: u8) -> Matched {
         let Some(rest) = self.text[at..].strip_prefix(&[open]) else { return Ok(None) };
         let mut level = 1;
         let end = rest.iter().position(|&byte| {
@@ -195,7 +176,7 @@ impl<'a> Matcher<'a> {
         self.spend(end.unwrap_or(rest.len())).map(|()| end.map(|end| end + 2))
     }
 
-    fn back_reference(&mut self, at: usize, digit: u8) -> Result<Option<usize>> {
+    fn back_reference(&mut self, at: usize, digit: u8) -> Matched {
         match self.captures.get(usize::from(digit.wrapping_sub(b'1'))).cloned() {
             Some(Capture::Text(range)) => {
                 self.spend(range.len())?;

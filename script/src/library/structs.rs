@@ -2,11 +2,10 @@
 
 use mlua::{MultiValue, Result, Table, Value};
 
+use super::RESULTS_MAX;
 use crate::native::{Call, Context, as_number, canonical, fail, to_unsigned};
 
 const INTEGER_BYTES_MAX: usize = 32;
-/// Lua's own limit for the results of a function.
-const RESULTS_MAX: usize = 8000;
 
 pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     context.define(table, "pack", pack)?;

@@ -26,7 +26,7 @@ local function named(arguments)
       entry.callback = value
     else
       check(name == "flags", "unknown argument given to %s")
-      check(type(value) == "table", "flags argument to %s must be a table representing function flags")
+      check(type(value)=="table","flags argument to %s must be a table representing function flags")
       for _, flag in ipairs(value) do entry.flags = internal.add_flag(entry.flags, flag) end
     end
   end

@@ -62,7 +62,7 @@ function base.load(reader, name)
   while true do
     local succeeded, piece = base.pcall(reader)
     if not succeeded then return nil, piece end
-    if piece == nil or piece == "" then return base.loadstring(concat(pieces), name or "=(load)") end
+    if piece==nil or piece=="" then return base.loadstring(concat(pieces), name or "=(load)") end
     if type(piece) ~= "string" then return nil, "reader function must return a string" end
     pieces[#pieces + 1] = charge_string(piece)
   end
@@ -140,7 +140,7 @@ end
 
 -- Strings ---------------------------------------------------------------------------------------
 
-local strings = { find = internal.find, len = string.len, match = internal.match, rep = internal.rep }
+local strings = {find = internal.find, len = string.len, match = internal.match, rep = internal.rep}
 base.string = internal.freeze(strings)
 
 local metatable = getmetatable("")

@@ -14,7 +14,8 @@ fn earlier_runs_do_not_change_a_reply() {
     let limits = Limits { memory_bytes_max: 64 << 20, ..Limits::DEFAULT };
     let mut warm = Replica::with_limits(limits);
     for script in [
-        "return {tostring({}), tostring(type), tostring(cjson.null), gcinfo(), collectgarbage('count')}",
+        "return {tostring({}), tostring(type), tostring(cjson.null), gcinfo(), \
+         collectgarbage('count')}",
         "return {math.random(1e9), cjson.encode(math.pi), true}",
         "local r = {} for k in pairs(_G) do r[#r + 1] = k end return r",
         "local n = 0 local function f() n = n + 1 f() end pcall(f) return n",
