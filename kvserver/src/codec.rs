@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut};
 
 pub(crate) const VARINT_BYTES_MAX: usize = 10;
 
@@ -16,6 +16,11 @@ pub(crate) fn put_varint(out: &mut impl BufMut, mut value: u64) {
         value >>= 7;
     }
     out.put_u8(value as u8);
+}
+
+/// Maps an optional number to its stored form: 0 for none, else the number plus one.
+pub(crate) fn optional(number: Option<u64>) -> u64 {
+    number.map_or(0, |number| number.saturating_add(1))
 }
 
 /// Receives an encoding piece by piece.
@@ -77,15 +82,7 @@ pub(crate) fn take_varint(input: &mut impl Buf) -> Option<u64> {
         input.advance(1);
         return Some(short.into());
     }
-    decode_varint(|| if input.has_remaining() { Ok(input.get_u8()) } else { Err(()) })
-        .ok()
-        .flatten()
-}
-
-/// Takes a length-prefixed byte string off the front, sharing the input's memory.
-pub(crate) fn take_bytes(input: &mut Bytes) -> Option<Bytes> {
-    let length = usize::try_from(take_varint(input)?).ok()?;
-    (length <= input.len()).then(|| input.split_to(length))
+    decode_varint(|| input.try_get_u8()).ok().flatten()
 }
 
 /// Takes a length-prefixed byte string off the front.
@@ -102,13 +99,15 @@ fn take_long_slice<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     input.split_off(..length)
 }
 
+pub(crate) fn read_array<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    input.read_exact(&mut bytes).map(|()| bytes)
+}
+
 /// Reads a varint. A malformed one is [`io::ErrorKind::InvalidData`].
 pub(crate) fn read_varint(input: &mut impl Read) -> io::Result<u64> {
-    decode_varint(|| {
-        let mut byte = [0];
-        input.read_exact(&mut byte).map(|()| byte[0])
-    })?
-    .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "malformed integer"))
+    decode_varint(|| read_array(input).map(|[byte]| byte))?
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "malformed integer"))
 }
 
 /// Reads a length-prefixed byte string of at most `bytes_max` bytes.
@@ -133,7 +132,7 @@ mod tests {
     use super::*;
 
     fn take(bytes: &[u8]) -> Option<u64> {
-        take_varint(&mut Bytes::copy_from_slice(bytes))
+        take_varint(&mut bytes::Bytes::copy_from_slice(bytes))
     }
 
     proptest! {
@@ -164,7 +163,7 @@ mod tests {
         let mut out = BytesMut::new();
         put_varint(&mut out, 1 << 40);
         out.put_slice(b"short");
-        assert_eq!(take_bytes(&mut out.clone().freeze()), None);
+        assert_eq!(take_slice(&mut &out[..]), None);
         assert_eq!(
             read_bytes(&mut &out[..], u64::MAX).unwrap_err().kind(),
             io::ErrorKind::UnexpectedEof

@@ -28,11 +28,12 @@ use crate::{backup, command, features};
 const OPTIONS: MachineOptions = MachineOptions { hash_key: 1, sessions: SessionLimits::DEFAULT };
 const IDENTITY: Identity = Identity { cluster_id: [1; 16], node_id: 1 };
 
-const COMMANDS: &str = "SET a 1 PX 100 GET\nMSET b 2 c 3\nINCRBY b 7\nAPPEND c \"x\\x41\"\nEXPIREAT c 9 GT\n\
- EXSET d 1 VER 2 EXAT 5\nCAS b 9 1 EX 1\nRANGE [a (z REV LIMIT 2\nPREFIX a FROM (b\nTTL d\n\
-     SCAN 0 MATCH [^a-c]*\\? COUNT 5\nTRANSACTION 1 e 0 2 DEL b 2 PEXPIRETIME a\n\
-     RPUSH l a b\nLPOP l\nSADD s 1 a\nSPOP s\nHSET h f 1\nHEXPIRE h 9 FIELDS 1 f\nZADD z 1 a 2 b\nZREVRANK z a\n\
-     XADD x * f v\nXGROUP CREATE x g 0\nXREADGROUP GROUP g c STREAMS x >\nXINFO STREAM x FULL\nSORT z ALPHA\n";
+const COMMANDS: &str = "SET a 1 PX 100 GET\nMSET b 2 c 3\nINCRBY b 7\nAPPEND c \"x\\x41\"\n\
+    EXPIREAT c 9 GT\nEXSET d 1 VER 2 EXAT 5\nCAS b 9 1 EX 1\nRANGE [a (z REV LIMIT 2\nPREFIX a \
+    FROM (b\nTTL d\nSCAN 0 MATCH [^a-c]*\\? COUNT 5\nTRANSACTION 1 e 0 2 DEL b 2 PEXPIRETIME a\n\
+    RPUSH l a b\nLPOP l\nSADD s 1 a\nSPOP s\nHSET h f 1\nHEXPIRE h 9 FIELDS 1 f\nZADD z 1 a 2 b\n\
+    ZREVRANK z a\nXADD x * f v\nXGROUP CREATE x g 0\nXREADGROUP GROUP g c STREAMS x >\nXINFO \
+    STREAM x FULL\nSORT z ALPHA\n";
 
 /// Values at the edges of numbers, lengths and syntax.
 const TOKENS: [&[u8]; 12] = [
@@ -60,8 +61,8 @@ fn mutate(input: &mut Vec<u8>, random: &mut Rng) {
         8 => drop(input.drain(at..end)),
         9 => input.truncate(at),
         _ => {
-            let (piece, to) =
-                (input[at..end].repeat(1 << random.u8(..6)), random.usize(..=input.len()));
+            let piece = input[at..end].repeat(1 << random.u8(..6));
+            let to = random.usize(..=input.len());
             input.splice(to..to, piece);
         }
     }
@@ -254,7 +255,8 @@ fn snapshot_files_and_backups() {
 
 #[test]
 fn configuration() {
-    let lines = b"password=\"a\\tb\" # c\nreads='lease'\ntimeout=5 #s\nadmin_hosts=a,b\nnode0ip=db.test\nnode0port=7\n";
+    let lines = b"password=\"a\\tb\" # c\nreads='lease'\ntimeout=5 #s\nadmin_hosts=a,b\n\
+        node0ip=db.test\nnode0port=7\n";
     let toml =
         b"password = 'a'\nheartbeat_ms = 0x10\n[[node]]\nip = \"::1\"\nport = 7\nredis_port = 8\n";
     let nested = [&b"a="[..], &[b'['; 5000]].concat();
@@ -271,6 +273,7 @@ fn configuration() {
 
 #[test]
 fn admin_requests() {
-    let request = b"GET /metrics?a=1 HTTP/1.1\r\nHost: [::1]:80\r\nAuthorization: Bearer a\r\nAccept: text/plain;q=0.5,*/*\r\n\r\n";
+    let request = b"GET /metrics?a=1 HTTP/1.1\r\nHost: [::1]:80\r\nAuthorization: Bearer a\r\n\
+        Accept: text/plain;q=0.5,*/*\r\n\r\n";
     fuzz(20_000, &[request], |input| drop(http::read_request(input)));
 }

@@ -47,7 +47,8 @@ const RECENT_SESSIONS_FACTOR: usize = 64;
 const SHORT_REPLY_BYTES_MAX: u64 = 1024;
 
 pub(crate) const NOT_KEPT: Frame = Frame::error(
-    "ERR the command was executed, but its reply was lost on the way and is too long to have been kept",
+    "ERR the command was executed, but its reply was lost on the way and is too long to have been \
+     kept",
 );
 
 /// The limit for the encoded replies of one request in a snapshot.
@@ -73,7 +74,7 @@ struct Session {
 }
 
 /// The table of sessions.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Sessions {
     limits: SessionLimits,
     by_client: BTreeMap<u128, Session>,
@@ -95,16 +96,7 @@ pub struct Sessions {
 impl Sessions {
     /// Creates an empty table.
     pub fn new(limits: SessionLimits) -> Self {
-        Self {
-            limits,
-            by_client: BTreeMap::new(),
-            turns: VecDeque::new(),
-            next_turn: 0,
-            checked_ms: 0,
-            retains_recent: false,
-            shortened_to: 0,
-            reply_bytes: 0,
-        }
+        Self { limits, ..Self::default() }
     }
 
     /// Counts the sessions.
@@ -138,13 +130,10 @@ impl Sessions {
         seq: u64,
         now_ms: u64,
     ) -> Result<Option<Vec<Frame>>, SessionError> {
-        self.forget_idle(now_ms);
+        self.evict_idle(now_ms);
         let Some(session) = self.by_client.get(&client_id) else {
-            return if seq <= 1 || planted(PlantedBug::ForgottenSessionRuns) {
-                Ok(None)
-            } else {
-                Err(SessionError::Expired { seq })
-            };
+            let is_new = seq <= 1 || planted(PlantedBug::ForgottenSessionRuns);
+            return if is_new { Ok(None) } else { Err(SessionError::Expired { seq }) };
         };
         if seq < session.seq && !planted(PlantedBug::StaleRequestRuns) {
             return Err(SessionError::Stale { seq, last_seq: session.seq });
@@ -159,12 +148,8 @@ impl Sessions {
 
     /// Caches the replies of an executed request, and evicts the oldest sessions beyond the limits.
     pub fn record(&mut self, client_id: u128, seq: u64, now_ms: u64, replies: &[Reply]) {
-        self.keep(
-            client_id,
-            seq,
-            now_ms,
-            &Vec::from_iter(replies.iter().cloned().map(Frame::from)),
-        );
+        let replies = Vec::from_iter(replies.iter().cloned().map(Frame::from));
+        self.keep(client_id, seq, now_ms, &replies);
     }
 
     pub(crate) fn keep(&mut self, client_id: u128, seq: u64, now_ms: u64, replies: &[Frame]) {
@@ -183,7 +168,7 @@ impl Sessions {
                 || self.reply_bytes > self.limits.reply_bytes_max)
             && !self.retains_oldest(now_ms)
         {
-            self.forget_oldest();
+            self.evict_oldest();
         }
         if self.reply_bytes > self.limits.reply_bytes_max {
             self.drop_long_replies();
@@ -244,9 +229,7 @@ impl Sessions {
         let mut sessions = Self::new(limits);
         let mut last_active_ms = 0;
         for _ in 0..codec::read_varint(input)? {
-            let mut client_id = [0; 16];
-            input.read_exact(&mut client_id)?;
-            let client_id = u128::from_le_bytes(client_id);
+            let client_id = u128::from_le_bytes(codec::read_array(input)?);
             let seq = codec::read_varint(input)?;
             let active_ms = codec::read_varint(input)?;
             if active_ms < last_active_ms {
@@ -278,11 +261,11 @@ impl Sessions {
         let Some(previous) = self.by_client.insert(client_id, session) else { return };
         self.reply_bytes -= previous.reply_bytes;
         if self.turns[0].0 == previous.turn || self.turns.len() > 2 * self.len() + STALE_TURNS_MAX {
-            self.pass_over_stale();
+            self.drop_stale_turns();
         }
     }
 
-    fn pass_over_stale(&mut self) {
+    fn drop_stale_turns(&mut self) {
         let Self { by_client, turns, .. } = self;
         let is_stale = |(turn, client_id): &mut (u64, u128)| {
             by_client.get(client_id).is_none_or(|session| session.turn != *turn)
@@ -296,7 +279,7 @@ impl Sessions {
         }
     }
 
-    fn forget_idle(&mut self, now_ms: u64) {
+    fn evict_idle(&mut self, now_ms: u64) {
         if std::mem::replace(&mut self.checked_ms, now_ms) == now_ms {
             return;
         }
@@ -304,15 +287,15 @@ impl Sessions {
             && now_ms.saturating_sub(self.by_client[client_id].last_active_ms)
                 > self.limits.idle_ms_max
         {
-            self.forget_oldest();
+            self.evict_oldest();
         }
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         let oldest =
             self.turns.pop_front().and_then(|(_, client_id)| self.by_client.remove(&client_id));
         self.reply_bytes -= oldest.map_or(0, |session| session.reply_bytes);
-        self.pass_over_stale();
+        self.drop_stale_turns();
     }
 }
 

@@ -7,20 +7,20 @@ use std::collections::VecDeque;
 use crate::store::{ChangeLog, Noted};
 
 /// A chunk is full at this size, or at an eighth of the buffer's limit.
-const PIECE_BYTES_MAX: usize = 64 * 1024;
+const CHUNK_BYTES_MAX: usize = 64 * 1024;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ChangeBuffer {
     bytes_max: usize,
     /// Invariant: the chunks are contiguous, and none is empty.
-    pieces: VecDeque<Piece>,
+    chunks: VecDeque<Chunk>,
     /// Invariant: the sum of the chunks' bytes.
     bytes: usize,
     last: u64,
 }
 
 #[derive(Debug)]
-struct Piece {
+struct Chunk {
     /// The revision before the first change.
     after: u64,
     changes: ChangeLog,
@@ -29,7 +29,7 @@ struct Piece {
 
 impl ChangeBuffer {
     pub fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, pieces: VecDeque::new(), bytes: 0, last: 0 }
+        Self { bytes_max, ..Self::default() }
     }
 
     /// Returns the revision of the last change.
@@ -39,30 +39,30 @@ impl ChangeBuffer {
 
     /// Returns the last evicted revision.
     pub fn first_after(&self) -> u64 {
-        self.pieces.front().map_or(self.last, |piece| piece.after)
+        self.chunks.front().map_or(self.last, |chunk| chunk.after)
     }
 
     /// Empties the buffer, and continues after `revision`.
     pub fn restart(&mut self, revision: u64) {
-        self.pieces.clear();
+        self.chunks.clear();
         (self.bytes, self.last) = (0, revision);
     }
 
     /// Appends the next change, and evicts the oldest chunks beyond the limit.
     pub fn push(&mut self, change: Noted) {
-        let piece_bytes = PIECE_BYTES_MAX.min(self.bytes_max / 8);
-        if self.pieces.back().is_none_or(|piece| piece.bytes >= piece_bytes) {
+        let chunk_bytes = CHUNK_BYTES_MAX.min(self.bytes_max / 8);
+        if self.chunks.back().is_none_or(|chunk| chunk.bytes >= chunk_bytes) {
             // The change that crosses the limit usually fits into the extra capacity.
-            let changes = ChangeLog::with_capacity(piece_bytes + piece_bytes / 16);
-            self.pieces.push_back(Piece { after: self.last, changes, bytes: 0 });
+            let changes = ChangeLog::with_capacity(chunk_bytes + chunk_bytes / 16);
+            self.chunks.push_back(Chunk { after: self.last, changes, bytes: 0 });
         }
-        let piece = self.pieces.back_mut().expect("there is one now");
-        let bytes = piece.changes.push(change);
-        piece.bytes += bytes;
+        let chunk = self.chunks.back_mut().expect("there is one now");
+        let bytes = chunk.changes.push(change);
+        chunk.bytes += bytes;
         self.bytes += bytes;
         self.last += 1;
         while self.bytes > self.bytes_max
-            && let Some(oldest) = self.pieces.pop_front()
+            && let Some(oldest) = self.chunks.pop_front()
         {
             self.bytes -= oldest.bytes;
         }
@@ -70,11 +70,11 @@ impl ChangeBuffer {
 
     /// Returns the changes after `seen`, which is at least [`Self::first_after`].
     pub fn after(&self, seen: u64) -> impl Iterator<Item = (u64, Noted<'_>)> {
-        let first = self.pieces.partition_point(|piece| piece.after <= seen).saturating_sub(1);
+        let first = self.chunks.partition_point(|chunk| chunk.after <= seen).saturating_sub(1);
         let entries = self
-            .pieces
+            .chunks
             .range(first..)
-            .flat_map(|piece| (piece.after + 1..).zip(piece.changes.iter()));
+            .flat_map(|chunk| (chunk.after + 1..).zip(chunk.changes.iter()));
         entries.skip_while(move |(revision, _)| *revision <= seen)
     }
 }
@@ -110,16 +110,26 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_kept_is_what_was_pushed(kinds in prop::collection::vec(kinds(), 0..50), bytes_max in 0..100_000_usize, seen in 0..60_u64) {
+        fn buffer_returns_the_pushed_changes(
+            kinds in prop::collection::vec(kinds(), 0..50),
+            bytes_max in 0..100_000_usize,
+            seen in 0..60_u64,
+        ) {
             let changes: Vec<Change> =
                 (1..).zip(kinds).map(|(revision, kind)| Change { revision, kind }).collect();
-            let mut kept = ChangeBuffer::new(bytes_max);
-            changes.iter().for_each(|change| kept.push((&change.kind).into()));
-            prop_assert!(kept.bytes <= bytes_max);
-            prop_assert_eq!(kept.bytes, kept.pieces.iter().map(|piece| piece.bytes).sum::<usize>());
-            prop_assert_eq!(kept.last(), changes.len() as u64);
-            let seen = seen.max(kept.first_after());
-            let after: Vec<Change> = kept.after(seen).map(|(revision, change)| Change { revision, kind: change.to_kind() }).collect();
+            let mut buffer = ChangeBuffer::new(bytes_max);
+            changes.iter().for_each(|change| buffer.push((&change.kind).into()));
+            prop_assert!(buffer.bytes <= bytes_max);
+            prop_assert_eq!(
+                buffer.bytes,
+                buffer.chunks.iter().map(|chunk| chunk.bytes).sum::<usize>()
+            );
+            prop_assert_eq!(buffer.last(), changes.len() as u64);
+            let seen = seen.max(buffer.first_after());
+            let after: Vec<Change> = buffer
+                .after(seen)
+                .map(|(revision, change)| Change { revision, kind: change.to_kind() })
+                .collect();
             prop_assert_eq!(&after[..], &changes[changes.len().min(seen as usize)..]);
         }
     }

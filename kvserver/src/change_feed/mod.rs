@@ -9,11 +9,12 @@
 
 mod buffer;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use self::buffer::ChangeBuffer;
+use crate::lock;
 use crate::store::{Change, Noted};
 
 /// A page ends once it exceeds this size.
@@ -53,7 +54,8 @@ pub struct Page {
 /// The feed no longer has the changes that a watcher needs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "changes up to revision {first_after} are no longer kept, and {seen} was the last seen; read the keys again and watch from the revision of that"
+    "changes up to revision {first_after} are no longer kept, and {seen} was the last seen; read \
+     the keys again and watch from the revision of that"
 )]
 pub struct Compacted {
     /// The watcher's last revision.
@@ -68,7 +70,7 @@ pub struct ChangeFeed {
     state: Mutex<State>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     changes: ChangeBuffer,
     watchers: Vec<Watcher>,
@@ -117,14 +119,7 @@ impl ChangeFeed {
     /// Creates an empty feed that retains about `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Self {
         let changes = ChangeBuffer::new(bytes_max);
-        Self {
-            state: Mutex::new(State {
-                changes,
-                watchers: Vec::new(),
-                next_watcher: 0,
-                is_closed: false,
-            }),
-        }
+        Self { state: Mutex::new(State { changes, ..State::default() }) }
     }
 
     /// Appends the next changes, and wakes the watchers that they match.
@@ -133,42 +128,36 @@ impl ChangeFeed {
     }
 
     pub(crate) fn record_noted<'a>(&self, changes: impl Iterator<Item = Noted<'a>>) {
-        let mut state = self.lock();
-        let state = &mut *state;
+        let mut state = lock(&self.state);
         for change in changes {
-            state.watchers.retain(|watcher| {
-                let is_wanted = watcher.filter.matches(change.key());
-                if is_wanted {
-                    watcher.thread.unpark();
-                }
-                !is_wanted
-            });
+            let matches = |watcher: &mut Watcher| watcher.filter.matches(change.key());
+            state.watchers.extract_if(.., matches).for_each(|watcher| watcher.thread.unpark());
             state.changes.push(change);
         }
     }
 
     /// Drops all changes after the state was replaced, and continues after `revision`.
     pub fn restart(&self, revision: u64) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.changes.restart(revision);
         wake_all(&mut state);
     }
 
     /// Ends all current and future waits, for shutdown.
     pub fn close(&self) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.is_closed = true;
         wake_all(&mut state);
     }
 
     /// Returns the revision of the last change.
     pub fn revision(&self) -> u64 {
-        self.lock().changes.last()
+        lock(&self.state).changes.last()
     }
 
     /// Counts the calls that wait for a change.
     pub fn watchers(&self) -> usize {
-        self.lock().watchers.len()
+        lock(&self.state).watchers.len()
     }
 
     /// Returns the matching changes after `seen`: at most `count_max`, and about 1 MiB. Waits if
@@ -200,30 +189,20 @@ impl ChangeFeed {
     ) -> Result<Page, Compacted> {
         let started = Instant::now();
         loop {
-            let watcher = {
-                let mut state = self.lock();
-                let page = state.read(database, seen, filter, count_max)?;
-                if !page.changes.is_empty() || state.is_closed || started.elapsed() >= wait {
-                    return Ok(page);
-                }
-                // The next round skips the changes that did not match.
-                seen = page.seen;
-                let id = state.next_watcher;
-                state.next_watcher += 1;
-                state.watchers.push(Watcher {
-                    id,
-                    filter: filter.clone(),
-                    thread: thread::current(),
-                });
-                id
-            };
+            let mut state = lock(&self.state);
+            let page = state.read(database, seen, filter, count_max)?;
+            if !page.changes.is_empty() || state.is_closed || started.elapsed() >= wait {
+                return Ok(page);
+            }
+            // The next round skips the changes that did not match.
+            seen = page.seen;
+            let id = state.next_watcher;
+            state.next_watcher += 1;
+            state.watchers.push(Watcher { id, filter: filter.clone(), thread: thread::current() });
+            drop(state);
             thread::park_timeout(wait.saturating_sub(started.elapsed()));
-            self.lock().watchers.retain(|other| other.id != watcher);
+            lock(&self.state).watchers.retain(|other| other.id != id);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -247,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_has_what_was_asked_for_and_says_how_far_it_goes() {
+    fn page_has_matching_changes_and_the_resume_revision() {
         let change_feed = ChangeFeed::new(usize::MAX);
         change_feed.record(
             (1..=6).map(|revision| removed(revision, ["a", "ab", "b"][revision as usize % 3])),
@@ -274,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_longer_kept_is_not_skipped() {
+    fn evicted_changes_are_an_error() {
         // Three times a kind, the key with its length, no expiry and no value.
         let change_feed = ChangeFeed::new(3 * 5);
         change_feed.record((1..=10).map(|revision| removed(revision, "k")));
@@ -289,11 +268,11 @@ mod tests {
     }
 
     #[test]
-    fn a_watcher_is_woken_by_what_it_asks_for_and_by_the_end() {
+    fn watcher_wakes_on_a_match_and_on_close() {
         let change_feed = Arc::new(ChangeFeed::new(usize::MAX));
         let watch = |key: &str, seen| {
-            let (change_feed, filter) =
-                (Arc::clone(&change_feed), Filter::Key(key.as_bytes().to_vec()));
+            let change_feed = Arc::clone(&change_feed);
+            let filter = Filter::Key(key.as_bytes().to_vec());
             thread::spawn(move || {
                 change_feed.read(seen, &filter, 10, Duration::from_secs(60)).unwrap()
             })

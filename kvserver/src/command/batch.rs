@@ -85,13 +85,10 @@ impl Batch {
             Waiting::Never => (0, Vec::new()),
             Waiting::Allowed { owner, token } => (1, vec![owner.0, owner.1, *token]),
             Waiting::Cancel => (2, Vec::new()),
-            Waiting::Absent(owners) => (
-                3,
-                [owners.len() as u64]
-                    .into_iter()
-                    .chain(owners.iter().flat_map(|owner| [owner.0, owner.1]))
-                    .collect(),
-            ),
+            Waiting::Absent(owners) => {
+                let numbers = owners.iter().flat_map(|owner| [owner.0, owner.1]);
+                (3, std::iter::once(owners.len() as u64).chain(numbers).collect())
+            }
         };
         out.extend([self.database, variant << 1 | u8::from(self.protocol == Protocol::Resp3)]);
         numbers.into_iter().for_each(|number| put_varint(out, number));
@@ -113,13 +110,8 @@ impl Batch {
             _ => return None,
         };
         let protocol = if flags & 1 == 0 { Protocol::Resp2 } else { Protocol::Resp3 };
-        (usize::from(database) < DATABASES).then_some(Self {
-            database,
-            protocol,
-            waiting,
-            script_steps: number()?,
-            calls: Vec::new(),
-        })
+        let head = Self { database, protocol, waiting, script_steps: number()?, calls: Vec::new() };
+        (usize::from(database) < DATABASES).then_some(head)
     }
 
     /// Decodes `rest`, which is the end of `whole`. The arguments share that memory.

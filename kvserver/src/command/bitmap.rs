@@ -60,13 +60,8 @@ impl Field {
         let new = (old & !mask) | (value << shift & mask);
         let changes = new != old || string.len() < self.bytes().end;
         if changes {
-            db.store.patch(
-                key,
-                self.bytes().start,
-                &new.to_be_bytes()[16 - self.bytes().len()..],
-                event,
-                db.now_ms,
-            );
+            let bytes = &new.to_be_bytes()[16 - self.bytes().len()..];
+            db.store.patch(key, self.bytes().start, bytes, event, db.now_ms);
         }
         Ok(changes)
     }
@@ -227,20 +222,15 @@ fn operations(args: &[Bytes]) -> Parsed<Vec<(Field, Option<Assignment>)>> {
             };
         let field = Field { offset: offset(&operands[1], Some(width))?, width, is_signed };
         let operand = operands.get(2).map(|operand| integer(operand)).transpose()?;
-        operations.push((
-            field,
-            operand.map(|operand| Assignment {
-                is_increment: &*option == "INCRBY",
-                operand,
-                overflow,
-            }),
-        ));
+        let assign = |operand| Assignment { is_increment: &*option == "INCRBY", operand, overflow };
+        operations.push((field, operand.map(assign)));
     }
     Ok(operations)
 }
 
 const INVALID_TYPE: Frame = Frame::error(
-    "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
+    "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 \
+     is.",
 );
 
 pub fn bitfield_ro(args: &[Bytes]) -> Parsed<impl Query> {

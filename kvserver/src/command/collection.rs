@@ -16,6 +16,20 @@ pub fn len<T: Typed>(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| Ok(db.get::<T>(&args[1])?.len().into()))
 }
 
+/// Makes a command that reads the collection of `key`, or an empty one.
+pub fn read<T: Typed>(key: &[u8], reply: impl FnOnce(&T) -> Frame) -> Parsed<impl Query> {
+    Ok(move |db: Reader| Ok(reply(&*db.get(key)?)))
+}
+
+/// Makes a command that changes the collection of `key`, or an empty one.
+pub fn edit<T: Typed>(
+    key: &[u8],
+    event: &'static str,
+    change: impl FnOnce(&mut T) -> Outcome,
+) -> Parsed<impl Update> {
+    Ok(move |db: &mut Writer| db.edit(key, event, change)?)
+}
+
 /// Replies with pairs: nested in RESP3, flat in RESP2.
 pub fn pairs<'a>(
     protocol: Protocol,
@@ -30,6 +44,7 @@ pub fn pairs<'a>(
 }
 
 /// The arguments of `SCAN` and its relatives.
+#[derive(Default)]
 pub struct Scan<'a> {
     pub cursor: u64,
     pub count: usize,
@@ -53,8 +68,7 @@ impl<'a> Scan<'a> {
     /// Parses a cursor and options, for a collection of this type or for keys.
     pub fn parse(args: &'a [Bytes], of: Option<Type>) -> Parsed<Self> {
         let cursor = Self::cursor(&args[0])?;
-        let mut scan =
-            Self { cursor, count: 10, pattern: None, type_name: None, with_values: true };
+        let mut scan = Self { cursor, count: 10, with_values: true, ..Self::default() };
         let mut options = Options(&args[1..]);
         while let Some(option) = options.keyword() {
             match &*option {
@@ -70,13 +84,7 @@ impl<'a> Scan<'a> {
     }
 
     pub fn matches(&self, member: &[u8]) -> bool {
-        // Matching can take the product of the lengths.
-        let matches = |pattern: &[u8]| {
-            offload_if(pattern.len() * member.len() >= LONG_BYTES, || {
-                glob::matches(pattern, member)
-            })
-        };
-        self.pattern.is_none_or(matches)
+        self.pattern.is_none_or(|pattern| glob_matches(pattern, member))
     }
 }
 
@@ -175,11 +183,8 @@ pub fn pop<T: Queue>(db: &mut Writer, key: &[u8], end: End, count: usize) -> Par
 
 /// Replaces arrays by their items.
 pub fn flatten(items: impl IntoIterator<Item = Frame>) -> Frame {
-    Frame::array(
-        items
-            .into_iter()
-            .flat_map(|item| if let Frame::Array(items) = item { items } else { vec![item] }),
-    )
+    let unnest = |item| if let Frame::Array(items) = item { items } else { vec![item] };
+    Frame::array(items.into_iter().flat_map(unnest))
 }
 
 /// Pops from the first key that has elements, or waits. Without a count the reply is flat.
@@ -225,11 +230,6 @@ pub fn multi_pop<T: Queue>(args: &[Bytes], is_blocking: bool) -> Parsed<impl Upd
         1
     };
     options.end()?;
-    Ok(pop_first::<T>(
-        args,
-        keys,
-        end,
-        Some(count),
-        is_blocking.then(|| timeout(&args[1])).transpose()?,
-    ))
+    let timeout_ms = is_blocking.then(|| timeout(&args[1])).transpose()?;
+    Ok(pop_first::<T>(args, keys, end, Some(count), timeout_ms))
 }

@@ -3,6 +3,8 @@
 
 use std::borrow::Cow;
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use squall_script::Engine;
 
 use super::prelude::*;
@@ -15,16 +17,15 @@ impl From<WrongType> for Frame {
     }
 }
 
-/// SplitMix64. It is written out because replicas of different releases must draw alike.
+/// The state of a [`SplitMix64`], which is not `Copy`. Logs are replayed: keep the sequence.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Random(pub u64);
 
 impl Random {
     pub fn next(&mut self) -> u64 {
+        let number = SplitMix64::seed_from_u64(self.0).next_u64();
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ mixed >> 31
+        number
     }
 
     pub fn below(&mut self, end: usize) -> usize {
@@ -143,13 +144,8 @@ impl<'a> Writer<'a> {
 
     pub fn read(&self) -> Reader<'_> {
         let Self { now_ms, protocol, mut random, .. } = *self;
-        Reader {
-            store: self.store,
-            database: self.store.selected(),
-            now_ms,
-            protocol,
-            random: Random(random.next()),
-        }
+        let random = Random(random.next());
+        Reader { store: self.store, database: self.store.selected(), now_ms, protocol, random }
     }
 
     /// See [`Store::edit`].
@@ -208,12 +204,8 @@ impl<'a> Writer<'a> {
             // A slice would keep a whole message between nodes in memory.
             let copy =
                 |all: &[Bytes]| all.iter().map(|bytes| Bytes::copy_from_slice(bytes)).collect();
-            self.blocking = Blocking::Waits(Wait {
-                keys: copy(keys),
-                value_type,
-                timeout_ms,
-                args: copy(args),
-            });
+            let wait = Wait { keys: copy(keys), value_type, timeout_ms, args: copy(args) };
+            self.blocking = Blocking::Waits(wait);
         }
     }
 }

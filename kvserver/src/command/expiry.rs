@@ -54,11 +54,8 @@ impl<'a> Deadline<'a> {
     /// Parses an amount from `min` on.
     pub fn parse(args: &'a [Bytes], amount: &[u8], unit: Unit, min: i64) -> Parsed<Self> {
         let amount_ms = integer(amount)?.checked_mul(unit.ms).filter(|amount_ms| *amount_ms >= min);
-        Ok(Self {
-            amount_ms: amount_ms.ok_or_else(|| invalid_time(args))?,
-            is_relative: unit.is_relative,
-            args,
-        })
+        let amount_ms = amount_ms.ok_or_else(|| invalid_time(args))?;
+        Ok(Self { amount_ms, is_relative: unit.is_relative, args })
     }
 
     /// Returns log time in milliseconds. A time before the epoch is as past as the epoch.
@@ -123,10 +120,8 @@ pub fn expire(args: &[Bytes], unit: Unit) -> Parsed<impl Update> {
     let deadline = Deadline::parse(args, &args[2], unit, i64::MIN)?;
     Ok(move |db: &mut Writer| {
         let at_ms = deadline.resolve(db.read())?;
-        let applies = db
-            .read()
-            .record(&args[1])
-            .is_some_and(|record| condition.allows(at_ms, record.expires_at_ms()));
+        let record = db.read().record(&args[1]);
+        let applies = record.is_some_and(|record| condition.allows(at_ms, record.expires_at_ms()));
         if applies {
             expire_at(db, &args[1], at_ms);
         }
@@ -146,8 +141,7 @@ pub fn persist(args: &[Bytes]) -> Parsed<impl Update> {
 
 pub fn ttl(args: &[Bytes], unit: Unit) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
-        Ok(db
-            .record(&args[1])
-            .map_or(Frame::Integer(-2), |record| unit.reply(db, record.expires_at_ms(), 500)))
+        let Some(record) = db.record(&args[1]) else { return Ok(Frame::Integer(-2)) };
+        Ok(unit.reply(db, record.expires_at_ms(), 500))
     })
 }

@@ -146,8 +146,8 @@ impl<'a> Search<'a> {
                     "ERR COUNT must be > 0"
                 ),
                 (what @ ("STORE" | "STOREDIST"), ..) if may_store && !is_search => {
-                    (search.destination, search.stores_distance) =
-                        (Some(options.value()?), what == "STOREDIST");
+                    search.destination = Some(options.value()?);
+                    search.stores_distance = what == "STOREDIST";
                 }
                 _ if !is_search => return Err(SYNTAX_ERROR),
                 ("STOREDIST", ..) if may_store => search.stores_distance = true,
@@ -166,8 +166,8 @@ impl<'a> Search<'a> {
                 _ => return Err(SYNTAX_ERROR),
             }
         }
-        let (name, store) =
-            (name(args), if is_search { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" });
+        let name = name(args);
+        let store = if is_search { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
         ensure!(
             search.destination.is_none() || !search.has_details(),
             "ERR {store} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
@@ -195,10 +195,8 @@ impl<'a> Search<'a> {
         let Some(((centre, _), (shape, unit))) = self.centre.zip(self.shape) else {
             return Vec::new();
         };
-        let (rank, count) = (
-            |score: u64| set.count_below_score(score as f64, false),
-            self.count.unwrap_or(usize::MAX),
-        );
+        let rank = |score: u64| set.count_below_score(score as f64, false);
+        let count = self.count.unwrap_or(usize::MAX);
         let candidates = shape
             .cover(centre)
             .into_iter()

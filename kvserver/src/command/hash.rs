@@ -1,6 +1,6 @@
 //! The commands of hashes.
 
-use super::collection::{self, Scan};
+use super::collection::{self, Scan, edit, read};
 use super::expiry::{Condition, Deadline, Unit, invalid_time};
 use super::long_double::LongDouble;
 use super::prelude::*;
@@ -12,11 +12,9 @@ const FIELD_EXPIRY_MS_MAX: u64 = (1 << 48) - 1;
 /// `HSET`, and `HMSET`, which replies `OK`.
 pub fn hset(args: &[Bytes], replies_ok: bool) -> Parsed<impl Update> {
     let (pairs, []) = args[2..].as_chunks() else { return Err(wrong_arity(&name(args))) };
-    Ok(move |db: &mut Writer| {
-        db.edit(&args[1], "hset", |hash: &mut Hash| {
-            let added = pairs.iter().filter(|[field, value]| hash.set(field, value, None)).count();
-            if replies_ok { Frame::OK } else { added.into() }
-        })
+    edit(&args[1], "hset", move |hash: &mut Hash| {
+        let added = pairs.iter().filter(|[field, value]| hash.set(field, value, None)).count();
+        Ok(if replies_ok { Frame::OK } else { added.into() })
     })
 }
 
@@ -34,17 +32,15 @@ pub fn hdel(args: &[Bytes]) -> Parsed<impl Update> {
 }
 
 pub fn hget(args: &[Bytes]) -> Parsed<impl Query> {
-    Ok(move |db: Reader| Ok(db.get::<Hash>(&args[1])?.get(&args[2]).into()))
+    read(&args[1], |hash: &Hash| hash.get(&args[2]).into())
 }
 
 pub fn hexists(args: &[Bytes]) -> Parsed<impl Query> {
-    Ok(move |db: Reader| Ok(db.get::<Hash>(&args[1])?.get(&args[2]).is_some().into()))
+    read(&args[1], |hash: &Hash| hash.get(&args[2]).is_some().into())
 }
 
 pub fn hstrlen(args: &[Bytes]) -> Parsed<impl Query> {
-    Ok(move |db: Reader| {
-        Ok(db.get::<Hash>(&args[1])?.get(&args[2]).unwrap_or_default().len().into())
-    })
+    read(&args[1], |hash: &Hash| hash.get(&args[2]).unwrap_or_default().len().into())
 }
 
 pub fn hmget(args: &[Bytes]) -> Parsed<impl Query> {
@@ -58,48 +54,38 @@ pub fn hmget(args: &[Bytes]) -> Parsed<impl Query> {
 }
 
 pub fn hkeys(args: &[Bytes]) -> Parsed<impl Query> {
-    Ok(move |db: Reader| Ok(Frame::bulks(db.get::<Hash>(&args[1])?.iter().map(|(field, _)| field))))
+    read(&args[1], |hash: &Hash| Frame::bulks(hash.iter().map(|(field, _)| field)))
 }
 
 pub fn hvals(args: &[Bytes]) -> Parsed<impl Query> {
-    Ok(move |db: Reader| Ok(Frame::bulks(db.get::<Hash>(&args[1])?.iter().map(|(_, value)| value))))
+    read(&args[1], |hash: &Hash| Frame::bulks(hash.iter().map(|(_, value)| value)))
 }
 
 pub fn hgetall(args: &[Bytes]) -> Parsed<impl Query> {
-    Ok(move |db: Reader| {
-        Ok(Frame::Bulks(
-            Aggregate::Map,
-            db.get::<Hash>(&args[1])?.iter().flat_map(<[_; 2]>::from).collect(),
-        ))
+    read(&args[1], |hash: &Hash| {
+        Frame::Bulks(Aggregate::Map, hash.iter().flat_map(<[_; 2]>::from).collect())
     })
 }
 
 pub fn hincrby(args: &[Bytes]) -> Parsed<impl Update> {
     let (field, step) = (&args[2], integer(&args[3])?);
-    Ok(move |db: &mut Writer| {
-        db.edit(&args[1], "hincrby", |hash: &mut Hash| {
-            let current = hash.get(field).map_or(Some(0), parse_integer);
-            let sum = current
-                .ok_or(Frame::error("ERR hash value is not an integer"))?
-                .checked_add(step)
-                .ok_or(OVERFLOW)?;
-            hash.set(field, sum.to_string().as_bytes(), hash.expiry_ms(field));
-            Ok(sum.into())
-        })?
+    edit(&args[1], "hincrby", move |hash: &mut Hash| {
+        let current = hash.get(field).map_or(Some(0), parse_integer);
+        let current = current.ok_or(Frame::error("ERR hash value is not an integer"))?;
+        let sum = current.checked_add(step).ok_or(OVERFLOW)?;
+        hash.set(field, sum.to_string().as_bytes(), hash.expiry_ms(field));
+        Ok(sum.into())
     })
 }
 
 pub fn hincrbyfloat(args: &[Bytes]) -> Parsed<impl Update> {
     let (field, step) = (&args[2], LongDouble::parse(&args[3])?);
     ensure!(step.is_finite(), "ERR value is NaN or Infinity");
-    Ok(move |db: &mut Writer| {
-        db.edit(&args[1], "hincrbyfloat", |hash: &mut Hash| {
-            let current = LongDouble::parse(hash.get(field).unwrap_or(b"0"));
-            let sum =
-                current.map_err(|_| Frame::error("ERR hash value is not a float"))?.add(step)?;
-            hash.set(field, sum.as_bytes(), hash.expiry_ms(field));
-            Ok(sum.into())
-        })?
+    edit(&args[1], "hincrbyfloat", move |hash: &mut Hash| {
+        let current = LongDouble::parse(hash.get(field).unwrap_or(b"0"));
+        let sum = current.map_err(|_| Frame::error("ERR hash value is not a float"))?.add(step)?;
+        hash.set(field, sum.as_bytes(), hash.expiry_ms(field));
+        Ok(sum.into())
     })
 }
 
@@ -113,14 +99,8 @@ pub fn hscan(args: &[Bytes]) -> Parsed<impl Query> {
     collection::scan(args, |hash: &Hash, scan: &Scan| {
         let (cursor, ranks) = hash.scan(scan.cursor, scan.count);
         let found = hash.range(ranks).filter(|(field, _)| scan.matches(field));
-        (
-            cursor,
-            Frame::bulks(
-                found
-                    .flat_map(|(field, value)| [Some(field), scan.with_values.then_some(value)])
-                    .flatten(),
-            ),
-        )
+        let items = |(field, value)| [Some(field), scan.with_values.then_some(value)];
+        (cursor, Frame::bulks(found.flat_map(items).flatten()))
     })
 }
 
@@ -169,16 +149,14 @@ pub fn hexpire(args: &[Bytes], unit: Unit) -> Parsed<impl Update> {
 
 pub fn hpersist(args: &[Bytes]) -> Parsed<impl Update> {
     let fields = fields(&args[2..])?;
-    Ok(move |db: &mut Writer| {
-        db.edit(&args[1], "hpersist", |hash: &mut Hash| {
-            Frame::array(fields.iter().map(|field| {
-                if hash.expiry_ms(field).is_none() {
-                    return hash.get(field).map_or(NO_FIELD, |_| -1);
-                }
-                hash.set_expiry(field, None);
-                1
-            }))
-        })
+    edit(&args[1], "hpersist", move |hash: &mut Hash| {
+        Ok(Frame::array(fields.iter().map(|field| {
+            if hash.expiry_ms(field).is_none() {
+                return hash.get(field).map_or(NO_FIELD, |_| -1);
+            }
+            hash.set_expiry(field, None);
+            1
+        })))
     })
 }
 

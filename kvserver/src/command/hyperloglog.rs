@@ -17,14 +17,12 @@ const SPARSE_VALUE_MAX: u8 = 32;
 
 const CORRUPTED: Frame = Frame::error("INVALIDOBJ Corrupted HLL object detected");
 
-/// MurmurHash64A with Redis's seed.
-fn hash(element: &[u8]) -> u64 {
-    murmur2::murmur64a(element, 0xadc8_3b19)
-}
+/// Redis's seed for MurmurHash64A.
+const SEED: u64 = 0xadc8_3b19;
 
 /// Returns the register of an element, and the value that it must at least have.
 fn locate(element: &[u8]) -> (usize, u8) {
-    let hash = hash(element);
+    let hash = murmur2::murmur64a(element, SEED);
     (hash as usize % REGISTERS, (hash >> INDEX_BITS | 1 << VALUE_BITS).trailing_zeros() as u8 + 1)
 }
 
@@ -113,12 +111,8 @@ impl Sketch {
         sparse.filter(|sparse| sparse.len() <= sparse_bytes_max).unwrap_or_else(|| {
             let mut out = HEADER.to_vec();
             for group in self.registers.chunks_exact(4) {
-                out.extend(
-                    &group
-                        .iter()
-                        .rfold(0, |bits, value| bits << 6 | u32::from(*value))
-                        .to_le_bytes()[..3],
-                );
+                let bits = group.iter().rfold(0, |bits, value| bits << 6 | u32::from(*value));
+                out.extend(&bits.to_le_bytes()[..3]);
             }
             out
         })
@@ -168,8 +162,8 @@ fn tau(mut x: f64) -> f64 {
 
 pub fn pfadd(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
-        let (stored, located) =
-            (stored(db.read(), &args[1])?, args[2..].iter().map(|element| locate(element)));
+        let stored = stored(db.read(), &args[1])?;
+        let located = args[2..].iter().map(|element| locate(element));
         // Most elements change nothing in a well-filled sketch.
         if let Some((true, dense)) = stored
             && located.clone().all(|(index, value)| dense_register(dense, index) >= value)

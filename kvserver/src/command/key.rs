@@ -53,13 +53,7 @@ pub fn scan(args: &[Bytes]) -> Parsed<impl Query> {
 }
 
 pub fn keys(args: &[Bytes]) -> Parsed<impl Query> {
-    let scan = Scan {
-        cursor: 0,
-        count: usize::MAX,
-        pattern: Some(&args[1]),
-        type_name: None,
-        with_values: false,
-    };
+    let scan = Scan { count: usize::MAX, pattern: Some(&args[1]), ..Scan::default() };
     Ok(move |db: Reader| Ok(page(db, &scan).1))
 }
 

@@ -2,7 +2,7 @@
 
 use squall_raft::planted::{PlantedBug, planted};
 
-use super::collection::{self, Queue};
+use super::collection::{self, Queue, edit};
 use super::context::Blocking;
 use super::prelude::*;
 use crate::store::types::{End, List};
@@ -22,25 +22,21 @@ impl Queue for List {
 }
 
 pub fn push(args: &[Bytes], end: End, must_exist: bool) -> Parsed<impl Update> {
-    Ok(move |db: &mut Writer| {
-        db.edit(&args[1], PUSH_EVENTS[end as usize], |list: &mut List| {
-            if !must_exist || list.len() > 0 {
-                args[2..].iter().for_each(|element| list.push_at(end, element));
-            }
-            list.len().into()
-        })
+    edit(&args[1], PUSH_EVENTS[end as usize], move |list: &mut List| {
+        if !must_exist || list.len() > 0 {
+            args[2..].iter().for_each(|element| list.push_at(end, element));
+        }
+        Ok(list.len().into())
     })
 }
 
 pub fn pop(args: &[Bytes], end: End) -> Parsed<impl Update> {
     ensure!(args.len() <= 3, wrong_arity(&name(args)));
     let count = args.get(2).map(count).transpose()?;
-    Ok(move |db: &mut Writer| {
-        db.edit(&args[1], List::POP_EVENTS[end as usize], |list: &mut List| match count {
-            None => list.pop_at(end).into(),
-            Some(_) if list.len() == 0 => Frame::NilArray,
-            Some(count) => Frame::Array(list.pop(end, count)),
-        })
+    edit(&args[1], List::POP_EVENTS[end as usize], move |list: &mut List| match count {
+        None => Ok(list.pop_at(end).into()),
+        Some(_) if list.len() == 0 => Ok(Frame::NilArray),
+        Some(count) => Ok(Frame::Array(list.pop(end, count))),
     })
 }
 
@@ -91,41 +87,33 @@ pub fn lindex(args: &[Bytes]) -> Parsed<impl Query> {
 }
 
 pub fn lset(args: &[Bytes]) -> Parsed<impl Update> {
-    Ok(move |db: &mut Writer| {
-        db.edit(&args[1], "lset", |list: &mut List| {
-            ensure!(list.len() > 0, NO_SUCH_KEY);
-            list.replace(
-                rank(list, &args[2])?.ok_or(Frame::error("ERR index out of range"))?,
-                &[&args[3]],
-            );
-            Ok(Frame::OK)
-        })?
+    edit(&args[1], "lset", |list: &mut List| {
+        ensure!(list.len() > 0, NO_SUCH_KEY);
+        let rank = rank(list, &args[2])?.ok_or(Frame::error("ERR index out of range"))?;
+        list.replace(rank, &[&args[3]]);
+        Ok(Frame::OK)
     })
 }
 
 pub fn linsert(args: &[Bytes]) -> Parsed<impl Update> {
     let side = collection::end(&args[2], ["BEFORE", "AFTER"])?;
-    Ok(move |db: &mut Writer| {
-        db.edit(&args[1], "linsert", |list: &mut List| {
-            match list.iter().position(|element| element == args[3]) {
-                Some(pivot) => list.insert(pivot + side as usize, &[&args[4]]),
-                None if list.len() > 0 => return Frame::Integer(-1),
-                None => {}
-            }
-            list.len().into()
-        })
+    edit(&args[1], "linsert", move |list: &mut List| {
+        match list.iter().position(|element| element == args[3]) {
+            Some(pivot) => list.insert(pivot + side as usize, &[&args[4]]),
+            None if list.len() > 0 => return Ok(Frame::Integer(-1)),
+            None => {}
+        }
+        Ok(list.len().into())
     })
 }
 
 pub fn ltrim(args: &[Bytes]) -> Parsed<impl Update> {
     let (start, stop) = (integer(&args[2])?, integer(&args[3])?);
-    Ok(move |db: &mut Writer| {
-        db.edit(&args[1], "ltrim", |list: &mut List| {
-            let kept = ranks(start, stop, list.len());
-            list.remove(kept.end..list.len());
-            list.remove(0..kept.start);
-            Frame::OK
-        })
+    edit(&args[1], "ltrim", move |list: &mut List| {
+        let kept = ranks(start, stop, list.len());
+        list.remove(kept.end..list.len());
+        list.remove(0..kept.start);
+        Ok(Frame::OK)
     })
 }
 
@@ -136,11 +124,8 @@ fn positions(
     is_reverse: bool,
     inspected: usize,
 ) -> impl Iterator<Item = usize> {
-    let found = list
-        .range(0..list.len(), is_reverse)
-        .take(inspected)
-        .enumerate()
-        .filter(move |(_, other)| *other == element);
+    let elements = list.range(0..list.len(), is_reverse).take(inspected).enumerate();
+    let found = elements.filter(move |(_, other)| *other == element);
     found.map(move |(index, _)| if is_reverse { list.len() - 1 - index } else { index })
 }
 
@@ -151,15 +136,13 @@ pub fn or_all(limit: usize) -> usize {
 
 pub fn lrem(args: &[Bytes]) -> Parsed<impl Update> {
     let count = integer(&args[2])?;
-    Ok(move |db: &mut Writer| {
-        db.edit(&args[1], "lrem", |list: &mut List| {
-            let found = positions(list, &args[3], count < 0, usize::MAX)
-                .take(or_all(count.unsigned_abs() as usize));
-            let mut found: Vec<usize> = found.collect();
-            found.sort_unstable();
-            paced(found.iter().rev()).for_each(|rank| list.remove(*rank..rank + 1));
-            found.len().into()
-        })
+    edit(&args[1], "lrem", move |list: &mut List| {
+        let found = positions(list, &args[3], count < 0, usize::MAX)
+            .take(or_all(count.unsigned_abs() as usize));
+        let mut found: Vec<usize> = found.collect();
+        found.sort_unstable();
+        paced(found.iter().rev()).for_each(|rank| list.remove(*rank..rank + 1));
+        Ok(found.len().into())
     })
 }
 
@@ -174,18 +157,15 @@ pub fn lpos(args: &[Bytes]) -> Parsed<impl Query> {
         }
         ensure!(
             rank != 0,
-            "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
-             negative to start from the end of the list"
+            "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or \
+             use negative to start from the end of the list"
         );
     }
     Ok(move |db: Reader| {
         let list = db.get::<List>(&args[1])?;
         let mut found = positions(&list, &args[2], rank < 0, or_all(inspected))
             .skip(rank.unsigned_abs() as usize - 1);
-        Ok(if let Some(count) = count {
-            Frame::array(found.take(or_all(count)))
-        } else {
-            found.next().into()
-        })
+        let Some(count) = count else { return Ok(found.next().into()) };
+        Ok(Frame::array(found.take(or_all(count))))
     })
 }

@@ -40,8 +40,8 @@ impl LongDouble {
         let sum = (self.0 + other.0).value;
         ensure!(sum.is_finite(), "ERR increment would produce NaN or Infinity");
         let bits = sum.to_bits();
-        let (mantissa, exponent) =
-            (u128::from(bits as u64), (bits >> 64 & 0x7fff) as i32 - 16383 - 63);
+        let mantissa = u128::from(bits as u64);
+        let exponent = (bits >> 64 & 0x7fff) as i32 - 16383 - 63;
         // Digits to the base SCALE, lowest first. The first holds the decimals.
         let scaled = shift_rounded(mantissa * SCALE, exponent.clamp(-127, 0).unsigned_abs());
         let mut digits = vec![scaled % SCALE, scaled / SCALE % SCALE, scaled / SCALE / SCALE];

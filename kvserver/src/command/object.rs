@@ -81,11 +81,15 @@ fn summed(record: &Record) -> (usize, u32) {
 /// The place of a value is its slot.
 pub fn debug_object(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
-        let (record, slot) =
-            (db.record(&args[2]).ok_or(NO_SUCH_KEY)?, crate::store::hash::key_slot(&args[2]));
+        let record = db.record(&args[2]).ok_or(NO_SUCH_KEY)?;
+        let slot = crate::store::hash::key_slot(&args[2]);
         let (encoding, length, version) =
             (encoding_of(db, record)?, summed(record).0, record.version());
-        Ok(Frame::Status(format!("Value at:{slot:#x} refcount:1 encoding:{encoding} serializedlength:{length} version:{version}").into()))
+        let line = format!(
+            "Value at:{slot:#x} refcount:1 encoding:{encoding} serializedlength:{length} \
+             version:{version}"
+        );
+        Ok(Frame::Status(line.into()))
     })
 }
 
@@ -95,11 +99,8 @@ fn digest_reply(digest: u64) -> Frame {
 
 pub fn digest_value(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
-        Ok(Frame::array(
-            args[2..].iter().map(|key| {
-                digest_reply(db.record(key).map_or(0, |record| summed(record).1.into()))
-            }),
-        ))
+        let digest = |key: &Bytes| db.record(key).map_or(0, |record| summed(record).1.into());
+        Ok(Frame::array(args[2..].iter().map(digest).map(digest_reply)))
     })
 }
 
@@ -116,27 +117,22 @@ pub fn digest(_: &[Bytes]) -> Parsed<impl Query> {
 
 pub fn reload(_: &[Bytes]) -> Parsed<impl Update> {
     Ok(|db: &mut Writer| {
-        offload_if(true, || db.store.reload())
-            .map(|()| Frame::OK)
-            .map_err(|error| error!("ERR {error}"))
+        offload_if(true, || db.store.reload()).map_err(|error| error!("ERR {error}"))?;
+        Ok(Frame::OK)
     })
 }
 
 pub fn populate(args: &[Bytes]) -> Parsed<impl Update> {
-    let (keys, prefix, size) = (
-        count(&args[2])?,
-        args.get(3).map_or(&b"key"[..], |prefix| prefix),
-        args.get(4).map(count).transpose()?,
-    );
+    let keys = count(&args[2])?;
+    let prefix = args.get(3).map_or(&b"key"[..], |prefix| prefix);
+    let size = args.get(4).map(count).transpose()?;
     let bytes = keys.saturating_mul(size.unwrap_or(0) + prefix.len() + 32);
     ensure!(bytes <= super::collection::REPEATED_BYTES_MAX, super::collection::TOO_LARGE);
     Ok(move |db: &mut Writer| {
         offload_if(bytes >= LONG_COST, || {
             for number in 0..keys {
-                let (key, mut value) = (
-                    [prefix, format!(":{number}").as_bytes()].concat(),
-                    format!("value:{number}").into_bytes(),
-                );
+                let key = [prefix, format!(":{number}").as_bytes()].concat();
+                let mut value = format!("value:{number}").into_bytes();
                 value.resize(size.unwrap_or(value.len()), 0);
                 if db.read().record(&key).is_none() {
                     db.store.set(&key, &value, None);

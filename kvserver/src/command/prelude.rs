@@ -58,6 +58,11 @@ macro_rules! ensure {
 }
 pub(crate) use ensure;
 
+/// Matches a glob pattern, which can take the product of both lengths.
+pub(crate) fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
+    offload_if(pattern.len() * text.len() >= LONG_BYTES, || glob::matches(pattern, text))
+}
+
 pub(crate) fn wrong_arity(name: &str) -> Frame {
     error!("ERR wrong number of arguments for '{name}' command")
 }
@@ -82,10 +87,8 @@ pub(crate) fn double(argument: &[u8]) -> Parsed<f64> {
 
 /// Parses an integer from `min` on; anything else gets the reply `error`.
 pub(crate) fn at_least(min: i64, argument: &[u8], error: &'static str) -> Parsed<usize> {
-    parse_integer(argument)
-        .filter(|number| *number >= min)
-        .map(|number| number as usize)
-        .ok_or(Frame::error(error))
+    let number = parse_integer(argument).filter(|number| *number >= min);
+    Ok(number.ok_or(Frame::error(error))? as usize)
 }
 
 pub(crate) fn count(argument: &Bytes) -> Parsed<usize> {

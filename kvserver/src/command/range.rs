@@ -10,7 +10,7 @@ const RANGE_LIMIT: usize = 1000;
 /// A page ends once it exceeds this size.
 const RANGE_BYTES: usize = 1024 * 1024;
 
-/// The arguments of `RANGE` and `PREFIX`.
+/// The args of `RANGE` and `PREFIX`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Range<'a> {
     /// The first key, or the last if `reverse`.
@@ -19,8 +19,8 @@ pub struct Range<'a> {
     to: RangeEnd<'a>,
     limit: usize,
     reverse: bool,
-    with_values: bool,
-    with_versions: bool,
+    keys_only: bool,
+    versions: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,13 +57,13 @@ impl Range<'_> {
                 return Frame::Array(vec![Frame::bulk(next), Frame::Array(found)]);
             }
             count += 1;
-            found.push(Frame::Bulk(Bytes::copy_from_slice(record.key())));
+            found.push(record.key().into());
             bytes += record.key().len();
-            if self.with_values {
+            if !self.keys_only {
                 found.push((record.value_type() == Type::String).then(|| record.to_value()).into());
                 bytes += record.value_slice().len();
             }
-            if self.with_versions {
+            if self.versions {
                 found.push(Frame::Integer(record.version() as i64));
             }
             last = Some(record);
@@ -73,46 +73,28 @@ impl Range<'_> {
 }
 
 /// The bounds are those of `ZRANGE … BYLEX`.
-pub(super) fn range(arguments: &[Bytes]) -> Parsed<impl Query> {
-    let (from, to) = (bound(&arguments[1])?, bound(&arguments[2])?);
-    range_options(Range::new(from, RangeEnd::At(to)), &arguments[3..], false)
+pub(super) fn range(args: &[Bytes]) -> Parsed<impl Query> {
+    let (from, to) = (bound(&args[1])?, bound(&args[2])?);
+    parse(from, RangeEnd::At(to), &args[3..])
 }
 
-pub(super) fn prefix(arguments: &[Bytes]) -> Parsed<impl Query> {
-    let prefix = &arguments[1];
-    range_options(
-        Range::new(Bound::Included(prefix), RangeEnd::Prefix(prefix)),
-        &arguments[2..],
-        true,
-    )
+pub(super) fn prefix(args: &[Bytes]) -> Parsed<impl Query> {
+    let prefix = &args[1];
+    parse(Bound::Included(prefix), RangeEnd::Prefix(prefix), &args[2..])
 }
 
-impl<'a> Range<'a> {
-    fn new(from: Bound<&'a [u8]>, to: RangeEnd<'a>) -> Self {
-        Self {
-            from,
-            to,
-            limit: RANGE_LIMIT,
-            reverse: false,
-            with_values: true,
-            with_versions: false,
-        }
-    }
-}
-
-fn range_options<'a>(
-    mut range: Range<'a>,
-    options: &'a [Bytes],
-    is_prefix: bool,
-) -> Parsed<impl Query> {
-    let mut options = options.iter();
-    while let Some(option) = options.next() {
-        match option.to_ascii_uppercase().as_slice() {
-            b"KEYSONLY" => range.with_values = false,
-            b"WITHVERSIONS" => range.with_versions = true,
-            b"REV" if !is_prefix => range.reverse = true,
-            b"FROM" if is_prefix => {
-                let from = bound(options.next().ok_or(SYNTAX_ERROR)?)?;
+fn parse<'a>(from: Bound<&'a [u8]>, to: RangeEnd<'a>, args: &'a [Bytes]) -> Parsed<impl Query> {
+    let is_prefix = matches!(to, RangeEnd::Prefix(_));
+    let mut range =
+        Range { from, to, limit: RANGE_LIMIT, reverse: false, keys_only: false, versions: false };
+    let mut options = Options(args);
+    while let Some(option) = options.keyword() {
+        match &*option {
+            "KEYSONLY" => range.keys_only = true,
+            "WITHVERSIONS" => range.versions = true,
+            "REV" if !is_prefix => range.reverse = true,
+            "FROM" if is_prefix => {
+                let from = bound(options.value()?)?;
                 let begins_before = |prefix: &[u8]| match from {
                     Bound::Included(from) | Bound::Excluded(from) => from < prefix,
                     Bound::Unbounded => true,
@@ -122,12 +104,9 @@ fn range_options<'a>(
                     range.from = from;
                 }
             }
-            b"LIMIT" => {
-                let limit = integer(options.next().ok_or(SYNTAX_ERROR)?)?;
-                range.limit = usize::try_from(limit)
-                    .ok()
-                    .filter(|limit| *limit > 0)
-                    .ok_or(Frame::error("ERR LIMIT must be positive"))?;
+            "LIMIT" => {
+                range.limit = options.integer()?.max(0) as usize;
+                ensure!(range.limit > 0, "ERR LIMIT must be positive");
             }
             _ => return Err(SYNTAX_ERROR),
         }
@@ -145,7 +124,8 @@ fn bound(argument: &[u8]) -> Result<Bound<&[u8]>, Frame> {
         [b'[', key @ ..] => Ok(Bound::Included(key)),
         [b'(', key @ ..] => Ok(Bound::Excluded(key)),
         _ => Err(Frame::error(
-            "ERR a bound of a range is - or + for no bound, [key for the key and what follows, or (key for what follows it",
+            "ERR a bound of a range is - or + for no bound, [key for the key and what follows, or \
+             (key for what follows it",
         )),
     }
 }

@@ -24,7 +24,8 @@ macro_rules! connection_commands {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum ConnectionCommand { $($name),* }
 
-        const NAMES: &[(&str, ConnectionCommand)] = &[$((stringify!($name), ConnectionCommand::$name)),*];
+        const NAMES: &[(&str, ConnectionCommand)] =
+            &[$((stringify!($name), ConnectionCommand::$name)),*];
     };
 }
 

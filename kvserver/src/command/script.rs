@@ -12,6 +12,8 @@ use super::{Call, Spec, flag, size_cost};
 const CALL_STEPS: usize = 128;
 const ELEMENT_STEPS: usize = 8;
 
+const NOT_ALLOWED: Frame = Frame::error("ERR This Redis command is not allowed from script");
+
 struct StoreHost<'a, 'b> {
     db: &'a mut Writer<'b>,
     random: Random,
@@ -32,10 +34,7 @@ impl StoreHost<'_, '_> {
         let call = Call::new(spec, args).map_err(|_| {
             Frame::error("ERR Wrong number of args calling Redis command from script")
         })?;
-        ensure!(
-            spec.action.is_of_store() && !spec.has(flag::NOSCRIPT),
-            "ERR This Redis command is not allowed from script"
-        );
+        ensure!(spec.action.is_of_store() && !spec.has(flag::NOSCRIPT), NOT_ALLOWED);
         ensure!(
             !(read_only && spec.has(flag::WRITE | flag::MAY_REPLICATE)),
             "ERR Write commands are not allowed from read-only scripts."
@@ -87,11 +86,8 @@ impl Host for StoreHost<'_, '_> {
         let bytes = self.db.store.bytes();
         let reply = call.run(self.db);
         // So the limit on steps also bounds what the store and its undo log grow by.
-        let written: usize = if call.spec.has(flag::WRITE | flag::MAY_REPLICATE) {
-            call.args.iter().map(Bytes::len).sum()
-        } else {
-            0
-        };
+        let writes = call.spec.has(flag::WRITE | flag::MAY_REPLICATE);
+        let written: usize = if writes { call.args.iter().map(Bytes::len).sum() } else { 0 };
         self.steps += written.max(self.db.store.bytes().saturating_sub(bytes) as usize);
         if let Some(observer) = self.db.observer {
             observer.ran(self.db.store.selected_index(), &call, &reply);
@@ -124,10 +120,7 @@ impl Host for StoreHost<'_, '_> {
 /// The commands that run or change scripts.
 pub fn execute(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
-        let engine = db
-            .engine
-            .take()
-            .ok_or(Frame::error("ERR This Redis command is not allowed from script"))?;
+        let engine = db.engine.take().ok_or(NOT_ALLOWED)?;
         let steps_max = db.store.settings.get(Setting::ScriptStepsMax);
         let is_trial = (1..steps_max).contains(&db.script_steps) && !is(&args[0], "FUNCTION");
         let limits = Limits {

@@ -21,8 +21,8 @@ pub fn info(_: &[Bytes]) -> Parsed<impl Query> {
     Ok(|db: Reader| {
         let (used, limit) = (db.store.bytes(), db.setting(Setting::MemoryBytesMax));
         Ok(Frame::text(&format!(
-            "# Server\r\nredis_version:7.0.15\r\nredis_mode:standalone\r\n\r\n\
-             # Memory\r\nused_memory:{used}\r\nmaxmemory:{limit}\r\n\r\n# Replication\r\nrole:master\r\n"
+            "# Server\r\nredis_version:7.0.15\r\nredis_mode:standalone\r\n\r\n# Memory\r\n\
+             used_memory:{used}\r\nmaxmemory:{limit}\r\n\r\n# Replication\r\nrole:master\r\n"
         )))
     })
 }
@@ -30,11 +30,8 @@ pub fn info(_: &[Bytes]) -> Parsed<impl Query> {
 /// `PUBLISH` within an entry of the log. The replicated state knows no subscribers to count.
 pub fn publish(args: &[Bytes], is_sharded: bool) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
-        db.store.messages.push(Message {
-            is_sharded,
-            channel: args[1].clone(),
-            payload: args[2].clone(),
-        });
+        let message = Message { is_sharded, channel: args[1].clone(), payload: args[2].clone() };
+        db.store.messages.push(message);
         Ok(Frame::Integer(0))
     })
 }

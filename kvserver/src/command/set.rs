@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::collection::{self, Scan};
+use super::collection::{self, Scan, read};
 use super::list::or_all;
 use super::prelude::*;
 use crate::store::types::Set;
@@ -30,18 +30,15 @@ pub fn srem(args: &[Bytes]) -> Parsed<impl Update> {
 }
 
 pub fn smembers(args: &[Bytes]) -> Parsed<impl Query> {
-    Ok(move |db: Reader| Ok(reply(&*db.get(&args[1])?)))
+    read(&args[1], reply)
 }
 
 pub fn sismember(args: &[Bytes]) -> Parsed<impl Query> {
-    Ok(move |db: Reader| Ok(db.get::<Set>(&args[1])?.contains(&args[2]).into()))
+    read(&args[1], |set: &Set| set.contains(&args[2]).into())
 }
 
 pub fn smismember(args: &[Bytes]) -> Parsed<impl Query> {
-    Ok(move |db: Reader| {
-        let set = db.get::<Set>(&args[1])?;
-        Ok(Frame::array(args[2..].iter().map(|member| set.contains(member))))
-    })
+    read(&args[1], |set: &Set| Frame::array(args[2..].iter().map(|member| set.contains(member))))
 }
 
 pub fn smove(args: &[Bytes]) -> Parsed<impl Update> {
@@ -71,11 +68,8 @@ pub fn spop(args: &[Bytes]) -> Parsed<impl Update> {
                 set.remove_at(rank);
                 Some(member)
             }));
-            if let Some(count) = count {
-                Frame::Set(popped.take(count).collect())
-            } else {
-                popped.next().into()
-            }
+            let Some(count) = count else { return popped.next().into() };
+            Frame::Set(popped.take(count).collect())
         })
     })
 }
@@ -107,12 +101,8 @@ fn combined(db: Reader, keys: &[Bytes], operation: Operation, limit: usize) -> P
             filters.iter().all(|set| set.contains(member) == (operation == Operation::Inter))
         };
         let mut result = db.empty::<Set>();
-        sources
-            .iter()
-            .flat_map(|set| set.members())
-            .filter(passes)
-            .take(limit)
-            .for_each(|member| _ = result.add(member));
+        let members = sources.iter().flat_map(|set| set.members()).filter(passes).take(limit);
+        members.for_each(|member| _ = result.add(member));
         result
     }))
 }

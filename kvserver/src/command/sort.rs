@@ -24,8 +24,8 @@ fn look_up(db: Reader, pattern: &[u8], element: &Bytes) -> Option<Bytes> {
         return Some(element.clone());
     }
     let star = memchr::memchr(b'*', pattern)?;
-    let (key, rest) =
-        (|suffix: &[u8]| [&pattern[..star], element, suffix].concat(), &pattern[star + 1..]);
+    let key = |suffix: &[u8]| [&pattern[..star], element, suffix].concat();
+    let rest = &pattern[star + 1..];
     match memchr::memmem::find(rest, b"->").filter(|arrow| arrow + 2 < rest.len()) {
         Some(arrow) => db
             .get::<Hash>(&key(&rest[..arrow]))
@@ -38,8 +38,8 @@ fn look_up(db: Reader, pattern: &[u8], element: &Bytes) -> Option<Bytes> {
 
 impl<'a> Sort<'a> {
     fn parse(args: &'a [Bytes], may_store: bool) -> Parsed<Self> {
-        let (mut sort, mut options) =
-            (Self { key: &args[1], ..Self::default() }, Options(&args[2..]));
+        let mut sort = Self { key: &args[1], ..Self::default() };
+        let mut options = Options(&args[2..]);
         while let Some(option) = options.keyword() {
             match &*option {
                 "ASC" => sort.is_descending = false,

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use squall_resp::format_double;
 
-use super::collection::{self, Queue, Scan};
+use super::collection::{self, Queue, Scan, edit, read};
 use super::list::or_all;
 use super::prelude::*;
 use super::set::Operation;
@@ -111,19 +111,13 @@ pub fn zscore(args: &[Bytes]) -> Parsed<impl Query> {
 }
 
 pub fn zmscore(args: &[Bytes]) -> Parsed<impl Query> {
-    Ok(move |db: Reader| {
-        let set = db.get::<SortedSet>(&args[1])?;
-        Ok(Frame::array(args[2..].iter().map(|member| set.score(member))))
-    })
+    read(&args[1], |set: &SortedSet| Frame::array(args[2..].iter().map(|member| set.score(member))))
 }
 
 pub fn zrank(args: &[Bytes], is_reverse: bool) -> Parsed<impl Query> {
-    Ok(move |db: Reader| {
-        let set = db.get::<SortedSet>(&args[1])?;
-        Ok(set
-            .rank(&args[2])
-            .map(|rank| if is_reverse { set.len().saturating_sub(rank + 1) } else { rank })
-            .into())
+    read(&args[1], move |set: &SortedSet| {
+        let rank = set.rank(&args[2]);
+        rank.map(|rank| if is_reverse { set.len().saturating_sub(rank + 1) } else { rank }).into()
     })
 }
 
@@ -137,13 +131,8 @@ pub fn zscan(args: &[Bytes]) -> Parsed<impl Query> {
     collection::scan(args, |set: &SortedSet, scan: &Scan| {
         let (cursor, members) = set.scan(scan.cursor, scan.count);
         let found = paced(members).filter(|(member, _)| scan.matches(member));
-        (
-            cursor,
-            collection::pairs(
-                Protocol::Resp2,
-                found.map(|(member, score)| (member, format_double(score))),
-            ),
-        )
+        let pairs = found.map(|(member, score)| (member, format_double(score)));
+        (cursor, collection::pairs(Protocol::Resp2, pairs))
     })
 }
 
@@ -153,10 +142,8 @@ impl Queue for SortedSet {
 
     fn pop(&mut self, end: End, count: usize) -> Vec<Frame> {
         let ranks = end.ranks(count, self.len());
-        let popped = self
-            .range(ranks.clone(), end == End::Right)
-            .map(|(member, score)| array![member, score])
-            .collect();
+        let members = self.range(ranks.clone(), end == End::Right);
+        let popped = members.map(|(member, score)| array![member, score]).collect();
         self.remove_range(ranks);
         popped
     }
@@ -267,13 +254,8 @@ impl<'a> Selection<'a> {
             (max, min) if is_reverse => (min, max),
             bounds => bounds,
         };
-        Ok(Self {
-            min,
-            max,
-            is_reverse,
-            with_scores,
-            limit: if by == By::Rank { (0, -1) } else { limit },
-        })
+        let limit = if by == By::Rank { (0, -1) } else { limit };
+        Ok(Self { min, max, is_reverse, with_scores, limit })
     }
 
     fn ranks(&self, set: &SortedSet) -> Range<usize> {
@@ -311,12 +293,10 @@ pub fn zcount(args: &[Bytes], by: By) -> Parsed<impl Query> {
 pub fn zremrange(args: &[Bytes], by: By) -> Parsed<impl Update> {
     let selection = Selection::parse(&args[2..], Some((by, false)), false)?;
     let event = ["zremrangebyrank", "zremrangebyscore", "zremrangebylex"][by as usize];
-    Ok(move |db: &mut Writer| {
-        db.edit(&args[1], event, |set: &mut SortedSet| {
-            let ranks = selection.ranks(set);
-            set.remove_range(ranks.clone());
-            ranks.len().into()
-        })
+    edit(&args[1], event, move |set: &mut SortedSet| {
+        let ranks = selection.ranks(set);
+        set.remove_range(ranks.clone());
+        Ok(ranks.len().into())
     })
 }
 
@@ -401,11 +381,8 @@ fn combined(
     }
     let (sources, filters) =
         operands.split_at(if operation == Operation::Union { operands.len() } else { 1 });
-    let cost = sources
-        .iter()
-        .map(|(operand, _)| operand.len())
-        .sum::<usize>()
-        .saturating_mul(1 + filters.len());
+    let members: usize = sources.iter().map(|(operand, _)| operand.len()).sum();
+    let cost = members.saturating_mul(1 + filters.len());
     let filtered = |member, score| {
         filters.iter().try_fold(score, |score, (operand, weight)| {
             match (operation, operand.score(member)) {

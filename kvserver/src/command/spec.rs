@@ -85,13 +85,10 @@ impl KeySpec {
                 args.get(self.start).and_then(|keys| count(keys).ok()).unwrap_or(0),
                 1,
             ),
-            Search::After(word) => (
-                (self.start + 1..args.len())
-                    .rfind(|at| is(&args[at - 1], word))
-                    .unwrap_or(args.len()),
-                1,
-                1,
-            ),
+            Search::After(word) => {
+                let at = (self.start + 1..args.len()).rfind(|at| is(&args[at - 1], word));
+                (at.unwrap_or(args.len()), 1, 1)
+            }
             Search::Streams => (after("STREAMS"), (args.len() - after("STREAMS")) / 2, 1),
         };
         (start..(start + count).min(args.len())).step_by(step)
@@ -250,11 +247,8 @@ impl Spec {
         let found =
             spec.subcommands.iter().find(|child| is(word, &child.name[spec.name.len() + 1..]));
         found.ok_or_else(|| {
-            error!(
-                "ERR unknown subcommand '{}'. Try {} HELP.",
-                text(word),
-                spec.name.to_uppercase()
-            )
+            let parent = spec.name.to_uppercase();
+            error!("ERR unknown subcommand '{}'. Try {parent} HELP.", text(word))
         })
     }
 
@@ -286,10 +280,8 @@ impl Spec {
             group => Some(group),
         };
         let by = |flags, category| self.has(flags).then_some(category);
-        let (access, speed) = (
-            by(flag::READONLY, "read").or(by(flag::WRITE, "write")),
-            by(flag::FAST, "fast").or(Some("slow")),
-        );
+        let access = by(flag::READONLY, "read").or(by(flag::WRITE, "write"));
+        let speed = by(flag::FAST, "fast").or(Some("slow"));
         let first = if group == Some("keyspace") { [group, access] } else { [access, group] };
         let rest = [
             by(flag::ADMIN, "admin"),

@@ -88,12 +88,9 @@ impl Trim {
             self.threshold = Some(if is(option, "MINID") {
                 Threshold::Id(id(options.value()?)?)
             } else {
-                Threshold::Len(
-                    options
-                        .integer()?
-                        .try_into()
-                        .map_err(|_| Frame::error("ERR The MAXLEN argument must be >= 0."))?,
-                )
+                let len = options.integer()?;
+                ensure!(len >= 0, "ERR The MAXLEN argument must be >= 0.");
+                Threshold::Len(len as usize)
             });
         } else {
             return Ok(false);
@@ -309,7 +306,8 @@ impl<'a> Read<'a> {
         ensure!(!read.ids.is_empty(), SYNTAX_ERROR);
         ensure!(
             read.keys.len() == read.ids.len(),
-            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
+            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be \
+             specified."
         );
         ensure!(!has_group || !read.names.is_empty(), "ERR Missing GROUP option for XREADGROUP");
         Ok(*read)

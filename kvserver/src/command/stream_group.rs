@@ -14,9 +14,9 @@ const NO_STREAM: Frame = Frame::error(
      the MKSTREAM option to create an empty stream automatically.",
 );
 const DOLLAR_IN_GROUP: Frame = Frame::error(
-    "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this \
-     consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just \
-     return an empty result set.",
+    "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of \
+     this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would \
+     just return an empty result set.",
 );
 
 fn group<'a>(stream: &'a Stream, key: &[u8], name: &[u8], context: &str) -> Parsed<&'a Group> {
@@ -27,19 +27,16 @@ fn group<'a>(stream: &'a Stream, key: &[u8], name: &[u8], context: &str) -> Pars
 
 /// Finds the group of a subcommand of `XGROUP` or `XINFO`.
 fn named_group<'a>(stream: &'a Stream, args: &[Bytes]) -> Parsed<&'a Group> {
-    stream.group(&args[3]).ok_or_else(|| {
-        error!(
-            "NOGROUP No such consumer group '{}' for key name '{}'",
-            text(&args[3]),
-            text(&args[2])
-        )
-    })
+    let (key, name) = (text(&args[2]), text(&args[3]));
+    let missing = || error!("NOGROUP No such consumer group '{name}' for key name '{key}'");
+    stream.group(&args[3]).ok_or_else(missing)
 }
 
 fn subcommand_syntax(args: &[Bytes]) -> Frame {
     let (subcommand, command) = (text(&args[1]), &*keyword(&args[0]));
     error!(
-        "ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP."
+        "ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} \
+         HELP."
     )
 }
 
@@ -69,27 +66,24 @@ pub fn position(args: &[Bytes], creates: bool) -> Parsed<impl Update> {
     }
     Ok(move |db: &mut Writer| {
         ensure!(makes_stream || db.read().record(&args[2]).is_some(), NO_STREAM);
-        db.edit(
-            &args[2],
-            if creates { "xgroup-create" } else { "xgroup-setid" },
-            |stream: &mut Stream| {
-                if !creates {
-                    named_group(stream, args)?;
-                }
-                let last_id = match &*args[4] {
-                    b"$" => stream.counters().last_id,
-                    b"-" | b"+" if !creates => bound(&args[4], false)?,
-                    _ => id(&args[4])?,
-                };
-                ensure!(
-                    !creates || stream.group(&args[3]).is_none(),
-                    "BUSYGROUP Consumer Group name already exists"
-                );
-                let group = stream.group_mut(&args[3]);
-                (group.last_id, group.entries_read) = (last_id, entries_read.try_into().ok());
-                Ok(Frame::OK)
-            },
-        )?
+        let event = if creates { "xgroup-create" } else { "xgroup-setid" };
+        db.edit(&args[2], event, |stream: &mut Stream| {
+            if !creates {
+                named_group(stream, args)?;
+            }
+            let last_id = match &*args[4] {
+                b"$" => stream.counters().last_id,
+                b"-" | b"+" if !creates => bound(&args[4], false)?,
+                _ => id(&args[4])?,
+            };
+            ensure!(
+                !creates || stream.group(&args[3]).is_none(),
+                "BUSYGROUP Consumer Group name already exists"
+            );
+            let group = stream.group_mut(&args[3]);
+            (group.last_id, group.entries_read) = (last_id, entries_read.try_into().ok());
+            Ok(Frame::OK)
+        })?
     })
 }
 
@@ -137,8 +131,8 @@ fn deliver_new(stream: &mut Stream, read: &Read, now_ms: u64) -> Option<Frame> {
         stream.after(last_id).take(read.count).map(|entry| (entry.id, entry.into())).unzip();
     let entries_read = paced(&ids).fold(entries_read, |read, id| stream.count_read(read, *id));
     let (last_id, group) = (*ids.last()?, stream.group_mut(name));
-    (group.last_id, group.entries_read) =
-        (if planted(PlantedBug::GroupStopsAtFirstEntry) { ids[0] } else { last_id }, entries_read);
+    group.last_id = if planted(PlantedBug::GroupStopsAtFirstEntry) { ids[0] } else { last_id };
+    group.entries_read = entries_read;
     group.touch(consumer, now_ms);
     for id in paced(ids).filter(|_| !read.is_unacknowledged) {
         group.assign(Pending { id, delivered_ms: now_ms, deliveries: 1, consumer });
@@ -150,10 +144,8 @@ fn deliver_new(stream: &mut Stream, read: &Read, now_ms: u64) -> Option<Frame> {
 fn deliver_pending(stream: &mut Stream, read: &Read, after: Id, now_ms: u64) -> Frame {
     let (name, consumer) = (&read.names[0], &read.names[1]);
     stream.group_mut(name).touch(consumer, now_ms);
-    let pending = stream
-        .group_mut(name)
-        .pending_in(after..=Id::MAX, Some(consumer))
-        .filter(|pending| pending.id > after);
+    let pending = stream.group_mut(name).pending_in(after..=Id::MAX, Some(consumer));
+    let pending = pending.filter(|pending| pending.id > after);
     let pending: Vec<_> = pending
         .take(read.count)
         .map(|pending| (pending.id, pending.deliveries.saturating_add(1)))
@@ -203,13 +195,11 @@ pub fn xreadgroup(args: &[Bytes]) -> Parsed<impl Update> {
 }
 
 pub fn xack(args: &[Bytes]) -> Parsed<impl Update> {
-    Ok(move |db: &mut Writer| {
-        db.edit(&args[1], "xack", |stream: &mut Stream| {
-            let Some(group) = stream.group(&args[2]) else { return Ok(Frame::Integer(0)) };
-            let mut ids: Vec<Id> = args[3..].iter().map(id).collect::<Parsed<_>>()?;
-            ids.retain(|id| group.pending(*id).is_some());
-            Ok(ids.iter().filter(|id| stream.group_mut(&args[2]).acknowledge(**id)).count().into())
-        })?
+    super::collection::edit(&args[1], "xack", |stream: &mut Stream| {
+        let Some(group) = stream.group(&args[2]) else { return Ok(Frame::Integer(0)) };
+        let mut ids: Vec<Id> = args[3..].iter().map(id).collect::<Parsed<_>>()?;
+        ids.retain(|id| group.pending(*id).is_some());
+        Ok(ids.iter().filter(|id| stream.group_mut(&args[2]).acknowledge(**id)).count().into())
     })
 }
 
@@ -270,12 +260,9 @@ impl<'a> Claim<'a> {
         let Some(entry) = stream.get(id) else {
             return self.deleted.extend(stream.group_mut(name).acknowledge(id).then(|| id.into()));
         };
+        let is_idle = |since_ms| self.now_ms.saturating_sub(since_ms) >= self.idle_ms_min;
         let deliveries = match stream.group(name).and_then(|group| group.pending(id)) {
-            Some(pending)
-                if self.now_ms.saturating_sub(pending.delivered_ms) >= self.idle_ms_min =>
-            {
-                pending.deliveries
-            }
+            Some(pending) if is_idle(pending.delivered_ms) => pending.deliveries,
             None if self.is_forced => 1,
             _ => return,
         };
@@ -297,11 +284,8 @@ pub fn xclaim(args: &[Bytes]) -> Parsed<impl Update> {
         let mut options = Options(&args[5 + ids.len()..]);
         while let Ok(option) = options.value() {
             let (word, has_value) = (&*keyword(option), !options.0.is_empty());
-            let mut number = || {
-                options
-                    .integer()
-                    .map_err(|_| error!("ERR Invalid {word} option argument for XCLAIM"))
-            };
+            let invalid = |_| error!("ERR Invalid {word} option argument for XCLAIM");
+            let mut number = || options.integer().map_err(invalid);
             match (word, has_value) {
                 ("FORCE", _) => claim.is_forced = true,
                 ("JUSTID", _) => claim.just_id = true,
@@ -341,10 +325,8 @@ pub fn xautoclaim(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
         claim.now_ms = db.now_ms;
         consume(db, &args[1], &args[2], "xclaim", |stream| {
-            let (count, pending) = (
-                count as usize,
-                group(stream, &args[1], &args[2], "")?.pending_in(start..=Id::MAX, None),
-            );
+            let count = count as usize;
+            let pending = group(stream, &args[1], &args[2], "")?.pending_in(start..=Id::MAX, None);
             let ids: Vec<Id> =
                 pending.take(count * ATTEMPTS + 1).map(|pending| pending.id).collect();
             let mut next = Id::MIN;
@@ -409,10 +391,8 @@ pub fn info_stream(args: &[Bytes]) -> Parsed<impl Query> {
             }
             _ => return Err(subcommand_syntax(args)),
         };
-        let (counters, nodes) = (
-            stream.counters(),
-            stream.len().div_ceil(db.setting(Setting::StreamNodeEntries).max(1)),
-        );
+        let counters = stream.counters();
+        let nodes = stream.len().div_ceil(db.setting(Setting::StreamNodeEntries).max(1));
         let mut fields = vec![
             ("length", stream.len().into()),
             ("radix-tree-keys", nodes.into()),
@@ -428,15 +408,11 @@ pub fn info_stream(args: &[Bytes]) -> Parsed<impl Query> {
                 ("first-entry", stream.first().into()),
                 ("last-entry", stream.last().into()),
             ]),
-            Some(count) => fields.extend([
-                ("entries", Frame::array(stream.after(Id::MIN).take(count))),
-                (
-                    "groups",
-                    Frame::array(
-                        stream.groups().map(|named| describe_group(db, &stream, named, count)),
-                    ),
-                ),
-            ]),
+            Some(count) => {
+                let groups = stream.groups().map(|named| describe_group(db, &stream, named, count));
+                fields.push(("entries", Frame::array(stream.after(Id::MIN).take(count))));
+                fields.push(("groups", Frame::array(groups)));
+            }
         }
         Ok(Frame::fields(fields))
     })

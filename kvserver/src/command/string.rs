@@ -225,14 +225,10 @@ pub fn increment(args: &[Bytes], sign: i64) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
         let current = db.read().string(&args[1])?;
         let number = current.map_or(Ok(0), |record| integer(record.value_slice()))?;
-        let (number, expiry_ms) =
-            (number.checked_add(step).ok_or(OVERFLOW)?, current.and_then(Record::expires_at_ms));
-        db.store.set_string(
-            &args[1],
-            number.to_string().as_bytes(),
-            expiry_ms,
-            Event::string("incrby"),
-        );
+        let number = number.checked_add(step).ok_or(OVERFLOW)?;
+        let expiry_ms = current.and_then(Record::expires_at_ms);
+        let digits = number.to_string();
+        db.store.set_string(&args[1], digits.as_bytes(), expiry_ms, Event::string("incrby"));
         Ok(number.into())
     })
 }
@@ -269,12 +265,10 @@ pub fn lcs(args: &[Bytes]) -> Parsed<impl Query> {
             "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"
         );
         let common = offload_if(table_bytes >= LONG_BYTES, || common_subsequence(first, second));
-        if !idx {
-            return Ok(if len {
-                common.len().into()
-            } else {
-                Vec::from_iter(common.iter().rev().map(|(at, _)| first[*at])).into()
-            });
+        if len {
+            return Ok(common.len().into());
+        } else if !idx {
+            return Ok(Vec::from_iter(common.iter().rev().map(|(at, _)| first[*at])).into());
         }
         let runs = common.chunk_by(|later, earlier| *later == (earlier.0 + 1, earlier.1 + 1));
         let matches = runs.filter(|run| run.len() >= len_min).map(|run| {

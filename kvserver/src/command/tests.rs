@@ -575,7 +575,8 @@ fn ranges_are_in_the_order_of_bytes() {
          prefix ab from - keysonly => [nil [\"ab\" \"abc\"]]
          prefix ab from [b keysonly => [nil []]
          prefix '' keysonly limit 1 => [\"(a\" [\"a\"]]
-         range a + => -ERR a bound of a range is - or + for no bound, [key for the key and what follows, or (key for what follows it
+         range a + => -ERR a bound of a range is - or + for no bound, [key for the key \
+             and what follows, or (key for what follows it
          range - + limit 0 => -ERR LIMIT must be positive
          range - + limit => -ERR syntax error
          prefix a rev => -ERR syntax error",
@@ -599,7 +600,8 @@ fn a_transaction_is_executed_whole_or_not_at_all() {
          transaction 0 2 incr => -ERR syntax error
          transaction 0 1 incr => -ERR wrong number of arguments for 'incr' command
          transaction 0 2 ping a => -ERR a transaction consists of reads and writes of keys
-         transaction 0 4 transaction 0 1 dbsize => -ERR a transaction consists of reads and writes of keys
+         transaction 0 4 transaction 0 1 dbsize => \
+             -ERR a transaction consists of reads and writes of keys
          transaction -1 a => -ERR syntax error
          transaction 9223372036854775807 a => -ERR syntax error
          transaction 0 3 set a 1 2 incr a 3 append a b => [OK 2 2]
@@ -608,7 +610,7 @@ fn a_transaction_is_executed_whole_or_not_at_all() {
 }
 
 #[test]
-fn what_may_make_the_store_larger() {
+fn commands_that_may_grow_the_store() {
     let may_grow = |line: &str| super::may_grow(&Client::words(line));
     for line in [
         "set a 1",
@@ -712,4 +714,10 @@ fn the_manual_lists_the_table() {
         return std::fs::write(path, [text, HEADING, &list].concat()).unwrap();
     }
     assert!(listed == list, "run this test with SQUALL_RENEW_DOCS=1");
+}
+
+#[test]
+fn random_keeps_the_sequence_of_released_logs() {
+    let mut random = Random(0);
+    assert_eq!([random.next(), random.next()], [0xe220_a839_7b1d_cdaf, 0x6e78_9e6a_a1b9_65f4]);
 }

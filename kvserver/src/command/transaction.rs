@@ -118,8 +118,8 @@ pub(super) fn guards(args: &[Bytes]) -> Parsed<impl Update> {
 pub(super) fn run(db: &mut Writer, call: &Call) -> Outcome {
     guards(&call.args)?(db)?;
     // A script in here cannot be postponed.
-    let (selected, script_steps) =
-        (db.store.selected_index(), std::mem::take(&mut db.script_steps));
+    let selected = db.store.selected_index();
+    let script_steps = std::mem::take(&mut db.script_steps);
     let mut replies = Vec::with_capacity(call.inner.len());
     for inner in paced(&call.inner) {
         replies.push(inner.run(db));

@@ -30,8 +30,8 @@ pub fn cas(args: &[Bytes]) -> Parsed<impl Update> {
     options.deadline(args)?;
     Ok(move |db: &mut Writer| {
         let Some(current) = db.read().string(&args[1])? else { return Ok(ABSENT) };
-        let (holds, expiry_ms) =
-            (current.value_slice() == args[2], options.expiry_ms(db.read(), args)?);
+        let holds = current.value_slice() == args[2];
+        let expiry_ms = options.expiry_ms(db.read(), args)?;
         if holds {
             db.store.set(&args[1], &args[3], expiry_ms);
         }

@@ -158,15 +158,12 @@ impl Cluster for Arc<dyn Backend> {
         batch: Arc<Batch>,
         read_only: bool,
     ) -> Result<Vec<Frame>, BackendError> {
-        if batch.database != 0
-            || batch.calls.iter().flat_map(Call::all).any(|call| call.spec.name == "select")
-        {
+        let selects = |call: &Call| call.spec.name == "select";
+        if batch.database != 0 || batch.calls.iter().flat_map(Call::all).any(selects) {
             return Err(BackendError::Refused("DB index is out of range".into()));
         }
-        Ok(Backend::execute(&**self, session, batch.flatten(), read_only)?
-            .into_iter()
-            .map(Frame::from)
-            .collect())
+        let replies = Backend::execute(&**self, session, batch.flatten(), read_only)?;
+        Ok(replies.into_iter().map(Frame::from).collect())
     }
 
     fn changes(
@@ -186,8 +183,8 @@ impl Cluster for Arc<dyn Backend> {
 
     fn figures(&self) -> StoreFigures {
         let (machine, mut figures) = (self.info().machine, StoreFigures::default());
-        (figures.bytes, figures.keys[0]) =
-            (machine.store_bytes, (machine.keys as usize, machine.expiring_keys as usize));
+        figures.bytes = machine.store_bytes;
+        figures.keys[0] = (machine.keys as usize, machine.expiring_keys as usize);
         figures
     }
 }

@@ -75,16 +75,10 @@ impl Clients {
     ) -> Arc<Client> {
         let (id, connected_at) = (self.total.fetch_add(1, Ordering::Relaxed) + 1, Instant::now());
         let state = Mutex::new(ClientState { command: "NULL", ..ClientState::default() });
-        let client = Arc::new(Client {
-            id,
-            peer,
-            local,
-            stream,
-            mailbox: Mailbox::default(),
-            message_bytes_max,
-            connected_at,
-            state,
-        });
+        let mailbox = Mailbox::default();
+        let client =
+            Client { id, peer, local, stream, mailbox, message_bytes_max, connected_at, state };
+        let client = Arc::new(client);
         lock(&self.connected).insert(id, client.clone());
         client
     }
@@ -134,24 +128,12 @@ impl Client {
     /// Returns the line of `CLIENT LIST`. The buffers that only Redis has are 0.
     pub fn describe(&self) -> String {
         let (Self { id, peer, local, .. }, state) = (self, self.state().clone());
-        let ClientState {
-            name,
-            library_name,
-            library_version,
-            database,
-            command,
-            read_bytes,
-            buffer_bytes,
-            ..
-        } = &state;
-        let (age, idle) = (
-            self.connected_at.elapsed().as_secs(),
-            state.active_at.unwrap_or(self.connected_at).elapsed().as_secs(),
-        );
-        let (fd, [sub, psub, ssub]) = (
-            self.stream.as_ref().map_or(-1, |stream| stream.socket().as_raw_fd()),
-            state.subscriptions,
-        );
+        let ClientState { name, library_name, library_version, database, command, .. } = &state;
+        let ClientState { read_bytes, buffer_bytes, .. } = state;
+        let age = self.connected_at.elapsed().as_secs();
+        let idle = state.active_at.unwrap_or(self.connected_at).elapsed().as_secs();
+        let fd = self.stream.as_ref().map_or(-1, |stream| stream.socket().as_raw_fd());
+        let [sub, psub, ssub] = state.subscriptions;
         let flags = [
             (state.is_monitor, 'O'),
             (sub + psub + ssub > 0, 'P'),
@@ -164,14 +146,15 @@ impl Client {
             state.queued.map_or((-1, 0), |(count, bytes)| (count as i64, bytes));
         let mail = lock(&self.mailbox.mail);
         let (messages, message_bytes) = (mail.messages.len(), mail.message_bytes);
-        let (total_bytes, resp) =
-            (buffer_bytes + multi_bytes + message_bytes, state.protocol as u8 + 2);
+        let total_bytes = buffer_bytes + multi_bytes + message_bytes;
+        let resp = state.protocol as u8 + 2;
         format!(
-            "id={id} addr={peer} laddr={local} fd={fd} name={name} age={age} idle={idle} flags={flags:N<1} \
-             db={database} sub={sub} psub={psub} ssub={ssub} multi={multi} qbuf={read_bytes} \
-             qbuf-free={buffer_bytes} argv-mem=0 multi-mem={multi_bytes} rbs=0 rbp=0 obl=0 oll={messages} \
-             omem={message_bytes} tot-mem={total_bytes} events=r cmd={command} user=default redir=-1 \
-             resp={resp} lib-name={library_name} lib-ver={library_version}\n"
+            "id={id} addr={peer} laddr={local} fd={fd} name={name} age={age} idle={idle} \
+             flags={flags:N<1} db={database} sub={sub} psub={psub} ssub={ssub} multi={multi} \
+             qbuf={read_bytes} qbuf-free={buffer_bytes} argv-mem=0 multi-mem={multi_bytes} rbs=0 \
+             rbp=0 obl=0 oll={messages} omem={message_bytes} tot-mem={total_bytes} events=r \
+             cmd={command} user=default redir=-1 resp={resp} lib-name={library_name} \
+             lib-ver={library_version}\n"
         )
     }
 }

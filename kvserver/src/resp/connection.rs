@@ -66,19 +66,13 @@ impl<'a> Connection<'a> {
         client: Arc<Client>,
     ) -> Box<Self> {
         let Client { id, peer, .. } = *client;
+        let received = Instant::now();
         let mut connection = Box::new(Self {
             front,
             client,
             out: Output::new(writer),
             parser: RequestParser::new(front.options().limits),
-            session: ClientSession {
-                id,
-                peer,
-                client_id: 0,
-                seq: 0,
-                received: Instant::now(),
-                times: None,
-            },
+            session: ClientSession { id, peer, client_id: 0, seq: 0, received, times: None },
             protocol: Protocol::Resp2,
             database: 0,
             is_authenticated: false,
@@ -202,8 +196,8 @@ impl<'a> Connection<'a> {
         );
         ensure!(
             !self.is_restricted() || spec.has(flag::SUBSCRIBED),
-            "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
-             allowed in this context"
+            "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
+             RESET are allowed in this context"
         );
         scripts::check_busy(self.front, spec)?;
         node::check_replicas(self.front, std::slice::from_ref(&call))?;
@@ -235,11 +229,8 @@ impl<'a> Connection<'a> {
     }
 
     fn add_to_batch(&mut self, call: Call) {
-        if self
-            .calls
-            .first()
-            .is_some_and(|first| first.spec.has(flag::PUBSUB) != call.spec.has(flag::PUBSUB))
-        {
+        let publishes = |call: &Call| call.spec.has(flag::PUBSUB);
+        if self.calls.first().is_some_and(|first| publishes(first) != publishes(&call)) {
             self.run_batch();
         }
         self.calls_bytes += if call.inner.is_empty() {
@@ -255,8 +246,8 @@ impl<'a> Connection<'a> {
 
     /// Executes the collected calls and writes their replies.
     pub(super) fn run_batch(&mut self) {
-        let (mut calls, _) =
-            (std::mem::take(&mut self.calls), std::mem::take(&mut self.calls_bytes));
+        let mut calls = std::mem::take(&mut self.calls);
+        self.calls_bytes = 0;
         while !calls.is_empty() {
             calls = self.run_calls(calls);
         }
@@ -293,11 +284,8 @@ impl<'a> Connection<'a> {
     }
 
     pub(super) fn try_execute(&mut self, batch: &Arc<Batch>) -> Parsed<Vec<Frame>> {
-        let replies = self.front.cluster.execute(
-            &mut self.session,
-            Arc::clone(batch),
-            batch.calls.iter().all(Call::is_query),
-        )?;
+        let read_only = batch.calls.iter().all(Call::is_query);
+        let replies = self.front.cluster.execute(&mut self.session, batch.clone(), read_only)?;
         // Else every later request would get another one's reply.
         ensure!(replies.len() == batch.calls.len(), REPLIES_MISSING);
         Ok(replies)
@@ -339,11 +327,9 @@ impl<'a> Connection<'a> {
         let written = frame.write_to(self.protocol, &mut self.out);
         self.check(written);
         // Freeing millions of items takes long enough to delay consensus.
-        offload_if(
-            matches!(frame, Frame::Array(_))
-                && command::is_large_message(frame.encoded_bytes_min() / 8),
-            || drop(frame),
-        );
+        let is_large = matches!(frame, Frame::Array(_))
+            && command::is_large_message(frame.encoded_bytes_min() / 8);
+        offload_if(is_large, || drop(frame));
     }
 
     pub(super) fn flush(&mut self) {
@@ -363,11 +349,11 @@ impl<'a> Connection<'a> {
         let state = &mut *self.client.state();
         (state.protocol, state.database, state.queued) =
             (self.protocol, self.database, self.transaction.queued());
-        (state.subscriptions, state.is_monitor) =
-            (self.subscriptions.counts(), self.subscriptions.is_monitor);
+        state.subscriptions = self.subscriptions.counts();
+        state.is_monitor = self.subscriptions.is_monitor;
         (state.command, state.read_bytes) = (self.last_command, self.last_read_bytes);
-        (state.active_at, state.buffer_bytes) =
-            (Some(self.session.received), self.parser.buffered().1);
+        state.active_at = Some(self.session.received);
+        state.buffer_bytes = self.parser.buffered().1;
     }
 
     pub(super) fn set_authenticated(&mut self, is_authenticated: bool) {

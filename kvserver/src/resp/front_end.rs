@@ -71,12 +71,8 @@ pub struct FrontEnd {
 impl FrontEnd {
     /// Creates a front end for `backend`.
     pub fn new(backend: Arc<dyn Backend>, options: FrontEndOptions) -> Self {
-        Self::of_cluster(
-            Arc::new(backend),
-            Arc::new(Hub::new((0, 0))),
-            options,
-            NodeLimits::default(),
-        )
+        let hub = Arc::new(Hub::new((0, 0)));
+        Self::of_cluster(Arc::new(backend), hub, options, NodeLimits::default())
     }
 
     pub(crate) fn of_cluster(
@@ -86,15 +82,8 @@ impl FrontEnd {
         node: NodeLimits,
     ) -> Self {
         let (slow_log, long_scripts, replicas) = Default::default();
-        Self {
-            config: Config::new(&options, node),
-            options,
-            cluster,
-            hub,
-            slow_log,
-            long_scripts,
-            replicas,
-        }
+        let config = Config::new(&options, node);
+        Self { config, options, cluster, hub, slow_log, long_scripts, replicas }
     }
 
     /// Runs requests on all hubs. Returns the results that arrive for each, this node's first.
@@ -154,11 +143,8 @@ impl FrontEnd {
         addresses: [SocketAddr; 2],
         stream: Option<Arc<Stream>>,
     ) -> Box<Connection<'a>> {
-        Connection::new(
-            self,
-            writer,
-            self.hub.clients.enter(addresses, stream, self.options.output_bytes_max),
-        )
+        let client = self.hub.clients.enter(addresses, stream, self.options.output_bytes_max);
+        Connection::new(self, writer, client)
     }
 }
 
@@ -168,8 +154,9 @@ pub fn protected_mode_refusal(peer: IpAddr, has_password: bool) -> Option<&'stat
         return None;
     }
     Some(
-        "-DENIED Squall is running in protected mode because no password is set. In this mode connections are only \
-         accepted from the loopback interface. To connect from other machines, set a password in the configuration \
-         file of every node, restart the nodes, and authenticate with AUTH.\r\n",
+        "-DENIED Squall is running in protected mode because no password is set. In this mode \
+         connections are only accepted from the loopback interface. To connect from other \
+         machines, set a password in the configuration file of every node, restart the nodes, and \
+         authenticate with AUTH.\r\n",
     )
 }

@@ -45,31 +45,19 @@ pub(crate) struct Hub {
 
 impl Hub {
     pub fn new(owner: Owner) -> Self {
-        let (
-            is_stopping,
-            clients,
-            subscribers,
-            stats,
-            pauses,
-            monitored,
-            blocked,
-            next_token,
-            applied_index,
-        ) = Default::default();
-        let (started, accesses) = (Instant::now(), Accesses::new());
         Self {
             owner,
-            is_stopping,
-            clients,
-            subscribers,
-            stats,
-            accesses,
-            pauses,
-            monitored,
-            blocked,
-            next_token,
-            applied_index,
-            started,
+            is_stopping: false.into(),
+            clients: Clients::default(),
+            subscribers: Mutex::default(),
+            stats: Stats::default(),
+            pauses: Default::default(),
+            monitored: Lease::default(),
+            blocked: Mutex::default(),
+            next_token: 0.into(),
+            applied_index: 0.into(),
+            started: Instant::now(),
+            accesses: Accesses::new(),
         }
     }
 
@@ -85,10 +73,8 @@ impl Hub {
     }
 
     fn extend(&self, lease: &Lease, duration_ms: i64) {
-        lease.until_ms.fetch_max(
-            (self.started.elapsed().as_millis() as u64).saturating_add_signed(duration_ms),
-            Relaxed,
-        );
+        let now_ms = self.started.elapsed().as_millis() as u64;
+        lease.until_ms.fetch_max(now_ms.saturating_add_signed(duration_ms), Relaxed);
     }
 
     pub(super) fn is_monitored(&self) -> bool {
@@ -109,23 +95,16 @@ impl Hub {
     /// Ends the wait of a client with `reply`, and returns whether it was blocked.
     pub(super) fn unblock(&self, id: u64, reply: Frame) -> bool {
         let blocked = lock(&self.blocked);
-        blocked
-            .values()
-            .find(|client| client.id == id)
-            .inspect(|client| client.mailbox.post(|mail| mail.unblocked = Some(reply)))
-            .is_some()
+        let client = blocked.values().find(|client| client.id == id);
+        client.inspect(|client| client.mailbox.post(|mail| mail.unblocked = Some(reply))).is_some()
     }
 
     /// Delivers what the entry at `index` has produced.
     pub fn applied(&self, index: u64, messages: Vec<Message>, wakeups: Vec<Wakeup>) {
         self.applied_index.store(index, Relaxed);
         for Message { is_sharded, channel, payload } in paced(messages) {
-            lock(&self.subscribers).publish(
-                if is_sharded { Topic::Shard } else { Topic::Channel },
-                &channel,
-                Some(&payload),
-                index,
-            );
+            let topic = if is_sharded { Topic::Shard } else { Topic::Channel };
+            lock(&self.subscribers).publish(topic, &channel, Some(&payload), index);
         }
         for Wakeup { token, reply, .. } in
             wakeups.into_iter().filter(|wakeup| wakeup.owner == self.owner)

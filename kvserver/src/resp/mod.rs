@@ -34,6 +34,10 @@ pub use squall_client::{Reply, RespClient};
 pub use squall_resp::{DecodeError, Protocol};
 pub(crate) use subscribers::Topic;
 
+/// The released name of [`OutputBuffer`].
+#[deprecated = "use `OutputBuffer`"]
+pub type BacklogWriter = OutputBuffer;
+
 /// Returns this node's wall clock.
 fn unix_time() -> std::time::Duration {
     std::time::UNIX_EPOCH.elapsed().unwrap_or_default()

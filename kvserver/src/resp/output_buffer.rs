@@ -81,7 +81,7 @@ impl OutputBuffer {
     }
 
     /// Appends to the backlog, and starts the task that drains it.
-    fn hold_back(&self, bytes: &[u8]) -> io::Result<usize> {
+    fn enqueue(&self, bytes: &[u8]) -> io::Result<usize> {
         let full =
             |backlog: &mut Backlog| backlog.bytes >= self.bytes_max && backlog.failed.is_none();
         let backlog = lock(&self.shared.backlog);
@@ -100,7 +100,7 @@ impl OutputBuffer {
         if !backlog.active {
             self.shared.stream.socket().set_write_timeout(Some(STALL_INTERVAL))?;
             let shared = self.shared.clone();
-            crate::spawn("redis-backlog", move || shared.write_out())?;
+            squall_hook::spawn_named("redis-backlog", move || shared.drain());
             backlog.active = true;
         }
         Ok(taken)
@@ -110,13 +110,13 @@ impl OutputBuffer {
 impl Write for OutputBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if lock(&self.shared.backlog).active {
-            return self.hold_back(bytes);
+            return self.enqueue(bytes);
         }
         match (&*self.shared.stream).write(bytes) {
-            Err(error) if is_timeout(&error) => self.hold_back(bytes),
+            Err(error) if is_timeout(&error) => self.enqueue(bytes),
             Ok(written) if self.shared.stream.has_unsent() => {
                 // TLS has buffered bytes that the backlog's task must flush.
-                self.hold_back(&[])?;
+                self.enqueue(&[])?;
                 Ok(written)
             }
             result => result,
@@ -130,22 +130,17 @@ impl Write for OutputBuffer {
 
 impl Shared {
     /// Drains the backlog until it is empty or the connection fails.
-    fn write_out(&self) {
+    fn drain(&self) {
         loop {
-            let chunk = {
-                let mut backlog = lock(&self.backlog);
-                match backlog.chunks.pop_front() {
-                    Some(chunk) => chunk,
-                    None => {
-                        // If this fails the connection is gone, which the next write reports.
-                        let _ = self.stream.socket().set_write_timeout(Some(TIMEOUT));
-                        backlog.active = false;
-                        self.changed.notify_all();
-                        return;
-                    }
-                }
+            let mut backlog = lock(&self.backlog);
+            let Some(chunk) = backlog.chunks.pop_front() else {
+                // If this fails the connection is gone, which the next write reports.
+                let _ = self.stream.socket().set_write_timeout(Some(TIMEOUT));
+                backlog.active = false;
+                return self.changed.notify_all();
             };
-            let result = self.write_patiently(&chunk.pages[..chunk.used]);
+            drop(backlog);
+            let result = self.write_until_stalled(&chunk.pages[..chunk.used]);
             std::thread::yield_now();
             let mut backlog = lock(&self.backlog);
             backlog.bytes -= chunk.used;
@@ -161,7 +156,7 @@ impl Shared {
     }
 
     /// Writes all of `bytes`, unless the client stalls for [`STALL_MAX`].
-    fn write_patiently(&self, mut bytes: &[u8]) -> io::Result<()> {
+    fn write_until_stalled(&self, mut bytes: &[u8]) -> io::Result<()> {
         let mut progress_at = Instant::now();
         while !bytes.is_empty() || self.stream.has_unsent() {
             let mut stream = &*self.stream;

@@ -80,7 +80,7 @@ pub enum ProtocolError {
 }
 
 /// A partly received array of bulk strings.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Multibulk {
     /// The number of missing arguments.
     remaining: usize,
@@ -211,10 +211,7 @@ impl RequestParser {
                     self.multibulk = Some(Multibulk {
                         remaining: count as usize,
                         arguments: std::mem::take(&mut self.spare),
-                        bulk_bytes: None,
-                        request_bytes: 0,
-                        refusal: None,
-                        announced: 0,
+                        ..Multibulk::default()
                     });
                 }
                 Some(_) => {
@@ -224,7 +221,8 @@ impl RequestParser {
                     if self.buffer[line.clone()].contains(&0) {
                         // For Redis such a line never ends. Binary noise then runs no command.
                         (self.position, self.scanned) = (0, 0);
-                        return if self.buffer.len() > LINE_BYTES_MAX {
+                        let is_too_long = self.buffer.len() > LINE_BYTES_MAX;
+                        return if is_too_long {
                             Err(ProtocolError::TooBigInline)
                         } else {
                             Ok(None)
@@ -345,11 +343,7 @@ impl RequestParser {
             Some(newline) if newline - start <= LINE_BYTES_MAX => {
                 self.position = newline + 1;
                 self.scanned = self.position;
-                let end = if self.buffer[start..newline].ends_with(b"\r") {
-                    newline - 1
-                } else {
-                    newline
-                };
+                let end = newline - usize::from(self.buffer[start..newline].ends_with(b"\r"));
                 Ok(Some(start..end))
             }
             None if self.buffer.len() - start <= LINE_BYTES_MAX => {
@@ -367,30 +361,19 @@ pub fn split_inline(line: &[u8]) -> Option<Vec<Bytes>> {
     let mut words = Vec::new();
     let mut rest = line;
     loop {
-        while let Some((byte, tail)) = rest.split_first()
-            && is_space(*byte)
-        {
-            rest = tail;
-        }
+        rest = &rest[rest.iter().take_while(|byte| is_space(**byte)).count()..];
         if rest.is_empty() {
             return Some(words);
         }
         let mut word = Vec::new();
-        loop {
-            match *rest {
-                [] => break,
-                [byte, ..] if is_space(byte) => break,
-                [quote @ (b'"' | b'\''), ref tail @ ..] => {
-                    rest = take_quoted(quote, tail, &mut word)?;
-                    if rest.first().is_some_and(|byte| !is_space(*byte)) {
-                        return None;
-                    }
-                    break;
+        while let Some(&byte) = rest.split_off_first().filter(|byte| !is_space(**byte)) {
+            if let b'"' | b'\'' = byte {
+                rest = take_quoted(byte, rest, &mut word)?;
+                if rest.first().is_some_and(|byte| !is_space(*byte)) {
+                    return None;
                 }
-                [byte, ref tail @ ..] => {
-                    word.push(byte);
-                    rest = tail;
-                }
+            } else {
+                word.push(byte);
             }
         }
         words.push(Bytes::from(word));
@@ -626,9 +609,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_split_gives_the_same_requests(input in nearly_requests(), cuts in prop::collection::vec(0.0..1.0, 0..6)) {
+        fn any_split_gives_the_same_requests(
+            input in nearly_requests(),
+            cuts in prop::collection::vec(0.0..1.0, 0..6),
+        ) {
             let whole = parse_pieces(SMALL, [&input[..]]);
-            let mut cuts: Vec<usize> = cuts.iter().map(|cut: &f64| (cut * input.len() as f64) as usize).collect();
+            let mut cuts: Vec<usize> =
+                cuts.iter().map(|cut: &f64| (cut * input.len() as f64) as usize).collect();
             cuts.extend([0, input.len()]);
             cuts.sort_unstable();
             let pieces = cuts.windows(2).map(|cut| &input[cut[0]..cut[1]]);

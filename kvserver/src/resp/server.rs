@@ -47,19 +47,19 @@ impl RedisServer {
     /// Starts to accept connections on `listener`.
     ///
     /// # Errors
-    /// If the listener has no address or the task cannot start.
+    /// If the listener has no address.
     pub fn start(listener: TcpListener, front_end: Arc<FrontEnd>) -> io::Result<Self> {
         let address = listener.local_addr()?;
         let shared = Arc::new(Shared::default());
         lock(&shared.state).accepting = true;
         let accepting = shared.clone();
-        crate::spawn("redis-accept", move || {
+        squall_hook::spawn_named("redis-accept", move || {
             accept_all(&listener, &front_end, &accepting);
             // Close first, so that no client can connect after `stop` returns.
             drop(listener);
             lock(&accepting.state).accepting = false;
             accepting.changed.notify_all();
-        })?;
+        });
         Ok(Self { address, shared })
     }
 
@@ -101,12 +101,7 @@ impl RedisServer {
         if grace.timed_out() {
             interrupt();
         }
-        drop(
-            self.shared
-                .changed
-                .wait_while(lock(&self.shared.state), busy)
-                .unwrap_or_else(PoisonError::into_inner),
-        );
+        drop(self.shared.changed.wait_while(lock(&self.shared.state), busy));
     }
 
     /// Returns the listener's address as seen from this host.
@@ -147,16 +142,14 @@ fn accept_all(listener: &TcpListener, front_end: &Arc<FrontEnd>, shared: &Arc<Sh
 /// Starts to serve a connection, or refuses it with a message.
 fn accept(stream: TcpStream, peer: SocketAddr, front_end: &Arc<FrontEnd>, shared: &Arc<Shared>) {
     let stream = Arc::new(Stream::new(stream));
-    let id = {
-        let mut state = lock(&shared.state);
-        let id = state.next;
-        state.next += 1;
-        state.connections.insert(id, stream.clone());
-        id
-    };
-    let connections = lock(&shared.state).connections.len();
-    let (options, connections_max) =
-        (front_end.options(), front_end.config.get(Tunable::ConnectionsMax) as usize);
+    let mut state = lock(&shared.state);
+    let id = state.next;
+    state.next += 1;
+    state.connections.insert(id, stream.clone());
+    let connections = state.connections.len();
+    drop(state);
+    let options = front_end.options();
+    let connections_max = front_end.config.get(Tunable::ConnectionsMax) as usize;
     let refusal = match protected_mode_refusal(peer.ip(), options.password.is_some()) {
         None if connections > connections_max => Some(format!(
             "-ERR max number of clients reached: {connections_max} (connections_max)\r\n"
@@ -164,7 +157,7 @@ fn accept(stream: TcpStream, peer: SocketAddr, front_end: &Arc<FrontEnd>, shared
         refusal => refusal.map(str::to_owned),
     };
     let (front_end, ending) = (front_end.clone(), shared.clone());
-    let serve = move || {
+    squall_hook::spawn_named(format!("redis-{peer}"), move || {
         let result = encrypt(&stream, &front_end).and_then(|()| match refusal {
             Some(refusal) => (&*stream).write_all(refusal.as_bytes()),
             None => serve(&stream, peer, &front_end),
@@ -175,11 +168,7 @@ fn accept(stream: TcpStream, peer: SocketAddr, front_end: &Arc<FrontEnd>, shared
         linger(&stream);
         lock(&ending.state).connections.remove(&id);
         ending.changed.notify_all();
-    };
-    if let Err(error) = crate::spawn(format!("redis-{peer}"), serve) {
-        log::warn!("no activity can be started for Redis client {peer}: {error}");
-        lock(&shared.state).connections.remove(&id);
-    }
+    });
 }
 
 /// Runs the TLS handshake, if TLS is configured.

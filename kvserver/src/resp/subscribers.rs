@@ -74,17 +74,11 @@ impl Subscribers {
     ) -> usize {
         let exact =
             self.topics[topic as usize].get(channel).map(|audience| (topic, None, audience));
-        let patterns = paced(&self.topics[Topic::Pattern as usize]).filter(|(pattern, _)| {
-            topic == Topic::Channel
-                && offload_if(pattern.len() * channel.len() >= LONG_BYTES, || {
-                    glob::matches(pattern, channel)
-                })
-        });
+        let patterns = paced(&self.topics[Topic::Pattern as usize])
+            .filter(|(pattern, _)| topic == Topic::Channel && glob_matches(pattern, channel));
         let mut receivers = 0;
-        for (topic, pattern, audience) in exact
-            .into_iter()
-            .chain(patterns.map(|(pattern, audience)| (Topic::Pattern, Some(pattern), audience)))
-        {
+        let patterns = patterns.map(|(name, audience)| (Topic::Pattern, Some(name), audience));
+        for (topic, pattern, audience) in exact.into_iter().chain(patterns) {
             receivers += audience.len();
             let Some(payload) = payload else { continue };
             let strings = pattern.into_iter().chain([channel, payload]).cloned().map(Frame::Bulk);

@@ -102,8 +102,8 @@ fn consecutive_store_commands_are_one_batch() {
     let output = fixture.talk("SET a 1\nGET a\nINCR a\nPING\nGET a\nGET b\nNOSUCH\nGET a\n");
     assert_eq!(
         output,
-        "+OK\r\n$1\r\n1\r\n:2\r\n+PONG\r\n$1\r\n2\r\n$-1\r\n-ERR unknown command 'NOSUCH', with args beginning \
-             with: \r\n$1\r\n2\r\n"
+        "+OK\r\n$1\r\n1\r\n:2\r\n+PONG\r\n$1\r\n2\r\n$-1\r\n-ERR unknown command 'NOSUCH', with \
+         args beginning with: \r\n$1\r\n2\r\n"
     );
     assert_eq!(*fixture.backend.batches.lock().unwrap(), [(3, false), (2, true), (1, true)]);
     assert_eq!(fixture.front.commands_total(), 7);
@@ -119,13 +119,13 @@ fn a_long_pipeline_is_cut_into_batches() {
 }
 
 #[test]
-fn what_is_refused_never_reaches_the_backend() {
+fn refused_commands_never_reach_the_backend() {
     let fixture = Fixture::new(None);
     let output = fixture.talk("SET a\nSET a 1 EX x\nSET 01234567890 1\n");
     assert_eq!(
         output,
-        "-ERR wrong number of arguments for 'set' command\r\n-ERR value is not an integer or out of range\r\n\
-             -ERR key is 11 bytes, the limit is 10 (key_bytes_max)\r\n"
+        "-ERR wrong number of arguments for 'set' command\r\n-ERR value is not an integer or out \
+         of range\r\n-ERR key is 11 bytes, the limit is 10 (key_bytes_max)\r\n"
     );
     assert!(fixture.backend.batches.lock().unwrap().is_empty());
 }
@@ -154,7 +154,8 @@ fn an_oversized_argument_costs_only_its_own_request() {
     let fixture = Fixture::new(None);
     let value = "x".repeat(101);
     let output = fixture.talk(&format!(
-        "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$101\r\n{value}\r\n*2\r\n$3\r\nGET\r\n$101\r\n{value}\r\nPING\n"
+        "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$101\r\n{value}\r\n*2\r\n$3\r\nGET\r\n$101\r\n{value}\r\n\
+         PING\n"
     ));
     assert_eq!(
         output,
@@ -164,27 +165,29 @@ fn an_oversized_argument_costs_only_its_own_request() {
 }
 
 #[test]
-fn what_is_queued_is_executed_as_one() {
+fn queued_commands_run_as_one_transaction() {
     let fixture = Fixture::new(None);
     let output = fixture.talk(
         "SET a 1\nMULTI\nINCR a\nGET a\nNOSUCH2\nDISCARD\nMULTI\nINCR a\nGET b\nEXEC\nEXEC\n",
     );
     assert_eq!(
         output,
-        "+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n-ERR unknown command 'NOSUCH2', with args beginning with: \r\n+OK\r\n\
-             +OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:2\r\n$-1\r\n-ERR EXEC without MULTI\r\n"
+        "+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n-ERR unknown command 'NOSUCH2', with args beginning \
+         with: \r\n+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:2\r\n$-1\r\n-ERR EXEC without \
+         MULTI\r\n"
     );
     assert_eq!(*fixture.backend.batches.lock().unwrap(), [(1, false), (1, false)]);
     let output = fixture.talk(
-        "MULTI\nGET a\nGET a\nEXEC\nMULTI\nEXEC\nMULTI\nCHANGES 0\nEXEC\nMULTI\nMULTI\nSET c\nEXEC\nGET c\n",
+        "MULTI\nGET a\nGET a\nEXEC\nMULTI\nEXEC\nMULTI\nCHANGES 0\nEXEC\nMULTI\nMULTI\nSET c\n\
+         EXEC\nGET c\n",
     );
     assert_eq!(
         output,
-        "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n$1\r\n2\r\n$1\r\n2\r\n+OK\r\n*0\r\n\
-             +OK\r\n-ERR Command not allowed inside a transaction\r\n\
-             -EXECABORT Transaction discarded because of previous errors.\r\n\
-             +OK\r\n-ERR MULTI calls can not be nested\r\n-ERR wrong number of arguments for 'set' command\r\n\
-             -EXECABORT Transaction discarded because of previous errors.\r\n$-1\r\n"
+        "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n$1\r\n2\r\n$1\r\n2\r\n+OK\r\n*0\r\n+OK\r\n-ERR Command \
+         not allowed inside a transaction\r\n-EXECABORT Transaction discarded because of previous \
+         errors.\r\n+OK\r\n-ERR MULTI calls can not be nested\r\n-ERR wrong number of arguments \
+         for 'set' command\r\n-EXECABORT Transaction discarded because of previous errors.\r\n\
+         $-1\r\n"
     );
 }
 
@@ -216,7 +219,7 @@ fn a_watched_key_that_was_changed_prevents_the_transaction() {
 }
 
 #[test]
-fn changes_are_told_in_order_from_any_revision() {
+fn changes_arrive_in_order_from_any_revision() {
     let fixture = Fixture::new(None);
     fixture.talk("SET a 1 PXAT 90000\nAPPEND a 2\nSET b 1\nPERSIST a\nDEL a\nFLUSHALL\n");
     let output = fixture.talk("CHANGES 0 KEY a\n");
@@ -280,6 +283,12 @@ fn a_password_guards_everything() {
         fixture.talk("*2\r\n$3\r\nGET\r\n$20000\r\n"),
         "-ERR Protocol error: unauthenticated bulk length\r\n"
     );
+}
+
+#[test]
+#[allow(deprecated, reason = "tests the alias")]
+fn output_buffer_keeps_its_released_name() {
+    let _: fn(super::OutputBuffer) = super::BacklogWriter::finish;
 }
 
 #[test]
@@ -381,7 +390,7 @@ fn info_and_its_sections() {
 }
 
 #[test]
-fn only_this_machine_may_connect_without_a_password() {
+fn only_loopback_may_connect_without_a_password() {
     for (peer, has_password, refused) in [
         ("127.0.0.1", false, false),
         ("127.1.2.3", false, false),

@@ -67,12 +67,8 @@ impl Mailbox {
 fn read_on_demand(client: &Client) {
     let (Some(stream), mailbox) = (&client.stream, &client.mailbox) else { return };
     let is_idle = |mail: &mut Mail| !mail.wants_input && !mail.is_closed;
-    while !mailbox
-        .input_wanted
-        .wait_while(lock(&mailbox.mail), is_idle)
-        .unwrap_or_else(PoisonError::into_inner)
-        .is_closed
-    {
+    let wait = || mailbox.input_wanted.wait_while(lock(&mailbox.mail), is_idle);
+    while !wait().unwrap_or_else(PoisonError::into_inner).is_closed {
         let mut bytes = vec![0; READ_BYTES];
         let input = (&**stream)
             .read(&mut bytes)
@@ -92,18 +88,16 @@ impl Connection<'_> {
         let (mut mail, client) = (lock(&self.client.mailbox.mail), Arc::clone(&self.client));
         (self.is_read_delegated, mail.wants_input) = (true, true);
         if !std::mem::replace(&mut mail.has_reader, true) {
-            mail.is_closed |= crate::spawn(format!("redis-reader-{}", client.peer), move || {
-                read_on_demand(&client)
-            })
-            .is_err();
+            let name = format!("redis-reader-{}", client.peer);
+            squall_hook::spawn_named(name, move || read_on_demand(&client));
         }
         self.client.mailbox.input_wanted.notify_one();
     }
 
     pub(super) fn deliver_messages(&mut self) {
         let mut mail = lock(&self.client.mailbox.mail);
-        let (messages, _) =
-            (std::mem::take(&mut mail.messages), std::mem::take(&mut mail.message_bytes));
+        let messages = std::mem::take(&mut mail.messages);
+        mail.message_bytes = 0;
         drop(mail);
         // In RESP2 a late message would pass for a reply.
         if self.protocol == Protocol::Resp3 || self.subscriptions.is_listening() {
@@ -121,10 +115,8 @@ impl Connection<'_> {
         let is_idle = |mail: &mut Mail| {
             mail.messages.is_empty() && mail.input.is_none() && !mail.is_closed && !is_done(mail)
         };
-        let (mut mail, _) = mailbox
-            .changed
-            .wait_timeout_while(lock(&mailbox.mail), timeout, is_idle)
-            .unwrap_or_else(PoisonError::into_inner);
+        let waited = mailbox.changed.wait_timeout_while(lock(&mailbox.mail), timeout, is_idle);
+        let (mut mail, _) = waited.unwrap_or_else(PoisonError::into_inner);
         let input = mail.input.take();
         self.is_closing |= mail.is_closed;
         self.is_read_delegated &= input.is_none();
@@ -170,10 +162,8 @@ impl Connection<'_> {
     pub(super) fn run_blocking(&mut self, call: Call) -> Frame {
         let hub = &self.front.hub;
         let token = hub.expect_wakeup(&self.client);
-        let batch = Arc::new(Batch {
-            waiting: Waiting::Allowed { owner: hub.owner, token },
-            ..self.batch(vec![call])
-        });
+        let waiting = Waiting::Allowed { owner: hub.owner, token };
+        let batch = Arc::new(Batch { waiting, ..self.batch(vec![call]) });
         let reply = match self.front.cluster.execute(&mut self.session, Arc::clone(&batch), false) {
             Ok(mut replies) if replies != [PENDING] => replies.pop().unwrap_or(Frame::NilArray),
             Ok(_) => self.wait_for_reply(&batch, REPEAT_INTERVAL),
@@ -230,11 +220,8 @@ impl Connection<'_> {
                 _ => {
                     self.session.client_id = 0;
                     let lost = BackendError::Uncertain("the end of the wait is not known".into());
-                    return self
-                        .client
-                        .mailbox
-                        .post(|mail| mail.reply.take())
-                        .unwrap_or_else(|| lost.into());
+                    let reply = self.client.mailbox.post(|mail| mail.reply.take());
+                    return reply.unwrap_or_else(|| lost.into());
                 }
             }
         };

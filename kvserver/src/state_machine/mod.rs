@@ -200,11 +200,8 @@ impl KvStateMachine {
     pub(crate) fn shows_unlogged_expiry(&self, now_ms: u64, batch: &Batch) -> bool {
         let database = self.store.database(batch.database.into());
         let expires = |record: &Record| {
-            record
-                .expires_at_ms()
-                .into_iter()
-                .chain(record.field_expiry_ms())
-                .any(|at_ms| at_ms <= now_ms)
+            let mut expiries = record.expires_at_ms().into_iter().chain(record.field_expiry_ms());
+            expiries.any(|at_ms| at_ms <= now_ms)
         };
         let shows = |call: &Call| {
             call.spec.has(flag::ALL_KEYS)
@@ -251,12 +248,8 @@ impl KvStateMachine {
         let context =
             Context { now_ms: self.log_time_ms, value_bytes_max: proposal.value_bytes_max };
         // Counted in arguments as a client sends them, as members of earlier releases do.
-        let arguments: usize = batch
-            .calls
-            .iter()
-            .flat_map(Call::all)
-            .map(|call| call.args.len() + call.inner.len())
-            .sum();
+        let calls = batch.calls.iter().flat_map(Call::all);
+        let arguments: usize = calls.map(|call| call.args.len() + call.inner.len()).sum();
         let seen = self.store.changes.end();
         self.store
             .purge_expired(context.now_ms, PURGED_PER_ENTRY + PURGED_PER_ARGUMENT * arguments);
@@ -264,13 +257,8 @@ impl KvStateMachine {
 
         self.store.select(batch.database.into());
         let Batch { protocol, script_steps, .. } = *batch;
-        let db = Writer {
-            protocol,
-            script_steps,
-            is_full: entry.is_full,
-            observer,
-            ..Writer::new(&mut self.store, &mut self.engine, &context, index)
-        };
+        let db = Writer::new(&mut self.store, &mut self.engine, &context, index);
+        let db = Writer { protocol, script_steps, is_full: entry.is_full, observer, ..db };
         let replies =
             Execution { db, sessions: &mut self.sessions, waiters: &mut self.waiters, term }
                 .run(proposal, seen);
@@ -296,13 +284,8 @@ impl KvStateMachine {
             if batch.script_steps > 0 && copied_bytes > QUERY_BYTES_MAX {
                 return PENDING;
             }
-            let reply = call.query(Reader {
-                store,
-                database,
-                now_ms,
-                protocol,
-                random: Random(random.next()),
-            });
+            let random = Random(random.next());
+            let reply = call.query(Reader { store, database, now_ms, protocol, random });
             // A string shares the store's memory.
             if !matches!(reply, Frame::Bulk(_)) {
                 copied_bytes += reply.encoded_bytes_min();
@@ -319,22 +302,15 @@ impl KvStateMachine {
 
     /// Returns when [`Self::is_tick_due`] becomes true without further writes; `None` if never.
     pub fn tick_due_ms(&self) -> Option<u64> {
-        [
-            self.store.has_cleared().then_some(0),
-            self.store.next_expiry_ms(),
-            self.waiters.next_end_ms(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        let cleared = self.store.has_cleared().then_some(0);
+        let due = [cleared, self.store.next_expiry_ms(), self.waiters.next_end_ms()];
+        due.into_iter().flatten().min()
     }
 
     /// Returns statistics as of `now_ms`.
     pub fn stats(&self, now_ms: u64) -> MachineStats {
-        MachineStats {
-            keys: self.store.len(now_ms.max(self.log_time_ms)) as u64,
-            ..self.stored_stats()
-        }
+        let keys = self.store.len(now_ms.max(self.log_time_ms)) as u64;
+        MachineStats { keys, ..self.stored_stats() }
     }
 
     /// Returns the figures in constant time: expired keys count until they are removed.
@@ -347,12 +323,6 @@ impl KvStateMachine {
             log_time_ms: self.log_time_ms,
             level: self.level,
         }
-    }
-
-    /// Returns a point-in-time view, which another task can write as a snapshot. Takes well under 1
-    /// ms for the store, plus time linear in the number of sessions.
-    pub fn view(&self) -> MachineView {
-        MachineView::new(self)
     }
 
     /// Replaces the state by that of a snapshot. After an error the state is unchanged.
@@ -545,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_stays_also_in_snapshots_and_below_it_they_are_as_they_were() {
+    fn snapshots_keep_the_feature_level_and_its_format() {
         let mut machine = KvStateMachine::new(OPTIONS);
         let before = snapshot(&machine);
         assert_eq!(before[8], 2, "a release without levels reads it");
@@ -659,7 +629,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn replicas_agree_also_when_one_restarts_from_a_snapshot(entries in entries(), restart in 0_usize..60) {
+        fn replicas_agree_also_when_one_restarts_from_a_snapshot(
+            entries in entries(),
+            restart in 0_usize..60,
+        ) {
             let mut steady = KvStateMachine::new(OPTIONS);
             let mut restarted = KvStateMachine::new(OPTIONS);
             for (index, entry) in entries.iter().enumerate() {
@@ -674,7 +647,9 @@ mod tests {
         }
 
         #[test]
-        fn reading_arbitrary_bytes_as_a_snapshot_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
+        fn reading_arbitrary_bytes_as_a_snapshot_does_not_panic(
+            bytes in prop::collection::vec(any::<u8>(), 0..80),
+        ) {
             let framed = [b"SQUALLKV\x02\0\0\0".as_slice(), &bytes].concat();
             prop_assert!(restore(&framed).is_err());
         }

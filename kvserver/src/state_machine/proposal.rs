@@ -23,6 +23,7 @@ use std::num::NonZeroU64;
 
 use bytes::{Buf, BufMut, Bytes};
 
+use self::ProposalError::Malformed;
 use crate::codec;
 use crate::command::Batch;
 use crate::features::LEVEL_FIRST;
@@ -125,8 +126,7 @@ impl Entry {
         }
         let mut rest = &entry[..];
         let head = Proposal::take_head(&mut rest)?;
-        let batch =
-            Batch::decode(entry, rest).ok_or(ProposalError::Malformed("a malformed batch"))?;
+        let batch = Batch::decode(entry, rest).ok_or(Malformed("a malformed batch"))?;
         Ok(Self { proposal: head.map(|_| batch), is_full: entry[1] & IS_FULL != 0 })
     }
 
@@ -186,7 +186,7 @@ impl Proposal {
         if entry.first() == Some(&VERSION) {
             return Entry::decode(entry).map(|entry| entry.proposal.map(|batch| batch.flatten()));
         }
-        let mut rest = entry.clone();
+        let mut rest = &entry[..];
         let proposal = Self::take_head(&mut rest)?;
         // Counts are untrusted: memory grows only with the items that are present.
         let count = number(&mut rest)?;
@@ -194,15 +194,14 @@ impl Proposal {
         for _ in 0..count {
             let mut arguments = Vec::new();
             for _ in 0..number(&mut rest)? {
-                arguments.push(
-                    codec::take_bytes(&mut rest)
-                        .ok_or(ProposalError::Malformed("a truncated argument"))?,
-                );
+                let argument =
+                    codec::take_slice(&mut rest).ok_or(Malformed("a truncated argument"))?;
+                arguments.push(entry.slice_ref(argument));
             }
             commands.push(arguments);
         }
         if !rest.is_empty() {
-            return Err(ProposalError::Malformed("bytes after the end"));
+            return Err(Malformed("bytes after the end"));
         }
         Ok(Self { commands, ..proposal })
     }
@@ -229,42 +228,41 @@ impl Proposal {
     /// Decodes the fields before the commands.
     fn take_head(rest: &mut impl Buf) -> Result<Self, ProposalError> {
         if rest.remaining() < 2 {
-            return Err(ProposalError::Malformed("too short"));
+            return Err(Malformed("too short"));
         }
         let found = rest.get_u8();
         if found != VERSION && found != VERSION_WITH_NAMES {
             return Err(ProposalError::UnknownVersion { found });
         }
         let flags = rest.get_u8();
-        if flags
-            & !(HAS_SESSION | HAS_TRACE | HAS_LEVEL | if found == VERSION { IS_FULL } else { 0 })
-            != 0
-        {
-            return Err(ProposalError::Malformed("unknown flags"));
+        let known =
+            HAS_SESSION | HAS_TRACE | HAS_LEVEL | if found == VERSION { IS_FULL } else { 0 };
+        if flags & !known != 0 {
+            return Err(Malformed("unknown flags"));
         }
-        let too_short = |_| ProposalError::Malformed("too short");
+        let too_short = |_| Malformed("too short");
         let mut session = None;
         if flags & HAS_SESSION != 0 {
             let client_id = rest.try_get_u128_le().map_err(too_short)?;
             let seq = number(rest)?;
             if seq == 0 {
-                return Err(ProposalError::Malformed("a request numbered 0"));
+                return Err(Malformed("a request numbered 0"));
             }
             session = Some((client_id, seq));
         }
         let mut trace = None;
         if flags & HAS_TRACE != 0 {
             trace = NonZeroU64::new(rest.try_get_u64_le().map_err(too_short)?);
-            trace.ok_or(ProposalError::Malformed("a trace numbered 0"))?;
+            trace.ok_or(Malformed("a trace numbered 0"))?;
         }
         let mut level = None;
         if flags & HAS_LEVEL != 0 {
             let raised = u32::try_from(number(rest)?).ok().filter(|level| *level > LEVEL_FIRST);
-            level = Some(raised.ok_or(ProposalError::Malformed("a level out of range"))?);
+            level = Some(raised.ok_or(Malformed("a level out of range"))?);
         }
         let now_ms = number(rest)?;
         if now_ms > NOW_MS_MAX {
-            return Err(ProposalError::Malformed("a time out of range"));
+            return Err(Malformed("a time out of range"));
         }
         let value_bytes_max = number(rest)?;
         Ok(Self { session, trace, level, now_ms, value_bytes_max, commands: Vec::new() })
@@ -272,7 +270,7 @@ impl Proposal {
 }
 
 fn number(rest: &mut impl Buf) -> Result<u64, ProposalError> {
-    codec::take_varint(rest).ok_or(ProposalError::Malformed("a malformed number"))
+    codec::take_varint(rest).ok_or(Malformed("a malformed number"))
 }
 
 #[cfg(test)]
@@ -308,13 +306,20 @@ mod tests {
         #[test]
         fn entries_round_trip(proposal in proposals()) {
             let entry = proposal.encode();
-            let keys = proposal.commands.iter().map(|arguments| arguments.get(1).cloned().unwrap_or_default());
+            let keys = proposal
+                .commands
+                .iter()
+                .map(|arguments| arguments.get(1).cloned().unwrap_or_default());
             prop_assert!(Proposal::keys(&entry).eq(keys));
             prop_assert_eq!(Proposal::decode(&entry), Ok(proposal));
         }
 
         #[test]
-        fn what_decodes_is_the_one_encoding_of_it(proposal in proposals(), at in any::<prop::sample::Index>(), flip in 1_u8..) {
+        fn encoding_is_canonical(
+            proposal in proposals(),
+            at in any::<prop::sample::Index>(),
+            flip in 1_u8..,
+        ) {
             let mut bytes = proposal.encode().to_vec();
             let at = at.index(bytes.len());
             bytes[at] ^= flip;
@@ -330,10 +335,7 @@ mod tests {
     fn a_hostile_count_is_refused_without_an_allocation() {
         let mut entry = BytesMut::from(&[VERSION_WITH_NAMES, 0, 0, 0][..]);
         codec::put_varint(&mut entry, u64::MAX);
-        assert_eq!(
-            Proposal::decode(&entry.freeze()),
-            Err(ProposalError::Malformed("a malformed number"))
-        );
+        assert_eq!(Proposal::decode(&entry.freeze()), Err(Malformed("a malformed number")));
         assert_eq!(
             Proposal::decode(&Bytes::from_static(&[3, 0])),
             Err(ProposalError::UnknownVersion { found: 3 })

@@ -162,9 +162,11 @@ fn a_new_leader_serves_only_the_waiters_of_nodes_that_it_has_reached() {
 #[test]
 fn expired_fields_are_absent_before_they_are_purged_and_the_last_takes_the_key() {
     let mut replicas = Replicas::new();
-    let set = "HSET h a 1 b 2 c 3 d 4; HPEXPIRE h 10 FIELDS 2 a x; HEXPIRE h 2 GT FIELDS 1 b; HEXPIRE h 2 NX FIELDS 3 a b c";
+    let set = "HSET h a 1 b 2 c 3 d 4; HPEXPIRE h 10 FIELDS 2 a x; HEXPIRE h 2 GT FIELDS 1 b; \
+        HEXPIRE h 2 NX FIELDS 3 a b c";
     assert_eq!(replicas.run(set), "4, [1 -2], [0], [0 1 1]");
-    let change = "HINCRBY h b 1; HSET h c 5; HTTL h FIELDS 3 a b c; HPERSIST h FIELDS 1 c; HEXPIREAT h 1 FIELDS 2 c d";
+    let change = "HINCRBY h b 1; HSET h c 5; HTTL h FIELDS 3 a b c; HPERSIST h FIELDS 1 c; \
+        HEXPIREAT h 1 FIELDS 2 c d";
     assert_eq!(replicas.run(change), "3, 0, [1 2 -1], [-1], [2 2]");
     let reads = Batch::from(["HKEYS h", "HLEN h", "EXISTS h", "DBSIZE"].map(words).to_vec());
     let read_after = |ms| {
@@ -227,8 +229,9 @@ fn the_upgrade_keeps_every_key_and_orders_one_large_slot() {
     replicas.restore_one();
 }
 
-const EDGES: &str = "0 -1 -2 64 1000 0.5 1e308 -1e308 1e-320 inf -inf nan '' (1 [a - + $ > * 1-1 5-* # i64 u63 i1 #3 ~ 85.05112878 180 \
-    -180 SAT FAIL 4294967295 9223372036854775807 -9223372036854775808 -9223372036854775807 4611686018427387904 \
+const EDGES: &str = "0 -1 -2 64 1000 0.5 1e308 -1e308 1e-320 inf -inf nan '' (1 [a - + $ > * 1-1 \
+    5-* # i64 u63 i1 #3 ~ 85.05112878 180 -180 SAT FAIL 4294967295 9223372036854775807 \
+    -9223372036854775808 -9223372036854775807 4611686018427387904 \
     18446744073709551615-18446744073709551615 hash*->1";
 
 /// Follows the syntax of a command loosely.
@@ -278,8 +281,8 @@ fn random_command(random: &mut Rng, spec: &Spec, edges: &[Bytes]) -> Vec<Bytes> 
 fn fuzzed_commands_leave_equal_replicas_and_a_stopped_script_leaves_nothing() {
     let seconds =
         std::env::var("SQUALL_FUZZ_SECONDS").ok().map(|seconds| seconds.parse::<u64>().unwrap());
-    let (mut random, started) =
-        (seconds.map_or(Rng::with_seed(1), |_| Rng::new()), std::time::Instant::now());
+    let mut random = seconds.map_or(Rng::with_seed(1), |_| Rng::new());
+    let started = std::time::Instant::now();
     println!("seed {}", random.get_seed());
     let is_drawn = |spec: &&Spec| {
         spec.action.is_of_store() && !spec.has(flag::LUA | flag::ADMIN) && spec.word != "script"

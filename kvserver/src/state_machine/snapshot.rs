@@ -38,18 +38,6 @@ pub struct MachineView {
 }
 
 impl MachineView {
-    pub(super) fn new(
-        KvStateMachine { store, sessions, waiters, log_time_ms, level, .. }: &KvStateMachine,
-    ) -> Self {
-        Self {
-            store: store.view(),
-            sessions: sessions.view(),
-            waiters: waiters.encode(),
-            log_time_ms: *log_time_ms,
-            level: *level,
-        }
-    }
-
     /// Writes the snapshot, and releases each bucket once it is written.
     ///
     /// # Errors
@@ -80,6 +68,14 @@ impl MachineView {
 }
 
 impl KvStateMachine {
+    /// Returns a point-in-time view, which another task can write as a snapshot. Takes well under
+    /// 1 ms for the store, plus time linear in the number of sessions.
+    pub fn view(&self) -> MachineView {
+        let Self { log_time_ms, level, .. } = *self;
+        let (store, sessions) = (self.store.view(), self.sessions.view());
+        MachineView { store, sessions, waiters: self.waiters.encode(), log_time_ms, level }
+    }
+
     /// Creates a state machine from a snapshot. Reads `input` to its end.
     ///
     /// # Errors
@@ -91,16 +87,9 @@ impl KvStateMachine {
         options: MachineOptions,
         input: &mut dyn Read,
     ) -> Result<Self, SnapshotError> {
-        let mut input = ChecksumReader {
-            input,
-            buffer: vec![0; BUFFER_BYTES],
-            start: 0,
-            end: 0,
-            summed: 0,
-            checksum: 0,
-        };
+        let buffer = vec![0; BUFFER_BYTES];
+        let mut input = ChecksumReader { input, buffer, start: 0, end: 0, summed: 0, checksum: 0 };
         let (level, log_time_ms) = read_header(&mut input)?;
-        let mut word = [0; 4];
         let mut store = Store::read_records(options.hash_key, level >= TYPES, &mut input)?;
         if level >= REMOVED_VERSIONS {
             store.read_trailer(&mut input)?;
@@ -116,12 +105,11 @@ impl KvStateMachine {
                 decoded.ok_or(SnapshotError::Damaged("a blocked client cannot be understood"))?;
         }
         let computed = input.checksum();
-        input.read_exact(&mut word)?;
-        let stored = u32::from_le_bytes(word);
+        let stored = u32::from_le_bytes(codec::read_array(&mut input)?);
         if stored != computed {
             return Err(SnapshotError::ChecksumMismatch { computed, stored });
         }
-        if input.read(&mut word)? != 0 {
+        if input.read(&mut [0])? != 0 {
             return Err(SnapshotError::Damaged("bytes after the end"));
         }
         // The next snapshot of such a state could not be read.
@@ -138,14 +126,10 @@ fn version_at(level: u32) -> u32 {
 
 /// Returns the feature level and the log time.
 fn read_header(input: &mut impl Read) -> Result<(u32, u64), SnapshotError> {
-    let mut magic = [0; MAGIC.len()];
-    input.read_exact(&mut magic)?;
-    if magic != MAGIC {
+    if codec::read_array(input)? != MAGIC {
         return Err(SnapshotError::NotASnapshot);
     }
-    let mut version = [0; 4];
-    input.read_exact(&mut version)?;
-    let found = u32::from_le_bytes(version);
+    let found = u32::from_le_bytes(codec::read_array(input)?);
     let level = match found {
         VERSION_FIRST_LEVEL => LEVEL_FIRST,
         3..=VERSION => {
@@ -177,11 +161,8 @@ impl SnapshotSummary {
     /// If `input` fails or the header is malformed. The checksum is not verified.
     pub fn read(input: &mut impl Read) -> Result<Self, SnapshotError> {
         let (_, log_time_ms) = read_header(input)?;
-        Ok(Self {
-            log_time_ms,
-            revision: codec::read_varint(input)?,
-            keys: codec::read_varint(input)?,
-        })
+        let revision = codec::read_varint(input)?;
+        Ok(Self { log_time_ms, revision, keys: codec::read_varint(input)? })
     }
 }
 

@@ -56,12 +56,10 @@ impl Waiter {
     }
 
     fn wakeup(&self, reply: Option<Frame>) -> Wakeup {
-        let (owner, token) = if let Waiting::Allowed { owner, token } = self.batch.waiting {
-            (owner, token)
-        } else {
-            Default::default()
-        };
-        Wakeup { owner, token, reply }
+        match self.batch.waiting {
+            Waiting::Allowed { owner, token } => Wakeup { owner, token, reply },
+            _ => Wakeup { owner: (0, 0), token: 0, reply },
+        }
     }
 }
 
@@ -101,21 +99,15 @@ impl Waiters {
         if self.owners.is_empty() {
             self.term = term;
         }
+        let calls = vec![Call::unchecked(wait.args)];
+        // The entry's time was rounded down, and a wait must not end early.
+        let end_ms = now_ms.saturating_add(wait.timeout_ms + 1);
         let waiter = Waiter {
             session,
-            batch: Batch {
-                calls: vec![Call::unchecked(wait.args)],
-                waiting: batch.waiting.clone(),
-                ..*batch
-            },
+            batch: Batch { calls, waiting: batch.waiting.clone(), ..*batch },
             keys: wait.keys,
             value_type: wait.value_type as u8,
-            // The entry's time was rounded down, and a wait must not end early.
-            deadline_ms: if wait.timeout_ms == 0 {
-                NEVER
-            } else {
-                now_ms.saturating_add(wait.timeout_ms + 1)
-            },
+            deadline_ms: if wait.timeout_ms == 0 { NEVER } else { end_ms },
             suspended_ms: NEVER,
         };
         self.insert(self.all.last_key_value().map_or(0, |(ticket, _)| ticket + 1), waiter);
@@ -234,12 +226,10 @@ impl Waiters {
             else {
                 return;
             };
+            let has_other_type = |record: &Record| record.value_type() as u8 != place.2;
             // The readers of a group also learn that their stream is gone.
             if place.2 != Type::Stream as u8
-                && db
-                    .read()
-                    .record(&place.1)
-                    .is_none_or(|record| record.value_type() as u8 != place.2)
+                && db.read().record(&place.1).is_none_or(has_other_type)
             {
                 return;
             }
@@ -257,10 +247,9 @@ impl Waiters {
     pub fn encode(&self) -> Vec<u8> {
         let (mut out, mut batch) = (Vec::new(), Vec::new());
         let owners = self.owners.iter().flat_map(|owner| [owner.0, owner.1]);
-        [self.term, self.owners.len() as u64]
-            .into_iter()
-            .chain(owners)
-            .for_each(|number| put_varint(&mut out, number));
+        put_varint(&mut out, self.term);
+        put_varint(&mut out, self.owners.len() as u64);
+        owners.for_each(|number| put_varint(&mut out, number));
         for waiter in self.all.values() {
             out.extend(waiter.session.0.to_le_bytes());
             out.push(waiter.value_type);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::ChangeKind;
-use crate::codec::{put_bytes, put_varint, take_slice, take_varint};
+use crate::codec::{optional, put_bytes, put_varint, take_slice, take_varint};
 
 /// A value from this size on is shared with the store. A smaller one is copied: a shared value has
 /// a reference count in memory of its own, which the next write must fetch.
@@ -131,10 +131,7 @@ impl ChangeLog {
         self.encoded
             .push(change.database << 4 | if is_shared { IS_SHARED } else { 0 } | change.kind as u8);
         put_bytes(&mut self.encoded, change.key);
-        put_varint(
-            &mut self.encoded,
-            change.expires_at_ms.map_or(0, |at_ms| at_ms.saturating_add(1)),
-        );
+        put_varint(&mut self.encoded, optional(change.expires_at_ms));
         if is_shared {
             self.shared.push(
                 change.shared.cloned().unwrap_or_else(|| Bytes::copy_from_slice(change.value)),
@@ -159,14 +156,8 @@ impl ChangeLog {
                 [usize::from(head % IS_SHARED)];
             let shared = if head & IS_SHARED == 0 { None } else { shared.next() };
             let value = if let Some(shared) = shared { shared } else { take_slice(&mut rest)? };
-            Some(Noted {
-                kind,
-                database: head >> 4,
-                key,
-                expires_at_ms: expiry.checked_sub(1),
-                value,
-                shared,
-            })
+            let expires_at_ms = expiry.checked_sub(1);
+            Some(Noted { kind, database: head >> 4, key, expires_at_ms, value, shared })
         })
     }
 }

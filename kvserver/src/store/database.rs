@@ -86,12 +86,8 @@ impl Database {
 
     /// Returns when the first key or field in memory expires.
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        self.expiries
-            .first()
-            .into_iter()
-            .chain(self.field_expiries.first())
-            .map(|(at_ms, _)| *at_ms)
-            .min()
+        let firsts = self.expiries.first().into_iter().chain(self.field_expiries.first());
+        firsts.map(|(at_ms, _)| *at_ms).min()
     }
 
     /// Whether a key or a field may expire after `from_ms` and no later than `to_ms`.
@@ -161,11 +157,8 @@ impl Database {
 
     /// Returns the records in memory from position `start` on, in order.
     pub fn records_from(&self, start: u64) -> impl Iterator<Item = &Record> {
-        bucket::records_from(
-            self.buckets.get(slot_of(start)..).unwrap_or_default(),
-            start,
-            HASH_BITS,
-        )
+        let buckets = self.buckets.get(slot_of(start)..).unwrap_or_default();
+        bucket::records_from(buckets, start, HASH_BITS)
     }
 
     pub fn scan(&self, cursor: u64, count: usize, pattern: Option<&[u8]>, now_ms: u64) -> ScanPage {
@@ -203,11 +196,8 @@ impl Database {
     }
 
     pub fn random_key(&self, seed: u64, now_ms: u64) -> Option<&[u8]> {
-        let next = |start| {
-            self.records_from(start)
-                .chain(self.records_from(0))
-                .find(|record| record.is_live(now_ms))
-        };
+        let is_live = |record: &&Record| record.is_live(now_ms);
+        let next = |start| self.records_from(start).chain(self.records_from(0)).find(is_live);
         let start = self.order.hash(&seed.to_le_bytes());
         let mut record = next(start)?;
         if self.order.is_by_slot {

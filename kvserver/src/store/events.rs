@@ -85,11 +85,8 @@ impl Store {
                 let channel = [format!("__key{kind}@{}__:", self.selected).as_bytes(), subject]
                     .concat()
                     .into();
-                self.messages.push(Message {
-                    is_sharded: false,
-                    channel,
-                    payload: Bytes::copy_from_slice(payload),
-                });
+                let payload = Bytes::copy_from_slice(payload);
+                self.messages.push(Message { is_sharded: false, channel, payload });
             }
         }
     }

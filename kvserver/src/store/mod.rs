@@ -105,12 +105,8 @@ impl Store {
 
     /// Makes an empty store that packs short values: that of the state machine.
     pub(crate) fn packed(hash_key: u128, has_types: bool) -> Self {
-        let database = |_| {
-            Database::new(
-                Order::new(hash_key, has_types),
-                has_types.then(|| RemovedVersions::new(0)),
-            )
-        };
+        let order = Order::new(hash_key, has_types);
+        let database = |_| Database::new(order, has_types.then(|| RemovedVersions::new(0)));
         Self {
             databases: Box::new(std::array::from_fn(database)),
             selected: 0,
@@ -252,15 +248,13 @@ impl Store {
     /// Takes the changes since the last call, in order.
     pub fn take_changes(&mut self) -> std::vec::Drain<'_, Change> {
         let revisions = self.revision + 1 - self.changes.len() as u64..;
-        self.taken.extend(revisions.zip(self.changes.iter()).map(|(revision, change)| {
-            match change.database {
-                0 => Change { revision, kind: change.to_kind() },
-                database => Change {
-                    revision,
-                    kind: ChangeKind::InDatabase(database, change.to_kind().into()),
-                },
-            }
-        }));
+        for (revision, change) in revisions.zip(self.changes.iter()) {
+            let kind = match change.database {
+                0 => change.to_kind(),
+                database => ChangeKind::InDatabase(database, change.to_kind().into()),
+            };
+            self.taken.push(Change { revision, kind });
+        }
         self.changes.truncate(Mark::default());
         self.taken.drain(..)
     }
@@ -391,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expired_record_is_invisible_at_once_and_purged_in_order() {
+    fn expired_records_are_invisible_and_purged_in_order() {
         let mut store = Store::new(0);
         for (key, expires_at_ms) in [("c", 30), ("a", 10), ("b", 20), ("b2", 20)] {
             store.set(key.as_bytes(), b"1", Some(expires_at_ms));
@@ -416,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_keeps_what_was_there() {
+    fn view_ignores_later_writes() {
         let mut store = filled(1000);
         let view = store.view();
         let before: Vec<Record> = view.records().cloned().collect();
@@ -487,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cleared_is_freed_bit_by_bit() {
+    fn cleared_records_are_freed_in_steps() {
         let mut store = Store::new(0);
         for key in 0..10_000_u32 {
             store.set(&key.to_le_bytes(), b"", Some(u64::from(key)));
@@ -522,7 +516,8 @@ mod tests {
         let bytes = || prop::collection::vec(any::<u8>(), 0..300);
         let time = || prop::option::of(0_u64..20);
         let action = prop_oneof![
-            8 => (0_u8..12, bytes(), time()).prop_map(|(key, value, expiry)| Action::Set(key, value, expiry)),
+            8 => (0_u8..12, bytes(), time())
+                .prop_map(|(key, value, expiry)| Action::Set(key, value, expiry)),
             3 => (0_u8..12, bytes()).prop_map(|(key, suffix)| Action::Append(key, suffix)),
             3 => (0_u8..12, time()).prop_map(|(key, expiry)| Action::Expiry(key, expiry)),
             3 => (0_u8..12).prop_map(Action::Remove),
@@ -559,11 +554,16 @@ mod tests {
                         }
                     }
                     Action::Remove(key) => {
-                        prop_assert_eq!(store.remove(&[key], 0).is_some(), model.remove(&key).is_some());
+                        prop_assert_eq!(
+                            store.remove(&[key], 0).is_some(),
+                            model.remove(&key).is_some()
+                        );
                     }
                     Action::Purge(now_ms, max) => {
-                        let mut due: Vec<(u64, u8)> =
-                            model.iter().filter_map(|(key, (_, expiry))| Some(((*expiry)?, *key))).collect();
+                        let mut due: Vec<(u64, u8)> = model
+                            .iter()
+                            .filter_map(|(key, (_, expiry))| Some(((*expiry)?, *key)))
+                            .collect();
                         due.retain(|(expiry, _)| *expiry <= now_ms);
                         due.sort_unstable();
                         due.truncate(max);
@@ -580,22 +580,32 @@ mod tests {
             check_invariants(&store);
             for now_ms in [0, 10, 20] {
                 let live = |expiry: Option<u64>| expiry.is_none_or(|expiry| now_ms < expiry);
-                let expected: Vec<u8> =
-                    model.iter().filter(|(_, (_, expiry))| live(*expiry)).map(|(key, _)| *key).collect();
+                let expected: Vec<u8> = model
+                    .iter()
+                    .filter(|(_, (_, expiry))| live(*expiry))
+                    .map(|(key, _)| *key)
+                    .collect();
                 prop_assert_eq!(store.len(now_ms), expected.len());
                 for count in [1, 3, 100] {
-                    let mut keys: Vec<u8> = scan_all(&store, count, now_ms).iter().map(|key| key[0]).collect();
+                    let mut keys: Vec<u8> =
+                        scan_all(&store, count, now_ms).iter().map(|key| key[0]).collect();
                     keys.sort_unstable();
                     prop_assert_eq!(&keys, &expected);
                 }
                 for (key, (value, expiry)) in &model {
-                    let found = store.get(&[*key], now_ms).map(|record| (record.value_slice().to_vec(), record.expires_at_ms()));
+                    let found = store
+                        .get(&[*key], now_ms)
+                        .map(|record| (record.value_slice().to_vec(), record.expires_at_ms()));
                     prop_assert_eq!(found, live(*expiry).then(|| (value.clone(), *expiry)));
                 }
             }
             for (view, model) in views {
-                let records: BTreeMap<u8, (Vec<u8>, Option<u64>)> =
-                    view.records().map(|record| (record.key()[0], (record.value_slice().to_vec(), record.expires_at_ms()))).collect();
+                let records: BTreeMap<u8, (Vec<u8>, Option<u64>)> = view
+                    .records()
+                    .map(|record| {
+                        (record.key()[0], (record.value_slice().to_vec(), record.expires_at_ms()))
+                    })
+                    .collect();
                 prop_assert_eq!(records, model);
             }
         }

@@ -84,7 +84,7 @@ impl Record {
         let [position @ .., _, _] = position.to_le_bytes();
         scratch.clear();
         codec::put_bytes(scratch, key);
-        codec::put_varint(scratch, expires_at_ms.map_or(0, |at_ms| at_ms.saturating_add(1)));
+        codec::put_varint(scratch, codec::optional(expires_at_ms));
         codec::put_varint(scratch, version);
         Self(match value {
             Value::Packed(value_type, value) => {
@@ -96,11 +96,8 @@ impl Record {
             }
             Value::Collection(collection) if collection.is_small() => {
                 collection.encode(&mut |bytes| scratch.extend_from_slice(bytes));
-                Layout::Packed(
-                    position,
-                    collection.value_type(),
-                    ThinArc::from_header_and_slice((), scratch),
-                )
+                let packed = ThinArc::from_header_and_slice((), scratch);
+                Layout::Packed(position, collection.value_type(), packed)
             }
             Value::Collection(collection) => Layout::Large(
                 position,
@@ -177,14 +174,8 @@ impl Record {
             encoded.truncate(version_at);
             codec::put_varint(encoded, version);
             if collection.is_small() {
-                *self = Self::new(
-                    self.position(),
-                    self.key(),
-                    self.stored_value(),
-                    self.expires_at_ms(),
-                    version,
-                    scratch,
-                );
+                let (value, expiry_ms) = (self.stored_value(), self.expires_at_ms());
+                *self = Self::new(self.position(), self.key(), value, expiry_ms, version, scratch);
             }
         }
         Some((result, is_void))
@@ -256,11 +247,9 @@ impl Record {
     }
 
     pub(super) fn is_live(&self, now_ms: u64) -> bool {
+        let has_live_field = |hash: &Hash| hash.expired_len(now_ms) < hash.len();
         self.expires_at_ms().is_none_or(|expires_at_ms| now_ms < expires_at_ms)
-            && self
-                .large()
-                .and_then(Hash::of)
-                .is_none_or(|hash| hash.expired_len(now_ms) < hash.len())
+            && self.large().and_then(Hash::of).is_none_or(has_live_field)
     }
 
     /// Estimates the memory that the record takes in the store, the same on every replica.

@@ -9,8 +9,6 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
 
-use bytes::Buf;
-
 use super::hash::Order;
 use super::record::Value;
 use super::snapshot::{BYTES_MAX, SnapshotError, TYPE_BITS};
@@ -22,23 +20,18 @@ use crate::codec;
 const THREADS: usize = 3;
 /// Fewer records are not worth a thread. Simulations have no threads, and stay below this.
 const PARALLEL_FROM: u64 = 100_000;
-const PIECE_BYTES: usize = 1 << 20;
-
-struct Piece {
-    number: usize,
-    bytes: Vec<u8>,
-}
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// What decoding needs to know of the store.
 #[derive(Clone, Copy)]
-struct Rules {
+struct Format {
     order: Order,
     revision: u64,
 }
 
 /// The output of one thread.
 #[derive(Default)]
-struct Made {
+struct Decoded {
     /// One large allocation returns to the system. Small ones would fragment the heap.
     records: Vec<Record>,
     /// Sorted by key. The prefix decides most comparisons without a cache miss.
@@ -64,59 +57,62 @@ pub(super) fn read(
     count: u64,
     input: &mut impl BufRead,
 ) -> Result<(), SnapshotError> {
-    let rules = Rules { order: database.order, revision };
-    let made = if count < PARALLEL_FROM {
-        let mut made = Made::default();
-        cut(count, input, |piece| made.take(piece, rules))?;
-        vec![made.sorted()]
+    let format = Format { order: database.order, revision };
+    let decoded = if count < PARALLEL_FROM {
+        let mut decoded = Decoded::default();
+        split(count, input, |chunk| decoded.take(chunk, format))?;
+        vec![decoded.sorted()]
     } else {
-        make_in_parallel(count, input, rules)?
+        decode_in_parallel(count, input, format)?
     };
-    assemble(database, made)
+    assemble(database, decoded)
 }
 
-fn make_in_parallel(
+fn decode_in_parallel(
     count: u64,
     input: &mut impl BufRead,
-    rules: Rules,
-) -> Result<Vec<Made>, SnapshotError> {
+    format: Format,
+) -> Result<Vec<Decoded>, SnapshotError> {
     thread::scope(|scope| {
         let start = |_| {
-            let (sender, pieces) = mpsc::sync_channel(2);
-            (sender, scope.spawn(move || make(&pieces, rules)))
+            let (sender, chunks) = mpsc::sync_channel(2);
+            (sender, scope.spawn(move || decode(&chunks, format)))
         };
         let (senders, threads): (Vec<_>, Vec<_>) = (0..THREADS).map(start).unzip();
         // Round robin: the chunks have about the same size.
-        let cut = cut(count, input, |piece| {
-            senders[piece.number % THREADS].send(piece).expect("a thread takes all of its pieces");
+        let mut next = 0;
+        let result = split(count, input, |chunk| {
+            senders[next % THREADS].send(chunk).expect("a thread drains its channel");
+            next += 1;
             Ok(())
         });
         drop(senders);
-        let made =
-            threads.into_iter().map(|thread| thread.join().expect("making records does not panic"));
-        let made: Result<Vec<Made>, SnapshotError> = made.collect();
-        cut.and(made)
+        let decoded = threads
+            .into_iter()
+            .map(|thread| thread.join().expect("decoding records does not panic"));
+        let decoded: Result<Vec<Decoded>, SnapshotError> = decoded.collect();
+        result.and(decoded)
     })
 }
 
-fn make(pieces: &Receiver<Piece>, rules: Rules) -> Result<Made, SnapshotError> {
-    let mut made = Made::default();
+fn decode(chunks: &Receiver<Vec<u8>>, format: Format) -> Result<Decoded, SnapshotError> {
+    let mut decoded = Decoded::default();
     let mut result = Ok(());
-    for piece in pieces {
+    for chunk in chunks {
         // Drain the channel after an error, too: the reader keeps sending.
-        result = result.and_then(|()| made.take(piece, rules));
+        result = result.and_then(|()| decoded.take(chunk, format));
     }
-    result.map(|()| made.sorted())
+    result.map(|()| decoded.sorted())
 }
 
 /// Splits the stream into chunks of whole records.
-fn cut(
+fn split(
     count: u64,
     input: &mut impl BufRead,
-    mut hand_out: impl FnMut(Piece) -> Result<(), SnapshotError>,
+    mut emit: impl FnMut(Vec<u8>) -> Result<(), SnapshotError>,
 ) -> Result<(), SnapshotError> {
     let mut left = count;
-    let mut piece = Piece { number: 0, bytes: Vec::new() };
+    let mut chunk = Vec::new();
     while left > 0 {
         let buffered = input.fill_buf()?;
         if buffered.is_empty() {
@@ -129,17 +125,16 @@ fn cut(
             whole += bytes;
             left -= 1;
         }
-        piece.bytes.extend_from_slice(&buffered[..whole]);
+        chunk.extend_from_slice(&buffered[..whole]);
         input.consume(whole);
         if left > 0 {
             // The next record extends beyond the buffer.
-            copy_record(input, &mut piece.bytes)?;
+            copy_record(input, &mut chunk)?;
             left -= 1;
         }
-        if piece.bytes.len() >= PIECE_BYTES || left == 0 {
-            let number = piece.number + 1;
-            let bytes = Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 8);
-            hand_out(mem::replace(&mut piece, Piece { number, bytes }))?;
+        if chunk.len() >= CHUNK_BYTES || left == 0 {
+            let bytes = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
+            emit(mem::replace(&mut chunk, bytes))?;
         }
     }
     Ok(())
@@ -150,10 +145,8 @@ fn record_bytes(bytes: &[u8]) -> Option<usize> {
     let mut rest = bytes;
     codec::take_varint(&mut rest)?;
     codec::take_varint(&mut rest)?;
-    for _ in 0..2 {
-        let length = usize::try_from(codec::take_varint(&mut rest)?).ok()?;
-        rest = rest.get(length..)?;
-    }
+    codec::take_slice(&mut rest)?;
+    codec::take_slice(&mut rest)?;
     Some(bytes.len() - rest.len())
 }
 
@@ -170,14 +163,14 @@ fn copy_record(input: &mut impl BufRead, out: &mut Vec<u8>) -> Result<(), Snapsh
     Ok(())
 }
 
-impl Made {
-    fn take(&mut self, piece: Piece, rules: Rules) -> Result<(), SnapshotError> {
-        let mut rest = &piece.bytes[..];
+impl Decoded {
+    fn take(&mut self, chunk: Vec<u8>, format: Format) -> Result<(), SnapshotError> {
+        let mut rest = &chunk[..];
         let mut scratch = Vec::new();
-        while rest.has_remaining() {
-            let record = take_record(&mut rest, rules, &mut scratch)
+        while !rest.is_empty() {
+            let record = take_record(&mut rest, format, &mut scratch)
                 .ok_or(SnapshotError::Damaged("a record cannot be understood"))?;
-            if !(1..=rules.revision).contains(&record.version()) {
+            if !(1..=format.revision).contains(&record.version()) {
                 return Err(SnapshotError::Damaged("a version that the store has not reached"));
             }
             self.keys.push((first_bytes(record.key()), record.clone()));
@@ -192,9 +185,9 @@ impl Made {
     }
 }
 
-fn take_record(bytes: &mut &[u8], rules: Rules, scratch: &mut Vec<u8>) -> Option<Record> {
-    let (tagged, type_bits) =
-        (codec::take_varint(bytes)?, if rules.order.is_by_slot { TYPE_BITS } else { 0 });
+fn take_record(bytes: &mut &[u8], format: Format, scratch: &mut Vec<u8>) -> Option<Record> {
+    let tagged = codec::take_varint(bytes)?;
+    let type_bits = if format.order.is_by_slot { TYPE_BITS } else { 0 };
     let (version, type_number) = (tagged >> type_bits, (tagged % (1 << type_bits)) as u8);
     let expires_at_ms = codec::take_varint(bytes)?.checked_sub(1);
     let (key, value) = (codec::take_slice(bytes)?, codec::take_slice(bytes)?);
@@ -202,18 +195,18 @@ fn take_record(bytes: &mut &[u8], rules: Rules, scratch: &mut Vec<u8>) -> Option
     let value = if type_number == 0 {
         Value::copy(value, true)
     } else {
-        collection = Collection::decode(type_number, value, rules.order.seed)?;
+        collection = Collection::decode(type_number, value, format.order.seed)?;
         Value::Collection(&collection)
     };
-    Some(Record::new(rules.order.position(key), key, value, expires_at_ms, version, scratch))
+    Some(Record::new(format.order.position(key), key, value, expires_at_ms, version, scratch))
 }
 
-fn assemble(database: &mut Database, made: Vec<Made>) -> Result<(), SnapshotError> {
+fn assemble(database: &mut Database, decoded: Vec<Decoded>) -> Result<(), SnapshotError> {
     let mut records = Vec::new();
     let mut keys = Vec::new();
-    for made in made {
-        records.extend(made.records);
-        keys.extend(made.keys);
+    for decoded in decoded {
+        records.extend(decoded.records);
+        keys.extend(decoded.keys);
     }
     // Merges the threads' runs; only those of a cluster with another hash key need more.
     records.sort_by(Record::order);
@@ -248,7 +241,7 @@ mod tests {
         let mut store = Store::packed(7, false);
         for key in 0..keys {
             let value =
-                vec![key as u8; if key % 500 == 0 { PIECE_BYTES + 10 } else { key as usize % 700 }];
+                vec![key as u8; if key % 500 == 0 { CHUNK_BYTES + 10 } else { key as usize % 700 }];
             let expires_at_ms = (key % 3 == 0).then_some(u64::from(key) + 1);
             store.set(format!("key:{key}").as_bytes(), &value, expires_at_ms);
         }
@@ -263,16 +256,18 @@ mod tests {
         let mut store = Store::packed(hash_key, false);
         store.revision = codec::read_varint(&mut input)?;
         let count = codec::read_varint(&mut input)?;
-        let rules = Rules { order: store.databases[0].order, revision: store.revision };
+        let format = Format { order: store.databases[0].order, revision: store.revision };
         match parallel {
-            true => assemble(&mut store.databases[0], make_in_parallel(count, &mut input, rules)?)?,
+            true => {
+                assemble(&mut store.databases[0], decode_in_parallel(count, &mut input, format)?)?
+            }
             false => read(&mut store.databases[0], store.revision, count, &mut input)?,
         }
         Ok(store)
     }
 
     #[test]
-    fn threads_make_what_one_makes_also_in_the_order_of_another_hash_key() {
+    fn parallel_restore_equals_serial_with_any_hash_key() {
         let (store, bytes) = filled(3000);
         for (hash_key, parallel) in [(7, false), (7, true), (8, false), (8, true)] {
             let loaded = load(&bytes, hash_key, parallel).unwrap();
@@ -289,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_record_is_an_error_and_nobody_waits_for_ever() {
+    fn damaged_record_fails_without_a_deadlock() {
         let (store, bytes) = filled(2000);
         for parallel in [false, true] {
             assert!(matches!(

@@ -80,11 +80,9 @@ fn write_record(
 ) -> io::Result<()> {
     let (version, mut length) = (record.version(), 0);
     header.clear();
-    codec::put_varint(
-        header,
-        if has_types { version << TYPE_BITS | record.value_type() as u64 } else { version },
-    );
-    codec::put_varint(header, record.expires_at_ms().map_or(0, |at_ms| at_ms.saturating_add(1)));
+    let tagged = version << TYPE_BITS | record.value_type() as u64;
+    codec::put_varint(header, if has_types { tagged } else { version });
+    codec::put_varint(header, codec::optional(record.expires_at_ms()));
     codec::put_bytes(header, record.key());
     record.encode_value(&mut |bytes| length += bytes.len());
     codec::put_varint(header, length as u64);
@@ -115,9 +113,7 @@ impl Store {
     }
 
     pub(crate) fn read_trailer(&mut self, input: &mut impl BufRead) -> Result<(), SnapshotError> {
-        let mut skew_ms = [0; 8];
-        input.read_exact(&mut skew_ms)?;
-        self.skew_ms = i64::from_le_bytes(skew_ms);
+        self.skew_ms = i64::from_le_bytes(codec::read_array(input)?);
         for index in 0..self.stored_databases() {
             let mut removed = RemovedVersions::read(input)?;
             if self.has_types() {

@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use triomphe::Arc;
 
+use super::types::Contents;
 use crate::codec::{self, Sink, Varint};
 
 /// A leaf with several entries is split beyond either limit: it is searched linearly.
@@ -268,21 +269,36 @@ fn merge_with_previous(children: &mut Vec<Node>, index: usize) {
     children.remove(index);
 }
 
-impl Tree {
-    pub fn len(&self) -> usize {
+impl Contents for Tree {
+    fn new(_: u64) -> Self {
+        Self::default()
+    }
+
+    fn len(&self) -> usize {
         self.root.as_ref().map_or(0, |root| root.len)
     }
 
     /// Returns the size of the entries with their lengths.
-    pub fn bytes(&self) -> usize {
+    fn bytes(&self) -> usize {
         self.root.as_ref().map_or(0, |root| root.bytes)
     }
 
-    /// Counts changes. Only the difference of two readings has a meaning.
-    pub fn edits(&self) -> u64 {
+    fn edits(&self) -> u64 {
         self.edits
     }
 
+    /// Writes the size, then the leaves as they are.
+    fn encode(&self, out: &mut Sink<'_>) {
+        out(&Varint::new(self.bytes() as u64));
+        self.root.iter().for_each(|root| root.write_leaves(out));
+    }
+
+    fn decode(input: &mut &[u8], _: u64) -> Option<Self> {
+        Tree::decode(input)
+    }
+}
+
+impl Tree {
     pub fn get(&self, rank: usize) -> Option<&[u8]> {
         let (leaf, rank) = self.root.as_ref().filter(|root| rank < root.len)?.leaf_at(rank);
         entries(leaf).nth(rank)
@@ -351,10 +367,8 @@ impl Tree {
                     (node, next) = (&children[index], children.get(index + 1).or(next));
                 }
                 Content::Leaf(leaf) => {
-                    return match entries(leaf)
-                        .enumerate()
-                        .find(|(_, entry)| head(entry) >= wanted && *entry >= probe)
-                    {
+                    let is_at_least = |entry: &[u8]| head(entry) >= wanted && entry >= probe;
+                    return match entries(leaf).enumerate().find(|(_, entry)| is_at_least(entry)) {
                         Some((index, entry)) => (rank + index, Some(entry)),
                         None => (rank + node.len, next.map(Node::first)),
                     };
@@ -389,12 +403,6 @@ impl Tree {
     pub fn range(&self, ranks: Range<usize>, is_reverse: bool) -> Iter<'_> {
         let ranks = ranks.start..ranks.end.min(self.len());
         Iter { tree: self, ranks, is_reverse, ahead: &[], behind: Vec::new(), visited_bytes: 0 }
-    }
-
-    /// Writes the size in bytes, then the leaves as they are.
-    pub fn encode(&self, out: &mut Sink<'_>) {
-        out(&Varint::new(self.bytes() as u64));
-        self.root.iter().for_each(|root| root.write_leaves(out));
     }
 
     pub fn decode(input: &mut &[u8]) -> Option<Self> {

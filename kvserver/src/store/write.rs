@@ -234,8 +234,8 @@ impl Store {
     pub(crate) fn delete(&mut self, key: &[u8], now_ms: u64, event: Event) -> bool {
         let database = &mut self.databases[self.selected];
         let Some(record) = database.take(key) else { return false };
-        let (group, was_live) =
-            (database.order.removal_group(record.position()), record.is_live(now_ms));
+        let group = database.order.removal_group(record.position());
+        let was_live = record.is_live(now_ms);
         let highest =
             database.removed.as_mut().and_then(|removed| removed.note(group, record.version()));
         self.save(|| Undo::Removal { group, highest });
@@ -298,11 +298,8 @@ impl Store {
         // The keys that leave count as removed.
         let removed = [first, second].map(|index| {
             let database = &self.databases[index];
-            let mut removed = database
-                .removed
-                .clone()
-                .filter(|_| database.len == 0)
-                .unwrap_or(RemovedVersions::new(revision));
+            let unchanged = database.removed.clone().filter(|_| database.len == 0);
+            let mut removed = unchanged.unwrap_or(RemovedVersions::new(revision));
             removed.arrival = revision + 1;
             (index, removed)
         });

@@ -25,50 +25,22 @@ const COUNT_DEFAULT: usize = 1000;
 /// Caps `BLOCK`, because the wait does not notice a client that disconnects.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-#[derive(Debug, PartialEq, Eq)]
-struct Request {
-    seen: u64,
-    filter: Filter,
-    count_max: usize,
-    wait: Duration,
-}
-
-fn parse(arguments: &[Bytes]) -> Result<Request, Frame> {
-    let positive = |argument: &Bytes| u64::try_from(integer(argument)?).map_err(|_| SYNTAX_ERROR);
-    let mut query = Request {
-        seen: positive(&arguments[1])?,
-        filter: Filter::Everything,
-        count_max: COUNT_DEFAULT,
-        wait: Duration::ZERO,
-    };
-    let mut options = arguments[2..].chunks_exact(2);
-    for option in &mut options {
-        let value = &option[1];
-        match option[0].to_ascii_uppercase().as_slice() {
-            b"KEY" if query.filter == Filter::Everything => {
-                query.filter = Filter::Key(value.to_vec())
-            }
-            b"PREFIX" if query.filter == Filter::Everything => {
-                query.filter = Filter::Prefix(value.to_vec())
-            }
-            b"COUNT" => {
-                query.count_max = usize::try_from(positive(value)?).unwrap_or(usize::MAX).max(1)
-            }
+pub fn changes(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+    let unsigned = |argument: &Bytes| u64::try_from(integer(argument)?).map_err(|_| SYNTAX_ERROR);
+    let (seen, mut options) = (unsigned(&args[1])?, Options(&args[2..]));
+    let (mut filter, mut count_max, mut wait) = (Filter::Everything, COUNT_DEFAULT, Duration::ZERO);
+    while let Some(option) = options.keyword() {
+        let value = options.value()?;
+        match &*option {
+            "KEY" if filter == Filter::Everything => filter = Filter::Key(value.to_vec()),
+            "PREFIX" if filter == Filter::Everything => filter = Filter::Prefix(value.to_vec()),
+            "COUNT" => count_max = unsigned(value)?.max(1) as usize,
             // 0 means as long as possible, as in Redis.
-            b"BLOCK" => {
-                query.wait = match positive(value)? {
-                    0 => WAIT_MAX,
-                    milliseconds => Duration::from_millis(milliseconds).min(WAIT_MAX),
-                };
-            }
+            "BLOCK" if value == "0" => wait = WAIT_MAX,
+            "BLOCK" => wait = Duration::from_millis(unsigned(value)?).min(WAIT_MAX),
             _ => return Err(SYNTAX_ERROR),
         }
     }
-    if options.remainder().is_empty() { Ok(query) } else { Err(SYNTAX_ERROR) }
-}
-
-pub fn changes(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let Request { seen, filter, count_max, wait } = parse(args)?;
     // Earlier replies must not wait for the next change.
     connection.flush();
     let page =
@@ -79,27 +51,20 @@ pub fn changes(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     Ok(array![page.seen, Frame::array(page.changes.into_iter().map(change))])
 }
 
-fn change(change: Change) -> Frame {
-    let bytes = |bytes: &[u8]| Frame::Bulk(Bytes::copy_from_slice(bytes));
-    let expiry =
-        |at_ms: Option<u64>| at_ms.map_or(Frame::Nil, |at_ms| Frame::Integer(at_ms as i64));
-    let (kind, rest) = match change.kind {
-        ChangeKind::Set { key, value, expires_at_ms } => {
-            ("set", vec![bytes(&key), Frame::Bulk(value), expiry(expires_at_ms)])
+fn change(Change { revision, kind }: Change) -> Frame {
+    use ChangeKind::*;
+    let time = |at_ms: Option<u64>| at_ms.map(|at_ms| at_ms as i64);
+    match kind {
+        Set { key, value, expires_at_ms } => {
+            array![revision, "set", &*key, value, time(expires_at_ms)]
         }
-        ChangeKind::Appended { key, suffix } => ("append", vec![bytes(&key), Frame::Bulk(suffix)]),
-        ChangeKind::Expiry { key, expires_at_ms } => {
-            ("expiry", vec![bytes(&key), expiry(expires_at_ms)])
-        }
-        ChangeKind::Removed { key } => ("del", vec![bytes(&key)]),
-        ChangeKind::Expired { key } => ("expired", vec![bytes(&key)]),
-        ChangeKind::Modified { key, event } => {
-            ("modified", vec![bytes(&key), Frame::bulk(&*event)])
-        }
-        ChangeKind::Swapped => ("swapdb", vec![]),
-        ChangeKind::InDatabase(_, kind) => return self::change(Change { kind: *kind, ..change }),
-        ChangeKind::Cleared => ("clear", vec![]),
-    };
-    let head = [Frame::Integer(change.revision as i64), Frame::bulk(kind)];
-    Frame::Array(head.into_iter().chain(rest).collect())
+        Appended { key, suffix } => array![revision, "append", &*key, suffix],
+        Expiry { key, expires_at_ms } => array![revision, "expiry", &*key, time(expires_at_ms)],
+        Removed { key } => array![revision, "del", &*key],
+        Expired { key } => array![revision, "expired", &*key],
+        Modified { key, event } => array![revision, "modified", &*key, event],
+        Swapped => array![revision, "swapdb"],
+        Cleared => array![revision, "clear"],
+        InDatabase(_, kind) => change(Change { revision, kind: *kind }),
+    }
 }

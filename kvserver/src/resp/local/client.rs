@@ -109,8 +109,8 @@ pub fn list(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 pub fn kill(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let (mut clients, is_by_address) = (connection.front.clients().all(), args.len() == 3);
     let by_address = [Bytes::from("ADDR"), args[2].clone()];
-    let (mut options, mut skips_me) =
-        (Options(if is_by_address { &by_address } else { &args[2..] }), !is_by_address);
+    let mut options = Options(if is_by_address { &by_address } else { &args[2..] });
+    let mut skips_me = !is_by_address;
     while let Some(option) = options.keyword() {
         let value = options.value()?;
         match &*option {
@@ -173,11 +173,8 @@ pub fn wait_while_paused(connection: &mut Connection, call: &Call) -> bool {
 fn wait_out(connection: &mut Connection, call: &Call) -> bool {
     const WAIT_MS_MAX: u64 = 60_000;
     connection.run_batch();
-    let calls = if call.spec.name == "exec" {
-        connection.transaction.calls().to_vec()
-    } else {
-        vec![call.clone()]
-    };
+    let is_exec = call.spec.name == "exec";
+    let calls = if is_exec { connection.transaction.calls().to_vec() } else { vec![call.clone()] };
     let writes = calls.iter().any(|call| may_write(connection, call));
     let hub = &connection.front.hub;
     let left_ms =

@@ -97,11 +97,8 @@ impl Config {
 
     /// Returns the lower of `maxmemory` and the limit of the configuration file; 0 for none.
     pub fn memory_bytes_max(&self, replicated: u64) -> u64 {
-        [replicated, self.node.memory_bytes_max]
-            .into_iter()
-            .filter(|limit| *limit > 0)
-            .min()
-            .unwrap_or(0)
+        let limits = [replicated, self.node.memory_bytes_max];
+        limits.into_iter().filter(|limit| *limit > 0).min().unwrap_or(0)
     }
 }
 
@@ -208,11 +205,9 @@ pub fn set(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         let (name, parameter) = found.ok_or_else(|| {
             error!("ERR Unknown option or number of arguments for CONFIG SET - '{given}'")
         })?;
-        let checked = if wanted.insert(*name, value).is_some() {
-            Err("duplicate parameter".into())
-        } else {
-            check(parameter, value)
-        };
+        let repeats = wanted.insert(*name, value).is_some();
+        let checked =
+            if repeats { Err("duplicate parameter".into()) } else { check(parameter, value) };
         checked.map_err(|cause| {
             error!("ERR CONFIG SET failed (possibly related to argument '{given}') - {cause}")
         })?;

@@ -80,29 +80,17 @@ fn describe(spec: &Spec) -> Frame {
         .iter()
         .any(|keys| !matches!(keys.search, Search::Range { .. }) || spec.has(flag::ALL_KEYS));
     let flags = flag::NAMES.iter().filter(|(flag, _)| spec.has(*flag)).map(|(_, name)| *name);
-    let (flags, (first, last, step)) =
-        (words(flags.chain(has_movable_keys.then_some("movablekeys"))), spec.key_range());
+    let flags = words(flags.chain(has_movable_keys.then_some("movablekeys")));
+    let (first, last, step) = spec.key_range();
     let categories = Frame::Set(
         spec.categories().map(|name| Frame::Status(format!("@{name}").into())).collect(),
     );
-    let (keys, subcommands) = (
-        Frame::Set(spec.keys.iter().map(describe_keys).collect()),
-        spec.subcommands.iter().map(describe),
-    );
+    let keys = Frame::Set(spec.keys.iter().map(describe_keys).collect());
+    let subcommands = spec.subcommands.iter().map(describe);
     let subcommands =
         if spec.subcommands.is_empty() { words([]) } else { Frame::array(subcommands) };
-    array![
-        spec.name,
-        i64::from(spec.arity),
-        flags,
-        first,
-        last,
-        step,
-        categories,
-        words([]),
-        keys,
-        subcommands
-    ]
+    let (arity, tips) = (i64::from(spec.arity), words([]));
+    array![spec.name, arity, flags, first, last, step, categories, tips, keys, subcommands]
 }
 
 fn describe_keys(&KeySpec { start, search, access }: &KeySpec) -> Frame {
@@ -112,32 +100,23 @@ fn describe_keys(&KeySpec { start, search, access }: &KeySpec) -> Frame {
     let index = typed("index", &[("index", start.into())]);
     let after =
         |word: &str| typed("keyword", &[("keyword", word.into()), ("startfrom", start.into())]);
-    let range = |last: i64, step: usize, limit: usize| {
-        typed(
-            "range",
-            &[("lastkey", last.into()), ("keystep", step.into()), ("limit", limit.into())],
-        )
+    let numbers =
+        |name, spec: [(&str, i64); 3]| typed(name, &spec.map(|(name, at)| (name, at.into())));
+    let range = |last, step, limit| {
+        numbers("range", [("lastkey", last), ("keystep", step), ("limit", limit)])
     };
     let (begin, find) = match search {
         Search::Range { last, step } => {
-            (index, range(if last < 0 { last } else { last - start as i64 }, step, 0))
+            (index, range(if last < 0 { last } else { last - start as i64 }, step as i64, 0))
         }
-        Search::Counted => (
-            index,
-            typed(
-                "keynum",
-                &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]
-                    .map(|(name, at)| (name, Frame::Integer(at))),
-            ),
-        ),
+        Search::Counted => {
+            (index, numbers("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]))
+        }
         Search::After(word) => (after(word), range(0, 1, 0)),
         Search::Streams => (after("STREAMS"), range(-1, 1, 2)),
     };
-    Frame::fields([
-        ("flags", words(access.split(' '))),
-        ("begin_search", begin),
-        ("find_keys", find),
-    ])
+    let flags = words(access.split(' '));
+    Frame::fields([("flags", flags), ("begin_search", begin), ("find_keys", find)])
 }
 
 pub fn getkeys(_: &mut Connection, args: &[Bytes], with_flags: bool) -> Outcome {

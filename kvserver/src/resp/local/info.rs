@@ -107,16 +107,12 @@ impl Report<'_> {
 }
 
 pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let (front, is_named) =
-        (connection.front, |name| args[1..].iter().any(|section| is(section, name)));
-    let mut report = Report {
-        front,
-        info: &front.cluster.info(),
-        figures: &front.cluster.figures(),
-        text: String::new(),
-    };
-    let (wants_all, wants_default) =
-        (is_named("all") || is_named("everything"), args.len() == 1 || is_named("default"));
+    let front = connection.front;
+    let is_named = |name| args[1..].iter().any(|section| is(section, name));
+    let (info, figures) = (&front.cluster.info(), &front.cluster.figures());
+    let mut report = Report { front, info, figures, text: String::new() };
+    let wants_all = is_named("all") || is_named("everything");
+    let wants_default = args.len() == 1 || is_named("default");
     for (title, section) in SECTIONS {
         if wants_all || is_named(title) || (wants_default && title != "Commandstats") {
             _ = write!(report.text, "\r\n# {title}\r\n");
@@ -155,25 +151,19 @@ fn clients(report: &mut Report) {
 
 fn memory(report: &mut Report) {
     let (figures, [resident, _]) = (report.figures, super::memory::resident_bytes());
+    let limit = figures.settings.get(Setting::MemoryBytesMax);
+    let fragmentation = resident as f64 / figures.used_bytes() as f64;
     for (name, bytes) in [
         ("used_memory", figures.used_bytes()),
         ("used_memory_rss", resident),
         ("used_memory_peak", figures.peak_bytes.max(figures.used_bytes())),
         ("used_memory_scripts", figures.scripts.bytes),
-        (
-            "maxmemory",
-            report.front.config.memory_bytes_max(figures.settings.get(Setting::MemoryBytesMax)),
-        ),
+        ("maxmemory", report.front.config.memory_bytes_max(limit)),
     ] {
         let power = bytes.max(1).ilog2() as usize / 10;
         let (amount, decimals) = (bytes as f64 / (1_u64 << (10 * power)) as f64, 2 * power.min(1));
-        report.add(&[
-            (name, &bytes),
-            (
-                &format!("{name}_human"),
-                &format_args!("{amount:.decimals$}{}", &"BKMGTPE"[power..=power]),
-            ),
-        ]);
+        let human = format!("{amount:.decimals$}{}", &"BKMGTPE"[power..=power]);
+        report.add(&[(name, &bytes), (&format!("{name}_human"), &human)]);
     }
     report.add(&[
         ("used_memory_dataset", &figures.bytes),
@@ -181,10 +171,7 @@ fn memory(report: &mut Report) {
         ("number_of_functions", &figures.scripts.functions),
         ("number_of_libraries", &figures.scripts.libraries),
         ("maxmemory_policy", &"noeviction"),
-        (
-            "mem_fragmentation_ratio",
-            &format_args!("{:.2}", resident as f64 / figures.used_bytes() as f64),
-        ),
+        ("mem_fragmentation_ratio", &format_args!("{fragmentation:.2}")),
         ("mem_allocator", &"libc"),
         ("lazyfree_pending_objects", &u8::from(figures.has_cleared)),
         ("lazyfreed_objects", &0),
@@ -194,15 +181,13 @@ fn memory(report: &mut Report) {
 /// Reports the Raft log as the append-only file, and snapshots as RDB saves.
 fn persistence(report: &mut Report) {
     let state = report.front.hub.stats.lock();
-    let (is_saving, status) =
-        (u8::from(state.saves_in_progress > 0), if state.has_save_failed { "err" } else { "ok" });
+    let is_saving = u8::from(state.saves_in_progress > 0);
+    let status = if state.has_save_failed { "err" } else { "ok" };
+    let unsaved = report.figures.revision.saturating_sub(state.saved_revision);
     report.add(&[
         ("loading", &0),
         ("async_loading", &0),
-        (
-            "rdb_changes_since_last_save",
-            &report.figures.revision.saturating_sub(state.saved_revision),
-        ),
+        ("rdb_changes_since_last_save", &unsaved),
         ("rdb_bgsave_in_progress", &is_saving),
         ("rdb_last_save_time", &unix_time().as_secs()),
         ("rdb_last_bgsave_status", &status),
@@ -258,10 +243,8 @@ fn commands(report: &mut Report) {
     for (spec, CommandCounters { calls, total_us, rejected, failed, .. }) in
         report.front.hub.stats.lock().counters.used()
     {
-        let times = format!(
-            "usec={total_us},usec_per_call={:.2}",
-            *total_us as f64 / (*calls).max(1) as f64
-        );
+        let each_us = *total_us as f64 / (*calls).max(1) as f64;
+        let times = format!("usec={total_us},usec_per_call={each_us:.2}");
         report.add(&[(
             &format!("cmdstat_{}", spec.name),
             &format_args!("calls={calls},{times},rejected_calls={rejected},failed_calls={failed}"),
@@ -300,9 +283,6 @@ fn keyspace(report: &mut Report) {
     for (index, (keys, expires)) in
         report.figures.keys.iter().enumerate().filter(|(_, (keys, _))| *keys > 0)
     {
-        report.add(&[(
-            &format!("db{index}"),
-            &format_args!("keys={keys},expires={expires},avg_ttl=0"),
-        )]);
+        _ = write!(report.text, "db{index}:keys={keys},expires={expires},avg_ttl=0\r\n");
     }
 }

@@ -62,8 +62,8 @@ pub fn resident_bytes() -> [u64; 2] {
 
 pub fn stats(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     let (figures, [resident, _]) = (connection.front.cluster.figures(), resident_bytes());
-    let (keys, used) =
-        (figures.keys.iter().map(|(keys, _)| *keys as u64).sum::<u64>(), figures.used_bytes());
+    let keys = figures.keys.iter().map(|(keys, _)| *keys as u64).sum::<u64>();
+    let used = figures.used_bytes();
     Ok(Frame::fields([
         ("peak.allocated", figures.peak_bytes.max(used).into()),
         ("total.allocated", used.into()),
@@ -81,10 +81,11 @@ pub fn stats(connection: &mut Connection, _: &[Bytes]) -> Outcome {
 }
 
 pub fn doctor(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    let (data, [resident, peak]) =
-        (connection.front.cluster.figures().bytes >> 20, resident_bytes().map(|bytes| bytes >> 20));
+    let data = connection.front.cluster.figures().bytes >> 20;
+    let [resident, peak] = resident_bytes().map(|bytes| bytes >> 20);
     Ok(Frame::text(&format!(
-        "The data take {data} MiB. The process has {resident} MiB resident, and had {peak} MiB at most.\n\
-         The rest is the recent log, the change feed, connections, and memory that the allocator keeps.\n"
+        "The data take {data} MiB. The process has {resident} MiB resident, and had {peak} MiB at \
+         most.\nThe rest is the recent log, the change feed, connections, and memory that the \
+         allocator keeps.\n"
     )))
 }

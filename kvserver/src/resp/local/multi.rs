@@ -113,10 +113,8 @@ pub fn unwatch(connection: &mut Connection, _: &[Bytes]) -> Outcome {
 
 pub fn watch(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     ensure!(!connection.transaction.is_queueing(), "ERR WATCH inside MULTI is not allowed");
-    let (bytes, limit) = (
-        connection.transaction.watched_bytes as u64,
-        connection.front.options().limits.request_bytes_max,
-    );
+    let bytes = connection.transaction.watched_bytes as u64;
+    let limit = connection.front.options().limits.request_bytes_max;
     ensure!(
         bytes <= limit,
         "ERR watched keys are {bytes} bytes, the limit is {limit} (request_bytes_max)"
@@ -163,13 +161,8 @@ pub fn exec(connection: &mut Connection, args: &[Bytes]) -> Outcome {
             }
         });
     }
-    let guards = watched.into_iter().map(|((database, key), (version, revision))| Guard {
-        database,
-        key,
-        version,
-        revision,
-    });
-    let mut replies = run_stored(connection, guards, stored)?.into_iter();
+    let guard = |((database, key), (version, revision))| Guard { database, key, version, revision };
+    let mut replies = run_stored(connection, watched.into_iter().map(guard), stored)?.into_iter();
     connection.transaction.is_running = true;
     let replies = Frame::array(paced(steps).filter_map(|step| match step {
         Step::Stored => replies.next(),
@@ -204,12 +197,8 @@ fn run_stored(
         Frame::Nil => return Err(Frame::NilArray),
         error => return Err(error),
     };
-    calls
-        .iter()
-        .zip(&mut replies)
-        .filter(|(call, _)| publishes(call))
-        .zip(receivers)
-        .for_each(|((_, reply), count)| *reply = count);
+    let published = calls.iter().zip(&mut replies).filter(|(call, _)| publishes(call));
+    published.zip(receivers).for_each(|((_, reply), count)| *reply = count);
     stats::record(connection, calls, &replies);
     offload_if(calls.len() >= LONG_COST, || drop(batch));
     Ok(replies)

@@ -89,7 +89,7 @@ pub fn bgsave(connection: &mut Connection, args: &[Bytes], status: &'static str)
         "ERR Background save already in progress"
     );
     let snapshot = snapshot(connection.front);
-    crate::spawn("bgsave", move || drop(snapshot())).map_err(|cause| error!("ERR {cause}"))?;
+    squall_hook::spawn_named("bgsave", move || drop(snapshot()));
     Ok(Frame::status(status))
 }
 
@@ -102,11 +102,8 @@ pub fn shutdown(_: &mut Connection, _: &[Bytes]) -> Outcome {
 }
 
 pub fn lolwut(_: &mut Connection, _: &[Bytes]) -> Outcome {
-    Ok(Frame::text(&format!(
-        "Squall {}, as Redis ver. {}\n",
-        env!("CARGO_PKG_VERSION"),
-        super::info::REDIS_VERSION
-    )))
+    let (squall, redis) = (env!("CARGO_PKG_VERSION"), super::info::REDIS_VERSION);
+    Ok(Frame::text(&format!("Squall {squall}, as Redis ver. {redis}\n")))
 }
 
 pub fn modules(_: &mut Connection, _: &[Bytes]) -> Outcome {

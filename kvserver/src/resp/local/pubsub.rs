@@ -37,42 +37,28 @@ impl Subscriptions {
 
     fn confirmation(&self, topic: Topic, word: &str, name: Option<&Bytes>) -> Frame {
         let [channels, patterns, shards] = self.counts();
-        Frame::Push(vec![
-            topic.label(word),
-            name.into(),
-            if topic == Topic::Shard { shards } else { channels + patterns }.into(),
-        ])
+        let count = if topic == Topic::Shard { shards } else { channels + patterns };
+        Frame::Push(vec![topic.label(word), name.into(), count.into()])
     }
 }
 
 pub fn subscribe(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
-    let (cluster, started) = (&connection.front.cluster, Instant::now());
-    let mut index = cluster.committed_index();
-    while index.is_none()
-        && !connection.subscriptions.lacks_index
-        && started.elapsed() < LEADER_WAIT
-    {
+    let Connection { front, client, subscriptions, trailing, .. } = connection;
+    let started = Instant::now();
+    let mut index = front.cluster.committed_index();
+    while index.is_none() && !subscriptions.lacks_index && started.elapsed() < LEADER_WAIT {
         std::thread::sleep(LEADER_RETRY);
-        index = cluster.committed_index();
+        index = front.cluster.committed_index();
     }
-    connection.subscriptions.lacks_index |= index.is_none();
-    let (first, after_index) = (connection.trailing.len(), index.unwrap_or(UNKNOWN_INDEX));
+    subscriptions.lacks_index |= index.is_none();
+    let (first, after_index) = (trailing.len(), index.unwrap_or(UNKNOWN_INDEX));
     for name in paced(&args[1..]).map(|name| Bytes::copy_from_slice(name)) {
-        if connection.subscriptions.names[topic as usize].insert(name.clone()) {
-            lock(&connection.front.hub.subscribers).add(
-                topic,
-                &name,
-                &connection.client,
-                after_index,
-            );
+        if subscriptions.names[topic as usize].insert(name.clone()) {
+            lock(&front.hub.subscribers).add(topic, &name, client, after_index);
         }
-        connection.trailing.push(connection.subscriptions.confirmation(
-            topic,
-            "subscribe",
-            Some(&name),
-        ));
+        trailing.push(subscriptions.confirmation(topic, "subscribe", Some(&name)));
     }
-    Ok(connection.trailing.remove(first))
+    Ok(trailing.remove(first))
 }
 
 /// Lets subscriptions that began without a leader receive the messages of entries. Only a leader
@@ -123,11 +109,8 @@ pub fn leave_all(connection: &mut Connection) {
 
 /// Returns the sum of all nodes' results for each request.
 fn totals(front: &FrontEnd, requests: impl Iterator<Item = Frame>) -> Vec<Frame> {
-    front
-        .everywhere(requests)
-        .iter()
-        .map(|results| numbers(results).fold(0, i64::saturating_add).into())
-        .collect()
+    let results = front.everywhere(requests);
+    results.iter().map(|results| numbers(results).fold(0, i64::saturating_add).into()).collect()
 }
 
 pub fn numbers(results: &[Frame]) -> impl Iterator<Item = i64> {
@@ -163,8 +146,8 @@ fn names(front: &FrontEnd, topic: Topic) -> BTreeSet<Bytes> {
 
 pub fn channels(connection: &mut Connection, args: &[Bytes], topic: Topic) -> Outcome {
     ensure!(args.len() <= 3, SYNTAX_ERROR);
-    let (names, pattern) =
-        (names(connection.front, topic), args.get(2).map_or(&b"*"[..], |pattern| pattern));
+    let names = names(connection.front, topic);
+    let pattern = args.get(2).map_or(&b"*"[..], |pattern| pattern);
     Ok(offload_if(names.len() * pattern.len() >= LONG_COST, || {
         Frame::bulks(names.iter().filter(|name| glob::matches(pattern, name)))
     }))

@@ -77,30 +77,23 @@ pub fn finish_postponed(connection: &mut Connection, batch: &Batch, replies: &mu
         replies.truncate(at);
         replies.push(run_long(connection, &batch.calls[at]));
         if let rest @ [_, ..] = &batch.calls[at + 1..] {
-            replies.extend(connection.execute(&Arc::new(Batch {
-                script_steps: FIRST_STEPS,
-                ..connection.batch(rest.to_vec())
-            })));
+            let rest = Batch { script_steps: FIRST_STEPS, ..connection.batch(rest.to_vec()) };
+            replies.extend(connection.execute(&Arc::new(rest)));
         }
     }
 }
 
 fn run_long(connection: &mut Connection, call: &Call) -> Frame {
     let (started, scripts) = (connection.session.received, &connection.front.long_scripts);
-    let running = Arc::new(Running {
-        call: call.clone(),
-        started,
-        must_stop: false.into(),
-        was_killed: OnceLock::new(),
-    });
+    let (must_stop, was_killed) = Default::default();
+    let running = Arc::new(Running { call: call.clone(), started, must_stop, was_killed });
     scripts.change(|all| all.push(Arc::clone(&running)));
     let (mut reply, mut script_steps) = (PENDING, FIRST_STEPS);
     while reply == PENDING && !running.must_stop.load(Relaxed) {
-        (script_steps, connection.session.received) =
-            (script_steps.saturating_mul(STEPS_FACTOR), Instant::now());
-        reply = connection
-            .execute(&Arc::new(Batch { script_steps, ..connection.batch(vec![call.clone()]) }))
-            .remove(0);
+        script_steps = script_steps.saturating_mul(STEPS_FACTOR);
+        connection.session.received = Instant::now();
+        let batch = Batch { script_steps, ..connection.batch(vec![call.clone()]) };
+        reply = connection.execute(&Arc::new(batch)).remove(0);
     }
     connection.session.received = started;
     scripts.change(|all| all.retain(|other| !Arc::ptr_eq(other, &running)));
@@ -133,8 +126,8 @@ pub fn stats(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     if let (Frame::Map(fields), Some(running)) = (&mut reply, running)
         && let Some((_, script)) = fields.first_mut()
     {
-        let (args, duration_ms) =
-            (&running.call.args, running.started.elapsed().as_millis() as u64);
+        let args = &running.call.args;
+        let duration_ms = running.started.elapsed().as_millis() as u64;
         *script = Frame::fields([
             ("name", Frame::bulk(&args[1])),
             ("command", Frame::bulks(args)),

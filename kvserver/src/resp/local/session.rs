@@ -27,8 +27,8 @@ pub fn quit(connection: &mut Connection, _: &[Bytes]) -> Outcome {
 
 pub fn reset(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     pubsub::leave_all(connection);
-    (connection.transaction, connection.replies) =
-        (multi::Transaction::default(), client::Replies::On);
+    connection.transaction = multi::Transaction::default();
+    connection.replies = client::Replies::On;
     (connection.protocol, connection.database, connection.touches_keys) =
         (Protocol::Resp2, 0, true);
     connection.set_authenticated(connection.front.options().password.is_none());
@@ -43,8 +43,8 @@ pub fn whoami(_: &mut Connection, _: &[Bytes]) -> Outcome {
 pub fn auth(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     match args {
         [_, _] if connection.front.options().password.is_none() => Err(Frame::error(
-            "ERR AUTH <password> called without any password configured for the default user. Are you \
-             sure your configuration is correct?",
+            "ERR AUTH <password> called without any password configured for the default user. Are \
+             you sure your configuration is correct?",
         )),
         [_, password] => log_in(connection, b"default", password),
         [_, user, password] => log_in(connection, user, password),
@@ -54,12 +54,8 @@ pub fn auth(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 
 /// Authenticates the client, or leaves it as it was.
 fn log_in(connection: &mut Connection, user: &[u8], password: &[u8]) -> Outcome {
-    let is_right = connection
-        .front
-        .options()
-        .password
-        .as_ref()
-        .is_none_or(|expected| expected.matches(password));
+    let expected = connection.front.options().password.as_ref();
+    let is_right = expected.is_none_or(|expected| expected.matches(password));
     if !is_right || user != b"default" {
         log::warn!("Redis client {} failed to authenticate", connection.session.peer);
         return Err(Frame::error("WRONGPASS invalid username-password pair or user is disabled."));
@@ -88,9 +84,9 @@ pub fn hello(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     }
     ensure!(
         connection.is_authenticated,
-        "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> \
-         AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol \
-         version at the same time"
+        "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
+         <proto> AUTH <user> <pass> option can be used to authenticate the client and select the \
+         RESP protocol version at the same time"
     );
     if let Some(name) = name {
         connection.client.state().name = name;

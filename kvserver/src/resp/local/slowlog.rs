@@ -32,11 +32,8 @@ fn summary(first: &Call, other_commands: usize, shows_values: bool) -> Frame {
         let (kept, rest) = argument.split_at(argument.len().min(ARGUMENT_BYTES_MAX));
         [kept, &more(rest.len(), "bytes").unwrap_or_default()].concat()
     });
-    Frame::bulks(
-        shortened
-            .chain(more(first.args.len().saturating_sub(shown), "arguments"))
-            .chain(more(other_commands, "commands")),
-    )
+    let hidden = more(first.args.len().saturating_sub(shown), "arguments");
+    Frame::bulks(shortened.chain(hidden).chain(more(other_commands, "commands")))
 }
 
 /// Adds a request that has just ended.
@@ -54,18 +51,11 @@ pub fn add(connection: &Connection, calls: &[Call], took: Duration) {
         .chain(waited.map(|waited| ("leader", waited)))
         .flat_map(|(stage, time)| [Frame::from(stage), us(time).into()]);
     let command = summary(first, calls.len() - 1, front.config.shows_values.load(Relaxed));
-    let (peer, name) =
-        (connection.session.peer.to_string(), connection.client.state().name.clone());
+    let peer = connection.session.peer.to_string();
+    let name = connection.client.state().name.clone();
     let SlowLog { entries, next_id } = &mut *lock(&front.slow_log);
-    entries.push_front(array![
-        *next_id,
-        unix_time().as_secs(),
-        us(took),
-        command,
-        peer,
-        name,
-        Frame::array(stages)
-    ]);
+    let now = unix_time().as_secs();
+    entries.push_front(array![*next_id, now, us(took), command, peer, name, Frame::array(stages)]);
     entries.truncate(front.config.get(Tunable::SlowLogEntriesMax) as usize);
     *next_id += 1;
 }

@@ -182,13 +182,8 @@ pub fn histogram(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         let used = (0..histogram.len()).filter(|bit| histogram[*bit] > 0);
         let buckets =
             used.map(|bit| ((1_u64 << bit).into(), histogram[..=bit].iter().sum::<u64>().into()));
-        (
-            spec.name,
-            Frame::fields([
-                ("calls", (*calls).into()),
-                ("histogram_usec", Frame::Map(buckets.collect())),
-            ]),
-        )
+        let buckets = Frame::Map(buckets.collect());
+        (spec.name, Frame::fields([("calls", (*calls).into()), ("histogram_usec", buckets)]))
     })))
 }
 
@@ -213,23 +208,16 @@ pub fn graph(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let highest_ms = highest_ms
         .ok_or_else(|| error!("ERR No samples available for event '{}'", text(&args[2])))?;
     let bar = |(at, took_ms): (u64, u64)| {
-        format!(
-            "{:>6} s ago {took_ms:>6} ms {}\n",
-            now.saturating_sub(at),
-            "#".repeat((50 * took_ms / highest_ms) as usize)
-        )
+        let bar = "#".repeat((50 * took_ms / highest_ms) as usize);
+        format!("{:>6} s ago {took_ms:>6} ms {bar}\n", now.saturating_sub(at))
     };
     Ok(Frame::text(&spikes.into_iter().map(bar).collect::<String>()))
 }
 
 pub fn latest(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     let state = connection.front.hub.stats.lock();
-    Ok(Frame::array(
-        state
-            .spikes
-            .back()
-            .map(|(at, took_ms)| array!["command", *at, *took_ms, state.spike_ms_max]),
-    ))
+    let describe = |&(at, took_ms): &(u64, u64)| array!["command", at, took_ms, state.spike_ms_max];
+    Ok(Frame::array(state.spikes.back().map(describe)))
 }
 
 pub fn forget(connection: &mut Connection, args: &[Bytes]) -> Outcome {
@@ -244,18 +232,18 @@ pub fn forget(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 
 pub fn doctor(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     let State { spikes, spike_ms_max, .. } = &*connection.front.hub.stats.lock();
-    Ok(Frame::text(
-        &match (connection.front.config.get(Tunable::LatencyThresholdMs), spikes.len()) {
-            (0, _) => {
-                "The monitor is off. Turn it on with CONFIG SET latency-monitor-threshold <ms>.\n"
-                    .into()
-            }
-            (threshold_ms, 0) => format!("No request took {threshold_ms} ms or longer.\n"),
-            (_, count) => {
-                format!(
-                    "{count} spikes, the highest of {spike_ms_max} ms. SLOWLOG GET shows their stages.\n"
-                )
-            }
-        },
-    ))
+    let threshold_ms = connection.front.config.get(Tunable::LatencyThresholdMs);
+    Ok(Frame::text(&match (threshold_ms, spikes.len()) {
+        (0, _) => {
+            "The monitor is off. Turn it on with CONFIG SET latency-monitor-threshold <ms>.\n"
+                .into()
+        }
+        (_, 0) => format!("No request took {threshold_ms} ms or longer.\n"),
+        (_, count) => {
+            format!(
+                "{count} spikes, the highest of {spike_ms_max} ms. SLOWLOG GET shows their \
+                     stages.\n"
+            )
+        }
+    }))
 }

@@ -35,7 +35,7 @@ impl Hash {
         if let Some(at_ms) = expiry_ms {
             self.expiries.insert_sorted(&join_u64(at_ms, field));
         }
-        let expiry = Varint::new(expiry_ms.map_or(0, |at_ms| at_ms.saturating_add(1)));
+        let expiry = Varint::new(codec::optional(expiry_ms));
         self.fields.put(field, [&expiry, value], self.len())
     }
 

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::{Contents, Sink, Tree};
+use super::{Contents, Tree};
 
 pub(crate) type List = Tree;
 
@@ -33,31 +33,5 @@ impl List {
         let element = self.get(ranks.start)?.to_vec();
         self.remove(ranks);
         Some(element)
-    }
-}
-
-impl Contents for List {
-    fn new(_: u64) -> Self {
-        Self::default()
-    }
-
-    fn len(&self) -> usize {
-        Tree::len(self)
-    }
-
-    fn bytes(&self) -> usize {
-        Tree::bytes(self)
-    }
-
-    fn edits(&self) -> u64 {
-        Tree::edits(self)
-    }
-
-    fn encode(&self, out: &mut Sink<'_>) {
-        Tree::encode(self, out);
-    }
-
-    fn decode(input: &mut &[u8], _: u64) -> Option<Self> {
-        Tree::decode(input)
     }
 }

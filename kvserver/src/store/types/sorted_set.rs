@@ -109,13 +109,8 @@ impl SortedSet {
             return (0, self.iter().collect());
         }
         let (next, ranks) = self.index.scan(cursor, count);
-        (
-            next,
-            self.index
-                .pairs_in(ranks)
-                .map(|(member, ordinal)| (member, split(ordinal).1))
-                .collect(),
-        )
+        let pairs = self.index.pairs_in(ranks);
+        (next, pairs.map(|(member, ordinal)| (member, split(ordinal).1)).collect())
     }
 }
 

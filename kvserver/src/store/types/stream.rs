@@ -360,7 +360,7 @@ impl Contents for Stream {
         out(&Varint::new(self.counters.entries_added));
         encode_named(&self.groups, out, |group, out| {
             out(&group.last_id.key());
-            out(&Varint::new(group.entries_read.map_or(0, |read| read.saturating_add(1))));
+            out(&Varint::new(codec::optional(group.entries_read)));
             group.pending.encode(out);
             encode_named(&group.consumers, out, |consumer, out| {
                 out(&Varint::new(consumer.seen_ms));
@@ -380,10 +380,8 @@ impl Contents for Stream {
                 entries_read: codec::take_varint(input)?.checked_sub(1),
                 pending: Tree::decode(input)?,
                 consumers: decode_named(input, |input| {
-                    Some(Consumer {
-                        seen_ms: codec::take_varint(input)?,
-                        pending: Tree::decode(input)?,
-                    })
+                    let seen_ms = codec::take_varint(input)?;
+                    Some(Consumer { seen_ms, pending: Tree::decode(input)? })
                 })?,
             }))
         })?;
