@@ -1,19 +1,15 @@
-//! Condensing rounds into figures.
+//! Statistics over the rounds of a benchmark.
 
 use serde::{Deserialize, Serialize};
 
-/// The rounds of one figure, condensed.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
-    /// The middle round; the mean of the two in the middle if there is no single one.
     pub median: f64,
-    /// The smallest.
     pub min: f64,
-    /// The largest.
     pub max: f64,
 }
 
-/// Condenses rounds; `None` if there are none.
+/// Returns `None` if there are no rounds.
 pub fn summarize(rounds: &[f64]) -> Option<Summary> {
     let mut sorted = rounds.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -24,7 +20,8 @@ pub fn summarize(rounds: &[f64]) -> Option<Summary> {
     Some(Summary { median, min, max })
 }
 
-/// The summary of the ratios, round by round: what disturbs a round disturbs both sides of it. Rounds that one side lacks are left out.
+/// Summarizes the per-round ratios, so that noise which affects a whole round cancels out. Skips
+/// rounds that one side lacks.
 pub fn ratio(rounds: &[Option<f64>], baseline: &[Option<f64>]) -> Option<Summary> {
     let ratios: Vec<f64> = rounds
         .iter()
@@ -35,29 +32,25 @@ pub fn ratio(rounds: &[Option<f64>], baseline: &[Option<f64>]) -> Option<Summary
     summarize(&ratios)
 }
 
-/// The rounds of one contender: figures, or why there are none.
+/// The results of one contender.
 #[derive(Debug, Clone)]
 pub struct Rounds<T> {
-    /// Who, in tables.
     pub label: String,
-    /// What each round has yielded.
     pub rounds: Vec<Option<T>>,
-    /// Why there are no more; `-` if the contender has no such thing.
+    /// The error that ended the rounds; `-` if the contender does not support the test.
     pub failure: Option<String>,
 }
 
 impl<T> Rounds<T> {
-    /// None yet.
     pub fn new(label: String) -> Self {
         Self { label, rounds: Vec::new(), failure: None }
     }
 
-    /// False once there is no point in another round.
     pub fn goes_on(&self) -> bool {
         self.failure.is_none()
     }
 
-    /// Adds a round, unless it only warms up; a failure counts always.
+    /// Records a round if it `counts` (warm-up rounds do not). Always records a failure.
     pub fn add(&mut self, outcome: anyhow::Result<Option<T>>, counts: bool) {
         match outcome {
             Ok(Some(figures)) if counts => self.rounds.push(Some(figures)),
@@ -67,12 +60,10 @@ impl<T> Rounds<T> {
         }
     }
 
-    /// One figure of every round.
     pub fn select(&self, figure: impl Fn(&T) -> f64) -> Vec<Option<f64>> {
         self.rounds.iter().map(|round| round.as_ref().map(&figure)).collect()
     }
 
-    /// One figure, condensed.
     pub fn summary(&self, figure: impl Fn(&T) -> f64) -> Option<Summary> {
         summarize(&self.select(figure).into_iter().flatten().collect::<Vec<_>>())
     }
@@ -91,7 +82,7 @@ mod tests {
 
     #[test]
     fn ratios_are_taken_within_a_round() {
-        // The second round was disturbed, for both alike; the third failed for one.
+        // Noise slowed both sides in the second round; one side failed in the third.
         let ours = [Some(10.0), Some(100.0), None];
         let theirs = [Some(20.0), Some(200.0), Some(20.0)];
         assert_eq!(ratio(&ours, &theirs), Some(Summary { median: 0.5, min: 0.5, max: 0.5 }));

@@ -1,4 +1,4 @@
-//! How the figures that have a target have moved from run to run: a page and plots beside the records, made of nothing but them.
+//! Generates the page and the plots that track each figure with a target across recorded runs.
 
 use crate::plot::{self, Course};
 use crate::report::{number, table};
@@ -7,15 +7,15 @@ use serde_json::Value;
 use std::fs;
 use std::path::Path;
 
-/// The subjects of records, and the headings of their plots.
+/// Record subjects and the titles of their plots.
 const SUBJECTS: [(&str, &str); 2] = [
     ("runtime", "The runtime: ratios to tokio, and bytes"),
     ("store", "The store: ratios to etcd and redis-server, and seconds"),
 ];
-/// Columns of the tables: the latest runs.
+/// The tables show this many of the latest runs.
 const RUNS_MAX: usize = 8;
 
-/// A figure of one run.
+/// A figure of one run, compared with its target.
 #[derive(Debug, Clone, PartialEq)]
 struct Judged {
     what: String,
@@ -26,21 +26,20 @@ struct Judged {
 }
 
 impl Judged {
-    /// Whether `course` is this figure's: it may be compared with several others.
+    /// Compares the target too, because one figure can have several.
     fn is_of(&self, course: &Course) -> bool {
         self.what == course.label && self.target == course.target.0
     }
 }
 
-/// A run.
 struct Run {
     file: String,
-    /// The day and the time.
+    /// Date and time.
     name: String,
     figures: Vec<Judged>,
 }
 
-/// Writes `README.md` and a plot for each subject into the folder, from all records in it.
+/// Writes `README.md` and one plot per subject into `folder`, from the records there.
 ///
 /// # Errors
 /// When a record cannot be read, or a file not be written.
@@ -50,7 +49,7 @@ pub fn renew(folder: &Path) -> anyhow::Result<()> {
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
         .filter(|name| name.ends_with(".json"))
         .collect();
-    // By their names, which begin with their dates.
+    // File names begin with the date.
     files.sort();
     let mut page = String::from(
         "# Results over time\n\nWritten by `make bench` from the records in this folder, each of which has every round of its run, the machine and the \
@@ -84,7 +83,7 @@ fn read(folder: &Path, file: &str) -> anyhow::Result<Run> {
     Ok(Run { file: file.to_owned(), name, figures: experiments.flat_map(judged).collect() })
 }
 
-/// What of an experiment was held to something.
+/// Returns the figures of an experiment that have a target.
 fn judged(experiment: &Value) -> Vec<Judged> {
     if let Some(targets) = experiment["targets"].as_array() {
         let judged = |target: &Value| {
@@ -121,7 +120,7 @@ fn judged(experiment: &Value) -> Vec<Judged> {
     squall.filter_map(judged).collect()
 }
 
-/// Every figure of any run, in the order of the latest run that has it.
+/// Returns one trend per figure, in the order of the latest run that has it.
 fn courses(runs: &[Run]) -> Vec<Course> {
     let mut courses: Vec<Course> = Vec::new();
     for figure in runs.iter().rev().flat_map(|run| &run.figures) {

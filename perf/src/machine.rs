@@ -1,4 +1,4 @@
-//! Where and when something was measured.
+//! The machine, commit and time of a measurement.
 
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -6,16 +6,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// What figures depend on besides the code.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
-    /// The processor's name.
     pub processor: String,
     /// Processors that this process may use.
     pub processors: usize,
-    /// Main memory.
     pub memory_mib: u64,
-    /// The kernel's release.
     pub kernel: String,
 }
 
@@ -25,7 +21,7 @@ fn after_colon<'a>(text: &'a str, key: &str) -> Option<&'a str> {
 }
 
 impl Machine {
-    /// This one. What cannot be read is left empty.
+    /// Describes this machine. Fields that cannot be read stay empty.
     pub fn this() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let (cpuinfo, meminfo) = (read("/proc/cpuinfo"), read("/proc/meminfo"));
@@ -40,7 +36,7 @@ impl Machine {
     }
 }
 
-/// The commit that is checked out, with a `+` if files differ from it; empty outside a repository.
+/// Returns the hash of HEAD, with `+` if tracked files have changed; empty outside a repository.
 pub fn commit(folder: &Path) -> String {
     let git = |arguments: &[&str]| {
         let output = Command::new("git").arg("-C").arg(folder).args(arguments).output().ok()?;
@@ -52,14 +48,14 @@ pub fn commit(folder: &Path) -> String {
     if differs { format!("{hash}+") } else { hash }
 }
 
-/// The version of a package in a Cargo.lock.
+/// Returns the version of `package` in the text of a Cargo.lock.
 pub fn locked_version(lock: &str, package: &str) -> Option<String> {
     let (_, after) = lock.split_once(&format!("name = \"{package}\"\n"))?;
     let line = after.lines().next()?;
     Some(line.strip_prefix("version = \"")?.trim_end_matches('"').to_owned())
 }
 
-/// Now, as `2026-11-21T22:05:00Z`.
+/// Returns the current time as `2026-11-21T22:05:00Z`.
 pub fn now_utc() -> String {
     utc(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()))
 }

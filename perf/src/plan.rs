@@ -1,15 +1,13 @@
-//! What is measured: the experiments, who takes part in each, and what Squall is held to.
+//! The runtime benchmarks: experiments, contenders and Squall's targets.
 
 use squall_bench_harness::Test;
 
-/// A runtime in a variant, as a program runs it.
+/// One variant of a runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Contender {
-    /// Its name in tables.
+    /// The name in tables, and the key in recorded results.
     pub label: &'static str,
-    /// The program.
     pub program: &'static str,
-    /// The program's `--variant`.
     pub variant: &'static str,
 }
 
@@ -17,9 +15,7 @@ const fn contender(label: &'static str, program: &'static str, variant: &'static
     Contender { label, program, variant }
 }
 
-/// Squall, fibers with their own thread-locals.
 pub const PRIVATE: Contender = contender("Squall, private TLS", "bench_squall", "private");
-/// Squall, fibers with their worker's thread-locals.
 pub const SHARED: Contender = contender("Squall, shared TLS", "bench_squall", "shared");
 const TOKIO: Contender = contender("tokio current_thread", "bench_tokio", "current-thread");
 const TOKIO_MULTI: Contender = contender("tokio multi_thread", "bench_tokio", "multi-thread");
@@ -30,51 +26,42 @@ const GO: Contender = contender("Go", "bench_go", "go");
 const THREADS: Contender = contender("std threads", "bench_threads", "threads");
 const EPOLL: Contender = contender("raw epoll", "bench_epoll", "epoll");
 
-/// What a row is about.
+/// One row of an experiment.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Entry {
-    /// Who.
     pub contender: Contender,
-    /// What tells this row from another of the same contender.
+    /// Distinguishes rows of the same contender.
     pub note: &'static str,
-    /// What it runs.
     pub test: Test,
-    /// How many, in a full run.
+    /// Operations or tasks in a full run.
     pub count: u64,
-    /// What the figure should be at most: a ratio to the baseline or, where the experiment has none, the figure itself.
+    /// The maximum ratio to the baseline or, without a baseline, the maximum figure.
     pub target: Option<f64>,
 }
 
-/// What the figure of an experiment is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Metric {
-    /// Processor time per operation: on one core the time it takes, without what other programs take from the machine.
+    /// CPU time per operation. Unlike wall time, it excludes other programs on the core.
     CpuNs,
-    /// Seconds that passed in all.
     WallSeconds,
     /// Memory per task.
     MemoryBytes,
 }
 
-/// One comparison.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Experiment {
-    /// For the command line.
+    /// The name for `--only`.
     pub key: &'static str,
-    /// For people.
     pub title: &'static str,
-    /// What is compared.
     pub metric: Metric,
-    /// The label (with its note) of the entry that ratios are taken to.
+    /// The [`Entry::label`] of the entry that ratios refer to.
     pub baseline: Option<&'static str>,
-    /// Who takes part.
     pub entries: Vec<Entry>,
-    /// At most so many rounds, because one takes long.
+    /// Limits the rounds of slow experiments.
     pub rounds_max: u16,
 }
 
 impl Entry {
-    /// The contender's label, with the note if there is one.
     pub fn label(&self) -> String {
         if self.note.is_empty() {
             return self.contender.label.into();
@@ -98,7 +85,7 @@ impl Entry {
 
 const ANY_ROUNDS: u16 = u16::MAX;
 
-/// Everything but the echo servers and the hooks.
+/// Returns all experiments except echo and hooks.
 pub fn experiments() -> Vec<Experiment> {
     use Test::*;
     vec![
@@ -229,27 +216,26 @@ pub fn experiments() -> Vec<Experiment> {
     ]
 }
 
-/// Whether valgrind runs the contender as it is: it knows neither FSGSBASE nor Go's stacks, and threads are the kernel's work.
+/// Returns whether valgrind can count the contender's work. It supports neither FSGSBASE nor Go's
+/// stacks, and does not see the kernel, which does the work for threads.
 pub fn counts_instructions(contender: &Contender) -> bool {
     [SHARED, TOKIO, TOKIO_MULTI, MAY].contains(contender)
 }
 
-/// Who echoes, the baseline among them. open-coroutine comes last, and only where it takes no ages (see perf/runtime.md).
+/// The echo servers.
 pub const ECHO: [Contender; 9] =
     [PRIVATE, SHARED, EPOLL, TOKIO, TOKIO_MULTI, MAY, GO, THREADS, OPEN_COROUTINE];
 
-/// What echo servers are compared to.
 pub const ECHO_BASELINE: &str = TOKIO.label;
 
-/// More connections than open-coroutine is asked to serve: setting them up alone takes longer than a run may.
+/// With more connections, open-coroutine exceeds the time limit while it accepts them.
 pub const OPEN_COROUTINE_CONNECTIONS_MAX: usize = 64;
 
-/// Numbers of connections.
 pub const ECHO_CONNECTIONS: [usize; 4] = [1, 64, 1_000, 8_000];
 
-/// What a hooked call in a fiber may cost over the bare system call, in nanoseconds.
+/// Target: the overhead of a hooked call in a fiber over the raw system call.
 pub const HOOK_IN_FIBER_NS_MAX: f64 = 40.0;
-/// What a hooked call outside a fiber may cost over libc's, in nanoseconds.
+/// Target: the overhead of a hooked call outside a fiber over libc's function.
 pub const HOOK_OUTSIDE_NS_MAX: f64 = 3.0;
 
 #[cfg(test)]

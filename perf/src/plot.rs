@@ -1,4 +1,4 @@
-//! Small plots as SVG: bars, lines over time, and how figures have moved from run to run.
+//! SVG plots: bars, time series, and trends across runs.
 
 use crate::report::number;
 use std::fmt::Write;
@@ -6,12 +6,12 @@ use std::fmt::Write;
 const WIDTH: f64 = 720.0;
 const COLORS: [&str; 6] = ["#3b6ea5", "#c8553d", "#588157", "#8e6c8a", "#d4a017", "#4a4e69"];
 
-/// As text within markup.
+/// Escapes text for XML and HTML.
 pub fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// One horizontal bar for each value.
+/// Draws one horizontal bar per value.
 pub fn bars(title: &str, unit: &str, values: &[(String, f64)]) -> String {
     const ROW: f64 = 22.0;
     const LABEL: f64 = 230.0;
@@ -39,7 +39,7 @@ pub fn bars(title: &str, unit: &str, values: &[(String, f64)]) -> String {
     svg + "</svg>\n"
 }
 
-/// A line for each series, a value a second.
+/// Draws one line per series. A series has one value per second.
 pub fn lines(title: &str, unit: &str, series: &[(String, Vec<f64>)]) -> String {
     const HEIGHT: f64 = 220.0;
     const LEFT: f64 = 70.0;
@@ -96,20 +96,18 @@ fn start_wide(title: &str, heading: &str, width: f64, height: f64) -> String {
     )
 }
 
-/// How a figure has moved.
+/// The values of a figure across runs.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Course {
-    /// Its name.
     pub label: String,
-    /// What it is held to, for people, and as a number.
+    /// The target as text and as a number.
     pub target: (String, f64),
-    /// Its value in each run, where it was measured.
     pub values: Vec<Option<f64>>,
     /// Whether the latest value meets the target.
     pub is_met: bool,
 }
 
-/// A small line for each figure, run by run, with its target dashed: figures of any unit stand below each other.
+/// Draws one sparkline per figure, each with its own scale and a dashed target line.
 pub fn courses(title: &str, runs: &[String], courses: &[Course]) -> String {
     const ROW: f64 = 34.0;
     const LEFT: f64 = 390.0;
@@ -120,7 +118,7 @@ pub fn courses(title: &str, runs: &[String], courses: &[Course]) -> String {
     let mut svg = start_wide(title, title, COURSES_WIDTH, height);
     let x = |run: usize| LEFT + (RIGHT - LEFT) * (run as f64 + 0.5) / runs.len().max(1) as f64;
     for (run, name) in runs.iter().enumerate() {
-        // As many as there is room for, the latest among them.
+        // At most five labels fit. The latest run always has one.
         if (runs.len() - 1 - run).is_multiple_of(runs.len().div_ceil(5)) {
             let _ = write!(
                 svg,
@@ -194,7 +192,6 @@ mod tests {
             svg.contains(">one<") && svg.contains(">two<") && svg.matches("polyline").count() == 2,
             "{svg}"
         );
-        // Nothing to show is no reason to fail.
         assert!(
             lines("none", "", &[]).ends_with("</svg>\n")
                 && bars("none", "", &[]).ends_with("</svg>\n")

@@ -1,4 +1,4 @@
-//! Finding the benchmark programs and running them, pinned to processors and within a time limit.
+//! Finds the benchmark programs and runs them, pinned to a processor and with a time limit.
 
 use anyhow::{Context, bail, ensure};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -14,46 +14,38 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The exit code of a program whose runtime cannot do what it was told to (see the harness).
+/// The harness exits with this code if a runtime does not support a test.
 const CANNOT: i32 = 3;
 
-/// The programs that are built, and the processors that they get.
 #[derive(Debug)]
 pub struct Programs {
     folders: Vec<PathBuf>,
-    /// The processor of everything that is measured on one.
+    /// The processor for single-core measurements.
     cpu: usize,
-    /// Longest that one run may take.
+    /// The time limit of one run.
     limit: Duration,
 }
 
-/// What the client of an echo server has measured.
+/// The output of `bench_load`. CPU times are per request.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Echo {
-    /// Echoes that have come back.
     pub requests: u64,
-    /// The same per second.
     pub requests_per_s: f64,
-    /// The middle latency.
     pub p50_us: f64,
-    /// The latency of the slowest hundredth.
     pub p99_us: f64,
-    /// The server's processor time per request in its own code.
     pub server_user_us: f64,
-    /// The same in the kernel.
     pub server_system_us: f64,
-    /// The client's processor time per request, of both kinds.
     pub client_cpu_us: f64,
 }
 
-/// A program that runs. Ends the process when the run is over, however it ends.
+/// A child process that is killed on drop.
 struct Running {
     child: Child,
     output: Receiver<String>,
     errors: Receiver<String>,
 }
 
-/// Gathers the lines of a stream, so that a program which says much does not wait for somebody to read it.
+/// Reads lines on a thread, so that the child never blocks on a full pipe.
 fn lines(stream: impl Read + Send + 'static) -> Receiver<String> {
     let (sender, lines) = mpsc::channel();
     thread::spawn(move || {
@@ -67,7 +59,7 @@ fn lines(stream: impl Read + Send + 'static) -> Receiver<String> {
 }
 
 impl Running {
-    /// Why it has failed, in its own words, if it has ended.
+    /// Returns the start of the standard error of a process that has exited.
     fn last_words(&self) -> String {
         let words: Vec<String> =
             self.errors.iter().filter(|line| !line.trim().is_empty()).collect();
@@ -77,25 +69,23 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
 impl Programs {
-    /// Those in `folders`, the first that has a program counts; pinned to `cpu`.
+    /// Searches `folders` in order.
     pub fn new(folders: Vec<PathBuf>, cpu: usize, limit: Duration) -> Self {
         Self { folders, cpu, limit }
     }
 
-    /// Where a program is, if it has been built.
     pub fn find(&self, name: &str) -> Option<PathBuf> {
         self.folders.iter().map(|folder| folder.join(name)).find(|path| path.is_file())
     }
 
-    /// Starts a program on the measured processor alone or, for more than one worker, on all. A child inherits the affinity of the
-    /// thread that starts it.
+    /// Starts a program; pins it if it has one worker. A child inherits this thread's affinity.
     fn start(
         &self,
         program: &str,
@@ -112,7 +102,7 @@ impl Programs {
         }
         let child = Command::new(&path)
             .args(arguments)
-            // open-coroutine's hooks are a shared library, which cargo leaves there.
+            // open-coroutine's hooks are a shared library in cargo's `deps` folder.
             .env("LD_LIBRARY_PATH", path.with_file_name("deps"))
             .env("RUST_BACKTRACE", "0")
             .stdin(Stdio::null())
@@ -127,7 +117,7 @@ impl Programs {
         Ok(Running { child, output, errors })
     }
 
-    /// Waits for a program to end and returns the lines of JSON that it has printed; some print more. `None`: its runtime cannot do this.
+    /// Runs a program and returns its JSON lines; `None` if its runtime does not support the test.
     fn output(
         &self,
         program: &str,
@@ -172,8 +162,8 @@ impl Programs {
         }
     }
 
-    /// Instructions that one operation takes in user mode, by valgrind: what two runs of different length differ by, so that starting and
-    /// ending do not count. Not a figure of time, but one that nothing else on the machine can disturb.
+    /// Counts the user-mode instructions per operation with valgrind. Subtracts two runs of
+    /// different length to exclude startup and exit.
     ///
     /// # Errors
     /// When valgrind or the program is missing or fails, as Go's does under valgrind.
@@ -207,7 +197,7 @@ impl Programs {
         Ok((collected(3 * count)? - collected(count)?) / (2 * count) as f64)
     }
 
-    /// Starts an echo server, puts load on it from the same processor (from any, with more than one worker), ends it.
+    /// Measures an echo server. With one worker, server and client share a processor.
     ///
     /// # Errors
     /// When a program is missing or fails, or the server does not answer.
@@ -247,7 +237,7 @@ impl Programs {
         Ok(Some(parse(&lines)?))
     }
 
-    /// Puts load on a store, from any processor; `arguments` are those of `bench_store_load`.
+    /// Runs `bench_store_load`, unpinned.
     ///
     /// # Errors
     /// When the program is missing or fails, or the store does not answer.
@@ -255,7 +245,7 @@ impl Programs {
         parse(&self.output("bench_store_load", arguments, 2)?.context("it can")?)
     }
 
-    /// Measures what hooks cost.
+    /// Measures the overhead of hooks.
     ///
     /// # Errors
     /// When the program is missing or fails.
@@ -265,7 +255,7 @@ impl Programs {
     }
 }
 
-/// The figures on the last line.
+/// Parses the last line.
 fn parse<T: DeserializeOwned>(lines: &[String]) -> anyhow::Result<T> {
     let line = lines.last().context("the program has printed no figures")?;
     serde_json::from_str(line).with_context(|| format!("the program printed {line:?}"))
@@ -281,13 +271,13 @@ fn arguments(test: Test, variant: &str, count: u64, workers: usize) -> Vec<Strin
     ]
 }
 
-/// The processor to measure on unless told otherwise: the last that may be used, because the first serves most interrupts.
+/// Returns the last allowed processor, because the first one handles most interrupts.
 pub fn default_cpu() -> usize {
     let allowed = sched_getaffinity(None).unwrap_or_default();
     (0..CpuSet::MAX_CPU).rfind(|cpu| allowed.is_set(*cpu)).unwrap_or(0)
 }
 
-/// Where programs are: beside this one, and where the peers' workspace puts them unless it shares a target folder with this one.
+/// Returns the search path: this program's folder, then the release folders of both workspaces.
 pub fn folders(repository: &Path) -> Vec<PathBuf> {
     let own = std::env::current_exe().ok().and_then(|path| Some(path.parent()?.to_owned()));
     let peers = repository.join("perf/peers/target/release");

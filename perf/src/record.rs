@@ -1,4 +1,4 @@
-//! A run on record: a dated file with what was measured, on what, by which command and at which commit.
+//! The record of a run: a dated JSON file with the figures, machine, command and commit.
 
 use crate::history;
 use crate::machine::{Machine, commit, now_utc};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The repository that this program was built from: where the peers' programs and the commit are.
+/// Returns the repository that this program was built from.
 ///
 /// # Panics
 /// Never: this package is in a folder of it.
@@ -15,7 +15,6 @@ pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("perf/ is in the repository")
 }
 
-/// When, where and on what a run began.
 #[derive(Debug, Clone)]
 pub struct Record {
     subject: &'static str,
@@ -25,12 +24,10 @@ pub struct Record {
 }
 
 impl Record {
-    /// Begins one, of a run about `subject`.
     pub fn begin(subject: &'static str) -> Self {
         Self { subject, date: now_utc(), commit: commit(repository()), machine: Machine::this() }
     }
 
-    /// What figures depend on, in a line for people.
     pub fn headline(&self) -> String {
         let Machine { processor, processors, memory_mib, kernel } = &self.machine;
         let Self { date, commit, .. } = self;
@@ -39,7 +36,7 @@ impl Record {
         )
     }
 
-    /// The record: `figures` beside the fields that every one has.
+    /// Returns `figures` with the fields that every record has.
     pub fn with(&self, figures: Value) -> Value {
         let mut arguments = std::env::args();
         let program = arguments.next().unwrap_or_default();
@@ -55,7 +52,7 @@ impl Record {
         record
     }
 
-    /// Writes what [`Record::with`] has made to a dated file in `folder`, and renews the history there. Returns the file's path.
+    /// Writes `record` to a new file in `folder`, regenerates the history and returns the path.
     ///
     /// # Errors
     /// When it cannot be written.

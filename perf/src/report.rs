@@ -1,8 +1,8 @@
-//! Tables for people, in Markdown, so that what is printed can be pasted into a document as it is.
+//! Markdown tables and number formats.
 
 use std::fmt::Write as _;
 
-/// Renders a table. The first column is aligned to the left, the others to the right.
+/// Renders a table. The first column is left-aligned, the others right-aligned.
 pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
@@ -35,7 +35,7 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// A number with as many digits as mean something.
+/// Formats a number with two decimals below 10, one below 100, and none above.
 pub fn number(value: f64) -> String {
     let digits = match value.abs() {
         magnitude if magnitude >= 100.0 => 0,
@@ -49,7 +49,7 @@ pub fn number(value: f64) -> String {
     grouped(&text)
 }
 
-/// A whole number with its digits in groups of three.
+/// Inserts thousands separators into an integer.
 pub fn grouped(text: &str) -> String {
     let (sign, plain) = text.strip_prefix('-').map_or(("", text), |rest| ("-", rest));
     let mut grouped = String::from(sign);

@@ -5,16 +5,16 @@ use inferno::flamegraph::color::{BasicPalette, Palette};
 use inferno::flamegraph::{self, Options};
 use std::io;
 
-/// What a graph is about: its title, its unit, its colours.
+/// The kind of profile, which selects the unit and the colours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Subject {
-    /// Where processor time goes, in microseconds.
+    /// CPU time in microseconds.
     OnCpu,
-    /// The same, in samples of `perf`.
+    /// CPU time in `perf` samples.
     OnCpuSamples,
-    /// Where fibers wait, in microseconds.
+    /// Waiting time of fibers in microseconds.
     OffCpu,
-    /// Stacks that came without saying what they count.
+    /// Weights of an unknown unit.
     Unknown,
 }
 
@@ -27,7 +27,7 @@ impl Subject {
             Subject::OnCpuSamples => "samples".into(),
             Subject::Unknown => "counts".into(),
         };
-        // Blue is what off-CPU graphs are drawn in everywhere.
+        // Off-CPU graphs are blue by convention.
         options.colors = Palette::Basic(match self {
             Subject::OffCpu => BasicPalette::Io,
             Subject::OnCpu | Subject::OnCpuSamples | Subject::Unknown => BasicPalette::Hot,
@@ -37,21 +37,21 @@ impl Subject {
     }
 }
 
-/// Why there is no graph.
+/// A failure to draw a graph.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The stacks are none, or have all the weight 0.
+    /// The total weight of the stacks is 0.
     #[error("no samples: nothing ran, or nothing waited, while it was looked at")]
     Empty,
-    /// A line is no folded stack.
+    /// A line is not a folded stack.
     #[error("line {number} is not a folded stack, `outer;inner NUMBER`: {line:?}")]
     NotFolded {
-        /// From 1.
+        /// Counted from 1.
         number: usize,
-        /// What it says.
+        /// The text of the line.
         line: String,
     },
-    /// Drawing failed.
+    /// `inferno` returned an error.
     #[error("cannot draw the flame graph: {0}")]
     Drawing(#[from] io::Error),
 }
@@ -66,7 +66,7 @@ pub enum Error {
 /// ```
 ///
 /// # Errors
-/// The text has no stacks, or is something else.
+/// The text has no samples or is not in the folded format.
 pub fn graph(folded: &str, subject: Subject, title: &str) -> Result<String, Error> {
     check(folded)?;
     let mut svg = Vec::new();
@@ -74,8 +74,8 @@ pub fn graph(folded: &str, subject: Subject, title: &str) -> Result<String, Erro
     Ok(String::from_utf8_lossy(&svg).into_owned())
 }
 
-/// Draws the second of two runs, in red what has grown and in blue what has shrunk. The first is scaled to the same total, so that the
-/// length of the runs does not matter.
+/// Draws `after`, with growth in red and shrinkage in blue. Scales `before` to the same total, so
+/// that the length of the runs does not matter.
 ///
 /// # Errors
 /// As for [`graph`], for either.

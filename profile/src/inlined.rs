@@ -1,23 +1,23 @@
 //! Adds inlined functions to the output of `perf script`, for `perf.rs`.
 //!
-//! The compiler inlines a spawned closure into the runtime's own function, so symbols alone hide it.
-//! perf's `--inline` takes minutes, because it asks another process for each address.
+//! The compiler inlines a spawned closure into the runtime's own function, so symbols alone hide
+//! it. perf's `--inline` takes minutes, because it asks another process for each address.
 
 use addr2line::gimli::{Dwarf, EndianSlice, LittleEndian};
 use object::{Object, ObjectSection, ObjectSegment};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// Begins the name of an inlined function of std or the runtime. Such a name has no crate in it.
+/// Prefixes inlined functions of std and the runtime, whose names lack the crate.
 pub(crate) const LIBRARY_MARK: &str = "library@";
 
 /// A line of a call chain: `address symbol (file)`.
 struct Call<'a> {
     file: &'a str,
-    /// Of an instruction in the file.
+    /// The file offset of the instruction.
     offset: u64,
 }
 
-/// Each line, with its call if it is one in user space.
+/// Returns each line and, for a user-space frame, its call.
 fn parse(script: &str) -> impl Iterator<Item = (&str, Option<Call<'_>>)> {
     let mut is_caller = false;
     script.lines().map(move |line| {
@@ -52,7 +52,7 @@ pub(crate) fn expand(script: &str) -> String {
     lines.collect()
 }
 
-/// The added lines for each offset; `None` if the file cannot be read.
+/// Returns the lines to add for each offset; `None` if the file cannot be read.
 fn look_up(path: &str, offsets: &BTreeSet<u64>) -> Option<HashMap<u64, String>> {
     std::fs::metadata(path).ok().filter(|file| file.is_file())?;
     let bytes = std::fs::read(path).ok()?;

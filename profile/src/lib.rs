@@ -1,12 +1,11 @@
 //! Flame graphs of programs on fibers: where they compute, and where they wait.
 //!
-//! - [`flame`] draws them, from folded stacks: a line per stack, its calls with `;` between them, outermost first, then a space and a
-//!   number.
-//! - [`perf`] has the system's `perf` sample a program, and folds what it has found.
-//! - [`node`] asks a running kvserver for a profile that it takes of itself.
+//! - [`flame`] draws folded stacks: one `outer;inner WEIGHT` line per stack.
+//! - [`perf`] samples a program with Linux `perf` and folds the samples.
+//! - [`node`] requests a profile from a running kvserver.
 //!
-//! The runtime's own sampler is in `squall-fiber` (`profile_on_cpu`, `profile_off_cpu`); this crate knows nothing of the inside of the
-//! runtime. `squall-profile` is the program that puts all of it together.
+//! The runtime's own sampler is in `squall-fiber` (`profile_on_cpu`, `profile_off_cpu`); this crate
+//! does not depend on it. The `squall-profile` program combines them.
 
 #![forbid(unsafe_code)]
 

@@ -1,18 +1,18 @@
-//! Asks a running kvserver, at its admin port, for a profile of itself.
+//! Finds the admin port of a running kvserver and sends HTTP requests to it.
 
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// What a node takes for it, beyond the time that it looks: names of functions, on a busy machine.
+/// The time allowed beyond the sampling period: symbolizing is slow on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Gets a page of the admin port.
+/// Gets a page that the node needs `takes` to produce.
 ///
 /// # Errors
-/// Nobody answers, or with another status than 200: then the error says what the node said.
+/// As for [`request`].
 pub fn get(admin: SocketAddr, path: &str, takes: Duration) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&admin, CONNECT_TIMEOUT)?;
     stream.set_read_timeout(Some(takes + TIMEOUT))?;
@@ -30,10 +30,10 @@ pub fn get(admin: SocketAddr, path: &str, takes: Duration) -> io::Result<String>
     }
 }
 
-/// The admin port of a process, if it is a kvserver's node: that one of its listening ports which says so.
+/// Returns the admin port of a kvserver process: the port whose `/status` reports `pid`.
 ///
 /// # Errors
-/// The process is gone, or another user's.
+/// The process does not exist or belongs to another user.
 pub fn admin_port_of(pid: u32) -> io::Result<Option<SocketAddr>> {
     let listening = listening_ports(pid)?;
     Ok(listening.into_iter().find(|address| {
@@ -43,11 +43,10 @@ pub fn admin_port_of(pid: u32) -> io::Result<Option<SocketAddr>> {
     }))
 }
 
-/// The ports that a process listens on.
 fn listening_ports(pid: u32) -> io::Result<Vec<SocketAddr>> {
     let mut sockets = Vec::new();
     for entry in fs::read_dir(format!("/proc/{pid}/fd"))? {
-        // A descriptor may be closed meanwhile.
+        // The process may close a descriptor during the scan.
         let Ok(target) = entry.and_then(|entry| fs::read_link(entry.path())) else { continue };
         let target = target.to_string_lossy().into_owned();
         sockets.extend(
@@ -63,7 +62,7 @@ fn listening_ports(pid: u32) -> io::Result<Vec<SocketAddr>> {
         .collect())
 }
 
-/// A line of `/proc/net/tcp`, if it is about a socket that listens: its address, and its number.
+/// Returns the address and inode from a line of `/proc/net/tcp`, if that socket listens.
 fn listener(line: &str) -> Option<(SocketAddr, String)> {
     const LISTEN: &str = "0A";
     let fields: Vec<&str> = line.split_whitespace().collect();
@@ -72,7 +71,7 @@ fn listener(line: &str) -> Option<(SocketAddr, String)> {
         return None;
     }
     let (ip, port) = address.split_once(':')?;
-    // The bytes are in the order of the network, the word in that of the machine.
+    // The kernel prints the network-order bytes as a native-endian word.
     let ip = Ipv4Addr::from(u32::from_str_radix(ip, 16).ok()?.to_ne_bytes());
     let ip = if ip.is_unspecified() { Ipv4Addr::LOCALHOST } else { ip };
     Some((

@@ -1,4 +1,4 @@
-//! The system's sampler, `perf`: sees every thread of a program and, where that is permitted, the kernel.
+//! Samples with Linux `perf`, which sees all threads and, if permitted, the kernel.
 
 use crate::inlined::{self, LIBRARY_MARK};
 use inferno::collapse::Collapse;
@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Why perf is of no use here, in words; `None` if it is.
+/// Returns why perf cannot record on this machine, or `None` if it can.
 pub fn objection() -> Option<String> {
     let Ok(folder) = tempfile::tempdir() else {
         return Some("there is no temporary folder".into());
@@ -25,7 +25,7 @@ pub fn objection() -> Option<String> {
     }
 }
 
-/// `perf record`, so many times a second, still without what to record.
+/// Returns a `perf record` command. The caller adds the program or process to record.
 pub fn record(data: &Path, rate_hz: u32) -> Command {
     let mut command = Command::new("perf");
     command.args([
@@ -41,13 +41,13 @@ pub fn record(data: &Path, rate_hz: u32) -> Command {
     command
 }
 
-/// Folds what perf has recorded. What the runtime does between the bottom of a fiber's stack and the function that was spawned is left out.
+/// Folds a recording. Omits the runtime's frames between a fiber's root and the spawned function.
 ///
 /// # Errors
-/// `perf script` fails, or writes what nobody expects.
+/// `perf script` fails, or its output cannot be parsed.
 pub fn fold(data: &Path) -> io::Result<String> {
     let script = Command::new("perf")
-        // Without the periods, each sample counts for one.
+        // Without the period field, each sample has weight 1.
         .args([
             "script",
             "--no-inline",
@@ -69,7 +69,7 @@ pub fn fold(data: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&folded).lines().map(|line| tidy(line) + "\n").collect())
 }
 
-/// One folded stack as people want to read it.
+/// Removes hashes, startup frames and repeated unknown frames from a folded stack.
 fn tidy(line: &str) -> String {
     let Some((stack, count)) = line.rsplit_once(' ') else { return line.to_owned() };
     let mut kept: Vec<&str> = Vec::new();
@@ -81,8 +81,8 @@ fn tidy(line: &str) -> String {
         }
         let is_startup = above_root && name != ROOT && is_of_runtime_or_std(name);
         above_root = name == ROOT || is_startup;
-        // Code without frame pointers now and then leads perf astray, through a hundred addresses that belong to nothing. Drawn one above the
-        // other, those few samples would make a graph that is nearly empty.
+        // Code without frame pointers can make perf report a hundred bogus addresses. A few such
+        // samples would make the graph tall and nearly empty.
         let is_astray = name == NAMELESS && kept.last() == Some(&NAMELESS);
         if !is_startup && !is_astray {
             kept.push(name.trim_start_matches(LIBRARY_MARK));
@@ -94,7 +94,7 @@ fn tidy(line: &str) -> String {
 /// The function at the bottom of every fiber's stack.
 const ROOT: &str = "squall_fiber_root";
 
-/// What perf calls an address for which it knows no function.
+/// perf's name for an address without a symbol.
 const NAMELESS: &str = "[unknown]";
 
 fn is_of_runtime_or_std(name: &str) -> bool {
@@ -104,7 +104,6 @@ fn is_of_runtime_or_std(name: &str) -> bool {
         .any(|start| name.starts_with(start))
 }
 
-/// Without the hash that tells apart functions of one name.
 fn without_hash(name: &str) -> &str {
     match name.rsplit_once("::h") {
         Some((rest, hash))

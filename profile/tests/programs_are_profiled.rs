@@ -1,4 +1,4 @@
-//! `squall-profile` as its user runs it, on programs that spawn fibers.
+//! Runs `squall-profile` on programs that spawn fibers.
 
 use std::fs;
 use std::hint::black_box;
@@ -24,7 +24,7 @@ fn function_that_waits(duration: Duration) {
     black_box(());
 }
 
-/// The program that is profiled: for about a second, or until it is ended.
+/// The profiled program. Runs for about a second, or until it is stopped.
 #[test]
 fn child_that_is_profiled() {
     let Ok(how) = std::env::var(CHILD) else { return };
@@ -61,7 +61,7 @@ fn child_that_is_profiled() {
             std::process::exit(0);
         }
         if how == "ends" {
-            // As a program ends, not as a test does.
+            // Exit like a program, not through the test harness.
             std::process::exit(0);
         }
     }

@@ -4,8 +4,9 @@
 
 use std::io::Write;
 
-/// Sends log lines to standard output as `[part] message`, the format in which the predecessor of this project printed its
-/// milestones. Set `RUST_LOG` for more than those. With `json` they go to standard error, where they are in nobody's way.
+/// Sends log lines to standard output as `[part] message`, the format in which the predecessor of
+/// this project printed its milestones. Set `RUST_LOG` for more than those. With `json` they go to
+/// standard error, where they are in nobody's way.
 pub fn log_milestones(json: bool) {
     let environment =
         env_logger::Env::default().default_filter_or("scheduler=debug,fiber=debug,=debug");

@@ -1,5 +1,4 @@
-//! Runs the test programs as processes and compares what they print with the recorded runs of this project's predecessor: the same
-//! milestones, in the same order.
+//! Compares the output of the test programs with recorded runs of this project's predecessor.
 
 use socket2::{Domain, Socket, Type};
 use std::net::{SocketAddr, TcpListener};
@@ -11,7 +10,7 @@ const TEST_IOMANAGER: &str = env!("CARGO_BIN_EXE_test_iomanager");
 const TEST_SCHEDULER: &str = env!("CARGO_BIN_EXE_test_scheduler");
 const SIMPLE_STRESS_TEST: &str = env!("CARGO_BIN_EXE_simple_stress_test");
 
-/// The recorded start of `test_hook`. `#` stands for a number, the same one wherever it occurs.
+/// The recorded start of `test_hook`. Every `#` matches the same number.
 const HOOK_START: &str = "\
 [TASK] tid = #,test_fiber_sleep begin
 [scheduler] current thread as called thread
@@ -44,7 +43,7 @@ write callback
 connect success
 ";
 
-/// Compares line by line. `#` matches any number, but only one.
+/// Compares line by line. Every `#` matches the same number.
 fn matches(expected: &str, lines: &[&str]) -> Result<(), String> {
     let expected: Vec<&str> = expected.lines().collect();
     let mut number = None;
@@ -73,7 +72,7 @@ fn matches(expected: &str, lines: &[&str]) -> Result<(), String> {
     }
 }
 
-/// A whole run of `test_hook --seconds 7`: the start, then three lines of one sleeper and one of the other.
+/// Checks the output of `test_hook --seconds 7`.
 fn matches_hook_run(lines: &[&str]) -> Result<(), String> {
     let start = HOOK_START.lines().count();
     matches(HOOK_START, &lines[..start.min(lines.len())])?;
@@ -84,7 +83,7 @@ fn matches_hook_run(lines: &[&str]) -> Result<(), String> {
     if wakes != expected {
         return Err(format!("the sleepers printed {wakes:?}"));
     }
-    // The one that sleeps 6 s wakes with the third line of the other, or next to it.
+    // Both fibers wake at 6 s, in either order.
     if lines[start..start + 2] != [TASK_2, TASK_2] {
         return Err("the sleepers woke out of order".into());
     }
@@ -121,7 +120,7 @@ impl Running {
         self.0.try_wait().expect("the child is ours").is_none()
     }
 
-    /// What it printed on standard output, and whether it succeeded. For little output: it is read at the end.
+    /// Returns the output and whether the program succeeded. The output must fit into a pipe.
     fn finish(mut self) -> (String, bool) {
         let deadline = Instant::now() + Duration::from_secs(60);
         while self.is_running() {
@@ -144,7 +143,7 @@ impl Drop for Running {
 fn test_hook_prints_the_recorded_milestones_on_one_thread() {
     let mut program = Running::start(TEST_HOOK, &["--seconds", "7"]);
     let tasks = format!("/proc/{}/task", program.0.id());
-    // None: it has ended.
+    // 0 after the process has exited.
     let count_threads = || {
         let threads = std::fs::read_dir(&tasks).into_iter().flatten().flatten();
         let comms = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("comm")));
@@ -154,7 +153,7 @@ fn test_hook_prints_the_recorded_milestones_on_one_thread() {
     let (mut samples, mut before) = (0, 0);
     while program.is_running() {
         let count = count_threads();
-        // Once is no proof: a thread has its name only a moment after it has begun.
+        // One sample is no proof: a new thread sets its name shortly after it starts.
         assert!(count <= 1 || before <= 1, "{count} threads");
         samples += count;
         before = count;
@@ -176,7 +175,8 @@ fn test_iomanager_prints_the_recorded_milestones() {
     matches(IOMANAGER_RUN, &lines).unwrap_or_else(|reason| panic!("{reason}, in:\n{printed}"));
 }
 
-/// The rest of this file relies on the comparisons, so they must notice every missing, moved, changed and extra line.
+/// The rest of this file relies on the comparisons, so they must notice every missing, moved,
+/// changed and extra line.
 #[test]
 fn the_comparisons_notice_every_difference() {
     let iomanager = IOMANAGER_RUN.replace('#', "8");
@@ -204,7 +204,7 @@ fn the_comparisons_notice_every_difference() {
             let mut swapped = lines.clone();
             if index > 0 && lines[index - 1] != lines[index] {
                 swapped.swap(index - 1, index);
-                // Whether the two sleepers that are due at 6 s print one way or the other is open.
+                // The two wakes at 6 s may come in either order.
                 let open = lines[index] == TASK_2 && lines[index - 1] == TASK_1;
                 assert_eq!(
                     check(&swapped).is_ok(),
@@ -237,7 +237,7 @@ fn test_iomanager_reports_a_refused_connection() {
 
 #[test]
 fn test_iomanager_waits_for_a_connection_that_takes_its_time() {
-    // A backlog that is full makes the kernel drop the first SYN; the one that is sent again a second later finds room.
+    // With a full backlog the kernel drops the first SYN. The retry after 1 s succeeds.
     let listener = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     listener.bind(&"127.0.0.1:0".parse::<SocketAddr>().unwrap().into()).unwrap();
     listener.listen(0).unwrap();

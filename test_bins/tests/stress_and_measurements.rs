@@ -1,4 +1,4 @@
-//! The programs that stress and measure: each runs to its end with its checks passed, and says so to people, to scripts and by its exit code.
+//! Checks the JSON output and the exit codes of the stress and measurement programs.
 
 use serde_json::Value;
 use std::process::Command;

@@ -1,7 +1,7 @@
-//! The whole test day in one command: runs the project's test programs part by part, keeps all that they say, profiles, and writes a
-//! report, as text and as one HTML file.
+//! Runs and profiles the test programs, saves their output, and writes a report in Markdown and
+//! HTML.
 //!
-//! It judges nothing: it reports figures, and fails only where a program's own check failed.
+//! Figures have no targets here: a run fails only if a program's own check fails.
 
 #![forbid(unsafe_code)]
 
@@ -36,7 +36,7 @@ Exit status: 0 nothing failed, 1 a check failed, 2 wrong usage, or nothing could
 #[derive(Parser)]
 #[command(version, after_help = AFTER_HELP)]
 struct Arguments {
-    /// Shorter: under three minutes in all.
+    /// Run shorter tests: under three minutes in total.
     #[arg(long)]
     quick: bool,
     /// Where to write.
@@ -45,10 +45,10 @@ struct Arguments {
     /// Only these parts, by their numbers.
     #[arg(long, value_delimiter = ',', value_name = "1,3,5")]
     only: Vec<u8>,
-    /// Where the test programs are; beside this one if not given.
+    /// The folder with the test programs; by default this program's folder.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Tell about the result in one line of JSON.
+    /// Print the result as one line of JSON.
     #[arg(long)]
     json: bool,
 }

@@ -10,7 +10,6 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// One of the parts.
 pub struct Part {
     pub title: &'static str,
     pub run: fn(&mut Session) -> anyhow::Result<()>,
@@ -26,28 +25,27 @@ pub const PARTS: [Part; 7] = [
     Part { title: "I/O and KV performance", run: io },
 ];
 
-/// What a part has found.
+/// The result of one test program.
 pub struct Entry {
     pub title: String,
-    /// What it does, for who reads its figures.
+    /// The description for the report.
     pub what: &'static str,
     pub outcome: Outcome,
-    /// The file with all that the program said.
+    /// The file with the program's output.
     pub file: String,
-    /// What the program's JSON says, if it was asked for that.
+    /// The output, if the program ran with `--json`.
     pub figures: Option<Value>,
 }
 
-/// A graph for the report.
 pub struct Graph {
     pub title: String,
     pub svg: String,
 }
 
 pub struct Session {
-    /// When it began, in UTC.
+    /// The start time in UTC.
     pub date: String,
-    /// Names all files.
+    /// The start time as it appears in file names.
     pub time: String,
     pub folder: PathBuf,
     pub perf_folder: PathBuf,
@@ -59,15 +57,14 @@ pub struct Session {
     programs: PathBuf,
 }
 
-/// A test program, and what the report says of it.
 struct Test<'a> {
     title: &'a str,
     what: &'static str,
     program: &'a str,
     arguments: &'a [&'a str],
-    /// Where all that it says is kept.
+    /// The file for the program's output.
     file: &'a str,
-    /// Lines without which it has failed.
+    /// The test fails unless the output has these lines.
     must_say: &'a [&'a str],
 }
 
@@ -75,7 +72,7 @@ struct Test<'a> {
 const LIMIT: Duration = Duration::from_secs(300);
 
 impl Session {
-    /// Makes the folders, and says what is missing.
+    /// Creates the output folders.
     pub fn begin(out: &Path, programs: PathBuf, quick: bool) -> anyhow::Result<Self> {
         let date = now_utc();
         // As `20251028_125843`.
@@ -100,9 +97,9 @@ impl Session {
         })
     }
 
-    /// A line about how far it is.
+    /// Prints a progress line.
     pub fn say(&self, line: &str) {
-        // Nobody need read it.
+        // A closed stderr must not end the session.
         let _ = writeln!(std::io::stderr(), "[INFO] {line}");
     }
 
@@ -111,7 +108,6 @@ impl Session {
         self.skipped.push(what);
     }
 
-    /// What has failed, by title.
     pub fn failures(&self) -> Vec<String> {
         let failed = self.entries.iter().filter_map(|entry| {
             entry.outcome.failure.as_ref().map(|failure| format!("{}: {failure}", entry.title))
@@ -128,7 +124,7 @@ impl Session {
         None
     }
 
-    /// Runs a test program and keeps what it says in a file of the session.
+    /// Runs a test program and saves its output.
     fn test(&mut self, test: &Test<'_>) -> anyhow::Result<()> {
         let Some(program) = self.program(test.program) else { return Ok(()) };
         let arguments: Vec<String> =
@@ -164,7 +160,6 @@ impl Session {
         fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// A file among perf's.
     fn perf_file(&self, name: &str, extension: &str) -> PathBuf {
         self.perf_folder.join(format!("{name}_{}.{extension}", self.time))
     }
@@ -282,7 +277,7 @@ fn perf_session(session: &mut Session) -> anyhow::Result<()> {
     )
 }
 
-/// Draws a graph, for the report, too. A profile without samples is said, not an error.
+/// Draws a graph and adds it to the report. Skips a profile without samples.
 fn draw(
     session: &mut Session,
     folded: &str,
@@ -363,7 +358,7 @@ fn io(session: &mut Session) -> anyhow::Result<()> {
         ("node_cpu", "the store's leader under writes, on the CPU"),
         ("node_waits", "the store's leader under writes, where fibers wait"),
     ] {
-        // Missing where the test is, which has been said.
+        // A missing file means that the test was skipped or failed, which is reported already.
         let drawn = session.perf_folder.join(format!("{file}.svg"));
         if let Ok(svg) = fs::read_to_string(&drawn) {
             fs::rename(&drawn, session.perf_file(file, "svg"))?;

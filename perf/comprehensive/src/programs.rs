@@ -1,4 +1,4 @@
-//! Runs a program with a limit of time, and keeps what it said.
+//! Runs a program with a time limit and captures its output.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -6,19 +6,16 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How a program ended.
 #[derive(Debug, Clone)]
 pub struct Outcome {
-    /// The command, for the report.
     pub command: String,
     pub stdout: String,
     pub stderr: String,
-    /// Why it counts as failed; `None` if it does not.
     pub failure: Option<String>,
     pub took: Duration,
 }
 
-/// Runs it to its end, or ends it after `limit`, which is a failure.
+/// Kills the program after `limit`. Returns an error only if it cannot be run.
 ///
 /// # Errors
 /// It cannot be started.
@@ -61,7 +58,7 @@ fn collect(stream: Option<impl Read + Send + 'static>) -> thread::JoinHandle<Str
     thread::spawn(move || {
         let mut bytes = Vec::new();
         if let Some(mut stream) = stream {
-            // What came until then is all there is.
+            // After an error, keep the partial output.
             let _ = stream.read_to_end(&mut bytes);
         }
         String::from_utf8_lossy(&bytes).into_owned()

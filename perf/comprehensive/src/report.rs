@@ -1,4 +1,4 @@
-//! The report: the same figures as text and as one HTML file, with plots, and with the flame graphs inside.
+//! Writes the report as Markdown, and as one HTML file with embedded plots and flame graphs.
 
 use crate::parts::{Entry, Session};
 use anyhow::Context;
@@ -10,16 +10,14 @@ use std::fmt::Write;
 use std::fs;
 use std::path::PathBuf;
 
-/// Where it is.
 pub struct Written {
     pub text: PathBuf,
     pub html: PathBuf,
 }
 
-/// What one program has shown.
+/// The figures of one program.
 struct Section<'a> {
     entry: &'a Entry,
-    /// The names of the columns, and the rows. The first column holds words.
     columns: Vec<&'static str>,
     rows: Vec<Vec<String>>,
     plots: Vec<String>,
@@ -49,7 +47,7 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// What the program's JSON says that a person wants to know. The lists in it are tables: of phases, tests or loads.
+/// Turns a program's JSON into a table and plots.
 fn section(entry: &Entry) -> Option<Section<'_>> {
     let figures = entry.figures.as_ref()?;
     let (mut columns, mut rows, mut plots) = (Vec::new(), Vec::new(), Vec::new());
@@ -126,7 +124,7 @@ fn section(entry: &Entry) -> Option<Section<'_>> {
     Some(Section { entry, columns, rows, plots })
 }
 
-/// The requests of each second of a load.
+/// Returns the name of a load and its requests in each second.
 fn timeline(load: &Value) -> Option<(String, Vec<f64>)> {
     let seconds = load["timeline"].as_array()?.iter();
     Some((
@@ -135,7 +133,6 @@ fn timeline(load: &Value) -> Option<(String, Vec<f64>)> {
     ))
 }
 
-/// What figures depend on, in a line.
 fn machine(session: &Session) -> String {
     let Machine { processor, processors, memory_mib, kernel } = Machine::this();
     let length = if session.quick { "quick run" } else { "full run" };
@@ -146,7 +143,6 @@ fn machine(session: &Session) -> String {
     )
 }
 
-/// Whether all is well, in a line.
 fn summary(session: &Session) -> String {
     let (all, failed, skipped) =
         (session.entries.len(), session.failures().len(), session.skipped.len());
@@ -256,7 +252,7 @@ fn html(session: &Session) -> String {
         );
     }
     for graph in &session.graphs {
-        // Each is a document of its own, because each has a script of its own, with the same names.
+        // Each graph needs an iframe, because their scripts use the same names.
         let _ = writeln!(
             out,
             "<h3>{0}</h3><iframe title='{0}' height='{1}' src='data:image/svg+xml;charset=utf-8,{2}'></iframe>",
@@ -286,14 +282,14 @@ fn html(session: &Session) -> String {
     out + "</body></html>\n"
 }
 
-/// How high a graph is, in pixels, and a little more, so that it needs no bar to scroll; at most what fits on a screen.
+/// Returns the iframe height in pixels: enough to avoid a scroll bar, at most a screen.
 fn height(svg: &str) -> u32 {
     let height =
         svg.split_once("height=\"").and_then(|(_, rest)| rest.split_once('"')?.0.parse().ok());
     height.map_or(600, |height: u32| (height + 20).min(900))
 }
 
-/// For an address: everything but letters, digits and a few harmless signs.
+/// Encodes text for a data URL.
 fn percent_encoded(text: &str) -> String {
     let mut out = String::with_capacity(text.len() * 3 / 2);
     for byte in text.bytes() {

@@ -1,4 +1,4 @@
-//! The whole command, with small scripts in the place of the test programs.
+//! Runs `comprehensive_performance_test` with scripts in place of the test programs.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

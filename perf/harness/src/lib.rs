@@ -1,8 +1,8 @@
-//! What the benchmark programs of all runtimes have in common: one command line, one way to measure, one form of result.
+//! The command line, measurement and result format of the benchmark programs of all runtimes.
 //!
-//! A program implements [`Runtime`] for each of its variants and calls [`run`]. It runs one test, once, and prints one line of
-//! JSON; what pins it to processors, repeats, alternates and compares is the runner (`runtime_bench`). Nothing here knows a runtime:
-//! each program links this and its own runtime, so that all of them have the same shape.
+//! A program implements [`Runtime`] for each variant and calls [`run`], which runs one test and
+//! prints one line of JSON. `runtime_bench` pins, repeats and compares the programs. This crate
+//! depends on no runtime.
 
 #![forbid(unsafe_code)]
 
@@ -19,19 +19,20 @@ use std::time::{Duration, Instant};
 /// Bytes of an echoed message.
 pub const MESSAGE_BYTES: usize = 64;
 
-/// Bytes of an echo server's buffer: more than a message, as servers have it, so that a read which does not fill it tells that there is no more.
+/// Bytes of an echo server's buffer. Larger than a message, as in real servers, so that a short
+/// read shows that the socket is drained.
 pub const BUFFER_BYTES: usize = 1024;
 
 /// Tasks that one batch of [`Test::SpawnJoin`] starts before it joins the first.
 pub const BATCH: u64 = 1000;
 
-/// What a program can be told to do. `count` is that of the command line.
+/// A benchmark. `count` is the value of `--count`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Test {
-    /// Two tasks give way to each other by the cheapest means there is, `count` times together.
+    /// Two tasks yield to each other in the cheapest way, `count` times in total.
     Yield,
-    /// The same by the runtime's own yield function, where that is another.
+    /// The same with the runtime's yield function, if that differs.
     YieldNow,
     /// `count` tasks are started and joined, in batches of [`BATCH`].
     SpawnJoin,
@@ -43,17 +44,17 @@ pub enum Test {
     Mutex,
     /// `count` hand-overs of a turn between two tasks by `std::sync::Mutex` and `Condvar`.
     HandOver,
-    /// `count` tasks wait for something that does not come; what they take of memory.
+    /// The memory of `count` parked tasks.
     Parked,
     /// `count` tasks sleep for a second.
     Sleep,
-    /// Echoes what it receives, until it is killed. `count` means nothing.
+    /// An echo server that runs until it is killed. Ignores `count`.
     Echo,
-    /// `count` sleeps that are over at once.
+    /// `count` sleeps that expire immediately.
     Timer,
     /// `count` messages sent and received over a socket that is always ready.
     HookedCall,
-    /// `count` remote calls of Squall's own, one after the other, in one process.
+    /// `count` sequential calls with Squall's RPC, in one process.
     RpcCall,
     /// `count` entries appended to Squall's log on disk.
     WalAppend,
@@ -61,54 +62,54 @@ pub enum Test {
     RaftCommit,
 }
 
-/// What one run has measured.
+/// The result of one run.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Measured {
-    /// How often what was measured happened.
+    /// Operations or tasks measured.
     pub operations: u64,
-    /// Nanoseconds that passed.
+    /// Elapsed time.
     pub wall_ns: u64,
-    /// Nanoseconds of processor time, user and system, of the process.
+    /// User and system CPU time of the process.
     pub cpu_ns: u64,
-    /// Bytes by which the resident set has grown between start and end.
+    /// Growth of the resident set.
     pub memory_bytes: u64,
-    /// Bytes of the resident set at its largest, since the process began.
+    /// Peak resident set of the process.
     pub peak_bytes: u64,
 }
 
-/// Processor time of this process so far.
+/// Returns the CPU time of this process.
 pub fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
 }
 
-/// What one call costs through a hook and past it: medians, in nanoseconds.
+/// The median cost of one call with and without its hook.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HookFigure {
-    /// The function.
+    /// The name of the libc function.
     pub call: String,
-    /// Where it was called.
+    /// The calling context: a thread or a kind of fiber.
     pub place: String,
-    /// By the name that programs use.
+    /// Through the hook.
     pub hooked_ns: f64,
-    /// libc's function.
+    /// Through libc's function.
     pub libc_ns: f64,
-    /// The bare system call, not to wait.
+    /// As a raw non-blocking system call.
     pub raw_ns: f64,
-    /// The median difference, turn by turn, of the hooked call and libc's.
+    /// Median of the per-turn differences between the hook and libc.
     pub over_libc_ns: f64,
-    /// That of the hooked call and the bare system call.
+    /// Median of the per-turn differences between the hook and the raw call.
     pub over_raw_ns: f64,
 }
 
 impl HookFigure {
-    /// As one line of JSON.
+    /// Returns one line of JSON.
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).expect("numbers and names can be written")
     }
 }
 
-/// A number of kB from /proc/self/status, in bytes.
+/// Reads a kB field of /proc/self/status, in bytes.
 fn status_bytes(key: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix(key));
@@ -117,7 +118,7 @@ fn status_bytes(key: &str) -> u64 {
     kibibytes.unwrap_or(0) * 1024
 }
 
-/// A measurement that has begun.
+/// A measurement in progress.
 #[derive(Debug)]
 pub struct Measuring {
     memory_bytes: u64,
@@ -126,12 +127,12 @@ pub struct Measuring {
 }
 
 impl Measuring {
-    /// Begins.
+    /// Reads the clocks and the resident set size.
     pub fn begin() -> Self {
         Self { memory_bytes: status_bytes("VmRSS"), cpu: cpu_time(), started: Instant::now() }
     }
 
-    /// Ends, after `operations`.
+    /// Returns the differences since [`Measuring::begin`].
     pub fn end(self, operations: u64) -> Measured {
         let wall = self.started.elapsed();
         let cpu = cpu_time().saturating_sub(self.cpu);
@@ -152,13 +153,13 @@ pub fn measure(operations: u64, f: impl FnOnce()) -> Measured {
     measuring.end(operations)
 }
 
-/// A runtime in one of its variants.
+/// One variant of a runtime.
 pub trait Runtime {
-    /// Runs `test`. `None`: the runtime has no such thing.
+    /// Runs `test`. Returns `None` if the runtime does not support it.
     fn run(&self, test: Test, count: u64, workers: usize) -> Option<Measured>;
 
-    /// Echoes on every connection to `listener` ([`MESSAGE_BYTES`] at a time, but any split must work), until the process is
-    /// killed. False: the runtime has no sockets.
+    /// Echoes on every connection until the process is killed. Messages have [`MESSAGE_BYTES`], but
+    /// may arrive in parts. Returns false if the runtime has no sockets.
     fn echo(&self, listener: TcpListener, workers: usize) -> bool;
 }
 
@@ -168,7 +169,7 @@ pub trait Runtime {
 struct Arguments {
     /// What to run.
     test: Test,
-    /// Which variant of the runtime; the first if not said.
+    /// The variant of the runtime; by default the first.
     #[arg(long)]
     variant: Option<String>,
     /// How many operations or tasks.
@@ -179,15 +180,15 @@ struct Arguments {
     workers: usize,
 }
 
-/// Lets the process open as many descriptors as it may.
+/// Raises the soft descriptor limit to the hard limit.
 pub fn raise_descriptor_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
-    // Without it the program works, for fewer connections.
+    // After a failure the program still works, with fewer connections.
     let _ = setrlimit(Resource::Nofile, limit);
 }
 
-/// The `main` of a benchmark program. Exit codes: 0 done, 1 failed, 2 wrong arguments, 3 the runtime cannot do this.
+/// Runs a benchmark program. Exit codes: 0 done, 1 failed, 2 wrong usage, 3 unsupported test.
 pub fn run(variants: &[(&str, &dyn Runtime)]) -> ExitCode {
     let arguments = Arguments::parse();
     let named = |name: &str| variants.iter().find(|(known, _)| *known == name);
@@ -229,7 +230,7 @@ pub fn run(variants: &[(&str, &dyn Runtime)]) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// The waiting side of a turn that two activities pass to each other by `std::sync` alone.
+/// A turn that two tasks pass to each other with `std::sync` alone.
 #[derive(Debug, Default)]
 pub struct Turn {
     taken: std::sync::Mutex<u64>,
@@ -240,7 +241,7 @@ impl Turn {
     /// Takes every second turn until `count` turns have been taken; `mine` is 0 or 1.
     ///
     /// # Panics
-    /// When the other has panicked.
+    /// If the other task has panicked.
     pub fn play(&self, mine: u64, count: u64) {
         let mut taken = self.taken.lock().expect("nobody panics with it");
         loop {

@@ -1,4 +1,4 @@
-//! Measures Squall's parts by themselves, and sees to it that none takes more instructions than it did.
+//! Microbenchmarks of Squall's parts, and the check for regressions in instruction counts.
 
 #![forbid(unsafe_code)]
 
@@ -28,11 +28,12 @@ mode, in fibers that share their worker's thread-locals, because valgrind knows 
 
 Exit status: 0 done, 1 something failed or takes more instructions than it did, 2 wrong usage.";
 
-/// Measures switches, spawns, channels, locks, timers, hooked calls, remote calls, the log, and the Raft core.
+/// Measures switches, spawns, channels, locks, timers, hooked calls, remote calls, the log, and the
+/// Raft core.
 #[derive(Parser)]
 #[command(version, after_help = AFTER_HELP)]
 struct Arguments {
-    /// Rounds; one more warms up.
+    /// Measured rounds, after one warm-up round.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: u16,
     /// Only these: switch, spawn, channel, futex, timer, hook, rpc, wal, raft.
@@ -41,15 +42,15 @@ struct Arguments {
     /// Count instructions instead, under valgrind.
     #[arg(long)]
     instructions: bool,
-    /// Put them on record.
+    /// Write the counts to the record.
     #[arg(long, requires = "instructions")]
     renew: bool,
-    /// The record.
+    /// The file with the recorded counts.
     #[arg(long, value_name = "FILE", default_value_os_t = repository().join("perf/instructions.json"))]
     record: PathBuf,
 }
 
-/// One part: its name, what one operation is, the test, how many for a measurement, how many for valgrind.
+/// Name, description of one operation, test, operations when timed, operations under valgrind.
 type Part = (&'static str, &'static str, Test, u64, u64);
 
 const PARTS: [Part; 9] = [
@@ -64,15 +65,13 @@ const PARTS: [Part; 9] = [
     ("raft", "a command committed by three members", Test::RaftCommit, 50_000, 5_000),
 ];
 
-/// By how much a count may grow before that is taken for a change: hash seeds, addresses and threads move it a little.
+/// The allowed relative growth: hash seeds, addresses and threads make counts vary slightly.
 const TOLERANCE: f64 = 0.05;
 
-/// What is on record.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct OnRecord {
-    /// The compiler, whose next version may count differently.
+    /// Counts depend on the compiler version.
     rustc: String,
-    /// For each part.
     instructions: BTreeMap<String, f64>,
 }
 
@@ -126,7 +125,7 @@ fn measure(arguments: &Arguments, programs: &Programs, parts: &[Part]) -> anyhow
     Ok(())
 }
 
-/// Counts, compares, and returns what has become dearer.
+/// Counts instructions and returns the parts that have regressed.
 fn count(
     arguments: &Arguments,
     programs: &Programs,

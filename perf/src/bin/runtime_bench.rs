@@ -1,4 +1,4 @@
-//! Runs the benchmarks of the runtime against its peers and prints tables; a part of `make bench`.
+//! Benchmarks the runtime against its peers. `make bench` runs it.
 
 #![forbid(unsafe_code)]
 
@@ -18,42 +18,43 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Measures Squall against other runtimes, each test in a process of its own, in turn, on one processor.
+/// Measures Squall against other runtimes: one process per test, in turn, on one processor.
 ///
-/// A peer whose program is not built is skipped, and said to be. Ratios are medians of the ratios within a round.
+/// A peer that is not built is reported as skipped. Ratios are medians of per-round ratios.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
-    /// Rounds that count; one more warms up. Experiments that take long have at most five.
+    /// Measured rounds, after one warm-up round; at most five for slow experiments.
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: u16,
-    /// One round of a tenth of the work, in less than a minute: to see that everything runs, not for its figures.
+    /// Smoke test: one round with a tenth of the work, in under a minute.
     #[arg(long)]
     quick: bool,
-    /// Only these experiments: yield, spawn, channel, hand-over, mutex, memory, sleep, million, hooks, echo, echo-64 and so on.
+    /// Only these experiments: yield, spawn, channel, hand-over, mutex, memory, sleep, million,
+    /// hooks, echo, echo-64 and so on.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Only runtimes whose name contains one of these (case does not matter); baselines always take part.
+    /// Only runtimes whose name contains one of these, ignoring case. Baselines always run.
     #[arg(long, value_delimiter = ',')]
     runtimes: Vec<String>,
     /// Seconds that an echo server is under load in a round.
     #[arg(long, default_value_t = 1.5)]
     echo_seconds: f64,
-    /// The processor to measure on; the last one if not said.
+    /// The processor to measure on; by default the last one.
     #[arg(long)]
     cpu: Option<usize>,
-    /// Another build of bench_squall, which takes turns with this one.
+    /// Another build of bench_squall to compare with.
     #[arg(long, value_name = "PROGRAM", value_parser = absolute_path)]
     against: Option<&'static str>,
     /// Count instructions under valgrind too, where it can run the program.
     #[arg(long)]
     instructions: bool,
-    /// Write what was measured, every round of it, to a dated file in this folder.
+    /// Write all rounds to a dated file in this folder.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
 
-/// Static, as the programs of the plan are.
+/// Leaks the path, because the program names of the plan are static.
 fn absolute_path(path: &str) -> std::io::Result<&'static str> {
     Ok(fs::canonicalize(path)?.display().to_string().leak())
 }
@@ -85,7 +86,7 @@ impl Session {
         wanted && !self.missing.contains(contender.program)
     }
 
-    /// The contender, and after one of Squall's the same in the other build.
+    /// Returns the contender and, for Squall, its counterpart in the `--against` build.
     fn with_other_build(&self, own: Contender) -> impl Iterator<Item = Contender> {
         let other = |program| Contender {
             label: format!("{} (other build)", own.label).leak(),
@@ -101,7 +102,6 @@ impl Session {
         if self.arguments.quick { 1 } else { self.arguments.rounds.min(most) }
     }
 
-    /// How many operations; at least a batch.
     fn count(&self, entry: &Entry) -> u64 {
         if self.arguments.quick { (entry.count / 10).max(BATCH) } else { entry.count }
     }
@@ -208,7 +208,7 @@ impl Session {
         })
     }
 
-    /// Counts the instructions of those that valgrind can run. It has no FSGSBASE, so fibers with private thread-locals cannot be.
+    /// Counts instructions for the contenders that valgrind can run.
     fn instructions(&self) -> Value {
         let experiments = plan::experiments();
         let counted = experiments
@@ -261,7 +261,7 @@ impl Session {
             contenders.iter().map(|contender| Rounds::new(contender.label.into())).collect();
         let rounds = self.rounds(u16::MAX);
         let seconds = if self.arguments.quick { 0.3 } else { self.arguments.echo_seconds };
-        // No warm-up round: each server is new, and the client lets it warm up.
+        // No warm-up round: each round starts a new server, which the client warms up.
         for round in 1..=rounds {
             for (contender, result) in contenders.iter().zip(&mut results) {
                 self.progress(&format!(
@@ -276,7 +276,7 @@ impl Session {
         }
         self.progress("");
         let server = |echo: &Echo| echo.server_user_us + echo.server_system_us;
-        // What one core could do if it did nothing else: other programs take of the machine what they take.
+        // The rate on an otherwise idle core: CPU time excludes other programs.
         let per_cpu_second = |echo: &Echo| 1e6 / (server(echo) + echo.client_cpu_us);
         let baseline = results.iter().find(|result| result.label == plan::ECHO_BASELINE);
         let title = format!("TCP echo, 64 B, {connections} connections, one core");
@@ -409,7 +409,7 @@ impl Session {
     }
 }
 
-/// The table, and below it why some of it is empty.
+/// Prints the table and the failures that left rows empty.
 fn print_table<T>(head: &[&str], rows: &[Vec<String>], results: &[Rounds<T>]) {
     println!("{}", table(head, rows));
     let failures =
@@ -424,7 +424,7 @@ fn print_table<T>(head: &[&str], rows: &[Vec<String>], results: &[Rounds<T>]) {
     }
 }
 
-/// The target and whether it is met, for a table.
+/// Formats a target and whether `value` meets it.
 fn target(at_most: Option<f64>, value: Option<f64>) -> String {
     match (at_most, value) {
         (Some(at_most), Some(value)) => {
@@ -441,7 +441,7 @@ fn programs_of_the_plan() -> BTreeSet<&'static str> {
     contenders.map(|contender| contender.program).chain(["bench_hooks"]).collect()
 }
 
-/// The runs of Squall's own programs that have failed, of everything that was measured: what is wrong, and not merely slow.
+/// Returns the failures of Squall's own programs. A missed target is not a failure.
 fn failures(experiments: &[Value]) -> Vec<String> {
     let own = [plan::PRIVATE.program, "bench_hooks"];
     let entries = experiments.iter().flat_map(|experiment| {

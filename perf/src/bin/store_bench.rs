@@ -1,4 +1,4 @@
-//! Runs the benchmarks of the key-value store against etcd and redis-server and prints tables; a part of `make bench`.
+//! Benchmarks the store against etcd and redis-server. `make bench` runs it.
 
 #![forbid(unsafe_code)]
 
@@ -39,19 +39,20 @@ Quickly, for one figure:
 
 Exit status: 0 all was measured (whether targets are met or missed), 1 something failed or was stopped, 2 wrong usage.";
 
-/// Measures Squall against etcd and redis-server: the same load on each in turn, on this machine, every write on disk before it is answered.
+/// Measures Squall against etcd and redis-server: the same load on each in turn, on this machine,
+/// with every write synced before its reply.
 ///
-/// What is not installed is skipped, and said to be. Ratios are medians of the ratios within a round.
+/// A store that is not installed is reported as skipped. Ratios are medians of per-round ratios.
 #[derive(Parser)]
 #[command(version, after_help = AFTER_HELP)]
 struct Arguments {
-    /// Rounds. What takes long has at most three.
+    /// Measured rounds; at most three for slow experiments.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: u16,
     /// Seconds that a store is under load in a round.
     #[arg(long, default_value_t = 1.5)]
     seconds: f64,
-    /// One short round of a few loads: to see that everything runs, not for its figures.
+    /// Smoke test: one short round of a few loads.
     #[arg(long)]
     quick: bool,
     /// Only these; see below.
@@ -60,19 +61,19 @@ struct Arguments {
     /// Only these: squall, etcd, redis.
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     stores: Vec<String>,
-    /// The build of kvserver to measure, instead of the one beside this program.
+    /// The kvserver to measure; by default the one in this program's folder.
     #[arg(long, value_name = "PROGRAM")]
     kvserver: Option<PathBuf>,
-    /// Another build of kvserver, which takes turns with it.
+    /// Another build of kvserver to compare with.
     #[arg(long, value_name = "PROGRAM")]
     against: Option<PathBuf>,
-    /// The folder on whose disk all keep their data.
+    /// The folder for the data of all stores.
     #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir())]
     disk: PathBuf,
-    /// Print what was measured, every round of it, as one JSON object instead of tables.
+    /// Print all rounds as one JSON object instead of tables.
     #[arg(long)]
     json: bool,
-    /// Write the same to a dated file in this folder.
+    /// Write that JSON object to a dated file in this folder.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
@@ -81,20 +82,17 @@ const FAILOVER: &str = "failover";
 const RECOVERY: &str = "recovery";
 const SNAPSHOTS: &str = "snapshots";
 
-/// How many keys the loads are about.
 const KEYS: u32 = 10_000;
-/// What etcd is fastest with: gRPC is made for it. With more, values of 1 KiB would need more room than a connection has.
+/// etcd is fastest when clients share a gRPC connection. With more than 32, values of 1 KiB would
+/// overflow the HTTP/2 window.
 const ETCD_CLIENTS_PER_CONNECTION: u32 = 32;
-/// How many keys a node has to recover.
+/// Keys in the recovery and snapshot experiments.
 const MANY_KEYS: u32 = 1_000_000;
-/// A log as short as this has snapshots taken all the time.
+/// A node with a log this short takes snapshots continuously.
 const LOG_BYTES_FOR_MANY_SNAPSHOTS: u64 = 4 << 20;
-/// Rounds of what takes long.
 const LONG_ROUNDS_MAX: u16 = 3;
-/// How long a killed node may take until it is as far as the others.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A store that takes turns.
 struct Contender {
     kind: Kind,
     label: String,
@@ -104,9 +102,9 @@ struct Contender {
 struct Session {
     arguments: Arguments,
     programs: Programs,
-    /// Set when the user wants no more.
+    /// Set by SIGINT and SIGTERM.
     stopping: Arc<AtomicBool>,
-    /// What the targets have come to, for the table at the end.
+    /// The rows of the final table of targets.
     judged: Vec<Vec<String>>,
 }
 
@@ -129,7 +127,6 @@ fn range(summary: &Summary) -> String {
 }
 
 impl Session {
-    /// For people.
     fn say(&self, text: &str) {
         if !self.arguments.json {
             println!("{text}");
@@ -142,7 +139,7 @@ impl Session {
         }
     }
 
-    /// Whether something is to be run; what is too long for a quick run must be asked for.
+    /// Returns whether to run an experiment. `--quick` skips slow ones unless `--only` names them.
     fn wants(&self, key: &str, is_quick: bool) -> bool {
         let only = &self.arguments.only;
         (only.is_empty() && (is_quick || !self.arguments.quick))
@@ -162,7 +159,7 @@ impl Session {
         if self.arguments.quick { 0.5 } else { self.arguments.seconds }
     }
 
-    /// The program of a store, if it is installed.
+    /// Returns the server program, if it is installed.
     fn program(&self, kind: Kind) -> Option<PathBuf> {
         let named = self.arguments.kvserver.clone().filter(|_| kind == Kind::Squall);
         named.or_else(|| self.programs.find(kind.program()))
@@ -173,7 +170,7 @@ impl Session {
         Ok(())
     }
 
-    /// Starts everyone who takes part in the loads, with their keys.
+    /// Starts the selected stores and fills them with keys.
     fn start_contenders(&self) -> anyhow::Result<Vec<Contender>> {
         let mut wanted = Vec::new();
         for kind in Kind::ALL {
@@ -203,7 +200,7 @@ impl Session {
 
     /// Writes all keys once.
     fn fill(&self, contender: &mut Contender, keys: u32, value_bytes: u32) -> anyhow::Result<()> {
-        // gRPC has no such thing.
+        // gRPC has no pipelining.
         let pipeline = if contender.kind == Kind::Etcd { 1 } else { 64 };
         let load = Load { operation: "put", clients: 64, pipeline, value_bytes, ..LOADS[0] };
         let mut words = words(&load, 0.0);
@@ -211,7 +208,7 @@ impl Session {
         self.put_under(contender, words).map(drop)
     }
 
-    /// Has the load generator work on the leader of a store.
+    /// Runs the load generator against the leader of a store.
     fn put_under(
         &self,
         contender: &mut Contender,
@@ -239,7 +236,7 @@ impl Session {
         Ok(figures)
     }
 
-    /// One load on all stores, in turn.
+    /// Measures one load on each store in turn.
     fn load(&mut self, load: &Load, contenders: &mut [Contender]) -> anyhow::Result<Value> {
         let mut taking_part: Vec<_> = contenders
             .iter_mut()
@@ -330,7 +327,7 @@ impl Session {
         }
     }
 
-    /// Compares Squall, the first, with the targets of a load.
+    /// Compares Squall, the first result, with the targets of a load.
     fn judge(
         &mut self,
         load: &Load,
@@ -403,7 +400,7 @@ impl Session {
         Ok(json!({ "key": FAILOVER, "seconds": gaps_s, "targets": [judged] }))
     }
 
-    /// Waits until a node of Squall says of itself what is expected. Returns how long that took.
+    /// Waits until the status of a Squall node meets a condition. Returns the time that took.
     fn wait_for(
         &self,
         store: &Store,
@@ -421,7 +418,7 @@ impl Session {
         }
     }
 
-    /// A cluster with many keys, whose log may grow to so many bytes before a snapshot is taken.
+    /// Starts a cluster with [`MANY_KEYS`] keys.
     fn start_large(&self, label: &str, snapshot_log_bytes: u64) -> anyhow::Result<Contender> {
         self.progress(&format!("{label}: writing {} keys", number(MANY_KEYS.into())));
         let program = self.program(Kind::Squall).context("kvserver is not built")?;
@@ -438,7 +435,7 @@ impl Session {
         Ok(contender)
     }
 
-    /// How long a killed node takes to have all its keys again.
+    /// Measures how long a killed node takes to load its keys.
     fn recovery(&mut self, squall: &mut Contender) -> anyhow::Result<Value> {
         let mut took_s = Vec::new();
         let rounds = self.rounds(LONG_ROUNDS_MAX);
@@ -463,7 +460,7 @@ impl Session {
         Ok(json!({ "key": RECOVERY, "seconds": took_s, "targets": [judged] }))
     }
 
-    /// The slowest writes of a cluster that takes snapshots all the time, and of one that takes none.
+    /// Compares the p99.9 write latency with continuous snapshots and without any.
     fn snapshots(
         &mut self,
         with: &mut Contender,
@@ -512,7 +509,7 @@ impl Session {
         )
     }
 
-    /// What an experiment has yielded, or why it has not; the others go on, unless the user wants no more.
+    /// Turns an error into a result, so that the other experiments still run.
     fn outcome(&self, key: &str, outcome: anyhow::Result<Value>) -> anyhow::Result<Value> {
         self.check_stop()?;
         Ok(outcome.unwrap_or_else(|error| {
@@ -560,7 +557,7 @@ impl Session {
     }
 }
 
-/// The middle time that 4 KiB take to be on disk, in microseconds: what no store can do without.
+/// Returns the median time to write and sync 4 KiB: the lower bound for any store's writes.
 fn sync_us(disk: &Path) -> anyhow::Result<f64> {
     let path = tempfile::NamedTempFile::new_in(disk).with_context(|| disk.display().to_string())?;
     let mut file = File::create(path.path())?;
@@ -574,7 +571,6 @@ fn sync_us(disk: &Path) -> anyhow::Result<f64> {
     Ok(summarize(&times_us).context("times")?.median)
 }
 
-/// The first line of what a program says about its version.
 fn version(program: &Path) -> String {
     let output = Command::new(program).arg("--version").output();
     let text = output

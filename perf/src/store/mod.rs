@@ -1,5 +1,4 @@
-//! Benchmarks of the key-value store against its peers: under which loads, and what Squall is held to (`plan`), and the processes that are
-//! measured (`servers`).
+//! The store benchmarks: loads and targets (`plan`), and the measured processes (`servers`).
 
 pub mod plan;
 pub mod servers;

@@ -1,23 +1,20 @@
-//! The loads, and what Squall is held to under each.
+//! The loads of the store benchmarks and Squall's targets for each.
 
 use squall_bench_harness::load::StoreFigures;
 
-/// A store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Three nodes.
     Squall,
-    /// Three nodes of etcd.
     Etcd,
-    /// One redis-server, which replicates nothing and syncs every write.
+    /// One redis-server, without replication, that syncs every write.
     Redis,
 }
 
 impl Kind {
-    /// All, in the order in which they take turns.
+    /// In the order of measurement.
     pub const ALL: [Kind; 3] = [Kind::Squall, Kind::Etcd, Kind::Redis];
 
-    /// For the command line.
+    /// Returns the name for `--stores`.
     pub fn key(self) -> &'static str {
         match self {
             Kind::Squall => "squall",
@@ -26,7 +23,6 @@ impl Kind {
         }
     }
 
-    /// Its name in tables.
     pub fn label(self) -> &'static str {
         match self {
             Kind::Squall => "Squall, 3 nodes",
@@ -35,7 +31,6 @@ impl Kind {
         }
     }
 
-    /// Its program.
     pub fn program(self) -> &'static str {
         match self {
             Kind::Squall => "kvserver",
@@ -45,21 +40,16 @@ impl Kind {
     }
 }
 
-/// A figure that is compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Figure {
-    /// Requests per second.
     Rate,
-    /// The middle latency.
     P50,
-    /// The latency of the slowest hundredth.
     P99,
-    /// Processor time of all servers per request.
+    /// CPU time of all servers per request.
     ServerCpu,
 }
 
 impl Figure {
-    /// For people.
     pub fn name(self) -> &'static str {
         match self {
             Figure::Rate => "requests/s",
@@ -69,7 +59,6 @@ impl Figure {
         }
     }
 
-    /// Out of what was measured.
     pub fn of(self, figures: &StoreFigures) -> f64 {
         match self {
             Figure::Rate => figures.requests_per_s,
@@ -80,48 +69,37 @@ impl Figure {
     }
 }
 
-/// What the ratio of Squall's figure to a peer's is held to: at least `limit` for a rate, at most for everything else.
+/// A limit on the ratio of Squall's figure to a peer's: a minimum for rates, otherwise a maximum.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Target {
-    /// Which figure.
     pub figure: Figure,
-    /// Whose.
     pub peer: Kind,
-    /// The ratio.
     pub limit: f64,
 }
 
 impl Target {
-    /// For people: `≥ 5 x etcd`.
+    /// Formats the target as `≥ 5 x etcd`.
     pub fn text(&self) -> String {
         let sign = if self.figure == Figure::Rate { '≥' } else { '≤' };
         format!("{sign} {} x {}", self.limit, self.peer.program())
     }
 
-    /// Whether a ratio meets it.
     pub fn is_met(&self, ratio: f64) -> bool {
         if self.figure == Figure::Rate { ratio >= self.limit } else { ratio <= self.limit }
     }
 }
 
-/// One load, which all stores are put under in turn.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Load {
-    /// For the command line.
+    /// The name for `--only`.
     pub key: &'static str,
-    /// For people.
     pub title: &'static str,
-    /// The generator's `--operation`.
+    /// The load generator's `--operation`.
     pub operation: &'static str,
-    /// Connections.
     pub clients: u32,
-    /// Requests that each sends at once.
     pub pipeline: u32,
-    /// Length of values.
     pub value_bytes: u32,
-    /// Who is compared with Squall.
     pub peers: &'static [Kind],
-    /// What Squall is held to.
     pub targets: &'static [Target],
 }
 
@@ -146,7 +124,6 @@ const WRITE: Load = Load {
 };
 const READ: Load = Load { operation: "get", ..WRITE };
 
-/// All of them.
 pub const LOADS: [Load; 9] = [
     Load {
         key: "write-1",
@@ -217,11 +194,11 @@ pub const LOADS: [Load; 9] = [
     },
 ];
 
-/// Seconds for which no write may succeed when the leader is killed.
+/// Target: seconds without a successful write after the leader is killed.
 pub const FAILOVER_S_MAX: f64 = 1.0;
-/// Seconds in which a node must have loaded a million keys of 100 bytes.
+/// Target: seconds that a node takes to load a million keys of 100 bytes.
 pub const RECOVERY_S_MAX: f64 = 2.0;
-/// By how much snapshots may lengthen the slowest thousandth of the writes.
+/// Target: the factor by which snapshots increase the p99.9 latency of writes.
 pub const SNAPSHOTS_P999_MAX: f64 = 2.0;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The processes of a store, on loopback, in a temporary folder. All end, and the folder goes, when the store is dropped.
+//! Runs the servers of a store on loopback. Dropping the store kills them and deletes their data.
 
 use crate::http;
 use crate::store::plan::Kind;
@@ -13,22 +13,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long a store may take to answer after its start.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One process.
 #[derive(Debug)]
 struct Node {
     number: usize,
     child: Option<Child>,
-    /// Where requests go.
     client: SocketAddr,
-    /// Where it says how it is: at the same port as requests, for etcd.
+    /// The HTTP status port. etcd uses its client port.
     status: SocketAddr,
 }
 
-/// A store that runs.
 #[derive(Debug)]
 pub struct Store {
     kind: Kind,
@@ -39,9 +35,9 @@ pub struct Store {
     folder: TempDir,
 }
 
-/// Ports that nobody has. Another program may take one before it is used: then the start fails, and says so.
+/// Finds unused ports. If another program takes one first, the store fails to start.
 fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
-    // All are held until the last is found, so that no two are the same.
+    // Keeping all listeners open makes the ports distinct.
     let listeners: Vec<TcpListener> = (0..count)
         .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
         .collect::<Result<_, _>>()?;
@@ -56,7 +52,8 @@ fn words(words: &[&str]) -> Vec<String> {
 }
 
 impl Store {
-    /// Starts all nodes of a store, with its data in a new folder in `disk`, and waits until it serves. `settings` are lines for Squall's configuration file.
+    /// Starts all nodes, with their data in a new folder in `disk`, and waits for a leader.
+    /// `settings` are extra lines for Squall's configuration file.
     ///
     /// # Errors
     /// When a process cannot be started, ends, or does not answer in time.
@@ -115,7 +112,8 @@ impl Store {
                         &format!("--advertise-client-urls={clients}"),
                         &format!("--initial-cluster={}", cluster.join(",")),
                         "--log-level=error",
-                        // Every write stays in its history, and at 2 GB, the default, it would refuse more.
+                        // etcd keeps every revision and refuses writes at its default quota of 2
+                        // GB.
                         "--quota-backend-bytes=8589934592",
                     ]));
                 }
@@ -123,7 +121,7 @@ impl Store {
             Kind::Redis => {
                 let port = free_ports(1)?[0];
                 addresses.push((local(port), local(port)));
-                // It would rewrite its file in a process of its own now and then, at a cost that the others are spared.
+                // An AOF rewrite forks a process, a cost that the other stores do not have.
                 let rewrite = ["--auto-aof-rewrite-percentage", "0"];
                 let mut line = words(&[
                     "--port",
@@ -156,19 +154,17 @@ impl Store {
         Ok(store)
     }
 
-    /// Starts a node that does not run.
-    ///
     /// # Errors
     /// When there is no process to be had.
     pub fn start_node(&mut self, number: usize) -> anyhow::Result<()> {
         let log = File::options().create(true).append(true).open(self.log(number))?;
         let child = Command::new(&self.program)
             .args(&self.arguments[number])
-            // Squall's ends with this program, however that ends.
+            // A supervised kvserver exits when this pipe closes, even if this program is killed.
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // Ctrl-C is for this program, which ends the others in order.
+            // Only this program receives Ctrl-C; it then stops the servers.
             .process_group(0)
             .spawn()
             .with_context(|| format!("starting {}", self.program.display()))?;
@@ -180,31 +176,28 @@ impl Store {
         self.folder.path().join(format!("log-{number}"))
     }
 
-    /// Kills a node as a crash would.
     pub fn kill_node(&mut self, number: usize) {
         if let Some(mut child) = self.nodes[number].child.take() {
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 
-    /// A file of the store's, such as Squall's `cluster.conf`.
+    /// Returns the path of a file of the store, such as Squall's `cluster.conf`.
     pub fn file(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
-    /// The processes.
     pub fn processes(&self) -> Vec<u32> {
         self.nodes.iter().filter_map(|node| Some(node.child.as_ref()?.id())).collect()
     }
 
-    /// Where a node takes requests.
     pub fn address(&self, number: usize) -> SocketAddr {
         self.nodes[number].client
     }
 
-    /// The node that leads. Waits until there is one.
+    /// Waits for a leader and returns its number. Fails if a server exits, or on timeout.
     ///
     /// # Errors
     /// When a process has ended, or none leads in time.
@@ -238,7 +231,7 @@ impl Store {
         last.into_iter().rev().collect::<Vec<_>>().join(" ")
     }
 
-    /// What a node of Squall says about itself; nothing while it does not answer.
+    /// Returns the `/status` of a Squall node, if it responds.
     pub fn status(&self, number: usize) -> Option<Value> {
         ask(self.nodes[number].status, "GET /status", "").ok()
     }

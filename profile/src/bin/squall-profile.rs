@@ -1,4 +1,4 @@
-//! `squall-profile`: flame graphs of programs on fibers, running ones or such that it starts.
+//! `squall-profile`: starts a program or attaches to one, and draws its flame graph.
 
 #![forbid(unsafe_code)]
 
@@ -53,7 +53,7 @@ enum Action {
     Run {
         #[command(flatten)]
         look: Look,
-        /// End the program after so long, by SIGTERM.
+        /// Stop the program with SIGTERM after this many seconds.
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..=86_400))]
         seconds: Option<u64>,
         #[command(flatten)]
@@ -62,16 +62,16 @@ enum Action {
         #[arg(last = true, required = true, value_name = "PROGRAM")]
         program: Vec<OsString>,
     },
-    /// Profile what already runs.
+    /// Profile a running process.
     Attach {
         #[command(flatten)]
         look: Look,
-        /// For how long.
+        /// Seconds to sample.
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
         seconds: u64,
         #[command(flatten)]
         output: Output,
-        /// The number of a process, or the address of a kvserver's admin port.
+        /// A process ID, or the address of a kvserver's admin port.
         #[arg(value_name = "PID|ADMIN")]
         target: String,
     },
@@ -79,14 +79,14 @@ enum Action {
     Diff {
         /// The folded stacks of the first run.
         before: PathBuf,
-        /// Those of the second, which is drawn.
+        /// The folded stacks of the second run, which is drawn.
         after: PathBuf,
         #[command(flatten)]
         output: Output,
     },
     /// Draw folded stacks.
     Svg {
-        /// The folded stacks.
+        /// A file with one `outer;inner WEIGHT` line per stack.
         folded: PathBuf,
         #[command(flatten)]
         output: Output,
@@ -95,13 +95,13 @@ enum Action {
 
 #[derive(Args)]
 struct Look {
-    /// Where fibers wait, instead of what they compute.
+    /// Show where fibers wait instead of where they compute.
     #[arg(long)]
     off_cpu: bool,
-    /// Looks per second; if not given, 499 with perf, 99 without, 20 off the CPU.
+    /// Samples per second; by default 499 with perf, 99 without, 20 with --off-cpu.
     #[arg(long, value_name = "HZ", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rate: Option<u32>,
-    /// Who looks.
+    /// The sampler to use.
     #[arg(long, value_enum, default_value_t = Sampler::Auto)]
     sampler: Sampler,
 }
@@ -124,12 +124,11 @@ struct Output {
     /// The graph's title.
     #[arg(long)]
     title: Option<String>,
-    /// Tell about the result in one line of JSON.
+    /// Print the result as one line of JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// Folded stacks, and where they are from.
 struct Taken {
     folded: String,
     subject: Subject,
@@ -210,13 +209,13 @@ fn tell(output: &Output, result: serde_json::Value) -> anyhow::Result<()> {
         (Some(by), Some(stacks)) => format!("{path}: {stacks} different stacks, by {by}"),
         _ => path.to_string(),
     };
-    // What counts is drawn, whether or not anybody reads this.
+    // The graph is written, so a closed stdout is not an error.
     let _ = writeln!(std::io::stdout(), "{line}");
     Ok(())
 }
 
 impl Look {
-    /// Whether perf is to look.
+    /// Returns whether to sample with perf.
     fn by_perf(&self) -> anyhow::Result<bool> {
         if self.off_cpu {
             ensure!(
@@ -263,13 +262,13 @@ fn run(look: &Look, limit: Option<Duration>, program: &[OsString]) -> anyhow::Re
     let (mut command, stop) = if by_perf {
         let mut command = perf::record(&file, rate);
         command.arg("--").args(program);
-        // perf passes SIGTERM on to the program, and writes its file.
+        // On SIGINT, perf sends SIGTERM to the program and writes its file.
         (command, Signal::SIGINT)
     } else {
         let mut command = Command::new(&program[0]);
         let kind = if look.off_cpu { "off-cpu" } else { "on-cpu" };
         let mut request = OsString::from(format!("{kind}:{rate}:"));
-        // Of each process, if it starts others.
+        // One file per process, because the program may start others.
         request.push(file.with_extension("%p"));
         command.args(&program[1..]).env("SQUALL_PROFILE", request);
         (command, Signal::SIGTERM)
@@ -291,12 +290,12 @@ fn run(look: &Look, limit: Option<Duration>, program: &[OsString]) -> anyhow::Re
     Ok(Taken { folded, subject: look.subject(by_perf), by, title: format!("{name}: {what}") })
 }
 
-/// The stacks that the processes of a program have left in a folder.
+/// Concatenates the stacks that a program's processes have written to `folder`.
 fn read_all(folder: &Path) -> anyhow::Result<String> {
     let mut stacks = String::new();
     for entry in fs::read_dir(folder).context("the temporary folder is gone")? {
         let path = entry?.path();
-        // Being written by a process that goes on, or was killed.
+        // A `.new` file is incomplete: its process still runs or was killed.
         if path.extension().is_none_or(|extension| extension != "new") {
             stacks += &read(&path)?;
         }
@@ -304,9 +303,9 @@ fn read_all(folder: &Path) -> anyhow::Result<String> {
     Ok(stacks)
 }
 
-/// Waits until it ends, or ends it when it is time.
+/// Waits for the child to exit. Sends it `stop` after `limit`.
 fn wait(mut child: Child, limit: Option<Duration>, stop: Signal) -> anyhow::Result<()> {
-    /// What a program may take to end after it was told to.
+    /// The time between `stop` and SIGKILL.
     const TIMEOUT: Duration = Duration::from_secs(10);
     let started = Instant::now();
     let mut told_at = None;
@@ -325,7 +324,7 @@ fn wait(mut child: Child, limit: Option<Duration>, stop: Signal) -> anyhow::Resu
     Ok(())
 }
 
-/// A line on the terminal that says how far it is.
+/// A progress line on the terminal.
 struct Progress {
     is_shown: bool,
 }
@@ -338,7 +337,7 @@ impl Progress {
     fn show(&self, elapsed: Duration, limit: Option<Duration>) {
         if self.is_shown {
             let of = limit.map_or_else(String::new, |limit| format!(" of {}", limit.as_secs()));
-            // The terminal may be gone; the profile is what counts.
+            // A closed terminal must not cost the profile.
             let _ = write!(std::io::stderr(), "\rprofiling: {}{of} s ", elapsed.as_secs());
         }
     }
@@ -390,7 +389,6 @@ fn attach_perf(look: &Look, duration: Duration, pid: u32) -> anyhow::Result<Take
     Ok(Taken { folded, subject: Subject::OnCpuSamples, by: "perf", title })
 }
 
-/// Asks a node.
 fn ask(look: &Look, duration: Duration, admin: SocketAddr, target: &str) -> anyhow::Result<Taken> {
     let page = if look.off_cpu { "offcpu" } else { "profile" };
     let path =

@@ -1,4 +1,4 @@
-//! A pool of connections (the `r2d2` crate, as it is) under the load of many more fibers than it has connections.
+//! Stresses an unmodified `r2d2` pool with many more fibers than connections.
 
 #![forbid(unsafe_code)]
 
@@ -13,14 +13,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Shares a few connections among many fibers, which ask an echo server and check its answers.
+/// Shares a few connections to an echo server among many fibers, and checks the responses.
 ///
-/// Some connections are broken on purpose: the pool must notice and replace them, and nobody may get another one's answer. Exits with 1 if a
-/// check fails.
+/// The server closes some connections. The pool must replace them, and no fiber may receive another
+/// fiber's response. Exits with 1 if a check fails.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
-    /// Fibers that want a connection.
+    /// Number of client fibers.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     fibers: u32,
     /// Connections in the pool.
@@ -29,7 +29,7 @@ struct Arguments {
     /// Requests of each fiber.
     #[arg(long, default_value_t = 20)]
     requests: u32,
-    /// Let the server end a connection after so many requests; 0 for never.
+    /// The server closes a connection after this many requests; 0 for never.
     #[arg(long, default_value_t = 500)]
     break_after: u32,
     /// Print one JSON object instead of text.
@@ -37,12 +37,11 @@ struct Arguments {
     json: bool,
 }
 
-/// A request that failed is made again so often.
 const ATTEMPTS: u32 = 10;
 
 struct Connection {
     stream: BufReader<TcpStream>,
-    /// A request has failed: what comes next on it may belong to that one.
+    /// Set after a failed request, whose response could still arrive.
     broken: bool,
 }
 
@@ -87,7 +86,7 @@ impl ManageConnection for Connector {
 fn serve(listener: &TcpListener, break_after: u32) {
     for stream in listener.incoming().flatten() {
         squall::spawn(move || {
-            // An answer is two writes: without this the second waits for the client to acknowledge the first, 40 ms each.
+            // A response is two writes. Nagle's algorithm would delay the second by 40 ms.
             stream.set_nodelay(true)?;
             let mut out = stream.try_clone()?;
             for (number, line) in BufReader::new(stream).lines().enumerate() {
@@ -106,7 +105,7 @@ struct Tally {
     answered: u64,
     wrong: u64,
     failed: u64,
-    /// Broken connections that were met.
+    /// Attempts that failed on a broken connection.
     broken: u64,
     waited: Duration,
     waited_max: Duration,

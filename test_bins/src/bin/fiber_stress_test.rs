@@ -1,4 +1,4 @@
-//! Fibers by the ten thousand that spawn, sleep, talk and steal, round after round, and check what comes of it.
+//! Stresses the runtime with tens of thousands of fibers and checks the results.
 
 #![forbid(unsafe_code)]
 
@@ -15,18 +15,18 @@ use std::time::{Duration, Instant};
 
 /// Runs thousands of fibers through everything that fibers do, and checks the results.
 ///
-/// Each round takes the phases one after the other: spawn, sleep, yield, channels, locks, deadlines, sockets. Exits with 1 if a check
-/// fails.
+/// Each round runs these phases: spawn, sleep, yield, channels, locks, deadlines, sockets. Exits
+/// with 1 if a check fails.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
     /// Fibers at a time.
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(16..=1_000_000))]
     fibers: u32,
-    /// Begin no round after so long.
+    /// Start no new round after this many seconds.
     #[arg(long, default_value_t = 10.0)]
     seconds: f64,
-    /// Worker threads; one for each processor if not said.
+    /// Worker threads; by default one per processor.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     workers: Option<u16>,
     /// Print one JSON object instead of text.
@@ -34,11 +34,11 @@ struct Arguments {
     json: bool,
 }
 
-/// How many connections there are at a time, at most: each takes two descriptors.
+/// Each connection takes two descriptors.
 const CONNECTIONS_MAX: u32 = 400;
 const MESSAGES: u32 = 20;
 
-/// What a phase has done so far.
+/// The totals of one phase.
 #[derive(Default)]
 struct Tally {
     operations: u64,
@@ -68,7 +68,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let started = Instant::now();
     let mut rounds = 0;
     let mut tallies: [Tally; PHASES.len()] = Default::default();
-    // In a fiber: what joins the others is one itself.
+    // Run the phases in a fiber, so that joins suspend a fiber too.
     let tallies = squall::spawn(move || {
         while rounds == 0 || started.elapsed() < limit {
             rounds += 1;
@@ -140,7 +140,7 @@ fn main() -> anyhow::Result<ExitCode> {
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Starts a fiber for each number and joins them: each must return what was given to it. Counts those that did not.
+/// Runs `body` in `count` fibers. Returns how many returned false or panicked.
 fn each(count: u32, body: impl Fn(u32) -> bool + Clone + Send + 'static) -> u64 {
     let fibers: Vec<_> = (0..count)
         .map(|number| {
@@ -187,7 +187,7 @@ fn give_way(fibers: u32) -> (u64, u64) {
     (expected, failed + u64::from(turns.load(Ordering::Relaxed) != expected))
 }
 
-/// A chain of fibers, each of which passes on what it gets, plus one.
+/// Sends numbers through a chain of fibers, each of which adds 1.
 fn channels(fibers: u32) -> (u64, u64) {
     let (first, mut input) = mpsc::sync_channel::<u64>(4);
     for _ in 0..fibers {
@@ -210,7 +210,7 @@ fn channels(fibers: u32) -> (u64, u64) {
     (u64::from(fibers) * u64::from(MESSAGES), u64::from(received != expected))
 }
 
-/// Everybody counts under one lock, and the last one wakes those who wait for it.
+/// Builds a barrier from a mutex and a condition variable.
 fn locks(fibers: u32) -> (u64, u64) {
     let shared = Arc::new((Mutex::new(0_u32), Condvar::new()));
     let counting = Arc::clone(&shared);
@@ -229,7 +229,7 @@ fn locks(fibers: u32) -> (u64, u64) {
     (u64::from(fibers), failed)
 }
 
-/// Half of them are given up while they wait, the other half are not.
+/// Lets half of the fibers time out while they wait.
 fn deadlines(fibers: u32) -> (u64, u64) {
     let failed = each(fibers, move |number| {
         let given_up = number % 2 == 0;
@@ -242,7 +242,7 @@ fn deadlines(fibers: u32) -> (u64, u64) {
     (u64::from(fibers), failed)
 }
 
-/// Pairs that echo what they get, by blocking reads and writes.
+/// Echoes over socket pairs with blocking reads and writes.
 fn sockets(fibers: u32) -> (u64, u64) {
     let connections = (fibers / 2).min(CONNECTIONS_MAX);
     let failed = each(connections, |number| echo(number).unwrap_or(false));

@@ -1,4 +1,4 @@
-//! How fast a disk takes and gives a file in sequence: through the page cache, past it, and synced, which are three different questions.
+//! Measures sequential disk throughput: buffered, direct and synced.
 
 #![forbid(unsafe_code)]
 
@@ -15,22 +15,23 @@ use std::time::Instant;
 
 /// Measures sequential writing and reading of a file, with each way of treating the page cache.
 ///
-/// "buffered" stops the clock when the kernel has the bytes: it says how fast memory is. "fdatasync" includes one sync at the end; "each block
-/// synced" is O_DSYNC, what a log does. "direct" (O_DIRECT) goes past the page cache, and without a sync may end in the disk's own. What is read back
-/// is compared with what was written; exits with 1 if it differs.
+/// "buffered" measures the copy into the page cache. "fdatasync" includes one sync at the end.
+/// "each block synced" uses O_DSYNC, as a log does. "direct" (O_DIRECT) bypasses the page cache;
+/// without a sync the data may remain in the disk's cache. Exits with 1 if the data read differs
+/// from the data written.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
-    /// The folder to put the file into. It is removed at the end.
+    /// The folder for the temporary file.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// How many mebibytes to write and read.
+    /// MiB to write and read.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..=1_048_576))]
     mib: u64,
-    /// How many mebibytes where each block is synced, which takes long.
+    /// MiB to write in the slow tests that sync each block.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=1_048_576))]
     synced_mib: u64,
-    /// How many kibibytes at a time; a multiple of 4.
+    /// Block size in KiB; a multiple of 4.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(4..=65_536))]
     block_kib: u64,
     /// Print one JSON object instead of text.
@@ -38,17 +39,17 @@ struct Arguments {
     json: bool,
 }
 
-/// What O_DIRECT wants buffers and lengths to be multiples of.
+/// O_DIRECT requires this alignment of buffers and lengths.
 const ALIGNMENT: usize = 4096;
 
 struct Measurement {
     name: &'static str,
     bytes: u64,
-    /// Or why there is none.
+    /// An error is the reason why the test was skipped.
     seconds: Result<f64, String>,
 }
 
-/// A buffer whose content begins at an address that O_DIRECT accepts.
+/// A buffer aligned for O_DIRECT.
 struct Aligned {
     memory: Vec<u8>,
     start: usize,
@@ -67,7 +68,7 @@ impl Aligned {
     }
 }
 
-/// The content of a block of the file: its number and a pattern.
+/// Fills a block with a pattern that depends on its number.
 fn fill(block: u64, buffer: &mut [u8]) {
     for (index, word) in buffer.chunks_exact_mut(8).enumerate() {
         word.copy_from_slice(&(block << 32 ^ index as u64 ^ 0x5155_414c_4c00_0000).to_le_bytes());
@@ -83,7 +84,6 @@ fn main() -> anyhow::Result<ExitCode> {
     );
     let path = arguments.dir.join(format!("io_speed_test.{}.tmp", std::process::id()));
     let result = measure_all(&arguments, &path);
-    // Also after a failure.
     let _ = std::fs::remove_file(&path);
     let (measurements, differences) = result?;
     let mib = |measurement: &Measurement| measurement.bytes as f64 / f64::from(1 << 20);
@@ -147,7 +147,7 @@ fn measure_all(arguments: &Arguments, path: &PathBuf) -> anyhow::Result<(Vec<Mea
         announce(name);
         record(name, blocks, write(path, blocks, &mut buffer, flags, sync));
     }
-    // All of it once more, for the reads.
+    // The read tests need a file of full length.
     write(path, blocks, &mut buffer, 0, true).with_context(|| path.display().to_string())?;
     for (name, flags, cold) in [
         ("read, cached", 0, false),
@@ -171,7 +171,7 @@ fn write(
     flags: i32,
     sync: bool,
 ) -> anyhow::Result<f64> {
-    // A new file each time: to write over blocks that exist is another question.
+    // Use a new file each time: overwriting allocated blocks has a different cost.
     let _ = std::fs::remove_file(path);
     let mut file = OpenOptions::new()
         .write(true)
@@ -190,7 +190,7 @@ fn write(
     Ok(started.elapsed().as_secs_f64())
 }
 
-/// The time, and how many blocks were not what was written.
+/// Returns the seconds spent reading and the number of wrong blocks.
 fn read(
     path: &PathBuf,
     blocks: u64,

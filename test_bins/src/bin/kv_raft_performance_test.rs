@@ -1,5 +1,4 @@
-//! Load on the replicated store in the ways in which it is used: mixes of reads and writes, more clients than connections pay for, large values, and a
-//! fixed rate, at which the times are those that users would feel.
+//! Measures the store under mixes of reads and writes, many clients, large values and a fixed rate.
 
 #![forbid(unsafe_code)]
 
@@ -20,13 +19,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Measures a cluster: one that runs, or three nodes on this machine that are started for it and removed after it.
+/// Measures a running cluster, or a temporary one of three nodes on this machine.
 ///
-/// Each part is a load of its own; without --only all run. Ctrl-C ends it with what has been measured. Exits with 1 if requests failed, 2 if nothing could be measured, 130 after Ctrl-C.
+/// Each part is one load; without --only all run. Ctrl-C prints the results so far. Exits with 1 if
+/// requests failed, 2 if nothing could be measured, 130 after Ctrl-C.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
-    /// The configuration file of a cluster that runs.
+    /// The configuration file of a running cluster.
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Seconds for each part.
@@ -38,20 +38,20 @@ struct Arguments {
     /// Only these parts: write, read, mixed, append, zipfian, fibers, large, one, paced.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Clients, where the part does not say.
+    /// Number of clients, unless the part sets it.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     clients: u32,
-    /// Length of values in bytes, where the part does not say.
+    /// Length of values in bytes, unless the part sets it.
     #[arg(long, default_value_t = 64)]
     value_bytes: usize,
     /// How many different keys.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     keys: u64,
-    /// Requests a second of the part `paced`; half of what `mixed` yields if not said.
+    /// Requests per second of the part `paced`; by default half the rate of `mixed`.
     #[arg(long)]
     rate: Option<f64>,
-    /// Draw flame graphs of the leader under writes, where it computes and where its fibers wait, as `node_cpu.svg` and `node_waits.svg` in
-    /// this folder.
+    /// Write flame graphs of the leader under writes to `node_cpu.svg` and `node_waits.svg` in this
+    /// folder.
     #[arg(long, value_name = "DIR")]
     profile: Option<PathBuf>,
     /// Print one JSON object instead of text.
@@ -59,7 +59,7 @@ struct Arguments {
     json: bool,
 }
 
-/// A load, as it differs from the others. No rate, but for `paced`.
+/// A load. `None` takes the value from the command line.
 struct Part {
     name: &'static str,
     what: &'static str,
@@ -106,9 +106,9 @@ const PARTS: [Part; 9] = [
     Part { name: "paced", what: "at a fixed rate", paced: true, ..PART },
 ];
 const PERCENTILES: [f64; 5] = [50.0, 90.0, 99.0, 99.9, 100.0];
-/// A cluster on a busy machine takes a while to come up.
+/// A cluster starts slowly on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// A node that profiles itself answers when it is done.
+/// A node responds to a profile request only after sampling.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -122,7 +122,7 @@ fn main() -> anyhow::Result<ExitCode> {
             PARTS.map(|part| part.name).join(", ")
         );
     }
-    // The first one ends the measurement, whose figures so far are shown, and the cluster in order; a second one the program.
+    // The first Ctrl-C ends the measurement cleanly; the second kills the program.
     let interrupted = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register_conditional_default(SIGINT, Arc::clone(&interrupted))?;
     signal_hook::flag::register(SIGINT, Arc::clone(&interrupted))?;
@@ -202,7 +202,7 @@ impl Part {
             keys: self.keys.unwrap_or(arguments.keys),
             distribution: if self.zipfian { Distribution::Zipfian } else { Distribution::Uniform },
             value_bytes: self.value_bytes.unwrap_or(arguments.value_bytes),
-            // Without a measurement to go by, a rate that any machine manages.
+            // Without a result of `mixed`, use a rate that any machine sustains.
             rate: self.paced.then(|| rate.unwrap_or(500.0)),
             duration: Duration::try_from_secs_f64(seconds).context("--seconds")?,
             warm_up: Duration::from_secs_f64(seconds / 5.0),
@@ -261,7 +261,7 @@ fn to_json(part: &Part, report: &Report) -> Value {
     value
 }
 
-/// Has the leader profile itself while it is under load.
+/// Profiles the leader under load.
 fn profile(arguments: &Arguments, config: &ClusterConfig, folder: &Path) -> anyhow::Result<()> {
     let seconds = if arguments.quick { 2 } else { 5 };
     let leads = |node: &&NodeConfig| {
@@ -284,7 +284,7 @@ fn profile(arguments: &Arguments, config: &ClusterConfig, folder: &Path) -> anyh
     Ok(())
 }
 
-/// Three nodes on this machine that end with this program.
+/// Starts three local nodes that exit with this program.
 fn start_cluster() -> anyhow::Result<Store> {
     let program = std::env::current_exe()?.with_file_name("kvserver");
     if !program.exists() {

@@ -1,5 +1,4 @@
-//! A CPU stress: threads that make, sort and check random numbers. It measures the machine, not the runtime, and is what the profiler
-//! is tried on first.
+//! A CPU load without fibers. It measures the machine and is a simple target for the profiler.
 
 #![forbid(unsafe_code)]
 
@@ -10,11 +9,12 @@ use std::time::Instant;
 
 /// Computes on several threads and reports operations per second.
 ///
-/// Each operation fills a vector with random numbers, sorts it and checks the order. Exits with 1 if a check fails.
+/// Each operation fills a vector with random numbers, sorts it and checks the order. Exits with 1
+/// if a check fails.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
-    /// Threads.
+    /// Number of threads.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=1024))]
     threads: u64,
     /// Operations per thread.

@@ -1,5 +1,4 @@
-//! Shows that sleeping fibers share one worker thread: prints the milestones of a scheduler's life and then one line whenever one of
-//! two sleepers wakes.
+//! Shows that sleeping fibers share one worker thread.
 
 #![forbid(unsafe_code)]
 
@@ -11,15 +10,15 @@ use std::time::{Duration, Instant};
 
 /// Two fibers sleep on one worker thread: one for 6 s at a time, one for 2 s.
 ///
-/// Both call std::thread::sleep, which suspends the fiber and not the thread; so in ten seconds there are four lines of the
-/// one and one of the other. Runs until stopped, or for the time given.
+/// Both call std::thread::sleep, which suspends the fiber, not the thread. Each prints a line when
+/// it wakes. Runs until it is stopped, or for --seconds.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
-    /// Stop by itself after so many seconds.
+    /// Exit after this many seconds.
     #[arg(long, value_name = "N")]
     seconds: Option<u64>,
-    /// Print one JSON object when done: how often each has woken. Everything else goes to standard error.
+    /// Print the wake counts as one JSON object; everything else goes to standard error.
     #[arg(long, requires = "seconds")]
     json: bool,
 }
@@ -52,7 +51,7 @@ fn main() -> anyhow::Result<()> {
             (format!("sleeps_of_{seconds}_s"), sleeper)
         });
     say(json, &format!("[TASK] tid = {id},test_fiber_sleep finish"));
-    // The calling thread is the only worker: from here on it runs the fibers.
+    // The calling thread is the only worker: it runs the fibers in this call.
     manager.stop();
     if json {
         let woken = sleepers

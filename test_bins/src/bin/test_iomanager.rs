@@ -1,4 +1,4 @@
-//! Shows events by callback: a non-blocking connect, and what happens when the socket becomes writable.
+//! Shows event callbacks with a non-blocking connect.
 
 #![forbid(unsafe_code)]
 
@@ -13,8 +13,9 @@ use std::sync::{Arc, mpsc};
 
 /// Connects without blocking, with one callback for "readable" and one for "writable".
 ///
-/// Prints the milestones of a scheduler's life, "EINPROGRESS" when the connect is under way, a line per event added, and
-/// "connect success" once the socket is writable and has no error. Exits with 1 if the connect fails.
+/// Prints the scheduler's milestones, "EINPROGRESS" while the connect is in progress, a line per
+/// added event, and "connect success" once the socket is writable without an error. Exits with 1 if
+/// the connect fails.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
@@ -48,7 +49,7 @@ fn main() -> anyhow::Result<()> {
     let (sender, outcome) = mpsc::channel();
     let in_fiber = Arc::clone(&manager);
     let connecting = manager.spawn(move || connect(&in_fiber, address, json, sender));
-    // The calling thread is the only worker: from here on it runs the fiber and the callbacks.
+    // The calling thread is the only worker: it runs the fiber and the callbacks in this call.
     manager.stop();
     connecting.join().expect("the fiber does not panic")?;
     let outcome = outcome.recv().context("neither event came")?;
@@ -58,7 +59,7 @@ fn main() -> anyhow::Result<()> {
     outcome.with_context(|| format!("cannot connect to {address}"))
 }
 
-/// Begins to connect and adds the events, whose callbacks send the outcome.
+/// Starts the connect and adds the events. The write callback sends the outcome.
 fn connect(
     manager: &Arc<IoManager>,
     address: SocketAddr,
@@ -86,7 +87,7 @@ fn connect(
             say(json, "connect success");
         }
         in_callback.del_event(fd, Event::READ);
-        // Only fails when main has given up waiting, which it does not.
+        // The receiver outlives the callbacks.
         let _ = outcome.send(result);
     })?;
     say(json, &format!("add event success,fd = {fd}"));

@@ -1,4 +1,4 @@
-//! Shows the scheduler: fibers that yield to each other on several workers, and a check that each of them ran to its end.
+//! Shows fibers that yield to each other on several workers.
 
 #![forbid(unsafe_code)]
 
@@ -14,10 +14,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
-    /// Worker threads, the calling thread among them.
+    /// Worker threads, including the calling thread.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=1024))]
     workers: u64,
-    /// Fibers.
+    /// Number of fibers.
     #[arg(long, default_value_t = 1000)]
     fibers: u64,
     /// How often each fiber yields.

@@ -1,4 +1,4 @@
-//! The floor of the echo benchmark: one thread, one level-triggered epoll, no runtime.
+//! The lower bound of the echo benchmark: one thread, level-triggered epoll, no runtime.
 
 #![forbid(unsafe_code)]
 
@@ -12,11 +12,11 @@ use std::process::ExitCode;
 
 struct Epoll;
 
-/// Echoes what has come. False when the client has gone.
+/// Returns false if the client has disconnected.
 fn echo_once(connection: &mut TcpStream) -> bool {
     let mut buffer = [0; BUFFER_BYTES];
     match connection.read(&mut buffer) {
-        // A message always fits into the socket's buffer of a client that waits for them.
+        // The client has one message in flight, so the send buffer is never full.
         Ok(bytes) if bytes > 0 => connection.write_all(&buffer[..bytes]).is_ok(),
         Err(error) => error.kind() == ErrorKind::WouldBlock,
         Ok(_) => false,

@@ -1,5 +1,5 @@
-//! The client of the echo benchmark: one thread on raw epoll, so that it takes as little as possible of the processor that it shares
-//! with the server. Closed loop: each connection has one message under way.
+//! The load generator of the echo benchmark: one thread on raw epoll, to leave the shared processor
+//! to the server. The loop is closed: each connection has one message in flight.
 
 #![forbid(unsafe_code)]
 
@@ -14,22 +14,23 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-/// Sends messages on many connections and waits for their echoes; prints rate, latency and the server's processor time.
+/// Sends messages on many connections and waits for their echoes; prints rate, latency and the
+/// server's processor time.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
-    /// The server.
+    /// The address of the echo server.
     address: SocketAddr,
     /// The server's process, whose processor time is reported.
     #[arg(long)]
     server: Option<u32>,
-    /// Connections.
+    /// Number of connections.
     #[arg(long, default_value_t = 64)]
     connections: usize,
-    /// Seconds that count.
+    /// Seconds to measure.
     #[arg(long, default_value_t = 1.0)]
     seconds: f64,
-    /// Seconds before them that do not.
+    /// Seconds of load before the measurement.
     #[arg(long, default_value_t = 0.3)]
     warm_up_seconds: f64,
 }
@@ -37,7 +38,7 @@ struct Arguments {
 struct Connection {
     stream: TcpStream,
     sent: Instant,
-    /// Bytes of the echo that have come.
+    /// Bytes of the current echo.
     received: usize,
 }
 
@@ -51,7 +52,7 @@ fn main() -> anyhow::Result<()> {
         let mut stream = TcpStream::connect(arguments.address)
             .with_context(|| format!("connection {index} to {}", arguments.address))?;
         stream.set_nodelay(true)?;
-        // One round trip each, blocking: the server has accepted it and is at work on it.
+        // One blocking round trip proves that the server has accepted the connection.
         stream.set_read_timeout(Some(Duration::from_secs(30)))?;
         stream.write_all(&message)?;
         stream

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
-/// A thread's stack, in bytes: what the tests need and no more, so that many threads fit.
+/// Small, so that many threads fit into memory.
 const STACK_BYTES: usize = 64 * 1024;
 
 struct Threads;
@@ -113,7 +113,7 @@ impl Runtime for Threads {
 
     fn echo(&self, listener: TcpListener, _workers: usize) -> bool {
         for connection in listener.incoming().flatten() {
-            // An error is a client that has gone.
+            // An error means that the client has disconnected.
             drop(spawn(move || drop(serve(connection))));
         }
         true

@@ -1,4 +1,5 @@
-//! What a hooked call costs over the plain one, in a fiber and outside: the same call three ways in turn, in one process.
+//! Measures the overhead of hooks, in a fiber and outside: one process makes each call in three
+//! ways.
 
 use squall::{Builder, IoManager, Tls};
 use squall_bench_harness::HookFigure;
@@ -10,26 +11,27 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
-/// Calls that are timed together; as many messages fit into a socket's buffer.
+/// Calls per timed batch. This many messages fit into a socket's buffer.
 const CALLS: usize = 64;
 const MESSAGE_BYTES: usize = 64;
-/// Times that each way has its turn, unless the first argument says otherwise.
+/// Batches per way, unless the first argument sets the number.
 const TURNS_DEFAULT: usize = 2000;
 
 const FUTEX_WAKE_PRIVATE: i64 = (libc::FUTEX_WAKE | libc::FUTEX_PRIVATE_FLAG) as i64;
 
-/// `read` and `write`, `recv` and `send` (without their flags: 0, or MSG_DONTWAIT where that is the raw call).
+/// The signatures of `read` and `write`, and of `recv` and `send`.
 type Transfer = unsafe extern "C" fn(c_int, *mut c_void, usize) -> isize;
 type TransferFlags = unsafe extern "C" fn(c_int, *mut c_void, usize, c_int) -> isize;
 type FutexCall = unsafe extern "C" fn(i64, *const u32, i64, i64) -> i64;
 
-/// A system call that nothing can interpose. A function of its own, as the other ways are: on some machines the first return after a system
-/// call costs more than all that a hook does.
+/// Makes a system call that nothing can interpose. Not inlined, like the other ways: on some
+/// machines the first return after a system call costs more than a hook.
 #[inline(never)]
 fn raw(number: i64, arguments: [i64; 6]) -> i64 {
     let [a, b, c, d, e, f] = arguments;
     let result;
-    // SAFETY: the callers pass what the kernel expects for the number: descriptors and buffers that live across the call.
+    // SAFETY: the callers pass what the kernel expects for the number: descriptors and buffers that
+    // live across the call.
     #[cfg(target_arch = "x86_64")]
     unsafe {
         std::arch::asm!("syscall", inlateout("rax") number => result, in("rdi") a, in("rsi") b, in("rdx") c, in("r10") d,
@@ -44,7 +46,7 @@ fn raw(number: i64, arguments: [i64; 6]) -> i64 {
     result
 }
 
-/// libc's own function, behind any hook.
+/// Returns libc's own function, bypassing the hook.
 fn plain(name: &CStr) -> *mut c_void {
     // SAFETY: asks the dynamic linker for a symbol by a terminated name.
     let address = unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr()) };
@@ -63,11 +65,11 @@ enum Call {
 
 #[derive(Clone, Copy)]
 enum Way {
-    /// By the name that every program uses: with the hook linked in, a direct call.
+    /// A direct call of the linked hook.
     Hooked,
-    /// libc's function, by its address: as a program without hooks calls it, which has the address from the dynamic linker.
+    /// An indirect call of libc's function, as in a program without hooks.
     Libc,
-    /// The bare system call, not to wait.
+    /// The raw non-blocking system call.
     Raw,
 }
 
@@ -77,7 +79,6 @@ struct Functions {
     futex: FutexCall,
 }
 
-/// One call.
 #[inline(always)]
 fn call(
     call: Call,
@@ -102,7 +103,7 @@ fn call(
             let flags = i64::from(libc::MSG_DONTWAIT);
             raw(number, [i64::from(descriptor), pointer as i64, MESSAGE_BYTES as i64, flags, 0, 0])
         }
-        // SAFETY: the buffer has the size that is said and lives across the call, and so does the word.
+        // SAFETY: the buffer has the given size. It and the word outlive the call.
         (Way::Hooked, _) => unsafe {
             match call {
                 Call::Read => libc::read(descriptor, pointer, MESSAGE_BYTES) as i64,
@@ -118,7 +119,7 @@ fn call(
         (_, Call::FutexWake) => unsafe {
             (functions.futex)(libc::SYS_futex, &raw const word, FUTEX_WAKE_PRIVATE, 1)
         },
-        // SAFETY: the buffer has the size that is said and lives across the call.
+        // SAFETY: the buffer has the given size and outlives the call.
         (_, Call::Read | Call::Write) => unsafe {
             (functions.transfer)(descriptor, pointer, MESSAGE_BYTES) as i64
         },
@@ -133,8 +134,9 @@ fn functions(call: Call) -> Functions {
     let reads = matches!(call, Call::Read | Call::Recv);
     let (transfer, transfer_flags) =
         if reads { (plain(c"read"), plain(c"recv")) } else { (plain(c"write"), plain(c"send")) };
-    // SAFETY: the functions have these signatures; `syscall` is variadic, called with the four words that this futex operation
-    // takes, which both ABIs pass in registers as for a function of fixed arguments. `*const` as `*mut` changes nothing of it.
+    // SAFETY: the functions have these signatures; `syscall` is variadic, called with the four
+    // words that this futex operation takes, which both ABIs pass in registers as for a function of
+    // fixed arguments. `*const` as `*mut` changes nothing of it.
     unsafe {
         Functions {
             transfer: transmute::<*mut c_void, Transfer>(black_box(transfer)),
@@ -149,10 +151,10 @@ fn median(values: &mut [f64]) -> f64 {
     values[values.len() / 2]
 }
 
-/// Nanoseconds per call of each way, turn by turn.
+/// Measures the nanoseconds per call of each way, in turn.
 ///
-/// Without sockets on a descriptor that is not open: outside a fiber a hook looks at nothing that it passes on, and beside the cheapest call there is its
-/// share can be seen.
+/// Without `sockets` the descriptor is invalid. Outside a fiber a hook ignores its arguments, and
+/// its overhead shows best on the cheapest call.
 fn measure(
     turns: usize,
     place: &str,
@@ -200,7 +202,7 @@ fn measure(
     for turn in 0..turns + 50 {
         let mut now = [0.0; 3];
         for step in 0..3 {
-            // Another one first each time, so that no way always follows the same other.
+            // Rotate the order, so that no way is always first.
             let index = (turn + step) % 3;
             if sockets.is_some() && matches!(which, Call::Read | Call::Recv) {
                 fill(far);
@@ -261,7 +263,7 @@ fn main() {
         let manager = IoManager::new(1, false).expect("a worker");
         let fiber = manager.spawn_with(Builder::new().tls(tls), move || {
             let (mut near, far) = UnixStream::pair().expect("a pair of sockets");
-            // Each side has waited once: known to the reactor, as a connection in use is.
+            // Wait once, so that the reactor knows the socket, as it knows a connection in use.
             let mut sender = far.try_clone().expect("a descriptor");
             let partner = Builder::new().tls(tls).spawn(move || {
                 sender.write_all(b"x").expect("the other side reads");

@@ -13,7 +13,8 @@ use std::time::Duration;
 struct May;
 
 fn spawn<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) -> coroutine::JoinHandle<T> {
-    // SAFETY: may's contract: no thread-local is kept across a suspension, no stack is exhausted. What the tests run is small.
+    // SAFETY: as may requires, the tests keep no thread-local across a suspension and use little
+    // stack.
     unsafe { coroutine::spawn(f) }
 }
 
@@ -36,7 +37,7 @@ fn ping_pong(count: u64) -> Measured {
     measured
 }
 
-/// As `Turn` of the harness, with may's own lock and condition.
+/// Works like the harness's `Turn::play`, with may's mutex and condition variable.
 fn play(turn: &(Mutex<u64>, Condvar), mine: u64, count: u64) {
     let mut taken = turn.0.lock().expect("nobody panics with it");
     loop {
@@ -113,7 +114,7 @@ impl Runtime for May {
 
     fn echo(&self, listener: TcpListener, workers: usize) -> bool {
         may::config().set_workers(workers);
-        // SAFETY: the descriptor is the listener's, which gives it up.
+        // SAFETY: `into_raw_fd` transfers the ownership of the descriptor.
         let listener = unsafe { may::net::TcpListener::from_raw_fd(listener.into_raw_fd()) };
         let server = spawn(move || {
             for mut connection in listener.incoming().flatten() {

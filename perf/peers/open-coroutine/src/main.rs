@@ -1,4 +1,5 @@
-//! The benchmark program of open-coroutine, as a user would write it. It has no yield, no park and no channel of its own.
+//! The benchmark program of open-coroutine, as a user would write it. It has no yield, no park and
+//! no channel of its own.
 
 #![forbid(unsafe_code)]
 
@@ -12,7 +13,6 @@ use std::time::Duration;
 struct OpenCoroutine;
 
 fn init(workers: usize) {
-    // Everything but the number of event loops is what `Config::single` says.
     let mut config = open_coroutine::Config::single();
     config.set_event_loop_size(workers);
     open_coroutine::init(config);

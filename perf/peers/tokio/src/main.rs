@@ -16,7 +16,7 @@ use tokio::sync::{Notify, mpsc};
 struct CurrentThread;
 struct MultiThread;
 
-/// Wakes its own task, then gives way: the cheapest yield, because `yield_now` waits for the driver's next turn.
+/// The cheapest yield: wakes its own task. `yield_now` also waits for the driver's next turn.
 struct OwnWaker(bool);
 
 impl Future for OwnWaker {
@@ -157,7 +157,7 @@ fn runtime(mut builder: tokio::runtime::Builder) -> tokio::runtime::Runtime {
     builder.enable_all().build().expect("a runtime")
 }
 
-/// In a task, so that no variant is measured from outside its workers.
+/// Runs the test in a task, so that every variant is measured on its workers.
 fn run_in(runtime: &tokio::runtime::Runtime, test_: Test, count: u64) -> Option<Measured> {
     let measured = runtime.block_on(async move { tokio::spawn(test(test_, count)).await });
     measured.expect("a benchmark does not panic")

@@ -140,7 +140,7 @@ fn serve(mut connection: TcpStream) -> std::io::Result<()> {
     }
 }
 
-/// Runs `f` in a fiber. The process ends with it: fibers that are left are not waited for.
+/// Runs `f` in a fiber. Does not wait for the fibers that `f` leaves behind.
 fn in_fiber<T: Send + 'static>(
     tls: Tls,
     workers: usize,
@@ -162,7 +162,7 @@ impl Runtime for Squall {
         let tls = self.0;
         in_fiber(tls, workers, move || {
             for connection in listener.incoming().flatten() {
-                // An error is a client that has gone.
+                // An error means that the client has disconnected.
                 drop(spawn(tls, move || drop(serve(connection))));
             }
         });

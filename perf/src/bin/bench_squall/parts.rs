@@ -1,4 +1,4 @@
-//! What a write to the store consists of, each part by itself, and what a fiber does most.
+//! Microbenchmarks of timers, hooked calls and the stages of a write to the store.
 
 use squall_bench_harness::{MESSAGE_BYTES, Measured, measure};
 use squall_raft::core::types::{Entry, EntryKind, HardState, NodeId, SnapshotMeta};
@@ -18,17 +18,16 @@ use bytes::Bytes;
 
 /// Length of a command in the log, about that of a `SET` of 64 bytes.
 const COMMAND_BYTES: usize = 128;
-/// Entries that are written and synced together.
 const ENTRIES_PER_SYNC: u64 = 64;
-/// For everything that a remote call waits for: under valgrind, which counts instructions, all takes fifty times as long.
+/// Long, because valgrind slows everything down about 50 times.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sleeps that are over as soon as somebody looks: a timer is set, found due, and wakes its fiber.
+/// Measures sleeps that expire immediately: set a timer, fire it, wake the fiber.
 pub fn timer(count: u64) -> Measured {
     measure(count, || (0..count).for_each(|_| std::thread::sleep(Duration::from_nanos(1))))
 }
 
-/// A message to a socket and out of the other: two hooked calls that need not wait.
+/// Measures a write and a read on a socket pair: two hooked calls that never wait.
 pub fn hooked_calls(count: u64) -> Measured {
     let (mut ours, mut theirs) = UnixStream::pair().expect("two descriptors");
     let (message, mut buffer) = ([7; MESSAGE_BYTES], [0; MESSAGE_BYTES]);
@@ -36,7 +35,7 @@ pub fn hooked_calls(count: u64) -> Measured {
         for _ in 0..count {
             ours.write_all(&message).expect("the other side is open");
             theirs.read_exact(&mut buffer).expect("it was sent");
-            // Else the turn would end by the clock, and the count of instructions would vary.
+            // Otherwise the time budget would end the turn, and instruction counts would vary.
             squall::yield_now();
         }
     })
@@ -51,7 +50,7 @@ impl Handler for Echo {
     fn notify(&self, _: &CallContext, _: Bytes) {}
 }
 
-/// Calls, one after the other, of a server in the same process.
+/// Measures sequential calls to a server in this process.
 pub fn rpc_calls(count: u64) -> Measured {
     let local = |node_id| LocalIdentity { cluster_id: [1; 16], node_id, feature_level: 0 };
     let address = (Ipv4Addr::LOCALHOST, 0).into();
@@ -71,7 +70,7 @@ pub fn rpc_calls(count: u64) -> Measured {
     let body = Bytes::from(vec![7; MESSAGE_BYTES]);
     let call =
         || client.call(Method(1_000), body.clone(), CALL_TIMEOUT, 0).expect("the server is there");
-    // The first connects.
+    // The first call connects.
     assert_eq!(call(), body);
     let measured = measure(count, || (0..count).for_each(|_| drop(call())));
     client.close();
@@ -83,7 +82,7 @@ fn command() -> Bytes {
     Bytes::from(vec![7; COMMAND_BYTES])
 }
 
-/// Entries into the log on disk, synced [`ENTRIES_PER_SYNC`] at a time.
+/// Measures WAL appends, with a sync every [`ENTRIES_PER_SYNC`] entries.
 pub fn wal_appends(count: u64) -> Measured {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let identity = Identity { cluster_id: [1; 16], node_id: 1 };
@@ -101,7 +100,7 @@ pub fn wal_appends(count: u64) -> Measured {
     })
 }
 
-/// Three members without disks or a network between them.
+/// Three Raft cores without disks or a network.
 struct Group {
     members: [Raft; 3],
     under_way: VecDeque<Message>,
@@ -123,7 +122,7 @@ impl Group {
         };
         let mut group =
             Self { members: [1, 2, 3].map(member), under_way: VecDeque::new(), applied: 0 };
-        // The first waits the shortest time before it stands for election, so that it is the one to lead.
+        // The first member gets the shortest election timeout, so it becomes the leader.
         while group.members[0].soft_state().role != Role::Leader {
             group
                 .members
@@ -135,7 +134,7 @@ impl Group {
         group
     }
 
-    /// Carries out what the members want until they want nothing more. What is written is durable at once.
+    /// Handles every `Ready` and message until none is left. Writes are durable immediately.
     fn settle(&mut self) {
         loop {
             let mut is_quiet = true;
@@ -165,7 +164,7 @@ impl Group {
     }
 }
 
-/// Commands that three members agree on, one after the other: the algorithm alone.
+/// Measures sequential commits in the Raft core alone.
 pub fn raft_commits(count: u64) -> Measured {
     let mut group = Group::new();
     let (data, applied) = (command(), group.applied);
@@ -175,7 +174,7 @@ pub fn raft_commits(count: u64) -> Measured {
             group.settle();
         }
     });
-    // The followers learn of the last with the next heartbeat.
+    // The followers learn of the last commit with the next heartbeat.
     assert!(group.applied >= applied + 3 * count - 2, "{} of {count} are committed", group.applied);
     measured
 }

@@ -1,5 +1,5 @@
-//! etcd's KV service: gRPC, which is protobuf in HTTP/2, as little of it as these two calls need. A general client of either takes several
-//! times the processor time for a request, which the servers would lack: client and servers share a machine.
+//! The subset of gRPC (protobuf over HTTP/2) that etcd's `Put` and `Range` need. A general client
+//! takes several times the CPU time per request, on a machine that it shares with the servers.
 
 use super::protocol::{Operation, Protocol};
 use anyhow::bail;
@@ -17,19 +17,19 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 const HEAD_BYTES: usize = 9;
-/// What either side may send on a connection at first before the other has to agree to more.
+/// The initial flow-control window of HTTP/2.
 const WINDOW_BYTES: u32 = 65_535;
-/// Values that may be under way on a connection at a time. The server widens the window again when it has read a quarter of it: with the
-/// rest there is always room, and nothing here needs to wait for it.
+/// The limit on value bytes in flight per connection. The server extends the window after reading a
+/// quarter of it, so below this limit the client needs no flow control.
 pub const REQUESTS_BYTES_MAX: usize = 40 << 10;
 
 /// One request is one stream.
 #[derive(Debug)]
 pub struct Etcd {
     operation: Operation,
-    /// The number of the next stream: they are odd.
+    /// The next stream ID. A client's IDs are odd.
     next: u32,
-    /// The streams without an answer yet: how long it must be at least, and how much of it has come.
+    /// Open streams: ID, minimum length of the response, bytes received.
     waiting: Vec<(u32, usize, usize)>,
 }
 
@@ -38,9 +38,9 @@ impl Etcd {
         Self { operation, next: 1, waiting: Vec::new() }
     }
 
-    /// The first request names its headers and has the server remember them; from then on their places in its table are enough.
+    /// Encodes HPACK headers. The first request fills the dynamic table; later ones send indexes.
     fn headers(&self) -> Vec<u8> {
-        // `:method: POST` and `:scheme: http` have places from the start.
+        // `:method: POST` and `:scheme: http` are in the static table.
         let mut block = vec![0x83, 0x86];
         if self.next > 1 {
             block.extend([65, 64, 63, 62].map(|place| 0x80 | place));
@@ -50,7 +50,7 @@ impl Etcd {
             Operation::Put => "/etcdserverpb.KV/Put",
             Operation::Get => "/etcdserverpb.KV/Range",
         };
-        // 0x40: to be remembered, at place 62; what is there moves on. With it the place of the name, if that has one.
+        // 0x40 inserts the header at index 62. The low bits are the index of its name, if any.
         for (name, value) in [
             (&[0x40 | 4][..], path),
             (&[0x40 | 1], "etcd"),
@@ -72,7 +72,7 @@ fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     out.extend_from_slice(payload);
 }
 
-/// A protobuf field of bytes.
+/// Appends a length-delimited protobuf field.
 fn field(out: &mut Vec<u8>, number: u8, bytes: &[u8]) {
     out.push(number << 3 | 2);
     let mut length = bytes.len();
@@ -88,7 +88,7 @@ impl Protocol for Etcd {
     fn open(&mut self, out: &mut Vec<u8>) {
         out.extend_from_slice(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
         frame(out, SETTINGS, 0, 0, &[]);
-        // All that there can be, at once: more never comes in a run.
+        // The maximum window is enough for a whole run.
         frame(out, WINDOW_UPDATE, 0, 0, &(i32::MAX as u32 - WINDOW_BYTES).to_be_bytes());
     }
 
@@ -96,7 +96,7 @@ impl Protocol for Etcd {
         let stream = self.next;
         frame(out, HEADERS, END_HEADERS, stream, &self.headers());
         self.next += 2;
-        // Not compressed, and a length that is known at the end.
+        // The gRPC prefix: uncompressed, and a length that is filled in below.
         let mut message = vec![0; 5];
         field(&mut message, 1, key);
         let answer_bytes_min = match self.operation {
@@ -130,7 +130,7 @@ impl Protocol for Etcd {
             let waiting = self.waiting.iter_mut().position(|(waiting, ..)| *waiting == stream);
             match (kind, waiting) {
                 (DATA, Some(waiting)) => self.waiting[waiting].2 += payload.len().saturating_sub(5),
-                // The headers at the end hold the status. It need not be read: a call that fails is answered without a message.
+                // The trailers need no parsing: a failed call has no message.
                 (HEADERS | RESET, Some(waiting)) if kind == RESET || flags & END_STREAM != 0 => {
                     let (_, bytes_min, bytes) = self.waiting.swap_remove(waiting);
                     answered(stream, bytes >= bytes_min);

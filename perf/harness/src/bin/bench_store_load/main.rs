@@ -1,5 +1,6 @@
-//! The client of the stores' benchmark: one thread on raw epoll for every store alike, so that it takes as little as possible of the processors
-//! that it shares with the servers. Closed loop: each connection has so many requests under way.
+//! The load generator of the store benchmarks. It drives every store from one thread on raw epoll,
+//! to leave the shared processors to the servers. The loop is closed: each connection has a fixed
+//! number of requests in flight.
 
 #![forbid(unsafe_code)]
 
@@ -21,11 +22,11 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-/// How long a server may be silent before it is given up.
+/// The run fails after this long without a response.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// Between a refusal and the next request, of anybody: who refuses one now refuses the others, too.
+/// All clients pause after a refusal, because the server would refuse their requests too.
 const REFUSED_PAUSE: Duration = Duration::from_millis(5);
-/// As `redis-benchmark` has it, and etcd's own.
+/// As in `redis-benchmark` and etcd's benchmark.
 const KEY_DIGITS: usize = 12;
 
 /// Puts load on a store and prints rate, latencies and processor time as one line of JSON.
@@ -35,34 +36,34 @@ struct Arguments {
     /// The servers; connections are spread over them.
     #[arg(required = true)]
     addresses: Vec<SocketAddr>,
-    /// How the store is spoken to.
+    /// The protocol of the store.
     #[arg(long, value_enum, default_value_t = Speaks::Redis)]
     protocol: Speaks,
-    /// What is asked for.
+    /// The request to send.
     #[arg(long, value_enum, default_value_t = Operation::Put)]
     operation: Operation,
-    /// Clients. Each waits for its answers before it asks again.
+    /// Number of clients. Each waits for its responses before it sends again.
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// Requests that a client sends at once.
+    /// Requests that a client sends in one batch.
     #[arg(long, default_value_t = 1)]
     pipeline: usize,
-    /// Clients that share a connection, as those of gRPC do.
+    /// Clients per connection, for gRPC.
     #[arg(long, default_value_t = 1)]
     share: usize,
-    /// How many keys there are; requests choose among them at random.
+    /// Number of keys; requests choose among them at random.
     #[arg(long, default_value_t = 10_000)]
     keys: u32,
     /// Length of values.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=16_384))]
     value_bytes: u16,
-    /// Not at random: each key once, and then end.
+    /// Request each key once, in order, then exit.
     #[arg(long)]
     fill: bool,
-    /// Seconds that count.
+    /// Seconds to measure.
     #[arg(long, default_value_t = 1.0)]
     seconds: f64,
-    /// Seconds before them that do not.
+    /// Seconds of load before the measurement.
     #[arg(long, default_value_t = 0.3)]
     warm_up_seconds: f64,
     /// A server process whose processor time is reported; may be repeated.
@@ -79,9 +80,9 @@ enum Speaks {
 struct Connection {
     stream: TcpStream,
     protocol: Box<dyn Protocol>,
-    /// Requests without an answer yet, by their numbers.
+    /// Requests in flight: number and send time.
     sent: VecDeque<(u32, Instant)>,
-    /// The beginning of an answer.
+    /// An incomplete response.
     input: Vec<u8>,
     output: Vec<u8>,
 }
@@ -100,7 +101,7 @@ impl Connection {
         Ok(Self { stream, protocol, sent: VecDeque::new(), input: Vec::new(), output })
     }
 
-    /// Sends what was pushed. Blocks while the server does not read, which a server does that has not been sent more than it can answer.
+    /// Sends the queued requests. Blocks while the server does not read.
     fn flush(&mut self) -> anyhow::Result<()> {
         if !self.output.is_empty() {
             self.stream.write_all(&self.output).context("sending")?;
@@ -110,10 +111,9 @@ impl Connection {
     }
 }
 
-/// Which key is next.
 struct Keys {
     count: u32,
-    /// In turn, from this one on, instead of at random.
+    /// The next key for `--fill`; `None` for random keys.
     next: Option<u32>,
     name: Vec<u8>,
 }
@@ -135,7 +135,6 @@ impl Keys {
     }
 }
 
-/// What has been measured so far.
 struct Measuring {
     started: Instant,
     latencies_ns: Vec<u32>,
@@ -183,7 +182,6 @@ impl Measuring {
     }
 }
 
-/// Those that have been killed meanwhile take nothing more.
 fn cpu_of_all(servers: &[u32]) -> anyhow::Result<Duration> {
     servers.iter().map(|server| cpu_of(*server).map(|(user, system)| user + system)).sum()
 }
@@ -230,7 +228,7 @@ fn main() -> anyhow::Result<()> {
         connection.flush()
     };
     for (index, connection) in connections.iter_mut().enumerate() {
-        // The last may have fewer clients.
+        // The last connection may have fewer clients.
         let clients = arguments.share.min(arguments.clients - index * arguments.share);
         send(connection, clients * arguments.pipeline)?;
     }

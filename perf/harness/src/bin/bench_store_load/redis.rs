@@ -1,10 +1,10 @@
-//! Redis' protocol, as far as `SET` and `GET` need it.
+//! The subset of the Redis protocol that `SET` and `GET` need.
 
 use super::protocol::{Operation, Protocol};
 use anyhow::{Context, bail};
 use std::io::Write;
 
-/// Answers come in the order of the requests.
+/// Replies arrive in the order of the requests.
 #[derive(Debug)]
 pub struct Redis {
     operation: Operation,
