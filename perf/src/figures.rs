@@ -1,12 +1,20 @@
 //! Statistics over the rounds of a benchmark.
 
-use serde::{Deserialize, Serialize};
+use crate::report::{number, progress};
+use serde::Serialize;
+use std::ops::RangeInclusive;
 
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Summary {
     pub median: f64,
     pub min: f64,
     pub max: f64,
+}
+
+impl Summary {
+    pub fn range(&self) -> String {
+        format!("{}-{}", number(self.min), number(self.max))
+    }
 }
 
 /// Returns `None` if there are no rounds.
@@ -22,21 +30,16 @@ pub fn summarize(rounds: &[f64]) -> Option<Summary> {
 
 /// Summarizes the per-round ratios, so that noise which affects a whole round cancels out. Skips
 /// rounds that one side lacks.
-pub fn ratio(rounds: &[Option<f64>], baseline: &[Option<f64>]) -> Option<Summary> {
-    let ratios: Vec<f64> = rounds
-        .iter()
-        .zip(baseline)
-        .filter_map(|(ours, theirs)| Some((*ours)? / (*theirs)?))
-        .filter(|ratio| ratio.is_finite())
-        .collect();
-    summarize(&ratios)
+pub fn ratio(rounds: &[f64], baseline: &[f64]) -> Option<Summary> {
+    let ratios = rounds.iter().zip(baseline).map(|(ours, theirs)| ours / theirs);
+    summarize(&ratios.filter(|ratio| ratio.is_finite()).collect::<Vec<_>>())
 }
 
 /// The results of one contender.
 #[derive(Debug, Clone)]
 pub struct Rounds<T> {
     pub label: String,
-    pub rounds: Vec<Option<T>>,
+    pub rounds: Vec<T>,
     /// The error that ended the rounds; `-` if the contender does not support the test.
     pub failure: Option<String>,
 }
@@ -46,27 +49,59 @@ impl<T> Rounds<T> {
         Self { label, rounds: Vec::new(), failure: None }
     }
 
-    pub fn goes_on(&self) -> bool {
-        self.failure.is_none()
-    }
-
     /// Records a round if it `counts` (warm-up rounds do not). Always records a failure.
     pub fn add(&mut self, outcome: anyhow::Result<Option<T>>, counts: bool) {
         match outcome {
-            Ok(Some(figures)) if counts => self.rounds.push(Some(figures)),
+            Ok(Some(figures)) if counts => self.rounds.push(figures),
             Ok(Some(_)) => {}
             Ok(None) => self.failure = Some("-".into()),
             Err(error) => self.failure = Some(format!("{error:#}")),
         }
     }
 
-    pub fn select(&self, figure: impl Fn(&T) -> f64) -> Vec<Option<f64>> {
-        self.rounds.iter().map(|round| round.as_ref().map(&figure)).collect()
+    pub fn select(&self, figure: impl Fn(&T) -> f64) -> Vec<f64> {
+        self.rounds.iter().map(figure).collect()
     }
 
     pub fn summary(&self, figure: impl Fn(&T) -> f64) -> Option<Summary> {
-        summarize(&self.select(figure).into_iter().flatten().collect::<Vec<_>>())
+        summarize(&self.select(figure))
     }
+
+    /// Formats the median of a figure; `-` if there are no rounds.
+    pub fn median(&self, figure: impl Fn(&T) -> f64) -> String {
+        self.summary(figure).map_or("-".into(), |summary| number(summary.median))
+    }
+
+    /// Returns the first cells of a table row: the label, and the median and range of a figure.
+    pub fn row(&self, figure: impl Fn(&T) -> f64) -> Vec<String> {
+        let range = self.summary(&figure).map_or("-".into(), |summary| summary.range());
+        vec![self.label.clone(), self.median(figure), range]
+    }
+
+    pub fn ratio_to(&self, baseline: &Self, figure: impl Fn(&T) -> f64) -> Option<Summary> {
+        ratio(&self.select(&figure), &baseline.select(&figure))
+    }
+}
+
+/// Measures the contenders in turn, round by round; `measure` gets a contender's index. Round 0
+/// only warms up. A contender that has failed is not measured again.
+pub fn alternate<T>(
+    title: &str,
+    labels: impl Iterator<Item = String>,
+    rounds: RangeInclusive<u16>,
+    mut measure: impl FnMut(usize) -> anyhow::Result<Option<T>>,
+) -> Vec<Rounds<T>> {
+    let mut results: Vec<_> = labels.map(Rounds::new).collect();
+    for round in rounds.clone() {
+        for (index, result) in results.iter_mut().enumerate() {
+            progress(&format!("{title}: round {round} of {}, {}", rounds.end(), result.label));
+            if result.failure.is_none() {
+                result.add(measure(index), round > 0);
+            }
+        }
+    }
+    progress("");
+    results
 }
 
 #[cfg(test)]
@@ -83,10 +118,10 @@ mod tests {
     #[test]
     fn ratios_are_taken_within_a_round() {
         // Noise slowed both sides in the second round; one side failed in the third.
-        let ours = [Some(10.0), Some(100.0), None];
-        let theirs = [Some(20.0), Some(200.0), Some(20.0)];
+        let ours = [10.0, 100.0];
+        let theirs = [20.0, 200.0, 20.0];
         assert_eq!(ratio(&ours, &theirs), Some(Summary { median: 0.5, min: 0.5, max: 0.5 }));
-        assert_eq!(ratio(&[None], &[Some(1.0)]), None);
-        assert_eq!(ratio(&[Some(1.0)], &[Some(0.0)]), None);
+        assert_eq!(ratio(&[], &[1.0]), None);
+        assert_eq!(ratio(&[1.0], &[0.0]), None);
     }
 }

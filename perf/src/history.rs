@@ -1,6 +1,6 @@
 //! Generates the page and the plots that track each figure with a target across recorded runs.
 
-use crate::plot::{self, Course};
+use crate::plot::{self, Trend};
 use crate::report::{number, table};
 use anyhow::Context;
 use serde_json::Value;
@@ -27,8 +27,8 @@ struct Judged {
 
 impl Judged {
     /// Compares the target too, because one figure can have several.
-    fn is_of(&self, course: &Course) -> bool {
-        self.what == course.label && self.target == course.target.0
+    fn is_of(&self, trend: &Trend) -> bool {
+        self.what == trend.label && self.target == trend.target.0
     }
 }
 
@@ -40,9 +40,6 @@ struct Run {
 }
 
 /// Writes `README.md` and one plot per subject into `folder`, from the records there.
-///
-/// # Errors
-/// When a record cannot be read, or a file not be written.
 pub fn renew(folder: &Path) -> anyhow::Result<()> {
     let mut files: Vec<String> = fs::read_dir(folder)
         .with_context(|| format!("reading {}", folder.display()))?
@@ -52,9 +49,12 @@ pub fn renew(folder: &Path) -> anyhow::Result<()> {
     // File names begin with the date.
     files.sort();
     let mut page = String::from(
-        "# Results over time\n\nWritten by `make bench` from the records in this folder, each of which has every round of its run, the machine and the \
-         command. Only figures that are held to something are shown; a missed one is **bold**, and red in the plots, where what they are held to is dashed. Runs of different days may have met different machines, and \
-         other work on them: the ratios bear that, the rest less.\n",
+        "# Results over time\n\n\
+         `make bench` writes this page from the records in this folder. Each record has every\n\
+         round of a run, the machine and the command. The page shows the figures that have a\n\
+         target. A missed target is **bold** in the tables and red in the plots, where targets\n\
+         are dashed. Runs can differ in machine and background load, which affects ratios less\n\
+         than absolute figures.\n",
     );
     for (subject, title) in SUBJECTS {
         let mut runs = Vec::new();
@@ -64,12 +64,12 @@ pub fn renew(folder: &Path) -> anyhow::Result<()> {
         if runs.is_empty() {
             continue;
         }
-        let courses = courses(&runs);
+        let trends = trends(&runs);
         let names: Vec<String> = runs.iter().map(|run| run.name.clone()).collect();
         let plot = format!("{subject}.svg");
-        fs::write(folder.join(&plot), plot::courses(title, &names, &courses))
+        fs::write(folder.join(&plot), plot::trends(title, &names, &trends))
             .with_context(|| format!("writing {plot}"))?;
-        page += &format!("\n## {title}\n\n![{title}]({plot})\n\n{}", history(&runs, &courses));
+        page += &format!("\n## {title}\n\n![{title}]({plot})\n\n{}", history(&runs, &trends));
     }
     fs::write(folder.join("README.md"), page).context("writing README.md")
 }
@@ -121,45 +121,45 @@ fn judged(experiment: &Value) -> Vec<Judged> {
 }
 
 /// Returns one trend per figure, in the order of the latest run that has it.
-fn courses(runs: &[Run]) -> Vec<Course> {
-    let mut courses: Vec<Course> = Vec::new();
+fn trends(runs: &[Run]) -> Vec<Trend> {
+    let mut trends: Vec<Trend> = Vec::new();
     for figure in runs.iter().rev().flat_map(|run| &run.figures) {
-        if courses.iter().any(|course| figure.is_of(course)) {
+        if trends.iter().any(|trend| figure.is_of(trend)) {
             continue;
         }
-        let mut course = Course {
+        let mut trend = Trend {
             label: figure.what.clone(),
             target: (figure.target.clone(), figure.limit),
             values: Vec::new(),
             is_met: figure.is_met,
         };
         let find = |run: &Run| {
-            run.figures.iter().find(|other| other.is_of(&course)).map(|found| found.value)
+            run.figures.iter().find(|other| other.is_of(&trend)).map(|found| found.value)
         };
-        course.values = runs.iter().map(find).collect();
-        courses.push(course);
+        trend.values = runs.iter().map(find).collect();
+        trends.push(trend);
     }
-    courses
+    trends
 }
 
-fn history(runs: &[Run], courses: &[Course]) -> String {
+fn history(runs: &[Run], trends: &[Trend]) -> String {
     let latest = &runs[runs.len().saturating_sub(RUNS_MAX)..];
     let links: Vec<String> =
         latest.iter().map(|run| format!("[{}]({})", run.name, run.file)).collect();
     let head: Vec<&str> =
         ["figure", "target"].into_iter().chain(links.iter().map(String::as_str)).collect();
-    let cell = |run: &Run, course: &Course| {
-        let Some(figure) = run.figures.iter().find(|figure| figure.is_of(course)) else {
+    let cell = |run: &Run, trend: &Trend| {
+        let Some(figure) = run.figures.iter().find(|figure| figure.is_of(trend)) else {
             return String::new();
         };
         let value = number(figure.value);
         if figure.is_met { value } else { format!("**{value}**") }
     };
-    let row = |course: &Course| {
-        let cells = latest.iter().map(|run| cell(run, course));
-        [course.label.clone(), course.target.0.clone()].into_iter().chain(cells).collect()
+    let row = |trend: &Trend| {
+        let cells = latest.iter().map(|run| cell(run, trend));
+        [trend.label.clone(), trend.target.0.clone()].into_iter().chain(cells).collect()
     };
-    table(&head, &courses.iter().map(row).collect::<Vec<_>>())
+    table(&head, &trends.iter().map(row).collect::<Vec<_>>())
 }
 
 #[cfg(test)]
@@ -174,13 +174,16 @@ mod tests {
         write(
             "2026-01-01T000000-runtime-a.json",
             r#"{"date":"2026-01-01T00:00:00Z","experiments":[{"key":"yield","entries":[
-                {"label":"Squall","ratio":{"median":0.5},"target":0.75},{"label":"tokio","ratio":{"median":1.0},"target":null}]}]}"#,
+                {"label":"Squall","ratio":{"median":0.5},"target":0.75},
+                {"label":"tokio","ratio":{"median":1.0},"target":null}]}]}"#,
         );
         write(
             "2026-01-02T000000-store-b.json",
             r#"{"date":"2026-01-02T00:00:00Z","experiments":[{"targets":[
-                {"what":"writes","target":"≥ 5 x etcd","limit":5,"measured":{"median":4.0},"met":false},
-                {"what":"writes","target":"≥ 1 x redis","limit":1,"measured":{"median":1.5},"met":true}]}]}"#,
+                {"what":"writes","target":"≥ 5 x etcd","limit":5,
+                 "measured":{"median":4.0},"met":false},
+                {"what":"writes","target":"≥ 1 x redis","limit":1,
+                 "measured":{"median":1.5},"met":true}]}]}"#,
         );
         renew(folder.path()).expect("all is readable");
         let read =

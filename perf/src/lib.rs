@@ -1,20 +1,19 @@
-//! Benchmarks against peers: of the runtime (`plan` says what is run) and of the store (`store`);
-//! how programs are run (`program`), on what (`machine`), and how the figures are condensed, shown
-//! and kept (`figures`, `report`, `plot`, `record`, `history`).
-//!
-//! The figures of a program come from a process of its own. The processes of all contenders
-//! alternate, round by round, on the same processor, so that a machine that becomes slower does so
-//! for all of them; ratios are taken round by round.
+//! The code that `squall-bench` (see `main.rs`) shares with `squall-test`.
 
 #![forbid(unsafe_code)]
 
-pub mod figures;
-pub mod history;
-pub mod http;
-pub mod machine;
-pub mod plan;
-pub mod plot;
-pub mod program;
-pub mod record;
-pub mod report;
-pub mod store;
+pub mod servers;
+
+use std::path::PathBuf;
+
+/// Parses the command line of a multi-call executable: if `argv[0]` names a subcommand, that
+/// subcommand runs. Exits on wrong usage.
+pub fn parse_multicall<P: clap::Parser>() -> P {
+    let command = P::command();
+    let path = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    let is_link = path.file_stem().is_some_and(|name| command.find_subcommand(name).is_some());
+    // `--version` prints the name of the package.
+    let package = command.get_name().to_owned();
+    let command = command.multicall(is_link).mut_subcommands(|sub| sub.display_name(&package));
+    P::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit())
+}

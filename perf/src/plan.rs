@@ -126,7 +126,8 @@ pub fn experiments() -> Vec<Experiment> {
         },
         Experiment {
             key: "channel",
-            title: "channel ping-pong, per round trip (one core, unbounded channels; Go's unbuffered)",
+            title: "channel ping-pong, per round trip (one core, unbounded channels; Go's \
+                unbuffered)",
             metric: Metric::CpuNs,
             baseline: Some("tokio current_thread"),
             rounds_max: ANY_ROUNDS,
@@ -143,7 +144,8 @@ pub fn experiments() -> Vec<Experiment> {
         },
         Experiment {
             key: "hand-over",
-            title: "hand-over by Mutex and Condvar, per turn (one core; std's in Squall and threads)",
+            title: "hand-over by Mutex and Condvar, per turn (one core; std's in Squall and \
+                threads)",
             metric: Metric::CpuNs,
             baseline: Some("std threads"),
             rounds_max: ANY_ROUNDS,

@@ -18,15 +18,15 @@ pub fn bars(title: &str, unit: &str, values: &[(String, f64)]) -> String {
     const FIGURE: f64 = 110.0;
     let most = values.iter().map(|(_, value)| *value).fold(f64::MIN_POSITIVE, f64::max);
     let height = 34.0 + ROW * values.len() as f64;
-    let mut svg = start(title, &format!("{title}, {unit}"), height);
+    let mut svg = start(title, &format!("{title}, {unit}"), WIDTH, height);
     for (row, (label, value)) in values.iter().enumerate() {
         let y = 30.0 + ROW * row as f64;
         let length = (WIDTH - LABEL - FIGURE) * value / most;
         // Writing to a string cannot fail.
         let _ = write!(
             svg,
-            "<text x='{}' y='{}' text-anchor='end'>{}</text><rect x='{LABEL}' y='{y}' width='{length:.1}' height='16' \
-             fill='{}'/><text x='{:.1}' y='{}'>{}</text>",
+            "<text x='{}' y='{}' text-anchor='end'>{}</text><rect x='{LABEL}' y='{y}' \
+             width='{length:.1}' height='16' fill='{}'/><text x='{:.1}' y='{}'>{}</text>",
             LABEL - 8.0,
             y + 12.5,
             escaped(label),
@@ -47,15 +47,15 @@ pub fn lines(title: &str, unit: &str, series: &[(String, Vec<f64>)]) -> String {
         series.iter().flat_map(|(_, values)| values).copied().fold(f64::MIN_POSITIVE, f64::max);
     let longest = series.iter().map(|(_, values)| values.len()).max().unwrap_or(0).max(2);
     let height = HEIGHT + 40.0 + 18.0 * series.len() as f64;
-    let mut svg = start(title, &format!("{title}, {unit}, by second"), height);
+    let mut svg = start(title, &format!("{title}, {unit}, by second"), WIDTH, height);
     let x = |index: usize| LEFT + (WIDTH - LEFT - 10.0) * index as f64 / (longest - 1) as f64;
     let y = |value: f64| 30.0 + HEIGHT * (1.0 - value / most);
     for share in [0.0, 0.5, 1.0] {
         let at = y(most * share);
         let _ = write!(
             svg,
-            "<line x1='{LEFT}' x2='{WIDTH}' y1='{at:.1}' y2='{at:.1}' stroke='#ddd'/><text x='{}' y='{:.1}' \
-             text-anchor='end'>{}</text>",
+            "<line x1='{LEFT}' x2='{WIDTH}' y1='{at:.1}' y2='{at:.1}' stroke='#ddd'/><text x='{}' \
+             y='{:.1}' text-anchor='end'>{}</text>",
             LEFT - 6.0,
             at + 4.0,
             number(most * share)
@@ -71,8 +71,8 @@ pub fn lines(title: &str, unit: &str, series: &[(String, Vec<f64>)]) -> String {
         let legend = HEIGHT + 52.0 + 18.0 * row as f64;
         let _ = write!(
             svg,
-            "<polyline points='{}' fill='none' stroke='{color}' stroke-width='2'/><rect x='{LEFT}' y='{}' width='12' \
-             height='12' fill='{color}'/><text x='{}' y='{legend}'>{}</text>",
+            "<polyline points='{}' fill='none' stroke='{color}' stroke-width='2'/><rect x='{LEFT}' \
+             y='{}' width='12' height='12' fill='{color}'/><text x='{}' y='{legend}'>{}</text>",
             points.join(" "),
             legend - 10.0,
             LEFT + 18.0,
@@ -82,15 +82,12 @@ pub fn lines(title: &str, unit: &str, series: &[(String, Vec<f64>)]) -> String {
     svg + "</svg>\n"
 }
 
-fn start(title: &str, heading: &str, height: f64) -> String {
-    start_wide(title, heading, WIDTH, height)
-}
-
-fn start_wide(title: &str, heading: &str, width: f64, height: f64) -> String {
+fn start(title: &str, heading: &str, width: f64, height: f64) -> String {
     format!(
-        "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' viewBox='0 0 {width} {height}' \
-         font-family='sans-serif' font-size='12' role='img' aria-label='{0}'><rect width='100%' height='100%' fill='#fff'/>\
-         <text x='0' y='16' font-weight='bold'>{1}</text>",
+        "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' viewBox='0 0 \
+         {width} {height}' font-family='sans-serif' font-size='12' role='img' aria-label='{0}'>\
+         <rect width='100%' height='100%' fill='#fff'/><text x='0' y='16' \
+         font-weight='bold'>{1}</text>",
         escaped(title),
         escaped(heading)
     )
@@ -98,7 +95,7 @@ fn start_wide(title: &str, heading: &str, width: f64, height: f64) -> String {
 
 /// The values of a figure across runs.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Course {
+pub struct Trend {
     pub label: String,
     /// The target as text and as a number.
     pub target: (String, f64),
@@ -108,14 +105,14 @@ pub struct Course {
 }
 
 /// Draws one sparkline per figure, each with its own scale and a dashed target line.
-pub fn courses(title: &str, runs: &[String], courses: &[Course]) -> String {
+pub fn trends(title: &str, runs: &[String], trends: &[Trend]) -> String {
     const ROW: f64 = 34.0;
     const LEFT: f64 = 390.0;
     const RIGHT: f64 = 660.0;
     const TOP: f64 = 44.0;
-    const COURSES_WIDTH: f64 = 960.0;
-    let height = TOP + ROW * courses.len() as f64 + 6.0;
-    let mut svg = start_wide(title, title, COURSES_WIDTH, height);
+    const TRENDS_WIDTH: f64 = 960.0;
+    let height = TOP + ROW * trends.len() as f64 + 6.0;
+    let mut svg = start(title, title, TRENDS_WIDTH, height);
     let x = |run: usize| LEFT + (RIGHT - LEFT) * (run as f64 + 0.5) / runs.len().max(1) as f64;
     for (run, name) in runs.iter().enumerate() {
         // At most five labels fit. The latest run always has one.
@@ -128,44 +125,41 @@ pub fn courses(title: &str, runs: &[String], courses: &[Course]) -> String {
             );
         }
     }
-    for (row, course) in courses.iter().enumerate() {
+    for (row, trend) in trends.iter().enumerate() {
         let bottom = TOP + ROW * (row + 1) as f64 - 6.0;
-        let most = course
+        let most = trend
             .values
             .iter()
             .flatten()
             .copied()
-            .fold(course.target.1.max(f64::MIN_POSITIVE), f64::max);
+            .fold(trend.target.1.max(f64::MIN_POSITIVE), f64::max);
         let y = |value: f64| bottom - (ROW - 12.0) * value.max(0.0) / most;
-        let color = if course.is_met { COLORS[2] } else { COLORS[1] };
-        let points: Vec<(f64, f64)> = course
+        let color = if trend.is_met { COLORS[2] } else { COLORS[1] };
+        let points: Vec<(f64, f64)> = trend
             .values
             .iter()
             .enumerate()
             .filter_map(|(run, value)| Some((x(run), y((*value)?))))
             .collect();
         let line: Vec<String> = points.iter().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
-        let latest = course
-            .values
-            .iter()
-            .flatten()
-            .next_back()
-            .map_or(String::new(), |value| number(*value));
+        let latest =
+            trend.values.iter().flatten().next_back().map_or(String::new(), |value| number(*value));
         let middle = bottom - 6.0;
         let _ = write!(
             svg,
-            "<text x='{:.1}' y='{middle:.1}' text-anchor='end'>{}</text><line x1='{LEFT}' x2='{RIGHT}' y1='{bottom:.1}' \
-             y2='{bottom:.1}' stroke='#ddd'/><line x1='{LEFT}' x2='{RIGHT}' y1='{target:.1}' y2='{target:.1}' stroke='#999' \
-             stroke-dasharray='3 3'/><polyline points='{}' fill='none' stroke='{color}' stroke-width='2'/>\
-             <text x='{:.1}' y='{middle:.1}' fill='{color}' font-weight='bold'>{latest}</text><text x='{:.1}' y='{middle:.1}' \
-             fill='#555'>{}</text>",
+            "<text x='{:.1}' y='{middle:.1}' text-anchor='end'>{}</text><line x1='{LEFT}' \
+             x2='{RIGHT}' y1='{bottom:.1}' y2='{bottom:.1}' stroke='#ddd'/><line x1='{LEFT}' \
+             x2='{RIGHT}' y1='{target:.1}' y2='{target:.1}' stroke='#999' stroke-dasharray='3 3'/>\
+             <polyline points='{}' fill='none' stroke='{color}' stroke-width='2'/><text x='{:.1}' \
+             y='{middle:.1}' fill='{color}' font-weight='bold'>{latest}</text><text x='{:.1}' \
+             y='{middle:.1}' fill='#555'>{}</text>",
             LEFT - 10.0,
-            escaped(&course.label),
+            escaped(&trend.label),
             line.join(" "),
             RIGHT + 10.0,
             RIGHT + 80.0,
-            escaped(&course.target.0),
-            target = y(course.target.1),
+            escaped(&trend.target.0),
+            target = y(trend.target.1),
         );
         for (x, y) in points {
             let _ = write!(svg, "<circle cx='{x:.1}' cy='{y:.1}' r='3' fill='{color}'/>");

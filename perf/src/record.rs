@@ -8,9 +8,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Returns the repository that this program was built from.
-///
-/// # Panics
-/// Never: this package is in a folder of it.
 pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("perf/ is in the repository")
 }
@@ -44,7 +41,8 @@ impl Record {
             Path::new(&program).file_name().unwrap_or_default().to_string_lossy().into_owned();
         let command: Vec<String> = std::iter::once(program).chain(arguments).collect();
         let mut record = json!({
-            "date": self.date, "commit": self.commit, "machine": self.machine, "command": command.join(" "),
+            "date": self.date, "commit": self.commit, "machine": self.machine,
+            "command": command.join(" "),
         });
         if let (Value::Object(all), Value::Object(figures)) = (&mut record, figures) {
             all.extend(figures);
@@ -53,18 +51,10 @@ impl Record {
     }
 
     /// Writes `record` to a new file in `folder`, regenerates the history and returns the path.
-    ///
-    /// # Errors
-    /// When it cannot be written.
     pub fn write(&self, folder: &Path, record: &Value) -> anyhow::Result<PathBuf> {
         let date = self.date.replace(':', "");
-        let name = format!(
-            "{}-{}-{}.json",
-            date.trim_end_matches('Z'),
-            self.subject,
-            self.commit.replace('+', "-changed")
-        );
-        let path = folder.join(name);
+        let (date, commit) = (date.trim_end_matches('Z'), self.commit.replace('+', "-changed"));
+        let path = folder.join(format!("{date}-{}-{commit}.json", self.subject));
         fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
         fs::write(&path, format!("{record}\n"))
             .with_context(|| format!("writing {}", path.display()))?;

@@ -1,36 +1,36 @@
 //! Markdown tables and number formats.
 
-use std::fmt::Write as _;
+use std::io::IsTerminal;
 
-/// Renders a table. The first column is left-aligned, the others right-aligned.
+/// Replaces the progress line, if standard error is a terminal.
+pub fn progress(text: &str) {
+    if std::io::stderr().is_terminal() {
+        eprint!("\r\x1b[K{text}");
+    }
+}
+
+/// Renders a table. The first column is left-aligned, the others right-aligned. Missing cells show
+/// `-`.
 pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
         cells.chain([head[column].chars().count(), 3]).max().unwrap_or(3)
     };
     let widths: Vec<usize> = (0..head.len()).map(width).collect();
+    let head: Vec<String> = head.iter().map(ToString::to_string).collect();
+    let rule = |column: usize| "-".repeat(widths[column] - 1) + if column == 0 { "-" } else { ":" };
+    let rules = (0..head.len()).map(rule).collect();
     let mut text = String::new();
-    let mut line = |cells: Vec<&str>| {
-        for (column, (cell, width)) in cells.iter().zip(&widths).enumerate() {
-            let padding = " ".repeat(width.saturating_sub(cell.chars().count()));
-            let (before, after) =
-                if column == 0 { ("", padding.as_str()) } else { (padding.as_str(), "") };
-            let _ = write!(text, "| {before}{cell}{after} ");
+    for row in [head, rules].iter().chain(rows) {
+        for (column, &width) in widths.iter().enumerate() {
+            let cell = row.get(column).map_or("-", String::as_str);
+            text += &if column == 0 {
+                format!("| {cell:<width$} ")
+            } else {
+                format!("| {cell:>width$} ")
+            };
         }
-        text.push_str("|\n");
-    };
-    line(head.to_vec());
-    let rules: Vec<String> =
-        widths
-            .iter()
-            .enumerate()
-            .map(|(column, width)| {
-                if column == 0 { "-".repeat(*width) } else { format!("{}:", "-".repeat(width - 1)) }
-            })
-            .collect();
-    line(rules.iter().map(String::as_str).collect());
-    for row in rows {
-        line(row.iter().map(String::as_str).collect());
+        text += "|\n";
     }
     text
 }

@@ -41,7 +41,7 @@ impl Subject {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The total weight of the stacks is 0.
-    #[error("no samples: nothing ran, or nothing waited, while it was looked at")]
+    #[error("no samples: nothing ran, or nothing waited, during sampling")]
     Empty,
     /// A line is not a folded stack.
     #[error("line {number} is not a folded stack, `outer;inner NUMBER`: {line:?}")]
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_profile_is_an_error() {
+    fn invalid_profile_is_an_error() {
         for empty in ["", "a;b 0\n"] {
             assert!(matches!(graph(empty, Subject::OnCpu, ""), Err(Error::Empty)), "{empty:?}");
         }

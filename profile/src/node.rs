@@ -1,4 +1,6 @@
 //! Finds the admin port of a running kvserver and sends HTTP requests to it.
+//!
+//! `squall_client::http` is not used here, because it would link the hooks into `squall-bench`.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -14,14 +16,26 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// # Errors
 /// As for [`request`].
 pub fn get(admin: SocketAddr, path: &str, takes: Duration) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&admin, CONNECT_TIMEOUT)?;
-    stream.set_read_timeout(Some(takes + TIMEOUT))?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n")?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    let answer = String::from_utf8_lossy(&answer);
-    let (head, body) =
-        answer.split_once("\r\n\r\n").ok_or_else(|| io::Error::other("not an answer of HTTP"))?;
+    request(admin, &format!("GET {path}"), "", takes + TIMEOUT)
+}
+
+/// Sends an HTTP request such as `GET /status` and returns the body of the response.
+///
+/// # Errors
+/// The server is unreachable, is silent for `timeout`, or responds with a status other than 200.
+pub fn request(to: SocketAddr, line: &str, body: &str, timeout: Duration) -> io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&to, CONNECT_TIMEOUT)?;
+    stream.set_read_timeout(Some(timeout))?;
+    let length = body.len();
+    // HTTP/1.0 rules out chunked responses and keep-alive.
+    let text = format!("{line} HTTP/1.0\r\nHost: {to}\r\nContent-Length: {length}\r\n\r\n{body}");
+    stream.write_all(text.as_bytes())?;
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response)?;
+    let response = String::from_utf8_lossy(&response);
+    let (head, body) = response
+        .split_once("\r\n\r\n")
+        .ok_or_else(|| io::Error::other("the response is not HTTP"))?;
     match head.split(' ').nth(1) {
         Some("200") => Ok(body.to_owned()),
         _ => {
@@ -95,10 +109,11 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_listen_is_left_out() {
+    fn only_listening_sockets_are_parsed() {
         let line = |state| {
             format!(
-                "   0: 0100007F:1C9B 00000000:0000 {state} 00000000:00000000 00:00000000 00000000 0 0 4711 1 0"
+                "   0: 0100007F:1C9B 00000000:0000 {state} 00000000:00000000 00:00000000 00000000 \
+                 0 0 4711 1 0"
             )
         };
         let expected = ("127.0.0.1:7323".parse().expect("an address"), "4711".to_owned());

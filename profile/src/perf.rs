@@ -129,9 +129,10 @@ mod tests {
 
     #[test]
     fn the_start_of_a_fiber_is_left_out_and_nothing_else() {
-        let line = "squall-0;run;squall_fiber_root;library@live;squall_fiber::fiber::Inner::main::h0123456789abcdef;\
-                    std::panicking::catch_unwind;__rust_try;<core::panic::AssertUnwindSafe<F> as X>::call_once;\
-                    app::serve::{{closure}}::hfedcba9876543210;std::io::Read::read;recv 17";
+        let line = "squall-0;run;squall_fiber_root;library@live;\
+            squall_fiber::fiber::Inner::main::h0123456789abcdef;std::panicking::catch_unwind;\
+            __rust_try;<core::panic::AssertUnwindSafe<F> as X>::call_once;\
+            app::serve::{{closure}}::hfedcba9876543210;std::io::Read::read;recv 17";
         assert_eq!(
             tidy(line),
             "squall-0;squall_fiber_root;app::serve::{{closure}};std::io::Read::read;recv 17"

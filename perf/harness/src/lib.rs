@@ -6,14 +6,14 @@
 
 #![forbid(unsafe_code)]
 
-pub mod load;
-
 use clap::{Parser, ValueEnum};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
-use std::net::TcpListener;
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::process::ExitCode;
+use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 /// Bytes of an echoed message.
@@ -166,7 +166,7 @@ pub trait Runtime {
 /// Runs one test of a runtime and prints its figures as a line of JSON.
 #[derive(Parser)]
 #[command(version)]
-struct Arguments {
+pub struct Arguments {
     /// What to run.
     test: Test,
     /// The variant of the runtime; by default the first.
@@ -188,9 +188,16 @@ pub fn raise_descriptor_limit() {
     let _ = setrlimit(Resource::Nofile, limit);
 }
 
-/// Runs a benchmark program. Exit codes: 0 done, 1 failed, 2 wrong usage, 3 unsupported test.
+/// The exit code for a test that the runtime does not support.
+pub const EXIT_UNSUPPORTED: u8 = 3;
+
+/// Runs a benchmark program. Exit codes: 0 done, 1 failed, 2 wrong usage, [`EXIT_UNSUPPORTED`].
 pub fn run(variants: &[(&str, &dyn Runtime)]) -> ExitCode {
-    let arguments = Arguments::parse();
+    run_with(Arguments::parse(), variants)
+}
+
+/// Works like [`run`], with arguments that the caller has parsed.
+pub fn run_with(arguments: Arguments, variants: &[(&str, &dyn Runtime)]) -> ExitCode {
     let named = |name: &str| variants.iter().find(|(known, _)| *known == name);
     let variant = match &arguments.variant {
         None => variants.first(),
@@ -203,50 +210,79 @@ pub fn run(variants: &[(&str, &dyn Runtime)]) -> ExitCode {
     };
     if arguments.test == Test::Echo {
         raise_descriptor_limit();
-        let listener = match TcpListener::bind("127.0.0.1:0") {
-            Ok(listener) => listener,
+        let echo = TcpListener::bind("127.0.0.1:0").and_then(|listener| {
+            println!("{}", listener.local_addr()?);
+            Ok(runtime.echo(listener, arguments.workers))
+        });
+        return match echo {
+            Ok(true) => ExitCode::SUCCESS,
+            Ok(false) => EXIT_UNSUPPORTED.into(),
             Err(error) => {
                 eprintln!("error: listening on 127.0.0.1: {error}");
-                return ExitCode::FAILURE;
+                ExitCode::FAILURE
             }
-        };
-        match listener.local_addr() {
-            Ok(address) => println!("{address}"),
-            Err(error) => {
-                eprintln!("error: {error}");
-                return ExitCode::FAILURE;
-            }
-        }
-        return if runtime.echo(listener, arguments.workers) {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::from(3)
         };
     }
     let Some(measured) = runtime.run(arguments.test, arguments.count, arguments.workers) else {
-        return ExitCode::from(3);
+        return EXIT_UNSUPPORTED.into();
     };
     println!("{}", serde_json::to_string(&measured).expect("numbers can be written"));
     ExitCode::SUCCESS
 }
 
+/// Echoes with blocking calls until the client disconnects or a call fails.
+pub fn serve(mut connection: TcpStream) -> io::Result<()> {
+    connection.set_nodelay(true)?;
+    let mut buffer = [0; BUFFER_BYTES];
+    while let bytes @ 1.. = connection.read(&mut buffer)? {
+        connection.write_all(&buffer[..bytes])?;
+    }
+    Ok(())
+}
+
+/// Runs [`Test::Mutex`].
+pub fn mutex(count: u64) -> Measured {
+    let shared = Mutex::new(0u64);
+    measure(count, || {
+        for _ in 0..count {
+            *std::hint::black_box(&shared).lock().expect("not poisoned") += 1;
+        }
+    })
+}
+
+/// Returns the two tasks of [`Test::StdPingPong`]: the partner, and the one that measures.
+pub fn std_ping_pong(count: u64) -> (impl FnOnce() + Send, impl FnOnce() -> Measured) {
+    let (to, from_us) = mpsc::channel::<u64>();
+    let (back, from_partner) = mpsc::channel::<u64>();
+    let partner = move || from_us.iter().for_each(|number| back.send(number).expect("connected"));
+    let round_trip = move |number| {
+        to.send(number).expect("connected");
+        assert_eq!(from_partner.recv(), Ok(number));
+    };
+    (partner, move || measure(count, || (0..count).for_each(&round_trip)))
+}
+
+/// Returns the two tasks of [`Test::HandOver`]: the partner, and the one that measures.
+pub fn hand_over(count: u64) -> (impl FnOnce() + Send, impl FnOnce() -> Measured) {
+    let turn = Arc::new(Turn::default());
+    let theirs = Arc::clone(&turn);
+    (move || theirs.play(1, count), move || measure(count, || turn.play(0, count)))
+}
+
 /// A turn that two tasks pass to each other with `std::sync` alone.
-#[derive(Debug, Default)]
-pub struct Turn {
-    taken: std::sync::Mutex<u64>,
-    changed: std::sync::Condvar,
+#[derive(Default)]
+struct Turn {
+    taken: Mutex<u64>,
+    changed: Condvar,
 }
 
 impl Turn {
     /// Takes every second turn until `count` turns have been taken; `mine` is 0 or 1.
-    ///
-    /// # Panics
-    /// If the other task has panicked.
-    pub fn play(&self, mine: u64, count: u64) {
-        let mut taken = self.taken.lock().expect("nobody panics with it");
+    fn play(&self, mine: u64, count: u64) {
+        let mut taken = self.taken.lock().expect("not poisoned");
         loop {
             while *taken < count && *taken % 2 != mine {
-                taken = self.changed.wait(taken).expect("nobody panics with it");
+                taken = self.changed.wait(taken).expect("not poisoned");
             }
             if *taken >= count {
                 self.changed.notify_one();
@@ -263,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_measured_grows_with_the_work() {
+    fn measurement_grows_with_the_work() {
         let measured = measure(7, || {
             let touched = vec![1u8; 32 << 20];
             std::hint::black_box(&touched);
@@ -282,6 +318,6 @@ mod tests {
         let thread = std::thread::spawn(move || other.play(1, 1001));
         turn.play(0, 1001);
         thread.join().expect("it plays to the end");
-        assert_eq!(*turn.taken.lock().expect("nobody panicked"), 1001);
+        assert_eq!(*turn.taken.lock().expect("not poisoned"), 1001);
     }
 }

@@ -1,5 +1,5 @@
-// The benchmark program of Go, as a user would write it. Same command line and same form of result as the Rust programs
-// (see ../../harness/src/lib.rs).
+// The benchmark program of Go, as a user would write it. It has the command line and result format
+// of the Rust programs (see ../../harness/src/lib.rs).
 package main
 
 import (
@@ -222,7 +222,8 @@ func main() {
 	fail(flags.Parse(os.Args[2:]))
 	runtime.GOMAXPROCS(*workers)
 	tests := map[string]func(uint64) measured{
-		"yield": yields, "yield-now": yields, "spawn-join": spawnJoin, "ping-pong": pingPong, "mutex": mutex,
+		"yield": yields, "yield-now": yields, "spawn-join": spawnJoin, "ping-pong": pingPong,
+		"mutex": mutex,
 		"hand-over": handOver, "parked": parked, "sleep": sleep,
 	}
 	if os.Args[1] == "echo" {

@@ -1,44 +1,14 @@
 //! The loads of the store benchmarks and Squall's targets for each.
 
-use squall_bench_harness::load::StoreFigures;
+use crate::load::store::StoreFigures;
+use squall_perf::servers::Kind;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    Squall,
-    Etcd,
-    /// One redis-server, without replication, that syncs every write.
-    Redis,
-}
-
-impl Kind {
-    /// In the order of measurement.
-    pub const ALL: [Kind; 3] = [Kind::Squall, Kind::Etcd, Kind::Redis];
-
-    /// Returns the name for `--stores`.
-    pub fn key(self) -> &'static str {
-        match self {
-            Kind::Squall => "squall",
-            Kind::Etcd => "etcd",
-            Kind::Redis => "redis",
-        }
-    }
-
-    pub fn label(self) -> &'static str {
-        match self {
-            Kind::Squall => "Squall, 3 nodes",
-            Kind::Etcd => "etcd, 3 nodes",
-            Kind::Redis => "redis-server, 1 node",
-        }
-    }
-
-    pub fn program(self) -> &'static str {
-        match self {
-            Kind::Squall => "kvserver",
-            Kind::Etcd => "etcd",
-            Kind::Redis => "redis-server",
-        }
-    }
-}
+/// Each store with its name for `--stores` and its label, in the order of measurement.
+pub const STORES: [(Kind, &str, &str); 3] = [
+    (Kind::Squall, "squall", "Squall, 3 nodes"),
+    (Kind::Etcd, "etcd", "etcd, 3 nodes"),
+    (Kind::Redis, "redis", "redis-server, 1 node"),
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Figure {

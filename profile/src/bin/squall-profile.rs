@@ -2,7 +2,7 @@
 
 #![forbid(unsafe_code)]
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -17,11 +17,11 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 const AFTER_HELP: &str = "\
-Two questions, two graphs:
-  on the CPU     what do processors do? By perf if it is there and permitted, which sees all threads and
-                 the kernel; else by the runtime's own sampler, which sees fibers.
-  off the CPU    where do fibers wait, for what, and for how long? By the runtime, since no profiler of
-                 threads can see that. Each fiber counts: a thousand that wait a second are a thousand seconds.
+Two kinds of graph:
+  on the CPU     Where CPU time goes. Uses perf if it is installed and permitted, which sees all
+                 threads and the kernel; otherwise the runtime's sampler, which sees fibers.
+  off the CPU    Where fibers wait, for what, and how long. Only the runtime can see this. Times add
+                 up: 1,000 fibers that wait 1 s count as 1,000 s.
 
 Examples:
   squall-profile run -- bin/simple_stress_test
@@ -31,9 +31,10 @@ Examples:
   squall-profile attach 127.0.0.1:7479           the same by that port's address
   squall-profile diff before.folded after.folded -o diff.svg
 
-Each writes an SVG, for a browser: click to zoom, Ctrl-F to search; and beside it, ending in .folded, the
-stacks as text, for diff and for other tools. From inside a program: squall::profile_on_cpu, profile_off_cpu.
-A node answers with the same graphs at http://ADMIN/debug/profile?seconds=10 and /debug/offcpu?seconds=10.
+The result is an SVG for a browser (click to zoom, Ctrl-F to search), and a .folded file with the
+stacks as text for diff and other tools. A program can profile itself with squall::profile_on_cpu
+and profile_off_cpu. A node serves the same graphs at http://ADMIN/debug/profile?seconds=10 and
+/debug/offcpu?seconds=10.
 
 Programs need frame pointers (-C force-frame-pointers=yes) and are best built with line tables.
 
@@ -52,7 +53,7 @@ enum Action {
     /// Start a program and profile it until it ends.
     Run {
         #[command(flatten)]
-        look: Look,
+        sampling: Sampling,
         /// Stop the program with SIGTERM after this many seconds.
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..=86_400))]
         seconds: Option<u64>,
@@ -65,7 +66,7 @@ enum Action {
     /// Profile a running process.
     Attach {
         #[command(flatten)]
-        look: Look,
+        sampling: Sampling,
         /// Seconds to sample.
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
         seconds: u64,
@@ -94,7 +95,7 @@ enum Action {
 }
 
 #[derive(Args)]
-struct Look {
+struct Sampling {
     /// Show where fibers wait instead of where they compute.
     #[arg(long)]
     off_cpu: bool,
@@ -129,7 +130,7 @@ struct Output {
     json: bool,
 }
 
-struct Taken {
+struct Profile {
     folded: String,
     subject: Subject,
     by: &'static str,
@@ -146,22 +147,22 @@ fn main() -> ExitCode {
     }
 }
 
-fn act(action: Action) -> anyhow::Result<()> {
+fn act(action: Action) -> Result<()> {
     match action {
-        Action::Run { look, seconds, output, program } => {
-            let taken = run(&look, seconds.map(Duration::from_secs), &program)?;
-            finish(&taken, &output)
+        Action::Run { sampling, seconds, output, program } => {
+            let profile = run(&sampling, seconds.map(Duration::from_secs), &program)?;
+            finish(&profile, &output)
         }
-        Action::Attach { look, seconds, output, target } => {
-            let taken = attach(&look, Duration::from_secs(seconds), &target)?;
-            finish(&taken, &output)
+        Action::Attach { sampling, seconds, output, target } => {
+            let profile = attach(&sampling, Duration::from_secs(seconds), &target)?;
+            finish(&profile, &output)
         }
         Action::Svg { folded, output } => {
             let text = read(&folded)?;
             let title = output.title.clone().unwrap_or_else(|| folded.display().to_string());
             let svg = flame::graph(&text, Subject::Unknown, &title)?;
             write(&output.output, &svg)?;
-            tell(&output, serde_json::json!({ "svg": output.output }))
+            print_result(&output, serde_json::json!({ "svg": output.output }))
         }
         Action::Diff { before, after, output } => {
             let title = output.title.clone();
@@ -170,39 +171,42 @@ fn act(action: Action) -> anyhow::Result<()> {
             });
             let svg = flame::difference(&read(&before)?, &read(&after)?, Subject::Unknown, &title)?;
             write(&output.output, &svg)?;
-            tell(&output, serde_json::json!({ "svg": output.output }))
+            print_result(&output, serde_json::json!({ "svg": output.output }))
         }
     }
 }
 
-fn read(path: &Path) -> anyhow::Result<String> {
+fn read(path: &Path) -> Result<String> {
     fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
-fn write(path: &Path, text: &str) -> anyhow::Result<()> {
+fn write(path: &Path, text: &str) -> Result<()> {
     fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn finish(taken: &Taken, output: &Output) -> anyhow::Result<()> {
-    let svg =
-        flame::graph(&taken.folded, taken.subject, output.title.as_ref().unwrap_or(&taken.title))?;
+fn finish(profile: &Profile, output: &Output) -> Result<()> {
+    let svg = flame::graph(
+        &profile.folded,
+        profile.subject,
+        output.title.as_ref().unwrap_or(&profile.title),
+    )?;
     let folded = output.output.with_extension("folded");
     ensure!(
         folded != output.output,
         "the graph cannot go to {}: its stacks go there",
         folded.display()
     );
-    write(&folded, &taken.folded)?;
+    write(&folded, &profile.folded)?;
     write(&output.output, &svg)?;
-    let stacks = taken.folded.lines().count();
+    let stacks = profile.folded.lines().count();
     let result = serde_json::json!({
-        "svg": output.output, "folded": folded, "sampler": taken.by, "stacks": stacks,
-        "subject": if taken.subject == Subject::OffCpu { "off-cpu" } else { "on-cpu" },
+        "svg": output.output, "folded": folded, "sampler": profile.by, "stacks": stacks,
+        "subject": if profile.subject == Subject::OffCpu { "off-cpu" } else { "on-cpu" },
     });
-    tell(output, result)
+    print_result(output, result)
 }
 
-fn tell(output: &Output, result: serde_json::Value) -> anyhow::Result<()> {
+fn print_result(output: &Output, result: serde_json::Value) -> Result<()> {
     let path = output.output.display();
     let line = match (result["sampler"].as_str(), result["stacks"].as_u64()) {
         _ if output.json => result.to_string(),
@@ -214,9 +218,9 @@ fn tell(output: &Output, result: serde_json::Value) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl Look {
+impl Sampling {
     /// Returns whether to sample with perf.
-    fn by_perf(&self) -> anyhow::Result<bool> {
+    fn by_perf(&self) -> Result<bool> {
         if self.off_cpu {
             ensure!(
                 self.sampler != Sampler::Perf,
@@ -236,12 +240,13 @@ impl Look {
         }
     }
 
-    fn subject(&self, by_perf: bool) -> Subject {
-        match (self.off_cpu, by_perf) {
-            (true, _) => Subject::OffCpu,
-            (false, true) => Subject::OnCpuSamples,
-            (false, false) => Subject::OnCpu,
-        }
+    fn profile(&self, folded: String, by: &'static str, target: &str) -> Profile {
+        let (subject, what) = match by {
+            _ if self.off_cpu => (Subject::OffCpu, "where fibers wait"),
+            "perf" => (Subject::OnCpuSamples, "on the CPU"),
+            _ => (Subject::OnCpu, "on the CPU"),
+        };
+        Profile { folded, subject, by, title: format!("{target}: {what}") }
     }
 
     fn rate(&self, by_perf: bool) -> u32 {
@@ -253,9 +258,9 @@ impl Look {
     }
 }
 
-fn run(look: &Look, limit: Option<Duration>, program: &[OsString]) -> anyhow::Result<Taken> {
-    let by_perf = look.by_perf()?;
-    let rate = look.rate(by_perf);
+fn run(sampling: &Sampling, limit: Option<Duration>, program: &[OsString]) -> Result<Profile> {
+    let by_perf = sampling.by_perf()?;
+    let rate = sampling.rate(by_perf);
     let folder = tempfile::tempdir().context("there is no temporary folder")?;
     let name = program[0].to_string_lossy().into_owned();
     let file = folder.path().join("stacks");
@@ -266,7 +271,7 @@ fn run(look: &Look, limit: Option<Duration>, program: &[OsString]) -> anyhow::Re
         (command, Signal::SIGINT)
     } else {
         let mut command = Command::new(&program[0]);
-        let kind = if look.off_cpu { "off-cpu" } else { "on-cpu" };
+        let kind = if sampling.off_cpu { "off-cpu" } else { "on-cpu" };
         let mut request = OsString::from(format!("{kind}:{rate}:"));
         // One file per process, because the program may start others.
         request.push(file.with_extension("%p"));
@@ -281,17 +286,16 @@ fn run(look: &Look, limit: Option<Duration>, program: &[OsString]) -> anyhow::Re
         let stacks = read_all(folder.path())?;
         ensure!(
             !stacks.is_empty(),
-            "{name} has left no profile: it uses no squall runtime, started none, or ended before the first look"
+            "{name} has left no profile: it uses no squall runtime, started none, or ended before \
+             the first sample"
         );
         stacks
     };
-    let what = if look.off_cpu { "where fibers wait" } else { "on the CPU" };
-    let by = if by_perf { "perf" } else { "the runtime" };
-    Ok(Taken { folded, subject: look.subject(by_perf), by, title: format!("{name}: {what}") })
+    Ok(sampling.profile(folded, if by_perf { "perf" } else { "the runtime" }, &name))
 }
 
 /// Concatenates the stacks that a program's processes have written to `folder`.
-fn read_all(folder: &Path) -> anyhow::Result<String> {
+fn read_all(folder: &Path) -> Result<String> {
     let mut stacks = String::new();
     for entry in fs::read_dir(folder).context("the temporary folder is gone")? {
         let path = entry?.path();
@@ -304,19 +308,19 @@ fn read_all(folder: &Path) -> anyhow::Result<String> {
 }
 
 /// Waits for the child to exit. Sends it `stop` after `limit`.
-fn wait(mut child: Child, limit: Option<Duration>, stop: Signal) -> anyhow::Result<()> {
+fn wait(mut child: Child, limit: Option<Duration>, stop: Signal) -> Result<()> {
     /// The time between `stop` and SIGKILL.
     const TIMEOUT: Duration = Duration::from_secs(10);
     let started = Instant::now();
-    let mut told_at = None;
+    let mut signalled_at = None;
     let progress = Progress::new();
     while child.try_wait()?.is_none() {
         progress.show(started.elapsed(), limit);
-        if told_at.is_none() && limit.is_some_and(|limit| started.elapsed() >= limit) {
+        if signalled_at.is_none() && limit.is_some_and(|limit| started.elapsed() >= limit) {
             kill(Pid::from_raw(child.id() as i32), stop).context("cannot end the program")?;
-            told_at = Some(Instant::now());
+            signalled_at = Some(Instant::now());
         }
-        if told_at.is_some_and(|told_at| told_at.elapsed() > TIMEOUT) {
+        if signalled_at.is_some_and(|signalled_at| signalled_at.elapsed() > TIMEOUT) {
             child.kill()?;
         }
         std::thread::sleep(Duration::from_millis(20));
@@ -351,48 +355,58 @@ impl Drop for Progress {
     }
 }
 
-fn attach(look: &Look, duration: Duration, target: &str) -> anyhow::Result<Taken> {
+fn attach(sampling: &Sampling, duration: Duration, target: &str) -> Result<Profile> {
     let Ok(pid) = target.parse::<u32>() else {
         let admin =
             target.to_socket_addrs().ok().and_then(|mut addresses| addresses.next()).with_context(
                 || format!("{target} is neither the number of a process nor HOST:PORT"),
             )?;
         ensure!(
-            look.sampler != Sampler::Perf,
+            sampling.sampler != Sampler::Perf,
             "perf needs the number of a process, not an address"
         );
-        return ask(look, duration, admin, target);
+        return profile_node(sampling, duration, admin, target);
     };
     ensure!(Path::new(&format!("/proc/{pid}")).exists(), "there is no process {pid}");
-    if look.by_perf()? {
-        return attach_perf(look, duration, pid);
+    if sampling.by_perf()? {
+        return attach_perf(sampling, duration, pid);
     }
     let admin =
-        node::admin_port_of(pid).with_context(|| format!("cannot look at process {pid}"))?;
+        node::admin_port_of(pid).with_context(|| format!("cannot inspect process {pid}"))?;
     let admin = admin.with_context(|| {
-        format!("process {pid} has no admin port: only a kvserver can be asked; start other programs with `squall-profile run`")
+        format!(
+            "process {pid} has no admin port: only a kvserver has one; start other programs \
+            with `squall-profile run`"
+        )
     })?;
-    ask(look, duration, admin, target)
+    profile_node(sampling, duration, admin, target)
 }
 
-fn attach_perf(look: &Look, duration: Duration, pid: u32) -> anyhow::Result<Taken> {
+fn attach_perf(sampling: &Sampling, duration: Duration, pid: u32) -> Result<Profile> {
     let folder = tempfile::tempdir().context("there is no temporary folder")?;
     let data = folder.path().join("perf.data");
-    let child = perf::record(&data, look.rate(true))
+    let child = perf::record(&data, sampling.rate(true))
         .args(["--pid", &pid.to_string()])
         .stdout(Stdio::null())
         .spawn()
         .context("cannot run perf")?;
     wait(child, Some(duration), Signal::SIGINT)?;
     let folded = perf::fold(&data).context("cannot read what perf has recorded")?;
-    let title = format!("process {pid}: on the CPU");
-    Ok(Taken { folded, subject: Subject::OnCpuSamples, by: "perf", title })
+    Ok(sampling.profile(folded, "perf", &format!("process {pid}")))
 }
 
-fn ask(look: &Look, duration: Duration, admin: SocketAddr, target: &str) -> anyhow::Result<Taken> {
-    let page = if look.off_cpu { "offcpu" } else { "profile" };
-    let path =
-        format!("/debug/{page}?seconds={}&rate={}&folded=1", duration.as_secs(), look.rate(false));
+fn profile_node(
+    sampling: &Sampling,
+    duration: Duration,
+    admin: SocketAddr,
+    target: &str,
+) -> Result<Profile> {
+    let page = if sampling.off_cpu { "offcpu" } else { "profile" };
+    let path = format!(
+        "/debug/{page}?seconds={}&rate={}&folded=1",
+        duration.as_secs(),
+        sampling.rate(false)
+    );
     let progress = Progress::new();
     let asking = std::thread::spawn(move || node::get(admin, &path, duration));
     let started = Instant::now();
@@ -403,7 +417,5 @@ fn ask(look: &Look, duration: Duration, admin: SocketAddr, target: &str) -> anyh
     drop(progress);
     let answer = asking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     let folded = answer.with_context(|| format!("cannot ask the admin port {admin}"))?;
-    let what = if look.off_cpu { "where fibers wait" } else { "on the CPU" };
-    let title = format!("{target}: {what}");
-    Ok(Taken { folded, subject: look.subject(false), by: "the node's runtime", title })
+    Ok(sampling.profile(folded, "the node's runtime", target))
 }

@@ -39,10 +39,10 @@ fn ping_pong(count: u64) -> Measured {
 
 /// Works like the harness's `Turn::play`, with may's mutex and condition variable.
 fn play(turn: &(Mutex<u64>, Condvar), mine: u64, count: u64) {
-    let mut taken = turn.0.lock().expect("nobody panics with it");
+    let mut taken = turn.0.lock().expect("not poisoned");
     loop {
         while *taken < count && *taken % 2 != mine {
-            taken = turn.1.wait(taken).expect("nobody panics with it");
+            taken = turn.1.wait(taken).expect("not poisoned");
         }
         if *taken >= count {
             turn.1.notify_one();
@@ -68,7 +68,7 @@ fn parked(count: u64) -> Measured {
     for _ in 0..count {
         let started = started.clone();
         drop(spawn(move || {
-            started.send(()).expect("somebody counts");
+            started.send(()).expect("the receiver is alive");
             loop {
                 coroutine::park();
             }

@@ -77,7 +77,7 @@ async fn parked(count: u64) -> Measured {
     for _ in 0..count {
         let (started, never) = (started.clone(), Arc::clone(&never));
         tokio::spawn(async move {
-            started.send(()).expect("somebody counts");
+            started.send(()).expect("the receiver is alive");
             never.notified().await;
         });
     }
@@ -125,7 +125,7 @@ async fn test(test: Test, count: u64) -> Option<Measured> {
             let shared = std::sync::Mutex::new(0u64);
             measure(count, || {
                 for _ in 0..count {
-                    *std::hint::black_box(&shared).lock().expect("nobody panics with it") += 1;
+                    *std::hint::black_box(&shared).lock().expect("not poisoned") += 1;
                 }
             })
         }

@@ -5,14 +5,11 @@
 mod parts;
 
 use squall::{Builder, IoManager, JoinHandle, Tls};
-use squall_bench_harness::{
-    BATCH, BUFFER_BYTES, Measured, Measuring, Runtime, Test, Turn, measure, run,
-};
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use squall_bench_harness::{self as harness, BATCH, Measured, Measuring, Runtime, Test, measure};
+use std::net::TcpListener;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 struct Squall(Tls);
@@ -40,30 +37,12 @@ fn ping_pong(tls: Tls, count: u64) -> Measured {
     measured
 }
 
-fn std_ping_pong(tls: Tls, count: u64) -> Measured {
-    let (to, from_us) = mpsc::channel::<u64>();
-    let (back, from_partner) = mpsc::channel::<u64>();
-    let partner = spawn(tls, move || {
-        for number in from_us {
-            back.send(number).expect("the other side listens");
-        }
-    });
-    let measured = measure(count, || {
-        for number in 0..count {
-            to.send(number).expect("the partner listens");
-            assert_eq!(from_partner.recv(), Ok(number));
-        }
-    });
-    drop(to);
-    partner.join().expect("the partner ends");
-    measured
-}
-
-fn hand_over(tls: Tls, count: u64) -> Measured {
-    let turn = Arc::new(Turn::default());
-    let theirs = Arc::clone(&turn);
-    let partner = spawn(tls, move || theirs.play(1, count));
-    let measured = measure(count, || turn.play(0, count));
+fn pair(
+    tls: Tls,
+    (partner, own): (impl FnOnce() + Send + 'static, impl FnOnce() -> Measured),
+) -> Measured {
+    let partner = spawn(tls, partner);
+    let measured = own();
     partner.join().expect("the partner ends");
     measured
 }
@@ -103,16 +82,9 @@ fn test(test: Test, count: u64, tls: Tls) -> Option<Measured> {
         }),
         Test::PingPong => ping_pong(tls, count),
         // std's channels keep a thread-local across a wait.
-        Test::StdPingPong if tls == Tls::Private => std_ping_pong(tls, count),
-        Test::Mutex => {
-            let shared = Mutex::new(0u64);
-            measure(count, || {
-                for _ in 0..count {
-                    *std::hint::black_box(&shared).lock().expect("nobody panics with it") += 1;
-                }
-            })
-        }
-        Test::HandOver => hand_over(tls, count),
+        Test::StdPingPong if tls == Tls::Private => pair(tls, harness::std_ping_pong(count)),
+        Test::Mutex => harness::mutex(count),
+        Test::HandOver => pair(tls, harness::hand_over(count)),
         Test::Parked => parked(tls, count),
         Test::Sleep => measure(count, || {
             let fibers: Vec<_> = (0..count)
@@ -127,17 +99,6 @@ fn test(test: Test, count: u64, tls: Tls) -> Option<Measured> {
         Test::RaftCommit => parts::raft_commits(count),
         Test::StdPingPong | Test::Echo => return None,
     })
-}
-
-fn serve(mut connection: TcpStream) -> std::io::Result<()> {
-    connection.set_nodelay(true)?;
-    let mut buffer = [0; BUFFER_BYTES];
-    loop {
-        match connection.read(&mut buffer)? {
-            0 => return Ok(()),
-            bytes => connection.write_all(&buffer[..bytes])?,
-        }
-    }
 }
 
 /// Runs `f` in a fiber. Does not wait for the fibers that `f` leaves behind.
@@ -163,7 +124,7 @@ impl Runtime for Squall {
         in_fiber(tls, workers, move || {
             for connection in listener.incoming().flatten() {
                 // An error means that the client has disconnected.
-                drop(spawn(tls, move || drop(serve(connection))));
+                drop(spawn(tls, move || drop(harness::serve(connection))));
             }
         });
         true
@@ -171,5 +132,5 @@ impl Runtime for Squall {
 }
 
 fn main() -> ExitCode {
-    run(&[("private", &Squall(Tls::Private)), ("shared", &Squall(Tls::Shared))])
+    harness::run(&[("private", &Squall(Tls::Private)), ("shared", &Squall(Tls::Shared))])
 }

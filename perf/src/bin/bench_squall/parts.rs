@@ -103,7 +103,7 @@ pub fn wal_appends(count: u64) -> Measured {
 /// Three Raft cores without disks or a network.
 struct Group {
     members: [Raft; 3],
-    under_way: VecDeque<Message>,
+    in_flight: VecDeque<Message>,
     applied: u64,
 }
 
@@ -121,7 +121,7 @@ impl Group {
             .expect("the defaults are sound")
         };
         let mut group =
-            Self { members: [1, 2, 3].map(member), under_way: VecDeque::new(), applied: 0 };
+            Self { members: [1, 2, 3].map(member), in_flight: VecDeque::new(), applied: 0 };
         // The first member gets the shortest election timeout, so it becomes the leader.
         while group.members[0].soft_state().role != Role::Leader {
             group
@@ -145,14 +145,14 @@ impl Group {
                     if seq > 0 {
                         member.persisted(seq);
                     }
-                    self.under_way.extend(messages.into_iter().chain(messages_after_persist));
+                    self.in_flight.extend(messages.into_iter().chain(messages_after_persist));
                     if let Some(last) = committed.last() {
                         member.applied(last.index);
                         self.applied += committed.len() as u64;
                     }
                 }
             }
-            while let Some(message) = self.under_way.pop_front() {
+            while let Some(message) = self.in_flight.pop_front() {
                 is_quiet = false;
                 let to = (message.to - 1) as usize;
                 self.members[to].step(message).expect("all members are sound");

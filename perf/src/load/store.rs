@@ -1,0 +1,186 @@
+//! `bench_store_load`: the client of the store benchmarks, the same for every store.
+
+use super::etcd::{self, Etcd};
+use super::protocol::{Operation, Protocol};
+use super::redis::Redis;
+use anyhow::{Context, ensure};
+use clap::{Parser, ValueEnum};
+use serde::{Deserialize, Serialize};
+use squall_bench_harness::raise_descriptor_limit;
+use std::collections::VecDeque;
+use std::io::Write;
+use std::net::{SocketAddr, TcpStream};
+use std::time::Instant;
+
+/// As in `redis-benchmark` and etcd's benchmark.
+const KEY_DIGITS: usize = 12;
+
+/// Puts load on a store and prints rate, latencies and processor time as one line of JSON.
+#[derive(Parser)]
+#[command(version)]
+pub struct Arguments {
+    /// The servers; connections are spread over them.
+    #[arg(required = true)]
+    addresses: Vec<SocketAddr>,
+    /// The protocol of the store.
+    #[arg(long, value_enum, default_value_t = ProtocolKind::Redis)]
+    protocol: ProtocolKind,
+    /// The request to send.
+    #[arg(long, value_enum, default_value_t = Operation::Put)]
+    operation: Operation,
+    /// Number of clients. Each waits for its responses before it sends again.
+    #[arg(long, default_value_t = 64)]
+    clients: usize,
+    /// Requests that a client sends in one batch.
+    #[arg(long, default_value_t = 1)]
+    pipeline: usize,
+    /// Clients per connection, for gRPC.
+    #[arg(long, default_value_t = 1)]
+    share: usize,
+    /// Number of keys; requests choose among them at random.
+    #[arg(long, default_value_t = 10_000)]
+    keys: u32,
+    /// Length of values.
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=16_384))]
+    value_bytes: u16,
+    /// Request each key once, in order, then exit.
+    #[arg(long)]
+    fill: bool,
+    #[command(flatten)]
+    period: super::Period,
+    /// A server process whose processor time is reported; may be repeated.
+    #[arg(long = "server", value_name = "PID")]
+    servers: Vec<u32>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum ProtocolKind {
+    Redis,
+    Etcd,
+}
+
+/// The output. CPU times are per request.
+#[derive(Serialize, Deserialize)]
+pub struct StoreFigures {
+    /// Successful requests.
+    pub requests: u64,
+    pub requests_per_s: f64,
+    pub failures: u64,
+    pub p50_us: f64,
+    pub p99_us: f64,
+    pub p999_us: f64,
+    pub max_us: f64,
+    /// The sum over all servers.
+    pub server_cpu_us: f64,
+    pub client_cpu_us: f64,
+    /// The longest time without a successful request.
+    pub gap_ms_max: f64,
+}
+
+struct Connection<'a> {
+    stream: &'a TcpStream,
+    protocol: Box<dyn Protocol>,
+    /// Requests in flight: number and send time.
+    sent: VecDeque<(u32, Instant)>,
+    /// An incomplete response.
+    input: Vec<u8>,
+    output: Vec<u8>,
+}
+
+impl<'a> Connection<'a> {
+    fn new(stream: &'a TcpStream, arguments: &Arguments) -> Self {
+        let mut protocol: Box<dyn Protocol> = match arguments.protocol {
+            ProtocolKind::Redis => Box::new(Redis::new(arguments.operation)),
+            ProtocolKind::Etcd => Box::new(Etcd::new(arguments.operation)),
+        };
+        let mut output = Vec::new();
+        protocol.open(&mut output);
+        Self { stream, protocol, sent: VecDeque::new(), input: Vec::new(), output }
+    }
+}
+
+pub fn main(arguments: Arguments) -> anyhow::Result<()> {
+    let least = arguments.clients.min(arguments.pipeline).min(arguments.share);
+    ensure!(
+        arguments.keys > 0 && least > 0,
+        "--keys, --clients, --pipeline and --share must be positive"
+    );
+    ensure!(
+        arguments.pipeline == 1 || arguments.share == 1,
+        "clients that share a connection send one at a time"
+    );
+    let in_flight = arguments.share * usize::from(arguments.value_bytes);
+    ensure!(
+        arguments.protocol == ProtocolKind::Redis || in_flight <= etcd::REQUESTS_BYTES_MAX,
+        "--share times --value-bytes exceeds the window of a connection to etcd"
+    );
+    raise_descriptor_limit();
+    let value: Vec<u8> = std::iter::repeat_with(|| fastrand::alphanumeric() as u8)
+        .take(arguments.value_bytes.into())
+        .collect();
+    let mut streams = Vec::new();
+    let count = arguments.clients.div_ceil(arguments.share);
+    for address in arguments.addresses.iter().cycle().take(count) {
+        let stream =
+            TcpStream::connect(address).with_context(|| format!("connecting to {address}"))?;
+        stream.set_nodelay(true)?;
+        streams.push(stream);
+    }
+    let Arguments { keys, fill, pipeline, ref servers, ref period, .. } = arguments;
+    let (mut unfilled, mut key) = (0..keys, Vec::new());
+    let mut next_key = || if fill { unfilled.next() } else { Some(fastrand::u32(0..keys)) };
+    let mut send = |connection: &mut Connection, requests: usize| {
+        let now = Instant::now();
+        for number in (0..requests).map_while(|_| next_key()) {
+            key.clear();
+            write!(key, "key:{number:0KEY_DIGITS$}")?;
+            let request = connection.protocol.push(&key, &value, &mut connection.output);
+            connection.sent.push_back((request, now));
+        }
+        // Blocks while the server does not read.
+        connection.stream.write_all(&connection.output).context("sending")?;
+        connection.output.clear();
+        anyhow::Ok(())
+    };
+    let mut connections: Vec<_> =
+        streams.iter().map(|stream| Connection::new(stream, &arguments)).collect();
+    for (index, connection) in connections.iter_mut().enumerate() {
+        // The last connection may have fewer clients.
+        let clients = arguments.share.min(arguments.clients - index * arguments.share);
+        send(connection, clients * pipeline)?;
+    }
+
+    let total = fill.then_some(keys.into());
+    let tally = super::run(&streams, servers, period, total, true, |index, bytes, now, tally| {
+        let Connection { protocol, sent, input, output, .. } = &mut connections[index];
+        input.extend_from_slice(bytes);
+        let in_flight = sent.len();
+        let used = protocol.receive(input, output, &mut |number, succeeded| {
+            let at = sent.iter().position(|(sent, _)| *sent == number);
+            let Some((_, sent_at)) = at.and_then(|at| sent.remove(at)) else { return };
+            if succeeded { tally.record(now - sent_at) } else { tally.failures += 1 }
+        })?;
+        input.drain(..used);
+        let requests = match pipeline {
+            1 => in_flight - sent.len(),
+            _ if sent.is_empty() => pipeline,
+            _ => 0,
+        };
+        send(&mut connections[index], requests)
+    })?;
+    let [user, system, own] = tally.cpu;
+    let figures = StoreFigures {
+        requests: tally.requests(),
+        requests_per_s: tally.requests_per_s(),
+        failures: tally.failures,
+        p50_us: tally.percentile_us(0.5),
+        p99_us: tally.percentile_us(0.99),
+        p999_us: tally.percentile_us(0.999),
+        max_us: tally.percentile_us(1.0),
+        server_cpu_us: tally.per_request_us(user + system),
+        client_cpu_us: tally.per_request_us(own),
+        gap_ms_max: super::rounded(tally.gap_max.as_secs_f64() * 1e3),
+    };
+    println!("{}", serde_json::to_string(&figures)?);
+    Ok(())
+}

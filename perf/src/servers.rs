@@ -1,0 +1,236 @@
+//! Runs the servers of a store on loopback. Dropping the store kills them and deletes their data.
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+use squall_profile::node;
+use std::fs::{self, File};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A store that the benchmarks can run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// Three kvserver nodes.
+    Squall,
+    /// Three etcd nodes.
+    Etcd,
+    /// One redis-server, without replication, that syncs every write.
+    Redis,
+}
+
+impl Kind {
+    /// Returns the name of the server program.
+    pub fn program(self) -> &'static str {
+        match self {
+            Kind::Squall => "kvserver",
+            Kind::Etcd => "etcd",
+            Kind::Redis => "redis-server",
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Node {
+    arguments: Vec<String>,
+    child: Option<Child>,
+    client: SocketAddr,
+    /// The HTTP status port. etcd uses its client port.
+    status: SocketAddr,
+}
+
+/// A running store. Nodes are numbered from 0.
+#[derive(Debug)]
+pub struct Store {
+    kind: Kind,
+    program: PathBuf,
+    nodes: Vec<Node>,
+    folder: TempDir,
+}
+
+/// Finds unused ports. If another program takes one first, the store fails to start.
+fn free_ports(count: usize) -> Result<Vec<u16>> {
+    // Keeping all listeners open makes the ports distinct.
+    let listeners: Vec<TcpListener> = (0..count)
+        .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
+        .collect::<Result<_, _>>()?;
+    listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
+}
+
+impl Store {
+    /// Starts all nodes, with their data in a new folder in `disk`, and waits for a leader.
+    /// `settings` are extra lines for Squall's configuration file.
+    pub fn start(kind: Kind, program: &Path, disk: &Path, settings: &str) -> Result<Self> {
+        let folder = tempfile::Builder::new()
+            .prefix("store-bench-")
+            .tempdir_in(disk)
+            .with_context(|| format!("a folder in {}", disk.display()))?;
+        let path = |name: &str| folder.path().join(name).display().to_string();
+        let local = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let mut nodes = Vec::new();
+        let mut add_node = |client: u16, status: u16, arguments: &[&str]| {
+            let arguments = arguments.iter().map(ToString::to_string).collect();
+            nodes.push(Node {
+                arguments,
+                child: None,
+                client: local(client),
+                status: local(status),
+            });
+        };
+        match kind {
+            Kind::Squall => {
+                let mut file = settings.to_owned();
+                for (index, ports) in free_ports(9)?.chunks(3).enumerate() {
+                    let (rpc, redis, admin) = (ports[0], ports[1], ports[2]);
+                    file += &format!("node{index}ip=127.0.0.1\nnode{index}port={rpc}\n");
+                    file +=
+                        &format!("node{index}redisport={redis}\nnode{index}adminport={admin}\n");
+                    let id = (index + 1).to_string();
+                    let (file, data) = (path("cluster.conf"), path("data"));
+                    // `--data` is the spelling that older builds (`--against`) accept too.
+                    let line = ["node", "--supervised", "--id", &id, "-f", &file, "--data", &data];
+                    add_node(redis, admin, &line);
+                }
+                fs::write(path("cluster.conf"), file)?;
+            }
+            Kind::Etcd => {
+                let ports = free_ports(6)?;
+                let url = |port: u16| format!("http://127.0.0.1:{port}");
+                let cluster = [0, 1, 2].map(|index| format!("n{index}={}", url(ports[2 * index])));
+                for (index, ports) in ports.chunks(2).enumerate() {
+                    let (peers, clients) = (url(ports[0]), url(ports[1]));
+                    let line = [
+                        &format!("--name=n{index}"),
+                        &format!("--data-dir={}", path(&format!("n{index}"))),
+                        &format!("--listen-peer-urls={peers}"),
+                        &format!("--initial-advertise-peer-urls={peers}"),
+                        &format!("--listen-client-urls={clients}"),
+                        &format!("--advertise-client-urls={clients}"),
+                        &format!("--initial-cluster={}", cluster.join(",")),
+                        "--log-level=error",
+                        // etcd keeps every revision and refuses writes at its default quota of 2
+                        // GB.
+                        "--quota-backend-bytes=8589934592",
+                    ];
+                    add_node(ports[1], ports[1], &line);
+                }
+            }
+            Kind::Redis => {
+                let port = free_ports(1)?[0];
+                // An AOF rewrite forks a process, a cost that the other stores do not have.
+                let rewrite = ["--auto-aof-rewrite-percentage", "0"];
+                let place =
+                    ["--port", &port.to_string(), "--bind", "127.0.0.1", "--dir", &path("")];
+                let sync = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
+                add_node(port, port, &[&place[..], &sync, &rewrite].concat());
+            }
+        }
+        let mut store = Self { kind, program: program.to_owned(), nodes, folder };
+        (0..store.nodes.len()).try_for_each(|number| store.start_node(number))?;
+        store.leader()?;
+        Ok(store)
+    }
+
+    /// Starts a node that is not running.
+    pub fn start_node(&mut self, number: usize) -> Result<()> {
+        let log = File::options().create(true).append(true).open(self.log(number))?;
+        let child = Command::new(&self.program)
+            .args(&self.nodes[number].arguments)
+            // A supervised kvserver exits when this pipe closes, even if this program is killed.
+            .stdin(Stdio::piped())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            // Only this program receives Ctrl-C; it then stops the servers.
+            .process_group(0)
+            .spawn()
+            .with_context(|| format!("starting {}", self.program.display()))?;
+        self.nodes[number].child = Some(child);
+        Ok(())
+    }
+
+    fn log(&self, number: usize) -> PathBuf {
+        self.folder.path().join(format!("log-{number}"))
+    }
+
+    /// Kills a node with SIGKILL.
+    pub fn kill_node(&mut self, number: usize) {
+        if let Some(mut child) = self.nodes[number].child.take() {
+            // The process may have exited already.
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+
+    /// Returns the path of a file of the store, such as Squall's `cluster.conf`.
+    pub fn file(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    /// Returns the process IDs of the running nodes.
+    pub fn processes(&self) -> Vec<u32> {
+        self.nodes.iter().filter_map(|node| Some(node.child.as_ref()?.id())).collect()
+    }
+
+    /// Returns the client port of a node.
+    pub fn address(&self, number: usize) -> SocketAddr {
+        self.nodes[number].client
+    }
+
+    /// Waits for a leader and returns its number. Fails if a server exits, or on timeout.
+    pub fn leader(&mut self) -> Result<usize> {
+        let (started, program) = (Instant::now(), self.kind.program());
+        loop {
+            if let Some(leader) = self.nodes.iter().position(|node| leads(self.kind, node)) {
+                return Ok(leader);
+            }
+            for number in 0..self.nodes.len() {
+                let Some(child) = &mut self.nodes[number].child else { continue };
+                if let Some(status) = child.try_wait()? {
+                    bail!("{program} has ended ({status}): {}", self.error_output(number));
+                }
+            }
+            ensure!(started.elapsed() < READY_TIMEOUT, "{program} does not serve");
+            thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    fn error_output(&self, number: usize) -> String {
+        let log = fs::read_to_string(self.log(number)).unwrap_or_default();
+        let last: Vec<&str> = log.lines().rev().take(3).collect();
+        last.into_iter().rev().collect::<Vec<_>>().join(" ")
+    }
+
+    /// Returns the `/status` of a Squall node, if it responds.
+    pub fn status(&self, number: usize) -> Option<Value> {
+        ask(self.nodes[number].status, "GET /status", "").ok()
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        (0..self.nodes.len()).for_each(|number| self.kill_node(number));
+    }
+}
+
+fn leads(kind: Kind, node: &Node) -> bool {
+    match kind {
+        Kind::Squall => {
+            ask(node.status, "GET /status", "").is_ok_and(|status| status["role"] == "leader")
+        }
+        Kind::Etcd => ask(node.status, "POST /v3/maintenance/status", "{}").is_ok_and(|status| {
+            status["leader"].is_string() && status["leader"] == status["header"]["member_id"]
+        }),
+        Kind::Redis => TcpStream::connect(node.client).is_ok(),
+    }
+}
+
+fn ask(address: SocketAddr, request: &str, body: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&node::request(address, request, body, STATUS_TIMEOUT)?)?)
+}
