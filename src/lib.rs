@@ -1,10 +1,10 @@
 //! **Squall: virtual threads for native code.**
 //!
-//! Ordinary blocking Rust runs on stackful fibers: `std::net`, `std::sync`, `std::thread::sleep`, channels, any synchronous crate.
-//! libc calls that would block a thread suspend a fiber instead, and each fiber has its own thread-locals, so that to any crate
-//! it *is* a thread.
+//! Ordinary blocking Rust runs on stackful fibers: `std::net`, `std::sync`, `std::thread::sleep`,
+//! channels, any synchronous crate. libc calls that would block a thread suspend a fiber instead,
+//! and each fiber has its own thread-locals, so that to any crate it *is* a thread.
 //!
-//! A thread-per-connection server becomes fiber-per-connection by changing `std::thread::spawn` to `squall::spawn`:
+//! Replace `std::thread::spawn` by `squall::spawn` to get a fiber per connection:
 //!
 //! ```
 //! use std::io::{Read, Write};
@@ -35,13 +35,13 @@
 //! assert_eq!(&answer, b"hello");
 //! ```
 //!
-//! # What runs where
-//! Outside any fiber, [`spawn`] uses a scheduler with one worker thread per processor, started on first use. A program that wants its own
-//! workers makes an [`IoManager`]; inside its fibers [`spawn`] stays with it.
+//! # Schedulers
+//! Outside a fiber, [`spawn`] uses a scheduler with one worker per CPU, started on first use. An
+//! [`IoManager`] has its own workers, which [`spawn`] uses inside its fibers.
 //!
-//! # Giving up
-//! What a thread cannot be told, a fiber can: [`JoinHandle::cancel`] and [`with_deadline`] make the call that it waits in return an
-//! error, `ECANCELED` or `ETIMEDOUT`, and `?` does the rest. [`shield`] lets cleaning up wait once more.
+//! # Cancellation
+//! [`JoinHandle::cancel`] and [`with_deadline`] make a fiber's blocking calls fail with `ECANCELED`
+//! or `ETIMEDOUT`. Inside [`shield`], cleanup code can still wait.
 //!
 //! ```
 //! use std::io::{ErrorKind, Read};
@@ -58,14 +58,14 @@
 //!         Ok::<_, std::io::Error>(answer)
 //!     })
 //! });
-//! // Nobody accepts, and nobody answers.
+//! // The listener never replies.
 //! assert_eq!(fetching.join().unwrap().unwrap_err().kind(), ErrorKind::TimedOut);
 //! ```
 //!
-//! # What to know
-//! - Private thread-locals need x86_64 or aarch64 Linux with glibc; [`features`] says whether they are in use.
-//! - [`doctor()`] says, function by function, whether the hooks are live in this process; so does `SQUALL_DOCTOR=1` in the environment.
-//! - A fiber that computes without ever waiting keeps its worker: [`yield_now`] now and then.
+//! # Limits
+//! - Private thread-locals need x86_64 or aarch64 Linux with glibc; see [`features`].
+//! - [`doctor()`] or `SQUALL_DOCTOR=1` reports which hooks are active in this process.
+//! - A fiber that computes without waiting blocks its worker: call [`yield_now`] regularly.
 //! - Calls that libc makes inside itself (stdio on `FILE *`, for one) are not hooked.
 
 #![forbid(unsafe_code)]
@@ -83,7 +83,7 @@ pub use squall_fiber::{
 pub use squall_hook::{Os, OsExtension, doctor, set_workers};
 pub use squall_iomanager::{Event, IoManager};
 
-/// Which mechanisms are in use on this machine.
+/// The mechanisms in use on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Features {
     /// Whether fibers have their own thread-locals, or why not.
@@ -92,7 +92,7 @@ pub struct Features {
     pub stack_guard: GuardMethod,
 }
 
-/// Looks at what this machine offers.
+/// Detects what this host supports.
 ///
 /// ```
 /// println!("{:?}", squall::features());

@@ -1,20 +1,20 @@
-//! Memory for what every fiber has one of: zeroed, side by side, and never given back, so whoever takes it pools it.
+//! A bump allocator for per-fiber memory. It never frees, so its users pool what they take.
 //!
-//! Not from malloc, which grows the heap of a thread other than the first by a system call for each page. And memory that stays mapped may be
-//! looked at after its fiber has ended: a worker looks ahead in its queue, from which others steal.
+//! malloc grows a secondary arena by one system call per page. Also, a worker may prefetch from a
+//! fiber that was stolen and has ended, so the memory must stay mapped.
 
 use crate::lock::Lock;
 use crate::sys;
 use core::ops::Range;
 use core::ptr::{self, NonNull};
 
-/// Address space that is taken at a time; memory is what has been touched of it.
+/// Address space mapped at a time. Only touched pages take memory.
 const MAPPING_BYTES: usize = 16 << 20;
 
-/// What has been mapped and not been taken.
+/// The unused part of the last mapping.
 static FRESH: Lock<Range<usize>> = Lock::new(0..0);
 
-/// A piece of that many zeroed bytes, less than a mapping's and aligned to at most a page; `None` without memory.
+/// Allocates zeroed memory: less than [`MAPPING_BYTES`], aligned to at most a page.
 pub(crate) fn take(bytes: usize, alignment: usize) -> Option<NonNull<u8>> {
     let mut fresh = FRESH.lock();
     let mut start = fresh.start.next_multiple_of(alignment);

@@ -1,16 +1,15 @@
-//! A memory barrier with a free side and a dear one, for two who each write one thing and then read the other's (Dekker's problem),
-//! when one does it all the time and the other hardly ever.
+//! An asymmetric fence, for Dekker's pattern with one frequent and one rare side.
 //!
-//! [`light`] costs nothing but for the compiler; [`heavy`] makes every thread of the process pass a full barrier, by a system call. If
-//! one writes A, calls `light`, and reads B, while the other writes B, calls `heavy`, and reads A, then at least one of the two
-//! sees what the other wrote: the first is interrupted by the barrier either before it reads B, or after it wrote A.
+//! [`light`] is a compiler fence. [`heavy`] makes every thread of the process execute a full fence.
+//! One thread writes A, calls `light` and reads B; another writes B, calls `heavy` and reads A. The
+//! forced fence precedes the read of B or follows the write of A, so one sees the other's write.
 
 #[cfg(not(loom))]
 use crate::sys;
 #[cfg(not(loom))]
 use core::sync::atomic::{AtomicBool, Ordering, compiler_fence, fence};
 
-/// Whether the kernel offers `membarrier`; without it `light` is a full barrier, too.
+/// Without `membarrier`, `light` is a full fence too.
 #[cfg(not(loom))]
 static HAS_MEMBARRIER: AtomicBool = AtomicBool::new(false);
 #[cfg(not(loom))]
@@ -24,13 +23,12 @@ fn membarrier(command: i64) -> bool {
     unsafe { sys::raw_syscall(libc::SYS_membarrier, [command, 0, 0, 0, 0, 0]) == 0 }
 }
 
-/// Called before either of the others.
+/// Must precede the first fence.
 #[cfg(not(loom))]
 pub(crate) fn prepare() {
     HAS_MEMBARRIER.store(membarrier(MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED), Ordering::SeqCst);
 }
 
-/// The side for the many.
 #[cfg(not(loom))]
 #[inline(always)]
 pub(crate) fn light() {
@@ -41,7 +39,7 @@ pub(crate) fn light() {
     }
 }
 
-/// The side for the few: a microsecond or two.
+/// Takes 1 to 2 µs.
 #[cfg(not(loom))]
 pub(crate) fn heavy() {
     fence(Ordering::SeqCst);
@@ -50,7 +48,7 @@ pub(crate) fn heavy() {
     }
 }
 
-/// In a model both sides are what they stand for.
+/// Loom models both sides as full fences.
 #[cfg(loom)]
 pub(crate) fn light() {
     loom::sync::atomic::fence(loom::sync::atomic::Ordering::SeqCst);

@@ -1,10 +1,10 @@
-//! Where fibers stand: the chain of calls on a fiber's stack, from what it does now out to the function that was spawned.
+//! Captures and symbolizes the backtraces of fibers.
 //!
 //! A fiber notes its registers before it suspends; a signal reads those of a running fiber
 //! (`probe.rs`). From there `unwind.rs` finds each caller, up to `squall_fiber_root`.
 //!
-//! This file reads stacks and names addresses. It never writes to a stack, and reads only within the bounds of one: stacks are
-//! never unmapped, so that is safe even while the fiber runs on, which [`Trace::capture`] notices.
+//! Reads stay within one stack, and stacks are never unmapped. So a walk is safe even if the fiber
+//! resumes meanwhile, which [`UnwindInfo::capture`] detects.
 
 use crate::arch;
 use crate::unwind::{Step, UnwindRegisters, Unwinder};
@@ -40,7 +40,6 @@ impl UnwindInfo {
     pub(crate) const STACK_TOP_OFFSET: usize = offset_of!(UnwindInfo, stack_top);
     pub(crate) const SINCE_OFFSET: usize = offset_of!(UnwindInfo, since_ms);
 
-    /// Called by the worker that gives the fiber its stack.
     pub(crate) fn prepared(&self, stack_top: usize) {
         self.stack_top.store(stack_top, Ordering::Relaxed);
     }
@@ -51,7 +50,7 @@ impl UnwindInfo {
         self.sp.store(0, Ordering::Relaxed);
         // Release: a reader that sees the new count must not see the old stack pointer.
         self.runs.store(self.runs.load(Ordering::Relaxed) + 1, Ordering::Release);
-        // What the fiber writes to its stack from here on is seen later than the new count.
+        // Orders the new count before the fiber's writes to its stack.
         fence(Ordering::Release);
     }
 
@@ -65,23 +64,19 @@ impl UnwindInfo {
         self.sp.store(registers.sp, Ordering::Release);
     }
 
-    /// Called by the worker right after the fiber has switched away to wait.
     #[inline(always)]
     pub(crate) fn waits(&self, now_ms: u64) {
         self.since_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// Whether the fiber has been started.
     pub(crate) fn has_started(&self) -> bool {
         self.runs.load(Ordering::Relaxed) != 0
     }
 
-    /// How often it was resumed.
     pub(crate) fn runs(&self) -> u64 {
         self.runs.load(Ordering::Relaxed)
     }
 
-    /// Whether it is switched away.
     pub(crate) fn is_suspended(&self) -> bool {
         self.sp.load(Ordering::Relaxed) != 0
     }
@@ -102,8 +97,7 @@ impl UnwindInfo {
         }
     }
 
-    /// The chain of calls of a fiber that does not run; `None` if it runs, or ran meanwhile. `stack_low` is the lowest address of
-    /// its stack that may be read.
+    /// Walks the stack, not below `stack_low`. Returns `None` if the fiber runs or ran meanwhile.
     pub(crate) fn capture(&self, stack_low: usize) -> Option<Chain> {
         let runs = self.runs.load(Ordering::Acquire);
         let sp = self.sp.load(Ordering::Acquire);
@@ -120,19 +114,18 @@ impl UnwindInfo {
     }
 }
 
-/// How many of the innermost calls of a chain are kept.
+/// A chain keeps both ends, so that an endless recursion still shows where it began.
 const INNERMOST: usize = 192;
-/// How many of the outermost are, so that even an endless recursion says where it began.
 const OUTERMOST: usize = 64;
 
-/// Return addresses from the innermost call outwards. Made without allocating: in signal handlers, too.
+/// Return addresses, innermost first. It never allocates, because signal handlers fill it.
 #[derive(Debug, Clone)]
 pub(crate) struct Chain {
     innermost: [usize; INNERMOST],
-    /// A ring.
+    /// Ring buffer.
     outermost: [usize; OUTERMOST],
     count: usize,
-    /// It ends at the root.
+    /// The walk reached the fiber's root.
     complete: bool,
 }
 
@@ -141,7 +134,6 @@ impl Chain {
         Self { innermost: [0; INNERMOST], outermost: [0; OUTERMOST], count: 0, complete: false }
     }
 
-    /// Forgets all calls.
     pub(crate) fn clear(&mut self) {
         (self.count, self.complete) = (0, false);
     }
@@ -154,17 +146,15 @@ impl Chain {
         self.count += 1;
     }
 
-    /// How many calls there are.
     pub(crate) fn count(&self) -> usize {
         self.count
     }
 
-    /// The innermost calls, at most `limit`.
     pub(crate) fn innermost(&self, limit: usize) -> impl Iterator<Item = usize> + '_ {
         self.innermost[..self.count.min(INNERMOST).min(limit)].iter().copied()
     }
 
-    /// The outermost calls that are not among the `inner` innermost ones, at most `limit`.
+    /// Returns up to `limit` outermost calls that are not among the `inner` innermost ones.
     pub(crate) fn outermost(&self, inner: usize, limit: usize) -> impl Iterator<Item = usize> + '_ {
         let first = self.count.saturating_sub(limit).max(inner.min(self.count));
         let kept = if self.count > INNERMOST + OUTERMOST { self.count - OUTERMOST } else { 0 };
@@ -200,7 +190,7 @@ impl Chain {
 
 /// The calls on a fiber's stack, innermost first.
 ///
-/// Only addresses are taken down at first; [`Backtrace::frames`] and the text form look up their names.
+/// It holds only addresses. [`Backtrace::frames`] and `Display` resolve their names.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Backtrace {
     innermost: Vec<usize>,
@@ -212,12 +202,12 @@ pub struct Backtrace {
 }
 
 impl Backtrace {
-    /// All that the chain has kept. `interrupted`: it begins where a signal came in, not at a call.
+    /// `interrupted`: the chain starts where a signal arrived, not at a call.
     pub(crate) fn new(chain: &Chain, interrupted: bool) -> Self {
         Self { interrupted, ..Self::of(chain, INNERMOST, OUTERMOST) }
     }
 
-    /// As a signal has found it, but no more than the given numbers of calls.
+    /// Keeps only the ends of a chain that a signal handler has captured.
     pub(crate) fn shortened(chain: &Chain, innermost: usize, outermost: usize) -> Self {
         Self { interrupted: true, ..Self::of(chain, innermost, outermost) }
     }
@@ -229,26 +219,25 @@ impl Backtrace {
         Self { innermost, outermost, omitted, complete: chain.complete, interrupted: false }
     }
 
-    /// Whether it reaches out to the function that was spawned.
+    /// Whether it reaches the spawned function.
     pub fn is_complete(&self) -> bool {
         self.complete
     }
 
-    /// How many calls there are, with those in the middle of a very long chain that are left out.
+    /// Counts the calls, including those omitted from the middle of a very deep stack.
     pub fn depth(&self) -> usize {
         self.innermost.len() + self.omitted + self.outermost.len()
     }
 
-    /// The addresses that are not left out: where the innermost function stands, then return addresses.
+    /// Returns the program counter, then the return addresses that were kept.
     pub fn addresses(&self) -> impl Iterator<Item = usize> + '_ {
         self.innermost.iter().chain(&self.outermost).copied()
     }
 
-    /// The functions, looked up in the debug information; without it, only their addresses are known. A function that the compiler
-    /// has put into its caller has a frame of its own.
+    /// Resolves the addresses with the debug information, if any. Inlined functions get frames too.
     ///
     /// # Blocking
-    /// Reads the program's file the first time, which takes a while: suspends no fiber, but may block the thread.
+    /// The first call blocks the thread while it reads the executable.
     pub fn frames(&self) -> Vec<Frame> {
         let mut names = Names::default();
         self.addresses()
@@ -257,13 +246,12 @@ impl Backtrace {
             .collect()
     }
 
-    /// Return addresses lie behind the call that they belong to, by one byte at least.
+    /// A return address lies at least one byte after its call.
     fn call_site(&self, index: usize, address: usize) -> usize {
         if index == 0 && self.interrupted { address } else { address.saturating_sub(1) }
     }
 
-    /// The functions, those of the runtime around the spawned function left out. `None` stands for those that a very long chain
-    /// has lost.
+    /// Returns the frames without the runtime's at both ends. `None` marks omitted calls.
     pub(crate) fn own_lines(&self, names: &mut Names) -> Vec<Option<Frame>> {
         let mut lines: Vec<Option<Frame>> = Vec::new();
         for (index, address) in self.addresses().enumerate() {
@@ -275,15 +263,13 @@ impl Backtrace {
         let is = |line: &Option<Frame>, test: fn(&Frame) -> bool| line.as_ref().is_some_and(test);
         let is_ours = |line| is(line, |frame| frame.is_of_runtime() || frame.is_of_hooks());
         let is_foreign = |line| is(line, |frame| !frame.is_of_runtime() && !frame.is_of_std());
-        // Outside the function that was spawned are those that start a fiber; inside the one that waits those that suspend it, of
-        // which the last is the one that it has called.
+        // Of the frames that suspend the fiber, keep the one that the program called.
         let end = lines.iter().rposition(is_foreign).map_or(lines.len(), |last| last + 1);
         let start =
             lines[..end].iter().position(|line| !is_ours(line)).unwrap_or(0).saturating_sub(1);
         lines.drain(start..end).collect()
     }
 
-    /// Writes one line per function, see [`Backtrace::own_lines`].
     pub(crate) fn write(&self, out: &mut dyn fmt::Write, names: &mut Names) -> fmt::Result {
         for line in &self.own_lines(names) {
             match line {
@@ -307,7 +293,7 @@ impl fmt::Display for Backtrace {
 /// One function in a [`Backtrace`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
-    /// The instruction that it stands at.
+    /// Address of the current instruction.
     pub address: usize,
     /// Its name, if the program has symbols.
     pub function: Option<String>,
@@ -318,7 +304,7 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// By its source file: the debug information of a release build has no full names for functions that were put into their callers.
+    /// Checks the source file too: release builds lack the full names of inlined functions.
     fn is_of_runtime(&self) -> bool {
         let sources = Path::new(file!()).parent().expect("a source file is in a folder");
         let in_sources = |file: &PathBuf| file.ancestors().any(|folder| folder.ends_with(sources));
@@ -326,7 +312,6 @@ impl Frame {
             || self.name_starts_with(&["squall_fiber::", "squall_fiber_root"])
     }
 
-    /// Of the crates between libc's names and this one.
     fn is_of_hooks(&self) -> bool {
         let own = Path::new(file!())
             .ancestors()
@@ -368,16 +353,16 @@ impl fmt::Display for Frame {
     }
 }
 
-/// Functions by address; looking them up is slow, and the fibers of a program stand in few places.
+/// Caches frames by address: resolving is slow, and most fibers wait in the same few places.
 #[derive(Debug, Default)]
 pub(crate) struct Names(HashMap<usize, Vec<Frame>>);
 
 impl Names {
-    /// The function at an address, and outside it those that it was put into.
+    /// Returns the function at an address, then those it was inlined into.
     fn of(&mut self, address: usize) -> &[Frame] {
         self.0.entry(address).or_insert_with(|| {
             let mut frames = Vec::new();
-            // The crate takes what it is given for a return address.
+            // `resolve` expects a return address.
             backtrace::resolve((address + 1) as *mut _, |symbol| {
                 frames.push(Frame {
                     address,

@@ -1,8 +1,9 @@
-//! Threads for calls that nothing can make non-blocking: file sync, name resolution, joining a thread.
+//! The blocking pool, for calls without a non-blocking form: file sync, name lookup, thread join.
 //!
 //! A fiber submits a call and waits; its worker continues. Each kind of call has its own lane of
 //! threads. A lane starts threads on demand up to a limit, and queues further calls. If none of its
-//! calls returns for a while, the watchdog doubles its threads: the calls may wait for a queued one.
+//! calls returns for a while, the watchdog doubles its threads: the calls may wait for a queued
+//! one.
 
 use crate::arch;
 use crate::context::with_current;
@@ -30,8 +31,8 @@ pub enum Lane {
     Disk,
     /// Name lookups.
     Names,
-    /// Starts of child processes. These threads never end, because the kernel sends a child its
-    /// parent-death signal when the thread ends that started it.
+    /// Starts of child processes. These threads never end: the kernel would send their children the
+    /// parent-death signal.
     Spawn,
     /// Everything else, such as waits for other threads and processes.
     Other,
@@ -45,7 +46,7 @@ struct Job {
     waker: Waker,
 }
 
-// SAFETY: the job's data is a `Call` whose parts are `Send` (see `run_blocking`), used by one thread, once.
+// SAFETY: `data` is a `Call` whose parts are `Send`. One thread uses it, once.
 unsafe impl Send for Job {}
 
 struct Pool {
@@ -56,7 +57,7 @@ struct Pool {
     calls: u64,
     /// For how long calls have queued while none returned.
     stalled: Duration,
-    /// Of the workers. Children inherit it from the pool's threads, and the watchdog has another.
+    /// The workers' mask, not the watchdog's: child processes inherit it from the pool's threads.
     signal_mask: u64,
 }
 
@@ -70,7 +71,7 @@ static POOLS: [Lock<Pool>; LANES.len()] = [const {
         signal_mask: 0,
     })
 }; LANES.len()];
-/// Changes with every job, so that a thread that saw an empty queue does not sleep past a new one.
+/// Changes with every job, so that a thread that saw an empty queue misses no new job.
 static WAKEUPS: [AtomicU32; LANES.len()] = [const { AtomicU32::new(0) }; LANES.len()];
 
 /// One call, on the stack of the fiber that waits for it.
@@ -79,7 +80,7 @@ struct Call<F, R> {
     result: Option<thread::Result<R>>,
 }
 
-/// Runs `f` on the pool while the calling fiber waits; outside a fiber, runs it right here.
+/// Runs `f` on the blocking pool. Outside a fiber, calls it directly.
 ///
 /// The closure runs on a plain thread: hooks pass through, thread-locals are that thread's.
 ///
@@ -87,7 +88,7 @@ struct Call<F, R> {
 /// With `f`'s own panic.
 ///
 /// # Blocking
-/// Suspends the fiber until `f` has returned; the wait cannot be cut short, because `f` may borrow from the caller.
+/// Suspends the fiber until `f` returns. Nothing interrupts the wait, because `f` may borrow.
 pub fn run_blocking<F, R>(f: F) -> R
 where
     F: FnOnce() -> R + Send,

@@ -1,4 +1,4 @@
-//! An event that happens once, and that fibers and plain threads can wait for alike.
+//! A one-time event that fibers, threads and async tasks can wait for.
 
 use crate::context::with_current;
 use crate::fiber::{WaitKind, Wake, Waker};
@@ -17,17 +17,14 @@ enum Waiter {
     Task(task::Waker),
 }
 
-/// Somebody may wait.
+/// The list may have waiters.
 const AWAITED: u32 = 1;
-/// It has happened.
 const DONE: u32 = 2;
-/// Nobody wants the outcome.
+/// The join handle was dropped.
 const DETACHED: u32 = 4;
 
-/// Set once, waited for by any number.
-///
-/// A waiter says so in `state` before it enters the list, both under the list's lock. So whoever sets the state to `DONE` and sees
-/// that nobody had waited needs no lock: a later waiter finds `DONE`.
+/// A waiter sets `AWAITED` and enters the list under one lock. So `set` needs no lock if that bit
+/// is clear: a later waiter sees `DONE`.
 pub(crate) struct Completion {
     state: AtomicU32,
     waiters: Lock<Waiters>,
@@ -65,7 +62,7 @@ impl Completion {
         (self.state.load(Ordering::Acquire) & DONE) != 0
     }
 
-    /// Nobody wants the outcome any more. True if it has happened already.
+    /// Gives up the result. Returns true if the event has happened.
     pub(crate) fn detach(&self) -> bool {
         (self.state.fetch_or(DETACHED, Ordering::AcqRel) & DONE) != 0
     }
@@ -74,7 +71,7 @@ impl Completion {
         (self.state.load(Ordering::Acquire) & DETACHED) != 0
     }
 
-    /// It has happened: wakes whoever waits. True if nobody wants the outcome.
+    /// Wakes all waiters. Returns true if detached.
     pub(crate) fn set(&self) -> bool {
         let before = self.state.swap(DONE, Ordering::AcqRel);
         if (before & AWAITED) != 0 {
@@ -123,9 +120,9 @@ impl Completion {
         }
     }
 
-    /// Adds a task to be woken, in place of the one added before. False if there is nothing left to wait for.
+    /// Sets or replaces the task to wake. Returns false if the event has happened.
     pub(crate) fn add_task(&self, waker: &task::Waker) -> bool {
-        // Made before the lock is taken and dropped after it is released: both call the executor's code.
+        // Clone and drop call the executor's code, so both happen outside the lock.
         let mut waiter = Waiter::Task(waker.clone());
         let mut waiters = self.waiters.lock();
         if !self.announce() {
@@ -139,12 +136,12 @@ impl Completion {
         true
     }
 
-    /// Says that somebody waits. False if there is nothing left to wait for. Called with the list locked.
+    /// Returns false if the event has happened. The caller holds the list's lock.
     fn announce(&self) -> bool {
         (self.state.fetch_or(AWAITED, Ordering::AcqRel) & DONE) == 0
     }
 
-    /// False if there is nothing left to wait for.
+    /// Returns false if the event has happened.
     fn add(&self, waiter: impl FnOnce() -> Waiter) -> bool {
         let mut waiters = self.waiters.lock();
         let awaited = self.announce();

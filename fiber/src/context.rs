@@ -1,10 +1,9 @@
-//! Where the running code finds out which fiber it is, and on which worker.
+//! The thread-locals that name the current fiber and worker.
 //!
-//! In a private-TLS fiber `CURRENT` lies in the fiber's own block and is written once, when the fiber starts. In a
-//! shared-TLS fiber it lies in the worker's, and is written before every switch to such a fiber. The worker's loop empties it again: outside a
-//! fiber it is null.
+//! With private TLS, `CURRENT` lies in the fiber's block and is written once. With shared TLS it
+//! lies in the worker's block and is written before each switch. It is null outside a fiber.
 //!
-//! A forked child has one thread, and none of the workers: whatever it was in the parent, it goes on as a plain thread.
+//! A forked child has no workers, so its only thread continues as a plain thread.
 
 use crate::fiber::{Current, Inner};
 use crate::reference::FiberRef;
@@ -23,8 +22,7 @@ thread_local! {
 
 static IS_FORKED_CHILD: AtomicBool = AtomicBool::new(false);
 
-/// Whether this process was forked from one that had a scheduler. Its epoll descriptors are the parent's, too, and must be left
-/// alone.
+/// Whether the process was forked from one with a scheduler, whose epoll instances it must not use.
 #[inline]
 pub fn is_forked_child() -> bool {
     IS_FORKED_CHILD.load(Ordering::Relaxed)
@@ -40,21 +38,18 @@ pub(crate) fn install_fork_handler() {
         set_current(ptr::null());
         set_worker(ptr::null(), ptr::null());
     }
-    // SAFETY: the handler takes no lock. Fails only without memory; forked children are then not told apart.
+    // SAFETY: the handler takes no lock. Without memory the call fails and forks go undetected.
     unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
 }
 
-/// The running fiber, if the caller is in one.
-///
-/// This is the test that every hook makes first: one thread-local read.
+/// Calls `f` with the running fiber, if any. Costs one thread-local read.
 #[inline(always)]
 pub fn with_current<R>(f: impl FnOnce(Option<Current<'_>>) -> R) -> R {
     let pointer = CURRENT.get();
     if pointer.is_null() {
         return f(None);
     }
-    // SAFETY: the pointer is that of a fiber that the registry keeps alive while it runs, and it is running,
-    // since this code is. ManuallyDrop keeps the count as it is.
+    // SAFETY: the registry keeps a running fiber alive. `ManuallyDrop` leaves the count unchanged.
     let inner = unsafe { ManuallyDrop::new(FiberRef::from_raw(pointer)) };
     f(Some(Current::new(&inner)))
 }
@@ -69,7 +64,7 @@ pub(crate) fn set_current(inner: *const Inner) {
     CURRENT.set(inner);
 }
 
-/// Where the calling thread keeps it, for who switches to a fiber that has no place of its own.
+/// Returns this thread's `CURRENT`, which the worker sets for fibers with shared TLS.
 pub(crate) fn place_of_current() -> *mut *const Inner {
     CURRENT.with(Cell::as_ptr)
 }
@@ -78,11 +73,11 @@ pub(crate) fn set_worker(shared: *const Shared, worker: *const Worker) {
     WORKER.set((shared, worker));
 }
 
-/// The worker that the caller runs on, in a fiber or in the worker's own loop, and its scheduler.
+/// Calls `f` with the caller's scheduler and worker, in a fiber or in the worker's loop.
 #[inline]
 pub(crate) fn with_worker<R>(f: impl FnOnce(Option<(&Shared, &Worker)>) -> R) -> R {
-    // SAFETY: as in `with_current`; a fiber that runs has a worker or a dedicated thread. A worker's
-    // loop keeps it for as long as WORKER is set.
+    // SAFETY: as in `with_current`; a fiber that runs has a worker or a dedicated thread. A
+    // worker's loop keeps it for as long as WORKER is set.
     f(unsafe {
         match CURRENT.get().as_ref() {
             Some(fiber) if fiber.dedicated.is_active.get() => None,
@@ -92,7 +87,6 @@ pub(crate) fn with_worker<R>(f: impl FnOnce(Option<(&Shared, &Worker)>) -> R) ->
     })
 }
 
-/// The scheduler of the calling fiber or worker.
 #[inline]
 pub(crate) fn with_scheduler<R>(f: impl FnOnce(Option<&Shared>) -> R) -> R {
     // SAFETY: as in `with_worker`.

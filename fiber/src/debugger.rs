@@ -1,8 +1,5 @@
-//! What a debugger needs to find the fibers of a process or of a core file, without any debug information but symbols: one static
-//! table with the place of the slots of all registers, and the offsets of what is in a fiber. `tools/gdb/squall.py` reads it.
-//!
-//! Nothing here is read by the runtime itself. What is in the table and how it is laid out is agreed with the script by the number in
-//! [`Table::magic`].
+//! A static table of addresses and field offsets for `tools/gdb/squall.py`, which then finds the
+//! fibers of a process or core file by symbols alone. [`Table::magic`] versions the layout.
 
 use crate::backtrace::UnwindInfo;
 use crate::fiber::{Inner, WaitKind};
@@ -16,7 +13,7 @@ use core::sync::atomic::{AtomicPtr, Ordering};
 /// Slots that are allocated at a time.
 pub(crate) const CHUNK: usize = 512;
 
-/// Slots of a register, in a list that a debugger can follow.
+/// Registry slots, in a linked list that a debugger can follow.
 #[repr(C)]
 pub(crate) struct Chunk {
     next: AtomicPtr<Chunk>,
@@ -28,7 +25,7 @@ pub(crate) struct Chunk {
 static LINKS: Lock<()> = Lock::new(());
 
 impl Chunk {
-    /// With empty slots. Listed until it is dropped.
+    /// Creates empty slots, listed until they are dropped.
     pub(crate) fn new() -> heap::Box<Self> {
         let empty = || AtomicPtr::new(ptr::null_mut());
         let mut chunk = heap::boxed(Self {
@@ -67,7 +64,7 @@ impl Drop for Chunk {
     }
 }
 
-/// All in machine words but for the texts at both ends. Offsets are in bytes.
+/// Machine words, except for the first and last field. Offsets are in bytes.
 #[repr(C)]
 struct Table {
     magic: [u8; 8],
@@ -76,7 +73,7 @@ struct Table {
     chunk_slots: usize,
     chunk_slot_count: usize,
     fiber_id: usize,
-    /// Two words: where the name is, 0 if there is none, and its length.
+    /// Two words: address (0 without a name) and length.
     fiber_name: usize,
     fiber_home: usize,
     fiber_stack_bytes: usize,
@@ -90,14 +87,13 @@ struct Table {
     fiber_since_ms: usize,
     /// The lowest two bits are 0 unless it waits.
     fiber_state: usize,
-    /// One byte, which counts in `wait_kinds`.
+    /// One byte: an index into `wait_kinds`.
     fiber_wait_kind: usize,
     fiber_wait_detail: usize,
     /// Names, with a space after each.
     wait_kinds: [u8; 256],
 }
 
-/// Kept by its name, so that a debugger finds it.
 #[used]
 #[unsafe(no_mangle)]
 static SQUALL_DEBUGGER: Table = Table {

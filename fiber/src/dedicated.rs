@@ -19,7 +19,7 @@ use std::{io, thread};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DedicateError {
-    /// It has [`Tls::Shared`](crate::Tls::Shared), or takes part in [`spawn_local`](crate::spawn_local).
+    /// It has [`Tls::Shared`](crate::Tls::Shared), or takes part in [`crate::spawn_local`].
     #[error("it must stay on its worker (Tls::Shared or spawn_local)")]
     BoundToWorker,
     /// It cannot suspend.

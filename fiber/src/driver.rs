@@ -1,5 +1,4 @@
-//! What a worker does when it has nothing to run, as a seam: this crate only knows how to sleep, the reactor in
-//! `squall-iomanager` sleeps in epoll.
+//! How an idle worker waits: on a futex here, in epoll with `squall-iomanager`.
 
 use crate::sys;
 use core::any::Any;
@@ -9,36 +8,36 @@ use std::time::{Duration, Instant};
 
 /// Waits on behalf of one worker. Lives on that worker's thread.
 pub trait Driver: Send + Any {
-    /// Waits until [`Unpark::unpark`], an event, or `timeout`, whichever is first, and wakes the fibers whose events have come.
-    /// `Some(ZERO)` only looks; `None` has no limit. May return early.
+    /// Waits for [`Unpark::unpark`], an event or `timeout`, and wakes the fibers whose events
+    /// arrived. `Some(ZERO)` does not wait; `None` has no limit. May return early.
     ///
     /// # Blocking
     /// Blocks the worker's thread.
     fn poll(&mut self, timeout: Option<Duration>);
 
-    /// What ends a `poll` from another thread.
+    /// Returns a handle that ends a `poll` from another thread.
     fn unparker(&self) -> Arc<dyn Unpark>;
 
-    /// For code in a fiber that knows which driver its scheduler has.
+    /// Lets a fiber downcast its worker's driver.
     fn as_any(&self) -> &dyn Any;
 
-    /// Whether looking often is worthwhile: false when nothing but `unpark` can ever end a `poll`.
+    /// Whether a poll can find events. False if only `unpark` can end it.
     fn has_events(&self) -> bool;
 
-    /// The worker has ended: there will be no further `poll`.
+    /// Releases resources after the worker's last `poll`.
     fn close(&mut self);
 
-    /// The time by which the worker's timers fire. A simulation has a clock of its own.
+    /// Reads the clock of the worker's timers. A simulation has its own.
     fn now(&self) -> Instant {
         Instant::now()
     }
 
-    /// Whether [`Driver::pick`] decides which fiber runs next; asked once. If not, the one that has been ready longest does.
+    /// Whether [`Driver::pick`] replaces first-in, first-out order. Called once.
     fn picks(&self) -> bool {
         false
     }
 
-    /// Which of the `runnable` fibers runs next; at least one is. For simulations, which draw it from their seed.
+    /// Returns the index of the next fiber among `runnable` (at least 1). For simulations.
     fn pick(&mut self, runnable: usize) -> usize {
         let _ = runnable;
         0

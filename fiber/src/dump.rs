@@ -1,4 +1,4 @@
-//! The list of live fibers: what each one does or waits for, since when, and where it stands.
+//! Fiber dumps: the state, wait and backtrace of each live fiber.
 
 use crate::backtrace::{Backtrace, Names};
 use crate::blocking::run_blocking;
@@ -16,21 +16,21 @@ use std::collections::HashMap;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-/// Where a fiber is between its start and its end.
+/// The scheduling state of a live fiber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FiberState {
-    /// It was spawned and has not run yet.
+    /// Spawned, but not started.
     New,
-    /// It could run, and others come first.
+    /// In a run queue.
     Ready,
-    /// It runs.
+    /// On a thread now.
     Running,
-    /// It waits: see [`FiberInfo::waits_for`].
+    /// Suspended: see [`FiberInfo::waits_for`].
     Waiting,
 }
 
-/// One live fiber, for people to read.
+/// A snapshot of one live fiber.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct FiberInfo {
@@ -46,7 +46,7 @@ pub struct FiberInfo {
     pub waits_for: WaitKind,
     /// The descriptor, address or count that goes with `waits_for`.
     pub wait_detail: u64,
-    /// How long its wait will last at most from now on; `None` if that is not limited.
+    /// Time until its wait times out, if it has a limit.
     pub deadline_in: Option<Duration>,
     /// How long it has waited, to within a few milliseconds; `None` if it does not wait.
     pub waiting_for: Option<Duration>,
@@ -54,15 +54,15 @@ pub struct FiberInfo {
     pub runs: u64,
     /// Bytes of its stack.
     pub stack_bytes: usize,
-    /// How much of that was in use when it last switched away, or when it was interrupted to be looked at; 0 if that is not known.
+    /// Stack in use at its last switch or sample; 0 if unknown.
     pub stack_depth_bytes: usize,
     /// Whether its thread-locals are its own or its worker's.
     pub tls: Tls,
-    /// The calls on its stack, if they were asked for, and it has started, and answered.
+    /// Set by [`dump`], if the fiber has started and could be sampled.
     pub backtrace: Option<Backtrace>,
 }
 
-/// When the waits of a scheduler's fibers end by themselves, by the fibers' ids.
+/// Returns the deadlines of waits by fiber id.
 fn deadlines(shared: &Shared) -> HashMap<u64, Instant> {
     let of_worker = |worker: &crate::worker::Worker| {
         crate::heap::collect(
@@ -101,10 +101,9 @@ impl FiberInfo {
         }
     }
 
-    /// As [`FiberInfo::of`], with its backtrace.
     fn with_backtrace(shared: &Shared, fiber: &Inner) -> Self {
         let low = fiber.guard_end.load(Ordering::Relaxed);
-        // Again if it went on meanwhile, so that the backtrace belongs to the state that is told; but not for ever.
+        // Retry if the fiber ran meanwhile, so that backtrace and state match.
         for _ in 0..ATTEMPTS {
             let runs = fiber.trace.runs();
             let info = Self::of(fiber);
@@ -134,11 +133,10 @@ impl FiberInfo {
     }
 }
 
-/// How often a fiber is looked at that runs on whenever one looks.
+/// Limits the retries for a fiber that keeps switching.
 const ATTEMPTS: usize = 8;
 
 impl fmt::Display for FiberInfo {
-    /// One line without an end.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "fiber {}", self.id)?;
         if let Some(name) = &self.name {
@@ -202,17 +200,17 @@ fn write_wait(f: &mut fmt::Formatter<'_>, kind: WaitKind, detail: u64) -> fmt::R
     }
 }
 
-/// All fibers of the process at about one moment; its text form is for people, and groups fibers that stand at the same place.
+/// All fibers of the process at about one moment. `Display` groups equal backtraces.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Dump {
-    /// By id.
+    /// Sorted by id.
     pub fibers: Vec<FiberInfo>,
     /// How many workers there are in all schedulers.
     pub workers: usize,
 }
 
-/// So many fibers of those that stand at the same place are listed one by one.
+/// Further fibers with the same backtrace are only counted.
 const LISTED_PER_PLACE: usize = 16;
 
 impl fmt::Display for Dump {
@@ -246,7 +244,7 @@ impl fmt::Display for Dump {
     }
 }
 
-/// Lists every live fiber of the process with its backtrace. A fiber that runs is interrupted by a signal for that.
+/// Lists every live fiber of the process with its backtrace. A signal samples the running ones.
 ///
 /// ```
 /// let sleeper = squall_fiber::Builder::new()
@@ -257,13 +255,13 @@ impl fmt::Display for Dump {
 /// sleeper.join().unwrap();
 /// ```
 ///
-/// Only the text form looks up the names of functions; `dump().to_string()` is best made in a plain thread or inside
-/// [`run_blocking`], because reading the debug information takes stack and time.
+/// Format the result on a plain thread or inside [`run_blocking`]: that reads the debug
+/// information, which takes time and stack.
 ///
 /// # Blocking
-/// Suspends the fiber; in a plain thread, blocks it for as long as the running fibers take to answer, at most half a second each.
+/// Suspends the fiber or blocks the thread, for at most 0.5 s per running fiber.
 pub fn dump() -> Dump {
-    // On a thread of its own, so that the worker and its fibers can be asked like all others.
+    // On another thread, so that the caller's worker can be sampled too.
     run_blocking(|| {
         let schedulers = metrics::schedulers();
         let mut fibers: Vec<FiberInfo> = Vec::new();
@@ -275,7 +273,7 @@ pub fn dump() -> Dump {
     })
 }
 
-/// The live fibers of one scheduler, by id, without backtraces.
+/// Lists the live fibers of one scheduler by id, without backtraces.
 pub(crate) fn list(shared: &Shared) -> Vec<FiberInfo> {
     list_with(shared, FiberInfo::of)
 }
@@ -283,7 +281,7 @@ pub(crate) fn list(shared: &Shared) -> Vec<FiberInfo> {
 fn list_with(shared: &Shared, look: impl Fn(&Inner) -> FiberInfo) -> Vec<FiberInfo> {
     let mut fibers: Vec<FiberInfo> =
         shared.registry.all().iter().map(|fiber| look(fiber)).collect();
-    // From the timers, not from the fibers: a wait would take longer if it noted its deadline for us.
+    // Read from the timers, so that a wait need not store its deadline.
     let deadlines = deadlines(shared);
     let now = Instant::now();
     for fiber in fibers.iter_mut().filter(|fiber| fiber.state == FiberState::Waiting) {
@@ -294,20 +292,18 @@ fn list_with(shared: &Shared, look: impl Fn(&Inner) -> FiberInfo) -> Vec<FiberIn
     fibers
 }
 
-/// The live fibers of the scheduler that the caller runs in, by id, without backtraces; empty outside a fiber.
+/// Lists the fibers of the caller's scheduler by id, without backtraces. Empty outside a fiber.
 pub fn fibers() -> Vec<FiberInfo> {
     context::with_scheduler(|shared| shared.map_or_else(Vec::new, list))
 }
 
 const SIGNAL_VARIABLE: &str = "SQUALL_DUMP_SIGNAL";
 
-/// From now on, writes the list of all fibers with their backtraces to standard error whenever the process gets this signal, such as
-/// `SIGUSR1`. The environment variable `SQUALL_DUMP_SIGNAL` (a name such as `USR1`, or a number) does the same from outside.
-///
-/// The handler only wakes a thread, which writes.
+/// Makes a signal, such as `SIGUSR1`, write a [`dump`] to standard error from the watchdog thread.
+/// `SQUALL_DUMP_SIGNAL` (a name such as `USR1`, or a number) does the same.
 ///
 /// # Errors
-/// The system's, for a signal that does not exist or cannot be handled.
+/// If the signal does not exist or cannot be handled.
 pub fn dump_on_signal(signal: c_int) -> io::Result<()> {
     watchdog::start();
     listen(signal)
@@ -317,7 +313,8 @@ fn listen(signal: c_int) -> io::Result<()> {
     extern "C" fn on_signal(_: c_int) {
         watchdog::ask_for_dump();
     }
-    // SAFETY: an all-zero sigaction is valid, and the handler has the signature of one without SA_SIGINFO.
+    // SAFETY: an all-zero sigaction is valid, and the handler has the signature of one without
+    // SA_SIGINFO.
     let result = unsafe {
         let mut action: libc::sigaction = MaybeUninit::zeroed().assume_init();
         action.sa_sigaction = on_signal as *const () as usize;
@@ -349,10 +346,9 @@ fn signal_number(text: &str) -> Option<c_int> {
     }
 }
 
-/// For the observer's thread.
+/// Called by the watchdog thread.
 pub(crate) fn write_to_stderr() {
     let text = dump().to_string();
-    // Nobody is left to tell if that fails.
     let _ = io::stderr().write_all(text.as_bytes());
 }
 

@@ -1,14 +1,14 @@
 //! One fiber: its identity, its waits, and the memory it runs on.
 //!
-//! Who may touch what:
-//! 1. `state` says who may run the fiber next; state.rs has its rules.
-//! 2. `body` and `timer` belong to whoever has the fiber in hand. A fiber is in exactly one place: running, in one run queue, or
-//!    parked. A worker has it in hand from taking it out of a queue until it queues it again or has parked it; whoever ends the
-//!    wait of a parked fiber has it in hand until it has queued it. [`Ready`] is that possession as a type. `passing`
-//!    belongs to the two sides of a switch, of which one runs at a time.
-//! 3. `home` is written by the worker that starts to run the fiber, so it stands still while the fiber is parked.
+//! Access rules:
+//! 1. `state` decides which thread may run the fiber next; see `state.rs`.
+//! 2. A fiber is running, in one run queue, or parked. A worker has *exclusive access* from popping
+//!    it until it has queued or parked it. The thread that wakes a parked fiber has it until it has
+//!    queued it. [`Runnable`] represents this right, which covers the fiber's memory and timer. The
+//!    two sides of a switch, which never run together, share [`SwitchData`].
+//! 3. The worker that runs the fiber writes `home`, so it is stable while the fiber is parked.
 //! 4. `limits` and `locals` belong to the fiber itself.
-//! 5. `scheduler` is alive as long as the fiber is: until it has ended.
+//! 5. `scheduler` is valid until the fiber has ended.
 
 use crate::arch;
 use crate::backtrace::UnwindInfo;
@@ -46,31 +46,31 @@ use std::time::Instant;
 /// What kind of thread-locals a fiber has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Tls {
-    /// Its own: the fiber is a thread to every crate. Falls back to `Shared` where the mechanism is missing
-    /// (see [`crate::private_tls_support`]).
+    /// Its own: the fiber is a thread to every crate. Falls back to `Shared` where the mechanism is
+    /// missing (see [`crate::private_tls_support`]).
     #[default]
     Private,
-    /// Those of its worker: cheaper to switch, but code inside must not keep a thread-local borrowed, or expect it
-    /// unchanged, across a suspension; nor may it use `std::thread::park` or std's channels. Pinned to its worker.
+    /// Its worker's: cheaper to switch, and pinned to that worker. The fiber must not borrow or
+    /// rely on a thread-local across a suspension, nor use `std::thread::park` or std's channels.
     Shared,
 }
 
 /// Why a wait ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wake {
-    /// What was waited for has happened.
+    /// The awaited event has happened.
     Ready,
     /// The deadline has passed.
     TimedOut,
-    /// The thing waited on is gone, such as a descriptor that was closed.
+    /// The awaited object is gone, such as a closed descriptor.
     Closed,
     /// The fiber has been cancelled. Only in [`Wait::block_interruptible`].
     Cancelled,
-    /// The deadline of an enclosing [`crate::with_deadline`] has passed. Only in [`Wait::block_interruptible`].
+    /// An enclosing [`crate::with_deadline`] has expired. Only in [`Wait::block_interruptible`].
     Expired,
 }
 
-/// What a fiber waits for, for people to read.
+/// What a fiber waits for, as dumps and profiles show it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum WaitKind {
@@ -92,19 +92,19 @@ pub enum WaitKind {
     Futex,
     /// A call on the blocking pool.
     Blocking,
-    /// A mutex or a reader-writer lock of `sync` (the detail is its address, as for all that follow).
+    /// A lock of `sync`. From here to `Receive`, the detail is the object's address.
     Lock,
     /// A condition variable to be notified.
     Condvar,
     /// Permits of a semaphore.
     Semaphore,
-    /// The others at a barrier.
+    /// The other parties of a barrier.
     Barrier,
     /// The tasks of a wait group to end.
     WaitGroup,
-    /// Somebody else's initialisation.
+    /// An initialisation that another caller runs.
     Once,
-    /// Room in a channel.
+    /// Free space in a channel.
     Send,
     /// A value from a channel.
     Receive,
@@ -120,7 +120,7 @@ impl WaitKind {
             Semaphore, Barrier, WaitGroup, Once, Send, Receive, Select,
         ]
     };
-    /// By their numbers, for a debugger.
+    /// For gdb and profiles, indexed by discriminant.
     pub(crate) const NAMES: [&'static str; 18] = [
         "runs",
         "sleeps",
@@ -147,19 +147,19 @@ impl WaitKind {
     }
 }
 
-/// What a fiber tells its worker as it switches away.
+/// What the worker must do with a fiber that suspends.
 #[derive(Clone, Copy)]
 #[repr(u8)]
 pub(crate) enum Suspend {
-    /// Run me again after the others.
+    /// Queue it behind the ready fibers.
     Yield,
-    /// Run me when my wait has ended.
+    /// Park it until its wait ends.
     Wait { deadline: Option<Instant> },
-    /// Poll, then run me again after the others: my budget is spent.
+    /// Poll, then queue it: its budget is spent.
     Preempt,
-    /// Pass me to the thread that is assigned to me.
+    /// Pass it to its dedicated thread.
     Dedicate,
-    /// I have ended: nothing runs on my stack any more.
+    /// Retire it: its stack is free.
     End,
 }
 
@@ -171,8 +171,7 @@ pub(crate) struct FiberMemory {
     pub(crate) coroutine: Option<Coroutine>,
 }
 
-/// What a fiber and its worker tell each other by a switch. Written by the side that leaves, in memory that the fiber has in common with
-/// whoever has it in hand. Where the fiber itself stands is in its [`Trace`].
+/// Data that a fiber and its worker exchange in a switch. The side that leaves writes it.
 pub(crate) struct SwitchData {
     /// The worker that runs the fiber, or ran it last.
     pub(crate) worker: Cell<*const Worker>,
@@ -180,26 +179,26 @@ pub(crate) struct SwitchData {
     yielder: Cell<*const Yielder>,
     /// Why the fiber has switched away.
     pub(crate) suspend: Cell<Suspend>,
-    /// Its errno, if it has no thread-locals of its own to keep it in.
+    /// Saved errno of a fiber with shared TLS.
     pub(crate) errno: Cell<c_int>,
 }
 
-/// With thousands of fibers each switch and each wait costs the cache lines that it touches here, so what they touch stands first.
+/// Hot fields come first: with thousands of fibers, each cache line that a switch touches misses.
 #[repr(C, align(64))]
 pub(crate) struct Inner {
-    // Ending a wait.
+    // Used by a wake-up.
     pub(crate) state: State,
-    /// How many references there are; see reference.rs.
+    /// See `reference.rs`.
     pub(crate) references: AtomicU32,
     pub(crate) tls: Tls,
-    /// It must always run on its home worker. The fiber itself may set it; whoever has it in hand reads it.
+    /// It stays on its home worker. Set by the fiber, read with exclusive access.
     pub(crate) pinned: Cell<bool>,
     wait_kind: AtomicU8,
     pub(crate) home: AtomicUsize,
     scheduler: NonNull<Shared>,
     wait_detail: AtomicU64,
     pub(crate) dedicated: Dedicated,
-    // Switching.
+    // Used by a switch.
     pub(crate) trace: UnwindInfo,
     pub(crate) body: UnsafeCell<FiberMemory>,
     pub(crate) passing: SwitchData,
@@ -207,19 +206,18 @@ pub(crate) struct Inner {
     pub(crate) hooks: HookCounts,
     pub(crate) extension: Option<&'static (dyn Any + Send + Sync)>,
     pub(crate) limits: Cell<Limits>,
-    /// The timer of the wait that the fiber is parked in, and the worker that keeps it.
+    /// The worker and the timer of the wait that the fiber is parked in.
     pub(crate) timer: UnsafeCell<Option<(usize, TimerId)>>,
-    // The rest.
+    // Cold fields.
     /// The thread that runs it, or ran it last.
     pub(crate) carrier: Cell<libc::pthread_t>,
     pub(crate) id: u64,
     pub(crate) name: Option<Name>,
     pub(crate) stack_bytes: usize,
-    /// Its place in the register.
     pub(crate) slot: Slot,
     pub(crate) task: Task,
     pub(crate) completion: Completion,
-    /// The addresses of the guard below the stack in use, for the overflow report; 0..0 before the start.
+    /// The guard page of its stack, for the overflow report; 0..0 before the start.
     pub(crate) guard_start: AtomicUsize,
     pub(crate) guard_end: AtomicUsize,
     unpark_token: AtomicBool,
@@ -228,14 +226,13 @@ pub(crate) struct Inner {
     pub(crate) locals: OnceCell<heap::Box<Locals>>,
 }
 
-// SAFETY: the fields that are not atomics are handed from thread to thread by the rules at the top of this file; what they
-// hold is `Send` (the task's function by the bounds of `spawn`), or made to move (stack, TLS block), or stays on one worker's
-// thread (the task's function and result in `spawn_local`, with everybody who could share them).
+// SAFETY: the rules at the top of this file order all accesses to non-atomic fields. Their values
+// are `Send` (the task, by the bounds of `spawn`), movable by design (stack, TLS block), or
+// confined to one worker with all their users (the task of `spawn_local`).
 unsafe impl Send for Inner {}
 // SAFETY: as above.
 unsafe impl Sync for Inner {}
 
-/// What a new fiber is made of.
 pub(crate) struct NewFiber {
     pub(crate) id: u64,
     pub(crate) name: Option<Name>,
@@ -252,7 +249,7 @@ impl Inner {
     pub(crate) const WAIT_KIND_OFFSET: usize = offset_of!(Inner, wait_kind);
     pub(crate) const WAIT_DETAIL_OFFSET: usize = offset_of!(Inner, wait_detail);
 
-    /// Its count is for the register and for whoever asked for it.
+    /// Creates a fiber with two references: the registry's and the spawner's.
     #[inline(always)]
     pub(crate) fn new(scheduler: &Shared, new: NewFiber) -> Self {
         Self {
@@ -293,14 +290,14 @@ impl Inner {
         }
     }
 
-    /// Starts to fetch what a switch to the fiber touches of it.
+    /// Prefetches the hot fields.
     #[inline(always)]
     pub(crate) fn prefetch(fiber: *const Inner) {
         (0..offset_of!(Inner, carrier).div_ceil(64))
             .for_each(|line| arch::prefetch(fiber.wrapping_byte_add(line * 64).cast()));
     }
 
-    /// Starts to fetch what the fiber touches when it goes on: the top of its stack, and the thread-locals of the runtime, std and libc.
+    /// Prefetches the top of the stack and the thread-locals of the runtime, std and libc.
     ///
     /// # Safety
     /// The address is that of a fiber, which may have ended: its memory stays mapped.
@@ -308,8 +305,8 @@ impl Inner {
     pub(crate) unsafe fn prefetch_what_it_runs_on(fiber: *const Inner) {
         const SAVED_SP: usize = offset_of!(Inner, trace) + UnwindInfo::SP_OFFSET;
         const THREAD_POINTER: usize = offset_of!(Inner, body) + offset_of!(FiberMemory, tls);
-        // SAFETY: two words of the fiber; volatile, because another worker may run it, or another fiber be there by now. Then something is
-        // fetched that nobody needs, and that is all.
+        // SAFETY: the words lie in the fiber. Volatile, because another worker may run or reuse it;
+        // a stale value only wastes a prefetch.
         let word =
             |offset| unsafe { fiber.byte_add(offset).cast::<*const c_void>().read_volatile() };
         let (saved_sp, thread_pointer) = (word(SAVED_SP), word(THREAD_POINTER));
@@ -325,15 +322,14 @@ impl Inner {
         }
     }
 
-    /// The handle goes away: its result is dropped here if the fiber has ended, else by the fiber.
+    /// Drops the result if the fiber has ended. Otherwise the fiber will drop it.
     pub(crate) fn detach(&self) {
         if self.completion.is_done() || self.completion.detach() {
-            // SAFETY: the fiber has ended and had not been detached, so what it left is the handle's.
+            // SAFETY: the fiber ended before it was detached, so the result is the handle's.
             unsafe { self.task.drop_result() };
         }
     }
 
-    /// Makes the interruptible wait that the fiber is in, and every later one, end with [`Wake::Cancelled`].
     pub(crate) fn cancel(&self) {
         self.after(self.state.cancel());
     }
@@ -346,13 +342,12 @@ impl Inner {
         unsafe { self.scheduler.as_ref() }
     }
 
-    /// Whether another worker than its home may run it: not if it is pinned, nor once it has begun to use its worker's
-    /// thread-locals.
+    /// Whether it may change workers: not if pinned, nor once it uses its worker's thread-locals.
     ///
     /// # Safety
-    /// The caller has the fiber in hand.
+    /// The caller has exclusive access.
     pub(crate) unsafe fn may_move(&self) -> bool {
-        // SAFETY: the body is the caller's.
+        // SAFETY: by the contract.
         !self.pinned.get()
             && (self.tls == Tls::Private || unsafe { (*self.body.get()).stack.is_none() })
     }
@@ -367,13 +362,12 @@ impl Inner {
     #[inline]
     fn after(&self, woken: WakeResult) {
         if woken == WakeResult::Schedule {
-            // SAFETY: ending the wait of a parked fiber takes it in hand.
+            // SAFETY: waking a parked fiber gives exclusive access.
             Shared::make_runnable(unsafe { Runnable::new(self) });
         }
     }
 
-    /// Makes sure that the fiber never runs again, and that nothing it holds is dropped: not even what an entry that has not run
-    /// yet has captured. For a fiber in hand, without a timer.
+    /// Prevents all further wake-ups. Needs exclusive access and no timer.
     pub(crate) fn give_up(&self) {
         self.state.give_up();
     }
@@ -394,9 +388,8 @@ impl Inner {
         }
     }
 
-    /// Switches to the worker. Returns when the fiber's turn has come again, perhaps on another worker.
-    ///
-    /// Inlined into its callers, down to the API: each return above a switch is one that the processor predicts wrongly.
+    /// Switches to the worker. Returns at the fiber's next turn, perhaps on another worker. Inlined
+    /// up to the API, because the processor mispredicts each return that follows a switch.
     ///
     /// # Safety
     /// Called by the fiber itself.
@@ -409,10 +402,10 @@ impl Inner {
         unsafe { &*self.passing.yielder.get() }.suspend(NonNull::from(self));
     }
 
-    /// Gives a new fiber what it runs on.
+    /// Gives a new fiber its stack, TLS block and coroutine.
     ///
     /// # Safety
-    /// The fiber is in hand.
+    /// The caller has exclusive access.
     pub(crate) unsafe fn take_body(&self, body: FiberMemory) {
         if let Some(stack) = &body.stack {
             let guard = stack.guard_range();
@@ -420,7 +413,7 @@ impl Inner {
             self.guard_end.store(guard.end, Ordering::Relaxed);
             self.trace.prepared(stack.top());
         }
-        // SAFETY: by the caller's contract.
+        // SAFETY: by the contract.
         unsafe { *self.body.get() = body };
     }
 
@@ -443,7 +436,7 @@ impl Inner {
         fiber
     }
 
-    /// What comes first on a fiber's stack, and on its thread-locals.
+    /// Initialises private thread-locals. Runs first on the fiber's stack.
     #[inline]
     pub(crate) fn begin_thread(&self) {
         if self.tls == Tls::Private {
@@ -452,7 +445,7 @@ impl Inner {
         }
     }
 
-    /// All that a fiber does, from its first call to the last destructor. Called by the fiber, once.
+    /// Runs the task, then the destructors of all locals. Called once, by the fiber.
     #[inline(always)]
     fn live(&self) {
         if self.dedicated.is_inherited.get() {
@@ -462,11 +455,11 @@ impl Inner {
         if let (Some(name), Tls::Private) = (&self.name, self.tls) {
             name.publish_to_std();
         }
-        // The task catches the panics of the function it runs. What can still unwind is the destructor of a result that nobody wants.
+        // The task catches its function's panics. Only the drop of an unwanted result can unwind.
         // SAFETY: this is the fiber, and it starts once.
         or_abort("a fiber's result panicked while it was dropped", || unsafe { Task::run(self) });
         if context::is_forked_child() {
-            // As in a thread that forked: it was the child's only one, and the worker it would return to is the parent's.
+            // The child's only thread ends, and it has no worker to return to.
             std::process::exit(0);
         }
         // A destructor may unmap the signal stack and leave it installed.
@@ -484,7 +477,7 @@ impl Inner {
     }
 }
 
-/// Runs what must not unwind: beyond the root of a fiber's stack there is nobody who could catch it.
+/// Aborts on a panic, which must not unwind past the root of a fiber's stack.
 fn or_abort(what: &str, f: impl FnOnce()) {
     if catch_unwind(AssertUnwindSafe(f)).is_err() {
         eprintln!("squall: {what}, aborting");
@@ -492,11 +485,10 @@ fn or_abort(what: &str, f: impl FnOnce()) {
     }
 }
 
-/// A fiber in hand, to be run or queued. The register keeps it alive: a fiber stays there until it has ended, and it does not end
-/// while somebody else has it in hand.
+/// The exclusive right to run or queue a fiber. The registry keeps the fiber alive meanwhile.
 pub(crate) struct Runnable(NonNull<Inner>);
 
-// SAFETY: `Inner` may be shared between threads, and possession may be handed over by any means that orders memory.
+// SAFETY: `Inner` is `Sync`, and any transfer that orders memory may pass the right on.
 unsafe impl Send for Runnable {}
 
 impl core::ops::Deref for Runnable {
@@ -510,7 +502,7 @@ impl core::ops::Deref for Runnable {
 
 impl Runnable {
     /// # Safety
-    /// The caller has the fiber in hand, by rule 2 at the top of this file, and it is in the register.
+    /// The fiber is registered, and the caller has exclusive access (rule 2).
     #[inline(always)]
     pub(crate) unsafe fn new(fiber: &Inner) -> Self {
         Self(NonNull::from(fiber))
@@ -529,25 +521,21 @@ impl Runnable {
         self.0.as_ptr()
     }
 
-    /// The address, for what lives as long as the fiber runs.
     #[inline(always)]
     pub(crate) fn as_ptr(&self) -> *const Inner {
         self.0.as_ptr()
     }
 
-    /// A reference for what may outlive the possession.
     fn to_reference(&self) -> FiberRef {
-        // SAFETY: the register's reference keeps it alive.
+        // SAFETY: the registry's reference keeps it alive.
         unsafe { FiberRef::from_borrowed(self.as_ptr()) }
     }
 
-    /// A waker for the wait that the fiber has begun, for the worker that sets its timer.
     pub(crate) fn waker_of_current_wait(&self) -> Waker {
         Waker { fiber: self.to_reference(), generation: self.state.generation() }
     }
 
-    /// Called by the worker once the fiber has switched away with [`Suspend::Wait`]: from now on whoever ends the wait has the
-    /// fiber in hand. Gives it back if the wait has ended meanwhile.
+    /// Gives up exclusive access after [`Suspend::Wait`]. Returns it if the wait has already ended.
     pub(crate) fn park(self) -> Option<Self> {
         (!self.state.park()).then_some(self)
     }
@@ -557,23 +545,23 @@ impl FiberRef {
     /// Called by the worker that has retired the fiber.
     #[inline]
     pub(crate) fn end(self, shared: &Shared) {
-        // SAFETY: if it was detached before it ended, nobody but this worker has a turn any more.
+        // SAFETY: if it was detached before it ended, only this worker can reach the result.
         if self.completion.set() && unsafe { self.task.has_result() } {
             self.drop_result_in_a_fiber(shared);
         }
     }
 
-    /// It was detached after its own last look. The result's destructor is user code, which may wait, and the worker must not.
+    /// For a fiber detached after its own last check. A destructor may wait; the worker must not.
     #[cold]
     fn drop_result_in_a_fiber(self, shared: &Shared) {
         // On the same worker: the result of a local fiber may not leave it.
         let worker = self.home.load(Ordering::Relaxed);
-        // SAFETY: this is the last turn.
+        // SAFETY: no other code uses the task any more.
         shared.run_in_a_fiber(worker, move || unsafe { self.task.drop_result() });
     }
 }
 
-/// Aborts the process if a panic passes it, with what that would mean.
+/// Aborts the process with this message if a panic drops it.
 pub(crate) struct AbortOnUnwind(pub(crate) &'static str);
 
 impl Drop for AbortOnUnwind {
@@ -587,30 +575,30 @@ impl Drop for AbortOnUnwind {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // A stack on which frames still stand leaks, with all that they own: nothing can unwind it from here.
+        // A stack with live frames leaks with all they own: nothing can unwind it from here.
         if let Some(locals) = self.locals.get() {
-            // What is still there belongs to a fiber that has not ended, or was made while its thread-locals were destroyed.
+            // Left by an unfinished fiber, or created by a thread-local's destructor.
             locals.leak();
         }
     }
 }
 
-/// A handle to a fiber; cheap to clone, and no reason for the fiber to live on.
+/// A handle to a fiber. It is cheap to clone and does not delay the fiber's end.
 #[derive(Clone)]
 pub struct Fiber(pub(crate) FiberRef);
 
 impl Fiber {
-    /// Unique in the process, never reused.
+    /// Returns an id that the process never reuses.
     pub fn id(&self) -> u64 {
         self.0.id
     }
 
-    /// The name given to [`crate::Builder::name`].
+    /// Returns the name given to [`crate::Builder::name`].
     pub fn name(&self) -> Option<&str> {
         self.0.name.as_deref()
     }
 
-    /// Lets the fiber's current or next [`crate::park`] return. Several calls before that count as one.
+    /// Ends the fiber's current or next [`crate::park`]. Calls do not accumulate.
     ///
     /// # Blocking
     /// Never.
@@ -618,9 +606,9 @@ impl Fiber {
         self.0.unpark();
     }
 
-    /// Cancels the fiber, for good: the call that it waits in, and every later one that would wait, returns an error (hooked
-    /// calls `ECANCELED`) or early (sleeps, [`crate::park`]). Code inside [`crate::shield`] does not notice; neither do waits that
-    /// know no errors: locks of std and parking_lot, joins, calls on the blocking pool that have begun.
+    /// Cancels the fiber permanently. Its current wait and all later ones fail (hooked calls with
+    /// `ECANCELED`) or return early (sleeps, [`crate::park`]). This excludes [`crate::shield`] and
+    /// waits that cannot fail: std and parking_lot locks, joins, started blocking-pool calls.
     ///
     /// # Blocking
     /// Never.
@@ -638,11 +626,11 @@ impl fmt::Debug for Fiber {
     }
 }
 
-/// The fiber that is running: what hooks and primitives need of it, at the price of one thread-local read.
+/// The running fiber, as hooks and synchronisation primitives see it.
 #[derive(Clone, Copy)]
 pub struct Current<'a> {
     inner: &'a FiberRef,
-    /// It means "this fiber", so it must not be given to another.
+    /// Valid only inside the fiber that it names.
     _not_send: PhantomData<*const ()>,
 }
 
@@ -661,7 +649,7 @@ impl<'a> Current<'a> {
         self.inner
     }
 
-    /// Makes the fiber stay on the worker that it runs on; says which that is.
+    /// Pins the fiber to its current worker and returns that worker's index.
     pub(crate) fn stay(self) -> usize {
         assert!(
             !self.inner.dedicated.is_active.get(),
@@ -672,23 +660,23 @@ impl<'a> Current<'a> {
         self.inner.home.load(Ordering::Relaxed)
     }
 
-    /// For the hook layer: counts a call that it serves.
+    /// Counts a call that the hooks serve.
     #[inline(always)]
     pub fn count_hook_hit(self) {
         self.inner.hooks.hit();
     }
 
-    /// For the hook layer: counts a call that goes straight to libc, because the fiber must not be suspended now.
+    /// Counts a hooked call that goes to libc because the fiber cannot suspend.
     pub fn count_hook_bypass(self) {
         crate::metrics::count_hook_bypass();
     }
 
-    /// A handle that others may keep.
+    /// Returns a handle that other threads may keep.
     pub fn handle(self) -> Fiber {
         Fiber(self.inner.clone())
     }
 
-    /// Unique in the process, never reused.
+    /// Returns [`Fiber::id`].
     pub fn id(self) -> u64 {
         self.inner.id
     }
@@ -698,22 +686,22 @@ impl<'a> Current<'a> {
         self.inner.tls == Tls::Private
     }
 
-    /// Whether it may switch away now. Not while it unwinds a panic on thread-locals that it shares: the next fiber of the
-    /// worker would find itself panicking. Nor in a signal handler.
+    /// Whether it may suspend. It may not in a signal handler, nor while it panics with shared TLS:
+    /// the worker's next fiber would appear to panic too.
     #[inline]
     pub fn may_suspend(self) -> bool {
         (self.has_private_tls() || !std::thread::panicking()) && !self.is_in_signal_handler()
     }
 
-    /// What [`crate::Builder::extension`] attached to this fiber or to the one that spawned it, else what the creator of the
-    /// scheduler attached to that: the seam through which the hook layer finds its operating system.
+    /// Returns its own or inherited [`crate::Builder::extension`], else the scheduler's. The hooks
+    /// find their operating system through it.
     #[inline]
     pub fn extension(self) -> Option<&'static (dyn Any + Send + Sync)> {
         self.inner.extension
     }
 
-    /// Begins a wait: hand the wakers to whatever will end it, check once more that it has not happened yet, then
-    /// [`Wait::block`]. `kind` and `detail` are for people who list fibers.
+    /// Begins a wait. Register its wakers, check the condition again, then call [`Wait::block`].
+    /// Dumps show `kind` and `detail`.
     #[inline]
     pub fn begin_wait(self, kind: WaitKind, detail: u64) -> Wait<'a> {
         let inner = self.inner;
@@ -722,7 +710,7 @@ impl<'a> Current<'a> {
         Wait { current: self, generation: inner.state.begin(), listens: false }
     }
 
-    /// As [`Current::begin_wait`], for a wait to be ended by [`Wait::block_interruptible`], which then costs less.
+    /// Like [`Current::begin_wait`], but makes [`Wait::block_interruptible`] cheaper.
     #[inline]
     pub fn begin_interruptible_wait(self, kind: WaitKind, detail: u64) -> Wait<'a> {
         let inner = self.inner;
@@ -751,15 +739,15 @@ impl<'a> Current<'a> {
         }
         let wait = self.begin_wait(WaitKind::Park, 0);
         inner.park_generation.store(wait.generation, Ordering::SeqCst);
-        // An unpark between the first look and the line above has left its token but found no generation.
+        // An `unpark` since the first check has left its token but found no generation.
         if inner.unpark_token.load(Ordering::SeqCst) {
             wait.abandon();
         } else {
             wait.block_interruptible(deadline);
         }
-        // An unpark that still reads it wakes a wait that is over, which does nothing.
+        // An `unpark` that still reads the old generation has no effect.
         inner.park_generation.store(0, Ordering::Relaxed);
-        // A swap, not a store: taking a token away means seeing what its giver wrote before.
+        // A swap, not a store: it must acquire what the unparker wrote.
         inner.unpark_token.swap(false, Ordering::SeqCst);
     }
 }
@@ -770,24 +758,23 @@ impl<'a> Current<'a> {
 pub struct Wait<'a> {
     current: Current<'a>,
     generation: u64,
-    /// Cancellation ends it already.
+    /// Cancellation was enabled when the wait began.
     listens: bool,
 }
 
 impl Wait<'_> {
-    /// Something that ends this wait, from any thread. Harmless once the wait is over.
+    /// Returns a waker that ends this wait from any thread, and does nothing afterwards.
     #[inline]
     pub fn waker(&self) -> Waker {
         Waker { fiber: self.current.inner.clone(), generation: self.generation }
     }
 
-    /// As [`Wait::waker`], at the price of no atomic operation, and kept valid by its user.
     #[inline]
     pub(crate) fn uncounted_waker(&self) -> UncountedWaker {
         UncountedWaker { fiber: self.current.inner.as_ptr(), generation: self.generation }
     }
 
-    /// Waits until a waker fires or `deadline` passes. Nothing interrupts it: for waits whose callers know no errors.
+    /// Waits for a waker or `deadline`. Nothing interrupts it: for callers that cannot fail.
     ///
     /// # Blocking
     /// Suspends the fiber.
@@ -796,14 +783,12 @@ impl Wait<'_> {
         self.suspend(deadline)
     }
 
-    /// As [`Wait::block`], but cancelling the fiber ends it with [`Wake::Cancelled`], and the deadline of an enclosing
-    /// [`crate::with_deadline`] with [`Wake::Expired`]; at once, if that has already happened. Not inside [`crate::shield`].
-    ///
-    /// The wakers are where they were: the caller takes them out, as after [`Wake::TimedOut`].
+    /// Like [`Wait::block`], but also returns [`Wake::Cancelled`] if the fiber is or gets
+    /// cancelled, and [`Wake::Expired`] after a [`crate::with_deadline`]. A [`crate::shield`] hides
+    /// both. The caller then unregisters its wakers, as after [`Wake::TimedOut`].
     ///
     /// # Blocking
-    /// Suspends the fiber, also if the wait ends at once: code that does not heed interruptions and tries again and again must
-    /// leave the others of its worker their turn.
+    /// Suspends the fiber even if already interrupted, so a retry loop cannot starve other fibers.
     #[inline(always)]
     pub fn block_interruptible(self, deadline: Option<Instant>) -> Wake {
         let limits = self.current.inner.limits.get();
@@ -858,7 +843,7 @@ impl Wait<'_> {
         inner.state.outcome().expect("a worker runs a fiber again when its wait has ended")
     }
 
-    /// Ends the wait without waiting. Says whether a waker had fired already.
+    /// Ends the wait without suspending. Returns whether a waker had fired.
     pub fn abandon(self) -> bool {
         self.current.inner.state.abandon(self.generation)
     }
@@ -885,8 +870,8 @@ impl Waker {
         self.fiber.id
     }
 
-    /// Ends the wait, if it is not over. True if it was this call that did. [`Wake::TimedOut`] is for timers, [`Wake::Cancelled`]
-    /// and [`Wake::Expired`] for the runtime.
+    /// Ends the wait; returns false if it was over. [`Wake::TimedOut`] is reserved for timers,
+    /// [`Wake::Cancelled`] and [`Wake::Expired`] for the runtime.
     ///
     /// # Blocking
     /// Never.
@@ -905,7 +890,7 @@ impl Waker {
     }
 }
 
-/// A [`Waker`] that does not keep the fiber's memory.
+/// A [`Waker`] without a reference count, which saves its atomic operations.
 pub(crate) struct UncountedWaker {
     fiber: *const Inner,
     generation: u64,
@@ -915,19 +900,14 @@ pub(crate) struct UncountedWaker {
 unsafe impl Send for UncountedWaker {}
 
 impl UncountedWaker {
-    /// As [`Waker::wake`].
-    ///
     /// # Safety
     /// The fiber does not end before this call has ended its wait, or has returned false.
-    ///
-    /// # Blocking
-    /// Never.
     #[inline]
     pub(crate) unsafe fn wake(self, reason: Wake) -> bool {
-        // SAFETY: the fiber is alive until the word has changed, and the word is the last of it that is looked at...
+        // SAFETY: the fiber lives until its state changes, which is this call's last access.
         let woken = unsafe { (*self.fiber).state.wake(self.generation, reason) };
         if woken == WakeResult::Schedule {
-            // SAFETY: ...unless it is in hand now, and so alive: ending the wait of a parked fiber takes it in hand.
+            // SAFETY: waking a parked fiber gives exclusive access, so it is still alive.
             Shared::make_runnable(unsafe { Runnable::new(&*self.fiber) });
         }
         woken != WakeResult::Stale

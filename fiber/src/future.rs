@@ -1,7 +1,4 @@
-//! Where fibers meet futures: a fiber can wait for a future, and a future for a fiber.
-//!
-//! There is no executor here. [`block_on`] polls one future in the caller, and whatever executor polls a
-//! [`JoinHandle`] is woken when the fiber has ended.
+//! Lets a fiber wait for a future ([`block_on`]) and any executor await a [`JoinHandle`].
 
 use crate::context::{with_current, with_worker};
 use crate::fiber::{WaitKind, Wake, Waker};
@@ -30,8 +27,7 @@ use std::thread;
 /// ```
 ///
 /// # Blocking
-/// Suspends the calling fiber while the future waits; outside a fiber, blocks the thread. Nothing interrupts that: a future has no
-/// error for it.
+/// Suspends the fiber or blocks the thread. Nothing interrupts the wait.
 pub fn block_on<F: IntoFuture>(future: F) -> F::Output {
     let mut future = pin!(future.into_future());
     let signal = Arc::new(Signal { state: AtomicU32::new(EMPTY), fiber: Lock::new(None) });
@@ -46,13 +42,11 @@ pub fn block_on<F: IntoFuture>(future: F) -> F::Output {
 }
 
 const EMPTY: u32 = 0;
-/// A wake-up that nobody has waited for yet.
 const NOTIFIED: u32 = 1;
-/// The waiter sleeps, or is about to: if it is a fiber, its waker is there.
+/// The waiter sleeps or is about to. A fiber has stored its waker.
 const SLEEPING: u32 = 2;
 
-/// The wake-ups of one [`block_on`]. Not the fiber's or thread's park token: the future's own code may park, and would take
-/// wake-ups that are not for it.
+/// The wake-ups of one [`block_on`]. Not the park token, which the future's own code may consume.
 struct Signal {
     state: AtomicU32,
     fiber: Lock<Option<Waker>>,
@@ -60,7 +54,7 @@ struct Signal {
 
 impl Signal {
     fn wait(&self) {
-        // From `EMPTY` to `EMPTY` by way of `NOTIFIED`: whatever was written before the wake-up is seen after this.
+        // Acquires what was written before the wake-up.
         while self.state.swap(EMPTY, Ordering::Acquire) != NOTIFIED {
             let fall_asleep = || {
                 self.state
@@ -78,7 +72,7 @@ impl Signal {
                     }
                 }
                 _ => {
-                    // Of an earlier wait, from before the fiber began to panic.
+                    // Clears the waker of a wait from before the fiber began to panic.
                     *self.fiber.lock() = None;
                     if fall_asleep() {
                         sys::futex_wait(&self.state, SLEEPING, None);
@@ -125,8 +119,8 @@ impl<T> Future for JoinHandle<T> {
     }
 }
 
-/// Wakes a task whose fiber has ended. An executor's wake-up may take a lock, and the lock may be held by a fiber of this worker: so
-/// neither the worker's own loop may wait for it, nor a fiber that has taken the ended one's place and not begun yet.
+/// Wakes a task that awaits a fiber. The executor may take a lock that a fiber of this worker
+/// holds, and the worker must not wait for it. So a new fiber makes the call.
 pub(crate) fn wake_task(waker: task::Waker) {
     with_worker(|worker| match worker {
         Some((shared, worker)) => shared.run_in_a_fiber(worker.index, || waker.wake()),

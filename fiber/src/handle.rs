@@ -1,4 +1,4 @@
-//! The `std::thread`-shaped API: `spawn`, `Builder`, `JoinHandle`, and what a fiber does to itself.
+//! The API that mirrors `std::thread`: `spawn`, `Builder`, `JoinHandle`, `sleep` and `park`.
 
 use crate::context::with_current;
 use crate::fiber::{Current, Fiber, Tls, WaitKind};
@@ -13,7 +13,7 @@ use core::marker::PhantomData;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How a fiber is made; mirrors `std::thread::Builder`.
+/// Configures a new fiber; mirrors `std::thread::Builder`.
 ///
 /// ```
 /// let handle = squall_fiber::Builder::new().name("adder").stack_bytes(64 * 1024).spawn(|| 1 + 1);
@@ -47,7 +47,7 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// The defaults: no name, 256 KiB of stack, private thread-locals, any worker.
+    /// Starts with no name, 256 KiB of stack, private thread-locals and any worker.
     pub fn new() -> Self {
         Self {
             name: None,
@@ -65,13 +65,14 @@ impl Builder {
         self
     }
 
-    /// Bytes of stack, rounded up to a power of two between 16 KiB and 1 GiB. Only what is touched takes memory.
+    /// Sets the stack size, rounded up to a power of two from 16 KiB to 1 GiB. Only touched pages
+    /// take memory.
     pub fn stack_bytes(mut self, bytes: usize) -> Self {
         self.stack_bytes = bytes;
         self
     }
 
-    /// What kind of thread-locals it has.
+    /// Selects private or shared thread-locals.
     pub fn tls(mut self, tls: Tls) -> Self {
         self.tls = tls;
         self
@@ -83,14 +84,13 @@ impl Builder {
         self
     }
 
-    /// Attaches something that the fiber, and every fiber that it spawns in turn, finds with [`crate::Current::extension`]; without
-    /// it that is what the spawning fiber finds, or the scheduler's own.
+    /// Sets [`crate::Current::extension`] for the fiber and its descendants.
     pub fn extension(mut self, extension: &'static (dyn Any + Send + Sync)) -> Self {
         self.extension = Some(extension);
         self
     }
 
-    /// Starts the fiber: in the caller's scheduler, or outside any fiber in the process's default one.
+    /// Starts the fiber in the caller's scheduler, or in the default one outside a fiber.
     ///
     /// # Panics
     /// When the default scheduler is needed and cannot be started.
@@ -109,7 +109,7 @@ impl Builder {
 }
 
 impl Builder {
-    /// As [`spawn_local`], with what this builder sets but for the worker, which is the caller's.
+    /// Like [`spawn_local`], with this builder's settings except the worker.
     ///
     /// # Panics
     /// Outside a fiber, and in a fiber with a dedicated thread.
@@ -121,7 +121,7 @@ impl Builder {
         F: FnOnce() -> T + 'static,
         T: 'static,
     {
-        // What the two share must not be used by two threads at once, so neither of them may leave this one.
+        // Both fibers stay on this thread, because they share values that are not `Send`.
         let worker = with_current(|current| current.map(Current::stay));
         self.worker = Some(worker.expect("a local fiber is spawned by a fiber"));
         let f = move || {
@@ -134,11 +134,11 @@ impl Builder {
     }
 }
 
-/// Starts a fiber that shares what is not `Send` with its spawner: an `Rc`, a `RefCell` behind it. Both stay on the worker that the
-/// spawner runs on, for good, so they never run at the same time.
+/// Starts a fiber that may share values that are not `Send`, such as an `Rc`, with its spawner.
+/// Both stay on the spawner's worker permanently, so they never run in parallel.
 ///
-/// They are two threads nonetheless to code that asks: each has its own thread-locals, unless it is a [`Tls::Shared`] fiber. Do not
-/// pass on what is not `Send` because it stands for the state of a thread-local.
+/// Each still has its own thread-locals, except with [`Tls::Shared`]. Do not share a value that is
+/// not `Send` because it refers to a thread-local.
 ///
 /// ```
 /// use std::cell::RefCell;
@@ -247,10 +247,8 @@ impl<T> JoinHandle<T> {
         unsafe { self.take_result() }.expect("a fiber that has ended has left its result")
     }
 
-    /// `None` if it has been taken before.
-    ///
     /// # Safety
-    /// The fiber has ended, and nobody else calls this at the same time.
+    /// The fiber has ended, and there is no concurrent call.
     pub(crate) unsafe fn take_result(&self) -> Option<thread::Result<T>> {
         // SAFETY: by the contract, and `T` is the fiber's result by the contract of `new`.
         unsafe { self.fiber.0.task.take_result() }
@@ -261,8 +259,7 @@ impl<T> JoinHandle<T> {
         self.fiber.0.completion.is_done()
     }
 
-    /// As [`Fiber::cancel`]: the fiber's current or next wait, and all later ones, end with an error. Join it to know when it
-    /// has ended.
+    /// Calls [`Fiber::cancel`]. Join the fiber to wait for its end.
     ///
     /// ```
     /// let fiber = squall_fiber::spawn(|| squall_fiber::sleep(std::time::Duration::from_secs(3600)));
@@ -276,13 +273,13 @@ impl<T> JoinHandle<T> {
         self.fiber.cancel();
     }
 
-    /// The fiber itself.
+    /// Returns a handle to the fiber.
     pub fn fiber(&self) -> &Fiber {
         &self.fiber
     }
 }
 
-/// The calling fiber, or `None` in a plain thread.
+/// Returns the calling fiber, or `None` in a plain thread.
 pub fn current() -> Option<Fiber> {
     with_current(|current| current.map(|current| current.handle()))
 }
@@ -299,11 +296,10 @@ pub fn yield_now() {
     });
 }
 
-/// Sleeps at least `duration`; outside a fiber, sleeps the thread. A fiber that is cancelled, or whose
-/// [`with_deadline`](crate::with_deadline) has passed, is woken early.
+/// Sleeps for `duration`. Cancellation and [`crate::with_deadline`] end a fiber's sleep early.
 ///
 /// # Blocking
-/// Suspends the fiber.
+/// Suspends the fiber or blocks the thread.
 pub fn sleep(duration: Duration) {
     with_current(|current| match current {
         Some(current) if current.may_suspend() => {
@@ -317,9 +313,9 @@ pub fn sleep(duration: Duration) {
     });
 }
 
-/// Waits for [`Fiber::unpark`]; returns at once if that was called since the last `park`. Outside a fiber, parks the thread.
-/// Like `std::thread::park` it may return early: when the fiber is cancelled or its [`with_deadline`](crate::with_deadline) has
-/// passed, and in a [`Tls::Shared`] fiber that unwinds a panic, always.
+/// Waits for [`Fiber::unpark`], unless that was called since the last `park`. Outside a fiber,
+/// parks the thread. Returns early after cancellation or a [`crate::with_deadline`], and while a
+/// [`Tls::Shared`] fiber panics.
 ///
 /// # Blocking
 /// Suspends the fiber.

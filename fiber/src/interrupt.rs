@@ -1,16 +1,14 @@
-//! Cancellation and deadlines: what ends a fiber's waits from outside, and what keeps them from being ended.
+//! Cancellation, deadlines and shields.
 //!
-//! Nothing is ever unwound by force. An interruption makes the wait that a fiber is in, or the next one it begins, end with a
-//! reason of its own; the caller of the wait turns that into an error, and the code in the fiber returns it as any other.
-//!
-//! The deadline and the shield are the fiber's own and need no synchronisation: only `cancel` reaches in from outside (see
-//! `State::listen` for how it meets a fiber that is about to wait).
+//! Nothing is unwound by force. An interruption ends the current or next wait, whose caller returns
+//! an ordinary error. Deadline and shield belong to the fiber and need no synchronisation. Only
+//! `cancel` comes from other threads; see `State::enable_cancel`.
 
 use crate::context::with_current;
 use crate::fiber::{Current, Inner, Wake};
 use std::time::{Duration, Instant};
 
-/// Why waits of a fiber end before their time.
+/// Why a fiber's waits end early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Interrupt {
     /// [`crate::JoinHandle::cancel`] or [`crate::Fiber::cancel`] was called.
@@ -28,16 +26,15 @@ impl From<Interrupt> for Wake {
     }
 }
 
-/// What a fiber's [`with_deadline`] and [`shield`] have set, restored by whoever set it.
+/// The current effect of [`with_deadline`] and [`shield`].
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Limits {
     /// The earliest deadline of the enclosing [`with_deadline`]s, up to the innermost shield.
     pub(crate) deadline: Option<Instant>,
-    /// In a [`shield`]: cancellation is not heard.
     pub(crate) shielded: bool,
 }
 
-/// Puts a fiber's limits back when dropped, also by a panic.
+/// Restores a fiber's limits when dropped, also by a panic.
 struct Restore<'a> {
     inner: &'a Inner,
     limits: Limits,
@@ -60,11 +57,11 @@ impl Drop for Restore<'_> {
     }
 }
 
-/// Calls `f` with a limit on how long it may wait: once `duration` has passed, the wait that the fiber is in and every further
-/// one inside `f` end with an error: hooked calls with `ETIMEDOUT`, sleeps early. Of nested deadlines the earliest counts.
+/// Calls `f` with a deadline for its waits. After `duration`, hooked calls that wait fail with
+/// `ETIMEDOUT` and sleeps return early. The earliest of nested deadlines applies.
 ///
-/// Computing is not interrupted, and neither are the waits that know no errors: locks of std and parking_lot, joins, calls on the
-/// blocking pool that have begun. Outside a fiber it only calls `f`.
+/// It interrupts neither computation nor waits that cannot fail: std and parking_lot locks, joins,
+/// started blocking-pool calls. Outside a fiber it only calls `f`.
 ///
 /// ```
 /// use std::time::{Duration, Instant};
@@ -95,15 +92,15 @@ pub fn with_deadline<T>(duration: Duration, f: impl FnOnce() -> T) -> T {
     )
 }
 
-/// Calls `f` deaf to cancellation and to the deadlines around it, so that cleaning up can still wait: flush a log, say goodbye
-/// to a peer. A [`with_deadline`] inside `f` counts. Outside a fiber it only calls `f`.
+/// Calls `f` with cancellation and outer deadlines disabled, so that cleanup code can still wait. A
+/// [`with_deadline`] inside `f` applies. Outside a fiber it only calls `f`.
 ///
 /// ```
 /// let fiber = squall_fiber::spawn(|| {
 ///     while !squall_fiber::is_cancelled() {
 ///         squall_fiber::park();
 ///     }
-///     // Without the shield this would return at once.
+///     // Without the shield this would return immediately.
 ///     squall_fiber::shield(|| squall_fiber::sleep(std::time::Duration::from_millis(1)));
 /// });
 /// fiber.cancel();
@@ -123,8 +120,7 @@ fn with_limits<T>(change: impl FnOnce(&mut Limits), f: impl FnOnce() -> T) -> T 
     })
 }
 
-/// Whether the calling fiber has been cancelled, also inside a [`shield`]: for code that computes without waiting. Always false
-/// outside a fiber.
+/// Whether the caller is a cancelled fiber, also inside a [`shield`]. For code that never waits.
 ///
 /// # Blocking
 /// Never.
@@ -133,8 +129,7 @@ pub fn is_cancelled() -> bool {
 }
 
 impl Current<'_> {
-    /// What would end an interruptible wait now, before it has begun: for calls that have no wait to be ended in, and refuse to
-    /// begin instead. A [`shield`] hides what is around it.
+    /// Returns what would end an interruptible wait now. For calls that cannot stop once started.
     pub fn interruption(self) -> Option<Interrupt> {
         let limits = self.inner().limits.get();
         if !limits.shielded && self.inner().state.is_cancelled() {

@@ -1,7 +1,8 @@
 //! Stackful fibers that are threads to every crate and to libc.
 //!
-//! This crate owns stacks, private thread-local storage, the scheduler with its timers, and the blocking pool.
-//! It does no I/O: `squall-iomanager` adds the reactor, `squall-hook` makes ordinary libc calls suspend fibers.
+//! This crate owns stacks, private thread-local storage, the scheduler with its timers, and the
+//! blocking pool. It does no I/O: `squall-iomanager` adds the reactor, `squall-hook` makes ordinary
+//! libc calls suspend fibers.
 //!
 //! ```
 //! use std::time::Duration;
@@ -19,8 +20,8 @@
 //! ```
 //!
 //! # Blocking
-//! Every public function says what it does when it has to wait: suspend the fiber, block the thread, or neither. All of them may
-//! be called from plain threads, too.
+//! Each public function that waits says whether it suspends the fiber or blocks the thread. Plain
+//! threads may call them too.
 
 mod arch;
 mod arena;

@@ -1,9 +1,6 @@
-//! Fiber-local storage: values that each fiber has its own of, whatever kind of thread-locals it has.
+//! Fiber-local storage, which unlike `thread_local!` also works with [`crate::Tls::Shared`].
 //!
-//! A fiber with private thread-locals can use `thread_local!`; in a [`crate::Tls::Shared`] fiber that is its worker's, shared with
-//! every other such fiber. The values here lie in the fiber itself. A plain thread has its own, too.
-//!
-//! Only the fiber itself touches its values, and drops them when it ends, before its thread-locals.
+//! Only the fiber accesses its values. It drops them when it ends, before its thread-locals.
 
 use crate::context::with_current;
 use core::any::Any;
@@ -12,10 +9,10 @@ use core::fmt;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use std::rc::Rc;
 
-/// How often values that were made by the destructors of others are dropped in turn; then they leak. As for pthread keys.
+/// Destructors may create values. Those left after this many rounds leak, as with pthread keys.
 const DROP_ROUNDS: usize = 4;
 
-/// A value per fiber, or per thread outside fibers: made when it is first used, dropped when the fiber ends. For statics.
+/// A static with one value per fiber or plain thread, created on first use and dropped at its end.
 ///
 /// ```
 /// use std::cell::Cell;
@@ -34,7 +31,7 @@ const DROP_ROUNDS: usize = 4;
 /// ```
 pub struct FiberLocal<T: 'static> {
     init: fn() -> T,
-    /// Its place among a fiber's values, plus one; 0 until it is first used.
+    /// Its index among a fiber's values, plus one; 0 before the first use.
     place: AtomicUsize,
 }
 
@@ -68,14 +65,14 @@ impl<T> fmt::Debug for FiberLocal<T> {
 }
 
 impl<T: 'static> FiberLocal<T> {
-    /// One whose values are made by `init`.
+    /// Creates a fiber-local whose values come from `init`.
     pub const fn new(init: fn() -> T) -> Self {
         Self { init, place: AtomicUsize::new(0) }
     }
 
-    /// Calls `f` with the value of the calling fiber, or of the thread outside a fiber. `f` may suspend the fiber.
+    /// Calls `f` with the calling fiber's or thread's value. `f` may suspend the fiber.
     ///
-    /// The destructors of fiber-locals may use other ones; a value that has been dropped is then made anew.
+    /// A destructor may use other fiber-locals. A value that was dropped is then created again.
     ///
     /// # Panics
     /// In a plain thread whose thread-locals have been destroyed.
@@ -88,7 +85,7 @@ impl<T: 'static> FiberLocal<T> {
         match self.place.load(Ordering::Relaxed) {
             0 => {
                 let place = PLACES.fetch_add(1, Ordering::Relaxed);
-                // Another thread that was faster decides; the place taken here stays empty.
+                // The index of a thread that loses the race stays unused.
                 match self.place.compare_exchange(0, place, Ordering::Relaxed, Ordering::Relaxed) {
                     Ok(_) => place - 1,
                     Err(theirs) => theirs - 1,
@@ -101,7 +98,7 @@ impl<T: 'static> FiberLocal<T> {
     fn value(&self) -> Rc<T> {
         let place = self.place();
         let value = with_locals(|locals| locals.get(place)).unwrap_or_else(|| {
-            // Not within `with_locals`: it may use others, and itself.
+            // Outside `with_locals`, because `init` may use fiber-locals.
             let value: Rc<dyn Any> = Rc::new((self.init)());
             with_locals(|locals| locals.put(place, Rc::clone(&value)));
             value
@@ -116,7 +113,7 @@ impl<T: 'static> FiberLocal<Cell<T>> {
         self.with(|cell| cell.set(value));
     }
 
-    /// A copy of the value.
+    /// Returns a copy of the value.
     pub fn get(&self) -> T
     where
         T: Copy,
@@ -132,7 +129,7 @@ impl<T: 'static> FiberLocal<Cell<T>> {
         self.with(Cell::take)
     }
 
-    /// Sets the value and returns the one before.
+    /// Sets the value and returns the old one.
     pub fn replace(&self, value: T) -> T {
         self.with(|cell| cell.replace(value))
     }
@@ -166,7 +163,7 @@ impl<T: 'static> FiberLocal<RefCell<T>> {
         self.with(RefCell::take)
     }
 
-    /// Sets the value and returns the one before.
+    /// Sets the value and returns the old one.
     ///
     /// # Panics
     /// When it is borrowed.
@@ -175,7 +172,7 @@ impl<T: 'static> FiberLocal<RefCell<T>> {
     }
 }
 
-/// The values of one fiber or thread, by place. Shared by `Rc`, so that none is dropped while [`FiberLocal::with`] uses it.
+/// The values of one fiber or thread. `Rc` keeps each alive during [`FiberLocal::with`].
 #[derive(Default)]
 pub(crate) struct Locals(RefCell<Vec<Option<Rc<dyn Any>>>>);
 
@@ -196,7 +193,7 @@ impl Locals {
         drop(before);
     }
 
-    /// Drops the values, in the fiber or thread whose they are.
+    /// Called by the fiber or thread that owns the values.
     pub(crate) fn drop_all(&self) {
         for _ in 0..DROP_ROUNDS {
             let values = self.0.take();
@@ -208,13 +205,12 @@ impl Locals {
         self.leak();
     }
 
-    /// Gives up what its fiber has not dropped: nobody else may.
+    /// Leaks the remaining values, which only their owner may drop.
     pub(crate) fn leak(&self) {
         core::mem::forget(self.0.take());
     }
 }
 
-/// A plain thread's.
 struct OfThread(Locals);
 
 impl Drop for OfThread {

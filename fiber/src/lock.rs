@@ -1,9 +1,8 @@
 //! The mutex that the runtime uses inside itself.
 //!
-//! Why not std's: a contended std mutex makes a futex call, and futex calls are hooked. A runtime lock that suspended the
-//! fiber which holds the scheduler's own state would deadlock the worker. This one sleeps the thread by a raw system call.
-//! Critical sections are a few instructions, must not suspend a fiber, and must not call user code.
-//! The program's allocator is user code: see [`crate::heap`].
+//! std's mutex makes hooked futex calls, and a fiber that suspends inside the scheduler deadlocks
+//! its worker. This one blocks the thread by a raw system call. Critical sections must be short and
+//! neither suspend nor call user code, including the program's allocator (see [`crate::heap`]).
 
 use crate::sys;
 use core::cell::UnsafeCell;
@@ -13,7 +12,7 @@ use core::sync::atomic::{AtomicU32, Ordering};
 const UNLOCKED: u32 = 0;
 const LOCKED: u32 = 1;
 const CONTENDED: u32 = 2;
-/// How often a waiter looks again before it sleeps: about a microsecond, longer than any critical section here.
+/// Spins before a waiter sleeps: about 1 µs, longer than any critical section.
 const SPINS: u32 = 100;
 
 thread_local! {
@@ -49,13 +48,13 @@ pub struct Lock<T> {
     value: UnsafeCell<T>,
 }
 
-// SAFETY: the lock hands out `&mut T` to one holder at a time, on any thread, so it needs no more than `T: Send`.
+// SAFETY: one thread at a time gets `&mut T`, so `T: Send` suffices.
 unsafe impl<T: Send> Send for Lock<T> {}
 // SAFETY: as above.
 unsafe impl<T: Send> Sync for Lock<T> {}
 
 impl<T> Lock<T> {
-    /// An unlocked lock.
+    /// Creates an unlocked lock.
     pub const fn new(value: T) -> Self {
         Self { state: AtomicU32::new(UNLOCKED), value: UnsafeCell::new(value) }
     }
@@ -105,14 +104,14 @@ pub struct Guard<'a, T> {
 impl<T> Deref for Guard<'_, T> {
     type Target = T;
     fn deref(&self) -> &T {
-        // SAFETY: the guard proves that this thread holds the lock, so nobody else has access until it is dropped.
+        // SAFETY: the guard holds the lock.
         unsafe { &*self.lock.value.get() }
     }
 }
 
 impl<T> DerefMut for Guard<'_, T> {
     fn deref_mut(&mut self) -> &mut T {
-        // SAFETY: as in `deref`, and `&mut self` keeps this the only reference made through the guard.
+        // SAFETY: the guard holds the lock and is borrowed mutably.
         unsafe { &mut *self.lock.value.get() }
     }
 }

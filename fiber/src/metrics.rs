@@ -1,7 +1,6 @@
-//! What the runtime counts, and how it is read.
+//! The runtime's counters and their snapshots.
 //!
-//! A worker's counters are written by its own thread alone, without atomic read-modify-write and in no cache line that others
-//! write; readers add them up. Nothing here may slow a switch down: it is loads and stores of hot lines.
+//! Only a worker's thread writes its counters, so a switch needs no read-modify-write for them.
 
 use crate::blocking;
 use crate::context;
@@ -13,26 +12,24 @@ use crate::watchdog;
 use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-/// What one worker counts. Each field is written by the worker's thread alone.
 #[derive(Debug, Default)]
 pub(crate) struct WorkerStats {
-    /// The coarse clock as of the worker's last look at it, in milliseconds.
+    /// The coarse clock at the last poll.
     now_ms: AtomicU64,
-    /// Fibers that are ready and pinned to it, as of its last look.
+    /// Ready pinned fibers at the last poll.
     pinned: AtomicUsize,
     hook_hits: AtomicU64,
     /// Written by the watchdog.
     pub(crate) incidents: AtomicU64,
 }
 
-/// An addition by the only thread that writes.
+/// Adds to a counter that has a single writer.
 #[inline(always)]
 fn add(counter: &AtomicU64, count: u64) {
     counter.store(counter.load(Ordering::Relaxed) + count, Ordering::Relaxed);
 }
 
 impl WorkerStats {
-    /// Called by the worker now and then, and after every sleep, with the number of fibers that are ready and pinned to it.
     pub(crate) fn refresh(&self, pinned: usize) {
         self.now_ms.store(coarse_now_ms(), Ordering::Relaxed);
         self.pinned.store(pinned, Ordering::Relaxed);
@@ -42,13 +39,12 @@ impl WorkerStats {
         self.pinned.load(Ordering::Relaxed)
     }
 
-    /// The time of the last [`WorkerStats::refresh`].
     #[inline(always)]
     pub(crate) fn now_ms(&self) -> u64 {
         self.now_ms.load(Ordering::Relaxed)
     }
 
-    /// Takes over what a fiber has counted, which does not run now.
+    /// Collects the counts of a suspended fiber.
     #[inline(always)]
     pub(crate) fn absorb(&self, hooks: &HookCounts) {
         let hits = hooks.hits.load(Ordering::Relaxed);
@@ -59,7 +55,7 @@ impl WorkerStats {
     }
 }
 
-/// Hooked calls of one fiber. Written by the fiber while it runs, emptied by its worker when it does not.
+/// Hooked calls of one fiber. The fiber counts; its worker resets them between turns.
 #[derive(Debug, Default)]
 pub(crate) struct HookCounts {
     hits: AtomicU64,
@@ -80,7 +76,7 @@ pub(crate) fn count_hook_bypass() {
     HOOK_BYPASSES.fetch_add(1, Ordering::Relaxed);
 }
 
-/// The kernel's clock that is read without looking at the hardware: a few nanoseconds, exact to a few milliseconds.
+/// Reads the coarse clock: it costs a few nanoseconds and is exact to a few milliseconds.
 pub(crate) fn coarse_now_ms() -> u64 {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: fills the struct that it is given.
@@ -90,7 +86,7 @@ pub(crate) fn coarse_now_ms() -> u64 {
 
 static SCHEDULERS: Lock<heap::Vec<Weak<Shared>>> = Lock::new(heap::vec());
 
-/// Makes a scheduler known to those who look at the whole process.
+/// Adds a scheduler to [`schedulers`].
 pub(crate) fn register(shared: &Arc<Shared>) {
     let mut schedulers = SCHEDULERS.lock();
     // The last weak reference frees memory, so it is dropped after the lock.
@@ -100,12 +96,12 @@ pub(crate) fn register(shared: &Arc<Shared>) {
     drop(schedulers);
 }
 
-/// The schedulers of the process, in the order in which they were made.
+/// Returns the schedulers of the process, oldest first.
 pub(crate) fn schedulers() -> heap::Vec<Arc<Shared>> {
     heap::collect(SCHEDULERS.lock().iter().filter_map(Weak::upgrade))
 }
 
-/// Counters of one worker since its start, and how long its queues are now.
+/// One worker's counters since its start, and its current queue lengths.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WorkerMetrics {
@@ -119,13 +115,13 @@ pub struct WorkerMetrics {
     pub steals: u64,
     /// Timers that are set.
     pub timers: usize,
-    /// Hooked calls in a fiber that the hook layer served. Those that a fiber has made since its last wait are not in it yet.
+    /// Calls that the hooks served, up to each fiber's last wait.
     pub hook_hits: u64,
-    /// Times that the watchdog found a fiber which kept it for too long.
+    /// Long-running fibers that the watchdog has reported.
     pub watchdog_incidents: u64,
 }
 
-/// Counters of a scheduler since its start; where the same name is in [`WorkerMetrics`], the sum over its workers.
+/// A scheduler's counters since its start. Those named as in [`WorkerMetrics`] are sums.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SchedulerMetrics {
@@ -133,7 +129,7 @@ pub struct SchedulerMetrics {
     pub fibers_live: usize,
     /// Fibers that have been spawned.
     pub fibers_spawned: u64,
-    /// Fibers that are ready to run, with those that no worker has taken yet.
+    /// Ready fibers, including those that no worker has taken yet.
     pub run_queue: usize,
     /// Switches into a fiber.
     pub switches: u64,
@@ -147,19 +143,19 @@ pub struct SchedulerMetrics {
     pub hook_hits: u64,
     /// See [`WorkerMetrics::watchdog_incidents`].
     pub watchdog_incidents: u64,
-    /// One by one.
+    /// By worker index.
     pub workers: Vec<WorkerMetrics>,
 }
 
-/// The blocking pool: threads for calls that nothing can make non-blocking.
+/// Counters of the blocking pool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BlockingMetrics {
     /// Calls that wait for a thread.
     pub queued: usize,
-    /// Its threads.
+    /// Busy and idle threads.
     pub threads: usize,
-    /// Calls that were handed to it.
+    /// Calls since the start.
     pub calls: u64,
 }
 
@@ -167,19 +163,19 @@ pub struct BlockingMetrics {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Metrics {
-    /// One by one, in the order in which they were made.
+    /// Oldest first.
     pub schedulers: Vec<SchedulerMetrics>,
-    /// See there.
+    /// Summed over all lanes.
     pub blocking: BlockingMetrics,
-    /// Stacks that exist, in use or pooled. Only what a fiber has touched of one takes memory.
+    /// Stacks in use or pooled. Only their touched pages take memory.
     pub stacks_mapped: usize,
     /// Address space of those stacks.
     pub stack_bytes_mapped: usize,
     /// See [`stack_high_water_bytes`](crate::stack_high_water_bytes).
     pub stack_high_water_bytes: usize,
-    /// Times that the watchdog found a fiber which kept its worker for too long.
+    /// Long-running fibers that the watchdog has reported.
     pub watchdog_incidents: u64,
-    /// Hooked calls in a fiber that went straight to libc, because the fiber must not be suspended where it is.
+    /// Hooked calls that went to libc because the fiber could not suspend.
     pub hook_bypasses: u64,
 }
 
@@ -213,7 +209,7 @@ pub(crate) fn of_scheduler(shared: &Shared) -> SchedulerMetrics {
     total
 }
 
-/// The counters of every scheduler in the process, the blocking pool and the stacks.
+/// Returns the counters of all schedulers, the blocking pool and the stacks.
 ///
 /// ```
 /// squall_fiber::spawn(|| ()).join().unwrap();
@@ -236,7 +232,7 @@ pub fn metrics() -> Metrics {
     }
 }
 
-/// The counters of the scheduler that the caller runs in; zeroes outside a fiber.
+/// Returns the counters of the caller's scheduler; zeroes outside a fiber.
 pub fn current_metrics() -> SchedulerMetrics {
     context::with_scheduler(|shared| shared.map_or_else(Default::default, of_scheduler))
 }

@@ -1,8 +1,7 @@
-//! The report of a stack overflow: a SIGSEGV handler that recognises the guard page of the running fiber.
+//! Reports stack overflows from a SIGSEGV handler that recognises the running fiber's guard page.
 //!
-//! It runs on the worker's alternate signal stack and may not allocate or lock. Names of functions need both, so it leaves them to
-//! the observer (`watchdog.rs`) and waits for that, though not for ever: the fiber that overflowed may hold the very lock that the
-//! observer needs. If so, the report has addresses instead.
+//! The handler must not allocate or lock, so the watchdog thread resolves the function names. The
+//! fiber may hold a lock that the watchdog needs: after a timeout the handler prints raw addresses.
 
 use crate::arch;
 use crate::backtrace::{Backtrace, Chain, Names};
@@ -17,14 +16,14 @@ use std::io::Write;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// Calls that the report shows: enough for the cycle of a recursion, and for where it began.
+/// Calls to print: enough for the cycle of a recursion and for its origin.
 const INNERMOST: usize = 16;
 const OUTERMOST: usize = 16;
-/// How long the observer may take: it reads the program's debug information.
+/// Time for the watchdog to read the debug information.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(5);
 
 static PREVIOUS: OnceLock<libc::sigaction> = OnceLock::new();
-/// Where the program, or the library that this code is in, is loaded: what a raw address is relative to.
+/// Base of the module that contains this code. Raw addresses are printed relative to it.
 static LOAD_ADDRESS: AtomicUsize = AtomicUsize::new(0);
 
 const NONE: u32 = 0;
@@ -32,19 +31,19 @@ const WALKING: u32 = 1;
 const WALKED: u32 = 2;
 const NAMED: u32 = 3;
 
-/// The stack that has overflowed. The process ends with the first.
+/// The first overflow, which ends the process.
 struct Report {
     state: AtomicU32,
     chain: UnsafeCell<Chain>,
 }
 
-// SAFETY: the chain belongs to the handler that has set WALKING; from WALKED on everybody may read it.
+// SAFETY: the handler that sets WALKING owns the chain. From WALKED on it is read-only.
 unsafe impl Sync for Report {}
 
 static REPORT: Report =
     Report { state: AtomicU32::new(NONE), chain: UnsafeCell::new(Chain::new()) };
 
-/// Puts the handler in front of the one that is there (std's, usually), which gets every other fault.
+/// Installs the handler. The previous one, usually std's, gets all other faults.
 pub(crate) fn install_handler() {
     // SAFETY: fills the struct that it is given.
     unsafe {
@@ -54,7 +53,8 @@ pub(crate) fn install_handler() {
         }
     }
     let mut previous = MaybeUninit::<libc::sigaction>::zeroed();
-    // SAFETY: an all-zero sigaction is valid; the handler has the signature that SA_SIGINFO asks for.
+    // SAFETY: an all-zero sigaction is valid; the handler has the signature that SA_SIGINFO asks
+    // for.
     unsafe {
         if libc::sigaction(libc::SIGSEGV, core::ptr::null(), previous.as_mut_ptr()) != 0 {
             return;
@@ -94,7 +94,7 @@ extern "C" fn on_fault(_signal: c_int, info: *mut libc::siginfo_t, context: *mut
         let top = fiber.trace.stack_top();
         // SAFETY: the kernel has passed the context.
         let at = unsafe { arch::interrupted_registers(context) };
-        // SAFETY: the state says that the chain is this handler's; from above the guard up to its top the stack is readable.
+        // SAFETY: this handler has set WALKING. The stack is readable above its guard.
         let chain = unsafe {
             let chain = &mut *REPORT.chain.get();
             chain.walk(at, true, guard.end..top);
@@ -116,7 +116,7 @@ extern "C" fn on_fault(_signal: c_int, info: *mut libc::siginfo_t, context: *mut
         // SAFETY: abort is async-signal-safe.
         unsafe { libc::abort() };
     });
-    // Not ours: with the previous handler back in place the faulting instruction runs again and faults into it.
+    // Not a fiber's overflow: the instruction faults again, into the previous handler.
     if let Some(previous) = PREVIOUS.get() {
         // SAFETY: what sigaction itself reported when the handler was installed.
         unsafe { libc::sigaction(libc::SIGSEGV, previous, core::ptr::null_mut()) };
@@ -125,7 +125,7 @@ extern "C" fn on_fault(_signal: c_int, info: *mut libc::siginfo_t, context: *mut
 
 fn wait_for_names() -> bool {
     if is_forked_child() {
-        // The observer is the parent's.
+        // The child has no watchdog thread.
         return false;
     }
     watchdog::wake_watchdog();
@@ -138,15 +138,14 @@ fn wait_for_names() -> bool {
     REPORT.state.load(Ordering::Acquire) == NAMED
 }
 
-/// For the observer's thread: if a stack has overflowed, writes the calls on it.
+/// Prints the backtrace of an overflowed stack, if any. Called by the watchdog thread.
 pub(crate) fn name_functions() {
     if REPORT.state.load(Ordering::Acquire) != WALKED {
         return;
     }
-    // SAFETY: the state says that nobody writes the chain any more.
+    // SAFETY: the chain is read-only in this state.
     let chain = unsafe { &*REPORT.chain.get() };
     let mut text = String::new();
-    // Neither writing to a string nor, as far as anybody could still act on it, to standard error can fail.
     let _ =
         Backtrace::shortened(chain, INNERMOST, OUTERMOST).write(&mut text, &mut Names::default());
     let _ = std::io::stderr().write_all(text.as_bytes());
@@ -168,7 +167,7 @@ fn write_addresses(chain: &Chain) {
 }
 
 fn write_stderr(bytes: &[u8]) {
-    // SAFETY: write is async-signal-safe and the buffer is live; the raw call keeps hooks out of a signal handler.
+    // SAFETY: the buffer is live. The raw call is async-signal-safe and bypasses the hooks.
     unsafe {
         sys::raw_syscall(libc::SYS_write, [2, bytes.as_ptr() as i64, bytes.len() as i64, 0, 0, 0])
     };
@@ -196,8 +195,7 @@ fn write_digits(mut value: usize, base: usize) {
     }
 }
 
-/// An alternate signal stack for the calling thread: a handler for a fiber that has no stack left must run elsewhere. std gives its
-/// threads one, but it is small, and threads of other languages have none.
+/// A signal stack for the overflow handler. std's is too small, and foreign threads have none.
 pub(crate) struct AlternateStack {
     previous: libc::stack_t,
     memory: *mut c_void,
@@ -206,9 +204,9 @@ pub(crate) struct AlternateStack {
 const ALTERNATE_STACK_BYTES: usize = 256 * 1024;
 
 impl AlternateStack {
-    /// Puts one in place until the value is dropped. Without memory for it, the one that is there stays.
+    /// Installs one on this thread until it is dropped. On failure the current one stays.
     pub(crate) fn install() -> Option<Self> {
-        // SAFETY: a new anonymous mapping aliases nothing; sigaltstack gets a stack that lives until `drop`, and fills `previous`.
+        // SAFETY: a new mapping aliases nothing, and it lives until `drop`.
         unsafe {
             let memory = libc::mmap(
                 core::ptr::null_mut(),
@@ -235,7 +233,7 @@ impl AlternateStack {
 
 impl Drop for AlternateStack {
     fn drop(&mut self) {
-        // SAFETY: the stack that was there before is the thread's still; ours is in use by no handler, since this code runs.
+        // SAFETY: the thread still owns the previous stack, and no handler runs on this one.
         unsafe {
             libc::sigaltstack(&self.previous, core::ptr::null_mut());
             libc::munmap(self.memory, ALTERNATE_STACK_BYTES);

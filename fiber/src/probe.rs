@@ -1,9 +1,8 @@
-//! Asks a worker's thread what it is running: by a signal, because a fiber that runs cannot be looked at from outside.
+//! Samples the fiber that a worker runs, by a real-time signal. For dumps, profiles and watchdog.
 //!
-//! The thread that asks waits; the handler writes the answer into one static place, walking the stack that it has interrupted.
-//! One question is under way at a time. The signal is a real-time one that nobody had a handler for when the first scheduler was
-//! made. A system call that it interrupts is restarted, but for those that never are (`poll`, `nanosleep`, ...), which a fiber
-//! only makes where the hooks do not reach.
+//! The handler walks the interrupted stack into a static buffer, so one request runs at a time.
+//! Interrupted system calls restart, except `poll`, `nanosleep` and the like, which a fiber makes
+//! only when it bypasses the hooks.
 
 use crate::arch;
 use crate::backtrace::Chain;
@@ -16,9 +15,9 @@ use core::sync::atomic::{AtomicI32, AtomicU32, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long a thread may take to answer: one that does not is in a system call that no signal interrupts, or gets no processor.
+/// A thread that takes longer is in an uninterruptible system call or gets no CPU.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Longer names are cut.
+/// Longer names are truncated.
 const NAME_BYTES: usize = 64;
 
 const IDLE: u32 = 0;
@@ -28,13 +27,13 @@ const ANSWERED: u32 = 3;
 
 struct SampleRequest {
     state: AtomicU32,
-    /// The thread that is asked.
     thread_id: AtomicI32,
     /// Filled in place: a signal handler has little stack.
     answer: UnsafeCell<Running>,
 }
 
-// SAFETY: `answer` belongs to the handler while the state is ANSWERING, and otherwise to the holder of `ASKING`.
+// SAFETY: `answer` belongs to the handler while the state is ANSWERING, and otherwise to the holder
+// of `ASKING`.
 unsafe impl Sync for SampleRequest {}
 
 static QUESTION: SampleRequest = SampleRequest {
@@ -51,7 +50,7 @@ static QUESTION: SampleRequest = SampleRequest {
 };
 static ASKING: Mutex<()> = Mutex::new(());
 
-/// The fiber that a thread was running when it was asked.
+/// A sample of a running fiber.
 #[derive(Debug, Clone)]
 pub(crate) struct Running {
     /// Its id; 0 if the thread ran no fiber.
@@ -64,14 +63,13 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// The fiber's name, or its beginning.
     pub(crate) fn name(&self) -> Option<String> {
         self.name_length.map(|length| String::from_utf8_lossy(&self.name[..length]).into_owned())
     }
 }
 
-/// The real-time signal by which running fibers are asked where they stand: one that had no handler when the first scheduler was made.
-/// `None` if all had.
+/// Returns the real-time signal that samples running fibers: one that had no handler when the first
+/// scheduler started, if there was any.
 pub fn signal() -> Option<c_int> {
     static SIGNAL: OnceLock<Option<c_int>> = OnceLock::new();
     *SIGNAL
@@ -88,8 +86,8 @@ fn install(signal: c_int) -> bool {
     if !free {
         return false;
     }
-    // SAFETY: an all-zero sigaction is valid, and the handler has the signature that SA_SIGINFO asks for. On the alternate stack,
-    // because the fiber may have no room left on its own.
+    // SAFETY: an all-zero sigaction is valid, and the handler has the signature that SA_SIGINFO
+    // asks for. On the alternate stack, because the fiber may have no room left on its own.
     unsafe {
         let mut action: libc::sigaction = MaybeUninit::zeroed().assume_init();
         action.sa_sigaction = on_question as *const () as usize;
@@ -98,7 +96,7 @@ fn install(signal: c_int) -> bool {
     }
 }
 
-/// Makes sure that the calling thread, a worker's, takes the signal, whatever its creator had blocked.
+/// Unblocks the signal on a worker's thread, which has inherited its creator's mask.
 pub(crate) fn listen() {
     let Some(signal) = signal() else { return };
     let set = 1u64 << (signal - 1);
@@ -111,20 +109,15 @@ pub(crate) fn listen() {
     }
 }
 
-/// What a thread said when it was asked.
 pub(crate) enum SampleResult {
-    /// It runs a fiber.
     Fiber(Box<Running>),
-    /// It runs none.
+    /// The thread runs no fiber.
     Nothing,
-    /// It did not answer in time, or is gone.
+    /// The thread timed out or has exited.
     Silence,
 }
 
-/// Asks a thread of this process which fiber it runs, and where that stands.
-///
-/// # Blocking
-/// Blocks the thread until the answer is there, at most half a second.
+/// Samples a thread of this process. Blocks the calling thread for up to 0.5 s.
 pub(crate) fn ask(thread_id: i32) -> SampleResult {
     let Some(signal) = signal() else { return SampleResult::Silence };
     let _asking = ASKING.lock().unwrap_or_else(PoisonError::into_inner);
@@ -143,7 +136,7 @@ pub(crate) fn ask(thread_id: i32) -> SampleResult {
             ANSWERED => break,
             state => {
                 let left = deadline.saturating_duration_since(Instant::now());
-                // A handler that has begun is not waited for in vain.
+                // A handler that has started will finish, so keep waiting for it.
                 let withdrawn = left.is_zero()
                     && QUESTION
                         .state
@@ -166,9 +159,9 @@ pub(crate) fn ask(thread_id: i32) -> SampleResult {
     answer
 }
 
-/// May not allocate, lock, or touch errno.
+/// Must not allocate, lock or change errno.
 extern "C" fn on_question(_signal: c_int, _info: *mut libc::siginfo_t, context: *mut c_void) {
-    // A signal that comes late, when the question has been withdrawn, or another thread is being asked, finds nothing to do.
+    // Ignore the late signal of a withdrawn request.
     if QUESTION.thread_id.load(Ordering::Relaxed) != sys::thread_id()
         || QUESTION
             .state
@@ -177,7 +170,7 @@ extern "C" fn on_question(_signal: c_int, _info: *mut libc::siginfo_t, context: 
     {
         return;
     }
-    // SAFETY: the state says that the answer is this handler's to write.
+    // SAFETY: this handler has claimed the buffer.
     let answer = unsafe { &mut *QUESTION.answer.get() };
     // SAFETY: the kernel has passed the context.
     let at = unsafe { arch::interrupted_registers(context) };
@@ -186,7 +179,7 @@ extern "C" fn on_question(_signal: c_int, _info: *mut libc::siginfo_t, context: 
         let Some(fiber) = current.map(|current| current.inner()) else { return };
         let (low, top) = (fiber.guard_end.load(Ordering::Relaxed), fiber.trace.stack_top());
         if !(low..top).contains(&at.sp) {
-            // The worker has it in hand, and has not switched to it yet or any more.
+            // The worker is in the middle of a switch.
             return;
         }
         answer.fiber = fiber.id;

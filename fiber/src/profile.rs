@@ -1,10 +1,8 @@
-//! Where fibers spend their time, by their stacks: on the processors, and waiting. Samples, taken from outside by whoever asks.
+//! Sampling profilers for fibers. They add no cost to a switch or a wait.
 //!
-//! On the processors: now and then each worker that is awake is asked which fiber it runs and where (`probe.rs`); the answer weighs as much
-//! as the processor time that the worker's thread has used since the one before. Waiting, which no profiler of threads can see: now
-//! and then the stack of every fiber that waits is walked (`backtrace.rs`), and weighs as much as the time since the last look. So
-//! neither costs anything on the way of a switch or a wait, and what is shorter than the time between two looks is seen as often as it
-//! is likely to be met: right in sum, not one by one.
+//! On-CPU: `probe.rs` samples each awake worker, weighted by its CPU time since its last sample.
+//! Off-CPU: `backtrace.rs` walks each suspended fiber, weighted by the time since the last round.
+//! Events shorter than the period are right only on average.
 
 use crate::backtrace::{Backtrace, Frame, Names};
 use crate::blocking::run_blocking;
@@ -20,16 +18,14 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// What a [`Profile`] is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// The time that fibers use of a processor.
     OnCpu,
-    /// The time that fibers wait: for what they have asked for, or, being ready, for a worker.
+    /// Includes the time in a run queue.
     OffCpu,
 }
 
-/// A place in which time was spent.
+/// The key by which samples are summed.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Place {
     /// The fiber's name, see [`group`].
@@ -57,22 +53,21 @@ impl Profile {
         self.samples += 1;
     }
 
-    /// How many stacks have been looked at.
+    /// Counts the sampled stacks.
     pub fn samples(&self) -> u64 {
         self.samples
     }
 
-    /// The time in all of them. Of fibers that wait at the same time, each counts.
+    /// Sums the time of all samples. Concurrent waits each count.
     pub fn total(&self) -> Duration {
         self.places.values().sum()
     }
 
-    /// As "folded stacks", the form that flame graphs are made of: a line per place, the fiber's name and its calls from the function
-    /// that was spawned inwards with `;` between them, then a space and the time in microseconds. Numbers in names of fibers become
-    /// `#`, so that a crowd is one. Off the processors the innermost element says what is waited for, in brackets.
+    /// Formats folded stacks for flame graphs: `name;outermost;…;innermost microseconds` per line.
+    /// Numbers in fiber names become `#`. Off-CPU stacks end with the kind of wait in brackets.
     ///
     /// # Blocking
-    /// Looks up names: reads the program's file the first time, which takes a while.
+    /// The first call blocks the thread while it reads the executable.
     pub fn folded(&mut self) -> String {
         let mut lines: HashMap<String, u128> = HashMap::new();
         for (place, time) in &self.places {
@@ -97,7 +92,7 @@ impl Profile {
     }
 }
 
-/// A function's name. That of a closure which the compiler has put into its caller says nothing without the file.
+/// Names a frame. An inlined closure is recognisable only with its file.
 fn element(frame: &Frame) -> String {
     let Some(name) = &frame.function else { return format!("{:#x}", frame.address) };
     match frame.file.as_ref().and_then(|file| file.file_name()) {
@@ -106,7 +101,7 @@ fn element(frame: &Frame) -> String {
     }
 }
 
-/// The name of a fiber with its numbers taken out: what a crowd of fibers has in common.
+/// Masks the numbers in a name, so that similar fibers are merged.
 fn group(name: Option<&str>) -> String {
     let mut group = String::new();
     for c in name.unwrap_or("fiber").chars() {
@@ -121,20 +116,20 @@ fn group(name: Option<&str>) -> String {
     group
 }
 
-/// What a fiber waits for that could run: others come first.
+/// The kind of wait of a fiber in a run queue.
 const READY: &str = "ready";
 
 struct Sampler {
     profile: Profile,
     period: Duration,
     last: Instant,
-    /// The processor time of the workers' threads at their last answer.
+    /// CPU time at the last sample, by thread id.
     cpu_times: HashMap<i32, Duration>,
 }
 
-/// Looking takes at most one part in so many of the time,
+/// Sampling takes at most one part in this many of the time.
 const LOOKING_SHARE: u32 = 10;
-/// but happens once in so long: a profile that is asked for shall not be empty, and the end of the process waits for the last one.
+/// Overrides that share: a profile must not be empty, and process exit waits for the last round.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 impl Sampler {
@@ -152,7 +147,7 @@ impl Sampler {
         sampler
     }
 
-    /// Sleeps until the next look is due, and looks.
+    /// Sleeps until the next round is due, then samples.
     fn step(&mut self) {
         thread::sleep((self.last + self.period).saturating_duration_since(Instant::now()));
         let began = Instant::now();
@@ -163,7 +158,7 @@ impl Sampler {
                 Kind::OffCpu => self.visit_waiting(&shared, passed),
             }
         }
-        // A crowd takes long to look at.
+        // A round over many fibers is slow.
         let pause = (began.elapsed() * (LOOKING_SHARE - 1)).min(PAUSE_MAX);
         thread::sleep(pause.saturating_sub(self.period));
         self.last = began;
@@ -198,7 +193,7 @@ impl Sampler {
                 (WaitKind::None, _) => READY,
                 (kind, _) => WaitKind::NAMES[kind as usize],
             };
-            // Nothing if it runs, or has gone on meanwhile, or has not begun.
+            // Skip fibers that run, ran meanwhile or have not started.
             let Some(chain) = fiber.trace.capture(fiber.guard_end.load(Ordering::Relaxed)) else {
                 continue;
             };
@@ -213,7 +208,7 @@ impl Sampler {
 }
 
 fn profile(kind: Kind, duration: Duration, rate_hz: u32) -> Profile {
-    // On a thread of its own, so that the caller's worker and its fibers can be looked at like all others.
+    // On another thread, so that the caller's worker can be sampled too.
     run_blocking(move || {
         let end = Instant::now() + duration;
         let mut sampler = Sampler::new(kind, rate_hz);
@@ -224,8 +219,7 @@ fn profile(kind: Kind, duration: Duration, rate_hz: u32) -> Profile {
     })
 }
 
-/// Samples what all fibers of the process compute, for the given time, so many times a second (99 is usual). What runs on other
-/// threads than the workers' is not in it: `perf` sees that.
+/// Samples the running fibers of the process; 99 Hz is usual. Use `perf` for other threads.
 ///
 /// ```
 /// use std::time::{Duration, Instant};
@@ -240,13 +234,13 @@ fn profile(kind: Kind, duration: Duration, rate_hz: u32) -> Profile {
 /// ```
 ///
 /// # Blocking
-/// For that time: suspends the fiber, or blocks the thread. Workers are interrupted by a signal for each sample, as by [`crate::dump`].
+/// Suspends the fiber or blocks the thread for `duration`. Each sample signals a worker.
 pub fn profile_on_cpu(duration: Duration, rate_hz: u32) -> Profile {
     profile(Kind::OnCpu, duration, rate_hz)
 }
 
-/// Samples where all fibers of the process wait, and for what, for the given time, so many times a second (20 is plenty; fewer for
-/// crowds that take long to look at). A fiber that could run while others do waits, too: it is `[ready]`.
+/// Samples where and why the fibers of the process wait; 20 Hz is enough. The rate drops with very
+/// many fibers. Time in a run queue appears as `[ready]`.
 ///
 /// ```
 /// use std::time::Duration;
@@ -259,25 +253,24 @@ pub fn profile_on_cpu(duration: Duration, rate_hz: u32) -> Profile {
 /// ```
 ///
 /// # Blocking
-/// For that time: suspends the fiber, or blocks the thread.
+/// Suspends the fiber or blocks the thread for `duration`.
 pub fn profile_off_cpu(duration: Duration, rate_hz: u32) -> Profile {
     profile(Kind::OffCpu, duration, rate_hz)
 }
 
 const VARIABLE: &str = "SQUALL_PROFILE";
-/// How often the file is written anew while the program runs: soon at first, so that a program that is killed has left something.
+/// The file is rewritten often at first, so that a program killed early leaves a profile.
 const WRITE_PERIOD_FIRST: Duration = Duration::from_millis(250);
 const WRITE_PERIOD_LAST: Duration = Duration::from_secs(2);
-/// How long the end of the process waits for the last writing.
+/// How long process exit waits for the last write.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const RUNNING: u32 = 0;
 const EXITING: u32 = 1;
 const WRITTEN: u32 = 2;
-/// How far the profile of the whole process is.
+/// State of the `SQUALL_PROFILE` thread.
 static STATE: AtomicU32 = AtomicU32::new(RUNNING);
 
-/// What the environment asks for.
 #[derive(Debug, PartialEq, Eq)]
 struct Request {
     kind: Kind,
@@ -286,7 +279,7 @@ struct Request {
 }
 
 impl Request {
-    /// `on-cpu:RATE:PATH` or `off-cpu:RATE:PATH`; `%p` in the path stands for the number of the process.
+    /// Parses `on-cpu:RATE:PATH` or `off-cpu:RATE:PATH`. `%p` in the path becomes the process id.
     fn parse(text: &str) -> Option<Self> {
         let (kind, rest) = text.split_once(':')?;
         let (rate, path) = rest.split_once(':')?;
@@ -301,8 +294,7 @@ impl Request {
     }
 }
 
-/// For the whole life of the process, if `SQUALL_PROFILE` says so: `on-cpu:99:FILE` or `off-cpu:20:FILE`. The file gets the folded stacks,
-/// every few seconds and at the end of the process. `%p` in its name becomes the number of the process, for programs that start others.
+/// Profiles the whole process if `SQUALL_PROFILE` is set. Writes periodically and at exit.
 pub(crate) fn start_as_the_environment_says() {
     let Ok(value) = std::env::var(VARIABLE) else { return };
     let Some(request) = Request::parse(&value) else {
@@ -310,7 +302,7 @@ pub(crate) fn start_as_the_environment_says() {
         return;
     };
     match thread::Builder::new().name("squall-profiler".into()).spawn(move || follow(&request)) {
-        // SAFETY: the handler has the signature that is asked for, and is part of the program until its end.
+        // SAFETY: the handler stays loaded until the process exits.
         Ok(_) => drop(unsafe { libc::atexit(await_last_writing) }),
         Err(error) => log::warn!("no thread for {VARIABLE}: {error}"),
     }
@@ -332,7 +324,7 @@ fn follow(request: &Request) {
     sys::futex_wake(&STATE, u32::MAX >> 1);
 }
 
-/// Whoever reads the file finds one that is whole.
+/// Replaces the file atomically.
 fn write(profile: &mut Profile, path: &Path) {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");

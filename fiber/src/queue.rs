@@ -1,14 +1,13 @@
-//! A worker's queue of fibers that are ready, from which other workers may steal.
+//! A worker's run queue, from which other workers may steal.
 //!
-//! First in, first out, after Chase and Lev, "Dynamic Circular Work-Stealing Deque" (SPAA 2005), with everybody taking from the
-//! head: the owner writes at the tail without any read-modify-write, and one compare-exchange on the head takes one item (the
-//! owner) or up to half of them (a thief).
+//! A FIFO variant of Chase and Lev, "Dynamic Circular Work-Stealing Deque" (SPAA 2005). The owner
+//! pushes at the tail without a read-modify-write. One compare-exchange on the head takes one item
+//! (the owner) or up to half of them (a thief).
 //!
-//! Why it is right. Head and tail only grow, so a compare-exchange on the head that succeeds says that the head has not moved
-//! since it was read; the owner writes to a slot again only after it has seen the head beyond it; so what a thief has read before a
-//! successful compare-exchange is what was there. A ring that is full is replaced by one of twice the size with the same items at the same
-//! indices; the old one is kept, unchanged, until the queue is dropped, because a thief may still be reading it. What the pusher wrote
-//! before `push` is visible to whoever takes the item: the tail is released and acquired.
+//! Head and tail only grow, so a successful compare-exchange proves that the head has not moved.
+//! The owner reuses a slot only after the head has passed it, so the thief has read valid items. A
+//! full ring is copied to one of twice the size, at the same indices. Old rings live as long as the
+//! queue, because thieves may still read them. Release and acquire on the tail publish an item.
 
 #[cfg(not(loom))]
 use core::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
@@ -20,7 +19,7 @@ use core::cell::UnsafeCell;
 
 /// Slots of the first ring: a worker with fewer ready fibers than this never allocates.
 const SLOTS_FIRST: usize = if cfg!(loom) { 2 } else { 256 };
-/// The most that one theft takes: enough to keep a thief busy, little enough to copy in a moment.
+/// Items per steal: enough to keep a thief busy, and quick to copy.
 const STEAL_MAX: usize = 64;
 
 struct Ring<T> {
@@ -38,29 +37,26 @@ impl<T> Ring<T> {
     }
 }
 
-/// A place in the order of a queue's items.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QueuePosition(usize);
 
-/// A queue of pointers with one owner and any number of thieves. It does not own what they point to.
+/// A queue of non-owning pointers with one owner and any number of thieves.
 pub(crate) struct StealQueue<T> {
     head: AtomicUsize,
     tail: AtomicUsize,
     ring: AtomicPtr<Ring<T>>,
-    /// Somebody may steal.
     has_thieves: bool,
-    /// Every ring there has been, the current one last. The owner's.
-    /// Boxed, because thieves hold their addresses.
+    /// All rings, the current one last. Boxed, because thieves hold their addresses.
     rings: UnsafeCell<heap::Vec<heap::Box<Ring<T>>>>,
 }
 
-// SAFETY: the queue hands pointers from thread to thread and never follows them; `rings` is the owner's (see `push`).
+// SAFETY: the queue never dereferences its items, and only the owner uses `rings`.
 unsafe impl<T> Send for StealQueue<T> {}
 // SAFETY: as above.
 unsafe impl<T> Sync for StealQueue<T> {}
 
 impl<T> StealQueue<T> {
-    /// `has_thieves`: whether [`StealQueue::steal_into`] will ever be called; if not, nothing needs a read-modify-write.
+    /// Without `has_thieves`, `pop` needs no read-modify-write and `steal_into` is forbidden.
     pub(crate) fn new(has_thieves: bool) -> Self {
         let first = heap::boxed(Ring::new(SLOTS_FIRST));
         let ring = AtomicPtr::new(core::ptr::from_ref(&*first).cast_mut());
@@ -73,17 +69,16 @@ impl<T> StealQueue<T> {
         }
     }
 
-    /// When the item that is pushed next will be at the head.
     pub(crate) fn turn_of_next(&self) -> QueuePosition {
         QueuePosition(self.tail.load(Ordering::Relaxed))
     }
 
-    /// Whether everything has been taken that was pushed before a turn was asked for.
+    /// Whether all items before a position have been taken.
     pub(crate) fn has_reached(&self, turn: QueuePosition) -> bool {
         (self.head.load(Ordering::Relaxed).wrapping_sub(turn.0) as isize) >= 0
     }
 
-    /// How many items there are; only a hint when others take at the same time.
+    /// Only a hint while other threads take items.
     pub(crate) fn len(&self) -> usize {
         let head = self.head.load(Ordering::Relaxed);
         (self.tail.load(Ordering::Relaxed).wrapping_sub(head) as isize).max(0) as usize
@@ -94,10 +89,8 @@ impl<T> StealQueue<T> {
         unsafe { &*self.ring.load(ordering) }
     }
 
-    /// Adds an item at the tail.
-    ///
     /// # Safety
-    /// The caller is the queue's only owner: no other thread calls `push` or `pop` at the same time.
+    /// Only the queue's owner calls `push` and `pop`.
     #[inline]
     pub(crate) unsafe fn push(&self, item: *mut T) {
         let tail = self.tail.load(Ordering::Relaxed);
@@ -129,8 +122,6 @@ impl<T> StealQueue<T> {
         self.ring(Ordering::Relaxed)
     }
 
-    /// Takes the item at the head.
-    ///
     /// # Safety
     /// As [`StealQueue::push`].
     #[inline]
@@ -154,7 +145,7 @@ impl<T> StealQueue<T> {
         }
     }
 
-    /// The item at a distance from the head, if there is one. Thieves may take it meanwhile.
+    /// Returns the item at a distance from the head. A thief may take it meanwhile.
     ///
     /// # Safety
     /// As [`StealQueue::push`].
@@ -175,7 +166,7 @@ impl<T> StealQueue<T> {
         loop {
             let head = self.head.load(Ordering::Acquire);
             let tail = self.tail.load(Ordering::Acquire);
-            // Negative if the head was read before others took what the tail, read later, no longer shows.
+            // The two loads are not one snapshot, so clamp the difference.
             let len = (tail.wrapping_sub(head) as isize).max(0) as usize;
             if len == 0 {
                 return None;
@@ -307,7 +298,8 @@ mod loom_tests {
         into.extend(core::iter::from_fn(|| unsafe { queue.pop() }).map(|item| item.addr()));
     }
 
-    /// Three items through a ring of two: the owner pushes, grows the ring, and pops while a thief steals.
+    /// Three items through a ring of two: the owner pushes, grows the ring, and pops while a thief
+    /// steals.
     #[test]
     fn loom_owner_and_thief_share_without_loss_or_repeat() {
         let mut model = loom::model::Builder::new();

@@ -1,8 +1,7 @@
 //! A counted reference to a fiber.
 //!
-//! Not std's `Arc`, for what that cannot do: a new fiber starts with the two references it always has, the register's and the
-//! handle's; the last one is given back without a read-modify-write; and the memory comes from, and goes back to, the worker that
-//! the caller runs on. Each of those is an atomic operation or a trip to malloc less, of the few that a spawn has.
+//! It saves atomic operations and a malloc over `Arc`: a fiber starts with two references, the last
+//! drop needs no read-modify-write, and the memory comes from the current worker's cache.
 
 use crate::arena;
 use crate::context;
@@ -16,13 +15,12 @@ use core::ptr::NonNull;
 use core::sync::atomic::{Ordering, fence};
 use std::alloc::handle_alloc_error;
 
-/// Memory for a fiber that is not in use. Goes to [`SPARES`] when no worker keeps it.
+/// An unused fiber allocation. Dropping it moves it to the global pool.
 pub(crate) struct FreeFiber(NonNull<Inner>);
 
-// SAFETY: nobody else knows the memory, and there is nothing in it.
+// SAFETY: the memory is owned and holds no value.
 unsafe impl Send for FreeFiber {}
 
-/// What no worker keeps for itself.
 static SPARES: Lock<heap::Vec<ManuallyDrop<FreeFiber>>> = Lock::new(heap::vec());
 
 impl FreeFiber {
@@ -44,7 +42,6 @@ impl Drop for FreeFiber {
     }
 }
 
-/// Keeps a fiber's memory.
 pub(crate) struct FiberRef(NonNull<Inner>);
 
 // SAFETY: `Inner` may be shared between threads, and the count is atomic.
@@ -53,18 +50,17 @@ unsafe impl Send for FiberRef {}
 unsafe impl Sync for FiberRef {}
 
 impl FiberRef {
-    /// A new fiber in `memory`, whose count says two: the reference returned, and one that the caller makes with
-    /// [`FiberRef::from_raw`].
+    /// Creates a fiber with two references. The caller takes the second by [`FiberRef::from_raw`].
     #[inline(always)]
     pub(crate) fn new_pair(memory: Option<FreeFiber>, fiber: impl FnOnce() -> Inner) -> Self {
         let memory = ManuallyDrop::new(memory.unwrap_or_else(FreeFiber::take)).0;
-        // SAFETY: spare memory is nobody else's, and made for this.
+        // SAFETY: the memory is owned and has the layout of `Inner`.
         unsafe { memory.write(fiber()) };
         Self(memory)
     }
 
     /// # Safety
-    /// A count of the fiber belongs to the caller, who passes it on, or keeps it and never drops the reference.
+    /// The caller transfers one reference, or never drops the result.
     #[inline(always)]
     pub(crate) unsafe fn from_raw(fiber: *const Inner) -> Self {
         // SAFETY: a counted fiber is not at address 0.
@@ -72,9 +68,9 @@ impl FiberRef {
     }
 
     /// # Safety
-    /// The fiber is alive: somebody has a reference.
+    /// Another reference keeps the fiber alive.
     pub(crate) unsafe fn from_borrowed(fiber: *const Inner) -> Self {
-        // SAFETY: by the caller's contract; the clone counts itself, and the first never drops.
+        // SAFETY: by the contract; the clone counts itself, and the first never drops.
         unsafe { ManuallyDrop::new(Self::from_raw(fiber)).deref().clone() }
     }
 
@@ -102,7 +98,7 @@ impl Clone for FiberRef {
     fn clone(&self) -> Self {
         let before = self.references.fetch_add(1, Ordering::Relaxed);
         if before > u32::MAX / 2 {
-            // References were leaked by the billion; counting on would free a fiber that is in use.
+            // An overflow by leaked references would free a fiber that is in use.
             std::process::abort();
         }
         Self(self.0)
@@ -112,7 +108,7 @@ impl Clone for FiberRef {
 impl Drop for FiberRef {
     #[inline]
     fn drop(&mut self) {
-        // The only one: nobody is there to make another, so the count stands still.
+        // The last reference cannot be cloned concurrently.
         if self.references.load(Ordering::Acquire) != 1 {
             if self.references.fetch_sub(1, Ordering::Release) != 1 {
                 return;

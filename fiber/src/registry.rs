@@ -1,16 +1,15 @@
-//! The register of live fibers: every one that was spawned and has not ended. It is what keeps a parked fiber's memory.
+//! The registry of a scheduler's live fibers. It holds one reference to each.
 //!
-//! A fiber has a slot that holds its address. Workers keep free slots of their own, so entering and leaving cost no lock and no
-//! read-modify-write: whoever lists the fibers, which happens rarely, pays for that.
+//! A slot holds each fiber's address. Workers cache free slots, so a spawn and an exit need no lock
+//! and no read-modify-write. The rare listing bears the cost.
 //!
-//! How a list is taken while fibers end. The lister announces itself in `listers` and then calls [`barrier::heavy`], which makes every
-//! thread of the process pass a full barrier. A worker that retires a fiber empties the slot, then reads `listers`. If it reads 0, it has
-//! emptied the slot before its barrier, and the lister, who looks after all barriers, does not find the fiber. Else it waits until the
-//! lister is done before it gives up the register's reference, so that what the lister finds is alive.
+//! Listing: the lister sets `listers`, then runs the heavy fence. A worker that retires a fiber
+//! clears the slot, runs the light fence and reads `listers`. If that is 0, the lister cannot find
+//! the fiber. Otherwise the worker keeps the reference until the lister is done.
 //!
-//! How the end is recognised. Each worker counts the fibers it has entered and those it has retired; both only grow. Whoever reads
-//! first all of the second and then all of the first, and finds equal sums, knows that there was a moment without a live fiber; and
-//! without one only the outside, which must get past `Outside::is_closed`, can make another.
+//! Termination: each worker counts entered and retired fibers. If the sum of the retired, read
+//! first, equals the sum of the entered, there was a moment without a live fiber. After it only an
+//! outside thread can spawn, and it checks `Outside::is_closed`.
 
 use crate::asymmetric_fence;
 use crate::debugger::{CHUNK, Chunk};
@@ -21,7 +20,7 @@ use crate::reference::FiberRef;
 use core::ptr::{self, NonNull};
 use core::sync::atomic::{AtomicPtr, AtomicU32, AtomicU64, Ordering};
 
-/// Where a live fiber's address is; null while the slot is free. Slots live as long as the register.
+/// A live fiber's address, or null. Slots live as long as the registry.
 pub(crate) type Slot = NonNull<AtomicPtr<Inner>>;
 
 /// The scheduler has ended: it takes no more fibers.
@@ -32,20 +31,18 @@ pub(crate) struct Closed;
 pub(crate) struct Entries {
     entered: AtomicU64,
     retired: AtomicU64,
-    /// Free slots.
     free: core::cell::UnsafeCell<heap::Vec<Slot>>,
 }
 
-// SAFETY: `free` is touched by the worker's own thread only (see `enter` and `retire`); slots are shared memory.
+// SAFETY: only the worker's thread uses `free`, and slots are atomic.
 unsafe impl Sync for Entries {}
 // SAFETY: as above.
 unsafe impl Send for Entries {}
 
-/// What others than workers do.
+/// The part for threads that are not workers.
 struct Outside {
-    /// Fibers entered from outside the workers.
     entered: u64,
-    /// Promises of fibers to come.
+    /// Live work guards.
     holds: u64,
     is_closed: bool,
     free: heap::Vec<Slot>,
@@ -58,7 +55,7 @@ unsafe impl Send for Outside {}
 pub(crate) struct Registry {
     workers: Box<[Entries]>,
     outside: Lock<Outside>,
-    /// Set while somebody lists the fibers, under the lock.
+    /// Nonzero during a listing, which holds the lock.
     listers: AtomicU32,
 }
 
@@ -83,14 +80,14 @@ impl Registry {
         }
     }
 
-    /// A slot for a fiber that a fiber of the same scheduler spawns. The scheduler cannot be closed: it has a live fiber.
+    /// Takes a slot for a fiber that is spawned on a worker. The spawner keeps the registry open.
     ///
     /// # Safety
     /// The caller is a fiber on the thread that runs the worker.
     #[inline]
     pub(crate) unsafe fn enter(&self, worker: usize) -> Slot {
         let entries = &self.workers[worker];
-        // SAFETY: on the worker's thread, and nothing inside comes here again.
+        // SAFETY: on the worker's thread, without re-entry.
         let free = unsafe { &mut *entries.free.get() };
         let slot = free.pop().unwrap_or_else(|| self.refill(free));
         entries.entered.store(entries.entered.load(Ordering::Relaxed) + 1, Ordering::Release);
@@ -106,10 +103,6 @@ impl Registry {
         free.pop().expect("free slots were made")
     }
 
-    /// A slot for a fiber that is spawned from outside.
-    ///
-    /// # Errors
-    /// When the scheduler has ended.
     pub(crate) fn enter_from_outside(&self) -> Result<Slot, Closed> {
         let mut outside = self.outside.lock();
         if outside.is_closed {
@@ -120,28 +113,27 @@ impl Registry {
         Ok(outside.free.pop().expect("free slots were made"))
     }
 
-    /// Takes a fiber out of its slot and returns the register's reference.
+    /// Takes a fiber out of its slot and returns the registry's reference.
     ///
     /// # Safety
-    /// The caller is on the thread that runs the worker; the fiber was entered here and its slot set, with one count for the
-    /// register, and it has not been retired.
+    /// Called on the worker's thread, once per fiber. The fiber's slot here is set and counted.
     #[inline]
     pub(crate) unsafe fn retire(&self, worker: usize, fiber: *const Inner) -> FiberRef {
         let entries = &self.workers[worker];
-        // SAFETY: the register's reference keeps it.
+        // SAFETY: the registry's reference keeps it.
         let slot = unsafe { (*fiber).slot };
-        // SAFETY: slots live as long as the register.
+        // SAFETY: slots live as long as the registry.
         unsafe { slot.as_ref() }.store(ptr::null_mut(), Ordering::Release);
         asymmetric_fence::light();
         if self.listers.load(Ordering::Relaxed) != 0 {
             // The lister holds the lock until it is done.
             drop(self.outside.lock());
         }
-        // SAFETY: on the worker's thread, and nothing inside comes here again.
+        // SAFETY: on the worker's thread, without re-entry.
         let free = unsafe { &mut *entries.free.get() };
         free.push(slot);
         if free.len() > 4 * CHUNK {
-            // Fibers that are spawned here and end there would otherwise carry all slots there.
+            // Otherwise all slots pile up on a worker that ends more fibers than it spawns.
             let keep = free.len() - CHUNK;
             self.outside.lock().free.extend(free.drain(keep..));
         }
@@ -150,10 +142,7 @@ impl Registry {
         unsafe { FiberRef::from_raw(fiber) }
     }
 
-    /// Announces fibers to come: as long as the hold is not given back, the register does not close.
-    ///
-    /// # Errors
-    /// When the scheduler has ended.
+    /// Keeps the registry open until the matching release.
     pub(crate) fn hold(&self) -> Result<(), Closed> {
         let mut outside = self.outside.lock();
         if outside.is_closed {
@@ -163,12 +152,11 @@ impl Registry {
         Ok(())
     }
 
-    /// Gives a hold back.
     pub(crate) fn release_hold(&self) {
         self.outside.lock().holds -= 1;
     }
 
-    /// Closes the register if nothing is in it. True if it is closed.
+    /// Returns whether the registry is closed.
     pub(crate) fn close_if_empty(&self) -> bool {
         let mut outside = self.outside.lock();
         if !outside.is_closed {
@@ -177,7 +165,7 @@ impl Registry {
         outside.is_closed
     }
 
-    /// The live fibers. 0 is exact: there was such a moment during the call.
+    /// Counts the live fibers. A result of 0 was exact at some moment of the call.
     fn count(&self, outside: &Outside) -> u64 {
         let sum = |counter: fn(&Entries) -> &AtomicU64| {
             self.workers.iter().map(|entries| counter(entries).load(Ordering::Acquire)).sum::<u64>()
@@ -186,12 +174,11 @@ impl Registry {
         (outside.entered + sum(|entries| &entries.entered)).saturating_sub(retired)
     }
 
-    /// How many fibers there are.
     pub(crate) fn len(&self) -> usize {
         self.count(&self.outside.lock()) as usize
     }
 
-    /// How many fibers there have ever been.
+    /// Counts all fibers ever spawned.
     pub(crate) fn entered(&self) -> u64 {
         let outside = self.outside.lock().entered;
         outside
@@ -202,10 +189,7 @@ impl Registry {
                 .sum::<u64>()
     }
 
-    /// Every live fiber.
-    ///
-    /// # Blocking
-    /// Workers on which a fiber ends wait meanwhile.
+    /// Lists the live fibers. Workers that retire a fiber block meanwhile.
     pub(crate) fn all(&self) -> heap::Vec<FiberRef> {
         let outside = self.outside.lock();
         let mut all = heap::vec();
@@ -214,7 +198,7 @@ impl Registry {
         for slot in outside.chunks.iter().flat_map(|chunk| &chunk.slots) {
             let fiber = slot.load(Ordering::Acquire);
             if !fiber.is_null() {
-                // SAFETY: found after the barrier: the register's reference is not given up before `listers` is 0.
+                // SAFETY: found after the fence, so its reference stays until `listers` is 0.
                 all.push(unsafe { FiberRef::from_borrowed(fiber) });
             }
         }
@@ -229,7 +213,7 @@ impl Outside {
             return;
         }
         let chunk = Chunk::new();
-        // Addresses stay what they are when the box moves into the vector.
+        // The slots keep their addresses when the box moves.
         self.free.extend(chunk.slots.iter().map(NonNull::from));
         self.chunks.push(chunk);
     }

@@ -1,4 +1,4 @@
-//! A scheduler: its workers, the queue they share, and where a fiber goes that has become ready.
+//! The scheduler: starts and stops workers, and chooses the queue for a new or woken fiber.
 
 use crate::completion::Completion;
 use crate::context;
@@ -32,11 +32,11 @@ pub struct SchedulerConfig {
     pub name: String,
     /// How many workers; at least 1.
     pub threads: usize,
-    /// Whether the calling thread is one of the workers: it begins to work when it calls [`Scheduler::stop`].
+    /// Whether the calling thread becomes one of the workers when it calls [`Scheduler::stop`].
     pub use_caller: bool,
     /// Makes the driver of the worker with the given index.
     pub driver: Box<dyn Fn(usize) -> io::Result<Box<dyn Driver>>>,
-    /// Anything that the layers above want to find from inside a fiber (see [`crate::Current::extension`]).
+    /// The default for [`crate::Current::extension`].
     pub extension: Option<&'static (dyn Any + Send + Sync)>,
 }
 
@@ -67,7 +67,7 @@ impl fmt::Debug for SchedulerConfig {
 pub(crate) struct Shared {
     pub(crate) workers: Box<[Worker]>,
     extension: Option<&'static (dyn Any + Send + Sync)>,
-    /// Ready fibers that no worker has: those spawned from outside.
+    /// The injection queue: unpinned fibers that were spawned outside the workers.
     injected: Lock<Queue<Runnable>>,
     injected_len: AtomicUsize,
     pub(crate) sleepers: Sleepers,
@@ -76,26 +76,26 @@ pub(crate) struct Shared {
     stopped: Completion,
 }
 
-/// The most fibers that a worker takes from the shared queue at a time.
+/// The most fibers that a worker takes from the injection queue at a time.
 const INJECTED_BATCH: usize = 32;
 
 impl Shared {
-    /// Queues a fiber whose wait has ended: where the caller runs, if the fiber may move there, else on the worker that parked it.
+    /// Queues a woken fiber on the caller's worker if it may move, else on its home worker.
     ///
-    /// It goes to the caller's worker because whoever ends a wait has usually just written what the fiber will read, and because a sleeping
-    /// worker takes tens of microseconds to wake. If the caller goes on for long, the fiber is stolen.
+    /// The waker has usually just written what the fiber will read, and a sleeping worker needs
+    /// tens of microseconds to wake. If the waker keeps running, another worker steals the fiber.
     pub(crate) fn make_runnable(fiber: Runnable) {
         if fiber.dedicated.is_active.get() {
             return dedicated::pass(fiber);
         }
-        // SAFETY: the fiber is in hand.
+        // SAFETY: access to the fiber is exclusive.
         unsafe { fiber.scheduler().forget_timer(&fiber) };
         let home = fiber.home.load(Ordering::Relaxed);
         context::with_worker(|here| {
-            // SAFETY: the fiber is in hand.
+            // SAFETY: as above.
             let may_run_on = |worker: &Worker| worker.index == home || unsafe { fiber.may_move() };
-            // SAFETY: the fiber has not ended yet. Once it is queued it may, and its scheduler with it: but not if that is the caller's, and
-            // `push_remote` keeps it as long as it uses it.
+            // SAFETY: the fiber keeps its scheduler alive until it is queued. After that the
+            // caller's own worker does, or `push_remote`.
             let own = unsafe { &*ptr::from_ref(fiber.scheduler()) };
             match here {
                 Some((shared, worker)) if ptr::eq(shared, own) && may_run_on(worker) => {
@@ -108,36 +108,31 @@ impl Shared {
         });
     }
 
-    /// Cancels the fiber's timer, if it has one.
-    ///
     /// # Safety
-    /// The fiber is in hand.
+    /// The caller has exclusive access to the fiber.
     #[inline(always)]
     pub(crate) unsafe fn forget_timer(&self, fiber: &Inner) {
-        // SAFETY: who has the fiber in hand has its timer.
+        // SAFETY: by the contract.
         if let Some((worker, id)) = unsafe { (*fiber.timer.get()).take() } {
             self.workers[worker].timers.lock().cancel(id);
         }
     }
 
-    /// Wakes a worker to steal from one that has more than it can run next.
-    ///
-    /// A sleeper that goes to sleep in this very moment may be missed: the owner looks again every few dozen fibers, and the watchdog for an owner
-    /// that does not.
+    /// Wakes a thief if `worker` has surplus fibers. It may miss one that is falling asleep:
+    /// `worker` retries at its next poll, and the watchdog does if `worker` is blocked.
     pub(crate) fn wake_thief_for(&self, worker: &Worker) {
         if self.sleepers.any() && worker.stealable_len() > 1 {
             self.wake_searcher();
         }
     }
 
-    /// Wakes a sleeping worker to look for work, unless one is looking already.
+    /// Wakes a worker to search for work, unless one searches already.
     pub(crate) fn wake_searcher(&self) {
         if let Some(index) = self.sleepers.claim_searcher() {
             self.workers[index].unparker.unpark();
         }
     }
 
-    /// Puts a fiber where any worker takes it, and wakes one that sleeps.
     fn inject(&self, fiber: Runnable) {
         {
             let mut injected = self.injected.lock();
@@ -147,7 +142,7 @@ impl Shared {
         self.wake_searcher();
     }
 
-    /// Moves some of the shared queue to a worker's own. False if there was nothing.
+    /// Moves a batch from the injection queue to `worker`. Returns false if it was empty.
     ///
     /// # Safety
     /// The caller is on the thread that runs `worker`.
@@ -156,10 +151,10 @@ impl Shared {
             return false;
         }
         let mut injected = self.injected.lock();
-        // A fair share, so that the first who comes does not take what the others would have to steal back.
+        // A fair share, so that other workers need not steal it back.
         let count = injected.len().div_ceil(self.workers.len()).min(INJECTED_BATCH);
         for fiber in core::iter::from_fn(|| injected.pop_front()).take(count) {
-            // SAFETY: by the caller's contract.
+            // SAFETY: by the contract.
             unsafe { worker.push_local(fiber) };
         }
         self.injected_len.store(injected.len(), Ordering::SeqCst);
@@ -174,31 +169,29 @@ impl Shared {
         self.injected_len.load(Ordering::SeqCst) != 0
     }
 
-    /// Nothing left to run, ever.
     pub(crate) fn is_finished(&self) -> bool {
         self.stopping.load(Ordering::SeqCst) && self.registry.close_if_empty()
     }
 
-    /// The fiber has ended, and its memory has been given back.
+    /// Unregisters an ended fiber and wakes its joiners.
     ///
     /// # Safety
-    /// The caller is on the thread that runs the worker. The fiber was in hand, and nobody has it in hand from now on.
+    /// Called on the worker's thread. The fiber never runs again.
     #[inline]
     pub(crate) unsafe fn retire(&self, worker: usize, fiber: Runnable) {
-        // SAFETY: it has been in the register since its spawn.
+        // SAFETY: it has been in the registry since its spawn.
         let fiber = unsafe { self.registry.retire(worker, fiber.as_ptr()) };
         fiber.end(self);
     }
 
-    /// Runs what the worker's loop must not run itself, because it is user code and may wait: in a fiber of that worker, which is
-    /// the caller's.
+    /// Runs user code, which may wait, in a new fiber on the caller's worker instead of its loop.
     #[cold]
     pub(crate) fn run_in_a_fiber(&self, worker: usize, f: impl FnOnce() + Send + 'static) {
         if self.registry.hold().is_ok() {
             Builder::new().worker(worker).spawn(f);
             self.registry.release_hold();
         } else {
-            // The scheduler has ended, and with it what the worker has to do.
+            // The scheduler has ended, so blocking the worker is harmless.
             f();
         }
     }
@@ -221,7 +214,7 @@ impl Shared {
             worker.and_then(|(shared, worker)| ptr::eq(shared, self).then_some(worker.index))
         });
         if here.is_none() && context::is_forked_child() {
-            // SAFETY: nobody will run it.
+            // SAFETY: it will not run.
             unsafe { task.discard() };
             panic!("{NO_FIBERS_IN_CHILD}");
         }
@@ -236,16 +229,15 @@ impl Shared {
         let wanted = builder.worker.map(|worker| worker % self.workers.len());
         let inherited = || here.and_then(|_| context::with_current(|current| current?.extension()));
         let home = wanted.or(here).unwrap_or(0);
-        // SAFETY: `here` says that this is that worker's thread, and a fiber's call: the worker's loop spawns nothing.
         let (id, spare, slot) = match here.map(|index| (index, &self.workers[index])) {
-            // SAFETY: see above.
+            // SAFETY: `here` proves that this is the worker's thread.
             Some((index, worker)) => unsafe {
                 (worker.take_id(), worker.take_spare(), Ok(self.registry.enter(index)))
             },
             None => (take_ids(1).start, None, self.registry.enter_from_outside()),
         };
         let Ok(slot) = slot else {
-            // SAFETY: nobody will run it. What it has captured must not be lost: others may wait for it to be dropped.
+            // SAFETY: it will not run. It must not leak: other code may wait for its drop.
             unsafe { task.discard() };
             panic!("a fiber cannot be started in a scheduler that has stopped");
         };
@@ -269,9 +261,9 @@ impl Shared {
             fiber.dedicated.is_inherited.set(true);
             thread.assign(fiber.clone());
         }
-        // SAFETY: slots live as long as the register, and this one is the fiber's.
+        // SAFETY: slots live as long as the registry, and this one is the fiber's.
         unsafe { slot.as_ref() }.store(fiber.as_ptr().cast_mut(), Ordering::Release);
-        // SAFETY: the fiber is new, so it is in this function's hand.
+        // SAFETY: access to a new fiber is exclusive.
         let queued = unsafe { Runnable::new(&fiber) };
         match (wanted, here) {
             (Some(index), Some(own)) if index == own => {
@@ -282,7 +274,7 @@ impl Shared {
             (None, Some(index)) => {
                 // SAFETY: as above.
                 unsafe { self.workers[index].push_local(queued) };
-                // Even a single one: behind a fiber that computes for long this worker may not come to it for as long.
+                // Even for one fiber, because the spawner may compute for a long time.
                 if self.sleepers.any() {
                     self.wake_searcher();
                 }
@@ -293,24 +285,21 @@ impl Shared {
     }
 }
 
-/// Its workers are the parent's threads, and have not come along.
 const NO_FIBERS_IN_CHILD: &str = "no fibers run in a child that was forked after its parent had started some: fork before the first scheduler, or exec";
 
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
-/// Ids that are nobody else's.
 pub(crate) fn take_ids(count: u64) -> Range<u64> {
     let first = NEXT_ID.fetch_add(count, Ordering::Relaxed);
     first..first + count
 }
 
-/// Takes the power from fibers: every fiber of the caller's scheduler that has this very `extension` stops where it is, for ever. Nothing of
-/// them is dropped or unwound, their stacks, thread-locals and whatever they own stay allocated, and whoever waits for one of them
-/// to end waits for ever: a simulation throws away a whole simulated process that way, with all who could wait. Returns how many there
-/// were.
+/// Stops all fibers of the caller's scheduler that have this `extension` (by address), and counts
+/// them. Nothing is unwound or dropped: their memory leaks and their joiners wait forever. A
+/// simulation kills a simulated process this way.
 ///
 /// # Panics
-/// Outside a fiber, from one of those fibers, or in a scheduler with several workers, where others could be running.
+/// Outside a fiber, in one of those fibers, or if the scheduler has several workers.
 ///
 /// # Blocking
 /// Never.
@@ -337,10 +326,11 @@ pub fn abandon(extension: &'static (dyn Any + Send + Sync)) -> usize {
         // SAFETY: the caller is a fiber on that worker's thread.
         unsafe { worker.forget_queued(shared, is_meant) };
         for fiber in &meant {
-            // SAFETY: no other worker runs, and none of them runs here: they are in the caller's hand.
+            // SAFETY: access is exclusive, because the only worker runs the caller.
             unsafe { shared.forget_timer(fiber) };
             fiber.give_up();
-            // SAFETY: on the worker's thread; it was in the register, and nothing else will retire it.
+            // SAFETY: on the worker's thread; it was in the registry, and nothing else will retire
+            // it.
             drop(unsafe { shared.registry.retire(worker.index, fiber.as_ptr()) });
         }
         meant.len()
@@ -375,7 +365,8 @@ impl Scheduler {
     /// Builds the workers and starts their threads.
     ///
     /// # Errors
-    /// When a driver cannot be made or a thread cannot be started, and in a child that was forked after there had been a scheduler.
+    /// If a driver or thread cannot be created, or if the process was forked from one with a
+    /// scheduler.
     ///
     /// # Panics
     /// When `threads` is 0.
@@ -427,7 +418,7 @@ impl Scheduler {
             })
             .collect::<io::Result<Vec<_>>>()
             .inspect_err(|_| {
-                // Those that did start must not wait for ever for work that never comes.
+                // Stop the workers that did start.
                 shared.stopping.store(true, Ordering::SeqCst);
                 shared.unpark_all();
             })?;
@@ -435,7 +426,7 @@ impl Scheduler {
         Ok(Self { shared, use_caller: config.use_caller, threads: Lock::new(threads) })
     }
 
-    /// Starts a fiber here, from anywhere.
+    /// Starts a fiber in this scheduler, from any thread.
     ///
     /// # Panics
     /// When the scheduler has stopped, and in a forked child.
@@ -452,19 +443,19 @@ impl Scheduler {
         unsafe { JoinHandle::new(fiber) }
     }
 
-    /// Keeps the scheduler going until the hold is dropped, as a live fiber would: for what will spawn fibers later. `None` if
-    /// it has stopped.
+    /// Keeps the scheduler running for later spawns, as a live fiber does. `None` if it has
+    /// stopped.
     pub fn work_guard(&self) -> Option<WorkGuard> {
         self.shared.registry.hold().is_ok().then(|| WorkGuard(Arc::clone(&self.shared)))
     }
 
-    /// How many workers there are.
+    /// Counts the workers.
     pub fn workers(&self) -> usize {
         self.shared.workers.len()
     }
 
-    /// Waits until every fiber has ended and every [`Hold`] is gone, then ends the workers. With `use_caller` the calling thread works meanwhile.
-    /// Later calls wait for the first and return.
+    /// Waits for all fibers and [`WorkGuard`]s, then ends the workers. With `use_caller` the
+    /// calling thread works meanwhile. Later calls wait for the first.
     ///
     /// # Panics
     /// When called from a fiber of this scheduler, which could never end.
@@ -477,7 +468,7 @@ impl Scheduler {
         });
         assert!(!inside, "a scheduler cannot be stopped from one of its own fibers");
         if context::is_forked_child() {
-            return; // There is nobody to wait for.
+            return; // The child has no workers.
         }
         if self.shared.stopping.swap(true, Ordering::SeqCst) {
             self.shared.stopped.wait(WaitKind::Join, 0);
@@ -487,7 +478,7 @@ impl Scheduler {
         self.shared.unpark_all();
         if self.use_caller {
             log::debug!(target: "scheduler", "begin run");
-            // A worker needs a thread; if the caller is a fiber of another scheduler, that is one of the blocking pool's.
+            // A worker needs a thread, and the caller may be a fiber of another scheduler.
             crate::run_blocking(|| self.shared.workers[0].run(&self.shared));
         }
         let threads = core::mem::take(&mut *self.threads.lock());
@@ -498,8 +489,8 @@ impl Scheduler {
         self.shared.stopped.set();
     }
 
-    /// Cancels every fiber that is live now, as [`crate::Fiber::cancel`] does: the way to an orderly end before [`Scheduler::stop`], which
-    /// waits for fibers that may wait for ever. Whoever goes on spawning fibers does so.
+    /// Calls [`crate::Fiber::cancel`] on all live fibers, so that [`Scheduler::stop`] does not wait
+    /// forever. Fibers spawned later are not cancelled.
     ///
     /// # Blocking
     /// Never.
@@ -509,18 +500,18 @@ impl Scheduler {
         }
     }
 
-    /// A list of the live fibers, by id.
+    /// Lists the live fibers by id.
     pub fn fibers(&self) -> Vec<FiberInfo> {
         dump::list(&self.shared)
     }
 
-    /// Counters since the start.
+    /// Returns the counters since the start.
     pub fn metrics(&self) -> SchedulerMetrics {
         metrics::of_scheduler(&self.shared)
     }
 }
 
-/// A promise to a scheduler of fibers to come: it does not end while it is held.
+/// Keeps a scheduler running until it is dropped.
 pub struct WorkGuard(Arc<Shared>);
 
 impl fmt::Debug for WorkGuard {
@@ -558,8 +549,7 @@ impl Drop for Scheduler {
     }
 }
 
-/// Calls `f` with the driver of the worker that the calling fiber runs on; `None` outside a fiber.
-/// `f` must not suspend the fiber.
+/// Calls `f`, which must not suspend, with the current worker's driver. `None` outside a fiber.
 pub fn with_driver<R>(f: impl FnOnce(&dyn Driver) -> R) -> Option<R> {
     if !context::in_fiber() {
         return None;
@@ -572,7 +562,7 @@ pub fn with_driver<R>(f: impl FnOnce(&dyn Driver) -> R) -> Option<R> {
     })
 }
 
-/// Spawns where the caller runs: in its fiber's scheduler, or in the process's default one.
+/// Spawns in the caller's scheduler, or in the default one.
 pub(crate) fn spawn_here(builder: Builder, task: Task) -> FiberRef {
     context::with_scheduler(|shared| match shared {
         Some(shared) => shared.spawn(builder, task),
@@ -583,8 +573,8 @@ pub(crate) fn spawn_here(builder: Builder, task: Task) -> FiberRef {
 type Factory = fn() -> io::Result<Scheduler>;
 static FACTORY: Lock<Option<Factory>> = Lock::new(None);
 
-/// Says how the process's default scheduler is made, for `spawn` outside any fiber. The layer that adds I/O calls this before
-/// the first such spawn; without it the default scheduler has no I/O.
+/// Sets the factory of the scheduler that `spawn` uses outside a fiber. Call it before the first
+/// such spawn; otherwise that scheduler has no I/O.
 pub fn set_default_scheduler(factory: Factory) {
     *FACTORY.lock() = Some(factory);
 }

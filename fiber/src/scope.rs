@@ -13,11 +13,10 @@ use std::panic::{catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::thread;
 
-/// What the fibers of a scope count down.
 struct Data {
     /// The running fibers, and one for the scope's own body.
     running: AtomicUsize,
-    /// Fibers that panicked and whose handle nobody has joined.
+    /// Fibers that panicked and were not joined.
     panicked: AtomicUsize,
     all_ended: Completion,
 }
@@ -33,7 +32,7 @@ impl Data {
 /// Spawns fibers that end before [`scope`] returns.
 pub struct Scope<'scope, 'env: 'scope> {
     data: Arc<Data>,
-    /// Invariant in both, as std's: a longer or shorter 'scope would let a borrow end too early.
+    /// Both lifetimes are invariant, as in std: otherwise a borrow could end too early.
     scope: PhantomData<&'scope mut &'scope ()>,
     env: PhantomData<&'env mut &'env ()>,
 }
@@ -109,12 +108,12 @@ impl<'scope> Scope<'scope, '_> {
                 data.panicked.fetch_add(1, Ordering::Relaxed);
             }
             *writer.lock() = Some(outcome);
-            // The result may borrow, too: if the handle is gone, it must be dropped before the scope may end.
+            // The result may borrow too, so an unwanted one is dropped before the scope ends.
             drop(writer);
             data.leave();
         });
-        // SAFETY: only the lifetime changes. `scope` does not return, nor unwind, before `leave` has been called for this
-        // entry, which is the last thing it does with anything borrowed.
+        // SAFETY: only the lifetime changes. `scope` neither returns nor unwinds before this
+        // closure calls `leave`, after its last use of a borrow.
         let entry = unsafe {
             core::mem::transmute::<
                 Box<dyn FnOnce() + Send + 'scope>,
@@ -127,7 +126,7 @@ impl<'scope> Scope<'scope, '_> {
 }
 
 impl Builder {
-    /// As [`Scope::spawn`], with what this builder sets; mirrors `std::thread::Builder::spawn_scoped`.
+    /// Like [`Scope::spawn`], with this builder's settings.
     ///
     /// ```
     /// let mut number = 1;
@@ -180,7 +179,7 @@ impl<T> ScopedJoinHandle<'_, T> {
         self.fiber.cancel();
     }
 
-    /// The fiber itself.
+    /// Returns a handle to the fiber.
     pub fn fiber(&self) -> &Fiber {
         &self.fiber
     }

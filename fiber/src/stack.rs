@@ -1,16 +1,15 @@
-//! Fiber stacks: where their memory comes from, what guards it, and how it is reused.
+//! Allocates, guards and reuses fiber stacks.
 //!
-//! One mapping (a slab) holds many stacks, because the kernel limits mappings (`vm.max_map_count`, 65,530) and one
-//! mapping with a guard page per stack ends at about 32,000 fibers. Each stack has a guard page at its low end:
+//! One mapping (a slab) holds many stacks. With a mapping and a guard per stack, `vm.max_map_count`
+//! (65,530) would allow about 32,000 fibers.
 //!
 //! ```text
 //!   slab:  | guard | stack 0 ......... <- grows down | guard | stack 1 ......... | ...
 //!          ^ low addresses                      base ^
 //! ```
 //!
-//! Stacks are handed out last-in-first-out, so the pages of a reused one are still mapped and in cache: a first touch costs
-//! microseconds on a virtual machine. Slabs are never unmapped. What a fiber with an unusually deep stack has touched is given back
-//! to the kernel when a look at its stack finds it.
+//! Reuse is last-in, first-out, because a page fault costs microseconds on a virtual machine. Slabs
+//! are never unmapped. Sampling returns the pages of unusually deep stacks to the kernel.
 
 use crate::heap;
 use crate::lock::Lock;
@@ -19,18 +18,18 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 use std::io;
 use std::sync::OnceLock;
 
-/// Bytes of stack that a fiber gets unless its builder says otherwise; virtual, touched lazily.
+/// The default stack size. Only touched pages take memory.
 pub const STACK_BYTES_DEFAULT: usize = 256 * 1024;
 const STACK_BYTES_MIN: usize = 16 * 1024;
 const STACK_BYTES_MAX: usize = 1 << 30;
-/// How much is mapped at once, so that a slab of default stacks holds 64.
+/// Holds 64 stacks of the default size.
 const SLAB_BYTES: usize = 16 * 1024 * 1024;
 /// Linux 6.13: a guard that is a mark in the page table and costs no mapping.
 const MADV_GUARD_INSTALL: libc::c_int = 102;
 const CACHE_LINE_BYTES: usize = 64;
-/// At how many different lines stacks begin. Half a page of them, so that what most fibers use fits into the rest of it.
+/// Number of start offsets. They span half a page, so that most fibers fit in the other half.
 const COLOURS: usize = 32;
-/// What the lowest words of a stack hold when there is no guard page.
+/// The lowest word of a stack without a guard page.
 const CANARY: usize = 0x5175_6C6C_C0A1_A7ED_u64 as usize;
 
 /// How the end of a stack is guarded; the best that the kernel offers.
@@ -44,12 +43,12 @@ pub enum GuardMethod {
     Canary,
 }
 
-/// The method in use for new stacks.
+/// Returns the method that guards new stacks.
 pub fn guard_method() -> GuardMethod {
     static METHOD: OnceLock<GuardMethod> = OnceLock::new();
     *METHOD.get_or_init(|| {
         let Ok(page) = map(page_bytes()) else { return GuardMethod::Mprotect };
-        // SAFETY: the page was mapped above and nobody else knows it.
+        // SAFETY: the page was just mapped and is not shared.
         let installed =
             unsafe { libc::madvise(page as *mut _, page_bytes(), MADV_GUARD_INSTALL) } == 0;
         // SAFETY: as above; unmapping ends its use.
@@ -58,8 +57,6 @@ pub fn guard_method() -> GuardMethod {
     })
 }
 
-/// A guarded piece of memory to run a fiber on. Goes back to a worker's cache when its
-/// fiber has ended.
 #[derive(Debug)]
 pub(crate) struct FiberStack {
     /// The lowest address, where the guard is.
@@ -69,23 +66,20 @@ pub(crate) struct FiberStack {
 }
 
 impl FiberStack {
-    /// The addresses whose access means that this stack overflowed.
     pub(crate) fn guard_range(&self) -> core::ops::Range<usize> {
         self.bottom..self.bottom + page_bytes()
     }
 
-    /// Where the fiber begins: near the high end, aligned to a cache line.
-    ///
-    /// Not at the end itself. Fibers that do the same stand equally deep, and all stacks end at a page's end: what they use would compete for the
-    /// same few sets of the processor's caches, while the rest lie idle. So neighbours begin at different lines.
+    /// Returns the initial stack pointer. Its offset varies between neighbours (cache colouring):
+    /// otherwise fibers at equal depth would compete for the same few cache sets.
     pub(crate) fn top(&self) -> usize {
         let colour = self.bottom / self.bytes % COLOURS;
         self.bottom + self.bytes - colour * CACHE_LINE_BYTES
     }
 
-    /// How far down from its base the stack has been touched; `None` if the kernel does not say.
+    /// Returns how deep the stack has been touched; `None` if `mincore` fails.
     fn resident_depth_bytes(&self) -> Option<usize> {
-        // Enough for 16 MiB; deeper than that counts as that.
+        // Caps the result at 16 MiB with 4 KiB pages.
         let mut pages = [0u8; 4096];
         let usable = (self.bytes - page_bytes()).min(pages.len() * page_bytes());
         let low = self.bottom + self.bytes - usable;
@@ -96,18 +90,17 @@ impl FiberStack {
         (result == 0).then(|| usable - untouched * page_bytes())
     }
 
-    /// Gives the pages back that lie deeper than `keep_bytes`.
+    /// Frees the pages deeper than `keep_bytes`.
     fn trim(&self, keep_bytes: usize) {
         let low = self.bottom + page_bytes();
         let high =
             (self.bottom + self.bytes).saturating_sub(keep_bytes.next_multiple_of(page_bytes()));
         if high > low {
-            // SAFETY: free pages of a stack that nothing runs on; reads of them give zeroes from now on.
+            // SAFETY: the pages hold no live frames.
             unsafe { libc::madvise(low as *mut _, high - low, libc::MADV_DONTNEED) };
         }
     }
 
-    /// Panics if the canary of a stack without a guard page was overwritten.
     fn check_canary(&self) {
         if self.guard == GuardMethod::Canary {
             // SAFETY: the stack is mapped and, being released, not in use.
@@ -117,7 +110,7 @@ impl FiberStack {
     }
 }
 
-/// What no worker keeps for itself, by size class: class `n` holds stacks of `STACK_BYTES_MIN << n` bytes.
+/// Global pools by size class. Class `n` holds stacks of `STACK_BYTES_MIN << n` bytes.
 static POOLS: [Lock<heap::Vec<FiberStack>>; CLASSES] = [const { Lock::new(heap::vec()) }; CLASSES];
 const CLASSES: usize = (STACK_BYTES_MAX / STACK_BYTES_MIN).trailing_zeros() as usize + 1;
 
@@ -126,31 +119,29 @@ fn class_of(bytes: usize) -> usize {
     (bytes / STACK_BYTES_MIN).trailing_zeros() as usize
 }
 
-/// One worker's free stacks: taken and given back without a lock, most recently used first. What is missing or too much comes from
-/// and goes to the pools that all workers share.
+/// One worker's free stacks. It needs no lock, except to exchange batches with [`POOLS`].
 pub(crate) struct StackCache {
     classes: [heap::Vec<FiberStack>; CLASSES],
     uses: u32,
-    /// How deep stacks were used, as a moving average of the samples.
+    /// Moving average of the sampled depths.
     usual_depth_bytes: usize,
 }
 
 /// Stacks that move between a worker and the shared pool at a time.
 const BATCH: usize = 64;
-/// Bytes of address space that a worker keeps in free stacks of one class: 2,048 of the default ones.
+/// Address space that a worker caches per class: 2,048 default stacks.
 const CACHE_BYTES_MAX: usize = 512 << 20;
-/// One use in so many is looked at: a look is a system call of a microsecond.
+/// A sample is a system call of about 1 µs.
 const USES_BETWEEN_SAMPLES: u32 = 256;
-/// Stacks from this size on are looked at whenever they are given back: they are few, and each may hold a lot.
+/// Large stacks are few, and each may hold much memory.
 const ALWAYS_SAMPLED_BYTES: usize = 1 << 20;
-/// What a free stack may always keep.
+/// Trimming leaves at least this much resident.
 const KEPT_BYTES_MIN: usize = 32 * 1024;
 
-/// The deepest use of any stack that a sample has seen.
 static DEPTH_BYTES_MAX: AtomicUsize = AtomicUsize::new(0);
 
-/// The deepest use of a fiber's stack that has been seen, in bytes. Stacks are looked at when their fibers end: every one of 1 MiB or
-/// more, of others one in 256.
+/// Returns the deepest stack use seen so far. Stacks are sampled when their fibers end: all of 1
+/// MiB or more, and one in 256 of the others.
 pub fn stack_high_water_bytes() -> usize {
     DEPTH_BYTES_MAX.load(Ordering::Relaxed)
 }
@@ -164,10 +155,7 @@ impl StackCache {
         }
     }
 
-    /// A stack of at least `bytes`.
-    ///
-    /// # Errors
-    /// The kernel's error when no memory can be mapped.
+    /// Takes a stack of at least `bytes`.
     #[inline]
     pub(crate) fn acquire(&mut self, bytes: usize) -> io::Result<FiberStack> {
         let class = class_of(bytes);
@@ -204,7 +192,7 @@ impl StackCache {
         }
     }
 
-    /// A fiber has ended on the stack, and did not use more of it than it should.
+    /// Checks the canary and sometimes the depth after a fiber has ended.
     #[inline]
     pub(crate) fn note_use(&mut self, stack: &FiberStack) {
         stack.check_canary();
@@ -214,7 +202,7 @@ impl StackCache {
         }
     }
 
-    /// Looks how deep a stack was used, and gives the memory back that stacks do not usually take.
+    /// Measures the depth, and trims a stack that is deeper than usual.
     #[cold]
     fn sample(&mut self, stack: &FiberStack) {
         let Some(depth_bytes) = stack.resident_depth_bytes() else { return };
@@ -228,7 +216,6 @@ impl StackCache {
 }
 
 impl Drop for StackCache {
-    /// The worker has ended; others use its stacks.
     fn drop(&mut self) {
         for (class, free) in self.classes.iter_mut().enumerate() {
             if !free.is_empty() {
@@ -241,7 +228,7 @@ impl Drop for StackCache {
 /// Stacks that were ever mapped, and their bytes.
 static MAPPED: [AtomicUsize; 2] = [const { AtomicUsize::new(0) }; 2];
 
-/// How many stacks there are, in use or free, and how many bytes of address space they take.
+/// Returns the number of stacks, used or free, and their address space in bytes.
 pub(crate) fn mapped() -> (usize, usize) {
     let [stacks, bytes] = &MAPPED;
     (stacks.load(Ordering::Relaxed), bytes.load(Ordering::Relaxed))
@@ -265,14 +252,13 @@ fn map_slab(class: usize, free: &mut heap::Vec<FiberStack>) -> io::Result<()> {
     Ok(())
 }
 
-/// Installs all guards of a slab by one call, at half the price. False if the kernel does not take advice for several ranges, or not all of
-/// it.
+/// Installs all guards of a slab in one call, at half the cost. False unless all succeeded.
 fn install_guards(bottoms: impl Iterator<Item = usize>) -> bool {
     let pages = heap::collect(bottoms.map(|bottom| libc::iovec {
         iov_base: bottom as *mut libc::c_void,
         iov_len: page_bytes(),
     }));
-    // SAFETY: the process advises itself, about pages of stacks that were just mapped and are not in use; the descriptor is closed here.
+    // SAFETY: the pages belong to new, unused stacks of this process.
     unsafe {
         let process =
             sys::raw_syscall(libc::SYS_pidfd_open, [libc::getpid().into(), 0, 0, 0, 0, 0]);
@@ -301,7 +287,7 @@ fn install_guard(bottom: usize) -> GuardMethod {
     if guarded == 0 {
         return guard_method();
     }
-    // The mapping limit is reached: an overflow will be noticed late, which is better than no fiber at all.
+    // At the mapping limit, late detection of an overflow is better than no fiber.
     // SAFETY: the page is mapped, writable and unused.
     unsafe { core::ptr::write_volatile(bottom as *mut usize, CANARY) };
     GuardMethod::Canary
@@ -316,7 +302,8 @@ fn map(bytes: usize) -> io::Result<usize> {
     if address == libc::MAP_FAILED {
         return Err(io::Error::last_os_error());
     }
-    // With transparent huge pages on, the first touch of one stack would commit the memory of eight.
+    // With transparent huge pages on, the first touch of one stack would commit the memory of
+    // eight.
     // SAFETY: advice about the mapping made above.
     unsafe { libc::madvise(address, bytes, libc::MADV_NOHUGEPAGE) };
     Ok(address as usize)

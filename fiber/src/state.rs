@@ -1,6 +1,6 @@
-//! Where a fiber stands, and who may run it next: one word, and the flag that cancels it.
+//! A fiber's wait state: one atomic word and a cancellation flag.
 //!
-//! The word packs a generation, the reason of the last wake-up, and where the fiber stands:
+//! The word packs a generation, the reason of the last wake-up, and a phase:
 //!
 //! ```text
 //!   Running --begin--> Waiting --park (worker, after the switch)--> Parked
@@ -8,14 +8,13 @@
 //!      +------ wake ------+------------------ wake, and queue ---------+
 //! ```
 //!
-//! 1. Only the fiber itself leaves `Running`; only the worker that it has switched to turns `Waiting` into `Parked`; anybody with
-//!    the generation ends either.
-//! 2. Every wait has its own generation, so a wake-up meant for an earlier wait (a timer or a readiness event that lost a race)
-//!    finds another generation and does nothing: no wait ever ends for a reason that is not its own.
-//! 3. Whoever takes the word from `Parked` to `Running` has the fiber in hand, and queues it. Nobody else does.
-//! 4. While the fiber waits, the place of the reason says whether cancellation may end the wait.
+//! 1. Only the fiber leaves `Running`. Only its worker turns `Waiting` into `Parked`. Any thread
+//!    that knows the generation may end the wait.
+//! 2. Each wait has its own generation, so a late timer or event cannot end a later wait.
+//! 3. The thread that turns `Parked` into `Running` gains exclusive access and queues the fiber.
+//! 4. During a wait, the reason's bits say whether cancellation may end it.
 //!
-//! Nothing here allocates, blocks, or knows what a fiber is: loom checks it (at the end of this file).
+//! Nothing here allocates or blocks. Loom models are at the end of the file.
 
 use crate::asymmetric_fence;
 use crate::fiber::Wake;
@@ -30,14 +29,14 @@ const WAITING: u64 = 1;
 const PARKED: u64 = 2;
 const REASON_SHIFT: u32 = 2;
 const REASON_MASK: u64 = 0b11 << REASON_SHIFT;
-/// In the place of the reason while the fiber waits: cancellation ends the wait.
+/// See rule 4.
 const INTERRUPTIBLE: u64 = 1 << REASON_SHIFT;
 const GENERATION_SHIFT: u32 = 4;
 
 fn reason_bits(reason: Wake) -> u64 {
     match reason {
         Wake::Ready => 0,
-        // Who waits knows by himself which of the deadlines was the earlier.
+        // The waiter knows which deadline was the earlier one.
         Wake::TimedOut | Wake::Expired => 1,
         Wake::Closed => 2,
         Wake::Cancelled => 3,
@@ -53,28 +52,27 @@ fn reason_of(word: u64) -> Wake {
     }
 }
 
-/// Loom takes sequentially consistent accesses for acquire and release; it knows such fences, though, which say the same.
+/// Loom weakens `SeqCst` accesses to acquire and release, but models `SeqCst` fences.
 #[inline(always)]
 pub(crate) fn sequentially_consistent_for_loom() {
     #[cfg(loom)]
     loom::sync::atomic::fence(Ordering::SeqCst);
 }
 
-/// What a wake-up has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub(crate) enum WakeResult {
-    /// Nothing: the wait was over.
+    /// The wait was already over.
     Stale,
-    /// It has ended a wait before the fiber was parked; whoever runs it now goes on.
+    /// The wait ended before the fiber was parked, so its worker keeps it.
     NotParked,
-    /// It has ended a wait, and the caller has the fiber in hand.
+    /// The caller has exclusive access and must queue the fiber.
     Schedule,
 }
 
 pub(crate) struct State {
     word: AtomicU64,
-    /// Set by anybody, never cleared.
+    /// Never cleared.
     cancelled: AtomicBool,
 }
 
@@ -85,7 +83,7 @@ impl State {
         Self { word: AtomicU64::new(1 << GENERATION_SHIFT), cancelled: AtomicBool::new(false) }
     }
 
-    /// The generation of the wait that the fiber is in, or was in last.
+    /// Returns the generation of the current or last wait.
     #[inline]
     pub(crate) fn generation(&self) -> u64 {
         self.word.load(Ordering::Relaxed) >> GENERATION_SHIFT
@@ -102,14 +100,14 @@ impl State {
     /// Begins a wait and returns its generation. Called by the fiber.
     #[inline]
     pub(crate) fn begin(&self) -> u64 {
-        // By rule 1 nobody else writes the word now.
+        // By rule 1 no other thread writes the word now.
         let generation = self.generation() + 1;
-        // Whoever gets this generation gets it after this store, and by a hand-over that orders the two.
+        // Publishing the waker orders this store before any wake-up.
         self.word.store((generation << GENERATION_SHIFT) | WAITING, Ordering::Release);
         generation
     }
 
-    /// As [`State::begin`], and cancellation ends the wait from the start, unless [`State::is_heard`] says that it has come already.
+    /// Begins a wait with cancellation enabled. The fiber then checks [`State::is_cancel_pending`].
     #[inline]
     pub(crate) fn begin_interruptible(&self) -> u64 {
         let generation = self.generation() + 1;
@@ -118,23 +116,20 @@ impl State {
         generation
     }
 
-    /// Whether the fiber has been cancelled before it began to listen. Called by the fiber, once it has.
-    ///
-    /// Why no wait sleeps through a `cancel`: here the word was written before the flag is read, there the flag is written before the
-    /// word is read, and there is the barrier between the two on either side. So the flag is seen here, or the word there.
+    /// No cancellation is lost: the fiber writes the word and reads the flag, `cancel` does the
+    /// reverse, and an asymmetric fence separates both pairs. So one side sees the other's write.
     #[inline]
     pub(crate) fn is_cancel_pending(&self) -> bool {
         asymmetric_fence::light();
         self.cancelled.load(Ordering::Acquire)
     }
 
-    /// From now on cancellation ends the wait that has begun; `Some` if the wait is over, because it has already. Called by the
+    /// Lets cancellation end the current wait. Returns the reason if it is over. Called by the
     /// fiber.
     ///
-    /// Why no wait sleeps through a `cancel`: here the word is written before the flag is read, there the flag before the word, and
-    /// all four are sequentially consistent, so they have one order. If the read of the flag here comes before it is set, the word
-    /// was written before `cancel` reads it, which so finds the wait and ends it, or finds a later state: then the wait has ended,
-    /// and the next one goes through the same. If both see each other, the word lets one of them end the wait.
+    /// The fiber writes the word and reads the flag, `cancel` does the reverse, all `SeqCst`. If
+    /// the fiber misses the flag, `cancel` sees this wait or a later state, and the argument
+    /// repeats for the next wait. If both see each other, the compare-exchange picks one.
     #[inline]
     pub(crate) fn enable_cancel(&self, generation: u64) -> Option<Wake> {
         let waiting = (generation << GENERATION_SHIFT) | WAITING;
@@ -152,7 +147,7 @@ impl State {
         }
     }
 
-    /// Ends the wait that the fiber has begun, if nobody was faster; says for what reason it has ended. Called by the fiber.
+    /// Ends the fiber's own wait. Returns `reason`, or that of an earlier wake-up.
     pub(crate) fn end(&self, generation: u64, reason: Wake) -> Wake {
         match self.wake(generation, reason) {
             WakeResult::Stale => self.outcome().expect("a wait that is over has a reason"),
@@ -160,17 +155,17 @@ impl State {
         }
     }
 
-    /// Sets the flag, and ends the wait that listens to it.
+    /// Sets the flag and ends an interruptible wait.
     pub(crate) fn cancel(&self) -> WakeResult {
         self.cancelled.store(true, Ordering::SeqCst);
-        // See `listen`.
+        // See `enable_cancel`.
         sequentially_consistent_for_loom();
-        // What waits visibly needs no barrier. If that wait ends in this moment for another reason, the next one may have begun.
+        // Ending a visible wait needs no heavy fence.
         match self.wake_listener() {
             WakeResult::Stale => {}
             woken => return woken,
         }
-        // See `is_heard`. A wait that is over by now is followed by one that begins after the barrier, and sees the flag.
+        // See `is_cancel_pending`. A wait that begins after the fence sees the flag.
         asymmetric_fence::heavy();
         self.wake_listener()
     }
@@ -184,7 +179,6 @@ impl State {
         }
     }
 
-    /// Ends a wait.
     #[inline]
     pub(crate) fn wake(&self, generation: u64, reason: Wake) -> WakeResult {
         let mut word = self.word.load(Ordering::Acquire);
@@ -204,15 +198,15 @@ impl State {
         }
     }
 
-    /// Why the wait has ended; `None` if it has not. Called by the fiber.
+    /// Returns why the wait has ended, if it has. Called by the fiber.
     #[inline]
     pub(crate) fn outcome(&self) -> Option<Wake> {
         let word = self.word.load(Ordering::Acquire);
         ((word & STANDING_MASK) == RUNNING).then(|| reason_of(word))
     }
 
-    /// Called by the worker once the fiber has switched away to wait: from now on whoever ends the wait has the fiber in hand.
-    /// False if the wait has ended meanwhile; then the worker keeps it.
+    /// Gives up the worker's exclusive access after the switch. False if the wait has already
+    /// ended.
     #[inline]
     pub(crate) fn park(&self) -> bool {
         let mut word = self.word.load(Ordering::Relaxed);
@@ -228,15 +222,14 @@ impl State {
         false
     }
 
-    /// Ends the wait that the fiber has begun without waiting. True if a wake-up had come already. Called by the fiber.
+    /// Ends the fiber's own wait. Returns true if a wake-up came first.
     #[inline]
     pub(crate) fn abandon(&self, generation: u64) -> bool {
         let before = self.word.swap((generation << GENERATION_SHIFT) | RUNNING, Ordering::AcqRel);
         (before & STANDING_MASK) == RUNNING
     }
 
-    /// Makes sure that the fiber, which the caller has in hand, is never woken again: whoever has the generation of its last wait
-    /// finds another.
+    /// Invalidates all wakers. The caller has exclusive access.
     pub(crate) fn give_up(&self) {
         self.word.store(((self.generation() + 1) << GENERATION_SHIFT) | RUNNING, Ordering::Release);
     }
@@ -249,7 +242,7 @@ mod loom_tests {
     use loom::sync::atomic::AtomicUsize;
     use loom::thread;
 
-    /// A fiber with its worker in one thread: how often it was put in somebody's hand, and how its wait ended.
+    /// A fiber and its worker on one thread. Counts how often a waker gained exclusive access.
     struct Model {
         state: State,
         in_hand: AtomicUsize,
@@ -266,7 +259,8 @@ mod loom_tests {
             }
         }
 
-        /// Waits as `Wait::block_interruptible` and the worker do. True if the fiber is left parked.
+        /// Waits as `Wait::block_interruptible` and the worker do. True if the fiber is left
+        /// parked.
         fn wait(&self, generation: u64) -> bool {
             self.state.enable_cancel(generation).is_none()
                 && self.state.outcome().is_none()
@@ -297,7 +291,7 @@ mod loom_tests {
                 let model = Arc::clone(&model);
                 thread::spawn(move || model.note(model.state.cancel()))
             };
-            // One wait that ends at once, and one that nobody but the canceller ends.
+            // One wait ends immediately; only the canceller can end the second.
             let first = model.state.begin_interruptible();
             let _ = model.state.is_cancel_pending();
             model.state.abandon(first);
@@ -326,13 +320,13 @@ mod loom_tests {
             canceller.join().unwrap();
             assert_eq!(model.state.outcome(), None);
             assert_eq!(model.state.wake(generation, Wake::Ready), WakeResult::Schedule);
-            // The next one that listens is.
+            // The next interruptible wait is cancelled.
             assert!(!model.wait(model.state.begin()));
             assert_eq!(model.state.outcome(), Some(Wake::Cancelled));
         });
     }
 
-    /// A waker and a canceller at once: one of them ends the wait, the other learns that it did not.
+    /// A waker races with a canceller. Exactly one ends the wait.
     #[test]
     fn loom_one_of_waker_and_canceller_ends_the_wait() {
         let mut model = loom::model::Builder::new();
@@ -362,7 +356,7 @@ mod loom_tests {
         });
     }
 
-    /// A waker of the wait before meets the next wait.
+    /// A stale waker races with the next wait.
     #[test]
     fn loom_a_late_wake_up_does_nothing_to_the_next_wait() {
         loom::model(|| {

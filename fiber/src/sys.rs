@@ -1,6 +1,6 @@
-//! System calls that the runtime itself makes, past libc and so past every hook.
+//! The runtime's own system calls, which bypass libc and the hooks.
 //!
-//! Must stay free of allocation, logging and thread-locals: hooks call in here before anything is initialised.
+//! No allocation, logging or thread-locals: hooks call this before anything is initialised.
 
 use crate::arch;
 use core::ffi::{CStr, c_void};
@@ -8,7 +8,7 @@ use core::ptr::NonNull;
 use core::sync::atomic::AtomicU32;
 use std::time::Duration;
 
-/// Any system call, by number. Returns `-errno` on failure and never touches `errno` itself.
+/// Makes a system call. Returns `-errno` on failure and leaves `errno` unchanged.
 ///
 /// # Safety
 /// As for the system call.
@@ -21,7 +21,7 @@ pub unsafe fn raw_syscall(number: libc::c_long, args: [libc::c_long; 6]) -> libc
     unsafe { arch::raw_syscall(number, args) }
 }
 
-/// Sleeps the thread while `*word == expected`, at most `timeout`. May return early for no reason.
+/// Blocks the thread while `*word == expected`, at most for `timeout`. May return spuriously.
 pub(crate) fn futex_wait(word: &AtomicU32, expected: u32, timeout: Option<Duration>) {
     let timespec = timeout.map(|t| libc::timespec {
         tv_sec: t.as_secs().min(i64::MAX as u64) as libc::time_t,
@@ -44,7 +44,7 @@ pub(crate) fn futex_wait(word: &AtomicU32, expected: u32, timeout: Option<Durati
     }
 }
 
-/// Wakes at most `count` threads that sleep in [`futex_wait`] on `word`, which need not exist any more.
+/// Wakes up to `count` threads in [`futex_wait`]. `word` may dangle.
 pub(crate) fn futex_wake(word: *const AtomicU32, count: u32) {
     // SAFETY: waking touches no memory of ours; the address is only a key.
     unsafe {
@@ -62,20 +62,17 @@ pub(crate) fn futex_wake(word: *const AtomicU32, count: u32) {
     }
 }
 
-/// The kernel's id of the calling thread.
 pub(crate) fn thread_id() -> i32 {
     // SAFETY: gettid has no arguments and no effect.
     unsafe { raw_syscall(libc::SYS_gettid, [0; 6]) as i32 }
 }
 
-/// Lets another thread of this processor run, if there is one.
 pub(crate) fn yield_thread() {
     // SAFETY: the call takes nothing.
     unsafe { raw_syscall(libc::SYS_sched_yield, [0; 6]) };
 }
 
-/// Maps `bytes` of zeroed private memory; `None` if the kernel refuses. Allocators such as tcmalloc
-/// interpose libc's `mmap`.
+/// Maps zeroed private memory. Not by libc's `mmap`, which allocators such as tcmalloc interpose.
 pub(crate) fn map(bytes: usize) -> Option<NonNull<u8>> {
     let access = libc::PROT_READ | libc::PROT_WRITE;
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;

@@ -1,12 +1,11 @@
-//! What a fiber is given to run, and the result it leaves: both in a few words inside the fiber itself.
+//! A fiber's closure and later its result, stored inside the fiber if they fit.
 //!
-//! A function whose captures fit is stored without an allocation, and its result later takes its place. An allocation per fiber would
-//! cost more than the words do: the function is allocated by the spawner, but freed in the fiber, whose malloc cache is
-//! another one, so the spawner's cache would run dry and every spawn would take malloc's slow path.
+//! A box would be allocated from the spawner's malloc cache and freed into another, so every spawn
+//! would take malloc's slow path.
 //!
-//! The storage is written and read in turns: the spawner stores the function before the fiber is queued; the fiber takes it and
-//! leaves the result, or drops that if its handle is gone; once it has ended the result is the handle's, or, if that was dropped in
-//! this very moment, the worker's, which has a fiber drop it.
+//! The storage has one owner at a time: the spawner until the fiber is queued, the fiber until it
+//! has ended, then the join handle. A detached fiber drops its result itself. If it is detached
+//! while it ends, its worker becomes the owner and spawns a fiber for the drop.
 
 use crate::fiber::Inner;
 use core::cell::{Cell, UnsafeCell};
@@ -15,26 +14,24 @@ use core::panic::AssertUnwindSafe;
 use std::panic::catch_unwind;
 use std::thread;
 
-/// Words of storage: room for a closure with a handful of captures.
+/// Enough for a closure with a few captures.
 const WORDS: usize = 6;
 type Words = [MaybeUninit<usize>; WORDS];
 
-/// A function with its captures, to be run once in a fiber.
 pub(crate) struct Task {
     words: UnsafeCell<Words>,
-    /// Whether the words hold the result. Read and written by whose turn it is.
     has_result: Cell<bool>,
     kind: &'static Kind,
 }
 
-/// What is done with functions of one type.
+/// The vtable for one closure type.
 struct Kind {
     run: unsafe fn(&Inner),
     discard: unsafe fn(&Task),
     drop_result: unsafe fn(&Task),
 }
 
-/// Whether a value lies in the words themselves, not in a box whose address does.
+/// Whether a value is stored inline. Otherwise it is boxed.
 const fn fits<T>() -> bool {
     size_of::<T>() <= size_of::<Words>() && align_of::<T>() <= align_of::<Words>()
 }
@@ -51,69 +48,59 @@ impl Task {
             kind: const {
                 &Kind {
                     run: run::<F, T>,
-                    // SAFETY: `new` has stored an `F`, and the caller of `discard` vouches for the rest.
+                    // SAFETY: `new` has stored an `F`; see the contract of `discard`.
                     discard: |task| drop(unsafe { task.take::<F>() }),
-                    // SAFETY: `run` has stored it, and the caller of `drop_result` vouches for the rest.
+                    // SAFETY: `run` has stored the result; see the contract of `drop_result`.
                     drop_result: |task| drop(unsafe { task.take::<thread::Result<T>>() }),
                 }
             },
         };
-        // SAFETY: nobody else knows the task yet.
+        // SAFETY: the task is not shared yet.
         unsafe { task.put(f) };
         task
     }
 
-    /// Runs the function and leaves its result.
-    ///
     /// # Safety
-    /// The caller is the fiber whose task this is; once.
+    /// Called once, by the fiber itself.
     pub(crate) unsafe fn run(fiber: &Inner) {
-        // SAFETY: by the caller's contract; `run` was made for the function that `new` has stored.
+        // SAFETY: by the contract; `run` was made for the function that `new` has stored.
         unsafe { (fiber.task.kind.run)(fiber) };
     }
 
-    /// Drops the function that will not run.
-    ///
     /// # Safety
-    /// It has not run and will not.
+    /// The closure has not run and never will.
     pub(crate) unsafe fn discard(&self) {
-        // SAFETY: by the caller's contract.
+        // SAFETY: by the contract.
         unsafe { (self.kind.discard)(self) };
     }
 
-    /// Takes the result; `None` if there is none any more.
-    ///
     /// # Safety
-    /// It is the caller's turn, the function has run, and `T` is the type of its result.
+    /// The caller owns the storage, and the closure has run with result type `T`.
     pub(crate) unsafe fn take_result<T>(&self) -> Option<thread::Result<T>> {
-        // SAFETY: by the caller's contract, and there is one.
+        // SAFETY: by the contract, and there is one.
         self.has_result.replace(false).then(|| unsafe { self.take() })
     }
 
-    /// Whether there is a result that nobody has taken.
-    ///
     /// # Safety
-    /// It is the caller's turn.
+    /// The caller owns the storage.
     pub(crate) unsafe fn has_result(&self) -> bool {
         self.has_result.get()
     }
 
-    /// Drops the result, if there is one.
-    ///
     /// # Safety
-    /// It is the caller's turn.
+    /// The caller owns the storage.
     pub(crate) unsafe fn drop_result(&self) {
         if self.has_result.replace(false) {
-            // SAFETY: by the caller's contract, and there is one.
+            // SAFETY: by the contract, and there is one.
             unsafe { (self.kind.drop_result)(self) };
         }
     }
 
     /// # Safety
-    /// It is the caller's turn, and the storage is empty.
+    /// The caller owns the storage, which is empty.
     unsafe fn put<V>(&self, value: V) {
         let words = self.words.get();
-        // SAFETY: it is the caller's turn; `fits` has compared size and alignment, and a thin pointer always fits.
+        // SAFETY: by the contract. `fits` checks size and alignment; a thin pointer always fits.
         unsafe {
             if fits::<V>() {
                 words.cast::<V>().write(value);
@@ -124,7 +111,7 @@ impl Task {
     }
 
     /// # Safety
-    /// It is the caller's turn, and the storage holds a `V`.
+    /// The caller owns the storage, which holds a `V`.
     unsafe fn take<V>(&self) -> V {
         let words = self.words.get();
         // SAFETY: as in `put`, which wrote it; a box's address came from `into_raw`.
@@ -167,7 +154,8 @@ mod tests {
         #[derive(PartialEq, Debug, Clone, Copy)]
         struct Aligned(u8);
         let task = Task::new(|| ());
-        // SAFETY: one thread, put and take in turns; the unit function that was stored needs no drop.
+        // SAFETY: one thread, put and take in turns; the unit function that was stored needs no
+        // drop.
         unsafe {
             task.put([7u64; 6]);
             assert_eq!(task.take::<[u64; 6]>(), [7; 6]);

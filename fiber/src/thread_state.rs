@@ -26,7 +26,8 @@ pub(crate) struct ThreadState {
     float_control: Cell<u32>,
     /// The mark of the innermost signal handler; null outside.
     handler: Cell<*const u64>,
-    /// The signal stack that is not installed: the carrier's while the fiber runs, else the fiber's.
+    /// The signal stack that is not installed: the carrier's while the fiber runs, else the
+    /// fiber's.
     spare_stack: Cell<Option<stack_t>>,
 }
 

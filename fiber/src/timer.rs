@@ -1,8 +1,7 @@
-//! The timers of one worker: a 4-ary heap whose entries know their place.
+//! The timers of one worker: an indexed 4-ary heap.
 //!
-//! Deadlines are exact, a cancelled timer is gone at once (a wheel with lazy cancellation keeps one entry per finished
-//! request until its timeout passes), equal deadlines fire in the order they were set, and nothing is allocated once the
-//! vectors have grown. The worker that owns them keeps them under a lock: whoever ends a wait cancels its timer.
+//! Deadlines are exact, and equal ones fire in insertion order. Cancelling removes the entry; a
+//! lazy timer wheel would keep one per finished request. A warm heap does not allocate.
 
 use crate::heap;
 use std::time::Instant;
@@ -11,7 +10,7 @@ use std::time::Instant;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TimerId {
     slot: u32,
-    /// Tells it from a later timer in the same slot.
+    /// Distinguishes it from a later timer in the same slot.
     order: u64,
 }
 
@@ -23,7 +22,7 @@ struct Entry {
 }
 
 enum Slot<T> {
-    /// Where in the heap the timer is, and what it carries.
+    /// `position` is the timer's index in the heap.
     Used { position: u32, payload: T },
     /// The next free slot, or `u32::MAX`.
     Free { next: u32 },
@@ -32,7 +31,6 @@ enum Slot<T> {
 const ARITY: usize = 4;
 const NONE: u32 = u32::MAX;
 
-/// Timers ordered by deadline, each with a payload.
 pub(crate) struct Timers<T> {
     heap: heap::Vec<Entry>,
     slots: heap::Vec<Slot<T>>,
@@ -45,12 +43,11 @@ impl<T> Timers<T> {
         Self { heap: heap::vec(), slots: heap::vec(), free: NONE, order: 0 }
     }
 
-    /// How many are set.
     pub(crate) fn len(&self) -> usize {
         self.heap.len()
     }
 
-    /// All that are set, in no order.
+    /// Visits the timers in no particular order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Instant, &T)> {
         self.heap.iter().filter_map(|entry| match &self.slots[entry.slot as usize] {
             Slot::Used { payload, .. } => Some((entry.deadline, payload)),
@@ -58,7 +55,6 @@ impl<T> Timers<T> {
         })
     }
 
-    /// The earliest deadline.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.heap.first().map(|entry| entry.deadline)
     }
@@ -85,14 +81,13 @@ impl<T> Timers<T> {
         TimerId { slot, order }
     }
 
-    /// Cancels a timer and returns what it carried; `None` if it has fired or been cancelled already.
+    /// Returns the payload, unless the timer has fired or was cancelled.
     pub(crate) fn cancel(&mut self, id: TimerId) -> Option<T> {
         let Slot::Used { position, .. } = self.slots[id.slot as usize] else { return None };
         let position = position as usize;
         (self.heap[position].order == id.order).then(|| self.remove_at(position))
     }
 
-    /// Takes the earliest timer if its deadline has passed.
     pub(crate) fn pop_expired(&mut self, now: Instant) -> Option<T> {
         if self.heap.first()?.deadline > now {
             return None;
@@ -192,7 +187,7 @@ mod tests {
                     let key = ids.swap_remove((random >> 8) as usize % ids.len());
                     let id = ids_of[&key];
                     let is_set = model.remove(&key).is_some();
-                    // One that has fired is not there any more, even if its slot holds another by now.
+                    // A fired timer is gone, even if its slot was reused.
                     assert_eq!(timers.cancel(id), is_set.then_some(key.1));
                 }
                 _ => {

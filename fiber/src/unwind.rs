@@ -48,7 +48,6 @@ type Cache = [Option<(usize, Rule)>; 509];
 /// Only `try_lock` takes it, so it makes no futex call.
 static CACHE: Mutex<Cache> = Mutex::new([None; 509]);
 
-/// The result of [`Unwinder::step`].
 pub(crate) enum Step {
     Caller(UnwindRegisters),
     /// The frame is the outermost one of its fiber.
@@ -56,7 +55,6 @@ pub(crate) enum Step {
     Lost,
 }
 
-/// Walks one stack.
 pub(crate) struct Unwinder {
     stack: Range<usize>,
     cache: Option<MutexGuard<'static, Cache>>,

@@ -1,13 +1,12 @@
-//! The observer: one plain thread per process that looks at the workers from outside.
+//! The watchdog thread, one per process.
 //!
-//! - It finds a fiber that keeps its worker for too long, says so once, with the fiber's backtrace, counts it, and says when it is over.
-//! - It sees that what waits behind such a fiber is not forgotten ([`Shared::rescue`]).
+//! - It reports a fiber that blocks its worker: once with a backtrace, and again at the end.
+//! - It wakes other workers to steal the fibers queued behind it.
 //! - It adds threads to a lane of the blocking pool in which no call returns.
-//! - It writes the list of fibers when a signal asks for it, and the names of the functions on a stack that has overflowed: both
-//!   need locks and memory, which a signal handler must not take.
+//! - It prints dumps and overflow backtraces for signal handlers, which cannot lock or allocate.
 //!
-//! It looks every [`TICK`] while a worker is awake and sleeps while none is; a worker that wakes then wakes it, too. All it reads of
-//! a worker are atomics that exist anyway: a worker pays one load per sleep for it.
+//! It runs every [`TICK`] while a worker is awake and sleeps otherwise. A worker pays one load per
+//! sleep for it.
 
 use crate::backtrace::{Backtrace, Chain, Names};
 use crate::blocking;
@@ -24,34 +23,30 @@ use std::sync::{Arc, Once, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often the workers are looked at while one of them is awake.
 const TICK: Duration = Duration::from_millis(10);
-/// How long a fiber may keep its worker before it is reported, unless `SQUALL_WATCHDOG_MS` says otherwise.
 const THRESHOLD_MS_DEFAULT: u64 = 100;
 const THRESHOLD_VARIABLE: &str = "SQUALL_WATCHDOG_MS";
 
-/// Rung to end the observer's sleep.
+/// The futex on which the watchdog sleeps.
 static WAKEUPS: AtomicU32 = AtomicU32::new(0);
-/// The observer sleeps until a worker wakes.
+/// The watchdog sleeps until a worker wakes.
 static ASLEEP: AtomicBool = AtomicBool::new(false);
 static DUMP_WANTED: AtomicBool = AtomicBool::new(false);
 static THRESHOLD_MS: AtomicU64 = AtomicU64::new(THRESHOLD_MS_DEFAULT);
 static INCIDENTS: AtomicU64 = AtomicU64::new(0);
 
-/// Sets how long a fiber may keep its worker, without a switch, before it is reported; zero turns the reports off. 100 ms if nobody
-/// says otherwise; the environment variable `SQUALL_WATCHDOG_MS` says so from outside.
+/// Sets how long a fiber may run without a switch before it is reported. Zero disables the reports.
+/// The default is `SQUALL_WATCHDOG_MS`, or 100 ms.
 pub fn set_watchdog(threshold: Duration) {
     THRESHOLD_MS.store(threshold.as_millis().min(u64::MAX as u128) as u64, Ordering::Relaxed);
-    // It may be asleep for good.
     wake_watchdog();
 }
 
-/// How many fibers were found that kept their worker for too long.
 pub(crate) fn incidents() -> u64 {
     INCIDENTS.load(Ordering::Relaxed)
 }
 
-/// Starts the observer with the first scheduler of the process.
+/// Starts the thread once, and makes it find new schedulers.
 pub(crate) fn start() {
     static START: Once = Once::new();
     START.call_once(|| {
@@ -74,7 +69,6 @@ pub(crate) fn start() {
     wake_watchdog();
 }
 
-/// Called by a worker that has just ended its sleep.
 #[inline(always)]
 pub(crate) fn worker_woke() {
     if ASLEEP.load(Ordering::SeqCst) {
@@ -95,7 +89,7 @@ pub(crate) fn wake_watchdog() {
     sys::futex_wake(&WAKEUPS, 1);
 }
 
-/// Lets the observer write the list of fibers to standard error. Async-signal-safe.
+/// Makes the watchdog write a dump to standard error. Async-signal-safe.
 pub(crate) fn ask_for_dump() {
     DUMP_WANTED.store(true, Ordering::SeqCst);
     wake_watchdog();
@@ -113,7 +107,7 @@ fn observe() {
             dump::write_to_stderr();
         }
         let now = Instant::now();
-        // If the whole process stood still, or this thread got no processor, nobody else can be blamed for it.
+        // Do not blame a fiber if the process was stopped or this thread got no CPU.
         let elapsed = now.duration_since(last).min(2 * TICK);
         last = now;
         blocking::grow_stalled(elapsed);
@@ -124,7 +118,7 @@ fn observe() {
             continue;
         }
         ASLEEP.store(true, Ordering::SeqCst);
-        // A worker that woke before the line above did not see it; one that wakes later does.
+        // A worker that woke before the store has missed it.
         if !watches.iter().any(SchedulerWatch::is_awake) && !blocking::has_backlog() {
             sys::futex_wait(&WAKEUPS, bell, None);
         }
@@ -164,13 +158,12 @@ impl SchedulerWatch {
     }
 }
 
-/// What the observer remembers of one worker.
 #[derive(Default)]
 struct WorkerWatch {
     switches: u64,
     /// How long it has been awake without a switch.
     stuck: Duration,
-    /// The processor time of its thread when that began.
+    /// The CPU time of its thread when that began.
     cpu_at_start: Duration,
     incident: Option<Incident>,
 }
@@ -230,7 +223,7 @@ impl WorkerWatch {
                 self.incident = Some(Incident { fiber: running.fiber, name });
             }
             SampleResult::Fiber(_) | SampleResult::Silence => {}
-            // It is between two fibers, and gets no processor.
+            // The worker is between two fibers and gets no CPU.
             SampleResult::Nothing => self.stuck = Duration::ZERO,
         }
     }
@@ -244,7 +237,7 @@ fn text(chain: &Chain) -> String {
     text
 }
 
-/// The processor time that a thread of this process has used; zero if it is gone.
+/// Returns the CPU time of a thread of this process; zero if it has exited.
 pub(crate) fn thread_cpu_time(thread_id: i32) -> Duration {
     if thread_id == 0 {
         return Duration::ZERO;
@@ -260,7 +253,7 @@ pub(crate) fn thread_cpu_time(thread_id: i32) -> Duration {
 }
 
 impl Shared {
-    /// A worker has been in one fiber for a while: whoever is idle shall take what waits behind it.
+    /// Lets an idle worker steal the fibers of a blocked one.
     fn rescue(&self, stuck: usize) {
         if self.workers[stuck].ready_len() != 0 {
             self.wake_searcher();

@@ -1,8 +1,9 @@
 //! One worker: its queues of ready fibers, timers, a driver, and the loop that runs fibers.
 //! `switch.rs` has how it switches to them.
 //!
-//! `Worker` is shared; the part marked as the owner's is touched only by the thread that runs the loop, which includes
-//! the fibers running on it. Others hand fibers in through the inbox, and steal from the queue.
+//! `Worker` is shared; the part marked as the owner's is touched only by the thread that runs the
+//! loop, which includes the fibers running on it. Others hand fibers in through the inbox, and
+//! steal from the queue.
 
 mod budget;
 mod chain;
@@ -37,30 +38,27 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use switch::SwitchState;
 
-/// After so many fibers the worker looks at its timers, its driver and the shared queue, so that a flood of ready fibers
-/// starves neither I/O nor sleepers nor fibers that nobody has taken yet.
+/// Turns between two polls, so that ready fibers cannot starve I/O, timers or the injection queue.
 const RUNS_BETWEEN_POLLS: u32 = 61;
-/// The most fibers whose memory a worker keeps for new ones.
+/// Limit of a worker's cache of fiber allocations.
 const SPARES_MAX: usize = 2048;
-/// Ids that a worker takes at a time.
+/// Fiber ids that a worker reserves at a time.
 const IDS: u64 = 64;
-/// How long a worker looks for work before it sleeps: less than the 50 to 100 microseconds that a sleeping virtual processor takes
-/// to wake.
+/// Spin time before a sleep: less than the 50 to 100 µs that a virtual CPU needs to wake.
 const SPIN: Duration = Duration::from_micros(30);
-/// After spins that found nothing so many sleeps come without one; doubled each time, up to the last.
+/// Limit of the exponential backoff after failed spins.
 const SLEEPS_WITHOUT_SPIN_MAX: u32 = 256;
 
-/// How many turns before its own a fiber is fetched. While fewer are ready, all that they need is in the caches anyway.
+/// How many turns ahead a fiber is prefetched. Fewer ready fibers stay in the caches anyway.
 const PREFETCH_DISTANCE: usize = 4;
 
-/// What only the thread that runs the loop may touch, which includes the fibers that run on it.
+/// State of the worker's thread alone.
 struct Owned {
-    /// Ready fibers that must run here while others steal from `queue`, each with the turn at which everything that was in `queue` before it has been taken.
+    /// Ready fibers that cannot be stolen, each with the tail of `queue` when it was added.
     pinned: Queue<(QueuePosition, Runnable)>,
     stacks: StackCache,
     blocks: TlsCache,
     ids: Range<u64>,
-    /// Memory for fibers to come.
     spares: heap::Vec<FreeFiber>,
 }
 
@@ -69,14 +67,14 @@ pub(crate) struct Worker {
     owned: UnsafeCell<Owned>,
     switch: SwitchState,
     budget: Budget,
-    /// Ready fibers that any worker may run. Pushed and popped by the owner.
+    /// Ready fibers that any worker may run.
     queue: StealQueue<Inner>,
-    /// A lock, because whoever ends a wait cancels its timer.
+    /// Locked, because the thread that ends a wait cancels its timer.
     pub(crate) timers: Lock<Timers<Waker>>,
     driver: UnsafeCell<Box<dyn Driver>>,
-    /// The driver says which fiber runs next.
+    /// Caches [`Driver::picks`]: true in a simulation.
     driver_picks: bool,
-    /// The scheduler has more workers than this one.
+    /// The scheduler has other workers.
     has_others: bool,
     pub(crate) unparker: Arc<dyn Unpark>,
     inbox: Lock<Queue<Runnable>>,
@@ -87,14 +85,13 @@ pub(crate) struct Worker {
     pub(crate) parks: AtomicU64,
     pub(crate) steals: AtomicU64,
     pub(crate) stats: WorkerStats,
-    /// The kernel's id of the thread that runs the loop; 0 before and after.
+    /// Kernel id of the worker's thread; 0 outside `run`.
     thread_id: AtomicI32,
 }
 
-// SAFETY: `owned`, `switch`, `budget` and `driver` are touched only on the thread that runs this worker's loop (see `owned()`); the rest is made
-// to be shared.
+// SAFETY: only the worker's thread uses `owned`, `switch`, `budget` and `driver`.
 unsafe impl Sync for Worker {}
-// SAFETY: the worker is built on one thread and run on another; nothing in it is bound to a thread.
+// SAFETY: no field is bound to the thread that built the worker.
 unsafe impl Send for Worker {}
 
 impl Worker {
@@ -127,33 +124,26 @@ impl Worker {
         }
     }
 
-    /// Calls `f` on the owner's part.
-    ///
     /// # Safety
-    /// The caller is on the thread that runs this worker, and `f` does not switch fibers or call this again.
+    /// Called on the worker's thread. `f` neither switches fibers nor calls this again.
     #[inline(always)]
     unsafe fn owned<R>(&self, f: impl FnOnce(&mut Owned) -> R) -> R {
         // SAFETY: one thread, no re-entry: the only reference.
         f(unsafe { &mut *self.owned.get() })
     }
 
-    /// The driver, for a fiber that runs on this worker.
-    ///
     /// # Safety
-    /// The caller is a fiber on the thread that runs this worker: the loop borrows the driver mutably only while it polls,
-    /// when no fiber runs.
+    /// Called by a fiber on this worker. The loop borrows the driver mutably only between fibers.
     pub(crate) unsafe fn driver(&self) -> &dyn Driver {
         // SAFETY: see above.
         unsafe { &**self.driver.get() }
     }
 
-    /// An id for a new fiber.
-    ///
     /// # Safety
-    /// The caller is on the thread that runs this worker.
+    /// Called on the worker's thread.
     #[inline]
     pub(crate) unsafe fn take_id(&self) -> u64 {
-        // SAFETY: on the owner's thread.
+        // SAFETY: on the worker's thread.
         unsafe {
             self.owned(|owned| {
                 if owned.ids.is_empty() {
@@ -164,22 +154,18 @@ impl Worker {
         }
     }
 
-    /// Memory for a new fiber, if there is some.
-    ///
     /// # Safety
-    /// The caller is on the thread that runs this worker.
+    /// Called on the worker's thread.
     #[inline]
     pub(crate) unsafe fn take_spare(&self) -> Option<FreeFiber> {
-        // SAFETY: on the owner's thread.
+        // SAFETY: on the worker's thread.
         unsafe { self.owned(|owned| owned.spares.pop()) }
     }
 
-    /// Takes back what a fiber lay in.
-    ///
     /// # Safety
-    /// The caller is on the thread that runs this worker.
+    /// Called on the worker's thread.
     pub(crate) unsafe fn keep_spare(&self, spare: FreeFiber) {
-        // SAFETY: on the owner's thread.
+        // SAFETY: on the worker's thread.
         unsafe {
             self.owned(|owned| {
                 if owned.spares.len() < SPARES_MAX {
@@ -189,7 +175,7 @@ impl Worker {
         }
     }
 
-    /// Hands a ready fiber over from another thread.
+    /// Queues a fiber from another thread.
     pub(crate) fn push_remote(&self, fiber: Runnable) {
         // Counted, because the fiber may run and end while this worker is still being woken.
         self.pushers.fetch_add(1, Ordering::Relaxed);
@@ -204,13 +190,11 @@ impl Worker {
         self.pushers.fetch_sub(1, Ordering::Release);
     }
 
-    /// Queues a ready fiber here.
-    ///
     /// # Safety
-    /// The caller is on the thread that runs this worker.
+    /// Called on the worker's thread.
     #[inline(always)]
     pub(crate) unsafe fn push_local(&self, fiber: Runnable) {
-        // SAFETY: on the owner's thread, with the fiber in hand; nothing inside switches fibers.
+        // SAFETY: on the worker's thread, with exclusive access. Nothing here switches fibers.
         unsafe {
             if self.driver_picks || (self.has_others && !fiber.may_move()) {
                 self.owned(|owned| owned.pinned.push_back((self.queue.turn_of_next(), fiber)));
@@ -220,13 +204,13 @@ impl Worker {
         }
     }
 
-    /// Takes the fibers that are meant out of every queue.
+    /// Removes the matching fibers from all queues.
     ///
     /// # Safety
-    /// The caller is on the thread that runs this worker, the only one of its scheduler.
+    /// Called on the worker's thread, the only one of its scheduler.
     pub(crate) unsafe fn forget_queued(&self, shared: &Shared, is_meant: impl Fn(&Inner) -> bool) {
         self.drain_inbox();
-        // SAFETY: on the owner's thread; queues hold what `push_local` put there.
+        // SAFETY: on the worker's thread; queues hold what `push_local` put there.
         unsafe {
             while shared.take_injected(self) {}
             self.owned(|owned| owned.pinned.retain(|(_, fiber)| !is_meant(fiber)));
@@ -239,7 +223,6 @@ impl Worker {
         }
     }
 
-    /// How many fibers another worker could take from here.
     pub(crate) fn stealable_len(&self) -> usize {
         self.queue.len()
     }
@@ -253,7 +236,7 @@ impl Worker {
 
     /// Runs fibers on the calling thread until the scheduler stops and the last fiber has ended.
     pub(crate) fn run(&self, shared: &Arc<Shared>) {
-        // The fibers of a worker that has gone would wait for ever, and so would everybody who waits for them.
+        // Without their worker, its fibers and their joiners would wait forever.
         let _guard = AbortOnUnwind("a worker panicked");
         let _alternate_stack = AlternateStack::install();
         probe::listen();
@@ -265,7 +248,7 @@ impl Worker {
         self.switch.begin();
         let runs_left = &self.switch.runs_left;
         let mut spin = Spin::new();
-        // It was woken to look for work and has not found any yet.
+        // The worker was woken to search for work.
         let mut searching = false;
         loop {
             if runs_left.get() == 0 {
@@ -279,7 +262,7 @@ impl Worker {
             if searching {
                 searching = false;
                 shared.sleepers.end_search();
-                // While this one searched nobody else was woken, and where it has found something there may be more.
+                // No other worker was woken during the search, and work may remain.
                 if next.is_some() && (shared.has_injected() || self.stealable_len() > 0) {
                     shared.wake_searcher();
                 }
@@ -287,7 +270,7 @@ impl Worker {
             match next {
                 Some(fiber) => self.run_fiber(fiber),
                 None if shared.is_finished() => {
-                    // The others may have looked before the last fiber ended.
+                    // The other workers may have checked before the last fiber ended.
                     shared.unpark_all();
                     break;
                 }
@@ -300,7 +283,7 @@ impl Worker {
         while self.pushers.load(Ordering::Acquire) != 0 {
             sys::yield_thread();
         }
-        // SAFETY: on the owner's thread, and no fiber runs any more.
+        // SAFETY: on the worker's thread, and no fiber runs any more.
         unsafe {
             (*self.driver.get()).close();
             self.owned(|owned| {
@@ -317,7 +300,7 @@ impl Worker {
     fn collect_work(&self, shared: &Shared) {
         self.switch.runs_left.set(RUNS_BETWEEN_POLLS);
         self.poll(Some(Duration::ZERO));
-        // SAFETY: on the owner's thread.
+        // SAFETY: on the worker's thread.
         unsafe { shared.take_injected(self) };
         if shared.has_injected() {
             shared.wake_searcher();
@@ -325,29 +308,27 @@ impl Worker {
         shared.wake_thief_for(self);
     }
 
-    /// Queues a fiber that has spent its budget behind all that have waited for it.
+    /// Queues a fiber that has spent its budget behind all that became ready meanwhile.
     #[cold]
     fn preempt(&self, fiber: Runnable) {
         // SAFETY: the loop keeps the scheduler.
         let shared = unsafe { &*core::ptr::from_ref(fiber.scheduler()) };
         self.collect_work(shared);
         self.drain_inbox();
-        // SAFETY: on the owner's thread.
+        // SAFETY: on the worker's thread.
         unsafe { self.push_local(fiber) };
         shared.wake_thief_for(self);
     }
 
-    /// The kernel's id of its thread; 0 if it has none.
     pub(crate) fn thread_id(&self) -> i32 {
         self.thread_id.load(Ordering::SeqCst)
     }
 
-    /// Whether it runs fibers or looks for some.
     pub(crate) fn is_awake(&self, shared: &Shared) -> bool {
         self.thread_id() != 0 && !shared.sleepers.is_sleeping(self.index)
     }
 
-    /// Fibers that are ready to run here, but for pinned ones that have come since the worker looked last.
+    /// Counts the ready fibers. The pinned ones are as of the last poll.
     pub(crate) fn ready_len(&self) -> usize {
         self.queue.len() + self.inbox_len.load(Ordering::Relaxed) + self.stats.pinned()
     }
@@ -359,52 +340,51 @@ impl Worker {
         if let Some(fiber) = self.next_local() {
             return Some(fiber);
         }
-        // SAFETY: on the owner's thread.
+        // SAFETY: on the worker's thread.
         if unsafe { shared.take_injected(self) } {
             return self.next_local();
         }
         self.steal(shared)
     }
 
-    /// Takes the fiber that has been ready longest, of either queue: if they took turns, the only fiber of one would run as often as all of the
-    /// other together.
+    /// Takes the oldest fiber of both local queues. Alternating would favour the shorter queue.
     #[inline(always)]
     fn next_local(&self) -> Option<Runnable> {
-        // SAFETY: on the owner's thread; the queue holds what `push_local` put there.
+        // SAFETY: on the worker's thread; the queue holds what `push_local` put there.
         unsafe {
             let pop = || self.queue.pop().map(|raw| Runnable::from_raw(raw));
             let Some(turn) = self.owned(|owned| owned.pinned.get(0).map(|(turn, _)| *turn)) else {
                 return pop();
             };
-            // Not due means that the queue had something; thieves may have taken it since.
+            // Thieves may empty the queue between the check and the pop.
             let earlier = if self.queue.has_reached(turn) { None } else { pop() };
             earlier.or_else(|| self.owned(|owned| owned.pinned.pop_front()).map(|(_, fiber)| fiber))
         }
     }
 
-    /// Every fiber that is ready is in the local queue, and the driver takes its choice.
+    /// Lets the driver choose. In this mode all ready fibers go to `pinned`.
     fn next_picked(&self, shared: &Shared) -> Option<Runnable> {
-        // SAFETY: on the owner's thread.
+        // SAFETY: on the worker's thread.
         while unsafe { shared.take_injected(self) } {}
-        // SAFETY: on the owner's thread, and no fiber runs while the loop is here.
+        // SAFETY: on the worker's thread, and no fiber runs while the loop is here.
         let (driver, ready) =
             unsafe { (&mut *self.driver.get(), self.owned(|owned| owned.pinned.len())) };
         if ready == 0 {
             return None;
         }
         let index = driver.pick(ready);
-        // SAFETY: on the owner's thread.
+        // SAFETY: on the worker's thread.
         unsafe { self.owned(|owned| owned.pinned.remove(index)) }.map(|(_, fiber)| fiber)
     }
 
-    /// Takes fibers from other workers: half of a queue, or what has been handed to a worker that does not come to look.
+    /// Takes half of another worker's queue, or else one fiber from its inbox.
     fn steal(&self, shared: &Shared) -> Option<Runnable> {
         let workers = &shared.workers;
-        // From the next one on, so that not all thieves begin at the same victim.
+        // Each thief starts at a different victim.
         let others =
             (1..workers.len()).map(|offset| &workers[(self.index + offset) % workers.len()]);
         for victim in others {
-            // SAFETY: on the owner's thread; queues hold what `push_local` put there.
+            // SAFETY: on the worker's thread; queues hold what `push_local` put there.
             let first =
                 unsafe { victim.queue.steal_into(&self.queue).map(|raw| Runnable::from_raw(raw)) };
             if let Some(fiber) = first.or_else(|| victim.steal_from_inbox()) {
@@ -420,7 +400,7 @@ impl Worker {
             return None;
         }
         let mut inbox = self.inbox.lock();
-        // SAFETY: what is in an inbox is in the hand of whoever holds its lock.
+        // SAFETY: the inbox's lock gives exclusive access to its fibers.
         let fiber = inbox.remove_first(|fiber| unsafe { fiber.may_move() })?;
         self.inbox_len.store(inbox.len(), Ordering::SeqCst);
         Some(fiber)
@@ -433,20 +413,18 @@ impl Worker {
         let mut inbox = self.inbox.lock();
         self.inbox_len.store(0, Ordering::SeqCst);
         while let Some(fiber) = inbox.pop_front() {
-            // SAFETY: on the owner's thread.
+            // SAFETY: on the worker's thread.
             unsafe { self.push_local(fiber) };
         }
     }
 
-    /// Whether there is anything that this worker could run or must look at.
     fn has_work(&self, shared: &Shared) -> bool {
         self.inbox_len.load(Ordering::SeqCst) != 0
             || shared.has_injected()
             || shared.workers.iter().any(|worker| worker.queue.len() != 0)
     }
 
-    /// Nothing to run: looks for a moment longer if that has been worth it lately, then sleeps. True if it was woken to look for
-    /// work.
+    /// Spins if that has paid off lately, then sleeps. Returns true if woken to search for work.
     fn idle(&self, shared: &Shared, spin: &mut Spin) -> bool {
         if spin.is_worth_it() && !self.driver_picks {
             let found = self.spin(shared);
@@ -468,12 +446,12 @@ impl Worker {
         searches
     }
 
-    /// Looks for work for a while. False if there was none.
+    /// Polls for up to [`SPIN`]. Returns whether there is work.
     fn spin(&self, shared: &Shared) -> bool {
         let begin = Instant::now();
         loop {
             self.poll(Some(Duration::ZERO));
-            // SAFETY: on the owner's thread.
+            // SAFETY: on the worker's thread.
             let has_pinned = unsafe { self.owned(|owned| !owned.pinned.is_empty()) };
             if has_pinned || self.has_work(shared) {
                 return true;
@@ -481,19 +459,19 @@ impl Worker {
             if begin.elapsed() >= SPIN {
                 return false;
             }
-            // Whoever else waits for this processor goes first: it may be the one who makes the work that this worker waits for.
+            // The thread that produces the next work may need this CPU.
             sys::yield_thread();
         }
     }
 
-    /// Lets the driver wait, then queues the fibers whose time has come.
+    /// Polls the driver, then fires the expired timers.
     fn poll(&self, timeout: Option<Duration>) {
-        // SAFETY: on the owner's thread, and no fiber runs while the loop is here.
+        // SAFETY: on the worker's thread, and no fiber runs while the loop is here.
         let driver = unsafe { &mut *self.driver.get() };
         if timeout != Some(Duration::ZERO) || driver.has_events() {
             driver.poll(timeout);
         }
-        // SAFETY: on the owner's thread.
+        // SAFETY: on the worker's thread.
         self.stats.refresh(unsafe { self.owned(|owned| owned.pinned.len()) });
         if self.timers.lock().next_deadline().is_none() {
             return;
@@ -508,23 +486,22 @@ impl Worker {
     }
 
     fn now(&self) -> Instant {
-        // SAFETY: on the owner's thread, in its loop.
+        // SAFETY: on the worker's thread, in its loop.
         unsafe { (*self.driver.get()).now() }
     }
 
-    /// Whether so many fibers are ready that nothing of one is left in the near caches when its turn comes.
+    /// Whether a ready fiber is likely to leave the CPU caches before its turn.
     #[inline(always)]
     fn has_many_ready(&self) -> bool {
-        // SAFETY: on the owner's thread.
+        // SAFETY: on the worker's thread.
         let pinned = unsafe { self.owned(|owned| owned.pinned.len()) };
         self.queue.len().max(pinned) > PREFETCH_DISTANCE
     }
 
-    /// Starts to fetch what the next fibers need while the one before them runs: first the fiber, and when that has come, what it says that it
-    /// runs on.
+    /// Prefetches in two stages: a fiber's struct, and some turns later the memory it points to.
     #[inline(never)]
     fn prefetch_next(&self) {
-        // SAFETY: on the owner's thread. Others may steal the fibers meanwhile; their memory stays mapped.
+        // SAFETY: on the worker's thread. The memory of a stolen fiber stays mapped.
         unsafe {
             let next = |distance| {
                 let pinned =
@@ -548,12 +525,12 @@ impl Worker {
         if let Some(deadline) = deadline {
             let waker = fiber.waker_of_current_wait();
             let id = self.timers.lock().insert(deadline, waker);
-            // SAFETY: the fiber is in hand until it is parked.
+            // SAFETY: access is exclusive until the fiber is parked.
             unsafe { *fiber.timer.get() = Some((self.index, id)) };
         }
         if let Some(fiber) = fiber.park() {
-            // Woken between its decision to wait and here.
-            // SAFETY: still in hand, and on the owner's thread.
+            // The wait ended before the fiber was parked.
+            // SAFETY: on the worker's thread, still with exclusive access.
             unsafe {
                 fiber.scheduler().forget_timer(&fiber);
                 self.push_local(fiber);
@@ -564,7 +541,7 @@ impl Worker {
     /// Gives a new fiber a stack and thread-locals.
     #[inline(never)]
     fn start(&self, fiber: &Runnable) {
-        // SAFETY: on the owner's thread.
+        // SAFETY: on the worker's thread.
         let (stack, tls) = unsafe {
             self.owned(|owned| {
                 let tls = (fiber.tls == Tls::Private).then(|| owned.blocks.acquire());
@@ -573,14 +550,13 @@ impl Worker {
         };
         let stack = match stack {
             Ok(stack) => stack,
-            // The join handle has no error to return for a fiber that cannot start: the process ends, as for any memory it
-            // lacks.
+            // `join` has no error for this, so the process ends, as when an allocation fails.
             Err(error) => {
                 panic!("no memory for a fiber's stack of {} bytes: {error}", fiber.stack_bytes)
             }
         };
         let tls = tls.map(|block| block.expect("no memory for a fiber's thread-local storage"));
-        // SAFETY: the fiber is in hand and new; the stack stays in its body until it has ended.
+        // SAFETY: access is exclusive. The new fiber keeps the stack until it has ended.
         unsafe {
             let coroutine = Some(Coroutine::new(&stack, fiber));
             fiber.take_body(FiberMemory { stack: Some(stack), tls, coroutine });
@@ -589,10 +565,10 @@ impl Worker {
 
     #[inline(never)]
     fn finish(&self, fiber: Runnable) {
-        // SAFETY: the body is this worker's, as in `run_fiber`.
+        // SAFETY: access to the fiber is exclusive.
         let body = unsafe { &mut *fiber.body.get() };
         let (stack, tls) = (body.stack.take(), body.tls.take());
-        // SAFETY: on the owner's thread.
+        // SAFETY: on the worker's thread.
         unsafe {
             self.owned(|owned| {
                 if let Some(stack) = stack {
@@ -604,17 +580,16 @@ impl Worker {
             });
         }
         self.stats.absorb(&fiber.hooks);
-        // SAFETY: on the owner's thread, whose loop keeps the scheduler, and the fiber is in hand for the last time.
+        // SAFETY: on the worker's thread, whose loop keeps the scheduler. The fiber has ended.
         unsafe { (*core::ptr::from_ref(fiber.scheduler())).retire(self.index, fiber) };
     }
 }
 
-/// Whether spinning before a sleep has been worth it lately. On a machine with more threads than processors it is not, and takes
-/// time from those who have work; so each failure makes the next attempt rarer.
+/// Exponential backoff for spinning, which wastes CPU time when threads outnumber CPUs.
 struct Spin {
     sleeps_left: u32,
     penalty: u32,
-    /// The process has more than one processor: on a single one nobody could make work meanwhile.
+    /// On a single CPU no thread can produce work during a spin.
     has_others: bool,
 }
 

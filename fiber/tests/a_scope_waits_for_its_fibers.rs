@@ -108,7 +108,8 @@ fn a_result_that_borrows_is_dropped_before_the_scope_ends() {
     for _ in 0..200 {
         let drops = AtomicUsize::new(0);
         squall_fiber::scope(|scope| {
-            // The handle is dropped while the fiber runs or before: either side may be the last to hold the result.
+            // The handle is dropped while the fiber runs or before: either side may be the last to
+            // hold the result.
             drop(scope.spawn(|| CountsDrops(&drops)));
             let handle = scope.spawn(|| CountsDrops(&drops));
             squall_fiber::yield_now();

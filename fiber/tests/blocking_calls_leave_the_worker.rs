@@ -19,7 +19,7 @@ fn hundreds_of_calls_at_once_all_return_to_their_own_fiber() {
         .map(|number| {
             let (running, most) = (Arc::clone(&running), Arc::clone(&most));
             scheduler.spawn(Builder::new(), move || {
-                // Borrowed, not moved: the fiber's stack stands still while the call runs.
+                // The call may borrow, because the fiber is suspended meanwhile.
                 let local = [number; 16];
                 let answer = squall_fiber::run_blocking(|| {
                     most.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
@@ -50,7 +50,7 @@ fn the_worker_goes_on_while_a_call_blocks() {
     });
     scheduler
         .spawn(Builder::new(), move || {
-            // Runs on the only worker while the other fiber's call is under way.
+            // Runs on the only worker while the other fiber's call is in progress.
             while !squall_fiber::fibers().iter().any(|fiber| fiber.waits_for == WaitKind::Blocking)
             {
                 squall_fiber::yield_now();

@@ -1,4 +1,4 @@
-//! What ends the process: each case runs in a child, which is this test program again, and the test reads its last words.
+//! Errors that end the process. Each test runs again as a child and checks the child's stderr.
 
 use squall_fiber::{Builder, Driver, Scheduler, SchedulerConfig, Tls, Unpark};
 use std::any::Any;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const CASE: &str = "SQUALL_FATAL_CASE";
 
-/// In the test: runs the same test in a child and returns what became of it. In the child: runs `body` and never returns.
+/// Runs the same test in a child and returns its output. In the child, runs `body` and exits.
 fn in_child(test: &str, body: fn()) -> Output {
     if std::env::var_os(CASE).is_some() {
         body();
@@ -52,13 +52,13 @@ fn a_stack_overflow_names_the_fiber() {
         &output,
         &["fiber 'deep one' has overflowed its stack of 65536 bytes", "calls deep", "recurse"],
     );
-    // Where it goes round, and where it began.
+    // The report shows the cycle and its origin.
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(text.contains("more calls ..."), "{text}");
     assert!(text.contains("a_stack_overflow_names_the_fiber"), "{text}");
 }
 
-/// The observer needs the very lock that the overflowing fiber holds: it cannot look up names, and the report must come without.
+/// The fiber holds a lock that the watchdog needs, so the report falls back to addresses.
 #[test]
 fn a_stack_overflow_under_a_lock_that_the_report_needs_is_told_without_names() {
     let output = in_child(
@@ -166,7 +166,7 @@ fn a_worker_that_panics_takes_the_process_along() {
             driver: Box::new(|_| Ok(Box::new(Broken))),
             ..Default::default()
         };
-        // Before, this join waited for ever.
+        // Without the abort this join would hang.
         let _ = Scheduler::new(config).unwrap().spawn(Builder::new(), || ()).join();
     });
     assert_aborted(&output, &["the driver is broken", "a worker panicked"]);

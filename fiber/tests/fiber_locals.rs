@@ -1,4 +1,4 @@
-//! Fiber-local storage: whose the values are, and where their destructors run.
+//! Fiber-local storage: isolation, and where destructors run.
 
 use squall_fiber::{Builder, FiberLocal, Scheduler, SchedulerConfig, Tls, fiber_local, lock::Lock};
 use std::cell::{Cell, RefCell};
@@ -25,7 +25,7 @@ fn each_fiber_has_its_own_whatever_its_thread_locals() {
                         squall_fiber::yield_now();
                         assert_eq!(NUMBER.get(), n);
                     }
-                    // A borrow that outlasts suspensions is nobody else's business.
+                    // A borrow across suspensions does not affect other fibers.
                     WORDS.with_borrow(|words| {
                         squall_fiber::yield_now();
                         assert_eq!(*words, ["first".to_owned(), n.to_string()]);
@@ -51,7 +51,7 @@ fn a_plain_thread_has_its_own() {
 /// The fibers in which a value was dropped; `None` is a plain thread.
 type Seen = Arc<Lock<Vec<Option<u64>>>>;
 
-/// Says where it is dropped.
+/// Records where it is dropped.
 struct Witness(Cell<Option<Seen>>);
 
 impl Drop for Witness {
@@ -103,7 +103,7 @@ struct Chain;
 impl Drop for Chain {
     fn drop(&mut self) {
         DROPS.fetch_add(1, Ordering::SeqCst);
-        // Made anew in every round: this must come to an end.
+        // Created again in every round, so the rounds must be limited.
         OUTER.with(|_| {});
     }
 }

@@ -1,4 +1,4 @@
-//! What a simulation needs of fibers: something attached that their children inherit, and an end without a trace.
+//! Inherited extensions and `abandon`, which simulations need.
 
 use squall_fiber::{
     Builder, Scheduler, SchedulerConfig, abandon, park, sleep, spawn, with_current, yield_now,
@@ -61,7 +61,7 @@ fn abandoned_fibers_neither_run_nor_drop_anything_and_the_scheduler_ends_without
                 ran.fetch_add(1, Ordering::SeqCst);
             })
         };
-        // Parked, sleeping, waiting for another, ready to go on, and not begun.
+        // Parked, sleeping, joining, ready, and not started.
         let parked = lost(park);
         lost(|| sleep(Duration::from_secs(3600)));
         lost(|| spawn(park).join().unwrap());

@@ -1,4 +1,4 @@
-//! Lists of fibers, with their backtraces, from outside.
+//! Fiber dumps and their backtraces.
 
 use squall_fiber::{
     Builder, Dump, FiberInfo, FiberState, Scheduler, SchedulerConfig, Tls, WaitKind,
@@ -63,7 +63,6 @@ fn compute(until: &AtomicBool) {
     }
 }
 
-/// From the function that waits out to the closure that was spawned, and to the very bottom of the stack.
 fn assert_reaches_the_spawned_function(functions: &[String], innermost: &str) {
     let outer = position(functions, "outer_function");
     assert!(
@@ -71,7 +70,7 @@ fn assert_reaches_the_spawned_function(functions: &[String], innermost: &str) {
         "{functions:#?}"
     );
     assert!(position(functions, "inner_function") < outer, "{functions:#?}");
-    // Without the full name where the compiler has put it into its caller.
+    // An inlined function lacks its full name.
     assert!(functions[outer + 1].contains("{closure"), "{functions:#?}");
     assert!(functions.last().is_some_and(|last| last == "squall_fiber_root"), "{functions:#?}");
 }
@@ -121,7 +120,7 @@ fn a_fiber_that_yields_is_ready_and_has_a_backtrace() {
             }
         });
     });
-    // Keeps the worker, so that the other one stands still in the queue.
+    // Blocks the worker, so that the other fiber stays queued.
     let hog = scheduler.spawn(Builder::new().name("hog"), move || compute(&hog_over));
     let info = find("yielder", |fiber| fiber.state == FiberState::Ready);
     assert_reaches_the_spawned_function(&functions(&info), "yield_now");
@@ -130,7 +129,7 @@ fn a_fiber_that_yields_is_ready_and_has_a_backtrace() {
     hog.join().unwrap();
 }
 
-/// Fibers that go on while they are looked at: whatever is reported must be consistent.
+/// Dumps of fibers that keep switching must be consistent.
 #[test]
 fn backtraces_of_busy_fibers_are_never_nonsense() {
     let scheduler = scheduler(2);

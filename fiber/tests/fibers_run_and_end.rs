@@ -1,4 +1,4 @@
-//! The life of a fiber as its user sees it: spawn, join, panic, yield, park, sleep, on a scheduler without I/O.
+//! Spawn, join, panic, yield, park and sleep, on a scheduler without I/O.
 
 use squall_fiber::{Builder, Fiber, Scheduler, SchedulerConfig, Tls};
 use std::panic::catch_unwind;
@@ -88,7 +88,7 @@ fn fibers_that_only_switch_to_each_other_starve_nobody() {
                 })
             })
             .collect();
-        // Neither a timer nor what comes from outside is seen by the fibers: the worker has to look.
+        // Only the worker's poll finds timers and injected fibers.
         scheduler.spawn(Builder::new(), move || {
             squall_fiber::sleep(Duration::from_millis(5));
             slept.store(true, Ordering::Relaxed);
@@ -136,7 +136,7 @@ fn a_flood_of_yielding_fibers_starves_neither_sleepers_nor_newcomers() {
             }
         });
     }
-    // Both would hang if the worker looked at its timers, or at the shared queue, only when it had nothing else to run.
+    // Both would hang if the worker polled only when idle.
     scheduler
         .spawn(Builder::new(), || squall_fiber::sleep(Duration::from_millis(1)))
         .join()
@@ -153,7 +153,8 @@ fn an_unpark_before_the_park_is_kept_and_several_count_as_one() {
             this.unpark();
         }
         squall_fiber::park();
-        // No token is left: only the timeout ends this one, or the assertion on the clock would not hold.
+        // No token is left: only the timeout ends this one, or the assertion on the clock would not
+        // hold.
         let started = Instant::now();
         squall_fiber::park_timeout(Duration::from_millis(20));
         assert!(started.elapsed() >= Duration::from_millis(20));
@@ -208,7 +209,8 @@ fn sleepers_wake_in_the_order_of_their_deadlines() {
 #[test]
 fn a_sleep_past_the_end_of_the_clock_waits() {
     on_one_worker(|| {
-        // It can never end, so it must not: the scheduler of this test would otherwise have nothing against stopping early.
+        // It can never end, so it must not: the scheduler of this test would otherwise have nothing
+        // against stopping early.
         let (sender, ended) = mpsc::channel();
         let this = squall_fiber::current().expect("in a fiber");
         let sleeper = squall_fiber::spawn(move || {

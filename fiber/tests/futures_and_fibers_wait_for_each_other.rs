@@ -1,4 +1,5 @@
-//! `block_on` in fibers and threads, and join handles as futures under an executor that knows nothing of fibers.
+//! `block_on` in fibers and threads, and join handles as futures under an executor that knows
+//! nothing of fibers.
 
 use squall_fiber::{Builder, Scheduler, SchedulerConfig, Tls, block_on};
 use std::collections::VecDeque;

@@ -23,7 +23,7 @@ fn function_that_computes(until: &AtomicBool) {
     black_box(());
 }
 
-/// The process that gdb looks at: some fibers, and a trap when they are where they should be.
+/// The debugged process. It traps when its fibers are in the expected states.
 #[test]
 fn child_that_stops_for_gdb() {
     if std::env::var_os(CHILD).is_none() {
@@ -56,7 +56,8 @@ fn child_that_stops_for_gdb() {
     if std::env::var_os(CHILD).is_some_and(|value| value == "core") {
         let unlimited =
             libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: libc::RLIM_INFINITY };
-        // SAFETY: one valid struct. Where that is not allowed there is no core file, and the test says so.
+        // SAFETY: one valid struct. Where that is not allowed there is no core file, and the test
+        // says so.
         unsafe { libc::setrlimit(libc::RLIMIT_CORE, &unlimited) };
         std::process::abort();
     }
@@ -70,7 +71,7 @@ fn gdb(commands: &[&str], target: &[&str]) -> Option<String> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools/gdb/squall.py");
     let mut gdb = Command::new("gdb");
     gdb.args(["-batch", "-nx", "-iex", "set debuginfod enabled off", "-iex", "set auto-load off"]);
-    // The signal by which the dump asks the running fiber where it stands.
+    // The dump's sampling signal.
     for signal in 34..64 {
         gdb.args(["-ex", &format!("handle SIG{signal} nostop noprint pass")]);
     }
@@ -179,7 +180,8 @@ fn the_fibers_of_a_process() {
     assert!(text.contains("there is no fiber 99999"), "{text}");
 }
 
-/// Written by the kernel: gdb's own `generate-core-file` gives up on a mapping at its first guard page, and so leaves all stacks out.
+/// Written by the kernel: gdb's own `generate-core-file` gives up on a mapping at its first guard
+/// page, and so leaves all stacks out.
 #[test]
 fn the_fibers_of_a_core_file() {
     let folder = tempfile::tempdir().expect("a temporary folder");

@@ -1,4 +1,5 @@
-//! Cancellation and deadlines, without I/O: which waits they end, with what reason, and what a shield keeps out.
+//! Cancellation and deadlines, without I/O: which waits they end, with what reason, and what a
+//! shield keeps out.
 
 use squall_fiber::{
     Builder, Interrupt, Scheduler, SchedulerConfig, Tls, WaitKind, Wake, Waker, is_cancelled,
@@ -250,7 +251,7 @@ fn a_scope_waits_for_its_cancelled_fibers_also_when_its_own_fiber_is_cancelled()
     assert_eq!(fiber.join().unwrap(), 10);
 }
 
-/// One side fires wakers, another cancels, timers expire: every wait ends exactly once, and for a reason that somebody gave.
+/// Wakers, cancellation and timers race. Every wait ends once, for a reason that occurred.
 #[test]
 fn cancel_races_with_wakes_and_deadlines() {
     const ROUNDS: usize = 20_000;

@@ -14,7 +14,7 @@ fn thread() -> i64 {
     unsafe { libc::syscall(libc::SYS_gettid) }
 }
 
-/// Fibers that yield and sleep for as long as the guard lives, so that there is always something to steal and somebody to do it.
+/// Fibers that yield and sleep until the guard is dropped, so that workers keep stealing.
 struct Crowd(Arc<AtomicBool>);
 
 impl Crowd {
@@ -53,7 +53,7 @@ fn spawner_and_spawned_stay_on_one_thread() {
         let families: Vec<_> = (0..8)
             .map(|_| {
                 scheduler.spawn(Builder::new(), move || {
-                    // Wherever it may have come to.
+                    // The fiber may have moved by now.
                     squall_fiber::sleep(Duration::from_micros(300));
                     let count = Rc::new(Cell::new(0));
                     let seen = Rc::new(RefCell::new(Vec::new()));
@@ -105,7 +105,7 @@ fn a_result_that_is_not_send_comes_back() {
     assert!(fiber.join().unwrap());
 }
 
-/// Counts itself out on the thread where it is dropped.
+/// Counts drops on the expected thread.
 struct Native(i64, Rc<()>);
 static DROPPED_AT_HOME: AtomicUsize = AtomicUsize::new(0);
 
@@ -116,8 +116,8 @@ impl Drop for Native {
     }
 }
 
-/// The handle goes away in the one moment when neither it nor the fiber can drop the result: the fiber is destroying its
-/// thread-locals, and waits there.
+/// The handle is dropped while the fiber waits in a thread-local's destructor. At that moment
+/// neither of them can drop the result.
 #[test]
 fn a_result_that_nobody_wants_is_dropped_on_its_thread() {
     struct Slow;
@@ -142,7 +142,7 @@ fn a_result_that_nobody_wants_is_dropped_on_its_thread() {
             .collect();
         squall_fiber::sleep(Duration::from_millis(5));
         drop(children);
-        // From now on the results are dropped. The other worker has nothing to do but to take what this one does not come to.
+        // The results are dropped from now on, while the idle worker tries to steal.
         squall_fiber::sleep(Duration::from_millis(10));
         for _ in 0..200 {
             std::thread::sleep(Duration::from_micros(100));
@@ -171,7 +171,6 @@ fn a_plain_thread_has_no_worker_to_stay_on() {
     assert!(catch_unwind(|| spawn_local(|| ())).is_err());
 }
 
-/// Others may still move: only families stay.
 #[test]
 fn a_local_fiber_may_spawn_one_that_moves() {
     let scheduler = scheduler();

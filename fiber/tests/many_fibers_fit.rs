@@ -1,4 +1,4 @@
-//! Numbers: a hundred thousand fibers at once, and memory that stays flat however many come and go.
+//! Memory use of many fibers. A separate program, because it measures the whole process.
 
 use squall_fiber::{Builder, Scheduler, SchedulerConfig, Tls};
 use std::sync::Arc;
@@ -73,6 +73,7 @@ fn fibers_that_come_and_go_leave_nothing_behind() {
     let before = resident_bytes();
     run(50_000);
     let growth = resident_bytes().saturating_sub(before);
-    // 100 bytes lost per fiber would be 5 MB; a fresh TLS block per fiber costs a hundred times that.
+    // 100 bytes lost per fiber would be 5 MB; a fresh TLS block per fiber costs a hundred times
+    // that.
     assert!(growth < 4 << 20, "{growth} bytes more after 50,000 fibers");
 }

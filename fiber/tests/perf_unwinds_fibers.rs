@@ -1,5 +1,4 @@
-//! perf, which follows frame pointers, sees through the stack of a running fiber up to the function that was spawned. That gdb and the
-//! runtime's own backtraces do, also for a fiber that waits, is tested in `gdb_sees_fibers.rs` and `fibers_can_be_looked_at.rs`.
+//! perf follows frame pointers from a running fiber up to the spawned function.
 
 use squall_fiber::{Builder, Tls};
 use std::hint::black_box;
@@ -18,7 +17,7 @@ fn function_that_computes(duration: Duration) {
     }
 }
 
-/// The process that perf looks at.
+/// The profiled process.
 #[test]
 fn child_that_computes_for_perf() {
     if std::env::var_os(CHILD).is_none() {
@@ -86,7 +85,8 @@ fn perf_sees_up_to_the_function_that_was_spawned() {
             && closure < position("squall_fiber_root")
             && sample.contains("squall_fiber_root")
     });
-    // A sample in the few instructions that make or leave a frame lacks a caller, but never those further out.
+    // A sample in the few instructions that make or leave a frame lacks a caller, but never those
+    // further out.
     let complete = complete.count();
     assert!(complete * 10 > samples.len() * 9, "{complete} of {} samples: {script}", samples.len());
 }

@@ -1,4 +1,4 @@
-//! Profiles that a program takes of itself: what computes, what waits, and what only waits for its turn.
+//! On-CPU and off-CPU profiles.
 
 use squall_fiber::{Builder, Scheduler, SchedulerConfig, profile_off_cpu, profile_on_cpu};
 use std::hint::black_box;
@@ -34,7 +34,8 @@ fn weight_us(folded: &str, parts: &[&str]) -> u64 {
     lines.filter_map(|line| line.rsplit_once(' ')?.1.parse::<u64>().ok()).sum()
 }
 
-/// Profiles until there is one with such a line: on a busy machine threads may get no processor for a while.
+/// Profiles until there is one with such a line: on a busy machine threads may get no processor for
+/// a while.
 fn until_seen(mut profile: impl FnMut() -> String, parts: &[&str]) -> String {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -46,7 +47,7 @@ fn until_seen(mut profile: impl FnMut() -> String, parts: &[&str]) -> String {
     }
 }
 
-/// On one worker, which the first of them keeps: one computes, one could, one waits.
+/// One worker has a running, a ready and a waiting fiber.
 #[test]
 fn each_fiber_is_in_the_profile_that_it_belongs_to() {
     let scheduler =
@@ -61,7 +62,7 @@ fn each_fiber_is_in_the_profile_that_it_belongs_to() {
         hog_began.send(()).expect("the test waits for it");
         function_that_computes(&hog_over);
     });
-    // From here on it keeps the worker.
+    // From here on it blocks the worker.
     began.recv().expect("it is spawned");
 
     let on_cpu = || profile_on_cpu(Duration::from_millis(300), 99).folded();
@@ -77,7 +78,7 @@ fn each_fiber_is_in_the_profile_that_it_belongs_to() {
         "{folded}"
     );
     assert_eq!(weight_us(&folded, &["hog"]), 0, "{folded}");
-    // Of the same looks, so of the same weight.
+    // The same rounds sampled both, so their weights are equal.
     assert_eq!(weight_us(&folded, &["waiter"]), weight_us(&folded, &["yielder"]), "{folded}");
 
     done.store(true, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Spawning and ending fibers as fast as possible beside whoever lists, detaches, joins and stops.
+//! Spawns and exits race with listing, detaching, joining and stopping.
 
 use squall_fiber::{Builder, Scheduler, SchedulerConfig, Tls, yield_now};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A fiber that keeps its worker is found, named, counted, and reported once more when it lets go.
+//! The watchdog reports and counts a fiber that blocks its worker, and reports the end.
 
 use squall_fiber::{Builder, Scheduler, SchedulerConfig, Tls};
 use std::hint::black_box;
@@ -62,7 +62,7 @@ fn a_hog_is_reported_once_with_its_backtrace_and_when_it_lets_go() {
         });
         let quoted = format!("'{name}' keeps worker 0");
         eventually("the report", || !lines_with(&quoted).is_empty());
-        // The watchdog looks several times more before this wait is over.
+        // The watchdog ticks several more times during this wait.
         std::thread::sleep(Duration::from_millis(100));
         done.store(true, Ordering::Relaxed);
         hog.join().unwrap();
@@ -101,7 +101,7 @@ fn fibers_that_wait_or_yield_are_no_hogs() {
     assert_eq!(lines_with("'polite'"), Vec::<String>::new());
 }
 
-/// What is queued behind a hog runs on another worker, even when all others were asleep when it was queued.
+/// Also if all other workers slept when the fiber was queued.
 #[test]
 fn what_waits_behind_a_hog_is_run_by_another_worker() {
     let scheduler = scheduler(2);

@@ -1,4 +1,4 @@
-//! Several workers: who runs what, who stays where, and how a scheduler ends.
+//! Several workers: stealing, pinning and stopping.
 
 use squall_fiber::{Builder, Scheduler, SchedulerConfig, Tls};
 use std::cell::Cell;
@@ -14,7 +14,8 @@ fn workers(threads: usize) -> Scheduler {
     Scheduler::new(SchedulerConfig { threads, ..Default::default() }).expect("a scheduler")
 }
 
-/// The kernel's id of the thread under the fiber: what `std::thread::current` says is the fiber's own.
+/// The kernel's id of the thread under the fiber: what `std::thread::current` says is the fiber's
+/// own.
 fn kernel_thread() -> i32 {
     // SAFETY: gettid has no arguments and no effect.
     unsafe { squall_fiber::sys::raw_syscall(libc::SYS_gettid, [0; 6]) as i32 }
@@ -33,7 +34,7 @@ fn work_spawned_on_one_worker_is_shared_with_the_other() {
             .map(|_| {
                 let places = Arc::clone(&places);
                 squall_fiber::spawn(move || {
-                    // Until somebody has seen two threads, or for so long that nobody shares anything.
+                    // Until two threads were seen, or a limit is reached.
                     for _ in 0..10_000 {
                         compute();
                         let mut places = places.lock().unwrap();
@@ -286,7 +287,7 @@ fn stop_waits_for_fibers_that_spawn_more_and_then_refuses() {
     scheduler.stop();
     assert!(scheduler.fibers().is_empty());
     assert!(scheduler.work_guard().is_none());
-    // Before, such a fiber was queued where nobody looked any more, and its join never returned.
+    // If the fiber were accepted, no worker would run it and its join would hang.
     catch_unwind(AssertUnwindSafe(|| scheduler.spawn(Builder::new(), || ())))
         .expect_err("it cannot run");
 }
@@ -388,7 +389,8 @@ fn a_timeout_and_an_unpark_that_race_end_one_wait_each() {
     let parks = scheduler.spawn(Builder::new(), move || {
         let mut parks = 0u64;
         while !over.load(Ordering::SeqCst) {
-            // About as long as the other thread waits between two calls, so that either may come first.
+            // About as long as the other thread waits between two calls, so that either may come
+            // first.
             squall_fiber::park_timeout(Duration::from_micros(parks % 50));
             parks += 1;
         }

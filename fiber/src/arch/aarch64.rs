@@ -1,7 +1,7 @@
 //! aarch64: the thread pointer is `tpidr_el0`, always writable from user space.
 //!
-//! Layout around the thread pointer (TLS variant I): glibc's `struct pthread` lies below it, then the two-word TCB
-//! (dtv, private), then the static TLS images.
+//! Layout around the thread pointer (TLS variant I): glibc's `struct pthread` lies below it, then
+//! the two-word TCB (dtv, private), then the static TLS images.
 //!
 //! ```text
 //!   | struct pthread | TCB: dtv, private | executable's TLS | libs' TLS | ...
@@ -12,12 +12,10 @@ use crate::unwind::UnwindRegisters;
 use core::arch::asm;
 use core::ffi::c_void;
 
-/// Whether this machine lets user space move its thread pointer: always, by the architecture.
 pub(crate) fn can_set_thread_pointer() -> bool {
     true
 }
 
-/// The calling context's thread pointer.
 #[inline(always)]
 pub(crate) fn thread_pointer() -> usize {
     let value: usize;
@@ -26,18 +24,16 @@ pub(crate) fn thread_pointer() -> usize {
     value
 }
 
-/// Moves the thread pointer.
-///
 /// # Safety
-/// `value` is the address of an initialised TCB (see `tls/`) that no other thread is running on. Until the old value
-/// is back, the caller's function touches no thread-local: the compiler may have read the old address already.
+/// `value` is an initialised TCB (see `tls/`) that no other thread uses. Until the old value is
+/// back, the calling function uses no thread-local: the compiler may have cached its address.
 #[inline(always)]
 pub(crate) unsafe fn set_thread_pointer(value: usize) {
     // SAFETY: the caller vouches for `value`; writing tpidr_el0 is permitted at EL0.
     unsafe { asm!("msr tpidr_el0, {}", in(reg) value, options(nostack, preserves_flags)) };
 }
 
-/// Starts to fetch the cache line at an address, which need not be a valid one.
+/// The address may be invalid.
 #[inline(always)]
 pub(crate) fn prefetch(address: *const c_void) {
     // SAFETY: the instruction never faults.
@@ -46,14 +42,12 @@ pub(crate) fn prefetch(address: *const c_void) {
     };
 }
 
-/// A system call without libc: touches neither errno nor any interposed symbol. Returns `-errno` on failure.
-///
 /// # Safety
-/// As for the system call itself.
+/// As for [`crate::sys::raw_syscall`].
 #[inline(always)]
 pub(crate) unsafe fn raw_syscall(number: i64, args: [i64; 6]) -> i64 {
     let result: i64;
-    // SAFETY: registers as the aarch64 Linux system-call convention names them; only x0 is changed.
+    // SAFETY: follows the Linux system-call convention, which changes only x0.
     unsafe {
         asm!("svc 0", in("x8") number, inlateout("x0") args[0] => result, in("x1") args[1], in("x2") args[2],
             in("x3") args[3], in("x4") args[4], in("x5") args[5], options(nostack));
@@ -61,12 +55,10 @@ pub(crate) unsafe fn raw_syscall(number: i64, args: [i64; 6]) -> i64 {
     result
 }
 
-/// DWARF numbers of the stack pointer and the frame pointer.
 pub(crate) const DWARF_SP: gimli::Register = gimli::AArch64::SP;
 pub(crate) const DWARF_FP: gimli::Register = gimli::AArch64::X29;
 
-/// Reads the registers of the calling function. The program counter follows an instruction, as a
-/// return address does.
+/// Reads the caller's registers. Like a return address, `pc` follows an instruction.
 #[inline(always)]
 pub(crate) fn own_registers() -> UnwindRegisters {
     let (pc, sp, fp);
@@ -111,7 +103,6 @@ pub(crate) fn float_control() -> u32 {
     control as u32
 }
 
-/// Sets what [`float_control`] has read.
 pub(crate) fn set_float_control(control: u32) {
     // SAFETY: the register has had this value.
     unsafe { asm!("msr fpcr, {}", in(reg) u64::from(control), options(nomem, nostack)) };

@@ -1,11 +1,10 @@
-//! x86_64: the thread pointer is the FS base; `wrfsbase` writes it from user space in about 12 ns where the kernel
-//! has enabled FSGSBASE (Linux 5.9 and later), which the auxiliary vector reports.
+//! x86_64: the thread pointer is the FS base; `wrfsbase` writes it from user space in about 12 ns
+//! where the kernel has enabled FSGSBASE (Linux 5.9 and later), which the auxiliary vector reports.
 //!
-//! Layout around the thread pointer (TLS variant II): the static TLS images lie below it, glibc's `struct pthread`
-//! starts at it.
+//! TLS variant II: static TLS lies below the thread pointer, glibc's `struct pthread` starts at it.
 //!
 //! ```text
-//!   | ... libc's TLS | libs' TLS | executable's TLS | TCB: self, dtv, self, threads, sysinfo, canary, guard, ... |
+//!   | ... libc's TLS | libs' TLS | executable's TLS | TCB: self, dtv, self, ..., canary, ... |
 //!                                                   ^ FS base
 //! ```
 
@@ -17,34 +16,30 @@ use core::mem::MaybeUninit;
 /// Bit in `AT_HWCAP2`: the kernel lets user space execute `wrfsbase`.
 const HWCAP2_FSGSBASE: u64 = 1 << 1;
 
-/// Whether this machine lets user space move its thread pointer.
 pub(crate) fn can_set_thread_pointer() -> bool {
     // SAFETY: getauxval only reads the auxiliary vector.
     (unsafe { libc::getauxval(libc::AT_HWCAP2) } & HWCAP2_FSGSBASE) != 0
 }
 
-/// The calling context's thread pointer. The ABI keeps it readable at `fs:0`.
 #[inline(always)]
 pub(crate) fn thread_pointer() -> usize {
     let value: usize;
-    // SAFETY: the x86_64 TLS ABI stores the thread pointer's own value in the first word of the TCB.
+    // SAFETY: the x86_64 TLS ABI stores the thread pointer's own value in the first word of the
+    // TCB.
     unsafe { asm!("mov {}, fs:[0]", out(reg) value, options(nostack, preserves_flags, readonly)) };
     value
 }
 
-/// Moves the thread pointer.
-///
 /// # Safety
-/// `value` is the address of an initialised TCB (see `tls/`) that no other thread runs on. Until
-/// the old value is back, the calling function touches no thread-local: the compiler may have
-/// computed its address already.
+/// `value` is an initialised TCB (see `tls/`) that no other thread uses. Until the old value is
+/// back, the calling function uses no thread-local: the compiler may have cached its address.
 #[inline(always)]
 pub(crate) unsafe fn set_thread_pointer(value: usize) {
     // SAFETY: by the contract. A second TCB exists only if the kernel allows the instruction.
     unsafe { asm!("wrfsbase {}", in(reg) value, options(nostack, preserves_flags)) };
 }
 
-/// Starts to fetch the cache line at an address, which need not be a valid one.
+/// The address may be invalid.
 #[inline(always)]
 pub(crate) fn prefetch(address: *const c_void) {
     // SAFETY: the instruction never faults.
@@ -53,14 +48,12 @@ pub(crate) fn prefetch(address: *const c_void) {
     };
 }
 
-/// A system call without libc: touches neither errno nor any interposed symbol. Returns `-errno` on failure.
-///
 /// # Safety
-/// As for the system call itself.
+/// As for [`crate::sys::raw_syscall`].
 #[inline(always)]
 pub(crate) unsafe fn raw_syscall(number: i64, args: [i64; 6]) -> i64 {
     let result: i64;
-    // SAFETY: registers as the x86_64 Linux system-call convention names them; rcx and r11 are clobbered by it.
+    // SAFETY: follows the Linux system-call convention, which clobbers rcx and r11.
     unsafe {
         asm!("syscall", inlateout("rax") number => result, in("rdi") args[0], in("rsi") args[1], in("rdx") args[2],
             in("r10") args[3], in("r8") args[4], in("r9") args[5], lateout("rcx") _, lateout("r11") _,
@@ -69,12 +62,10 @@ pub(crate) unsafe fn raw_syscall(number: i64, args: [i64; 6]) -> i64 {
     result
 }
 
-/// DWARF numbers of the stack pointer and the frame pointer.
 pub(crate) const DWARF_SP: gimli::Register = gimli::X86_64::RSP;
 pub(crate) const DWARF_FP: gimli::Register = gimli::X86_64::RBP;
 
-/// Reads the registers of the calling function. The program counter follows an instruction, as a
-/// return address does.
+/// Reads the caller's registers. Like a return address, `pc` follows an instruction.
 #[inline(always)]
 pub(crate) fn own_registers() -> UnwindRegisters {
     let (pc, sp, fp);
@@ -118,7 +109,6 @@ pub(crate) fn float_control() -> u32 {
     }
 }
 
-/// Sets what [`float_control`] has read.
 pub(crate) fn set_float_control(control: u32) {
     let (sse, x87) = (control & 0xFFFF, (control >> 16) as u16);
     // SAFETY: reads the two variables. `fnclex` keeps another fiber's x87 flag from trapping here.

@@ -1,4 +1,4 @@
-//! A barrier: a fixed number of fibers or threads wait for each other, again and again.
+//! A reusable barrier.
 
 use super::error::WaitError;
 use super::shim::{SpinLock, constructor};
@@ -9,10 +9,10 @@ use core::fmt;
 use std::time::Duration;
 
 struct State {
-    /// How many have come in this round and wait.
+    /// Waiters of the current round.
     arrived: usize,
     round: u64,
-    /// Of each waiter its round: a waiter of the last round may still be here when the next one has begun.
+    /// Each waiter's round. Waiters of the last round may remain when the next has begun.
     queue: Queue<u64>,
 }
 
@@ -37,14 +37,14 @@ pub struct Barrier {
     state: SpinLock<State>,
 }
 
-/// What [`Barrier::wait`] says to one who got through.
+/// The result of [`Barrier::wait`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BarrierWaitResult {
     is_leader: bool,
 }
 
 impl BarrierWaitResult {
-    /// True for one of each round: the one that came last.
+    /// Whether the caller arrived last in its round.
     pub fn is_leader(self) -> bool {
         self.is_leader
     }
@@ -52,7 +52,7 @@ impl BarrierWaitResult {
 
 impl Barrier {
     constructor! {
-        /// For rounds of `size`; 0 counts as 1.
+        /// Creates a barrier for `size` parties; 0 counts as 1.
         pub fn new(size: usize) -> Self {
             Self { size, state: SpinLock::new(State { arrived: 0, round: 0, queue: Queue::new() }) }
         }
@@ -64,7 +64,7 @@ impl Barrier {
     /// What interrupted the wait. The caller then does not count as arrived.
     ///
     /// # Blocking
-    /// Suspends the fiber; outside a fiber, blocks the thread. Not for the one that comes last.
+    /// Suspends the fiber or blocks the thread, unless the caller arrives last.
     pub fn wait(&self) -> Result<BarrierWaitResult, Interrupt> {
         self.arrive(WaitLimit::INTERRUPTIBLE).map_err(WaitError::into_interrupt)
     }
@@ -72,7 +72,7 @@ impl Barrier {
     /// As [`Barrier::wait`], for at most `timeout`.
     ///
     /// # Errors
-    /// Why the wait ended before the round was complete. The caller then does not count as arrived.
+    /// On timeout or interruption. The caller then does not count as arrived.
     ///
     /// # Blocking
     /// As [`Barrier::wait`].
@@ -86,7 +86,7 @@ impl Barrier {
         if state.arrived + 1 >= self.size {
             state.arrived = 0;
             state.round += 1;
-            // Also those of the round before that its leader has not come to yet.
+            // Includes waiters of the last round that its leader has not woken yet.
             wake_all(&self.state, state, |state| state.queue.grant_if(|of| *of <= round, |_| ()));
             return Ok(BarrierWaitResult { is_leader: true });
         }
@@ -96,7 +96,7 @@ impl Barrier {
         match wait(&self.state, state, |state| &mut state.queue, place, (reason, wait_limit), || ())
         {
             Ok(_) => Ok(BarrierWaitResult { is_leader: false }),
-            // The round is complete, only its leader has not come to this waiter yet.
+            // The round is complete, but its leader has not woken this waiter yet.
             Err(withdrawn) if withdrawn.guard.round != round => {
                 Ok(BarrierWaitResult { is_leader: false })
             }

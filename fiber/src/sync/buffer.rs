@@ -1,16 +1,14 @@
-//! The values in a channel, first in, first out. Neither [`Buffer::push`] nor [`Buffer::pop`] allocates or frees memory, because both
-//! run under the channel's lock: a bounded channel has all its room from the start, and an unbounded one is handed blocks that were
-//! allocated before the lock was taken, and hands back those that it has emptied.
+//! A channel's FIFO buffer. Push and pop run under the channel's lock, so they neither allocate nor
+//! free: a bounded buffer is preallocated, and an unbounded one exchanges blocks with its caller.
 
 use core::mem::MaybeUninit;
 use core::ptr::{self, NonNull};
 use std::collections::VecDeque;
 
-/// How many values a block holds.
 const BLOCK_VALUES: usize = if cfg!(loom) { 2 } else { 32 };
 
 pub(super) enum Buffer<T> {
-    /// Never holds more than it had room for at first.
+    /// Never grows.
     Bounded(VecDeque<T>),
     Unbounded(Chain<T>),
 }
@@ -32,7 +30,7 @@ impl<T> Buffer<T> {
         }
     }
 
-    /// Whether a block must be given before the next push.
+    /// Whether the next push needs a new block first.
     #[inline]
     pub(super) fn wants_block(&self) -> bool {
         match self {
@@ -41,7 +39,7 @@ impl<T> Buffer<T> {
         }
     }
 
-    /// Gives a block, or has it back if there is no need for it.
+    /// Returns the block if it is not needed.
     #[must_use = "a block that is not wanted must be freed without the lock"]
     pub(super) fn offer(&mut self, block: Box<Block<T>>) -> Option<Box<Block<T>>> {
         match self {
@@ -53,7 +51,7 @@ impl<T> Buffer<T> {
         }
     }
 
-    /// The caller has seen to it that there is room.
+    /// The caller has checked for free space.
     #[inline]
     pub(super) fn push(&mut self, value: T) {
         match self {
@@ -89,17 +87,15 @@ impl<T> Block<T> {
     }
 }
 
-/// A list of blocks.
-///
-/// Invariants: without a head there is no tail and no value. Initialised are, in the order of the list, the values from number
-/// `first` of the head to before number `end` of the tail.
+/// A linked list of blocks. Values from `head[first]` up to, not including, `tail[end]` are
+/// initialised. Without a head there is no tail and no value.
 pub(super) struct Chain<T> {
     head: *mut Block<T>,
     first: usize,
     tail: *mut Block<T>,
     end: usize,
     len: usize,
-    /// Kept, so that a channel whose length goes up and down does not allocate all the time.
+    /// Avoids repeated allocation when the length oscillates.
     spare: Option<Box<Block<T>>>,
 }
 
@@ -127,7 +123,7 @@ impl<T> Chain<T> {
             self.tail = block;
             self.end = 0;
         }
-        // SAFETY: as above, and number `end` is in it and not initialised.
+        // SAFETY: as above; slot `end` exists and is uninitialised.
         unsafe { (&mut (*self.tail).values)[self.end].write(value) };
         self.end += 1;
         self.len += 1;
@@ -138,14 +134,13 @@ impl<T> Chain<T> {
         if self.len == 0 { None } else { self.pop_first(retired) }
     }
 
-    /// There is a value.
+    /// The chain must not be empty.
     fn pop_first(&mut self, retired: &mut Option<Box<Block<T>>>) -> Option<T> {
-        // SAFETY: there is a value, so there is a head, and its number `first` is initialised; it is not read again.
+        // SAFETY: `head[first]` is initialised and is read once.
         let value = unsafe { (&(*self.head).values)[self.first].assume_init_read() };
         self.first += 1;
         self.len -= 1;
         if self.len == 0 {
-            // Head and tail are the same block or, if the last value was at the head's end, may not be.
             self.start_over(retired);
         } else if self.first == BLOCK_VALUES {
             self.drop_head(retired);
@@ -153,7 +148,7 @@ impl<T> Chain<T> {
         Some(value)
     }
 
-    /// The last value has gone: the block that it was in serves again from its beginning.
+    /// Reuses the last block of an empty chain from its start.
     fn start_over(&mut self, retired: &mut Option<Box<Block<T>>>) {
         if self.head != self.tail {
             self.drop_head(retired);
@@ -164,7 +159,7 @@ impl<T> Chain<T> {
 
     /// All values of the head have been read, and it is not the tail.
     fn drop_head(&mut self, retired: &mut Option<Box<Block<T>>>) {
-        // SAFETY: the head came from `Box::into_raw`, and is no longer in the list after the next line.
+        // SAFETY: the head came from `Box::into_raw` and leaves the list here.
         let mut block = unsafe { Box::from_raw(self.head) };
         self.head = block.next;
         self.first = 0;
@@ -178,7 +173,7 @@ impl<T> Chain<T> {
 
 impl<T> Drop for Chain<T> {
     fn drop(&mut self) {
-        // Each block is freed as soon as it is empty, the last one by the line below the loop.
+        // Frees all blocks but the last.
         while self.pop(&mut None).is_some() {}
         if let Some(last) = NonNull::new(self.head) {
             // SAFETY: the only block left, which came from `Box::into_raw`.

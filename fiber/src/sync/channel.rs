@@ -1,15 +1,14 @@
 //! Channels for any number of senders and receivers: unbounded, bounded, and of capacity zero.
 //!
-//! Everything is under one internal lock: the buffer, a queue of receivers and a queue of senders. A value goes directly to a receiver
-//! that waits, and a waiting sender's value directly to the buffer: whoever is woken has what it waited for and need not look again.
+//! One lock guards the buffer and the queues of senders and receivers. A value goes directly to a
+//! waiting receiver, or from a waiting sender to the buffer, so a woken waiter never retries.
 //!
-//! Invariants, whenever the lock is free (nodes of a `select` that has another winner do not count):
-//! 1. While a receiver waits, the buffer is empty and no sender waits (but for the sends of the same `select`).
+//! Invariants while the lock is free, ignoring nodes of a `select` that has completed elsewhere:
+//! 1. While a receiver waits, the buffer is empty and no sender waits, except in the same `select`.
 //! 2. While a sender waits, the buffer is full.
-//! 3. Once one side is gone, nobody waits, or whoever does is about to be woken.
+//! 3. After a disconnection, any remaining waiter is about to be woken.
 //!
-//! Under the lock no user code runs, not even a destructor, and no memory is allocated or freed: both may take locks of their own,
-//! which could suspend the fiber.
+//! No destructor, allocator or other user code runs under the lock: it could suspend the fiber.
 
 use super::buffer::{Block, Buffer};
 use super::error::{
@@ -22,7 +21,7 @@ use core::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A channel that holds any number of values, so that sending never waits.
+/// Creates a channel without a capacity limit, so that sending never waits.
 ///
 /// ```
 /// let (sender, receiver) = squall_fiber::sync::unbounded();
@@ -36,7 +35,7 @@ pub fn unbounded<T>() -> (Sender<T>, Receiver<T>) {
     Channel::ends(usize::MAX, Buffer::unbounded())
 }
 
-/// A channel that holds `capacity` values; who sends more waits. With capacity 0 every send waits for its receive.
+/// Creates a channel that buffers `capacity` values. With 0, every send waits for a receiver.
 ///
 /// ```
 /// let (sender, receiver) = squall_fiber::sync::bounded(0);
@@ -46,12 +45,11 @@ pub fn unbounded<T>() -> (Sender<T>, Receiver<T>) {
 /// ```
 ///
 /// # Panics
-/// When so many values need more memory than there are addresses. The memory is reserved at once, and used as it fills.
+/// If the buffer, which is allocated immediately, exceeds the address space.
 pub fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     Channel::ends(capacity, Buffer::bounded(capacity))
 }
 
-/// What both ends share.
 pub(super) struct Channel<T> {
     state: SpinLock<State<T>>,
     capacity: usize,
@@ -61,16 +59,16 @@ pub(super) struct Channel<T> {
 
 struct State<T> {
     buffer: Buffer<T>,
-    /// Of each waiter the value to be sent. A grant takes it; one that leaves it says that the receivers are gone.
+    /// The values to send. A grant that leaves the value means that the receivers are gone.
     senders: Queue<Option<T>>,
-    /// Of each waiter an empty slot. A grant fills it; one that does not says that the senders are gone.
+    /// Empty slots. A grant that leaves the slot empty means that the senders are gone.
     receivers: Queue<Option<T>>,
     /// All senders or all receivers are gone.
     is_disconnected: bool,
 }
 
 impl<T> State<T> {
-    /// The waiter that this lets go on is to be woken once the lock is released. A buffer that wants a block counts as full.
+    /// Returns a waiter to wake after unlocking. A buffer that needs a block counts as full.
     #[inline(always)]
     fn send(&mut self, capacity: usize, value: T) -> Result<Option<Waiter>, TrySendError<T>> {
         if self.is_disconnected {
@@ -88,7 +86,7 @@ impl<T> State<T> {
         }
     }
 
-    /// As above.
+    /// Also returns a waiter to wake after unlocking.
     #[inline(always)]
     fn receive(
         &mut self,
@@ -96,7 +94,7 @@ impl<T> State<T> {
     ) -> Result<(T, Option<Waiter>), TryRecvError> {
         let mut value = self.buffer.pop(retired);
         let sender = match value {
-            // The place that has become free goes to the first who waits for one.
+            // The first waiting sender gets the free slot.
             Some(_) => self
                 .senders
                 .grant(|slot| slot.take().into_iter().for_each(|next| self.buffer.push(next))),
@@ -110,7 +108,7 @@ impl<T> State<T> {
     }
 }
 
-/// What came of a send, and the lock, which is still held.
+/// The lock, still held, and the result of a send.
 type Attempt<'a, T> = (SpinGuard<'a, State<T>>, Result<Option<Waiter>, TrySendError<T>>);
 
 impl<T> Channel<T> {
@@ -250,7 +248,7 @@ impl<T> Channel<T> {
         }
     }
 
-    /// For a `select`: puts its node into the queue of senders, unless the value can be sent now, or never.
+    /// Queues a `select`'s node. Returns false instead if a send would not wait.
     ///
     /// # Safety
     /// As [`Queue::push`]; withdraw by [`Channel::withdraw_send`].
@@ -265,13 +263,13 @@ impl<T> Channel<T> {
             && state.buffer.len() >= self.capacity
             && !state.receivers.has_waiter_besides(ticket);
         if must_wait {
-            // SAFETY: by the caller's contract.
+            // SAFETY: by the contract.
             unsafe { state.senders.push(End::Back, node, ticket, index) };
         }
         must_wait
     }
 
-    /// For a `select`: puts its node into the queue of receivers, unless there is a value now, or never.
+    /// Queues a `select`'s node. Returns false instead if a receive would not wait.
     ///
     /// # Safety
     /// As [`Queue::push`]; withdraw by [`Channel::withdraw_recv`].
@@ -286,7 +284,7 @@ impl<T> Channel<T> {
             && state.buffer.len() == 0
             && !state.senders.has_waiter_besides(ticket);
         if must_wait {
-            // SAFETY: by the caller's contract.
+            // SAFETY: by the contract.
             unsafe { state.receivers.push(End::Back, node, ticket, index) };
         }
         must_wait
@@ -295,7 +293,7 @@ impl<T> Channel<T> {
     /// # Safety
     /// The node has been in no other queue since it was pushed.
     pub(super) unsafe fn withdraw_send(&self, node: &Node<Option<T>>) {
-        // SAFETY: by the caller's contract. Whether it was still in does not matter: the ticket says what was granted.
+        // SAFETY: by the contract. The ticket, not the result, says what was granted.
         unsafe { self.state.lock().senders.remove(node) };
     }
 
@@ -310,7 +308,7 @@ impl<T> Channel<T> {
     fn senders_are_gone(&self) {
         let mut state = self.state.lock();
         state.is_disconnected = true;
-        // If somebody waits, the buffer is empty.
+        // If a receiver waits, the buffer is empty.
         wake_all(&self.state, state, |state| state.receivers.grant(|_| ()));
     }
 
@@ -320,8 +318,7 @@ impl<T> Channel<T> {
         state.is_disconnected = true;
         let unread = core::mem::replace(&mut state.buffer, Buffer::unbounded());
         wake_all(&self.state, state, |state| state.senders.grant(|_| ()));
-        // What nobody will receive is dropped now, not when the last sender goes: a sender of another channel may be among it, whose
-        // receivers wait.
+        // Drop them now: they may include senders of other channels whose receivers wait.
         drop(unread);
     }
 
@@ -341,20 +338,19 @@ fn wake(waiter: Option<Waiter>) {
     }
 }
 
-/// The end of a channel that values are put into. A clone is one more sender of the same channel.
+/// The sending end of a channel. Clone it for more senders.
 pub struct Sender<T> {
     channel: Arc<Channel<T>>,
 }
 
 impl<T> Sender<T> {
-    /// Sends a value, waiting for room in a bounded channel, and for a receiver if its capacity is 0. Values of one sender arrive in the
-    /// order in which they were sent.
+    /// Sends a value. The values of one sender arrive in order.
     ///
     /// # Errors
     /// The value, and why it was not sent.
     ///
     /// # Blocking
-    /// Suspends the fiber while there is no room; outside a fiber, blocks the thread.
+    /// Suspends the fiber or blocks the thread until there is free space or a waiting receiver.
     #[inline]
     pub fn send(&self, value: T) -> Result<(), SendError<T>> {
         self.channel
@@ -385,7 +381,7 @@ impl<T> Sender<T> {
         self.channel.try_send(value)
     }
 
-    /// How many values are in the channel.
+    /// Counts the buffered values.
     pub fn len(&self) -> usize {
         self.channel.len()
     }
@@ -395,7 +391,7 @@ impl<T> Sender<T> {
         self.len() == 0
     }
 
-    /// How many values it holds at most; `None` if any number.
+    /// Returns the capacity; `None` if unbounded.
     pub fn capacity(&self) -> Option<usize> {
         self.channel.capacity()
     }
@@ -426,7 +422,7 @@ impl<T> fmt::Debug for Sender<T> {
     }
 }
 
-/// The end of a channel that values come out of. A clone is one more receiver of the same channel: each value goes to one of them.
+/// The receiving end of a channel. Clone it for more receivers; each value goes to one of them.
 pub struct Receiver<T> {
     channel: Arc<Channel<T>>,
 }
@@ -435,7 +431,7 @@ impl<T> Receiver<T> {
     /// Waits for a value.
     ///
     /// # Errors
-    /// Why there is none. A value that is there is received also by a fiber that has been cancelled.
+    /// On disconnection or interruption. A cancelled fiber still receives an available value.
     ///
     /// # Blocking
     /// Suspends the fiber while the channel is empty; outside a fiber, blocks the thread.
@@ -447,7 +443,7 @@ impl<T> Receiver<T> {
     /// As [`Receiver::recv`], waiting no longer than `timeout`.
     ///
     /// # Errors
-    /// Why there is no value.
+    /// On timeout, disconnection or interruption.
     ///
     /// # Blocking
     /// As [`Receiver::recv`].
@@ -455,10 +451,10 @@ impl<T> Receiver<T> {
         self.channel.recv(|| WaitLimit::at_most(timeout))
     }
 
-    /// The next value, if there is one now.
+    /// Receives a value without waiting.
     ///
     /// # Errors
-    /// Why there is none.
+    /// If the channel is empty or disconnected.
     ///
     /// # Blocking
     /// Never.
@@ -467,7 +463,7 @@ impl<T> Receiver<T> {
         self.channel.try_recv()
     }
 
-    /// The values as they come, until the senders are gone or the fiber is interrupted.
+    /// Yields values until the senders are gone or the fiber is interrupted.
     ///
     /// # Blocking
     /// The iterator, as [`Receiver::recv`].
@@ -475,7 +471,7 @@ impl<T> Receiver<T> {
         Iter { receiver: self }
     }
 
-    /// The values that are there now.
+    /// Yields values until the channel is empty.
     ///
     /// # Blocking
     /// Never.
@@ -483,7 +479,7 @@ impl<T> Receiver<T> {
         TryIter { receiver: self }
     }
 
-    /// How many values are in the channel.
+    /// Counts the buffered values.
     pub fn len(&self) -> usize {
         self.channel.len()
     }
@@ -493,7 +489,7 @@ impl<T> Receiver<T> {
         self.len() == 0
     }
 
-    /// How many values it holds at most; `None` if any number.
+    /// Returns the capacity; `None` if unbounded.
     pub fn capacity(&self) -> Option<usize> {
         self.channel.capacity()
     }

@@ -1,4 +1,4 @@
-//! Condition variables: a queue of those who wait, each numbered, so that `notify_all` wakes those who were there when it began.
+//! A condition variable.
 
 use super::error::WaitError;
 use super::mutex::MutexGuard;
@@ -10,16 +10,15 @@ use core::fmt;
 use std::time::Duration;
 
 struct State {
-    /// Of each waiter its number.
+    /// Sequence numbers, so that `notify_all` skips waiters that arrive while it runs.
     queue: Queue<u64>,
-    /// How many have ever waited.
+    /// The next sequence number.
     count: u64,
 }
 
-/// Lets those who hold a [`Mutex`](super::Mutex) wait until another has changed what it guards.
+/// Lets the holder of a [`Mutex`](super::Mutex) wait for a change of the guarded data.
 ///
-/// The guard stays with the caller: it is released during the wait, and held again when the call returns, also when it returns an
-/// error.
+/// A wait releases the mutex, and holds it again when it returns, also with an error.
 ///
 /// ```
 /// use squall_fiber::sync::{Condvar, Mutex};
@@ -41,13 +40,13 @@ struct State {
 /// ```
 pub struct Condvar {
     state: SpinLock<State>,
-    /// Whether the queue may be occupied. Changes under the lock; see [`Condvar::has_waiters`] for who may read it without.
+    /// The queue may have waiters. Written under the lock; see [`Condvar::has_waiters`].
     is_occupied: AtomicBool,
 }
 
 impl Condvar {
     constructor! {
-        /// Nobody waits.
+        /// Creates a condition variable.
         pub fn new() -> Self {
             Self {
                 state: SpinLock::new(State { queue: Queue::new(), count: 0 }),
@@ -56,8 +55,8 @@ impl Condvar {
         }
     }
 
-    /// Waits for [`Condvar::notify_one`] or [`Condvar::notify_all`]. There are no spurious returns, but others may have changed the
-    /// data before this one holds the lock again.
+    /// Waits for a notification. It never returns spuriously, but the data may change again before
+    /// the caller regains the mutex.
     ///
     /// # Errors
     /// What interrupted the wait.
@@ -66,7 +65,7 @@ impl Condvar {
     /// When the mutex has been poisoned meanwhile.
     ///
     /// # Blocking
-    /// Suspends the fiber; outside a fiber, blocks the thread. Taking the lock again is part of it, and is never interrupted.
+    /// Suspends the fiber or blocks the thread. Nothing interrupts the relocking.
     #[track_caller]
     pub fn wait<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>) -> Result<(), Interrupt> {
         self.wait_for(guard, WaitLimit::INTERRUPTIBLE).map_err(WaitError::into_interrupt)
@@ -91,7 +90,7 @@ impl Condvar {
         self.wait_for(guard, WaitLimit::at_most(timeout))
     }
 
-    /// Waits as long as `condition` says that there is reason to.
+    /// Waits while `condition` returns true.
     ///
     /// # Errors
     /// What interrupted the wait, while the condition still held.
@@ -142,7 +141,7 @@ impl Condvar {
         Ok(())
     }
 
-    /// Wakes the one that has waited longest, if anybody waits.
+    /// Wakes the oldest waiter, if any.
     ///
     /// # Blocking
     /// Never.
@@ -159,7 +158,7 @@ impl Condvar {
         }
     }
 
-    /// Wakes all who wait now.
+    /// Wakes all current waiters.
     ///
     /// # Blocking
     /// Never.
@@ -176,8 +175,8 @@ impl Condvar {
         });
     }
 
-    /// Whoever has changed the data under the mutex, after a waiter released it, sees here what that waiter had written before:
-    /// relaxed is enough, because the mutex orders the two. Whoever has changed nothing has nobody to notify.
+    /// Relaxed suffices: a notifier that changed the data took the mutex after the waiter released
+    /// it, which orders the two.
     fn has_waiters(&self) -> bool {
         self.is_occupied.load(Ordering::Relaxed)
     }

@@ -1,14 +1,13 @@
-//! Why waits end without what was waited for. [`WaitError`] and [`Interrupt`] serve the primitives that only wait; channels have more to
-//! say, and give back what they did not send.
+//! Errors of waits and channel operations.
 
 use crate::fiber::Wake;
 use crate::interrupt::Interrupt;
 use core::fmt;
 
-/// Why a wait with a time limit has ended without what was waited for.
+/// Why a wait with a timeout has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WaitError {
-    /// The time given to this call is up.
+    /// The call's own timeout has passed.
     #[error("timed out")]
     TimedOut,
     /// The fiber has been cancelled (see [`crate::JoinHandle::cancel`]).
@@ -20,7 +19,7 @@ pub enum WaitError {
 }
 
 impl WaitError {
-    /// Of a wait that has ended without a grant.
+    /// For a wait that has ended without a grant.
     pub(super) fn of(wake: Wake) -> Self {
         match wake {
             Wake::Cancelled => WaitError::Cancelled,
@@ -75,7 +74,7 @@ pub enum RecvError {
 /// Why [`Receiver::recv_timeout`](super::Receiver::recv_timeout) returned no value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecvTimeoutError {
-    /// The time given to this call is up.
+    /// The call's own timeout has passed.
     #[error("timed out")]
     TimedOut,
     /// All senders are gone, and every value has been received.
@@ -141,7 +140,7 @@ macro_rules! send_errors {
         }
 
         impl<T> $name<T> {
-            /// The value that was not sent.
+            /// Returns the value that was not sent.
             pub fn into_inner(self) -> T {
                 match self {
                     $(Self::$variant(value) => value,)*
@@ -182,7 +181,7 @@ send_errors! {
 
     /// Why [`Sender::send_timeout`](super::Sender::send_timeout) did not send the value.
     SendTimeoutError {
-        /// The time given to this call is up.
+        /// The call's own timeout has passed.
         TimedOut = "timed out",
         /// All receivers are gone.
         Disconnected = "the channel is disconnected",
@@ -194,7 +193,7 @@ send_errors! {
 
     /// Why [`Sender::try_send`](super::Sender::try_send) did not send the value.
     TrySendError {
-        /// There is no room now.
+        /// The send would have to wait.
         Full = "the channel is full",
         /// All receivers are gone.
         Disconnected = "the channel is disconnected",

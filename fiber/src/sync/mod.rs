@@ -1,35 +1,33 @@
-//! Primitives for fibers and plain threads alike: locks, conditions, semaphores, channels, `select`.
+//! Locks, channels and other primitives for fibers and plain threads.
 //!
 //! | | |
 //! |---|---|
 //! | [`Mutex`], [`RwLock`] | mutual exclusion, with poisoning |
 //! | [`Condvar`] | waiting for a change of what a mutex guards |
-//! | [`Semaphore`] | at most so many at once |
+//! | [`Semaphore`] | limited concurrency |
 //! | [`Barrier`], [`WaitGroup`] | waiting for each other, waiting for all |
 //! | [`Once`], [`OnceCell`] | initialisation |
-//! | [`unbounded`], [`bounded`] | channels for any number of senders and receivers; [`bounded`]`(0)` is a rendezvous |
+//! | [`unbounded`], [`bounded`] | MPMC channels; `bounded(0)` is a rendezvous |
 //! | [`oneshot`] | a channel for one value |
 //! | [`select!`] | one of several channel operations |
 //!
 //! # These or std's?
-//! std's primitives, and those of other crates, work in fibers too: that is the point of this library. These here are for hot paths,
-//! and for code that is to be cancelled:
-//! - They suspend a fiber and wake it without libc, a futex and the table behind it: a contended lock or a message costs a fraction.
-//! - Their waits heed [`JoinHandle::cancel`](crate::JoinHandle::cancel) and [`with_deadline`](crate::with_deadline), and say so in their
-//!   errors. A futex knows no errors, so a wait in std's cannot be interrupted.
-//! - They work in fibers with shared thread-locals ([`Tls::Shared`](crate::Tls)), where std's channels do not.
+//! The primitives of std and other crates work in fibers too. These have three advantages:
+//! - They bypass libc and the futex table, so a contended lock or a message costs less.
+//! - [`crate::JoinHandle::cancel`] and [`crate::with_deadline`] interrupt their waits.
+//! - They work with [`crate::Tls::Shared`], where std's channels do not.
 //!
-//! Fibers and plain threads may use the same primitive at the same time. What a fiber holds, it holds wherever it runs.
+//! Fibers and threads may share a primitive. A fiber keeps its locks when it changes workers.
 //!
 //! # Errors
-//! A wait that can be interrupted returns [`Interrupt`](crate::Interrupt), one with a time limit [`WaitError`]; channels have errors of
-//! their own that tell disconnection from interruption. What needs no waiting succeeds also in a fiber that has been cancelled. On a plain
-//! thread nothing interrupts. [`Mutex::lock`], [`RwLock::read`], [`RwLock::write`] and the initialisations are never interrupted, as in std.
+//! Interruptible waits return [`crate::Interrupt`], timed waits [`WaitError`], channels their own
+//! errors. An operation that need not wait succeeds in a cancelled fiber too. Nothing interrupts a
+//! plain thread, [`Mutex::lock`], [`RwLock::read`], [`RwLock::write`] or an initialisation.
 //!
 //! # Blocking
-//! Waiting suspends the fiber, and outside a fiber blocks the thread. A fiber with shared thread-locals that unwinds a panic may not
-//! be suspended: a destructor that waits there blocks its worker's thread, for ever if it waits for a fiber of that same worker.
-//! Nothing that ends or wakes (`unlock`, `notify`, dropping a guard, a permit, a sender) ever waits.
+//! A wait suspends the fiber, or blocks a plain thread. A panicking fiber with shared thread-locals
+//! blocks its worker instead, and deadlocks if it waits for a fiber of that worker. Unlocking,
+//! notifying and dropping never wait.
 
 mod barrier;
 mod buffer;

@@ -1,6 +1,6 @@
-//! Models of the primitives, for loom: every interleaving of a few threads, up to a number of preemptions. What they prove: mutual
-//! exclusion, that what one wrote is visible to the next, that nobody sleeps for ever (loom reports a deadlock), and that what is
-//! handed over arrives exactly once. A timed wait in a model may give up at any moment (see shim.rs).
+//! Loom models of the primitives, with bounded preemptions. They check mutual exclusion, visibility
+//! of writes, freedom from deadlock and exactly-once delivery. A timed wait may expire at any
+//! moment (see `shim.rs`).
 //!
 //! `RUSTFLAGS="--cfg loom" cargo test -p squall-fiber --lib --release loom`
 
@@ -26,7 +26,7 @@ fn spawn<T: 'static>(f: impl FnOnce() -> T + 'static) -> JoinHandle<T> {
 /// A number that loom sees read and written.
 struct Watched(UnsafeCell<usize>);
 
-// SAFETY: this is what the models are to find out.
+// SAFETY: loom checks each access.
 unsafe impl Sync for Watched {}
 // SAFETY: as above.
 unsafe impl Send for Watched {}
@@ -37,7 +37,7 @@ impl Watched {
     }
 
     fn add(&self) {
-        // SAFETY: loom checks that nobody else has access.
+        // SAFETY: loom checks that access is exclusive.
         self.0.with_mut(|value| unsafe { *value += 1 });
     }
 
@@ -162,7 +162,7 @@ fn loom_rwlock_lets_readers_in_when_a_writer_gives_up() {
         let held = lock.read();
         let writer = spawn(move || writing.try_write_for(SOON).is_ok());
         let reader = spawn(move || reading.read().get());
-        // While this one reads: a reader that went on waiting for the writer would wait for ever.
+        // The lock is still held: a reader left behind the writer would deadlock.
         reader.join().unwrap();
         assert!(!writer.join().unwrap());
         drop(held);
@@ -314,7 +314,8 @@ fn loom_oneshot_disconnects() {
     });
 }
 
-/// Two senders send one message each; what is received is what was sent, and then the channel is disconnected.
+/// Two senders send one message each; what is received is what was sent, and then the channel is
+/// disconnected.
 fn all_arrive(
     make: impl Fn() -> (Sender<Box<Watched>>, Receiver<Box<Watched>>) + Sync + Send + 'static,
 ) {
@@ -426,7 +427,8 @@ fn loom_select_meets_select() {
     check(4, || {
         let ((a, from_a), (b, from_b)) = (bounded::<Box<Watched>>(0), bounded::<Box<Watched>>(0));
         let (theirs_a, theirs_b) = (from_a.clone(), b.clone());
-        // One sends on `a` or receives from `b`, the other does the opposite: exactly one of the two happens.
+        // One sends on `a` or receives from `b`, the other does the opposite: exactly one of the
+        // two happens.
         let other = spawn(move || {
             select! {
                 send(theirs_b, message(2)) -> result => { result.unwrap(); 2 }
@@ -463,7 +465,7 @@ fn loom_a_value_refused_by_a_select_goes_to_the_next() {
         .unwrap();
         sender.join().unwrap();
         let plain = plain.join().unwrap();
-        // Where the plain one has the 1, the select has the 2 or finds that there will be no other 1.
+        // If the plain receiver got 1, the select got 2 or saw the disconnection.
         let disconnected = Err(RecvError::Disconnected);
         match plain {
             Ok(1) => assert!(selected == Ok(2) || selected == disconnected, "{selected:?}"),

@@ -1,4 +1,4 @@
-//! Mutual exclusion. The word says whether the lock is held and whether anybody waits; those who wait are in a queue.
+//! A mutex: one state word and a wait queue.
 
 use super::error::WaitError;
 use super::poison::{Poison, PoisonGuard};
@@ -12,32 +12,26 @@ use core::marker::PhantomData;
 use core::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-/// Somebody holds the lock.
 const LOCKED: u32 = 1;
 /// The queue is not empty. Changes only under the queue's lock.
 const QUEUED: u32 = 2;
 
-/// How often a waiter is woken to find the lock taken by somebody faster before it is handed the lock.
-///
-/// Letting the faster one have it is what makes a contended lock fast: the lock never lies idle while a waiter wakes up. The limit
-/// is what makes it fair.
+/// Races that a woken waiter may lose before it is handed the lock. Barging keeps the lock busy
+/// while a waiter wakes up; the limit prevents starvation.
 const PASSED_OVER_MAX: u32 = if cfg!(loom) { 1 } else { 4 };
 
-/// How often a thread looks again before it queues: about a microsecond. A fiber does not: it has a worker to give to others.
+/// Spins before a thread queues: about 1 µs. A fiber frees its worker instead.
 const SPINS: u32 = if cfg!(loom) { 0 } else { 100 };
 
-/// A place in the queue.
 #[derive(Default)]
 struct QueueEntry {
     passed_over: u32,
-    /// It has been handed the lock; otherwise it has been woken to try for it.
+    /// It was handed the lock. Otherwise it must compete for it.
     owns: bool,
 }
 
-/// The lock without data.
-///
-/// Invariant: while the lock is free and the queue is not empty, a waiter that has been taken out of the queue is on its way to
-/// try for the lock. If it fails, somebody holds it, and will find `QUEUED` set when it unlocks.
+/// Invariant: if the lock is free and the queue is not empty, a woken waiter is about to try it. If
+/// that fails, the new holder finds `QUEUED` when it unlocks.
 pub(super) struct RawMutex {
     state: AtomicU32,
     queue: SpinLock<Queue<QueueEntry>>,
@@ -115,7 +109,7 @@ impl RawMutex {
     fn spin(&self) -> bool {
         (0..SPINS).any(|_| {
             core::hint::spin_loop();
-            // Where others have queued already, spinning would only pass them over.
+            // Do not overtake queued waiters.
             self.state.load(Ordering::Relaxed) == 0
                 && self
                     .state
@@ -124,7 +118,7 @@ impl RawMutex {
         })
     }
 
-    /// Called under the queue's lock. True if the lock is now the caller's; otherwise whoever holds it will look at the queue.
+    /// Returns true if it took the lock. The caller holds the queue's lock.
     fn lock_or_mark_queued(&self) -> bool {
         let mut state = self.state.load(Ordering::Relaxed);
         loop {
@@ -154,7 +148,7 @@ impl RawMutex {
         let next = queue.grant(|turn| turn.owns = hand_over);
         let queued = if queue.is_empty() { 0 } else { QUEUED };
         let locked = if hand_over { LOCKED } else { 0 };
-        // The lock is held, by us, and the queue's lock, too: nobody else changes the word.
+        // The caller holds both locks, so no other thread changes the word.
         self.state.store(queued | locked, Ordering::Release);
         drop(queue);
         if let Some(next) = next {
@@ -163,16 +157,14 @@ impl RawMutex {
     }
 }
 
-/// Guards data: one fiber or thread at a time.
+/// A mutex that suspends fibers directly. An uncontended lock takes one atomic operation.
+/// [`crate::sync`] compares it with std's.
 ///
-/// Like `std::sync::Mutex`, and faster in fibers: a free lock takes one atomic operation, and one that is taken suspends the fiber
-/// without a detour through libc. Which one to use is discussed in [`crate::sync`].
+/// **Fairness.** Unlocking wakes the oldest waiter, but a newcomer may take the lock first. After
+/// four such losses the waiter is handed the lock.
 ///
-/// **Fairness.** A lock that is released goes to whoever comes first, and the waiter that has been longest in the queue is woken. If
-/// it finds the lock taken again some four times, the lock is handed to it directly.
-///
-/// **Panics.** If the holder panics, the data may be half changed. From then on the mutex is *poisoned*: [`Mutex::lock`] panics, as
-/// `lock().unwrap()` does with std's, until [`Mutex::clear_poison`]. A destructor that locks while its own thread unwinds is let in.
+/// **Poisoning.** After a holder has panicked, [`Mutex::lock`] panics until
+/// [`Mutex::clear_poison`], unless its caller is unwinding already.
 ///
 /// ```
 /// use squall_fiber::sync::Mutex;
@@ -196,20 +188,20 @@ pub struct Mutex<T: ?Sized> {
     value: UnsafeCell<T>,
 }
 
-// SAFETY: the lock hands out `&mut T` to one holder at a time, on any thread, so it needs no more than `T: Send`.
+// SAFETY: one thread at a time gets `&mut T`, so `T: Send` suffices.
 unsafe impl<T: ?Sized + Send> Send for Mutex<T> {}
 // SAFETY: as above.
 unsafe impl<T: ?Sized + Send> Sync for Mutex<T> {}
 
 impl<T> Mutex<T> {
     constructor! {
-        /// An unlocked mutex.
+        /// Creates an unlocked mutex.
         pub fn new(value: T) -> Self {
             Self { raw: RawMutex::new(), poison: Poison::new(), value: UnsafeCell::new(value) }
         }
     }
 
-    /// The data.
+    /// Unwraps the data.
     ///
     /// # Panics
     /// When poisoned.
@@ -227,7 +219,7 @@ impl<T: ?Sized> Mutex<T> {
     /// When poisoned.
     ///
     /// # Blocking
-    /// Suspends the fiber while another holds the lock; outside a fiber, blocks the thread. For ever, if the caller itself holds it.
+    /// Suspends the fiber or blocks the thread. Deadlocks if the caller holds the lock.
     #[inline]
     #[track_caller]
     pub fn lock(&self) -> MutexGuard<'_, T> {
@@ -235,10 +227,10 @@ impl<T: ?Sized> Mutex<T> {
         self.locked()
     }
 
-    /// As [`Mutex::lock`], but cancelling the fiber, or the deadline of a [`crate::with_deadline`] around the call, ends the wait.
+    /// Like [`Mutex::lock`], but cancellation and [`crate::with_deadline`] end the wait.
     ///
     /// # Errors
-    /// What interrupted the wait. A lock that is free is taken all the same.
+    /// What interrupted the wait. An interrupted fiber still gets a free lock.
     ///
     /// # Panics
     /// When poisoned.
@@ -255,7 +247,7 @@ impl<T: ?Sized> Mutex<T> {
     /// As [`Mutex::lock_interruptible`], and waits no longer than `timeout`.
     ///
     /// # Errors
-    /// Why the lock was not to be had.
+    /// On timeout or interruption.
     ///
     /// # Panics
     /// When poisoned.
@@ -302,12 +294,12 @@ impl<T: ?Sized> Mutex<T> {
         self.poison.is_set()
     }
 
-    /// Declares the data sound, after somebody has looked at it or replaced it.
+    /// Declares the data consistent again.
     pub fn clear_poison(&self) {
         self.poison.clear();
     }
 
-    /// The data, which nobody else can reach now.
+    /// Borrows the data without locking.
     ///
     /// # Panics
     /// When poisoned.
@@ -341,12 +333,12 @@ impl<T: ?Sized + fmt::Debug> fmt::Debug for Mutex<T> {
     }
 }
 
-/// Holds a [`Mutex`] until dropped. It stays with the fiber that took it, which may move to another worker meanwhile.
+/// Holds a [`Mutex`] until dropped, also when its fiber changes workers.
 #[must_use = "the lock is released as soon as the guard is dropped"]
 pub struct MutexGuard<'a, T: ?Sized> {
     mutex: &'a Mutex<T>,
     poison_guard: PoisonGuard,
-    /// As std's: code in the guard's scope may count on being on one thread, which a fiber is.
+    /// As in std: the guard stays with its fiber or thread.
     _not_send: PhantomData<*const ()>,
 }
 
@@ -354,12 +346,10 @@ pub struct MutexGuard<'a, T: ?Sized> {
 unsafe impl<T: ?Sized + Sync> Sync for MutexGuard<'_, T> {}
 
 impl<T: ?Sized> MutexGuard<'_, T> {
-    /// For [`super::Condvar`]: the lock that this guard holds.
     pub(super) fn raw(&self) -> &RawMutex {
         &self.mutex.raw
     }
 
-    /// For [`super::Condvar`]: others have held the lock meanwhile.
     #[track_caller]
     pub(super) fn check_poison(&self) {
         self.mutex.poison.check();
@@ -370,7 +360,7 @@ impl<T: ?Sized> Deref for MutexGuard<'_, T> {
     type Target = T;
     #[inline]
     fn deref(&self) -> &T {
-        // SAFETY: the guard proves that the lock is held, so nobody else has access until it is dropped.
+        // SAFETY: the guard holds the lock.
         unsafe { &*self.mutex.value.get() }
     }
 }
@@ -378,7 +368,7 @@ impl<T: ?Sized> Deref for MutexGuard<'_, T> {
 impl<T: ?Sized> DerefMut for MutexGuard<'_, T> {
     #[inline]
     fn deref_mut(&mut self) -> &mut T {
-        // SAFETY: as in `deref`, and `&mut self` keeps this the only reference made through the guard.
+        // SAFETY: the guard holds the lock and is borrowed mutably.
         unsafe { &mut *self.mutex.value.get() }
     }
 }

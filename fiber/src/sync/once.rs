@@ -1,4 +1,4 @@
-//! Initialisation that happens once, however many ask for it at the same time.
+//! One-time initialisation.
 
 use super::shim::{AtomicU32, Ordering, SpinLock, constructor};
 use super::wait::{End, Queue, Reason, WaitLimit, wait, wake_all};
@@ -8,15 +8,12 @@ use core::convert::Infallible;
 use core::fmt;
 use core::mem::MaybeUninit;
 
-/// Nobody has begun, or whoever had has failed.
+/// Not started, or the last attempt has failed.
 const NEW: u32 = 0;
 const RUNNING: u32 = 1;
 const DONE: u32 = 2;
 
-/// Runs one initialisation, once.
-///
-/// If it panics, the panic is its caller's, and the next one who asks tries again. (std's `Once` is poisoned instead; its
-/// `OnceLock` does as here.)
+/// Runs an initialisation once. After a panic the next caller retries, as with std's `OnceLock`.
 ///
 /// ```
 /// use squall_fiber::sync::Once;
@@ -26,33 +23,33 @@ const DONE: u32 = 2;
 /// assert!(START.is_completed());
 /// ```
 pub struct Once {
-    /// Leaves `DONE` never, `NEW` and `RUNNING` only under the lock.
+    /// Changes only under the lock. `DONE` is final.
     state: AtomicU32,
     queue: SpinLock<Queue<()>>,
 }
 
 impl Once {
     constructor! {
-        /// Not run yet.
+        /// Creates one that has not run.
         pub fn new() -> Self {
             Self { state: AtomicU32::new(NEW), queue: SpinLock::new(Queue::new()) }
         }
     }
 
-    /// Whether the initialisation has run; what it did is then visible here.
+    /// Whether the initialisation has run. If so, its writes are visible to the caller.
     #[inline]
     pub fn is_completed(&self) -> bool {
         self.state.load(Ordering::Acquire) == DONE
     }
 
-    /// Runs `f`, unless that has been done already. It has been done when this returns, here or elsewhere.
+    /// Runs `f` unless an initialisation has completed. One has when this returns.
     ///
     /// # Panics
     /// When `f` does.
     ///
     /// # Blocking
-    /// Suspends the fiber while another runs the initialisation, which nothing interrupts; outside a fiber, blocks the thread. For
-    /// ever, if `f` itself asks for it.
+    /// Suspends the fiber or blocks the thread, uninterruptibly, while another caller initialises.
+    /// A recursive call deadlocks.
     #[inline]
     pub fn call_once(&self, f: impl FnOnce()) {
         if !self.is_completed() {
@@ -63,7 +60,7 @@ impl Once {
         }
     }
 
-    /// As `call_once`, for what may fail; then the next one who asks tries again.
+    /// After an error the next caller retries.
     #[cold]
     fn run<E>(&self, f: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
         loop {
@@ -82,7 +79,6 @@ impl Once {
                 }
                 _ => {
                     let reason = (Reason::new(WaitKind::Once, self), WaitLimit::ENDLESS);
-                    // Whatever ended the wait, the state is looked at anew.
                     let _ = wait(&self.queue, queue, |queue| queue, (End::Back, ()), reason, || ());
                 }
             }
@@ -102,7 +98,7 @@ impl fmt::Debug for Once {
     }
 }
 
-/// Ends an initialisation, also by a panic, and lets those who wait look at the state again.
+/// Ends an initialisation, also on a panic, and wakes the waiters.
 struct Attempt<'a> {
     once: &'a Once,
     outcome: u32,
@@ -112,7 +108,7 @@ impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         let queue = self.once.queue.lock();
         self.once.state.store(self.outcome, Ordering::Release);
-        // Whoever comes now does not queue: it finds `DONE`, or runs its own attempt. Then who waits queues anew behind that one.
+        // If a new attempt starts meanwhile, the woken waiters queue again.
         wake_all(&self.once.queue, queue, |queue| queue.grant(|()| ()));
     }
 }
@@ -135,18 +131,18 @@ pub struct OnceCell<T> {
 
 // SAFETY: the value may be written by one thread and dropped or taken by another.
 unsafe impl<T: Send> Send for OnceCell<T> {}
-// SAFETY: as above, and `&T` is given to several at once.
+// SAFETY: as above, and several threads get `&T`.
 unsafe impl<T: Send + Sync> Sync for OnceCell<T> {}
 
 impl<T> OnceCell<T> {
     constructor! {
-        /// Without a value.
+        /// Creates an empty cell.
         pub fn new() -> Self {
             Self { once: Once::new(), value: UnsafeCell::new(MaybeUninit::uninit()) }
         }
     }
 
-    /// The value, if there is one.
+    /// Returns the value, if set.
     ///
     /// # Blocking
     /// Never.
@@ -156,13 +152,13 @@ impl<T> OnceCell<T> {
         self.once.is_completed().then(|| unsafe { (*self.value.get()).assume_init_ref() })
     }
 
-    /// The value, if there is one.
+    /// Returns the value, if set.
     pub fn get_mut(&mut self) -> Option<&mut T> {
         // SAFETY: initialised; and `&mut self`.
         self.once.is_completed().then(|| unsafe { self.value.get_mut().assume_init_mut() })
     }
 
-    /// The value; made by `f` if there is none.
+    /// Returns the value. Calls `f` first if the cell is empty.
     ///
     /// # Panics
     /// When `f` does; then there is still no value.
@@ -175,10 +171,10 @@ impl<T> OnceCell<T> {
         value
     }
 
-    /// The value; made by `f` if there is none.
+    /// Like [`OnceCell::get_or_init`], but `f` may fail.
     ///
     /// # Errors
-    /// When `f` returns one; then there is still no value, and the next one who asks tries again.
+    /// The error of `f`. The cell stays empty, and the next caller retries.
     ///
     /// # Panics
     /// As [`OnceCell::get_or_init`].
@@ -190,7 +186,7 @@ impl<T> OnceCell<T> {
         if !self.once.is_completed() {
             self.once.run(|| {
                 let value = f()?;
-                // SAFETY: `run` lets one in at a time, and nobody reads before it is done.
+                // SAFETY: `run` admits one writer, and no reader before it is done.
                 unsafe { (*self.value.get()).write(value) };
                 Ok(())
             })?;
@@ -201,7 +197,7 @@ impl<T> OnceCell<T> {
     /// Writes the value.
     ///
     /// # Errors
-    /// The value again, if there is one already.
+    /// Returns `value` if the cell is set.
     ///
     /// # Blocking
     /// As [`Once::call_once`].
@@ -216,7 +212,7 @@ impl<T> OnceCell<T> {
         core::mem::take(self).into_inner()
     }
 
-    /// The value, if there is one.
+    /// Unwraps the value, if set.
     pub fn into_inner(mut self) -> Option<T> {
         let is_initialised = self.once.is_completed();
         // `drop` must not see the value that is taken out here.

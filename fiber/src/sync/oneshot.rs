@@ -1,4 +1,4 @@
-//! A channel for one value: the answer to one question.
+//! A channel for one value.
 
 use super::error::{RecvError, RecvTimeoutError, TryRecvError};
 use super::shim::SpinLock;
@@ -8,7 +8,7 @@ use core::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A channel for one value. Sending never waits.
+/// Creates a channel for one value. Sending never waits.
 ///
 /// ```
 /// let (answer, question) = squall_fiber::sync::oneshot();
@@ -21,7 +21,6 @@ pub fn oneshot<T>() -> (OneshotSender<T>, OneshotReceiver<T>) {
     (OneshotSender { slot: Some(Arc::clone(&slot)) }, OneshotReceiver { slot })
 }
 
-/// What both ends share.
 pub(super) struct OneshotSlot<T> {
     state: SpinLock<State<T>>,
 }
@@ -72,7 +71,7 @@ impl<T> OneshotSlot<T> {
         self.state.lock().receive()
     }
 
-    /// For a `select`: puts its node into the queue, unless there is a value now, or never.
+    /// Queues a `select`'s node. Returns false instead if a receive would not wait.
     ///
     /// # Safety
     /// As [`Queue::push`]; withdraw by [`OneshotSlot::withdraw_recv`].
@@ -85,7 +84,7 @@ impl<T> OneshotSlot<T> {
         let mut state = self.state.lock();
         let must_wait = state.value.is_none() && !state.is_disconnected;
         if must_wait {
-            // SAFETY: by the caller's contract.
+            // SAFETY: by the contract.
             unsafe { state.receivers.push(End::Back, node, ticket, index) };
         }
         must_wait
@@ -94,12 +93,12 @@ impl<T> OneshotSlot<T> {
     /// # Safety
     /// The node has been in no other queue since it was pushed.
     pub(super) unsafe fn withdraw_recv(&self, node: &Node<Option<T>>) {
-        // SAFETY: by the caller's contract.
+        // SAFETY: by the contract.
         unsafe { self.state.lock().receivers.remove(node) };
     }
 }
 
-/// The end that the value is put into.
+/// The sending end of a [`oneshot`].
 #[must_use = "a sender that is dropped disconnects its receiver"]
 pub struct OneshotSender<T> {
     /// `None` once the value has been sent.
@@ -110,7 +109,7 @@ impl<T> OneshotSender<T> {
     /// Sends the value.
     ///
     /// # Errors
-    /// The value again, if the receiver is gone.
+    /// Returns `value` if the receiver is gone.
     ///
     /// # Blocking
     /// Never.
@@ -127,7 +126,7 @@ impl<T> OneshotSender<T> {
         let mut value = Some(value);
         let receiver = state.receivers.grant(|slot| *slot = value.take());
         state.value = value;
-        // Others who share the receiver learn that there is nothing for them.
+        // Other waiters on the same receiver see a disconnection.
         wake_all(&slot.state, state, |state| -> Option<Waiter> { state.receivers.grant(|_| ()) });
         if let Some(receiver) = receiver {
             receiver.wake();
@@ -135,7 +134,7 @@ impl<T> OneshotSender<T> {
         Ok(())
     }
 
-    /// Whether the receiver is gone, so that there is no need to find an answer.
+    /// Whether the receiver is gone.
     pub fn is_disconnected(&self) -> bool {
         self.slot.as_ref().is_none_or(|slot| slot.state.lock().is_disconnected)
     }
@@ -159,7 +158,7 @@ impl<T> fmt::Debug for OneshotSender<T> {
     }
 }
 
-/// The end that the value comes out of, once.
+/// The receiving end of a [`oneshot`].
 pub struct OneshotReceiver<T> {
     slot: Arc<OneshotSlot<T>>,
 }
@@ -168,7 +167,7 @@ impl<T> OneshotReceiver<T> {
     /// Waits for the value.
     ///
     /// # Errors
-    /// Why there is none: `Disconnected` if the sender was dropped without sending, or if the value has been received already.
+    /// On interruption, if the sender was dropped unused, or if the value was already received.
     ///
     /// # Blocking
     /// Suspends the fiber; outside a fiber, blocks the thread.
@@ -180,7 +179,7 @@ impl<T> OneshotReceiver<T> {
     /// As [`OneshotReceiver::recv`], waiting no longer than `timeout`.
     ///
     /// # Errors
-    /// Why there is no value.
+    /// On timeout, disconnection or interruption.
     ///
     /// # Blocking
     /// As [`OneshotReceiver::recv`].
@@ -188,10 +187,10 @@ impl<T> OneshotReceiver<T> {
         self.slot.recv(WaitLimit::at_most(timeout))
     }
 
-    /// The value, if it is there now.
+    /// Receives the value without waiting.
     ///
     /// # Errors
-    /// Why it is not.
+    /// If the channel is empty or disconnected.
     ///
     /// # Blocking
     /// Never.

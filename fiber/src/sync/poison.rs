@@ -1,15 +1,12 @@
-//! What becomes of data whose writer has panicked halfway: whoever locks it next panics, too.
-//!
-//! Torn data that nobody notices is worse than a second panic, and std's answer (every `lock` returns a `Result`, which nearly
-//! everybody unwraps) is the same at greater length. The price is one relaxed load as the lock is taken and one as it is released.
+//! Lock poisoning: after a writer has panicked, locking panics too, because the data may be torn.
+//! That equals std's usual `lock().unwrap()`, and costs one relaxed load per lock and unlock.
 
 use super::shim::{AtomicBool, Ordering, constructor};
 use std::thread;
 
-/// Whether somebody has panicked while holding the lock for writing.
 pub(super) struct Poison(AtomicBool);
 
-/// Taken with the lock: whether the holder was panicking then, in which case its panic says nothing about the data.
+/// A panic that began before the lock was taken does not poison it.
 #[derive(Clone, Copy)]
 pub(super) struct PoisonGuard {
     was_panicking: bool,
@@ -22,13 +19,13 @@ impl Poison {
         }
     }
 
-    /// The lock has just been taken for writing.
+    /// Called after locking for writing.
     #[inline]
     pub(super) fn poison_guard() -> PoisonGuard {
         PoisonGuard { was_panicking: thread::panicking() }
     }
 
-    /// The lock is about to be released.
+    /// Called before unlocking.
     #[inline]
     pub(super) fn leave(&self, poison_guard: PoisonGuard) {
         if !poison_guard.was_panicking && thread::panicking() {
@@ -46,8 +43,7 @@ impl Poison {
         self.0.store(false, Ordering::Relaxed);
     }
 
-    /// Panics if somebody else's panic has left the data in doubt; the caller's guard releases the lock. Not while the caller
-    /// unwinds, because a destructor that panics then would end the process.
+    /// Panics if poisoned, except during unwinding, where that would abort the process.
     #[inline]
     #[track_caller]
     pub(super) fn check(&self) {

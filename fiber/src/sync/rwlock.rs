@@ -1,5 +1,4 @@
-//! Many readers or one writer. The word counts the readers; those who wait are in one queue, readers and writers in the order in
-//! which they came.
+//! A reader-writer lock: one state word and one FIFO queue for readers and writers.
 
 use super::error::WaitError;
 use super::poison::{Poison, PoisonGuard};
@@ -13,16 +12,15 @@ use core::marker::PhantomData;
 use core::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-/// A writer holds the lock.
 const WRITER: usize = 1;
 /// The queue is not empty. Changes only under the queue's lock.
 const QUEUED: usize = 2;
 /// One reader; the bits above count them.
 const READER: usize = 4;
-/// Half of the range, so that no number of readers that memory can hold reaches the end.
+/// Half the range, so that the count cannot overflow.
 const READERS_MAX: usize = usize::MAX / 2;
 
-/// How often a writer is woken to find the lock taken by somebody faster before it is handed the lock (see mutex.rs).
+/// Races that a woken writer may lose before it is handed the lock; see `mutex.rs`.
 const PASSED_OVER_MAX: u32 = if cfg!(loom) { 1 } else { 4 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,19 +29,18 @@ enum Access {
     Write,
 }
 
-/// A place in the queue.
 struct QueueEntry {
     access: Access,
     passed_over: u32,
-    /// It has been handed the lock; otherwise it is a writer that has been woken to try for it.
+    /// It was handed the lock. Otherwise it is a writer that must compete for it.
     owns: bool,
 }
 
-/// Invariant: while nobody holds the lock and the queue is not empty, a writer that has been taken out of the queue is on its way to
-/// try for the lock. If it fails, somebody holds it, and will find `QUEUED` set on release.
+/// Invariant: if the lock is free and the queue is not empty, a woken writer is about to try it. If
+/// that fails, the new holder finds `QUEUED` when it unlocks.
 ///
-/// While the lock is held and `QUEUED` is set, nobody joins without the queue's lock; so whoever holds the lock alone then, and the
-/// queue's lock, too, is the only one who changes the word.
+/// While the lock is held and `QUEUED` is set, readers join only under the queue's lock. So a sole
+/// holder that also has the queue's lock is the word's only writer.
 struct RawRwLock {
     state: AtomicUsize,
     queue: SpinLock<Queue<QueueEntry>>,
@@ -56,8 +53,8 @@ impl RawRwLock {
         }
     }
 
-    /// What the word becomes when somebody who has not queued takes the lock, if it may be taken. Past those who queue only if nobody
-    /// holds it: readers that came past a waiting writer one after the other could keep it waiting for ever.
+    /// Returns the state after a newcomer locks, if it may. It overtakes waiters only on a free
+    /// lock: otherwise overlapping readers could starve a writer.
     #[inline]
     fn taken(state: usize, access: Access) -> Option<usize> {
         match access {
@@ -113,7 +110,7 @@ impl RawRwLock {
                     turn = QueueEntry { access, passed_over: passed_over + 1, owns: false };
                 }
                 Err(withdrawn) => {
-                    // Readers that were behind this writer may join those who read now.
+                    // Readers queued behind this waiter may now join the current ones.
                     self.let_readers_in(withdrawn.guard);
                     return Err(withdrawn.error);
                 }
@@ -121,7 +118,7 @@ impl RawRwLock {
         }
     }
 
-    /// Called under the queue's lock. True if the lock is now the caller's; otherwise whoever holds it will look at the queue.
+    /// Returns true if it took the lock. The caller holds the queue's lock.
     fn lock_or_mark_queued(&self, access: Access) -> bool {
         let mut state = self.state.load(Ordering::Relaxed);
         loop {
@@ -158,7 +155,7 @@ impl RawRwLock {
     #[cold]
     fn unlock_last_reader(&self) {
         let queue = self.queue.lock();
-        // Acquire: what the other readers did before they left comes before what the next holder does.
+        // Acquire: orders the other readers' accesses before the next holder's.
         match self.state.load(Ordering::Acquire) == READER | QUEUED {
             true => self.pass_on(queue),
             // The last waiter has withdrawn, and perhaps others read by now.
@@ -176,7 +173,7 @@ impl RawRwLock {
         }
     }
 
-    /// Releases a lock that the caller holds alone, to those who have queued.
+    /// Passes the lock from its sole holder to the queue.
     #[cold]
     fn pass_on(&self, mut queue: SpinGuard<'_, Queue<QueueEntry>>) {
         let first = queue.first().map(|turn| (turn.access, turn.passed_over));
@@ -185,7 +182,7 @@ impl RawRwLock {
             Some((Access::Write, PASSED_OVER_MAX..)) => (WRITER, true),
             _ => (0, false),
         };
-        // Before the grant: a thread may hold the lock, and release it, as soon as it has been granted.
+        // Before the grant, because a granted thread may unlock immediately.
         self.state.store(held | QUEUED, Ordering::Release);
         let next = queue.grant(|turn| turn.owns = owns);
         self.let_readers_in(queue);
@@ -194,7 +191,7 @@ impl RawRwLock {
         }
     }
 
-    /// Lets readers at the front of the queue join those who hold the lock for reading, if so it is held, and keeps `QUEUED` right.
+    /// Admits the readers at the front of the queue if the lock is read-locked. Updates `QUEUED`.
     fn let_readers_in(&self, queue: SpinGuard<'_, Queue<QueueEntry>>) {
         wake_all(&self.queue, queue, |queue| -> Option<Waiter> {
             let is_reader = queue.first().is_some_and(|turn| turn.access == Access::Read);
@@ -210,15 +207,12 @@ impl RawRwLock {
     }
 }
 
-/// Guards data that many may read at once, or one may change.
+/// A reader-writer lock that suspends fibers directly. Uncontended, it takes one atomic operation.
 ///
-/// Like `std::sync::RwLock`. A free lock takes one atomic operation.
+/// **Fairness.** New readers queue behind a waiting writer, so a recursive read lock can deadlock.
+/// All readers at the front of the queue enter together.
 ///
-/// **Fairness.** Whoever finds the lock held while somebody waits queues behind, readers too: a writer waits for no more than the readers
-/// that came before it. So a fiber that reads must not read again before it has released the first lock: a writer between the two would
-/// wait for the first, and the second for the writer. All readers at the front of the queue are let in together.
-///
-/// **Panics.** If a writer panics, the lock is poisoned, as described for [`Mutex`](super::Mutex).
+/// **Poisoning.** A writer's panic poisons the lock, as with [`Mutex`](super::Mutex).
 ///
 /// ```
 /// use squall_fiber::sync::RwLock;
@@ -236,18 +230,18 @@ pub struct RwLock<T: ?Sized> {
 
 // SAFETY: the lock hands out `&mut T` to one holder at a time, on any thread.
 unsafe impl<T: ?Sized + Send> Send for RwLock<T> {}
-// SAFETY: as above; and `&T` to several at once, hence `Sync`.
+// SAFETY: as above, and several threads get `&T`.
 unsafe impl<T: ?Sized + Send + Sync> Sync for RwLock<T> {}
 
 impl<T> RwLock<T> {
     constructor! {
-        /// An unlocked lock.
+        /// Creates an unlocked lock.
         pub fn new(value: T) -> Self {
             Self { raw: RawRwLock::new(), poison: Poison::new(), value: UnsafeCell::new(value) }
         }
     }
 
-    /// The data.
+    /// Unwraps the data.
     ///
     /// # Panics
     /// When poisoned.
@@ -265,7 +259,7 @@ impl<T: ?Sized> RwLock<T> {
     /// When poisoned.
     ///
     /// # Blocking
-    /// Suspends the fiber while a writer holds the lock or waits for it; outside a fiber, blocks the thread.
+    /// Suspends the fiber or blocks the thread while a writer holds or awaits the lock.
     #[inline]
     #[track_caller]
     pub fn read(&self) -> RwLockReadGuard<'_, T> {
@@ -287,10 +281,10 @@ impl<T: ?Sized> RwLock<T> {
         self.writing()
     }
 
-    /// As [`RwLock::read`], but cancelling the fiber, or the deadline of a [`crate::with_deadline`] around the call, ends the wait.
+    /// Like [`RwLock::read`], but cancellation and [`crate::with_deadline`] end the wait.
     ///
     /// # Errors
-    /// What interrupted the wait. A lock that is free is taken all the same.
+    /// What interrupted the wait. An interrupted fiber still gets a free lock.
     ///
     /// # Panics
     /// When poisoned.
@@ -303,10 +297,10 @@ impl<T: ?Sized> RwLock<T> {
         Ok(self.reading())
     }
 
-    /// As [`RwLock::write`], but cancelling the fiber, or the deadline of a [`crate::with_deadline`] around the call, ends the wait.
+    /// Like [`RwLock::write`], but cancellation and [`crate::with_deadline`] end the wait.
     ///
     /// # Errors
-    /// What interrupted the wait. A lock that is free is taken all the same.
+    /// What interrupted the wait. An interrupted fiber still gets a free lock.
     ///
     /// # Panics
     /// When poisoned.
@@ -324,7 +318,7 @@ impl<T: ?Sized> RwLock<T> {
     /// As [`RwLock::read_interruptible`], and waits no longer than `timeout`.
     ///
     /// # Errors
-    /// Why the lock was not to be had.
+    /// On timeout or interruption.
     ///
     /// # Panics
     /// When poisoned.
@@ -340,7 +334,7 @@ impl<T: ?Sized> RwLock<T> {
     /// As [`RwLock::write_interruptible`], and waits no longer than `timeout`.
     ///
     /// # Errors
-    /// Why the lock was not to be had.
+    /// On timeout or interruption.
     ///
     /// # Panics
     /// When poisoned.
@@ -382,12 +376,12 @@ impl<T: ?Sized> RwLock<T> {
         self.poison.is_set()
     }
 
-    /// Declares the data sound, after somebody has looked at it or replaced it.
+    /// Declares the data consistent again.
     pub fn clear_poison(&self) {
         self.poison.clear();
     }
 
-    /// The data, which nobody else can reach now.
+    /// Borrows the data without locking.
     ///
     /// # Panics
     /// When poisoned.
@@ -463,7 +457,6 @@ impl<T: ?Sized + fmt::Debug> fmt::Debug for RwLock<T> {
 #[must_use = "the lock is released as soon as the guard is dropped"]
 pub struct RwLockReadGuard<'a, T: ?Sized> {
     lock: &'a RwLock<T>,
-    /// As std's.
     _not_send: PhantomData<*const ()>,
 }
 
@@ -474,7 +467,7 @@ impl<T: ?Sized> Deref for RwLockReadGuard<'_, T> {
     type Target = T;
     #[inline]
     fn deref(&self) -> &T {
-        // SAFETY: the guard proves that the lock is held for reading, so nobody has `&mut` access until it is dropped.
+        // SAFETY: the guard holds a read lock.
         unsafe { &*self.lock.value.get() }
     }
 }
@@ -497,7 +490,6 @@ impl<T: ?Sized + fmt::Debug> fmt::Debug for RwLockReadGuard<'_, T> {
 pub struct RwLockWriteGuard<'a, T: ?Sized> {
     lock: &'a RwLock<T>,
     poison_guard: PoisonGuard,
-    /// As std's.
     _not_send: PhantomData<*const ()>,
 }
 
@@ -508,7 +500,7 @@ impl<T: ?Sized> Deref for RwLockWriteGuard<'_, T> {
     type Target = T;
     #[inline]
     fn deref(&self) -> &T {
-        // SAFETY: the guard proves that the lock is held for writing, so nobody else has access until it is dropped.
+        // SAFETY: the guard holds the write lock.
         unsafe { &*self.lock.value.get() }
     }
 }
@@ -516,7 +508,7 @@ impl<T: ?Sized> Deref for RwLockWriteGuard<'_, T> {
 impl<T: ?Sized> DerefMut for RwLockWriteGuard<'_, T> {
     #[inline]
     fn deref_mut(&mut self) -> &mut T {
-        // SAFETY: as in `deref`, and `&mut self` keeps this the only reference made through the guard.
+        // SAFETY: the guard holds the write lock and is borrowed mutably.
         unsafe { &mut *self.lock.value.get() }
     }
 }

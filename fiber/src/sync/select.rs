@@ -1,12 +1,10 @@
-//! Waiting for several channel operations, of which one is done.
+//! Waits for the first of several channel operations.
 //!
-//! A `select` first tries its operations, one after the other. If none is possible, it puts a node for each into the queue of its
-//! channel, all with one ticket, and waits: whoever would let one of them go on claims the ticket, and the other nodes are then worth
-//! nothing (see wait.rs).
+//! A `select` tries each operation, then queues one node per channel, all with one ticket. The
+//! first peer to claim the ticket invalidates the other nodes (see `wait.rs`).
 //!
-//! While the nodes go into the queues, an operation that was impossible may become possible. `select` does not do it then, because its
-//! ticket may have been claimed through another queue: it gives the ticket up, takes its nodes back and begins anew. So only those who
-//! are in no queue ever claim, and no two `select`s can claim each other.
+//! If an operation becomes ready during queueing, the ticket may already be claimed. So `select`
+//! withdraws all nodes and restarts. A claimer is never queued, so two cannot claim each other.
 
 use super::channel::{Channel, Receiver, Sender};
 use super::error::{RecvError, SendError, TryRecvError, TrySendError, WaitError};
@@ -19,9 +17,7 @@ use core::cell::Cell;
 use core::fmt;
 use std::time::Duration;
 
-/// One channel operation that [`select`](select()) may do: a [`Receiving`] or a [`Sending`].
-///
-/// Sealed: nobody else can implement it.
+/// A channel operation for [`select`](select()): a [`Receiving`] or a [`Sending`]. Sealed.
 pub trait Operation: private::Operation {}
 
 mod private {
@@ -31,22 +27,21 @@ mod private {
         /// Does the operation if that needs no waiting. False if it would.
         fn attempt(&mut self) -> bool;
 
-        /// Puts a node into the channel's queue. False if there is no need to, because the operation is possible now.
+        /// Queues a node. Returns false instead if the operation is ready.
         ///
         /// # Safety
-        /// Neither this nor the ticket moves or is used otherwise until `withdraw`, which must follow. Both take `&self`, because
-        /// others touch the node in between.
+        /// `withdraw` must follow. Until then the caller neither moves nor uses `self` or the
+        /// ticket. Both methods take `&self`, because peers access the node in between.
         unsafe fn enqueue(&self, ticket: &Ticket, index: usize) -> bool;
 
-        /// Ends what `enqueue` began; `is_done` if the ticket says that this is the operation that was done.
+        /// Undoes `enqueue`. `is_done`: the ticket was granted for this operation.
         fn withdraw(&self, is_done: bool);
     }
 }
 
-/// Waits until one of the operations is done, and says which. If several are possible, each has its turn.
+/// Completes one operation and returns its index. The choice among ready ones varies fairly.
 ///
-/// The operation's own `finish` gives its result. The others have not happened, and may be used again. The [`select!`](macro@super::select)
-/// macro puts all of this together.
+/// Its `finish` gives the result; the others can be reused. See also [`macro@super::select`].
 ///
 /// ```
 /// use squall_fiber::sync::{select, unbounded};
@@ -123,12 +118,12 @@ fn wait_for_one(
         let wake = ticket.wait(Reason::one_of(operations.len()), wait_limit, || {
             operations.iter().enumerate().all(|(index, operation)| {
                 enqueued = index + 1;
-                // SAFETY: all stay where they are until they are withdrawn below, and so does the ticket.
+                // SAFETY: operations and ticket stay in place until the withdrawal below.
                 unsafe { operation.enqueue(&ticket, index) }
             })
         });
         let done = ticket.abandon();
-        // Also the one that has been done: what it takes for that may still be under way, under its channel's lock.
+        // Also the completed one: its peer may still use the node under the channel's lock.
         for (index, operation) in operations[..enqueued].iter().enumerate() {
             operation.withdraw(done == Some(index));
         }
@@ -146,25 +141,23 @@ fn wait_for_one(
     }
 }
 
-/// Which of `count` operations is tried first: another one each time, or the first of two busy channels would starve the second.
-/// Not random, so that a simulation stays reproducible.
+/// Varies the first operation to try, against starvation. Deterministic, for simulations.
 fn rotation(count: usize) -> usize {
     thread_local! {
         static TURNS: Cell<u64> = const { Cell::new(0) };
     }
     assert!(count > 0, "a select needs an operation to wait for");
-    // A model repeats the same run, and these would not begin the same in it.
+    // Loom needs identical runs.
     if cfg!(loom) {
         return 0;
     }
-    // A fiber's thread-locals begin the same in each: its id makes them differ.
+    // The counter starts at 0 in every fiber.
     let offset = with_current(|current| current.map_or(0, |current| current.id()));
     let turn = TURNS.with(|turns| turns.replace(turns.get() + 1)) + offset;
-    // Spread by a multiplication (Fibonacci hashing): a program that takes turns itself must not fall into step with this.
+    // Fibonacci hashing avoids lockstep with a program that alternates too.
     (turn.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 33) as usize % count
 }
 
-/// Where an operation stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Progress {
     NotDone,
@@ -181,7 +174,6 @@ impl Progress {
     }
 }
 
-/// What a [`Receiving`] receives from.
 enum Source<'a, T> {
     Channel(&'a Channel<T>),
     Oneshot(&'a OneshotSlot<T>),
@@ -200,7 +192,7 @@ impl<'a, T> Receiving<'a, T> {
         Self { source, node: Node::new(None), progress: Cell::new(Progress::NotDone) }
     }
 
-    /// What was received.
+    /// Returns the received value.
     ///
     /// # Errors
     /// `Disconnected` if there will be no value any more.
@@ -230,7 +222,7 @@ impl<T> private::Operation for Receiving<'_, T> {
     }
 
     unsafe fn enqueue(&self, ticket: &Ticket, index: usize) -> bool {
-        // SAFETY: by the caller's contract, and `withdraw` takes the node out of the same queue.
+        // SAFETY: by the contract, and `withdraw` takes the node out of the same queue.
         let is_enqueued = unsafe {
             match self.source {
                 Source::Channel(channel) => channel.enqueue_recv(&self.node, ticket, index),
@@ -274,7 +266,7 @@ pub struct Sending<'a, T> {
 }
 
 impl<T> Sending<'_, T> {
-    /// Whether the value was sent.
+    /// Returns the result of the send.
     ///
     /// # Errors
     /// `Disconnected`, with the value, if the receivers are gone.
@@ -286,7 +278,7 @@ impl<T> Sending<'_, T> {
         self.node.into_payload().map_or(Ok(()), |value| Err(SendError::Disconnected(value)))
     }
 
-    /// The value of an operation that was not done.
+    /// Takes back the value of an operation that was not done.
     ///
     /// # Panics
     /// When it has been sent.
@@ -313,7 +305,7 @@ impl<T> private::Operation for Sending<'_, T> {
     }
 
     unsafe fn enqueue(&self, ticket: &Ticket, index: usize) -> bool {
-        // SAFETY: by the caller's contract, and `withdraw` takes the node out of the same queue.
+        // SAFETY: by the contract, and `withdraw` takes the node out of the same queue.
         let is_enqueued = unsafe { self.channel.enqueue_send(&self.node, ticket, index) };
         if is_enqueued {
             self.progress.set(Progress::Enqueued);
@@ -339,21 +331,21 @@ impl<T> fmt::Debug for Sending<'_, T> {
 }
 
 impl<T> Receiver<T> {
-    /// Receiving, for [`select`](select()).
+    /// Prepares a receive for [`select`](select()).
     pub fn receiving(&self) -> Receiving<'_, T> {
         Receiving::new(Source::Channel(self.channel()))
     }
 }
 
 impl<T> OneshotReceiver<T> {
-    /// Receiving, for [`select`](select()).
+    /// Prepares a receive for [`select`](select()).
     pub fn receiving(&self) -> Receiving<'_, T> {
         Receiving::new(Source::Oneshot(self.slot()))
     }
 }
 
 impl<T> Sender<T> {
-    /// Sending `value`, for [`select`](select()).
+    /// Prepares a send for [`select`](select()).
     pub fn sending(&self, value: T) -> Sending<'_, T> {
         Sending {
             channel: self.channel(),
@@ -363,18 +355,18 @@ impl<T> Sender<T> {
     }
 }
 
-/// Waits for one of several channel operations, and runs the code that goes with it.
+/// Waits for one of several channel operations and runs its arm.
 ///
-/// Each arm is `recv(receiver) -> result => code` or `send(sender, value) -> result => code`, where `result` is a pattern for what
-/// `Receiver::recv` or `Sender::send` would return; of the errors only `Disconnected` occurs. A oneshot's receiver is as good as a
-/// channel's. If several operations are possible, each has its turn.
+/// An arm is `recv(receiver) -> result => code` or `send(sender, value) -> result => code`. The
+/// pattern `result` matches what `recv` or `send` returns; its only error is `Disconnected`.
+/// Oneshot receivers work too. The choice among ready operations varies fairly.
 ///
 /// The last arm may be
-/// - `timeout(duration) => code`, run if none has been possible for so long;
+/// - `timeout(duration) => code`, run if none becomes ready in time;
 /// - `default => code`, run if none is possible now.
 ///
-/// The code of all arms has one type, `R`. With `default` the whole is an `R`; without it, it is a `Result<R, Interrupt>`, because a wait
-/// may be interrupted (see [`Interrupt`](crate::Interrupt)). Control flow such as `break` and `?` in the code means the code around the macro.
+/// All arms have one type `R`. The macro yields `R` with `default`, else `Result<R, Interrupt>`.
+/// `break` and `?` in an arm act on the enclosing code.
 ///
 /// ```
 /// use squall_fiber::sync::{bounded, oneshot, select};
@@ -401,7 +393,7 @@ impl<T> Sender<T> {
 /// stop.send(()).unwrap();
 /// assert_eq!(worker.join().unwrap(), 3);
 ///
-/// // Nobody receives any more: the send is possible at once, and fails.
+/// // The receiver is gone, so the send fails immediately.
 /// let was_sent = select! {
 ///     send(jobs, 3) -> result => result.is_ok(),
 ///     default => false,
@@ -415,12 +407,11 @@ macro_rules! select {
     };
 }
 
-/// The steps of [`select!`]. First the arms are sorted out; then each operation is made, by a name of its own thanks to hygiene, with
-/// its number; then one is waited for.
+/// Implements [`select!`].
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __select {
-    // The arms.
+    // Parse the arms.
     (@parse [$($arms:tt)*] recv($receiver:expr) -> $result:pat => $code:block $(, $($rest:tt)*)?) => {
         $crate::__select!(@parse [$($arms)* { ($receiver).receiving() ; $result => $code }] $($($rest)*)?)
     };
@@ -449,7 +440,7 @@ macro_rules! __select {
         $crate::__select!(@make { wait } [0] [] $($arms)*)
     };
 
-    // The operations.
+    // Bind and number each operation. Hygiene keeps the names apart.
     (@make $last:tt [$($number:tt)*] [$($made:tt)*] { $operation:expr ; $result:pat => $code:expr } $($rest:tt)*) => {{
         let mut operation = $operation;
         $crate::__select!(
@@ -457,11 +448,11 @@ macro_rules! __select {
         )
     }};
 
-    // The wait.
+    // Wait, then run the selected arm.
     (@make { wait } $_count:tt [$($made:tt)*]) => {{
         let selected = $crate::__select!(@call select [] $($made)*);
         $crate::__select!(@take selected.ok() ; $($made)*);
-        // All arms may leave the code around the macro.
+        // Every arm may diverge.
         #[allow(unreachable_code)]
         let outcome = match selected {
             Ok(selected) => Ok($crate::__select!(@run selected ; $($made)*)),

@@ -1,4 +1,4 @@
-//! A counting semaphore: permits in one word, and a queue of those who want more than there are.
+//! A counting semaphore: one state word and a wait queue.
 
 use super::error::WaitError;
 use super::shim::{AtomicUsize, Ordering, SpinGuard, SpinLock, constructor};
@@ -9,14 +9,12 @@ use core::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The queue is not empty: permits are given out under the queue's lock only, and so is this bit changed.
+/// The queue is not empty. This bit, and the permits while it is set, change only under its lock.
 const QUEUED: usize = 1;
 /// One permit; the bits above count them.
 const PERMIT: usize = 2;
 
-/// Permits that may be taken and given back, to limit how many do something at once.
-///
-/// **Fairness.** First come, first served, strictly: nobody passes somebody who waits, not even for fewer permits.
+/// Limits concurrency by permits. Strictly FIFO: a small request never overtakes a waiting one.
 ///
 /// ```
 /// use squall_fiber::sync::Semaphore;
@@ -38,9 +36,9 @@ const PERMIT: usize = 2;
 /// assert_eq!(at_most_two.available(), 2);
 /// ```
 pub struct Semaphore {
-    /// Invariant: with `QUEUED`, fewer permits than the first in the queue wants, whenever the queue's lock is free.
+    /// Invariant outside the queue's lock: the first waiter wants more permits than are free.
     state: AtomicUsize,
-    /// Of each waiter how many permits it wants.
+    /// The number of permits that each waiter wants.
     queue: SpinLock<Queue<usize>>,
 }
 
@@ -49,7 +47,7 @@ impl Semaphore {
     pub const PERMITS_MAX: usize = usize::MAX / PERMIT / 2;
 
     constructor! {
-        /// With so many permits.
+        /// Creates a semaphore with `permits` free permits.
         ///
         /// # Panics
         /// When `permits` is above [`Semaphore::PERMITS_MAX`].
@@ -59,7 +57,7 @@ impl Semaphore {
         }
     }
 
-    /// How many permits are free now.
+    /// Counts the free permits.
     pub fn available(&self) -> usize {
         self.state.load(Ordering::Relaxed) / PERMIT
     }
@@ -67,16 +65,16 @@ impl Semaphore {
     /// Takes one permit.
     ///
     /// # Errors
-    /// What interrupted the wait. A permit that is free is taken all the same.
+    /// What interrupted the wait. An interrupted fiber still gets a free permit.
     ///
     /// # Blocking
-    /// Suspends the fiber until there is one and it is the caller's turn; outside a fiber, blocks the thread.
+    /// Suspends the fiber or blocks the thread.
     #[inline]
     pub fn acquire(&self) -> Result<SemaphorePermit<'_>, Interrupt> {
         self.acquire_many(1)
     }
 
-    /// Takes `permits` at once.
+    /// Takes `permits` atomically.
     ///
     /// # Errors
     /// As [`Semaphore::acquire`].
@@ -92,10 +90,10 @@ impl Semaphore {
         Ok(SemaphorePermit { semaphore: self, permits })
     }
 
-    /// Takes `permits` at once, waiting no longer than `timeout`.
+    /// Takes `permits` atomically, waiting at most for `timeout`.
     ///
     /// # Errors
-    /// Why they were not to be had.
+    /// On timeout or interruption.
     ///
     /// # Panics
     /// As [`Semaphore::acquire_many`].
@@ -120,7 +118,7 @@ impl Semaphore {
         self.try_acquire_many(1)
     }
 
-    /// Takes `permits` at once if that needs no waiting.
+    /// Takes `permits` atomically if that needs no waiting.
     ///
     /// # Panics
     /// As [`Semaphore::acquire_many`].
@@ -132,7 +130,7 @@ impl Semaphore {
         self.try_take(permits).then(|| SemaphorePermit { semaphore: self, permits })
     }
 
-    /// As [`Semaphore::acquire`], with a permit that keeps the semaphore alive and can go to another fiber.
+    /// Like [`Semaphore::acquire`], but the permit keeps the semaphore alive.
     ///
     /// # Errors
     /// As [`Semaphore::acquire`].
@@ -213,7 +211,6 @@ impl Semaphore {
     #[cold]
     fn take_contended(&self, permits: usize, wait_limit: WaitLimit) -> Result<(), WaitError> {
         let queue = self.queue.lock();
-        // From when the bit is set, permits come and go only under the queue's lock.
         while self.state.load(Ordering::Relaxed) & QUEUED == 0 {
             if self.try_take(permits) {
                 return Ok(());
@@ -234,15 +231,14 @@ impl Semaphore {
         ) {
             Ok(_) => Ok(()),
             Err(withdrawn) => {
-                // Those behind may want less than this one did.
+                // The next waiters may want fewer permits.
                 self.distribute(withdrawn.guard);
                 Err(withdrawn.error)
             }
         }
     }
 
-    /// Gives out permits from the front of the queue as far as they go, and keeps `QUEUED` right. Called with the bit set, or with
-    /// an empty queue.
+    /// Grants permits in order and updates `QUEUED`, which must be set unless the queue is empty.
     fn distribute(&self, queue: SpinGuard<'_, Queue<usize>>) {
         wake_all(&self.queue, queue, |queue| -> Option<Waiter> {
             let available = self.available();
@@ -284,7 +280,7 @@ impl Drop for SemaphorePermit<'_> {
     }
 }
 
-/// A permit that goes back to its [`Semaphore`] when dropped, wherever that is.
+/// A permit that returns to its [`Semaphore`] when dropped.
 #[derive(Debug)]
 #[must_use = "the permit goes back as soon as this is dropped"]
 pub struct OwnedSemaphorePermit {

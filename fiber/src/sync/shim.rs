@@ -1,14 +1,12 @@
-//! What the primitives are built on: atomics, the internal lock, and the sleep of a plain thread. Under `cfg(loom)` all of it is
-//! loom's, so that the models in `models.rs` check the very code that runs.
-//!
-//! Nothing else in this folder, but for latch.rs, may name `core::sync::atomic` or [`crate::sys`].
+//! Atomics, the internal lock and thread sleep, replaced by loom's under `cfg(loom)`. In `sync/`,
+//! only this file and the spin lock may use `core::sync::atomic` or [`crate::sys`].
 
 #[cfg(loom)]
 pub(super) use in_model::*;
 #[cfg(not(loom))]
 pub(super) use real::*;
 
-/// A constructor that is `const`, except in a model: loom's objects cannot be made at compile time.
+/// Makes a constructor `const`, except under loom, whose types do not allow it.
 macro_rules! constructor {
     ($(#[$attribute:meta])* $visibility:vis fn $name:ident($($arguments:tt)*) -> Self $body:block) => {
         $(#[$attribute])*
@@ -29,7 +27,7 @@ mod real {
     pub(in crate::sync) use core::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
     use std::time::Instant;
 
-    /// core's, with loom's interface: a model knows when an access begins and ends, and finds those that overlap.
+    /// core's cell with loom's interface.
     pub(in crate::sync) struct UnsafeCell<T>(core::cell::UnsafeCell<T>);
 
     impl<T> UnsafeCell<T> {
@@ -69,7 +67,7 @@ mod real {
         true
     }
 
-    /// Wakes a thread from [`sleep`], after somebody has changed the word.
+    /// Wakes a thread from [`sleep`] after the word has changed.
     pub(in crate::sync) struct Sleeper(*const AtomicU32);
 
     // SAFETY: the pointer is an address to wake, and is never followed.
@@ -81,7 +79,7 @@ mod real {
             Self(word)
         }
 
-        /// The word itself may be gone by now: who sees it changed does not wait for this call.
+        /// The word may be gone: a thread that sees the change does not wait for this call.
         pub(in crate::sync) fn wake(self) {
             sys::futex_wake(self.0, 1);
         }
@@ -100,7 +98,7 @@ mod in_model {
         value: core::cell::UnsafeCell<T>,
     }
 
-    // SAFETY: as for the lock that it stands for, on one thread of the system.
+    // SAFETY: as for the real lock.
     unsafe impl<T: Send> Sync for SpinLock<T> {}
     // SAFETY: as above.
     unsafe impl<T: Send> Send for SpinLock<T> {}
@@ -139,8 +137,7 @@ mod in_model {
         }
     }
 
-    /// A deadline, in a model, passes as soon as the thread is in the queue: at whatever moment the others let it go on, which is
-    /// every moment that there is.
+    /// Any deadline expires immediately. Loom's interleavings then cover every moment of expiry.
     pub(in crate::sync) fn sleep(
         word: &AtomicU32,
         expected: u32,

@@ -1,11 +1,8 @@
 //! The lock inside the primitives.
 //!
-//! It differs from [`crate::lock::Lock`] in how it is released: by a plain store, where that one needs a read-modify-write to learn
-//! whether somebody sleeps. With a primitive's whole work being a few such operations, that is a fourth of it. The price is paid by
-//! those who find the lock held for longer than they care to spin, which takes a holder whose thread was preempted in the middle
-//! of its few instructions: they sleep for a moment and look again, because nobody will wake them.
-//!
-//! The same rules hold for those who have it: a few instructions, no suspension, no user code.
+//! Unlike [`crate::lock::Lock`], it unlocks by a plain store, which saves a quarter of a
+//! primitive's cost. So nothing wakes a waiter: if the holder is preempted, it sleeps and retries.
+//! Critical sections must be short, and neither suspend nor call user code.
 
 use crate::lock::count_held;
 use crate::sys;
@@ -17,9 +14,9 @@ use std::time::Duration;
 
 const FREE: u32 = 0;
 const HELD: u32 = 1;
-/// How often a waiter looks again before it sleeps: about a microsecond, longer than the lock is ever held by a thread that runs.
+/// Spins before the waiter sleeps: about 1 µs, longer than a running thread holds the lock.
 const SPINS: u32 = 100;
-/// How long it sleeps then: about what a processor takes to switch to another thread and back.
+/// About the time of a switch to another thread and back.
 const NAP: Duration = Duration::from_micros(50);
 
 pub(super) struct SpinLock<T> {
@@ -27,7 +24,7 @@ pub(super) struct SpinLock<T> {
     value: UnsafeCell<T>,
 }
 
-// SAFETY: the lock hands out `&mut T` to one holder at a time, on any thread, so it needs no more than `T: Send`.
+// SAFETY: one thread at a time gets `&mut T`, so `T: Send` suffices.
 unsafe impl<T: Send> Send for SpinLock<T> {}
 // SAFETY: as above.
 unsafe impl<T: Send> Sync for SpinLock<T> {}
@@ -37,10 +34,6 @@ impl<T> SpinLock<T> {
         Self { state: AtomicU32::new(FREE), value: UnsafeCell::new(value) }
     }
 
-    /// Takes the lock.
-    ///
-    /// # Blocking
-    /// Blocks the thread, never the fiber alone.
     #[inline]
     pub(super) fn lock(&self) -> SpinGuard<'_, T> {
         if self.state.swap(HELD, Ordering::Acquire) != FREE {
@@ -61,13 +54,12 @@ impl<T> SpinLock<T> {
                     return;
                 }
             }
-            // Returns at once if the lock has been released by now.
+            // Returns immediately if the lock is free by now.
             sys::futex_wait(&self.state, HELD, Some(NAP));
         }
     }
 }
 
-/// Holds a [`Latch`] until dropped.
 pub(super) struct SpinGuard<'a, T> {
     spin_lock: &'a SpinLock<T>,
 }
@@ -76,7 +68,7 @@ impl<T> Deref for SpinGuard<'_, T> {
     type Target = T;
     #[inline(always)]
     fn deref(&self) -> &T {
-        // SAFETY: the guard proves that the lock is held, so nobody else has access until it is dropped.
+        // SAFETY: the guard holds the lock.
         unsafe { &*self.spin_lock.value.get() }
     }
 }
@@ -84,7 +76,7 @@ impl<T> Deref for SpinGuard<'_, T> {
 impl<T> DerefMut for SpinGuard<'_, T> {
     #[inline(always)]
     fn deref_mut(&mut self) -> &mut T {
-        // SAFETY: as in `deref`, and `&mut self` keeps this the only reference made through the guard.
+        // SAFETY: the guard holds the lock and is borrowed mutably.
         unsafe { &mut *self.spin_lock.value.get() }
     }
 }

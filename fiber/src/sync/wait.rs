@@ -1,28 +1,26 @@
-//! The wait queue: how a fiber or a thread waits for a primitive, and why no wake-up is lost. Every primitive in this folder is a
-//! small state under one internal lock, and one or two queues of this kind under the same lock.
+//! The intrusive wait queue. Each primitive keeps its state and its queues under one spin lock.
 //!
-//! # What there is
-//! A [`Ticket`] is one wait of one fiber or thread. A [`Node`] is a ticket's place in one [`Queue`], with the `payload` that the
-//! primitive needs to know about it: how many permits, the value to be sent, the slot for the one received. Both live on the
-//! waiter's stack, so that waiting allocates nothing. An ordinary wait is one ticket with one node; `select` has one ticket with a
-//! node in the queue of each of its channels.
+//! # Types
+//! A [`Ticket`] is one wait. A [`Node`] is its entry in one [`Queue`], with a payload such as a
+//! permit count or a message. Both live on the waiter's stack. `select` has one ticket with a node
+//! per channel. The *granter* is the fiber or thread that satisfies a wait.
 //!
-//! # Who may touch what
-//! 1. A queue, and the links of the nodes in it, are touched only under the lock of the primitive that the queue is part of.
-//! 2. A node is in its queue from [`Queue::push`] until it is *granted* or *withdrawn*, each under that lock, and its owner does
-//!    not leave the frame in which it lies before that.
-//! 3. The payload belongs to the waiter before the push and after the grant or withdrawal; in between to whoever has the lock.
-//! 4. A ticket's `waiter` is taken once, by whoever grants the ticket, before that lock is released.
+//! # Access rules
+//! 1. The primitive's lock guards a queue and the links of its nodes.
+//! 2. A node stays queued, and its frame alive, until it is *granted* or *withdrawn* under that
+//!    lock.
+//! 3. The payload of a queued node belongs to the lock's holder, otherwise to the waiter.
+//! 4. The granter takes the ticket's `waiter`, once, under the lock.
 //!
 //! # The protocol
 //! ```text
-//! waiter                                        whoever lets it go on
+//! waiter                                        granter
 //! lock
-//!   look: the thing is not to be had
+//!   check: it must wait
 //!   push the node
 //! unlock                                        lock
 //! sleep ─────────────────────────┐                change the state
-//!                                │                grant: take the first node out, write its payload,
+//!                                │                grant: remove the first node, write its payload,
 //!                                │                       take its waiter
 //!                                │              unlock
 //! continue: the payload is set ◄─┴───────────── wake the waiter
@@ -35,27 +33,20 @@
 //! ```
 //!
 //! # Why no wake-up is lost
-//! - *Between looking and sleeping*: looking and pushing are one critical section, so whoever changes the state afterwards finds
-//!   the node. A wake-up that comes before the sleep ends the sleep: a fiber's wait has begun before its waker is handed out, and
-//!   a thread sleeps on the ticket's word, which has changed by then.
-//! - *To a waiter that has given up*: a grant takes a node out of the queue, a withdrawal takes a node out of the queue, and both
-//!   happen under the lock: it is one or the other. What is granted counts for the waiter even if its time was up when it
-//!   learnt of it, and what is withdrawn is seen by nobody. So a grant is never wasted, and there is nothing to pass on. (What a
-//!   waiter owes to others as it withdraws, such as a smaller request behind a large one, is the primitive's to settle: that is
-//!   why the withdrawal hands the lock's guard back.)
-//! - *To a `select` that has another winner*: its ticket is claimed by one compare-and-swap, whichever of its queues it happens
-//!   in. Whoever loses the swap drops the node and grants the next one in its queue instead, within the same critical section.
+//! - *Before the sleep*: check and push are one critical section, so a later granter finds the
+//!   node. A fiber's wait begins before its waker is published; a thread sleeps on the ticket's
+//!   word.
+//! - *On a timeout*: grant and withdrawal both remove the node under the lock, so only one happens,
+//!   and a late grant counts. A withdrawal keeps the lock, so that the primitive can serve the
+//!   waiters behind it.
+//! - *In a `select`*: a compare-exchange claims the ticket. A granter that loses skips the node.
 //!
 //! # Why nothing dangles
-//! Whoever grants touches the waiter's frame only under the lock, and before a waiter can have learnt of it.
-//! - A *thread* may leave as soon as its word has changed: that store is the last access, and what leaves the critical section is
-//!   an address to wake.
-//! - For a *fiber* a waker leaves the critical section that does not keep the fiber alive: counting would cost as much as the
-//!   rest. If it ends the fiber's wait, that is the last access to the fiber. If it comes too late, because something else
-//!   has ended the wait (a deadline, a cancellation), it says so in the ticket, as the last access; and a fiber that was woken by
-//!   something else and finds itself granted stays until it is told so ([`Ticket::await_release`]). That takes the few
-//!   instructions which the other has yet to run.
-//! - A *`select`* takes the lock of each of its queues before it leaves, so a critical section that has claimed its ticket is over.
+//! - A *thread* may return once its word has changed. The granter then uses only the address.
+//! - A *fiber*'s waker is uncounted, because counting would double the cost. A successful wake-up
+//!   is the granter's last access. If a deadline or cancellation woke the fiber first, the fiber
+//!   stays until the granter releases the ticket ([`Ticket::await_release`]).
+//! - A *`select`* takes each queue's lock before it returns, so its granter has unlocked.
 
 use super::error::WaitError;
 use super::shim::{self, AtomicBool, AtomicU32, Ordering, Sleeper, SpinGuard, SpinLock, sleep};
@@ -74,19 +65,16 @@ pub(super) struct WaitLimit {
 }
 
 impl WaitLimit {
-    /// Nothing ends the wait: for calls that know no errors.
     pub(super) const ENDLESS: Self = Self { deadline: None, is_interruptible: false };
-    /// Until the fiber is interrupted.
     pub(super) const INTERRUPTIBLE: Self = Self { deadline: None, is_interruptible: true };
 
-    /// Until the fiber is interrupted or `timeout` is over.
     pub(super) fn at_most(timeout: Duration) -> Self {
         // A deadline past the end of the clock never comes.
         Self { deadline: Instant::now().checked_add(timeout), is_interruptible: true }
     }
 }
 
-/// What people see of a wait in a list of fibers.
+/// How a dump shows the wait.
 #[derive(Clone, Copy)]
 pub(super) struct Reason {
     kind: WaitKind,
@@ -94,32 +82,29 @@ pub(super) struct Reason {
 }
 
 impl Reason {
-    /// `on` is the primitive; its address is the detail.
     pub(super) fn new<T>(kind: WaitKind, on: &T) -> Self {
         Self { kind, detail: ptr::from_ref(on) as u64 }
     }
 
-    /// Of a `select`.
     pub(super) fn one_of(operations: usize) -> Self {
         Self { kind: WaitKind::Select, detail: operations as u64 }
     }
 }
 
-/// Who waits, as seen by those who wake.
 pub(super) enum Waiter {
     Fiber(UncountedWaker, *const Ticket),
     Thread(Sleeper),
 }
 
-// SAFETY: a fiber or thread may be woken from any thread, and a ticket is made to be reached from there (see above).
+// SAFETY: any thread may wake a waiter and reach its ticket; see the top of the file.
 unsafe impl Send for Waiter {}
 
 impl Waiter {
-    /// Called without any lock, so that whoever wakes up need not wait for it.
+    /// Called after unlocking, so that the woken waiter finds the lock free.
     pub(super) fn wake(self) {
         match self {
             Waiter::Fiber(waker, ticket) => {
-                // SAFETY: a fiber that has been granted stays in its wait until it is woken by this, or else told so here.
+                // SAFETY: a granted fiber stays until this wakes or releases it.
                 unsafe {
                     if !waker.wake(Wake::Ready) {
                         (*ticket).is_released.store(true, Ordering::Release);
@@ -135,23 +120,21 @@ const WAITING: u32 = 0;
 /// A `select` has given up; above any index of a node.
 const ABANDONED: u32 = u32::MAX;
 
-/// One wait of one fiber or thread. Lives on its stack.
-// Public for the sealed trait of select.rs; this module is not.
+// `pub` only for the sealed trait in `select.rs`.
 pub struct Ticket {
     /// `WAITING`, then the granted node's index + 1, or `ABANDONED`. A thread sleeps on it.
     state: AtomicU32,
-    /// Whether nodes in more than one queue may be granted, so that `state` decides instead of the queue's lock.
+    /// It has nodes in several queues, so `state` decides instead of a queue's lock.
     is_contested: bool,
     /// See rule 4.
     waiter: UnsafeCell<Option<Waiter>>,
-    /// The waiter's own: it has been woken by whoever granted it, or would not be kept by that.
+    /// The waiter need not await a release: its granter woke it, or it is a thread.
     is_woken: Cell<bool>,
-    /// Whoever granted it came too late to wake it, and is done.
+    /// The granter's wake-up was stale, and it is done with the ticket.
     is_released: AtomicBool,
 }
 
 impl Ticket {
-    /// For one node.
     fn new() -> Self {
         Self {
             state: AtomicU32::new(WAITING),
@@ -162,17 +145,11 @@ impl Ticket {
         }
     }
 
-    /// For nodes in several queues, of which one will be granted.
     pub(super) fn contested() -> Self {
         Self { is_contested: true, ..Self::new() }
     }
 
-    /// Begins a wait, lets `enqueue` push the nodes, and sleeps unless it says that there is no need to.
-    ///
-    /// `enqueue` must not panic, and must not suspend the fiber.
-    ///
-    /// # Blocking
-    /// Suspends the fiber. A plain thread sleeps, and so does that of a fiber that may not suspend now.
+    /// Begins a wait, and sleeps if `enqueue` returns true. `enqueue` must not panic or suspend.
     #[inline(always)]
     pub(super) fn wait(
         &self,
@@ -195,7 +172,7 @@ impl Ticket {
                     true => wait.block_interruptible(wait_limit.deadline),
                     false => wait.block(wait_limit.deadline),
                 };
-                // Nobody else says `Ready`.
+                // Only the granter wakes with `Ready`.
                 self.is_woken.set(wake == Wake::Ready);
                 wake
             }
@@ -211,11 +188,11 @@ impl Ticket {
     }
 
     fn set_waiter(&self, waiter: Waiter) {
-        // SAFETY: rule 4: nobody else knows the ticket before its first node is in a queue.
+        // SAFETY: the ticket is not shared before its first node is queued.
         unsafe { *self.waiter.get() = Some(waiter) };
     }
 
-    /// Whether this call made the node with this index the one to be granted. Under the lock of the node's queue.
+    /// Tries to win the ticket for node `index`. Called under the lock of that node's queue.
     fn claim(&self, index: u32) -> bool {
         !self.is_contested
             || self
@@ -224,7 +201,7 @@ impl Ticket {
                 .is_ok()
     }
 
-    /// Ends the wait of a ticket that has been claimed. Under the same lock, as the last thing done to the waiter's frame.
+    /// Completes a claim. It is the last access to the waiter's frame under the lock.
     fn settle(&self, index: u32) -> Waiter {
         // SAFETY: rule 4: the claim was ours, and happens once.
         let waiter =
@@ -235,7 +212,7 @@ impl Ticket {
         waiter
     }
 
-    /// Keeps nodes from being granted, unless one has been: then its index.
+    /// Prevents grants. Returns the node's index if one came first.
     pub(super) fn abandon(&self) -> Option<usize> {
         match self.state.compare_exchange(WAITING, ABANDONED, Ordering::AcqRel, Ordering::Acquire) {
             Ok(_) => None,
@@ -243,8 +220,7 @@ impl Ticket {
         }
     }
 
-    /// Called by a waiter that has been granted, before it leaves: whoever did it may not have come to waking it yet, and has no other
-    /// hold on it.
+    /// Keeps a granted fiber alive until its granter has used the uncounted waker.
     #[inline]
     pub(super) fn await_release(&self) {
         if !self.is_woken.get() {
@@ -256,7 +232,7 @@ impl Ticket {
     fn await_release_of_fiber(&self) {
         while !self.is_released.load(Ordering::Acquire) {
             hint::spin_loop();
-            // If the other's thread was preempted, this may take some time.
+            // The granter's thread may be preempted.
             crate::yield_now();
         }
     }
@@ -266,7 +242,6 @@ impl Ticket {
     }
 }
 
-/// A ticket's place in a queue. Lives on the waiter's stack.
 pub(super) struct Node<P> {
     links: UnsafeCell<Links<P>>,
     payload: shim::UnsafeCell<P>,
@@ -298,7 +273,6 @@ impl<P> Node<P> {
     }
 }
 
-/// Which end of a queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
     /// For a waiter that has been passed over.
@@ -306,14 +280,12 @@ pub(super) enum End {
     Back,
 }
 
-/// First come, first served. Part of what a primitive's lock guards.
 pub(super) struct Queue<P> {
     first: *const Node<P>,
     last: *const Node<P>,
 }
 
-// SAFETY: the nodes are reached only under the lock that guards the queue (rule 1), from whichever thread holds it; what moves
-// between threads that way is the payload.
+// SAFETY: rule 1 orders all accesses to the nodes. Only payloads move between threads.
 unsafe impl<P: Send> Send for Queue<P> {}
 
 impl<P> Queue<P> {
@@ -325,7 +297,6 @@ impl<P> Queue<P> {
         self.first.is_null()
     }
 
-    /// The payload of the first in the queue.
     pub(super) fn first(&self) -> Option<&P> {
         // SAFETY: rule 2: a node in the queue exists.
         let node = unsafe { self.first.as_ref() }?;
@@ -333,11 +304,11 @@ impl<P> Queue<P> {
         Some(node.payload.with(|payload| unsafe { &*payload }))
     }
 
-    /// Whether somebody waits here who is not `besides`, and has not been granted elsewhere.
+    /// Whether a ticket other than `besides` is queued here and not yet claimed.
     pub(super) fn has_waiter_besides(&self, besides: &Ticket) -> bool {
         let mut node = self.first;
         while !node.is_null() {
-            // SAFETY: rules 1 and 2; a node in a queue has a ticket, in the same frame or an outer one.
+            // SAFETY: rules 1 and 2. A queued node's ticket is alive.
             let (ticket, next) = unsafe {
                 let links = &*(*node).links.get();
                 (&*links.ticket, links.next)
@@ -350,24 +321,22 @@ impl<P> Queue<P> {
         false
     }
 
-    /// Puts a node in, as number `index` of its ticket.
-    ///
     /// # Safety
-    /// Neither the node nor the ticket moves, is dropped, or is touched by its owner before it is granted, or removed from this
-    /// queue by [`Queue::remove`] (rules 2 and 3). The node is in no queue.
+    /// The node is in no queue. Its owner neither moves, drops nor uses it or the ticket until it
+    /// is granted or removed (rules 2 and 3).
     pub(super) unsafe fn push(&mut self, end: End, node: &Node<P>, ticket: &Ticket, index: usize) {
         let node: *const Node<P> = node;
         let (previous, next) = match end {
             End::Front => (ptr::null(), self.first),
             End::Back => (self.last, ptr::null()),
         };
-        // SAFETY: rule 1: the lock is held, as `&mut self` proves; the node exists by the caller's contract.
+        // SAFETY: rule 1: `&mut self` proves that the lock is held.
         unsafe { *(*node).links.get() = Links { previous, next, ticket, index: index as u32 } };
         self.set_next(previous, node);
         self.set_previous(next, node);
     }
 
-    /// Takes a node out. False if it is not in: it has been granted, or dropped for having another winner.
+    /// Returns false if a granter has removed the node already.
     ///
     /// # Safety
     /// The node has been in no queue but this one since its last removal.
@@ -384,7 +353,7 @@ impl<P> Queue<P> {
         true
     }
 
-    /// What follows `node`, or comes first if `node` is null.
+    /// A null `node` means the head of the queue.
     fn set_next(&mut self, node: *const Node<P>, next: *const Node<P>) {
         match node.is_null() {
             true => self.first = next,
@@ -393,7 +362,7 @@ impl<P> Queue<P> {
         }
     }
 
-    /// What precedes `node`, or comes last if `node` is null.
+    /// A null `node` means the tail of the queue.
     fn set_previous(&mut self, node: *const Node<P>, previous: *const Node<P>) {
         match node.is_null() {
             true => self.last = previous,
@@ -402,8 +371,7 @@ impl<P> Queue<P> {
         }
     }
 
-    /// Takes the first waiter out of the queue, gives it what it waits for by writing its payload, and returns it, to be woken
-    /// once the lock is released. `None` if nobody waits.
+    /// Removes the first waiter and lets `give` write its payload. Wake it after unlocking.
     #[must_use = "a waiter that has been granted must be woken"]
     pub(super) fn grant(&mut self, give: impl FnOnce(&mut P)) -> Option<Waiter> {
         while !self.is_empty() {
@@ -414,10 +382,10 @@ impl<P> Queue<P> {
                 unsafe { ((*node.links.get()).ticket, (*node.links.get()).index) };
             // SAFETY: as above.
             unsafe { self.remove(node) };
-            // SAFETY: the ticket's owner leaves its frame only after this critical section, or after `settle`.
+            // SAFETY: the waiter returns only after `settle` or this critical section.
             let ticket = unsafe { &*ticket };
             if ticket.claim(index) {
-                // SAFETY: rule 3: the node has been granted by nobody else, and its waiter does not know of it yet.
+                // SAFETY: rule 3: this call won the claim, and the waiter does not know yet.
                 node.payload.with_mut(|payload| give(unsafe { &mut *payload }));
                 return Some(ticket.settle(index));
             }
@@ -425,7 +393,6 @@ impl<P> Queue<P> {
         None
     }
 
-    /// As [`Queue::grant`], if the first waiter is one that may have it.
     #[must_use = "a waiter that has been granted must be woken"]
     pub(super) fn grant_if(
         &mut self,
@@ -439,20 +406,15 @@ impl<P> Queue<P> {
     }
 }
 
-/// A wait that was not granted: the reason, what the node held, and the lock, held since the node was taken out.
+/// A failed wait. The lock has been held since its node was removed.
 pub(super) struct Withdrawn<'a, S, P> {
     pub(super) error: WaitError,
     pub(super) payload: P,
     pub(super) guard: SpinGuard<'a, S>,
 }
 
-/// Waits in a queue of the state that `guard` holds, having looked that there is no way around it. Returns the payload as the
-/// grant has left it.
-///
-/// `after_push` is called once the lock has been released, and must not panic or suspend the fiber.
-///
-/// # Blocking
-/// As [`Ticket::wait`].
+/// Queues the caller, unlocks, calls `after_push` and sleeps. Returns the granted payload.
+/// `after_push` must not panic or suspend.
 #[inline]
 pub(super) fn wait<'a, S, P>(
     lock: &'a SpinLock<S>,
@@ -466,7 +428,7 @@ pub(super) fn wait<'a, S, P>(
     let node = Node::new(payload);
     let ticket = Ticket::new();
     let wake = ticket.wait(reason, wait_limit, || {
-        // SAFETY: both stay in this frame, untouched, until this function has learnt of the grant or has removed the node.
+        // SAFETY: both stay untouched in this frame until the grant or the removal.
         unsafe { queue(&mut guard).push(end, &node, &ticket, 0) };
         drop(guard);
         after_push();
@@ -488,10 +450,9 @@ pub(super) fn wait<'a, S, P>(
     Ok(node.into_payload())
 }
 
-/// How many waiters are woken between two looks at the lock.
 const BATCH: usize = 16;
 
-/// Wakes every waiter that `next` grants, without keeping the lock for long: in batches, between which others may take it.
+/// Wakes every waiter that `next` grants, and releases the lock between batches.
 pub(super) fn wake_all<'a, S>(
     lock: &'a SpinLock<S>,
     mut guard: SpinGuard<'a, S>,

@@ -1,4 +1,4 @@
-//! A wait group: who waits for a number of tasks, not known beforehand, to end.
+//! A wait group, as in Go.
 
 use super::error::WaitError;
 use super::shim::{AtomicUsize, Ordering, SpinLock};
@@ -10,19 +10,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 struct Inner {
-    /// Falls from 1 to 0 only under the lock, so that whoever has looked at it there and waits is found.
+    /// Drops to 0 only under the lock, so that no waiter is missed.
     tasks: AtomicUsize,
     state: SpinLock<State>,
 }
 
 struct State {
-    /// Of each waiter its number.
+    /// Sequence numbers, so that the last task wakes no waiter that arrives after its end.
     queue: Queue<u64>,
-    /// How many have ever waited.
+    /// The next sequence number.
     count: u64,
 }
 
-/// Waits for tasks to end. Each holds a [`Task`], which counts until it is dropped, also by a panic.
+/// Waits until all its [`Task`]s are dropped, normally or by a panic.
 ///
 /// ```
 /// use squall_fiber::sync::WaitGroup;
@@ -44,7 +44,7 @@ pub struct WaitGroup {
 }
 
 impl WaitGroup {
-    /// Without tasks.
+    /// Creates a group without tasks.
     pub fn new() -> Self {
         let state = SpinLock::new(State { queue: Queue::new(), count: 0 });
         Self { inner: Arc::new(Inner { tasks: AtomicUsize::new(0), state }) }
@@ -59,7 +59,7 @@ impl WaitGroup {
         Task { inner: Arc::clone(&self.inner) }
     }
 
-    /// How many tasks there are now.
+    /// Counts the live tasks.
     pub fn tasks(&self) -> usize {
         self.inner.tasks.load(Ordering::Acquire)
     }
@@ -70,7 +70,7 @@ impl WaitGroup {
     /// What interrupted the wait.
     ///
     /// # Blocking
-    /// Suspends the fiber; outside a fiber, blocks the thread. For ever, if the caller itself holds a task.
+    /// Suspends the fiber or blocks the thread. Deadlocks if the caller holds a task.
     pub fn wait(&self) -> Result<(), Interrupt> {
         self.inner.wait(WaitLimit::INTERRUPTIBLE).map_err(WaitError::into_interrupt)
     }
@@ -129,7 +129,7 @@ impl fmt::Debug for WaitGroup {
     }
 }
 
-/// What a [`WaitGroup`] waits to see dropped. A clone is one more task.
+/// Counts in its [`WaitGroup`] until it is dropped. A clone is one more task.
 #[must_use = "the task ends as soon as this is dropped"]
 pub struct Task {
     inner: Arc<Inner>,

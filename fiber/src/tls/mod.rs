@@ -1,24 +1,23 @@
 //! Private thread-local storage: what makes a fiber a thread to every crate and to libc.
 //!
-//! A [`TlsBlock`] is a whole thread control block with static TLS and dtv. As in `pthread_create` the memory is ours, and the dynamic
-//! linker's own `_dl_allocate_tls` makes a thread's block of it. A worker points the CPU's thread pointer at a fiber's block
-//! while the fiber runs, so every `thread_local!`, `errno` and `pthread_self()` inside is the fiber's own, and stays
-//! right when the fiber continues on another worker, because the block goes along.
+//! A [`TlsBlock`] is a thread control block with static TLS and dtv, which `_dl_allocate_tls`
+//! initialises as in `pthread_create`. While a fiber runs, the thread pointer points at its block.
+//! So `thread_local!`, `errno` and `pthread_self()` are the fiber's own on every worker.
 //!
-//! What is filled in by hand, and what fails without it:
+//! This module fills in the following fields, for these reasons:
 //! - the self pointers: every `fs:0` access and `pthread_self()`;
 //! - the stack-protector canary and the pointer guard: C code checks its own frames against them;
 //! - `multiple_threads`: glibc would skip its atomics and corrupt the heap;
-//! - a pseudo thread id: recursive pthread mutexes of two fibers would take each other for their own;
-//! - the robust-mutex list head: it must point at itself, or the first robust mutex dereferences null;
+//! - a pseudo thread id: a recursive pthread mutex would confuse two fibers;
+//! - the robust-mutex list head: the first robust mutex would dereference null;
 //! - the resolver's state: all fibers would share the main thread's;
-//! - the rseq area: `sched_getcpu()` would report CPU 0 for ever.
+//! - the rseq area: `sched_getcpu()` would always report CPU 0.
 //!
 //! Blocks are pooled, first by worker, then by process. A reused block gets its static TLS from a
 //! template, a block that no fiber runs on and that `dlopen` keeps current. libc's own TLS is not
 //! reset, because it owns memory that only libc can free.
 //!
-//! Where any of it is missing, [`support`] says why, and fibers share their worker's thread-locals.
+//! Without [`support`], fibers share their worker's thread-locals.
 
 mod glibc;
 mod keys;
@@ -37,8 +36,7 @@ use core::sync::atomic::{AtomicI32, Ordering, fence};
 use glibc::Glibc;
 use std::sync::OnceLock;
 
-/// Pseudo thread ids start above any that the kernel gives (`PID_MAX_LIMIT` is 2^22) and stay below the bits of the
-/// futex word that pthread mutexes use for flags.
+/// Above the kernel's ids (`PID_MAX_LIMIT` is 2^22) and below the flag bits of a mutex's futex.
 const PSEUDO_THREAD_ID_FIRST: i32 = 0x0800_0000;
 const PSEUDO_THREAD_ID_LAST: i32 = 0x1FFF_FFFF;
 
@@ -48,10 +46,10 @@ struct Mechanism {
     malloc_cache: Option<isize>,
 }
 
-/// Whether private thread-locals work here, or why not.
+/// Checks whether private thread-locals work on this host.
 ///
 /// # Errors
-/// The reason, in words, when they do not.
+/// The reason why they do not.
 pub fn support() -> Result<(), &'static str> {
     mechanism().map(drop)
 }
@@ -101,14 +99,12 @@ pub(crate) struct TlsBlock {
     thread_pointer: NonZeroUsize,
 }
 
-/// `Inner::prefetch_what_it_runs_on` reads it so.
+/// The prefetcher in `fiber.rs` reads it as one word.
 const _: () = assert!(size_of::<Option<TlsBlock>>() == size_of::<usize>());
 
-/// What no worker keeps for itself.
 static POOL: Lock<heap::Vec<TlsBlock>> = Lock::new(heap::vec());
 /// Blocks that move between a worker and the pool at a time.
 const BATCH: usize = 64;
-/// The most free blocks that a worker keeps.
 const CACHE_BLOCKS_MAX: usize = 2048;
 /// Thread ids that a worker takes at a time.
 const THREAD_IDS: i32 = 256;
@@ -124,7 +120,7 @@ impl TlsCache {
         Self { blocks: heap::vec(), thread_ids: 0..0 }
     }
 
-    /// A block as a new thread would find it, reused or fresh. `None` without [`support`] or without memory.
+    /// Takes a block in the state of a new thread. `None` without [`support`] or memory.
     #[inline]
     pub(crate) fn acquire(&mut self) -> Option<TlsBlock> {
         let mechanism = mechanism().ok()?;
@@ -146,16 +142,15 @@ impl TlsCache {
             self.thread_ids = take_thread_ids();
             self.thread_ids.next().expect("a range of ids is not empty")
         });
-        // SAFETY: the offset was found by looking at glibc's own field, and no thread runs on the block that would have an id yet.
+        // SAFETY: glibc has described the field, and no fiber uses the id now.
         unsafe { *block.at::<i32>(mechanism.glibc.thread_id) = id };
     }
 
-    /// Resets a block for a new fiber. A caller that runs on it has no thread-locals until
-    /// [`start_thread`].
+    /// Resets a block. A caller that runs on it has no thread-locals until [`start_thread`].
     #[inline]
     pub(crate) fn renew(&mut self, block: &TlsBlock) {
         let Ok(mechanism) = mechanism() else { return };
-        // SAFETY: the thread has ended, and what it runs until the next one begins keeps nothing in the images.
+        // SAFETY: the last fiber has ended, and the code until the next start uses no thread-local.
         unsafe { block.reset_images(mechanism) };
         self.identify(block, mechanism);
     }
@@ -172,7 +167,6 @@ impl TlsCache {
 }
 
 impl Drop for TlsCache {
-    /// The worker has ended; others use its blocks.
     fn drop(&mut self) {
         POOL.lock().append(&mut self.blocks);
     }
@@ -182,7 +176,7 @@ fn take_thread_ids() -> Range<i32> {
     static NEXT: AtomicI32 = AtomicI32::new(PSEUDO_THREAD_ID_FIRST);
     let mut first = NEXT.fetch_add(THREAD_IDS, Ordering::Relaxed);
     if !(PSEUDO_THREAD_ID_FIRST..=PSEUDO_THREAD_ID_LAST - THREAD_IDS).contains(&first) {
-        // After 400 million fibers the ids start again; a collision needs a fiber that lived through all of them.
+        // Ids wrap after 400 million fibers. Only a fiber that outlives them all can collide.
         NEXT.store(PSEUDO_THREAD_ID_FIRST + THREAD_IDS, Ordering::Relaxed);
         first = PSEUDO_THREAD_ID_FIRST;
     }
@@ -205,7 +199,6 @@ impl TlsBlock {
         }
     }
 
-    /// The value for the CPU's thread pointer while the fiber runs.
     pub(crate) fn thread_pointer(&self) -> usize {
         self.thread_pointer.get()
     }
@@ -215,11 +208,11 @@ impl TlsBlock {
     }
 
     /// # Safety
-    /// The block is fresh from `_dl_allocate_tls` and in use by nobody.
+    /// The block is fresh from `_dl_allocate_tls` and unused.
     unsafe fn fill_header(&self, glibc: &Glibc) {
         #[cfg(target_arch = "x86_64")]
-        // SAFETY: words 0, 2, 5 and 6 of the x86_64 TCB are self, self, canary and pointer guard, and the int at byte 24 is
-        // `multiple_threads`; the calling thread's own header is the source of what all threads share.
+        // SAFETY: words 0, 2, 5 and 6 of the TCB are self, self, canary and pointer guard. The int
+        // at byte 24 is `multiple_threads`. All threads share canary and guard.
         unsafe {
             let header = self.at::<usize>(0);
             let own = arch::thread_pointer() as *const usize;
@@ -235,9 +228,8 @@ impl TlsBlock {
         unsafe {
             *self.at::<i32>(glibc.pthread) = 1;
         }
-        // SAFETY: the offsets were found in the calling thread's own `struct pthread`, and all threads have the same
-        // layout. A robust list is empty when its head points at itself; the word before the head is glibc's back
-        // pointer, the word after it the futex offset, which is the same in every thread.
+        // SAFETY: all threads have the same layout. An empty robust list points at itself. The word
+        // before its head is glibc's back pointer, the one after it the constant futex offset.
         unsafe {
             let head = self.at::<usize>(glibc.robust_list);
             let own = arch::thread_pointer().wrapping_add_signed(glibc.robust_list) as *const usize;
@@ -252,7 +244,7 @@ impl TlsBlock {
                 *self.at::<*mut u8>(pointer) = self.at(state);
             }
             if let Some(offset) = glibc.rseq {
-                // struct rseq { cpu_id_start, cpu_id, .. }: -1 says "not registered", so glibc asks the kernel.
+                // `cpu_id` -1 means "not registered", so glibc makes a system call.
                 *self.at::<i32>(offset) = 0;
                 *self.at::<i32>(offset + 4) = -1;
             }
@@ -260,7 +252,7 @@ impl TlsBlock {
     }
 
     /// # Safety
-    /// Nobody runs on the block.
+    /// No fiber uses the block's thread-locals.
     unsafe fn reset_images(&self, Mechanism { glibc, template, .. }: &Mechanism) {
         let (near, far) = (&glibc.near_images, &glibc.far_images);
         // SAFETY: both ranges lie in both blocks.

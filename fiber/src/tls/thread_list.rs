@@ -53,7 +53,7 @@ impl ThreadList {
         })
     }
 
-    /// Lists a block for good: after the listed link `after`, or first.
+    /// Lists a block permanently: after the listed link `after`, or first.
     ///
     /// # Safety
     /// `link` is the list field of an initialised block that is not listed and is never freed.

@@ -137,7 +137,7 @@ impl Carrier for Worker {
     #[inline(always)]
     fn release(&self, fiber: Runnable) {
         match fiber.passing.suspend.get() {
-            // SAFETY: on the owner's thread.
+            // SAFETY: on the worker's thread.
             Suspend::Yield => unsafe { self.push_local(fiber) },
             Suspend::Wait { deadline } => self.park(fiber, deadline),
             _ => self.release_in_loop(fiber),
@@ -226,7 +226,7 @@ impl Worker {
                 && next.tls == ended.tls
                 && next.stack_bytes == ended.stack_bytes
         })?;
-        // SAFETY: access to both fibers is exclusive, on the owner's thread.
+        // SAFETY: access to both fibers is exclusive, on the worker's thread.
         unsafe {
             let body = core::mem::take(&mut *ended.body.get());
             worker.owned(|owned| {

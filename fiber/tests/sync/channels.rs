@@ -183,7 +183,7 @@ fn an_interrupted_channel_says_why_and_keeps_the_value() {
     let fiber = scheduler.spawn(Builder::new(), move || {
         let nothing = receiver.recv();
         let expired = with_deadline(SHORT, || receiver.recv_timeout(FOREVER));
-        // There is room, and then a value: neither needs a wait.
+        // There is free space, and then a value: neither call waits.
         let sent = sender.send(1);
         let refused = sender.send(2);
         let refused_for_good = sender.send_timeout(3, FOREVER);

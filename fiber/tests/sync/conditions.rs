@@ -65,7 +65,7 @@ fn notify_one_wakes_the_first_and_notify_all_the_rest() {
         fiber.join().unwrap();
     }
     assert_eq!(*shared.0.lock(), (0..40).collect::<Vec<_>>());
-    // Nobody waits: nothing happens, and nothing is kept for later.
+    // A notification without a waiter is not stored.
     shared.1.notify_all();
     let mut guard = shared.0.lock();
     assert_eq!(shared.1.wait_timeout(&mut guard, SHORT), Err(WaitError::TimedOut));

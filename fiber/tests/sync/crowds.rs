@@ -1,4 +1,4 @@
-//! Thousands of waiters, and waiters that give up at the very moment in which they are let go.
+//! Thousands of waiters, and timeouts that race with grants.
 
 use super::*;
 use squall_fiber::WaitKind;
@@ -160,7 +160,7 @@ fn cancellation_races_with_what_it_cancels_and_neither_is_lost() {
                 received += 1;
             }
             Err(_) => {
-                // Nobody took it.
+                // No receiver took it.
                 assert_eq!(receiver.try_recv(), Ok(round));
                 cancelled += 1;
             }
@@ -223,7 +223,7 @@ fn questions_and_answers_by_the_thousand() {
     let server = scheduler.spawn(Builder::new(), move || {
         for (n, answer) in questions {
             let answer: squall_fiber::sync::OneshotSender<usize> = answer;
-            // Some of those who ask have given up.
+            // Some requesters have timed out.
             let _ = answer.send(n * n);
         }
     });

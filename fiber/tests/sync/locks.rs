@@ -35,7 +35,7 @@ fn a_fiber_that_keeps_taking_the_lock_does_not_starve_the_others() {
     let hog = {
         let (mutex, enough) = (Arc::clone(&mutex), Arc::clone(&enough));
         scheduler.spawn(Builder::new(), move || {
-            // Whoever wakes up finds the lock taken, each time.
+            // A woken waiter always finds the lock taken.
             while !enough.load(Ordering::Relaxed) {
                 let _guard = mutex.lock();
                 pause();

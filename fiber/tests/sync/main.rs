@@ -1,4 +1,5 @@
-//! `squall_fiber::sync` among fibers of both kinds, plain threads, and mixtures, on one worker and on several.
+//! `squall_fiber::sync` among fibers of both kinds, plain threads, and mixtures, on one worker and
+//! on several.
 
 mod channels;
 mod conditions;
@@ -20,7 +21,7 @@ fn scheduler(threads: usize) -> Scheduler {
     Scheduler::new(SchedulerConfig { threads, ..Default::default() }).unwrap()
 }
 
-/// Who takes part in a test.
+/// The kind of a participant.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     Private,
@@ -54,7 +55,8 @@ impl<T: Send + 'static> Member<T> {
     }
 }
 
-/// Runs `f` for each of so many members, of the kinds in turn, on so many workers, and collects what they return.
+/// Runs `f` for each of so many members, of the kinds in turn, on so many workers, and collects
+/// what they return.
 fn mixture<T: Send + 'static>(
     workers: usize,
     members: usize,
@@ -71,7 +73,7 @@ fn mixture<T: Send + 'static>(
     members.into_iter().map(Member::join).collect()
 }
 
-/// Lets others run, whoever the caller is.
+/// Yields the calling fiber or thread.
 fn pause() {
     squall_fiber::yield_now();
 }

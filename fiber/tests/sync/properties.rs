@@ -105,7 +105,7 @@ fn plan(messages: impl Strategy<Value = usize>) -> impl Strategy<Value = Plan> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Nothing lost, nothing twice, no more than fits, and what two messages of one sender have in common is their order.
+    /// No loss, no duplicate, no excess over the capacity, and each sender's order is kept.
     #[test]
     fn concurrent_runs_keep_what_a_channel_promises(
         capacity in prop_oneof![Just(None), (0usize..5).prop_map(Some)],

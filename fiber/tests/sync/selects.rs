@@ -207,7 +207,7 @@ fn selects_meet_each_other() {
     const ROUNDS: usize = 2000;
     for workers in [1, 3] {
         let ((a, from_a), (b, from_b)) = (bounded::<usize>(0), bounded::<usize>(0));
-        // Everybody offers to send on one channel and to receive from the other; each exchange has one on either side.
+        // Each member offers to send on one channel and to receive from the other.
         let sums = mixture(workers, 6, &KINDS, move |n| {
             let (mut sent, mut received) = (0, 0);
             let (to, from) = if n % 2 == 0 { (&a, &from_b) } else { (&b, &from_a) };
@@ -215,7 +215,7 @@ fn selects_meet_each_other() {
                 let outcome = select! {
                     send(to, round) -> result => result.map(|()| sent += round).is_ok(),
                     recv(from) -> value => value.map(|value| received += value).is_ok(),
-                    // The last one may find nobody left.
+                    // The last member may have no partner.
                     timeout(SHORT) => true,
                 };
                 assert_eq!(outcome, Ok(true));
