@@ -65,7 +65,7 @@ pub(crate) fn set_current(inner: *const Inner) {
 }
 
 /// Returns this thread's `CURRENT`, which the worker sets for fibers with shared TLS.
-pub(crate) fn place_of_current() -> *mut *const Inner {
+pub(crate) fn current_slot() -> *mut *const Inner {
     CURRENT.with(Cell::as_ptr)
 }
 

@@ -96,9 +96,9 @@ fn carry(fiber: FiberRef) {
     // SAFETY: this thread has exclusive access after each `await_turn`. It touches no thread-local
     // under the fiber's thread pointer.
     unsafe {
-        let body = &*fiber.body.get();
+        let memory = &*fiber.memory.get();
         let (tls, coroutine) =
-            body.tls.as_ref().zip(body.coroutine).expect("it has started with private TLS");
+            memory.tls.as_ref().zip(memory.coroutine).expect("it has started with private TLS");
         fiber.carrier.set(libc::pthread_self());
         MallocCache::of_this_thread().inspect(|cache| cache.lend_to(tls));
         loop {
@@ -109,7 +109,7 @@ fn carry(fiber: FiberRef) {
             arch::set_thread_pointer(own_pointer);
             fiber.thread_state.remove();
             fiber.trace.waits(crate::metrics::coarse_now_ms());
-            match fiber.passing.suspend.get() {
+            match fiber.switch.suspend.get() {
                 Suspend::End => break,
                 Suspend::Wait { deadline } if fiber.state.park() => await_turn(&fiber, deadline),
                 _ => sys::yield_thread(),
@@ -117,7 +117,7 @@ fn carry(fiber: FiberRef) {
         }
         fiber.dedicated.is_active.set(false);
         // The worker must adopt it again, because this thread's malloc cache ends here.
-        fiber.passing.worker.set(core::ptr::null());
+        fiber.switch.worker.set(core::ptr::null());
         fiber.scheduler().workers[fiber.home.load(Ordering::Relaxed)]
             .push_remote(Runnable::new(&fiber));
     }

@@ -109,7 +109,8 @@ impl FiberInfo {
             let info = Self::of(fiber);
             match info.state {
                 FiberState::New => return info,
-                FiberState::Running => match probe::ask(shared.workers[info.worker].thread_id()) {
+                FiberState::Running => match probe::sample(shared.workers[info.worker].thread_id())
+                {
                     SampleResult::Fiber(running) if running.fiber == fiber.id => {
                         return Self {
                             backtrace: Some(Backtrace::new(&running.chain, true)),
@@ -117,8 +118,8 @@ impl FiberInfo {
                             ..info
                         };
                     }
-                    SampleResult::Silence => return info,
-                    SampleResult::Fiber(_) | SampleResult::Nothing => {}
+                    SampleResult::NoResponse => return info,
+                    SampleResult::Fiber(_) | SampleResult::NoFiber => {}
                 },
                 FiberState::Ready | FiberState::Waiting => {
                     if let Some(chain) = fiber.trace.capture(low)
@@ -278,9 +279,9 @@ pub(crate) fn list(shared: &Shared) -> Vec<FiberInfo> {
     list_with(shared, FiberInfo::of)
 }
 
-fn list_with(shared: &Shared, look: impl Fn(&Inner) -> FiberInfo) -> Vec<FiberInfo> {
+fn list_with(shared: &Shared, inspect: impl Fn(&Inner) -> FiberInfo) -> Vec<FiberInfo> {
     let mut fibers: Vec<FiberInfo> =
-        shared.registry.all().iter().map(|fiber| look(fiber)).collect();
+        shared.registry.all().iter().map(|fiber| inspect(fiber)).collect();
     // Read from the timers, so that a wait need not store its deadline.
     let deadlines = deadlines(shared);
     let now = Instant::now();
@@ -306,12 +307,12 @@ const SIGNAL_VARIABLE: &str = "SQUALL_DUMP_SIGNAL";
 /// If the signal does not exist or cannot be handled.
 pub fn dump_on_signal(signal: c_int) -> io::Result<()> {
     watchdog::start();
-    listen(signal)
+    install_handler(signal)
 }
 
-fn listen(signal: c_int) -> io::Result<()> {
+fn install_handler(signal: c_int) -> io::Result<()> {
     extern "C" fn on_signal(_: c_int) {
-        watchdog::ask_for_dump();
+        watchdog::request_dump();
     }
     // SAFETY: an all-zero sigaction is valid, and the handler has the signature of one without
     // SA_SIGINFO.
@@ -324,13 +325,13 @@ fn listen(signal: c_int) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-pub(crate) fn listen_as_the_environment_says() {
+pub(crate) fn install_from_env() {
     let Ok(value) = std::env::var(SIGNAL_VARIABLE) else { return };
-    let listening = match signal_number(&value) {
-        Some(signal) => listen(signal).map_err(|error| error.to_string()),
+    let installed = match signal_number(&value) {
+        Some(signal) => install_handler(signal).map_err(|error| error.to_string()),
         None => Err("no such signal".into()),
     };
-    if let Err(error) = listening {
+    if let Err(error) = installed {
         log::warn!("{SIGNAL_VARIABLE}={value}: {error}");
     }
 }

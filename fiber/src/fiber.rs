@@ -200,8 +200,8 @@ pub(crate) struct Inner {
     pub(crate) dedicated: Dedicated,
     // Used by a switch.
     pub(crate) trace: UnwindInfo,
-    pub(crate) body: UnsafeCell<FiberMemory>,
-    pub(crate) passing: SwitchData,
+    pub(crate) memory: UnsafeCell<FiberMemory>,
+    pub(crate) switch: SwitchData,
     pub(crate) thread_state: ThreadState,
     pub(crate) hooks: HookCounts,
     pub(crate) extension: Option<&'static (dyn Any + Send + Sync)>,
@@ -264,9 +264,9 @@ impl Inner {
             slot: new.slot,
             state: State::new(),
             home: AtomicUsize::new(new.home),
-            body: UnsafeCell::default(),
+            memory: UnsafeCell::default(),
             task: new.task,
-            passing: SwitchData {
+            switch: SwitchData {
                 worker: Cell::new(core::ptr::null()),
                 yielder: Cell::new(core::ptr::null()),
                 suspend: Cell::new(Suspend::End),
@@ -302,9 +302,9 @@ impl Inner {
     /// # Safety
     /// The address is that of a fiber, which may have ended: its memory stays mapped.
     #[inline(always)]
-    pub(crate) unsafe fn prefetch_what_it_runs_on(fiber: *const Inner) {
+    pub(crate) unsafe fn prefetch_memory(fiber: *const Inner) {
         const SAVED_SP: usize = offset_of!(Inner, trace) + UnwindInfo::SP_OFFSET;
-        const THREAD_POINTER: usize = offset_of!(Inner, body) + offset_of!(FiberMemory, tls);
+        const THREAD_POINTER: usize = offset_of!(Inner, memory) + offset_of!(FiberMemory, tls);
         // SAFETY: the words lie in the fiber. Volatile, because another worker may run or reuse it;
         // a stale value only wastes a prefetch.
         let word =
@@ -315,7 +315,7 @@ impl Inner {
             (0..8).for_each(|line| {
                 arch::prefetch(saved_sp.wrapping_byte_add(line * 64).wrapping_byte_sub(32))
             });
-            arch::prefetch(word(offset_of!(Inner, body) + offset_of!(FiberMemory, coroutine)));
+            arch::prefetch(word(offset_of!(Inner, memory) + offset_of!(FiberMemory, coroutine)));
         }
         if !thread_pointer.is_null() {
             (0..3).for_each(|line| arch::prefetch(thread_pointer.wrapping_byte_sub(line * 64)));
@@ -349,7 +349,7 @@ impl Inner {
     pub(crate) unsafe fn may_move(&self) -> bool {
         // SAFETY: by the contract.
         !self.pinned.get()
-            && (self.tls == Tls::Private || unsafe { (*self.body.get()).stack.is_none() })
+            && (self.tls == Tls::Private || unsafe { (*self.memory.get()).stack.is_none() })
     }
 
     #[inline]
@@ -368,8 +368,8 @@ impl Inner {
     }
 
     /// Prevents all further wake-ups. Needs exclusive access and no timer.
-    pub(crate) fn give_up(&self) {
-        self.state.give_up();
+    pub(crate) fn invalidate_wakers(&self) {
+        self.state.invalidate_wakers();
     }
 
     pub(crate) fn waits_for(&self) -> (WaitKind, u64) {
@@ -396,25 +396,25 @@ impl Inner {
     #[inline(always)]
     pub(crate) unsafe fn suspend(&self, how: Suspend) {
         debug_assert!(!crate::lock::is_held(), "a fiber suspends under a lock of the runtime");
-        self.passing.suspend.set(how);
+        self.switch.suspend.set(how);
         self.trace.suspends();
         // SAFETY: the yielder lies on the stack that runs.
-        unsafe { &*self.passing.yielder.get() }.suspend(NonNull::from(self));
+        unsafe { &*self.switch.yielder.get() }.suspend(NonNull::from(self));
     }
 
     /// Gives a new fiber its stack, TLS block and coroutine.
     ///
     /// # Safety
     /// The caller has exclusive access.
-    pub(crate) unsafe fn take_body(&self, body: FiberMemory) {
-        if let Some(stack) = &body.stack {
+    pub(crate) unsafe fn set_memory(&self, memory: FiberMemory) {
+        if let Some(stack) = &memory.stack {
             let guard = stack.guard_range();
             self.guard_start.store(guard.start, Ordering::Relaxed);
             self.guard_end.store(guard.end, Ordering::Relaxed);
             self.trace.prepared(stack.top());
         }
         // SAFETY: by the contract.
-        unsafe { *self.body.get() = body };
+        unsafe { *self.memory.get() = memory };
     }
 
     /// Runs this fiber, then each new fiber that reuses its stack. Returns the last of them.
@@ -426,13 +426,13 @@ impl Inner {
         let mut fiber = self;
         fiber.begin_thread();
         loop {
-            fiber.passing.yielder.set(yielder);
+            fiber.switch.yielder.set(yielder);
             fiber.live();
             // SAFETY: this is the fiber, and it has ended.
             let Some(next) = (unsafe { Worker::reuse_stack(fiber) }) else { break };
             fiber = next;
         }
-        fiber.passing.suspend.set(Suspend::End);
+        fiber.switch.suspend.set(Suspend::End);
         fiber
     }
 
@@ -650,7 +650,7 @@ impl<'a> Current<'a> {
     }
 
     /// Pins the fiber to its current worker and returns that worker's index.
-    pub(crate) fn stay(self) -> usize {
+    pub(crate) fn pin_here(self) -> usize {
         assert!(
             !self.inner.dedicated.is_active.get(),
             "a fiber with a dedicated thread has no worker to share"
@@ -707,7 +707,7 @@ impl<'a> Current<'a> {
         let inner = self.inner;
         inner.wait_kind.store(kind as u8, Ordering::Relaxed);
         inner.wait_detail.store(detail, Ordering::Relaxed);
-        Wait { current: self, generation: inner.state.begin(), listens: false }
+        Wait { current: self, generation: inner.state.begin(), is_interruptible: false }
     }
 
     /// Like [`Current::begin_wait`], but makes [`Wait::block_interruptible`] cheaper.
@@ -719,7 +719,11 @@ impl<'a> Current<'a> {
         }
         inner.wait_kind.store(kind as u8, Ordering::Relaxed);
         inner.wait_detail.store(detail, Ordering::Relaxed);
-        Wait { current: self, generation: inner.state.begin_interruptible(), listens: true }
+        Wait {
+            current: self,
+            generation: inner.state.begin_interruptible(),
+            is_interruptible: true,
+        }
     }
 
     /// Goes to the end of the run queue.
@@ -759,7 +763,7 @@ pub struct Wait<'a> {
     current: Current<'a>,
     generation: u64,
     /// Cancellation was enabled when the wait began.
-    listens: bool,
+    is_interruptible: bool,
 }
 
 impl Wait<'_> {
@@ -793,15 +797,15 @@ impl Wait<'_> {
     pub fn block_interruptible(self, deadline: Option<Instant>) -> Wake {
         let limits = self.current.inner.limits.get();
         let state = &self.current.inner.state;
-        if self.listens {
+        if self.is_interruptible {
             if state.is_cancel_pending() {
                 let wake = state.end(self.generation, Wake::Cancelled);
-                return self.over_at_once(wake);
+                return self.end_without_wait(wake);
             }
         } else if !limits.shielded
             && let Some(wake) = state.enable_cancel(self.generation)
         {
-            return self.over_at_once(wake);
+            return self.end_without_wait(wake);
         }
         match limits.deadline {
             Some(end) if deadline.is_none_or(|deadline| end < deadline) => {
@@ -816,7 +820,7 @@ impl Wait<'_> {
     fn block_until_expiry(self, end: Instant) -> Wake {
         if Instant::now() >= end {
             let wake = self.current.inner.state.end(self.generation, Wake::Expired);
-            return self.over_at_once(wake);
+            return self.end_without_wait(wake);
         }
         match self.suspend(Some(end)) {
             Wake::TimedOut => Wake::Expired,
@@ -825,7 +829,7 @@ impl Wait<'_> {
     }
 
     #[cold]
-    fn over_at_once(self, wake: Wake) -> Wake {
+    fn end_without_wait(self, wake: Wake) -> Wake {
         if matches!(wake, Wake::Cancelled | Wake::Expired) {
             self.current.yield_now();
         }

@@ -122,10 +122,10 @@ impl Builder {
         T: 'static,
     {
         // Both fibers stay on this thread, because they share values that are not `Send`.
-        let worker = with_current(|current| current.map(Current::stay));
+        let worker = with_current(|current| current.map(Current::pin_here));
         self.worker = Some(worker.expect("a local fiber is spawned by a fiber"));
         let f = move || {
-            with_current(|current| current.map(Current::stay));
+            with_current(|current| current.map(Current::pin_here));
             f()
         };
         let fiber = scheduler::spawn_here(self, Task::new(f));

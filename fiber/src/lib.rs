@@ -50,6 +50,7 @@ mod profile;
 mod queue;
 mod reference;
 mod registry;
+mod renamed;
 mod scheduler;
 mod scope;
 mod stack;
@@ -82,6 +83,7 @@ pub use metrics::{
 };
 pub use probe::signal as sampling_signal;
 pub use profile::{Profile, profile_off_cpu, profile_on_cpu};
+pub use renamed::*;
 pub use scheduler::{
     Scheduler, SchedulerConfig, WorkGuard, abandon, set_default_scheduler, with_driver,
 };

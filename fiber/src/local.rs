@@ -32,7 +32,7 @@ const DROP_ROUNDS: usize = 4;
 pub struct FiberLocal<T: 'static> {
     init: fn() -> T,
     /// Its index among a fiber's values, plus one; 0 before the first use.
-    place: AtomicUsize,
+    index: AtomicUsize,
 }
 
 /// Declares fiber-locals as `thread_local!` declares thread-locals.
@@ -67,7 +67,7 @@ impl<T> fmt::Debug for FiberLocal<T> {
 impl<T: 'static> FiberLocal<T> {
     /// Creates a fiber-local whose values come from `init`.
     pub const fn new(init: fn() -> T) -> Self {
-        Self { init, place: AtomicUsize::new(0) }
+        Self { init, index: AtomicUsize::new(0) }
     }
 
     /// Calls `f` with the calling fiber's or thread's value. `f` may suspend the fiber.
@@ -80,27 +80,27 @@ impl<T: 'static> FiberLocal<T> {
         f(&self.value())
     }
 
-    fn place(&self) -> usize {
-        static PLACES: AtomicUsize = AtomicUsize::new(1);
-        match self.place.load(Ordering::Relaxed) {
+    fn index(&self) -> usize {
+        static NEXT_INDEX: AtomicUsize = AtomicUsize::new(1);
+        match self.index.load(Ordering::Relaxed) {
             0 => {
-                let place = PLACES.fetch_add(1, Ordering::Relaxed);
+                let index = NEXT_INDEX.fetch_add(1, Ordering::Relaxed);
                 // The index of a thread that loses the race stays unused.
-                match self.place.compare_exchange(0, place, Ordering::Relaxed, Ordering::Relaxed) {
-                    Ok(_) => place - 1,
+                match self.index.compare_exchange(0, index, Ordering::Relaxed, Ordering::Relaxed) {
+                    Ok(_) => index - 1,
                     Err(theirs) => theirs - 1,
                 }
             }
-            place => place - 1,
+            index => index - 1,
         }
     }
 
     fn value(&self) -> Rc<T> {
-        let place = self.place();
-        let value = with_locals(|locals| locals.get(place)).unwrap_or_else(|| {
+        let index = self.index();
+        let value = with_locals(|locals| locals.get(index)).unwrap_or_else(|| {
             // Outside `with_locals`, because `init` may use fiber-locals.
             let value: Rc<dyn Any> = Rc::new((self.init)());
-            with_locals(|locals| locals.put(place, Rc::clone(&value)));
+            with_locals(|locals| locals.put(index, Rc::clone(&value)));
             value
         });
         value.downcast().expect("a place belongs to one fiber-local, and so to one type")
@@ -177,17 +177,17 @@ impl<T: 'static> FiberLocal<RefCell<T>> {
 pub(crate) struct Locals(RefCell<Vec<Option<Rc<dyn Any>>>>);
 
 impl Locals {
-    fn get(&self, place: usize) -> Option<Rc<dyn Any>> {
-        self.0.borrow().get(place).cloned().flatten()
+    fn get(&self, index: usize) -> Option<Rc<dyn Any>> {
+        self.0.borrow().get(index).cloned().flatten()
     }
 
-    fn put(&self, place: usize, value: Rc<dyn Any>) {
+    fn put(&self, index: usize, value: Rc<dyn Any>) {
         let before = {
             let mut values = self.0.borrow_mut();
-            if values.len() <= place {
-                values.resize(place + 1, None);
+            if values.len() <= index {
+                values.resize(index + 1, None);
             }
-            values[place].replace(value)
+            values[index].replace(value)
         };
         // Only now, because its destructor may use other fiber-locals.
         drop(before);

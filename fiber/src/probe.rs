@@ -16,30 +16,30 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A thread that takes longer is in an uninterruptible system call or gets no CPU.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 /// Longer names are truncated.
 const NAME_BYTES: usize = 64;
 
 const IDLE: u32 = 0;
-const ASKED: u32 = 1;
-const ANSWERING: u32 = 2;
-const ANSWERED: u32 = 3;
+const REQUESTED: u32 = 1;
+const SAMPLING: u32 = 2;
+const SAMPLED: u32 = 3;
 
 struct SampleRequest {
     state: AtomicU32,
     thread_id: AtomicI32,
     /// Filled in place: a signal handler has little stack.
-    answer: UnsafeCell<Running>,
+    result: UnsafeCell<Sample>,
 }
 
-// SAFETY: `answer` belongs to the handler while the state is ANSWERING, and otherwise to the holder
-// of `ASKING`.
+// SAFETY: `result` belongs to the handler while the state is ANSWERING, and otherwise to the holder
+// of `REQUEST_LOCK`.
 unsafe impl Sync for SampleRequest {}
 
-static QUESTION: SampleRequest = SampleRequest {
+static REQUEST: SampleRequest = SampleRequest {
     state: AtomicU32::new(IDLE),
     thread_id: AtomicI32::new(0),
-    answer: UnsafeCell::new(Running {
+    result: UnsafeCell::new(Sample {
         fiber: 0,
         name: [0; NAME_BYTES],
         name_length: None,
@@ -48,11 +48,11 @@ static QUESTION: SampleRequest = SampleRequest {
         chain: Chain::new(),
     }),
 };
-static ASKING: Mutex<()> = Mutex::new(());
+static REQUEST_LOCK: Mutex<()> = Mutex::new(());
 
 /// A sample of a running fiber.
 #[derive(Debug, Clone)]
-pub(crate) struct Running {
+pub(crate) struct Sample {
     /// Its id; 0 if the thread ran no fiber.
     pub(crate) fiber: u64,
     name: [u8; NAME_BYTES],
@@ -62,7 +62,7 @@ pub(crate) struct Running {
     pub(crate) chain: Chain,
 }
 
-impl Running {
+impl Sample {
     pub(crate) fn name(&self) -> Option<String> {
         self.name_length.map(|length| String::from_utf8_lossy(&self.name[..length]).into_owned())
     }
@@ -90,14 +90,14 @@ fn install(signal: c_int) -> bool {
     // asks for. On the alternate stack, because the fiber may have no room left on its own.
     unsafe {
         let mut action: libc::sigaction = MaybeUninit::zeroed().assume_init();
-        action.sa_sigaction = on_question as *const () as usize;
+        action.sa_sigaction = on_signal as *const () as usize;
         action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK | libc::SA_RESTART;
         libc::sigaction(signal, &action, core::ptr::null_mut()) == 0
     }
 }
 
 /// Unblocks the signal on a worker's thread, which has inherited its creator's mask.
-pub(crate) fn listen() {
+pub(crate) fn unblock_signal() {
     let Some(signal) = signal() else { return };
     let set = 1u64 << (signal - 1);
     // SAFETY: the kernel's own signal set is 8 bytes; only this thread's mask changes.
@@ -110,19 +110,19 @@ pub(crate) fn listen() {
 }
 
 pub(crate) enum SampleResult {
-    Fiber(Box<Running>),
+    Fiber(Box<Sample>),
     /// The thread runs no fiber.
-    Nothing,
+    NoFiber,
     /// The thread timed out or has exited.
-    Silence,
+    NoResponse,
 }
 
 /// Samples a thread of this process. Blocks the calling thread for up to 0.5 s.
-pub(crate) fn ask(thread_id: i32) -> SampleResult {
-    let Some(signal) = signal() else { return SampleResult::Silence };
-    let _asking = ASKING.lock().unwrap_or_else(PoisonError::into_inner);
-    QUESTION.thread_id.store(thread_id, Ordering::Relaxed);
-    QUESTION.state.store(ASKED, Ordering::Release);
+pub(crate) fn sample(thread_id: i32) -> SampleResult {
+    let Some(signal) = signal() else { return SampleResult::NoResponse };
+    let _guard = REQUEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    REQUEST.thread_id.store(thread_id, Ordering::Relaxed);
+    REQUEST.state.store(REQUESTED, Ordering::Release);
     // SAFETY: the signal has a handler; a thread that is gone is an error.
     let sent = unsafe {
         sys::raw_syscall(
@@ -130,51 +130,51 @@ pub(crate) fn ask(thread_id: i32) -> SampleResult {
             [libc::getpid() as i64, thread_id as i64, signal as i64, 0, 0, 0],
         )
     };
-    let deadline = Instant::now() + if sent == 0 { ANSWER_TIMEOUT } else { Duration::ZERO };
+    let deadline = Instant::now() + if sent == 0 { TIMEOUT } else { Duration::ZERO };
     loop {
-        match QUESTION.state.load(Ordering::Acquire) {
-            ANSWERED => break,
+        match REQUEST.state.load(Ordering::Acquire) {
+            SAMPLED => break,
             state => {
                 let left = deadline.saturating_duration_since(Instant::now());
                 // A handler that has started will finish, so keep waiting for it.
                 let withdrawn = left.is_zero()
-                    && QUESTION
+                    && REQUEST
                         .state
-                        .compare_exchange(ASKED, IDLE, Ordering::Acquire, Ordering::Relaxed)
+                        .compare_exchange(REQUESTED, IDLE, Ordering::Acquire, Ordering::Relaxed)
                         .is_ok();
                 if withdrawn {
-                    return SampleResult::Silence;
+                    return SampleResult::NoResponse;
                 }
-                sys::futex_wait(&QUESTION.state, state, Some(left.max(Duration::from_millis(1))));
+                sys::futex_wait(&REQUEST.state, state, Some(left.max(Duration::from_millis(1))));
             }
         }
     }
     // SAFETY: the handler is done, and this thread holds the lock.
-    let running = unsafe { &*QUESTION.answer.get() };
-    let answer = match running.fiber {
-        0 => SampleResult::Nothing,
+    let running = unsafe { &*REQUEST.result.get() };
+    let result = match running.fiber {
+        0 => SampleResult::NoFiber,
         _ => SampleResult::Fiber(Box::new(running.clone())),
     };
-    QUESTION.state.store(IDLE, Ordering::Relaxed);
-    answer
+    REQUEST.state.store(IDLE, Ordering::Relaxed);
+    result
 }
 
 /// Must not allocate, lock or change errno.
-extern "C" fn on_question(_signal: c_int, _info: *mut libc::siginfo_t, context: *mut c_void) {
+extern "C" fn on_signal(_signal: c_int, _info: *mut libc::siginfo_t, context: *mut c_void) {
     // Ignore the late signal of a withdrawn request.
-    if QUESTION.thread_id.load(Ordering::Relaxed) != sys::thread_id()
-        || QUESTION
+    if REQUEST.thread_id.load(Ordering::Relaxed) != sys::thread_id()
+        || REQUEST
             .state
-            .compare_exchange(ASKED, ANSWERING, Ordering::Acquire, Ordering::Relaxed)
+            .compare_exchange(REQUESTED, SAMPLING, Ordering::Acquire, Ordering::Relaxed)
             .is_err()
     {
         return;
     }
     // SAFETY: this handler has claimed the buffer.
-    let answer = unsafe { &mut *QUESTION.answer.get() };
+    let result = unsafe { &mut *REQUEST.result.get() };
     // SAFETY: the kernel has passed the context.
     let at = unsafe { arch::interrupted_registers(context) };
-    answer.fiber = 0;
+    result.fiber = 0;
     with_current(|current| {
         let Some(fiber) = current.map(|current| current.inner()) else { return };
         let (low, top) = (fiber.guard_end.load(Ordering::Relaxed), fiber.trace.stack_top());
@@ -182,22 +182,22 @@ extern "C" fn on_question(_signal: c_int, _info: *mut libc::siginfo_t, context: 
             // The worker is in the middle of a switch.
             return;
         }
-        answer.fiber = fiber.id;
-        answer.name_length = fiber.name.as_deref().map(|name| {
+        result.fiber = fiber.id;
+        result.name_length = fiber.name.as_deref().map(|name| {
             let length = name.len().min(NAME_BYTES);
-            answer.name[..length].copy_from_slice(&name.as_bytes()[..length]);
+            result.name[..length].copy_from_slice(&name.as_bytes()[..length]);
             length
         });
-        answer.runs = fiber.trace.runs();
-        answer.stack_depth = top - at.sp;
-        answer.chain.clear();
+        result.runs = fiber.trace.runs();
+        result.stack_depth = top - at.sp;
+        result.chain.clear();
         if fiber.thread_state.has_signal_stack() {
             // The program's signal stack may be too small for the unwinder.
-            return answer.chain.push(at.pc);
+            return result.chain.push(at.pc);
         }
         // SAFETY: the fiber's own stack.
-        unsafe { answer.chain.walk(at, true, low..top) };
+        unsafe { result.chain.walk(at, true, low..top) };
     });
-    QUESTION.state.store(ANSWERED, Ordering::Release);
-    sys::futex_wake(&QUESTION.state, 1);
+    REQUEST.state.store(SAMPLED, Ordering::Release);
+    sys::futex_wake(&REQUEST.state, 1);
 }

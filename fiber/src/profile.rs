@@ -128,7 +128,7 @@ struct Sampler {
 }
 
 /// Sampling takes at most one part in this many of the time.
-const LOOKING_SHARE: u32 = 10;
+const SAMPLING_SHARE: u32 = 10;
 /// Overrides that share: a profile must not be empty, and process exit waits for the last round.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -142,7 +142,7 @@ impl Sampler {
             cpu_times: HashMap::new(),
         };
         for worker in metrics::schedulers().iter().flat_map(|shared| shared.workers.iter()) {
-            sampler.cpu_time_since_answer(worker.thread_id());
+            sampler.cpu_time_since_sample(worker.thread_id());
         }
         sampler
     }
@@ -154,35 +154,35 @@ impl Sampler {
         let passed = began - self.last;
         for shared in metrics::schedulers() {
             match self.profile.kind {
-                Kind::OnCpu => self.ask_workers(&shared),
+                Kind::OnCpu => self.sample_workers(&shared),
                 Kind::OffCpu => self.visit_waiting(&shared, passed),
             }
         }
         // A round over many fibers is slow.
-        let pause = (began.elapsed() * (LOOKING_SHARE - 1)).min(PAUSE_MAX);
+        let pause = (began.elapsed() * (SAMPLING_SHARE - 1)).min(PAUSE_MAX);
         thread::sleep(pause.saturating_sub(self.period));
         self.last = began;
     }
 
-    fn cpu_time_since_answer(&mut self, thread_id: i32) -> Duration {
+    fn cpu_time_since_sample(&mut self, thread_id: i32) -> Duration {
         let now = thread_cpu_time(thread_id);
         now.saturating_sub(self.cpu_times.insert(thread_id, now).unwrap_or(now))
     }
 
-    fn ask_workers(&mut self, shared: &Shared) {
+    fn sample_workers(&mut self, shared: &Shared) {
         for worker in shared.workers.iter().filter(|worker| worker.is_awake(shared)) {
-            let place = match probe::ask(worker.thread_id()) {
+            let place = match probe::sample(worker.thread_id()) {
                 SampleResult::Fiber(running) => Place {
                     fiber: group(running.name().as_deref()),
                     calls: Some(Backtrace::new(&running.chain, true)),
                     waits_for: None,
                 },
-                SampleResult::Nothing => {
+                SampleResult::NoFiber => {
                     Place { fiber: "[scheduler]".into(), calls: None, waits_for: None }
                 }
-                SampleResult::Silence => continue,
+                SampleResult::NoResponse => continue,
             };
-            let time = self.cpu_time_since_answer(worker.thread_id());
+            let time = self.cpu_time_since_sample(worker.thread_id());
             self.profile.add(place, time);
         }
     }
@@ -295,7 +295,7 @@ impl Request {
 }
 
 /// Profiles the whole process if `SQUALL_PROFILE` is set. Writes periodically and at exit.
-pub(crate) fn start_as_the_environment_says() {
+pub(crate) fn start_from_env() {
     let Ok(value) = std::env::var(VARIABLE) else { return };
     let Some(request) = Request::parse(&value) else {
         log::warn!("{VARIABLE}={value}: neither on-cpu:RATE:FILE nor off-cpu:RATE:FILE");
@@ -303,7 +303,7 @@ pub(crate) fn start_as_the_environment_says() {
     };
     match thread::Builder::new().name("squall-profiler".into()).spawn(move || follow(&request)) {
         // SAFETY: the handler stays loaded until the process exits.
-        Ok(_) => drop(unsafe { libc::atexit(await_last_writing) }),
+        Ok(_) => drop(unsafe { libc::atexit(await_last_write) }),
         Err(error) => log::warn!("no thread for {VARIABLE}: {error}"),
     }
 }
@@ -335,7 +335,7 @@ fn write(profile: &mut Profile, path: &Path) {
     }
 }
 
-extern "C" fn await_last_writing() {
+extern "C" fn await_last_write() {
     if crate::context::is_forked_child()
         || STATE.compare_exchange(RUNNING, EXITING, Ordering::AcqRel, Ordering::Relaxed).is_err()
     {
@@ -356,14 +356,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crowd_has_one_name() {
+    fn numbers_in_names_are_masked() {
         assert_eq!(group(Some("connection 4711 of 12")), "connection # of #");
         assert_eq!(group(Some("a;b\n")), "a,b ");
         assert_eq!(group(None), "fiber");
     }
 
     #[test]
-    fn a_closure_is_told_by_its_file() {
+    fn closure_names_include_the_file() {
         let frame = |function: Option<&str>| Frame {
             address: 0x10,
             function: function.map(str::to_owned),

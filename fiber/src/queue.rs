@@ -69,13 +69,13 @@ impl<T> StealQueue<T> {
         }
     }
 
-    pub(crate) fn turn_of_next(&self) -> QueuePosition {
+    pub(crate) fn tail_position(&self) -> QueuePosition {
         QueuePosition(self.tail.load(Ordering::Relaxed))
     }
 
     /// Whether all items before a position have been taken.
-    pub(crate) fn has_reached(&self, turn: QueuePosition) -> bool {
-        (self.head.load(Ordering::Relaxed).wrapping_sub(turn.0) as isize) >= 0
+    pub(crate) fn has_reached(&self, position: QueuePosition) -> bool {
+        (self.head.load(Ordering::Relaxed).wrapping_sub(position.0) as isize) >= 0
     }
 
     /// Only a hint while other threads take items.

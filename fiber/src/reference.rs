@@ -21,12 +21,12 @@ pub(crate) struct FreeFiber(NonNull<Inner>);
 // SAFETY: the memory is owned and holds no value.
 unsafe impl Send for FreeFiber {}
 
-static SPARES: Lock<heap::Vec<ManuallyDrop<FreeFiber>>> = Lock::new(heap::vec());
+static POOL: Lock<heap::Vec<ManuallyDrop<FreeFiber>>> = Lock::new(heap::vec());
 
 impl FreeFiber {
     fn take() -> Self {
-        if let Some(spare) = SPARES.lock().pop() {
-            return ManuallyDrop::into_inner(spare);
+        if let Some(memory) = POOL.lock().pop() {
+            return ManuallyDrop::into_inner(memory);
         }
         let layout = Layout::new::<Inner>();
         match arena::take(layout.size(), layout.align()) {
@@ -38,7 +38,7 @@ impl FreeFiber {
 
 impl Drop for FreeFiber {
     fn drop(&mut self) {
-        SPARES.lock().push(ManuallyDrop::new(Self(self.0)));
+        POOL.lock().push(ManuallyDrop::new(Self(self.0)));
     }
 }
 
@@ -118,11 +118,11 @@ impl Drop for FiberRef {
         // SAFETY: this was the last reference.
         unsafe {
             self.0.drop_in_place();
-            let spare = FreeFiber(self.0);
+            let memory = FreeFiber(self.0);
             context::with_worker(|worker| match worker {
                 // SAFETY: the caller is on that worker's thread.
-                Some((_, worker)) => worker.keep_spare(spare),
-                None => drop(spare),
+                Some((_, worker)) => worker.cache_free_fiber(memory),
+                None => drop(memory),
             });
         }
     }

@@ -43,7 +43,7 @@ unsafe impl Send for Entries {}
 struct Outside {
     entered: u64,
     /// Live work guards.
-    holds: u64,
+    guards: u64,
     is_closed: bool,
     free: heap::Vec<Slot>,
     chunks: heap::Vec<heap::Box<Chunk>>,
@@ -71,7 +71,7 @@ impl Registry {
             workers: (0..workers).map(|_| entries()).collect(),
             outside: Lock::new(Outside {
                 entered: 0,
-                holds: 0,
+                guards: 0,
                 is_closed: false,
                 free: heap::vec(),
                 chunks: heap::vec(),
@@ -143,24 +143,24 @@ impl Registry {
     }
 
     /// Keeps the registry open until the matching release.
-    pub(crate) fn hold(&self) -> Result<(), Closed> {
+    pub(crate) fn add_guard(&self) -> Result<(), Closed> {
         let mut outside = self.outside.lock();
         if outside.is_closed {
             return Err(Closed);
         }
-        outside.holds += 1;
+        outside.guards += 1;
         Ok(())
     }
 
-    pub(crate) fn release_hold(&self) {
-        self.outside.lock().holds -= 1;
+    pub(crate) fn remove_guard(&self) {
+        self.outside.lock().guards -= 1;
     }
 
     /// Returns whether the registry is closed.
     pub(crate) fn close_if_empty(&self) -> bool {
         let mut outside = self.outside.lock();
         if !outside.is_closed {
-            outside.is_closed = outside.holds == 0 && self.count(&outside) == 0;
+            outside.is_closed = outside.guards == 0 && self.count(&outside) == 0;
         }
         outside.is_closed
     }

@@ -89,7 +89,7 @@ impl Shared {
             return dedicated::pass(fiber);
         }
         // SAFETY: access to the fiber is exclusive.
-        unsafe { fiber.scheduler().forget_timer(&fiber) };
+        unsafe { fiber.scheduler().cancel_timer(&fiber) };
         let home = fiber.home.load(Ordering::Relaxed);
         context::with_worker(|here| {
             // SAFETY: as above.
@@ -111,7 +111,7 @@ impl Shared {
     /// # Safety
     /// The caller has exclusive access to the fiber.
     #[inline(always)]
-    pub(crate) unsafe fn forget_timer(&self, fiber: &Inner) {
+    pub(crate) unsafe fn cancel_timer(&self, fiber: &Inner) {
         // SAFETY: by the contract.
         if let Some((worker, id)) = unsafe { (*fiber.timer.get()).take() } {
             self.workers[worker].timers.lock().cancel(id);
@@ -187,9 +187,9 @@ impl Shared {
     /// Runs user code, which may wait, in a new fiber on the caller's worker instead of its loop.
     #[cold]
     pub(crate) fn run_in_a_fiber(&self, worker: usize, f: impl FnOnce() + Send + 'static) {
-        if self.registry.hold().is_ok() {
+        if self.registry.add_guard().is_ok() {
             Builder::new().worker(worker).spawn(f);
-            self.registry.release_hold();
+            self.registry.remove_guard();
         } else {
             // The scheduler has ended, so blocking the worker is harmless.
             f();
@@ -229,10 +229,10 @@ impl Shared {
         let wanted = builder.worker.map(|worker| worker % self.workers.len());
         let inherited = || here.and_then(|_| context::with_current(|current| current?.extension()));
         let home = wanted.or(here).unwrap_or(0);
-        let (id, spare, slot) = match here.map(|index| (index, &self.workers[index])) {
+        let (id, memory, slot) = match here.map(|index| (index, &self.workers[index])) {
             // SAFETY: `here` proves that this is the worker's thread.
             Some((index, worker)) => unsafe {
-                (worker.take_id(), worker.take_spare(), Ok(self.registry.enter(index)))
+                (worker.take_id(), worker.take_free_fiber(), Ok(self.registry.enter(index)))
             },
             None => (take_ids(1).start, None, self.registry.enter_from_outside()),
         };
@@ -241,7 +241,7 @@ impl Shared {
             unsafe { task.discard() };
             panic!("a fiber cannot be started in a scheduler that has stopped");
         };
-        let fiber = FiberRef::new_pair(spare, || {
+        let fiber = FiberRef::new_pair(memory, || {
             Inner::new(
                 self,
                 NewFiber {
@@ -285,7 +285,8 @@ impl Shared {
     }
 }
 
-const NO_FIBERS_IN_CHILD: &str = "no fibers run in a child that was forked after its parent had started some: fork before the first scheduler, or exec";
+const NO_FIBERS_IN_CHILD: &str = "no fibers run in a child that was forked after its parent had \
+    started some: fork before the first scheduler, or exec";
 
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
@@ -304,7 +305,7 @@ pub(crate) fn take_ids(count: u64) -> Range<u64> {
 /// # Blocking
 /// Never.
 pub fn abandon(extension: &'static (dyn Any + Send + Sync)) -> usize {
-    let is_meant =
+    let is_target =
         |fiber: &Inner| fiber.extension.is_some_and(|own| core::ptr::addr_eq(own, extension));
     assert!(context::in_fiber(), "only a fiber can abandon others");
     context::with_worker(|worker| {
@@ -314,26 +315,26 @@ pub fn abandon(extension: &'static (dyn Any + Send + Sync)) -> usize {
             1,
             "fibers can be abandoned only where no other worker runs them"
         );
-        let mut meant = shared.registry.all();
-        meant.retain(|fiber| is_meant(fiber));
+        let mut targets = shared.registry.all();
+        targets.retain(|fiber| is_target(fiber));
         context::with_current(|current| {
             let own = current.map(|current| current.id());
             assert!(
-                meant.iter().all(|fiber| Some(fiber.id) != own),
+                targets.iter().all(|fiber| Some(fiber.id) != own),
                 "a fiber cannot abandon itself"
             );
         });
         // SAFETY: the caller is a fiber on that worker's thread.
-        unsafe { worker.forget_queued(shared, is_meant) };
-        for fiber in &meant {
+        unsafe { worker.remove_queued(shared, is_target) };
+        for fiber in &targets {
             // SAFETY: access is exclusive, because the only worker runs the caller.
-            unsafe { shared.forget_timer(fiber) };
-            fiber.give_up();
+            unsafe { shared.cancel_timer(fiber) };
+            fiber.invalidate_wakers();
             // SAFETY: on the worker's thread; it was in the registry, and nothing else will retire
             // it.
             drop(unsafe { shared.registry.retire(worker.index, fiber.as_ptr()) });
         }
-        meant.len()
+        targets.len()
     })
 }
 
@@ -384,9 +385,6 @@ impl Scheduler {
                 log::warn!("fibers share their worker's thread-locals and stay on it: {reason}");
             }
         });
-        if config.use_caller {
-            log::debug!(target: "scheduler", "current thread as called thread");
-        }
         let workers: Box<[Worker]> = (0..config.threads)
             .map(|index| Ok(Worker::new(index, config.threads > 1, (config.driver)(index)?)))
             .collect::<io::Result<_>>()?;
@@ -400,12 +398,6 @@ impl Scheduler {
             stopping: AtomicBool::new(false),
             stopped: Completion::new(),
         });
-        if config.use_caller {
-            log::debug!(target: "fiber", "create fiber , id = 0");
-            log::debug!(target: "scheduler", "init caller thread's main fiber success");
-            log::debug!(target: "scheduler", "init caller thread's caller fiber success");
-        }
-        log::debug!(target: "", "-------scheduler init success-------");
         metrics::register(&shared);
         watchdog::start();
         let first = usize::from(config.use_caller);
@@ -422,7 +414,6 @@ impl Scheduler {
                 shared.stopping.store(true, Ordering::SeqCst);
                 shared.unpark_all();
             })?;
-        log::debug!(target: "scheduler", "scheduler start");
         Ok(Self { shared, use_caller: config.use_caller, threads: Lock::new(threads) })
     }
 
@@ -446,7 +437,7 @@ impl Scheduler {
     /// Keeps the scheduler running for later spawns, as a live fiber does. `None` if it has
     /// stopped.
     pub fn work_guard(&self) -> Option<WorkGuard> {
-        self.shared.registry.hold().is_ok().then(|| WorkGuard(Arc::clone(&self.shared)))
+        self.shared.registry.add_guard().is_ok().then(|| WorkGuard(Arc::clone(&self.shared)))
     }
 
     /// Counts the workers.
@@ -474,10 +465,8 @@ impl Scheduler {
             self.shared.stopped.wait(WaitKind::Join, 0);
             return;
         }
-        log::debug!(target: "scheduler", "stop");
         self.shared.unpark_all();
         if self.use_caller {
-            log::debug!(target: "scheduler", "begin run");
             // A worker needs a thread, and the caller may be a fiber of another scheduler.
             crate::run_blocking(|| self.shared.workers[0].run(&self.shared));
         }
@@ -516,7 +505,7 @@ pub struct WorkGuard(Arc<Shared>);
 
 impl fmt::Debug for WorkGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Hold").finish_non_exhaustive()
+        f.debug_struct("WorkGuard").finish_non_exhaustive()
     }
 }
 
@@ -538,7 +527,7 @@ impl WorkGuard {
 
 impl Drop for WorkGuard {
     fn drop(&mut self) {
-        self.0.registry.release_hold();
+        self.0.registry.remove_guard();
         self.0.unpark_all_if_stopping();
     }
 }

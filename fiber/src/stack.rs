@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_deep_fiber_touched_is_given_back() {
+    fn deep_stack_is_trimmed() {
         let mut cache = StackCache::new();
         let stack = cache.acquire(4 << 20).unwrap();
         let (bottom, top) = (stack.bottom, stack.bottom + stack.bytes);

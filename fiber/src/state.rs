@@ -23,7 +23,7 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 #[cfg(loom)]
 use loom::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-const STANDING_MASK: u64 = 0b11;
+const PHASE_MASK: u64 = 0b11;
 const RUNNING: u64 = 0;
 const WAITING: u64 = 1;
 const PARKED: u64 = 2;
@@ -90,7 +90,7 @@ impl State {
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        (self.word.load(Ordering::Relaxed) & STANDING_MASK) == RUNNING
+        (self.word.load(Ordering::Relaxed) & PHASE_MASK) == RUNNING
     }
 
     pub(crate) fn is_cancelled(&self) -> bool {
@@ -133,14 +133,14 @@ impl State {
     #[inline]
     pub(crate) fn enable_cancel(&self, generation: u64) -> Option<Wake> {
         let waiting = (generation << GENERATION_SHIFT) | WAITING;
-        let listening = self.word.compare_exchange(
+        let enabled = self.word.compare_exchange(
             waiting,
             waiting | INTERRUPTIBLE,
             Ordering::SeqCst,
             Ordering::Acquire,
         );
         sequentially_consistent_for_loom();
-        match listening {
+        match enabled {
             Err(word) => Some(reason_of(word)),
             Ok(_) if !self.cancelled.load(Ordering::SeqCst) => None,
             Ok(_) => Some(self.end(generation, Wake::Cancelled)),
@@ -161,18 +161,18 @@ impl State {
         // See `enable_cancel`.
         sequentially_consistent_for_loom();
         // Ending a visible wait needs no heavy fence.
-        match self.wake_listener() {
+        match self.cancel_current_wait() {
             WakeResult::Stale => {}
             woken => return woken,
         }
         // See `is_cancel_pending`. A wait that begins after the fence sees the flag.
         asymmetric_fence::heavy();
-        self.wake_listener()
+        self.cancel_current_wait()
     }
 
-    fn wake_listener(&self) -> WakeResult {
+    fn cancel_current_wait(&self) -> WakeResult {
         let word = self.word.load(Ordering::SeqCst);
-        if (word & STANDING_MASK) != RUNNING && (word & INTERRUPTIBLE) != 0 {
+        if (word & PHASE_MASK) != RUNNING && (word & INTERRUPTIBLE) != 0 {
             self.wake(word >> GENERATION_SHIFT, Wake::Cancelled)
         } else {
             WakeResult::Stale
@@ -183,7 +183,7 @@ impl State {
     pub(crate) fn wake(&self, generation: u64, reason: Wake) -> WakeResult {
         let mut word = self.word.load(Ordering::Acquire);
         loop {
-            let phase = word & STANDING_MASK;
+            let phase = word & PHASE_MASK;
             if (word >> GENERATION_SHIFT) != generation || phase == RUNNING {
                 return WakeResult::Stale;
             }
@@ -202,7 +202,7 @@ impl State {
     #[inline]
     pub(crate) fn outcome(&self) -> Option<Wake> {
         let word = self.word.load(Ordering::Acquire);
-        ((word & STANDING_MASK) == RUNNING).then(|| reason_of(word))
+        ((word & PHASE_MASK) == RUNNING).then(|| reason_of(word))
     }
 
     /// Gives up the worker's exclusive access after the switch. False if the wait has already
@@ -211,8 +211,8 @@ impl State {
     pub(crate) fn park(&self) -> bool {
         let mut word = self.word.load(Ordering::Relaxed);
         // By rule 1 only the end of the wait can come in between.
-        while (word & STANDING_MASK) == WAITING {
-            let parked = (word & !STANDING_MASK) | PARKED;
+        while (word & PHASE_MASK) == WAITING {
+            let parked = (word & !PHASE_MASK) | PARKED;
             match self.word.compare_exchange_weak(word, parked, Ordering::AcqRel, Ordering::Acquire)
             {
                 Ok(_) => return true,
@@ -226,11 +226,11 @@ impl State {
     #[inline]
     pub(crate) fn abandon(&self, generation: u64) -> bool {
         let before = self.word.swap((generation << GENERATION_SHIFT) | RUNNING, Ordering::AcqRel);
-        (before & STANDING_MASK) == RUNNING
+        (before & PHASE_MASK) == RUNNING
     }
 
     /// Invalidates all wakers. The caller has exclusive access.
-    pub(crate) fn give_up(&self) {
+    pub(crate) fn invalidate_wakers(&self) {
         self.word.store(((self.generation() + 1) << GENERATION_SHIFT) | RUNNING, Ordering::Release);
     }
 }
@@ -245,17 +245,17 @@ mod loom_tests {
     /// A fiber and its worker on one thread. Counts how often a waker gained exclusive access.
     struct Model {
         state: State,
-        in_hand: AtomicUsize,
+        scheduled: AtomicUsize,
     }
 
     impl Model {
         fn new() -> Arc<Self> {
-            Arc::new(Self { state: State::new(), in_hand: AtomicUsize::new(0) })
+            Arc::new(Self { state: State::new(), scheduled: AtomicUsize::new(0) })
         }
 
         fn note(&self, woken: WakeResult) {
             if woken == WakeResult::Schedule {
-                self.in_hand.fetch_add(1, Ordering::SeqCst);
+                self.scheduled.fetch_add(1, Ordering::SeqCst);
             }
         }
 
@@ -279,12 +279,12 @@ mod loom_tests {
             let parked = model.wait(model.state.begin());
             canceller.join().unwrap();
             assert_eq!(model.state.outcome(), Some(Wake::Cancelled));
-            assert_eq!(model.in_hand.load(Ordering::SeqCst), usize::from(parked));
+            assert_eq!(model.scheduled.load(Ordering::SeqCst), usize::from(parked));
         });
     }
 
     #[test]
-    fn loom_no_wait_that_listens_from_the_start_sleeps_through_a_cancel() {
+    fn loom_begin_interruptible_loses_no_cancel() {
         loom::model(|| {
             let model = Model::new();
             let canceller = {
@@ -303,7 +303,7 @@ mod loom_tests {
             if parked {
                 assert_eq!(model.state.outcome(), Some(Wake::Cancelled));
             }
-            assert_eq!(model.in_hand.load(Ordering::SeqCst), usize::from(parked));
+            assert_eq!(model.scheduled.load(Ordering::SeqCst), usize::from(parked));
         });
     }
 
@@ -348,11 +348,11 @@ mod loom_tests {
                 thread::spawn(move || model.note(model.state.cancel()))
             };
             let parked = model.wait(generation);
-            let was_heard = waker.join().unwrap();
+            let was_woken = waker.join().unwrap();
             canceller.join().unwrap();
             let outcome = model.state.outcome();
-            assert_eq!(outcome, Some(if was_heard { Wake::Ready } else { Wake::Cancelled }));
-            assert_eq!(model.in_hand.load(Ordering::SeqCst), usize::from(parked));
+            assert_eq!(outcome, Some(if was_woken { Wake::Ready } else { Wake::Cancelled }));
+            assert_eq!(model.scheduled.load(Ordering::SeqCst), usize::from(parked));
         });
     }
 
@@ -366,10 +366,10 @@ mod loom_tests {
                 let model = Arc::clone(&model);
                 thread::spawn(move || model.state.wake(first, Wake::Closed))
             };
-            let heard = model.state.abandon(first);
+            let was_woken = model.state.abandon(first);
             let second = model.state.begin();
             assert!(model.wait(second));
-            assert_eq!(late.join().unwrap() != WakeResult::Stale, heard);
+            assert_eq!(late.join().unwrap() != WakeResult::Stale, was_woken);
             assert_eq!(model.state.wake(second, Wake::Ready), WakeResult::Schedule);
             assert_eq!(model.state.outcome(), Some(Wake::Ready));
         });

@@ -58,10 +58,10 @@ pub(crate) fn start() {
                 }
             }
         }
-        dump::listen_as_the_environment_says();
-        profile::start_as_the_environment_says();
+        dump::install_from_env();
+        profile::start_from_env();
         probe::signal();
-        match thread::Builder::new().name("squall-observer".into()).spawn(observe) {
+        match thread::Builder::new().name("squall-observer".into()).spawn(run) {
             Ok(watchdog) => crate::name::measure(watchdog.thread()),
             Err(error) => log::warn!("no thread for the watchdog: {error}"),
         }
@@ -90,18 +90,18 @@ pub(crate) fn wake_watchdog() {
 }
 
 /// Makes the watchdog write a dump to standard error. Async-signal-safe.
-pub(crate) fn ask_for_dump() {
+pub(crate) fn request_dump() {
     DUMP_WANTED.store(true, Ordering::SeqCst);
     wake_watchdog();
 }
 
-fn observe() {
+fn run() {
     // Signals to the process are for the program's own threads.
     sys::set_signal_mask(Some(u64::MAX));
     let mut watches: Vec<SchedulerWatch> = Vec::new();
     let mut last = Instant::now();
     loop {
-        let bell = WAKEUPS.load(Ordering::SeqCst);
+        let wakeups = WAKEUPS.load(Ordering::SeqCst);
         overflow::name_functions();
         if DUMP_WANTED.swap(false, Ordering::SeqCst) {
             dump::write_to_stderr();
@@ -112,15 +112,15 @@ fn observe() {
         last = now;
         blocking::grow_stalled(elapsed);
         adopt_new_schedulers(&mut watches);
-        watches.retain_mut(|watch| watch.look(elapsed));
+        watches.retain_mut(|watch| watch.check(elapsed));
         if blocking::has_backlog() || watches.iter().any(SchedulerWatch::is_awake) {
-            sys::futex_wait(&WAKEUPS, bell, Some(TICK));
+            sys::futex_wait(&WAKEUPS, wakeups, Some(TICK));
             continue;
         }
         ASLEEP.store(true, Ordering::SeqCst);
         // A worker that woke before the store has missed it.
         if !watches.iter().any(SchedulerWatch::is_awake) && !blocking::has_backlog() {
-            sys::futex_wait(&WAKEUPS, bell, None);
+            sys::futex_wait(&WAKEUPS, wakeups, None);
         }
         ASLEEP.store(false, Ordering::SeqCst);
         last = Instant::now();
@@ -143,10 +143,10 @@ struct SchedulerWatch {
 
 impl SchedulerWatch {
     /// False if the scheduler is gone.
-    fn look(&mut self, elapsed: Duration) -> bool {
+    fn check(&mut self, elapsed: Duration) -> bool {
         let Some(shared) = self.shared.upgrade() else { return false };
         for (worker, watch) in shared.workers.iter().zip(&mut self.workers) {
-            watch.look(&shared, worker, elapsed);
+            watch.check(&shared, worker, elapsed);
         }
         true
     }
@@ -174,12 +174,12 @@ struct Incident {
 }
 
 impl WorkerWatch {
-    fn look(&mut self, shared: &Shared, worker: &Worker, elapsed: Duration) {
+    fn check(&mut self, shared: &Shared, worker: &Worker, elapsed: Duration) {
         let switches = worker.switches.load(Ordering::Relaxed);
         if switches != self.switches || !worker.is_awake(shared) {
             if let Some(incident) = self.incident.take() {
                 log::warn!(
-                    "fiber {}{} has let go of worker {} after {} ms",
+                    "fiber {}{} released worker {} after {} ms",
                     incident.fiber,
                     incident.name,
                     worker.index,
@@ -204,14 +204,15 @@ impl WorkerWatch {
         {
             return;
         }
-        match probe::ask(worker.thread_id()) {
+        match probe::sample(worker.thread_id()) {
             SampleResult::Fiber(running)
                 if worker.switches.load(Ordering::Relaxed) == self.switches =>
             {
                 let name = running.name().map_or_else(String::new, |name| format!(" '{name}'"));
                 let cpu = thread_cpu_time(worker.thread_id()).saturating_sub(self.cpu_at_start);
                 log::warn!(
-                    "fiber {}{name} keeps worker {}: no switch for {} ms, of which it computed {} ms. It stands at\n{}",
+                    "fiber {}{name} blocks worker {}: {} ms without a switch, \
+                     {} ms of CPU time\n{}",
                     running.fiber,
                     worker.index,
                     self.stuck.as_millis(),
@@ -222,9 +223,9 @@ impl WorkerWatch {
                 worker.stats.incidents.fetch_add(1, Ordering::Relaxed);
                 self.incident = Some(Incident { fiber: running.fiber, name });
             }
-            SampleResult::Fiber(_) | SampleResult::Silence => {}
+            SampleResult::Fiber(_) | SampleResult::NoResponse => {}
             // The worker is between two fibers and gets no CPU.
-            SampleResult::Nothing => self.stuck = Duration::ZERO,
+            SampleResult::NoFiber => self.stuck = Duration::ZERO,
         }
     }
 }

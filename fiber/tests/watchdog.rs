@@ -60,14 +60,14 @@ fn a_hog_is_reported_once_with_its_backtrace_and_when_it_lets_go() {
         let hog = scheduler.spawn(Builder::new().name(name).tls(tls), move || {
             compute_for_long(&over);
         });
-        let quoted = format!("'{name}' keeps worker 0");
+        let quoted = format!("'{name}' blocks worker 0");
         eventually("the report", || !lines_with(&quoted).is_empty());
         // The watchdog ticks several more times during this wait.
         std::thread::sleep(Duration::from_millis(100));
         done.store(true, Ordering::Relaxed);
         hog.join().unwrap();
-        let let_go = format!("'{name}' has let go of worker 0");
-        eventually("the end", || !lines_with(&let_go).is_empty());
+        let released = format!("'{name}' released worker 0");
+        eventually("the end", || !lines_with(&released).is_empty());
         let reports = lines_with(&quoted);
         assert_eq!(reports.len(), 1, "{reports:#?}");
         assert!(

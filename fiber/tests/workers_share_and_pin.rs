@@ -405,3 +405,12 @@ fn a_timeout_and_an_unpark_that_race_end_one_wait_each() {
     stop.store(true, Ordering::SeqCst);
     assert!(parks.join().unwrap() > 0);
 }
+
+#[test]
+#[expect(deprecated)]
+fn old_names_still_work() {
+    let scheduler = workers(1);
+    let guard: squall_fiber::Hold = scheduler.hold().unwrap();
+    assert_eq!(guard.spawn(Builder::new(), || 7).join().unwrap(), 7);
+    assert_eq!(squall_fiber::observer_signal(), squall_fiber::sampling_signal());
+}

@@ -80,7 +80,7 @@ impl Barrier {
         self.arrive(WaitLimit::at_most(timeout))
     }
 
-    fn arrive(&self, wait_limit: WaitLimit) -> Result<BarrierWaitResult, WaitError> {
+    fn arrive(&self, limit: WaitLimit) -> Result<BarrierWaitResult, WaitError> {
         let mut state = self.state.lock();
         let round = state.round;
         if state.arrived + 1 >= self.size {
@@ -93,8 +93,7 @@ impl Barrier {
         state.arrived += 1;
         let reason = Reason::new(WaitKind::Barrier, self);
         let place = (End::Back, round);
-        match wait(&self.state, state, |state| &mut state.queue, place, (reason, wait_limit), || ())
-        {
+        match wait(&self.state, state, |state| &mut state.queue, place, (reason, limit), || ()) {
             Ok(_) => Ok(BarrierWaitResult { is_leader: false }),
             // The round is complete, but its leader has not woken this waiter yet.
             Err(withdrawn) if withdrawn.guard.round != round => {

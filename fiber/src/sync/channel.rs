@@ -168,11 +168,7 @@ impl<T> Channel<T> {
     }
 
     #[inline]
-    fn send(
-        &self,
-        value: T,
-        wait_limit: impl FnOnce() -> WaitLimit,
-    ) -> Result<(), SendTimeoutError<T>> {
+    fn send(&self, value: T, limit: impl FnOnce() -> WaitLimit) -> Result<(), SendTimeoutError<T>> {
         let (state, result) = self.lock_and_send(value);
         match result {
             Ok(receiver) => {
@@ -181,7 +177,7 @@ impl<T> Channel<T> {
                 Ok(())
             }
             Err(TrySendError::Disconnected(value)) => Err(SendTimeoutError::Disconnected(value)),
-            Err(TrySendError::Full(value)) => self.wait_to_send(state, value, wait_limit()),
+            Err(TrySendError::Full(value)) => self.wait_to_send(state, value, limit()),
         }
     }
 
@@ -189,9 +185,9 @@ impl<T> Channel<T> {
         &self,
         state: SpinGuard<'_, State<T>>,
         value: T,
-        wait_limit: WaitLimit,
+        limit: WaitLimit,
     ) -> Result<(), SendTimeoutError<T>> {
-        let reason = (Reason::new(WaitKind::Send, self), wait_limit);
+        let reason = (Reason::new(WaitKind::Send, self), limit);
         match wait(
             &self.state,
             state,
@@ -203,7 +199,7 @@ impl<T> Channel<T> {
             Ok(None) => Ok(()),
             Ok(Some(value)) => Err(SendTimeoutError::Disconnected(value)),
             Err(withdrawn) => {
-                let value = withdrawn.payload.expect("nobody has taken the value");
+                let value = withdrawn.payload.expect("a withdrawn send keeps its value");
                 Err(SendTimeoutError::new(withdrawn.error, value))
             }
         }
@@ -221,7 +217,7 @@ impl<T> Channel<T> {
     }
 
     #[inline]
-    fn recv(&self, wait_limit: impl FnOnce() -> WaitLimit) -> Result<T, RecvTimeoutError> {
+    fn recv(&self, limit: impl FnOnce() -> WaitLimit) -> Result<T, RecvTimeoutError> {
         let mut retired = None;
         let mut state = self.state.lock();
         match state.receive(&mut retired) {
@@ -232,7 +228,7 @@ impl<T> Channel<T> {
             }
             Err(TryRecvError::Disconnected) => Err(RecvTimeoutError::Disconnected),
             Err(TryRecvError::Empty) => {
-                let reason = (Reason::new(WaitKind::Receive, self), wait_limit());
+                let reason = (Reason::new(WaitKind::Receive, self), limit());
                 match wait(
                     &self.state,
                     state,

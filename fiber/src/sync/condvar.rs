@@ -132,11 +132,11 @@ impl Condvar {
         timeout: Duration,
         mut condition: impl FnMut(&mut T) -> bool,
     ) -> Result<(), WaitError> {
-        let wait_limit = WaitLimit::at_most(timeout);
+        let limit = WaitLimit::at_most(timeout);
         let mut result = Ok(());
         while condition(&mut **guard) {
             result?;
-            result = self.wait_for(guard, wait_limit);
+            result = self.wait_for(guard, limit);
         }
         Ok(())
     }
@@ -189,7 +189,7 @@ impl Condvar {
     fn wait_for<T: ?Sized>(
         &self,
         guard: &mut MutexGuard<'_, T>,
-        wait_limit: WaitLimit,
+        limit: WaitLimit,
     ) -> Result<(), WaitError> {
         let mutex = guard.raw();
         let mut state = self.state.lock();
@@ -202,7 +202,7 @@ impl Condvar {
             state,
             |state| &mut state.queue,
             (End::Back, number),
-            (reason, wait_limit),
+            (reason, limit),
             || mutex.unlock(),
         );
         let result = result.map(|_| ()).map_err(|withdrawn| {

@@ -62,10 +62,10 @@ impl RawMutex {
     }
 
     #[inline]
-    fn lock(&self, wait_limit: WaitLimit) -> Result<(), WaitError> {
+    fn lock(&self, limit: WaitLimit) -> Result<(), WaitError> {
         match self.state.compare_exchange(0, LOCKED, Ordering::Acquire, Ordering::Relaxed) {
             Ok(_) => Ok(()),
-            Err(_) => self.lock_contended(wait_limit),
+            Err(_) => self.lock_contended(limit),
         }
     }
 
@@ -77,24 +77,23 @@ impl RawMutex {
     }
 
     #[cold]
-    fn lock_contended(&self, wait_limit: WaitLimit) -> Result<(), WaitError> {
+    fn lock_contended(&self, limit: WaitLimit) -> Result<(), WaitError> {
         if !crate::in_fiber() && self.spin() {
             return Ok(());
         }
         let mut end = End::Back;
-        let mut turn = QueueEntry::default();
+        let mut entry = QueueEntry::default();
         loop {
             let queue = self.queue.lock();
             if self.lock_or_mark_queued() {
                 return Ok(());
             }
             let reason = Reason::new(WaitKind::Lock, self);
-            match wait(&self.queue, queue, |queue| queue, (end, turn), (reason, wait_limit), || ())
-            {
+            match wait(&self.queue, queue, |queue| queue, (end, entry), (reason, limit), || ()) {
                 Ok(QueueEntry { owns: true, .. }) => return Ok(()),
                 Ok(QueueEntry { passed_over, .. }) => {
                     end = End::Front;
-                    turn = QueueEntry { passed_over: passed_over + 1, owns: false };
+                    entry = QueueEntry { passed_over: passed_over + 1, owns: false };
                 }
                 Err(withdrawn) => {
                     if withdrawn.guard.is_empty() {
@@ -144,8 +143,8 @@ impl RawMutex {
     #[cold]
     fn unlock_contended(&self) {
         let mut queue = self.queue.lock();
-        let hand_over = queue.first().is_some_and(|turn| turn.passed_over >= PASSED_OVER_MAX);
-        let next = queue.grant(|turn| turn.owns = hand_over);
+        let hand_over = queue.first().is_some_and(|entry| entry.passed_over >= PASSED_OVER_MAX);
+        let next = queue.grant(|entry| entry.owns = hand_over);
         let queued = if queue.is_empty() { 0 } else { QUEUED };
         let locked = if hand_over { LOCKED } else { 0 };
         // The caller holds both locks, so no other thread changes the word.

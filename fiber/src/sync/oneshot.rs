@@ -45,13 +45,13 @@ impl<T> State<T> {
 
 impl<T> OneshotSlot<T> {
     #[inline]
-    fn recv(&self, wait_limit: WaitLimit) -> Result<T, RecvTimeoutError> {
+    fn recv(&self, limit: WaitLimit) -> Result<T, RecvTimeoutError> {
         let mut state = self.state.lock();
         match state.receive() {
             Ok(value) => Ok(value),
             Err(TryRecvError::Disconnected) => Err(RecvTimeoutError::Disconnected),
             Err(TryRecvError::Empty) => {
-                let reason = (Reason::new(WaitKind::Receive, self), wait_limit);
+                let reason = (Reason::new(WaitKind::Receive, self), limit);
                 match wait(
                     &self.state,
                     state,

@@ -85,29 +85,28 @@ impl RawRwLock {
     }
 
     #[inline]
-    fn lock(&self, access: Access, wait_limit: WaitLimit) -> Result<(), WaitError> {
+    fn lock(&self, access: Access, limit: WaitLimit) -> Result<(), WaitError> {
         match self.try_lock(access) {
             true => Ok(()),
-            false => self.lock_contended(access, wait_limit),
+            false => self.lock_contended(access, limit),
         }
     }
 
     #[cold]
-    fn lock_contended(&self, access: Access, wait_limit: WaitLimit) -> Result<(), WaitError> {
+    fn lock_contended(&self, access: Access, limit: WaitLimit) -> Result<(), WaitError> {
         let mut end = End::Back;
-        let mut turn = QueueEntry { access, passed_over: 0, owns: false };
+        let mut entry = QueueEntry { access, passed_over: 0, owns: false };
         loop {
             let queue = self.queue.lock();
             if self.lock_or_mark_queued(access) {
                 return Ok(());
             }
             let reason = Reason::new(WaitKind::Lock, self);
-            match wait(&self.queue, queue, |queue| queue, (end, turn), (reason, wait_limit), || ())
-            {
+            match wait(&self.queue, queue, |queue| queue, (end, entry), (reason, limit), || ()) {
                 Ok(QueueEntry { owns: true, .. }) => return Ok(()),
                 Ok(QueueEntry { passed_over, .. }) => {
                     end = End::Front;
-                    turn = QueueEntry { access, passed_over: passed_over + 1, owns: false };
+                    entry = QueueEntry { access, passed_over: passed_over + 1, owns: false };
                 }
                 Err(withdrawn) => {
                     // Readers queued behind this waiter may now join the current ones.
@@ -176,7 +175,7 @@ impl RawRwLock {
     /// Passes the lock from its sole holder to the queue.
     #[cold]
     fn pass_on(&self, mut queue: SpinGuard<'_, Queue<QueueEntry>>) {
-        let first = queue.first().map(|turn| (turn.access, turn.passed_over));
+        let first = queue.first().map(|entry| (entry.access, entry.passed_over));
         let (held, owns) = match first {
             Some((Access::Read, _)) => (READER, true),
             Some((Access::Write, PASSED_OVER_MAX..)) => (WRITER, true),
@@ -184,7 +183,7 @@ impl RawRwLock {
         };
         // Before the grant, because a granted thread may unlock immediately.
         self.state.store(held | QUEUED, Ordering::Release);
-        let next = queue.grant(|turn| turn.owns = owns);
+        let next = queue.grant(|entry| entry.owns = owns);
         self.let_readers_in(queue);
         if let Some(next) = next {
             next.wake();
@@ -194,11 +193,11 @@ impl RawRwLock {
     /// Admits the readers at the front of the queue if the lock is read-locked. Updates `QUEUED`.
     fn let_readers_in(&self, queue: SpinGuard<'_, Queue<QueueEntry>>) {
         wake_all(&self.queue, queue, |queue| -> Option<Waiter> {
-            let is_reader = queue.first().is_some_and(|turn| turn.access == Access::Read);
+            let is_reader = queue.first().is_some_and(|entry| entry.access == Access::Read);
             let join = |state| (state & WRITER == 0 && state >= READER).then_some(state + READER);
             let joined = is_reader
                 && self.state.fetch_update(Ordering::Acquire, Ordering::Relaxed, join).is_ok();
-            let waiter = if joined { queue.grant(|turn| turn.owns = true) } else { None };
+            let waiter = if joined { queue.grant(|entry| entry.owns = true) } else { None };
             if queue.is_empty() {
                 self.state.fetch_and(!QUEUED, Ordering::Relaxed);
             }

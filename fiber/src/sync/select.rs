@@ -105,17 +105,17 @@ fn attempt_one(operations: &mut [&mut dyn Operation], start: usize) -> Option<us
 
 fn wait_for_one(
     operations: &mut [&mut dyn Operation],
-    wait_limit: impl FnOnce() -> WaitLimit,
+    limit: impl FnOnce() -> WaitLimit,
 ) -> Result<usize, WaitError> {
     let start = rotation(operations.len());
     if let Some(index) = attempt_one(operations, start) {
         return Ok(index);
     }
-    let wait_limit = wait_limit();
+    let limit = limit();
     loop {
         let ticket = Ticket::contested();
         let mut enqueued = 0;
-        let wake = ticket.wait(Reason::one_of(operations.len()), wait_limit, || {
+        let wake = ticket.wait(Reason::one_of(operations.len()), limit, || {
             operations.iter().enumerate().all(|(index, operation)| {
                 enqueued = index + 1;
                 // SAFETY: operations and ticket stay in place until the withdrawal below.

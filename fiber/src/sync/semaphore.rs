@@ -201,15 +201,15 @@ impl Semaphore {
     }
 
     #[inline]
-    fn take(&self, permits: usize, wait_limit: WaitLimit) -> Result<(), WaitError> {
+    fn take(&self, permits: usize, limit: WaitLimit) -> Result<(), WaitError> {
         match self.try_take(permits) {
             true => Ok(()),
-            false => self.take_contended(permits, wait_limit),
+            false => self.take_contended(permits, limit),
         }
     }
 
     #[cold]
-    fn take_contended(&self, permits: usize, wait_limit: WaitLimit) -> Result<(), WaitError> {
+    fn take_contended(&self, permits: usize, limit: WaitLimit) -> Result<(), WaitError> {
         let queue = self.queue.lock();
         while self.state.load(Ordering::Relaxed) & QUEUED == 0 {
             if self.try_take(permits) {
@@ -221,14 +221,8 @@ impl Semaphore {
             }
         }
         let reason = Reason::new(WaitKind::Semaphore, self);
-        match wait(
-            &self.queue,
-            queue,
-            |queue| queue,
-            (End::Back, permits),
-            (reason, wait_limit),
-            || (),
-        ) {
+        match wait(&self.queue, queue, |queue| queue, (End::Back, permits), (reason, limit), || ())
+        {
             Ok(_) => Ok(()),
             Err(withdrawn) => {
                 // The next waiters may want fewer permits.

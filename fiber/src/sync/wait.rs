@@ -154,12 +154,12 @@ impl Ticket {
     pub(super) fn wait(
         &self,
         reason: Reason,
-        wait_limit: WaitLimit,
+        limit: WaitLimit,
         enqueue: impl FnOnce() -> bool,
     ) -> Wake {
         with_current(|current| match current {
             Some(current) if current.may_suspend() => {
-                let wait = match wait_limit.is_interruptible {
+                let wait = match limit.is_interruptible {
                     true => current.begin_interruptible_wait(reason.kind, reason.detail),
                     false => current.begin_wait(reason.kind, reason.detail),
                 };
@@ -168,9 +168,9 @@ impl Ticket {
                     self.is_woken.set(wait.abandon());
                     return Wake::Ready;
                 }
-                let wake = match wait_limit.is_interruptible {
-                    true => wait.block_interruptible(wait_limit.deadline),
-                    false => wait.block(wait_limit.deadline),
+                let wake = match limit.is_interruptible {
+                    true => wait.block_interruptible(limit.deadline),
+                    false => wait.block(limit.deadline),
                 };
                 // Only the granter wakes with `Ready`.
                 self.is_woken.set(wake == Wake::Ready);
@@ -179,7 +179,7 @@ impl Ticket {
             _ => {
                 self.set_waiter(Waiter::Thread(Sleeper::new(&self.state)));
                 self.is_woken.set(true);
-                match !enqueue() || sleep(&self.state, WAITING, wait_limit.deadline) {
+                match !enqueue() || sleep(&self.state, WAITING, limit.deadline) {
                     true => Wake::Ready,
                     false => Wake::TimedOut,
                 }
@@ -421,13 +421,13 @@ pub(super) fn wait<'a, S, P>(
     mut guard: SpinGuard<'a, S>,
     queue: impl for<'s> Fn(&'s mut S) -> &'s mut Queue<P>,
     place: (End, P),
-    (reason, wait_limit): (Reason, WaitLimit),
+    (reason, limit): (Reason, WaitLimit),
     after_push: impl FnOnce(),
 ) -> Result<P, Withdrawn<'a, S, P>> {
     let (end, payload) = place;
     let node = Node::new(payload);
     let ticket = Ticket::new();
-    let wake = ticket.wait(reason, wait_limit, || {
+    let wake = ticket.wait(reason, limit, || {
         // SAFETY: both stay untouched in this frame until the grant or the removal.
         unsafe { queue(&mut guard).push(end, &node, &ticket, 0) };
         drop(guard);

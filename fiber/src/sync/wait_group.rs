@@ -88,7 +88,7 @@ impl WaitGroup {
 }
 
 impl Inner {
-    fn wait(&self, wait_limit: WaitLimit) -> Result<(), WaitError> {
+    fn wait(&self, limit: WaitLimit) -> Result<(), WaitError> {
         let mut state = self.state.lock();
         if self.tasks.load(Ordering::Acquire) == 0 {
             return Ok(());
@@ -97,7 +97,7 @@ impl Inner {
         state.count += 1;
         let reason = Reason::new(WaitKind::WaitGroup, self);
         let place = (End::Back, number);
-        wait(&self.state, state, |state| &mut state.queue, place, (reason, wait_limit), || ())
+        wait(&self.state, state, |state| &mut state.queue, place, (reason, limit), || ())
             .map(|_| ())
             .map_err(|withdrawn| withdrawn.error)
     }

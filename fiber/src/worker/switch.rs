@@ -16,8 +16,8 @@ use core::ptr;
 use core::sync::atomic::Ordering;
 
 pub(super) struct SwitchState {
-    /// A fiber that has left the queue and that only the loop can run.
-    pub(super) due: Cell<Option<Runnable>>,
+    /// A fiber that `next_if` has popped and left for the loop to run.
+    pub(super) deferred: Cell<Option<Runnable>>,
     /// Turns until the next poll.
     pub(super) runs_left: Cell<u32>,
     thread: Cell<Thread>,
@@ -37,7 +37,7 @@ struct Thread {
 impl SwitchState {
     pub(super) fn new() -> Self {
         Self {
-            due: Cell::new(None),
+            deferred: Cell::new(None),
             runs_left: Cell::new(0),
             malloc_cache: Cell::new(None),
             thread: Cell::new(Thread {
@@ -58,7 +58,7 @@ impl SwitchState {
             pthread: unsafe { libc::pthread_self() },
             // SAFETY: only asks for the address.
             errno: unsafe { libc::__errno_location() },
-            current: context::place_of_current(),
+            current: context::current_slot(),
         });
     }
 }
@@ -81,7 +81,7 @@ impl Carrier for Worker {
         if self.has_many_ready() {
             self.prefetch_next();
         }
-        if !ptr::eq(fiber.passing.worker.get(), self) {
+        if !ptr::eq(fiber.switch.worker.get(), self) {
             self.adopt(fiber);
         }
         self.switches.store(self.switches.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
@@ -90,12 +90,12 @@ impl Carrier for Worker {
         fiber.thread_state.install();
         // SAFETY: access to the fiber is exclusive, and the two words are this thread's.
         unsafe {
-            if let Some(tls) = &(*fiber.body.get()).tls {
+            if let Some(tls) = &(*fiber.memory.get()).tls {
                 return use_thread_pointer(tls.thread_pointer());
             }
             let thread = self.switch.thread.get();
             *thread.current = fiber.as_ptr();
-            *thread.errno = fiber.passing.errno.get();
+            *thread.errno = fiber.switch.errno.get();
             use_thread_pointer(thread.pointer);
         }
     }
@@ -105,9 +105,9 @@ impl Carrier for Worker {
         // SAFETY: an entered fiber has a coroutine. Exclusive access returns with the suspension.
         unsafe {
             let last =
-                Runnable::new((*fiber.body.get()).coroutine.unwrap_unchecked().resume().as_ref());
+                Runnable::new((*fiber.memory.get()).coroutine.unwrap_unchecked().resume().as_ref());
             if last.tls == Tls::Shared {
-                last.passing.errno.set(*self.switch.thread.get().errno);
+                last.switch.errno.set(*self.switch.thread.get().errno);
             }
             last.thread_state.remove();
             last
@@ -116,9 +116,9 @@ impl Carrier for Worker {
 
     #[inline(always)]
     fn pick_next(&self, last: &Runnable) -> Option<Runnable> {
-        match last.passing.suspend.get() {
+        match last.switch.suspend.get() {
             Suspend::Yield | Suspend::Wait { .. } => {
-                self.next_if(|_, body| body.coroutine.is_some())
+                self.next_if(|_, memory| memory.coroutine.is_some())
             }
             _ => None,
         }
@@ -136,7 +136,7 @@ impl Carrier for Worker {
 
     #[inline(always)]
     fn release(&self, fiber: Runnable) {
-        match fiber.passing.suspend.get() {
+        match fiber.switch.suspend.get() {
             // SAFETY: on the worker's thread.
             Suspend::Yield => unsafe { self.push_local(fiber) },
             Suspend::Wait { deadline } => self.park(fiber, deadline),
@@ -153,7 +153,7 @@ impl Worker {
     #[inline(always)]
     pub(crate) unsafe fn of_running(fiber: &Inner) -> &Self {
         // SAFETY: a fiber that runs has a worker, which its scheduler keeps.
-        unsafe { &*fiber.passing.worker.get() }
+        unsafe { &*fiber.switch.worker.get() }
     }
 
     /// Runs a fiber and its successors until the loop must run.
@@ -162,7 +162,7 @@ impl Worker {
     #[inline(always)]
     pub(super) fn run_fiber(&self, fiber: Runnable) {
         // SAFETY: access to the fiber is exclusive.
-        if unsafe { (*fiber.body.get()).coroutine.is_none() } {
+        if unsafe { (*fiber.memory.get()).coroutine.is_none() } {
             self.start(&fiber);
         }
         chain::run(self, fiber);
@@ -171,7 +171,7 @@ impl Worker {
     /// The rare cases of `release`. Apart, so that the common ones take no jump table.
     #[inline(never)]
     fn release_in_loop(&self, fiber: Runnable) {
-        match fiber.passing.suspend.get() {
+        match fiber.switch.suspend.get() {
             Suspend::End => self.finish(fiber),
             Suspend::Dedicate => crate::dedicated::pass(fiber),
             _ => self.preempt(fiber),
@@ -181,13 +181,13 @@ impl Worker {
     /// Becomes the home of a fiber that is new or comes from another worker.
     #[inline(always)]
     fn adopt(&self, fiber: &Runnable) {
-        fiber.passing.worker.set(self);
+        fiber.switch.worker.set(self);
         fiber.carrier.set(self.switch.thread.get().pthread);
         fiber.home.store(self.index, Ordering::Relaxed);
         // SAFETY: access to the fiber is exclusive, and every other worker adopts it first.
         unsafe {
             if let (Some(cache), Some(tls)) =
-                (self.switch.malloc_cache.get(), &(*fiber.body.get()).tls)
+                (self.switch.malloc_cache.get(), &(*fiber.memory.get()).tls)
             {
                 cache.lend_to(tls);
             }
@@ -205,10 +205,10 @@ impl Worker {
         let next = self.next_local()?;
         runs_left.set(runs_left.get() - 1);
         // SAFETY: access to the fiber is exclusive.
-        if fit(&next, unsafe { &*next.body.get() }) {
+        if fit(&next, unsafe { &*next.memory.get() }) {
             return Some(next);
         }
-        self.switch.due.set(Some(next));
+        self.switch.deferred.set(Some(next));
         None
     }
 
@@ -221,20 +221,20 @@ impl Worker {
     pub(crate) unsafe fn reuse_stack(ended: &Inner) -> Option<&Inner> {
         // SAFETY: by the contract.
         let worker = unsafe { Self::of_running(ended) };
-        let next = worker.next_if(|next, body| {
-            body.coroutine.is_none()
+        let next = worker.next_if(|next, memory| {
+            memory.coroutine.is_none()
                 && next.tls == ended.tls
                 && next.stack_bytes == ended.stack_bytes
         })?;
         // SAFETY: access to both fibers is exclusive, on the worker's thread.
         unsafe {
-            let body = core::mem::take(&mut *ended.body.get());
+            let memory = core::mem::take(&mut *ended.memory.get());
             worker.owned(|owned| {
-                body.stack.iter().for_each(|stack| owned.stacks.note_use(stack));
-                body.tls.iter().for_each(|tls| owned.blocks.renew(tls));
+                memory.stack.iter().for_each(|stack| owned.stacks.note_use(stack));
+                memory.tls.iter().for_each(|tls| owned.blocks.renew(tls));
             });
             ended.thread_state.remove();
-            next.take_body(body);
+            next.set_memory(memory);
             worker.enter(&next);
             next.begin_thread();
             worker.finish(Runnable::new(ended));

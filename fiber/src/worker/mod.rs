@@ -1,0 +1,271 @@
+//! A worker: one thread that runs fibers. Start reading at [`Worker::run`].
+//!
+//! The loop takes a ready fiber and gives it a *turn*, which lasts until the fiber yields, waits or
+//! ends. Every [`RUNS_BETWEEN_POLLS`] turns it *polls* its driver (epoll) and its timers. With no
+//! ready fiber it steals, then spins, then sleeps. A *searcher* is a worker woken to find work.
+//!
+//! | To change | Edit |
+//! |---|---|
+//! | which fiber runs next; stealing | `queues.rs`; the lock-free queue is `../queue.rs` |
+//! | which worker gets a new or woken fiber | `spawn` and `make_runnable` in `../scheduler.rs` |
+//! | the switch | `chain.rs` (order), `switch.rs` (steps), `../coroutine.rs` (stack) |
+//! | how a fiber starts, parks and ends | `lifecycle.rs` |
+//! | when a long turn ends | `budget.rs` |
+//! | spinning, sleeping and waking | `idle.rs`, `sleep.rs` |
+//!
+//! # A wait, step by step
+//! 1. The fiber calls `begin_wait`, publishes a waker and calls `Inner::suspend`.
+//! 2. `resume` returns in `chain::run`, which enters the next fiber and then parks this one.
+//! 3. Any thread calls `Waker::wake`. `make_runnable` then calls `push_local` or `push_remote`.
+//! 4. A worker pops the fiber and resumes it, and `suspend` returns.
+//!
+//! # Rules
+//! - *The worker's thread* means its loop and the fiber that it runs. Other threads use only the
+//!   atomics, the locked fields and the stealing end of `queue`.
+//! - Do not use a fiber after giving up its [`Runnable`]: it may already run elsewhere.
+//! - During a switch, use no thread-local and no hooked call, and allocate from [`crate::heap`].
+//!
+//! Check a change with `cargo test -p squall-fiber`, `make models` and `make instructions`.
+
+mod budget;
+mod chain;
+mod idle;
+mod lifecycle;
+mod queues;
+mod sleep;
+mod switch;
+
+pub(crate) use sleep::Sleepers;
+
+use crate::arch;
+use crate::context;
+use crate::driver::{Driver, Unpark};
+use crate::fiber::{AbortOnUnwind, Inner, Runnable, Wake, Waker};
+use crate::heap::{self, Queue};
+use crate::lock::Lock;
+use crate::metrics::WorkerStats;
+use crate::overflow::AlternateStack;
+use crate::probe;
+use crate::queue::{QueuePosition, StealQueue};
+use crate::reference::FreeFiber;
+use crate::scheduler::Shared;
+use crate::stack::StackCache;
+use crate::sys;
+use crate::timer::Timers;
+use crate::tls::TlsCache;
+use crate::watchdog;
+use budget::Budget;
+use core::cell::UnsafeCell;
+use core::ops::Range;
+use core::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
+use idle::Spin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use switch::SwitchState;
+
+/// Turns between two polls, so that ready fibers cannot starve I/O, timers or the injection queue.
+const RUNS_BETWEEN_POLLS: u32 = 61;
+
+/// State of the worker's thread alone.
+struct Owned {
+    /// Ready fibers that cannot be stolen, each with the tail of `queue` when it was added.
+    pinned: Queue<(QueuePosition, Runnable)>,
+    stacks: StackCache,
+    blocks: TlsCache,
+    ids: Range<u64>,
+    free_fibers: heap::Vec<FreeFiber>,
+}
+
+pub(crate) struct Worker {
+    pub(crate) index: usize,
+    owned: UnsafeCell<Owned>,
+    switch: SwitchState,
+    budget: Budget,
+    /// Ready fibers that any worker may run.
+    queue: StealQueue<Inner>,
+    /// Locked, because the thread that ends a wait cancels its timer.
+    pub(crate) timers: Lock<Timers<Waker>>,
+    driver: UnsafeCell<Box<dyn Driver>>,
+    /// Caches [`Driver::picks`]: true in a simulation.
+    driver_picks: bool,
+    /// The scheduler has other workers.
+    has_others: bool,
+    pub(crate) unparker: Arc<dyn Unpark>,
+    /// Ready fibers from other threads. The loop moves them to `queue` or `pinned`.
+    inbox: Lock<Queue<Runnable>>,
+    /// Threads inside `push_remote`. The worker, and so its scheduler, outlives them.
+    pushers: AtomicUsize,
+    inbox_len: AtomicUsize,
+    pub(crate) switches: AtomicU64,
+    pub(crate) parks: AtomicU64,
+    pub(crate) steals: AtomicU64,
+    pub(crate) stats: WorkerStats,
+    /// Kernel id of the worker's thread; 0 outside `run`.
+    thread_id: AtomicI32,
+}
+
+// SAFETY: only the worker's thread uses `owned`, `switch`, `budget` and `driver`.
+unsafe impl Sync for Worker {}
+// SAFETY: no field is bound to the thread that built the worker.
+unsafe impl Send for Worker {}
+
+impl Worker {
+    pub(crate) fn new(index: usize, has_others: bool, driver: Box<dyn Driver>) -> Self {
+        Self {
+            index,
+            owned: UnsafeCell::new(Owned {
+                pinned: Queue::new(),
+                stacks: StackCache::new(),
+                blocks: TlsCache::new(),
+                ids: 0..0,
+                free_fibers: heap::vec(),
+            }),
+            switch: SwitchState::new(),
+            budget: Budget::new(),
+            queue: StealQueue::new(has_others),
+            timers: Lock::new(Timers::new()),
+            unparker: driver.unparker(),
+            driver_picks: driver.picks(),
+            has_others,
+            driver: UnsafeCell::new(driver),
+            inbox: Lock::new(Queue::new()),
+            pushers: AtomicUsize::new(0),
+            inbox_len: AtomicUsize::new(0),
+            switches: AtomicU64::new(0),
+            parks: AtomicU64::new(0),
+            steals: AtomicU64::new(0),
+            stats: WorkerStats::default(),
+            thread_id: AtomicI32::new(0),
+        }
+    }
+
+    /// # Safety
+    /// Called on the worker's thread. `f` neither switches fibers nor calls this again.
+    #[inline(always)]
+    unsafe fn owned<R>(&self, f: impl FnOnce(&mut Owned) -> R) -> R {
+        // SAFETY: one thread, no re-entry: the only reference.
+        f(unsafe { &mut *self.owned.get() })
+    }
+
+    /// # Safety
+    /// Called by a fiber on this worker. The loop borrows the driver mutably only between fibers.
+    pub(crate) unsafe fn driver(&self) -> &dyn Driver {
+        // SAFETY: see above.
+        unsafe { &**self.driver.get() }
+    }
+
+    /// Ends the worker's sleep. A worker that is awake checks its inbox before it sleeps.
+    pub(crate) fn unpark(&self, shared: &Shared) {
+        if shared.sleepers.claim(self.index) {
+            self.unparker.unpark();
+        }
+    }
+
+    /// Runs fibers on the calling thread until the scheduler stops and the last fiber has ended.
+    pub(crate) fn run(&self, shared: &Arc<Shared>) {
+        // Without their worker, its fibers and their joiners would wait forever.
+        let _guard = AbortOnUnwind("a worker panicked");
+        let _alternate_stack = AlternateStack::install();
+        probe::unblock_signal();
+        self.thread_id.store(sys::thread_id(), Ordering::SeqCst);
+        let float_control = arch::float_control();
+        arch::set_float_control(arch::FLOAT_CONTROL_DEFAULT);
+        watchdog::worker_woke();
+        context::set_worker(Arc::as_ptr(shared), self);
+        self.switch.begin();
+        let runs_left = &self.switch.runs_left;
+        let mut spin = Spin::new();
+        // The worker was woken to search for work.
+        let mut searching = false;
+        loop {
+            if runs_left.get() == 0 {
+                self.collect_work(shared);
+            }
+            self.drain_inbox();
+            let next = self.switch.deferred.take().or_else(|| {
+                runs_left.set(runs_left.get() - 1);
+                self.next(shared)
+            });
+            if searching {
+                searching = false;
+                shared.sleepers.end_search();
+                // No other worker was woken during the search, and work may remain.
+                if next.is_some() && (shared.has_injected() || self.stealable_len() > 0) {
+                    shared.wake_searcher();
+                }
+            }
+            match next {
+                Some(fiber) => self.run_fiber(fiber),
+                None if shared.is_finished() => {
+                    // The other workers may have checked before the last fiber ended.
+                    shared.unpark_all();
+                    break;
+                }
+                None => {
+                    searching = self.idle(shared, &mut spin);
+                    runs_left.set(RUNS_BETWEEN_POLLS - 1);
+                }
+            }
+        }
+        while self.pushers.load(Ordering::Acquire) != 0 {
+            sys::yield_thread();
+        }
+        // SAFETY: on the worker's thread, and no fiber runs any more.
+        unsafe {
+            (*self.driver.get()).close();
+            self.owned(|owned| {
+                owned.stacks = StackCache::new();
+                owned.blocks = TlsCache::new();
+            });
+        }
+        context::set_worker(core::ptr::null(), core::ptr::null());
+        arch::set_float_control(float_control);
+        self.thread_id.store(0, Ordering::SeqCst);
+    }
+
+    /// Queues the fibers that events, timers and other threads have made ready.
+    fn collect_work(&self, shared: &Shared) {
+        self.switch.runs_left.set(RUNS_BETWEEN_POLLS);
+        self.poll(Some(Duration::ZERO));
+        // SAFETY: on the worker's thread.
+        unsafe { shared.take_injected(self) };
+        if shared.has_injected() {
+            shared.wake_searcher();
+        }
+        shared.wake_thief_for(self);
+    }
+
+    pub(crate) fn thread_id(&self) -> i32 {
+        self.thread_id.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn is_awake(&self, shared: &Shared) -> bool {
+        self.thread_id() != 0 && !shared.sleepers.is_sleeping(self.index)
+    }
+
+    /// Polls the driver, then fires the expired timers.
+    fn poll(&self, timeout: Option<Duration>) {
+        // SAFETY: on the worker's thread, and no fiber runs while the loop is here.
+        let driver = unsafe { &mut *self.driver.get() };
+        if timeout != Some(Duration::ZERO) || driver.has_events() {
+            driver.poll(timeout);
+        }
+        // SAFETY: on the worker's thread.
+        self.stats.refresh(unsafe { self.owned(|owned| owned.pinned.len()) });
+        if self.timers.lock().next_deadline().is_none() {
+            return;
+        }
+        let now = self.now();
+        loop {
+            // Outside the lock: waking cancels the fiber's timer, which needs it.
+            let expired = self.timers.lock().pop_expired(now);
+            let Some(waker) = expired else { break };
+            waker.wake(Wake::TimedOut);
+        }
+    }
+
+    fn now(&self) -> Instant {
+        // SAFETY: on the worker's thread, in its loop.
+        unsafe { (*self.driver.get()).now() }
+    }
+}
