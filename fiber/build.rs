@@ -8,16 +8,16 @@ fn main() {
         || !["x86_64", "aarch64"].contains(&&*target("ARCH"))
     {
         println!(
-            "cargo::error=Squall cannot run on {}: fibers get their thread-locals from glibc's dynamic \
-             linker. Build for x86_64-unknown-linux-gnu or aarch64-unknown-linux-gnu.",
+            "cargo::error=Squall cannot run on {}: fibers get their thread-locals from glibc's \
+             dynamic linker. Build for x86_64-unknown-linux-gnu or aarch64-unknown-linux-gnu.",
             std::env::var("TARGET").unwrap_or_default()
         );
     } else if std::env::var("CARGO_ENCODED_RUSTFLAGS")
         .is_ok_and(|flags| flags.contains("+crt-static"))
     {
         println!(
-            "cargo::error=Squall cannot be linked statically: its hooks and thread-locals need the dynamic \
-             linker. Remove `-C target-feature=+crt-static`."
+            "cargo::error=Squall cannot be linked statically: its hooks and thread-locals need \
+             the dynamic linker. Remove `-C target-feature=+crt-static`."
         );
     }
 }

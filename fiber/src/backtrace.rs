@@ -9,7 +9,6 @@
 use crate::arch;
 use crate::unwind::{Step, UnwindRegisters, Unwinder};
 use core::fmt;
-use core::mem::offset_of;
 use core::ops::Range;
 use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
 use std::collections::HashMap;
@@ -21,25 +20,18 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, Default)]
 pub(crate) struct UnwindInfo {
     /// 0 while the fiber runs, and before and after its life.
-    sp: AtomicUsize,
-    pc: AtomicUsize,
-    fp: AtomicUsize,
+    pub(crate) sp: AtomicUsize,
+    pub(crate) pc: AtomicUsize,
+    pub(crate) fp: AtomicUsize,
     /// How often the fiber was resumed.
-    runs: AtomicU64,
+    pub(crate) runs: AtomicU64,
     /// The highest address of its stack, exclusive; 0 before the start.
-    stack_top: AtomicUsize,
+    pub(crate) stack_top: AtomicUsize,
     /// When its last wait began, on its worker's coarse clock.
-    since_ms: AtomicU64,
+    pub(crate) since_ms: AtomicU64,
 }
 
 impl UnwindInfo {
-    pub(crate) const SP_OFFSET: usize = offset_of!(UnwindInfo, sp);
-    pub(crate) const PC_OFFSET: usize = offset_of!(UnwindInfo, pc);
-    pub(crate) const FP_OFFSET: usize = offset_of!(UnwindInfo, fp);
-    pub(crate) const RUNS_OFFSET: usize = offset_of!(UnwindInfo, runs);
-    pub(crate) const STACK_TOP_OFFSET: usize = offset_of!(UnwindInfo, stack_top);
-    pub(crate) const SINCE_OFFSET: usize = offset_of!(UnwindInfo, since_ms);
-
     pub(crate) fn prepared(&self, stack_top: usize) {
         self.stack_top.store(stack_top, Ordering::Relaxed);
     }
@@ -204,19 +196,15 @@ pub struct Backtrace {
 impl Backtrace {
     /// `interrupted`: the chain starts where a signal arrived, not at a call.
     pub(crate) fn new(chain: &Chain, interrupted: bool) -> Self {
-        Self { interrupted, ..Self::of(chain, INNERMOST, OUTERMOST) }
+        Self { interrupted, ..Self::shortened(chain, INNERMOST, OUTERMOST) }
     }
 
     /// Keeps only the ends of a chain that a signal handler has captured.
     pub(crate) fn shortened(chain: &Chain, innermost: usize, outermost: usize) -> Self {
-        Self { interrupted: true, ..Self::of(chain, innermost, outermost) }
-    }
-
-    fn of(chain: &Chain, innermost: usize, outermost: usize) -> Self {
         let innermost: Vec<usize> = chain.innermost(innermost).collect();
         let outermost: Vec<usize> = chain.outermost(innermost.len(), outermost).collect();
         let omitted = chain.count() - innermost.len() - outermost.len();
-        Self { innermost, outermost, omitted, complete: chain.complete, interrupted: false }
+        Self { innermost, outermost, omitted, complete: chain.complete, interrupted: true }
     }
 
     /// Whether it reaches the spawned function.
@@ -305,30 +293,22 @@ pub struct Frame {
 
 impl Frame {
     /// Checks the source file too: release builds lack the full names of inlined functions.
+    fn is_of_crate(&self, name: &str) -> bool {
+        let own = Path::new(file!()).ancestors().nth(2).expect("this file is in a crate's src/");
+        let folder = if name == "fiber" { own.to_owned() } else { own.with_file_name(name) };
+        let sources = folder.join("src");
+        let function = self.function.as_deref().unwrap_or_default().trim_start_matches('<');
+        self.file.iter().flat_map(|file| file.ancestors()).any(|path| path.ends_with(&sources))
+            || function.starts_with(&format!("squall_{name}::"))
+    }
+
     fn is_of_runtime(&self) -> bool {
-        let sources = Path::new(file!()).parent().expect("a source file is in a folder");
-        let in_sources = |file: &PathBuf| file.ancestors().any(|folder| folder.ends_with(sources));
-        self.file.as_ref().is_some_and(in_sources)
-            || self.name_starts_with(&["squall_fiber::", "squall_fiber_root"])
+        self.is_of_crate("fiber")
+            || self.function.as_deref().is_some_and(|name| name.starts_with("squall_fiber_root"))
     }
 
     fn is_of_hooks(&self) -> bool {
-        let own = Path::new(file!())
-            .ancestors()
-            .nth(2)
-            .expect("a source file is in the folder of a crate");
-        let in_crate = |file: &PathBuf, name| {
-            let sources = own.with_file_name(name).join("src");
-            file.ancestors().any(|folder| folder.ends_with(&sources))
-        };
-        self.file.as_ref().is_some_and(|file| in_crate(file, "hook") || in_crate(file, "iomanager"))
-            || self.name_starts_with(&["squall_hook::", "squall_iomanager::"])
-    }
-
-    /// For programs without line tables.
-    fn name_starts_with(&self, prefixes: &[&str]) -> bool {
-        let name = self.function.as_deref().unwrap_or_default().trim_start_matches('<');
-        prefixes.iter().any(|prefix| name.starts_with(prefix))
+        self.is_of_crate("hook") || self.is_of_crate("iomanager")
     }
 
     fn is_of_std(&self) -> bool {

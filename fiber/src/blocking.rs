@@ -5,13 +5,12 @@
 //! calls returns for a while, the watchdog doubles its threads: the calls may wait for a queued
 //! one.
 
-use crate::arch;
 use crate::context::with_current;
 use crate::fiber::{WaitKind, Wake, Waker};
 use crate::heap::Queue;
 use crate::lock::{Guard, Lock};
 use crate::metrics::BlockingMetrics;
-use crate::sys;
+use crate::{arch, sys};
 use core::panic::AssertUnwindSafe;
 use core::sync::atomic::{AtomicU32, Ordering};
 use std::panic::{catch_unwind, resume_unwind};

@@ -3,9 +3,8 @@
 use crate::context::with_current;
 use crate::fiber::{WaitKind, Wake, Waker};
 use crate::future::wake_task;
-use crate::heap;
 use crate::lock::Lock;
-use crate::sys;
+use crate::{heap, sys};
 use core::sync::atomic::{AtomicU32, Ordering};
 use core::task;
 

@@ -17,7 +17,8 @@ use core::sync::atomic::{AtomicBool, Ordering};
 thread_local! {
     static CURRENT: Cell<*const Inner> = const { Cell::new(ptr::null()) };
     /// Set on worker threads; in a private-TLS fiber it is never set.
-    static WORKER: Cell<(*const Shared, *const Worker)> = const { Cell::new((ptr::null(), ptr::null())) };
+    static WORKER: Cell<(*const Shared, *const Worker)> =
+        const { Cell::new((ptr::null(), ptr::null())) };
 }
 
 static IS_FORKED_CHILD: AtomicBool = AtomicBool::new(false);

@@ -1,7 +1,6 @@
 //! A static table of addresses and field offsets for `tools/gdb/squall.py`, which then finds the
 //! fibers of a process or core file by symbols alone. [`Table::magic`] versions the layout.
 
-use crate::backtrace::UnwindInfo;
 use crate::fiber::{Inner, WaitKind};
 use crate::heap;
 use crate::lock::Lock;
@@ -107,33 +106,22 @@ static SQUALL_DEBUGGER: Table = Table {
     fiber_home: offset_of!(Inner, home),
     fiber_stack_bytes: offset_of!(Inner, stack_bytes),
     fiber_guard_end: offset_of!(Inner, guard_end),
-    fiber_stack_top: offset_of!(Inner, trace) + UnwindInfo::STACK_TOP_OFFSET,
-    fiber_sp: offset_of!(Inner, trace) + UnwindInfo::SP_OFFSET,
-    fiber_pc: offset_of!(Inner, trace) + UnwindInfo::PC_OFFSET,
-    fiber_fp: offset_of!(Inner, trace) + UnwindInfo::FP_OFFSET,
-    fiber_runs: offset_of!(Inner, trace) + UnwindInfo::RUNS_OFFSET,
-    fiber_since_ms: offset_of!(Inner, trace) + UnwindInfo::SINCE_OFFSET,
+    fiber_stack_top: offset_of!(Inner, trace.stack_top),
+    fiber_sp: offset_of!(Inner, trace.sp),
+    fiber_pc: offset_of!(Inner, trace.pc),
+    fiber_fp: offset_of!(Inner, trace.fp),
+    fiber_runs: offset_of!(Inner, trace.runs),
+    fiber_since_ms: offset_of!(Inner, trace.since_ms),
     fiber_state: offset_of!(Inner, state) + State::WORD_OFFSET,
-    fiber_wait_kind: Inner::WAIT_KIND_OFFSET,
-    fiber_wait_detail: Inner::WAIT_DETAIL_OFFSET,
+    fiber_wait_kind: offset_of!(Inner, wait_kind),
+    fiber_wait_detail: offset_of!(Inner, wait_detail),
     wait_kinds: wait_kinds(),
 };
 
 const fn wait_kinds() -> [u8; 256] {
     let mut names = [0; 256];
-    let mut length = 0;
-    let mut kind = 0;
-    while kind < WaitKind::NAMES.len() {
-        let name = WaitKind::NAMES[kind].as_bytes();
-        let mut at = 0;
-        while at < name.len() {
-            names[length + at] = name[at];
-            at += 1;
-        }
-        names[length + at] = b' ';
-        length += at + 1;
-        kind += 1;
-    }
+    let list = WaitKind::NAME_LIST.as_bytes();
+    names.split_at_mut(list.len()).0.copy_from_slice(list);
     names
 }
 
@@ -143,7 +131,7 @@ mod tests {
 
     #[test]
     fn kinds_of_waits_are_in_the_order_of_their_numbers() {
-        for (number, kind) in WaitKind::ALL.into_iter().enumerate() {
+        for (number, kind) in WaitKind::ALL.iter().copied().enumerate() {
             assert_eq!(kind as usize, number);
             assert!(!WaitKind::NAMES[number].contains(' '));
         }

@@ -2,15 +2,13 @@
 
 use crate::backtrace::{Backtrace, Names};
 use crate::blocking::run_blocking;
-use crate::context;
 use crate::fiber::{Inner, Tls, WaitKind};
-use crate::metrics;
 use crate::probe::{self, SampleResult};
 use crate::scheduler::Shared;
-use crate::watchdog;
+use crate::signal::set_handler;
+use crate::{context, metrics, watchdog};
 use core::ffi::c_int;
 use core::fmt;
-use core::mem::MaybeUninit;
 use core::sync::atomic::Ordering;
 use std::collections::HashMap;
 use std::io::{self, Write};
@@ -314,15 +312,9 @@ fn install_handler(signal: c_int) -> io::Result<()> {
     extern "C" fn on_signal(_: c_int) {
         watchdog::request_dump();
     }
-    // SAFETY: an all-zero sigaction is valid, and the handler has the signature of one without
-    // SA_SIGINFO.
-    let result = unsafe {
-        let mut action: libc::sigaction = MaybeUninit::zeroed().assume_init();
-        action.sa_sigaction = on_signal as *const () as usize;
-        action.sa_flags = libc::SA_ONSTACK | libc::SA_RESTART;
-        libc::sigaction(signal, &action, core::ptr::null_mut())
-    };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    // SAFETY: the handler is async-signal-safe and takes only the signal's number.
+    let is_set = unsafe { set_handler(signal, on_signal as *const (), libc::SA_RESTART) };
+    if is_set { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 pub(crate) fn install_from_env() {

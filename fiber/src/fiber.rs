@@ -10,13 +10,10 @@
 //! 4. `limits` and `locals` belong to the fiber itself.
 //! 5. `scheduler` is valid until the fiber has ended.
 
-use crate::arch;
 use crate::backtrace::UnwindInfo;
 use crate::completion::Completion;
-use crate::context;
 use crate::coroutine::{Coroutine, Yielder};
 use crate::dedicated::Dedicated;
-use crate::heap;
 use crate::interrupt::Limits;
 use crate::local::Locals;
 use crate::metrics::HookCounts;
@@ -31,6 +28,7 @@ use crate::thread_state::ThreadState;
 use crate::timer::TimerId;
 use crate::tls::{self, TlsBlock};
 use crate::worker::Worker;
+use crate::{arch, context, heap};
 use core::any::Any;
 use core::cell::{Cell, OnceCell, UnsafeCell};
 use core::ffi::{c_int, c_void};
@@ -70,85 +68,66 @@ pub enum Wake {
     Expired,
 }
 
-/// What a fiber waits for, as dumps and profiles show it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
-pub enum WaitKind {
-    /// Nothing: it runs or is about to.
-    None,
-    /// Time to pass.
-    Sleep,
-    /// `unpark`.
-    Park,
-    /// Another fiber to end.
-    Join,
-    /// A descriptor (the detail) to become readable.
-    Readable,
-    /// A descriptor (the detail) to become writable.
-    Writable,
-    /// One of several descriptors (the detail says how many).
-    Poll,
-    /// A futex word (the detail is its address).
-    Futex,
-    /// A call on the blocking pool.
-    Blocking,
-    /// A lock of `sync`. From here to `Receive`, the detail is the object's address.
-    Lock,
-    /// A condition variable to be notified.
-    Condvar,
-    /// Permits of a semaphore.
-    Semaphore,
-    /// The other parties of a barrier.
-    Barrier,
-    /// The tasks of a wait group to end.
-    WaitGroup,
-    /// An initialisation that another caller runs.
-    Once,
-    /// Free space in a channel.
-    Send,
-    /// A value from a channel.
-    Receive,
-    /// One of several channel operations (the detail says how many).
-    Select,
+macro_rules! wait_kinds {
+    ($($(#[$doc:meta])* $kind:ident = $name:literal,)*) => {
+        /// What a fiber waits for, as dumps and profiles show it.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        #[repr(u8)]
+        pub enum WaitKind {
+            $($(#[$doc])* $kind,)*
+        }
+
+        impl WaitKind {
+            pub(crate) const ALL: &[Self] = &[$(Self::$kind),*];
+            /// For gdb and profiles, indexed by discriminant.
+            pub(crate) const NAMES: &[&str] = &[$($name),*];
+            /// The same names, with a space after each.
+            pub(crate) const NAME_LIST: &str = concat!($($name, " "),*);
+        }
+    };
 }
 
-impl WaitKind {
-    pub(crate) const ALL: [Self; 18] = {
-        use WaitKind::*;
-        [
-            None, Sleep, Park, Join, Readable, Writable, Poll, Futex, Blocking, Lock, Condvar,
-            Semaphore, Barrier, WaitGroup, Once, Send, Receive, Select,
-        ]
-    };
-    /// For gdb and profiles, indexed by discriminant.
-    pub(crate) const NAMES: [&'static str; 18] = [
-        "runs",
-        "sleeps",
-        "parked",
-        "join",
-        "read",
-        "write",
-        "poll",
-        "futex",
-        "blocking-pool",
-        "lock",
-        "condvar",
-        "semaphore",
-        "barrier",
-        "wait-group",
-        "once",
-        "send",
-        "receive",
-        "select",
-    ];
-
-    fn from_u8(value: u8) -> Self {
-        Self::ALL.get(usize::from(value)).copied().unwrap_or(Self::None)
-    }
+wait_kinds! {
+    /// Nothing: it runs or is about to.
+    None = "runs",
+    /// Time to pass.
+    Sleep = "sleeps",
+    /// `unpark`.
+    Park = "parked",
+    /// Another fiber to end.
+    Join = "join",
+    /// A descriptor (the detail) to become readable.
+    Readable = "read",
+    /// A descriptor (the detail) to become writable.
+    Writable = "write",
+    /// One of several descriptors (the detail says how many).
+    Poll = "poll",
+    /// A futex word (the detail is its address).
+    Futex = "futex",
+    /// A call on the blocking pool.
+    Blocking = "blocking-pool",
+    /// A lock of `sync`. From here to `Receive`, the detail is the object's address.
+    Lock = "lock",
+    /// A condition variable to be notified.
+    Condvar = "condvar",
+    /// Permits of a semaphore.
+    Semaphore = "semaphore",
+    /// The other parties of a barrier.
+    Barrier = "barrier",
+    /// The tasks of a wait group to end.
+    WaitGroup = "wait-group",
+    /// An initialisation that another caller runs.
+    Once = "once",
+    /// Free space in a channel.
+    Send = "send",
+    /// A value from a channel.
+    Receive = "receive",
+    /// One of several channel operations (the detail says how many).
+    Select = "select",
 }
 
 /// What the worker must do with a fiber that suspends.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 #[repr(u8)]
 pub(crate) enum Suspend {
     /// Queue it behind the ready fibers.
@@ -160,6 +139,7 @@ pub(crate) enum Suspend {
     /// Pass it to its dedicated thread.
     Dedicate,
     /// Retire it: its stack is free.
+    #[default]
     End,
 }
 
@@ -172,6 +152,7 @@ pub(crate) struct FiberMemory {
 }
 
 /// Data that a fiber and its worker exchange in a switch. The side that leaves writes it.
+#[derive(Default)]
 pub(crate) struct SwitchData {
     /// The worker that runs the fiber, or ran it last.
     pub(crate) worker: Cell<*const Worker>,
@@ -193,10 +174,10 @@ pub(crate) struct Inner {
     pub(crate) tls: Tls,
     /// It stays on its home worker. Set by the fiber, read with exclusive access.
     pub(crate) pinned: Cell<bool>,
-    wait_kind: AtomicU8,
+    pub(crate) wait_kind: AtomicU8,
     pub(crate) home: AtomicUsize,
     scheduler: NonNull<Shared>,
-    wait_detail: AtomicU64,
+    pub(crate) wait_detail: AtomicU64,
     pub(crate) dedicated: Dedicated,
     // Used by a switch.
     pub(crate) trace: UnwindInfo,
@@ -246,9 +227,6 @@ pub(crate) struct NewFiber {
 }
 
 impl Inner {
-    pub(crate) const WAIT_KIND_OFFSET: usize = offset_of!(Inner, wait_kind);
-    pub(crate) const WAIT_DETAIL_OFFSET: usize = offset_of!(Inner, wait_detail);
-
     /// Creates a fiber with two references: the registry's and the spawner's.
     #[inline(always)]
     pub(crate) fn new(scheduler: &Shared, new: NewFiber) -> Self {
@@ -266,12 +244,7 @@ impl Inner {
             home: AtomicUsize::new(new.home),
             memory: UnsafeCell::default(),
             task: new.task,
-            switch: SwitchData {
-                worker: Cell::new(core::ptr::null()),
-                yielder: Cell::new(core::ptr::null()),
-                suspend: Cell::new(Suspend::End),
-                errno: Cell::new(0),
-            },
+            switch: SwitchData::default(),
             timer: UnsafeCell::new(None),
             completion: Completion::new(),
             guard_start: AtomicUsize::new(0),
@@ -303,7 +276,7 @@ impl Inner {
     /// The address is that of a fiber, which may have ended: its memory stays mapped.
     #[inline(always)]
     pub(crate) unsafe fn prefetch_memory(fiber: *const Inner) {
-        const SAVED_SP: usize = offset_of!(Inner, trace) + UnwindInfo::SP_OFFSET;
+        const SAVED_SP: usize = offset_of!(Inner, trace.sp);
         const THREAD_POINTER: usize = offset_of!(Inner, memory) + offset_of!(FiberMemory, tls);
         // SAFETY: the words lie in the fiber. Volatile, because another worker may run or reuse it;
         // a stale value only wastes a prefetch.
@@ -367,16 +340,11 @@ impl Inner {
         }
     }
 
-    /// Prevents all further wake-ups. Needs exclusive access and no timer.
-    pub(crate) fn invalidate_wakers(&self) {
-        self.state.invalidate_wakers();
-    }
-
     pub(crate) fn waits_for(&self) -> (WaitKind, u64) {
         if self.state.is_running() {
             return (WaitKind::None, 0);
         }
-        let kind = WaitKind::from_u8(self.wait_kind.load(Ordering::Relaxed));
+        let kind = WaitKind::ALL[usize::from(self.wait_kind.load(Ordering::Relaxed))];
         (kind, self.wait_detail.load(Ordering::Relaxed))
     }
 
@@ -526,13 +494,10 @@ impl Runnable {
         self.0.as_ptr()
     }
 
-    fn to_reference(&self) -> FiberRef {
-        // SAFETY: the registry's reference keeps it alive.
-        unsafe { FiberRef::from_borrowed(self.as_ptr()) }
-    }
-
     pub(crate) fn waker_of_current_wait(&self) -> Waker {
-        Waker { fiber: self.to_reference(), generation: self.state.generation() }
+        // SAFETY: the registry's reference keeps it alive.
+        let fiber = unsafe { FiberRef::from_borrowed(self.as_ptr()) };
+        Waker { fiber, generation: self.state.generation() }
     }
 
     /// Gives up exclusive access after [`Suspend::Wait`]. Returns it if the wait has already ended.
@@ -617,14 +582,7 @@ impl Fiber {
     }
 }
 
-impl fmt::Debug for Fiber {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Fiber")
-            .field("id", &self.id())
-            .field("name", &self.name())
-            .finish_non_exhaustive()
-    }
-}
+impl_debug!(Fiber, |this| id: this.id(), name: this.name());
 
 /// The running fiber, as hooks and synchronisation primitives see it.
 #[derive(Clone, Copy)]
@@ -634,11 +592,7 @@ pub struct Current<'a> {
     _not_send: PhantomData<*const ()>,
 }
 
-impl fmt::Debug for Current<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Current").field("id", &self.inner.id).finish_non_exhaustive()
-    }
-}
+impl_debug!(Current<'_>, |this| id: this.inner.id);
 
 impl<'a> Current<'a> {
     pub(crate) fn new(inner: &'a FiberRef) -> Self {

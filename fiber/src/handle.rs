@@ -8,7 +8,6 @@ use crate::scheduler;
 use crate::stack::STACK_BYTES_DEFAULT;
 use crate::task::Task;
 use core::any::Any;
-use core::fmt;
 use core::marker::PhantomData;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -29,16 +28,8 @@ pub struct Builder {
     pub(crate) extension: Option<&'static (dyn Any + Send + Sync)>,
 }
 
-impl fmt::Debug for Builder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Builder")
-            .field("name", &self.name.as_deref())
-            .field("stack_bytes", &self.stack_bytes)
-            .field("tls", &self.tls)
-            .field("worker", &self.worker)
-            .finish_non_exhaustive()
-    }
-}
+impl_debug!(Builder, |this|
+    name: this.name.as_deref(), stack_bytes: this.stack_bytes, tls: this.tls, worker: this.worker);
 
 impl Default for Builder {
     fn default() -> Self {
@@ -106,9 +97,6 @@ impl Builder {
         // SAFETY: the task was just made of `f`.
         unsafe { JoinHandle::new(fiber) }
     }
-}
-
-impl Builder {
     /// Like [`spawn_local`], with this builder's settings except the worker.
     ///
     /// # Panics
@@ -226,11 +214,7 @@ impl<T> Drop for JoinHandle<T> {
     }
 }
 
-impl<T> fmt::Debug for JoinHandle<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JoinHandle").field("fiber", &self.fiber).finish_non_exhaustive()
-    }
-}
+impl_debug!(<T> JoinHandle<T>, |this| fiber: this.fiber);
 
 impl<T> JoinHandle<T> {
     /// Waits for the fiber to end.
@@ -262,7 +246,8 @@ impl<T> JoinHandle<T> {
     /// Calls [`Fiber::cancel`]. Join the fiber to wait for its end.
     ///
     /// ```
-    /// let fiber = squall_fiber::spawn(|| squall_fiber::sleep(std::time::Duration::from_secs(3600)));
+    /// let hour = std::time::Duration::from_secs(3600);
+    /// let fiber = squall_fiber::spawn(move || squall_fiber::sleep(hour));
     /// fiber.cancel();
     /// fiber.join().unwrap(); // long before the hour is over
     /// ```

@@ -40,17 +40,6 @@ struct Restore<'a> {
     limits: Limits,
 }
 
-impl<'a> Restore<'a> {
-    fn after_change(current: Current<'a>, change: impl FnOnce(&mut Limits)) -> Self {
-        let inner = current.inner();
-        let limits = inner.limits.get();
-        let mut changed = limits;
-        change(&mut changed);
-        inner.limits.set(changed);
-        Self { inner, limits }
-    }
-}
-
 impl Drop for Restore<'_> {
     fn drop(&mut self) {
         self.inner.limits.set(self.limits);
@@ -81,15 +70,8 @@ impl Drop for Restore<'_> {
 pub fn with_deadline<T>(duration: Duration, f: impl FnOnce() -> T) -> T {
     // A deadline past the end of the clock never comes.
     let deadline = Instant::now().checked_add(duration);
-    with_limits(
-        |limits| {
-            limits.deadline = match (limits.deadline, deadline) {
-                (Some(outer), Some(inner)) => Some(outer.min(inner)),
-                (outer, inner) => outer.or(inner),
-            }
-        },
-        f,
-    )
+    let earliest = |outer: Limits| outer.deadline.into_iter().chain(deadline).min();
+    with_limits(|outer| Limits { deadline: earliest(outer), ..outer }, f)
 }
 
 /// Calls `f` with cancellation and outer deadlines disabled, so that cleanup code can still wait. A
@@ -110,12 +92,15 @@ pub fn with_deadline<T>(duration: Duration, f: impl FnOnce() -> T) -> T {
 /// # Blocking
 /// As `f` does.
 pub fn shield<T>(f: impl FnOnce() -> T) -> T {
-    with_limits(|limits| *limits = Limits { deadline: None, shielded: true }, f)
+    with_limits(|_| Limits { deadline: None, shielded: true }, f)
 }
 
-fn with_limits<T>(change: impl FnOnce(&mut Limits), f: impl FnOnce() -> T) -> T {
+fn with_limits<T>(change: impl FnOnce(Limits) -> Limits, f: impl FnOnce() -> T) -> T {
     with_current(|current| {
-        let _restore = current.map(|current| Restore::after_change(current, change));
+        let _restore = current.map(Current::inner).map(|inner| Restore {
+            inner,
+            limits: inner.limits.replace(change(inner.limits.get())),
+        });
         f()
     })
 }

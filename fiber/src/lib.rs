@@ -23,6 +23,21 @@
 //! Each public function that waits says whether it suspends the fiber or blocks the thread. Plain
 //! threads may call them too.
 
+/// Implements `Debug` with the given fields. Unlike the derive, it needs no `T: Debug`.
+macro_rules! impl_debug {
+    ($(<$param:ident>)? $name:ident $(<$($argument:tt),+>)?
+        $(, |$this:ident| $($field:ident: $value:expr),+)?) => {
+        impl<$($param)?> core::fmt::Debug for $name $(<$($argument),+>)? {
+            fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+                $(let $this = self;)?
+                f.debug_struct(stringify!($name))
+                    $($(.field(stringify!($field), &$value))+)?
+                    .finish_non_exhaustive()
+            }
+        }
+    };
+}
+
 mod arch;
 mod arena;
 mod asymmetric_fence;
@@ -53,6 +68,7 @@ mod registry;
 mod renamed;
 mod scheduler;
 mod scope;
+mod signal;
 mod stack;
 mod state;
 pub mod sync;

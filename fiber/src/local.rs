@@ -5,7 +5,6 @@
 use crate::context::with_current;
 use core::any::Any;
 use core::cell::{Cell, RefCell};
-use core::fmt;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use std::rc::Rc;
 
@@ -50,19 +49,15 @@ pub struct FiberLocal<T: 'static> {
 /// ```
 #[macro_export]
 macro_rules! fiber_local {
-    ($($(#[$attribute:meta])* $visibility:vis static $name:ident: $type:ty = $init:expr);+ $(;)?) => {
+    ($($(#[$attribute:meta])* $vis:vis static $name:ident: $type:ty = $init:expr);+ $(;)?) => {
         $(
             $(#[$attribute])*
-            $visibility static $name: $crate::FiberLocal<$type> = $crate::FiberLocal::new(|| $init);
+            $vis static $name: $crate::FiberLocal<$type> = $crate::FiberLocal::new(|| $init);
         )+
     };
 }
 
-impl<T> fmt::Debug for FiberLocal<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FiberLocal").finish_non_exhaustive()
-    }
-}
+impl_debug!(<T> FiberLocal<T>);
 
 impl<T: 'static> FiberLocal<T> {
     /// Creates a fiber-local whose values come from `init`.
@@ -86,10 +81,9 @@ impl<T: 'static> FiberLocal<T> {
             0 => {
                 let index = NEXT_INDEX.fetch_add(1, Ordering::Relaxed);
                 // The index of a thread that loses the race stays unused.
-                match self.index.compare_exchange(0, index, Ordering::Relaxed, Ordering::Relaxed) {
-                    Ok(_) => index - 1,
-                    Err(theirs) => theirs - 1,
-                }
+                let set =
+                    self.index.compare_exchange(0, index, Ordering::Relaxed, Ordering::Relaxed);
+                set.err().unwrap_or(index) - 1
             }
             index => index - 1,
         }

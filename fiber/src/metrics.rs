@@ -2,13 +2,9 @@
 //!
 //! Only a worker's thread writes its counters, so a switch needs no read-modify-write for them.
 
-use crate::blocking;
-use crate::context;
-use crate::heap;
 use crate::lock::Lock;
 use crate::scheduler::Shared;
-use crate::stack;
-use crate::watchdog;
+use crate::{blocking, context, heap, stack, watchdog};
 use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 

@@ -3,14 +3,14 @@
 //! The handler must not allocate or lock, so the watchdog thread resolves the function names. The
 //! fiber may hold a lock that the watchdog needs: after a timeout the handler prints raw addresses.
 
-use crate::arch;
-use crate::backtrace::{Backtrace, Chain, Names};
+use crate::backtrace::{Backtrace, Chain};
 use crate::context::{is_forked_child, with_current};
-use crate::sys;
-use crate::watchdog;
+use crate::{arch, signal, sys, watchdog};
 use core::cell::UnsafeCell;
 use core::ffi::{c_int, c_void};
+use core::fmt::{self, Write as _};
 use core::mem::MaybeUninit;
+use core::ptr::NonNull;
 use core::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::io::Write;
 use std::sync::OnceLock;
@@ -52,19 +52,10 @@ pub(crate) fn install_handler() {
             LOAD_ADDRESS.store(info.dli_fbase as usize, Ordering::Relaxed);
         }
     }
-    let mut previous = MaybeUninit::<libc::sigaction>::zeroed();
-    // SAFETY: an all-zero sigaction is valid; the handler has the signature that SA_SIGINFO asks
-    // for.
-    unsafe {
-        if libc::sigaction(libc::SIGSEGV, core::ptr::null(), previous.as_mut_ptr()) != 0 {
-            return;
-        }
-        let _ = PREVIOUS.set(previous.assume_init());
-        let mut action: libc::sigaction = MaybeUninit::zeroed().assume_init();
-        action.sa_sigaction = on_fault as *const () as usize;
-        action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
-        libc::sigaction(libc::SIGSEGV, &action, core::ptr::null_mut());
-    }
+    let Some(previous) = signal::current_action(libc::SIGSEGV) else { return };
+    let _ = PREVIOUS.set(previous);
+    // SAFETY: the handler is async-signal-safe and has the signature for SA_SIGINFO.
+    unsafe { signal::set_handler(libc::SIGSEGV, on_fault as *const (), libc::SA_SIGINFO) };
 }
 
 extern "C" fn on_fault(_signal: c_int, info: *mut libc::siginfo_t, context: *mut c_void) {
@@ -77,18 +68,11 @@ extern "C" fn on_fault(_signal: c_int, info: *mut libc::siginfo_t, context: *mut
         if !guard.contains(&address) {
             return;
         }
-        if REPORT
-            .state
-            .compare_exchange(NONE, WALKING, Ordering::Acquire, Ordering::Relaxed)
-            .is_err()
-        {
+        let state = &REPORT.state;
+        if state.compare_exchange(NONE, WALKING, Ordering::Acquire, Ordering::Relaxed).is_err() {
             // Another fiber was first, and will end the process.
             loop {
-                sys::futex_wait(
-                    &REPORT.state,
-                    REPORT.state.load(Ordering::Relaxed),
-                    Some(NAMES_TIMEOUT),
-                );
+                sys::futex_wait(state, state.load(Ordering::Relaxed), Some(NAMES_TIMEOUT));
             }
         }
         let top = fiber.trace.stack_top();
@@ -100,18 +84,16 @@ extern "C" fn on_fault(_signal: c_int, info: *mut libc::siginfo_t, context: *mut
             chain.walk(at, true, guard.end..top);
             &*chain
         };
-        write_stderr(b"\nfiber '");
-        write_stderr(fiber.name.as_deref().unwrap_or("<unnamed>").as_bytes());
-        write_stderr(b"' has overflowed its stack of ");
-        write_number(fiber.stack_bytes);
-        write_stderr(b" bytes (see Builder::stack_bytes): ");
-        write_number(chain.count());
-        write_stderr(b" calls deep, ");
-        write_number(top - address.max(guard.end));
-        write_stderr(b" bytes in use\n");
+        let name = fiber.name.as_deref().unwrap_or("<unnamed>");
+        let (size, calls, used) = (fiber.stack_bytes, chain.count(), top - address.max(guard.end));
+        let _ = writeln!(
+            RawStderr,
+            "\nfiber '{name}' has overflowed its stack of {size} bytes (see Builder::stack_bytes): \
+             {calls} calls deep, {used} bytes in use"
+        );
         REPORT.state.store(WALKED, Ordering::Release);
         if !wait_for_names() {
-            write_addresses(chain);
+            let _ = write_addresses(chain);
         }
         // SAFETY: abort is async-signal-safe.
         unsafe { libc::abort() };
@@ -145,60 +127,40 @@ pub(crate) fn name_functions() {
     }
     // SAFETY: the chain is read-only in this state.
     let chain = unsafe { &*REPORT.chain.get() };
-    let mut text = String::new();
-    let _ =
-        Backtrace::shortened(chain, INNERMOST, OUTERMOST).write(&mut text, &mut Names::default());
+    let text = Backtrace::shortened(chain, INNERMOST, OUTERMOST).to_string();
     let _ = std::io::stderr().write_all(text.as_bytes());
     REPORT.state.store(NAMED, Ordering::Release);
     sys::futex_wake(&REPORT.state, u32::MAX >> 1);
 }
 
-fn write_addresses(chain: &Chain) {
-    write_stderr(b"  calls, relative to the program's load address:\n");
+fn write_addresses(chain: &Chain) -> fmt::Result {
+    writeln!(RawStderr, "  calls, relative to the program's load address:")?;
     let innermost = chain.innermost(INNERMOST);
     for (index, address) in innermost.chain(chain.outermost(INNERMOST, OUTERMOST)).enumerate() {
         if index == INNERMOST {
-            write_stderr(b"  ...\n");
+            writeln!(RawStderr, "  ...")?;
         }
-        write_stderr(b"  ");
-        write_hexadecimal(address.wrapping_sub(LOAD_ADDRESS.load(Ordering::Relaxed)));
-        write_stderr(b"\n");
+        writeln!(RawStderr, "  {:#x}", address.wrapping_sub(LOAD_ADDRESS.load(Ordering::Relaxed)))?;
     }
+    Ok(())
 }
 
-fn write_stderr(bytes: &[u8]) {
-    // SAFETY: the buffer is live. The raw call is async-signal-safe and bypasses the hooks.
-    unsafe {
-        sys::raw_syscall(libc::SYS_write, [2, bytes.as_ptr() as i64, bytes.len() as i64, 0, 0, 0])
-    };
-}
+/// Standard error for a signal handler: no lock, no allocation and no hook.
+struct RawStderr;
 
-fn write_number(value: usize) {
-    write_digits(value, 10);
-}
-
-fn write_hexadecimal(value: usize) {
-    write_stderr(b"0x");
-    write_digits(value, 16);
-}
-
-fn write_digits(mut value: usize, base: usize) {
-    let mut digits = [0u8; 20];
-    let mut start = digits.len();
-    loop {
-        start -= 1;
-        digits[start] = b"0123456789abcdef"[value % base];
-        value /= base;
-        if value == 0 {
-            return write_stderr(&digits[start..]);
-        }
+impl fmt::Write for RawStderr {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        let args = [2, text.as_ptr() as i64, text.len() as i64, 0, 0, 0];
+        // SAFETY: the buffer is live.
+        unsafe { sys::raw_syscall(libc::SYS_write, args) };
+        Ok(())
     }
 }
 
 /// A signal stack for the overflow handler. std's is too small, and foreign threads have none.
 pub(crate) struct AlternateStack {
     previous: libc::stack_t,
-    memory: *mut c_void,
+    memory: NonNull<u8>,
 }
 
 const ALTERNATE_STACK_BYTES: usize = 256 * 1024;
@@ -208,22 +170,12 @@ impl AlternateStack {
     pub(crate) fn install() -> Option<Self> {
         // SAFETY: a new mapping aliases nothing, and it lives until `drop`.
         unsafe {
-            let memory = libc::mmap(
-                core::ptr::null_mut(),
-                ALTERNATE_STACK_BYTES,
-                libc::PROT_READ | libc::PROT_WRITE,
-                libc::MAP_PRIVATE | libc::MAP_ANONYMOUS,
-                -1,
-                0,
-            );
-            if memory == libc::MAP_FAILED {
-                return None;
-            }
-            let stack =
-                libc::stack_t { ss_sp: memory, ss_flags: 0, ss_size: ALTERNATE_STACK_BYTES };
+            let memory = sys::map(ALTERNATE_STACK_BYTES)?;
+            let ss_sp = memory.as_ptr().cast();
+            let stack = libc::stack_t { ss_sp, ss_flags: 0, ss_size: ALTERNATE_STACK_BYTES };
             let mut previous: libc::stack_t = MaybeUninit::zeroed().assume_init();
             if libc::sigaltstack(&stack, &mut previous) != 0 {
-                libc::munmap(memory, ALTERNATE_STACK_BYTES);
+                sys::unmap(memory, ALTERNATE_STACK_BYTES);
                 return None;
             }
             Some(Self { previous, memory })
@@ -236,7 +188,7 @@ impl Drop for AlternateStack {
         // SAFETY: the thread still owns the previous stack, and no handler runs on this one.
         unsafe {
             libc::sigaltstack(&self.previous, core::ptr::null_mut());
-            libc::munmap(self.memory, ALTERNATE_STACK_BYTES);
+            sys::unmap(self.memory, ALTERNATE_STACK_BYTES);
         }
     }
 }

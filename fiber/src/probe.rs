@@ -4,13 +4,12 @@
 //! Interrupted system calls restart, except `poll`, `nanosleep` and the like, which a fiber makes
 //! only when it bypasses the hooks.
 
-use crate::arch;
 use crate::backtrace::Chain;
 use crate::context::with_current;
-use crate::sys;
+use crate::signal::{current_action, set_handler};
+use crate::{arch, sys};
 use core::cell::UnsafeCell;
 use core::ffi::{c_int, c_void};
-use core::mem::MaybeUninit;
 use core::sync::atomic::{AtomicI32, AtomicU32, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -43,7 +42,6 @@ static REQUEST: SampleRequest = SampleRequest {
         fiber: 0,
         name: [0; NAME_BYTES],
         name_length: None,
-        runs: 0,
         stack_depth: 0,
         chain: Chain::new(),
     }),
@@ -57,7 +55,6 @@ pub(crate) struct Sample {
     pub(crate) fiber: u64,
     name: [u8; NAME_BYTES],
     name_length: Option<usize>,
-    pub(crate) runs: u64,
     pub(crate) stack_depth: usize,
     pub(crate) chain: Chain,
 }
@@ -77,36 +74,16 @@ pub fn signal() -> Option<c_int> {
 }
 
 fn install(signal: c_int) -> bool {
-    let mut present = MaybeUninit::<libc::sigaction>::zeroed();
-    // SAFETY: only asks; an all-zero sigaction is valid.
-    let free = unsafe {
-        libc::sigaction(signal, core::ptr::null(), present.as_mut_ptr()) == 0
-            && present.assume_init().sa_sigaction == libc::SIG_DFL
-    };
-    if !free {
-        return false;
-    }
-    // SAFETY: an all-zero sigaction is valid, and the handler has the signature that SA_SIGINFO
-    // asks for. On the alternate stack, because the fiber may have no room left on its own.
-    unsafe {
-        let mut action: libc::sigaction = MaybeUninit::zeroed().assume_init();
-        action.sa_sigaction = on_signal as *const () as usize;
-        action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK | libc::SA_RESTART;
-        libc::sigaction(signal, &action, core::ptr::null_mut()) == 0
-    }
+    let flags = libc::SA_SIGINFO | libc::SA_RESTART;
+    let is_free = current_action(signal).is_some_and(|old| old.sa_sigaction == libc::SIG_DFL);
+    // SAFETY: the handler is async-signal-safe and has the signature for SA_SIGINFO.
+    is_free && unsafe { set_handler(signal, on_signal as *const (), flags) }
 }
 
 /// Unblocks the signal on a worker's thread, which has inherited its creator's mask.
 pub(crate) fn unblock_signal() {
     let Some(signal) = signal() else { return };
-    let set = 1u64 << (signal - 1);
-    // SAFETY: the kernel's own signal set is 8 bytes; only this thread's mask changes.
-    unsafe {
-        sys::raw_syscall(
-            libc::SYS_rt_sigprocmask,
-            [libc::SIG_UNBLOCK as i64, (&raw const set) as i64, 0, size_of::<u64>() as i64, 0, 0],
-        );
-    }
+    sys::set_signal_mask(Some(sys::set_signal_mask(None) & !(1 << (signal - 1))));
 }
 
 pub(crate) enum SampleResult {
@@ -123,31 +100,20 @@ pub(crate) fn sample(thread_id: i32) -> SampleResult {
     let _guard = REQUEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     REQUEST.thread_id.store(thread_id, Ordering::Relaxed);
     REQUEST.state.store(REQUESTED, Ordering::Release);
+    let args = [std::process::id().into(), thread_id.into(), signal.into(), 0, 0, 0];
     // SAFETY: the signal has a handler; a thread that is gone is an error.
-    let sent = unsafe {
-        sys::raw_syscall(
-            libc::SYS_tgkill,
-            [libc::getpid() as i64, thread_id as i64, signal as i64, 0, 0, 0],
-        )
-    };
+    let sent = unsafe { sys::raw_syscall(libc::SYS_tgkill, args) };
     let deadline = Instant::now() + if sent == 0 { TIMEOUT } else { Duration::ZERO };
-    loop {
-        match REQUEST.state.load(Ordering::Acquire) {
-            SAMPLED => break,
-            state => {
-                let left = deadline.saturating_duration_since(Instant::now());
-                // A handler that has started will finish, so keep waiting for it.
-                let withdrawn = left.is_zero()
-                    && REQUEST
-                        .state
-                        .compare_exchange(REQUESTED, IDLE, Ordering::Acquire, Ordering::Relaxed)
-                        .is_ok();
-                if withdrawn {
-                    return SampleResult::NoResponse;
-                }
-                sys::futex_wait(&REQUEST.state, state, Some(left.max(Duration::from_millis(1))));
-            }
+    let state = &REQUEST.state;
+    while let seen @ ..SAMPLED = state.load(Ordering::Acquire) {
+        let left = deadline.saturating_duration_since(Instant::now());
+        // A handler that has started will finish, so keep waiting for it.
+        if left.is_zero()
+            && state.compare_exchange(REQUESTED, IDLE, Ordering::Acquire, Ordering::Relaxed).is_ok()
+        {
+            return SampleResult::NoResponse;
         }
+        sys::futex_wait(state, seen, Some(left.max(Duration::from_millis(1))));
     }
     // SAFETY: the handler is done, and this thread holds the lock.
     let running = unsafe { &*REQUEST.result.get() };
@@ -188,7 +154,6 @@ extern "C" fn on_signal(_signal: c_int, _info: *mut libc::siginfo_t, context: *m
             result.name[..length].copy_from_slice(&name.as_bytes()[..length]);
             length
         });
-        result.runs = fiber.trace.runs();
         result.stack_depth = top - at.sp;
         result.chain.clear();
         if fiber.thread_state.has_signal_stack() {

@@ -7,11 +7,10 @@
 use crate::backtrace::{Backtrace, Frame, Names};
 use crate::blocking::run_blocking;
 use crate::fiber::WaitKind;
-use crate::metrics;
 use crate::probe::{self, SampleResult};
 use crate::scheduler::Shared;
-use crate::sys;
 use crate::watchdog::thread_cpu_time;
+use crate::{metrics, sys};
 use core::sync::atomic::{AtomicU32, Ordering};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -245,10 +244,12 @@ pub fn profile_on_cpu(duration: Duration, rate_hz: u32) -> Profile {
 /// ```
 /// use std::time::Duration;
 ///
-/// let sleeper = squall_fiber::Builder::new().name("sleeper 7").spawn(|| squall_fiber::sleep(Duration::from_millis(300)));
+/// let builder = squall_fiber::Builder::new().name("sleeper 7");
+/// let sleeper = builder.spawn(|| squall_fiber::sleep(Duration::from_millis(300)));
 /// let mut profile = squall_fiber::profile_off_cpu(Duration::from_millis(100), 50);
 /// let folded = profile.folded();
-/// assert!(folded.lines().any(|line| line.starts_with("sleeper #;") && line.contains(";[sleeps] ")), "{folded}");
+/// let sleeps = |line: &str| line.starts_with("sleeper #;") && line.contains(";[sleeps] ");
+/// assert!(folded.lines().any(sleeps), "{folded}");
 /// sleeper.join().unwrap();
 /// ```
 ///

@@ -3,11 +3,9 @@
 //! It saves atomic operations and a malloc over `Arc`: a fiber starts with two references, the last
 //! drop needs no read-modify-write, and the memory comes from the current worker's cache.
 
-use crate::arena;
-use crate::context;
 use crate::fiber::Inner;
-use crate::heap;
 use crate::lock::Lock;
+use crate::{arena, context, heap};
 use core::alloc::Layout;
 use core::mem::ManuallyDrop;
 use core::ops::Deref;
@@ -29,10 +27,8 @@ impl FreeFiber {
             return ManuallyDrop::into_inner(memory);
         }
         let layout = Layout::new::<Inner>();
-        match arena::take(layout.size(), layout.align()) {
-            Some(memory) => Self(memory.cast()),
-            None => handle_alloc_error(layout),
-        }
+        let memory = arena::take(layout.size(), layout.align());
+        Self(memory.unwrap_or_else(|| handle_alloc_error(layout)).cast())
     }
 }
 

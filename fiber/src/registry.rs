@@ -11,12 +11,11 @@
 //! first, equals the sum of the entered, there was a moment without a live fiber. After it only an
 //! outside thread can spawn, and it checks `Outside::is_closed`.
 
-use crate::asymmetric_fence;
 use crate::debugger::{CHUNK, Chunk};
 use crate::fiber::Inner;
-use crate::heap;
 use crate::lock::Lock;
 use crate::reference::FiberRef;
+use crate::{asymmetric_fence, heap};
 use core::ptr::{self, NonNull};
 use core::sync::atomic::{AtomicPtr, AtomicU32, AtomicU64, Ordering};
 

@@ -1,7 +1,6 @@
 //! The scheduler: starts and stops workers, and chooses the queue for a new or woken fiber.
 
 use crate::completion::Completion;
-use crate::context;
 use crate::dedicated::{self, DedicatedThread};
 use crate::driver::{Driver, ThreadDriver};
 use crate::dump::{self, FiberInfo};
@@ -10,15 +9,12 @@ use crate::handle::{Builder, JoinHandle};
 use crate::heap::Queue;
 use crate::lock::Lock;
 use crate::metrics::{self, SchedulerMetrics};
-use crate::overflow;
 use crate::reference::FiberRef;
 use crate::registry::Registry;
 use crate::task::Task;
-use crate::tls;
-use crate::watchdog;
 use crate::worker::{Sleepers, Worker};
+use crate::{context, overflow, tls, watchdog};
 use core::any::Any;
-use core::fmt;
 use core::ops::Range;
 use core::ptr;
 use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -53,15 +49,8 @@ impl Default for SchedulerConfig {
     }
 }
 
-impl fmt::Debug for SchedulerConfig {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SchedulerConfig")
-            .field("name", &self.name)
-            .field("threads", &self.threads)
-            .field("use_caller", &self.use_caller)
-            .finish_non_exhaustive()
-    }
-}
+impl_debug!(SchedulerConfig, |this|
+    name: this.name, threads: this.threads, use_caller: this.use_caller);
 
 /// What the workers and fibers of one scheduler share.
 pub(crate) struct Shared {
@@ -196,12 +185,6 @@ impl Shared {
         }
     }
 
-    fn unpark_all_if_stopping(&self) {
-        if self.stopping.load(Ordering::SeqCst) {
-            self.unpark_all();
-        }
-    }
-
     pub(crate) fn unpark_all(&self) {
         for worker in &self.workers {
             worker.unpark(self);
@@ -329,7 +312,7 @@ pub fn abandon(extension: &'static (dyn Any + Send + Sync)) -> usize {
         for fiber in &targets {
             // SAFETY: access is exclusive, because the only worker runs the caller.
             unsafe { shared.cancel_timer(fiber) };
-            fiber.invalidate_wakers();
+            fiber.state.invalidate_wakers();
             // SAFETY: on the worker's thread; it was in the registry, and nothing else will retire
             // it.
             drop(unsafe { shared.registry.retire(worker.index, fiber.as_ptr()) });
@@ -354,13 +337,7 @@ pub struct Scheduler {
     threads: Lock<Vec<thread::JoinHandle<()>>>,
 }
 
-impl fmt::Debug for Scheduler {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Scheduler")
-            .field("workers", &self.shared.workers.len())
-            .finish_non_exhaustive()
-    }
-}
+impl_debug!(Scheduler, |this| workers: this.shared.workers.len());
 
 impl Scheduler {
     /// Builds the workers and starts their threads.
@@ -503,11 +480,7 @@ impl Scheduler {
 /// Keeps a scheduler running until it is dropped.
 pub struct WorkGuard(Arc<Shared>);
 
-impl fmt::Debug for WorkGuard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WorkGuard").finish_non_exhaustive()
-    }
-}
+impl_debug!(WorkGuard);
 
 impl WorkGuard {
     /// Starts a fiber.
@@ -528,7 +501,9 @@ impl WorkGuard {
 impl Drop for WorkGuard {
     fn drop(&mut self) {
         self.0.registry.remove_guard();
-        self.0.unpark_all_if_stopping();
+        if self.0.stopping.load(Ordering::SeqCst) {
+            self.0.unpark_all();
+        }
     }
 }
 
@@ -543,12 +518,8 @@ pub fn with_driver<R>(f: impl FnOnce(&dyn Driver) -> R) -> Option<R> {
     if !context::in_fiber() {
         return None;
     }
-    context::with_worker(|worker| {
-        worker.map(|(_, worker)| {
-            // SAFETY: the caller is a fiber on that worker's thread.
-            f(unsafe { worker.driver() })
-        })
-    })
+    // SAFETY: the caller is a fiber on that worker's thread.
+    context::with_worker(|here| here.map(|(_, worker)| f(unsafe { worker.driver() })))
 }
 
 /// Spawns in the caller's scheduler, or in the default one.
@@ -560,22 +531,18 @@ pub(crate) fn spawn_here(builder: Builder, task: Task) -> FiberRef {
 }
 
 type Factory = fn() -> io::Result<Scheduler>;
-static FACTORY: Lock<Option<Factory>> = Lock::new(None);
+static FACTORY: Lock<Factory> = Lock::new(|| Scheduler::new(SchedulerConfig::default()));
 
 /// Sets the factory of the scheduler that `spawn` uses outside a fiber. Call it before the first
 /// such spawn; otherwise that scheduler has no I/O.
 pub fn set_default_scheduler(factory: Factory) {
-    *FACTORY.lock() = Some(factory);
+    *FACTORY.lock() = factory;
 }
 
 fn default_scheduler() -> &'static Scheduler {
     static DEFAULT: std::sync::OnceLock<Scheduler> = std::sync::OnceLock::new();
     DEFAULT.get_or_init(|| {
         let factory = *FACTORY.lock();
-        let scheduler = match factory {
-            Some(factory) => factory(),
-            None => Scheduler::new(SchedulerConfig::default()),
-        };
-        scheduler.unwrap_or_else(|error| panic!("the default scheduler cannot be started: {error}"))
+        factory().unwrap_or_else(|error| panic!("the default scheduler cannot be started: {error}"))
     })
 }

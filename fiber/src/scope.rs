@@ -5,7 +5,6 @@ use crate::fiber::{Fiber, WaitKind};
 use crate::handle::Builder;
 use crate::scheduler;
 use crate::task::Task;
-use core::fmt;
 use core::marker::PhantomData;
 use core::panic::AssertUnwindSafe;
 use core::sync::atomic::{AtomicUsize, Ordering};
@@ -37,11 +36,7 @@ pub struct Scope<'scope, 'env: 'scope> {
     env: PhantomData<&'env mut &'env ()>,
 }
 
-impl fmt::Debug for Scope<'_, '_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Scope").finish_non_exhaustive()
-    }
-}
+impl_debug!(Scope<'_, '_>);
 
 /// Calls `f` with a scope, and waits for every fiber spawned in it.
 ///
@@ -93,36 +88,6 @@ impl<'scope> Scope<'scope, '_> {
     {
         Builder::new().spawn_scoped(self, f)
     }
-
-    fn spawn_with<F, T>(&'scope self, builder: Builder, f: F) -> ScopedJoinHandle<'scope, T>
-    where
-        F: FnOnce() -> T + Send + 'scope,
-        T: Send + 'scope,
-    {
-        self.data.running.fetch_add(1, Ordering::Relaxed);
-        let result = Arc::new(crate::lock::Lock::new(None));
-        let (data, writer) = (Arc::clone(&self.data), Arc::clone(&result));
-        let entry: Box<dyn FnOnce() + Send + 'scope> = Box::new(move || {
-            let outcome = catch_unwind(AssertUnwindSafe(f));
-            if outcome.is_err() {
-                data.panicked.fetch_add(1, Ordering::Relaxed);
-            }
-            *writer.lock() = Some(outcome);
-            // The result may borrow too, so an unwanted one is dropped before the scope ends.
-            drop(writer);
-            data.leave();
-        });
-        // SAFETY: only the lifetime changes. `scope` neither returns nor unwinds before this
-        // closure calls `leave`, after its last use of a borrow.
-        let entry = unsafe {
-            core::mem::transmute::<
-                Box<dyn FnOnce() + Send + 'scope>,
-                Box<dyn FnOnce() + Send + 'static>,
-            >(entry)
-        };
-        let fiber = Fiber(scheduler::spawn_here(builder, Task::new(entry)));
-        ScopedJoinHandle { fiber, result, data: Arc::clone(&self.data), scope: PhantomData }
-    }
 }
 
 impl Builder {
@@ -147,7 +112,24 @@ impl Builder {
         F: FnOnce() -> T + Send + 'scope,
         T: Send + 'scope,
     {
-        scope.spawn_with(self, f)
+        scope.data.running.fetch_add(1, Ordering::Relaxed);
+        let result = Arc::new(crate::lock::Lock::new(None));
+        let (data, writer) = (Arc::clone(&scope.data), Arc::clone(&result));
+        let entry: Box<dyn FnOnce() + Send + 'scope> = Box::new(move || {
+            let outcome = catch_unwind(AssertUnwindSafe(f));
+            if outcome.is_err() {
+                data.panicked.fetch_add(1, Ordering::Relaxed);
+            }
+            *writer.lock() = Some(outcome);
+            // The result may borrow too, so an unwanted one is dropped before the scope ends.
+            drop(writer);
+            data.leave();
+        });
+        // SAFETY: only the lifetime changes. `scope` neither returns nor unwinds before this
+        // closure calls `leave`, after its last use of a borrow.
+        let entry: Box<dyn FnOnce() + Send> = unsafe { core::mem::transmute(entry) };
+        let fiber = Fiber(scheduler::spawn_here(self, Task::new(entry)));
+        ScopedJoinHandle { fiber, result, data: Arc::clone(&scope.data), scope: PhantomData }
     }
 }
 
@@ -159,11 +141,7 @@ pub struct ScopedJoinHandle<'scope, T> {
     scope: PhantomData<&'scope ()>,
 }
 
-impl<T> fmt::Debug for ScopedJoinHandle<'_, T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ScopedJoinHandle").field("fiber", &self.fiber).finish_non_exhaustive()
-    }
-}
+impl_debug!(<T> ScopedJoinHandle<'_, T>, |this| fiber: this.fiber);
 
 impl<T> ScopedJoinHandle<'_, T> {
     /// Whether the fiber has ended, so that [`ScopedJoinHandle::join`] would not wait.

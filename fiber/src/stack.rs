@@ -11,9 +11,8 @@
 //! Reuse is last-in, first-out, because a page fault costs microseconds on a virtual machine. Slabs
 //! are never unmapped. Sampling returns the pages of unusually deep stacks to the kernel.
 
-use crate::heap;
 use crate::lock::Lock;
-use crate::sys;
+use crate::{heap, sys};
 use core::sync::atomic::{AtomicUsize, Ordering};
 use std::io;
 use std::sync::OnceLock;

@@ -27,39 +27,17 @@ pub(crate) fn futex_wait(word: &AtomicU32, expected: u32, timeout: Option<Durati
         tv_sec: t.as_secs().min(i64::MAX as u64) as libc::time_t,
         tv_nsec: t.subsec_nanos() as libc::c_long,
     });
-    let timespec = timespec.as_ref().map_or(core::ptr::null(), |t| t as *const libc::timespec);
+    let timespec = timespec.as_ref().map_or(0, |timespec| core::ptr::from_ref(timespec) as i64);
+    let (word, wait) = (word.as_ptr() as i64, libc::FUTEX_WAIT | libc::FUTEX_PRIVATE_FLAG);
     // SAFETY: `word` is a live, aligned u32 and `timespec` is null or points to a live timespec.
-    unsafe {
-        raw_syscall(
-            libc::SYS_futex,
-            [
-                word.as_ptr() as i64,
-                (libc::FUTEX_WAIT | libc::FUTEX_PRIVATE_FLAG) as i64,
-                expected as i64,
-                timespec as i64,
-                0,
-                0,
-            ],
-        );
-    }
+    unsafe { raw_syscall(libc::SYS_futex, [word, wait.into(), expected.into(), timespec, 0, 0]) };
 }
 
 /// Wakes up to `count` threads in [`futex_wait`]. `word` may dangle.
 pub(crate) fn futex_wake(word: *const AtomicU32, count: u32) {
-    // SAFETY: waking touches no memory of ours; the address is only a key.
-    unsafe {
-        raw_syscall(
-            libc::SYS_futex,
-            [
-                word as i64,
-                (libc::FUTEX_WAKE | libc::FUTEX_PRIVATE_FLAG) as i64,
-                count as i64,
-                0,
-                0,
-                0,
-            ],
-        );
-    }
+    let wake = libc::FUTEX_WAKE | libc::FUTEX_PRIVATE_FLAG;
+    // SAFETY: waking touches no memory; the address is only a key.
+    unsafe { raw_syscall(libc::SYS_futex, [word as i64, wake.into(), count.into(), 0, 0, 0]) };
 }
 
 pub(crate) fn thread_id() -> i32 {
@@ -101,12 +79,8 @@ pub(crate) fn symbol(name: &CStr) -> Option<*mut c_void> {
 pub(crate) fn set_signal_mask(mask: Option<u64>) -> u64 {
     let mut previous = 0u64;
     let mask = mask.as_ref().map_or(0, |mask| core::ptr::from_ref(mask) as i64);
+    let args = [libc::SIG_SETMASK.into(), mask, &raw mut previous as i64, 8, 0, 0];
     // SAFETY: the kernel's signal set has 8 bytes.
-    unsafe {
-        raw_syscall(
-            libc::SYS_rt_sigprocmask,
-            [libc::SIG_SETMASK.into(), mask, &raw mut previous as i64, 8, 0, 0],
-        )
-    };
+    unsafe { raw_syscall(libc::SYS_rt_sigprocmask, args) };
     previous
 }

@@ -8,16 +8,11 @@
 //! It runs every [`TICK`] while a worker is awake and sleeps otherwise. A worker pays one load per
 //! sleep for it.
 
-use crate::backtrace::{Backtrace, Chain, Names};
-use crate::blocking;
-use crate::dump;
-use crate::metrics;
-use crate::overflow;
+use crate::backtrace::Backtrace;
 use crate::probe::{self, SampleResult};
-use crate::profile;
 use crate::scheduler::Shared;
-use crate::sys;
 use crate::worker::Worker;
+use crate::{blocking, dump, metrics, overflow, profile, sys};
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Once, Weak};
 use std::thread;
@@ -194,8 +189,9 @@ impl WorkerWatch {
             return;
         }
         self.stuck += elapsed;
-        if self.stuck >= TICK {
-            shared.rescue(worker.index);
+        if self.stuck >= TICK && worker.ready_len() != 0 {
+            // An idle worker can steal the fibers that are queued here.
+            shared.wake_searcher();
         }
         let threshold = THRESHOLD_MS.load(Ordering::Relaxed);
         if threshold == 0
@@ -217,7 +213,7 @@ impl WorkerWatch {
                     worker.index,
                     self.stuck.as_millis(),
                     cpu.min(self.stuck).as_millis(),
-                    text(&running.chain)
+                    Backtrace::new(&running.chain, true).to_string().trim_end()
                 );
                 INCIDENTS.fetch_add(1, Ordering::Relaxed);
                 worker.stats.incidents.fetch_add(1, Ordering::Relaxed);
@@ -228,14 +224,6 @@ impl WorkerWatch {
             SampleResult::NoFiber => self.stuck = Duration::ZERO,
         }
     }
-}
-
-fn text(chain: &Chain) -> String {
-    let mut text = String::new();
-    // Writing to a string cannot fail.
-    let _ = Backtrace::new(chain, true).write(&mut text, &mut Names::default());
-    text.truncate(text.trim_end().len());
-    text
 }
 
 /// Returns the CPU time of a thread of this process; zero if it has exited.
@@ -250,14 +238,5 @@ pub(crate) fn thread_cpu_time(thread_id: i32) -> Duration {
     match unsafe { libc::clock_gettime(clock, &mut time) } {
         0 => Duration::new(time.tv_sec as u64, time.tv_nsec as u32),
         _ => Duration::ZERO,
-    }
-}
-
-impl Shared {
-    /// Lets an idle worker steal the fibers of a blocked one.
-    fn rescue(&self, stuck: usize) {
-        if self.workers[stuck].ready_len() != 0 {
-            self.wake_searcher();
-        }
     }
 }

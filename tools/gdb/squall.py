@@ -8,10 +8,11 @@
     (gdb) fiber apply all bt
     (gdb) fiber off                              back to the thread
 
-Needs symbols (a program that is not stripped); names of inlined functions and lines need line tables, which release builds of squall
-have. Nothing is written to the process: an unwinder tells gdb that the selected thread's innermost frame was called from where the
-fiber stands. So the thread's own frame is number 0 and is left out of backtraces, and it works on core files, too, if the kernel has
-written them: gdb's generate-core-file gives up on a mapping at its first guard page, and every stack has one.
+The program must not be stripped. Lines and inlined functions need line tables, which Squall's
+release builds have. The script writes nothing to the process: an unwinder presents the fiber as
+the caller of the selected thread's frame 0, which backtraces then omit.
+
+Core files must come from the kernel: gdb's generate-core-file stops at a stack's guard page.
 """
 
 import itertools
@@ -24,10 +25,11 @@ import gdb.unwinder
 WORD = 8
 # pc, sp, frame pointer.
 REGISTERS = {"i386:x86-64": ("rip", "rsp", "rbp"), "aarch64": ("pc", "sp", "x29")}
-WORDS = (
-    "first_chunk chunk_next chunk_slots chunk_slot_count id name home stack_bytes guard_end stack_top sp pc fp runs since_ms state "
+FIELDS = (
+    "id name home stack_bytes guard_end stack_top sp pc fp runs since_ms state "
     "wait_kind wait_detail"
 ).split()
+WORDS = "first_chunk chunk_next chunk_slots chunk_slot_count".split() + FIELDS
 # Waits whose detail is an address.
 AT = {"futex", "lock", "condvar", "semaphore", "barrier", "wait-group", "once", "send", "receive"}
 FRAMES_MAX = 64
@@ -43,20 +45,21 @@ def word(address):
 
 
 class Table:
-    """The runtime's own description of itself: the static SQUALL_DEBUGGER (fiber/src/debugger.rs)."""
+    """The static SQUALL_DEBUGGER (fiber/src/debugger.rs)."""
 
     def __init__(self):
         try:
             text = gdb.execute("info address SQUALL_DEBUGGER", to_string=True)
         except gdb.error as error:
-            raise gdb.GdbError("no fibers: the program is not linked with squall, or is stripped") from error
+            message = "no fibers: the program is not linked with squall, or is stripped"
+            raise gdb.GdbError(message) from error
         address = int(re.search(r"0x[0-9a-f]+", text).group(), 16)
         try:
             magic = memory(address, 8)
         except gdb.MemoryError as error:
             raise gdb.GdbError("the program does not run yet") from error
         if magic != b"SQUALL02":
-            raise gdb.GdbError("this script is for another version of squall: its table begins with %r" % magic)
+            raise gdb.GdbError("this script is for another version of squall: magic %r" % magic)
         for index, name in enumerate(WORDS):
             setattr(self, name, word(address + 8 + WORD * index))
         kinds = memory(address + 8 + WORD * len(WORDS), 256)
@@ -73,9 +76,6 @@ class Table:
                     found.append(Fiber(self, fiber))
             chunk = word(chunk + self.chunk_next)
         return sorted(found, key=lambda fiber: fiber.id)
-
-
-FIELDS = "id name home stack_bytes guard_end stack_top sp pc fp runs since_ms state wait_kind wait_detail".split()
 
 
 class Fiber:
@@ -119,9 +119,11 @@ class Fiber:
         return self.wait_kind
 
     def since(self):
-        """For how long it has waited; not known of a process on another machine, or that is over."""
+        """Returns the time in its wait. Unknown for remote targets and core files."""
         connection = gdb.selected_inferior().connection
-        if self.is_new or self.is_running or self.state & 3 == 0 or not connection or connection.type != "native":
+        if self.is_new or self.is_running or self.state & 3 == 0:
+            return ""
+        if not connection or connection.type != "native":
             return ""
         seconds = time.clock_gettime(time.CLOCK_MONOTONIC) - self.since_ms / 1000
         return "%.1f s" % max(seconds, 0)
@@ -174,13 +176,13 @@ class Fiber:
 
 
 LIBRARIES = re.compile(r"[<&*]*(squall_(fiber|hook|iomanager)|std|core|alloc|mio)\b")
-LIBRARY_FILES = re.compile(r"(^|/)(rustc/|library/(std|core|alloc)/|(fiber|hook|iomanager)/src/)|^/rustc/")
+LIBRARY_FILES = re.compile(r"(^|/)(rustc/|library/(std|core|alloc)/|(fiber|hook|iomanager)/src/)")
 FUNCTIONS = {}
 OWN_FUNCTIONS = {}
 
 
 def find_own_function(pc):
-    """Of the functions at an address, inlined ones first, one that is neither the runtime's nor a library's."""
+    """Returns the innermost function at an address outside the runtime and libraries."""
     try:
         block = gdb.block_for_pc(pc)
     except RuntimeError:
@@ -191,7 +193,7 @@ def find_own_function(pc):
             continue
         if block.is_static or block.is_global:
             break
-        # What was put into another function is known by its last name only.
+        # An inlined function has no qualified name.
         return "%s in %s" % (function.print_name, function.symtab.filename)
     name = function_at(pc)
     return name if "::" in name and not LIBRARIES.match(name) else None
@@ -217,7 +219,7 @@ class FrameId:
 
 
 def thread_frame():
-    """The outermost of the functions in the selected thread's innermost frame, and how many there are: some were put into it."""
+    """Returns the thread's innermost real frame, and its frame count including inlined ones."""
     frame, count = gdb.newest_frame(), 1
     while frame.type() == gdb.INLINE_FRAME and frame.older() is not None:
         frame, count = frame.older(), count + 1
@@ -244,7 +246,8 @@ class FiberUnwinder(gdb.unwinder.Unwinder):
         older = frame.older()
         if older is None:
             self.clear()
-            raise gdb.GdbError("gdb does not unwind here: %s" % gdb.frame_stop_reason_string(frame.unwind_stop_reason()))
+            reason = gdb.frame_stop_reason_string(frame.unwind_stop_reason())
+            raise gdb.GdbError("gdb does not unwind here: %s" % reason)
         older.select()
 
     def clear(self):
@@ -314,7 +317,8 @@ With TEXT, only those whose name, state or place has it."""
         fibers = Table().fibers()
         for fiber in fibers:
             mark = "*" if fiber.id == selected else ""
-            row = (mark, str(fiber.id), fiber.name or "", str(fiber.home), fiber.status(), fiber.since(), fiber.place())
+            row = (mark, str(fiber.id), fiber.name or "", str(fiber.home))
+            row += (fiber.status(), fiber.since(), fiber.place())
             if argument in " ".join(row):
                 rows.append(row)
         widths = [max(len(row[column]) for row in rows) for column in range(6)]
@@ -324,12 +328,12 @@ With TEXT, only those whose name, state or place has it."""
 
 
 class FiberCommand(gdb.Command):
-    """Look at a fiber: fiber ID, fiber ID COMMAND, fiber apply all|ID... COMMAND, fiber off
+    """Inspect a fiber: fiber ID, fiber ID COMMAND, fiber apply all|ID... COMMAND, fiber off
 
-fiber ID          select it: bt, up, down and frame are about its stack; a fiber that runs selects its thread
+fiber ID          select it for bt, up, down and frame; a running fiber selects its thread
 fiber ID COMMAND  run one command there, and come back
 fiber apply ...   the same for several fibers, or for all of them
-fiber off         back to the thread, as does letting the program go on"""
+fiber off         return to the thread; continuing the program does so too"""
 
     def __init__(self):
         super().__init__("fiber", gdb.COMMAND_STACK)
@@ -337,7 +341,8 @@ fiber off         back to the thread, as does letting the program go on"""
     def invoke(self, argument, from_tty):
         words = argument.split()
         if not words:
-            print(UNWINDER.fiber.title() if UNWINDER.fiber else "no fiber is selected: see info fibers, help fiber")
+            hint = "no fiber is selected: see info fibers, help fiber"
+            print(UNWINDER.fiber.title() if UNWINDER.fiber else hint)
         elif words[0] == "off":
             UNWINDER.clear()
         elif words[0] == "apply":
@@ -361,7 +366,7 @@ fiber off         back to the thread, as does letting the program go on"""
         if words[:1] == ["all"]:
             chosen, command = fibers, words[1:]
         else:
-            count = next((index for index, text in enumerate(words) if not text.isdigit()), len(words))
+            count = len(list(itertools.takewhile(str.isdigit, words)))
             chosen, command = [self.find(text, fibers) for text in words[:count]], words[count:]
         if not chosen or not command:
             raise gdb.GdbError("fiber apply all|ID... COMMAND")

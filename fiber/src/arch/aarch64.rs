@@ -49,8 +49,9 @@ pub(crate) unsafe fn raw_syscall(number: i64, args: [i64; 6]) -> i64 {
     let result: i64;
     // SAFETY: follows the Linux system-call convention, which changes only x0.
     unsafe {
-        asm!("svc 0", in("x8") number, inlateout("x0") args[0] => result, in("x1") args[1], in("x2") args[2],
-            in("x3") args[3], in("x4") args[4], in("x5") args[5], options(nostack));
+        asm!("svc 0", in("x8") number, inlateout("x0") args[0] => result, in("x1") args[1],
+            in("x2") args[2], in("x3") args[3], in("x4") args[4], in("x5") args[5],
+            options(nostack));
     }
     result
 }

@@ -55,9 +55,9 @@ pub(crate) unsafe fn raw_syscall(number: i64, args: [i64; 6]) -> i64 {
     let result: i64;
     // SAFETY: follows the Linux system-call convention, which clobbers rcx and r11.
     unsafe {
-        asm!("syscall", inlateout("rax") number => result, in("rdi") args[0], in("rsi") args[1], in("rdx") args[2],
-            in("r10") args[3], in("r8") args[4], in("r9") args[5], lateout("rcx") _, lateout("r11") _,
-            options(nostack));
+        asm!("syscall", inlateout("rax") number => result, in("rdi") args[0], in("rsi") args[1],
+            in("rdx") args[2], in("r10") args[3], in("r8") args[4], in("r9") args[5],
+            lateout("rcx") _, lateout("r11") _, options(nostack));
     }
     result
 }
@@ -71,8 +71,8 @@ pub(crate) fn own_registers() -> UnwindRegisters {
     let (pc, sp, fp);
     // SAFETY: only copies registers.
     unsafe {
-        asm!("mov rax, rsp", "mov rcx, rbp", "lea rdx, [rip]", out("rax") sp, out("rcx") fp, out("rdx") pc,
-            options(nomem, preserves_flags));
+        asm!("mov rax, rsp", "mov rcx, rbp", "lea rdx, [rip]", out("rax") sp, out("rcx") fp,
+            out("rdx") pc, options(nomem, preserves_flags));
     }
     UnwindRegisters { pc, sp, fp, link: 0 }
 }

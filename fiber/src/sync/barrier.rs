@@ -5,7 +5,6 @@ use super::shim::{SpinLock, constructor};
 use super::wait::{End, Queue, Reason, WaitLimit, wait, wake_all};
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
-use core::fmt;
 use std::time::Duration;
 
 struct State {
@@ -29,7 +28,8 @@ struct State {
 ///         squall_fiber::spawn(move || barrier.wait().unwrap().is_leader())
 ///     })
 ///     .collect();
-/// let leaders = fibers.into_iter().filter_map(|fiber| fiber.join().unwrap().then_some(())).count();
+/// let leaders =
+///     fibers.into_iter().filter_map(|fiber| fiber.join().unwrap().then_some(())).count();
 /// assert_eq!(leaders, 1);
 /// ```
 pub struct Barrier {
@@ -107,8 +107,4 @@ impl Barrier {
     }
 }
 
-impl fmt::Debug for Barrier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Barrier").field("size", &self.size).finish_non_exhaustive()
-    }
-}
+impl_debug!(Barrier, |this| size: this.size);

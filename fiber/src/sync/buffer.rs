@@ -141,20 +141,13 @@ impl<T> Chain<T> {
         self.first += 1;
         self.len -= 1;
         if self.len == 0 {
-            self.start_over(retired);
+            // The last value was in the tail, so one block is left. Reuse it from its start.
+            debug_assert_eq!(self.head, self.tail);
+            (self.first, self.end) = (0, 0);
         } else if self.first == BLOCK_VALUES {
             self.drop_head(retired);
         }
         Some(value)
-    }
-
-    /// Reuses the last block of an empty chain from its start.
-    fn start_over(&mut self, retired: &mut Option<Box<Block<T>>>) {
-        if self.head != self.tail {
-            self.drop_head(retired);
-        }
-        self.first = 0;
-        self.end = 0;
     }
 
     /// All values of the head have been read, and it is not the tail.

@@ -15,9 +15,8 @@ use super::error::{
     RecvError, RecvTimeoutError, SendError, SendTimeoutError, TryRecvError, TrySendError,
 };
 use super::shim::{AtomicUsize, Ordering, SpinGuard, SpinLock};
-use super::wait::{End, Node, Queue, Reason, Ticket, WaitLimit, Waiter, wait, wake_all};
+use super::wait::{End, Node, Queue, Reason, Ticket, WaitLimit, Waiter, wait, wake, wake_all};
 use crate::fiber::WaitKind;
-use core::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -188,14 +187,8 @@ impl<T> Channel<T> {
         limit: WaitLimit,
     ) -> Result<(), SendTimeoutError<T>> {
         let reason = (Reason::new(WaitKind::Send, self), limit);
-        match wait(
-            &self.state,
-            state,
-            |state| &mut state.senders,
-            (End::Back, Some(value)),
-            reason,
-            || (),
-        ) {
+        let place = (End::Back, Some(value));
+        match wait(&self.state, state, |state| &mut state.senders, place, reason, || ()) {
             Ok(None) => Ok(()),
             Ok(Some(value)) => Err(SendTimeoutError::Disconnected(value)),
             Err(withdrawn) => {
@@ -229,17 +222,10 @@ impl<T> Channel<T> {
             Err(TryRecvError::Disconnected) => Err(RecvTimeoutError::Disconnected),
             Err(TryRecvError::Empty) => {
                 let reason = (Reason::new(WaitKind::Receive, self), limit());
-                match wait(
-                    &self.state,
-                    state,
-                    |state| &mut state.receivers,
-                    (End::Back, None),
-                    reason,
-                    || (),
-                ) {
-                    Ok(value) => value.ok_or(RecvTimeoutError::Disconnected),
-                    Err(withdrawn) => Err(withdrawn.error.into()),
-                }
+                let place = (End::Back, None);
+                wait(&self.state, state, |state| &mut state.receivers, place, reason, || ())
+                    .map_err(|withdrawn| withdrawn.error)?
+                    .ok_or(RecvTimeoutError::Disconnected)
             }
         }
     }
@@ -327,16 +313,9 @@ impl<T> Channel<T> {
     }
 }
 
-#[inline]
-fn wake(waiter: Option<Waiter>) {
-    if let Some(waiter) = waiter {
-        waiter.wake();
-    }
-}
-
 /// The sending end of a channel. Clone it for more senders.
 pub struct Sender<T> {
-    channel: Arc<Channel<T>>,
+    pub(super) channel: Arc<Channel<T>>,
 }
 
 impl<T> Sender<T> {
@@ -391,10 +370,6 @@ impl<T> Sender<T> {
     pub fn capacity(&self) -> Option<usize> {
         self.channel.capacity()
     }
-
-    pub(super) fn channel(&self) -> &Channel<T> {
-        &self.channel
-    }
 }
 
 impl<T> Clone for Sender<T> {
@@ -412,15 +387,11 @@ impl<T> Drop for Sender<T> {
     }
 }
 
-impl<T> fmt::Debug for Sender<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sender").field("capacity", &self.capacity()).finish_non_exhaustive()
-    }
-}
+impl_debug!(<T> Sender<T>, |this| capacity: this.capacity());
 
 /// The receiving end of a channel. Clone it for more receivers; each value goes to one of them.
 pub struct Receiver<T> {
-    channel: Arc<Channel<T>>,
+    pub(super) channel: Arc<Channel<T>>,
 }
 
 impl<T> Receiver<T> {
@@ -489,10 +460,6 @@ impl<T> Receiver<T> {
     pub fn capacity(&self) -> Option<usize> {
         self.channel.capacity()
     }
-
-    pub(super) fn channel(&self) -> &Channel<T> {
-        &self.channel
-    }
 }
 
 impl<T> Clone for Receiver<T> {
@@ -510,11 +477,7 @@ impl<T> Drop for Receiver<T> {
     }
 }
 
-impl<T> fmt::Debug for Receiver<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Receiver").field("capacity", &self.capacity()).finish_non_exhaustive()
-    }
-}
+impl_debug!(<T> Receiver<T>, |this| capacity: this.capacity());
 
 /// See [`Receiver::iter`].
 #[derive(Debug)]

@@ -3,10 +3,9 @@
 use super::error::WaitError;
 use super::mutex::MutexGuard;
 use super::shim::{AtomicBool, Ordering, SpinLock, constructor};
-use super::wait::{End, Queue, Reason, WaitLimit, Waiter, wait, wake_all};
+use super::wait::{End, Queue, Reason, WaitLimit, wait, wake, wake_all};
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
-use core::fmt;
 use std::time::Duration;
 
 struct State {
@@ -153,9 +152,7 @@ impl Condvar {
         let waiter = state.queue.grant(|_| ());
         self.note_occupancy(&state);
         drop(state);
-        if let Some(waiter) = waiter {
-            waiter.wake();
-        }
+        wake(waiter);
     }
 
     /// Wakes all current waiters.
@@ -168,7 +165,7 @@ impl Condvar {
         }
         let state = self.state.lock();
         let end = state.count;
-        wake_all(&self.state, state, |state| -> Option<Waiter> {
+        wake_all(&self.state, state, |state| {
             let waiter = state.queue.grant_if(|number| *number < end, |_| ());
             self.note_occupancy(state);
             waiter
@@ -196,15 +193,9 @@ impl Condvar {
         let number = state.count;
         state.count += 1;
         self.is_occupied.store(true, Ordering::Relaxed);
-        let reason = Reason::new(WaitKind::Condvar, self);
-        let result = wait(
-            &self.state,
-            state,
-            |state| &mut state.queue,
-            (End::Back, number),
-            (reason, limit),
-            || mutex.unlock(),
-        );
+        let reason = (Reason::new(WaitKind::Condvar, self), limit);
+        let (place, unlock) = ((End::Back, number), || mutex.unlock());
+        let result = wait(&self.state, state, |state| &mut state.queue, place, reason, unlock);
         let result = result.map(|_| ()).map_err(|withdrawn| {
             self.note_occupancy(&withdrawn.guard);
             withdrawn.error
@@ -221,8 +212,4 @@ impl Default for Condvar {
     }
 }
 
-impl fmt::Debug for Condvar {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Condvar").finish_non_exhaustive()
-    }
-}
+impl_debug!(Condvar);

@@ -132,7 +132,8 @@ impl RecvTimeoutError {
 
 /// Errors that give back the value that was not sent. Its type need not be `Debug`.
 macro_rules! send_errors {
-    ($($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $text:literal,)* })*) => { $(
+    ($($(#[$doc:meta])* $name:ident
+        { $($(#[$variant_doc:meta])* $variant:ident = $text:literal,)* })*) => { $(
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq)]
         pub enum $name<T> {

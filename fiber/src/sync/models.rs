@@ -413,8 +413,10 @@ fn loom_select_receives_from_both() {
         let mut received = 0;
         while received != 3 {
             select! {
-                recv(from_first) -> message => if let Ok(message) = message { received |= message.get() },
-                recv(from_second) -> message => if let Ok(message) = message { received |= message.get() },
+                recv(from_first) -> message =>
+                    if let Ok(message) = message { received |= message.get() },
+                recv(from_second) -> message =>
+                    if let Ok(message) = message { received |= message.get() },
             }
             .unwrap();
         }

@@ -3,7 +3,7 @@
 use super::error::WaitError;
 use super::poison::{Poison, PoisonGuard};
 use super::shim::{AtomicU32, Ordering, SpinLock, constructor};
-use super::wait::{End, Queue, Reason, WaitLimit, wait};
+use super::wait::{End, Queue, Reason, WaitLimit, wait, wake};
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
 use core::cell::UnsafeCell;
@@ -18,7 +18,7 @@ const QUEUED: u32 = 2;
 
 /// Races that a woken waiter may lose before it is handed the lock. Barging keeps the lock busy
 /// while a waiter wakes up; the limit prevents starvation.
-const PASSED_OVER_MAX: u32 = if cfg!(loom) { 1 } else { 4 };
+pub(super) const PASSED_OVER_MAX: u32 = if cfg!(loom) { 1 } else { 4 };
 
 /// Spins before a thread queues: about 1 µs. A fiber frees its worker instead.
 const SPINS: u32 = if cfg!(loom) { 0 } else { 100 };
@@ -46,19 +46,8 @@ impl RawMutex {
 
     #[inline]
     fn try_lock(&self) -> bool {
-        let mut state = self.state.load(Ordering::Relaxed);
-        while state & LOCKED == 0 {
-            match self.state.compare_exchange(
-                state,
-                state | LOCKED,
-                Ordering::Acquire,
-                Ordering::Relaxed,
-            ) {
-                Ok(_) => return true,
-                Err(current) => state = current,
-            }
-        }
-        false
+        let lock = |state| (state & LOCKED == 0).then_some(state | LOCKED);
+        self.state.fetch_update(Ordering::Acquire, Ordering::Relaxed, lock).is_ok()
     }
 
     #[inline]
@@ -119,18 +108,12 @@ impl RawMutex {
 
     /// Returns true if it took the lock. The caller holds the queue's lock.
     fn lock_or_mark_queued(&self) -> bool {
-        let mut state = self.state.load(Ordering::Relaxed);
-        loop {
-            let wanted = match state & LOCKED {
-                0 => state | LOCKED,
-                _ if state & QUEUED != 0 => return false,
-                _ => state | QUEUED,
-            };
-            match self.state.compare_exchange(state, wanted, Ordering::Acquire, Ordering::Relaxed) {
-                Ok(_) => return state & LOCKED == 0,
-                Err(current) => state = current,
-            }
-        }
+        let change = |state| match state & LOCKED {
+            0 => Some(state | LOCKED),
+            _ => (state & QUEUED == 0).then_some(state | QUEUED),
+        };
+        let before = self.state.fetch_update(Ordering::Acquire, Ordering::Relaxed, change);
+        before.is_ok_and(|state| state & LOCKED == 0)
     }
 
     #[inline]
@@ -150,9 +133,7 @@ impl RawMutex {
         // The caller holds both locks, so no other thread changes the word.
         self.state.store(queued | locked, Ordering::Release);
         drop(queue);
-        if let Some(next) = next {
-            next.wake();
-        }
+        wake(next);
     }
 }
 

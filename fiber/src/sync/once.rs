@@ -6,7 +6,6 @@ use crate::fiber::WaitKind;
 use core::cell::UnsafeCell;
 use core::convert::Infallible;
 use core::fmt;
-use core::mem::MaybeUninit;
 
 /// Not started, or the last attempt has failed.
 const NEW: u32 = 0;
@@ -92,11 +91,7 @@ impl Default for Once {
     }
 }
 
-impl fmt::Debug for Once {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Once").field("is_completed", &self.is_completed()).finish_non_exhaustive()
-    }
-}
+impl_debug!(Once, |this| is_completed: this.is_completed());
 
 /// Ends an initialisation, also on a panic, and wakes the waiters.
 struct Attempt<'a> {
@@ -125,8 +120,8 @@ impl Drop for Attempt<'_> {
 /// ```
 pub struct OnceCell<T> {
     once: Once,
-    /// Initialised if and only if `once` is completed.
-    value: UnsafeCell<MaybeUninit<T>>,
+    /// `Some` if and only if `once` is completed.
+    value: UnsafeCell<Option<T>>,
 }
 
 // SAFETY: the value may be written by one thread and dropped or taken by another.
@@ -138,7 +133,7 @@ impl<T> OnceCell<T> {
     constructor! {
         /// Creates an empty cell.
         pub fn new() -> Self {
-            Self { once: Once::new(), value: UnsafeCell::new(MaybeUninit::uninit()) }
+            Self { once: Once::new(), value: UnsafeCell::new(None) }
         }
     }
 
@@ -148,14 +143,13 @@ impl<T> OnceCell<T> {
     /// Never.
     #[inline]
     pub fn get(&self) -> Option<&T> {
-        // SAFETY: a value that is there is not written again while `self` is shared.
-        self.once.is_completed().then(|| unsafe { (*self.value.get()).assume_init_ref() })
+        // SAFETY: a completed cell has its value, which is not written while `self` is shared.
+        self.once.is_completed().then(|| unsafe { (*self.value.get()).as_ref().unwrap_unchecked() })
     }
 
     /// Returns the value, if set.
     pub fn get_mut(&mut self) -> Option<&mut T> {
-        // SAFETY: initialised; and `&mut self`.
-        self.once.is_completed().then(|| unsafe { self.value.get_mut().assume_init_mut() })
+        self.value.get_mut().as_mut()
     }
 
     /// Returns the value. Calls `f` first if the cell is empty.
@@ -187,7 +181,7 @@ impl<T> OnceCell<T> {
             self.once.run(|| {
                 let value = f()?;
                 // SAFETY: `run` admits one writer, and no reader before it is done.
-                unsafe { (*self.value.get()).write(value) };
+                unsafe { *self.value.get() = Some(value) };
                 Ok(())
             })?;
         }
@@ -213,21 +207,8 @@ impl<T> OnceCell<T> {
     }
 
     /// Unwraps the value, if set.
-    pub fn into_inner(mut self) -> Option<T> {
-        let is_initialised = self.once.is_completed();
-        // `drop` must not see the value that is taken out here.
-        self.once = Once::new();
-        // SAFETY: initialised, and read once.
-        is_initialised.then(|| unsafe { self.value.get_mut().assume_init_read() })
-    }
-}
-
-impl<T> Drop for OnceCell<T> {
-    fn drop(&mut self) {
-        if self.once.is_completed() {
-            // SAFETY: initialised, and dropped once.
-            unsafe { self.value.get_mut().assume_init_drop() };
-        }
+    pub fn into_inner(self) -> Option<T> {
+        self.value.into_inner()
     }
 }
 

@@ -2,9 +2,8 @@
 
 use super::error::{RecvError, RecvTimeoutError, TryRecvError};
 use super::shim::SpinLock;
-use super::wait::{End, Node, Queue, Reason, Ticket, WaitLimit, Waiter, wait, wake_all};
+use super::wait::{End, Node, Queue, Reason, Ticket, WaitLimit, wait, wake, wake_all};
 use crate::fiber::WaitKind;
-use core::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,17 +51,10 @@ impl<T> OneshotSlot<T> {
             Err(TryRecvError::Disconnected) => Err(RecvTimeoutError::Disconnected),
             Err(TryRecvError::Empty) => {
                 let reason = (Reason::new(WaitKind::Receive, self), limit);
-                match wait(
-                    &self.state,
-                    state,
-                    |state| &mut state.receivers,
-                    (End::Back, None),
-                    reason,
-                    || (),
-                ) {
-                    Ok(value) => value.ok_or(RecvTimeoutError::Disconnected),
-                    Err(withdrawn) => Err(withdrawn.error.into()),
-                }
+                let place = (End::Back, None);
+                wait(&self.state, state, |state| &mut state.receivers, place, reason, || ())
+                    .map_err(|withdrawn| withdrawn.error)?
+                    .ok_or(RecvTimeoutError::Disconnected)
             }
         }
     }
@@ -127,10 +119,8 @@ impl<T> OneshotSender<T> {
         let receiver = state.receivers.grant(|slot| *slot = value.take());
         state.value = value;
         // Other waiters on the same receiver see a disconnection.
-        wake_all(&slot.state, state, |state| -> Option<Waiter> { state.receivers.grant(|_| ()) });
-        if let Some(receiver) = receiver {
-            receiver.wake();
-        }
+        wake_all(&slot.state, state, |state| state.receivers.grant(|_| ()));
+        wake(receiver);
         Ok(())
     }
 
@@ -145,22 +135,16 @@ impl<T> Drop for OneshotSender<T> {
         if let Some(slot) = &self.slot {
             let mut state = slot.state.lock();
             state.is_disconnected = true;
-            wake_all(&slot.state, state, |state| -> Option<Waiter> {
-                state.receivers.grant(|_| ())
-            });
+            wake_all(&slot.state, state, |state| state.receivers.grant(|_| ()));
         }
     }
 }
 
-impl<T> fmt::Debug for OneshotSender<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OneshotSender").finish_non_exhaustive()
-    }
-}
+impl_debug!(<T> OneshotSender<T>);
 
 /// The receiving end of a [`oneshot`].
 pub struct OneshotReceiver<T> {
-    slot: Arc<OneshotSlot<T>>,
+    pub(super) slot: Arc<OneshotSlot<T>>,
 }
 
 impl<T> OneshotReceiver<T> {
@@ -198,10 +182,6 @@ impl<T> OneshotReceiver<T> {
     pub fn try_recv(&self) -> Result<T, TryRecvError> {
         self.slot.try_recv()
     }
-
-    pub(super) fn slot(&self) -> &OneshotSlot<T> {
-        &self.slot
-    }
 }
 
 impl<T> Drop for OneshotReceiver<T> {
@@ -216,8 +196,4 @@ impl<T> Drop for OneshotReceiver<T> {
     }
 }
 
-impl<T> fmt::Debug for OneshotReceiver<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OneshotReceiver").finish_non_exhaustive()
-    }
-}
+impl_debug!(<T> OneshotReceiver<T>);

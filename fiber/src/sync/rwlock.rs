@@ -1,9 +1,10 @@
 //! A reader-writer lock: one state word and one FIFO queue for readers and writers.
 
 use super::error::WaitError;
+use super::mutex::PASSED_OVER_MAX;
 use super::poison::{Poison, PoisonGuard};
 use super::shim::{AtomicUsize, Ordering, SpinGuard, SpinLock, constructor};
-use super::wait::{End, Queue, Reason, WaitLimit, Waiter, wait, wake_all};
+use super::wait::{End, Queue, Reason, WaitLimit, wait, wake, wake_all};
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
 use core::cell::UnsafeCell;
@@ -19,9 +20,6 @@ const QUEUED: usize = 2;
 const READER: usize = 4;
 /// Half the range, so that the count cannot overflow.
 const READERS_MAX: usize = usize::MAX / 2;
-
-/// Races that a woken writer may lose before it is handed the lock; see `mutex.rs`.
-const PASSED_OVER_MAX: u32 = if cfg!(loom) { 1 } else { 4 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Access {
@@ -69,27 +67,13 @@ impl RawRwLock {
 
     #[inline]
     fn try_lock(&self, access: Access) -> bool {
-        let mut state = self.state.load(Ordering::Relaxed);
-        while let Some(wanted) = Self::taken(state, access) {
-            match self.state.compare_exchange_weak(
-                state,
-                wanted,
-                Ordering::Acquire,
-                Ordering::Relaxed,
-            ) {
-                Ok(_) => return true,
-                Err(current) => state = current,
-            }
-        }
-        false
+        let lock = |state| Self::taken(state, access);
+        self.state.fetch_update(Ordering::Acquire, Ordering::Relaxed, lock).is_ok()
     }
 
     #[inline]
     fn lock(&self, access: Access, limit: WaitLimit) -> Result<(), WaitError> {
-        match self.try_lock(access) {
-            true => Ok(()),
-            false => self.lock_contended(access, limit),
-        }
+        if self.try_lock(access) { Ok(()) } else { self.lock_contended(access, limit) }
     }
 
     #[cold]
@@ -119,36 +103,18 @@ impl RawRwLock {
 
     /// Returns true if it took the lock. The caller holds the queue's lock.
     fn lock_or_mark_queued(&self, access: Access) -> bool {
-        let mut state = self.state.load(Ordering::Relaxed);
-        loop {
-            let taken = Self::taken(state, access);
-            if taken.is_none() && state & QUEUED != 0 {
-                return false;
-            }
-            let wanted = taken.unwrap_or(state | QUEUED);
-            match self.state.compare_exchange(state, wanted, Ordering::Acquire, Ordering::Relaxed) {
-                Ok(_) => return taken.is_some(),
-                Err(current) => state = current,
-            }
-        }
+        let mark = |state| (state & QUEUED == 0).then_some(state | QUEUED);
+        let change = |state| Self::taken(state, access).or(mark(state));
+        let before = self.state.fetch_update(Ordering::Acquire, Ordering::Relaxed, change);
+        before.is_ok_and(|state| Self::taken(state, access).is_some())
     }
 
     #[inline]
     fn unlock_read(&self) {
-        let mut state = self.state.load(Ordering::Relaxed);
-        while state != READER | QUEUED {
-            let left = state - READER;
-            match self.state.compare_exchange_weak(
-                state,
-                left,
-                Ordering::Release,
-                Ordering::Relaxed,
-            ) {
-                Ok(_) => return,
-                Err(current) => state = current,
-            }
+        let leave = |state| (state != READER | QUEUED).then(|| state - READER);
+        if self.state.fetch_update(Ordering::Release, Ordering::Relaxed, leave).is_err() {
+            self.unlock_last_reader();
         }
-        self.unlock_last_reader();
     }
 
     #[cold]
@@ -185,14 +151,12 @@ impl RawRwLock {
         self.state.store(held | QUEUED, Ordering::Release);
         let next = queue.grant(|entry| entry.owns = owns);
         self.let_readers_in(queue);
-        if let Some(next) = next {
-            next.wake();
-        }
+        wake(next);
     }
 
     /// Admits the readers at the front of the queue if the lock is read-locked. Updates `QUEUED`.
     fn let_readers_in(&self, queue: SpinGuard<'_, Queue<QueueEntry>>) {
-        wake_all(&self.queue, queue, |queue| -> Option<Waiter> {
+        wake_all(&self.queue, queue, |queue| {
             let is_reader = queue.first().is_some_and(|entry| entry.access == Access::Read);
             let join = |state| (state & WRITER == 0 && state >= READER).then_some(state + READER);
             let joined = is_reader

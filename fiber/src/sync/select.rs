@@ -14,7 +14,6 @@ use crate::context::with_current;
 use crate::fiber::Wake;
 use crate::interrupt::Interrupt;
 use core::cell::Cell;
-use core::fmt;
 use std::time::Duration;
 
 /// A channel operation for [`select`](select()): a [`Receiving`] or a [`Sending`]. Sealed.
@@ -251,11 +250,7 @@ impl<T> private::Operation for Receiving<'_, T> {
 
 impl<T> Operation for Receiving<'_, T> {}
 
-impl<T> fmt::Debug for Receiving<'_, T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Receiving").field("progress", &self.progress.get()).finish_non_exhaustive()
-    }
-}
+impl_debug!(<T> Receiving<'_, T>, |this| progress: this.progress.get());
 
 /// Sending a value, as an [`Operation`].
 pub struct Sending<'a, T> {
@@ -324,23 +319,19 @@ impl<T> private::Operation for Sending<'_, T> {
 
 impl<T> Operation for Sending<'_, T> {}
 
-impl<T> fmt::Debug for Sending<'_, T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sending").field("progress", &self.progress.get()).finish_non_exhaustive()
-    }
-}
+impl_debug!(<T> Sending<'_, T>, |this| progress: this.progress.get());
 
 impl<T> Receiver<T> {
     /// Prepares a receive for [`select`](select()).
     pub fn receiving(&self) -> Receiving<'_, T> {
-        Receiving::new(Source::Channel(self.channel()))
+        Receiving::new(Source::Channel(&self.channel))
     }
 }
 
 impl<T> OneshotReceiver<T> {
     /// Prepares a receive for [`select`](select()).
     pub fn receiving(&self) -> Receiving<'_, T> {
-        Receiving::new(Source::Oneshot(self.slot()))
+        Receiving::new(Source::Oneshot(&self.slot))
     }
 }
 
@@ -348,7 +339,7 @@ impl<T> Sender<T> {
     /// Prepares a send for [`select`](select()).
     pub fn sending(&self, value: T) -> Sending<'_, T> {
         Sending {
-            channel: self.channel(),
+            channel: &self.channel,
             node: Node::new(Some(value)),
             progress: Cell::new(Progress::NotDone),
         }
@@ -412,23 +403,15 @@ macro_rules! select {
 #[macro_export]
 macro_rules! __select {
     // Parse the arms.
-    (@parse [$($arms:tt)*] recv($receiver:expr) -> $result:pat => $code:block $(, $($rest:tt)*)?) => {
-        $crate::__select!(@parse [$($arms)* { ($receiver).receiving() ; $result => $code }] $($($rest)*)?)
+    (@parse [$($arms:tt)*] $kind:ident $args:tt -> $result:pat => $code:block, $($rest:tt)*) => {
+        $crate::__select!(@parse [$($arms)* { $kind $args ; $result => $code }] $($rest)*)
     };
-    (@parse [$($arms:tt)*] recv($receiver:expr) -> $result:pat => $code:block $($rest:tt)*) => {
-        $crate::__select!(@parse [$($arms)* { ($receiver).receiving() ; $result => $code }] $($rest)*)
+    (@parse [$($arms:tt)*] $kind:ident $args:tt -> $result:pat => $code:block $($rest:tt)*) => {
+        $crate::__select!(@parse [$($arms)* { $kind $args ; $result => $code }] $($rest)*)
     };
-    (@parse [$($arms:tt)*] recv($receiver:expr) -> $result:pat => $code:expr $(, $($rest:tt)*)?) => {
-        $crate::__select!(@parse [$($arms)* { ($receiver).receiving() ; $result => $code }] $($($rest)*)?)
-    };
-    (@parse [$($arms:tt)*] send($sender:expr, $value:expr) -> $result:pat => $code:block $(, $($rest:tt)*)?) => {
-        $crate::__select!(@parse [$($arms)* { ($sender).sending($value) ; $result => $code }] $($($rest)*)?)
-    };
-    (@parse [$($arms:tt)*] send($sender:expr, $value:expr) -> $result:pat => $code:block $($rest:tt)*) => {
-        $crate::__select!(@parse [$($arms)* { ($sender).sending($value) ; $result => $code }] $($rest)*)
-    };
-    (@parse [$($arms:tt)*] send($sender:expr, $value:expr) -> $result:pat => $code:expr $(, $($rest:tt)*)?) => {
-        $crate::__select!(@parse [$($arms)* { ($sender).sending($value) ; $result => $code }] $($($rest)*)?)
+    (@parse [$($arms:tt)*]
+        $kind:ident $args:tt -> $result:pat => $code:expr $(, $($rest:tt)*)?) => {
+        $crate::__select!(@parse [$($arms)* { $kind $args ; $result => $code }] $($($rest)*)?)
     };
     (@parse [$($arms:tt)*] timeout($timeout:expr) => $code:expr $(,)?) => {
         $crate::__select!(@make { timeout ($timeout) $code } [0] [] $($arms)*)
@@ -441,12 +424,14 @@ macro_rules! __select {
     };
 
     // Bind and number each operation. Hygiene keeps the names apart.
-    (@make $last:tt [$($number:tt)*] [$($made:tt)*] { $operation:expr ; $result:pat => $code:expr } $($rest:tt)*) => {{
-        let mut operation = $operation;
-        $crate::__select!(
-            @make $last [$($number)* + 1] [$($made)* { operation ; ($($number)*) ; $result => $code }] $($rest)*
-        )
+    (@make $last:tt [$($number:tt)*] [$($made:tt)*]
+        { $kind:ident $args:tt ; $result:pat => $code:expr } $($rest:tt)*) => {{
+        let mut operation = $crate::__select!(@operation $kind $args);
+        $crate::__select!(@make $last [$($number)* + 1]
+            [$($made)* { operation ; ($($number)*) ; $result => $code }] $($rest)*)
     }};
+    (@operation recv($receiver:expr)) => { ($receiver).receiving() };
+    (@operation send($sender:expr, $value:expr)) => { ($sender).sending($value) };
 
     // Wait, then run the selected arm.
     (@make { wait } $_count:tt [$($made:tt)*]) => {{
@@ -468,7 +453,9 @@ macro_rules! __select {
             Ok(selected) => Ok($crate::__select!(@run selected ; $($made)*)),
             Err($crate::sync::WaitError::TimedOut) => Ok($late),
             Err($crate::sync::WaitError::Cancelled) => Err($crate::Interrupt::Cancelled),
-            Err($crate::sync::WaitError::DeadlineExceeded) => Err($crate::Interrupt::DeadlineExceeded),
+            Err($crate::sync::WaitError::DeadlineExceeded) => {
+                Err($crate::Interrupt::DeadlineExceeded)
+            }
         };
         outcome
     }};
@@ -480,16 +467,17 @@ macro_rules! __select {
             None => $otherwise,
         }
     }};
-    (@call $function:ident [$($timeout:expr)?] $({ $operation:ident ; $number:expr ; $result:pat => $code:expr })*) => {
+    (@call $function:ident [$($timeout:expr)?] $({ $operation:ident $($_rest:tt)* })*) => {
         $crate::sync::$function(
             &mut [$(&mut $operation as &mut dyn $crate::sync::Operation),*] $(, $timeout)?
         )
     };
     // Ends the borrows of all channels before the code runs: it may drop them.
-    (@take $selected:expr ; $({ $operation:ident ; $number:expr ; $result:pat => $code:expr })*) => {
+    (@take $selected:expr ; $({ $operation:ident ; $number:expr ; $($_arm:tt)* })*) => {
         $(let $operation = ($selected == Some($number)).then(move || $operation.finish());)*
     };
-    (@run $selected:ident ; $({ $operation:ident ; $number:expr ; $result:pat => $code:expr })*) => {
+    (@run $selected:ident ;
+        $({ $operation:ident ; $number:expr ; $result:pat => $code:expr })*) => {
         match $selected {
             $(number if number == $number => match $operation {
                 Some($result) => $code,

@@ -2,10 +2,9 @@
 
 use super::error::WaitError;
 use super::shim::{AtomicUsize, Ordering, SpinGuard, SpinLock, constructor};
-use super::wait::{End, Queue, Reason, WaitLimit, Waiter, wait, wake_all};
+use super::wait::{End, Queue, Reason, WaitLimit, wait, wake_all};
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
-use core::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -151,20 +150,10 @@ impl Semaphore {
     /// Never.
     #[inline]
     pub fn add_permits(&self, permits: usize) {
-        let mut state = self.state.load(Ordering::Relaxed);
-        while state & QUEUED == 0 {
-            let wanted = Self::sum(state, permits);
-            match self.state.compare_exchange_weak(
-                state,
-                wanted,
-                Ordering::Release,
-                Ordering::Relaxed,
-            ) {
-                Ok(_) => return,
-                Err(current) => state = current,
-            }
+        let add = |state| (state & QUEUED == 0).then(|| Self::sum(state, permits));
+        if self.state.fetch_update(Ordering::Release, Ordering::Relaxed, add).is_err() {
+            self.add_permits_contended(permits);
         }
-        self.add_permits_contended(permits);
     }
 
     fn sum(state: usize, permits: usize) -> usize {
@@ -184,28 +173,15 @@ impl Semaphore {
     #[inline]
     fn try_take(&self, permits: usize) -> bool {
         assert!(permits <= Self::PERMITS_MAX, "too many permits");
-        let mut state = self.state.load(Ordering::Relaxed);
-        while state & QUEUED == 0 && state / PERMIT >= permits {
-            let left = state - permits * PERMIT;
-            match self.state.compare_exchange_weak(
-                state,
-                left,
-                Ordering::Acquire,
-                Ordering::Relaxed,
-            ) {
-                Ok(_) => return true,
-                Err(current) => state = current,
-            }
-        }
-        false
+        let take = |state| {
+            (state & QUEUED == 0 && state / PERMIT >= permits).then(|| state - permits * PERMIT)
+        };
+        self.state.fetch_update(Ordering::Acquire, Ordering::Relaxed, take).is_ok()
     }
 
     #[inline]
     fn take(&self, permits: usize, limit: WaitLimit) -> Result<(), WaitError> {
-        match self.try_take(permits) {
-            true => Ok(()),
-            false => self.take_contended(permits, limit),
-        }
+        if self.try_take(permits) { Ok(()) } else { self.take_contended(permits, limit) }
     }
 
     #[cold]
@@ -221,8 +197,8 @@ impl Semaphore {
             }
         }
         let reason = Reason::new(WaitKind::Semaphore, self);
-        match wait(&self.queue, queue, |queue| queue, (End::Back, permits), (reason, limit), || ())
-        {
+        let place = (End::Back, permits);
+        match wait(&self.queue, queue, |queue| queue, place, (reason, limit), || ()) {
             Ok(_) => Ok(()),
             Err(withdrawn) => {
                 // The next waiters may want fewer permits.
@@ -234,7 +210,7 @@ impl Semaphore {
 
     /// Grants permits in order and updates `QUEUED`, which must be set unless the queue is empty.
     fn distribute(&self, queue: SpinGuard<'_, Queue<usize>>) {
-        wake_all(&self.queue, queue, |queue| -> Option<Waiter> {
+        wake_all(&self.queue, queue, |queue| {
             let available = self.available();
             let mut taken = 0;
             let waiter = queue.grant_if(|wanted| *wanted <= available, |wanted| taken = *wanted);
@@ -247,11 +223,7 @@ impl Semaphore {
     }
 }
 
-impl fmt::Debug for Semaphore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Semaphore").field("available", &self.available()).finish_non_exhaustive()
-    }
-}
+impl_debug!(Semaphore, |this| available: this.available());
 
 /// Permits that go back to their [`Semaphore`] when dropped.
 #[derive(Debug)]

@@ -8,14 +8,14 @@ pub(super) use real::*;
 
 /// Makes a constructor `const`, except under loom, whose types do not allow it.
 macro_rules! constructor {
-    ($(#[$attribute:meta])* $visibility:vis fn $name:ident($($arguments:tt)*) -> Self $body:block) => {
+    ($(#[$attribute:meta])* $vis:vis fn $name:ident($($arguments:tt)*) -> Self $body:block) => {
         $(#[$attribute])*
         #[cfg(not(loom))]
-        $visibility const fn $name($($arguments)*) -> Self $body
+        $vis const fn $name($($arguments)*) -> Self $body
 
         $(#[$attribute])*
         #[cfg(loom)]
-        $visibility fn $name($($arguments)*) -> Self $body
+        $vis fn $name($($arguments)*) -> Self $body
     };
 }
 pub(super) use constructor;

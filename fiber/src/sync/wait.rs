@@ -399,10 +399,7 @@ impl<P> Queue<P> {
         may_have: impl FnOnce(&P) -> bool,
         give: impl FnOnce(&mut P),
     ) -> Option<Waiter> {
-        match self.first().is_some_and(may_have) {
-            true => self.grant(give),
-            false => None,
-        }
+        if self.first().is_some_and(may_have) { self.grant(give) } else { None }
     }
 }
 
@@ -471,5 +468,12 @@ pub(super) fn wake_all<'a, S>(
             return;
         }
         guard = lock.lock();
+    }
+}
+
+#[inline]
+pub(super) fn wake(waiter: Option<Waiter>) {
+    if let Some(waiter) = waiter {
+        waiter.wake();
     }
 }

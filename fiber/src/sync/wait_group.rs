@@ -5,7 +5,6 @@ use super::shim::{AtomicUsize, Ordering, SpinLock};
 use super::wait::{End, Queue, Reason, WaitLimit, wait, wake_all};
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
-use core::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -123,11 +122,7 @@ impl Default for WaitGroup {
     }
 }
 
-impl fmt::Debug for WaitGroup {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WaitGroup").field("tasks", &self.tasks()).finish_non_exhaustive()
-    }
-}
+impl_debug!(WaitGroup, |this| tasks: this.tasks());
 
 /// Counts in its [`WaitGroup`] until it is dropped. A clone is one more task.
 #[must_use = "the task ends as soon as this is dropped"]
@@ -148,8 +143,4 @@ impl Drop for Task {
     }
 }
 
-impl fmt::Debug for Task {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Task").finish_non_exhaustive()
-    }
-}
+impl_debug!(Task);

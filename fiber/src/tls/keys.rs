@@ -58,11 +58,8 @@ impl Keys {
         // SAFETY: a deleted key has no value, and the table holds null or a destructor.
         (0..).zip(used).filter_map(|(key, entry)| unsafe {
             let value = ptr::NonNull::new(libc::pthread_getspecific(key))?.as_ptr();
-            Some((
-                key,
-                value,
-                core::mem::transmute::<usize, Destructor>(entry.destructor.load(Ordering::Relaxed)),
-            ))
+            let destructor = entry.destructor.load(Ordering::Relaxed);
+            Some((key, value, core::mem::transmute::<usize, Destructor>(destructor)))
         })
     }
 }

@@ -59,13 +59,10 @@ impl Worker {
                 (owned.stacks.acquire(fiber.stack_bytes), tls)
             })
         };
-        let stack = match stack {
-            Ok(stack) => stack,
-            // `join` has no error for this, so the process ends, as when an allocation fails.
-            Err(error) => {
-                panic!("no memory for a fiber's stack of {} bytes: {error}", fiber.stack_bytes)
-            }
-        };
+        // `join` has no error for this, so the process ends, as when an allocation fails.
+        let stack = stack.unwrap_or_else(|error| {
+            panic!("no memory for a fiber's stack of {} bytes: {error}", fiber.stack_bytes)
+        });
         let tls = tls.map(|block| block.expect("no memory for a fiber's thread-local storage"));
         // SAFETY: access is exclusive. The new fiber keeps the stack until it has ended.
         unsafe {

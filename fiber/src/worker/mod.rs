@@ -37,23 +37,19 @@ mod switch;
 
 pub(crate) use sleep::Sleepers;
 
-use crate::arch;
-use crate::context;
 use crate::driver::{Driver, Unpark};
 use crate::fiber::{AbortOnUnwind, Inner, Runnable, Wake, Waker};
 use crate::heap::{self, Queue};
 use crate::lock::Lock;
 use crate::metrics::WorkerStats;
 use crate::overflow::AlternateStack;
-use crate::probe;
 use crate::queue::{QueuePosition, StealQueue};
 use crate::reference::FreeFiber;
 use crate::scheduler::Shared;
 use crate::stack::StackCache;
-use crate::sys;
 use crate::timer::Timers;
 use crate::tls::TlsCache;
-use crate::watchdog;
+use crate::{arch, context, probe, sys, watchdog};
 use budget::Budget;
 use core::cell::UnsafeCell;
 use core::ops::Range;
@@ -120,7 +116,7 @@ impl Worker {
                 ids: 0..0,
                 free_fibers: heap::vec(),
             }),
-            switch: SwitchState::new(),
+            switch: SwitchState::default(),
             budget: Budget::new(),
             queue: StealQueue::new(has_others),
             timers: Lock::new(Timers::new()),

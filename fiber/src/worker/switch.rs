@@ -6,15 +6,15 @@
 
 use super::Worker;
 use super::chain::{self, Carrier};
-use crate::arch;
-use crate::context;
 use crate::fiber::{FiberMemory, Inner, Runnable, Suspend, Tls};
 use crate::tls::MallocCache;
+use crate::{arch, context};
 use core::cell::Cell;
 use core::ffi::c_int;
 use core::ptr;
 use core::sync::atomic::Ordering;
 
+#[derive(Default)]
 pub(super) struct SwitchState {
     /// A fiber that `next_if` has popped and left for the loop to run.
     pub(super) deferred: Cell<Option<Runnable>>,
@@ -25,7 +25,7 @@ pub(super) struct SwitchState {
 }
 
 /// Addresses in the worker's own thread-locals, for use under any thread pointer.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Thread {
     pointer: usize,
     pthread: libc::pthread_t,
@@ -35,20 +35,6 @@ struct Thread {
 }
 
 impl SwitchState {
-    pub(super) fn new() -> Self {
-        Self {
-            deferred: Cell::new(None),
-            runs_left: Cell::new(0),
-            malloc_cache: Cell::new(None),
-            thread: Cell::new(Thread {
-                pointer: 0,
-                pthread: 0,
-                errno: ptr::null_mut(),
-                current: ptr::null_mut(),
-            }),
-        }
-    }
-
     /// Called by the worker's thread before it runs the first fiber.
     pub(super) fn begin(&self) {
         self.malloc_cache.set(MallocCache::of_this_thread());
