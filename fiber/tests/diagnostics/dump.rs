@@ -112,7 +112,7 @@ fn the_backtrace_of_a_running_fiber_reaches_the_function_that_was_spawned() {
 fn a_fiber_that_yields_is_ready_and_has_a_backtrace() {
     let scheduler = scheduler(1);
     let done = Arc::new(AtomicBool::new(false));
-    let [over, hog_over] = [done.clone(), done.clone()];
+    let [over, spinner_over] = [done.clone(), done.clone()];
     let yielder = scheduler.spawn(Builder::new().name("yielder"), move || {
         outer_function(|| {
             while !over.load(Ordering::Relaxed) {
@@ -121,12 +121,12 @@ fn a_fiber_that_yields_is_ready_and_has_a_backtrace() {
         });
     });
     // Blocks the worker, so that the other fiber stays queued.
-    let hog = scheduler.spawn(Builder::new().name("hog"), move || compute(&hog_over));
+    let spinner = scheduler.spawn(Builder::new().name("spinner"), move || compute(&spinner_over));
     let info = find("yielder", |fiber| fiber.state == FiberState::Ready);
     assert_reaches_the_spawned_function(&functions(&info), "yield_now");
     done.store(true, Ordering::Relaxed);
     yielder.join().unwrap();
-    hog.join().unwrap();
+    spinner.join().unwrap();
 }
 
 /// Dumps of fibers that keep switching must be consistent.
@@ -162,7 +162,7 @@ fn backtraces_of_busy_fibers_are_never_nonsense() {
 }
 
 #[test]
-fn a_deadline_and_a_fiber_that_has_not_started_are_told() {
+fn dump_shows_deadlines_and_new_fibers() {
     let scheduler = scheduler(1);
     let done = Arc::new(AtomicBool::new(false));
     let over = done.clone();
@@ -172,14 +172,14 @@ fn a_deadline_and_a_fiber_that_has_not_started_are_told() {
     let info = find("long sleeper", |fiber| fiber.state == FiberState::Waiting);
     let left = info.deadline_in.expect("a deadline");
     assert!(left > Duration::from_secs(3000) && left <= Duration::from_secs(3600), "{left:?}");
-    let hog = scheduler.spawn(Builder::new().name("first"), move || compute(&over));
+    let spinner = scheduler.spawn(Builder::new().name("first"), move || compute(&over));
     find("first", |fiber| fiber.state == FiberState::Running);
     let late = scheduler.spawn(Builder::new().name("late"), || ());
     let info = find("late", |_| true);
     assert_eq!((info.state, info.runs, info.backtrace), (FiberState::New, 0, None));
     done.store(true, Ordering::Relaxed);
     sleeper.fiber().unpark();
-    for fiber in [sleeper, hog, late] {
+    for fiber in [sleeper, spinner, late] {
         fiber.join().unwrap();
     }
 }
@@ -213,7 +213,7 @@ fn child_that_is_asked_by_a_signal() {
 #[test]
 fn a_signal_writes_the_list_to_standard_error() {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["child_that_is_asked_by_a_signal", "--exact", "--nocapture"])
+        .args(["dump::child_that_is_asked_by_a_signal", "--exact", "--nocapture"])
         .env("SQUALL_DUMP_SIGNAL", "SIGUSR2")
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
@@ -229,30 +229,29 @@ fn a_signal_writes_the_list_to_standard_error() {
 }
 
 #[test]
-fn the_text_groups_fibers_that_stand_at_the_same_place() {
+fn text_groups_equal_backtraces() {
     let scheduler = scheduler(1);
-    let crowd: Vec<_> = (0..30)
+    let fibers: Vec<_> = (0..30)
         .map(|_| {
-            scheduler.spawn(Builder::new().name("one of the crowd"), || {
-                outer_function(squall_fiber::park)
-            })
+            scheduler
+                .spawn(Builder::new().name("one of many"), || outer_function(squall_fiber::park))
         })
         .collect();
     let dump = loop {
         let mut dump = squall_fiber::dump();
         dump.fibers.retain(|fiber| {
-            fiber.name.as_deref() == Some("one of the crowd") && fiber.state == FiberState::Waiting
+            fiber.name.as_deref() == Some("one of many") && fiber.state == FiberState::Waiting
         });
         if dump.fibers.len() == 30 {
             break dump;
         }
     };
     let text = dump.to_string();
-    assert_eq!(text.matches("'one of the crowd' on worker 0: parked for").count(), 16, "{text}");
+    assert_eq!(text.matches("'one of many' on worker 0: parked for").count(), 16, "{text}");
     assert!(text.contains("and 14 more fibers"), "{text}");
     assert_eq!(text.matches("inner_function").count(), 1, "{text}");
     // The runtime's own frames are left out at the outer end.
     assert!(!text.contains("squall_fiber_root"), "{text}");
-    crowd.iter().for_each(|fiber| fiber.fiber().unpark());
-    crowd.into_iter().for_each(|fiber| fiber.join().unwrap());
+    fibers.iter().for_each(|fiber| fiber.fiber().unpark());
+    fibers.into_iter().for_each(|fiber| fiber.join().unwrap());
 }

@@ -1,15 +1,12 @@
 //! Spawn, join, panic, yield, park and sleep, on a scheduler without I/O.
 
-use squall_fiber::{Builder, Fiber, Scheduler, SchedulerConfig, Tls};
+use crate::workers;
+use squall_fiber::{Builder, Fiber, Tls};
 use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
-
-fn workers(threads: usize) -> Scheduler {
-    Scheduler::new(SchedulerConfig { threads, ..Default::default() }).expect("a scheduler")
-}
 
 /// Runs `f` in a fiber of a scheduler with one worker, and waits for it and all that it spawned.
 fn on_one_worker<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) -> T {
@@ -34,7 +31,7 @@ fn join_returns_the_value_to_fibers_and_threads() {
 }
 
 #[test]
-fn a_panic_reaches_join_with_its_payload_and_harms_nobody_else() {
+fn panic_reaches_join_and_spares_other_fibers() {
     on_one_worker(|| {
         let other = squall_fiber::spawn(|| {
             squall_fiber::sleep(Duration::from_millis(5));
@@ -73,7 +70,7 @@ fn is_finished_turns_true_without_a_join() {
 }
 
 #[test]
-fn fibers_that_only_switch_to_each_other_starve_nobody() {
+fn direct_switches_do_not_starve_polling() {
     for threads in [1, 2] {
         let scheduler = Arc::new(workers(threads));
         let [slept, spawned] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));

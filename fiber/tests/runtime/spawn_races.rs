@@ -1,13 +1,10 @@
 //! Spawns and exits race with listing, detaching, joining and stopping.
 
-use squall_fiber::{Builder, Scheduler, SchedulerConfig, Tls, yield_now};
+use crate::workers;
+use squall_fiber::{Builder, Tls, yield_now};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
-
-fn workers(threads: usize) -> Scheduler {
-    Scheduler::new(SchedulerConfig { threads, ..Default::default() }).unwrap()
-}
 
 /// Counts how many there are.
 struct Counted(Arc<AtomicUsize>);
@@ -69,7 +66,7 @@ fn a_list_names_every_parked_fiber_while_others_come_and_go() {
 }
 
 #[test]
-fn a_result_is_dropped_once_whoever_comes_last() {
+fn result_is_dropped_once_when_detach_races_with_exit() {
     let scheduler = Arc::new(workers(2));
     let count = Arc::new(AtomicUsize::new(0));
     let droppers: Vec<_> = (0..2)

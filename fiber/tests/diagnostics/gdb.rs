@@ -174,7 +174,7 @@ fn the_fibers_of_a_process() {
     commands.extend(LOOK);
     commands.push("kill");
     let program = own_program();
-    let child = [program.as_str(), "child_that_stops_for_gdb", "--exact", "--nocapture"];
+    let child = [program.as_str(), "gdb::child_that_stops_for_gdb", "--exact", "--nocapture"];
     let Some(text) = gdb(&commands, &child) else { return };
     assert_shows_the_fibers(&text);
     assert!(text.contains("there is no fiber 99999"), "{text}");
@@ -186,7 +186,7 @@ fn the_fibers_of_a_process() {
 fn the_fibers_of_a_core_file() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let child = Command::new(own_program())
-        .args(["child_that_stops_for_gdb", "--exact"])
+        .args(["gdb::child_that_stops_for_gdb", "--exact"])
         .env(CHILD, "core")
         .current_dir(&folder)
         .output()

@@ -29,7 +29,7 @@ fn select_takes_what_is_there() {
 }
 
 #[test]
-fn select_waits_for_the_first_whoever_waits() {
+fn select_waits_in_fibers_and_threads() {
     for kind in KINDS {
         let scheduler = scheduler(2);
         let ((a, from_a), (b, from_b), (c, from_c)) = (bounded(0), unbounded(), oneshot());
@@ -105,7 +105,7 @@ fn select_is_interrupted_and_then_has_done_nothing() {
 }
 
 #[test]
-fn select_hears_of_disconnection() {
+fn select_reports_disconnection() {
     let scheduler = scheduler(1);
     for drop_receiver in [false, true] {
         let ((a, from_a), (b, from_b)) = (bounded::<i32>(0), bounded::<i32>(0));
@@ -133,7 +133,7 @@ fn select_hears_of_disconnection() {
 fn the_code_of_an_arm_may_drop_the_channel_and_leave_the_loop() {
     let (a, from_a) = unbounded();
     let mut receiver = Some(from_a);
-    a.send(String::from("go on")).unwrap();
+    a.send(String::from("continue")).unwrap();
     a.send(String::from("stop")).unwrap();
     let word = loop {
         let Some(from_a) = receiver.take() else { panic!("each round leaves it for the next") };

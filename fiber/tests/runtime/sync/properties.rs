@@ -6,6 +6,10 @@ use proptest::prelude::*;
 use squall_fiber::sync::{Receiver, Sender, TryRecvError, TrySendError, bounded, unbounded};
 use std::collections::{BTreeMap, VecDeque};
 
+fn config(cases: u32) -> ProptestConfig {
+    ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() }
+}
+
 fn channel(capacity: Option<usize>) -> (Sender<usize>, Receiver<usize>) {
     capacity.map_or_else(unbounded, bounded)
 }
@@ -33,7 +37,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(config(200))]
 
     /// Without waiting a channel is a queue with a length.
     #[test]
@@ -61,8 +65,10 @@ proptest! {
                 }
                 Step::Receive => {
                     let Some(receiver) = receivers.last() else { continue };
-                    let nothing =
-                        if senders.is_empty() { TryRecvError::Disconnected } else { TryRecvError::Empty };
+                    let nothing = match senders.is_empty() {
+                        true => TryRecvError::Disconnected,
+                        false => TryRecvError::Empty,
+                    };
                     prop_assert_eq!(receiver.try_recv(), model.pop_front().ok_or(nothing));
                     prop_assert_eq!(receiver.len(), model.len());
                 }
@@ -103,7 +109,7 @@ fn plan(messages: impl Strategy<Value = usize>) -> impl Strategy<Value = Plan> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(config(24))]
 
     /// No loss, no duplicate, no excess over the capacity, and each sender's order is kept.
     #[test]

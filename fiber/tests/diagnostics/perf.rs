@@ -51,7 +51,7 @@ fn perf_sees_up_to_the_function_that_was_spawned() {
             "--output",
         ])
         .args([data.as_os_str(), "--".as_ref(), program.as_os_str()])
-        .args(["child_that_computes_for_perf", "--exact"])
+        .args(["perf::child_that_computes_for_perf", "--exact"])
         .env(CHILD, "1")
         .output();
     match recorded {

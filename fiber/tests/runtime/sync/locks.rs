@@ -32,7 +32,7 @@ fn a_fiber_that_keeps_taking_the_lock_does_not_starve_the_others() {
     let scheduler = scheduler(1);
     let mutex = Arc::new(Mutex::new(()));
     let enough = Arc::new(AtomicBool::new(false));
-    let hog = {
+    let spinner = {
         let (mutex, enough) = (Arc::clone(&mutex), Arc::clone(&enough));
         scheduler.spawn(Builder::new(), move || {
             // A woken waiter always finds the lock taken.
@@ -56,7 +56,7 @@ fn a_fiber_that_keeps_taking_the_lock_does_not_starve_the_others() {
         other.join().unwrap();
     }
     enough.store(true, Ordering::Relaxed);
-    hog.join().unwrap();
+    spinner.join().unwrap();
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn the_deadline_around_a_wait_is_told_from_its_own() {
 }
 
 #[test]
-fn a_panic_with_the_lock_poisons_it_until_somebody_says_otherwise() {
+fn panic_poisons_the_mutex_until_cleared() {
     for kind in KINDS {
         let scheduler = scheduler(1);
         let mutex = Arc::new(Mutex::new(1));
@@ -276,7 +276,7 @@ fn writers_that_keep_coming_starve_neither_readers_nor_each_other() {
     let scheduler = scheduler(1);
     let lock = Arc::new(RwLock::new(0u64));
     let enough = Arc::new(AtomicBool::new(false));
-    let hog = {
+    let spinner = {
         let (lock, enough) = (Arc::clone(&lock), Arc::clone(&enough));
         scheduler.spawn(Builder::new(), move || {
             while !enough.load(Ordering::Relaxed) {
@@ -300,7 +300,7 @@ fn writers_that_keep_coming_starve_neither_readers_nor_each_other() {
         other.join().unwrap();
     }
     enough.store(true, Ordering::Relaxed);
-    hog.join().unwrap();
+    spinner.join().unwrap();
 }
 
 #[test]

@@ -217,7 +217,7 @@ fn locks_survive_waiters_that_give_up_all_the_time() {
 }
 
 #[test]
-fn questions_and_answers_by_the_thousand() {
+fn thousands_of_requests_with_oneshot_responses() {
     let scheduler = scheduler(2);
     let (ask, questions) = bounded(16);
     let server = scheduler.spawn(Builder::new(), move || {

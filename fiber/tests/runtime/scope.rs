@@ -53,7 +53,7 @@ fn an_unjoined_panic_is_the_scopes_after_all_have_ended() {
     let ended = AtomicUsize::new(0);
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         squall_fiber::scope(|scope| {
-            scope.spawn(|| panic!("nobody joins this"));
+            scope.spawn(|| panic!("not joined"));
             scope.spawn(|| {
                 squall_fiber::sleep(Duration::from_millis(20));
                 ended.fetch_add(1, Ordering::SeqCst);

@@ -148,7 +148,7 @@ fn permits_are_given_out_in_order_and_past_those_who_give_up() {
     let (large, small) = (Arc::clone(&semaphore), Arc::clone(&semaphore));
     let large = scheduler.spawn(Builder::new(), move || large.acquire_many(3).map(drop));
     until_it_waits(&scheduler, large.fiber(), WaitKind::Semaphore);
-    assert!(semaphore.try_acquire().is_none(), "passed somebody who waits");
+    assert!(semaphore.try_acquire().is_none(), "overtook a waiter");
     assert_eq!(semaphore.try_acquire_for(1, SHORT).map(drop), Err(WaitError::TimedOut));
     let small = scheduler.spawn(Builder::new(), move || small.acquire_many(2).map(drop));
     until_it_waits(&scheduler, small.fiber(), WaitKind::Semaphore);
@@ -180,7 +180,7 @@ fn permits_can_be_forgotten_added_and_sent_away() {
 }
 
 #[test]
-fn a_barrier_lets_nobody_through_before_all_have_come() {
+fn barrier_opens_only_when_all_have_arrived() {
     for workers in [1, 3] {
         const MEMBERS: usize = 40;
         let barrier = Arc::new(Barrier::new(MEMBERS));
@@ -201,7 +201,7 @@ fn a_barrier_lets_nobody_through_before_all_have_come() {
 }
 
 #[test]
-fn who_leaves_a_barrier_does_not_count() {
+fn withdrawn_waiter_does_not_count_at_a_barrier() {
     let scheduler = scheduler(1);
     let barrier = Arc::new(Barrier::new(2));
     assert_eq!(barrier.wait_timeout(SHORT), Err(WaitError::TimedOut));
@@ -249,7 +249,7 @@ fn a_wait_group_waits_for_all_tasks_also_those_that_panic() {
 }
 
 #[test]
-fn a_wait_for_a_group_ends_early_if_it_must_and_at_once_if_it_may() {
+fn wait_group_wait_can_end_early() {
     let scheduler = scheduler(1);
     let group = WaitGroup::new();
     assert_eq!(group.wait(), Ok(()));

@@ -3,8 +3,8 @@
 
 mod channels;
 mod conditions;
-mod crowds;
 mod locks;
+mod many_waiters;
 mod properties;
 mod selects;
 

@@ -95,7 +95,7 @@ fn a_rendezvous_needs_both() {
 }
 
 #[test]
-fn receivers_drain_the_channel_before_they_hear_that_the_senders_are_gone() {
+fn receivers_drain_the_channel_before_disconnection() {
     let scheduler = scheduler(1);
     let (sender, receiver) = unbounded();
     let waiting = receiver.clone();
@@ -115,7 +115,7 @@ fn receivers_drain_the_channel_before_they_hear_that_the_senders_are_gone() {
 }
 
 #[test]
-fn senders_hear_that_the_receivers_are_gone_and_keep_their_values() {
+fn disconnected_senders_keep_their_values() {
     let scheduler = scheduler(1);
     let (sender, receiver) = bounded(1);
     let second = receiver.clone();
@@ -168,7 +168,7 @@ fn every_value_is_dropped_once_wherever_it_ends() {
 }
 
 #[test]
-fn a_channel_in_a_message_of_a_channel_that_nobody_reads_is_disconnected() {
+fn channel_inside_an_unread_message_is_disconnected() {
     let (outer, receiver) = unbounded();
     let (inner, answers) = unbounded::<()>();
     outer.send(inner).unwrap();

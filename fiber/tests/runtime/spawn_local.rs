@@ -49,7 +49,7 @@ fn scheduler() -> Scheduler {
 fn spawner_and_spawned_stay_on_one_thread() {
     for tls in [Tls::Private, Tls::Shared] {
         let scheduler = scheduler();
-        let crowd = Crowd::on(&scheduler);
+        let fibers = Crowd::on(&scheduler);
         let families: Vec<_> = (0..8)
             .map(|_| {
                 scheduler.spawn(Builder::new(), move || {
@@ -89,7 +89,7 @@ fn spawner_and_spawned_stay_on_one_thread() {
         for family in families {
             family.join().unwrap();
         }
-        drop(crowd);
+        drop(fibers);
     }
 }
 
@@ -119,7 +119,7 @@ impl Drop for Native {
 /// The handle is dropped while the fiber waits in a thread-local's destructor. At that moment
 /// neither of them can drop the result.
 #[test]
-fn a_result_that_nobody_wants_is_dropped_on_its_thread() {
+fn detached_result_is_dropped_on_its_thread() {
     struct Slow;
     impl Drop for Slow {
         fn drop(&mut self) {

@@ -128,8 +128,8 @@ fn the_task_that_polled_last_is_woken() {
             self.0.fetch_add(1, Ordering::SeqCst);
         }
     }
-    let go_on = Arc::new(Flag::default());
-    let waiting = Arc::clone(&go_on);
+    let proceed = Arc::new(Flag::default());
+    let waiting = Arc::clone(&proceed);
     let mut handle = squall_fiber::spawn(move || block_on(waiting.wait()));
     let counts = [Arc::new(Count(AtomicUsize::new(0))), Arc::new(Count(AtomicUsize::new(0)))];
     for count in [&counts[0], &counts[1], &counts[1]] {
@@ -138,7 +138,7 @@ fn the_task_that_polled_last_is_woken() {
     }
     // Only the handle's registration is left of the first one's wakers: none.
     assert_eq!(Arc::strong_count(&counts[0]), 1);
-    go_on.set();
+    proceed.set();
     while counts[1].0.load(Ordering::SeqCst) == 0 {
         std::thread::yield_now();
     }
@@ -150,13 +150,13 @@ fn the_task_that_polled_last_is_woken() {
 #[test]
 fn the_last_fiber_of_a_scheduler_that_stops_is_awaited_too() {
     let scheduler = Scheduler::new(SchedulerConfig { threads: 2, ..Default::default() }).unwrap();
-    let go_on = Arc::new(Flag::default());
-    let waiting = Arc::clone(&go_on);
+    let proceed = Arc::new(Flag::default());
+    let waiting = Arc::clone(&proceed);
     let handle = scheduler.spawn(Builder::new(), move || block_on(waiting.wait()));
     let stopping = std::thread::spawn(move || scheduler.stop());
     let awaiting = std::thread::spawn(move || block_on(handle));
     std::thread::sleep(Duration::from_millis(5));
-    go_on.set();
+    proceed.set();
     awaiting.join().unwrap().unwrap();
     stopping.join().unwrap();
 }

@@ -52,9 +52,9 @@ fn a_plain_thread_has_its_own() {
 type Seen = Arc<Lock<Vec<Option<u64>>>>;
 
 /// Records where it is dropped.
-struct Witness(Cell<Option<Seen>>);
+struct DropRecorder(Cell<Option<Seen>>);
 
-impl Drop for Witness {
+impl Drop for DropRecorder {
     fn drop(&mut self) {
         if let Some(seen) = self.0.take() {
             // The destructor is ordinary code of the fiber: it may suspend it.
@@ -64,7 +64,7 @@ impl Drop for Witness {
     }
 }
 
-static WITNESS: FiberLocal<Witness> = FiberLocal::new(|| Witness(Cell::new(None)));
+static RECORDER: FiberLocal<DropRecorder> = FiberLocal::new(|| DropRecorder(Cell::new(None)));
 
 #[test]
 fn values_are_dropped_in_their_fiber_before_it_ends() {
@@ -73,14 +73,16 @@ fn values_are_dropped_in_their_fiber_before_it_ends() {
         let given = Arc::clone(&seen);
         let fiber = Builder::new()
             .tls(tls)
-            .spawn(move || WITNESS.with(|witness| witness.0.set(Some(given))));
+            .spawn(move || RECORDER.with(|recorder| recorder.0.set(Some(given))));
         let id = fiber.fiber().id();
         fiber.join().unwrap();
         assert_eq!(*seen.lock(), [Some(id)]);
     }
     let seen = Arc::new(Lock::new(Vec::new()));
     let given = Arc::clone(&seen);
-    std::thread::spawn(move || WITNESS.with(|witness| witness.0.set(Some(given)))).join().unwrap();
+    std::thread::spawn(move || RECORDER.with(|recorder| recorder.0.set(Some(given))))
+        .join()
+        .unwrap();
     assert_eq!(*seen.lock(), [None]);
 }
 
@@ -89,7 +91,7 @@ fn a_value_is_dropped_also_after_a_panic() {
     let seen = Arc::new(Lock::new(Vec::new()));
     let given = Arc::clone(&seen);
     let fiber = squall_fiber::spawn(move || {
-        WITNESS.with(|witness| witness.0.set(Some(given)));
+        RECORDER.with(|recorder| recorder.0.set(Some(given)));
         panic!("after its first use");
     });
     assert!(fiber.join().is_err());

@@ -1,5 +1,6 @@
 //! Several workers: stealing, pinning and stopping.
 
+use crate::workers;
 use squall_fiber::{Builder, Scheduler, SchedulerConfig, Tls};
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -9,10 +10,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
-
-fn workers(threads: usize) -> Scheduler {
-    Scheduler::new(SchedulerConfig { threads, ..Default::default() }).expect("a scheduler")
-}
 
 /// The kernel's id of the thread under the fiber: what `std::thread::current` says is the fiber's
 /// own.
@@ -214,7 +211,7 @@ fn with_use_caller_everything_runs_on_the_thread_that_stops() {
         }));
     }
     thread::sleep(Duration::from_millis(10));
-    assert!(handles.iter().all(|handle| !handle.is_finished()), "nobody works before stop");
+    assert!(handles.iter().all(|handle| !handle.is_finished()), "no fiber runs before stop");
     scheduler.stop();
     assert!(handles.iter().all(|handle| handle.is_finished()));
     assert_eq!(other_threads.load(Ordering::SeqCst), 0);
@@ -313,7 +310,7 @@ fn a_spawn_that_races_with_stop_runs_or_is_refused() {
 }
 
 #[test]
-fn a_hold_keeps_the_scheduler_for_fibers_to_come() {
+fn work_guard_keeps_the_scheduler_running() {
     let scheduler = workers(1);
     let work_guard = scheduler.work_guard().unwrap();
     let stopped = AtomicBool::new(false);

@@ -1,27 +1,13 @@
 //! Errors that end the process. Each test runs again as a child and checks the child's stderr.
 
+use crate::{in_child, workers};
 use squall_fiber::{Builder, Driver, Scheduler, SchedulerConfig, Tls, Unpark};
 use std::any::Any;
 use std::hint::black_box;
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Command, Output};
+use std::process::Output;
 use std::sync::Arc;
 use std::time::Duration;
-
-const CASE: &str = "SQUALL_FATAL_CASE";
-
-/// Runs the same test in a child and returns its output. In the child, runs `body` and exits.
-fn in_child(test: &str, body: fn()) -> Output {
-    if std::env::var_os(CASE).is_some() {
-        body();
-        std::process::exit(0);
-    }
-    Command::new(std::env::current_exe().unwrap())
-        .args([test, "--exact", "--nocapture", "--test-threads=1"])
-        .env(CASE, test)
-        .output()
-        .unwrap()
-}
 
 fn assert_aborted(output: &Output, words: &[&str]) {
     let text = String::from_utf8_lossy(&output.stderr);
@@ -29,10 +15,6 @@ fn assert_aborted(output: &Output, words: &[&str]) {
     for word in words {
         assert!(text.contains(word), "'{word}' is not in: {text}");
     }
-}
-
-fn one_worker() -> Scheduler {
-    Scheduler::new(SchedulerConfig { threads: 1, ..Default::default() }).expect("a scheduler")
 }
 
 #[expect(unconditional_recursion)]
@@ -43,8 +25,8 @@ fn recurse(depth: u64) -> u64 {
 
 #[test]
 fn a_stack_overflow_names_the_fiber() {
-    let output = in_child("a_stack_overflow_names_the_fiber", || {
-        let _ = one_worker()
+    let output = in_child(|| {
+        let _ = workers(1)
             .spawn(Builder::new().name("deep one").stack_bytes(64 * 1024), || recurse(0))
             .join();
     });
@@ -60,19 +42,16 @@ fn a_stack_overflow_names_the_fiber() {
 
 /// The fiber holds a lock that the watchdog needs, so the report falls back to addresses.
 #[test]
-fn a_stack_overflow_under_a_lock_that_the_report_needs_is_told_without_names() {
-    let output = in_child(
-        "a_stack_overflow_under_a_lock_that_the_report_needs_is_told_without_names",
-        || {
-            let _ = one_worker()
-                .spawn(Builder::new().name("holds a lock").stack_bytes(64 * 1024), || {
-                    // The lock of the standard error stream, which the report is written to.
-                    let _lock = std::io::stderr().lock();
-                    recurse(0)
-                })
-                .join();
-        },
-    );
+fn stack_overflow_under_the_stderr_lock_prints_addresses() {
+    let output = in_child(|| {
+        let _ = workers(1)
+            .spawn(Builder::new().name("holds a lock").stack_bytes(64 * 1024), || {
+                // The lock of the standard error stream, which the report is written to.
+                let _lock = std::io::stderr().lock();
+                recurse(0)
+            })
+            .join();
+    });
     assert_aborted(
         &output,
         &[
@@ -84,17 +63,17 @@ fn a_stack_overflow_under_a_lock_that_the_report_needs_is_told_without_names() {
 }
 
 #[test]
-fn a_stack_overflow_of_a_shared_fiber_is_told_too() {
-    let output = in_child("a_stack_overflow_of_a_shared_fiber_is_told_too", || {
-        let _ = one_worker().spawn(Builder::new().tls(Tls::Shared), || recurse(0)).join();
+fn stack_overflow_of_a_shared_fiber_is_reported() {
+    let output = in_child(|| {
+        let _ = workers(1).spawn(Builder::new().tls(Tls::Shared), || recurse(0)).join();
     });
     assert_aborted(&output, &["fiber '<unnamed>' has overflowed its stack of 262144 bytes"]);
 }
 
 #[test]
 fn a_stack_overflow_of_a_plain_thread_is_still_stds_to_report() {
-    let output = in_child("a_stack_overflow_of_a_plain_thread_is_still_stds_to_report", || {
-        let _scheduler = one_worker();
+    let output = in_child(|| {
+        let _scheduler = workers(1);
         let _ =
             std::thread::Builder::new().name("plain".into()).spawn(|| recurse(0)).unwrap().join();
     });
@@ -103,12 +82,12 @@ fn a_stack_overflow_of_a_plain_thread_is_still_stds_to_report() {
 
 #[test]
 fn a_fault_elsewhere_is_a_plain_fault() {
-    let output = in_child("a_fault_elsewhere_is_a_plain_fault", || {
+    let output = in_child(|| {
         let fault = || {
             // SAFETY: none, and that is the point: page 0 is not mapped, so the process ends here.
             unsafe { core::ptr::read_volatile(black_box(8usize) as *const u64) }
         };
-        let _ = one_worker().spawn(Builder::new(), fault).join();
+        let _ = workers(1).spawn(Builder::new(), fault).join();
     });
     assert_eq!(output.status.signal(), Some(libc::SIGSEGV));
     assert!(!String::from_utf8_lossy(&output.stderr).contains("overflowed"));
@@ -123,9 +102,9 @@ impl Drop for PanicsInDrop {
 }
 
 #[test]
-fn a_result_that_nobody_wants_and_that_panics_in_drop_aborts() {
-    let output = in_child("a_result_that_nobody_wants_and_that_panics_in_drop_aborts", || {
-        let scheduler = one_worker();
+fn panic_in_the_drop_of_a_detached_result_aborts() {
+    let output = in_child(|| {
+        let scheduler = workers(1);
         drop(scheduler.spawn(Builder::new(), || {
             squall_fiber::sleep(Duration::from_millis(5));
             PanicsInDrop
@@ -160,7 +139,7 @@ impl Unpark for Broken {
 
 #[test]
 fn a_worker_that_panics_takes_the_process_along() {
-    let output = in_child("a_worker_that_panics_takes_the_process_along", || {
+    let output = in_child(|| {
         let config = SchedulerConfig {
             threads: 1,
             driver: Box::new(|_| Ok(Box::new(Broken))),

@@ -49,10 +49,10 @@ fn cancel_ends_the_current_wait_and_all_later_ones() {
 }
 
 #[test]
-fn cancel_during_compute_is_heard_at_the_next_wait() {
+fn cancel_during_compute_ends_the_next_wait() {
     let (say, hear) = mpsc::channel();
-    let go_on = Arc::new(AtomicBool::new(false));
-    let flag = Arc::clone(&go_on);
+    let proceed = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&proceed);
     let fiber = squall_fiber::spawn(move || {
         say.send(()).unwrap();
         while !flag.load(Ordering::Acquire) {
@@ -62,7 +62,7 @@ fn cancel_during_compute_is_heard_at_the_next_wait() {
     });
     hear.recv().unwrap();
     fiber.fiber().cancel();
-    go_on.store(true, Ordering::Release);
+    proceed.store(true, Ordering::Release);
     assert_eq!(fiber.join().unwrap(), Wake::Cancelled);
 }
 
@@ -164,7 +164,7 @@ fn a_shield_keeps_interruptions_out_and_lets_its_own_deadlines_in() {
 }
 
 #[test]
-fn a_cancel_during_a_shield_is_heard_after_it() {
+fn cancel_during_a_shield_applies_after_it() {
     let (say, hear) = mpsc::channel::<Waker>();
     let fiber = squall_fiber::spawn(move || {
         let inside = shield(|| {
@@ -292,7 +292,7 @@ fn cancel_races_with_wakes_and_deadlines() {
                     Wake::Ready => drop(heard.fetch_add(1, Ordering::Relaxed)),
                     Wake::TimedOut => {}
                     Wake::Cancelled => return waits,
-                    other => panic!("nobody said {other:?}"),
+                    other => panic!("unexpected {other:?}"),
                 }
             }
         });
