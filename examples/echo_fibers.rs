@@ -1,5 +1,5 @@
-//! An echo server with a fiber per connection: ordinary blocking code over std. `echo_threads.rs` is the same program on threads:
-//! `diff examples/echo_threads.rs examples/echo_fibers.rs`.
+//! An echo server with a fiber per connection: ordinary blocking code over std. `echo_threads.rs`
+//! is the same program on threads: `diff examples/echo_threads.rs examples/echo_fibers.rs`.
 //!
 //! `cargo run --release --example echo_fibers -- 127.0.0.1:7777`
 

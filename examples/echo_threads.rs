@@ -1,5 +1,5 @@
-//! An echo server with a thread per connection: ordinary blocking code over std. `echo_fibers.rs` is the same program on fibers:
-//! `diff examples/echo_threads.rs examples/echo_fibers.rs`.
+//! An echo server with a thread per connection: ordinary blocking code over std. `echo_fibers.rs`
+//! is the same program on fibers: `diff examples/echo_threads.rs examples/echo_fibers.rs`.
 //!
 //! `cargo run --release --example echo_threads -- 127.0.0.1:7777`
 

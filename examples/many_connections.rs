@@ -1,8 +1,9 @@
-//! Opens many connections to an echo server, keeps all of them open at once, and talks over each: a fiber per connection, plain
-//! `std::net` in each.
+//! Keeps many connections to an echo server open and makes round trips over each: one fiber per
+//! connection, plain `std::net`.
 //!
-//! `cargo run --release --example many_connections -- 127.0.0.1:7777 10000 10` opens 10,000 and makes 10 round trips over each. The
-//! server and this program need as many descriptors each: see `ulimit -n`.
+//! `cargo run --release --example many_connections -- 127.0.0.1:7777 10000 10` opens 10,000 and
+//! makes 10 round trips over each. The server and this program need as many descriptors each: see
+//! `ulimit -n`.
 
 #![forbid(unsafe_code)]
 
@@ -13,10 +14,10 @@ use std::sync::{Arc, Barrier};
 use std::time::Instant;
 use std::{env, process};
 
-/// Connects, waits until everybody has, and makes the round trips.
+/// Connects, waits until all fibers have connected, and makes the round trips.
 fn talk(number: u64, address: &str, round_trips: u64, everybody: &Barrier) -> io::Result<()> {
     let connected = TcpStream::connect(address);
-    // Also after a failure: the others wait for all.
+    // Also after a failure, or the barrier would never open.
     everybody.wait();
     let mut connection = connected?;
     connection.set_nodelay(true)?;
@@ -47,7 +48,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             squall::spawn(move || {
                 let result = talk(number, &address, round_trips, &everybody);
                 if result.is_err() {
-                    // Whoever could talk waits for the end of all.
+                    // The other fibers wait at the second barrier.
                     everybody.wait();
                 }
                 result

@@ -1,4 +1,4 @@
-//! Many fibers that do the same at once, and the proof that the workers went on meanwhile.
+//! Runs one function in many fibers and checks that no worker is blocked meanwhile.
 
 use squall::{Builder, IoManager};
 use std::fmt::Display;
@@ -7,50 +7,47 @@ use std::sync::{Arc, Barrier, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Workers of every test. Two are enough to move fibers between threads, and few enough that a crate which blocks its thread
-/// stops the crowd.
+/// Two workers let fibers migrate, and a crate that blocks its thread still hangs the test.
 pub const WORKERS: usize = 2;
 
-/// Fibers of a test that has no reason for another number.
+/// The default number of fibers in a test.
 pub const FIBERS: usize = 200;
 
-/// How long a crowd may take before it counts as hung.
 const HANG_DEADLINE: Duration = Duration::from_secs(180);
 
-/// How often the heart of a worker beats.
+/// The interval of a worker's heartbeat.
 const BEAT: Duration = Duration::from_millis(5);
 
-/// One of the crowd.
+/// One fiber of a [`run`].
 #[derive(Debug)]
 pub struct Member {
-    /// Its number, from 0.
+    /// Starts at 0.
     pub index: usize,
     meeting: Arc<Barrier>,
 }
 
 impl Member {
-    /// Waits until every fiber of the crowd has come here as often as this one.
+    /// Waits at a barrier for all fibers of the run.
     ///
-    /// A crate that holds its connection across this call has shown that it does not block the thread: with more members
-    /// than workers nobody would get past.
+    /// With more fibers than workers, a crate that blocks its thread never passes the barrier.
     ///
     /// # Blocking
-    /// Until all have come.
+    /// Suspends the fiber.
     pub fn meet(&self) {
         self.meeting.wait();
     }
 }
 
-/// Runs `act` in `fibers` fibers at once on two workers and waits for them. Every member must call [`Member::meet`] equally often.
+/// Runs `act` in `fibers` fibers on two workers. All must call [`Member::meet`] equally often.
 ///
 /// # Panics
-/// When the manager cannot be made, or when the heart of a worker did not beat while the crowd was at work.
+/// If the manager cannot be created, or a worker had no heartbeat.
 ///
-/// A panic in a member, or a crowd that takes longer than three minutes, ends the process with a list of what the fibers
-/// wait for: the others of a crowd may be waiting for the one that failed.
+/// A panic in a fiber, or a run of over three minutes, prints all fibers and ends the process: the
+/// others may be waiting for the one that failed.
 ///
 /// # Blocking
-/// Until all members are done.
+/// Until all fibers have ended.
 pub fn run(what: &str, fibers: usize, act: impl Fn(&Member) + Send + Sync + 'static) {
     let act = Arc::new(act);
     let meeting = Arc::new(Barrier::new(fibers));
@@ -91,7 +88,6 @@ pub fn run(what: &str, fibers: usize, act: impl Fn(&Member) + Send + Sync + 'sta
     }
 }
 
-/// Says why, with what every fiber waits for, and ends the process.
 fn give_up(why: &dyn Display) -> ! {
     eprintln!("FAILED: {why}");
     for fiber in squall::fibers() {
@@ -100,7 +96,7 @@ fn give_up(why: &dyn Display) -> ! {
     std::process::exit(101);
 }
 
-/// A fiber pinned to a worker that goes on as long as the worker does.
+/// A pinned fiber that counts heartbeats while its worker is not blocked.
 struct Heart {
     worker: usize,
     beats: Arc<AtomicU64>,

@@ -1,7 +1,6 @@
-//! What every test of the suite is made of: a crowd of fibers on two workers with a heartbeat on each, and servers that are started
-//! for one test and stopped with it.
+//! The suite's harness: many fibers on two workers, and servers that live for one test.
 //!
-//! The crates under test are unmodified and know nothing of fibers; no test may help one along.
+//! The crates under test are unmodified, and no test may adapt them to fibers.
 
 pub mod crowd;
 pub mod server;

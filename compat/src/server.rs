@@ -1,4 +1,4 @@
-//! Real servers on loopback, on a free port with a directory of their own, stopped when dropped.
+//! Real servers on a free loopback port, each with its own directory. They stop when dropped.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -11,13 +11,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long a server may take until it accepts connections.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
-/// How long it may take to stop when asked, before it is killed.
+/// The time between SIGTERM and SIGKILL.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Ports that are tried.
 const START_ATTEMPTS: usize = 5;
 
 /// A running server.
@@ -30,7 +28,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// redis-server without persistence, or `None` with a SKIPPED line.
+    /// Starts redis-server without persistence, or prints SKIPPED.
     pub fn redis() -> Option<Self> {
         let program = find("redis-server", &[])?;
         Some(Self::start(&program, "Ready to accept connections", |port, directory| {
@@ -52,7 +50,7 @@ impl Server {
         }))
     }
 
-    /// memcached, or `None` with a SKIPPED line.
+    /// Starts memcached, or prints SKIPPED.
     pub fn memcached() -> Option<Self> {
         let program = find("memcached", &[])?;
         Some(Self::start(&program, "", |port, _| {
@@ -62,7 +60,7 @@ impl Server {
         }))
     }
 
-    /// PostgreSQL with the superuser `postgres` trusted, or `None` with a SKIPPED line.
+    /// Starts PostgreSQL with the superuser `postgres` trusted, or prints SKIPPED.
     pub fn postgres() -> Option<Self> {
         let folders = version_folders("/usr/lib/postgresql");
         let (initdb, postgres) = (find("initdb", &folders)?, find("postgres", &folders)?);
@@ -97,7 +95,7 @@ impl Server {
         }))
     }
 
-    /// MariaDB that asks nobody for a password, or `None` with a SKIPPED line.
+    /// Starts MariaDB without authentication, or prints SKIPPED.
     pub fn mariadb() -> Option<Self> {
         let (install, mariadbd) =
             (find("mariadb-install-db", &[])?, find("mariadbd", &["/usr/sbin".into()])?);
@@ -127,16 +125,15 @@ impl Server {
         }))
     }
 
-    /// Where it listens.
+    /// Returns the listening address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Starts the command that `command` makes of a port and a directory, and waits until the port accepts and the log has `ready`.
+    /// Runs `command(port, directory)` and waits until the port accepts and the log has `ready`.
     ///
     /// # Panics
-    /// When the server does not come up on any of a few ports: between being found free and being bound, a port may have been
-    /// given to a client of another test.
+    /// If it fails on several ports. Another test may take a free port before the server binds it.
     fn start(program: &Path, ready: &str, command: impl Fn(u16, &Path) -> Command) -> Self {
         let mut reasons = Vec::new();
         for _ in 0..START_ATTEMPTS {
@@ -172,7 +169,7 @@ impl Server {
         let process = command.spawn().expect("the server starts");
         let mut server = Self { process, address, _directory: directory };
         let deadline = Instant::now() + START_DEADLINE;
-        // PostgreSQL accepts connections before it takes them: hence the log.
+        // PostgreSQL accepts connections before it can serve them, so check the log too.
         let read_log = || {
             fs::read(&log).map(|log| String::from_utf8_lossy(&log).into_owned()).unwrap_or_default()
         };
@@ -189,7 +186,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Asked first: a PostgreSQL that is killed leaves its shared memory behind.
+        // SIGTERM first: a killed PostgreSQL leaks its shared memory.
         // SAFETY: the id of a child that has not been waited for.
         unsafe { libc::kill(self.process.id() as libc::pid_t, libc::SIGTERM) };
         let deadline = Instant::now() + STOP_DEADLINE;
@@ -203,7 +200,7 @@ impl Drop for Server {
     }
 }
 
-/// The program in one of `folders` or in PATH, or `None` with a SKIPPED line.
+/// Finds the program in PATH or `folders`, or prints SKIPPED.
 fn find(program: &str, folders: &[PathBuf]) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path)
@@ -211,7 +208,7 @@ fn find(program: &str, folders: &[PathBuf]) -> Option<PathBuf> {
         .map(|folder| folder.join(program))
         .find(|file| file.is_file());
     if found.is_none() {
-        // Past the capture of libtest, which hides what a test prints that passes.
+        // libtest hides what a passing test writes with `eprintln!`.
         let _ = writeln!(io::stderr(), "SKIPPED: {program} is not installed");
     }
     found
@@ -223,12 +220,11 @@ fn version_folders(folder: &str) -> Vec<PathBuf> {
     versions.map(|version| version.path().join("bin")).collect()
 }
 
-/// Nobody's ids, for root.
 fn unprivileged() -> Option<(u32, u32)> {
     user_or("nobody")
 }
 
-/// The ids of a user to become, when the test runs as root; otherwise servers run as whoever runs the test.
+/// Returns the user and group id of `name` if the test runs as root.
 fn user_or(name: &str) -> Option<(u32, u32)> {
     // SAFETY: no arguments.
     if unsafe { libc::geteuid() } != 0 {

@@ -32,7 +32,7 @@ fn redis_commands_pipelines_and_blocking_pops() {
             .query(&mut connection)
             .unwrap();
         assert_eq!(values, [7 + index; 2]);
-        // The even ones wait in BLPOP for what the odd ones push only after all have asked: a blocked worker would never push.
+        // Even fibers wait in BLPOP until odd ones push. A blocked worker would never push.
         let queue = format!("queue:{}", index / 2);
         if index.is_multiple_of(2) {
             let reply: Option<(String, usize)> =
@@ -94,7 +94,7 @@ fn postgres_transactions_prepared_statements_and_locks() {
             );
             assert_eq!(row.unwrap().get::<_, String>(0), format!("{index}-{round}"));
         }
-        // Whoever has the lock of a pair sleeps in the server while the other fiber waits for the lock.
+        // One fiber of each pair holds the lock and sleeps in the server. The other waits for it.
         let pair = i64::from(index / 2);
         client.execute("SELECT pg_advisory_lock($1)", &[&pair]).unwrap();
         client.execute("SELECT pg_sleep(0.1)", &[]).unwrap();

@@ -1,4 +1,4 @@
-//! What needs no server: std's processes and names, and the channels and locks that other crates are built on.
+//! Tests without a server: processes, name resolution, channels and locks.
 
 use squall_compat::crowd::{self, FIBERS};
 use std::cell::Cell;

@@ -8,10 +8,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-/// How long a server's handler thinks: a worker that waited for it would take 200 times as long.
+/// The delay of each handler. With a blocked worker the delays would add up.
 const THINKS: Duration = Duration::from_millis(20);
 
-/// A listener that each test gives a member of the crowd to serve.
 fn listener() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -177,7 +176,7 @@ fn serve_http(mut stream: impl Read + Write) {
     loop {
         let Some(end) = received.windows(4).position(|window| window == b"\r\n\r\n") else {
             match stream.read(&mut buffer) {
-                // The client may drop the connection with or without a word.
+                // The client may close or reset the connection.
                 Ok(0) | Err(_) => return,
                 Ok(count) => received.extend_from_slice(&buffer[..count]),
             }

@@ -1,4 +1,4 @@
-//! What a program's file tells about the hooks without being run: whether they are in it, and whether they could be preloaded.
+//! Reads a program's file to find out whether the hooks are linked in or can be preloaded.
 
 use anyhow::{Context, bail};
 use object::Endianness;
@@ -9,28 +9,23 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// What to expect of a program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Program {
-    /// Squall is linked into it.
     Linked,
-    /// The dynamic linker can put the hooks into it.
     Preloadable,
     /// No hook can be live in it.
     Inert {
-        /// What it is.
         reason: String,
-        /// What to do.
         advice: &'static str,
     },
 }
 
-/// Follows `#!` lines to the program that is run in the end.
+/// Follows `#!` lines to the final interpreter.
 ///
 /// # Errors
-/// A file cannot be read, is not executable, or the lines go in a circle.
+/// A file is unreadable or not executable, or scripts nest too deeply.
 pub fn resolve(program: &Path) -> anyhow::Result<PathBuf> {
-    // As many as the kernel follows.
+    // The kernel's limit.
     const SCRIPTS_MAX: usize = 5;
     let mut path = find(program)?;
     for _ in 0..SCRIPTS_MAX {
@@ -41,7 +36,7 @@ pub fn resolve(program: &Path) -> anyhow::Result<PathBuf> {
         let mut words = line.split_whitespace();
         let interpreter =
             words.next().with_context(|| format!("{}: no interpreter after #!", path.display()))?;
-        // `env` looks the real one up by its name.
+        // `env` searches PATH for the real interpreter.
         let by_name =
             words.find(|word| !word.starts_with('-')).filter(|_| interpreter.ends_with("/env"));
         path = find(Path::new(by_name.unwrap_or(interpreter)))?;
@@ -56,7 +51,7 @@ fn read_start(path: &Path) -> std::io::Result<Vec<u8>> {
     Ok(start)
 }
 
-/// As a shell finds it: by its path, or in the folders of PATH.
+/// Finds a program as a shell does.
 fn find(program: &Path) -> anyhow::Result<PathBuf> {
     let is_executable = |path: &Path| {
         path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
@@ -75,7 +70,7 @@ fn find(program: &Path) -> anyhow::Result<PathBuf> {
         .with_context(|| format!("{}: no such program in PATH", program.display()))
 }
 
-/// Looks at a program's file.
+/// Classifies a program's file.
 ///
 /// # Errors
 /// It cannot be read, or is not an ELF file.
@@ -119,7 +114,7 @@ fn classify(bytes: &[u8]) -> anyhow::Result<Program> {
         use object::read::elf::ProgramHeader;
         interpreter = interpreter.or(segment.interpreter(endian, bytes)?);
     }
-    // What Go's own tools know its programs by.
+    // The marker by which Go's own tools recognise a Go program.
     if contains_reversed(bytes, b":fnidliub oG \xff") {
         return Ok(inert(
             "it is written in Go, which makes system calls by itself",
@@ -144,7 +139,7 @@ fn classify(bytes: &[u8]) -> anyhow::Result<Program> {
     })
 }
 
-/// Whether the bytes have these, the other way round: so that this program, which looks for them, does not have them itself.
+/// The pattern is stored reversed, so that this program's file does not contain it.
 fn contains_reversed(bytes: &[u8], reversed: &[u8]) -> bool {
     let wanted: Vec<u8> = reversed.iter().rev().copied().collect();
     memchr::memmem::find(bytes, &wanted).is_some()
@@ -159,7 +154,7 @@ fn takes_others_rights(file: &Metadata) -> bool {
             && file.gid() != rustix::process::getgid().as_raw())
 }
 
-/// Whether it gets capabilities that its caller lacks: root lacks none.
+/// Whether the file grants capabilities that the caller lacks. Root lacks none.
 fn has_capabilities(path: &Path) -> bool {
     let mut value = [0u8; 64];
     !rustix::process::getuid().is_root()
@@ -228,7 +223,7 @@ mod tests {
     fn what_is_no_program_is_an_error() {
         assert!(classify(b"").is_err());
         assert!(classify(b"plain text").is_err());
-        // Cut off in the middle of the header, and of the program headers.
+        // Truncated in the file header, then in the program headers.
         assert!(matches!(classify(&elf(None)[..40]), Ok(Program::Inert { .. })));
         assert!(classify(&elf(Some("/lib64/ld-linux-x86-64.so.2"))[..100]).is_err());
     }

@@ -1,7 +1,6 @@
-//! `squall-doctor`: are the hooks live, on this machine, in this or another program?
+//! `squall-doctor` checks that the hooks are live in this or another program.
 //!
-//! The findings are the library's (`squall::doctor`). This program makes them in its own process, or has another program make them in
-//! its (`other.rs`), and says by its exit status how it went.
+//! The report comes from `squall::doctor`. `other.rs` runs that inside another program.
 
 #![forbid(unsafe_code)]
 
@@ -35,26 +34,25 @@ What can be DEAD, and then makes fibers block their workers:
 
 Exit status: 0 all live, 1 something is dead, 2 could not look.";
 
-/// Tells whether squall's hooks are live: which function of libc is taken over in this process or in another program, and which
-/// mechanisms this machine offers.
+/// Checks that squall's hooks are live: which libc functions are hooked in this process or in
+/// another program, and which mechanisms this machine offers.
 #[derive(Parser)]
 #[command(version, after_help = AFTER_HELP)]
 struct Arguments {
-    /// One line of JSON instead of text.
+    /// Print one line of JSON instead of text.
     #[arg(long)]
     json: bool,
-    /// Name every hooked function, not only the dead ones.
+    /// List every hooked function, not only the dead ones.
     #[arg(long, conflicts_with = "json")]
     all: bool,
-    /// The library to preload into PROGRAM; libsquall_preload.so beside this program if not given.
+    /// The library to preload into PROGRAM. Default: libsquall_preload.so next to this program.
     #[arg(long, value_name = "FILE", requires = "program")]
     preload: Option<PathBuf>,
-    /// A program to look at instead, and its arguments.
+    /// Another program to check, and its arguments.
     #[arg(last = true, value_name = "PROGRAM")]
     program: Vec<OsString>,
 }
 
-/// How the findings are to be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
     Text,
@@ -75,7 +73,7 @@ fn main() -> ExitCode {
     };
     match result {
         Ok((text, is_healthy)) => {
-            // Whoever reads it may have seen enough.
+            // The reader may have closed the pipe.
             let _ = writeln!(std::io::stdout(), "{}", text.trim_end());
             ExitCode::from(u8::from(!is_healthy))
         }

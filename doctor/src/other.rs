@@ -1,5 +1,5 @@
-//! Has another program examine itself: with the hooks that it has, or with those that are preloaded. It is ended before its `main`,
-//! and is not started at all when the hooks would not be in it.
+//! Makes another program report on its own hooks, linked or preloaded. The program exits before
+//! `main`. It is not started if it cannot have hooks.
 
 use crate::Form;
 use crate::file::{self, Program};
@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// The constructors of a program and its libraries take less.
+/// The limit for the constructors of a program and its libraries.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The findings, and whether nothing is dead.
+/// Returns the report and whether it is healthy.
 ///
 /// # Errors
-/// The program is none, or cannot be started; the library to preload is missing.
+/// The program cannot be started, or the library to preload is missing.
 pub fn examine(
     program: &OsStr,
     arguments: &[OsString],
@@ -37,7 +37,7 @@ pub fn examine(
         let advice = "preload a library that was built for this system";
         return Ok((dead(&path, &reason, advice, form), false));
     }
-    // Of a script the interpreter, which would otherwise be started by `env`, and that would report.
+    // Start a script's interpreter directly. Otherwise the report could be about `env`.
     let mut command = Command::new(&path);
     command.args(arguments).env(
         "SQUALL_DOCTOR",
@@ -63,7 +63,7 @@ pub fn examine(
     }
 }
 
-/// What to set LD_PRELOAD to: what it is, if the hooks are in that, else the hooks in front of that.
+/// Returns LD_PRELOAD with the hooks in front, unless it contains them already.
 fn preload_list(library: Option<PathBuf>) -> anyhow::Result<OsString> {
     let present = std::env::var_os("LD_PRELOAD").unwrap_or_default();
     if library.is_none() && present.to_string_lossy().contains("libsquall_preload") {
@@ -91,7 +91,7 @@ fn beside_this_program() -> anyhow::Result<PathBuf> {
     Ok(library)
 }
 
-/// Why the dynamic linker would not load the library into the program. Asked by the means of `ldd`, without running it.
+/// Returns why the dynamic linker refuses the library. Like `ldd`, does not run the program.
 fn refusal(path: &Path, preload: &OsStr) -> anyhow::Result<Option<String>> {
     let output = Command::new(path)
         .env("LD_TRACE_LOADED_OBJECTS", "1")
@@ -112,14 +112,14 @@ fn refusal(path: &Path, preload: &OsStr) -> anyhow::Result<Option<String>> {
     })
 }
 
-/// Runs it until it has ended itself, or for as long as anybody would wait. Returns what it wrote to standard error.
+/// Runs the command for at most `TIMEOUT`. Returns its standard error and whether it succeeded.
 fn run(mut command: Command) -> anyhow::Result<(String, bool)> {
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
     let mut stderr = child.stderr.take().context("standard error was asked for")?;
     let reader = std::thread::spawn(move || {
         let mut text = Vec::new();
-        // What came until then is all there is.
+        // After an error, use the partial output.
         let _ = stderr.read_to_end(&mut text);
         String::from_utf8_lossy(&text).into_owned()
     });
@@ -138,7 +138,7 @@ fn run(mut command: Command) -> anyhow::Result<(String, bool)> {
     Ok((text, status.success()))
 }
 
-/// The findings about a program in which no hook can be.
+/// Formats the report for a program that cannot have hooks.
 fn dead(path: &Path, reason: &str, advice: &str, form: Form) -> String {
     let program = path.display().to_string();
     if form != Form::Json {

@@ -1,4 +1,5 @@
-//! `squall-doctor` as its user runs it: on itself, on ordinary programs, on scripts, and where a hook is dead.
+//! `squall-doctor` as its user runs it: on itself, on ordinary programs, on scripts, and where a
+//! hook is dead.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -35,7 +36,7 @@ fn run(mut command: Command) -> (String, i32) {
     (text(&output), output.status.code().expect("it is not killed"))
 }
 
-/// Has it look at another program with the library preloaded.
+/// Checks another program with the library preloaded.
 fn examine(program: &[&str]) -> (String, i32) {
     let library = library();
     let mut arguments = vec!["--preload", library.to_str().expect("a plain path"), "--"];
@@ -128,7 +129,7 @@ fn a_library_that_comes_first_is_named_with_a_remedy() {
         "long recv(int fd, void *buffer, unsigned long size, int flags) { return -1; }\n",
     )
     .expect("a temporary file");
-    // What links Rust programs compiles C as well.
+    // Rust links with `cc`, so it is installed.
     let made = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&other, &source]).status();
     assert!(made.expect("a C compiler links Rust programs").success());
     let mut command = doctor(&["--", "cat"]);

@@ -41,7 +41,8 @@ fn bind_to_libc(module: &Module<'_>) {
         if symbols::hooked().any(|(hook, _)| hook.as_bytes() == name.to_bytes())
             && let function @ 1.. = real::next_symbol(name) as usize
         {
-            // SAFETY: the place is writable, and gets the function that it would have without hooks.
+            // SAFETY: the place is writable, and gets the function that it would have without
+            // hooks.
             unsafe { place.write_unaligned(function) };
         }
     }

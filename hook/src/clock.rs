@@ -1,11 +1,11 @@
-//! The clock that std does not have.
+//! `CLOCK_BOOTTIME`, which std lacks.
 
 use std::time::Duration;
 
-/// How long ago the machine was started, with the time for which it was suspended since (`CLOCK_BOOTTIME`).
+/// Returns the time since boot, including the time for which the machine was suspended.
 ///
-/// [`Instant`](std::time::Instant) stands still while the machine sleeps. Whoever holds something for a time that others count, too, such as a
-/// lease, must not: it would believe to hold it long after they have given it away.
+/// [`Instant`](std::time::Instant) stops during a suspend. A lease measured with it would appear
+/// valid long after it has expired on the other nodes.
 ///
 /// ```
 /// let before = squall_hook::uptime();
@@ -14,7 +14,7 @@ use std::time::Duration;
 /// ```
 pub fn uptime() -> Duration {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: fills the struct it is given. Linux has had this clock since 2.6.39, so it does not fail.
+    // SAFETY: fills the struct. The call cannot fail since Linux 2.6.39.
     unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &mut now) };
     Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
 }

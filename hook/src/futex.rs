@@ -1,14 +1,14 @@
-//! Futexes for fibers: what makes std's Mutex, Condvar, Once, park and channels, and parking_lot, wait as fibers wait.
+//! Futexes for fibers. std's locks, `park`, channels and parking_lot all wait through them.
 //!
-//! All of them call `syscall(SYS_futex, ...)`. A fiber that waits goes into a table here, keyed by address; a wake-up, from a
-//! fiber or a thread, first wakes fibers from the table and passes what is left of its count to the kernel, for threads.
+//! They call `syscall(SYS_futex, ...)`. A waiting fiber enters a table keyed by address. A wake-up
+//! serves fibers from the table first, then passes the remaining count to the kernel for threads.
 //!
-//! Why no wake-up is lost. The waiter announces itself in its bucket's counter and then, under the bucket's lock, compares
-//! the word and enters the queue. The waker has changed the word before it looks at the counter. Both do so by an atomic exchange, so one
-//! of the two comes first: if it is the waiter's, the waker sees the count; if it is the waker's, the waiter sees what the waker wrote before,
-//! which is the new word.
+//! No wake-up is lost. The waiter increments its bucket's counter, then compares the word and
+//! enqueues under the bucket's lock. The waker changes the word before it reads the counter. Both
+//! use an atomic read-modify-write on the counter. If the waiter's comes first, the waker sees the
+//! count. Otherwise the waiter sees the new word.
 //!
-//! As long as no fiber has ever waited, wakers are spared even that: see [`FIBERS_WAIT`].
+//! Wakers skip the counter until the first fiber waits: see [`FIBERS_WAIT`].
 
 use crate::errno::{Errno, Result};
 use crate::kernel;
@@ -29,12 +29,11 @@ struct Waiter {
     waker: Waker,
 }
 
-/// Alone on its cache line, which every waker that hashes to it takes for itself.
+/// Has its own cache line, because every waker takes the line exclusively.
 #[repr(align(64))]
 struct Bucket {
     /// Fibers that are in the queue or about to enter it.
     announced: AtomicUsize,
-    /// In the order of arrival.
     queue: Lock<Queue<Waiter>>,
 }
 
@@ -48,7 +47,7 @@ fn bucket(address: usize) -> &'static Bucket {
 }
 
 impl Bucket {
-    /// Whether fibers may wait here, or be about to. What the caller has written before is seen by those that come later.
+    /// Later waiters see everything that the caller wrote before this check.
     #[inline(always)]
     fn may_have_waiters(&self) -> bool {
         self.announced.compare_exchange(0, 0, Ordering::SeqCst, Ordering::SeqCst).is_err()
@@ -57,9 +56,9 @@ impl Bucket {
 
 /// Whether a fiber has ever waited: [`NEVER`], [`SOON`], [`YES`].
 ///
-/// A waker reads it without a barrier between its write to the word and this read. The first waiter makes up for that: it says
-/// `SOON`, makes every thread of the process pass a barrier (`membarrier`), and only then begins to wait. A thread that read `NEVER` passes the
-/// barrier after that, and so has made its write to the word visible.
+/// A waker has no fence between its write to the word and this read. The first waiter compensates:
+/// it stores `SOON` and runs `membarrier` before it waits. A thread that read `NEVER` passes that
+/// barrier afterwards, which publishes its write.
 static FIBERS_WAIT: AtomicU8 = AtomicU8::new(NEVER);
 const NEVER: u8 = 0;
 const SOON: u8 = 1;
@@ -73,10 +72,10 @@ fn membarrier(command: c_long) -> bool {
     unsafe { kernel::call(libc::SYS_membarrier, [command, 0, 0, 0, 0, 0]).is_ok() }
 }
 
-/// To be called once, before there is a second thread.
+/// Call once, before a second thread exists.
 pub(crate) fn prepare() {
     if !membarrier(MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED) {
-        // Without it wakers always look at their bucket.
+        // Without `membarrier`, wakers always check their bucket.
         FIBERS_WAIT.store(YES, Ordering::SeqCst);
     }
 }
@@ -89,7 +88,7 @@ fn note_first_wait() {
     FIBERS_WAIT.store(YES, Ordering::SeqCst);
 }
 
-/// Whether a futex call is none of this table's business, and the kernel can answer it as it is.
+/// Whether the call cannot involve a fiber, and so goes straight to the kernel.
 #[inline(always)]
 pub(crate) fn is_for_kernel(address: usize, operation: c_int) -> bool {
     let is_private = (operation & libc::FUTEX_PRIVATE_FLAG) != 0;
@@ -128,8 +127,8 @@ pub(crate) fn wait(
     }
 }
 
-/// Waits for a wake-up of `address` with one of `bits`. Before, but when no later wake-up can be missed any more, asks `is_over` whether
-/// there is anything to wait for; `None` if not. `deadline` is told whether others wait for the same.
+/// Waits for a wake-up of `address` with one of `bits`, or returns `None` if `is_over`. No wake-up
+/// after that check is missed. The argument of `deadline` is whether the address has other waiters.
 ///
 /// # Blocking
 /// Suspends the fiber; nothing interrupts it.
@@ -166,7 +165,7 @@ pub(crate) fn wait_unless(
     outcome
 }
 
-/// Wakes at most `count` fibers that wait for `address` with one of `bits`, longest first. Returns how many.
+/// Wakes up to `count` fibers that wait for one of `bits`, oldest first. Returns how many.
 pub(crate) fn wake_fibers(address: usize, count: usize, bits: u32) -> usize {
     if !may_wake_fibers(address) {
         return 0;
@@ -174,7 +173,7 @@ pub(crate) fn wake_fibers(address: usize, count: usize, bits: u32) -> usize {
     wake_from(&mut bucket(address).queue.lock(), address, count, bits)
 }
 
-/// Wakes the fiber that has waited longest for `address`, and if its bits are `crowd` all others with these bits.
+/// Wakes the oldest waiter. If its bits equal `group`, wakes all waiters with these bits.
 pub(crate) fn wake_first_or_crowd(address: usize, crowd: u32) {
     if !may_wake_fibers(address) {
         return;
@@ -192,7 +191,7 @@ fn wake_from(queue: &mut Queue<Waiter>, address: usize, count: usize, bits: u32)
         && let Some(waiter) =
             queue.remove_first(|waiter| waiter.address == address && (waiter.bits & bits) != 0)
     {
-        // False: its time was up first. It takes itself for timed out, so the wake-up is for the next.
+        // A waiter that has timed out does not consume the wake-up.
         woken += usize::from(waiter.waker.wake(Wake::Ready));
     }
     woken
@@ -241,7 +240,7 @@ pub(crate) unsafe fn futex(
         libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET => {
             let Some((current, os)) = fiber else { return kernel(arguments) };
             if !is_private {
-                // Another process may be the one that wakes: only the kernel knows of it.
+                // The waker may be another process, which only the kernel sees.
                 return squall_fiber::run_blocking(|| kernel(arguments));
             }
             // SAFETY: the caller passes null or a timespec.
@@ -250,7 +249,7 @@ pub(crate) unsafe fn futex(
                 || (address & 3) != 0
                 || timeout.is_some_and(|timeout| !is_possible(timeout))
             {
-                // It refuses them.
+                // The kernel rejects these arguments.
                 return kernel(arguments);
             }
             // SAFETY: the caller passes a futex word, aligned as just checked.
@@ -273,7 +272,7 @@ pub(crate) unsafe fn futex(
             result
         }
         libc::FUTEX_WAKE | libc::FUTEX_WAKE_BITSET => {
-            // The kernel counts before it compares.
+            // The kernel wakes one waiter even for a count of 0.
             let wanted = (value as c_int).max(1) as usize;
             let bits = if command == libc::FUTEX_WAKE { ANY_BIT } else { bits as u32 };
             let woken = if is_private { wake_fibers(address as usize, wanted, bits) } else { 0 };
@@ -294,8 +293,7 @@ pub(crate) unsafe fn futex(
             if command == libc::FUTEX_CMP_REQUEUE && word.load(Ordering::SeqCst) != bits as u32 {
                 return Err(Errno::AGAIN);
             }
-            // Fibers are woken instead of moved: a futex wait may always end early, and they will wait on the other word by
-            // themselves.
+            // Wake fibers instead of requeueing them: futex users must handle spurious wake-ups.
             let (to_wake, to_move) =
                 ((value as c_int).max(0) as usize, (timeout as c_int).max(0) as usize);
             let woken = wake_fibers(address as usize, to_wake, ANY_BIT);
@@ -316,7 +314,7 @@ fn duration(time: &libc::timespec) -> Duration {
     Duration::new(time.tv_sec.max(0) as u64, time.tv_nsec.clamp(0, 999_999_999) as u32)
 }
 
-/// When an absolute time on some clock will be, on the clock that timers run on. `None` if never.
+/// Converts an absolute time on `clock` to a timer deadline. Returns `None` on overflow.
 pub(crate) fn deadline_on(clock: libc::clockid_t, absolute: &libc::timespec) -> Option<Instant> {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: fills the struct it is given.

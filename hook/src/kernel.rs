@@ -1,10 +1,8 @@
-//! The system calls that fibers make all the time, by the bare instruction.
+//! Raw system calls, made on behalf of fibers. Plain threads call libc through `real.rs`.
 //!
-//! In a process with more than one thread libc's own are cancellation points (`pthread_cancel`): two atomic operations around the call, 45-60
-//! ns. No fiber is cancelled that way, nor is a thread of the blocking pool, so the calls made for fibers do without. They do not touch errno
-//! either. What a plain thread calls goes to libc's functions, in `real`.
-//!
-//! For `real_os` and `futex` only. The numbers and argument orders are those of 64-bit Linux, x86_64 and aarch64 alike.
+//! In a multi-threaded process libc's wrappers are `pthread_cancel` points, which costs two atomic
+//! operations, 45-60 ns. Fibers and pool threads are never cancelled that way. These functions do
+//! not touch errno. The argument orders hold for x86_64 and aarch64.
 
 use crate::errno::{Errno, Result};
 use crate::os::PollEntry;
@@ -14,15 +12,13 @@ use libc::{epoll_event, iovec, mmsghdr, msghdr, off_t, size_t, sockaddr, socklen
 use squall_fiber::sys::raw_syscall;
 use std::os::fd::RawFd;
 
-/// Any system call.
-///
 /// # Safety
 /// As for the system call.
 #[inline(always)]
 pub(crate) unsafe fn call(number: c_long, arguments: [c_long; 6]) -> Result<usize> {
     // SAFETY: by the caller's contract.
     let answer = unsafe { raw_syscall(number, arguments) };
-    // The kernel's errors are the last page of numbers.
+    // The kernel returns errors as -4095 to -1.
     if (answer as usize) > -4096_isize as usize {
         Err(Errno(-answer as c_int))
     } else {
@@ -30,7 +26,7 @@ pub(crate) unsafe fn call(number: c_long, arguments: [c_long; 6]) -> Result<usiz
     }
 }
 
-/// Defines functions that pass their arguments on, filled up with zeroes.
+/// Defines wrappers that pad their arguments with zeroes.
 macro_rules! calls {
     ($($name:ident = $number:ident($($argument:ident: $type:ty),*);)*) => {
         $(
@@ -58,7 +54,7 @@ calls! {
     writev = SYS_writev(fd: RawFd, vectors: *const iovec, count: c_int);
     pread = SYS_pread64(fd: RawFd, buffer: *mut c_void, length: size_t, offset: off_t);
     pwrite = SYS_pwrite64(fd: RawFd, buffer: *const c_void, length: size_t, offset: off_t);
-    // The offset's upper half, which 64-bit kernels ignore.
+    // 64-bit kernels ignore the next argument, the offset's upper half.
     preadv = SYS_preadv(fd: RawFd, vectors: *const iovec, count: c_int, offset: off_t);
     pwritev = SYS_pwritev(fd: RawFd, vectors: *const iovec, count: c_int, offset: off_t);
     recvfrom = SYS_recvfrom(fd: RawFd, buffer: *mut c_void, length: size_t, flags: c_int, address: *mut sockaddr, address_length: *mut socklen_t);
@@ -68,8 +64,6 @@ calls! {
     recvmmsg = SYS_recvmmsg(fd: RawFd, messages: *mut mmsghdr, count: c_uint, flags: c_int);
 }
 
-/// `recv`.
-///
 /// # Safety
 /// As for the libc function.
 #[inline(always)]
@@ -83,8 +77,6 @@ pub(crate) unsafe fn recv(
     unsafe { recvfrom(fd, buffer, length, flags, null_mut(), null_mut()) }
 }
 
-/// `send`.
-///
 /// # Safety
 /// As for the libc function.
 #[inline(always)]
@@ -98,8 +90,6 @@ pub(crate) unsafe fn send(
     unsafe { sendto(fd, buffer, length, flags, null_mut(), 0) }
 }
 
-/// `preadv2`.
-///
 /// # Safety
 /// As for the libc function.
 #[inline(always)]
@@ -110,7 +100,7 @@ pub(crate) unsafe fn preadv2(
     offset: off_t,
     flags: c_int,
 ) -> Result<usize> {
-    // SAFETY: by the caller's contract. The zero is the offset's upper half, which 64-bit kernels ignore.
+    // SAFETY: by the caller's contract. The zero is the offset's unused upper half.
     unsafe {
         call(
             libc::SYS_preadv2,
@@ -119,8 +109,6 @@ pub(crate) unsafe fn preadv2(
     }
 }
 
-/// `pwritev2`.
-///
 /// # Safety
 /// As for the libc function.
 #[inline(always)]
@@ -140,7 +128,6 @@ pub(crate) unsafe fn pwritev2(
     }
 }
 
-/// `poll` that only looks.
 #[inline(always)]
 pub(crate) fn poll_now(entries: &mut [PollEntry]) -> Result<usize> {
     let (start, count) = (entries.as_mut_ptr() as c_long, entries.len() as c_long);
@@ -157,10 +144,10 @@ pub(crate) fn poll_now(entries: &mut [PollEntry]) -> Result<usize> {
     }
 }
 
-/// `epoll_wait` that only looks.
+/// `epoll_wait` with a zero timeout.
 ///
 /// # Safety
-/// There is room for `capacity` events.
+/// `events` has space for `capacity` events.
 #[inline(always)]
 pub(crate) unsafe fn events_now(
     epoll: RawFd,

@@ -1,12 +1,12 @@
 //! The libc calls that would block a thread, interposed so that they suspend a fiber.
 //!
-//! Link this crate (`use squall_hook as _;` is enough) and std, and every crate on top of it, runs on fibers: `std::net`,
-//! `std::thread::sleep`, `std::sync`, channels, parking_lot. `squall-preload` is the same as `libsquall_preload.so`, for
-//! `LD_PRELOAD`.
+//! Link this crate (`use squall_hook as _;`) and std runs on fibers, as do the crates on top of it:
+//! `std::net`, `std::thread::sleep`, `std::sync`, channels, parking_lot. `squall-preload` builds
+//! the same hooks as `libsquall_preload.so`, for `LD_PRELOAD`.
 //!
-//! Outside a fiber a hook is one thread-local read and a jump to libc. Inside, it calls the fiber's [`Os`]: the real one tries
-//! without blocking and waits in the reactor, another can be attached to a scheduler. Return values and errno are what the
-//! manual pages say, for O_NONBLOCK, SO_RCVTIMEO and SO_SNDTIMEO as the user set them.
+//! Outside a fiber a hook is one thread-local read and a jump to libc. In a fiber it calls the
+//! scheduler's [`Os`]. [`RealOs`] tries without blocking and waits in the reactor. Results and
+//! errno follow the manual pages and the user's O_NONBLOCK, SO_RCVTIMEO and SO_SNDTIMEO.
 //!
 //! This is the only crate that knows both libc and the runtime.
 //!
@@ -56,7 +56,7 @@ pub use world::{DirectoryEntry, FileName, FileStatus, World, in_world_or};
 use core::sync::atomic::{AtomicUsize, Ordering};
 use squall_fiber::{Scheduler, SchedulerConfig};
 
-/// Runs before `main`: fibers that are spawned outside any scheduler get one with a reactor, because their calls are hooked.
+/// Runs before `main`. The default scheduler gets a reactor, which hooked calls need.
 #[used]
 #[unsafe(link_section = ".init_array")]
 static CONSTRUCTOR: extern "C" fn() = {
@@ -75,14 +75,13 @@ static CONSTRUCTOR: extern "C" fn() = {
 /// Workers of the default scheduler; 0 means one per processor.
 static WORKERS: AtomicUsize = AtomicUsize::new(0);
 
-/// Says how many worker threads the process's default scheduler has: the one that fibers get which are spawned outside any
-/// fiber. Without it there is one per processor. No effect once such a fiber has been spawned.
+/// Sets the number of workers of the default scheduler, which runs the fibers that plain threads
+/// spawn. The default is one per processor. Has no effect after the first such spawn.
 pub fn set_workers(workers: usize) {
     WORKERS.store(workers, Ordering::Relaxed);
 }
 
-/// Every libc function that this crate takes over, by its name, with the address of the definition here: what `dlsym` answers
-/// with where the hook is live.
+/// Lists the name and address of every hook. `dlsym` returns that address if the hook is live.
 ///
 /// ```
 /// assert!(squall_hook::hooked_symbols().any(|(name, address)| name == "recv" && address != 0));

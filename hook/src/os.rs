@@ -1,10 +1,9 @@
-//! The `Os` seam: everything that a fiber can wait for passes through here, to the real operating system or a simulated one.
+//! The `Os` seam: a fiber's blocking calls pass through here, to the real or a simulated system.
 //!
-//! A hook that finds itself in a fiber calls the [`Os`] of that fiber's scheduler. [`crate::real_os::RealOs`] tries without
-//! blocking and waits in the reactor. Another implementation is attached to a scheduler as its extension, an [`OsExtension`];
-//! its descriptors are whatever it says they are.
+//! A hook in a fiber calls the [`Os`] of the fiber's scheduler: [`RealOs`], unless the scheduler
+//! has an [`OsExtension`]. Each implementation defines its own descriptors.
 //!
-//! Futexes are not in the trait: they are memory, the same in any world, and wait in this crate's own table.
+//! Futexes involve only memory, so every implementation shares `futex.rs`.
 
 use crate::errno::Result;
 use crate::real;
@@ -16,41 +15,41 @@ use squall_fiber::{Current, with_current};
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
-/// A piece of the caller's memory that a call fills. The same layout as C's `iovec`.
+/// Memory that a call fills. Has the layout of `iovec`.
 #[repr(transparent)]
 #[derive(Clone, Copy)]
 pub struct BufferMut(libc::iovec);
 
-/// A piece of the caller's memory that a call reads. The same layout as C's `iovec`.
+/// Memory that a call reads. Has the layout of `iovec`.
 #[repr(transparent)]
 #[derive(Clone, Copy)]
 pub struct Buffer(libc::iovec);
 
 impl BufferMut {
-    /// A buffer as C passes it.
+    /// Wraps a C buffer.
     ///
     /// # Safety
-    /// The memory is the caller's to write for as long as the value is used.
+    /// The caller may write the memory for as long as the value is used.
     pub unsafe fn new(start: *mut core::ffi::c_void, length: usize) -> Self {
         Self(libc::iovec { iov_base: start, iov_len: length })
     }
 
-    /// Bytes of it.
+    /// Returns the length in bytes.
     pub fn len(&self) -> usize {
         self.0.iov_len
     }
 
-    /// Whether it has no bytes.
+    /// Returns whether the length is 0.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Where it is: for the kernel, which judges it. Null and beyond are possible.
+    /// May be null or invalid: pass it only to the kernel.
     pub(crate) fn start(&self) -> *mut core::ffi::c_void {
         self.0.iov_base
     }
 
-    /// The memory.
+    /// Borrows the memory, which may be uninitialised.
     pub fn as_mut_slice(&mut self) -> &mut [MaybeUninit<u8>] {
         if self.is_empty() {
             return &mut [];
@@ -61,7 +60,7 @@ impl BufferMut {
 }
 
 impl Buffer {
-    /// A buffer as C passes it.
+    /// Wraps a C buffer.
     ///
     /// # Safety
     /// The memory is readable for as long as the value is used.
@@ -69,22 +68,22 @@ impl Buffer {
         Self(libc::iovec { iov_base: start.cast_mut(), iov_len: length })
     }
 
-    /// Bytes of it.
+    /// Returns the length in bytes.
     pub fn len(&self) -> usize {
         self.0.iov_len
     }
 
-    /// Whether it has no bytes.
+    /// Returns whether the length is 0.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Where it is: for the kernel, which judges it. Null and beyond are possible.
+    /// May be null or invalid: pass it only to the kernel.
     pub(crate) fn start(&self) -> *const core::ffi::c_void {
         self.0.iov_base
     }
 
-    /// The memory.
+    /// Borrows the memory.
     pub fn as_slice(&self) -> &[u8] {
         if self.is_empty() {
             return &[];
@@ -93,7 +92,6 @@ impl Buffer {
         unsafe { core::slice::from_raw_parts(self.0.iov_base.cast(), self.0.iov_len) }
     }
 
-    /// What is left after the first `count` bytes.
     pub(crate) fn skip(self, count: usize) -> Self {
         let count = count.min(self.len());
         Self(libc::iovec {
@@ -115,7 +113,7 @@ impl core::fmt::Debug for Buffer {
     }
 }
 
-/// Room for a socket address that a call fills, as C passes it.
+/// The output arguments for a socket address.
 #[derive(Debug)]
 pub struct AddressMut {
     pub(crate) address: *mut libc::sockaddr,
@@ -123,20 +121,20 @@ pub struct AddressMut {
 }
 
 impl AddressMut {
-    /// Room as C passes it; either pointer may be null.
+    /// Wraps the C arguments. Either pointer may be null.
     ///
     /// # Safety
-    /// `length` says how many bytes there are at `address`, for as long as the value is used.
+    /// `address` has `*length` writable bytes for as long as the value is used.
     pub unsafe fn new(address: *mut libc::sockaddr, length: *mut libc::socklen_t) -> Self {
         Self { address, length }
     }
 
-    /// Stores an address as the kernel would: cut to the room there is, with its full length.
+    /// Stores an address as the kernel does: truncates it to fit, and reports its full length.
     pub fn set(&mut self, bytes: &[u8]) {
         if self.address.is_null() || self.length.is_null() {
             return;
         }
-        // SAFETY: by the contract of the C calls that take one, `length` says how much room there is at `address`.
+        // SAFETY: by the contract of `new`.
         unsafe {
             let room = *self.length as usize;
             core::ptr::copy_nonoverlapping(
@@ -149,14 +147,14 @@ impl AddressMut {
     }
 }
 
-/// One descriptor of a `poll`. The same as C's `pollfd`.
+/// One descriptor of a `poll`.
 pub type PollEntry = libc::pollfd;
 
-/// An operating system, as far as it can make a fiber wait. Every call behaves as its manual page says for the descriptor's own
-/// settings: O_NONBLOCK, SO_RCVTIMEO, SO_SNDTIMEO.
+/// The operating-system calls that can make a fiber wait. Each follows its manual page and the
+/// descriptor's O_NONBLOCK, SO_RCVTIMEO and SO_SNDTIMEO.
 ///
 /// # Blocking
-/// Every method may suspend the calling fiber, and none blocks its thread but for disk access that the page cache hides.
+/// Every method may suspend the fiber. Only disk access behind the page cache blocks the thread.
 pub trait Os: Send + Sync {
     /// Sleeps until `deadline`, or for ever.
     fn sleep_until(&self, current: Current<'_>, deadline: Option<Instant>);
@@ -196,8 +194,8 @@ pub trait Os: Send + Sync {
         message: &mut libc::msghdr,
         flags: i32,
     ) -> Result<usize>;
-    /// `recvmmsg`, at least one message: with MSG_WAITFORONE waits for the first only, and without for all, but looks after each whether
-    /// `timeout` is over. That does not cut a wait short.
+    /// `recvmmsg`. Waits for all messages, or with MSG_WAITFORONE for the first. As in Linux,
+    /// `timeout` is only checked after each message and does not end a wait.
     fn receive_messages(
         &self,
         current: Current<'_>,
@@ -212,7 +210,7 @@ pub trait Os: Send + Sync {
         for message in messages {
             match self.receive_message(current, fd, &mut message.msg_hdr, each) {
                 Ok(size) => message.msg_len = size as u32,
-                // The error comes again with the next call.
+                // The next call reports the error.
                 Err(_) if received > 0 => break,
                 Err(errno) => return Err(errno),
             }
@@ -253,7 +251,7 @@ pub trait Os: Send + Sync {
         events: &mut [MaybeUninit<libc::epoll_event>],
         timeout: Option<Duration>,
     ) -> Result<usize>;
-    /// `sendfile`: from where `input` stands, or from `offset`, which is moved on.
+    /// `sendfile`. Reads at `offset` and advances it, or else uses the file position.
     fn send_file(
         &self,
         current: Current<'_>,
@@ -262,7 +260,7 @@ pub trait Os: Send + Sync {
         offset: Option<&mut i64>,
         count: usize,
     ) -> Result<usize>;
-    /// `fcntl`: duplicates, flags, and whether a descriptor is open at all.
+    /// `fcntl`.
     fn control(
         &self,
         current: Current<'_>,
@@ -275,20 +273,19 @@ pub trait Os: Send + Sync {
     /// `fsync`, or `fdatasync` if `data_only`.
     fn sync_file(&self, current: Current<'_>, fd: RawFd, data_only: bool) -> Result<()>;
 
-    /// The calls that never wait, if this operating system answers those, too: a simulation does.
+    /// Returns the calls that never wait, if this system implements them too, as a simulation does.
     fn world(&self) -> Option<&dyn World> {
         None
     }
 
-    /// When timers must fire for the caller's clock to show `deadline`. The same moment, unless the caller's clock runs faster or slower
-    /// than the scheduler's.
+    /// Converts a deadline on the caller's clock, which may drift, to the scheduler's clock.
     fn deadline(&self, current: Current<'_>, deadline: Instant) -> Instant {
         let _ = current;
         deadline
     }
 }
 
-/// What is attached to a scheduler to give its fibers another operating system.
+/// A scheduler extension that gives the scheduler's fibers another operating system.
 ///
 /// ```
 /// # fn attach(os: &'static dyn squall_hook::Os) {
@@ -304,12 +301,10 @@ impl core::fmt::Debug for OsExtension {
     }
 }
 
-/// The test that every hook makes first: in a fiber, calls the first closure with the fiber and its operating system, else the
-/// second.
+/// Evaluates the first closure in a fiber, with the fiber and its `Os`, and the second elsewhere.
 ///
-/// Outside a fiber that is one thread-local read and a jump. A macro, because a closure that is given to a function is built
-/// before the test: it would cost every hook a stack frame and as many stores as it has arguments. For the same reason what happens in
-/// a fiber is a function of its own, which takes the arguments along by value: they must be `Copy`.
+/// A function would build the closures before the test, which costs a stack frame and a store per
+/// argument. For the same reason the fiber path is out of line and needs `Copy` arguments.
 macro_rules! in_fiber_or {
     (|$current:tt, $os:tt| $fiber:expr, || $plain:expr $(,)?) => {
         if squall_fiber::in_fiber() {
@@ -321,8 +316,8 @@ macro_rules! in_fiber_or {
 }
 pub(crate) use in_fiber_or;
 
-/// As [`in_fiber_or`], for the body of the hooks that matter most: what happens in a fiber is a function with the hook's own arguments, which
-/// so stay in their registers, and outside a fiber nothing is paid but the test.
+/// As [`in_fiber_or`], for the hottest hooks. The fiber path has the hook's own signature, so the
+/// arguments stay in their registers.
 macro_rules! hot_hook {
     ($name:ident($($argument:ident: $type:ty),*) -> $result:ty, |$current:tt, $os:tt| $fiber:expr) => {{
         #[inline(never)]
@@ -342,7 +337,6 @@ macro_rules! hot_hook {
 }
 pub(crate) use hot_hook;
 
-/// Calls the first closure with the running fiber, or the second if it may not wait now.
 #[inline(never)]
 pub(crate) fn in_fiber_or_bypass<R>(
     fiber: impl FnOnce(Current<'_>, &dyn Os) -> R,
@@ -354,7 +348,7 @@ where
     in_fiber(fiber).unwrap_or_else(plain)
 }
 
-/// Calls `f` with the running fiber and its operating system; `None` if there is no fiber, or it may not wait now.
+/// Calls `f` with the running fiber and its `Os`. Returns `None` if no fiber can suspend here.
 #[inline(always)]
 pub(crate) fn in_fiber<R>(f: impl FnOnce(Current<'_>, &dyn Os) -> R) -> Option<R>
 where
@@ -367,9 +361,8 @@ where
             return None;
         }
         current.count_hook_hit();
-        // An attempt that would block leaves its EAGAIN in errno. A call that succeeds in the end must not: programs set errno to 0,
-        // make several calls, and look at it once.
-        // The place is the fiber's own, or that of the thread on which it stays.
+        // A successful call must not leave the EAGAIN of an attempt in errno: programs clear errno,
+        // make several calls, and check it once. A fiber without its own errno never migrates.
         let errno = real::errno_place();
         // SAFETY: valid for as long as the fiber runs.
         let before = unsafe { *errno };

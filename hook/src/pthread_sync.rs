@@ -1,24 +1,25 @@
-//! pthread's locks, condition variables and semaphores for fibers: what C and C++ libraries wait on.
+//! pthread locks, condition variables and semaphores for fibers. Called by `symbols/pthread.rs`.
 //!
-//! glibc's own functions wait in the kernel by system calls of their own, which no hook sees: a fiber would block its worker, and for
-//! ever if a fiber of the same worker holds the lock. So a fiber takes a lock by the function that only tries. If that fails the fiber
-//! waits in the futex table, under the object's address, and whoever releases the object wakes it after the real release. What an object
-//! contains stays glibc's: threads wait for it as ever, and the kinds of mutex work, because each fiber has a thread id of its own.
+//! glibc waits with raw system calls that no hook sees. A fiber would block its worker, and
+//! deadlock if the holder runs on the same worker. So a fiber calls the `try` function and, if that
+//! fails, waits in the futex table under the object's address. The release hook wakes it after the
+//! real release. glibc still owns the object's state: threads wait as usual, and all mutex kinds
+//! work because each fiber has its own thread id.
 //!
-//! Why no wake-up is lost. The waiter announces itself and then tries once more, in the futex table's usual order; the releaser releases
-//! and then looks for announcements. A try and a release both write the object, so one of the two sees the other.
+//! No wake-up is lost. The waiter announces itself and then tries again. The releaser releases and
+//! then checks for announcements. Both write the object, so one sees the other.
 //!
-//! A mutex is also released inside `pthread_cond_wait`, where no hook sees it. So once a fiber has waited for any object, threads wait
-//! for condition variables as fibers do: in a queue here, which holds both. A signal takes the longest-waiting entry of that queue
-//! and goes to glibc's only if there is none; a broadcast goes to both. Whoever waits enters the queue before it releases the mutex, so a
-//! signal that is sent under the mutex finds it.
+//! `pthread_cond_wait` releases its mutex without passing a hook. So once any fiber has waited,
+//! threads too wait for condition variables in a queue here. A signal takes the oldest entry, or
+//! goes to glibc if there is none. A broadcast goes to both. A waiter enqueues before it releases
+//! the mutex, so a signal sent under the mutex finds it.
 //!
-//! Releases that pass no hook at all (a library bound to libc's own symbols, a thread that was in glibc's `pthread_cond_wait`
-//! before the first fiber waited) are noticed because of those who wait for an object one is on watch: it looks again from time to
-//! time. That is the first, and whoever was woken and came too late; a watch that ends without the object is handed on.
+//! Some releases pass no hook: those of a library bound to libc, or of a thread that entered
+//! `pthread_cond_wait` before the first fiber waited. So at least one waiter polls the object: the
+//! first, and any that was woken but lost the race. A poller that times out wakes a successor.
 //!
-//! Memory that is shared with other processes has no table in common with them: the watch looks again and again, and is handed on
-//! by whoever gets the object, too.
+//! Other processes cannot reach the table. A process-shared object is polled at a fixed interval,
+//! and a waiter also wakes a successor when it acquires the object.
 
 use crate::errno::{Errno, Result, check_int};
 use crate::futex::{self, ANY_BIT, deadline_on};
@@ -35,24 +36,22 @@ use squall_fiber::lock::Lock;
 use squall_fiber::{Current, WaitKind, Wake, Waker, is_forked_child};
 use std::time::{Duration, Instant};
 
-/// How long whoever is on watch waits before it looks again. Each time it is longer, since by then it is less likely that there is
-/// something to find.
+/// The first polling interval. It doubles, because a missed release becomes less likely.
 const BACKSTOP: Duration = Duration::from_millis(50);
 const BACKSTOP_MAX: Duration = Duration::from_secs(2);
-/// The same for memory that other processes may share, always.
+/// The polling interval for process-shared objects.
 const BACKSTOP_SHARED: Duration = Duration::from_millis(1);
-/// How often a lock that a thread holds is tried before the fiber waits: a few microseconds.
+/// Attempts on a lock that a thread holds before the fiber suspends: a few microseconds.
 const SPINS: u32 = 40;
-/// For how long an adaptive mutex is. Its users promise to hold it briefly; those of an allocator must not be waited for by giving
-/// the worker to others, since these allocate, too.
+/// The spin time for an adaptive mutex, which is meant to be held briefly. Allocators use them, and
+/// must not switch to other fibers, which allocate too.
 const SPIN_ADAPTIVE: Duration = Duration::from_millis(10);
 
-/// Fibers that wait for an object or are about to, and everybody in the queues of condition variables.
+/// Counts fibers that wait or are about to, and threads in the queues of condition variables.
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 /// Whether a fiber has ever waited for an object.
 static FIBERS_WAIT: AtomicBool = AtomicBool::new(false);
 
-/// Until when a caller wants to wait.
 #[derive(Clone, Copy)]
 pub(crate) struct AbsTimeout(Option<(clockid_t, *const timespec)>);
 
@@ -65,7 +64,7 @@ impl AbsTimeout {
         AbsTimeout(Some((clock, time)))
     }
 
-    /// Some functions refuse a time that is none even if they need not wait.
+    /// Some functions reject an invalid time even if they need not wait.
     fn is_valid(self) -> bool {
         // SAFETY: by the contract of `at`.
         self.0.is_none_or(|(_, time)| (0..1_000_000_000).contains(&unsafe { &*time }.tv_nsec))
@@ -81,23 +80,23 @@ impl AbsTimeout {
     }
 }
 
-/// Who may have an object next.
+/// The waiters that a release wakes.
 #[derive(Clone, Copy)]
 pub(crate) enum Next {
     One,
-    /// Whoever has waited longest; with a reader all readers.
+    /// The oldest waiter, or all readers if that is a reader.
     OneOrReaders,
     All,
 }
 
-/// Bits of those that wait to read, and of those that wait to write or for anything that is not a read-write lock.
+/// Futex bits: readers of a read-write lock, and all other waiters.
 const READER: u32 = 1;
 const OTHER: u32 = 2;
 
-/// To be called after an object was released: wakes fibers that wait for it.
+/// Wakes the fibers that wait for an object. Call it after the release.
 #[inline(always)]
 pub(crate) fn released(address: usize, next: Next) {
-    // On x86 the release itself was a barrier, as every atomic change of memory is.
+    // On x86 the release, an atomic read-modify-write, is already a full barrier.
     #[cfg(not(target_arch = "x86_64"))]
     core::sync::atomic::fence(Ordering::SeqCst);
     if WAITING.load(Ordering::SeqCst) != 0 {
@@ -107,7 +106,7 @@ pub(crate) fn released(address: usize, next: Next) {
 
 #[cold]
 fn wake_waiters(address: usize, next: Next) {
-    // In a forked child nobody waits, and a thread that does not exist here may hold the table's lock.
+    // A forked child has no waiters, and a thread of the parent may have held the table's lock.
     if is_forked_child() {
         return;
     }
@@ -127,7 +126,7 @@ pub(crate) fn spend_budget(current: Current<'_>) {
     }
 }
 
-/// Counts the caller among those that wait.
+/// Counts the caller in `WAITING` until dropped.
 struct Waits;
 
 impl Waits {
@@ -144,7 +143,7 @@ impl Drop for Waits {
     }
 }
 
-/// Waits until `attempt` answers anything but `EBUSY`.
+/// Waits until `attempt` returns anything but `EBUSY`.
 fn acquire(
     current: Current<'_>,
     address: usize,
@@ -196,7 +195,7 @@ fn acquire(
     }
 }
 
-/// What glibc keeps in the first words of a mutex: the same in all versions, because static initialisers have it.
+/// The start of glibc's mutex. Static initialisers fix this layout for all versions.
 #[repr(C)]
 struct MutexWords {
     lock: u32,
@@ -209,20 +208,20 @@ struct MutexWords {
 const KIND_ERRORCHECK: u32 = libc::PTHREAD_MUTEX_ERRORCHECK as u32;
 const KIND_ADAPTIVE: u32 = 3;
 const KIND_MASK: u32 = 3;
-/// Robust, inheriting or ceiling priority, shared between processes.
+/// Robust, priority inheritance, priority ceiling, process-shared.
 const KIND_SPECIAL: u32 = 0x10 | 0x20 | 0x40 | 0x80;
 
 /// # Safety
 /// `mutex` is a mutex.
 unsafe fn words<'a>(mutex: *mut pthread_mutex_t) -> &'a MutexWords {
-    // SAFETY: by the contract; a mutex begins with these words, and those that are read are atomics.
+    // SAFETY: a mutex begins with these words, and only the atomic ones are read.
     unsafe { &*mutex.cast::<MutexWords>() }
 }
 
-/// The id by which glibc knows the calling thread or fiber as an owner.
+/// Returns the owner id that glibc records for the calling thread or fiber.
 fn own_id() -> u32 {
     let mut mutex = MaybeUninit::<pthread_mutex_t>::zeroed();
-    // SAFETY: a mutex of zeroes is a static initialiser, here with its kind set; it is the caller's own.
+    // SAFETY: the mutex is local, and zeroes with a kind are a valid static initialiser.
     unsafe {
         words(mutex.as_mut_ptr()).kind.store(KIND_ERRORCHECK, Ordering::Relaxed);
         real::pthread_mutex_trylock(mutex.as_mut_ptr());
@@ -230,11 +229,9 @@ fn own_id() -> u32 {
     }
 }
 
-/// The ids above belong to fibers, those below to threads.
+/// Lower ids belong to threads.
 const FIBER_ID_MIN: u32 = 1 << 23;
 
-/// `pthread_mutex_lock` and its siblings in a fiber.
-///
 /// # Safety
 /// As for the function.
 pub(crate) unsafe fn mutex_lock(
@@ -252,7 +249,7 @@ pub(crate) unsafe fn mutex_lock(
     let words = unsafe { words(mutex) };
     let kind = words.kind.load(Ordering::Relaxed);
     let owner = words.owner.load(Ordering::Relaxed);
-    // With thread-locals of the worker's, all its fibers have one id, which says nothing.
+    // Without private thread-locals all fibers of a worker have the same id.
     if (kind & KIND_MASK) == KIND_ERRORCHECK && current.has_private_tls() && owner == own_id() {
         return libc::EDEADLK;
     }
@@ -279,7 +276,7 @@ pub(crate) unsafe fn mutex_lock(
     acquire(current, mutex as usize, OTHER, (kind & KIND_SPECIAL) != 0, limit, attempt)
 }
 
-/// `pthread_mutex_unlock`, by anybody.
+/// Unlocks from a fiber or a thread.
 ///
 /// # Safety
 /// As for the function.
@@ -291,15 +288,12 @@ pub(crate) unsafe fn mutex_unlock(mutex: *mut pthread_mutex_t) -> c_int {
     answer
 }
 
-/// Which way a read-write lock is to be held.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LockMode {
     Read,
     Write,
 }
 
-/// `pthread_rwlock_rdlock`, `pthread_rwlock_wrlock` and their siblings in a fiber.
-///
 /// # Safety
 /// As for the functions.
 pub(crate) unsafe fn rwlock_lock(
@@ -322,7 +316,6 @@ pub(crate) unsafe fn rwlock_lock(
     if answer != libc::EBUSY {
         return answer;
     }
-    /// As for the mutex.
     #[repr(C)]
     struct Words {
         counts_and_futexes: [u32; 6],
@@ -338,8 +331,6 @@ pub(crate) unsafe fn rwlock_lock(
     acquire(current, rwlock as usize, bits, words.shared != 0, limit, attempt)
 }
 
-/// `sem_wait` and its siblings in a fiber.
-///
 /// # Safety
 /// As for the functions.
 pub(crate) unsafe fn semaphore_wait(
@@ -367,7 +358,7 @@ pub(crate) unsafe fn semaphore_wait(
     if answer == 0 { Ok(0) } else { Err(Errno(answer)) }
 }
 
-/// `pthread_spin_lock` in a fiber: the holder may be a fiber that waits for this worker.
+/// Yields between spins, because the holder may be a fiber that needs this worker.
 ///
 /// # Safety
 /// As for the function.
@@ -385,20 +376,19 @@ pub(crate) unsafe fn spin_lock(current: Current<'_>, lock: *mut pthread_spinlock
     }
 }
 
-/// Where in an object an attribute shows: the byte's place in the high bits, the bit's mask below; 0 if not found. Versions of glibc
-/// differ.
+/// Where this glibc stores an attribute: `byte offset << 8 | bit mask`, or 0 if not found.
 static COND_MONOTONIC: AtomicUsize = AtomicUsize::new(0);
 static COND_SHARED: AtomicUsize = AtomicUsize::new(0);
 static SEMAPHORE_SHARED: AtomicUsize = AtomicUsize::new(0);
 
-/// To be called once, before `main`.
+/// Call once, before `main`.
 pub(crate) fn find_attributes() {
     const PRIVATE: c_int = libc::PTHREAD_PROCESS_PRIVATE;
     const SHARED: c_int = libc::PTHREAD_PROCESS_SHARED;
     let condition = |clock, shared| {
         let mut attributes = MaybeUninit::<libc::pthread_condattr_t>::uninit();
         let mut condition = MaybeUninit::<pthread_cond_t>::zeroed();
-        // SAFETY: all memory is this function's own. A condition variable that nobody has used need not be destroyed.
+        // SAFETY: all memory is local. An unused condition variable need not be destroyed.
         unsafe {
             libc::pthread_condattr_init(attributes.as_mut_ptr());
             libc::pthread_condattr_setclock(attributes.as_mut_ptr(), clock);
@@ -438,7 +428,7 @@ unsafe fn has(object: *mut c_void, attribute: &AtomicUsize) -> bool {
     (byte & attribute as u8) != 0
 }
 
-/// The clock that an absolute time for a condition variable is on.
+/// Returns the clock of a condition variable's timeouts.
 ///
 /// # Safety
 /// `condition` is a condition variable.
@@ -451,15 +441,15 @@ pub(crate) unsafe fn clock_of(condition: *mut pthread_cond_t) -> clockid_t {
     }
 }
 
-/// Somebody in the queue of a condition variable.
+/// A waiter of a condition variable.
 enum Sleeper {
     Fiber(Waker),
     /// A thread that sleeps until the word is 1.
     Thread(*const AtomicU32),
 }
 
-// SAFETY: the word lives on the stack of a thread that takes its entry out before it goes on, or finds it taken out; whoever takes it out
-// is done with the word when it gives up the queue's lock.
+// SAFETY: the word is on the stack of a thread that returns only after its entry is removed. A
+// signaller that removes the entry uses the word only while it holds the queue's lock.
 unsafe impl Send for Sleeper {}
 
 struct Entry {
@@ -468,7 +458,6 @@ struct Entry {
 }
 
 const QUEUES: usize = 64;
-/// In the order of arrival.
 static SLEEPERS: [Lock<Queue<Entry>>; QUEUES] = [const { Lock::new(Queue::new()) }; QUEUES];
 
 fn queue(condition: usize) -> &'static Lock<Queue<Entry>> {
@@ -482,7 +471,7 @@ pub(crate) fn fibers_wait() -> bool {
     FIBERS_WAIT.load(Ordering::Relaxed)
 }
 
-/// Wakes at most `count` of those that wait here for the condition variable, longest first. Says how many.
+/// Wakes up to `count` waiters of the queue, oldest first. Returns how many.
 #[inline]
 pub(crate) fn signal(condition: *mut pthread_cond_t, count: usize) -> usize {
     if WAITING.load(Ordering::SeqCst) == 0 { 0 } else { signal_queue(condition as usize, count) }
@@ -499,10 +488,10 @@ fn signal_queue(condition: usize, count: usize) -> usize {
         && let Some(entry) = queue.remove_first(|entry| entry.condition == condition)
     {
         woken += match entry.sleeper {
-            // False: its time was up first, so the signal is for the next.
+            // A waiter that has timed out does not consume the signal.
             Sleeper::Fiber(waker) => usize::from(waker.wake(Wake::Ready)),
             Sleeper::Thread(word) => {
-                // SAFETY: see `Sleeper`: the entry was still there, so the thread is, until the queue is unlocked.
+                // SAFETY: the thread waits at least until the queue is unlocked; see `Sleeper`.
                 let word = unsafe { &*word };
                 word.store(1, Ordering::Release);
                 futex::wake_thread(word);
@@ -513,8 +502,6 @@ fn signal_queue(condition: usize, count: usize) -> usize {
     woken
 }
 
-/// `pthread_cond_wait` and its siblings, in a fiber.
-///
 /// # Safety
 /// As for the functions.
 pub(crate) unsafe fn condition_wait(
@@ -550,7 +537,7 @@ pub(crate) unsafe fn condition_wait(
         leave();
         return error;
     }
-    // Another process cannot wake a fiber: it wakes by itself, for no reason, which any wait for a condition may.
+    // Another process cannot wake a fiber, so use spurious wake-ups, which POSIX allows.
     let until = match deadline {
         deadline if !is_shared => deadline,
         deadline => {
@@ -571,7 +558,7 @@ pub(crate) unsafe fn condition_wait(
     }
 }
 
-/// The same in a thread, once fibers wait for such objects.
+/// Waits in the queue of this file. Returns `None` if the thread must wait in glibc instead.
 ///
 /// # Safety
 /// As for the functions.
@@ -610,13 +597,13 @@ pub(crate) unsafe fn condition_wait_in_thread(
     while word.load(Ordering::Acquire) == 0 {
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         if left == Some(Duration::ZERO) {
-            // Not there any more: signalled in the last moment.
+            // If the entry is gone, a signal came just in time.
             timed_out = leave();
             break;
         }
         futex::sleep_thread(&word, 0, left);
     }
-    // Whoever has woken this thread has held the lock until it was done with the word.
+    // The signaller may use the word until it releases the lock.
     drop(queue.lock());
     // SAFETY: by the contract.
     let relocked = unsafe { real::pthread_mutex_lock(mutex) };
@@ -626,14 +613,14 @@ pub(crate) unsafe fn condition_wait_in_thread(
     })
 }
 
-/// In a `pthread_once_t` of glibc's: the initialisation runs, or is over.
+/// The state bits of glibc's `pthread_once_t`.
 const ONCE_RUNNING: u32 = 1;
 const ONCE_DONE: u32 = 2;
 
 /// The initialisations that fibers run now.
 static INITIALISING: Lock<heap::Vec<usize>> = Lock::new(heap::vec());
 
-/// `pthread_once` in a fiber: an initialisation may wait, and whoever needs it meanwhile waits as a fiber, too.
+/// Runs `pthread_once` in a fiber. The initialiser may suspend, so other callers must suspend too.
 ///
 /// # Safety
 /// As for the function.
@@ -642,7 +629,7 @@ pub(crate) unsafe fn once(
     control: *mut pthread_once_t,
     initialise: extern "C-unwind" fn(),
 ) -> c_int {
-    /// Ends the turn also when the initialisation unwinds, as C++ allows.
+    /// Wakes the waiters even if a C++ initialiser throws.
     struct OnceGuard(usize);
     impl Drop for OnceGuard {
         fn drop(&mut self) {
@@ -668,7 +655,7 @@ pub(crate) unsafe fn once(
         0
     };
     if take_turn() == libc::EBUSY {
-        // A thread that runs it wakes nobody here, so it is looked at often.
+        // An initialiser on a plain thread wakes no fiber, so poll as for a shared object.
         acquire(current, address, OTHER, true, AbsTimeout::NONE, take_turn);
     }
     let _turn = took_turn.then(|| OnceGuard(address));
@@ -676,8 +663,7 @@ pub(crate) unsafe fn once(
     unsafe { real::pthread_once(control, initialise) }
 }
 
-/// Makes a call of pthread's on the blocking pool, where the calling thread does not matter. It is not interrupted: it knows no such
-/// error.
+/// Runs a pthread call on the blocking pool. Ignores interrupts: these calls cannot report them.
 ///
 /// # Safety
 /// The arguments stay valid while the fiber waits.

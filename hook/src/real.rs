@@ -1,7 +1,7 @@
-//! libc's own functions, behind the names that this crate takes over.
+//! libc's own versions of the hooked functions.
 //!
-//! All are looked up with `dlsym(RTLD_NEXT)` by a constructor, before `main` and so before any thread. A call that comes even
-//! earlier (another library's constructor) looks its function up itself: `dlsym` calls none of the hooked functions.
+//! A constructor resolves them with `dlsym(RTLD_NEXT)` before `main`. An earlier call, from another
+//! library's constructor, resolves its function itself. `dlsym` calls no hooked function.
 
 use core::ffi::{CStr, c_char, c_int, c_long, c_uint, c_ulong, c_void};
 use core::sync::atomic::{AtomicPtr, Ordering};
@@ -25,20 +25,20 @@ macro_rules! real_functions {
 
                 pub(super) type Function = unsafe extern "C" fn($($type),*) $(-> $result)?;
 
-                /// Never null, so that no call has to ask.
+                /// Never null, so calls need no check.
                 pub(super) static FUNCTION: AtomicPtr<c_void> = AtomicPtr::new(first as Function as *mut c_void);
 
-                /// Takes libc's place until it has been looked up.
+                /// The stub in `FUNCTION` until it is resolved.
                 #[cold]
                 #[allow(clippy::too_many_arguments, reason = "libc's own signatures")]
                 unsafe extern "C" fn first($($argument: $type),*) $(-> $result)? {
-                    // Without the real function the program could not have run without this library either.
+                    // The program would also fail without the hooks.
                     assert!(resolve(), concat!("libc exports no ", stringify!($name)));
                     // SAFETY: by the caller's contract.
                     unsafe { super::$name($($argument),*) }
                 }
 
-                /// False if this libc has no such function: an older one may have it in a library that the program does not use.
+                /// Returns false if it is missing: an old glibc may have it in another library.
                 pub(super) fn resolve() -> bool {
                     const NAME: &CStr = match CStr::from_bytes_with_nul(
                         concat!(stringify!($name), "\0").as_bytes(),
@@ -63,14 +63,13 @@ macro_rules! real_functions {
             #[allow(clippy::too_many_arguments, reason = "libc's own signatures")]
             pub(crate) unsafe fn $name($($argument: $type),*) $(-> $result)? {
                 let function = $name::FUNCTION.load(Ordering::Relaxed);
-                // SAFETY: libc's function of that name has this signature, and so has what stands in for it.
+                // SAFETY: libc's function and the stub have this signature.
                 let function = unsafe { core::mem::transmute::<*mut c_void, $name::Function>(function) };
                 // SAFETY: by the caller's contract.
                 unsafe { function($($argument),*) }
             }
         )*
 
-        /// Looks all of them up, so that no later call has to.
         pub(crate) fn resolve_all() {
             $($name::resolve();)*
         }
@@ -238,7 +237,7 @@ pub(crate) unsafe fn pthread_once(
     unsafe { core::mem::transmute::<*mut c_void, Once>(function)(control, initialise) }
 }
 
-/// Any system call, with the C convention: -1 and errno on failure.
+/// Makes a system call. Returns -1 and sets errno on failure.
 ///
 /// # Safety
 /// As for the system call.
@@ -246,7 +245,7 @@ pub(crate) unsafe fn pthread_once(
 pub(crate) unsafe fn syscall(number: c_long, arguments: [c_long; 6]) -> c_long {
     // SAFETY: by the caller's contract.
     let result = unsafe { squall_fiber::sys::raw_syscall(number, arguments) };
-    // The kernel reserves the last page of addresses for errors.
+    // The kernel returns errors as -4095 to -1.
     if (-4095..0).contains(&result) {
         set_errno(-result as c_int);
         -1
@@ -255,14 +254,13 @@ pub(crate) unsafe fn syscall(number: c_long, arguments: [c_long; 6]) -> c_long {
     }
 }
 
-/// Where the caller's errno is: the fiber's own, in a private-TLS fiber.
+/// A fiber with private thread-locals has its own errno.
 #[inline]
 pub(crate) fn errno_place() -> *mut c_int {
-    // SAFETY: only asks for the address.
+    // SAFETY: only returns an address.
     unsafe { libc::__errno_location() }
 }
 
-/// The caller's errno.
 #[inline]
 pub(crate) fn errno() -> c_int {
     // SAFETY: the address is valid for the calling thread or fiber.

@@ -1,9 +1,8 @@
 //! The other half of a simulated operating system: the calls that never wait.
 //!
-//! For the real system these are libc's own business, and no hook looks at them. A simulation must answer them, too, or its programs would
-//! see the machine's clock and files. It implements [`World`] besides [`Os`](crate::Os) and says so in [`Os::world`](crate::Os::world). The
-//! symbols are interposed in two places: those that this crate takes over anyway divert here; all others are defined in
-//! `squall-hook-world`, which only programs that link a simulation contain.
+//! A simulation must implement them, or its programs would see the host's clock and files. It
+//! returns a [`World`] from [`Os::world`]. Symbols that this crate hooks anyway divert here. The
+//! others are in `squall-hook-world`, which only simulations link.
 
 use crate::errno::{Errno, Result};
 use crate::os::{AddressMut, Buffer, BufferMut, Os};
@@ -17,54 +16,49 @@ use std::time::Duration;
 
 use crate::os::OsExtension;
 
-/// Which file a call means.
+/// The file that a call refers to.
 #[derive(Debug, Clone, Copy)]
 pub enum FileName<'a> {
-    /// The one at a path.
     Path(&'a CStr),
-    /// An open one.
     Descriptor(RawFd),
 }
 
-/// What `stat` tells, as far as a world has it.
+/// The fields of `stat` that a world simulates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileStatus {
-    /// Its number in its file system.
+    /// `st_ino`.
     pub inode: u64,
     /// Type and permissions, as `st_mode`.
     pub mode: u32,
-    /// Its length in bytes.
+    /// The length in bytes.
     pub size: u64,
-    /// When it was last changed, since 1970.
+    /// The time of the last change, since the Unix epoch.
     pub modified: Duration,
 }
 
 /// One name in a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirectoryEntry {
-    /// The name.
     pub name: CString,
-    /// The number of what it names.
     pub inode: u64,
-    /// Whether that is a directory.
     pub is_directory: bool,
 }
 
-/// An operating system that answers everything itself. Every call behaves as its manual page says; what the world does not have, it
-/// refuses with ENOSYS.
+/// An operating system that implements every call itself. Each call follows its manual page.
+/// Unsupported calls fail with ENOSYS.
 ///
 /// # Blocking
-/// Any method may suspend the calling fiber: a simulation lets others run wherever it likes.
+/// Any method may suspend the calling fiber.
 pub trait World: Os {
-    /// `clock_gettime`, `gettimeofday`, `time`: what the clock shows.
+    /// `clock_gettime`, `gettimeofday`, `time`.
     fn clock(&self, current: Current<'_>, clock: libc::clockid_t) -> Duration;
-    /// The fiber has waited on a futex, which is no call of this trait, and is about to go on: a program that is paused must not.
+    /// Runs after each futex wait, so that the world can hold back the fibers of a paused program.
     fn has_waited(&self, current: Current<'_>);
-    /// `getrandom`. Fills all of it.
+    /// `getrandom`. Fills the whole buffer.
     fn fill_random(&self, current: Current<'_>, buffer: &mut [MaybeUninit<u8>]);
     /// `getpid`.
     fn process_id(&self, current: Current<'_>) -> i32;
-    /// The address of a host, for `getaddrinfo`; `None` if there is no such name. Numbers are not asked for.
+    /// Resolves a host name for `getaddrinfo`. Is not called for numeric addresses.
     fn resolve(&self, current: Current<'_>, name: &CStr) -> Option<IpAddr>;
 
     /// `socket`.
@@ -135,7 +129,7 @@ pub trait World: Os {
 
     /// `open`.
     fn open(&self, current: Current<'_>, path: &CStr, flags: c_int, mode: u32) -> Result<RawFd>;
-    /// `stat` and its siblings.
+    /// `stat`, `lstat`, `fstat`, `statx`.
     fn status(&self, current: Current<'_>, file: FileName<'_>) -> Result<FileStatus>;
     /// `pread`, `preadv`.
     fn read_at(
@@ -167,16 +161,16 @@ pub trait World: Os {
     fn remove_directory(&self, current: Current<'_>, path: &CStr) -> Result<()>;
     /// `mkdir`.
     fn create_directory(&self, current: Current<'_>, path: &CStr, mode: u32) -> Result<()>;
-    /// What the open directory contains, for `readdir`.
+    /// Lists an open directory, for `readdir`.
     fn entries(&self, current: Current<'_>, fd: RawFd) -> Result<Vec<DirectoryEntry>>;
 
-    /// A line of the program's log, or of a panic, for the world's own record.
+    /// Records a log line or panic message of the program.
     fn log(&self, current: Current<'_>, line: &str, is_panic: bool);
-    /// The program made a call that this world does not have. The call fails with what is returned.
+    /// Records an unsupported call and returns its error.
     fn refuse(&self, current: Current<'_>, call: &'static str) -> Errno;
 }
 
-/// In a fiber whose operating system is a [`World`] calls `world` with it, else `plain`. For everybody else that is a load and a branch.
+/// Calls `world` in a fiber that has a [`World`], else `plain`. Threads pay a load and a branch.
 #[inline(always)]
 pub fn in_world_or<R>(
     world: impl FnOnce(Current<'_>, &dyn World) -> R,

@@ -1,5 +1,5 @@
-//! A child that a fiber forks has one thread and no workers: the hooks are off in it, and nothing it does may reach the parent's
-//! reactor, whose epoll descriptor it has inherited.
+//! A child that a fiber forks has one thread and no workers: the hooks are off in it, and nothing
+//! it does may reach the parent's reactor, whose epoll descriptor it has inherited.
 
 use squall_hook as _;
 use squall_iomanager::IoManager;
@@ -12,9 +12,10 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-/// Forks; the child goes on with `child`. Returns the child's exit status to the parent.
+/// Runs `child` in a forked child. Returns its exit status to the parent.
 fn fork(child: impl FnOnce()) -> Option<i32> {
-    // SAFETY: the child makes only calls that are allowed after a fork with threads: it sleeps, closes and ends.
+    // SAFETY: the child makes only calls that are allowed after a fork with threads: it sleeps,
+    // closes and ends.
     let pid = unsafe { libc::fork() };
     assert!(pid >= 0, "fork failed");
     if pid == 0 {
@@ -45,7 +46,8 @@ fn what_a_child_closes_stays_registered_in_the_parent() {
         let status = fork(|| {
             let hooked = squall_fiber::in_fiber();
             thread::sleep(Duration::from_millis(1));
-            // SAFETY: the child's copy of the descriptor, which nothing in the child uses again; it ends here.
+            // SAFETY: the child's copy of the descriptor, which nothing in the child uses again; it
+            // ends here.
             unsafe {
                 libc::close(fd);
                 libc::_exit(i32::from(hooked));
@@ -56,7 +58,7 @@ fn what_a_child_closes_stays_registered_in_the_parent() {
             thread::sleep(Duration::from_millis(10));
             far.write_all(b"2").unwrap();
         });
-        // Before, the child's close had ended the parent's registration, and this waited for ever.
+        // This hangs if the child's close has ended the parent's registration.
         near.read_exact(&mut text[1..]).unwrap();
         text
     });
@@ -66,7 +68,8 @@ fn what_a_child_closes_stays_registered_in_the_parent() {
 #[test]
 fn a_child_ends_with_the_function_of_the_fiber_that_forked() {
     let manager = IoManager::new(1, false).unwrap();
-    // In the child the closure returns: it must not return into the worker, which would serve the parent's fibers twice.
+    // In the child the closure returns: it must not return into the worker, which would serve the
+    // parent's fibers twice.
     assert_eq!(manager.spawn(|| fork(|| ())).join().unwrap(), Some(0));
 }
 
@@ -129,7 +132,7 @@ fn fibers_accept_after_a_fork() {
     });
     assert_eq!(status, Some(0));
     let manager = IoManager::new(1, false).unwrap();
-    // From now on any socket may be another process's, too: the call is made on the pool, and the worker must go on meanwhile.
+    // After a fork, `accept` runs on the pool. The worker must stay free meanwhile.
     let fiber = manager.spawn(|| {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();

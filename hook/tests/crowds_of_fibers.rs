@@ -1,8 +1,8 @@
-//! Invariant 1 under contention: the locks and channels of std, parking_lot, crossbeam-channel and once_cell in thousands of fibers that share
-//! one worker, and in as many that move between two.
+//! Invariant 1 under contention: the locks and channels of std, parking_lot, crossbeam-channel and
+//! once_cell in thousands of fibers that share one worker, and in as many that move between two.
 //!
-//! Method: everybody waits for everybody else in the middle of what a lock guards, so that whatever takes the worker for the owner, or keeps
-//! the worker while it waits, shows as a wrong sum or a hang.
+//! The fibers suspend inside their critical sections. A lock that mistakes the worker for its
+//! owner, or blocks the worker, causes a wrong sum or a hang.
 
 use squall_fiber::JoinHandle;
 use squall_hook as _;
@@ -33,7 +33,7 @@ fn pause(number: usize) {
     }
 }
 
-/// Spawns so many fibers, each with its number, and waits for all.
+/// Runs `body(number)` in `count` fibers and joins them.
 fn crowd<T: Send + 'static>(
     count: usize,
     body: impl Fn(usize) -> T + Send + Sync + 'static,
@@ -48,7 +48,7 @@ fn crowd<T: Send + 'static>(
     fibers.into_iter().map(|fiber| fiber.join().expect("a fiber of the crowd panicked")).collect()
 }
 
-/// Runs a test in a fiber on one worker, and on two until some fiber has moved: all begin on the first, so the second must take them away.
+/// Runs a test on one worker, then on two until the second has stolen a fiber.
 fn on_one_worker_and_moving(test: fn()) {
     let run = |workers| {
         let manager = IoManager::new(workers, false).unwrap();
@@ -57,7 +57,7 @@ fn on_one_worker_and_moving(test: fn()) {
         fiber.join().expect("the test panicked in its fiber");
     };
     run(1);
-    // Tests of this program run at the same time, so a move of another's is counted, too: for any of them to pass, fibers must move.
+    // Migrations in concurrent tests count too.
     let before = MOVES.load(Ordering::Relaxed);
     for _ in 0..20 {
         run(2);
@@ -219,7 +219,7 @@ fn a_token_goes_round_by_park_and_unpark() {
                 }
                 pause(number);
                 at.fetch_add(1, Ordering::SeqCst);
-                // Whoever has not begun yet looks before it parks.
+                // A fiber that has not started yet checks for the token before it parks.
                 if let Some(next) = places[(number + 1) % CROWD].get() {
                     next.unpark();
                 }
@@ -327,14 +327,14 @@ fn crossbeam_selects_among_channels() {
                 }
             }
         });
-        // Else their end would be one more thing to select.
+        // Otherwise the select would report their disconnection.
         let _open = (left.clone(), right.clone());
         crowd(CROWD, move |number| {
             pause(number);
             let sender = if number.is_multiple_of(2) { &left } else { &right };
             sender.send(number).unwrap();
         });
-        // Nothing more comes, so its time passes.
+        // No more messages arrive, so the select times out.
         thread::sleep(Duration::from_millis(10));
         drop(stop);
         let (sums, idle) = selector.join().unwrap();

@@ -1,5 +1,5 @@
-//! Writes past the page cache go through the worker's io_uring. When nothing else happens in the process, their ends alone must wake the worker:
-//! once it found one, made its fiber ready, and went to sleep.
+//! O_DIRECT writes use the worker's io_uring. A completion alone must wake an idle worker, and the
+//! worker must not sleep after it has made the fiber ready.
 
 use squall_hook as _;
 use squall_iomanager::IoManager;
@@ -38,7 +38,7 @@ fn direct_writes_wake_their_fibers() {
             }
             Err(error) => panic!("{error}"),
         };
-        // One that makes the file longer takes the kernel another way than one in place.
+        // The kernel handles appends and overwrites differently.
         for round in 0..ROUNDS {
             file.write_all_at(&blocks.0, round * blocks.0.len() as u64).unwrap();
             file.write_all_at(&blocks.0[..BLOCK], 0).unwrap();

@@ -1,4 +1,5 @@
-//! Futures and fibers together, with the hooks in place: what an executor's code may do when a fiber wakes it.
+//! Futures and fibers together, with the hooks in place: what an executor's code may do when a
+//! fiber wakes it.
 
 use squall_hook::{block_on, sleep, spawn};
 use squall_iomanager::IoManager;
@@ -9,7 +10,8 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-/// The only worker must not wait for the lock itself: the fiber that holds it would never run again.
+/// The only worker must not wait for the lock itself: the fiber that holds it would never run
+/// again.
 #[test]
 fn a_waker_may_take_a_lock_that_a_sleeping_fiber_of_the_same_worker_holds() {
     #[derive(Default)]
@@ -54,7 +56,7 @@ fn a_future_that_blocks_while_it_is_polled_blocks_only_its_fiber() {
         let (say, hear) = mpsc::channel();
         let blocked = spawn(move || {
             block_on(async {
-                // No executor would like this; here it suspends the fiber.
+                // This would block an executor. Here it suspends the fiber.
                 hear.recv().unwrap()
             })
         });

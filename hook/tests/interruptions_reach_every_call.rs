@@ -1,7 +1,8 @@
-//! Cancellation and deadlines end hooked calls: each with the error it should, at the right moment, and without a trace.
+//! Cancellation and deadlines end hooked calls with the right error and leave no state behind.
 //!
-//! Method: every call that can wait for ever is made in a fiber of its own, in both kinds of fiber, and interrupted in four ways:
-//! while it waits, before it begins, by a deadline that passes, and by one that has passed already.
+//! Method: every call that can wait for ever is made in a fiber of its own, in both kinds of fiber,
+//! and interrupted in four ways: while it waits, before it begins, by a deadline that passes, and
+//! by one that has passed already.
 
 use squall_fiber::{Builder, JoinHandle, Tls, WaitKind, shield, with_current, with_deadline};
 use squall_hook as _;
@@ -47,7 +48,6 @@ fn cancel_myself() {
     squall_fiber::current().unwrap().cancel();
 }
 
-/// -1 with errno, as C says it.
 fn check(result: isize) -> io::Result<usize> {
     usize::try_from(result).map_err(|_| io::Error::last_os_error())
 }
@@ -97,7 +97,7 @@ fn tcp_pair() -> (TcpStream, TcpStream) {
     (client, listener.accept().unwrap().0)
 }
 
-/// Fills what is written to until no byte more goes in.
+/// Writes until the descriptor is full.
 fn fill(fd: RawFd) {
     let bytes = [0u8; 1 << 16];
     // SAFETY: plain calls on the caller's descriptor.
@@ -292,7 +292,7 @@ fn locks_on_files_and_transfers() {
 #[test]
 fn queues() {
     in_fiber(|| {
-        // Nothing tells of room in the queue of a receiver that the sender is not connected to.
+        // No event reports free space in the queue of an unconnected receiver.
         is_interrupted_in_every_way(|| {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("socket");
@@ -383,7 +383,7 @@ fn what_is_ready_is_returned_although_the_fiber_is_cancelled() {
         let (mut mine, mut theirs) = tcp_pair();
         theirs.write_all(b"abc").unwrap();
         let fiber = squall_fiber::spawn(move || {
-            // Until it is there, before the cancellation.
+            // Waits for the data before the cancellation.
             mine.peek(&mut [0; 3]).unwrap();
             cancel_myself();
             let mut bytes = [0; 8];
@@ -683,7 +683,8 @@ fn a_server_ends_when_all_its_fibers_are_cancelled() {
     }
 }
 
-/// Data and cancellations come at the same moment, from another worker, thousands of times: every fiber ends, and no byte is lost.
+/// Data and cancellations come at the same moment, from another worker, thousands of times: every
+/// fiber ends, and no byte is lost.
 #[test]
 fn cancel_races_with_readiness() {
     const ROUNDS: u32 = 3_000;

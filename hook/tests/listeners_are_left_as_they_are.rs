@@ -1,5 +1,5 @@
-//! Fibers that accept leave the listening socket as its users know it, for children that inherit it and for threads that accept
-//! from it as well; and they do not block their worker, whoever takes the connections.
+//! `accept` in a fiber changes no flag of a listener that children or threads share. It does not
+//! block the worker when another caller takes the connection.
 
 use squall_hook as _;
 use squall_iomanager::IoManager;
@@ -83,7 +83,7 @@ fn fibers_and_threads_and_duplicates_take_turns() {
         threads.push(thread::spawn(accept_until_done(listener.try_clone().unwrap())));
         acceptors += 1;
     }
-    // Would stand still with the worker.
+    // Stops counting if the worker is blocked.
     let ticks = Arc::new(AtomicU64::new(0));
     let (ticking, stop) = (Arc::clone(&ticks), Arc::clone(&done));
     manager.spawn(move || {

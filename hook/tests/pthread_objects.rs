@@ -1,5 +1,5 @@
-//! C's locks, condition variables, semaphores and the like, contended by crowds of fibers on one worker and on two, and by threads at
-//! the same time. A lost wake-up, or a lock that blocks the worker its holder needs, shows as a test that does not end.
+//! pthread locks, condition variables and semaphores, contended by many fibers and by threads. A
+//! lost wake-up or a blocked worker shows as a hang.
 
 use squall_hook as _;
 use squall_iomanager::IoManager;
@@ -28,7 +28,7 @@ unsafe extern "C" {
     fn thrd_yield();
 }
 
-/// An object of C's with what it guards, shared as C shares it.
+/// A pthread object and the value that it guards.
 struct Shared<O> {
     object: UnsafeCell<O>,
     value: UnsafeCell<u64>,
@@ -49,7 +49,7 @@ impl<O> Shared<O> {
     }
 
     /// # Safety
-    /// The caller holds the object, or everybody else is done.
+    /// The caller holds the object, or all other users have ended.
     unsafe fn get(&self) -> u64 {
         // SAFETY: by the contract.
         unsafe { *self.value.get() }
@@ -62,7 +62,7 @@ impl<O> Shared<O> {
         unsafe { *self.value.get() = value };
     }
 
-    /// Adds one, in two steps that show when somebody comes between.
+    /// Adds one in two steps, so that a race loses an update.
     ///
     /// # Safety
     /// The caller holds the object.
@@ -79,7 +79,7 @@ impl<O> Shared<O> {
 fn mutex(kind: libc::c_int) -> libc::pthread_mutex_t {
     let mut attributes = MaybeUninit::uninit();
     let mut mutex = MaybeUninit::uninit();
-    // SAFETY: the memory is this function's own; a mutex that nobody has used may be moved.
+    // SAFETY: the memory is local, and an unused mutex may be moved.
     unsafe {
         libc::pthread_mutexattr_init(attributes.as_mut_ptr());
         libc::pthread_mutexattr_settype(attributes.as_mut_ptr(), kind);
@@ -88,7 +88,7 @@ fn mutex(kind: libc::c_int) -> libc::pthread_mutex_t {
     }
 }
 
-/// Runs `f` in so many fibers, with its number, on one worker and on two, and in so many threads at the same time.
+/// Runs a body in `fibers` fibers and `threads` threads concurrently, with one worker and with two.
 fn crowd(fibers: usize, threads: usize, make: impl Fn() -> Box<dyn Fn(usize) + Send + Sync>) {
     for workers in [1, 2] {
         let f: Arc<dyn Fn(usize) + Send + Sync> = Arc::from(make());
@@ -137,7 +137,7 @@ fn a_mutex_excludes_fibers_and_threads() {
                     }
                 }
                 if done.fetch_add(1, Ordering::SeqCst) == 2002 {
-                    // SAFETY: everybody else is done.
+                    // SAFETY: all other users have ended.
                     assert_eq!(unsafe { shared.get() }, 2003 * ROUNDS);
                 }
             })
@@ -183,7 +183,7 @@ fn kinds_of_mutex_know_their_owner() {
     other.join().unwrap();
 }
 
-/// Whoever holds the mutex is the one who comes next.
+/// Checks that the holder of the mutex is next in order.
 ///
 /// # Safety
 /// The caller holds the mutex.
@@ -229,7 +229,8 @@ fn condition_variables_pass_everything_on() {
             let pipe = Shared::new(Pipe::new());
             Box::new(move |number| {
                 for _ in 0..EACH {
-                    // SAFETY: the objects live as long as the closure; the value is touched under the mutex.
+                    // SAFETY: the objects live as long as the closure; the value is touched under
+                    // the mutex.
                     unsafe {
                         let (mutex, not_empty, not_full) = Pipe::parts(pipe.object());
                         assert_eq!(libc::pthread_mutex_lock(mutex), 0);
@@ -371,7 +372,7 @@ fn a_read_write_lock_excludes_writers() {
 
 fn semaphore(count: u32) -> libc::sem_t {
     let mut semaphore = MaybeUninit::uninit();
-    // SAFETY: the memory is this function's own; a semaphore that nobody waits for may be moved.
+    // SAFETY: the memory is local, and an unused semaphore may be moved.
     unsafe {
         assert_eq!(libc::sem_init(semaphore.as_mut_ptr(), 0, count), 0);
         semaphore.assume_init()
@@ -419,7 +420,7 @@ fn a_semaphore_may_time_out() {
 fn a_barrier_opens_for_all_and_names_one() {
     crowd(50, 2, || {
         let mut barrier = MaybeUninit::uninit();
-        // SAFETY: the memory is this function's own; a barrier that nobody waits at may be moved.
+        // SAFETY: the memory is local, and an unused barrier may be moved.
         let barrier = unsafe {
             assert_eq!(libc::pthread_barrier_init(barrier.as_mut_ptr(), std::ptr::null(), 52), 0);
             Shared::new(barrier.assume_init())
@@ -448,7 +449,7 @@ static ONCE: [AtomicU32; 2] = [AtomicU32::new(0), AtomicU32::new(0)];
 #[test]
 fn an_initialisation_that_waits_runs_once() {
     extern "C" fn initialise() {
-        // On the only worker, which has others that need this to be over.
+        // Suspends while other fibers of the only worker wait for this initialiser.
         thread::sleep(Duration::from_millis(20));
         ONCE[0].fetch_add(1, Ordering::SeqCst);
     }
@@ -488,11 +489,12 @@ fn c11_has_other_names_for_them() {
     crowd(200, 2, || {
         let shared = Shared::new(Pipe::new());
         Box::new(move |number| {
-            // SAFETY: the objects live as long as the closure; the value is touched under the mutex.
+            // SAFETY: the objects live as long as the closure; the value is touched under the
+            // mutex.
             unsafe {
                 let (mutex, condition, _) = Pipe::parts(shared.object());
                 assert_eq!(mtx_lock(mutex), 0);
-                // In order of their numbers: each wakes the next by waking anybody, who wakes another if it is not its turn.
+                // They run in order. A waiter that is woken out of turn wakes another.
                 while shared.get() != number as u64 {
                     assert_eq!(cnd_signal(condition), 0);
                     assert_eq!(cnd_wait(condition, mutex), 0);
@@ -508,7 +510,8 @@ fn c11_has_other_names_for_them() {
 
 #[test]
 fn a_thread_that_waits_gives_the_mutex_to_fibers() {
-    // The thread releases the mutex inside the call that waits: the fiber must learn of that at once, not by and by.
+    // The thread releases the mutex inside `pthread_cond_wait`. That must wake the fiber
+    // immediately.
     let shared = Shared::new(Pipe::new());
     const ROUNDS: u64 = 200;
     let ping_pong = |me: u64| {
@@ -544,7 +547,8 @@ fn another_process_may_hold_and_signal() {
         condition: libc::pthread_cond_t,
         ready: AtomicU32,
     }
-    // SAFETY: the page is mapped for the test's length, shared with the child, and initialised before both use it.
+    // SAFETY: the page is mapped for the test's length, shared with the child, and initialised
+    // before both use it.
     unsafe {
         let page = libc::mmap(
             std::ptr::null_mut(),

@@ -1,6 +1,6 @@
-//! A read that came back short says that the socket is empty, and the next read waits without trying. Here is everything that
-//! could make such a conclusion wrong: data that comes between, the end of the stream, errors, urgent data, others who read the
-//! same socket. A wrong conclusion shows as a reader that waits for ever, so each test must only end.
+//! After a short read the next read waits without trying. These tests cover what could make that
+//! wrong: new data, the end of the stream, errors, urgent data, other readers. A bug shows as a
+//! hang.
 
 use squall_iomanager::IoManager;
 use std::io::{ErrorKind, Read, Write};
@@ -113,7 +113,8 @@ fn others_read_the_same_socket() {
     let mut threads = Vec::new();
     for seed in 0..20 {
         let (client, server) = tcp_pair();
-        // The same number in several fibers, a duplicate in a fiber, and a duplicate in a thread that knows no fibers.
+        // The same number in several fibers, a duplicate in a fiber, and a duplicate in a thread
+        // that knows no fibers.
         let shared = Arc::new(server.try_clone().unwrap());
         for _ in 0..3 {
             let (shared, total) = (Arc::clone(&shared), Arc::clone(&total));

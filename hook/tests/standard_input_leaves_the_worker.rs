@@ -1,4 +1,4 @@
-//! A fiber that waits for somebody to type lets the others of its worker go on. In a child, whose standard input is a pipe.
+//! A read of standard input does not block the worker. Runs in a child whose input is a pipe.
 
 use squall_hook as _;
 use squall_iomanager::IoManager;

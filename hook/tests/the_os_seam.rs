@@ -1,5 +1,6 @@
-//! Invariant 3: whatever a fiber waits for passes the `Os` seam. A scheduler with another operating system attached never reaches the
-//! real one: an hour's sleep takes no time, and descriptors that no kernel knows can be read, written, polled and synced.
+//! Invariant 3: whatever a fiber waits for passes the `Os` seam. A scheduler with another operating
+//! system attached never reaches the real one: an hour's sleep takes no time, and descriptors that
+//! no kernel knows can be read, written, polled and synced.
 
 use squall_fiber::Current;
 use squall_hook::{AddressMut, Buffer, BufferMut, Errno, Os, OsExtension, PollEntry, Result};
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 /// Descriptors far above what the process has open.
 const FIRST_FD: RawFd = 900_000;
 
-/// Notes every call and answers it out of thin air.
+/// Records every call and returns a fake result.
 struct Pretending(Mutex<Vec<String>>);
 
 impl Pretending {
@@ -152,7 +153,7 @@ fn std_calls_in_a_fiber_reach_the_attached_operating_system_only() {
     let fiber = manager.spawn(|| {
         std::thread::sleep(Duration::from_secs(3600));
 
-        // SAFETY: the descriptor belongs to nobody else: the real operating system has none of this number.
+        // SAFETY: the kernel has no descriptor with this number, so it has no other owner.
         let listener = unsafe { TcpListener::from_raw_fd(FIRST_FD) };
         let (mut stream, peer) = listener.accept().unwrap();
         assert_eq!(peer.to_string(), "10.1.2.3:4660");
@@ -191,7 +192,8 @@ fn std_calls_in_a_fiber_reach_the_attached_operating_system_only() {
     });
     fiber.join().unwrap();
     let calls = os.0.lock().unwrap().clone();
-    // The socket that `connect` makes is a real one, with a number of the kernel's choice; its end is noted, too.
+    // The socket that `connect` makes is a real one, with a number of the kernel's choice; its end
+    // is noted, too.
     let (ends, calls): (Vec<_>, Vec<_>) =
         calls.into_iter().partition(|call| call.starts_with("close "));
     assert_eq!(

@@ -1,5 +1,5 @@
-//! Invariant 1: to every crate and to libc, a fiber is a thread of its own. All fibers of these tests share one worker, so
-//! whatever blocks the thread instead of the fiber, or leaks from one fiber into another, shows as a hang or a wrong value.
+//! Invariant 1: to every crate and to libc, a fiber is a thread. The fibers share one worker, so a
+//! blocked thread or leaked state shows as a hang or a wrong value.
 
 use squall_fiber::Tls;
 use squall_hook::Builder;
@@ -81,7 +81,8 @@ fn fibers_that_begin_where_others_have_ended_find_nothing_of_them() {
     let drops = Arc::new(AtomicU32::new(0));
     let counter = Arc::clone(&drops);
     on_one_worker(move || {
-        // None of them waits, so one begins as the other ends. Some panic, and some have another stack or their worker's thread-locals.
+        // None of them waits, so one begins as the other ends. Some panic, and some have another
+        // stack or their worker's thread-locals.
         let fibers: Vec<_> = (0..400)
             .map(|number| {
                 let counter = Arc::clone(&counter);
@@ -130,7 +131,8 @@ fn thread_locals_of_libraries_loaded_later_start_afresh_too() {
         squall_test_support::skip!("libstdc++ is not installed");
         return;
     }
-    // SAFETY: the C++ ABI's function of that name takes nothing and returns the address of a pointer and an int.
+    // SAFETY: the C++ ABI's function of that name takes nothing and returns the address of a
+    // pointer and an int.
     let state_of_thread = unsafe {
         let function = libc::dlsym(library, c"__cxa_get_globals".as_ptr());
         std::mem::transmute::<*mut libc::c_void, unsafe extern "C" fn() -> *mut [usize; 2]>(
@@ -386,7 +388,8 @@ fn recursive_pthread_mutexes_tell_fibers_apart() {
     on_one_worker(move || {
         let holder = Arc::clone(&mutex);
         let holder = squall_hook::spawn(move || {
-            // SAFETY: the mutex is initialised and outlives the calls; locked twice, unlocked twice.
+            // SAFETY: the mutex is initialised and outlives the calls; locked twice, unlocked
+            // twice.
             unsafe {
                 assert_eq!(libc::pthread_mutex_lock(holder.0.get()), 0);
                 assert_eq!(libc::pthread_mutex_lock(holder.0.get()), 0);

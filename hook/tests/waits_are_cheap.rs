@@ -1,5 +1,4 @@
-//! What a wait for a descriptor does not do: after the first on a connection there is no call to change the registration, and no
-//! allocation.
+//! After the first wait on a connection, a wait neither calls `epoll_ctl` nor allocates.
 //!
 //! One test, because it counts what the whole process registers.
 
@@ -42,7 +41,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// Takes the place of libc's, for the reactor as for everybody.
+/// Replaces libc's function in the whole process, including the reactor.
 #[unsafe(no_mangle)]
 extern "C" fn epoll_ctl(epoll: c_int, operation: c_int, fd: c_int, event: *mut c_void) -> c_int {
     REGISTRATIONS.fetch_add(1, Ordering::Relaxed);
@@ -82,7 +81,7 @@ fn no_registration_and_no_allocation_after_the_first_wait() {
             client.write_all(b"ping").unwrap();
             assert_eq!(client.read(&mut buffer).unwrap(), 4);
         };
-        // The queues of the worker find their size, and the lazy initialisations have their turn.
+        // Warm-up: the worker's queues grow and lazy values initialise.
         (0..100).for_each(|_| round());
         let before = (ALLOCATIONS.load(Ordering::Relaxed), REGISTRATIONS.load(Ordering::Relaxed));
         (0..ROUNDS).for_each(|_| round());

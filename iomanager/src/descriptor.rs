@@ -1,27 +1,26 @@
-//! The descriptor table: for every descriptor of the process its registration, its readiness and who waits for it.
+//! The process-wide descriptor table: registration, readiness and waiters of each descriptor.
 //!
-//! Descriptors belong to the process, so there is one table. A descriptor is registered once, for both directions,
-//! edge-triggered, with the reactor of the worker where a fiber first waited for it; later waits make no system call.
+//! A descriptor is registered once, edge-triggered and for both directions, with the reactor of the
+//! worker on which a fiber first waits for it. Later waits make no system call.
 //!
-//! How a wait loses no event. Each direction has a counter of the edges seen. A caller reads the counter, tries its call, and only
-//! if that would block waits for the counter to move on from what it read: an edge between the try and the wait has moved it
-//! already, and registering a descriptor that is ready makes an edge of its own.
+//! No event is lost. Each direction counts its edges. A caller reads the counter, tries its call,
+//! and on EAGAIN waits until the counter differs. An edge in between has already changed it, and
+//! registering a ready descriptor causes an edge.
 //!
-//! How a try that would fail is spared. A stream socket that gave less than was asked for was empty in that moment, and whatever
-//! comes later makes an edge. So the reader notes the counter that it had read before the call ([`Slot::note_drained`]); as long
-//! as the counter stands there, the next reader waits at once. What makes this hold:
-//! - The edge of whatever arrives after that moment is counted later still, also if the kernel merges it with an earlier one that
-//!   nobody has collected yet, so the counter has moved on from the note. An arrival that no registration saw is reported by
-//!   the next registration, which every wait makes sure of.
-//! - What ends a read early with more behind it announces itself: the end of the stream, an error, urgent data (a read stops at
-//!   its mark) come with an edge that says so. From then on the slot's notes count for nothing, for good (`Slot::on_edge`).
-//! - Others who read the same socket, here, through a duplicate or in another process, only take away.
+//! Reads that would fail are skipped. A short read proves that a stream socket was empty. The
+//! reader records the count from before its call ([`Slot::note_drained`]). While the counter keeps
+//! that value, the next reader waits without trying. This is safe because:
+//! - Later data is counted later, even if the kernel merges its edge with an uncollected one. Every
+//!   wait ensures a registration, which reports data that arrived without one.
+//! - The end of the stream, an error and urgent data can also shorten a read. Their edges say so,
+//!   and disable the shortcut for the descriptor (`Slot::on_edge`).
+//! - Other readers of the socket, in any process, only remove data.
 //!
-//! Which sockets and calls this is right for, the hook layer knows. The counter would have to go round between two looks of
-//! a reader, four billion edges, for an old note to pass for a new one.
+//! The hooks decide which sockets and calls qualify. A stale record could match only after 2^32
+//! edges between two reads.
 //!
-//! How a stale event hurts nobody. The number of a closed descriptor is reused at once. Each slot has a generation, which is part of
-//! the token that the kernel hands back: an event of an earlier generation is dropped.
+//! Stale events are dropped. The kernel reuses descriptor numbers immediately, so the epoll token
+//! includes the slot's generation.
 
 use crate::reactor::Reactor;
 use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, AtomicU32, Ordering};
@@ -52,11 +51,11 @@ impl Direction {
     }
 }
 
-/// Something to run once when a direction becomes ready.
+/// Runs once when a direction becomes ready.
 pub(crate) struct Callback {
     pub(crate) function: Arc<dyn Fn() + Send + Sync>,
     pub(crate) scheduler: WorkGuard,
-    /// Where the descriptor is to be registered; lives at least until the callback has run.
+    /// The reactor to register with. It lives at least until the callback has run.
     pub(crate) reactor: Arc<Reactor>,
 }
 
@@ -69,11 +68,8 @@ impl Callback {
     }
 }
 
-/// What happens when a direction becomes ready.
 enum Waiter {
-    /// A fiber's wait ends.
     Fiber(Waker),
-    /// A callback runs.
     Callback(Callback),
 }
 
@@ -88,10 +84,9 @@ impl Waiter {
     }
 }
 
-/// Usually one fiber waits for one direction: that takes no allocation.
+/// The usual case, one waiting fiber, needs no allocation.
 #[derive(Default)]
 struct Waiters {
-    /// The fiber that has waited longest.
     first: Option<Waker>,
     /// Boxed, so that a slot stays small.
     more: Option<heap::Box<heap::Vec<Waiter>>>,
@@ -120,7 +115,7 @@ impl Waiters {
 
     fn remove_fiber(&mut self, is_it: impl Fn(&Waker) -> bool) {
         if self.first.as_ref().is_some_and(&is_it) {
-            // Whoever comes next takes the place. An edge fires all, so the order hardly matters.
+            // The next waiter takes this place. An edge wakes all, so the order hardly matters.
             self.first = None;
         } else if let Some(more) = &mut self.more {
             more.retain(|waiter| !matches!(waiter, Waiter::Fiber(waker) if is_it(waker)));
@@ -147,33 +142,29 @@ impl Waiters {
 
 #[derive(Default)]
 struct State {
-    /// Invariant: `Some` while anybody waits. May name a reactor that has just ended, until `leave_reactor` has come by.
+    /// `Some` while there are waiters. May be a closed reactor until `leave_reactor` has run.
     registered_with: Option<Arc<Reactor>>,
     waiters: [Waiters; 2],
 }
 
-/// What the table knows about one descriptor number.
+/// The state of one descriptor number.
 ///
-/// A wait and its event touch little else, so with many descriptors their cost is that of the cache lines here: two, which the
-/// processor fetches as a pair.
+/// With many descriptors, cache misses here dominate a wait. A slot is one prefetched line pair.
 #[repr(align(128))]
 pub struct Slot {
     fd: RawFd,
-    /// Counts the owners that the number has had. Written by holders of the state's lock.
+    /// Counts reuses of the number. Written under the state's lock.
     generation: AtomicU32,
-    /// Written by holders of the state's lock.
+    /// Written under the state's lock.
     edges: [AtomicU32; 2],
-    /// The count of read edges at which a read left nothing behind. 0 is never.
+    /// The count of read edges when a read last drained the descriptor; 0 if never.
     drained_at: AtomicU32,
-    /// Whether an event has come after which a short read proves nothing.
+    /// Set by an event after which short reads prove nothing.
     has_end: AtomicBool,
-    /// For the hook layer: what kind of thing the descriptor is. 0 means "not looked at yet".
+    /// The hooks' kind of descriptor; 0 if unknown.
     note: AtomicU8,
-    /// For the hook layer: whether another descriptor is known to name the same open file.
     is_shared: AtomicBool,
-    /// For the hook layer: counts the changes of settings made through this descriptor.
     settings: AtomicU32,
-    /// For the hook layer, per direction: as of which settings a wait is known to be without conditions. 0 is never.
     unconditional_since: [AtomicU32; 2],
     state: Lock<State>,
 }
@@ -188,10 +179,10 @@ impl core::fmt::Debug for Slot {
 
 const CHUNK: usize = 1024;
 const CHUNKS: usize = 1024;
-/// Chunks of slots, allocated when a descriptor in their range is first looked at, and never freed.
+/// Chunks of slots, allocated on first use and never freed.
 static TABLE: [AtomicPtr<Slot>; CHUNKS] = [const { AtomicPtr::new(core::ptr::null_mut()) }; CHUNKS];
 
-/// The slot of a descriptor number, allocated along with its neighbours if need be; `None` if the number is negative or above the million that the table covers.
+/// Returns a descriptor's slot, allocating its chunk if needed. `None` outside 0..2^20.
 #[inline]
 pub fn slot(fd: RawFd) -> Option<&'static Slot> {
     let index = usize::try_from(fd).ok()?;
@@ -204,7 +195,7 @@ pub fn slot(fd: RawFd) -> Option<&'static Slot> {
     Some(unsafe { &*first.add(index % CHUNK) })
 }
 
-/// The slot of a descriptor that somebody has looked at before; `None` without allocating otherwise.
+/// Returns a descriptor's slot if its chunk exists. Does not allocate.
 pub fn known_slot(fd: RawFd) -> Option<&'static Slot> {
     let index = usize::try_from(fd).ok()?;
     let first = TABLE.get(index / CHUNK)?.load(Ordering::Acquire);
@@ -212,7 +203,7 @@ pub fn known_slot(fd: RawFd) -> Option<&'static Slot> {
     (!first.is_null()).then(|| unsafe { &*first.add(index % CHUNK) })
 }
 
-/// Those numbers of a range whose slots somebody may have looked at.
+/// Lists the numbers in `first..=last` whose slots exist.
 pub fn known(first: u32, last: u32) -> impl Iterator<Item = RawFd> {
     let last = (last as usize).min(CHUNK * CHUNKS - 1);
     (first as usize..=last)
@@ -246,87 +237,84 @@ fn allocate_chunk(chunk: &AtomicPtr<Slot>, first_fd: usize) -> *mut Slot {
 }
 
 impl Slot {
-    /// How many edges of a direction have been seen: to be read before a call that might block, and given to [`Slot::wait`] if
-    /// it would have.
+    /// Returns the edge count. Read it before a call, and pass it to [`Slot::wait`] after EAGAIN.
     #[inline]
     pub fn edges(&self, direction: Direction) -> u32 {
         self.edges[direction as usize].load(Ordering::Acquire)
     }
 
-    /// Which of the number's successive owners it has now. A wake-up may come to run only when the descriptor that it was for has been
-    /// closed and its number given out anew: whoever has waited compares.
+    /// Returns how often the number was reused. Compare it after a wait: the descriptor may have
+    /// been closed and reopened before the fiber ran.
     #[inline]
     pub fn generation(&self) -> u32 {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Notes that a read, before which the count of read edges was `seen_edges`, has left the descriptor empty.
+    /// Records that a read drained the descriptor. `seen_edges` is the count from before the read.
     #[inline]
     pub fn note_drained(&self, seen_edges: u32) {
         self.drained_at.store(seen_edges, Ordering::Relaxed);
     }
 
-    /// Whether there is nothing to read, so that trying is no use: a read has left nothing behind, and nothing has come since. To
-    /// be followed by [`Slot::wait`] with the same `seen_edges`. False if not known.
+    /// Returns whether the descriptor is known to be empty. Then call [`Slot::wait`] directly.
     #[inline]
     pub fn is_drained(&self, seen_edges: u32) -> bool {
-        // Ordered by the load of the edges: the edge that came with the end is counted after the flag is set.
+        // The load of the edges orders this: `on_edge` sets `has_end` before it counts the edge.
         self.drained_at.load(Ordering::Relaxed) == seen_edges
             && seen_edges != 0
             && !self.has_end.load(Ordering::Relaxed)
     }
 
-    /// The hook layer's note about the descriptor; 0 after the descriptor was closed or made anew.
+    /// Returns the byte that the hooks store for the descriptor; 0 after [`forget`].
     #[inline]
     pub fn note(&self) -> u8 {
         self.note.load(Ordering::Relaxed)
     }
 
-    /// Sets the note.
+    /// Sets [`Slot::note`].
     pub fn set_note(&self, note: u8) {
         self.note.store(note, Ordering::Relaxed);
     }
 
-    /// Whether another descriptor is known to name the same open file; false after the descriptor was closed or made anew.
+    /// Returns whether the open file is known to have other descriptors; false after [`forget`].
     pub fn is_shared(&self) -> bool {
         self.is_shared.load(Ordering::Relaxed)
     }
 
-    /// Remembers for the hook layer that another descriptor names the same open file.
+    /// Sets [`Slot::is_shared`].
     pub fn set_shared(&self) {
         self.is_shared.store(true, Ordering::Relaxed);
     }
 
-    /// How often [`Slot::settings_changed`] was called.
+    /// Returns a counter that [`Slot::settings_changed`] increments.
     #[inline]
     pub fn settings(&self) -> u32 {
         self.settings.load(Ordering::Acquire)
     }
 
-    /// Counts a change of settings, for the hook layer.
+    /// Counts a change of O_NONBLOCK or a timeout.
     pub fn settings_changed(&self) {
         self.settings.fetch_add(1, Ordering::Release);
     }
 
-    /// The epoch last given to [`Slot::set_unconditional_since`]; 0 after the descriptor was closed or made anew.
+    /// Returns the epoch of the last [`Slot::set_unconditional_since`]; 0 after [`forget`].
     #[inline]
     pub fn unconditional_since(&self, direction: Direction) -> u32 {
         self.unconditional_since[direction as usize].load(Ordering::Relaxed)
     }
 
-    /// Remembers for the hook layer that, as of an epoch of its own, whoever waits in this direction waits without a condition.
+    /// Records that the direction blocks without a timeout, as of the hooks' settings `epoch`.
     pub fn set_unconditional_since(&self, direction: Direction, epoch: u32) {
         self.unconditional_since[direction as usize].store(epoch, Ordering::Relaxed);
     }
 
-    /// Waits until an edge comes after `seen_edges`, or the deadline passes, or the descriptor is closed, or the fiber is
-    /// interrupted.
+    /// Waits for an edge after `seen_edges`, the deadline, a close or an interrupt.
     ///
     /// # Errors
-    /// What the kernel says when the descriptor cannot be registered: `EPERM` for a regular file, `EBADF`, `ENOSPC`.
+    /// Registration failed: `EPERM` for a regular file, `EBADF`, `ENOSPC`, `ENOSYS` if no reactor.
     ///
     /// # Panics
-    /// Outside a fiber whose scheduler has a reactor.
+    /// Outside a fiber.
     ///
     /// # Blocking
     /// Suspends the fiber.
@@ -359,8 +347,8 @@ impl Slot {
         })
     }
 
-    /// Adds a fiber's waker to those that the next edge fires: for waits on several descriptors. The caller checks for
-    /// readiness after this, and removes the waker when its wait is over.
+    /// Adds a waker for the next edge, to wait for several descriptors. The caller then checks
+    /// readiness, and removes the waker after its wait.
     ///
     /// # Errors
     /// As [`Slot::wait`].
@@ -368,13 +356,12 @@ impl Slot {
         self.add_fiber(direction, None, || waker).map(|_| ())
     }
 
-    /// Takes a waker out again.
+    /// Removes a waker that [`Slot::add_waker`] added.
     pub fn remove_waker(&self, direction: Direction, waker: &Waker) {
         self.state.lock().waiters[direction as usize].remove_fiber(|other| other.is_same(waker));
     }
 
-    /// Adds a fiber, registering the descriptor with the reactor of its worker if it is with none. False if an edge has come
-    /// since `seen_edges` was read, so that there is nothing to wait for.
+    /// Registers the descriptor if needed and adds a waiter. Returns false if `seen_edges` is old.
     #[inline]
     fn add_fiber(
         &self,
@@ -431,13 +418,13 @@ impl Slot {
         Ok(())
     }
 
-    /// Counts an edge. The caller holds the state's lock, so nobody else writes the counter.
+    /// The caller holds the state's lock, so there is no other writer.
     fn count_edge(&self, direction: Direction) {
         let edges = &self.edges[direction as usize];
         edges.store(edges.load(Ordering::Relaxed).wrapping_add(1), Ordering::Release);
     }
 
-    /// The reactor that the descriptor may be registered with has ended: whoever waits here would wait for ever.
+    /// Moves the waiters off a closed reactor, which would never wake them.
     fn leave_reactor(&self, gone: &Arc<Reactor>) {
         let mut fibers = [Waiters::default(), Waiters::default()];
         let mut lost = heap::vec();
@@ -449,7 +436,7 @@ impl Slot {
             for direction in Direction::BOTH {
                 let waiters = &mut state.waiters[direction as usize];
                 let callback = waiters.take_callback();
-                // Fibers try their call again, and if it still would block, register with a reactor of their own.
+                // Fibers retry their call and then register with their own reactor.
                 fibers[direction as usize] = waiters.take();
                 self.count_edge(direction);
                 let Some(callback) = callback else { continue };
@@ -467,8 +454,7 @@ impl Slot {
         }
     }
 
-    /// Called by a reactor when the kernel reports an edge. `is_end` says that it is more than news of data or room: an end, an
-    /// error, urgent data.
+    /// Handles an event. `is_end` is set for a hang-up, an error or urgent data.
     pub(crate) fn on_edge(&self, generation: u32, directions: [bool; 2], is_end: bool) {
         let mut fired = [Waiters::default(), Waiters::default()];
         {
@@ -491,7 +477,7 @@ impl Slot {
         }
     }
 
-    /// Ends every wait with [`Wake::Closed`] and forgets all about the descriptor.
+    /// Ends every wait with [`Wake::Closed`] and resets the slot.
     fn forget(&self) {
         let waiters = {
             let mut state = self.state.lock();
@@ -505,7 +491,7 @@ impl Slot {
                 return;
             }
             if let Some(reactor) = state.registered_with.take() {
-                // Not left to close(): a duplicate would keep the registration alive, and nobody could end it any more.
+                // `close` is not enough: a duplicate would keep the registration alive for ever.
                 reactor.deregister(self.fd);
             }
             Direction::BOTH.into_iter().for_each(|direction| self.count_edge(direction));
@@ -516,7 +502,6 @@ impl Slot {
         }
     }
 
-    /// Lets every fiber that waits try its call again.
     fn nudge(&self) {
         let mut fibers = [Waiters::default(), Waiters::default()];
         {
@@ -541,7 +526,7 @@ impl Slot {
     }
 }
 
-/// Called by a reactor that has just ended, so that nobody waits for events that it will not report.
+/// Moves all waiters off a reactor that has just closed.
 pub(crate) fn leave_reactor(gone: &Arc<Reactor>) {
     for chunk in &TABLE {
         let first = chunk.load(Ordering::Acquire);
@@ -555,15 +540,13 @@ pub(crate) fn leave_reactor(gone: &Arc<Reactor>) {
     }
 }
 
-/// To be called when a descriptor is about to be closed, and when its number has been given to something new: whoever waits for
-/// it gets [`Wake::Closed`].
+/// Resets a slot before a close or after reuse of the number. Waiters get [`Wake::Closed`].
 ///
 /// # Blocking
 /// Never.
 pub fn forget(fd: RawFd) {
     if squall_fiber::is_forked_child() {
-        // The epoll descriptors are shared with the parent, whose registrations would end, and a thread that does not exist
-        // here may have held the lock.
+        // The child shares the parent's epoll registrations, and the parent may have held the lock.
         return;
     }
     if let Some(slot) = known_slot(fd) {
@@ -571,8 +554,7 @@ pub fn forget(fd: RawFd) {
     }
 }
 
-/// To be called after something that ends waits for a descriptor and that the kernel reports no event for: the fibers that wait for
-/// it try again.
+/// Makes the waiting fibers retry, after a change for which the kernel reports no event.
 ///
 /// # Blocking
 /// Never.

@@ -1,11 +1,8 @@
 //! The reactor under Squall's fibers.
 //!
-//! Owns the descriptor table (who waits for which descriptor), one reactor per worker, and [`IoManager`], which is a
-//! scheduler with reactors. It knows mio and nothing of libc's blocking calls: turning those into waits is `squall-hook`'s work.
-//!
-//! Writes that go past the page cache have an io_uring per worker: see [`ring`].
-//!
-//! Edge-triggered, one registration per descriptor: see [`descriptor`] for how no event is lost and no stale one obeyed.
+//! Owns the [`descriptor`] table, one edge-triggered reactor and one [`ring`] (io_uring) per
+//! worker, and [`IoManager`], a scheduler with reactors. `squall-hook` turns libc's blocking calls
+//! into waits on them.
 
 mod alarm;
 pub mod descriptor;

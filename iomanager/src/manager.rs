@@ -44,7 +44,7 @@ impl BitOr for Event {
 /// ```
 pub struct IoManager {
     scheduler: Scheduler,
-    /// That of the first worker, for events that are added outside its fibers.
+    /// The first worker's reactor, for callbacks.
     reactor: Arc<Reactor>,
 }
 
@@ -55,11 +55,12 @@ impl fmt::Debug for IoManager {
 }
 
 impl IoManager {
-    /// A manager with `threads` workers. With `use_caller` the calling thread is one of them: it works from when it calls
-    /// [`IoManager::stop`] (or drops the manager) until every fiber has ended.
+    /// Creates a manager with `threads` workers. With `use_caller` the calling thread is one of
+    /// them: it runs fibers during [`IoManager::stop`] or the drop.
     ///
     /// # Errors
-    /// When a thread or an epoll descriptor cannot be had, and in a child that was forked after there had been a manager.
+    /// Creating a thread or an epoll descriptor failed, or this is the fork of a process that had a
+    /// manager.
     ///
     /// # Panics
     /// When `threads` is 0.
@@ -67,8 +68,7 @@ impl IoManager {
         Self::with_extension(threads, use_caller, None)
     }
 
-    /// As [`IoManager::new`], with something that the layers above find from inside a fiber (see
-    /// [`squall_fiber::Current::extension`]).
+    /// Creates a manager whose fibers find `extension` in [`squall_fiber::Current::extension`].
     ///
     /// # Errors
     /// As [`IoManager::new`].
@@ -132,17 +132,16 @@ impl IoManager {
         self.scheduler.cancel_fibers();
     }
 
-    /// The scheduler, for its list of fibers and its counters.
+    /// Returns the scheduler, which has the list of fibers and the counters.
     pub fn scheduler(&self) -> &Scheduler {
         &self.scheduler
     }
 
-    /// Runs `callback` in a new fiber, once, when one of `events` is there. For both events that is twice: once each.
-    /// If one is there already, its callback is started at once. A callback that waits keeps the manager from stopping, as a
-    /// fiber would. When the descriptor is closed its callbacks are forgotten.
+    /// Runs `callback` in a new fiber, once for each of `events`, as soon as that event is ready. A
+    /// pending callback keeps the manager from stopping. Closing the descriptor drops it.
     ///
     /// # Errors
-    /// `AlreadyExists` if a callback waits for one of the events; `EPERM` for a regular file, which is always ready; `EBADF`.
+    /// `AlreadyExists` if an event has a callback, `EPERM` for a regular file, `EBADF`.
     ///
     /// # Panics
     /// When the manager has stopped.
@@ -177,7 +176,7 @@ impl IoManager {
         self.scheduler.work_guard().expect("events are added before the manager has stopped")
     }
 
-    /// Forgets the callbacks for `events`, without running them. False if there was none.
+    /// Removes the callbacks for `events` without running them. Returns false if there was none.
     pub fn del_event(&self, fd: RawFd, events: Event) -> bool {
         !self.take(fd, events).is_empty()
     }
@@ -202,7 +201,7 @@ impl IoManager {
         events.directions().filter_map(|direction| slot.take_callback(direction)).collect()
     }
 
-    /// Waits until every fiber has ended and every callback that was added has run or been taken back, then ends the workers.
+    /// Waits until all fibers have ended and no callback is pending, then ends the workers.
     ///
     /// # Panics
     /// When called from one of the manager's own fibers.
@@ -214,7 +213,7 @@ impl IoManager {
     }
 }
 
-/// A scheduler whose workers wait in a reactor.
+/// Creates a scheduler whose workers wait in a reactor.
 ///
 /// # Errors
 /// As [`Scheduler::new`].
@@ -232,7 +231,7 @@ fn is_ready(fd: RawFd, direction: Direction) -> bool {
     };
     let mut entry = libc::pollfd { fd, events, revents: 0 };
     let no_wait = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: one live pollfd and a live timespec; the raw call keeps the hooks out, and does not wait.
+    // SAFETY: the pollfd and the timespec are live. The raw call bypasses the hooks.
     let ready = unsafe {
         squall_fiber::sys::raw_syscall(
             libc::SYS_ppoll,

@@ -1,6 +1,5 @@
-//! One worker's view of the kernel's readiness events: a mio `Poll`.
-//!
-//! `ReactorDriver` is owned by the worker and waits; `Reactor` is what the descriptor table keeps of it to register with.
+//! One worker's mio `Poll`. The worker waits in `ReactorDriver`, and the descriptor table registers
+//! through `Reactor`.
 
 use crate::alarm::{Alarm, Unparker};
 use crate::descriptor;
@@ -16,7 +15,6 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// More than this many events are taken by the next call.
 const EVENTS_PER_POLL: usize = 1024;
 const WAKE_TOKEN: Token = Token(usize::MAX);
 const RING_TOKEN: Token = Token(usize::MAX - 1);
@@ -41,7 +39,7 @@ impl Reactor {
         })?
     }
 
-    /// False once its worker has ended, and with it every registration.
+    /// False once the worker has ended, which ends every registration.
     pub(crate) fn is_alive(&self) -> bool {
         self.alive.load(Ordering::Acquire)
     }
@@ -49,10 +47,10 @@ impl Reactor {
     pub(crate) fn register(&self, fd: RawFd, generation: u32) -> io::Result<()> {
         self.in_use.store(true, Ordering::Relaxed);
         let token = token(fd, generation);
-        // Urgent data is asked for, too: `poll` may wait for it, and it makes short reads inconclusive.
+        // `poll` may wait for urgent data, and it makes short reads inconclusive.
         let interest = Interest::READABLE | Interest::WRITABLE | Interest::PRIORITY;
         match self.registry.register(&mut SourceFd(&fd), token, interest) {
-            // The number was closed past the hooks while a duplicate kept the registration: take it over.
+            // An unhooked close left the registration, because a duplicate exists. Replace it.
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
                 self.registry.reregister(&mut SourceFd(&fd), token, interest)
             }
@@ -80,7 +78,7 @@ pub(crate) struct ReactorDriver {
     waker: Arc<Unparker>,
     alarm: Alarm,
     reactor: Arc<Reactor>,
-    /// Borrowed for moments in which no fiber is switched to.
+    /// Never borrowed across a fiber switch.
     ring: RefCell<Ring>,
 }
 
@@ -93,7 +91,7 @@ impl ReactorDriver {
         &self.ring
     }
 
-    /// From now on a poll returns when a call of the ring `fd` has ended.
+    /// Makes a poll return when the ring `fd` has a completion.
     pub(crate) fn watch_ring(&self, fd: RawFd) -> io::Result<()> {
         self.reactor.in_use.store(true, Ordering::Relaxed);
         self.reactor.registry.register(&mut SourceFd(&fd), RING_TOKEN, Interest::READABLE)
@@ -130,12 +128,12 @@ impl Driver for ReactorDriver {
             self.alarm.ring_within(timeout);
         }
         let polled = self.poll.poll(&mut self.events, timeout.filter(Duration::is_zero));
-        // Also after an interruption: that is how the kernel tells a thread that a call of its ring has ended.
+        // Also after EINTR, which is how the kernel may signal a completion.
         ring.collect();
         match polled {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return,
-            // The descriptor and the buffer are our own: nothing but a bug gets here.
+            // The reactor owns the descriptor and the buffer, so this is a bug.
             Err(error) => panic!("polling for events failed: {error}"),
         }
         for event in &self.events {
@@ -145,7 +143,7 @@ impl Driver for ReactorDriver {
             let (fd, generation) =
                 ((event.token().0 & 0xFFFF_FFFF) as RawFd, (event.token().0 >> 32) as u32);
             let Some(slot) = descriptor::slot(fd) else { continue };
-            // Errors and hang-ups end a wait in either direction: the call that is tried next reports them.
+            // Errors and hang-ups end waits too. The retried call reports them.
             let is_error = event.is_error();
             let is_end = event.is_read_closed()
                 || event.is_write_closed()

@@ -1,9 +1,9 @@
-//! A worker's io_uring: writes that go past the page cache, without a thread for each.
+//! A worker's io_uring, for O_DIRECT writes. The worker's driver owns it, and `hook/` calls it.
 //!
-//! Only for files opened with O_DIRECT. Whatever else would wait, the kernel hands to threads of its own, which costs more than handing it to
-//! ours; a write past the page cache goes to the disk within the call that submits it. Owned by the worker's driver; `hook/` asks.
+//! A direct write reaches the device during submission. The kernel would pass other blocking calls
+//! to its own threads, which costs more than the blocking pool.
 //!
-//! Who waits is found by its address: a `Call` lies on the stack of the fiber that waits for it, and that wait ends by nothing else.
+//! `user_data` points to a `Call` on the waiting fiber's stack. Only the completion ends that wait.
 
 use crate::reactor::ReactorDriver;
 use core::ffi::c_int;
@@ -13,24 +13,23 @@ use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
 
-/// Writes under way at once, on one worker. Further ones go to the blocking pool: no disk works on as many.
+/// Writes in flight per worker, more than a disk processes. Further ones use the blocking pool.
 const CALLS_MAX: u32 = 64;
-/// How soon a write is tried again that the kernel had no memory for.
+/// The delay before a failed submission is retried.
 const SUBMIT_PAUSE: Duration = Duration::from_millis(1);
 
-/// One write, on the stack of the fiber that waits for it.
 struct Call {
     waker: Waker,
-    /// What the system call would have returned.
+    /// Bytes written, or a negative errno.
     answer: i32,
 }
 
-/// The ring, once it has been asked for.
+/// Created on first use.
 #[derive(Default)]
 pub(crate) enum Ring {
     #[default]
     Untried,
-    /// The kernel has none, or forbids it.
+    /// The kernel lacks or forbids io_uring.
     Missing,
     Ready {
         ring: heap::Box<IoUring>,
@@ -51,9 +50,8 @@ impl core::fmt::Debug for Ring {
 }
 
 impl Ring {
-    /// Makes it, and has `register` see to it that a poll returns when a call has ended.
     fn open(register: impl FnOnce(RawFd) -> io::Result<()>) -> io::Result<Ring> {
-        // The worker looks after each poll, so that it need not be interrupted in what it does; Linux 5.19 can leave that out.
+        // The worker collects after each poll, so it needs no interrupt. The flag needs Linux 5.19.
         let ring = IoUring::builder()
             .setup_coop_taskrun()
             .build(CALLS_MAX)
@@ -62,7 +60,6 @@ impl Ring {
         Ok(Ring::Ready { ring: heap::boxed(ring), calls: 0 })
     }
 
-    /// Whether it takes another call.
     pub(crate) fn has_room(&mut self, register: impl FnOnce(RawFd) -> io::Result<()>) -> bool {
         if let Ring::Untried = self {
             *self = Ring::open(register).unwrap_or(Ring::Missing);
@@ -71,7 +68,7 @@ impl Ring {
     }
 
     /// # Safety
-    /// There is room. The vectors, and what they point to, stay as they are until the call has ended; so does `call`.
+    /// `has_capacity` is true. `call`, the vectors and their buffers stay valid until completion.
     unsafe fn submit(
         &mut self,
         fd: RawFd,
@@ -85,15 +82,14 @@ impl Ring {
             .offset(offset as u64)
             .build()
             .user_data(call as u64);
-        // SAFETY: by the contract; as many entries as there are calls fit.
+        // SAFETY: by the contract. The queue has `CALLS_MAX` entries.
         unsafe { ring.submission().push(&entry).expect("there is room") };
         *calls += 1;
-        // What is not taken now, for lack of memory or because of a signal, is with the next look.
+        // `collect` retries a submission that fails for lack of memory or because of a signal.
         let _ = ring.submit();
     }
 
-    /// Wakes those whose calls have ended. Returns how long the worker may sleep now: not at all if there was one, and for a moment only if a
-    /// call has yet to be submitted.
+    /// Wakes the fibers of completed writes. Returns a limit for the worker's next sleep.
     #[inline]
     pub(crate) fn collect(&mut self) -> Option<Duration> {
         match self {
@@ -102,7 +98,7 @@ impl Ring {
                 for ended in ring.completion() {
                     *calls -= 1;
                     let call = ended.user_data() as *mut Call;
-                    // SAFETY: the address is that of a call whose fiber waits until its waker fires, which only this does.
+                    // SAFETY: the call's fiber waits until its waker fires, which only this does.
                     let waker = unsafe {
                         (*call).answer = ended.result();
                         (*call).waker.clone()
@@ -124,14 +120,14 @@ impl Ring {
     }
 }
 
-/// `pwritev` to a file that was opened with O_DIRECT. `None`, and nothing done, where there is no io_uring, or too much to do for it. A
-/// negative answer is an error's number.
+/// Runs `pwritev` on an O_DIRECT file. Returns the bytes written or a negative errno, or `None`
+/// without writing if the ring is missing or full.
 ///
 /// # Safety
 /// `vectors` points to `count` vectors of the caller's.
 ///
 /// # Blocking
-/// Suspends the fiber until the disk has answered. Nothing interrupts that, because the disk reads the caller's memory.
+/// Suspends the fiber. Ignores interrupts, because the disk reads the caller's memory.
 pub unsafe fn write(
     current: Current<'_>,
     fd: RawFd,
@@ -147,12 +143,12 @@ pub unsafe fn write(
     let wait = current.begin_wait(WaitKind::Writable, fd as u64);
     let mut call = Call { waker: wait.waker(), answer: 0 };
     let address = &raw mut call;
-    // SAFETY: there was room, and no other fiber ran since; what is pointed to lives here or is the caller's, who waits.
+    // SAFETY: no fiber ran since the capacity check, and all memory outlives the wait.
     let submitted =
         with_ring(|_, ring| unsafe { ring.submit(fd, vectors, count, offset, address) });
     submitted.expect("the fiber is still where its ring is");
     wait.block(None);
-    // SAFETY: the call has ended. Volatile, because it was written by way of an address that the compiler has lost sight of.
+    // SAFETY: the write is complete. Volatile, because the address passed through the kernel.
     Some(unsafe { (&raw const (*address).answer).read_volatile() })
 }
 

@@ -1,4 +1,5 @@
-//! Events by callback, and descriptors between managers, without any hook: the sockets here are plain non-blocking ones.
+//! Events by callback, and descriptors between managers, without any hook: the sockets here are
+//! plain non-blocking ones.
 
 use squall_fiber::{Builder, Wake, yield_now};
 use squall_iomanager::descriptor::{self, Direction};
@@ -33,13 +34,13 @@ fn drain(stream: &mut UnixStream) {
     while matches!(stream.read(&mut [0; 4096]), Ok(count) if count > 0) {}
 }
 
-/// Closes as the hook layer does: whoever waits learns of it first.
+/// Closes as the hooks do: wakes the waiters first.
 fn close<T: AsRawFd>(descriptor: T) {
     descriptor::forget(descriptor.as_raw_fd());
     drop(descriptor);
 }
 
-/// A callback that counts, and the receiver that hears of it.
+/// Returns a callback and a receiver that gets one message per call.
 fn counter() -> (impl Fn() + Send + Sync + 'static, mpsc::Receiver<()>) {
     let (sender, receiver) = mpsc::channel();
     (move || sender.send(()).expect("the test is listening"), receiver)
@@ -317,7 +318,7 @@ fn an_edge_between_the_look_and_the_wait_is_not_lost() {
     let rounds = manager.spawn(move || {
         let slot = descriptor::slot(near.as_raw_fd()).unwrap();
         for round in 0..2_000u32 {
-            // Sometimes before the look, sometimes between it and the wait, sometimes after.
+            // The edge comes before the attempt, between it and the wait, or during the wait.
             if round % 3 == 0 {
                 far.write_all(b"x").unwrap();
             }
@@ -348,7 +349,7 @@ fn a_reused_number_does_not_get_its_predecessors_events() {
         let (near, mut far) = pair();
         let fd = near.as_raw_fd();
         manager.add_event(fd, Event::READ, || ()).unwrap();
-        // An event of the old descriptor may be under way while its number is given out again.
+        // An event of the old descriptor may be pending when its number is reused.
         far.write_all(b"x").unwrap();
         close(near);
         let (near, _far) = pair();
@@ -468,7 +469,7 @@ fn who_waits_at_a_manager_that_ends_moves_to_his_own() {
         thread::yield_now();
     }
     thread::sleep(A_WHILE);
-    // Before, both waited from here on for a reactor that nobody polled.
+    // Both must move off this manager's reactor, or they would wait for ever.
     drop(first);
     assert!(ran.recv_timeout(A_WHILE).is_err(), "a callback is not for such news");
     far.write_all(b"x").unwrap();

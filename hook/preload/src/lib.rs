@@ -1,3 +1,3 @@
-//! The hooks as a shared library: `LD_PRELOAD=libsquall_preload.so program`. All there is to it is in `squall-hook`.
+//! `squall-hook` as a shared library: `LD_PRELOAD=libsquall_preload.so program`.
 
 use squall_hook as _;

@@ -1,5 +1,6 @@
-//! `libsquall_preload.so` under `LD_PRELOAD` leaves ordinary programs as they are: the same output, the same errors, the same exit
-//! status. None of them runs a fiber, so every hook must pass through.
+//! `libsquall_preload.so` under `LD_PRELOAD` leaves ordinary programs as they are: the same output,
+//! the same errors, the same exit status. None of them runs a fiber, so every hook must pass
+//! through.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -21,9 +22,7 @@ fn library() -> PathBuf {
         .expect("cargo builds libsquall_preload.so for this test")
 }
 
-/// Says so in a line of its own, which the test runner does not swallow.
 fn skip(what: &str) {
-    // It is no use to fail because nobody reads it.
     squall_test_support::skip!("{what}");
 }
 
@@ -57,8 +56,8 @@ fn same(program: &str, plain: &Output, hooked: &Output) {
     );
 }
 
-/// Runs a program with and without the library, each in an empty folder, with something to read, and compares. Skips, visibly, what is
-/// not installed.
+/// Compares a run with the library and one without, each in an empty folder. Reports a skip if the
+/// program is not installed.
 fn unchanged_with_input(program: &str, arguments: &[&str], input: &str) {
     if !is_installed(program) {
         return;
@@ -97,20 +96,20 @@ fn lists_and_tools() {
     unchanged("ls", &["-la", "/usr"]);
     unchanged("ls", &["/no/such/file"]);
     unchanged("curl", &["--silent", "--show-error", "--max-time", "5", "file:///etc/hostname"]);
-    // Refused. Not with its own message, which tells after how many milliseconds.
+    // Refused. `--silent`, because curl's message contains the elapsed time.
     unchanged(
         "curl",
         &["--silent", "--write-out", "%{exitcode}", "--max-time", "5", "http://127.0.0.1:1/"],
     );
 }
 
-/// Answers HTTP requests by what they ask for, until the test's process ends.
+/// Serves HTTP until the process ends.
 fn http_server() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
         for connection in listener.incoming().flatten() {
-            // A client that goes away is its own affair.
+            // Clients may disconnect at any time.
             thread::spawn(move || answer_requests(connection));
         }
     });
@@ -193,7 +192,7 @@ fn curl_with_a_local_server() {
     curl(&[&at("/large")]);
     curl(&["--fail", "--output", "/no/such/folder/file", &at("/a")]);
     curl(&["--write-out", "%{exitcode} %{size_download}", &at("/cut")]);
-    // Not with its own message, which tells after how many milliseconds.
+    // `--silent`, because curl's message contains the elapsed time.
     unchanged(
         "curl",
         &["--silent", "--write-out", "%{exitcode}", "--max-time", "0.3", &at("/silent")],
@@ -204,7 +203,7 @@ fn curl_with_a_local_server() {
     curl(&parallel);
 }
 
-/// A redis-server on a socket in a folder of its own, ended with the value.
+/// A redis-server on a Unix socket in its own folder. It is killed on drop.
 struct Redis {
     process: Child,
     folder: tempfile::TempDir,
@@ -235,7 +234,7 @@ impl Redis {
 
 impl Drop for Redis {
     fn drop(&mut self) {
-        // Ended already, if it fails.
+        // Fails if it has already ended.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

@@ -1,4 +1,4 @@
-//! What the machine and the process offer, and what the runtime makes of it. Looks; changes nothing that anybody could notice.
+//! Probes the kernel features and limits that the runtime uses, without visible side effects.
 
 use super::Finding;
 use super::symbols::{module_of, program};
@@ -123,7 +123,6 @@ fn or_notice(subject: &str, result: io::Result<()>, good: &str, otherwise: &str)
     }
 }
 
-/// What a system call has answered.
 fn answer(result: i64) -> io::Result<i64> {
     if result < 0 { Err(io::Error::from_raw_os_error(-result as c_int)) } else { Ok(result) }
 }
@@ -131,7 +130,7 @@ fn answer(result: i64) -> io::Result<i64> {
 /// Closes what a system call has opened.
 fn opened(result: i64) -> io::Result<()> {
     let fd = answer(result)?;
-    // SAFETY: the descriptor was made by the caller's system call, and nobody else knows it.
+    // SAFETY: the caller has just opened the descriptor and owns it.
     unsafe { raw_syscall(libc::SYS_close, [fd, 0, 0, 0, 0, 0]) };
     Ok(())
 }
@@ -158,7 +157,7 @@ fn reading_without_waiting() -> io::Result<()> {
 }
 
 fn io_uring() -> i64 {
-    // `struct io_uring_params`, 120 bytes: all zeroes asks for nothing special.
+    // `struct io_uring_params`, 120 bytes. Zeroes select the defaults.
     let mut parameters = [0u64; 15];
     // SAFETY: the kernel fills the struct that it is given.
     unsafe { raw_syscall(libc::SYS_io_uring_setup, [1, (&raw mut parameters) as i64, 0, 0, 0, 0]) }
@@ -169,18 +168,18 @@ fn pidfd() -> i64 {
     unsafe { raw_syscall(libc::SYS_pidfd_open, [std::process::id().into(), 0, 0, 0, 0, 0]) }
 }
 
-/// Opens what `perf record` would: a clock of this process, in user space alone.
+/// Opens the event that `perf record` uses: this process's CPU clock, user space only.
 fn perf() -> i64 {
     const SOFTWARE: u64 = 1;
     const BYTES: u64 = 64;
     const DISABLED_EXCLUDE_KERNEL_AND_HYPERVISOR: u64 = 1 | 1 << 5 | 1 << 6;
-    // The first version of `struct perf_event_attr`: type and size, config, period, sample type, read format, flags.
+    // `struct perf_event_attr`, version 0: type and size, config, period, sample, format, flags.
     let mut attributes = [0u64; 8];
     attributes[0] = SOFTWARE | BYTES << 32;
     attributes[5] = DISABLED_EXCLUDE_KERNEL_AND_HYPERVISOR;
     const CLOSE_ON_EXEC: i64 = 1 << 3;
     let arguments = [(&raw const attributes) as i64, 0, -1, -1, CLOSE_ON_EXEC, 0];
-    // SAFETY: the struct is as long as it says, and the descriptor's closing ends its use.
+    // SAFETY: the struct has the size that it declares.
     unsafe { raw_syscall(libc::SYS_perf_event_open, arguments) }
 }
 

@@ -1,9 +1,8 @@
-//! The doctor: is every hook live in this process, and which mechanisms are in use?
+//! Reports whether every hook is live in this process, and which mechanisms are in use.
 //!
-//! A hook that is silently inactive is the worst fault that a runtime of this kind can have: everything works, one fiber at a time.
-//! So `symbols.rs` looks name by name at what the dynamic linker resolves it to, and module by module at what is in the table of
-//! imported functions; `mechanisms.rs` at what the machine offers; and `trials.rs` tries family by family whether a call that waits
-//! lets another fiber run. This file is the report that they fill.
+//! An inactive hook causes no error: the program works, but one fiber at a time. `symbols.rs`
+//! checks symbol resolution, `mechanisms.rs` probes the kernel, and `trials.rs` tests that a
+//! waiting call lets another fiber run. This file holds the report.
 
 mod mechanisms;
 mod symbols;
@@ -13,15 +12,15 @@ use core::fmt::{self, Write as _};
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-/// How grave a finding is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Level {
-    /// As it should be.
+    /// Works as intended.
     Good,
-    /// Works, with a limit that is worth knowing.
+    /// Works, with a limit.
     Notice,
-    /// Something is dead: fibers block their workers.
+    /// Fibers block their workers.
     Bad,
 }
 
@@ -35,17 +34,17 @@ impl fmt::Display for Level {
     }
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
-    /// What was looked at, in a few words.
+    /// What was checked.
     pub subject: String,
     /// What was found.
     pub found: String,
-    /// What that means.
+    /// How severe that is.
     pub level: Level,
-    /// What to do about it; empty if there is nothing to do.
+    /// The remedy; empty if none is needed.
     pub advice: String,
 }
 
@@ -82,17 +81,17 @@ impl Finding {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HookedSymbol {
-    /// Its name.
+    /// The name in libc.
     pub name: String,
     /// The file whose definition the name resolves to.
     pub resolves_to: String,
     /// Whether that is the hook.
     pub is_live: bool,
-    /// Why it is not, and what to do about it; empty if it is live.
+    /// Cause and remedy; empty if the hook is live.
     pub advice: String,
-    /// Loaded modules that call it, and whose calls reach the hook.
+    /// The loaded modules whose calls reach the hook.
     pub callers: Vec<String>,
-    /// Loaded modules whose calls go past the hook, with the file that they go to.
+    /// The loaded modules whose calls bypass the hook, each with the file that it calls instead.
     pub bypassed_by: Vec<String>,
 }
 
@@ -115,8 +114,7 @@ impl HookedSymbol {
     }
 }
 
-/// What the doctor has found. Its text form is for people; the alternate one (`{:#}`) names every hooked function, not only those
-/// that are dead.
+/// The doctor's findings. `{}` lists only the dead hooks, `{:#}` lists all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
@@ -126,19 +124,19 @@ pub struct Report {
     pub mechanisms: Vec<Finding>,
     /// Every hooked function, by name.
     pub symbols: Vec<HookedSymbol>,
-    /// What was tried; empty if nothing was.
+    /// One finding per family of calls; empty if no trial ran.
     pub trials: Vec<Finding>,
 }
 
 impl Report {
-    /// Whether nothing is dead.
+    /// Returns whether no hook or mechanism is dead.
     pub fn is_healthy(&self) -> bool {
         let mut findings = self.mechanisms.iter().chain(&self.trials);
         self.symbols.iter().all(HookedSymbol::is_healthy)
             && findings.all(|finding| finding.level != Level::Bad)
     }
 
-    /// The same as one JSON object on one line, which begins with `{"healthy":`.
+    /// Formats the report as one line of JSON, which begins with `{"healthy":`.
     ///
     /// ```
     /// assert!(squall_hook::doctor::examine().to_json().starts_with("{\"healthy\":"));
@@ -231,7 +229,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Looks at the mechanisms and at every hooked function, and tries nothing: safe at any time, even before `main`.
+/// Checks the mechanisms and symbols without running trials. Works even before `main`.
 ///
 /// # Blocking
 /// Reads files below `/proc`.
@@ -244,7 +242,7 @@ pub fn examine() -> Report {
     }
 }
 
-/// Is every hook live in this process? As [`examine`], and tries each family of calls with fibers on a scheduler of its own.
+/// Runs [`examine`], then tests each family of calls in fibers on a separate scheduler.
 ///
 /// ```
 /// let report = squall_hook::doctor();
@@ -252,7 +250,7 @@ pub fn examine() -> Report {
 /// ```
 ///
 /// # Blocking
-/// A fraction of a second if all is well, two seconds for each family that is dead: suspends the fiber, or blocks the thread.
+/// Suspends the fiber or blocks the thread: under 1 s, plus 2 s for each dead family.
 pub fn doctor() -> Report {
     let report = examine();
     // Without a live hook every trial would repeat the same finding.
@@ -261,12 +259,12 @@ pub fn doctor() -> Report {
 }
 
 const VARIABLE: &str = "SQUALL_DOCTOR";
-/// Found in the file of every program and library that has the hooks in it, so that `squall-doctor` knows without running it.
+/// `squall-doctor` searches a file for this marker to detect the hooks without running it.
 #[used]
 static MARK: [u8; 27] = *b"squall-hook: is linked in.\0";
 
-/// At the start of a process: `SQUALL_DOCTOR=1` writes the report to standard error, `SQUALL_DOCTOR=only` does that and ends the process
-/// before `main`, with status 0 if it is healthy, else 1; so do `all`, with every function, and `json`, in one line of JSON.
+/// Writes the report to standard error if `SQUALL_DOCTOR` is set. The values `only`, `all` (every
+/// function) and `json` then exit before `main`, with status 0 if healthy, else 1.
 pub(crate) fn report_if_asked() {
     let Ok(value) = std::env::var(VARIABLE) else { return };
     if value.is_empty() || value == "0" {
@@ -278,10 +276,9 @@ pub(crate) fn report_if_asked() {
         "all" => format!("{report:#}"),
         _ => report.to_string(),
     };
-    // There is nowhere to report a failure to.
     let _ = io::stderr().write_all(text.as_bytes());
     if matches!(value.as_str(), "json" | "all" | "only") {
-        // SAFETY: ends the process at once, before anything has been set up that would need to be torn down.
+        // SAFETY: nothing needs cleanup before `main`.
         unsafe { libc::_exit(i32::from(!report.is_healthy())) };
     }
 }

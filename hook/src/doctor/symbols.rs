@@ -1,5 +1,5 @@
-//! Who wins each hooked name: what the dynamic linker resolves it to, and what the loaded modules have in their tables of imported
-//! functions, which is what their calls really go through.
+//! Checks each hooked name: what the dynamic linker resolves it to, and what the import table of
+//! each loaded module contains. Calls go through those tables.
 
 use super::HookedSymbol;
 use crate::symbols::hooked;
@@ -11,7 +11,6 @@ use std::ffi::CString;
 use std::fs;
 use std::sync::OnceLock;
 
-/// The file of the program.
 pub(super) fn program() -> String {
     static PROGRAM: OnceLock<String> = OnceLock::new();
     let find = || fs::read_link("/proc/self/exe").map(|path| path.display().to_string());
@@ -28,7 +27,7 @@ pub(super) fn module_of(address: usize) -> Option<String> {
         }
         CStr::from_ptr(info.assume_init().dli_fname).to_string_lossy().into_owned()
     };
-    // The program goes by the name that it was started with.
+    // `dladdr` names the program by its `argv[0]`.
     let is_program = !name.contains('/')
         || fs::canonicalize(&name).is_ok_and(|path| path.display().to_string() == program());
     Some(if is_program { program() } else { name })
@@ -45,12 +44,12 @@ pub(super) fn examine() -> Vec<HookedSymbol> {
     for import in imports(&hooks) {
         let Some(symbol) = symbols.get_mut(import.name) else { continue };
         let target = module_of(import.address);
-        // A slot that still points into its own module is filled by the first call, with what the name resolves to.
+        // Lazy binding: a slot points into its own module until the first call resolves it.
         let is_unbound =
             import.address != hooks[import.name] && target.as_ref() == Some(&import.module);
         let module = file_name(&import.module);
         if !symbol.is_live {
-            // Nobody reaches it, and its own line says why.
+            // The symbol's own advice covers all callers.
         } else if import.address == hooks[import.name] || is_unbound {
             symbol.callers.push(module);
         } else {
@@ -73,7 +72,7 @@ fn look_up(name: &str, hook: usize) -> HookedSymbol {
     let address = unsafe { libc::dlsym(libc::RTLD_DEFAULT, c_name.as_ptr()) } as usize;
     let module = module_of(address);
     let resolves_to = module.as_deref().map_or_else(|| "nothing".into(), file_name);
-    // In a library the second half is not implied by the first: even its own mention of the name goes to whoever comes first.
+    // In a library, `hook` is itself resolved dynamically, so the module must match too.
     let is_live = address == hook && module == own_module();
     let advice = match module {
         _ if is_live => String::new(),
@@ -107,8 +106,8 @@ struct Import<'a> {
     address: usize,
 }
 
-/// What all loaded modules import under hooked names, but for libc and the dynamic linker, which are what is hooked, and for the
-/// library of the hooks itself and the allocator, which bypasses them on purpose.
+/// Lists the imports of hooked names. Skips libc, the dynamic linker, the preloaded hooks and the
+/// allocator, which bypass the hooks on purpose.
 fn imports<'a>(hooks: &'a BTreeMap<&'a str, usize>) -> Vec<Import<'a>> {
     let (own, program) = (own_module(), program());
     let mut imports = Vec::new();

@@ -1,4 +1,4 @@
-//! Tries the hooks: for each family of calls, does another fiber run on the same worker while one waits?
+//! Tests for each family of calls that another fiber runs on the worker while one waits.
 
 use super::Finding;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -11,14 +11,13 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::Duration;
 
-/// After this long a waiting call is taken to have blocked its worker, and a plain thread ends the wait.
+/// After this time the call counts as blocking its worker, and a thread ends the wait.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A call that waits, and what ends its wait.
 struct Trial {
-    /// Made in a fiber.
+    /// Runs in a fiber.
     wait: Box<dyn FnOnce() -> io::Result<()> + Send>,
-    /// Made by another fiber, or by a thread if that does not get to run. Twice does no harm.
+    /// Runs in a second fiber, or in a thread if the worker is blocked. May run twice.
     end: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -70,7 +69,7 @@ fn attempt(family: &str, trial: Trial) -> io::Result<Finding> {
                     end();
                 }
             }));
-            // Asked for before the other one gets the worker, if it has not had it.
+            // Read before this fiber ends and frees the worker.
             wait().map(|()| other_ran.load(Ordering::SeqCst))
         })
     };
@@ -87,7 +86,6 @@ fn attempt(family: &str, trial: Trial) -> io::Result<Finding> {
     is_over.store(true, Ordering::SeqCst);
     rescuer.thread().unpark();
     manager.stop();
-    // It has nothing to return, and does not panic.
     let _ = rescuer.join();
     Ok(match outcome {
         Ok(Ok(true)) => Finding::good(family, "yes"),
@@ -145,7 +143,7 @@ fn waiting_for_events() -> io::Result<Trial> {
     if epoll < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: just made, and known to nobody else.
+    // SAFETY: the descriptor is new and has no other owner.
     let epoll = unsafe { OwnedFd::from_raw_fd(epoll) };
     let wait = move || {
         let mut event = libc::epoll_event { events: libc::EPOLLIN as u32, u64: 0 };
@@ -183,7 +181,7 @@ fn waiting_for_message() -> io::Result<Trial> {
 }
 
 fn waiting_for_child() -> io::Result<Trial> {
-    // It ends when its input does.
+    // `cat` exits when its input is closed.
     let mut child = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
     let input = Mutex::new(child.stdin.take());
     let end = move || drop(input.lock().unwrap_or_else(PoisonError::into_inner).take());
@@ -199,7 +197,7 @@ mod tests {
     fn a_call_that_blocks_its_worker_is_found_dead() {
         let (sender, receiver) = mpsc::channel::<()>();
         let sender = Mutex::new(sender);
-        // A busy wait: what a dead hook looks like to the other fibers of the worker.
+        // To the other fibers, a busy wait is the same as a dead hook.
         let wait = move || {
             while receiver.try_recv().is_err() {
                 core::hint::spin_loop();

@@ -1,16 +1,15 @@
 //! Accepting connections.
 //!
-//! `accept` has no flag that keeps it from waiting, and O_NONBLOCK belongs to the open file: whoever inherits the listening socket would
-//! find it set, for good if two processes that set it for the length of a call restore each other's. So the flag is left alone. A fiber
-//! waits for a connection, and only when there is one does it accept, as a blocking call that does not block. That needs nobody to
-//! take the connection between the look and the call:
-//! - Fibers take turns, by a lock that belongs to the socket's inode, so that duplicates share it.
-//! - A plain thread that is about to accept says so under the same lock. While one is in the call, and for all that is known when
-//!   another process may have the socket (this one has forked, or was forked), fibers make the call on the blocking pool, where
-//!   a connection that is snatched away costs a thread its time, and no worker.
+//! `accept` has no non-blocking flag. Setting O_NONBLOCK for the call would affect every process
+//! that shares the listener, permanently if two restore each other's flags. So a fiber waits until
+//! a connection is pending and then makes the blocking call. No other caller may take the
+//! connection in between:
+//! - Fibers hold a lock keyed by the socket's inode, so duplicates share it.
+//! - Plain threads in `accept` are counted under that lock. While there is one, or after a fork,
+//!   fibers accept on the blocking pool, where a lost race blocks no worker.
 //!
-//! What remains: a socket that was inherited through exec, or passed over another socket, and that another process accepts from as well. If
-//! that process is faster, the worker waits for the next connection.
+//! Limit: another process may accept from a socket that was inherited through exec or passed in a
+//! message. If it wins the race, the worker blocks until the next connection.
 
 use super::kind;
 use super::nonblock::turns;
@@ -29,7 +28,7 @@ use std::os::fd::RawFd;
 /// Whether a process with the same open files may exist.
 static HAS_FORKED: AtomicBool = AtomicBool::new(false);
 
-/// To be called once, before `main`.
+/// Call once, before `main`.
 pub(crate) fn watch_forks() {
     unsafe extern "C" fn before_fork() {
         HAS_FORKED.store(true, Ordering::Relaxed);
@@ -46,7 +45,7 @@ pub(super) fn accept(
 ) -> Result<RawFd> {
     let Some((_, slot)) = kind::socket(fd) else { return call(fd, &peer, flags) };
     if (flags & !(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC)) != 0 {
-        // Refused whether there is a connection or not.
+        // The kernel rejects unknown flags immediately.
         return call(fd, &peer, flags);
     }
     let mut waiting = Waiting::new(fd, slot, Direction::Read);
@@ -56,7 +55,7 @@ pub(super) fn accept(
             Err(Errno::AGAIN) => {}
             answer => return answer,
         }
-        // Nobody ever connects to what does not listen: the call says so at once.
+        // The call fails immediately on a socket that does not listen.
         if !is_listening(fd) {
             return call(fd, &peer, flags);
         }
@@ -88,10 +87,9 @@ fn accept_if_ready(
     }
 }
 
-/// `accept4` from a plain thread.
 pub(crate) fn accept_in_thread(fd: RawFd, peer: AddressMut, flags: c_int) -> Result<RawFd> {
     if is_forked_child() {
-        // There are no fibers here, and a thread that does not exist here may hold the lock.
+        // A forked child has no fibers, and a thread of the parent may have held the lock.
         return call(fd, &peer, flags);
     }
     let turns = turns(fd);

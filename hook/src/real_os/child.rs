@@ -1,7 +1,6 @@
 //! Waiting for a child process to end.
 //!
-//! A pidfd is readable once its process has ended, so the wait needs no thread of the pool, of which there are few, and can be
-//! interrupted.
+//! A pidfd becomes readable on exit, so the wait is interruptible and needs no pool thread.
 
 use super::poll::is_ready;
 use super::pool::on_pool;
@@ -14,11 +13,11 @@ use squall_fiber::{Current, Lane, Wake};
 use squall_iomanager::descriptor::{Direction, slot};
 use std::os::fd::RawFd;
 
-/// `waitpid` and its siblings in a fiber: `call` makes the call with the options that it is given, and answers 0 if no child has
-/// changed yet. `pid` is that of the child that is waited for, if it is one.
+/// Runs a call of the `waitpid` family in a fiber. `call(options)` returns 0 if no child has
+/// changed state. `pid` is set if the call waits for one specific child.
 ///
 /// # Safety
-/// `call` may be made by another thread, while the fiber waits.
+/// Another thread may make `call` while the fiber waits.
 pub(crate) unsafe fn wait_for(
     current: Current<'_>,
     pid: Option<pid_t>,
@@ -26,7 +25,7 @@ pub(crate) unsafe fn wait_for(
     call: impl Fn(c_int) -> Result<pid_t>,
 ) -> Result<pid_t> {
     current.spend_budget();
-    // A pidfd tells of the end of one process, not that it was stopped.
+    // A pidfd reports only the exit of one process.
     let ending = pid.filter(|_| (options & (libc::WSTOPPED | libc::WCONTINUED)) == 0);
     loop {
         let answer = call(options | libc::WNOHANG);
@@ -42,8 +41,8 @@ pub(crate) unsafe fn wait_for(
     unsafe { on_pool(current, Lane::Other, &raw const call, |call| (*call)(options)) }
 }
 
-/// Waits in the reactor until the process has ended. False where that cannot be done: a kernel before 5.3, no room for a
-/// descriptor, a scheduler without a reactor.
+/// Waits in the reactor for the exit. Returns false without pidfd (before Linux 5.3), a free
+/// descriptor or a reactor.
 fn await_end(pid: pid_t) -> Result<bool> {
     // SAFETY: no memory is involved.
     let fd =
@@ -59,7 +58,6 @@ fn await_end(pid: pid_t) -> Result<bool> {
         }
         slot.wait(Direction::Read, seen_edges, None)
     });
-    // It was only looked at: closing it has nothing to fail with.
     let _ = close(fd);
     match wake {
         Some(Ok(Wake::Cancelled)) => Err(Errno::CANCELED),

@@ -19,9 +19,9 @@ pub(super) fn connect(current: Current<'_>, fd: RawFd, address: &[u8]) -> Result
     }
     let (generation, seen_edges) = (slot.generation(), slot.edges(Direction::Write));
     let going_on = match without_blocking(fd, || call(fd, address))? {
-        // The second: begun by a non-blocking call, or one whose time was up.
+        // EALREADY: an earlier call was non-blocking or timed out.
         Err(errno @ (Errno::INPROGRESS | Errno::ALREADY)) => errno,
-        // A Unix socket whose listener's backlog is full: there is nothing that the kernel would report an edge for.
+        // The backlog of a Unix listener is full. No edge reports free space there.
         Err(Errno::AGAIN) => {
             refuse_if_interrupted(current)?;
             return run_blocking(|| call(fd, address));
@@ -30,13 +30,13 @@ pub(super) fn connect(current: Current<'_>, fd: RawFd, address: &[u8]) -> Result
     };
     let deadline = timeout(fd, Direction::Write).map(|timeout| Instant::now() + timeout);
     let mut seen_edges = seen_edges;
-    // An edge from before the connect (a fresh socket reports a hang-up) must not pass for the answer.
+    // A new socket reports a hang-up, so an edge alone does not prove that the connect has ended.
     while !is_ready(fd, Direction::Write) {
         match slot.wait(Direction::Write, seen_edges, deadline) {
-            // Or the number has gone to something else, which this call would connect then.
+            // The number may belong to another socket by now.
             Ok(Wake::Ready) if slot.generation() != generation => return Err(Errno::BADF),
             Ok(Wake::Ready) => seen_edges = slot.edges(Direction::Write),
-            // What the kernel says when SO_SNDTIMEO ends a connect, which goes on in the background.
+            // As in the kernel: after SO_SNDTIMEO the connect continues in the background.
             Ok(Wake::TimedOut) => return Err(going_on),
             Ok(Wake::Cancelled) => return Err(Errno::CANCELED),
             Ok(Wake::Expired) => return Err(Errno::TIMEDOUT),
@@ -45,8 +45,8 @@ pub(super) fn connect(current: Current<'_>, fd: RawFd, address: &[u8]) -> Result
         }
     }
     match socket_error(fd)? {
-        // Only when asked again does the kernel note that the connection is made. Without that, the user's next call would be that one
-        // and succeed, too, instead of failing with EISCONN. Some families note it by themselves.
+        // For most families only a second call marks the socket as connected. Without it the user's
+        // next `connect` would succeed instead of failing with EISCONN.
         0 => match without_blocking(fd, || call(fd, address))? {
             Err(Errno::ISCONN) => Ok(()),
             answer => answer,
@@ -58,14 +58,14 @@ pub(super) fn connect(current: Current<'_>, fd: RawFd, address: &[u8]) -> Result
     }
 }
 
-/// What the kernel does at the end of a connect that waited and failed: the socket may try again.
+/// Resets the socket for another attempt, as the kernel does after a failed blocking connect.
 fn start_afresh(fd: RawFd, address: &[u8]) {
     let family = address.first_chunk().map(|bytes| c_int::from(u16::from_ne_bytes(*bytes)));
     if matches!(family, Some(libc::AF_INET | libc::AF_INET6)) {
         let nobody = (libc::AF_UNSPEC as u16).to_ne_bytes();
         let mut unspecified = [0; size_of::<libc::sockaddr>()];
         unspecified[..nobody.len()].copy_from_slice(&nobody);
-        // The error to tell is the one of the connect.
+        // The caller reports the original error.
         let _ = call(fd, &unspecified);
     }
 }

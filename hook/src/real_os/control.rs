@@ -1,4 +1,4 @@
-//! `fcntl`: duplicates begin with nothing known, and O_NONBLOCK shows as the user set it.
+//! `fcntl`: tracks duplicates and shows O_NONBLOCK as the user set it.
 
 use super::wait::settings_changed;
 use super::{forget, nonblock, note_shared};
@@ -8,7 +8,7 @@ use core::ffi::{c_int, c_ulong};
 use std::os::fd::RawFd;
 
 pub(crate) fn control(fd: RawFd, command: c_int, argument: c_ulong) -> Result<c_int> {
-    // SAFETY: the caller's own arguments: the kernel judges them.
+    // SAFETY: the kernel validates the caller's arguments.
     let call = |argument| check_int(unsafe { real::fcntl(fd, command, argument) });
     match command {
         libc::F_DUPFD | libc::F_DUPFD_CLOEXEC => {
@@ -24,7 +24,7 @@ pub(crate) fn control(fd: RawFd, command: c_int, argument: c_ulong) -> Result<c_
     }
 }
 
-/// A duplicate has been made, if `copy` is a descriptor; its number means nothing that it meant before.
+/// Resets the slot of a new duplicate and marks both as shared. Ignores a negative `copy`.
 pub(crate) fn note_duplicate(fd: RawFd, copy: RawFd) -> RawFd {
     if copy >= 0 && copy != fd {
         forget(copy);

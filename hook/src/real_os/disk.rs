@@ -1,12 +1,12 @@
-//! Files on disks. They are always ready, as far as `poll` and epoll can tell, and still a call may wait for the disk.
+//! Regular files. They always poll ready, but a call may still wait for the disk.
 //!
-//! - Reading: what the page cache has is read at once (`RWF_NOWAIT`), the rest on the blocking pool.
-//!   A read that moves the file position is one system call: other readers may share the position.
-//! - Writing goes to the page cache, directly; but to a file that was opened with O_SYNC or O_DSYNC it goes to the disk, and so happens on the
-//!   pool. With O_DIRECT, and at an offset, the worker's io_uring does it, with no thread in between.
-//! - Opening, and all else that only deals with names and inodes, is done directly: a kernel that has them in memory answers faster than a
-//!   thread of the pool wakes up. A FIFO is opened on the pool, because that waits for the other end.
-//! - Locks on files: see [`lock`].
+//! - Reads of cached pages run on the worker (`RWF_NOWAIT`), others on the blocking pool. A read
+//!   that moves the file position is one system call, because readers may share the position.
+//! - Buffered writes run on the worker, writes with O_SYNC or O_DSYNC on the pool. Writes with
+//!   O_DIRECT and an offset use the worker's io_uring.
+//! - `open` and other metadata calls run on the worker: with cached inodes that is faster than
+//!   waking a pool thread. A FIFO is opened on the pool, because that waits for the other end.
+//! - File locks: see [`lock`].
 
 use super::kind::{self, Kind};
 use super::pool::on_pool;
@@ -21,10 +21,10 @@ use squall_iomanager::ring;
 use std::os::fd::RawFd;
 use std::time::Duration;
 
-/// The offset that means "where the file stands", moving on with what is read.
+/// The offset that selects and advances the file position.
 pub(crate) const WHERE_IT_STANDS: off_t = -1;
 
-/// `read`, `pread` and their siblings, of anything that is not waited for otherwise.
+/// Reads from a descriptor that is not pollable.
 ///
 /// # Safety
 /// `vectors` points to `count` vectors of the caller's, of `size` bytes together.
@@ -60,13 +60,13 @@ pub(crate) unsafe fn read(
         _ => unsafe { kernel::preadv2(fd, vectors, count, offset, libc::RWF_NOWAIT) },
     };
     match attempt {
-        // Nothing at all is the end of the file.
+        // 0 is the end of the file.
         Ok(read) if read == size || read == 0 => Ok(read),
         // SAFETY: by the contract.
         Ok(read) => unsafe { read_on(current, fd, vectors, count, read, offset) },
         // SAFETY: by the contract.
         Err(Errno::AGAIN) => unsafe { on_pool(current, Lane::Disk, (vectors, count), direct) },
-        // A file system that does not tell: most of them, like /proc, have no disk.
+        // Most file systems without `RWF_NOWAIT`, such as /proc, have no disk.
         Err(Errno::OPNOTSUPP) => {
             kind::is_direct(fd);
             direct((vectors, count))
@@ -79,7 +79,7 @@ pub(crate) unsafe fn read(
 /// waits for the disk.
 ///
 /// # Errors
-/// `EAGAIN` if a page is missing; `EOPNOTSUPP` if the file system does not tell.
+/// `EAGAIN` if a page is missing; `EOPNOTSUPP` if the file system lacks `RWF_NOWAIT`.
 fn probe_cache(fd: RawFd, size: usize) -> Result<()> {
     const STEP_BYTES: usize = 32 << 10;
     // SAFETY: no memory is involved.
@@ -98,7 +98,7 @@ fn probe_cache(fd: RawFd, size: usize) -> Result<()> {
     Ok(())
 }
 
-/// After a short read at an offset: the end of the file, or of what the page cache has.
+/// Continues a short read at an offset, which may have stopped at an uncached page.
 ///
 /// # Safety
 /// As for [`read`].
@@ -143,14 +143,14 @@ unsafe fn read_on(
             answer => answer,
         };
         match answer {
-            // The error comes again with the next call.
+            // The next call reports the error.
             Ok(0) | Err(_) => return Ok(read),
             Ok(more) => read += more,
         }
     }
 }
 
-/// `write`, `pwrite` and their siblings, to anything that is not waited for otherwise.
+/// Writes to a descriptor that is not pollable.
 ///
 /// # Safety
 /// `vectors` points to `count` vectors of the caller's.
@@ -173,7 +173,7 @@ pub(crate) unsafe fn write(
     match kind::file(fd) {
         // SAFETY: by the contract.
         Some(Kind::SyncedFile) => unsafe { on_pool(current, Lane::Disk, (vectors, count), direct) },
-        // A ring leaves the position where it is.
+        // A write through the ring does not advance the file position.
         Some(Kind::UncachedFile) if offset != WHERE_IT_STANDS => {
             refuse_if_interrupted(current)?;
             // SAFETY: by the contract.
@@ -194,10 +194,9 @@ pub(crate) unsafe fn write(
     }
 }
 
-/// What a ring says of a call that only a thread can make.
+/// The ring's result for a write that needs a thread.
 const NOT_DONE: i32 = -libc::EAGAIN;
 
-/// `open` and `openat` in a fiber.
 pub(crate) fn open(
     current: Current<'_>,
     directory: RawFd,
@@ -231,13 +230,13 @@ fn is_fifo(directory: RawFd, path: &CStr) -> bool {
     }
 }
 
-/// Tries until a file is locked.
+/// Retries a file lock with backoff.
 ///
-/// Not on the blocking pool: a crowd that waits there for a lock would leave no thread for what its holder has to do first. So the kernel
-/// does not see who waits for whom, and has no deadlock to tell of.
+/// Many waiters on the blocking pool would leave no thread for the lock's holder. The cost is that
+/// the kernel sees no waiters and so detects no deadlock.
 ///
 /// # Errors
-/// `ECANCELED` or `ETIMEDOUT` if the fiber was interrupted; those of the call but for the one that says that another has the lock.
+/// `ECANCELED` or `ETIMEDOUT` if interrupted; the call's errors except `EAGAIN` and `EACCES`.
 pub(crate) fn lock<T>(current: Current<'_>, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     current.spend_budget();
     let mut backoff = Backoff::up_to(Duration::from_millis(50));

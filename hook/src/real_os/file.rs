@@ -1,4 +1,4 @@
-//! `read` and `write` on anything: sockets, pipes and their like, files.
+//! `read`, `write` and `sendfile`, dispatched by the kind of descriptor.
 
 use super::disk;
 use super::kind::{self, Kind};
@@ -15,7 +15,7 @@ use squall_fiber::Current;
 use squall_iomanager::descriptor::{self, Direction, Slot};
 use std::os::fd::RawFd;
 
-/// What the kernel refuses to read or write more than, at once.
+/// The kernel rejects larger reads and writes.
 const SIZE_MAX: usize = isize::MAX as usize;
 
 pub(super) fn read(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> Result<usize> {
@@ -28,7 +28,7 @@ pub(super) fn read(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -
     }
 }
 
-/// A socket's number stands for something else: it was closed past the hooks (`fclose` does that) and given out past them (`open`).
+/// The socket was closed and its number reused, both without passing a hook.
 #[cold]
 fn notice_successor(fd: RawFd) {
     super::forget(fd);
@@ -49,7 +49,7 @@ fn read_as_known(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> 
         }
     };
     match kind::pollable(fd) {
-        // Reading nothing never waits, on sockets neither, unlike receiving nothing. Nor does reading more than there can be.
+        // An empty `read` never waits, unlike an empty `recv`. An oversized one fails.
         _ if size == 0 || size > SIZE_MAX => direct(fd),
         Some((kind, slot)) if kind.is_socket() => {
             let attempt = || {
@@ -79,7 +79,7 @@ fn read_as_known(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> 
             let mut has_waited = false;
             retry(fd, slot, Direction::Read, || {
                 if matches!(kind, Kind::NoWait | Kind::Anonymous) {
-                    // SAFETY: as above; offset -1 means "where the file stands".
+                    // SAFETY: as above. Offset -1 selects the file position.
                     match unsafe { kernel::preadv2(fd, vectors, count, -1, libc::RWF_NOWAIT) } {
                         Err(Errno::OPNOTSUPP) if kind == Kind::NoWait => {
                             slot.set_note(Kind::PollFirst as u8)
@@ -92,10 +92,10 @@ fn read_as_known(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> 
                     has_waited = true;
                     return Err(Errno::AGAIN);
                 }
-                // Somebody else may take what there is before this thread does.
+                // Another reader may take the data first.
                 // SAFETY: the buffers are the caller's, which waits.
                 match unsafe { reopen::attempt(current, fd, direct) } {
-                    // A terminal that was hung up meanwhile: to calls that come later it has ended, but those that it finds waiting fail.
+                    // After a terminal's hang-up a waiting read fails, but a later one returns 0.
                     Ok(0) if has_waited && has_error(fd) => Err(Errno(libc::EIO)),
                     answer => answer,
                 }
@@ -107,8 +107,8 @@ fn read_as_known(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> 
     }
 }
 
-/// Whoever types takes his time, so the fiber waits until there is something. Then it is read as it is: O_NONBLOCK belongs to the shell and to
-/// children, too. If one of them takes what there was, the worker waits for more.
+/// Waits for input, then makes a blocking read, because the shell and children share O_NONBLOCK. If
+/// one of them takes the input first, the worker blocks.
 fn read_standard_input(mut direct: impl FnMut() -> Result<usize>) -> Result<usize> {
     let fd = libc::STDIN_FILENO;
     let Some(slot) = descriptor::slot(fd) else { return direct() };
@@ -163,7 +163,7 @@ fn write_as_known(current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result
                 }
             })
         }
-        // What an eventfd says of its room is about a value of 1.
+        // A writable eventfd only guarantees space for the value 1.
         Some((Kind::Anonymous, slot)) if !is_nonblocking(fd)? => {
             let adds_one = matches!(buffers, [value] if is_one(value));
             retry(fd, slot, Direction::Write, || match adds_one {
@@ -192,7 +192,7 @@ fn is_one(buffer: &Buffer) -> bool {
     (bytes, value) == (8, 1)
 }
 
-/// A blocking write to a pipe or the like: everything, in order.
+/// Writes all bytes to a pipe or terminal, in order.
 fn write_waitable(
     current: Current<'_>,
     fd: RawFd,
@@ -203,14 +203,13 @@ fn write_waitable(
 ) -> Result<usize> {
     let mut nonblock = VectorWindow::new();
     let mut kind = kind;
-    // Short for another reason than a full buffer, and not a socket.
     send_all(fd, kind, slot, size, 0, |sent| {
         let (start, count) = nonblock.after(iovecs(buffers), sent);
-        // All of them at first: a pipe takes a short write in one piece, whatever its vectors.
+        // Offer all vectors first: a small write to a pipe must be atomic.
         let whole = (buffers.as_ptr().cast::<libc::iovec>(), buffers.len());
         let (start, count) = if sent == 0 { whole } else { (start.cast_const(), count) };
         if kind == Kind::NoWait {
-            // SAFETY: the vectors are the caller's, or a window into them; offset -1 means "where the file stands".
+            // SAFETY: the vectors are the caller's, or a window into them.
             match unsafe { kernel::pwritev2(fd, start, count as c_int, -1, libc::RWF_NOWAIT) } {
                 Err(Errno::OPNOTSUPP) => {
                     kind = Kind::PollFirst;
@@ -222,13 +221,13 @@ fn write_waitable(
         if !is_ready(fd, Direction::Write) {
             return Err(Errno::AGAIN);
         }
-        // A terminal that polls writable takes a part, and without O_NONBLOCK would keep the thread for the rest.
+        // A writable terminal may take only a part and block for the rest.
         // SAFETY: as above.
         unsafe { reopen::attempt(current, fd, |fd| kernel::writev(fd, start, count as c_int)) }
     })
 }
 
-/// `sendfile` has no flag that keeps it from waiting, so a socket has O_NONBLOCK for the length of the call.
+/// `sendfile` has no non-blocking flag, so a socket gets O_NONBLOCK during the call.
 pub(super) fn send_file(
     current: Current<'_>,
     out: RawFd,
@@ -245,17 +244,17 @@ pub(super) fn send_file(
         return call(count);
     }
     if !kind.is_socket() {
-        // A pipe is filled once.
+        // A blocking `sendfile` to a pipe returns after one transfer.
         // SAFETY: the offset is the caller's, which waits.
         let attempt = || unsafe { reopen::attempt(current, out, |out| call_on(out, count)) };
         return retry(out, slot, Direction::Write, attempt);
     }
     let mut sent_all = 0;
-    // A short count may be the input's doing: as on a socket of any kind.
+    // Not `Kind::Tcp`: the input can cause a short count too.
     send_all(out, Kind::Socket, slot, count, 0, |sent| {
         let sent_now = without_blocking(out, || call(count - sent))??;
         sent_all += sent_now;
-        // The input's end comes before the count: a blocking call stops there, too.
+        // A blocking call also stops at the end of the input.
         Ok(if sent_now == 0 { count - sent } else { sent_now })
     })
     .map(|_| sent_all)

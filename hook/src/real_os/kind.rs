@@ -1,5 +1,5 @@
-//! What kind of thing a descriptor is, which decides how it is tried without blocking. Cached in the descriptor table, which
-//! forgets it when the descriptor is closed or its number is given out anew.
+//! A descriptor's kind, which selects how to call it without blocking. The descriptor table caches
+//! it until the descriptor is closed or its number is reused.
 
 use crate::errno::{Errno, Result, check_int};
 use crate::real;
@@ -13,29 +13,27 @@ use std::os::fd::RawFd;
 pub(crate) enum Kind {
     /// Tried with `MSG_DONTWAIT`.
     Socket = 1,
-    /// A socket that speaks TCP, on which short reads and writes say that it is drained or full. Unix sockets end a read early
-    /// also at a passed descriptor or where another sender begins; datagrams are short by nature.
+    /// A short read or write proves that the socket is drained or full. That is false for Unix
+    /// sockets, whose reads also stop at a passed descriptor or a change of sender.
     Tcp = 2,
-    /// A pipe, eventfd, timerfd and the like: tried with `RWF_NOWAIT`.
+    /// A pipe or device: tried with `RWF_NOWAIT`.
     NoWait = 3,
-    /// A terminal or device that can be polled but knows no `RWF_NOWAIT`: polled, then called.
+    /// A pollable file without `RWF_NOWAIT`, such as a terminal: polled, then called.
     PollFirst = 4,
-    /// A directory, the standard streams, or nothing at all: called as it is. The standard streams are shared with
-    /// the shell and with children, and must stay usable from a panic: writing to them never suspends a fiber.
+    /// Called unchanged: directories and the standard streams. Those are shared with other
+    /// processes and must work during a panic, so a write to them never suspends.
     Direct = 5,
-    /// A datagram socket.
     Datagram = 6,
-    /// A datagram socket whose reading side was shut down: whoever waits to receive is told of the end, whoever does not, is not.
+    /// A datagram socket after SHUT_RD: a blocking receive returns 0, a non-blocking one EAGAIN.
     EndedDatagram = 7,
     /// A stream socket with a low-water mark (SO_RCVLOWAT): a receive waits for that much.
     LowWater = 8,
-    /// An eventfd or another file without a place in any file system: as `NoWait`, but writable may mean too little room.
+    /// An anonymous inode, such as an eventfd: as `NoWait`, but a write may block when writable.
     Anonymous = 9,
-    /// A file on a disk, through the page cache.
     File = 10,
-    /// A file on a disk whose writes go there at once, through the page cache (O_SYNC, O_DSYNC).
+    /// Opened with O_SYNC or O_DSYNC.
     SyncedFile = 11,
-    /// A file on a disk, past the page cache (O_DIRECT).
+    /// Opened with O_DIRECT.
     UncachedFile = 12,
 }
 
@@ -48,7 +46,7 @@ impl Kind {
     }
 }
 
-/// The kind, with the slot of the descriptor table where it waits. `None` for descriptors that are called directly.
+/// Returns the kind and the slot to wait in, or `None` if the descriptor is not polled.
 #[inline]
 pub(crate) fn pollable(fd: RawFd) -> Option<(Kind, &'static Slot)> {
     let slot = descriptor::slot(fd)?;
@@ -65,7 +63,7 @@ pub(crate) fn pollable(fd: RawFd) -> Option<(Kind, &'static Slot)> {
     is_waited_for.then_some((kind, slot))
 }
 
-/// Whether it is a file on a disk, and which.
+/// Returns the kind of a regular file or block device.
 pub(crate) fn file(fd: RawFd) -> Option<Kind> {
     let slot = descriptor::slot(fd)?;
     let kind = match of(slot) {
@@ -79,7 +77,7 @@ pub(crate) fn file(fd: RawFd) -> Option<Kind> {
     matches!(kind, Kind::File | Kind::SyncedFile | Kind::UncachedFile).then_some(kind)
 }
 
-/// The kind as far as it is known.
+/// Returns the cached kind.
 #[inline]
 pub(crate) fn of(slot: &Slot) -> Option<Kind> {
     Some(match slot.note() {
@@ -99,27 +97,24 @@ pub(crate) fn of(slot: &Slot) -> Option<Kind> {
     })
 }
 
-/// As [`pollable`], for sockets only; `None` for anything else, whose call then fails by itself.
 #[inline]
 pub(crate) fn socket(fd: RawFd) -> Option<(Kind, &'static Slot)> {
     pollable(fd).filter(|(kind, _)| kind.is_socket())
 }
 
-/// A descriptor is to be called as it is from now on.
 pub(crate) fn is_direct(fd: RawFd) {
     if let Some(slot) = descriptor::slot(fd) {
         slot.set_note(Kind::Direct as u8);
     }
 }
 
-/// A descriptor's kind has to be found out again: what it depends on was changed.
+/// Invalidates the cached kind.
 pub(crate) fn changed(fd: RawFd) {
     if let Some(slot) = descriptor::known_slot(fd) {
         slot.set_note(0);
     }
 }
 
-/// The reading side of a descriptor was shut down.
 pub(crate) fn reading_ended(fd: RawFd) {
     if option(fd, libc::SO_TYPE) == Ok(libc::SOCK_DGRAM)
         && let Some(slot) = descriptor::slot(fd)
@@ -128,13 +123,12 @@ pub(crate) fn reading_ended(fd: RawFd) {
     }
 }
 
-/// Some socket of this process has been given a setting under which short counts prove nothing. Others may share or inherit it, so
-/// nothing is concluded from short counts any more.
+/// Stops trusting short counts on all sockets: others may share or inherit the option that was set.
 pub(crate) fn short_counts_prove_nothing() {
     PROVE_NOTHING.store(true, Ordering::Relaxed);
 }
 
-/// Whether a short count on a descriptor of this kind says that it is drained or full.
+/// Whether a short count proves that the descriptor is drained or full.
 #[inline]
 pub(crate) fn short_count_is_conclusive(kind: Kind) -> bool {
     kind == Kind::Tcp && !PROVE_NOTHING.load(Ordering::Relaxed)
@@ -142,7 +136,7 @@ pub(crate) fn short_count_is_conclusive(kind: Kind) -> bool {
 
 static PROVE_NOTHING: AtomicBool = AtomicBool::new(false);
 
-/// `None` for what is not open: not worth remembering, since the number may be given out past the hooks.
+/// Returns `None` for a closed descriptor. That is not cached: an unhooked call may open it.
 #[cold]
 fn look(fd: RawFd) -> Option<Kind> {
     if fd <= 2 {
@@ -150,7 +144,7 @@ fn look(fd: RawFd) -> Option<Kind> {
     }
     match option(fd, libc::SO_TYPE) {
         Ok(libc::SOCK_STREAM) => {
-            // What is below a low-water mark makes no edge. A family that does not know the option has no mark.
+            // Data below the low-water mark causes no edge. Some families lack the option.
             return Some(match option(fd, libc::SO_RCVLOWAT) {
                 Ok(mark) if mark > 1 => Kind::LowWater,
                 _ if option(fd, libc::SO_PROTOCOL) == Ok(libc::IPPROTO_TCP) => Kind::Tcp,

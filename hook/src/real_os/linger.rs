@@ -1,19 +1,17 @@
-//! Sockets whose `close` waits until the peer has everything (SO_LINGER).
+//! Detects sockets whose `close` waits for unsent data (SO_LINGER).
 
 use crate::real;
 use core::ffi::c_int;
 use core::sync::atomic::{AtomicBool, Ordering};
 use std::os::fd::RawFd;
 
-/// Whether any socket was ever told to linger: hardly ever, and then `close` need not ask.
+/// Whether SO_LINGER was ever set. Until then `close` saves a `getsockopt`.
 static ANY: AtomicBool = AtomicBool::new(false);
 
-/// SO_LINGER was set somewhere.
 pub(crate) fn note() {
     ANY.store(true, Ordering::Relaxed);
 }
 
-/// Whether closing may block its thread.
 pub(super) fn may_wait(fd: RawFd) -> bool {
     if !ANY.load(Ordering::Relaxed) {
         return false;

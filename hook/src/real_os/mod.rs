@@ -1,11 +1,11 @@
-//! The real operating system under fibers: try without blocking, and if that would block, wait in the reactor.
+//! The real `Os`: tries a call without blocking, and waits in the reactor if it would block.
 //!
-//! The kernel is the only record of a descriptor's settings. Sockets are tried with `MSG_DONTWAIT`, pipes and the like with
-//! `RWF_NOWAIT`: neither touches O_NONBLOCK, which belongs to the open file and is shared with duplicates, children and whoever
-//! was sent the descriptor. Only when a call would block is the kernel asked whether the user wants that (O_NONBLOCK) and for
-//! how long (SO_RCVTIMEO, SO_SNDTIMEO); the answer is remembered as long as it cannot be out of date (see `wait.rs`).
+//! The kernel is the only record of a descriptor's settings. Sockets are tried with `MSG_DONTWAIT`,
+//! pipes with `RWF_NOWAIT`. Neither touches O_NONBLOCK, which duplicates and other processes share.
+//! Only a call that would block reads O_NONBLOCK, SO_RCVTIMEO and SO_SNDTIMEO. `wait.rs` caches the
+//! result until a setting changes.
 //!
-//! `accept` has no such flag: see [`accept`]. Neither have `connect` and `sendfile`: see [`window`].
+//! `accept`, `connect` and `sendfile` have no such flag: see [`accept`] and [`nonblock`].
 
 pub(crate) mod accept;
 pub(crate) mod child;
@@ -60,7 +60,7 @@ impl Os for RealOs {
         accept::accept(current, fd, peer, flags)
     }
 
-    // Inlined, as `send` is: a return soon after a system call is one that the processor predicts wrongly.
+    // Inlined, like `send`: the processor mispredicts returns soon after a system call.
     #[inline(always)]
     fn receive(
         &self,
@@ -197,17 +197,17 @@ impl Os for RealOs {
     }
 }
 
-/// `close`, from fibers and threads alike: whoever waits for the descriptor learns of it before its number can be reused.
+/// Closes from a fiber or a thread. Wakes the waiters before the number can be reused.
 pub(crate) fn close(fd: RawFd) -> Result<()> {
     descriptor::forget(fd);
     // SAFETY: no memory is involved.
     check_int(unsafe { real::close(fd) }).map(drop)
 }
 
-/// Whether a duplicate was made of a descriptor that the table did not know yet, and cannot be asked about for that reason.
+/// Whether a descriptor without a slot was duplicated, so that `Slot::is_shared` may be wrong.
 static UNKNOWN_DUPLICATES: AtomicBool = AtomicBool::new(false);
 
-/// From now on several descriptors name the open file that `fd` names: a duplicate of it was made, sent or received.
+/// Records that `fd` was duplicated, sent or received, and so shares its open file.
 pub(crate) fn note_shared(fd: RawFd) {
     match descriptor::known_slot(fd) {
         Some(slot) => slot.set_shared(),
@@ -215,17 +215,14 @@ pub(crate) fn note_shared(fd: RawFd) {
     }
 }
 
-/// A descriptor number that has just been made: nothing known about it before holds.
 pub(crate) fn forget(fd: RawFd) {
     descriptor::forget(fd);
 }
 
-/// As [`forget`], for a range of numbers.
 pub(crate) fn forget_range(first: u32, last: u32) {
     descriptor::known(first, last).for_each(forget);
 }
 
-/// As [`forget`], for the two ends of a pipe or socket pair.
 pub(crate) fn forget_both(pair: &[RawFd; 2]) {
     pair.iter().copied().for_each(forget);
 }

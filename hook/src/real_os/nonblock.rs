@@ -1,8 +1,8 @@
-//! O_NONBLOCK for the length of one call that has no flag of its own for it: `connect`, `sendfile`.
+//! Sets O_NONBLOCK during a call that has no non-blocking flag, such as `connect` or `sendfile`.
 //!
-//! The flag belongs to the open file, so whoever has the same file (other workers, duplicates) could see it meanwhile, take it for the
-//! user's, or have a change of their own undone. All in this process that looks at the flag or changes it passes through here. A forked
-//! child does not: there are no windows in it, only what a thread that it does not have may have left open.
+//! The flag belongs to the open file. During that window another thread could mistake it for the
+//! user's setting, or have its own change undone. So every access to the flag goes through this
+//! file. A forked child takes no lock: it opens no windows, and its parent may have held the lock.
 
 use crate::errno::{Result, check_int};
 use crate::real;
@@ -13,12 +13,12 @@ use squall_fiber::is_forked_child;
 use squall_fiber::lock::Lock;
 use std::os::fd::RawFd;
 
-/// Windows opened and closed so far. Equal before and after a look at a flag, nothing was hidden in between.
+/// Count the windows. None overlapped a read if `OPENED` after it equals `CLOSED` before it.
 static OPENED: AtomicUsize = AtomicUsize::new(0);
 static CLOSED: AtomicUsize = AtomicUsize::new(0);
 
-/// Held by whoever changes the flags of a file, or must not be surprised in a call, by the number of its inode: duplicates share it as
-/// they share the flags. What it guards is the count of plain threads that are in a blocking `accept` of such a file.
+/// Duplicates share O_NONBLOCK: without these locks one thread could undo another's change. The
+/// value counts the plain threads in a blocking `accept`.
 static TURNS: [Lock<usize>; 64] = [const { Lock::new(0) }; 64];
 
 pub(super) fn turns(fd: RawFd) -> &'static Lock<usize> {
@@ -27,15 +27,14 @@ pub(super) fn turns(fd: RawFd) -> &'static Lock<usize> {
     let inode = unsafe {
         match libc::fstat(fd, stat.as_mut_ptr()) {
             0 => stat.assume_init().st_ino,
-            // Not open: the kernel will say so.
+            // The call itself reports a closed descriptor.
             _ => 0,
         }
     };
     &TURNS[inode as usize % TURNS.len()]
 }
 
-/// Makes a call with O_NONBLOCK set. It does not wait, so no fiber of this worker sees the change, and it is gone before anybody could
-/// inherit it.
+/// Makes a call with O_NONBLOCK set. It does not suspend, so no fiber of this worker sees the flag.
 pub(super) fn without_blocking<T>(fd: RawFd, call: impl FnOnce() -> T) -> Result<T> {
     let _changing = turns(fd).lock();
     let flags = get(fd)?;
@@ -46,19 +45,19 @@ pub(super) fn without_blocking<T>(fd: RawFd, call: impl FnOnce() -> T) -> Result
     restored.and(answer)
 }
 
-/// The flags of the file as its users left them.
+/// Returns the file's flags as the user set them.
 pub(crate) fn flags(fd: RawFd) -> Result<c_int> {
     let nonblock_check = NonblockCheck::new();
     let flags = get(fd)?;
     if (flags & libc::O_NONBLOCK) == 0 || !nonblock_check.has_seen_a_window() || is_forked_child() {
         return Ok(flags);
     }
-    // There may be windows all the time, but no more than one for this file.
+    // Lock instead of retrying: windows on other files may never stop.
     let _changing = turns(fd).lock();
     get(fd)
 }
 
-/// Tells afterwards whether O_NONBLOCK may have been seen that was not the user's.
+/// Detects whether a read of the flags overlapped a window.
 pub(super) struct NonblockCheck {
     closed: usize,
 }
@@ -73,7 +72,7 @@ impl NonblockCheck {
     }
 }
 
-/// Makes a change to the flags that no window's end undoes.
+/// Changes the flags outside any window, whose end would undo the change.
 pub(crate) fn change<T>(fd: RawFd, change: impl FnOnce() -> T) -> T {
     let _changing = (!is_forked_child()).then(|| turns(fd).lock());
     change()

@@ -10,12 +10,10 @@ use squall_iomanager::descriptor::{self, Direction};
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
-/// Asks the kernel, without waiting.
 fn look(entries: &mut [PollEntry]) -> Result<usize> {
     kernel::poll_now(entries)
 }
 
-/// Whether a call in this direction would not wait.
 pub(super) fn is_ready(fd: RawFd, direction: Direction) -> bool {
     let events = match direction {
         Direction::Read => libc::POLLIN,
@@ -29,7 +27,7 @@ pub(super) fn is_ended(fd: RawFd) -> bool {
     look(&mut [PollEntry { fd, events: libc::POLLRDHUP, revents: 0 }]).is_ok_and(|count| count > 0)
 }
 
-/// Whether an error waits to be told to somebody.
+/// Whether an error is pending.
 pub(super) fn has_error(fd: RawFd) -> bool {
     let mut entry = [PollEntry { fd, events: 0, revents: 0 }];
     look(&mut entry).is_ok() && (entry[0].revents & libc::POLLERR) != 0
@@ -44,7 +42,6 @@ pub(super) fn poll(
     if ready > 0 || timeout == Some(Duration::ZERO) {
         return Ok(ready);
     }
-    // A timeout beyond the end of the clock never comes.
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     loop {
         let wait = current.begin_interruptible_wait(WaitKind::Poll, entries.len() as u64);
@@ -53,7 +50,7 @@ pub(super) fn poll(
             Ok(()) => look(entries),
             Err(errno) => Err(errno),
         };
-        // Only now is there nothing between the look and the wait that could be missed.
+        // The wakers were added before this check, so no event can be missed.
         let mut wake = Wake::Ready;
         if ready == Ok(0) {
             wake = wait.block_interruptible(deadline);
@@ -63,7 +60,7 @@ pub(super) fn poll(
         }
         remove_wakers(entries, &waker);
         match wake {
-            // What became ready in the same moment must not be lost.
+            // Readiness takes precedence over a timeout or an interrupt.
             _ if ready != Ok(0) => return ready,
             Wake::TimedOut => return ready,
             Wake::Cancelled => return Err(Errno::CANCELED),
@@ -73,7 +70,7 @@ pub(super) fn poll(
     }
 }
 
-/// `epoll_wait`: an epoll descriptor is itself readable when it has events, so it waits in the reactor like any other.
+/// `epoll_wait`. An epoll descriptor with events is readable, so the reactor can wait for it.
 pub(super) fn wait_events(
     epoll: RawFd,
     events: &mut [MaybeUninit<libc::epoll_event>],
@@ -81,11 +78,10 @@ pub(super) fn wait_events(
 ) -> Result<usize> {
     let capacity = events.len().min(c_int::MAX as usize) as c_int;
     let mut look = || {
-        // SAFETY: room for `capacity` events.
+        // SAFETY: the slice has space for `capacity` events.
         unsafe { kernel::events_now(epoll, events.as_mut_ptr().cast(), capacity) }
     };
     let Some(slot) = descriptor::slot(epoll) else { return look() };
-    // A timeout beyond the end of the clock never comes.
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     let generation = slot.generation();
     loop {
@@ -99,7 +95,6 @@ pub(super) fn wait_events(
             Ok(Wake::TimedOut) => return look(),
             Ok(Wake::Cancelled) => return Err(Errno::CANCELED),
             Ok(Wake::Expired) => return Err(Errno::TIMEDOUT),
-            // Closed, perhaps with the number given to something else meanwhile.
             Ok(Wake::Ready | Wake::Closed) => return Err(Errno::BADF),
             Err(error) => return Err(Errno(error.raw_os_error().unwrap_or(libc::EIO))),
         }

@@ -1,4 +1,4 @@
-//! Calls that nothing can make non-blocking, on the pool of threads that `squall-fiber` keeps for them.
+//! Runs calls that have no non-blocking form on the blocking pool of `squall-fiber`.
 
 use super::wait::refuse_if_interrupted;
 use crate::errno::{Errno, Result};
@@ -10,11 +10,11 @@ struct AssertSend<A>(A);
 // SAFETY: by the contract of `on_pool`, the only place that makes one.
 unsafe impl<A> Send for AssertSend<A> {}
 
-/// Makes a call with `arguments` on the pool, again if a signal interrupts it: one that the helper thread happened to get is not for
-/// the fiber. A fiber that is interrupted already does not begin; once begun the call is not interrupted.
+/// Runs a call on the pool and retries on EINTR: a signal to the pool thread is not for the fiber.
+/// An interrupt is only checked before the call.
 ///
 /// # Safety
-/// The arguments stay valid while the calling fiber waits, and what the call does with them depends on no thread.
+/// The arguments stay valid while the fiber waits, and any thread may make the call.
 ///
 /// # Errors
 /// `ECANCELED`, `ETIMEDOUT`; those of the call.

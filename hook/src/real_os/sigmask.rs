@@ -1,9 +1,9 @@
-//! Waits with a signal mask of their own (`ppoll`, `pselect`, `epoll_pwait`, `sigsuspend`) and waits for signals (`sigwait`).
+//! Waits with a signal mask (`ppoll`, `pselect`, `epoll_pwait`, `sigsuspend`), and `sigwait`.
 //!
-//! Masks and pending signals belong to threads, and a worker's thread serves other fibers while one waits. So a thread of the blocking pool
-//! waits in the fiber's stead, with the mask that the fiber asks for: a signal to the process that is blocked everywhere else is handled
-//! there, and the fiber's call ends with EINTR. Signals to the worker's thread itself are looked for there, without waiting. All this happens in
-//! slices of time, after each of which the fiber hears of its cancellation, and the pool's thread is free for others.
+//! Masks and pending signals belong to threads, and a worker serves other fibers meanwhile. So a
+//! pool thread waits with the fiber's mask. It handles a process signal that all other threads
+//! block, and the fiber's call fails with EINTR. The wait is split into slices. Between them the
+//! pool thread is free, and the fiber checks for cancellation and for signals to its worker.
 
 use super::wait::refuse_if_interrupted;
 use crate::errno::{Errno, Result};
@@ -32,7 +32,6 @@ impl Mask {
         (!set.is_null()).then(|| Self(unsafe { set.cast::<u64>().read() }))
     }
 
-    /// The calling thread's.
     pub(crate) fn current() -> Self {
         let mut now = 0u64;
         let (how, at) = (libc::SIG_BLOCK.into(), &raw mut now as c_long);
@@ -42,26 +41,24 @@ impl Mask {
         Self(now)
     }
 
-    /// The mask, unless the thread has it anyhow, so that it makes no difference.
     pub(crate) fn unless_current(self) -> Option<Self> {
         (self != Self::current()).then_some(self)
     }
 }
 
-/// Calls `look` with how long it may wait: first not at all, then in slices, until it answers other than 0 or the time is up.
+/// Calls `attempt` with zero timeouts and time slices until it returns nonzero or `timeout` ends.
 ///
 /// # Errors
-/// Those of `look`; `ECANCELED` or `ETIMEDOUT` if the fiber was interrupted.
+/// Those of `attempt`; `ECANCELED` or `ETIMEDOUT` if the fiber was interrupted.
 fn in_slices(
     current: Current<'_>,
     timeout: Option<Duration>,
     mut look: impl FnMut(timespec) -> Result<usize> + Send,
 ) -> Result<usize> {
     current.spend_budget();
-    // A timeout beyond the end of the clock never comes.
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     loop {
-        // Here, where a signal to this very thread is.
+        // On the worker first, for signals that are directed at its thread.
         let answer = look(timespec { tv_sec: 0, tv_nsec: 0 });
         if answer != Ok(0) {
             return answer;
@@ -80,7 +77,6 @@ fn in_slices(
     }
 }
 
-/// `ppoll` with a mask.
 pub(crate) fn poll(
     current: Current<'_>,
     entries: &mut [libc::pollfd],
@@ -95,7 +91,7 @@ pub(crate) fn poll(
     })
 }
 
-/// `epoll_pwait` with a mask. The wait is one for the epoll descriptor itself: `epoll_pwait` without time would not let a signal in.
+/// Polls the epoll descriptor itself, because `epoll_pwait` with a zero timeout delivers no signal.
 pub(crate) fn wait_events(
     current: Current<'_>,
     epoll: RawFd,
@@ -105,10 +101,9 @@ pub(crate) fn wait_events(
 ) -> Result<usize> {
     let capacity = events.len().min(c_int::MAX as usize) as c_int;
     current.spend_budget();
-    // A timeout beyond the end of the clock never comes.
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     loop {
-        // SAFETY: room for so many events.
+        // SAFETY: the slice has space for `capacity` events.
         let ready = unsafe { kernel::events_now(epoll, events.as_mut_ptr().cast(), capacity) };
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         if ready != Ok(0) || left == Some(Duration::ZERO) {
@@ -123,7 +118,7 @@ pub(crate) fn wait_events(
     }
 }
 
-/// `sigtimedwait`: takes one of the signals in `set`, which are to be blocked.
+/// `sigtimedwait`. The signals in `set` must be blocked.
 ///
 /// # Errors
 /// `EAGAIN` if none came in time; `ECANCELED` or `ETIMEDOUT` if the fiber was interrupted.
@@ -141,11 +136,11 @@ pub(crate) fn take_signal(
         let room = &room;
         let (set, info, time) =
             (&raw const set as c_long, room.0.as_ptr() as c_long, &raw const time as c_long);
-        // SAFETY: a set of that size, room for the answer, and a live time.
+        // SAFETY: the set, the `siginfo_t` and the time are live.
         match unsafe {
             kernel::call(libc::SYS_rt_sigtimedwait, [set, info, time, SIGNAL_SET_BYTES, 0, 0])
         } {
-            // None yet, or another signal, whose handler has run on a thread that is not the fiber's.
+            // EINTR: the handler of another signal ran on a thread that is not the fiber's.
             Err(Errno::AGAIN | Errno::INTR) => Ok(0),
             answer => answer,
         }

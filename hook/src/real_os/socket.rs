@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 /// Linux's `UIO_MAXIOV`.
 const VECTORS_MAX: usize = 1024;
 
-/// What nearly every receive is, in few instructions: without flags and without asking for the sender.
+/// The fast path: no flags and no sender address.
 #[inline(always)]
 fn receive_plainly(fd: RawFd, start: *mut c_void, size: usize) -> Option<Result<usize>> {
     let (kind, slot) = kind::pollable(fd)?;
-    // SAFETY: the kernel judges the caller's buffer.
+    // SAFETY: the kernel validates the caller's buffer.
     let attempt = move || unsafe { kernel::recv(fd, start, size, libc::MSG_DONTWAIT) };
     match kind {
         _ if size == 0 => None,
@@ -60,7 +60,7 @@ fn receive_otherwise(
     }
     let (start, size) = (buffer.start(), buffer.len());
     let attempt = |offset: usize, flags| {
-        // SAFETY: `start..start+size` is the caller's buffer and `offset` at most `size`; the address is the caller's, too.
+        // SAFETY: buffer and address are the caller's, and `offset` is at most `size`.
         unsafe {
             kernel::recvfrom(
                 fd,
@@ -118,20 +118,19 @@ pub(super) fn receive_messages(
                 1
             })
         } else {
-            // The time is looked at after each message. Without a limit to it the kernel gives as many as there are.
+            // The timeout is checked after each message, so receive one at a time if there is one.
             let room = if limit.is_some() { 1 } else { rest.len() };
             receive_with(fd, room, flags, |_, flags| {
-                // The try would take an error that comes behind the messages, which is for the next call.
+                // The attempt would consume an error that the next call must report.
                 if received > 0 && has_error(fd) {
                     return Err(Errno(libc::EIO));
                 }
-                // SAFETY: so many of the caller's messages.
+                // SAFETY: the count is at most the length of `rest`.
                 unsafe { kernel::recvmmsg(fd, rest.as_mut_ptr(), room as _, flags) }
             })
         };
         match answer {
             Ok(count) => received += count,
-            // The time was up, or nobody wanted to wait for more.
             Err(_) if received > 0 => return Ok(received),
             Err(errno) => return Err(errno),
         }
@@ -142,7 +141,7 @@ pub(super) fn receive_messages(
     }
 }
 
-/// The receiving calls: `attempt(offset, flags)` receives into what is behind `offset`.
+/// Runs a receive. `attempt(offset, flags)` fills the buffer from `offset`.
 fn receive_with(
     fd: RawFd,
     size: usize,
@@ -156,7 +155,7 @@ fn receive_with(
     if (flags & libc::MSG_DONTWAIT) != 0 {
         return attempt(0, flags);
     }
-    // Neither the error queue nor urgent data makes anybody wait.
+    // Reads of the error queue and of urgent data never wait.
     if (flags & (libc::MSG_ERRQUEUE | libc::MSG_OOB)) != 0 {
         return attempt(0, flags);
     }
@@ -166,27 +165,27 @@ fn receive_with(
     let collects = (flags & libc::MSG_WAITALL) != 0 && is_stream(fd) && (!peek || is_tcp(fd));
     if !collects {
         let answer = retry_receive(fd, kind, slot, || attempt(0, try_flags));
-        // Linux's TCP waits also for the chance to receive nothing, but when the time for that is up answers 0.
+        // An empty TCP receive waits too, but returns 0 on a timeout.
         if size == 0 && answer == Err(Errno::AGAIN) && is_tcp(fd) && !is_nonblocking(fd)? {
             return Ok(0);
         }
         return answer;
     }
-    // The kernel drops MSG_WAITALL when told not to wait, so the pieces are collected here.
+    // MSG_DONTWAIT overrides MSG_WAITALL, so collect the pieces here.
     let mut waiting = Waiting::new(fd, slot, Direction::Read);
     let mut received = 0;
     loop {
         let seen_edges = slot.edges(Direction::Read);
         let before = received;
         if received > 0 && has_error(fd) {
-            // Receiving would take the error, and the count leaves no room to tell it: the next call does.
+            // An attempt would consume the error, which the next call must report.
             return Ok(received);
         }
         match attempt(if peek { 0 } else { received }, try_flags) {
             Ok(0) => return Ok(received),
             Ok(count) => received = if peek { count } else { received + count },
             Err(Errno::AGAIN) => {}
-            // The error comes again with the next call; what was received must not be lost.
+            // Return the data. The next call reports the error.
             Err(_) if received > 0 => return Ok(received),
             Err(errno) => return Err(errno),
         }
@@ -194,10 +193,10 @@ fn receive_with(
             return Ok(received);
         }
         if received > before {
-            // The end of the stream may have come with the same edge: only "nothing more" proves that there is one to wait for.
+            // The same edge may include the end of the stream, so wait only after EAGAIN.
             continue;
         }
-        // A peek cannot run into the end: it would see the same bytes before it again and again.
+        // A peek never reaches the end of the stream: it returns the same bytes again.
         if peek && is_ended(fd) {
             return Ok(received);
         }
@@ -209,7 +208,7 @@ fn receive_with(
     }
 }
 
-/// [`retry`] for a receive that is content with what there is, on any kind of socket.
+/// [`retry`] for a receive without MSG_WAITALL.
 #[inline]
 pub(super) fn retry_receive(
     fd: RawFd,
@@ -219,7 +218,7 @@ pub(super) fn retry_receive(
 ) -> Result<usize> {
     match kind {
         Kind::LowWater => retry_above_low_water(fd, slot, attempt),
-        // The kernel tells the end only to those that wait, and that it may come while somebody does.
+        // The kernel reports a shutdown only to blocking calls. It may happen during the wait.
         Kind::Datagram | Kind::EndedDatagram => {
             retry(fd, slot, Direction::Read, || match attempt() {
                 Err(Errno::AGAIN)
@@ -234,7 +233,7 @@ pub(super) fn retry_receive(
     }
 }
 
-/// An attempt takes less than the mark, too, so it must not be made before polling finds that much, or the time is up.
+/// MSG_DONTWAIT ignores the low-water mark, so try only when the socket polls ready or times out.
 #[cold]
 fn retry_above_low_water(
     fd: RawFd,
@@ -249,13 +248,13 @@ fn retry_above_low_water(
 
 #[inline(always)]
 pub(super) fn send(fd: RawFd, buffer: Buffer, flags: c_int, to: Option<&[u8]>) -> Result<usize> {
-    // What nearly every send is, in few instructions: to whom the socket is connected, and all of it fits.
+    // The fast path: a connected socket with space for all bytes.
     let mut sent = 0;
     if to.is_none()
         && (flags & !libc::MSG_NOSIGNAL) == 0
         && let Some((Kind::Tcp | Kind::Socket, _)) = kind::pollable(fd)
     {
-        // SAFETY: the kernel judges the caller's buffer.
+        // SAFETY: the kernel validates the caller's buffer.
         match unsafe { kernel::send(fd, buffer.start(), buffer.len(), flags | libc::MSG_DONTWAIT) }
         {
             Ok(count) if count < buffer.len() => sent = count,
@@ -266,7 +265,7 @@ pub(super) fn send(fd: RawFd, buffer: Buffer, flags: c_int, to: Option<&[u8]>) -
     send_on(fd, buffer, flags, to, sent)
 }
 
-/// Sends what is behind the first `sent` bytes. Says how many bytes that makes in all.
+/// Sends the rest after `sent` bytes. Returns the total.
 #[inline(never)]
 fn send_on(
     fd: RawFd,
@@ -277,7 +276,7 @@ fn send_on(
 ) -> Result<usize> {
     send_with(fd, 1, buffer.len(), sent, flags, |offset, flags| {
         let rest = buffer.skip(offset);
-        // SAFETY: the kernel judges the caller's buffer and address.
+        // SAFETY: the kernel validates the caller's buffer and address.
         unsafe {
             match to {
                 None => kernel::send(fd, rest.start(), rest.len(), flags),
@@ -312,8 +311,8 @@ pub(super) fn send_message(fd: RawFd, message: &libc::msghdr, flags: c_int) -> R
     })
 }
 
-/// The sending calls: `attempt(offset, flags)` sends what is behind `offset` in `pieces` pieces of memory. A blocking send on a stream
-/// sends everything. The first `sent` bytes have been.
+/// Runs a send of `size` bytes in `pieces` vectors, from offset `sent`. `attempt(offset, flags)`
+/// sends from `offset`. A blocking send on a stream sends all bytes.
 fn send_with(
     fd: RawFd,
     pieces: usize,
@@ -326,7 +325,7 @@ fn send_with(
     if (flags & libc::MSG_DONTWAIT) != 0 {
         return attempt(0, flags);
     }
-    // With other flags a count may be short for reasons of theirs.
+    // Other flags can cause short counts.
     let is_plain = (flags & !(libc::MSG_NOSIGNAL | libc::MSG_MORE)) == 0;
     let kind = if is_plain { kind } else { Kind::Socket };
     send_on_socket(fd, kind, slot, pieces, size, sent, |sent, try_flags| {
@@ -334,7 +333,7 @@ fn send_with(
     })
 }
 
-/// Calls `attempt(offset, flags)` until `size` bytes in `pieces` pieces are sent, of which the first `sent` have been, on a socket.
+/// As [`send_with`], for a socket of known kind.
 pub(super) fn send_on_socket(
     fd: RawFd,
     kind: Kind,
@@ -347,14 +346,14 @@ pub(super) fn send_on_socket(
     if matches!(kind, Kind::Datagram | Kind::EndedDatagram) {
         return send_datagram(fd, slot, attempt);
     }
-    // An attempt that does not offer all the rest sends less without the buffer being full.
+    // If an attempt cannot offer all vectors, a short count does not prove a full buffer.
     let kind = if pieces > VectorWindow::PIECES { Kind::Socket } else { kind };
     send_all(fd, kind, slot, size, sent, |sent| {
         if sent == 0 {
             return attempt(0, libc::MSG_DONTWAIT);
         }
-        // For the kernel this is another call, which tells errors and raises SIGPIPE; for the user it is still the one that has sent
-        // something, and does neither. The error stays for the next call, as a reset would otherwise look like an orderly end.
+        // A send that has made progress reports no error and raises no SIGPIPE. The error must stay
+        // pending for the next call, or a reset would look like an orderly close.
         if has_error(fd) {
             return Err(Errno(libc::EPIPE));
         }
@@ -362,8 +361,8 @@ pub(super) fn send_on_socket(
     })
 }
 
-/// A datagram goes as a whole. That its socket has room does not say that the receiver's queue has, which a Unix socket waits for, too; of
-/// that the kernel reports no event unless the two are connected, so it is tried again and again.
+/// A writable Unix datagram socket may still wait for the receiver's queue. The kernel reports no
+/// event for that unless the two are connected, so retry with backoff.
 fn send_datagram(
     fd: RawFd,
     slot: &Slot,
@@ -381,7 +380,7 @@ fn send_datagram(
             let deadline = *deadline.get_or_insert_with(|| {
                 timeout(fd, Direction::Write).map(|timeout| Instant::now() + timeout)
             });
-            // In a fiber, as all that calls this.
+            // Every caller runs in a fiber.
             let paused = with_current(|current| {
                 current.map_or(Err(Errno::AGAIN), |current| backoff.make(current, deadline))
             });
@@ -393,7 +392,7 @@ fn send_datagram(
     answer.and_then(|answer| answer)
 }
 
-/// Calls `attempt(offset)` until `size` bytes are sent, of which the first `sent` have been.
+/// Calls `attempt(offset)`, from offset `sent`, until `size` bytes are sent.
 pub(super) fn send_all(
     fd: RawFd,
     kind: Kind,
@@ -411,13 +410,13 @@ pub(super) fn send_all(
                 if sent >= size {
                     return Ok(sent);
                 }
-                // TCP takes a part only when its buffer is full, and has promised an edge by then. Others are asked.
+                // A short TCP send means a full buffer, so an edge follows. Other kinds retry.
                 if !kind::short_count_is_conclusive(kind) {
                     continue;
                 }
             }
             Err(Errno::AGAIN) => {}
-            // As the kernel does: the count now, the error with the next call.
+            // Like the kernel, return the count and leave the error to the next call.
             Err(_) if sent > 0 => return Ok(sent),
             Err(errno) => return Err(errno),
         }
@@ -447,21 +446,21 @@ fn socket_option(fd: RawFd, option: c_int) -> Option<c_int> {
     (result == 0).then_some(value)
 }
 
-/// The sum of lengths, of which the kernel refuses the impossible.
+/// Saturates, because the kernel rejects oversized totals.
 pub(super) fn total(lengths: impl Iterator<Item = usize>) -> usize {
     lengths.fold(0, usize::saturating_add)
 }
 
 fn vectors(message: &libc::msghdr) -> impl Iterator<Item = &libc::iovec> {
-    // With more of them the kernel refuses the call.
+    // The kernel rejects any other message.
     let is_possible = !message.msg_iov.is_null() && message.msg_iovlen <= VECTORS_MAX;
     let count = if is_possible { message.msg_iovlen } else { 0 };
-    // SAFETY: by the contract of the C calls, `msg_iov` points to `msg_iovlen` vectors; none if null.
+    // SAFETY: by the contract of the C calls, `msg_iov` points to `msg_iovlen` vectors; none if
+    // null.
     (0..count).map(|index| unsafe { &*message.msg_iov.add(index) })
 }
 
-/// What is left of a scattered buffer after some bytes, without touching the caller's vectors and without allocating: at most
-/// the next few pieces.
+/// The next few vectors after an offset. Neither allocates nor changes the caller's vectors.
 pub(super) struct VectorWindow([libc::iovec; Self::PIECES]);
 
 impl VectorWindow {

@@ -10,7 +10,7 @@ use squall_iomanager::descriptor::{Direction, Slot};
 use std::os::fd::RawFd;
 use std::time::Duration;
 
-/// All that the kernel knows.
+/// All valid flags.
 const FLAGS: c_uint =
     libc::SPLICE_F_MOVE | libc::SPLICE_F_NONBLOCK | libc::SPLICE_F_MORE | libc::SPLICE_F_GIFT;
 
@@ -24,7 +24,7 @@ struct End {
 }
 
 impl End {
-    /// `None` for what never makes anybody wait.
+    /// Returns `None` if the descriptor is not pollable.
     fn new(fd: RawFd, direction: Direction) -> Option<Self> {
         let (kind, slot) = kind::pollable(fd)?;
         let waiting = Waiting::new(fd, slot, direction);
@@ -42,8 +42,7 @@ impl End {
     }
 }
 
-/// Calls `transfer` with `SPLICE_F_NONBLOCK` until it need not wait, waiting in between for the ends that do. Sockets do not know that
-/// flag, so they are looked at before.
+/// Retries `transfer` with `SPLICE_F_NONBLOCK`. Sockets ignore that flag, so they are polled first.
 pub(crate) fn transfer(
     current: Current<'_>,
     input: Option<RawFd>,
@@ -56,7 +55,7 @@ pub(crate) fn transfer(
         input.and_then(|fd| End::new(fd, Direction::Read)),
         output.and_then(|fd| End::new(fd, Direction::Write)),
     ];
-    // With flags that there are not it is refused, whatever its ends say.
+    // The kernel rejects unknown flags immediately.
     if (flags & libc::SPLICE_F_NONBLOCK) != 0 || (flags & !FLAGS) != 0 {
         return transfer(flags);
     }
@@ -66,7 +65,7 @@ pub(crate) fn transfer(
         }
     }
     if !ends.iter().flatten().any(|end| end.is_socket) {
-        // The kernel says at once what is wrong with the arguments, before there is anything to wait for.
+        // Try before waiting, so that invalid arguments fail immediately.
         match transfer(flags | libc::SPLICE_F_NONBLOCK) {
             Err(Errno::AGAIN) => {}
             answer => return answer,
@@ -79,14 +78,14 @@ pub(crate) fn transfer(
             waited |= end.wait()?;
         }
         if waited {
-            // While it waited for one end, the other may have changed.
+            // One end may have changed during the wait for the other.
             continue;
         }
         match transfer(flags | libc::SPLICE_F_NONBLOCK) {
             Err(Errno::AGAIN) => {}
             answer => return answer,
         }
-        // Both ends say that they are ready, and still it would wait: for more room than a pipe has just now. Nothing tells when.
+        // Both ends are ready, but the pipe has too little space. No event reports more.
         backoff.make(current, None)?;
     }
 }

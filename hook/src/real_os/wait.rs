@@ -1,8 +1,8 @@
-//! The loop that all calls share: try, and if that would block, ask the kernel whether and how long the user wants to wait.
+//! The retry loop of all calls. After EAGAIN it waits as O_NONBLOCK and the timeouts specify.
 //!
-//! The usual answer, "for ever", is remembered for the descriptor until anything in the process changes O_NONBLOCK or a timeout of it.
-//! Duplicates share these settings, so a change through a descriptor that has some is a change of others that nobody can name: then
-//! all descriptors are asked about again, which costs two system calls each, once.
+//! The usual setting, blocking without a timeout, is cached per descriptor until the process
+//! changes it. Duplicates share settings, and the table does not link them. So a change through a
+//! shared descriptor invalidates every cache, which costs two system calls per descriptor.
 
 use super::kind::{self, Kind};
 use super::nonblock;
@@ -14,7 +14,6 @@ use squall_iomanager::descriptor::{self, Direction, Slot};
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
-/// Tries until the answer is not `EAGAIN`, waiting in between as the descriptor's settings say.
 #[inline]
 pub(crate) fn retry<T>(
     fd: RawFd,
@@ -32,8 +31,8 @@ pub(crate) fn retry<T>(
     }
 }
 
-/// [`retry`] for a read of up to `size` bytes, not 0, whose short counts are conclusive: waits at once where the last one has left nothing,
-/// and notes it for the next.
+/// [`retry`] for a nonempty read whose short counts are conclusive. Skips the attempt if the
+/// previous read drained the socket.
 #[inline]
 pub(crate) fn retry_stream(
     fd: RawFd,
@@ -44,7 +43,7 @@ pub(crate) fn retry_stream(
     let mut waiting = Waiting::new(fd, slot, Direction::Read);
     loop {
         let seen_edges = slot.edges(Direction::Read);
-        // Whoever does not want to wait is owed a try: something may have come that the reactor has not reported yet.
+        // A non-blocking call must try: the reactor may not have reported new data yet.
         if slot.is_drained(seen_edges) && waiting.may_wait(slot) {
             waiting.wait(slot, seen_edges)?;
             continue;
@@ -52,7 +51,7 @@ pub(crate) fn retry_stream(
         match attempt() {
             Err(Errno::AGAIN) => waiting.wait(slot, seen_edges)?,
             Ok(count) => {
-                // None at all is the end, which is reported again and again.
+                // 0 is the end of the stream, which every later read must report too.
                 if 0 < count && count < size {
                     slot.note_drained(seen_edges);
                 }
@@ -68,7 +67,7 @@ pub(crate) struct Waiting {
     fd: RawFd,
     direction: Direction,
     deadline: Option<Option<Instant>>,
-    /// Which of the number's successive owners the call is about.
+    /// Detects reuse of the descriptor's number.
     generation: u32,
 }
 
@@ -77,13 +76,13 @@ impl Waiting {
         Self { fd, direction, deadline: None, generation: slot.generation() }
     }
 
-    /// Until when the user wants to wait.
+    /// Returns the deadline that the descriptor's settings give.
     ///
     /// # Errors
-    /// `EAGAIN` if not at all.
+    /// `EAGAIN` if it is non-blocking.
     fn ask(&self, slot: &Slot) -> Result<Option<Instant>> {
-        // Read before asking: a change in between leaves an old epoch behind, and the next wait asks again. Both counters only
-        // grow, so their sum stands still only if both do.
+        // Read the epoch first, so that a concurrent change invalidates the cache. Both counters
+        // only grow, so their sum changes whenever one does.
         let epoch = SETTINGS_EPOCH.load(Ordering::Acquire).wrapping_add(slot.settings());
         if slot.unconditional_since(self.direction) == epoch {
             return Ok(None);
@@ -98,7 +97,6 @@ impl Waiting {
         Ok(timeout.map(|timeout| Instant::now() + timeout))
     }
 
-    /// Whether the user wants to wait at all.
     #[inline(never)]
     pub(crate) fn may_wait(&mut self, slot: &Slot) -> bool {
         if self.deadline.is_none() {
@@ -110,19 +108,19 @@ impl Waiting {
     /// Waits for an edge after `seen_edges`.
     ///
     /// # Errors
-    /// `EAGAIN` if the user does not want to wait, or the time is up; `EBADF` if the descriptor was closed meanwhile; `ECANCELED`
-    /// or `ETIMEDOUT` if the fiber was interrupted.
+    /// `EAGAIN` if non-blocking or timed out, `EBADF` if closed, `ECANCELED` or `ETIMEDOUT` if
+    /// interrupted.
     #[inline(never)]
     pub(crate) fn wait(&mut self, slot: &Slot, seen_edges: u32) -> Result<()> {
         let deadline = match self.deadline {
-            // A pipe's wait looks at O_NONBLOCK each time around, any other at its beginning.
+            // The kernel checks a pipe's O_NONBLOCK before every wait, and others once per call.
             Some(deadline) if !matches!(kind::of(slot), Some(Kind::NoWait | Kind::PollFirst)) => {
                 deadline
             }
             _ => *self.deadline.insert(self.ask(slot)?),
         };
         match slot.wait(self.direction, seen_edges, deadline) {
-            // Between the wake-up and now the number may have gone to something else, whose data is not for this caller.
+            // The number may have been reused since the wake-up.
             Ok(Wake::Ready) if slot.generation() == self.generation => Ok(()),
             Ok(Wake::Ready) => Err(Errno::BADF),
             Ok(Wake::TimedOut) => Err(Errno::AGAIN),
@@ -134,7 +132,7 @@ impl Waiting {
     }
 }
 
-/// The pauses between the tries of a call for which nothing tells when it need not wait any more. They grow.
+/// Exponential backoff for calls that have no readiness event.
 pub(crate) struct Backoff {
     next: Duration,
     longest: Duration,
@@ -162,7 +160,7 @@ impl Backoff {
     }
 }
 
-/// For calls on the blocking pool: once begun they cannot be interrupted, so an interrupted fiber does not begin them.
+/// A call on the blocking pool cannot be interrupted, so an interrupted fiber must not start one.
 ///
 /// # Errors
 /// `ECANCELED`, `ETIMEDOUT`.
@@ -173,10 +171,10 @@ pub(crate) fn refuse_if_interrupted(current: Current<'_>) -> Result<()> {
     }
 }
 
-/// Counts the changes of settings that decide how a call waits, where they may concern any descriptor.
+/// Counts the changes of O_NONBLOCK or a timeout that may affect any descriptor.
 static SETTINGS_EPOCH: AtomicU32 = AtomicU32::new(1);
 
-/// To be called after O_NONBLOCK or a timeout of some descriptor was changed.
+/// Call after O_NONBLOCK or a timeout has changed.
 pub(crate) fn settings_changed(fd: RawFd) {
     match descriptor::known_slot(fd) {
         Some(slot) if !slot.is_shared() && !super::UNKNOWN_DUPLICATES.load(Ordering::Relaxed) => {
@@ -188,7 +186,6 @@ pub(crate) fn settings_changed(fd: RawFd) {
     }
 }
 
-/// Whether the user has set O_NONBLOCK, by whatever way.
 pub(crate) fn is_nonblocking(fd: RawFd) -> Result<bool> {
     Ok((nonblock::flags(fd)? & libc::O_NONBLOCK) != 0)
 }

@@ -1,5 +1,5 @@
-//! Other names that glibc exports for hooked calls: those with underscores, which older code uses, and those that C code compiled
-//! with `_FORTIFY_SOURCE` calls, which also pass the size of the buffer behind the pointer.
+//! glibc's other names for hooked calls: old ones with underscores, those for large files, and the
+//! `_FORTIFY_SOURCE` variants, which also pass the size of the buffer.
 
 use super::{descriptors, files, multiplex, signals, sockets, threads, time};
 use core::ffi::{c_int, c_ulong, c_void};
@@ -13,7 +13,7 @@ macro_rules! aliases {
         $(
             #[unsafe(no_mangle)]
             pub(super) unsafe extern "C" fn $alias($($argument: $type),*) -> $result {
-                // SAFETY: another name of the same function, with the caller's own arguments.
+                // SAFETY: the caller's own arguments.
                 unsafe { $module::$name($($argument),*) }
             }
         )*
@@ -37,7 +37,7 @@ aliases! {
     __waitpid = threads::waitpid(pid: pid_t, status: *mut c_int, options: c_int) -> pid_t;
 }
 
-/// What glibc does when a call would write beyond the buffer: says so and aborts.
+/// Aborts on a buffer overflow, as glibc does.
 pub(super) fn check_fits(wanted: usize, room: usize) {
     unsafe extern "C" {
         fn __chk_fail() -> !;

@@ -1,4 +1,4 @@
-//! The life of descriptors: closing, duplicating, and their settings.
+//! Closing, duplicating and configuring descriptors.
 
 use crate::errno::{Errno, return_int};
 use crate::os::in_fiber_or;
@@ -18,7 +18,7 @@ pub(super) unsafe extern "C" fn close(fd: c_int) -> c_int {
     ),)
 }
 
-/// What stdio is about to close, without a call that a hook would see.
+/// stdio closes a stream's descriptor without passing a hook.
 pub(super) fn forget_stream(stream: *mut FILE) {
     // SAFETY: the caller passes a stream, or null.
     let fd = if stream.is_null() { -1 } else { unsafe { libc::fileno(stream) } };
@@ -45,7 +45,6 @@ pub(super) unsafe extern "C" fn freopen(
     unsafe { real::freopen(path, mode, stream) }
 }
 
-/// As `freopen`; what programs compiled for large files call.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn freopen64(
     path: *const c_char,
@@ -65,7 +64,7 @@ pub(super) unsafe extern "C" fn close_range(first: c_uint, last: c_uint, flags: 
             if first <= last && (flags & libc::CLOSE_RANGE_CLOEXEC as c_int) == 0 {
                 forget_range(first, last);
             }
-            // By its number, since not every glibc has the function.
+            // A raw system call, because older glibc lacks the function.
             // SAFETY: no memory is involved.
             unsafe {
                 real::syscall(
@@ -94,7 +93,7 @@ pub(super) unsafe extern "C" fn closefrom(first: c_int) {
     }
 }
 
-/// `dup2` and `dup3` close what the target was, so whoever waits for it must learn of it first; but not if the call will fail.
+/// `dup2` and `dup3` close the target, so wake its waiters first, unless the call will fail.
 fn forget_target(fd: c_int, target: c_int) {
     // SAFETY: F_GETFD takes no argument.
     if fd != target && unsafe { real::fcntl(fd, libc::F_GETFD, 0) } >= 0 {
@@ -159,7 +158,7 @@ pub(super) unsafe extern "C" fn pipe(pair: *mut c_int) -> c_int {
     unsafe { pipe2(pair, 0) }
 }
 
-/// Variadic in C: the third argument, if any, travels in the same register as this one's.
+/// Variadic in C. The optional argument is passed in the same register as a fixed one.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: c_ulong) -> c_int {
     in_fiber_or!(|current, os| return_int(os.control(current, fd, command, argument)), || {
@@ -167,7 +166,6 @@ pub(super) unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: c_ulo
     })
 }
 
-/// As `fcntl`; what programs compiled for large files call.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn fcntl64(fd: c_int, command: c_int, argument: c_ulong) -> c_int {
     // SAFETY: the same function on 64-bit Linux.

@@ -1,4 +1,4 @@
-//! Files on disks: opening, reading and writing at an offset, locking, moving data inside the kernel.
+//! Opening and locking files, I/O at an offset, and the `splice` family.
 
 use super::aliases::check_fits;
 use crate::errno::{Errno, Result, answer_size, check, check_int, return_int};
@@ -10,8 +10,6 @@ use core::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use libc::{iovec, mode_t, off_t, size_t, ssize_t};
 use squall_fiber::Current;
 
-/// A path as C passes it.
-///
 /// # Safety
 /// `path` is null or a C string.
 unsafe fn path<'a>(path: *const c_char) -> Result<&'a CStr> {
@@ -19,7 +17,7 @@ unsafe fn path<'a>(path: *const c_char) -> Result<&'a CStr> {
     if path.is_null() { Err(Errno(libc::EFAULT)) } else { Ok(unsafe { CStr::from_ptr(path) }) }
 }
 
-/// Variadic in C: the mode, if any, travels in the same register as this one's.
+/// Variadic in C. The optional mode is passed in the same register as a fixed one.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn open(name: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     in_fiber_or!(
@@ -69,7 +67,6 @@ unsafe fn open_in_fiber(
     })
 }
 
-/// A descriptor has been opened, or not.
 fn opened(fd: c_int) -> c_int {
     if fd >= 0 {
         forget(fd);
@@ -79,7 +76,7 @@ fn opened(fd: c_int) -> c_int {
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn creat(name: *const c_char, mode: mode_t) -> c_int {
-    // SAFETY: what the manual page says creat is.
+    // SAFETY: the definition of `creat` in its manual page.
     unsafe { open(name, libc::O_CREAT | libc::O_WRONLY | libc::O_TRUNC, mode) }
 }
 
@@ -88,7 +85,7 @@ pub(super) unsafe extern "C" fn creat(name: *const c_char, mode: mode_t) -> c_in
 unsafe fn read_at(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t) -> ssize_t {
     in_fiber_or!(
         |current, os| {
-            // SAFETY: the caller passes so many vectors, and a BufferMut has the layout of one. They are only read.
+            // SAFETY: `BufferMut` has the layout of the caller's vectors, which are only read.
             let buffers = unsafe {
                 core::slice::from_raw_parts_mut(
                     vectors.cast_mut().cast::<BufferMut>(),
@@ -119,7 +116,7 @@ unsafe fn write_at(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t
             answer_size(match (os.world(), u64::try_from(offset)) {
                 (_, Err(_)) => Err(Errno::INVAL),
                 (Some(world), Ok(offset)) => {
-                    // SAFETY: the caller passes so many vectors, and a Buffer has the layout of one.
+                    // SAFETY: `Buffer` has the layout of the caller's vectors.
                     let buffers = unsafe {
                         core::slice::from_raw_parts(vectors.cast::<Buffer>(), count as usize)
                     };
@@ -137,7 +134,6 @@ unsafe fn write_at(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t
     )
 }
 
-/// Whether the kernel would look at the vectors at all.
 fn are_vectors(vectors: *const iovec, count: c_int) -> bool {
     !vectors.is_null() && (1..=super::files::VECTORS_MAX).contains(&count)
 }
@@ -180,10 +176,10 @@ pub(super) unsafe extern "C" fn preadv(
     offset: off_t,
 ) -> ssize_t {
     if !are_vectors(vectors, count) {
-        // SAFETY: the kernel judges the caller's own arguments.
+        // SAFETY: the kernel validates the caller's arguments.
         return unsafe { real::preadv(fd, vectors, count, offset) };
     }
-    // SAFETY: the caller passes so many vectors.
+    // SAFETY: the caller passes `count` vectors.
     unsafe { read_at(fd, vectors, count, offset) }
 }
 
@@ -195,15 +191,14 @@ pub(super) unsafe extern "C" fn pwritev(
     offset: off_t,
 ) -> ssize_t {
     if !are_vectors(vectors, count) {
-        // SAFETY: the kernel judges the caller's own arguments.
+        // SAFETY: the kernel validates the caller's arguments.
         return unsafe { real::pwritev(fd, vectors, count, offset) };
     }
-    // SAFETY: the caller passes so many vectors.
+    // SAFETY: the caller passes `count` vectors.
     unsafe { write_at(fd, vectors, count, offset) }
 }
 
-/// Without flags it is `preadv`, or `readv` where the file stands. With flags the kernel is asked directly: most of them are about not
-/// waiting.
+/// A call with flags goes straight to the kernel: most flags are about not waiting.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn preadv2(
     fd: c_int,
@@ -225,7 +220,7 @@ pub(super) unsafe extern "C" fn preadv2(
     }
 }
 
-/// As `preadv2`; with flags that sync, on the blocking pool.
+/// As `preadv2`, but RWF_SYNC and RWF_DSYNC use the blocking pool.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn pwritev2(
     fd: c_int,
@@ -346,7 +341,7 @@ pub(super) unsafe extern "C" fn tee(
     )
 }
 
-/// Which way it moves data is up to the end of the pipe that it is given.
+/// The pipe's access mode decides the direction.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn vmsplice(
     fd: c_int,
@@ -404,7 +399,7 @@ large_file_names! {
     lockf64 = disk::lockf(fd: c_int, command: c_int, length: off_t) -> c_int;
 }
 
-/// What C code compiled with `_FORTIFY_SOURCE` calls where it passes no mode. glibc's own aborts if there should be one.
+/// The `_FORTIFY_SOURCE` variant without a mode. Aborts if the flags need one, as glibc does.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn __open_2(name: *const c_char, flags: c_int) -> c_int {
     check_fits(usize::from(needs_mode(flags)), 0);

@@ -1,4 +1,4 @@
-//! Reading, writing, polling and syncing anything that has a descriptor.
+//! Reading, writing, polling and syncing any descriptor.
 
 use super::time;
 use crate::errno::{Errno, answer_size, return_int};
@@ -34,11 +34,10 @@ pub(super) unsafe extern "C" fn write(fd: c_int, buffer: *const c_void, length: 
 pub(super) unsafe extern "C" fn readv(fd: c_int, vectors: *const iovec, count: c_int) -> ssize_t {
     hot_hook!(readv(fd: c_int, vectors: *const iovec, count: c_int) -> ssize_t, |current, os| {
         if vectors.is_null() || !(1..=VECTORS_MAX).contains(&count) {
-            // SAFETY: the kernel judges the caller's own arguments.
+            // SAFETY: the kernel validates the caller's arguments.
             return unsafe { real::readv(fd, vectors, count) };
         }
-        // SAFETY: the caller passes `count` vectors, and a BufferMut has the layout of an iovec. The vectors themselves
-        // are only read.
+        // SAFETY: `BufferMut` has the layout of the caller's `count` vectors, which are only read.
         let buffers = unsafe {
             core::slice::from_raw_parts_mut(vectors.cast_mut().cast::<BufferMut>(), count as usize)
         };
@@ -50,7 +49,7 @@ pub(super) unsafe extern "C" fn readv(fd: c_int, vectors: *const iovec, count: c
 pub(super) unsafe extern "C" fn writev(fd: c_int, vectors: *const iovec, count: c_int) -> ssize_t {
     hot_hook!(writev(fd: c_int, vectors: *const iovec, count: c_int) -> ssize_t, |current, os| {
         if vectors.is_null() || !(1..=VECTORS_MAX).contains(&count) {
-            // SAFETY: the kernel judges the caller's own arguments.
+            // SAFETY: the kernel validates the caller's arguments.
             return unsafe { real::writev(fd, vectors, count) };
         }
         // SAFETY: the caller passes `count` vectors, and a Buffer has the layout of an iovec.
@@ -72,7 +71,7 @@ unsafe fn poll_in_fiber(
     let entries = match (entries.is_null(), count) {
         (_, 0) => &mut [],
         (true, _) => return return_int(Err(Errno(libc::EFAULT))),
-        // More than memory can hold is more than any limit on descriptors.
+        // Too large for a slice, and above any RLIMIT_NOFILE.
         (false, count) if count > (isize::MAX as nfds_t) / size_of::<pollfd>() as nfds_t => {
             return return_int(Err(Errno::INVAL));
         }
@@ -82,7 +81,7 @@ unsafe fn poll_in_fiber(
     return_int(poll_with(current, os, entries, timeout, mask).map(|ready| ready as c_int))
 }
 
-/// `poll`, with a signal mask if that is given and makes a difference. A simulation has no signals.
+/// Polls with `mask` if it differs from the thread's. A simulation has no signals.
 pub(super) fn poll_with(
     current: squall_fiber::Current<'_>,
     os: &dyn crate::Os,
@@ -171,7 +170,6 @@ pub(super) unsafe extern "C" fn sendfile(
     )
 }
 
-/// The same on 64-bit Linux; what std calls.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn sendfile64(
     out: c_int,

@@ -33,7 +33,7 @@ unsafe extern "C-unwind" fn dispatch(
     });
 }
 
-/// Calls `set` with what the kernel is to get for `handler`. Translates the old one that it returns.
+/// Calls `set` with [`dispatch`] in place of a handler. Returns the program's previous handler.
 fn install(
     signal: c_int,
     handler: sighandler_t,

@@ -1,4 +1,4 @@
-//! What a thread asks and sets about itself.
+//! Calls that read or set attributes of the calling thread.
 //!
 //! The kernel does not know a fiber's thread id. So a query goes to the thread that carries the
 //! fiber, and a change first gives the fiber a thread of its own (`per_thread.rs`). The stack and

@@ -1,8 +1,8 @@
-//! The interposed symbols: thin shims with C's signatures that pass on to the fiber's [`Os`](crate::Os), or outside a fiber to
-//! libc. Nothing here allocates, logs or panics.
+//! The interposed symbols: thin shims that call the fiber's [`Os`](crate::Os), or libc outside a
+//! fiber. Their fast paths do not allocate, log or panic.
 //!
-//! [`hooked`] is the complete list; docs/fibers.md has it by family, with the test that covers each. Not covered: calls that libc makes inside
-//! itself (stdio, its resolver's sockets), programs that make system calls by hand, and what docs/fibers.md lists as not hooked.
+//! [`hooked`] lists them, and docs/hooked-calls.md describes each family. Calls inside libc (stdio,
+//! the resolver) and inline system calls pass no hook.
 
 mod aliases;
 mod descriptors;
@@ -19,7 +19,6 @@ mod sockets;
 mod threads;
 mod time;
 
-/// A function that stands in for libc's of the same name.
 pub(crate) type Symbol = (&'static str, usize);
 
 macro_rules! list {
@@ -28,7 +27,7 @@ macro_rules! list {
     };
 }
 
-/// Every hooked symbol, with the address of the definition here.
+/// Lists the name and address of every hook.
 pub(crate) fn hooked() -> impl Iterator<Item = Symbol> {
     let list = list! {
         aliases: __close __connect __dup2 __fcntl __nanosleep __poll __poll_chk __ppoll_chk __read __read_chk __recv_chk
@@ -72,7 +71,7 @@ mod tests {
     use std::ffi::CString;
     use std::path::Path;
 
-    /// The names of the functions in this folder's other files that take the place of libc's.
+    /// Finds the names of the hooks in the sources of this folder.
     fn defined() -> BTreeSet<String> {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/symbols");
         let mut names = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Waiting for several descriptors: select and epoll. (`poll` is with the files.)
+//! `select` and epoll. `poll` is in `files.rs`.
 
 use super::files::poll_with;
 use super::time;
@@ -13,7 +13,7 @@ use squall_fiber::Current;
 use std::time::{Duration, Instant};
 
 /// # Safety
-/// `events` has room for `capacity` events, if that is positive.
+/// `events` has space for `capacity` events, if that is positive.
 unsafe fn epoll_in_fiber(
     current: Current<'_>,
     os: &dyn crate::Os,
@@ -33,7 +33,7 @@ unsafe fn epoll_in_fiber(
         None => os.wait_events(current, epoll, events, timeout),
     };
     if events.is_null() {
-        // The kernel does not mind before there is something to store.
+        // The kernel fails only when it has an event to store.
         return return_int(match wait(&mut [MaybeUninit::uninit()]) {
             Ok(0) => Ok(0),
             Ok(_) => Err(Errno(libc::EFAULT)),
@@ -62,7 +62,7 @@ pub(super) unsafe extern "C" fn epoll_wait(
     timeout_ms: c_int,
 ) -> c_int {
     in_fiber_or!(
-        // SAFETY: the caller passes that much room.
+        // SAFETY: the caller passes space for `capacity` events.
         |current, os| unsafe {
             epoll_in_fiber(current, os, epoll, events, capacity, from_ms(timeout_ms), None)
         },
@@ -80,7 +80,7 @@ pub(super) unsafe extern "C" fn epoll_pwait(
     mask: *const sigset_t,
 ) -> c_int {
     in_fiber_or!(
-        // SAFETY: the caller passes that much room, and null or a mask.
+        // SAFETY: the caller passes space for `capacity` events, and null or a mask.
         |current, os| unsafe {
             epoll_in_fiber(
                 current,
@@ -107,7 +107,7 @@ pub(super) unsafe extern "C" fn epoll_pwait2(
 ) -> c_int {
     in_fiber_or!(
         |current, os| {
-            // SAFETY: the caller passes null or a timespec, that much room, and null or a mask.
+            // SAFETY: as in `epoll_pwait`, and the timeout is null or a timespec.
             unsafe {
                 match time::timeout(timeout) {
                     Ok(timeout) => epoll_in_fiber(
@@ -123,7 +123,7 @@ pub(super) unsafe extern "C" fn epoll_pwait2(
                 }
             }
         },
-        // By its number, since not every glibc has the function.
+        // A raw system call, because older glibc lacks the function.
         // SAFETY: the caller's own arguments.
         || unsafe {
             let arguments =
@@ -133,7 +133,7 @@ pub(super) unsafe extern "C" fn epoll_pwait2(
     )
 }
 
-/// What each of select's sets asks for and is answered by, as the kernel's own `POLLIN_SET` and its siblings say.
+/// The poll events that each set requests and reports, as in the kernel's `POLLIN_SET` and others.
 const ASKS: [c_short; 3] = [libc::POLLIN, libc::POLLOUT, libc::POLLPRI];
 const ANSWERS: [c_short; 3] = [
     libc::POLLIN | libc::POLLHUP | libc::POLLERR | libc::POLLRDNORM | libc::POLLRDBAND,
@@ -156,7 +156,7 @@ fn examined_descriptors(limit: c_int) -> c_int {
     limit.min(table.unwrap_or(SET_SIZE))
 }
 
-/// `select` by way of `poll`.
+/// Implements `select` with `poll`.
 ///
 /// # Safety
 /// Each set is null or valid for descriptors below `limit`.
@@ -193,10 +193,10 @@ unsafe fn select_in_fiber(
     if entries.iter().any(|entry| (entry.revents & libc::POLLNVAL) != 0) {
         return return_int(Err(Errno::BADF));
     }
-    // The kernel answers in whole words.
+    // The kernel writes whole words.
     for set in sets.into_iter().filter(|set| !set.is_null()) {
         for fd in limit..(limit as c_uint).next_multiple_of(c_ulong::BITS) as c_int {
-            // SAFETY: the set is not null, and the words have room for these bits.
+            // SAFETY: the set is not null, and these bits are in its last word.
             unsafe { *word(set, fd) &= !bit(fd) };
         }
     }
@@ -209,7 +209,7 @@ unsafe fn select_in_fiber(
             if (entry.revents & answer) != 0 {
                 ready += 1;
             } else {
-                // SAFETY: the set is not null, since it asked for this descriptor.
+                // SAFETY: the set is not null, since it contains this descriptor.
                 unsafe { *word(set, entry.fd) &= !bit(entry.fd) };
             }
         }
@@ -240,7 +240,7 @@ pub(super) unsafe extern "C" fn select(
             let ready =
                 unsafe { select_in_fiber(current, os, limit, [read, write, except], wanted, None) };
             if let (Some(time), Some(wanted)) = (time, wanted) {
-                // Linux tells how much of the time was left.
+                // Linux stores the remaining time.
                 let left = wanted.saturating_sub(started.elapsed());
                 time.tv_sec = left.as_secs() as libc::time_t;
                 time.tv_usec = left.subsec_micros().into();

@@ -1,5 +1,4 @@
-//! Calls that wait for something no fiber can wait for by itself: they run on the blocking pool, where the calling thread makes no
-//! difference to them.
+//! Calls that have no readiness event and work on any thread. They run on the blocking pool.
 
 use crate::errno::{Result, answer_size, check, check_int, return_int};
 use crate::os::in_fiber_or;
@@ -58,7 +57,7 @@ pub(super) unsafe extern "C" fn fallocate64(
     unsafe { fallocate(fd, mode, offset, length) }
 }
 
-/// Defines functions that return an error's number.
+/// Defines functions that return an error number.
 macro_rules! pooled_with_number {
     ($($name:ident = Lane::$lane:ident($($argument:ident: $type:ty),*) -> c_int;)*) => {
         $(
@@ -113,7 +112,7 @@ impl<T> AssertSend<T> {
     }
 }
 
-/// Has no error to return, so nothing interrupts it.
+/// Ignores interrupts, because it cannot return an error.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn sync() {
     in_fiber_or!(
@@ -166,35 +165,35 @@ unsafe extern "C" {
     fn __h_errno_location() -> *mut c_int;
 }
 
-/// The resolver's error, of the calling thread or fiber.
+/// Returns the address of the caller's `h_errno`.
 fn host_error() -> *mut c_int {
-    // SAFETY: takes nothing; the place is the caller's own.
+    // SAFETY: only returns an address.
     unsafe { __h_errno_location() }
 }
 
-/// Looks a host up on the pool: the answer is in memory that belongs to the process, the error is brought along.
+/// Looks up a host on the pool and copies `h_errno` back. The result is in static memory.
 ///
 /// # Safety
 /// The call may be made by another thread.
 unsafe fn look_up(current: Current<'_>, call: impl Fn() -> *mut hostent) -> *mut hostent {
     const TRY_AGAIN: c_int = 2;
     if refuse_if_interrupted(current).is_err() {
-        // SAFETY: the caller's own place.
+        // SAFETY: the caller's `h_errno`.
         unsafe { *host_error() = TRY_AGAIN };
         return core::ptr::null_mut();
     }
     let call = AssertSend(&call);
     let (host, error) = Lane::Names.run(move || {
         let host = (call.get())();
-        // SAFETY: this thread's own place.
+        // SAFETY: this thread's `h_errno`.
         (AssertSend(host), unsafe { *host_error() })
     });
-    // SAFETY: the caller's own place.
+    // SAFETY: the caller's `h_errno`.
     unsafe { *host_error() = error };
     host.get()
 }
 
-/// Defines the lookups that answer in memory of their own.
+/// Defines the lookups that return static memory.
 macro_rules! lookups {
     ($($name:ident = pooled::lookup($($argument:ident: $type:ty),*) -> *mut hostent;)*) => {
         $(
@@ -204,7 +203,7 @@ macro_rules! lookups {
                 let call = || unsafe { real::$name($($argument),*) };
                 let answer = squall_fiber::with_current(|current| {
                     let current = current.filter(|current| current.may_suspend())?;
-                    // SAFETY: the answer belongs to the process, whichever thread asks.
+                    // SAFETY: the result is in static memory, so any thread may make the call.
                     Some(unsafe { look_up(current, call) })
                 });
                 answer.unwrap_or_else(call)
@@ -225,7 +224,7 @@ pooled_with_number! {
     gethostbyaddr_r = Lane::Names(address: *const c_void, address_length: socklen_t, family: c_int, host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
 }
 
-/// Starting a shell waits until it has started.
+/// Uses the pool, because it waits until the shell has started.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn popen(command: *const c_char, mode: *const c_char) -> *mut FILE {
     // SAFETY: the caller's own arguments, valid while it waits.
@@ -246,7 +245,7 @@ pub(super) unsafe extern "C" fn popen(command: *const c_char, mode: *const c_cha
     stream
 }
 
-/// Waits for the child.
+/// Uses the pool, because it waits for the child.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn pclose(stream: *mut FILE) -> c_int {
     super::descriptors::forget_stream(stream);

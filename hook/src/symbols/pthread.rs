@@ -1,6 +1,4 @@
-//! pthread's locks, condition variables, semaphores and the like, and C11's names for them.
-//!
-//! Signal masks and cancellation are untouched.
+//! pthread and C11 synchronisation. Signal masks and `pthread_cancel` are not hooked.
 
 use super::identity::is_caller;
 use super::time;
@@ -14,15 +12,14 @@ use libc::{
     pthread_rwlock_t, pthread_spinlock_t, pthread_t, sem_t, timespec,
 };
 
-/// Absolute times of functions that name no clock.
+/// The clock of functions that have no clock argument.
 const REALTIME: clockid_t = libc::CLOCK_REALTIME;
 
 fn knows_clock(clock: clockid_t) -> bool {
     matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_MONOTONIC)
 }
 
-/// Defines functions that wait for an object: without a limit, until a time on the usual clock, until a time on a clock that is
-/// given.
+/// Defines the three variants of a wait: plain, timed, and timed on a given clock.
 macro_rules! waits {
     ($(
         $plain:ident $timed:ident $clocked:ident ($object:ident: $type:ty) = |$current:ident, $limit:ident| $wait:expr;
@@ -66,7 +63,7 @@ macro_rules! waits {
                 in_fiber_or!(
                     |$current, _| {
                         if !knows_clock(clock) {
-                            // SAFETY: as below; refused at once.
+                            // SAFETY: the caller's own arguments, which glibc rejects.
                             return unsafe { real::$clocked($object, clock, time) };
                         }
                         // SAFETY: the caller passes a timespec.
@@ -181,7 +178,7 @@ pub(super) unsafe extern "C" fn pthread_cond_clockwait(
     time: *const timespec,
 ) -> c_int {
     if !knows_clock(clock) {
-        // SAFETY: the caller's own arguments; refused at once.
+        // SAFETY: the caller's own arguments, which glibc rejects.
         return unsafe { real::pthread_cond_clockwait(condition, mutex, clock, time) };
     }
     // SAFETY: the caller passes a timespec.
@@ -222,7 +219,7 @@ pub(super) unsafe extern "C" fn pthread_cond_broadcast(condition: *mut pthread_c
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn pthread_barrier_wait(barrier: *mut pthread_barrier_t) -> c_int {
     in_fiber_or!(
-        // SAFETY: the caller's own arguments, valid while it waits. Which thread waits at a barrier makes no difference.
+        // SAFETY: the barrier stays valid while the caller waits, and any thread may wait at it.
         |_, _| unsafe {
             pthread_sync::on_pool(barrier, |barrier| real::pthread_barrier_wait(barrier))
         },
@@ -253,7 +250,7 @@ pub(super) unsafe extern "C" fn pthread_join(thread: pthread_t, value: *mut *mut
             if is_caller(thread) {
                 return libc::EDEADLK;
             }
-            // Not with one of the pool's few threads, if the other has ended.
+            // Save a pool thread if the target has already ended.
             match real::pthread_tryjoin_np(thread, value) {
                 libc::EBUSY => pthread_sync::on_pool((thread, value), |(thread, value)| {
                     real::pthread_join(thread, value)
@@ -309,7 +306,7 @@ pub(super) unsafe extern "C" fn pthread_clockjoin_np(
     )
 }
 
-/// What C11's functions answer, as glibc numbers it.
+/// glibc's values for the C11 results.
 const THRD_SUCCESS: c_int = 0;
 const THRD_BUSY: c_int = 1;
 const THRD_ERROR: c_int = 2;
@@ -326,8 +323,7 @@ pub(super) fn in_c11(error: c_int) -> c_int {
     }
 }
 
-/// A `mtx_t` is a mutex, a `cnd_t` a condition variable, a `thrd_t` a thread and a `once_flag` a `pthread_once_t`: glibc's functions call
-/// pthread's inside themselves.
+/// glibc's C11 types are the pthread types, but its C11 functions bypass the pthread hooks.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn mtx_lock(mutex: *mut pthread_mutex_t) -> c_int {
     // SAFETY: the caller's own arguments.
@@ -405,7 +401,7 @@ pub(super) unsafe extern "C" fn thrd_join(thread: pthread_t, result: *mut c_int)
     // SAFETY: the caller's own arguments.
     let error = unsafe { pthread_join(thread, &mut value) };
     if error == 0 && !result.is_null() {
-        // SAFETY: the caller passes null or room for the result, which glibc keeps in the pointer.
+        // SAFETY: the caller passes space for the result, which glibc stores in the pointer value.
         unsafe { *result = value as usize as c_int };
     }
     in_c11(error)

@@ -1,4 +1,4 @@
-//! POSIX message queues. On Linux they are descriptors that can be polled, so a fiber waits for them in the reactor.
+//! POSIX message queues. On Linux they are pollable descriptors, so a fiber waits in the reactor.
 
 use super::time;
 use crate::errno::{Errno, Result, answer_size, return_int};
@@ -12,8 +12,8 @@ use libc::{mqd_t, size_t, ssize_t, timespec};
 use squall_fiber::{Current, Wake};
 use squall_iomanager::descriptor::{Direction, slot};
 
-/// Makes `attempt` until it need not wait. It is called with a time that is over: then the kernel says `ETIMEDOUT` where it would wait, and
-/// `EAGAIN` where the user does not want to.
+/// Retries `attempt` with a deadline in the past. The kernel then returns `ETIMEDOUT` if the call
+/// would block, and `EAGAIN` if the queue is non-blocking.
 ///
 /// # Safety
 /// `time` is null or points to a timespec.
@@ -48,7 +48,6 @@ unsafe fn transfer(
             Ok(Wake::Ready) if slot.generation() == generation => {}
             Ok(Wake::Cancelled) => return Err(Errno::CANCELED),
             Ok(Wake::TimedOut | Wake::Expired) => return Err(Errno::TIMEDOUT),
-            // Closed, perhaps with the number given to something else meanwhile.
             Ok(Wake::Ready | Wake::Closed) => return Err(Errno::BADF),
             Err(error) => return Err(Errno(error.raw_os_error().unwrap_or(libc::EIO))),
         }
@@ -90,7 +89,7 @@ pub(super) unsafe extern "C" fn mq_receive(
         // SAFETY: the caller's own arguments.
         return unsafe { real::mq_receive(queue, message, size, priority) };
     }
-    // SAFETY: without a time it is the same.
+    // SAFETY: the caller's own arguments, without a timeout.
     unsafe { mq_timedreceive(queue, message, size, priority, null()) }
 }
 
@@ -132,6 +131,6 @@ pub(super) unsafe extern "C" fn mq_send(
         // SAFETY: the caller's own arguments.
         return unsafe { real::mq_send(queue, message, size, priority) };
     }
-    // SAFETY: without a time it is the same.
+    // SAFETY: the caller's own arguments, without a timeout.
     unsafe { mq_timedsend(queue, message, size, priority, null()) }
 }

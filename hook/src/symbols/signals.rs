@@ -1,5 +1,4 @@
-//! Waiting for signals. What a fiber waits for are signals to the process, which are to be blocked in all of its threads; see
-//! [`masked`].
+//! Waiting for signals to the process, which all threads must block. See [`sigmask`].
 
 use super::time;
 use crate::errno::{Errno, return_int};
@@ -13,7 +12,7 @@ use squall_fiber::Current;
 use std::time::Duration;
 
 /// # Safety
-/// `set` is null or points to a set, `info` is null or points to room for the answer.
+/// `set` and `info` are null or valid.
 unsafe fn take(
     current: Current<'_>,
     os: &dyn crate::Os,
@@ -29,7 +28,7 @@ unsafe fn take(
     let mut taken = MaybeUninit::uninit();
     let signal = sigmask::take_signal(current, set, &mut taken, timeout)?;
     if !info.is_null() {
-        // SAFETY: the call has filled it, and there is room for it.
+        // SAFETY: the call has filled `taken`, and `info` is valid.
         unsafe { info.write(taken.assume_init()) };
     }
     Ok(signal as c_int)
@@ -38,7 +37,7 @@ unsafe fn take(
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn sigwait(set: *const sigset_t, signal: *mut c_int) -> c_int {
     in_fiber_or!(
-        // SAFETY: the caller passes a set and room for the signal.
+        // SAFETY: the caller passes a set and space for the signal.
         |current, os| match unsafe { take(current, os, set, core::ptr::null_mut(), None) } {
             Ok(taken) => {
                 // SAFETY: as above.
@@ -55,7 +54,7 @@ pub(super) unsafe extern "C" fn sigwait(set: *const sigset_t, signal: *mut c_int
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn sigwaitinfo(set: *const sigset_t, info: *mut siginfo_t) -> c_int {
     in_fiber_or!(
-        // SAFETY: the caller passes a set, and null or room for the answer.
+        // SAFETY: the caller's pointers are null or valid.
         |current, os| return_int(unsafe { take(current, os, set, info, None) }),
         // SAFETY: the caller's own arguments.
         || unsafe { real::sigwaitinfo(set, info) },
@@ -69,7 +68,7 @@ pub(super) unsafe extern "C" fn sigtimedwait(
     timeout: *const timespec,
 ) -> c_int {
     in_fiber_or!(
-        // SAFETY: the caller passes a set, null or room for the answer, and null or a timespec.
+        // SAFETY: the caller's pointers are null or valid.
         |current, os| return_int(unsafe {
             time::timeout(timeout).and_then(|timeout| take(current, os, set, info, timeout))
         }),
@@ -78,8 +77,8 @@ pub(super) unsafe extern "C" fn sigtimedwait(
     )
 }
 
-/// Waits until a handler has run for a signal that the mask lets in. (`pause` lets in what all threads do, so any of them may run the handler: it
-/// is not hooked.)
+/// Waits until a handler has run for a signal that `mask` unblocks. `pause` is not hooked: it
+/// unblocks nothing, so any thread may run the handler.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn sigsuspend(mask: *const sigset_t) -> c_int {
     in_fiber_or!(

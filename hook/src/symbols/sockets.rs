@@ -13,11 +13,9 @@ use core::ffi::{c_int, c_uint, c_void};
 use libc::{msghdr, size_t, sockaddr, socklen_t, ssize_t};
 use std::time::Instant;
 
-/// More messages than these are not taken by one call.
+/// The kernel's limit for one call.
 const MESSAGES_MAX: c_uint = libc::UIO_MAXIOV as c_uint;
 
-/// A C address as bytes; `None` for a null pointer.
-///
 /// # Safety
 /// `address` is null or points to `length` bytes.
 unsafe fn address_bytes<'a>(address: *const sockaddr, length: socklen_t) -> Option<&'a [u8]> {
@@ -52,7 +50,7 @@ pub(super) unsafe extern "C" fn socketpair(
         |current, world| {
             let made = world.socket_pair(current, domain, kind, protocol);
             return_int(made.map(|made| {
-                // SAFETY: the caller passes room for two.
+                // SAFETY: the caller passes space for two descriptors.
                 unsafe { pair.cast::<[c_int; 2]>().write(made) };
                 0
             }))
@@ -152,7 +150,8 @@ unsafe fn passed_descriptors(message: &msghdr, note: impl Fn(c_int)) {
     if message.msg_control.is_null() || message.msg_controllen == 0 {
         return;
     }
-    // SAFETY: by the contract, `msg_controllen` bytes of control messages are at `msg_control`, and each says how long it is.
+    // SAFETY: by the contract, `msg_controllen` bytes of control messages are at `msg_control`, and
+    // each says how long it is.
     unsafe {
         let mut header = libc::CMSG_FIRSTHDR(message);
         while let Some(control) = header.as_ref() {
@@ -185,7 +184,7 @@ pub(super) unsafe extern "C" fn recvmsg(fd: c_int, message: *mut msghdr, flags: 
     result
 }
 
-/// Its number is new here, and its open file may be known by another as well.
+/// The number is new, and the sender may still have the open file.
 fn descriptor_received(fd: c_int) {
     forget(fd);
     note_shared(fd);
@@ -264,10 +263,10 @@ pub(super) unsafe extern "C" fn recvmmsg(
                 Err(errno) => return return_int(Err(errno)),
             };
             let messages = match (messages.is_null(), count) {
-                // The kernel looks at the descriptor all the same.
+                // The kernel still validates the descriptor.
                 (_, 0) => return return_int(os.control(current, fd, libc::F_GETFD, 0).map(|_| 0)),
                 (true, _) => return return_int(Err(Errno(libc::EFAULT))),
-                // SAFETY: the caller passes `count` messages. The kernel, too, takes no more than that at once.
+                // SAFETY: the caller passes `count` messages.
                 (false, count) => unsafe {
                     core::slice::from_raw_parts_mut(messages, count.min(MESSAGES_MAX) as usize)
                 },
@@ -278,7 +277,7 @@ pub(super) unsafe extern "C" fn recvmmsg(
             if let (Ok(_), Some(limit), Some(time)) =
                 (&received, limit, unsafe { timeout.as_mut() })
             {
-                // Linux tells how much of the time was left.
+                // Linux stores the remaining time.
                 let left = limit.saturating_sub(started.elapsed());
                 (time.tv_sec, time.tv_nsec) = (left.as_secs() as _, left.subsec_nanos().into());
             }
@@ -288,7 +287,7 @@ pub(super) unsafe extern "C" fn recvmmsg(
         || unsafe { real::recvmmsg(fd, messages, count, flags, timeout) },
     );
     for index in 0..usize::try_from(result).unwrap_or(0) {
-        // SAFETY: so many have been received.
+        // SAFETY: the call has filled `result` messages.
         unsafe { passed_descriptors(&(*messages.add(index)).msg_hdr, descriptor_received) };
     }
     result
@@ -310,7 +309,7 @@ pub(super) unsafe extern "C" fn sendmmsg(
     in_fiber_or!(
         |current, os| {
             match (messages.is_null(), count) {
-                // The kernel looks at the descriptor all the same.
+                // The kernel still validates the descriptor.
                 (_, 0) => return return_int(os.control(current, fd, libc::F_GETFD, 0).map(|_| 0)),
                 (true, _) => return return_int(Err(Errno(libc::EFAULT))),
                 (false, _) => {}
@@ -343,7 +342,7 @@ pub(super) unsafe extern "C" fn shutdown(fd: c_int, how: c_int) -> c_int {
                 if how != libc::SHUT_WR {
                     kind::reading_ended(fd);
                 }
-                // Not everything that this ends shows as an event: a Unix socket with a full buffer stays unwritable.
+                // A shutdown may cause no event: a Unix socket with a full buffer stays unwritable.
                 squall_iomanager::descriptor::nudge(fd);
             }
             result
@@ -393,14 +392,12 @@ pub(super) unsafe extern "C" fn setsockopt(
             return_int(world.set_option(current, fd, level, option, value.as_slice()).map(|()| 0))
         },
         || {
-            // As above, but what was remembered of timeouts is out of date.
             // SAFETY: the caller's own arguments.
             let result = unsafe { real::setsockopt(fd, level, option, value, length) };
             match (level, option) {
                 (libc::SOL_SOCKET, libc::SO_RCVTIMEO | libc::SO_SNDTIMEO) => settings_changed(fd),
                 (libc::SOL_SOCKET, libc::SO_LINGER) => linger::note(),
-                // A low-water mark keeps arrivals from making edges; a protocol on top of TCP (TLS in the kernel) hands out
-                // records.
+                // A low-water mark suppresses edges. A ULP such as kernel TLS returns records.
                 (libc::SOL_SOCKET, libc::SO_RCVLOWAT) | (libc::IPPROTO_TCP, libc::TCP_ULP) => {
                     short_counts_prove_nothing();
                     kind::changed(fd);

@@ -1,4 +1,4 @@
-//! Futexes, threads, children, and names: what waits without a descriptor.
+//! Calls that wait without a descriptor: futexes, child processes and name resolution.
 
 use crate::errno::{answer_long, check_int, return_int};
 use crate::os::{BufferMut, in_fiber_or};
@@ -11,7 +11,7 @@ use libc::{addrinfo, id_t, idtype_t, pid_t, rusage, siginfo_t};
 use squall_fiber::{Current, Lane};
 use std::ffi::CString;
 
-/// Variadic in C: the arguments travel in the same registers as these.
+/// Variadic in C. The arguments are passed in the same registers as fixed ones.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn syscall(
     number: c_long,
@@ -50,8 +50,6 @@ unsafe fn hooked_syscall(number: c_long, arguments: [c_long; 6]) -> c_long {
     )
 }
 
-/// What programs ask the kernel for past libc's own functions.
-///
 /// # Safety
 /// As for the system call.
 unsafe fn syscall_in_world(
@@ -68,7 +66,7 @@ unsafe fn syscall_in_world(
             world.fill_random(current, buffer.as_mut_slice());
             arguments[1]
         }
-        // It says what the processor and its caches do: nothing that a program can tell.
+        // It only orders memory, so it cannot affect determinism.
         libc::SYS_membarrier => {
             // SAFETY: the caller's own arguments.
             unsafe { real::syscall(number, arguments) }
@@ -125,7 +123,7 @@ pub(super) unsafe extern "C" fn getaddrinfo(
     )
 }
 
-/// Asks libc for numbers only: those it translates without looking anywhere.
+/// Passes only numeric addresses to libc, which converts them without I/O.
 ///
 /// # Safety
 /// As for `getaddrinfo`.
@@ -137,7 +135,7 @@ unsafe fn getaddrinfo_in_world(
     hints: *const addrinfo,
     result: *mut *mut addrinfo,
 ) -> c_int {
-    // SAFETY: an addrinfo of zeroes asks for nothing in particular.
+    // SAFETY: the hints are null or valid, and a zeroed addrinfo is valid.
     let mut numeric: addrinfo =
         unsafe { hints.as_ref().copied().unwrap_or_else(|| core::mem::zeroed()) };
     numeric.ai_flags |= libc::AI_NUMERICHOST;
@@ -170,7 +168,7 @@ pub(super) unsafe extern "C" fn waitpid(pid: pid_t, status: *mut c_int, options:
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn wait(status: *mut c_int) -> pid_t {
-    // SAFETY: what the manual page says wait is.
+    // SAFETY: the definition of `wait` in its manual page.
     unsafe { waitpid(-1, status, 0) }
 }
 
@@ -198,7 +196,7 @@ pub(super) unsafe extern "C" fn wait3(
     options: c_int,
     usage: *mut rusage,
 ) -> pid_t {
-    // SAFETY: what the manual page says wait3 is.
+    // SAFETY: the definition of `wait3` in its manual page.
     unsafe { wait4(-1, status, options, usage) }
 }
 
@@ -212,7 +210,7 @@ pub(super) unsafe extern "C" fn waitid(
     in_fiber_or!(
         // SAFETY: the caller's own arguments; any thread may wait for the process's children.
         |current, _| unsafe {
-            // It says by what it fills in whether a child has changed.
+            // `si_pid` stays 0 if no child has changed state.
             let call = |options| {
                 let mut found: siginfo_t = core::mem::zeroed();
                 check_int(real::waitid(kind, id, &mut found, options))?;

@@ -8,7 +8,7 @@ use core::ffi::{c_int, c_uint};
 use libc::{timespec, useconds_t};
 use std::time::{Duration, Instant};
 
-/// The duration in a timespec; `None` if the kernel would refuse it.
+/// Returns `None` if the kernel would reject the time.
 ///
 /// # Safety
 /// `time` is null or points to a timespec.
@@ -19,7 +19,7 @@ unsafe fn duration(time: *const timespec) -> Option<Duration> {
     valid.then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
 }
 
-/// A timeout as `ppoll` and `pselect` take it: null is "for ever".
+/// Converts a timeout for which null means no limit.
 ///
 /// # Safety
 /// `time` is null or points to a timespec.
@@ -31,10 +31,9 @@ pub(super) unsafe fn timeout(time: *const timespec) -> Result<Option<Duration>> 
     unsafe { duration(time) }.map(Some).ok_or(Errno::INVAL)
 }
 
-/// Sleeps in a fiber; says how much of the time is left if the fiber was interrupted.
+/// Sleeps, and returns the remaining time if the fiber was interrupted.
 ///
-/// The callers below do not say `EINTR`, as a signal would make them: whoever gets that sleeps on for what is left (std does), and
-/// would do so for ever.
+/// The hooks do not return `EINTR` then: callers such as std would retry in a busy loop.
 fn sleep_in_fiber(
     current: squall_fiber::Current<'_>,
     os: &dyn crate::Os,
@@ -50,7 +49,7 @@ pub(super) unsafe extern "C" fn sleep(seconds: c_uint) -> c_uint {
     in_fiber_or!(
         |current, os| {
             let left = sleep_in_fiber(current, os, Duration::from_secs(seconds as u64));
-            // Begun seconds count: 0 would say that all of them are over.
+            // Round up: 0 means that the sleep is complete.
             left.as_secs() as c_uint + c_uint::from(left.subsec_nanos() > 0)
         },
         // SAFETY: no memory is involved.
@@ -106,7 +105,7 @@ pub(super) unsafe extern "C" fn clock_nanosleep(
                     | libc::CLOCK_BOOTTIME
                     | libc::CLOCK_TAI
             ) {
-                // CPU-time clocks: they stand still while a fiber waits.
+                // CPU-time clocks do not advance while a fiber waits.
                 // SAFETY: the caller's own arguments.
                 return unsafe { real::clock_nanosleep(clock, flags, request, remaining) };
             }

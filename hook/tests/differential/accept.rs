@@ -1,4 +1,4 @@
-//! Accepting: who gets which connection, with which flags and address, and what ends the wait.
+//! `accept`: several waiters, flags, addresses, and what ends the wait.
 
 use crate::calls::*;
 use crate::harness::*;
@@ -200,7 +200,7 @@ fn shutdown_ends_the_wait_on_a_unix_listener() {
 
 #[test]
 fn closing_the_listener_ends_the_wait_with_ebadf() {
-    // A plain thread goes on waiting.
+    // A plain thread would continue to wait.
     let manager = IoManager::new(1, false).unwrap();
     let (listener, _) = listener(9);
     let fd = listener.as_raw_fd();

@@ -1,4 +1,5 @@
-//! The other names that libc gives its calls: those with underscores, and those that C code compiled with `_FORTIFY_SOURCE` calls.
+//! The other names that libc gives its calls: those with underscores, and those that C code
+//! compiled with `_FORTIFY_SOURCE` calls.
 
 use crate::calls::*;
 use crate::harness::*;
@@ -152,7 +153,7 @@ fn the_other_names_of_connecting_and_closing() {
         let (_listening, address) = listener(3);
         let socket = std::os::fd::IntoRawFd::into_raw_fd(socket(libc::AF_INET, libc::SOCK_STREAM));
         let address = sockaddr(address);
-        // SAFETY: a live address; numbers that nobody else has.
+        // SAFETY: the address is live, and this case owns the descriptors.
         unsafe {
             raw(notes, "__connect", __connect(socket, (&raw const address).cast(), 16));
             raw(notes, "__fcntl", __fcntl(socket, libc::F_GETFL, 0));
@@ -206,9 +207,10 @@ fn the_other_names_of_opening_reading_and_writing() {
     });
 }
 
-/// How a forked child ends that makes a call. It makes system calls only.
+/// Returns how a forked child ends after `call`. The child makes only system calls.
 fn ends_by(call: fn() -> i64) -> i32 {
-    // SAFETY: the child closes its standard error, so that libc's message goes nowhere, calls, and exits.
+    // SAFETY: the child closes its standard error, so that libc's message goes nowhere, calls, and
+    // exits.
     unsafe {
         let pid = libc::fork();
         if pid == 0 {

@@ -1,15 +1,12 @@
-//! libc's calls with slices instead of pointers and lengths, so that the cases read as what they do. What these return is what libc
-//! returned. Pointers that are wrong on purpose are passed by the cases themselves.
+//! libc's calls with slices in place of pointers and lengths. Results are libc's, unchanged.
 //!
-//! All descriptors close on exec: the child of another case, started at the same time, would keep a pipe or a connection open that a
-//! case waits for the end of.
+//! All descriptors close on exec. Otherwise the child of a concurrent case would keep them open.
 
 use std::mem::zeroed;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::ptr::null_mut;
 
-/// What the calls answer that take a descriptor and bytes.
 pub type Receive = fn(RawFd, &mut [u8]) -> isize;
 pub type Send = fn(RawFd, &[u8]) -> isize;
 
@@ -26,7 +23,7 @@ pub fn set_errno(value: i32) {
 /// Takes a descriptor that a call has just made.
 pub fn owned(fd: RawFd) -> OwnedFd {
     assert!(fd >= 0, "{}", std::io::Error::last_os_error());
-    // SAFETY: it was just made, and nobody else has it.
+    // SAFETY: the descriptor is new and has no other owner.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
@@ -122,7 +119,7 @@ pub fn sendmsg(fd: RawFd, bytes: &[u8]) -> isize {
     unsafe { libc::sendmsg(fd, &message(&mut vectors), 0) }
 }
 
-/// One message by `recvmmsg`; answers its length.
+/// Receives one message and returns its length.
 pub fn recvmmsg(fd: RawFd, buffer: &mut [u8]) -> isize {
     let mut vectors = in_two(buffer.as_mut_ptr(), buffer.len());
     let mut messages = [libc::mmsghdr { msg_hdr: message(&mut vectors), msg_len: 0 }];
@@ -133,7 +130,7 @@ pub fn recvmmsg(fd: RawFd, buffer: &mut [u8]) -> isize {
     }
 }
 
-/// One message by `sendmmsg`; answers its length.
+/// Sends one message and returns its length.
 pub fn sendmmsg(fd: RawFd, bytes: &[u8]) -> isize {
     let mut vectors = in_two(bytes.as_ptr(), bytes.len());
     let mut messages = [libc::mmsghdr { msg_hdr: message(&mut vectors), msg_len: 0 }];
@@ -164,7 +161,7 @@ pub fn fionbio(fd: RawFd, nonblocking: bool) {
     assert_eq!(unsafe { libc::ioctl(fd, libc::FIONBIO, &raw mut value) }, 0);
 }
 
-/// Bytes that can be read at once.
+/// Bytes that can be read without waiting.
 pub fn fionread(fd: RawFd) -> i32 {
     let mut value = -1i32;
     // SAFETY: FIONREAD fills an int.

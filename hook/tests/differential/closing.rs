@@ -1,4 +1,4 @@
-//! Closing, replacing and reusing descriptors that somebody waits for.
+//! Closing, replacing and reusing descriptors that have waiters.
 
 use crate::calls::*;
 use crate::harness::*;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 #[test]
 fn closing_wakes_the_fiber_that_waits_with_ebadf() {
-    // A plain thread would go on waiting (the kernel does not wake it); a fiber learns of it.
+    // The kernel would not wake a plain thread here.
     let manager = IoManager::new(1, false).unwrap();
     let (client, server) = tcp_pair();
     let fd = server.as_raw_fd();
@@ -66,7 +66,7 @@ fn dup2_over_a_live_descriptor_wakes_whoever_waits_for_the_old_one() {
     });
     assert_eq!(reader.join().unwrap().0, -1);
     replaced.join().unwrap();
-    // The number now stands for the other connection, and waits on it work.
+    // The number now refers to the other connection, and waits on it work.
     let reader = manager.spawn(receive);
     manager.spawn(move || {
         thread::sleep(pause());
@@ -85,7 +85,7 @@ fn a_reused_descriptor_number_inherits_nothing() {
             server.set_read_timeout(Some(Duration::from_micros(200))).unwrap();
             assert_eq!(server.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
             drop(server);
-            // The number is taken by a pipe now, which has to be found out anew.
+            // The number is now a pipe's, so the hooks must classify it again.
             let (mut reader, mut writer) = std::io::pipe().unwrap();
             let other = squall_hook::spawn(move || writer.write_all(&[round]).unwrap());
             let mut byte = [0];
@@ -100,8 +100,8 @@ fn a_reused_descriptor_number_inherits_nothing() {
 
 #[test]
 fn whoever_was_woken_for_a_descriptor_does_not_read_from_its_successor() {
-    // Both the reader and the closer are woken; the closer, if it runs first, gives the reader's number to another socket that has
-    // data. A thread would still hold the old one.
+    // Both the reader and the closer are woken; the closer, if it runs first, gives the reader's
+    // number to another socket that has data. A thread would still hold the old one.
     for reader_is_woken_first in [true, false] {
         let manager = IoManager::new(1, false).unwrap();
         let (ours, theirs) = socketpair(libc::SOCK_STREAM);
@@ -235,7 +235,8 @@ fn duplicating_calls_judge_their_arguments() {
     differ(false, |notes| {
         let (reader, writer) = pipe(0);
         let fd = reader.as_raw_fd();
-        // SAFETY: no memory is involved; what is duplicated is closed again, and the bad numbers are the point.
+        // SAFETY: no memory is involved; what is duplicated is closed again, and the bad numbers
+        // are the point.
         unsafe {
             raw(notes, "dup of nothing", libc::dup(-1));
             raw(notes, "dup2 of nothing", libc::dup2(i32::MAX, fd));
@@ -270,7 +271,8 @@ fn a_number_closed_past_the_hooks_means_what_it_means_now() {
     differ(true, |notes| {
         let (ours, theirs) = socketpair(libc::SOCK_STREAM);
         send(theirs.as_raw_fd(), b"x");
-        // SAFETY: the number is above what other tests are given, and the stream takes the descriptor over.
+        // SAFETY: the number is above what other tests are given, and the stream takes the
+        // descriptor over.
         unsafe {
             let number =
                 libc::fcntl(ours.as_raw_fd(), libc::F_DUPFD_CLOEXEC, crate::harness::own_number());
@@ -279,7 +281,7 @@ fn a_number_closed_past_the_hooks_means_what_it_means_now() {
             // libc closes the descriptor inside itself.
             raw(notes, "fclose", libc::fclose(stream));
             let event = owned(libc::eventfd(0, 0));
-            // Given out anew past the hooks as well, as a call that is not hooked does.
+            // Reuses the number without passing a hook.
             let reused = libc::syscall(libc::SYS_dup3, event.as_raw_fd(), number, 0);
             raw(notes, "reused", i32::from(reused == i64::from(number)));
             let waker = companion(move || {
@@ -293,7 +295,7 @@ fn a_number_closed_past_the_hooks_means_what_it_means_now() {
     });
 }
 
-/// What a fiber that waits for a number answers once `close` was called.
+/// Returns the result of a waiting fiber's call after `close`.
 fn wait_is_ended_by(close: impl FnOnce(i32) + std::marker::Send + 'static) -> (isize, Option<i32>) {
     let manager = IoManager::new(1, false).unwrap();
     let (reader, writer) = pipe(0);
@@ -348,7 +350,7 @@ fn every_call_that_closes_ends_the_waits() {
         }),
         badf
     );
-    // SAFETY: no memory is involved; nobody else has these numbers.
+    // SAFETY: no memory is involved, and this test owns these numbers.
     unsafe {
         assert_eq!(
             wait_is_ended_by(|fd| assert_eq!(close_range(fd as u32, fd as u32, 0), 0)),

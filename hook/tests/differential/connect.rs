@@ -32,7 +32,7 @@ fn connect_is_refused_or_times_out_as_ever() {
     });
 }
 
-/// A listener that answers nobody any more, because its backlog is full: its address, and what keeps it so.
+/// Returns the address of a listener with a full backlog, and the sockets that keep it full.
 fn silent_listener() -> (SocketAddr, [OwnedFd; 2]) {
     let (listener, address) = listener(0);
     let first = socket(libc::AF_INET, libc::SOCK_STREAM);
@@ -241,7 +241,7 @@ fn a_closed_descriptor_ends_the_connect_that_waits_for_it() {
 fn what_cannot_be_reached_is_said_at_once() {
     differ(false, |notes| {
         let ours = tcp();
-        // Wherever the test runs, the network has no say in these.
+        // These fail locally, on any network.
         raw(notes, "broadcast", connect(ours.as_raw_fd(), "255.255.255.255:9".parse().unwrap()));
         raw(notes, "multicast", connect(ours.as_raw_fd(), "224.0.0.1:9".parse().unwrap()));
         let udp = socket(libc::AF_INET, libc::SOCK_DGRAM);

@@ -100,7 +100,7 @@ fn an_edge_is_told_once() {
         wait(notes, "the edge", epoll.as_raw_fd(), 8, -1);
         sender();
         wait(notes, "not again", epoll.as_raw_fd(), 8, 20);
-        // A part is read; what is left makes no event, until the user asks anew.
+        // Data left after a partial read causes no event until the user rearms the descriptor.
         raw_size(notes, "read", read(fd, &mut [0; 2]));
         wait(notes, "not for the rest", epoll.as_raw_fd(), 8, 20);
         raw(notes, "modify", control(&epoll, libc::EPOLL_CTL_MOD, fd, IN | EDGE, 8));
@@ -190,7 +190,7 @@ fn an_epoll_may_be_polled_by_several() {
         let pollers: Vec<_> = (0..2)
             .map(|_| {
                 companion(move || {
-                    // Level-triggered, and nobody reads: both see it.
+                    // Level-triggered and never read, so both see it.
                     let mut event = libc::epoll_event { events: 0, u64: 0 };
                     // SAFETY: room for one event.
                     assert_eq!(unsafe { libc::epoll_wait(fd, &mut event, 1, -1) }, 1);

@@ -1,4 +1,5 @@
-//! The flags of receiving and sending: what each changes about waiting, and about what is transferred.
+//! The flags of receiving and sending: what each changes about waiting, and about what is
+//! transferred.
 
 use crate::calls::*;
 use crate::harness::*;

@@ -1,5 +1,5 @@
-//! Runs a case on a plain thread and in fibers and compares what it noted; and what many cases need: companions, connected pairs, the C
-//! structs. Only the cases of this suite call it.
+//! Runs a case on a plain thread and in fibers, and compares its notes. Also has the cases' shared
+//! fixtures: companions, connected pairs, C structs.
 
 use crate::calls;
 use squall_fiber::{Tls, with_current};
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// What a case has seen.
 pub type Notes = Vec<String>;
 
-/// How long a case lets the others run: long enough that whoever is to wait by then waits.
+/// A pause that is long enough for companions to start waiting.
 pub fn pause() -> Duration {
     PAUSE * SLOWNESS.load(Ordering::Relaxed)
 }
@@ -160,7 +160,7 @@ impl Way {
     }
 }
 
-/// Runs a case in a fiber. Says also whether another fiber went on meanwhile.
+/// Runs a case in a fiber. Also returns whether another fiber ran meanwhile.
 fn in_fiber(way: Way, case: fn(&mut Notes)) -> (Notes, bool) {
     let manager = IoManager::new(if way == Way::PrivateOnTwo { 2 } else { 1 }, false).unwrap();
     let (ticks, done) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
@@ -191,7 +191,7 @@ impl Drop for StopOnDrop {
     }
 }
 
-/// Starts a companion: a thread beside a plain case, beside a hooked one a fiber of the same kind. The answer waits for its end.
+/// Starts `f` in the same kind of thread or fiber as the case. The returned closure joins it.
 pub fn companion(f: impl FnOnce() + Send + 'static) -> Box<dyn FnOnce()> {
     match with_current(|current| current.map(|current| current.has_private_tls())) {
         None => {
@@ -282,7 +282,8 @@ pub fn messages(vectors: &mut [libc::iovec]) -> Vec<libc::mmsghdr> {
         .collect()
 }
 
-/// The order of events between a case and its companions. An event that causes another is noted before it does.
+/// The order of events between a case and its companions. An event that causes another is noted
+/// before it does.
 #[derive(Debug, Clone, Default)]
 pub struct Log(Arc<Mutex<Vec<String>>>);
 
@@ -323,8 +324,7 @@ pub fn small_buffers(socket: &impl AsRawFd) {
     }
 }
 
-/// Sends until nothing more fits, without waiting, and no more fits a little later, when TCP has moved to its peer what it can. Says how
-/// many bytes that were.
+/// Sends without waiting until the buffers of both ends stay full. Returns the bytes sent.
 pub fn fill(fd: RawFd) -> usize {
     let piece = [0u8; 4096];
     let mut total = 0;
@@ -350,7 +350,7 @@ pub fn until_full(fd: RawFd) {
     thread::sleep(pause());
 }
 
-/// Receives until the end, slowly enough that a sender with much to say has to wait. Says how many bytes that were.
+/// Receives until the end, slowly enough that the sender has to wait. Returns the bytes received.
 pub fn drain(fd: RawFd) -> usize {
     let mut buffer = vec![0; 64 * 1024];
     let mut total = 0;
@@ -363,7 +363,7 @@ pub fn drain(fd: RawFd) -> usize {
     }
 }
 
-/// The cases of one call: `condition waits` makes a test of the function `condition(notes, call)` beside the macro's use.
+/// Defines the tests of one call. `condition waits` runs the function `condition(notes, call)`.
 macro_rules! cases {
     ($call:ident: $($condition:ident $waits:literal)*) => {
         mod $call {

@@ -129,8 +129,8 @@ fn records_of_an_open_file_are_waited_for_one_by_one() {
     });
 }
 
-/// A child process that holds a record lock on the whole file for a moment, and says so by a byte. Between the fork and its end it makes
-/// system calls only.
+/// A child process that holds a record lock on the whole file for a moment, and says so by a byte.
+/// Between the fork and its end it makes system calls only.
 fn child_that_locks(file: &File, hold: std::time::Duration) -> i32 {
     let (told, tell) = pipe(0);
     let time = libc::timespec { tv_sec: 0, tv_nsec: hold.as_nanos() as i64 };

@@ -1,10 +1,10 @@
 //! Invariant 7: what a hooked call returns is what the plain call returns.
 //!
-//! Each case is a function that makes calls and notes what came back: values, errno, bytes, flags, the order of events. It runs on a
-//! plain thread, where the hooks pass through, and then in fibers of several kinds (see [`harness`]). The notes must be equal; and
-//! where the case waits, another fiber of the same worker must have gone on meanwhile, or the wait blocked the thread.
+//! A case makes calls and notes the results: values, errno, bytes, flags, the order of events. It
+//! runs on a plain thread and in several kinds of fiber (see [`harness`]). The notes must be equal.
+//! If the case waits, another fiber of the same worker must have run meanwhile.
 //!
-//! A module is a family of calls. No case measures time: who came first, and whether anything went on, is all that is noted.
+//! Each module covers a family of calls. No case measures time.
 
 mod accept;
 mod aliases;

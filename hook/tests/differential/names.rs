@@ -106,9 +106,9 @@ fn many_may_look_up_at_once() {
     });
 }
 
-/// What an answer of the older calls says.
+/// Notes a `hostent`.
 fn host(notes: &mut Notes, what: &str, host: *const libc::hostent) {
-    // SAFETY: null, or an answer of the resolver's, which nobody replaces meanwhile: the cases that read it hold a lock.
+    // SAFETY: null or the resolver's static result, which the caller's lock protects.
     notes.push(match unsafe { host.as_ref() } {
         None => format!("{what}: none"),
         // SAFETY: as above: a C string, and a list of addresses of that length that ends with null.
@@ -140,7 +140,7 @@ unsafe extern "C" {
 
 #[test]
 fn the_older_calls_look_names_up() {
-    // They answer in memory of the process.
+    // They return static memory.
     static TURNS: std::sync::Mutex<()> = std::sync::Mutex::new(());
     differ(false, |notes| {
         let _turn = TURNS.lock().unwrap();

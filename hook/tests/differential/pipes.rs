@@ -151,7 +151,7 @@ fn the_wrong_end_is_refused() {
     });
 }
 
-/// Several write records that are short enough to be written in one piece, through a pipe that is full all the time.
+/// Several writers send records that are small enough to be atomic through a full pipe.
 fn records_stay_whole(notes: &mut Notes, write_record: fn(i32, u8)) {
     const WRITERS: u8 = 4;
     const RECORDS: usize = 8;
@@ -164,7 +164,7 @@ fn records_stay_whole(notes: &mut Notes, write_record: fn(i32, u8)) {
     thread::sleep(pause());
     let mut received = Vec::new();
     while received.len() < 65536 + WRITERS as usize * RECORDS * RECORD {
-        // As little as keeps every writer waiting for more room than there is.
+        // Small reads keep every writer waiting.
         let mut piece = [0; 1000];
         let count = read(reader.as_raw_fd(), &mut piece);
         received.extend_from_slice(&piece[..count as usize]);
@@ -305,7 +305,7 @@ fn a_reader_goes_on_waiting_when_a_duplicate_is_made_nonblocking() {
 
 #[test]
 fn a_writer_stops_at_the_next_full_pipe_once_a_duplicate_is_nonblocking() {
-    // Unlike a socket's, a pipe's wait looks at the flag each time around.
+    // A pipe, unlike a socket, checks the flag before every wait.
     differ(true, |notes| {
         let (reader, writer) = pipe(0);
         let (input, fd) = (reader.as_raw_fd(), writer.as_raw_fd());
@@ -316,7 +316,7 @@ fn a_writer_stops_at_the_next_full_pipe_once_a_duplicate_is_nonblocking() {
             set_nonblocking(copy.as_raw_fd(), true);
             assert_eq!(read(input, &mut [0; 8192]), 8192);
             thread::sleep(pause() * 2);
-            // Whoever still waits is let go.
+            // Releases a writer that still waits.
             assert!(read(input, &mut vec![0; held]) > 0);
         });
         raw_size(notes, "write", write(fd, &[7; 30_000]));

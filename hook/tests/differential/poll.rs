@@ -230,7 +230,7 @@ fn a_socket_without_a_connection_is_hung_up() {
 #[test]
 fn pollout_waits_until_there_is_room() {
     differ(true, |notes| {
-        // TCP goes on moving what it holds to its peer, and has room again for a while.
+        // Not TCP, which becomes writable again as it moves data to its peer.
         for (name, kind) in [("stream", libc::SOCK_STREAM), ("packets", libc::SOCK_SEQPACKET)] {
             let (ours, theirs) = socketpair(kind);
             // Kept open to the end, or its close would show as well.
@@ -416,7 +416,7 @@ fn success_keeps_errno() {
 
 #[test]
 fn a_closed_descriptor_is_reported_to_a_fiber_that_polls_it() {
-    // On a plain thread the poll goes on, on what is no descriptor any more.
+    // A plain thread would continue to poll the closed descriptor.
     let manager = IoManager::new(1, false).unwrap();
     let (reader, _writer) = pipe(0);
     let fd = reader.as_raw_fd();

@@ -103,7 +103,7 @@ fn the_output_of_a_child_is_collected() {
 #[test]
 fn a_child_inherits_no_flag_that_its_parent_did_not_set() {
     differ(true, |notes| {
-        // The runtime has waited on both, and the child looks at what it got.
+        // The runtime has waited on both. The child checks the flags that it inherits.
         let (reader, writer) = pipe(0);
         let (input, output) = (reader.as_raw_fd(), writer.as_raw_fd());
         let other = companion(move || {
@@ -123,7 +123,7 @@ fn a_child_inherits_no_flag_that_its_parent_did_not_set() {
     });
 }
 
-/// One of the calls that wait for a child, with its options: the child's number or 0 or -1, and what it says of it.
+/// Takes a pid and options. Returns the call's result and the child's status.
 type Wait = fn(i32, i32) -> (i32, i32);
 
 const WAITS: [(&str, Wait); 4] = [

@@ -1,4 +1,5 @@
-//! Message queues and semaphores: System V's, which wait on the blocking pool, and POSIX's queues, which are descriptors.
+//! Message queues and semaphores: System V's, which wait on the blocking pool, and POSIX's queues,
+//! which are descriptors.
 
 use crate::calls::*;
 use crate::harness::*;

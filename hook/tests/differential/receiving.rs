@@ -1,5 +1,5 @@
-//! Every receiving call under the same conditions: data that comes late, timeouts, O_NONBLOCK in all the ways to set it, the end, a
-//! reset, arguments that make no sense.
+//! Every receiving call under the same conditions: data that comes late, timeouts, O_NONBLOCK in
+//! all the ways to set it, the end, a reset, arguments that make no sense.
 
 use crate::calls::*;
 use crate::harness::*;
@@ -85,7 +85,7 @@ fn a_timeout_counts_from_each_call(notes: &mut Notes, receive: Receive) {
     sender();
 }
 
-/// What a non-blocking socket answers: nothing yet, data, the end; and its flag shows.
+/// Checks a non-blocking socket: empty, with data, at the end, and its flag.
 fn never_waits(notes: &mut Notes, name: &str, ours: i32, theirs: i32, receive: Receive) {
     raw_size(notes, name, receive(ours, &mut [0; 5]));
     send(theirs, b"ab");
@@ -135,7 +135,7 @@ fn waits_again_once_blocking_again(notes: &mut Notes, receive: Receive) {
     for (name, ours, theirs) in stream_pairs() {
         let fd = ours.as_raw_fd();
         let copy = duplicate(fd);
-        // What the hooks remember of one wait must not outlive the change after it.
+        // A change must invalidate the settings that the previous wait cached.
         type Switch = fn(i32, bool);
         let switches =
             [(fd, set_nonblocking as Switch), (fd, fionbio), (copy.as_raw_fd(), set_nonblocking)];
@@ -238,7 +238,8 @@ fn refuses_bad_arguments(notes: &mut Notes, receive: Receive) {
     let (ours, theirs) = socketpair(libc::SOCK_STREAM);
     let fd = ours.as_raw_fd();
     raw_size(notes, "a connected pair", send(theirs.as_raw_fd(), b"abc"));
-    // SAFETY: nothing is mapped there, and the slice is only passed on: this is what the case is about.
+    // SAFETY: nothing is mapped there, and the slice is only passed on: this is what the case is
+    // about.
     let nowhere = unsafe { std::slice::from_raw_parts_mut(16 as *mut u8, 8) };
     raw_size(notes, "a bad buffer", receive(fd, nowhere));
     raw_size(notes, "the data is still there", receive(fd, &mut [0; 5]));
@@ -284,7 +285,7 @@ fn shares_out_what_arrives_between_two_that_wait(notes: &mut Notes, receive: Rec
         let receivers: Vec<_> = (0..2)
             .map(|_| {
                 companion(move || {
-                    // Woken for a byte that the other has taken, it must go on waiting for the next.
+                    // If the other takes the byte first, this one must wait for the next.
                     let mut byte = [0];
                     assert_eq!((receive(fd, &mut byte), byte), (1, *b"x"));
                 })
@@ -340,7 +341,7 @@ fn reports_an_error_that_arrives_meanwhile(notes: &mut Notes, receive: Receive) 
 
 #[test]
 fn every_call_ends_with_ebadf_when_its_descriptor_is_closed() {
-    // A plain thread would go on waiting on what is no descriptor any more; a fiber learns of it.
+    // A plain thread would continue to wait on the closed descriptor.
     let calls: [Receive; 6] = [read, readv, recv, recvfrom, recvmsg, recvmmsg];
     let manager = IoManager::new(1, false).unwrap();
     for receive in calls {

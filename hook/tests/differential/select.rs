@@ -132,7 +132,7 @@ fn select_without_descriptors_is_a_pause() {
         // SAFETY: a live time.
         raw(notes, "select", unsafe { libc::select(0, null, null, null, &mut time) });
         notes.push(format!("{} {}", time.tv_sec, time.tv_usec));
-        // More microseconds than a second has are as good.
+        // The kernel accepts more than a million microseconds.
         let mut time = libc::timeval { tv_sec: 0, tv_usec: 1_010_000 };
         let (reader, writer) = pipe(0);
         write(writer.as_raw_fd(), b"x");
@@ -151,7 +151,7 @@ fn bad_arguments_are_refused_and_the_sets_left() {
         let (reader, _writer) = pipe(0);
         let fd = reader.as_raw_fd();
         let null = std::ptr::null_mut();
-        // Above the numbers of other tests, but not above the kernel's table, beyond which it does not look.
+        // Above the numbers of other tests, but within the kernel's table: it ignores the rest.
         // SAFETY: no memory is involved.
         let bad =
             owned(unsafe { libc::fcntl(fd, libc::F_DUPFD_CLOEXEC, crate::harness::own_number()) })

@@ -1,5 +1,5 @@
-//! Every sending call under the same conditions: a buffer that is full, timeouts, O_NONBLOCK, a peer that goes away, arguments that make
-//! no sense.
+//! Every sending call under the same conditions: a buffer that is full, timeouts, O_NONBLOCK, a
+//! peer that goes away, arguments that make no sense.
 
 use crate::calls::*;
 use crate::harness::*;
@@ -51,7 +51,7 @@ fn sends_everything_while_the_peer_is_slow(notes: &mut Notes, send: Send) {
     }
 }
 
-/// Sends until the call says EAGAIN: what is sent first is a part; how much, and in how many calls, is the kernel's affair.
+/// Sends until EAGAIN. The kernel decides how many bytes and calls that takes.
 fn a_part_and_then_eagain(notes: &mut Notes, name: &str, fd: i32, send: Send) {
     let data = vec![7; MUCH];
     let first = send(fd, &data);
@@ -132,7 +132,7 @@ fn returns_what_was_sent_when_the_peer_resets_meanwhile(notes: &mut Notes, send:
     let count = send(fd, &vec![7; MUCH]);
     notes.push(format!("a part {}", count > 0 && count < MUCH as isize));
     other();
-    // The call that has sent something returns the count. The reason is for the next, once.
+    // A call that has sent something returns the count. The next one reports the error, once.
     raw_size(notes, "the reason", send(fd, b"x"));
     raw_size(notes, "from then on", send(fd, b"x"));
     raw_size(notes, "the other direction", recv(fd, &mut [0]));
@@ -169,7 +169,8 @@ fn refuses_bad_arguments(notes: &mut Notes, send: Send) {
         raw_size(notes, "no descriptor", send(fd, b"abc"));
     }
     let (ours, theirs) = socketpair(libc::SOCK_STREAM);
-    // SAFETY: nothing is mapped there, and the slice is only passed on: this is what the case is about.
+    // SAFETY: nothing is mapped there, and the slice is only passed on: this is what the case is
+    // about.
     let nowhere = unsafe { std::slice::from_raw_parts(16 as *const u8, 8) };
     raw_size(notes, "a bad buffer", send(ours.as_raw_fd(), nowhere));
     notes.push(format!("{} arrived", fionread(theirs.as_raw_fd())));
@@ -241,7 +242,8 @@ fn refuses_a_datagram_that_is_too_long(notes: &mut Notes, send: Send) {
 
 #[test]
 fn every_call_ends_with_ebadf_when_its_descriptor_is_closed() {
-    // As for receiving. What was sent before is lost to the caller as well: it closed the connection.
+    // As for receiving. What was sent before is lost to the caller as well: it closed the
+    // connection.
     let calls: [Send; 6] = [write, writev, send, sendto, sendmsg, sendmmsg];
     let manager = IoManager::new(1, false).unwrap();
     for send in calls {

@@ -1,6 +1,8 @@
-//! Signals: waiting for them, masks for the length of a wait, handlers that run during one, SIGPIPE.
+//! Signals: waiting for them, masks for the length of a wait, handlers that run during one,
+//! SIGPIPE.
 //!
-//! Signals go to the process, and the runs of a case are all in one: each run claims a number of its own.
+//! Signals go to the process, and the runs of a case are all in one: each run claims a number of
+//! its own.
 
 use crate::calls::*;
 use crate::harness::*;
@@ -27,7 +29,7 @@ static BLOCK: extern "C" fn() = {
     block
 };
 
-/// Real-time signals that nobody else in the process uses. The upper half is for cases that let them through.
+/// Real-time signals reserved for the cases. The upper half is for cases that unblock them.
 const FIRST: i32 = 3;
 const COUNT: i32 = 24;
 
@@ -340,7 +342,7 @@ const MASKED_WAITS: [(&str, MaskedWait); 4] = [
     }),
 ];
 
-/// The thread's mask but for one signal, which so is let in.
+/// The thread's mask with one signal unblocked.
 fn letting_in(signal: &Signal) -> libc::sigset_t {
     let mut mask = change_mask(libc::SIG_BLOCK, &set_of(0..0));
     // SAFETY: a live set.
@@ -431,7 +433,7 @@ fn sigsuspend_ends_with_a_handler() {
     });
 }
 
-/// A handler with SA_RESTART runs while a case waits, which then goes on until `end` ends the wait.
+/// Runs a handler with SA_RESTART during a wait, which must continue until `end`.
 fn is_restarted(
     notes: &mut Notes,
     call: impl FnOnce() -> i64,
@@ -507,8 +509,8 @@ fn a_handler_with_sa_restart_leaves_waits_going() {
 
 #[test]
 fn without_sa_restart_a_handler_runs_and_the_fiber_waits_on() {
-    // A thread's wait would end with EINTR. A handler runs on some worker, where any fiber may be waiting or none: it ends no wait but those
-    // with a mask.
+    // A thread's wait would end with EINTR. A handler runs on some worker, where any fiber may be
+    // waiting or none: it ends no wait but those with a mask.
     let manager = IoManager::new(1, false).unwrap();
     let signal = Signal::open();
     let handled = signal.handle(0);

@@ -184,7 +184,7 @@ fn sleeping_keeps_errno() {
                 libc::usleep(2000),
                 libc::nanosleep(&short, null),
                 libc::clock_nanosleep(libc::CLOCK_MONOTONIC, 0, &short, null),
-                // This one answers with the error instead of setting errno.
+                // This call returns the error instead of setting errno.
                 libc::clock_nanosleep(libc::CLOCK_MONOTONIC, 0, &bad, null),
             ]
         };

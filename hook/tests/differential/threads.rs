@@ -143,7 +143,7 @@ fn waking_says_how_many_were_woken() {
 
 #[test]
 fn waking_none_wakes_one() {
-    // Linux counts before it compares.
+    // Linux wakes a waiter before it checks the count.
     differ(true, |notes| {
         let word = Arc::new(AtomicU32::new(0));
         let waiting = waiters(&word, &[u32::MAX; 3]);
@@ -235,7 +235,7 @@ fn requeueing_says_how_many_it_reached() {
             raw(notes, "none there", requeue(&to, operation, 1, 9, &from, 0));
             raw(notes, "one woken, two moved", requeue(&from, operation, 1, 2, &to, 0));
             raw(notes, "one left", wake(&from, 9));
-            // Those that were moved wait here; in fibers they were let go instead, as a futex's wait may end at any time.
+            // Requeued threads wait here. Fibers got a spurious wake-up instead.
             let moved = wake(&to, 9);
             notes.push(format!("{}", moved == 2 || moved == 0));
             waiting.into_iter().for_each(|waiter| waiter());
@@ -275,7 +275,7 @@ fn a_joined_thread_gives_its_value() {
         set_errno(libc::EXDEV);
         let thread = start(77, std::ptr::null());
         let mut value = std::ptr::null_mut();
-        // SAFETY: a thread that nobody else joins.
+        // SAFETY: only this case joins the thread.
         let answer = unsafe { libc::pthread_join(thread, &mut value) };
         notes.push(format!("{answer} {} {}", value as usize, errno()));
         let thread = start(78, std::ptr::null());
@@ -298,7 +298,8 @@ fn whoever_joins_itself_is_told() {
 #[test]
 fn a_thread_that_belongs_to_nobody_is_not_joined() {
     differ(false, |notes| {
-        // SAFETY: the attributes are initialised before use, and the thread lives while it is asked about.
+        // SAFETY: the attributes are initialised before use, and the thread lives while it is asked
+        // about.
         unsafe {
             let mut attributes = std::mem::zeroed();
             assert_eq!(libc::pthread_attr_init(&mut attributes), 0);

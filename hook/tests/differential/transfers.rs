@@ -1,4 +1,5 @@
-//! Moving data inside the kernel: `splice`, `tee`, `vmsplice`, `copy_file_range`. (`sendfile` is with the files.)
+//! Moving data inside the kernel: `splice`, `tee`, `vmsplice`, `copy_file_range`. (`sendfile` is
+//! with the files.)
 
 use crate::calls::*;
 use crate::harness::*;

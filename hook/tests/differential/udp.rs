@@ -137,7 +137,7 @@ fn recvmmsg_looks_at_its_timeout_after_each_message() {
                 theirs.send(datagram).unwrap();
             }
         });
-        // Up before the first comes: the wait is not cut short, but it is the last.
+        // Expires before the first message. That wait completes, but no other follows.
         let mut short = libc::timespec { tv_sec: 0, tv_nsec: 1_000_000 };
         receive_several(notes, "not much time", ours.as_raw_fd(), 2, 0, Some(&mut short));
         notes.push(format!("{} {}", short.tv_sec, short.tv_nsec));
@@ -206,7 +206,7 @@ fn an_error_behind_messages_is_for_the_next_recvmmsg() {
         let other = companion(move || {
             thread::sleep(pause());
             drop(theirs);
-            // Nobody is there any more, which comes back as an error.
+            // The peer is gone, so this causes an error.
             send(fd, b"anybody?");
         });
         receive_several(notes, "a message", fd, 4, 0, None);

@@ -63,7 +63,7 @@ fn sending_to_a_full_queue_by_name_waits_until_the_receiver_has_read() {
         let receiver = named_datagram(directory.path(), "receiver");
         let sender = UnixDatagram::unbound().unwrap();
         let path = directory.path().join("receiver");
-        // Filled by another: what the receiver takes out gives our sender nothing back.
+        // Another socket fills the queue, so a read frees no space in our sender's buffer.
         let filler = UnixDatagram::unbound().unwrap();
         filler.set_nonblocking(true).unwrap();
         let held = (0..10_000).take_while(|_| filler.send_to(b"filler", &path).is_ok()).count();
@@ -237,7 +237,7 @@ fn a_passed_descriptor_shares_its_flags() {
         let (ours, theirs) = socketpair(libc::SOCK_SEQPACKET);
         let (data, peer) = socketpair(libc::SOCK_STREAM);
         let fd = data.as_raw_fd();
-        // The runtime has seen it wait, and then a copy of it comes that nobody made by a call of dup.
+        // The runtime caches the settings during this wait. Then a duplicate arrives without `dup`.
         let first = companion(move || {
             thread::sleep(pause());
             send(peer.as_raw_fd(), b"x");

@@ -1,4 +1,4 @@
-//! Clocks, randomness, and who one is.
+//! Clocks, randomness and the process id.
 
 use crate::{SHOWN, list, real, set_errno};
 use core::ffi::{c_int, c_uint, c_void};
@@ -73,7 +73,7 @@ unsafe extern "C" fn time(result: *mut libc::time_t) -> libc::time_t {
     )
 }
 
-/// What seeds std's hash maps in a fiber, and what the `getrandom` crate finds by its name.
+/// std seeds its hash maps with this, and the `getrandom` crate looks it up by name.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uint) -> ssize_t {
     in_world_or(

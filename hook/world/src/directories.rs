@@ -1,4 +1,4 @@
-//! Directories: making and removing them, and reading their names.
+//! Creating, removing and listing directories.
 
 use crate::files::path;
 use crate::{answer_done, list, real, set_errno};
@@ -36,7 +36,7 @@ unsafe extern "C" fn rmdir(name: *const c_char) -> c_int {
     )
 }
 
-/// What a `DIR` of a world is: the names as they were when it was opened.
+/// A simulated `DIR`: a snapshot of the entries at `opendir`.
 struct Stream {
     fd: RawFd,
     entries: std::vec::IntoIter<DirectoryEntry>,
@@ -58,7 +58,6 @@ fn open_stream(
             Ok(Box::new(Stream { fd, entries: entries.into_iter(), shown }))
         }
         Err(errno) => {
-            // It was opened a moment ago; there is nothing to do about an error.
             let _ = world.close(current, fd);
             Err(errno)
         }
@@ -85,7 +84,7 @@ unsafe extern "C" fn opendir(name: *const c_char) -> *mut DIR {
 unsafe extern "C" fn readdir64(stream: *mut DIR) -> *mut dirent64 {
     in_world_or(
         |_, _| {
-            // SAFETY: in a world every DIR is a stream that `opendir` made there, and the caller has not closed it.
+            // SAFETY: in a world every open `DIR` is a `Stream` from `opendir`.
             let Some(stream) = (unsafe { stream.cast::<Stream>().as_mut() }) else {
                 set_errno(Errno::BADF);
                 return core::ptr::null_mut();
@@ -96,7 +95,7 @@ unsafe extern "C" fn readdir64(stream: *mut DIR) -> *mut dirent64 {
             shown.d_ino = entry.inode;
             shown.d_type = if entry.is_directory { libc::DT_DIR } else { libc::DT_REG };
             shown.d_reclen = size_of::<dirent64>() as u16;
-            // A world's names are no longer than a name may be; the last byte stays zero.
+            // A world's names fit. The last byte stays NUL.
             let room = shown.d_name.len() - 1;
             for (to, from) in shown.d_name[..room].iter_mut().zip(name) {
                 *to = *from as c_char;
@@ -108,7 +107,6 @@ unsafe extern "C" fn readdir64(stream: *mut DIR) -> *mut dirent64 {
     )
 }
 
-/// On 64-bit Linux the same function.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn readdir(stream: *mut DIR) -> *mut dirent64 {
     // SAFETY: the caller's own arguments.
@@ -122,7 +120,7 @@ unsafe extern "C" fn closedir(stream: *mut DIR) -> c_int {
             if stream.is_null() {
                 return answer_done(Err(Errno::BADF));
             }
-            // SAFETY: in a world every DIR is a stream that `opendir` made there, and the caller gives it back.
+            // SAFETY: in a world every `DIR` is a `Stream` from `opendir`. The caller gives it up.
             let stream = unsafe { Box::from_raw(stream.cast::<Stream>()) };
             answer_done(world.close(current, stream.fd))
         },

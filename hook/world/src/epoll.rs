@@ -1,4 +1,4 @@
-//! What epoll is told, and eventfd. (Waiting passes the hooks of `squall-hook`.)
+//! epoll setup and eventfd. The waits are in `squall-hook`.
 
 use crate::{answer, answer_done, list, real};
 use core::ffi::{c_int, c_uint};

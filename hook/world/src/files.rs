@@ -1,5 +1,4 @@
-//! Files: looking at them, and what can be done with their names and lengths. (Opening, reading and writing pass the hooks of
-//! `squall-hook`.)
+//! File status, positions, lengths and names. Opening, reading and writing are in `squall-hook`.
 
 use crate::{answer, answer_done, list, real};
 use core::ffi::{CStr, c_char, c_int, c_uint};
@@ -9,8 +8,6 @@ use squall_hook::{Errno, FileName, FileStatus, Result, World, in_world_or};
 
 list! { fstat fstat64 stat stat64 lstat lstat64 statx lseek lseek64 ftruncate ftruncate64 rename unlink }
 
-/// A path as C passes it.
-///
 /// # Safety
 /// `path` is null or a C string.
 pub(crate) unsafe fn path<'a>(path: *const c_char) -> Result<&'a CStr> {
@@ -36,7 +33,7 @@ fn to_stat(status: FileStatus) -> libc::stat {
 }
 
 /// # Safety
-/// `result` is null or has room for a stat.
+/// `result` is null or has space for a stat.
 unsafe fn stat_in_world(
     current: Current<'_>,
     world: &dyn World,
@@ -57,7 +54,7 @@ unsafe fn stat_in_world(
 #[unsafe(no_mangle)]
 unsafe extern "C" fn fstat(fd: c_int, result: *mut libc::stat) -> c_int {
     in_world_or(
-        // SAFETY: the caller passes room for a stat.
+        // SAFETY: the caller passes space for a stat.
         |current, world| unsafe {
             stat_in_world(current, world, Ok(FileName::Descriptor(fd)), result)
         },
@@ -69,7 +66,7 @@ unsafe extern "C" fn fstat(fd: c_int, result: *mut libc::stat) -> c_int {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn stat(name: *const c_char, result: *mut libc::stat) -> c_int {
     in_world_or(
-        // SAFETY: the caller passes a C string and room for a stat.
+        // SAFETY: the caller passes a C string and space for a stat.
         |current, world| unsafe {
             stat_in_world(current, world, path(name).map(FileName::Path), result)
         },
@@ -126,7 +123,7 @@ unsafe extern "C" fn statx(
                 statx.stx_blocks = status.size.div_ceil(512);
                 statx.stx_mtime.tv_sec = status.modified.as_secs() as i64;
                 statx.stx_mtime.tv_nsec = status.modified.subsec_nanos();
-                // SAFETY: the caller passes room for a statx.
+                // SAFETY: the caller passes space for a statx.
                 unsafe { result.write(statx) };
                 Ok(())
             }))
@@ -183,7 +180,7 @@ unsafe extern "C" fn unlink(name: *const c_char) -> c_int {
     )
 }
 
-/// The names that programs compiled for large files call: on 64-bit Linux the same functions.
+/// Defines the large-file names, which are plain aliases on 64-bit Linux.
 macro_rules! large_file_names {
     ($($alias:ident = $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
         $(

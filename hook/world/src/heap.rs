@@ -1,8 +1,8 @@
-//! An allocator for processes that simulate.
+//! An allocator for simulations.
 //!
-//! glibc keeps the memory that a thread frees for that thread, and to glibc every fiber is one. What one fiber allocates and another
-//! frees, as every message between two of them is, takes its slow path both times: a tenth of a simulation's time. Here all fibers share
-//! one list of free pieces for each size. A thread that meets another one here waits; simulations have one that matters.
+//! glibc caches freed memory per thread, and every fiber counts as a thread. A message between
+//! fibers takes the slow path twice, which costs a tenth of a simulation's time. Here all fibers
+//! share one free list per size class. One lock suffices, because a simulation has one busy thread.
 
 use core::alloc::{GlobalAlloc, Layout};
 use core::ptr::null_mut;
@@ -10,17 +10,17 @@ use squall_fiber::heap;
 use squall_fiber::lock::Lock;
 use std::alloc::System;
 
-/// Sizes up to `FINE_BYTES_MAX` are rounded up to a multiple of this, which is also how pieces are aligned.
+/// The alignment, and the step between the size classes up to `FINE_BYTES_MAX`.
 const STEP_BYTES: usize = 16;
 const FINE_BYTES_MAX: usize = 1024;
 const FINE_CLASSES: usize = FINE_BYTES_MAX / STEP_BYTES;
-/// Larger ones up to here are rounded up to a power of two. What is larger still is the system's business.
+/// Larger classes are powers of two up to this size. The system allocator serves the rest.
 const BYTES_MAX: usize = 32 << 10;
 const CLASSES: usize = FINE_CLASSES + (BYTES_MAX / FINE_BYTES_MAX).ilog2() as usize;
-/// What is taken from the system at a time, to be cut into pieces.
+/// The size of the blocks that pieces are cut from.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// For `#[global_allocator]` in a program that simulates.
+/// The `#[global_allocator]` for a program that runs simulations.
 ///
 /// ```
 /// #[global_allocator]
@@ -38,13 +38,13 @@ struct Free {
     rest_bytes: usize,
 }
 
-// SAFETY: the pointers are to memory that nobody else has.
+// SAFETY: the lists own the memory that they point to.
 unsafe impl Send for Free {}
 
 static FREE: Lock<Free> =
     Lock::new(Free { first: [null_mut(); CLASSES], rest: null_mut(), rest_bytes: 0 });
 
-/// The class of a piece; `None` if the system has to provide it.
+/// Returns the size class, or `None` if the system allocator serves the layout.
 #[inline]
 fn class_of(layout: Layout) -> Option<usize> {
     let bytes = layout.size();
@@ -70,8 +70,7 @@ impl Free {
     fn cut(&mut self, class: usize) -> *mut u8 {
         let bytes = bytes_of(class);
         if self.rest_bytes < bytes {
-            // What was left of the former block is lost: less than a piece, once in a mebibyte.
-            // Not from malloc, because the lock is held.
+            // The old block's rest, less than one piece, is lost. No malloc: the lock is held.
             let block = heap::Vec::<u128>::with_capacity_in(BLOCK_BYTES / STEP_BYTES, heap::Heap);
             let block = core::mem::ManuallyDrop::new(block).as_mut_ptr().cast();
             (self.rest, self.rest_bytes) = (block, BLOCK_BYTES);
@@ -84,9 +83,9 @@ impl Free {
     }
 }
 
-// SAFETY: a piece is in the hands of its owner, or in a list, or in the rest of a block, and moves from one to the other under the lock. It has
-// the size of its class, which is at least what was asked for, and the alignment of `STEP_BYTES`, because blocks have, and all sizes are
-// multiples of it.
+// SAFETY: a piece is allocated, in a free list, or in the rest of a block, and moves only under the
+// lock. Its class is at least the requested size. It is aligned to `STEP_BYTES`, because blocks are
+// and all sizes are multiples of it.
 unsafe impl GlobalAlloc for SharedHeap {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -111,14 +110,15 @@ unsafe impl GlobalAlloc for SharedHeap {
             return unsafe { System.dealloc(piece, layout) };
         };
         let mut free = FREE.lock();
-        // SAFETY: the owner has given it back, and it has room for a word.
+        // SAFETY: the piece is free and has space for a word.
         unsafe { piece.cast::<*mut u8>().write(free.first[class]) };
         free.first[class] = piece;
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         if class_of(layout).is_none() {
-            // SAFETY: the caller's own layout. Fresh pages are zero already, and need not be touched.
+            // SAFETY: the caller's own layout. Fresh pages are zero already, and need not be
+            // touched.
             return unsafe { System.alloc_zeroed(layout) };
         }
         // SAFETY: as above; a piece that is not null has that many bytes.

@@ -1,9 +1,8 @@
-//! The libc calls that never wait, interposed: clocks, randomness, names, files, directories, the settings of sockets. Only a program that
-//! links a simulation links this, so nobody else's clock takes a detour.
+//! Hooks for libc calls that never wait: clocks, randomness, files, directories, socket setup. Only
+//! simulations link this crate, so other programs do not pay for them.
 //!
-//! In a fiber whose operating system is a [`World`](squall_hook::World) a call goes there, anywhere else to libc. Calls that such a world
-//! cannot have (threads, child processes) are refused in it: the world is told of each, because they would let the machine's own
-//! time and order in.
+//! A call goes to the fiber's [`World`](squall_hook::World) if it has one, else to libc. A world
+//! refuses and records the creation of threads and processes, which would break determinism.
 //!
 //! [`SharedHeap`] is an allocator for such programs.
 
@@ -24,11 +23,11 @@ use squall_hook::Errno;
 use std::time::{Duration, Instant};
 
 thread_local! {
-    /// What the monotonic clock shows on this thread while [`instant_at`] reads it.
+    /// Overrides this thread's clock during [`instant_at`].
     static SHOWN: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
-/// The [`Instant`] that std makes of a monotonic clock that shows `since_boot`: std has no constructor for it.
+/// Returns the [`Instant`] at which the monotonic clock shows `since_boot`.
 ///
 /// ```
 /// use std::time::Duration;
@@ -42,8 +41,8 @@ pub fn instant_at(since_boot: Duration) -> Instant {
     instant
 }
 
-/// Every symbol that this crate takes over, with the address of the definition here. To be linked at all a definition must be named from
-/// somewhere: weak references, such as std's to `getrandom`, do not suffice.
+/// Lists the name and address of every hook of this crate. The list also makes the linker keep
+/// them: weak references, such as std's to `getrandom`, do not.
 pub fn interposed_symbols() -> impl Iterator<Item = (&'static str, usize)> {
     clock::symbols()
         .chain(directories::symbols())
@@ -53,10 +52,8 @@ pub fn interposed_symbols() -> impl Iterator<Item = (&'static str, usize)> {
         .chain(sockets::symbols())
 }
 
-/// Makes the list of a module's symbols.
 macro_rules! list {
     ($($name:ident)*) => {
-        /// The definitions of this file.
         pub(crate) fn symbols() -> impl Iterator<Item = (&'static str, usize)> {
             [$((stringify!($name), $name as *const () as usize),)*].into_iter()
         }
@@ -69,7 +66,7 @@ fn set_errno(errno: Errno) {
     unsafe { *libc::__errno_location() = errno.0 };
 }
 
-/// The C convention for calls that return something from 0 on.
+/// Converts to C's convention: the value, or -1 and errno.
 fn answer<T: TryInto<i64>>(result: squall_hook::Result<T>) -> i64 {
     match result.map(T::try_into) {
         Ok(Ok(value)) => value,
@@ -84,7 +81,6 @@ fn answer<T: TryInto<i64>>(result: squall_hook::Result<T>) -> i64 {
     }
 }
 
-/// As [`answer`], for calls that return 0.
 fn answer_done(result: squall_hook::Result<()>) -> c_int {
     answer(result.map(|()| 0)) as c_int
 }

@@ -1,5 +1,5 @@
-//! libc's own functions behind the names that this crate takes over, looked up when first called. (`squall-hook` looks its own up before
-//! `main`, because they are called in fibers of the real world; these are not on anybody's hot path but the clock, and one load is cheap.)
+//! libc's own versions of this crate's hooks. Each is resolved on its first call: only the clock is
+//! on a hot path, and the check costs one load.
 
 use core::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use core::sync::atomic::{AtomicPtr, Ordering};
@@ -26,7 +26,7 @@ macro_rules! real_functions {
                     };
                     // SAFETY: `NAME` is a C string; dlsym only looks it up.
                     function = unsafe { libc::dlsym(libc::RTLD_NEXT, NAME.as_ptr()) };
-                    // Without the real function the program could not have run without this library either.
+                    // The program would also fail without the hooks.
                     assert!(!function.is_null(), concat!("libc exports no ", stringify!($name)));
                     FUNCTION.store(function, Ordering::Relaxed);
                 }

@@ -1,4 +1,4 @@
-//! What a world does not have: whatever these make would run on the machine's own time, in the machine's own order.
+//! Calls that a world refuses, because their effects would depend on the host.
 
 use crate::{answer_done, list, real, set_errno};
 use core::ffi::{c_char, c_int, c_void};

@@ -1,4 +1,4 @@
-//! What sockets are told and asked without waiting.
+//! Socket calls that never wait.
 
 use crate::{answer_done, list, real};
 use core::ffi::c_int;
@@ -41,7 +41,7 @@ unsafe extern "C" fn getsockname(
 ) -> c_int {
     in_world_or(
         |current, world| {
-            // SAFETY: the caller passes room for an address of that length.
+            // SAFETY: the caller passes space for an address of that length.
             let room = unsafe { AddressMut::new(address, length) };
             answer_done(world.own_address(current, fd, room))
         },
@@ -58,7 +58,7 @@ unsafe extern "C" fn getpeername(
 ) -> c_int {
     in_world_or(
         |current, world| {
-            // SAFETY: the caller passes room for an address of that length.
+            // SAFETY: the caller passes space for an address of that length.
             let room = unsafe { AddressMut::new(address, length) };
             answer_done(world.peer_address(current, fd, room))
         },

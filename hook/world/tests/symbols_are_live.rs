@@ -1,4 +1,5 @@
-//! Linking this crate is enough to have its symbols stand in for libc's, and in a program without a world they change nothing.
+//! Linking this crate is enough to have its symbols stand in for libc's, and in a program without a
+//! world they change nothing.
 
 use std::collections::HashMap;
 use std::ffi::CString;
