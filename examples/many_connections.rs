@@ -15,10 +15,10 @@ use std::time::Instant;
 use std::{env, process};
 
 /// Connects, waits until all fibers have connected, and makes the round trips.
-fn talk(number: u64, address: &str, round_trips: u64, everybody: &Barrier) -> io::Result<()> {
+fn talk(number: u64, address: &str, round_trips: u64, barrier: &Barrier) -> io::Result<()> {
     let connected = TcpStream::connect(address);
     // Also after a failure, or the barrier would never open.
-    everybody.wait();
+    barrier.wait();
     let mut connection = connected?;
     connection.set_nodelay(true)?;
     for trip in 0..round_trips {
@@ -30,7 +30,7 @@ fn talk(number: u64, address: &str, round_trips: u64, everybody: &Barrier) -> io
             return Err(io::Error::other(format!("connection {number} got another one's answer")));
         }
     }
-    everybody.wait();
+    barrier.wait();
     Ok(())
 }
 
@@ -40,16 +40,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     let connections: u64 = arguments.next().map_or(Ok(10_000), |text| text.parse())?;
     let round_trips: u64 = arguments.next().map_or(Ok(10), |text| text.parse())?;
 
-    let everybody = Arc::new(Barrier::new(connections as usize));
+    let barrier = Arc::new(Barrier::new(connections as usize));
     let started = Instant::now();
     let fibers: Vec<_> = (0..connections)
         .map(|number| {
-            let (address, everybody) = (Arc::clone(&address), Arc::clone(&everybody));
+            let (address, barrier) = (Arc::clone(&address), Arc::clone(&barrier));
             squall::spawn(move || {
-                let result = talk(number, &address, round_trips, &everybody);
+                let result = talk(number, &address, round_trips, &barrier);
                 if result.is_err() {
                     // The other fibers wait at the second barrier.
-                    everybody.wait();
+                    barrier.wait();
                 }
                 result
             })

@@ -2,5 +2,5 @@
 //!
 //! The crates under test are unmodified, and no test may adapt them to fibers.
 
-pub mod crowd;
+pub mod many_fibers;
 pub mod server;

@@ -1,13 +1,13 @@
 //! Clients of databases against the real servers: redis, postgres, mysql, memcache.
 
-use squall_compat::crowd::{self, FIBERS};
+use squall_compat::many_fibers::{self, FIBERS};
 use squall_compat::server::Server;
 
 #[test]
 fn redis_commands_pipelines_and_blocking_pops() {
     let Some(server) = Server::redis() else { return };
     let client = redis::Client::open(format!("redis://{}", server.address())).unwrap();
-    crowd::run("redis", FIBERS, move |member| {
+    many_fibers::run("redis", FIBERS, move |member| {
         let mut connection = client.get_connection().unwrap();
         member.meet();
         let (key, index) = (format!("key:{}", member.index), member.index);
@@ -52,7 +52,7 @@ fn redis_commands_pipelines_and_blocking_pops() {
 fn memcache_values_and_counters() {
     let Some(server) = Server::memcached() else { return };
     let url = format!("memcache://{}?timeout=120&tcp_nodelay=true", server.address());
-    crowd::run("memcache", FIBERS, move |member| {
+    many_fibers::run("memcache", FIBERS, move |member| {
         let client = memcache::connect(url.as_str()).unwrap();
         if member.index == 0 {
             client.set("total", "0", 0).unwrap();
@@ -76,7 +76,7 @@ fn postgres_transactions_prepared_statements_and_locks() {
     let Some(server) = Server::postgres() else { return };
     let port = server.address().port();
     let url = format!("host=127.0.0.1 port={port} user=postgres dbname=postgres");
-    crowd::run("postgres", FIBERS, move |member| {
+    many_fibers::run("postgres", FIBERS, move |member| {
         let mut client = postgres::Client::connect(&url, postgres::NoTls).unwrap();
         let index = member.index as i32;
         if index == 0 {
@@ -114,7 +114,7 @@ fn mysql_queries_prepared_statements_and_locks() {
         .tcp_port(server.address().port())
         .user(Some("root"))
         .prefer_socket(false);
-    crowd::run("mysql", FIBERS, move |member| {
+    many_fibers::run("mysql", FIBERS, move |member| {
         let mut connection = mysql::Conn::new(options.clone()).unwrap();
         if member.index == 0 {
             connection.query_drop("CREATE DATABASE compat").unwrap();

@@ -1,6 +1,6 @@
 //! Tests without a server: processes, name resolution, channels and locks.
 
-use squall_compat::crowd::{self, FIBERS};
+use squall_compat::many_fibers::{self, FIBERS};
 use std::cell::Cell;
 use std::net::ToSocketAddrs;
 use std::process::Command;
@@ -13,7 +13,7 @@ const THOUSANDS: usize = 3_000;
 
 #[test]
 fn processes_are_started_and_their_output_read_by_200_fibers() {
-    crowd::run("std::process::Command", FIBERS, |member| {
+    many_fibers::run("std::process::Command", FIBERS, |member| {
         member.meet();
         for round in 0..2 {
             let word = format!("{}-{round}", member.index);
@@ -29,7 +29,7 @@ fn processes_are_started_and_their_output_read_by_200_fibers() {
 
 #[test]
 fn names_are_resolved_by_200_fibers() {
-    crowd::run("getaddrinfo", FIBERS, |member| {
+    many_fibers::run("getaddrinfo", FIBERS, |member| {
         member.meet();
         for _ in 0..25 {
             let port = 1_000 + member.index as u16;
@@ -49,7 +49,7 @@ fn a_ring_of_std_channels_passes_a_token_through_thousands_of_fibers() {
         (0..THOUSANDS).map(|_| mpsc::sync_channel(0)).unzip();
     let receivers: Vec<_> =
         receivers.into_iter().map(|receiver| std::sync::Mutex::new(Some(receiver))).collect();
-    crowd::run("std::sync::mpsc", THOUSANDS, move |member| {
+    many_fibers::run("std::sync::mpsc", THOUSANDS, move |member| {
         let receiver = receivers[member.index].lock().unwrap().take().unwrap();
         let next = &senders[(member.index + 1) % THOUSANDS];
         member.meet();
@@ -69,7 +69,7 @@ fn a_ring_of_std_channels_passes_a_token_through_thousands_of_fibers() {
 fn a_parking_lot_mutex_excludes_thousands_of_fibers_that_sleep_in_it() {
     let shared = Arc::new((parking_lot::Mutex::new(0_u64), parking_lot::Condvar::new()));
     let counter = Arc::clone(&shared);
-    crowd::run("parking_lot::Mutex and Condvar", THOUSANDS, move |member| {
+    many_fibers::run("parking_lot::Mutex and Condvar", THOUSANDS, move |member| {
         member.meet();
         for round in 0..3 {
             let mut count = counter.0.lock();
@@ -93,7 +93,7 @@ fn a_parking_lot_mutex_excludes_thousands_of_fibers_that_sleep_in_it() {
 #[test]
 fn a_parking_lot_rwlock_shows_thousands_of_fibers_whole_pairs() {
     let pair = parking_lot::RwLock::new((0_u64, 0_u64));
-    crowd::run("parking_lot::RwLock", THOUSANDS, move |member| {
+    many_fibers::run("parking_lot::RwLock", THOUSANDS, move |member| {
         member.meet();
         for _ in 0..3 {
             if member.index.is_multiple_of(10) {
@@ -114,7 +114,7 @@ fn a_parking_lot_rwlock_shows_thousands_of_fibers_whole_pairs() {
 fn crossbeam_channels_carry_every_message_once_between_thousands_of_fibers() {
     let (sender, receiver) = crossbeam_channel::bounded::<u64>(4);
     let (tally_sender, tally) = crossbeam_channel::unbounded();
-    crowd::run("crossbeam_channel", THOUSANDS, move |member| {
+    many_fibers::run("crossbeam_channel", THOUSANDS, move |member| {
         member.meet();
         if member.index.is_multiple_of(2) {
             for round in 0..5 {
@@ -144,7 +144,7 @@ fn a_once_cell_is_filled_once_while_thousands_of_fibers_wait() {
     }
     let filled = Arc::new(parking_lot::Mutex::new(0));
     let (cell, fills) = (once_cell::sync::OnceCell::new(), Arc::clone(&filled));
-    crowd::run("once_cell", THOUSANDS, move |member| {
+    many_fibers::run("once_cell", THOUSANDS, move |member| {
         MINE.set(member.index);
         member.meet();
         let value = *cell.get_or_init(|| {

@@ -1,13 +1,13 @@
 //! tokio: a current_thread runtime in every fiber, with its own epoll descriptor, timers and tasks.
 
-use squall_compat::crowd::{self, FIBERS};
+use squall_compat::many_fibers::{self, FIBERS};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 #[test]
 fn two_hundred_runtimes_echo_over_tcp_and_keep_their_timers() {
-    crowd::run("tokio current_thread", FIBERS, |member| {
+    many_fibers::run("tokio current_thread", FIBERS, |member| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         member.meet();
         let total = runtime.block_on(async {
@@ -51,7 +51,7 @@ fn two_hundred_runtimes_echo_over_tcp_and_keep_their_timers() {
 #[test]
 fn tasks_of_two_hundred_runtimes_talk_across_fibers() {
     let (sender, _) = tokio::sync::broadcast::channel::<usize>(2 * FIBERS);
-    crowd::run("tokio channels across runtimes", FIBERS, move |member| {
+    many_fibers::run("tokio channels across runtimes", FIBERS, move |member| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let mut receiver = sender.subscribe();
         member.meet();

@@ -1,6 +1,6 @@
 //! HTTP, HTTPS and WebSocket: clients and servers in fibers of the same two workers.
 
-use squall_compat::crowd::{self, FIBERS};
+use squall_compat::many_fibers::{self, FIBERS};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 /// The delay of each handler. With a blocked worker the delays would add up.
-const THINKS: Duration = Duration::from_millis(20);
+const HANDLER_DELAY: Duration = Duration::from_millis(20);
 
 fn listener() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -34,13 +34,13 @@ fn tiny_http_serves_from_fibers_what_ureq_asks_from_fibers() {
     const CLIENTS: usize = FIBERS;
     const SERVERS: usize = 20;
     const REQUESTS: usize = 5;
-    crowd::run("tiny_http and ureq", CLIENTS + SERVERS, move |member| {
+    many_fibers::run("tiny_http and ureq", CLIENTS + SERVERS, move |member| {
         member.meet();
         if member.index >= CLIENTS {
             while let Ok(mut request) = server.recv() {
                 let mut body = String::new();
                 request.as_reader().read_to_string(&mut body).unwrap();
-                thread::sleep(THINKS);
+                thread::sleep(HANDLER_DELAY);
                 let text = format!("{} {body}", request.url());
                 request.respond(tiny_http::Response::from_string(text)).unwrap();
             }
@@ -65,7 +65,7 @@ fn tiny_http_serves_from_fibers_what_ureq_asks_from_fibers() {
 #[test]
 fn reqwest_blocking_has_a_thread_per_client_and_200_clients() {
     let (listener, address) = listener();
-    crowd::run("reqwest::blocking", FIBERS, move |member| {
+    many_fibers::run("reqwest::blocking", FIBERS, move |member| {
         if member.index == 0 {
             let listener = listener.try_clone().unwrap();
             squall::spawn(move || {
@@ -106,7 +106,7 @@ fn ureq_with_rustls_talks_https_to_a_rustls_server_in_fibers() {
         .unwrap();
     let server = Arc::new(server);
     let (listener, address) = listener();
-    crowd::run("ureq with rustls", FIBERS, move |member| {
+    many_fibers::run("ureq with rustls", FIBERS, move |member| {
         if member.index == 0 {
             let (listener, server) = (listener.try_clone().unwrap(), Arc::clone(&server));
             squall::spawn(move || {
@@ -134,7 +134,7 @@ fn ureq_with_rustls_talks_https_to_a_rustls_server_in_fibers() {
 fn tungstenite_clients_and_servers_exchange_messages() {
     use tungstenite::Message;
     let (listener, address) = listener();
-    crowd::run("tungstenite", FIBERS, move |member| {
+    many_fibers::run("tungstenite", FIBERS, move |member| {
         if member.index == 0 {
             let listener = listener.try_clone().unwrap();
             squall::spawn(move || {
@@ -184,7 +184,7 @@ fn serve_http(mut stream: impl Read + Write) {
         };
         let head = String::from_utf8(received.drain(..end + 4).collect()).unwrap();
         let path = head.split(' ').nth(1).unwrap();
-        thread::sleep(THINKS);
+        thread::sleep(HANDLER_DELAY);
         write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{path}", path.len()).unwrap();
         stream.flush().unwrap();
     }

@@ -81,10 +81,10 @@ pub fn examine(path: &Path) -> anyhow::Result<Program> {
     let runs_with_others_rights = takes_others_rights(&metadata) || has_capabilities(path);
     Ok(match program {
         Program::Preloadable if runs_with_others_rights => Program::Inert {
-            reason: "it runs with rights that its caller lacks (setuid, setgid or file capabilities), so the dynamic linker \
-                     preloads nothing"
+            reason: "it gains privileges (setuid, setgid or file capabilities), so the dynamic \
+                     linker preloads nothing"
                 .into(),
-            advice: "link squall into it, or run a copy without those rights",
+            advice: "link squall into it, or run a copy without those privileges",
         },
         program => program,
     })
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_program_is_an_error() {
+    fn non_programs_are_errors() {
         assert!(classify(b"").is_err());
         assert!(classify(b"plain text").is_err());
         // Truncated in the file header, then in the program headers.

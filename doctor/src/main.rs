@@ -15,24 +15,23 @@ use std::process::ExitCode;
 
 const AFTER_HELP: &str = "\
 Examples:
-  squall-doctor                          this machine: what fibers get here, and whether a fiber that
-                                         waits lets others run, family by family of libc's calls
-  squall-doctor -- ./server --port 80    another program, which has squall linked in, or would get it
-                                         by LD_PRELOAD; it is ended before its main, so nothing is served
-  squall-doctor --all                    every hooked function, and who calls it
-  squall-doctor --json | jq .symbols     for scripts
+  squall-doctor                         check this machine, and test for each family of libc
+                                        calls that a waiting fiber lets others run
+  squall-doctor -- ./server --port 80   check another program, with squall linked in or preloaded;
+                                        it exits before its main
+  squall-doctor --all                   list every hooked function and its callers
+  squall-doctor --json | jq .symbols    for scripts
 
-From inside a program: SQUALL_DOCTOR=1 in its environment writes the same to its standard error as it
-starts, and goes on; squall::doctor() returns it as a value, for a test such as
+With SQUALL_DOCTOR=1 a program writes the report to standard error at startup, and continues.
+squall::doctor() returns it as a value, for a test such as
   assert!(squall::doctor().is_healthy());
 
-What can be DEAD, and then makes fibers block their workers:
-  a function      somebody else's definition comes first, such as another preloaded library's
-  a module        was loaded with RTLD_DEEPBIND or linked with -Bsymbolic, and calls past the hooks
-  a program       is static, uses musl, or runs with another user's rights: nothing can be preloaded;
-                  or is written in Go, which makes system calls by itself
+If one of these is DEAD, fibers block their workers:
+  a function   another definition comes first, such as one in another preloaded library
+  a module     bypasses the hooks: it was loaded with RTLD_DEEPBIND or linked with -Bsymbolic
+  a program    allows no preloading (static, musl, setuid), or makes raw system calls (Go)
 
-Exit status: 0 all live, 1 something is dead, 2 could not look.";
+Exit status: 0 all live, 1 something is dead, 2 the check failed.";
 
 /// Checks that squall's hooks are live: which libc functions are hooked in this process or in
 /// another program, and which mechanisms this machine offers.

@@ -71,7 +71,7 @@ fn preload_list(library: Option<PathBuf>) -> anyhow::Result<OsString> {
     }
     let library = match library {
         Some(library) => library.canonicalize().with_context(|| library.display().to_string())?,
-        None => beside_this_program()?,
+        None => default_library()?,
     };
     let mut list = library.into_os_string();
     if !present.is_empty() {
@@ -81,7 +81,7 @@ fn preload_list(library: Option<PathBuf>) -> anyhow::Result<OsString> {
     Ok(list)
 }
 
-fn beside_this_program() -> anyhow::Result<PathBuf> {
+fn default_library() -> anyhow::Result<PathBuf> {
     let program = std::env::current_exe().context("this program's own path")?;
     let folder = program.parent().context("this program is in no folder")?;
     let library = folder.join("libsquall_preload.so");
@@ -99,7 +99,7 @@ fn refusal(path: &Path, preload: &OsStr) -> anyhow::Result<Option<String>> {
         .stdin(Stdio::null())
         .output()
         .with_context(|| path.display().to_string())?;
-    let (loaded, said) =
+    let (loaded, errors) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     let names: Vec<_> =
         std::env::split_paths(preload).filter(|path| !path.as_os_str().is_empty()).collect();
@@ -107,7 +107,7 @@ fn refusal(path: &Path, preload: &OsStr) -> anyhow::Result<Option<String>> {
     Ok(match names.iter().all(is_loaded) && output.status.success() {
         true => None,
         false => {
-            Some(format!("the dynamic linker does not load the hooks into it: {}", said.trim()))
+            Some(format!("the dynamic linker does not load the hooks into it: {}", errors.trim()))
         }
     })
 }
@@ -146,7 +146,9 @@ fn dead(path: &Path, reason: &str, advice: &str, form: Form) -> String {
             "squall doctor: {program}\n  DEAD {reason}\n       -> {advice}\nNOT healthy\n"
         );
     }
-    let finding = serde_json::json!({ "subject": "the program", "found": reason, "level": "dead", "advice": advice });
+    let finding = serde_json::json!({
+        "subject": "the program", "found": reason, "level": "dead", "advice": advice,
+    });
     serde_json::json!({
         "healthy": false, "program": program, "mechanisms": [finding], "symbols": [], "trials": [],
     })

@@ -8,6 +8,7 @@ use squall_fiber::Interrupt;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Errno(pub i32);
 
+#[allow(missing_docs, reason = "the constants are those of errno(3)")]
 impl Errno {
     pub const AGAIN: Errno = Errno(libc::EAGAIN);
     pub const BADF: Errno = Errno(libc::EBADF);
@@ -53,7 +54,7 @@ pub(crate) fn return_int(result: Result<c_int>) -> c_int {
     })
 }
 
-pub(crate) fn answer_size(result: Result<usize>) -> isize {
+pub(crate) fn return_size(result: Result<usize>) -> isize {
     match result {
         Ok(size) => size as isize,
         Err(errno) => {
@@ -63,6 +64,6 @@ pub(crate) fn answer_size(result: Result<usize>) -> isize {
     }
 }
 
-pub(crate) fn answer_long(result: Result<usize>) -> c_long {
-    answer_size(result) as c_long
+pub(crate) fn return_long(result: Result<usize>) -> c_long {
+    return_size(result) as c_long
 }

@@ -174,14 +174,14 @@ pub(crate) fn wake_fibers(address: usize, count: usize, bits: u32) -> usize {
 }
 
 /// Wakes the oldest waiter. If its bits equal `group`, wakes all waiters with these bits.
-pub(crate) fn wake_first_or_crowd(address: usize, crowd: u32) {
+pub(crate) fn wake_first_or_group(address: usize, group: u32) {
     if !may_wake_fibers(address) {
         return;
     }
     let mut queue = bucket(address).queue.lock();
     let first = queue.iter().find(|waiter| waiter.address == address);
-    let count = if first.is_some_and(|waiter| waiter.bits == crowd) { usize::MAX } else { 1 };
-    let bits = if count == 1 { ANY_BIT } else { crowd };
+    let count = if first.is_some_and(|waiter| waiter.bits == group) { usize::MAX } else { 1 };
+    let bits = if count == 1 { ANY_BIT } else { group };
     wake_from(&mut queue, address, count, bits);
 }
 
@@ -247,7 +247,7 @@ pub(crate) unsafe fn futex(
             let timeout = unsafe { (timeout as *const libc::timespec).as_ref() };
             if address == 0
                 || (address & 3) != 0
-                || timeout.is_some_and(|timeout| !is_possible(timeout))
+                || timeout.is_some_and(|timeout| !is_valid(timeout))
             {
                 // The kernel rejects these arguments.
                 return kernel(arguments);
@@ -306,7 +306,7 @@ pub(crate) unsafe fn futex(
     }
 }
 
-fn is_possible(time: &libc::timespec) -> bool {
+fn is_valid(time: &libc::timespec) -> bool {
     time.tv_sec >= 0 && (0..1_000_000_000).contains(&time.tv_nsec)
 }
 

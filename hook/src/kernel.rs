@@ -17,12 +17,12 @@ use std::os::fd::RawFd;
 #[inline(always)]
 pub(crate) unsafe fn call(number: c_long, arguments: [c_long; 6]) -> Result<usize> {
     // SAFETY: by the caller's contract.
-    let answer = unsafe { raw_syscall(number, arguments) };
+    let result = unsafe { raw_syscall(number, arguments) };
     // The kernel returns errors as -4095 to -1.
-    if (answer as usize) > -4096_isize as usize {
-        Err(Errno(-answer as c_int))
+    if (result as usize) > -4096_isize as usize {
+        Err(Errno(-result as c_int))
     } else {
-        Ok(answer as usize)
+        Ok(result as usize)
     }
 }
 

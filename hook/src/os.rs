@@ -136,11 +136,11 @@ impl AddressMut {
         }
         // SAFETY: by the contract of `new`.
         unsafe {
-            let room = *self.length as usize;
+            let capacity = *self.length as usize;
             core::ptr::copy_nonoverlapping(
                 bytes.as_ptr(),
                 self.address.cast::<u8>(),
-                room.min(bytes.len()),
+                capacity.min(bytes.len()),
             );
             *self.length = bytes.len() as libc::socklen_t;
         }
@@ -289,7 +289,7 @@ pub trait Os: Send + Sync {
 ///
 /// ```
 /// # fn attach(os: &'static dyn squall_hook::Os) {
-/// let extension: &'static squall_hook::OsExtension = Box::leak(Box::new(squall_hook::OsExtension(os)));
+/// let extension = &*Box::leak(Box::new(squall_hook::OsExtension(os)));
 /// let manager = squall_iomanager::IoManager::with_extension(1, true, Some(extension)).unwrap();
 /// # }
 /// ```
@@ -366,17 +366,17 @@ where
         let errno = real::errno_place();
         // SAFETY: valid for as long as the fiber runs.
         let before = unsafe { *errno };
-        let answer = match current.extension() {
+        let result = match current.extension() {
             None => f(current, &RealOs),
             Some(extension) => match extension.downcast_ref::<OsExtension>() {
                 Some(OsExtension(os)) => f(current, *os),
                 None => f(current, &RealOs),
             },
         };
-        if answer >= R::default() {
+        if result >= R::default() {
             // SAFETY: as above.
             unsafe { *errno = before };
         }
-        Some(answer)
+        Some(result)
     })
 }

@@ -37,10 +37,10 @@ use squall_fiber::{Current, WaitKind, Wake, Waker, is_forked_child};
 use std::time::{Duration, Instant};
 
 /// The first polling interval. It doubles, because a missed release becomes less likely.
-const BACKSTOP: Duration = Duration::from_millis(50);
-const BACKSTOP_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// The polling interval for process-shared objects.
-const BACKSTOP_SHARED: Duration = Duration::from_millis(1);
+const POLL_INTERVAL_SHARED: Duration = Duration::from_millis(1);
 /// Attempts on a lock that a thread holds before the fiber suspends: a few microseconds.
 const SPINS: u32 = 40;
 /// The spin time for an adaptive mutex, which is meant to be held briefly. Allocators use them, and
@@ -112,7 +112,7 @@ fn wake_waiters(address: usize, next: Next) {
     }
     match next {
         Next::One => drop(futex::wake_fibers(address, 1, ANY_BIT)),
-        Next::OneOrReaders => futex::wake_first_or_crowd(address, READER),
+        Next::OneOrReaders => futex::wake_first_or_group(address, READER),
         Next::All => drop(futex::wake_fibers(address, usize::MAX, ANY_BIT)),
     }
 }
@@ -127,17 +127,17 @@ pub(crate) fn spend_budget(current: Current<'_>) {
 }
 
 /// Counts the caller in `WAITING` until dropped.
-struct Waits;
+struct WaitCount;
 
-impl Waits {
+impl WaitCount {
     fn new() -> Self {
         FIBERS_WAIT.store(true, Ordering::Relaxed);
         WAITING.fetch_add(1, Ordering::SeqCst);
-        Waits
+        Self
     }
 }
 
-impl Drop for Waits {
+impl Drop for WaitCount {
     fn drop(&mut self) {
         WAITING.fetch_sub(1, Ordering::Relaxed);
     }
@@ -156,42 +156,42 @@ fn acquire(
         Ok(deadline) => deadline,
         Err(error) => return error,
     };
-    let _waits = Waits::new();
-    let mut backstop = if is_shared { BACKSTOP_SHARED } else { BACKSTOP };
-    let mut on_watch = false;
+    let _count = WaitCount::new();
+    let mut interval = if is_shared { POLL_INTERVAL_SHARED } else { POLL_INTERVAL };
+    let mut is_poller = false;
     loop {
-        let mut answer = libc::EBUSY;
+        let mut result = libc::EBUSY;
         let is_over = || {
-            answer = attempt();
-            answer != libc::EBUSY
+            result = attempt();
+            result != libc::EBUSY
         };
         let until = |others_wait: bool| {
-            on_watch |= !others_wait;
-            if !on_watch {
+            is_poller |= !others_wait;
+            if !is_poller {
                 return deadline;
             }
-            let look_again = Instant::now() + backstop;
-            Some(deadline.map_or(look_again, |deadline| deadline.min(look_again)))
+            let next_poll = Instant::now() + interval;
+            Some(deadline.map_or(next_poll, |deadline| deadline.min(next_poll)))
         };
         let wake = futex::wait_unless(current, address, bits, is_over, until);
         if wake == Some(Wake::Ready) {
-            on_watch = true;
+            is_poller = true;
             continue;
         }
         if wake == Some(Wake::TimedOut) {
             if deadline.is_none_or(|deadline| Instant::now() < deadline) {
                 if !is_shared {
-                    backstop = (backstop * 2).min(BACKSTOP_MAX);
+                    interval = (interval * 2).min(POLL_INTERVAL_MAX);
                 }
                 continue;
             }
-            answer = attempt();
+            result = attempt();
         }
-        let gave_up = answer == libc::EBUSY;
-        if is_shared || (on_watch && gave_up) {
+        let gave_up = result == libc::EBUSY;
+        if is_shared || (is_poller && gave_up) {
             wake_waiters(address, Next::OneOrReaders);
         }
-        return if gave_up { libc::ETIMEDOUT } else { answer };
+        return if gave_up { libc::ETIMEDOUT } else { result };
     }
 }
 
@@ -241,9 +241,9 @@ pub(crate) unsafe fn mutex_lock(
 ) -> c_int {
     // SAFETY: by the contract.
     let attempt = || unsafe { real::pthread_mutex_trylock(mutex) };
-    let answer = attempt();
-    if answer != libc::EBUSY {
-        return answer;
+    let result = attempt();
+    if result != libc::EBUSY {
+        return result;
     }
     // SAFETY: by the contract.
     let words = unsafe { words(mutex) };
@@ -259,17 +259,17 @@ pub(crate) unsafe fn mutex_lock(
             for _ in 0..SPINS {
                 core::hint::spin_loop();
             }
-            let answer = attempt();
-            if answer != libc::EBUSY {
-                return answer;
+            let result = attempt();
+            if result != libc::EBUSY {
+                return result;
             }
         }
     } else if owner < FIBER_ID_MIN {
         for _ in 0..SPINS {
             core::hint::spin_loop();
-            let answer = attempt();
-            if answer != libc::EBUSY {
-                return answer;
+            let result = attempt();
+            if result != libc::EBUSY {
+                return result;
             }
         }
     }
@@ -283,9 +283,9 @@ pub(crate) unsafe fn mutex_lock(
 #[inline(always)]
 pub(crate) unsafe fn mutex_unlock(mutex: *mut pthread_mutex_t) -> c_int {
     // SAFETY: by the contract.
-    let answer = unsafe { real::pthread_mutex_unlock(mutex) };
+    let result = unsafe { real::pthread_mutex_unlock(mutex) };
     released(mutex as usize, Next::One);
-    answer
+    result
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -312,9 +312,9 @@ pub(crate) unsafe fn rwlock_lock(
             LockMode::Write => real::pthread_rwlock_trywrlock(rwlock),
         }
     };
-    let answer = attempt();
-    if answer != libc::EBUSY {
-        return answer;
+    let result = attempt();
+    if result != libc::EBUSY {
+        return result;
     }
     #[repr(C)]
     struct Words {
@@ -349,13 +349,13 @@ pub(crate) unsafe fn semaphore_wait(
             Err(errno) => errno.0,
         }
     };
-    let mut answer = attempt();
-    if answer == libc::EBUSY {
+    let mut result = attempt();
+    if result == libc::EBUSY {
         // SAFETY: by the contract.
         let is_shared = unsafe { has(semaphore.cast(), &SEMAPHORE_SHARED) };
-        answer = acquire(current, semaphore as usize, OTHER, is_shared, limit, attempt);
+        result = acquire(current, semaphore as usize, OTHER, is_shared, limit, attempt);
     }
-    if answer == 0 { Ok(0) } else { Err(Errno(answer)) }
+    if result == 0 { Ok(0) } else { Err(Errno(result)) }
 }
 
 /// Yields between spins, because the holder may be a fiber that needs this worker.
@@ -366,9 +366,9 @@ pub(crate) unsafe fn spin_lock(current: Current<'_>, lock: *mut pthread_spinlock
     loop {
         for _ in 0..SPINS {
             // SAFETY: by the contract.
-            let answer = unsafe { real::pthread_spin_trylock(lock) };
-            if answer != libc::EBUSY {
-                return answer;
+            let result = unsafe { real::pthread_spin_trylock(lock) };
+            if result != libc::EBUSY {
+                return result;
             }
             core::hint::spin_loop();
         }
@@ -514,7 +514,7 @@ pub(crate) unsafe fn condition_wait(
         Ok(deadline) => deadline,
         Err(error) => return error,
     };
-    let _waits = Waits::new();
+    let _count = WaitCount::new();
     // SAFETY: by the contract.
     let is_shared = unsafe { has(condition.cast(), &COND_SHARED) };
     let wait = current.begin_wait(WaitKind::Futex, condition as u64);
@@ -541,8 +541,8 @@ pub(crate) unsafe fn condition_wait(
     let until = match deadline {
         deadline if !is_shared => deadline,
         deadline => {
-            let look_again = Instant::now() + BACKSTOP_SHARED;
-            Some(deadline.map_or(look_again, |deadline| deadline.min(look_again)))
+            let next_poll = Instant::now() + POLL_INTERVAL_SHARED;
+            Some(deadline.map_or(next_poll, |deadline| deadline.min(next_poll)))
         }
     };
     let wake = wait.block(until);
@@ -576,7 +576,7 @@ pub(crate) unsafe fn condition_wait_in_thread(
         Ok(deadline) => deadline,
         Err(error) => return Some(error),
     };
-    let _waits = Waits::new();
+    let _count = WaitCount::new();
     let word = AtomicU32::new(0);
     let here = &raw const word;
     let queue = queue(condition as usize);
@@ -640,8 +640,8 @@ pub(crate) unsafe fn once(
     let address = control as usize;
     // SAFETY: by the contract; glibc changes the word atomically.
     let word = unsafe { AtomicU32::from_ptr(control.cast()) };
-    let mut took_turn = false;
-    let mut take_turn = || {
+    let mut is_claimed = false;
+    let mut claim = || {
         let state = word.load(Ordering::Acquire);
         if (state & ONCE_DONE) != 0 {
             return 0;
@@ -651,14 +651,14 @@ pub(crate) unsafe fn once(
             return libc::EBUSY;
         }
         initialising.push(address);
-        took_turn = true;
+        is_claimed = true;
         0
     };
-    if take_turn() == libc::EBUSY {
+    if claim() == libc::EBUSY {
         // An initialiser on a plain thread wakes no fiber, so poll as for a shared object.
-        acquire(current, address, OTHER, true, AbsTimeout::NONE, take_turn);
+        acquire(current, address, OTHER, true, AbsTimeout::NONE, claim);
     }
-    let _turn = took_turn.then(|| OnceGuard(address));
+    let _guard = is_claimed.then(|| OnceGuard(address));
     // SAFETY: by the contract.
     unsafe { real::pthread_once(control, initialise) }
 }

@@ -18,6 +18,7 @@ use crate::os::OsExtension;
 
 /// The file that a call refers to.
 #[derive(Debug, Clone, Copy)]
+#[allow(missing_docs, reason = "the names say it all")]
 pub enum FileName<'a> {
     Path(&'a CStr),
     Descriptor(RawFd),
@@ -38,6 +39,7 @@ pub struct FileStatus {
 
 /// One name in a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names say it all")]
 pub struct DirectoryEntry {
     pub name: CString,
     pub inode: u64,
@@ -182,7 +184,7 @@ pub fn in_world_or<R>(
             Some((current, extension)) => {
                 match extension.downcast_ref::<OsExtension>().and_then(|OsExtension(os)| os.world())
                 {
-                    Some(answers) => world(current, answers),
+                    Some(simulation) => world(current, simulation),
                     None => plain(),
                 }
             }

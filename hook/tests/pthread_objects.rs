@@ -89,7 +89,7 @@ fn mutex(kind: libc::c_int) -> libc::pthread_mutex_t {
 }
 
 /// Runs a body in `fibers` fibers and `threads` threads concurrently, with one worker and with two.
-fn crowd(fibers: usize, threads: usize, make: impl Fn() -> Box<dyn Fn(usize) + Send + Sync>) {
+fn run_many(fibers: usize, threads: usize, make: impl Fn() -> Box<dyn Fn(usize) + Send + Sync>) {
     for workers in [1, 2] {
         let f: Arc<dyn Fn(usize) + Send + Sync> = Arc::from(make());
         let manager = IoManager::new(workers, false).unwrap();
@@ -124,7 +124,7 @@ fn a_mutex_excludes_fibers_and_threads() {
     for kind in
         [libc::PTHREAD_MUTEX_NORMAL, libc::PTHREAD_MUTEX_ERRORCHECK, libc::PTHREAD_MUTEX_RECURSIVE]
     {
-        crowd(2000, 3, || {
+        run_many(2000, 3, || {
             let shared = Shared::new(mutex(kind));
             let done = AtomicU64::new(0);
             Box::new(move |number| {
@@ -225,12 +225,11 @@ impl Pipe {
 fn condition_variables_pass_everything_on() {
     const EACH: u64 = 20;
     for broadcast in [false, true] {
-        crowd(600, 6, || {
+        run_many(600, 6, || {
             let pipe = Shared::new(Pipe::new());
             Box::new(move |number| {
                 for _ in 0..EACH {
-                    // SAFETY: the objects live as long as the closure; the value is touched under
-                    // the mutex.
+                    // SAFETY: the closure owns the objects, and the mutex guards the value.
                     unsafe {
                         let (mutex, not_empty, not_full) = Pipe::parts(pipe.object());
                         assert_eq!(libc::pthread_mutex_lock(mutex), 0);
@@ -265,7 +264,7 @@ fn condition_variables_pass_everything_on() {
 
 #[test]
 fn one_broadcast_reaches_all_who_wait() {
-    crowd(300, 4, || {
+    run_many(300, 4, || {
         let gate = Shared::new(Pipe::new());
         Box::new(move |_| {
             // SAFETY: as above.
@@ -298,7 +297,7 @@ fn after(clock: libc::clockid_t, time: Duration) -> libc::timespec {
 
 #[test]
 fn timed_waits_end_on_their_clock() {
-    crowd(50, 1, || {
+    run_many(50, 1, || {
         Box::new(|_| {
             let mut attributes = MaybeUninit::uninit();
             let mut monotonic = MaybeUninit::uninit();
@@ -343,7 +342,7 @@ fn timed_waits_end_on_their_clock() {
 
 #[test]
 fn a_read_write_lock_excludes_writers() {
-    crowd(1000, 3, || {
+    run_many(1000, 3, || {
         let shared = Shared::new(libc::PTHREAD_RWLOCK_INITIALIZER);
         let readers = AtomicU32::new(0);
         Box::new(move |number| {
@@ -380,8 +379,8 @@ fn semaphore(count: u32) -> libc::sem_t {
 }
 
 #[test]
-fn a_semaphore_lets_so_many_in() {
-    crowd(1000, 3, || {
+fn semaphore_limits_concurrency() {
+    run_many(1000, 3, || {
         let shared = Shared::new(semaphore(5));
         let inside = AtomicU32::new(0);
         Box::new(move |number| {
@@ -401,7 +400,7 @@ fn a_semaphore_lets_so_many_in() {
 
 #[test]
 fn a_semaphore_may_time_out() {
-    crowd(20, 1, || {
+    run_many(20, 1, || {
         Box::new(|_| {
             let mut empty = semaphore(0);
             let until = after(libc::CLOCK_REALTIME, Duration::from_millis(5));
@@ -418,7 +417,7 @@ fn a_semaphore_may_time_out() {
 
 #[test]
 fn a_barrier_opens_for_all_and_names_one() {
-    crowd(50, 2, || {
+    run_many(50, 2, || {
         let mut barrier = MaybeUninit::uninit();
         // SAFETY: the memory is local, and an unused barrier may be moved.
         let barrier = unsafe {
@@ -455,7 +454,7 @@ fn an_initialisation_that_waits_runs_once() {
     }
     let control = Arc::new(AtomicU32::new(0));
     let shared = Arc::clone(&control);
-    crowd(200, 2, move || {
+    run_many(200, 2, move || {
         shared.store(0, Ordering::SeqCst);
         ONCE[0].store(0, Ordering::SeqCst);
         let control = Arc::clone(&shared);
@@ -469,7 +468,7 @@ fn an_initialisation_that_waits_runs_once() {
 
 #[test]
 fn a_spin_lock_whose_holder_waits_lets_it_run() {
-    crowd(100, 0, || {
+    run_many(100, 0, || {
         let shared = Shared::<libc::pthread_spinlock_t>::new(0);
         // SAFETY: the lock is live.
         assert_eq!(unsafe { libc::pthread_spin_init(shared.object(), 0) }, 0);
@@ -486,7 +485,7 @@ fn a_spin_lock_whose_holder_waits_lets_it_run() {
 
 #[test]
 fn c11_has_other_names_for_them() {
-    crowd(200, 2, || {
+    run_many(200, 2, || {
         let shared = Shared::new(Pipe::new());
         Box::new(move |number| {
             // SAFETY: the objects live as long as the closure; the value is touched under the

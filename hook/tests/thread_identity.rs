@@ -66,7 +66,7 @@ fn destructors_of_thread_locals_run_when_the_fiber_ends_and_the_next_fiber_start
 }
 
 #[test]
-fn fibers_that_begin_where_others_have_ended_find_nothing_of_them() {
+fn reused_stack_has_fresh_thread_locals() {
     struct CountsDrop(Cell<u32>, Arc<AtomicU32>);
     impl Drop for CountsDrop {
         fn drop(&mut self) {

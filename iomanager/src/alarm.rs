@@ -61,7 +61,7 @@ impl Alarm {
 
     /// Makes the next poll return after `timeout` at the latest. An earlier alarm stays: most
     /// timeouts are cancelled, and one early return costs less than a system call for each poll.
-    pub(crate) fn ring_within(&mut self, timeout: Duration) {
+    pub(crate) fn fire_within(&mut self, timeout: Duration) {
         const DAY: Duration = Duration::from_secs(86_400);
         let (now, delay) = (Instant::now(), timeout.min(DAY) + SLACK);
         // The margin covers the time between the worker's clock read and this one.

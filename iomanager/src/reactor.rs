@@ -125,7 +125,7 @@ impl Driver for ReactorDriver {
             (least, timeout) => least.or(timeout),
         };
         if let Some(timeout) = timeout.filter(|timeout| !timeout.is_zero()) {
-            self.alarm.ring_within(timeout);
+            self.alarm.fire_within(timeout);
         }
         let polled = self.poll.poll(&mut self.events, timeout.filter(Duration::is_zero));
         // Also after EINTR, which is how the kernel may signal a completion.

@@ -21,7 +21,7 @@ const SUBMIT_PAUSE: Duration = Duration::from_millis(1);
 struct Call {
     waker: Waker,
     /// Bytes written, or a negative errno.
-    answer: i32,
+    result: i32,
 }
 
 /// Created on first use.
@@ -60,7 +60,7 @@ impl Ring {
         Ok(Ring::Ready { ring: heap::boxed(ring), calls: 0 })
     }
 
-    pub(crate) fn has_room(&mut self, register: impl FnOnce(RawFd) -> io::Result<()>) -> bool {
+    pub(crate) fn has_capacity(&mut self, register: impl FnOnce(RawFd) -> io::Result<()>) -> bool {
         if let Ring::Untried = self {
             *self = Ring::open(register).unwrap_or(Ring::Missing);
         }
@@ -77,13 +77,13 @@ impl Ring {
         offset: i64,
         call: *mut Call,
     ) {
-        let Ring::Ready { ring, calls } = self else { unreachable!("there is room") };
+        let Ring::Ready { ring, calls } = self else { unreachable!("the ring has capacity") };
         let entry = opcode::Writev::new(types::Fd(fd), vectors, count as u32)
             .offset(offset as u64)
             .build()
             .user_data(call as u64);
         // SAFETY: by the contract. The queue has `CALLS_MAX` entries.
-        unsafe { ring.submission().push(&entry).expect("there is room") };
+        unsafe { ring.submission().push(&entry).expect("the ring has capacity") };
         *calls += 1;
         // `collect` retries a submission that fails for lack of memory or because of a signal.
         let _ = ring.submit();
@@ -100,7 +100,7 @@ impl Ring {
                     let call = ended.user_data() as *mut Call;
                     // SAFETY: the call's fiber waits until its waker fires, which only this does.
                     let waker = unsafe {
-                        (*call).answer = ended.result();
+                        (*call).result = ended.result();
                         (*call).waker.clone()
                     };
                     waker.wake(Wake::Ready);
@@ -136,12 +136,12 @@ pub unsafe fn write(
     offset: i64,
 ) -> Option<i32> {
     if !current.may_suspend()
-        || !with_ring(|driver, ring| ring.has_room(|fd| driver.watch_ring(fd)))?
+        || !with_ring(|driver, ring| ring.has_capacity(|fd| driver.watch_ring(fd)))?
     {
         return None;
     }
     let wait = current.begin_wait(WaitKind::Writable, fd as u64);
-    let mut call = Call { waker: wait.waker(), answer: 0 };
+    let mut call = Call { waker: wait.waker(), result: 0 };
     let address = &raw mut call;
     // SAFETY: no fiber ran since the capacity check, and all memory outlives the wait.
     let submitted =
@@ -149,7 +149,7 @@ pub unsafe fn write(
     submitted.expect("the fiber is still where its ring is");
     wait.block(None);
     // SAFETY: the write is complete. Volatile, because the address passed through the kernel.
-    Some(unsafe { (&raw const (*address).answer).read_volatile() })
+    Some(unsafe { (&raw const (*address).result).read_volatile() })
 }
 
 fn with_ring<R>(f: impl FnOnce(&ReactorDriver, &mut Ring) -> R) -> Option<R> {

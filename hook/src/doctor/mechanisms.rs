@@ -47,7 +47,8 @@ pub(super) fn examine() -> Vec<Finding> {
             "perf",
             opened(perf()),
             "may observe this process",
-            "no profiles by perf: set kernel.perf_event_paranoid to 1, or allow perf_event_open in the container",
+            "no profiles by perf: set kernel.perf_event_paranoid to 1, \
+             or allow perf_event_open in the container",
         ),
         sampling_signal(),
         descriptors(),
@@ -73,7 +74,7 @@ fn placement() -> Finding {
                 true => Finding::notice(
                     subject,
                     "linked into the program, and preloaded once more",
-                    "take libsquall_preload.so out of LD_PRELOAD: the program has its own, and only those are used",
+                    "take libsquall_preload.so out of LD_PRELOAD: the program does not use it",
                 ),
                 false => Finding::good(subject, "linked into the program"),
             }
@@ -96,7 +97,7 @@ fn private_tls() -> Finding {
         Err(reason) => Finding::notice(
             "thread-locals",
             format!("shared by the fibers of a worker: {reason}"),
-            "needs glibc on x86_64 or aarch64; on x86_64 Linux 5.9 or later and a processor with FSGSBASE",
+            "needs glibc on aarch64, or on x86_64 with FSGSBASE and Linux 5.9 or later",
         ),
     }
 }
@@ -123,13 +124,13 @@ fn or_notice(subject: &str, result: io::Result<()>, good: &str, otherwise: &str)
     }
 }
 
-fn answer(result: i64) -> io::Result<i64> {
+fn check(result: i64) -> io::Result<i64> {
     if result < 0 { Err(io::Error::from_raw_os_error(-result as c_int)) } else { Ok(result) }
 }
 
 /// Closes what a system call has opened.
 fn opened(result: i64) -> io::Result<()> {
-    let fd = answer(result)?;
+    let fd = check(result)?;
     // SAFETY: the caller has just opened the descriptor and owns it.
     unsafe { raw_syscall(libc::SYS_close, [fd, 0, 0, 0, 0, 0]) };
     Ok(())
@@ -139,7 +140,7 @@ fn membarrier() -> io::Result<()> {
     const QUERY: i64 = 0;
     const PRIVATE_EXPEDITED: i64 = 1 << 3;
     // SAFETY: no memory is involved.
-    let offered = answer(unsafe { raw_syscall(libc::SYS_membarrier, [QUERY, 0, 0, 0, 0, 0]) })?;
+    let offered = check(unsafe { raw_syscall(libc::SYS_membarrier, [QUERY, 0, 0, 0, 0, 0]) })?;
     if (offered & PRIVATE_EXPEDITED) == 0 { Err(io::ErrorKind::Unsupported.into()) } else { Ok(()) }
 }
 
@@ -186,9 +187,7 @@ fn perf() -> i64 {
 fn sampling_signal() -> Finding {
     let subject = "running fibers";
     match squall_fiber::sampling_signal() {
-        Some(signal) => {
-            Finding::good(subject, format!("tell where they stand, by signal {signal}"))
-        }
+        Some(signal) => Finding::good(subject, format!("have backtraces, by signal {signal}")),
         None => Finding::notice(
             subject,
             "have no backtraces: the program handles all real-time signals",

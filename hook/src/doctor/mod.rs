@@ -103,7 +103,8 @@ impl HookedSymbol {
     fn to_json(&self) -> String {
         let names = |names: &[String]| list(names.iter().map(|name| quoted(name)));
         format!(
-            "{{\"name\":{},\"live\":{},\"resolves_to\":{},\"advice\":{},\"callers\":{},\"bypassed_by\":{}}}",
+            "{{\"name\":{},\"live\":{},\"resolves_to\":{},\"advice\":{},\
+             \"callers\":{},\"bypassed_by\":{}}}",
             quoted(&self.name),
             self.is_live,
             quoted(&self.resolves_to),
@@ -213,8 +214,8 @@ impl fmt::Display for Report {
             for module in &symbol.bypassed_by {
                 writeln!(
                     f,
-                    "       -> calls from {module} go past the hook: it was loaded with RTLD_DEEPBIND, or \
-                     linked with -Bsymbolic; load or link it without"
+                    "       -> calls from {module} bypass the hook: it was loaded with \
+                     RTLD_DEEPBIND or linked with -Bsymbolic; load or link it without"
                 )?;
             }
         }
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_hook_is_told_with_what_to_do() {
+    fn dead_hook_is_reported_with_advice() {
         let symbol = HookedSymbol {
             name: "read".into(),
             resolves_to: "libother.so".into(),

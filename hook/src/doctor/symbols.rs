@@ -77,7 +77,7 @@ fn look_up(name: &str, hook: usize) -> HookedSymbol {
     let advice = match module {
         _ if is_live => String::new(),
         Some(path) if path == program() => format!(
-            "the program defines `{name}` itself, and its own definitions come first: take it out, or link squall in its place"
+            "the program's own `{name}` comes first: remove it, or link squall in its place"
         ),
         Some(_) if resolves_to.starts_with("libc.so") => format!(
             "libc comes before the hooks, which are in a library that is loaded too late: \
@@ -85,7 +85,8 @@ fn look_up(name: &str, hook: usize) -> HookedSymbol {
             own_module().unwrap_or_default()
         ),
         Some(_) => format!(
-            "{resolves_to} comes before the hooks: preload libsquall_preload.so in front of it, or do without it"
+            "{resolves_to} comes before the hooks: preload libsquall_preload.so in front of it, \
+             or remove it"
         ),
         None => "the program exports no such name: link it dynamically".into(),
     };

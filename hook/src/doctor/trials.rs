@@ -205,7 +205,7 @@ mod tests {
             Ok(())
         };
         let end = move || {
-            let _ = sender.lock().expect("nobody panics").send(());
+            let _ = sender.lock().expect("no holder panics").send(());
         };
         let trial = Trial::new(wait, end).expect("nothing can fail");
         let finding = attempt("spinning", trial).expect("a worker");

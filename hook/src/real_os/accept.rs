@@ -12,7 +12,7 @@
 //! message. If it wins the race, the worker blocks until the next connection.
 
 use super::kind;
-use super::nonblock::turns;
+use super::nonblock::inode_lock;
 use super::poll::is_ready;
 use super::pool::on_pool;
 use super::wait::Waiting;
@@ -53,7 +53,7 @@ pub(super) fn accept(
         let seen_edges = slot.edges(Direction::Read);
         match accept_if_ready(current, fd, &peer, flags) {
             Err(Errno::AGAIN) => {}
-            answer => return answer,
+            result => return result,
         }
         // The call fails immediately on a socket that does not listen.
         if !is_listening(fd) {
@@ -71,7 +71,7 @@ fn accept_if_ready(
     peer: &AddressMut,
     flags: c_int,
 ) -> Result<RawFd> {
-    let threads_accepting = turns(fd).lock();
+    let threads_accepting = inode_lock(fd).lock();
     if !is_ready(fd, Direction::Read) {
         return Err(Errno::AGAIN);
     }
@@ -92,11 +92,11 @@ pub(crate) fn accept_in_thread(fd: RawFd, peer: AddressMut, flags: c_int) -> Res
         // A forked child has no fibers, and a thread of the parent may have held the lock.
         return call(fd, &peer, flags);
     }
-    let turns = turns(fd);
-    *turns.lock() += 1;
-    let answer = call(fd, &peer, flags);
-    *turns.lock() -= 1;
-    answer
+    let inode_lock = inode_lock(fd);
+    *inode_lock.lock() += 1;
+    let result = call(fd, &peer, flags);
+    *inode_lock.lock() -= 1;
+    result
 }
 
 fn is_listening(fd: RawFd) -> bool {

@@ -28,9 +28,9 @@ pub(crate) unsafe fn wait_for(
     // A pidfd reports only the exit of one process.
     let ending = pid.filter(|_| (options & (libc::WSTOPPED | libc::WCONTINUED)) == 0);
     loop {
-        let answer = call(options | libc::WNOHANG);
-        if answer != Ok(0) || (options & libc::WNOHANG) != 0 {
-            return answer;
+        let result = call(options | libc::WNOHANG);
+        if result != Ok(0) || (options & libc::WNOHANG) != 0 {
+            return result;
         }
         match ending {
             Some(pid) if await_end(pid)? => {}

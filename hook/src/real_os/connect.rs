@@ -18,7 +18,7 @@ pub(super) fn connect(current: Current<'_>, fd: RawFd, address: &[u8]) -> Result
         return call(fd, address);
     }
     let (generation, seen_edges) = (slot.generation(), slot.edges(Direction::Write));
-    let going_on = match without_blocking(fd, || call(fd, address))? {
+    let in_progress = match without_blocking(fd, || call(fd, address))? {
         // EALREADY: an earlier call was non-blocking or timed out.
         Err(errno @ (Errno::INPROGRESS | Errno::ALREADY)) => errno,
         // The backlog of a Unix listener is full. No edge reports free space there.
@@ -26,7 +26,7 @@ pub(super) fn connect(current: Current<'_>, fd: RawFd, address: &[u8]) -> Result
             refuse_if_interrupted(current)?;
             return run_blocking(|| call(fd, address));
         }
-        answer => return answer,
+        result => return result,
     };
     let deadline = timeout(fd, Direction::Write).map(|timeout| Instant::now() + timeout);
     let mut seen_edges = seen_edges;
@@ -37,7 +37,7 @@ pub(super) fn connect(current: Current<'_>, fd: RawFd, address: &[u8]) -> Result
             Ok(Wake::Ready) if slot.generation() != generation => return Err(Errno::BADF),
             Ok(Wake::Ready) => seen_edges = slot.edges(Direction::Write),
             // As in the kernel: after SO_SNDTIMEO the connect continues in the background.
-            Ok(Wake::TimedOut) => return Err(going_on),
+            Ok(Wake::TimedOut) => return Err(in_progress),
             Ok(Wake::Cancelled) => return Err(Errno::CANCELED),
             Ok(Wake::Expired) => return Err(Errno::TIMEDOUT),
             Ok(Wake::Closed) => return Err(Errno::BADF),
@@ -49,22 +49,22 @@ pub(super) fn connect(current: Current<'_>, fd: RawFd, address: &[u8]) -> Result
         // next `connect` would succeed instead of failing with EISCONN.
         0 => match without_blocking(fd, || call(fd, address))? {
             Err(Errno::ISCONN) => Ok(()),
-            answer => answer,
+            result => result,
         },
         errno => {
-            start_afresh(fd, address);
+            disconnect(fd, address);
             Err(Errno(errno))
         }
     }
 }
 
 /// Resets the socket for another attempt, as the kernel does after a failed blocking connect.
-fn start_afresh(fd: RawFd, address: &[u8]) {
+fn disconnect(fd: RawFd, address: &[u8]) {
     let family = address.first_chunk().map(|bytes| c_int::from(u16::from_ne_bytes(*bytes)));
     if matches!(family, Some(libc::AF_INET | libc::AF_INET6)) {
-        let nobody = (libc::AF_UNSPEC as u16).to_ne_bytes();
+        let no_family = (libc::AF_UNSPEC as u16).to_ne_bytes();
         let mut unspecified = [0; size_of::<libc::sockaddr>()];
-        unspecified[..nobody.len()].copy_from_slice(&nobody);
+        unspecified[..no_family.len()].copy_from_slice(&no_family);
         // The caller reports the original error.
         let _ = call(fd, &unspecified);
     }

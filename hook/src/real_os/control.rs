@@ -16,9 +16,9 @@ pub(crate) fn control(fd: RawFd, command: c_int, argument: c_ulong) -> Result<c_
         }
         libc::F_GETFL => nonblock::flags(fd),
         libc::F_SETFL => {
-            let answer = nonblock::change(fd, || call(argument));
+            let result = nonblock::change(fd, || call(argument));
             settings_changed(fd);
-            answer
+            result
         }
         _ => call(argument),
     }

@@ -22,7 +22,7 @@ use std::os::fd::RawFd;
 use std::time::Duration;
 
 /// The offset that selects and advances the file position.
-pub(crate) const WHERE_IT_STANDS: off_t = -1;
+pub(crate) const CURRENT_POSITION: off_t = -1;
 
 /// Reads from a descriptor that is not pollable.
 ///
@@ -39,8 +39,8 @@ pub(crate) unsafe fn read(
     // SAFETY: by the contract.
     let direct = |(vectors, count): (*const iovec, c_int)| unsafe {
         match (count, offset) {
-            (1, WHERE_IT_STANDS) => kernel::read(fd, (*vectors).iov_base, (*vectors).iov_len),
-            (_, WHERE_IT_STANDS) => kernel::readv(fd, vectors, count),
+            (1, CURRENT_POSITION) => kernel::read(fd, (*vectors).iov_base, (*vectors).iov_len),
+            (_, CURRENT_POSITION) => kernel::readv(fd, vectors, count),
             (1, offset) => kernel::pread(fd, (*vectors).iov_base, (*vectors).iov_len, offset),
             (_, offset) => kernel::preadv(fd, vectors, count, offset),
         }
@@ -52,7 +52,7 @@ pub(crate) unsafe fn read(
         None => return direct((vectors, count)),
     }
     let attempt = match offset {
-        WHERE_IT_STANDS => match probe_cache(fd, size) {
+        CURRENT_POSITION => match probe_cache(fd, size) {
             Ok(()) => return direct((vectors, count)),
             Err(errno) => Err(errno),
         },
@@ -63,12 +63,12 @@ pub(crate) unsafe fn read(
         // 0 is the end of the file.
         Ok(read) if read == size || read == 0 => Ok(read),
         // SAFETY: by the contract.
-        Ok(read) => unsafe { read_on(current, fd, vectors, count, read, offset) },
+        Ok(read) => unsafe { read_rest(current, fd, vectors, count, read, offset) },
         // SAFETY: by the contract.
         Err(Errno::AGAIN) => unsafe { on_pool(current, Lane::Disk, (vectors, count), direct) },
         // Most file systems without `RWF_NOWAIT`, such as /proc, have no disk.
         Err(Errno::OPNOTSUPP) => {
-            kind::is_direct(fd);
+            kind::set_direct(fd);
             direct((vectors, count))
         }
         error => error,
@@ -103,7 +103,7 @@ fn probe_cache(fd: RawFd, size: usize) -> Result<()> {
 /// # Safety
 /// As for [`read`].
 #[cold]
-unsafe fn read_on(
+unsafe fn read_rest(
     current: Current<'_>,
     fd: RawFd,
     vectors: *const iovec,
@@ -131,7 +131,7 @@ unsafe fn read_on(
         };
         let here = offset + read as off_t;
         // SAFETY: what is left of the caller's own vector.
-        let answer = match unsafe { kernel::preadv2(fd, &rest, 1, here, libc::RWF_NOWAIT) } {
+        let result = match unsafe { kernel::preadv2(fd, &rest, 1, here, libc::RWF_NOWAIT) } {
             Err(Errno::AGAIN) => {
                 // SAFETY: as above, and the fiber waits meanwhile.
                 unsafe {
@@ -140,9 +140,9 @@ unsafe fn read_on(
                     })
                 }
             }
-            answer => answer,
+            result => result,
         };
-        match answer {
+        match result {
             // The next call reports the error.
             Ok(0) | Err(_) => return Ok(read),
             Ok(more) => read += more,
@@ -164,8 +164,8 @@ pub(crate) unsafe fn write(
     // SAFETY: by the contract.
     let direct = |(vectors, count): (*const iovec, c_int)| unsafe {
         match (count, offset) {
-            (1, WHERE_IT_STANDS) => kernel::write(fd, (*vectors).iov_base, (*vectors).iov_len),
-            (_, WHERE_IT_STANDS) => kernel::writev(fd, vectors, count),
+            (1, CURRENT_POSITION) => kernel::write(fd, (*vectors).iov_base, (*vectors).iov_len),
+            (_, CURRENT_POSITION) => kernel::writev(fd, vectors, count),
             (1, offset) => kernel::pwrite(fd, (*vectors).iov_base, (*vectors).iov_len, offset),
             (_, offset) => kernel::pwritev(fd, vectors, count, offset),
         }
@@ -174,7 +174,7 @@ pub(crate) unsafe fn write(
         // SAFETY: by the contract.
         Some(Kind::SyncedFile) => unsafe { on_pool(current, Lane::Disk, (vectors, count), direct) },
         // A write through the ring does not advance the file position.
-        Some(Kind::UncachedFile) if offset != WHERE_IT_STANDS => {
+        Some(Kind::UncachedFile) if offset != CURRENT_POSITION => {
             refuse_if_interrupted(current)?;
             // SAFETY: by the contract.
             match unsafe { ring::write(current, fd, vectors, count, offset) } {
@@ -242,8 +242,8 @@ pub(crate) fn lock<T>(current: Current<'_>, mut attempt: impl FnMut() -> Result<
     let mut backoff = Backoff::up_to(Duration::from_millis(50));
     loop {
         match attempt() {
-            Err(Errno(libc::EAGAIN | libc::EACCES)) => backoff.make(current, None)?,
-            answer => return answer,
+            Err(Errno(libc::EAGAIN | libc::EACCES)) => backoff.sleep(current, None)?,
+            result => return result,
         }
     }
 }

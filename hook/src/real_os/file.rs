@@ -24,7 +24,7 @@ pub(super) fn read(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -
             notice_successor(fd);
             read_as_known(current, fd, buffers)
         }
-        answer => answer,
+        result => result,
     }
 }
 
@@ -85,7 +85,7 @@ fn read_as_known(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> 
                             slot.set_note(Kind::PollFirst as u8)
                         }
                         Err(Errno::OPNOTSUPP) => {}
-                        answer => return answer,
+                        result => return result,
                     }
                 }
                 if !is_ready(fd, Direction::Read) {
@@ -97,13 +97,13 @@ fn read_as_known(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> 
                 match unsafe { reopen::attempt(current, fd, direct) } {
                     // After a terminal's hang-up a waiting read fails, but a later one returns 0.
                     Ok(0) if has_waited && has_error(fd) => Err(Errno(libc::EIO)),
-                    answer => answer,
+                    result => result,
                 }
             })
         }
         None if fd == libc::STDIN_FILENO => read_standard_input(|| direct(fd)),
         // SAFETY: as above.
-        None => unsafe { disk::read(current, fd, vectors, count, size, disk::WHERE_IT_STANDS) },
+        None => unsafe { disk::read(current, fd, vectors, count, size, disk::CURRENT_POSITION) },
     }
 }
 
@@ -123,7 +123,7 @@ pub(super) fn write(current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Resu
             notice_successor(fd);
             write_as_known(current, fd, buffers)
         }
-        answer => answer,
+        result => result,
     }
 }
 
@@ -176,7 +176,7 @@ fn write_as_known(current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result
             write_waitable(current, fd, kind, slot, buffers, size)
         }
         // SAFETY: the vectors are the caller's.
-        None => unsafe { disk::write(current, fd, vectors, count, disk::WHERE_IT_STANDS) },
+        None => unsafe { disk::write(current, fd, vectors, count, disk::CURRENT_POSITION) },
         Some(_) => direct(fd),
     }
 }
@@ -215,7 +215,7 @@ fn write_waitable(
                     kind = Kind::PollFirst;
                     slot.set_note(kind as u8);
                 }
-                answer => return answer,
+                result => return result,
             }
         }
         if !is_ready(fd, Direction::Write) {

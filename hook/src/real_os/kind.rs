@@ -53,7 +53,7 @@ pub(crate) fn pollable(fd: RawFd) -> Option<(Kind, &'static Slot)> {
     let kind = match of(slot) {
         Some(kind) => kind,
         None => {
-            let kind = look(fd)?;
+            let kind = classify(fd)?;
             slot.set_note(kind as u8);
             kind
         }
@@ -69,7 +69,7 @@ pub(crate) fn file(fd: RawFd) -> Option<Kind> {
     let kind = match of(slot) {
         Some(kind) => kind,
         None => {
-            let kind = look(fd)?;
+            let kind = classify(fd)?;
             slot.set_note(kind as u8);
             kind
         }
@@ -102,7 +102,7 @@ pub(crate) fn socket(fd: RawFd) -> Option<(Kind, &'static Slot)> {
     pollable(fd).filter(|(kind, _)| kind.is_socket())
 }
 
-pub(crate) fn is_direct(fd: RawFd) {
+pub(crate) fn set_direct(fd: RawFd) {
     if let Some(slot) = descriptor::slot(fd) {
         slot.set_note(Kind::Direct as u8);
     }
@@ -124,21 +124,21 @@ pub(crate) fn reading_ended(fd: RawFd) {
 }
 
 /// Stops trusting short counts on all sockets: others may share or inherit the option that was set.
-pub(crate) fn short_counts_prove_nothing() {
-    PROVE_NOTHING.store(true, Ordering::Relaxed);
+pub(crate) fn distrust_short_counts() {
+    DISTRUST_SHORT_COUNTS.store(true, Ordering::Relaxed);
 }
 
 /// Whether a short count proves that the descriptor is drained or full.
 #[inline]
 pub(crate) fn short_count_is_conclusive(kind: Kind) -> bool {
-    kind == Kind::Tcp && !PROVE_NOTHING.load(Ordering::Relaxed)
+    kind == Kind::Tcp && !DISTRUST_SHORT_COUNTS.load(Ordering::Relaxed)
 }
 
-static PROVE_NOTHING: AtomicBool = AtomicBool::new(false);
+static DISTRUST_SHORT_COUNTS: AtomicBool = AtomicBool::new(false);
 
 /// Returns `None` for a closed descriptor. That is not cached: an unhooked call may open it.
 #[cold]
-fn look(fd: RawFd) -> Option<Kind> {
+fn classify(fd: RawFd) -> Option<Kind> {
     if fd <= 2 {
         return Some(Kind::Direct);
     }

@@ -19,9 +19,9 @@ static CLOSED: AtomicUsize = AtomicUsize::new(0);
 
 /// Duplicates share O_NONBLOCK: without these locks one thread could undo another's change. The
 /// value counts the plain threads in a blocking `accept`.
-static TURNS: [Lock<usize>; 64] = [const { Lock::new(0) }; 64];
+static INODE_LOCKS: [Lock<usize>; 64] = [const { Lock::new(0) }; 64];
 
-pub(super) fn turns(fd: RawFd) -> &'static Lock<usize> {
+pub(super) fn inode_lock(fd: RawFd) -> &'static Lock<usize> {
     let mut stat = MaybeUninit::<libc::stat>::uninit();
     // SAFETY: fstat fills the struct it is given, or fails.
     let inode = unsafe {
@@ -31,18 +31,18 @@ pub(super) fn turns(fd: RawFd) -> &'static Lock<usize> {
             _ => 0,
         }
     };
-    &TURNS[inode as usize % TURNS.len()]
+    &INODE_LOCKS[inode as usize % INODE_LOCKS.len()]
 }
 
 /// Makes a call with O_NONBLOCK set. It does not suspend, so no fiber of this worker sees the flag.
 pub(super) fn without_blocking<T>(fd: RawFd, call: impl FnOnce() -> T) -> Result<T> {
-    let _changing = turns(fd).lock();
+    let _changing = inode_lock(fd).lock();
     let flags = get(fd)?;
     OPENED.fetch_add(1, Ordering::SeqCst);
-    let answer = set(fd, flags | libc::O_NONBLOCK).map(|()| call());
+    let result = set(fd, flags | libc::O_NONBLOCK).map(|()| call());
     let restored = set(fd, flags);
     CLOSED.fetch_add(1, Ordering::SeqCst);
-    restored.and(answer)
+    restored.and(result)
 }
 
 /// Returns the file's flags as the user set them.
@@ -53,7 +53,7 @@ pub(crate) fn flags(fd: RawFd) -> Result<c_int> {
         return Ok(flags);
     }
     // Lock instead of retrying: windows on other files may never stop.
-    let _changing = turns(fd).lock();
+    let _changing = inode_lock(fd).lock();
     get(fd)
 }
 
@@ -74,7 +74,7 @@ impl NonblockCheck {
 
 /// Changes the flags outside any window, whose end would undo the change.
 pub(crate) fn change<T>(fd: RawFd, change: impl FnOnce() -> T) -> T {
-    let _changing = (!is_forked_child()).then(|| turns(fd).lock());
+    let _changing = (!is_forked_child()).then(|| inode_lock(fd).lock());
     change()
 }
 

@@ -35,7 +35,7 @@ pub(crate) unsafe fn on_pool<A: Copy, R: Send>(
         loop {
             match call(arguments.0) {
                 Err(Errno::INTR) => {}
-                answer => return answer,
+                result => return result,
             }
         }
     })

@@ -53,15 +53,15 @@ impl Mask {
 fn in_slices(
     current: Current<'_>,
     timeout: Option<Duration>,
-    mut look: impl FnMut(timespec) -> Result<usize> + Send,
+    mut attempt: impl FnMut(timespec) -> Result<usize> + Send,
 ) -> Result<usize> {
     current.spend_budget();
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     loop {
         // On the worker first, for signals that are directed at its thread.
-        let answer = look(timespec { tv_sec: 0, tv_nsec: 0 });
-        if answer != Ok(0) {
-            return answer;
+        let result = attempt(timespec { tv_sec: 0, tv_nsec: 0 });
+        if result != Ok(0) {
+            return result;
         }
         let left =
             deadline.map_or(SLICE, |deadline| deadline.saturating_duration_since(Instant::now()));
@@ -70,9 +70,9 @@ fn in_slices(
         }
         refuse_if_interrupted(current)?;
         let slice = timespec { tv_sec: 0, tv_nsec: left.min(SLICE).as_nanos() as c_long };
-        let answer = run_blocking(|| look(slice));
-        if answer != Ok(0) {
-            return answer;
+        let result = run_blocking(|| attempt(slice));
+        if result != Ok(0) {
+            return result;
         }
     }
 }
@@ -128,22 +128,22 @@ pub(crate) fn take_signal(
     info: &mut MaybeUninit<siginfo_t>,
     timeout: Option<Duration>,
 ) -> Result<usize> {
-    struct Room<'a>(&'a mut MaybeUninit<siginfo_t>);
+    struct SendInfo<'a>(&'a mut MaybeUninit<siginfo_t>);
     // SAFETY: plain bytes, lent to one thread at a time: the fiber waits meanwhile.
-    unsafe impl Send for Room<'_> {}
-    let room = Room(info);
-    let answer = in_slices(current, timeout, move |time| {
-        let room = &room;
+    unsafe impl Send for SendInfo<'_> {}
+    let output = SendInfo(info);
+    let result = in_slices(current, timeout, move |time| {
+        let output = &output;
         let (set, info, time) =
-            (&raw const set as c_long, room.0.as_ptr() as c_long, &raw const time as c_long);
+            (&raw const set as c_long, output.0.as_ptr() as c_long, &raw const time as c_long);
         // SAFETY: the set, the `siginfo_t` and the time are live.
         match unsafe {
             kernel::call(libc::SYS_rt_sigtimedwait, [set, info, time, SIGNAL_SET_BYTES, 0, 0])
         } {
             // EINTR: the handler of another signal ran on a thread that is not the fiber's.
             Err(Errno::AGAIN | Errno::INTR) => Ok(0),
-            answer => answer,
+            result => result,
         }
     });
-    if answer == Ok(0) { Err(Errno::AGAIN) } else { answer }
+    if result == Ok(0) { Err(Errno::AGAIN) } else { result }
 }

@@ -17,7 +17,7 @@ const VECTORS_MAX: usize = 1024;
 
 /// The fast path: no flags and no sender address.
 #[inline(always)]
-fn receive_plainly(fd: RawFd, start: *mut c_void, size: usize) -> Option<Result<usize>> {
+fn receive_fast(fd: RawFd, start: *mut c_void, size: usize) -> Option<Result<usize>> {
     let (kind, slot) = kind::pollable(fd)?;
     // SAFETY: the kernel validates the caller's buffer.
     let attempt = move || unsafe { kernel::recv(fd, start, size, libc::MSG_DONTWAIT) };
@@ -40,15 +40,15 @@ pub(super) fn receive(
 ) -> Result<usize> {
     if flags == 0
         && from.is_none()
-        && let Some(answer) = receive_plainly(fd, buffer.start(), buffer.len())
+        && let Some(result) = receive_fast(fd, buffer.start(), buffer.len())
     {
-        return answer;
+        return result;
     }
-    receive_otherwise(fd, buffer, flags, from)
+    receive_slow(fd, buffer, flags, from)
 }
 
 #[inline(never)]
-fn receive_otherwise(
+fn receive_slow(
     fd: RawFd,
     buffer: BufferMut,
     flags: c_int,
@@ -112,24 +112,24 @@ pub(super) fn receive_messages(
         let rest = &mut messages[received..];
         let flags = if wait_for_one && received > 0 { flags | libc::MSG_DONTWAIT } else { flags };
         let is_empty = vectors(&rest[0].msg_hdr).all(|vector| vector.iov_len == 0);
-        let answer = if (flags & libc::MSG_WAITALL) != 0 || is_empty {
+        let result = if (flags & libc::MSG_WAITALL) != 0 || is_empty {
             receive_message(fd, &mut rest[0].msg_hdr, flags).map(|size| {
                 rest[0].msg_len = size as u32;
                 1
             })
         } else {
             // The timeout is checked after each message, so receive one at a time if there is one.
-            let room = if limit.is_some() { 1 } else { rest.len() };
-            receive_with(fd, room, flags, |_, flags| {
+            let capacity = if limit.is_some() { 1 } else { rest.len() };
+            receive_with(fd, capacity, flags, |_, flags| {
                 // The attempt would consume an error that the next call must report.
                 if received > 0 && has_error(fd) {
                     return Err(Errno(libc::EIO));
                 }
                 // SAFETY: the count is at most the length of `rest`.
-                unsafe { kernel::recvmmsg(fd, rest.as_mut_ptr(), room as _, flags) }
+                unsafe { kernel::recvmmsg(fd, rest.as_mut_ptr(), capacity as _, flags) }
             })
         };
-        match answer {
+        match result {
             Ok(count) => received += count,
             Err(_) if received > 0 => return Ok(received),
             Err(errno) => return Err(errno),
@@ -164,12 +164,12 @@ fn receive_with(
     // Unix sockets do not wait for more to peek at.
     let collects = (flags & libc::MSG_WAITALL) != 0 && is_stream(fd) && (!peek || is_tcp(fd));
     if !collects {
-        let answer = retry_receive(fd, kind, slot, || attempt(0, try_flags));
+        let result = retry_receive(fd, kind, slot, || attempt(0, try_flags));
         // An empty TCP receive waits too, but returns 0 on a timeout.
-        if size == 0 && answer == Err(Errno::AGAIN) && is_tcp(fd) && !is_nonblocking(fd)? {
+        if size == 0 && result == Err(Errno::AGAIN) && is_tcp(fd) && !is_nonblocking(fd)? {
             return Ok(0);
         }
-        return answer;
+        return result;
     }
     // MSG_DONTWAIT overrides MSG_WAITALL, so collect the pieces here.
     let mut waiting = Waiting::new(fd, slot, Direction::Read);
@@ -226,7 +226,7 @@ pub(super) fn retry_receive(
                 {
                     Ok(0)
                 }
-                answer => answer,
+                result => result,
             })
         }
         _ => retry(fd, slot, Direction::Read, attempt),
@@ -240,10 +240,10 @@ fn retry_above_low_water(
     slot: &Slot,
     mut attempt: impl FnMut() -> Result<usize>,
 ) -> Result<usize> {
-    let answer = retry(fd, slot, Direction::Read, || {
+    let result = retry(fd, slot, Direction::Read, || {
         if is_ready(fd, Direction::Read) { attempt() } else { Err(Errno::AGAIN) }
     });
-    if answer == Err(Errno::AGAIN) { attempt() } else { answer }
+    if result == Err(Errno::AGAIN) { attempt() } else { result }
 }
 
 #[inline(always)]
@@ -259,15 +259,15 @@ pub(super) fn send(fd: RawFd, buffer: Buffer, flags: c_int, to: Option<&[u8]>) -
         {
             Ok(count) if count < buffer.len() => sent = count,
             Err(Errno::AGAIN) => {}
-            answer => return answer,
+            result => return result,
         }
     }
-    send_on(fd, buffer, flags, to, sent)
+    send_rest(fd, buffer, flags, to, sent)
 }
 
 /// Sends the rest after `sent` bytes. Returns the total.
 #[inline(never)]
-fn send_on(
+fn send_rest(
     fd: RawFd,
     buffer: Buffer,
     flags: c_int,
@@ -370,26 +370,26 @@ fn send_datagram(
 ) -> Result<usize> {
     let mut deadline = None;
     let mut backoff = Backoff::up_to(Duration::from_millis(10));
-    let answer = retry(fd, slot, Direction::Write, || {
+    let result = retry(fd, slot, Direction::Write, || {
         loop {
             match attempt(0, libc::MSG_DONTWAIT) {
                 Err(Errno::AGAIN) if is_ready(fd, Direction::Write) && !is_nonblocking(fd)? => {}
                 Err(Errno::AGAIN) => return Err(Errno::AGAIN),
-                answer => return Ok(answer),
+                result => return Ok(result),
             }
             let deadline = *deadline.get_or_insert_with(|| {
                 timeout(fd, Direction::Write).map(|timeout| Instant::now() + timeout)
             });
             // Every caller runs in a fiber.
             let paused = with_current(|current| {
-                current.map_or(Err(Errno::AGAIN), |current| backoff.make(current, deadline))
+                current.map_or(Err(Errno::AGAIN), |current| backoff.sleep(current, deadline))
             });
             if let Err(errno) = paused {
                 return Ok(Err(errno));
             }
         }
     });
-    answer.and_then(|answer| answer)
+    result.and_then(|result| result)
 }
 
 /// Calls `attempt(offset)`, from offset `sent`, until `size` bytes are sent.
@@ -453,8 +453,8 @@ pub(super) fn total(lengths: impl Iterator<Item = usize>) -> usize {
 
 fn vectors(message: &libc::msghdr) -> impl Iterator<Item = &libc::iovec> {
     // The kernel rejects any other message.
-    let is_possible = !message.msg_iov.is_null() && message.msg_iovlen <= VECTORS_MAX;
-    let count = if is_possible { message.msg_iovlen } else { 0 };
+    let is_valid = !message.msg_iov.is_null() && message.msg_iovlen <= VECTORS_MAX;
+    let count = if is_valid { message.msg_iovlen } else { 0 };
     // SAFETY: by the contract of the C calls, `msg_iov` points to `msg_iovlen` vectors; none if
     // null.
     (0..count).map(|index| unsafe { &*message.msg_iov.add(index) })

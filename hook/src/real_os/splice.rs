@@ -68,7 +68,7 @@ pub(crate) fn transfer(
         // Try before waiting, so that invalid arguments fail immediately.
         match transfer(flags | libc::SPLICE_F_NONBLOCK) {
             Err(Errno::AGAIN) => {}
-            answer => return answer,
+            result => return result,
         }
     }
     let mut backoff = Backoff::up_to(Duration::from_millis(1));
@@ -83,9 +83,9 @@ pub(crate) fn transfer(
         }
         match transfer(flags | libc::SPLICE_F_NONBLOCK) {
             Err(Errno::AGAIN) => {}
-            answer => return answer,
+            result => return result,
         }
         // Both ends are ready, but the pipe has too little space. No event reports more.
-        backoff.make(current, None)?;
+        backoff.sleep(current, None)?;
     }
 }

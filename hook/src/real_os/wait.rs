@@ -26,7 +26,7 @@ pub(crate) fn retry<T>(
         let seen_edges = slot.edges(direction);
         match attempt() {
             Err(Errno::AGAIN) => waiting.wait(slot, seen_edges)?,
-            answer => return answer,
+            result => return result,
         }
     }
 }
@@ -80,7 +80,7 @@ impl Waiting {
     ///
     /// # Errors
     /// `EAGAIN` if it is non-blocking.
-    fn ask(&self, slot: &Slot) -> Result<Option<Instant>> {
+    fn read_deadline(&self, slot: &Slot) -> Result<Option<Instant>> {
         // Read the epoch first, so that a concurrent change invalidates the cache. Both counters
         // only grow, so their sum changes whenever one does.
         let epoch = SETTINGS_EPOCH.load(Ordering::Acquire).wrapping_add(slot.settings());
@@ -100,7 +100,7 @@ impl Waiting {
     #[inline(never)]
     pub(crate) fn may_wait(&mut self, slot: &Slot) -> bool {
         if self.deadline.is_none() {
-            self.deadline = self.ask(slot).ok();
+            self.deadline = self.read_deadline(slot).ok();
         }
         self.deadline.is_some()
     }
@@ -117,7 +117,7 @@ impl Waiting {
             Some(deadline) if !matches!(kind::of(slot), Some(Kind::NoWait | Kind::PollFirst)) => {
                 deadline
             }
-            _ => *self.deadline.insert(self.ask(slot)?),
+            _ => *self.deadline.insert(self.read_deadline(slot)?),
         };
         match slot.wait(self.direction, seen_edges, deadline) {
             // The number may have been reused since the wake-up.
@@ -145,7 +145,7 @@ impl Backoff {
 
     /// # Errors
     /// `EAGAIN` if `deadline` has passed; `ECANCELED` or `ETIMEDOUT` if the fiber was interrupted.
-    pub(crate) fn make(&mut self, current: Current<'_>, deadline: Option<Instant>) -> Result<()> {
+    pub(crate) fn sleep(&mut self, current: Current<'_>, deadline: Option<Instant>) -> Result<()> {
         let now = Instant::now();
         if deadline.is_some_and(|deadline| deadline <= now) {
             return Err(Errno::AGAIN);

@@ -38,11 +38,11 @@ aliases! {
 }
 
 /// Aborts on a buffer overflow, as glibc does.
-pub(super) fn check_fits(wanted: usize, room: usize) {
+pub(super) fn check_fits(wanted: usize, capacity: usize) {
     unsafe extern "C" {
         fn __chk_fail() -> !;
     }
-    if wanted > room {
+    if wanted > capacity {
         // SAFETY: takes nothing and does not return.
         unsafe { __chk_fail() }
     }
@@ -53,9 +53,9 @@ pub(super) unsafe extern "C" fn __read_chk(
     fd: c_int,
     buffer: *mut c_void,
     length: size_t,
-    room: size_t,
+    capacity: size_t,
 ) -> ssize_t {
-    check_fits(length, room);
+    check_fits(length, capacity);
     // SAFETY: the caller's own arguments.
     unsafe { files::read(fd, buffer, length) }
 }
@@ -65,10 +65,10 @@ pub(super) unsafe extern "C" fn __recv_chk(
     fd: c_int,
     buffer: *mut c_void,
     length: size_t,
-    room: size_t,
+    capacity: size_t,
     flags: c_int,
 ) -> ssize_t {
-    check_fits(length, room);
+    check_fits(length, capacity);
     // SAFETY: the caller's own arguments.
     unsafe { sockets::recv(fd, buffer, length, flags) }
 }
@@ -78,12 +78,12 @@ pub(super) unsafe extern "C" fn __recvfrom_chk(
     fd: c_int,
     buffer: *mut c_void,
     length: size_t,
-    room: size_t,
+    capacity: size_t,
     flags: c_int,
     address: *mut sockaddr,
     address_length: *mut socklen_t,
 ) -> ssize_t {
-    check_fits(length, room);
+    check_fits(length, capacity);
     // SAFETY: the caller's own arguments.
     unsafe { sockets::recvfrom(fd, buffer, length, flags, address, address_length) }
 }
@@ -93,9 +93,9 @@ pub(super) unsafe extern "C" fn __poll_chk(
     entries: *mut pollfd,
     count: nfds_t,
     timeout_ms: c_int,
-    room: size_t,
+    capacity: size_t,
 ) -> c_int {
-    check_fits(count as usize * size_of::<pollfd>(), room);
+    check_fits(count as usize * size_of::<pollfd>(), capacity);
     // SAFETY: the caller's own arguments.
     unsafe { files::poll(entries, count, timeout_ms) }
 }
@@ -106,9 +106,9 @@ pub(super) unsafe extern "C" fn __ppoll_chk(
     count: nfds_t,
     timeout: *const timespec,
     mask: *const sigset_t,
-    room: size_t,
+    capacity: size_t,
 ) -> c_int {
-    check_fits(count as usize * size_of::<pollfd>(), room);
+    check_fits(count as usize * size_of::<pollfd>(), capacity);
     // SAFETY: the caller's own arguments.
     unsafe { files::ppoll(entries, count, timeout, mask) }
 }

@@ -1,7 +1,7 @@
 //! Opening and locking files, I/O at an offset, and the `splice` family.
 
 use super::aliases::check_fits;
-use crate::errno::{Errno, Result, answer_size, check, check_int, return_int};
+use crate::errno::{Errno, Result, check, check_int, return_int, return_size};
 use crate::os::{Buffer, BufferMut, Os, in_fiber_or};
 use crate::real;
 use crate::real_os::{disk, forget, splice};
@@ -92,7 +92,7 @@ unsafe fn read_at(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t)
                     count as usize,
                 )
             };
-            answer_size(match (os.world(), u64::try_from(offset)) {
+            return_size(match (os.world(), u64::try_from(offset)) {
                 (_, Err(_)) => Err(Errno::INVAL),
                 (Some(world), Ok(offset)) => world.read_at(current, fd, buffers, offset),
                 (None, Ok(_)) => {
@@ -113,7 +113,7 @@ unsafe fn read_at(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t)
 unsafe fn write_at(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t) -> ssize_t {
     in_fiber_or!(
         |current, os| {
-            answer_size(match (os.world(), u64::try_from(offset)) {
+            return_size(match (os.world(), u64::try_from(offset)) {
                 (_, Err(_)) => Err(Errno::INVAL),
                 (Some(world), Ok(offset)) => {
                     // SAFETY: `Buffer` has the layout of the caller's vectors.
@@ -210,10 +210,10 @@ pub(super) unsafe extern "C" fn preadv2(
     // SAFETY: the caller's own arguments.
     unsafe {
         match (flags, offset) {
-            (0, disk::WHERE_IT_STANDS) => super::files::readv(fd, vectors, count),
+            (0, disk::CURRENT_POSITION) => super::files::readv(fd, vectors, count),
             (0, _) => preadv(fd, vectors, count, offset),
             _ => in_world_or(
-                |current, world| answer_size(Err(world.refuse(current, "preadv2 with flags"))),
+                |current, world| return_size(Err(world.refuse(current, "preadv2 with flags"))),
                 || real::preadv2(fd, vectors, count, offset, flags),
             ),
         }
@@ -234,16 +234,16 @@ pub(super) unsafe extern "C" fn pwritev2(
     // SAFETY: as above.
     unsafe {
         match (flags, offset) {
-            (0, disk::WHERE_IT_STANDS) => super::files::writev(fd, vectors, count),
+            (0, disk::CURRENT_POSITION) => super::files::writev(fd, vectors, count),
             (0, _) => pwritev(fd, vectors, count, offset),
             _ if (flags & (libc::RWF_SYNC | libc::RWF_DSYNC)) == 0 => in_world_or(
-                |current, world| answer_size(Err(world.refuse(current, "pwritev2 with flags"))),
+                |current, world| return_size(Err(world.refuse(current, "pwritev2 with flags"))),
                 call,
             ),
             _ => in_fiber_or!(
                 |current, os| match os.world() {
-                    Some(world) => answer_size(Err(world.refuse(current, "pwritev2 with flags"))),
-                    None => answer_size(crate::real_os::pool::on_pool(
+                    Some(world) => return_size(Err(world.refuse(current, "pwritev2 with flags"))),
+                    None => return_size(crate::real_os::pool::on_pool(
                         current,
                         squall_fiber::Lane::Disk,
                         vectors,
@@ -309,7 +309,7 @@ pub(super) unsafe extern "C" fn splice(
     let call =
         |flags| unsafe { real::splice(input, input_offset, output, output_offset, length, flags) };
     in_fiber_or!(
-        |current, os| answer_size(match os.world() {
+        |current, os| return_size(match os.world() {
             Some(world) => Err(world.refuse(current, "splice")),
             None if length == 0 => check(call(flags)),
             None => splice::transfer(current, Some(input), Some(output), flags, |flags| check(
@@ -330,7 +330,7 @@ pub(super) unsafe extern "C" fn tee(
     // SAFETY: no memory is involved.
     let call = |flags| unsafe { real::tee(input, output, length, flags) };
     in_fiber_or!(
-        |current, os| answer_size(match os.world() {
+        |current, os| return_size(match os.world() {
             Some(world) => Err(world.refuse(current, "tee")),
             None if length == 0 => check(call(flags)),
             None => splice::transfer(current, Some(input), Some(output), flags, |flags| check(
@@ -354,7 +354,7 @@ pub(super) unsafe extern "C" fn vmsplice(
     in_fiber_or!(
         |current, os| {
             if let Some(world) = os.world() {
-                return answer_size(Err(world.refuse(current, "vmsplice")));
+                return return_size(Err(world.refuse(current, "vmsplice")));
             }
             // SAFETY: F_GETFL takes no argument.
             let mode = unsafe { real::fcntl(fd, libc::F_GETFL, 0) };
@@ -363,7 +363,7 @@ pub(super) unsafe extern "C" fn vmsplice(
                 libc::O_RDONLY => (Some(fd), None),
                 _ => (None, Some(fd)),
             };
-            answer_size(splice::transfer(current, input, output, flags, |flags| check(call(flags))))
+            return_size(splice::transfer(current, input, output, flags, |flags| check(call(flags))))
         },
         || call(flags)
     )
@@ -444,9 +444,9 @@ pub(super) unsafe extern "C" fn __pread_chk(
     buffer: *mut c_void,
     length: size_t,
     offset: off_t,
-    room: size_t,
+    capacity: size_t,
 ) -> ssize_t {
-    check_fits(length, room);
+    check_fits(length, capacity);
     // SAFETY: the caller's own arguments.
     unsafe { pread(fd, buffer, length, offset) }
 }
@@ -457,8 +457,8 @@ pub(super) unsafe extern "C" fn __pread64_chk(
     buffer: *mut c_void,
     length: size_t,
     offset: off_t,
-    room: size_t,
+    capacity: size_t,
 ) -> ssize_t {
     // SAFETY: the caller's own arguments.
-    unsafe { __pread_chk(fd, buffer, length, offset, room) }
+    unsafe { __pread_chk(fd, buffer, length, offset, capacity) }
 }

@@ -1,7 +1,7 @@
 //! Reading, writing, polling and syncing any descriptor.
 
 use super::time;
-use crate::errno::{Errno, answer_size, return_int};
+use crate::errno::{Errno, return_int, return_size};
 use crate::os::{Buffer, BufferMut, hot_hook, in_fiber_or};
 use crate::real;
 use crate::real_os::sigmask::{self, Mask};
@@ -17,7 +17,7 @@ pub(super) unsafe extern "C" fn read(fd: c_int, buffer: *mut c_void, length: siz
     hot_hook!(read(fd: c_int, buffer: *mut c_void, length: size_t) -> ssize_t, |current, os| {
         // SAFETY: the caller passes a buffer of that length.
         let buffer = unsafe { BufferMut::new(buffer, length) };
-        answer_size(os.read(current, fd, &mut [buffer]))
+        return_size(os.read(current, fd, &mut [buffer]))
     })
 }
 
@@ -26,7 +26,7 @@ pub(super) unsafe extern "C" fn write(fd: c_int, buffer: *const c_void, length: 
     hot_hook!(write(fd: c_int, buffer: *const c_void, length: size_t) -> ssize_t, |current, os| {
         // SAFETY: the caller passes a buffer of that length.
         let buffer = unsafe { Buffer::new(buffer, length) };
-        answer_size(os.write(current, fd, &[buffer]))
+        return_size(os.write(current, fd, &[buffer]))
     })
 }
 
@@ -41,7 +41,7 @@ pub(super) unsafe extern "C" fn readv(fd: c_int, vectors: *const iovec, count: c
         let buffers = unsafe {
             core::slice::from_raw_parts_mut(vectors.cast_mut().cast::<BufferMut>(), count as usize)
         };
-        answer_size(os.read(current, fd, buffers))
+        return_size(os.read(current, fd, buffers))
     })
 }
 
@@ -54,7 +54,7 @@ pub(super) unsafe extern "C" fn writev(fd: c_int, vectors: *const iovec, count: 
         }
         // SAFETY: the caller passes `count` vectors, and a Buffer has the layout of an iovec.
         let buffers = unsafe { core::slice::from_raw_parts(vectors.cast::<Buffer>(), count as usize) };
-        answer_size(os.write(current, fd, buffers))
+        return_size(os.write(current, fd, buffers))
     })
 }
 
@@ -163,7 +163,7 @@ pub(super) unsafe extern "C" fn sendfile(
         |current, os| {
             // SAFETY: the caller passes null or an offset.
             let offset = unsafe { offset.as_mut() };
-            answer_size(os.send_file(current, out, input, offset, count))
+            return_size(os.send_file(current, out, input, offset, count))
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::sendfile(out, input, offset, count) },

@@ -162,7 +162,7 @@ pub(super) unsafe extern "C" fn pthread_detach(thread: pthread_t) -> c_int {
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn thrd_detach(thread: pthread_t) -> c_int {
     // SAFETY: the caller's own argument.
-    super::pthread::in_c11(unsafe { pthread_detach(thread) })
+    super::pthread::to_c11(unsafe { pthread_detach(thread) })
 }
 
 /// The kernel's limit, with the final NUL.

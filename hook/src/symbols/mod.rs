@@ -120,7 +120,7 @@ mod tests {
             let c_name = CString::new(name).expect("a name has no NUL");
             // SAFETY: a C string; dlsym only looks it up.
             let found = unsafe { libc::dlsym(libc::RTLD_DEFAULT, c_name.as_ptr()) } as usize;
-            assert_eq!(found, address, "{name} resolves to somebody else's function");
+            assert_eq!(found, address, "{name} resolves to another function");
         }
     }
 }

@@ -134,8 +134,8 @@ pub(super) unsafe extern "C" fn epoll_pwait2(
 }
 
 /// The poll events that each set requests and reports, as in the kernel's `POLLIN_SET` and others.
-const ASKS: [c_short; 3] = [libc::POLLIN, libc::POLLOUT, libc::POLLPRI];
-const ANSWERS: [c_short; 3] = [
+const REQUESTED: [c_short; 3] = [libc::POLLIN, libc::POLLOUT, libc::POLLPRI];
+const REPORTED: [c_short; 3] = [
     libc::POLLIN | libc::POLLHUP | libc::POLLERR | libc::POLLRDNORM | libc::POLLRDBAND,
     libc::POLLOUT | libc::POLLERR | libc::POLLWRNORM | libc::POLLWRBAND,
     libc::POLLPRI,
@@ -175,16 +175,16 @@ unsafe fn select_in_fiber(
     // Not `FD_ISSET` and `FD_CLR`: a set may be larger or smaller than an `fd_set`.
     let word = |set: *mut fd_set, fd: c_int| set.cast::<c_ulong>().wrapping_add(fd as usize / 64);
     let bit = |fd: c_int| 1 << (fd % 64);
-    let asked = |fd: c_int| -> c_short {
+    let requested = |fd: c_int| -> c_short {
         // SAFETY: by the contract, and `fd` is below the limit.
         let is_in = |set: *mut fd_set| !set.is_null() && unsafe { (*word(set, fd) & bit(fd)) != 0 };
         sets.iter()
-            .zip(ASKS)
+            .zip(REQUESTED)
             .filter(|(set, _)| is_in(**set))
-            .fold(0, |events, (_, ask)| events | ask)
+            .fold(0, |events, (_, request)| events | request)
     };
     let mut entries: Vec<PollEntry> = (0..limit)
-        .map(|fd| PollEntry { fd, events: asked(fd), revents: 0 })
+        .map(|fd| PollEntry { fd, events: requested(fd), revents: 0 })
         .filter(|entry| entry.events != 0)
         .collect();
     if let Err(errno) = poll_with(current, os, &mut entries, timeout, mask) {
@@ -202,11 +202,11 @@ unsafe fn select_in_fiber(
     }
     let mut ready = 0;
     for entry in &entries {
-        for ((set, ask), answer) in sets.into_iter().zip(ASKS).zip(ANSWERS) {
-            if (entry.events & ask) == 0 {
+        for ((set, request), reported) in sets.into_iter().zip(REQUESTED).zip(REPORTED) {
+            if (entry.events & request) == 0 {
                 continue;
             }
-            if (entry.revents & answer) != 0 {
+            if (entry.revents & reported) != 0 {
                 ready += 1;
             } else {
                 // SAFETY: the set is not null, since it contains this descriptor.

@@ -1,6 +1,6 @@
 //! Calls that have no readiness event and work on any thread. They run on the blocking pool.
 
-use crate::errno::{Result, answer_size, check, check_int, return_int};
+use crate::errno::{Result, check, check_int, return_int, return_size};
 use crate::os::in_fiber_or;
 use crate::real;
 use crate::real_os::pool::on_pool;
@@ -11,17 +11,17 @@ use squall_fiber::{Current, Lane, run_blocking};
 
 /// Defines functions that fail with -1 and errno.
 macro_rules! pooled {
-    ($($name:ident = Lane::$lane:ident($($argument:ident: $type:ty),*) -> $result:ty, $check:ident, $answer:ident;)*) => {
+    ($($name:ident = Lane::$lane:ident($($argument:ident: $type:ty),*) -> $result:ty, $check:ident, $outcome:ident;)*) => {
         $(
             #[unsafe(no_mangle)]
             pub(super) unsafe extern "C" fn $name($($argument: $type),*) -> $result {
                 in_fiber_or!(
                     |current, os| {
                         if let Some(world) = os.world() {
-                            return $answer(Err(world.refuse(current, stringify!($name))));
+                            return $outcome(Err(world.refuse(current, stringify!($name))));
                         }
                         // SAFETY: the caller's own arguments, valid while it waits.
-                        $answer(unsafe {
+                        $outcome(unsafe {
                             on_pool(current, Lane::$lane, ($($argument,)*), |($($argument,)*)| $check(real::$name($($argument),*)))
                         })
                     },
@@ -34,13 +34,13 @@ macro_rules! pooled {
 }
 
 pooled! {
-    copy_file_range = Lane::Disk(input: c_int, input_offset: *mut off_t, output: c_int, output_offset: *mut off_t, length: size_t, flags: c_uint) -> ssize_t, check, answer_size;
+    copy_file_range = Lane::Disk(input: c_int, input_offset: *mut off_t, output: c_int, output_offset: *mut off_t, length: size_t, flags: c_uint) -> ssize_t, check, return_size;
     syncfs = Lane::Disk(fd: c_int) -> c_int, check_int, return_int;
     sync_file_range = Lane::Disk(fd: c_int, offset: off_t, length: off_t, flags: c_uint) -> c_int, check_int, return_int;
     fallocate = Lane::Disk(fd: c_int, mode: c_int, offset: off_t, length: off_t) -> c_int, check_int, return_int;
     msync = Lane::Disk(address: *mut c_void, length: size_t, flags: c_int) -> c_int, check_int, return_int;
     msgsnd = Lane::Other(queue: c_int, message: *const c_void, size: size_t, flags: c_int) -> c_int, check_int, return_int;
-    msgrcv = Lane::Other(queue: c_int, message: *mut c_void, size: size_t, kind: c_long, flags: c_int) -> ssize_t, check, answer_size;
+    msgrcv = Lane::Other(queue: c_int, message: *mut c_void, size: size_t, kind: c_long, flags: c_int) -> ssize_t, check, return_size;
     semop = Lane::Other(set: c_int, operations: *mut c_void, count: size_t) -> c_int, check_int, return_int;
     semtimedop = Lane::Other(set: c_int, operations: *mut c_void, count: size_t, timeout: *const timespec) -> c_int, check_int, return_int;
     system = Lane::Other(command: *const c_char) -> c_int, check_int, return_int;
@@ -70,10 +70,10 @@ macro_rules! pooled_with_number {
                             return world.refuse(current, stringify!($name)).0;
                         }
                         // SAFETY: the caller's own arguments, valid while it waits.
-                        let answer = unsafe {
+                        let outcome = unsafe {
                             on_pool(current, Lane::$lane, ($($argument,)*), |($($argument,)*)| Ok(real::$name($($argument),*)))
                         };
-                        answer.unwrap_or_else(|errno| errno.0)
+                        outcome.unwrap_or_else(|errno| errno.0)
                     },
                     // SAFETY: the caller's own arguments.
                     || unsafe { real::$name($($argument),*) }
@@ -148,14 +148,14 @@ pub(super) unsafe extern "C" fn getnameinfo(
                 return libc::EAI_SYSTEM;
             }
             let arguments = AssertSend((address, host, service));
-            let (answer, errno) = Lane::Names.run(move || {
+            let (outcome, errno) = Lane::Names.run(move || {
                 let (address, host, service) = arguments.get();
                 (call(address, host, service), real::errno())
             });
-            if answer == libc::EAI_SYSTEM {
+            if outcome == libc::EAI_SYSTEM {
                 real::set_errno(errno);
             }
-            answer
+            outcome
         },
         || call(address, host, service)
     )
@@ -201,12 +201,12 @@ macro_rules! lookups {
             pub(super) unsafe extern "C" fn $name($($argument: $type),*) -> *mut hostent {
                 // SAFETY: the caller's own arguments, valid while it waits.
                 let call = || unsafe { real::$name($($argument),*) };
-                let answer = squall_fiber::with_current(|current| {
+                let outcome = squall_fiber::with_current(|current| {
                     let current = current.filter(|current| current.may_suspend())?;
                     // SAFETY: the result is in static memory, so any thread may make the call.
                     Some(unsafe { look_up(current, call) })
                 });
-                answer.unwrap_or_else(call)
+                outcome.unwrap_or_else(call)
             }
         )*
     };
@@ -255,6 +255,6 @@ pub(super) unsafe extern "C" fn pclose(stream: *mut FILE) -> c_int {
         return return_int(call(stream));
     }
     let stream = AssertSend(stream);
-    let answer: Result<c_int> = run_blocking(move || call(stream.get()));
-    return_int(answer)
+    let outcome: Result<c_int> = run_blocking(move || call(stream.get()));
+    return_int(outcome)
 }

@@ -100,17 +100,17 @@ pub(super) unsafe extern "C" fn pthread_mutex_unlock(mutex: *mut pthread_mutex_t
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn pthread_rwlock_unlock(rwlock: *mut pthread_rwlock_t) -> c_int {
     // SAFETY: the caller's own arguments.
-    let answer = unsafe { real::pthread_rwlock_unlock(rwlock) };
+    let result = unsafe { real::pthread_rwlock_unlock(rwlock) };
     pthread_sync::released(rwlock as usize, Next::OneOrReaders);
-    answer
+    result
 }
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn sem_post(semaphore: *mut sem_t) -> c_int {
     // SAFETY: the caller's own arguments.
-    let answer = unsafe { real::sem_post(semaphore) };
+    let result = unsafe { real::sem_post(semaphore) };
     pthread_sync::released(semaphore as usize, Next::One);
-    answer
+    result
 }
 
 #[unsafe(no_mangle)]
@@ -136,10 +136,10 @@ pub(super) unsafe extern "C" fn pthread_cond_wait(
         // SAFETY: as above.
         || unsafe {
             if pthread_sync::fibers_wait()
-                && let Some(answer) =
+                && let Some(result) =
                     pthread_sync::condition_wait_in_thread(condition, mutex, AbsTimeout::NONE)
             {
-                return answer;
+                return result;
             }
             real::pthread_cond_wait(condition, mutex)
         }
@@ -160,10 +160,10 @@ pub(super) unsafe extern "C" fn pthread_cond_timedwait(
         // SAFETY: as above.
         || unsafe {
             if pthread_sync::fibers_wait()
-                && let Some(answer) =
+                && let Some(result) =
                     pthread_sync::condition_wait_in_thread(condition, mutex, limit())
             {
-                return answer;
+                return result;
             }
             real::pthread_cond_timedwait(condition, mutex, time)
         }
@@ -189,10 +189,10 @@ pub(super) unsafe extern "C" fn pthread_cond_clockwait(
         // SAFETY: as above.
         || unsafe {
             if pthread_sync::fibers_wait()
-                && let Some(answer) =
+                && let Some(result) =
                     pthread_sync::condition_wait_in_thread(condition, mutex, limit())
             {
-                return answer;
+                return result;
             }
             real::pthread_cond_clockwait(condition, mutex, clock, time)
         }
@@ -255,7 +255,7 @@ pub(super) unsafe extern "C" fn pthread_join(thread: pthread_t, value: *mut *mut
                 libc::EBUSY => pthread_sync::on_pool((thread, value), |(thread, value)| {
                     real::pthread_join(thread, value)
                 }),
-                answer => answer,
+                result => result,
             }
         },
         // SAFETY: as above.
@@ -313,7 +313,7 @@ const THRD_ERROR: c_int = 2;
 const THRD_NOMEM: c_int = 3;
 const THRD_TIMEDOUT: c_int = 4;
 
-pub(super) fn in_c11(error: c_int) -> c_int {
+pub(super) fn to_c11(error: c_int) -> c_int {
     match error {
         0 => THRD_SUCCESS,
         libc::EBUSY => THRD_BUSY,
@@ -327,7 +327,7 @@ pub(super) fn in_c11(error: c_int) -> c_int {
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn mtx_lock(mutex: *mut pthread_mutex_t) -> c_int {
     // SAFETY: the caller's own arguments.
-    in_c11(unsafe { pthread_mutex_lock(mutex) })
+    to_c11(unsafe { pthread_mutex_lock(mutex) })
 }
 
 #[unsafe(no_mangle)]
@@ -336,13 +336,13 @@ pub(super) unsafe extern "C" fn mtx_timedlock(
     time: *const timespec,
 ) -> c_int {
     // SAFETY: the caller's own arguments.
-    in_c11(unsafe { pthread_mutex_timedlock(mutex, time) })
+    to_c11(unsafe { pthread_mutex_timedlock(mutex, time) })
 }
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn mtx_unlock(mutex: *mut pthread_mutex_t) -> c_int {
     // SAFETY: the caller's own arguments.
-    in_c11(unsafe { pthread_mutex_unlock(mutex) })
+    to_c11(unsafe { pthread_mutex_unlock(mutex) })
 }
 
 #[unsafe(no_mangle)]
@@ -351,7 +351,7 @@ pub(super) unsafe extern "C" fn cnd_wait(
     mutex: *mut pthread_mutex_t,
 ) -> c_int {
     // SAFETY: the caller's own arguments.
-    in_c11(unsafe { pthread_cond_wait(condition, mutex) })
+    to_c11(unsafe { pthread_cond_wait(condition, mutex) })
 }
 
 #[unsafe(no_mangle)]
@@ -361,19 +361,19 @@ pub(super) unsafe extern "C" fn cnd_timedwait(
     time: *const timespec,
 ) -> c_int {
     // SAFETY: the caller's own arguments.
-    in_c11(unsafe { pthread_cond_timedwait(condition, mutex, time) })
+    to_c11(unsafe { pthread_cond_timedwait(condition, mutex, time) })
 }
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn cnd_signal(condition: *mut pthread_cond_t) -> c_int {
     // SAFETY: the caller's own arguments.
-    in_c11(unsafe { pthread_cond_signal(condition) })
+    to_c11(unsafe { pthread_cond_signal(condition) })
 }
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn cnd_broadcast(condition: *mut pthread_cond_t) -> c_int {
     // SAFETY: the caller's own arguments.
-    in_c11(unsafe { pthread_cond_broadcast(condition) })
+    to_c11(unsafe { pthread_cond_broadcast(condition) })
 }
 
 #[unsafe(no_mangle)]
@@ -404,7 +404,7 @@ pub(super) unsafe extern "C" fn thrd_join(thread: pthread_t, result: *mut c_int)
         // SAFETY: the caller passes space for the result, which glibc stores in the pointer value.
         unsafe { *result = value as usize as c_int };
     }
-    in_c11(error)
+    to_c11(error)
 }
 
 #[unsafe(no_mangle)]

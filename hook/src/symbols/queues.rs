@@ -1,7 +1,7 @@
 //! POSIX message queues. On Linux they are pollable descriptors, so a fiber waits in the reactor.
 
 use super::time;
-use crate::errno::{Errno, Result, answer_size, return_int};
+use crate::errno::{Errno, Result, return_int, return_size};
 use crate::futex::deadline_on;
 use crate::kernel;
 use crate::os::in_fiber_or;
@@ -42,7 +42,7 @@ unsafe fn transfer(
         let seen_edges = slot.edges(direction);
         match attempt(&timespec { tv_sec: 0, tv_nsec: 0 }) {
             Err(Errno::TIMEDOUT) => {}
-            answer => return answer,
+            result => return result,
         }
         match slot.wait(direction, seen_edges, deadline) {
             Ok(Wake::Ready) if slot.generation() == generation => {}
@@ -71,7 +71,7 @@ pub(super) unsafe extern "C" fn mq_timedreceive(
                 kernel::call(libc::SYS_mq_timedreceive, arguments)
             };
             // SAFETY: the caller passes null or a timespec.
-            answer_size(unsafe { transfer(current, os, queue, Direction::Read, time, attempt) })
+            return_size(unsafe { transfer(current, os, queue, Direction::Read, time, attempt) })
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::mq_timedreceive(queue, message, size, priority, time) },

@@ -1,11 +1,11 @@
 //! Sockets.
 
 use super::time;
-use crate::errno::{Errno, answer_size, return_int};
+use crate::errno::{Errno, return_int, return_size};
 use crate::os::{AddressMut, Buffer, BufferMut, hot_hook, in_fiber_or};
 use crate::real;
 use crate::real_os::accept::accept_in_thread;
-use crate::real_os::kind::{self, short_counts_prove_nothing};
+use crate::real_os::kind::{self, distrust_short_counts};
 use crate::real_os::wait::settings_changed;
 use crate::real_os::{forget, forget_both, linger, note_shared};
 use crate::world::in_world_or;
@@ -117,7 +117,7 @@ pub(super) unsafe extern "C" fn recv(
     hot_hook!(recv(fd: c_int, buffer: *mut c_void, length: size_t, flags: c_int) -> ssize_t, |current, os| {
         // SAFETY: the caller passes a buffer of that length.
         let buffer = unsafe { BufferMut::new(buffer, length) };
-        answer_size(os.receive(current, fd, buffer, flags, None))
+        return_size(os.receive(current, fd, buffer, flags, None))
     })
 }
 
@@ -135,7 +135,7 @@ pub(super) unsafe extern "C" fn recvfrom(
             // SAFETY: the caller passes a buffer of that length.
             let buffer = unsafe { BufferMut::new(buffer, length) };
             let from = AddressMut { address, length: address_length };
-            answer_size(os.receive(current, fd, buffer, flags, Some(from)))
+            return_size(os.receive(current, fd, buffer, flags, Some(from)))
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::recvfrom(fd, buffer, length, flags, address, address_length) },
@@ -171,8 +171,8 @@ pub(super) unsafe extern "C" fn recvmsg(fd: c_int, message: *mut msghdr, flags: 
     let result = in_fiber_or!(
         // SAFETY: the caller passes a message, or null.
         |current, os| match unsafe { message.as_mut() } {
-            Some(message) => answer_size(os.receive_message(current, fd, message, flags)),
-            None => answer_size(Err(Errno(libc::EFAULT))),
+            Some(message) => return_size(os.receive_message(current, fd, message, flags)),
+            None => return_size(Err(Errno(libc::EFAULT))),
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::recvmsg(fd, message, flags) },
@@ -200,7 +200,7 @@ pub(super) unsafe extern "C" fn send(
     hot_hook!(send(fd: c_int, buffer: *const c_void, length: size_t, flags: c_int) -> ssize_t, |current, os| {
         // SAFETY: the caller passes a buffer of that length.
         let buffer = unsafe { Buffer::new(buffer, length) };
-        answer_size(os.send(current, fd, buffer, flags, None))
+        return_size(os.send(current, fd, buffer, flags, None))
     })
 }
 
@@ -218,7 +218,7 @@ pub(super) unsafe extern "C" fn sendto(
             // SAFETY: the caller passes a buffer and an address of those lengths.
             let (buffer, to) =
                 unsafe { (Buffer::new(buffer, length), address_bytes(address, address_length)) };
-            answer_size(os.send(current, fd, buffer, flags, to))
+            return_size(os.send(current, fd, buffer, flags, to))
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::sendto(fd, buffer, length, flags, address, address_length) },
@@ -239,8 +239,8 @@ pub(super) unsafe extern "C" fn sendmsg(
     in_fiber_or!(
         // SAFETY: the caller passes a message, or null.
         |current, os| match unsafe { message.as_ref() } {
-            Some(message) => answer_size(os.send_message(current, fd, message, flags)),
-            None => answer_size(Err(Errno(libc::EFAULT))),
+            Some(message) => return_size(os.send_message(current, fd, message, flags)),
+            None => return_size(Err(Errno(libc::EFAULT))),
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::sendmsg(fd, message, flags) },
@@ -274,9 +274,8 @@ pub(super) unsafe extern "C" fn recvmmsg(
             let started = Instant::now();
             let received = os.receive_messages(current, fd, messages, flags, limit);
             // SAFETY: as above.
-            if let (Ok(_), Some(limit), Some(time)) =
-                (&received, limit, unsafe { timeout.as_mut() })
-            {
+            let time = unsafe { timeout.as_mut() };
+            if let (Ok(_), Some(limit), Some(time)) = (&received, limit, time) {
                 // Linux stores the remaining time.
                 let left = limit.saturating_sub(started.elapsed());
                 (time.tv_sec, time.tv_nsec) = (left.as_secs() as _, left.subsec_nanos().into());
@@ -399,7 +398,7 @@ pub(super) unsafe extern "C" fn setsockopt(
                 (libc::SOL_SOCKET, libc::SO_LINGER) => linger::note(),
                 // A low-water mark suppresses edges. A ULP such as kernel TLS returns records.
                 (libc::SOL_SOCKET, libc::SO_RCVLOWAT) | (libc::IPPROTO_TCP, libc::TCP_ULP) => {
-                    short_counts_prove_nothing();
+                    distrust_short_counts();
                     kind::changed(fd);
                 }
                 _ => {}

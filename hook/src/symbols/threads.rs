@@ -1,6 +1,6 @@
 //! Calls that wait without a descriptor: futexes, child processes and name resolution.
 
-use crate::errno::{answer_long, check_int, return_int};
+use crate::errno::{check_int, return_int, return_long};
 use crate::os::{BufferMut, in_fiber_or};
 use crate::real_os::child;
 use crate::real_os::wait::refuse_if_interrupted;
@@ -44,9 +44,9 @@ unsafe fn hooked_syscall(number: c_long, arguments: [c_long; 6]) -> c_long {
     }
     in_fiber_or!(
         // SAFETY: by the contract.
-        |current, os| answer_long(unsafe { futex::futex(Some((current, os)), arguments) }),
+        |current, os| return_long(unsafe { futex::futex(Some((current, os)), arguments) }),
         // SAFETY: as above.
-        || answer_long(unsafe { futex::futex(None, arguments) }),
+        || return_long(unsafe { futex::futex(None, arguments) }),
     )
 }
 
@@ -71,7 +71,7 @@ unsafe fn syscall_in_world(
             // SAFETY: the caller's own arguments.
             unsafe { real::syscall(number, arguments) }
         }
-        _ => answer_long(Err(world.refuse(current, "syscall"))),
+        _ => return_long(Err(world.refuse(current, "syscall"))),
     }
 }
 
@@ -108,15 +108,15 @@ pub(super) unsafe extern "C" fn getaddrinfo(
                 };
             }
             let arguments = AssertSend((node, service, hints, result));
-            let (answer, errno) = Lane::Names.run(move || {
+            let (code, errno) = Lane::Names.run(move || {
                 let (node, service, hints, result) = arguments.get();
                 // SAFETY: the caller's own arguments, valid while it waits.
                 (unsafe { real::getaddrinfo(node, service, hints, result) }, real::errno())
             });
-            if answer == libc::EAI_SYSTEM {
+            if code == libc::EAI_SYSTEM {
                 real::set_errno(errno);
             }
-            answer
+            code
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::getaddrinfo(node, service, hints, result) },
@@ -140,15 +140,15 @@ unsafe fn getaddrinfo_in_world(
         unsafe { hints.as_ref().copied().unwrap_or_else(|| core::mem::zeroed()) };
     numeric.ai_flags |= libc::AI_NUMERICHOST;
     // SAFETY: the caller's own arguments.
-    let answer = unsafe { real::getaddrinfo(node, service, &numeric, result) };
-    if answer != libc::EAI_NONAME || node.is_null() {
-        return answer;
+    let code = unsafe { real::getaddrinfo(node, service, &numeric, result) };
+    if code != libc::EAI_NONAME || node.is_null() {
+        return code;
     }
     // SAFETY: the caller passes a C string.
     let Some(address) = world.resolve(current, unsafe { CStr::from_ptr(node) }) else {
-        return answer;
+        return code;
     };
-    let Ok(address) = CString::new(address.to_string()) else { return answer };
+    let Ok(address) = CString::new(address.to_string()) else { return code };
     // SAFETY: the caller's own arguments, but for the name.
     unsafe { real::getaddrinfo(address.as_ptr(), service, &numeric, result) }
 }

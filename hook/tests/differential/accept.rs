@@ -34,7 +34,7 @@ fn a_new_descriptor_has_the_flags_asked_for_and_inherits_none() {
                 notes.push(format!("{flags}: {} {}", getfl(fd) & libc::O_NONBLOCK, fd_flags(fd)));
             }
             let _client = TcpStream::connect(address).unwrap();
-            // SAFETY: no address is asked for.
+            // SAFETY: no address is requested.
             let accepted =
                 owned(unsafe { libc::accept(listener.as_raw_fd(), null_mut(), null_mut()) });
             notes.push(format!("accept: {}", getfl(accepted.as_raw_fd()) & libc::O_NONBLOCK));
@@ -60,7 +60,7 @@ fn flags_are_the_same_after_a_wait() {
 }
 
 #[test]
-fn nobody_sees_a_flag_that_the_user_did_not_set_while_somebody_waits() {
+fn flags_are_unchanged_during_a_wait() {
     differ(true, |notes| {
         let (listener, address) = listener(9);
         let fd = listener.as_raw_fd();
@@ -91,10 +91,10 @@ fn a_nonblocking_listener_does_not_wait_however_it_became_one() {
             [(fd, set_nonblocking as Switch), (fd, fionbio), (copy.as_raw_fd(), set_nonblocking)]
         {
             switch(switched, true);
-            raw(notes, "nobody there", accept(fd, 0));
+            raw(notes, "no client", accept(fd, 0));
             let client = TcpStream::connect(address).unwrap();
             drop(owned(accept(fd, 0)));
-            raw(notes, "nobody left", accept(fd, 0));
+            raw(notes, "no client left", accept(fd, 0));
             switch(switched, false);
             drop(client);
             let client = companion(move || {
@@ -109,7 +109,7 @@ fn a_nonblocking_listener_does_not_wait_however_it_became_one() {
 }
 
 #[test]
-fn goes_on_waiting_when_a_duplicate_is_made_nonblocking() {
+fn continues_waiting_when_a_duplicate_is_made_nonblocking() {
     differ(true, |notes| {
         let (listener, address) = listener(9);
         let copy = duplicate(listener.as_raw_fd());
@@ -132,7 +132,7 @@ fn the_time_limit_of_a_listener_is_inherited() {
         let (listener, address) = listener(9);
         set_timeout(listener.as_raw_fd(), libc::SO_RCVTIMEO, pause());
         for _ in 0..2 {
-            raw(notes, "nobody there", accept(listener.as_raw_fd(), 0));
+            raw(notes, "no client", accept(listener.as_raw_fd(), 0));
         }
         let _client = TcpStream::connect(address).unwrap();
         let accepted = owned(accept(listener.as_raw_fd(), 0));
@@ -162,7 +162,7 @@ fn several_that_wait_get_one_connection_each() {
         }
         acceptors.into_iter().for_each(|acceptor| acceptor());
         set_nonblocking(fd, true);
-        raw(notes, "nobody left", accept(fd, 0));
+        raw(notes, "no client left", accept(fd, 0));
     });
 }
 
@@ -237,7 +237,7 @@ fn bad_arguments_are_refused() {
             [(16 as *mut libc::sockaddr, null_mut()), (16 as *mut _, 16 as *mut u32)]
         {
             let client = TcpStream::connect(address).unwrap();
-            // SAFETY: the kernel judges the pointers.
+            // SAFETY: the kernel validates the pointers.
             let accepted = unsafe { libc::accept4(fd, address_at, length_at, 0) };
             raw(notes, "bad pointers", accepted);
             drop(client);
@@ -248,7 +248,7 @@ fn bad_arguments_are_refused() {
 }
 
 #[test]
-fn the_peers_address_is_told_as_far_as_there_is_room() {
+fn peer_address_is_truncated_to_fit() {
     differ(true, |notes| {
         let (listener, address) = listener(9);
         for room in [16u32, 8, 0, 128] {
@@ -261,7 +261,7 @@ fn the_peers_address_is_told_as_far_as_there_is_room() {
             // SAFETY: an all-zero address is valid.
             let mut peer: libc::sockaddr_storage = unsafe { zeroed() };
             let mut length = room;
-            // SAFETY: there is that much room, and more.
+            // SAFETY: there is that much space, and more.
             let accepted = owned(unsafe {
                 libc::accept4(listener.as_raw_fd(), (&raw mut peer).cast(), &raw mut length, 0)
             });
@@ -310,7 +310,7 @@ fn unix_sockets_are_accepted_with_their_names() {
             // SAFETY: an all-zero address is valid.
             let mut peer: libc::sockaddr_un = unsafe { zeroed() };
             let mut length = room;
-            // SAFETY: there is that much room.
+            // SAFETY: there is that much space.
             let accepted = unsafe {
                 libc::accept4(
                     listener.as_raw_fd(),

@@ -227,7 +227,7 @@ fn ends_by(call: fn() -> i64) -> i32 {
 #[test]
 fn a_call_beyond_its_buffer_ends_the_program() {
     differ(false, |notes| {
-        // SAFETY: the calls that fit have their room, the others are refused.
+        // SAFETY: the calls that fit have their space, the others are refused.
         let calls: [fn() -> i64; 8] = unsafe {
             [
                 || __read_chk(-1, [0u8; 4].as_mut_ptr().cast(), 4, 4) as i64,

@@ -84,7 +84,7 @@ pub fn recvfrom(fd: RawFd, buffer: &mut [u8]) -> isize {
     let mut address: libc::sockaddr_storage = unsafe { zeroed() };
     let mut length = size_of_val(&address) as libc::socklen_t;
     let (at, length) = ((&raw mut address).cast(), &raw mut length);
-    // SAFETY: the buffer has that length, and the address that room.
+    // SAFETY: the buffer has that length, and the address that space.
     unsafe { libc::recvfrom(fd, buffer.as_mut_ptr().cast(), buffer.len(), 0, at, length) }
 }
 
@@ -275,6 +275,6 @@ pub fn listener(backlog: i32) -> (OwnedFd, SocketAddr) {
 
 /// `accept4` without asking for the address.
 pub fn accept(fd: RawFd, flags: i32) -> i32 {
-    // SAFETY: no address is asked for.
+    // SAFETY: no address is requested.
     unsafe { libc::accept4(fd, null_mut(), null_mut(), flags) }
 }

@@ -29,25 +29,25 @@ fn closing_wakes_the_fiber_that_waits_with_ebadf() {
 }
 
 #[test]
-fn a_socket_that_lingers_holds_up_only_who_closes_it() {
+fn lingering_close_suspends_only_its_caller() {
     fn close_waits() -> bool {
         let (client, server) = tcp_pair();
         small_buffers(&client);
         small_buffers(&server);
         fill(client.as_raw_fd());
-        let patience = Duration::from_secs(1);
-        socket2::SockRef::from(&client).set_linger(Some(patience)).unwrap();
+        let linger_time = Duration::from_secs(1);
+        socket2::SockRef::from(&client).set_linger(Some(linger_time)).unwrap();
         let begin = Instant::now();
         // The peer never reads what is left.
         drop(client);
-        begin.elapsed() > patience / 2
+        begin.elapsed() > linger_time / 2
     }
     // Only the last close lingers, and a child of another test may hold the socket for a moment.
     differ(true, |notes| notes.push(format!("waited: {}", (0..3).any(|_| close_waits()))));
 }
 
 #[test]
-fn dup2_over_a_live_descriptor_wakes_whoever_waits_for_the_old_one() {
+fn dup2_wakes_the_waiters_of_its_target() {
     let manager = IoManager::new(1, false).unwrap();
     let (client, server) = tcp_pair();
     let (mut other_client, other_server) = tcp_pair();
@@ -99,7 +99,7 @@ fn a_reused_descriptor_number_inherits_nothing() {
 }
 
 #[test]
-fn whoever_was_woken_for_a_descriptor_does_not_read_from_its_successor() {
+fn woken_fiber_does_not_read_from_a_reused_number() {
     // Both the reader and the closer are woken; the closer, if it runs first, gives the reader's
     // number to another socket that has data. A thread would still hold the old one.
     for reader_is_woken_first in [true, false] {
@@ -171,7 +171,7 @@ fn closing_one_duplicate_leaves_those_alone_that_wait_on_the_other() {
 }
 
 #[test]
-fn whoever_waited_on_one_duplicate_may_wait_on_the_other() {
+fn fiber_can_wait_on_both_duplicates() {
     differ(true, |notes| {
         for (name, ours, theirs) in stream_pairs() {
             let copy = duplicate(ours.as_raw_fd());
@@ -231,7 +231,7 @@ fn dup2_over_a_connection_ends_it_for_the_peer() {
 }
 
 #[test]
-fn duplicating_calls_judge_their_arguments() {
+fn duplicating_calls_validate_their_arguments() {
     differ(false, |notes| {
         let (reader, writer) = pipe(0);
         let fd = reader.as_raw_fd();
@@ -267,7 +267,7 @@ fn duplicating_calls_judge_their_arguments() {
 }
 
 #[test]
-fn a_number_closed_past_the_hooks_means_what_it_means_now() {
+fn number_reused_without_hooks_is_classified_again() {
     differ(true, |notes| {
         let (ours, theirs) = socketpair(libc::SOCK_STREAM);
         send(theirs.as_raw_fd(), b"x");

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 #[test]
-fn connect_is_refused_or_times_out_as_ever() {
+fn connect_is_refused_or_times_out() {
     differ(false, |notes| {
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         kind(notes, "refused", TcpStream::connect(address).map(|_| ()));
@@ -45,7 +45,7 @@ fn tcp() -> OwnedFd {
 }
 
 /// A port that was free a moment ago.
-fn nobody() -> SocketAddr {
+fn closed_port() -> SocketAddr {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }
 
@@ -64,7 +64,7 @@ fn bad_arguments_are_refused() {
         let good = sockaddr(address);
         let other_family = libc::sockaddr { sa_family: libc::AF_UNIX as u16, sa_data: [0; 14] };
         let length = size_of_val(&good) as u32;
-        // SAFETY: the addresses are live or wrong on purpose; the kernel judges them.
+        // SAFETY: the addresses are live or wrong on purpose; the kernel validates them.
         unsafe {
             raw(notes, "null", libc::connect(fd, std::ptr::null(), length));
             raw(notes, "a bad pointer", libc::connect(fd, 16 as *const _, length));
@@ -93,7 +93,7 @@ fn a_second_connect_says_that_there_is_a_connection() {
 #[test]
 fn a_refused_socket_may_try_again() {
     differ(false, |notes| {
-        let address = nobody();
+        let address = closed_port();
         let ours = tcp();
         raw(notes, "refused", connect(ours.as_raw_fd(), address));
         raw(notes, "refused again", connect(ours.as_raw_fd(), address));
@@ -105,20 +105,20 @@ fn a_refused_socket_may_try_again() {
 }
 
 #[test]
-fn a_send_timeout_ends_a_connect_that_goes_on_in_the_background() {
+fn a_send_timeout_ends_a_connect_that_continues_in_the_background() {
     differ(true, |notes| {
         let (address, _full) = silent_listener();
         let ours = tcp();
         set_timeout(ours.as_raw_fd(), libc::SO_SNDTIMEO, pause());
         raw(notes, "first", connect(ours.as_raw_fd(), address));
-        raw(notes, "it goes on", connect(ours.as_raw_fd(), address));
+        raw(notes, "it continues", connect(ours.as_raw_fd(), address));
         raw_size(notes, "nothing can be sent yet", send(ours.as_raw_fd(), b"x"));
         notes.push(format!("{}", socket_error(ours.as_raw_fd())));
     });
 }
 
 #[test]
-fn connect_waits_until_a_full_backlog_has_room() {
+fn connect_waits_until_a_full_backlog_has_space() {
     differ(true, |notes| {
         let (address, [listener, _first]) = silent_listener();
         let acceptor = companion(move || {
@@ -161,7 +161,7 @@ fn a_nonblocking_connect_tells_of_a_refusal_by_so_error() {
         let ours = tcp();
         let fd = ours.as_raw_fd();
         fionbio(fd, true);
-        raw(notes, "connect", connect(fd, nobody()));
+        raw(notes, "connect", connect(fd, closed_port()));
         let mut entries = [entry(fd, libc::POLLOUT)];
         raw(notes, "poll", poll(&mut entries, -1));
         notes.push(format!("{} {}", entries[0].revents, socket_error(fd)));
@@ -238,7 +238,7 @@ fn a_closed_descriptor_ends_the_connect_that_waits_for_it() {
 }
 
 #[test]
-fn what_cannot_be_reached_is_said_at_once() {
+fn unreachable_address_fails_immediately() {
     differ(false, |notes| {
         let ours = tcp();
         // These fail locally, on any network.
@@ -261,10 +261,10 @@ fn datagram_sockets_connect_reconnect_and_disconnect() {
             raw_size(notes, "send", send(fd, b"hello"));
             raw_size(notes, "arrived", peer.recv(&mut [0; 9]).unwrap() as isize);
         }
-        let nobody = libc::sockaddr { sa_family: libc::AF_UNSPEC as u16, sa_data: [0; 14] };
+        let unspecified = libc::sockaddr { sa_family: libc::AF_UNSPEC as u16, sa_data: [0; 14] };
         // SAFETY: an address of that length.
-        raw(notes, "disconnect", unsafe { libc::connect(fd, &raw const nobody, 16) });
-        raw_size(notes, "to nobody", send(fd, b"hello"));
+        raw(notes, "disconnect", unsafe { libc::connect(fd, &raw const unspecified, 16) });
+        raw_size(notes, "unconnected", send(fd, b"hello"));
     });
 }
 

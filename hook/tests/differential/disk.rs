@@ -224,7 +224,7 @@ fn writes_past_the_page_cache_are_whole_or_refused() {
 }
 
 #[test]
-fn a_position_is_what_minus_one_means_to_the_calls_with_flags() {
+fn offset_minus_one_selects_the_file_position() {
     differ(false, |notes| {
         let file = tempfile::tempfile().unwrap();
         let fd = file.as_raw_fd();
@@ -250,7 +250,7 @@ fn a_position_is_what_minus_one_means_to_the_calls_with_flags() {
 }
 
 #[test]
-fn what_has_no_offsets_says_so() {
+fn unseekable_descriptors_reject_offsets() {
     differ(false, |notes| {
         let (reader, writer) = pipe(0);
         let (socket, _peer) = socketpair(libc::SOCK_STREAM);
@@ -269,7 +269,7 @@ fn what_has_no_offsets_says_so() {
 }
 
 #[test]
-fn space_and_syncing_judge_their_arguments() {
+fn space_and_syncing_validate_their_arguments() {
     differ(false, |notes| {
         let file = tempfile::tempfile().unwrap();
         let (reader, _writer) = pipe(0);

@@ -25,7 +25,7 @@ fn epoll_waits_reports_and_times_out() {
         }
         let wait = |notes: &mut Notes, capacity: i32, timeout_ms| {
             let mut events = [libc::epoll_event { events: 0, u64: 0 }; 4];
-            // SAFETY: room for four events, and the capacity is at most that.
+            // SAFETY: space for four events, and the capacity is at most that.
             let count = unsafe {
                 libc::epoll_wait(epoll.as_raw_fd(), events.as_mut_ptr(), capacity, timeout_ms)
             };
@@ -75,7 +75,7 @@ fn control(epoll: &OwnedFd, operation: i32, fd: RawFd, events: u32, data: u64) -
 /// Waits, and notes the count and the events, which come in no order.
 fn wait(notes: &mut Notes, what: &str, epoll: RawFd, capacity: i32, timeout_ms: i32) -> i32 {
     let mut events = [libc::epoll_event { events: 0, u64: 0 }; 8];
-    // SAFETY: room for eight events, and the capacity is at most that.
+    // SAFETY: space for eight events, and the capacity is at most that.
     let count = unsafe { libc::epoll_wait(epoll, events.as_mut_ptr(), capacity, timeout_ms) };
     raw(notes, what, count);
     let mut seen: Vec<_> = events[..count.max(0) as usize]
@@ -104,7 +104,7 @@ fn an_edge_is_told_once() {
         raw_size(notes, "read", read(fd, &mut [0; 2]));
         wait(notes, "not for the rest", epoll.as_raw_fd(), 8, 20);
         raw(notes, "modify", control(&epoll, libc::EPOLL_CTL_MOD, fd, IN | EDGE, 8));
-        wait(notes, "asked anew", epoll.as_raw_fd(), 8, 20);
+        wait(notes, "asked again", epoll.as_raw_fd(), 8, 20);
         send(peer, b"g");
         wait(notes, "more comes", epoll.as_raw_fd(), 8, 20);
     });
@@ -129,7 +129,7 @@ fn one_shot_is_silent_until_armed_again() {
 }
 
 #[test]
-fn changes_count_while_somebody_waits() {
+fn changes_take_effect_during_a_wait() {
     differ(true, |notes| {
         let (ours, theirs) = socketpair(libc::SOCK_STREAM);
         send(theirs.as_raw_fd(), b"x");
@@ -192,7 +192,7 @@ fn an_epoll_may_be_polled_by_several() {
                 companion(move || {
                     // Level-triggered and never read, so both see it.
                     let mut event = libc::epoll_event { events: 0, u64: 0 };
-                    // SAFETY: room for one event.
+                    // SAFETY: space for one event.
                     assert_eq!(unsafe { libc::epoll_wait(fd, &mut event, 1, -1) }, 1);
                 })
             })
@@ -216,7 +216,7 @@ fn a_one_shot_event_goes_to_one_of_several() {
                 companion(move || {
                     let mut event = libc::epoll_event { events: 0, u64: 0 };
                     let timeout = (pause() * 5).as_millis() as i32;
-                    // SAFETY: room for one event.
+                    // SAFETY: space for one event.
                     let count = unsafe { libc::epoll_wait(fd, &mut event, 1, timeout) };
                     log.note(format!("{count}"));
                 })
@@ -270,7 +270,7 @@ fn ends_and_hangups_come_unasked() {
 }
 
 #[test]
-fn what_epoll_refuses() {
+fn epoll_rejects_invalid_arguments() {
     differ(false, |notes| {
         let (reader, _writer) = pipe(0);
         let epoll = create();
@@ -289,7 +289,7 @@ fn what_epoll_refuses() {
         wait(notes, "no epoll, waiting", reader.as_raw_fd(), 1, -1);
         wait(notes, "no descriptor", -1, 1, -1);
         let mut event = libc::epoll_event { events: 0, u64: 0 };
-        // SAFETY: the kernel judges the arguments.
+        // SAFETY: the kernel validates the arguments.
         unsafe {
             raw(notes, "null", libc::epoll_wait(epoll.as_raw_fd(), std::ptr::null_mut(), 1, 0));
             raw(
@@ -308,7 +308,7 @@ fn epoll_pwait_waits_and_times_out() {
         let epoll = create();
         control(&epoll, libc::EPOLL_CTL_ADD, reader.as_raw_fd(), IN, 5);
         let mut event = libc::epoll_event { events: 0, u64: 0 };
-        // SAFETY: room for one event; no mask.
+        // SAFETY: space for one event; no mask.
         let mut pwait = |timeout| unsafe {
             libc::epoll_pwait(epoll.as_raw_fd(), &mut event, 1, timeout, std::ptr::null())
         };
@@ -353,7 +353,7 @@ fn success_keeps_errno() {
         let epoll = create();
         let mut event = libc::epoll_event { events: 0, u64: 0 };
         set_errno(libc::EXDEV);
-        // SAFETY: room for one event.
+        // SAFETY: space for one event.
         let count = unsafe { libc::epoll_wait(epoll.as_raw_fd(), &mut event, 1, 20) };
         notes.push(format!("{count} {}", errno()));
     });
@@ -366,7 +366,7 @@ fn closing_an_epoll_ends_the_waits_for_it() {
     let fd = epoll.as_raw_fd();
     let waiting = manager.spawn(move || {
         let mut event = libc::epoll_event { events: 0, u64: 0 };
-        // SAFETY: room for one event.
+        // SAFETY: space for one event.
         (unsafe { libc::epoll_wait(fd, &mut event, 1, -1) }, errno())
     });
     manager.spawn(move || {

@@ -140,7 +140,7 @@ fn a_nonblocking_eventfd_does_not_wait() {
 }
 
 #[test]
-fn eventfds_judge_sizes_and_values() {
+fn eventfds_validate_sizes_and_values() {
     differ(false, |notes| {
         let event = eventfd(1, 0);
         let fd = event.as_raw_fd();
@@ -155,7 +155,7 @@ fn eventfds_judge_sizes_and_values() {
         add(fd, 1);
         raw_size(notes, "in pieces", readv(fd, &mut [0; 8]));
         raw_size(notes, "no socket", recv(fd, &mut [0; 8]));
-        // SAFETY: the kernel judges the pointer.
+        // SAFETY: the kernel validates the pointer.
         raw_size(notes, "a bad pointer", unsafe { libc::write(fd, 16 as *const _, 8) });
     });
 }
@@ -207,7 +207,7 @@ fn a_timerfd_counts_what_was_missed() {
 }
 
 #[test]
-fn a_timerfd_may_be_armed_while_somebody_waits() {
+fn timerfd_can_be_armed_during_a_wait() {
     differ(true, |notes| {
         let timer = timerfd(0);
         let fd = timer.as_raw_fd();
@@ -221,14 +221,14 @@ fn a_timerfd_may_be_armed_while_somebody_waits() {
             thread::sleep(pause());
             arm(fd, 0, Duration::from_millis(1), Duration::ZERO);
         });
-        take(notes, "armed anew", fd);
+        take(notes, "armed again", fd);
         other();
         other_again();
     });
 }
 
 #[test]
-fn a_nonblocking_timerfd_does_not_wait_and_sizes_are_judged() {
+fn a_nonblocking_timerfd_does_not_wait_and_sizes_are_validated() {
     differ(false, |notes| {
         let timer = timerfd(libc::TFD_NONBLOCK);
         let fd = timer.as_raw_fd();

@@ -20,7 +20,7 @@ fn files_are_read_written_and_synced() {
 }
 
 #[test]
-fn syncing_judges_its_descriptor() {
+fn syncing_validates_its_descriptor() {
     differ(false, |notes| {
         let (reader, _writer) = pipe(0);
         let (socket, _peer) = tcp_pair();
@@ -89,7 +89,7 @@ fn a_nonblocking_file_is_read_all_the_same() {
 }
 
 #[test]
-fn devices_are_what_they_are() {
+fn devices_behave_as_without_hooks() {
     differ(false, |notes| {
         let open = |path| OpenOptions::new().read(true).write(true).open(path).unwrap();
         for path in ["/dev/zero", "/dev/null", "/dev/full"] {
@@ -129,7 +129,7 @@ fn terminal() -> (OwnedFd, OwnedFd) {
 }
 
 #[test]
-fn a_terminal_gives_lines_to_whoever_waits() {
+fn terminal_read_waits_for_a_line() {
     differ(true, |notes| {
         let (controller, terminal) = terminal();
         let fd = controller.as_raw_fd();
@@ -281,7 +281,7 @@ fn sendfile_sends_all_that_is_there() {
         raw_size(notes, "to the end", sendfile(out, input, Some(&mut offset), 5_000_000));
         notes.push(format!("{offset}"));
         raw_size(notes, "at the end", sendfile(out, input, Some(&mut offset), 10));
-        raw_size(notes, "where the file stands", sendfile(out, input, None, 1000));
+        raw_size(notes, "at the file position", sendfile(out, input, None, 1000));
         raw_size(notes, "nothing", sendfile(out, input, None, 0));
         drop(client);
         reader();
@@ -336,7 +336,7 @@ fn sendfile_into_a_pipe_waits_for_its_reader() {
 }
 
 #[test]
-fn sendfile_judges_its_arguments() {
+fn sendfile_validates_its_arguments() {
     differ(false, |notes| {
         let file = file_of(b"abc");
         let (ours, theirs) = socketpair(libc::SOCK_STREAM);
@@ -345,7 +345,7 @@ fn sendfile_judges_its_arguments() {
             raw_size(notes, "bad descriptors", sendfile(out, input, None, 10));
         }
         raw_size(notes, "a bad offset", sendfile(out, input, Some(&mut -1), 10));
-        // SAFETY: the kernel judges the pointer.
+        // SAFETY: the kernel validates the pointer.
         raw_size(notes, "a bad pointer", unsafe { libc::sendfile(out, input, 16 as *mut _, 10) });
         raw_size(
             notes,
@@ -353,7 +353,7 @@ fn sendfile_judges_its_arguments() {
             sendfile(tempfile::tempfile().unwrap().as_raw_fd(), input, None, 10),
         );
         drop(theirs);
-        raw_size(notes, "nobody reads", sendfile(out, input, Some(&mut 0), 10));
+        raw_size(notes, "no reader", sendfile(out, input, Some(&mut 0), 10));
     });
 }
 

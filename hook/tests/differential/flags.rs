@@ -268,7 +268,7 @@ fn urgent_data_comes_apart() {
 }
 
 #[test]
-fn the_error_queue_never_makes_anybody_wait() {
+fn error_queue_never_blocks() {
     differ(false, |notes| {
         let (tcp, _theirs) = tcp_pair();
         let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -331,7 +331,7 @@ fn impossible_lengths_are_refused() {
         raw_size(notes, "data", write(writer.as_raw_fd(), b"abc"));
         let mut byte = 0u8;
         let at: *mut libc::c_void = (&raw mut byte).cast();
-        // SAFETY: the kernel judges the lengths before it touches the memory.
+        // SAFETY: the kernel validates the lengths before it touches the memory.
         unsafe {
             for length in [usize::MAX, isize::MAX as usize + 1] {
                 raw_size(notes, "write", libc::write(ours.as_raw_fd(), at, length));

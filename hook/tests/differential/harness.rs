@@ -33,7 +33,7 @@ pub fn differ(waits: bool, case: fn(&mut Notes)) {
     for slowness in [1, 4, 16] {
         SLOWNESS.fetch_add(slowness - 1, Ordering::Relaxed);
         let (result, has_overslept) =
-            beside_a_sleeper(PAUSE * slowness / 2, || compare(waits, case));
+            with_stall_detector(PAUSE * slowness / 2, || compare(waits, case));
         SLOWNESS.fetch_sub(slowness - 1, Ordering::Relaxed);
         let Err(difference) = result else { return };
         let is_excused = (has_overslept && !difference.has_foreign_error())
@@ -44,7 +44,7 @@ pub fn differ(waits: bool, case: fn(&mut Notes)) {
 }
 
 /// Also returns whether a plain thread slept longer than `limit` meanwhile, in place of 1 ms.
-fn beside_a_sleeper<T>(limit: Duration, f: impl FnOnce() -> T) -> (T, bool) {
+fn with_stall_detector<T>(limit: Duration, f: impl FnOnce() -> T) -> (T, bool) {
     let stop = StopOnDrop(Arc::default());
     let done = Arc::clone(&stop.0);
     let sleeper = thread::spawn(move || {
@@ -126,14 +126,14 @@ fn compare(waits: bool, case: fn(&mut Notes)) -> Result<(), Difference> {
         let mut plain = Notes::new();
         case(&mut plain);
         let in_fibers = in_fibers.map(|(way, run)| match run.join() {
-            Ok((hooked, went_on)) => (way, hooked, went_on),
+            Ok((hooked, other_ran)) => (way, hooked, other_ran),
             Err(panic) => std::panic::resume_unwind(panic),
         });
         (plain, in_fibers)
     });
-    for (way, mut hooked, went_on) in in_fibers {
+    for (way, mut hooked, other_ran) in in_fibers {
         // With two workers the counting fiber may be with the other.
-        if waits && !went_on && way != Way::PrivateOnTwo {
+        if waits && !other_ran && way != Way::PrivateOnTwo {
             hooked.push("the wait blocked the worker".into());
         }
         if hooked != plain {
@@ -370,7 +370,9 @@ macro_rules! cases {
             $(
                 #[test]
                 fn $condition() {
-                    crate::harness::differ($waits, |notes| super::$condition(notes, crate::calls::$call));
+                    crate::harness::differ($waits, |notes| {
+                        super::$condition(notes, crate::calls::$call)
+                    });
                 }
             )*
         }

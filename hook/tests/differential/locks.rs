@@ -87,7 +87,7 @@ fn the_last_close_unlocks() {
 }
 
 #[test]
-fn locking_judges_its_arguments() {
+fn locking_validates_its_arguments() {
     differ(false, |notes| {
         let (file, _) = two_opens();
         let fd = file.as_raw_fd();
@@ -168,17 +168,17 @@ fn a_record_that_another_process_holds_is_waited_for() {
             raw(notes, "a test", lockf(fd, libc::F_TEST, 0));
             raw(notes, name, wait(fd));
             raw(notes, "unlock", lockf(fd, libc::F_ULOCK, 0));
-            // SAFETY: no status is asked for.
+            // SAFETY: no status is requested.
             assert_eq!(unsafe { libc::waitpid(pid, std::ptr::null_mut(), 0) }, pid);
         }
     });
 }
 
 #[test]
-fn a_crowd_takes_turns() {
+fn many_fibers_get_the_lock_in_turn() {
     differ(true, |notes| {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path().keep().unwrap();
-        let crowd: Vec<_> = (0..10)
+        let lockers: Vec<_> = (0..10)
             .map(|_| {
                 let path = path.clone();
                 companion(move || {
@@ -190,7 +190,7 @@ fn a_crowd_takes_turns() {
                 })
             })
             .collect();
-        crowd.into_iter().for_each(|one| one());
+        lockers.into_iter().for_each(|one| one());
         notes.push(std::fs::read_to_string(&path).unwrap());
         std::fs::remove_file(path).unwrap();
     });

@@ -165,7 +165,7 @@ fn the_older_calls_look_names_up() {
 fn the_reentrant_call_answers_in_the_callers_memory() {
     differ(false, |notes| {
         for room in [1024, 4] {
-            // SAFETY: room for the answer, as said.
+            // SAFETY: space for the result, as said.
             unsafe {
                 let (mut answer, mut buffer) = (std::mem::zeroed(), [0; 1024]);
                 let (mut found, mut error) = (std::ptr::null_mut(), 0);
@@ -192,7 +192,7 @@ fn addresses_are_named() {
         for (flags, room) in [(numeric, 64), (numeric, 3), (0x4000, 64), (libc::NI_NUMERICSERV, 64)]
         {
             let (mut name, mut service) = ([0; 64], [0; 64]);
-            // SAFETY: a live address and room for the names, as said.
+            // SAFETY: a live address and space for the names, as said.
             let answer = unsafe {
                 libc::getnameinfo(
                     (&raw const address).cast(),

@@ -247,7 +247,7 @@ fn a_pipe_in_packet_mode_keeps_packets_apart() {
 }
 
 #[test]
-fn a_larger_pipe_lets_a_writer_go_on() {
+fn enlarging_a_pipe_wakes_its_writer() {
     differ(true, |notes| {
         let (reader, writer) = pipe(0);
         let fd = writer.as_raw_fd();
@@ -286,7 +286,7 @@ fn two_readers_share_what_comes() {
 }
 
 #[test]
-fn a_reader_goes_on_waiting_when_a_duplicate_is_made_nonblocking() {
+fn a_reader_continues_waiting_when_a_duplicate_is_made_nonblocking() {
     differ(true, |notes| {
         let (reader, writer) = pipe(0);
         let copy = duplicate(reader.as_raw_fd());

@@ -51,7 +51,7 @@ fn poll_knows_files_devices_and_bad_descriptors() {
 }
 
 #[test]
-fn a_timeout_of_nothing_looks_only() {
+fn zero_timeout_does_not_wait() {
     differ(false, |notes| {
         let (reader, writer) = pipe(0);
         let mut entries =
@@ -154,7 +154,7 @@ fn the_longest_timeout_does_not_overflow() {
 }
 
 #[test]
-fn what_pollhup_and_pollerr_mean_for_pipes() {
+fn pipes_report_pollhup_and_pollerr() {
     differ(true, |notes| {
         let (reader, writer) = pipe(0);
         // Neither has to be asked for.
@@ -228,7 +228,7 @@ fn a_socket_without_a_connection_is_hung_up() {
 }
 
 #[test]
-fn pollout_waits_until_there_is_room() {
+fn pollout_waits_until_there_is_space() {
     differ(true, |notes| {
         // Not TCP, which becomes writable again as it moves data to its peer.
         for (name, kind) in [("stream", libc::SOCK_STREAM), ("packets", libc::SOCK_SEQPACKET)] {
@@ -257,7 +257,7 @@ fn pollout_waits_until_there_is_room() {
 }
 
 #[test]
-fn a_listener_is_readable_when_somebody_connects() {
+fn listener_is_readable_when_a_client_connects() {
     differ(true, |notes| {
         let (listener, address) = listener(5);
         let client = companion(move || {
@@ -270,7 +270,7 @@ fn a_listener_is_readable_when_somebody_connects() {
 }
 
 #[test]
-fn whoever_finds_the_data_taken_waits_on() {
+fn poll_continues_if_another_reader_takes_the_data() {
     differ(true, |notes| {
         let (ours, theirs) = socketpair(libc::SOCK_STREAM);
         let fd = ours.as_raw_fd();
@@ -328,7 +328,7 @@ fn everything_that_can_be_polled() {
 }
 
 #[test]
-fn ppoll_judges_its_timeout_and_leaves_it_alone() {
+fn ppoll_validates_its_timeout_and_leaves_it_alone() {
     differ(true, |notes| {
         let (reader, writer) = pipe(0);
         let mut entries = [entry(reader.as_raw_fd(), libc::POLLIN)];
@@ -358,7 +358,7 @@ fn ppoll_judges_its_timeout_and_leaves_it_alone() {
 #[test]
 fn bad_arguments_are_refused() {
     differ(false, |notes| {
-        // SAFETY: the kernel judges the arguments.
+        // SAFETY: the kernel validates the arguments.
         unsafe {
             raw(notes, "null", libc::poll(std::ptr::null_mut(), 1, 0));
             raw(

@@ -18,7 +18,7 @@ fn child(script: &str) -> i32 {
 
 fn wait(notes: &mut Notes, what: &str, pid: i32, options: i32) {
     let mut status = -1;
-    // SAFETY: room for the status.
+    // SAFETY: space for the status.
     let answer = unsafe { libc::waitpid(pid, &mut status, options) };
     raw(notes, what, i32::from(answer > 0) + answer.min(0));
     notes.push(format!("{} {status}", answer == pid));
@@ -50,7 +50,7 @@ fn a_child_that_is_killed_says_by_what() {
 }
 
 #[test]
-fn a_child_that_stops_and_goes_on_is_told_of_on_demand() {
+fn stop_and_continue_are_reported_on_request() {
     differ(true, |notes| {
         let pid = child("exec sleep 100");
         for (signal, option) in
@@ -71,13 +71,13 @@ fn a_child_that_stops_and_goes_on_is_told_of_on_demand() {
 }
 
 #[test]
-fn whoever_is_not_a_child_is_not_waited_for() {
+fn wait_for_a_non_child_fails() {
     differ(false, |notes| {
         wait(notes, "the parent", std::os::unix::process::parent_id() as i32, 0);
-        wait(notes, "nobody", i32::MAX, 0);
+        wait(notes, "no such child", i32::MAX, 0);
         wait(notes, "bad options", 1, 0x4000);
         let mut child = Command::new("true").spawn().unwrap();
-        // SAFETY: no status is asked for.
+        // SAFETY: no status is requested.
         let answer = unsafe { libc::waitpid(child.id() as i32, std::ptr::null_mut(), 0) };
         notes.push(format!("{}", answer == child.id() as i32));
         kind(notes, "std finds it gone", child.wait().map(|_| ()));
@@ -129,7 +129,7 @@ type Wait = fn(i32, i32) -> (i32, i32);
 const WAITS: [(&str, Wait); 4] = [
     ("waitpid", |pid, options| {
         let mut status = 0;
-        // SAFETY: room for the status.
+        // SAFETY: space for the status.
         (unsafe { libc::waitpid(pid, &mut status, options) }, status)
     }),
     ("waitpid, process group", |pid, options| {
@@ -139,7 +139,7 @@ const WAITS: [(&str, Wait); 4] = [
     }),
     ("wait4", |pid, options| {
         let mut status = 0;
-        // SAFETY: room for the status and the usage.
+        // SAFETY: space for the status and the usage.
         unsafe {
             let mut usage: libc::rusage = std::mem::zeroed();
             let answer = libc::wait4(pid, &mut status, options, &mut usage);
@@ -148,7 +148,7 @@ const WAITS: [(&str, Wait); 4] = [
         }
     }),
     ("waitid", |pid, options| {
-        // SAFETY: room for the information.
+        // SAFETY: space for the information.
         unsafe {
             let mut info: libc::siginfo_t = std::mem::zeroed();
             let answer =
@@ -184,11 +184,11 @@ fn every_call_waits_for_a_child() {
 }
 
 #[test]
-fn whoever_only_looks_leaves_the_child() {
+fn wnowait_leaves_the_child_waitable() {
     differ(true, |notes| {
         let pid = child("sleep 0.03; exit 3");
         for options in [libc::WNOWAIT, libc::WNOWAIT | libc::WNOHANG, 0, 0] {
-            // SAFETY: room for the information.
+            // SAFETY: space for the information.
             unsafe {
                 let mut info: libc::siginfo_t = std::mem::zeroed();
                 let options = options | libc::WEXITED;
@@ -211,7 +211,7 @@ fn several_wait_for_children_at_once() {
                 companion(move || {
                     let pid = child(&format!("sleep 0.0{number}; exit {number}"));
                     let mut status = 0;
-                    // SAFETY: room for the status.
+                    // SAFETY: space for the status.
                     assert_eq!(unsafe { libc::waitpid(pid, &mut status, 0) }, pid);
                     assert_eq!(libc::WEXITSTATUS(status), number);
                 })
@@ -261,7 +261,7 @@ fn programs_are_spawned() {
         type Spawn = fn(*mut i32, *const libc::c_char, *const *mut libc::c_char) -> i32;
         let null = std::ptr::null;
         let calls: [(&str, Spawn); 2] = [
-            // SAFETY: room for the number, C strings in a list that ends with null.
+            // SAFETY: space for the number, C strings in a list that ends with null.
             ("posix_spawn", |pid, path, arguments| unsafe {
                 libc::posix_spawn(
                     pid,

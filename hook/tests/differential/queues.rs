@@ -36,13 +36,13 @@ struct Message {
 fn send_message(queue: i32, kind: i64, bytes: &[u8], flags: i32) -> i32 {
     let mut message = Message { kind, bytes: [0; 8192] };
     message.bytes[..bytes.len()].copy_from_slice(bytes);
-    // SAFETY: a kind and so many bytes.
+    // SAFETY: a kind and that many bytes.
     unsafe { libc::msgsnd(queue, (&raw const message).cast(), bytes.len(), flags) }
 }
 
 fn receive_message(queue: i32, room: usize, kind: i64, flags: i32) -> (isize, i64) {
     let mut message = Message { kind: 0, bytes: [0; 8192] };
-    // SAFETY: room for a kind and so many bytes.
+    // SAFETY: space for a kind and that many bytes.
     let size = unsafe { libc::msgrcv(queue, (&raw mut message).cast(), room, kind, flags) };
     (size, message.kind)
 }
@@ -104,7 +104,7 @@ fn a_removed_queue_ends_the_waits_for_it() {
 }
 
 #[test]
-fn messages_judge_their_arguments() {
+fn messages_validate_their_arguments() {
     differ(false, |notes| {
         let queue = Queue::new();
         raw(notes, "kind 0", send_message(queue.0, 0, b"abc", 0));
@@ -188,20 +188,20 @@ fn posix_queue(flags: i32, messages: i64) -> std::os::fd::OwnedFd {
 }
 
 fn post(queue: i32, bytes: &[u8], priority: u32) -> i32 {
-    // SAFETY: so many live bytes.
+    // SAFETY: that many live bytes.
     unsafe { libc::mq_send(queue, bytes.as_ptr().cast(), bytes.len(), priority) }
 }
 
 fn take(queue: i32, room: usize) -> (isize, u32) {
     let (mut bytes, mut priority) = ([0u8; 16], 0);
-    // SAFETY: room for so many bytes.
+    // SAFETY: space for that many bytes.
     let size = unsafe { libc::mq_receive(queue, bytes.as_mut_ptr().cast(), room, &mut priority) };
     (size, priority)
 }
 
 fn take_in_time(queue: i32, time: libc::timespec) -> isize {
     let mut bytes = [0u8; 16];
-    // SAFETY: room for so many bytes, and a live time.
+    // SAFETY: space for that many bytes, and a live time.
     unsafe { libc::mq_timedreceive(queue, bytes.as_mut_ptr().cast(), 16, null_mut(), &time) }
 }
 

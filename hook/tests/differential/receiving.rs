@@ -18,10 +18,10 @@ macro_rules! receiving {
             does_not_wait_if_nonblocking_from_birth false
             does_not_wait_if_nonblocking_through_a_duplicate false
             waits_again_once_blocking_again true
-            goes_on_waiting_when_a_duplicate_is_made_nonblocking true
-            goes_on_waiting_when_a_duplicate_is_given_a_timeout true
+            continues_waiting_when_a_duplicate_is_made_nonblocking true
+            continues_waiting_when_a_duplicate_is_given_a_timeout true
             ends_when_reading_is_shut_down_meanwhile true
-            goes_on_when_writing_is_shut_down_meanwhile true
+            continues_when_writing_is_shut_down_meanwhile true
             reports_a_reset_and_then_the_end true
             refuses_bad_arguments false
             of_nothing false
@@ -154,7 +154,7 @@ fn waits_again_once_blocking_again(notes: &mut Notes, receive: Receive) {
     }
 }
 
-fn goes_on_waiting_when_a_duplicate_is_made_nonblocking(notes: &mut Notes, receive: Receive) {
+fn continues_waiting_when_a_duplicate_is_made_nonblocking(notes: &mut Notes, receive: Receive) {
     for (name, ours, theirs) in stream_pairs() {
         let copy = duplicate(ours.as_raw_fd());
         let other = companion(move || {
@@ -171,7 +171,7 @@ fn goes_on_waiting_when_a_duplicate_is_made_nonblocking(notes: &mut Notes, recei
     }
 }
 
-fn goes_on_waiting_when_a_duplicate_is_given_a_timeout(notes: &mut Notes, receive: Receive) {
+fn continues_waiting_when_a_duplicate_is_given_a_timeout(notes: &mut Notes, receive: Receive) {
     for (name, ours, theirs) in stream_pairs() {
         let copy = duplicate(ours.as_raw_fd());
         let other = companion(move || {
@@ -203,7 +203,7 @@ fn ends_when_reading_is_shut_down_meanwhile(notes: &mut Notes, receive: Receive)
     }
 }
 
-fn goes_on_when_writing_is_shut_down_meanwhile(notes: &mut Notes, receive: Receive) {
+fn continues_when_writing_is_shut_down_meanwhile(notes: &mut Notes, receive: Receive) {
     for (name, ours, theirs) in stream_pairs() {
         let fd = ours.as_raw_fd();
         let other = companion(move || {
@@ -331,7 +331,7 @@ fn reports_an_error_that_arrives_meanwhile(notes: &mut Notes, receive: Receive) 
     raw(notes, "connect", connect(fd, address));
     let sender = companion(move || {
         thread::sleep(pause());
-        send(fd, b"anybody there?");
+        send(fd, b"ping");
     });
     raw_size(notes, "refused", receive(fd, &mut [0; 5]));
     sender();

@@ -187,7 +187,7 @@ fn bad_arguments_are_refused_and_the_sets_left() {
 }
 
 #[test]
-fn what_is_above_the_limit_is_not_looked_at() {
+fn descriptors_above_the_limit_are_ignored() {
     differ(true, |notes| {
         let (reader, writer) = pipe(0);
         let (low, high) = (reader.as_raw_fd(), writer.as_raw_fd());
@@ -207,7 +207,7 @@ fn what_is_above_the_limit_is_not_looked_at() {
 }
 
 #[test]
-fn select_waits_for_room() {
+fn select_waits_for_space() {
     differ(true, |notes| {
         let (ours, theirs) = socketpair(libc::SOCK_STREAM);
         let held = fill(ours.as_raw_fd());

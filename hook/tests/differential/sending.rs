@@ -15,7 +15,7 @@ macro_rules! sending {
             sends_a_part_if_nonblocking_by_fcntl false
             sends_a_part_if_nonblocking_by_ioctl false
             sends_a_part_if_nonblocking_through_a_duplicate false
-            goes_on_when_a_duplicate_is_made_nonblocking true
+            continues_when_a_duplicate_is_made_nonblocking true
             returns_what_was_sent_when_writing_is_shut_down_meanwhile true
             returns_what_was_sent_when_the_peer_resets_meanwhile true
             returns_what_was_sent_when_the_peer_closes_meanwhile true
@@ -90,7 +90,7 @@ fn sends_a_part_if_nonblocking_through_a_duplicate(notes: &mut Notes, send: Send
     }
 }
 
-fn goes_on_when_a_duplicate_is_made_nonblocking(notes: &mut Notes, send: Send) {
+fn continues_when_a_duplicate_is_made_nonblocking(notes: &mut Notes, send: Send) {
     for (name, ours, theirs) in stream_pairs() {
         let copy = duplicate(ours.as_raw_fd());
         let receiver = companion(move || {
@@ -179,7 +179,7 @@ fn refuses_bad_arguments(notes: &mut Notes, send: Send) {
     let unconnected = socket(libc::AF_INET, libc::SOCK_STREAM);
     raw_size(notes, "not connected", send(unconnected.as_raw_fd(), b"abc"));
     let nowhere = socket(libc::AF_INET, libc::SOCK_DGRAM);
-    raw_size(notes, "to nobody", send(nowhere.as_raw_fd(), b"abc"));
+    raw_size(notes, "unconnected", send(nowhere.as_raw_fd(), b"abc"));
 }
 
 fn of_nothing_never_waits(notes: &mut Notes, send: Send) {

@@ -133,12 +133,12 @@ type Take = fn(&libc::sigset_t) -> i32;
 const TAKES: [(&str, Take); 3] = [
     ("sigwait", |set| {
         let mut signal = 0;
-        // SAFETY: a live set, and room for the answer.
+        // SAFETY: a live set, and space for the result.
         let error = unsafe { libc::sigwait(set, &mut signal) };
         set_errno(error);
         if error == 0 { signal } else { -1 }
     }),
-    // SAFETY: a live set; no information is asked for.
+    // SAFETY: a live set; no information is requested.
     ("sigwaitinfo", |set| unsafe { libc::sigwaitinfo(set, null_mut()) }),
     // SAFETY: as above; no time means for ever.
     ("sigtimedwait", |set| unsafe { libc::sigtimedwait(set, null_mut(), null()) }),
@@ -172,7 +172,7 @@ fn a_signal_to_the_thread_itself_is_taken() {
 }
 
 #[test]
-fn whoever_waits_for_a_signal_gets_it() {
+fn waiter_receives_the_signal() {
     differ(true, |notes| {
         let signal = Signal::blocked();
         for (name, take) in TAKES {
@@ -268,7 +268,7 @@ fn a_signalfd_is_waited_for() {
 }
 
 #[test]
-fn a_signalfd_judges_sizes_and_flags() {
+fn a_signalfd_validates_sizes_and_flags() {
     differ(false, |notes| {
         let signal = Signal::blocked();
         let fd = signal_fd(&signal, libc::SFD_NONBLOCK);
@@ -321,7 +321,7 @@ const MASKED_WAITS: [(&str, MaskedWait); 4] = [
     ("epoll_pwait", |fd, timeout_ms, mask| {
         let mut event = libc::epoll_event { events: 0, u64: 0 };
         let timeout_ms = timeout_ms.map_or(-1, |ms| ms as i32);
-        // SAFETY: room for one event, a live mask.
+        // SAFETY: space for one event, a live mask.
         unsafe { libc::epoll_pwait(epoll_of(fd).as_raw_fd(), &mut event, 1, timeout_ms, mask) }
     }),
     ("epoll_pwait2", |fd, timeout_ms, mask| {
@@ -337,7 +337,7 @@ const MASKED_WAITS: [(&str, MaskedWait); 4] = [
         let mut event = libc::epoll_event { events: 0, u64: 0 };
         let time = timespec(timeout_ms);
         let time = time.as_ref().map_or(null(), |time| time as *const _);
-        // SAFETY: room for one event, a live time or none, a live mask.
+        // SAFETY: space for one event, a live time or none, a live mask.
         unsafe { epoll_pwait2(epoll_of(fd).as_raw_fd(), &mut event, 1, time, mask) }
     }),
 ];
@@ -557,7 +557,7 @@ fn broken(notes: &mut Notes, what: &str, answer: isize) {
 }
 
 #[test]
-fn every_write_that_finds_nobody_raises_sigpipe_once() {
+fn write_without_a_reader_raises_sigpipe_once() {
     differ(false, |notes| {
         count_broken_pipes();
         let (a, b) = socketpair(libc::SOCK_STREAM);

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 #[test]
-fn sleeps_judge_their_arguments() {
+fn sleeps_validate_their_arguments() {
     differ(true, |notes| {
         let bad = libc::timespec { tv_sec: 0, tv_nsec: 1_000_000_000 };
         let negative = libc::timespec { tv_sec: -1, tv_nsec: 0 };
@@ -30,7 +30,7 @@ fn sleeps_judge_their_arguments() {
 }
 
 #[test]
-fn whoever_sleeps_less_wakes_first() {
+fn shorter_sleep_ends_first() {
     differ(true, |notes| {
         let log = Log::default();
         let sleepers: Vec<_> = [3u32, 1, 2]
@@ -145,7 +145,7 @@ fn a_moment_on_a_clock_is_waited_for() {
 }
 
 #[test]
-fn what_is_left_of_a_sleep_is_told_only_of_one_that_was_cut_short() {
+fn complete_sleep_stores_no_remaining_time() {
     differ(true, |notes| {
         let short = libc::timespec { tv_sec: 0, tv_nsec: 3_000_000 };
         let mut left = libc::timespec { tv_sec: 7, tv_nsec: 7 };
@@ -162,7 +162,7 @@ fn what_is_left_of_a_sleep_is_told_only_of_one_that_was_cut_short() {
 fn null_pointers_are_refused() {
     differ(false, |notes| {
         let null = std::ptr::null();
-        // SAFETY: the kernel judges the pointers.
+        // SAFETY: the kernel validates the pointers.
         unsafe {
             raw(notes, "nanosleep", libc::nanosleep(null, std::ptr::null_mut()));
             let clock = libc::CLOCK_MONOTONIC;

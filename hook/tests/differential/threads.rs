@@ -113,7 +113,7 @@ fn impossible_times_are_refused() {
 #[test]
 fn impossible_words_are_refused() {
     differ(false, |notes| {
-        // SAFETY: the kernel judges the addresses.
+        // SAFETY: the kernel validates the addresses.
         let call = |address: usize, operation: i32| unsafe {
             libc::syscall(libc::SYS_futex, address, operation | FUTEX_PRIVATE_FLAG, 1, NO_TIME)
         };
@@ -130,13 +130,13 @@ fn impossible_words_are_refused() {
 fn waking_says_how_many_were_woken() {
     differ(true, |notes| {
         let word = Arc::new(AtomicU32::new(0));
-        raw(notes, "nobody", wake(&word, 5));
+        raw(notes, "no waiter", wake(&word, 5));
         let waiting = waiters(&word, &[u32::MAX; 4]);
         thread::sleep(pause());
         raw(notes, "one", wake(&word, 1));
         raw(notes, "two", wake(&word, 2));
         raw(notes, "all", wake(&word, i32::MAX as u32));
-        raw(notes, "nobody any more", wake(&word, i32::MAX as u32));
+        raw(notes, "no waiter left", wake(&word, i32::MAX as u32));
         waiting.into_iter().for_each(|waiter| waiter());
     });
 }
@@ -162,7 +162,7 @@ fn bits_choose_who_is_woken() {
         let waiting = waiters(&word, &[1, 2, 3, 4]);
         thread::sleep(pause());
         let wake = |bits| futex(&word, FUTEX_WAKE_BITSET | FUTEX_PRIVATE_FLAG, 9, NO_TIME, bits);
-        raw(notes, "nobody's", wake(8));
+        raw(notes, "unused bits", wake(8));
         raw(notes, "no bits", wake(0));
         raw(notes, "two have it", wake(2));
         raw(notes, "one is left", wake(1));
@@ -185,7 +185,7 @@ fn private_and_shared_are_told_apart() {
 }
 
 #[test]
-fn a_thread_and_whoever_runs_here_wake_each_other() {
+fn thread_and_fiber_wake_each_other() {
     differ(true, |notes| {
         let word = Arc::new(AtomicU32::new(0));
         let other = Arc::clone(&word);
@@ -287,7 +287,7 @@ fn a_joined_thread_gives_its_value() {
 }
 
 #[test]
-fn whoever_joins_itself_is_told() {
+fn self_join_fails() {
     differ(false, |notes| {
         // SAFETY: no memory is involved.
         let answer = unsafe { libc::pthread_join(libc::pthread_self(), std::ptr::null_mut()) };
@@ -296,7 +296,7 @@ fn whoever_joins_itself_is_told() {
 }
 
 #[test]
-fn a_thread_that_belongs_to_nobody_is_not_joined() {
+fn detached_thread_cannot_be_joined() {
     differ(false, |notes| {
         // SAFETY: the attributes are initialised before use, and the thread lives while it is asked
         // about.

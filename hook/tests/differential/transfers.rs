@@ -167,7 +167,7 @@ fn a_file_is_spliced_from_an_offset() {
 }
 
 #[test]
-fn transfers_judge_their_arguments() {
+fn transfers_validate_their_arguments() {
     differ(false, |notes| {
         let (reader, writer) = pipe(0);
         let (input, output) = (reader.as_raw_fd(), writer.as_raw_fd());
@@ -223,7 +223,7 @@ fn ranges_are_copied_between_files() {
         let (reader, _writer) = pipe(0);
         note("a pipe", copy(reader.as_raw_fd(), 0, output, 0, 5, 0));
         let mut got = [0; 20];
-        // SAFETY: room for so many bytes.
+        // SAFETY: space for that many bytes.
         let count = unsafe { libc::pread(output, got.as_mut_ptr().cast(), 20, 0) };
         notes.push(format!("{count} {got:?}"));
     });

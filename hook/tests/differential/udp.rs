@@ -177,7 +177,7 @@ fn recvmmsg_for_one_takes_what_else_there_is() {
 }
 
 #[test]
-fn recvmmsg_waits_for_all_until_its_socket_says_enough() {
+fn recvmmsg_waits_for_all_until_the_socket_timeout() {
     differ(true, |notes| {
         let (ours, theirs) = pair();
         let fd = ours.as_raw_fd();
@@ -207,7 +207,7 @@ fn an_error_behind_messages_is_for_the_next_recvmmsg() {
             thread::sleep(pause());
             drop(theirs);
             // The peer is gone, so this causes an error.
-            send(fd, b"anybody?");
+            send(fd, b"ping");
         });
         receive_several(notes, "a message", fd, 4, 0, None);
         other();
@@ -217,11 +217,11 @@ fn an_error_behind_messages_is_for_the_next_recvmmsg() {
 }
 
 #[test]
-fn the_several_message_calls_judge_their_arguments() {
+fn the_several_message_calls_validate_their_arguments() {
     differ(false, |notes| {
         let (ours, _theirs) = pair();
         let null = std::ptr::null_mut();
-        // SAFETY: the kernel judges the arguments.
+        // SAFETY: the kernel validates the arguments.
         unsafe {
             for fd in [-1, 999_999] {
                 raw(notes, "no descriptor", libc::recvmmsg(fd, null, 0, 0, null.cast()));
@@ -268,7 +268,7 @@ fn sendmmsg_stops_at_the_first_that_fails() {
 }
 
 #[test]
-fn sources_are_told_as_far_as_there_is_room() {
+fn source_address_is_truncated_to_fit() {
     differ(true, |notes| {
         let ours = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = ours.local_addr().unwrap();
@@ -280,7 +280,7 @@ fn sources_are_told_as_far_as_there_is_room() {
             // SAFETY: an all-zero address is valid.
             let mut source: libc::sockaddr_storage = unsafe { std::mem::zeroed() };
             let (mut length, mut byte) = (room, 0u8);
-            // SAFETY: room for a byte and more than the address.
+            // SAFETY: space for a byte and more than the address.
             raw_size(notes, "recvfrom", unsafe {
                 libc::recvfrom(
                     ours.as_raw_fd(),
@@ -309,7 +309,7 @@ fn a_send_goes_where_it_is_told() {
         kind(notes, "arrived there", b.recv(&mut [0; 9]));
         kind(notes, "and there", a.recv(&mut [0; 9]));
         let address = sockaddr(b.local_addr().unwrap());
-        // SAFETY: the kernel judges the address.
+        // SAFETY: the kernel validates the address.
         unsafe {
             let sendto = |address: *const libc::sockaddr, length| {
                 libc::sendto(ours.as_raw_fd(), b"x".as_ptr().cast(), 1, 0, address, length)

@@ -29,12 +29,12 @@ fn unix_sockets_connect_accept_and_wait() {
 }
 
 #[test]
-fn a_unix_connect_waits_for_room_in_the_backlog() {
+fn a_unix_connect_waits_for_space_in_the_backlog() {
     differ(true, |notes| {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("socket");
         let listener = UnixListener::bind(&path).unwrap();
-        // SAFETY: no memory is involved. A backlog of 0 has room for one.
+        // SAFETY: no memory is involved. A backlog of 0 has space for one.
         unsafe { libc::listen(listener.as_raw_fd(), 0) };
         let first = UnixStream::connect(&path).unwrap();
         let acceptor = companion(move || {
@@ -194,7 +194,7 @@ fn receive_descriptor(notes: &mut Notes, socket: RawFd, flags: i32) -> Option<Ow
     let mut byte = [0u8; 4];
     let mut vector = libc::iovec { iov_base: byte.as_mut_ptr().cast(), iov_len: 4 };
     let mut control = [0u64; 4];
-    // SAFETY: room for a few bytes and a control message, all live.
+    // SAFETY: space for a few bytes and a control message, all live.
     unsafe {
         let mut message: libc::msghdr = std::mem::zeroed();
         (message.msg_iov, message.msg_iovlen) = (&mut vector, 1);
@@ -288,7 +288,7 @@ fn unix_connects_that_fail() {
         kind(notes, "another type", datagram.connect(&path));
         std::fs::write(directory.path().join("file"), b"").unwrap();
         kind(notes, "a file", UnixStream::connect(directory.path().join("file")).map(|_| ()));
-        // SAFETY: no memory is involved. A backlog of 0 has room for one.
+        // SAFETY: no memory is involved. A backlog of 0 has space for one.
         unsafe { libc::listen(listener.as_raw_fd(), 0) };
         let _first = UnixStream::connect(&path).unwrap();
         let address = SockAddr::unix(&path).unwrap();
@@ -305,7 +305,7 @@ fn unix_connects_that_fail() {
         });
         kind(notes, "the listener goes", socket.connect(&address));
         closer();
-        kind(notes, "nobody listens", socket.connect(&address));
+        kind(notes, "no listener", socket.connect(&address));
     });
 }
 
@@ -321,7 +321,7 @@ fn abstract_names_and_unnamed_peers() {
         let mut address: libc::sockaddr_un = unsafe { std::mem::zeroed() };
         let mut length = size_of_val(&address) as libc::socklen_t;
         let mut byte = 0u8;
-        // SAFETY: room for a byte and the address.
+        // SAFETY: space for a byte and the address.
         let count = unsafe {
             libc::recvfrom(
                 ours.as_raw_fd(),

@@ -1,6 +1,6 @@
 //! Clocks, randomness and the process id.
 
-use crate::{SHOWN, list, real, set_errno};
+use crate::{CLOCK_OVERRIDE, list, real, set_errno};
 use core::ffi::{c_int, c_uint, c_void};
 use core::mem::MaybeUninit;
 use libc::{clockid_t, pid_t, size_t, ssize_t, timespec, timeval};
@@ -30,7 +30,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, result: *mut timespec) -> c
     };
     in_world_or(
         |current, world| store(world.clock(current, clock)),
-        || match SHOWN.get() {
+        || match CLOCK_OVERRIDE.get() {
             Some(time) => store(time),
             // SAFETY: the caller's own arguments.
             None => unsafe { real::clock_gettime(clock, result) },

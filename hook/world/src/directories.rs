@@ -1,7 +1,7 @@
 //! Creating, removing and listing directories.
 
 use crate::files::path;
-use crate::{answer_done, list, real, set_errno};
+use crate::{list, real, return_zero, set_errno};
 use core::ffi::{c_char, c_int};
 use libc::{DIR, dirent64, mode_t};
 use squall_fiber::Current;
@@ -16,7 +16,7 @@ unsafe extern "C" fn mkdir(name: *const c_char, mode: mode_t) -> c_int {
         |current, world| {
             // SAFETY: the caller passes a C string.
             let name = unsafe { path(name) };
-            answer_done(name.and_then(|name| world.create_directory(current, name, mode)))
+            return_zero(name.and_then(|name| world.create_directory(current, name, mode)))
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::mkdir(name, mode) },
@@ -29,7 +29,7 @@ unsafe extern "C" fn rmdir(name: *const c_char) -> c_int {
         |current, world| {
             // SAFETY: the caller passes a C string.
             let name = unsafe { path(name) };
-            answer_done(name.and_then(|name| world.remove_directory(current, name)))
+            return_zero(name.and_then(|name| world.remove_directory(current, name)))
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::rmdir(name) },
@@ -41,7 +41,7 @@ struct Stream {
     fd: RawFd,
     entries: std::vec::IntoIter<DirectoryEntry>,
     /// What `readdir` returned last.
-    shown: dirent64,
+    dirent: dirent64,
 }
 
 fn open_stream(
@@ -54,8 +54,8 @@ fn open_stream(
     match world.entries(current, fd) {
         Ok(entries) => {
             // SAFETY: a dirent64 of zeroes is valid.
-            let shown = unsafe { core::mem::zeroed() };
-            Ok(Box::new(Stream { fd, entries: entries.into_iter(), shown }))
+            let dirent = unsafe { core::mem::zeroed() };
+            Ok(Box::new(Stream { fd, entries: entries.into_iter(), dirent }))
         }
         Err(errno) => {
             let _ = world.close(current, fd);
@@ -91,16 +91,16 @@ unsafe extern "C" fn readdir64(stream: *mut DIR) -> *mut dirent64 {
             };
             let Some(entry) = stream.entries.next() else { return core::ptr::null_mut() };
             let name = entry.name.as_bytes_with_nul();
-            let shown = &mut stream.shown;
-            shown.d_ino = entry.inode;
-            shown.d_type = if entry.is_directory { libc::DT_DIR } else { libc::DT_REG };
-            shown.d_reclen = size_of::<dirent64>() as u16;
+            let dirent = &mut stream.dirent;
+            dirent.d_ino = entry.inode;
+            dirent.d_type = if entry.is_directory { libc::DT_DIR } else { libc::DT_REG };
+            dirent.d_reclen = size_of::<dirent64>() as u16;
             // A world's names fit. The last byte stays NUL.
-            let room = shown.d_name.len() - 1;
-            for (to, from) in shown.d_name[..room].iter_mut().zip(name) {
+            let capacity = dirent.d_name.len() - 1;
+            for (to, from) in dirent.d_name[..capacity].iter_mut().zip(name) {
                 *to = *from as c_char;
             }
-            &raw mut *shown
+            &raw mut *dirent
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::readdir64(stream) },
@@ -118,11 +118,11 @@ unsafe extern "C" fn closedir(stream: *mut DIR) -> c_int {
     in_world_or(
         |current, world| {
             if stream.is_null() {
-                return answer_done(Err(Errno::BADF));
+                return return_zero(Err(Errno::BADF));
             }
             // SAFETY: in a world every `DIR` is a `Stream` from `opendir`. The caller gives it up.
             let stream = unsafe { Box::from_raw(stream.cast::<Stream>()) };
-            answer_done(world.close(current, stream.fd))
+            return_zero(world.close(current, stream.fd))
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::closedir(stream) },
@@ -135,7 +135,7 @@ unsafe extern "C" fn dirfd(stream: *mut DIR) -> c_int {
         // SAFETY: as in `readdir64`.
         |_, _| match unsafe { stream.cast::<Stream>().as_ref() } {
             Some(stream) => stream.fd,
-            None => answer_done(Err(Errno::INVAL)),
+            None => return_zero(Err(Errno::INVAL)),
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::dirfd(stream) },

@@ -1,6 +1,6 @@
 //! File status, positions, lengths and names. Opening, reading and writing are in `squall-hook`.
 
-use crate::{answer, answer_done, list, real};
+use crate::{list, real, return_value, return_zero};
 use core::ffi::{CStr, c_char, c_int, c_uint};
 use libc::off_t;
 use squall_fiber::Current;
@@ -41,7 +41,7 @@ unsafe fn stat_in_world(
     result: *mut libc::stat,
 ) -> c_int {
     let status = file.and_then(|file| world.status(current, file));
-    answer_done(status.and_then(|status| {
+    return_zero(status.and_then(|status| {
         if result.is_null() {
             return Err(Errno(libc::EFAULT));
         }
@@ -108,7 +108,7 @@ unsafe extern "C" fn statx(
                     Err(world.refuse(current, "statx below a directory"))
                 }
             });
-            answer_done(file.and_then(|file| world.status(current, file)).and_then(|status| {
+            return_zero(file.and_then(|file| world.status(current, file)).and_then(|status| {
                 if result.is_null() {
                     return Err(Errno(libc::EFAULT));
                 }
@@ -136,7 +136,7 @@ unsafe extern "C" fn statx(
 #[unsafe(no_mangle)]
 unsafe extern "C" fn lseek(fd: c_int, offset: off_t, whence: c_int) -> off_t {
     in_world_or(
-        |current, world| answer(world.seek(current, fd, offset, whence)),
+        |current, world| return_value(world.seek(current, fd, offset, whence)),
         // SAFETY: no memory is involved.
         || unsafe { real::lseek(fd, offset, whence) },
     )
@@ -147,7 +147,7 @@ unsafe extern "C" fn ftruncate(fd: c_int, length: off_t) -> c_int {
     in_world_or(
         |current, world| {
             let length = u64::try_from(length).map_err(|_| Errno::INVAL);
-            answer_done(length.and_then(|length| world.set_length(current, fd, length)))
+            return_zero(length.and_then(|length| world.set_length(current, fd, length)))
         },
         // SAFETY: no memory is involved.
         || unsafe { real::ftruncate(fd, length) },
@@ -160,7 +160,7 @@ unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
         |current, world| {
             // SAFETY: the caller passes C strings.
             let names = unsafe { path(from).and_then(|from| Ok((from, path(to)?))) };
-            answer_done(names.and_then(|(from, to)| world.rename(current, from, to)))
+            return_zero(names.and_then(|(from, to)| world.rename(current, from, to)))
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::rename(from, to) },
@@ -173,7 +173,7 @@ unsafe extern "C" fn unlink(name: *const c_char) -> c_int {
         |current, world| {
             // SAFETY: the caller passes a C string.
             let name = unsafe { path(name) };
-            answer_done(name.and_then(|name| world.remove_file(current, name)))
+            return_zero(name.and_then(|name| world.remove_file(current, name)))
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::unlink(name) },

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 thread_local! {
     /// Overrides this thread's clock during [`instant_at`].
-    static SHOWN: Cell<Option<Duration>> = const { Cell::new(None) };
+    static CLOCK_OVERRIDE: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
 /// Returns the [`Instant`] at which the monotonic clock shows `since_boot`.
@@ -32,12 +32,13 @@ thread_local! {
 /// ```
 /// use std::time::Duration;
 /// let boot = squall_hook_world::instant_at(Duration::from_secs(100));
-/// assert_eq!(squall_hook_world::instant_at(Duration::from_secs(103)) - boot, Duration::from_secs(3));
+/// let later = squall_hook_world::instant_at(Duration::from_secs(103));
+/// assert_eq!(later - boot, Duration::from_secs(3));
 /// ```
 pub fn instant_at(since_boot: Duration) -> Instant {
-    let before = SHOWN.replace(Some(since_boot));
+    let before = CLOCK_OVERRIDE.replace(Some(since_boot));
     let instant = Instant::now();
-    SHOWN.set(before);
+    CLOCK_OVERRIDE.set(before);
     instant
 }
 
@@ -67,7 +68,7 @@ fn set_errno(errno: Errno) {
 }
 
 /// Converts to C's convention: the value, or -1 and errno.
-fn answer<T: TryInto<i64>>(result: squall_hook::Result<T>) -> i64 {
+fn return_value<T: TryInto<i64>>(result: squall_hook::Result<T>) -> i64 {
     match result.map(T::try_into) {
         Ok(Ok(value)) => value,
         Ok(Err(_)) => {
@@ -81,6 +82,6 @@ fn answer<T: TryInto<i64>>(result: squall_hook::Result<T>) -> i64 {
     }
 }
 
-fn answer_done(result: squall_hook::Result<()>) -> c_int {
-    answer(result.map(|()| 0)) as c_int
+fn return_zero(result: squall_hook::Result<()>) -> c_int {
+    return_value(result.map(|()| 0)) as c_int
 }

@@ -1,6 +1,6 @@
 //! Calls that a world refuses, because their effects would depend on the host.
 
-use crate::{answer_done, list, real, set_errno};
+use crate::{list, real, return_zero, set_errno};
 use core::ffi::{c_char, c_int, c_void};
 use libc::{pid_t, pthread_attr_t, pthread_t};
 use squall_hook::in_world_or;
@@ -25,7 +25,7 @@ unsafe extern "C" fn pthread_create(
 #[unsafe(no_mangle)]
 unsafe extern "C" fn fork() -> pid_t {
     in_world_or(
-        |current, world| answer_done(Err(world.refuse(current, "fork"))),
+        |current, world| return_zero(Err(world.refuse(current, "fork"))),
         // SAFETY: the caller's own decision.
         || unsafe { real::fork() },
     )

@@ -1,6 +1,6 @@
 //! Socket calls that never wait.
 
-use crate::{answer_done, list, real};
+use crate::{list, real, return_zero};
 use core::ffi::c_int;
 use libc::{sockaddr, socklen_t};
 use squall_hook::{AddressMut, Errno, in_world_or};
@@ -12,12 +12,12 @@ unsafe extern "C" fn bind(fd: c_int, address: *const sockaddr, length: socklen_t
     in_world_or(
         |current, world| {
             if address.is_null() {
-                return answer_done(Err(Errno(libc::EFAULT)));
+                return return_zero(Err(Errno(libc::EFAULT)));
             }
             // SAFETY: the caller passes an address of that length.
             let address =
                 unsafe { core::slice::from_raw_parts(address.cast::<u8>(), length as usize) };
-            answer_done(world.bind(current, fd, address))
+            return_zero(world.bind(current, fd, address))
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::bind(fd, address, length) },
@@ -27,7 +27,7 @@ unsafe extern "C" fn bind(fd: c_int, address: *const sockaddr, length: socklen_t
 #[unsafe(no_mangle)]
 unsafe extern "C" fn listen(fd: c_int, backlog: c_int) -> c_int {
     in_world_or(
-        |current, world| answer_done(world.listen(current, fd, backlog)),
+        |current, world| return_zero(world.listen(current, fd, backlog)),
         // SAFETY: no memory is involved.
         || unsafe { real::listen(fd, backlog) },
     )
@@ -42,8 +42,8 @@ unsafe extern "C" fn getsockname(
     in_world_or(
         |current, world| {
             // SAFETY: the caller passes space for an address of that length.
-            let room = unsafe { AddressMut::new(address, length) };
-            answer_done(world.own_address(current, fd, room))
+            let address = unsafe { AddressMut::new(address, length) };
+            return_zero(world.own_address(current, fd, address))
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::getsockname(fd, address, length) },
@@ -59,8 +59,8 @@ unsafe extern "C" fn getpeername(
     in_world_or(
         |current, world| {
             // SAFETY: the caller passes space for an address of that length.
-            let room = unsafe { AddressMut::new(address, length) };
-            answer_done(world.peer_address(current, fd, room))
+            let address = unsafe { AddressMut::new(address, length) };
+            return_zero(world.peer_address(current, fd, address))
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::getpeername(fd, address, length) },

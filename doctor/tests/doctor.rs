@@ -50,7 +50,7 @@ fn executable(path: &Path, contents: &[u8]) {
 }
 
 #[test]
-fn itself_is_healthy_and_every_trial_passes() {
+fn own_process_is_healthy_and_every_trial_passes() {
     let (text, status) = run(doctor(&[]));
     assert_eq!(status, 0, "{text}");
     assert!(text.contains("linked into the program"), "{text}");
@@ -104,7 +104,7 @@ fn an_ordinary_program_gets_its_hooks_and_is_not_run() {
 }
 
 #[test]
-fn a_script_is_looked_at_through_its_interpreter() {
+fn script_is_checked_through_its_interpreter() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let script = folder.path().join("script");
     executable(&script, b"#!/usr/bin/env -S sh\ntouch ran\n");
@@ -144,7 +144,7 @@ fn a_library_that_comes_first_is_named_with_a_remedy() {
 }
 
 #[test]
-fn what_cannot_be_preloaded_is_not_run() {
+fn program_without_preload_support_is_not_run() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     // A copy of a real program with another dynamic linker's name written over its own.
     let mut bytes = fs::read("/bin/true").expect("every system has it");
@@ -179,7 +179,7 @@ fn mistakes_of_the_user_have_a_status_of_their_own() {
 }
 
 #[test]
-fn a_library_that_is_none_is_not_preloaded() {
+fn invalid_library_is_not_preloaded() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let broken = folder.path().join("libbroken.so");
     fs::write(&broken, "not a library").expect("a temporary file");
@@ -190,7 +190,7 @@ fn a_library_that_is_none_is_not_preloaded() {
 }
 
 #[test]
-fn the_environment_makes_any_program_report_and_go_on() {
+fn environment_variable_prints_the_report_and_continues() {
     let output = Command::new("echo")
         .arg("went on")
         .env("LD_PRELOAD", library())

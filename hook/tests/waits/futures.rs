@@ -30,11 +30,11 @@ fn a_waker_may_take_a_lock_that_a_sleeping_fiber_of_the_same_worker_holds() {
     let main = manager.spawn(|| {
         let task = Arc::new(Task::default());
         let waker = Waker::from(Arc::clone(&task));
-        let (go_on, wait) = mpsc::channel::<()>();
+        let (resume, wait) = mpsc::channel::<()>();
         let mut awaited = spawn(move || wait.recv().unwrap());
         assert!(pin!(&mut awaited).poll(&mut Context::from_waker(&waker)).is_pending());
         let guard = task.lock.lock().unwrap();
-        go_on.send(()).unwrap();
+        resume.send(()).unwrap();
         while !awaited.is_finished() {
             sleep(Duration::from_millis(1));
         }

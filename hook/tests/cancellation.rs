@@ -244,7 +244,7 @@ fn multiplexers() {
             let epoll = unsafe { OwnedFd::from_raw_fd(libc::epoll_create1(libc::EPOLL_CLOEXEC)) };
             move || {
                 let mut event = libc::epoll_event { events: 0, u64: 0 };
-                // SAFETY: room for one event.
+                // SAFETY: space for one event.
                 check(unsafe { libc::epoll_wait(epoll.as_raw_fd(), &mut event, 1, 3_600_000) }
                     as isize)
             }
@@ -310,7 +310,7 @@ fn queues() {
             is_interrupted_in_every_way(move || {
                 let queue = message_queue();
                 let fd = queue.as_raw_fd();
-                // SAFETY: one live byte, room for one.
+                // SAFETY: one live byte, space for one.
                 move || unsafe {
                     let _open = queue;
                     if is_full {
@@ -361,7 +361,7 @@ fn waits_for_signals_and_with_signal_masks() {
             }
         };
         is_interrupted_in_every_way(|| {
-            // SAFETY: a live set; no information is asked for.
+            // SAFETY: a live set; no information is requested.
             move || check(unsafe { libc::sigwaitinfo(&usr2(), core::ptr::null_mut()) } as isize)
         });
         is_interrupted_in_every_way(|| {
@@ -378,7 +378,7 @@ fn waits_for_signals_and_with_signal_masks() {
 }
 
 #[test]
-fn what_is_ready_is_returned_although_the_fiber_is_cancelled() {
+fn cancelled_fiber_still_gets_ready_data() {
     in_fiber(|| {
         let (mut mine, mut theirs) = tcp_pair();
         theirs.write_all(b"abc").unwrap();
@@ -408,7 +408,7 @@ fn a_transfer_that_has_begun_returns_its_count_and_then_the_error() {
             let first = (&mine).write(&bytes).unwrap();
             assert!(0 < first && first < bytes.len());
             let mut count = first;
-            // The peer has begun to read: there may be room for some more.
+            // The peer has begun to read: there may be space for some more.
             let error = loop {
                 match (&mine).write(&bytes) {
                     Ok(more) => count += more,
@@ -430,7 +430,7 @@ fn a_transfer_that_has_begun_returns_its_count_and_then_the_error() {
             let mut bytes = [0u8; 10];
             let mut receive = || {
                 let start = bytes.as_mut_ptr().cast();
-                // SAFETY: room for ten bytes.
+                // SAFETY: space for ten bytes.
                 check(unsafe { libc::recv(mine.as_raw_fd(), start, 10, libc::MSG_WAITALL) })
             };
             let first = receive().unwrap();
@@ -446,7 +446,7 @@ fn a_transfer_that_has_begun_returns_its_count_and_then_the_error() {
 }
 
 #[test]
-fn question_marks_unwind_and_a_shield_lets_the_goodbye_through() {
+fn cancellation_propagates_and_a_shield_allows_cleanup() {
     struct Goodbye(TcpStream);
     impl Drop for Goodbye {
         fn drop(&mut self) {
@@ -570,7 +570,7 @@ fn calls_on_the_blocking_pool_are_refused_and_close_is_not() {
                 assert_eq!(file.sync_all().unwrap_err().raw_os_error(), Some(libc::ETIMEDOUT));
                 let name = c"localhost";
                 let mut list = core::ptr::null_mut();
-                // SAFETY: a C string, and room for the list, which is freed.
+                // SAFETY: a C string, and space for the list, which is freed.
                 unsafe {
                     let answer = libc::getaddrinfo(
                         name.as_ptr(),

@@ -109,7 +109,7 @@ fn fibers_and_threads_and_duplicates_take_turns() {
 }
 
 #[test]
-fn what_does_not_listen_says_so_at_once() {
+fn accept_on_a_non_listener_fails_immediately() {
     let manager = IoManager::new(1, false).unwrap();
     let fiber = manager.spawn(|| {
         // SAFETY: calls without memory; the descriptors are closed at the end.

@@ -63,7 +63,7 @@ fn a_read_callback_runs_once_however_much_comes() {
 }
 
 #[test]
-fn a_write_callback_runs_when_there_is_room() {
+fn a_write_callback_runs_when_there_is_space() {
     let manager = IoManager::new(1, false).unwrap();
     let (mut near, mut far) = pair();
     fill(&mut near);
@@ -77,7 +77,7 @@ fn a_write_callback_runs_when_there_is_room() {
 }
 
 #[test]
-fn what_is_ready_already_fires_at_once_every_time() {
+fn ready_descriptor_fires_immediately_every_time() {
     let manager = IoManager::new(1, false).unwrap();
     let (near, mut far) = pair();
     far.write_all(b"x").unwrap();
@@ -438,7 +438,7 @@ fn a_descriptor_outlives_the_manager_that_registered_it() {
 }
 
 #[test]
-fn who_waits_at_a_manager_that_ends_moves_to_his_own() {
+fn waiters_of_a_stopped_manager_move_to_their_own() {
     let (near, mut far) = pair();
     let fd = near.as_raw_fd();
     let first = IoManager::new(1, false).unwrap();

@@ -16,14 +16,14 @@ pub const FIBERS: usize = 200;
 const HANG_DEADLINE: Duration = Duration::from_secs(180);
 
 /// The interval of a worker's heartbeat.
-const BEAT: Duration = Duration::from_millis(5);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One fiber of a [`run`].
 #[derive(Debug)]
 pub struct Member {
     /// Starts at 0.
     pub index: usize,
-    meeting: Arc<Barrier>,
+    barrier: Arc<Barrier>,
 }
 
 impl Member {
@@ -34,7 +34,7 @@ impl Member {
     /// # Blocking
     /// Suspends the fiber.
     pub fn meet(&self) {
-        self.meeting.wait();
+        self.barrier.wait();
     }
 }
 
@@ -50,15 +50,16 @@ impl Member {
 /// Until all fibers have ended.
 pub fn run(what: &str, fibers: usize, act: impl Fn(&Member) + Send + Sync + 'static) {
     let act = Arc::new(act);
-    let meeting = Arc::new(Barrier::new(fibers));
+    let barrier = Arc::new(Barrier::new(fibers));
     let started = Instant::now();
     let manager = IoManager::new(WORKERS, false).expect("a manager");
     let over = Arc::new(AtomicBool::new(false));
-    let hearts: Vec<_> = (0..WORKERS).map(|worker| Heart::start(&manager, worker, &over)).collect();
+    let heartbeats: Vec<_> =
+        (0..WORKERS).map(|worker| Heartbeat::start(&manager, worker, &over)).collect();
 
     let (sender, ended) = mpsc::channel();
     for index in 0..fibers {
-        let member = Member { index, meeting: Arc::clone(&meeting) };
+        let member = Member { index, barrier: Arc::clone(&barrier) };
         let (act, sender) = (Arc::clone(&act), sender.clone());
         manager.spawn(move || {
             let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| act(&member)));
@@ -77,14 +78,14 @@ pub fn run(what: &str, fibers: usize, act: impl Fn(&Member) + Send + Sync + 'sta
     let took = started.elapsed();
     over.store(true, Ordering::SeqCst);
     manager.stop();
-    for heart in hearts {
-        let beats = heart.beats.load(Ordering::SeqCst);
-        let longest = Duration::from_micros(heart.longest_gap_us.load(Ordering::SeqCst));
+    for heartbeat in heartbeats {
+        let beats = heartbeat.beats.load(Ordering::SeqCst);
+        let longest = Duration::from_micros(heartbeat.longest_gap_us.load(Ordering::SeqCst));
         println!(
-            "{what}: {fibers} fibers in {took:?}; worker {}: {beats} beats, {longest:?} apart at most",
-            heart.worker
+            "{what}: {fibers} fibers in {took:?}; worker {}: {beats} beats, longest gap {longest:?}",
+            heartbeat.worker
         );
-        assert!(beats > 0, "{what}: worker {} was blocked", heart.worker);
+        assert!(beats > 0, "{what}: worker {} was blocked", heartbeat.worker);
     }
 }
 
@@ -97,23 +98,23 @@ fn give_up(why: &dyn Display) -> ! {
 }
 
 /// A pinned fiber that counts heartbeats while its worker is not blocked.
-struct Heart {
+struct Heartbeat {
     worker: usize,
     beats: Arc<AtomicU64>,
     longest_gap_us: Arc<AtomicU64>,
 }
 
-impl Heart {
+impl Heartbeat {
     fn start(manager: &IoManager, worker: usize, over: &Arc<AtomicBool>) -> Self {
-        let heart = Self { worker, beats: Arc::default(), longest_gap_us: Arc::default() };
+        let heartbeat = Self { worker, beats: Arc::default(), longest_gap_us: Arc::default() };
         let (beats, longest_gap_us, over) =
-            (Arc::clone(&heart.beats), Arc::clone(&heart.longest_gap_us), Arc::clone(over));
+            (Arc::clone(&heartbeat.beats), Arc::clone(&heartbeat.longest_gap_us), Arc::clone(over));
         manager.spawn_with(
-            Builder::new().name(format!("heart {worker}")).worker(worker),
+            Builder::new().name(format!("heartbeat {worker}")).worker(worker),
             move || {
                 let mut last = Instant::now();
                 while !over.load(Ordering::SeqCst) {
-                    thread::sleep(BEAT);
+                    thread::sleep(HEARTBEAT_INTERVAL);
                     let now = Instant::now();
                     longest_gap_us
                         .fetch_max(now.duration_since(last).as_micros() as u64, Ordering::SeqCst);
@@ -122,6 +123,6 @@ impl Heart {
                 }
             },
         );
-        heart
+        heartbeat
     }
 }

@@ -248,8 +248,9 @@ fn redis_cli(socket: &Path, is_hooked: bool, arguments: &[&str], input: &str) ->
     process.wait_with_output().expect("it ends")
 }
 
-const REDIS_COMMANDS: &str = "PING\nSET key value\nGET key\nGET nothing\nINCR key\nRPUSH list a b c\nLRANGE list 0 -1\n\
-    BLPOP nobody 0.1\nNO SUCH COMMAND\nMULTI\nINCR count\nINCR count\nEXEC\nDBSIZE\n";
+const REDIS_COMMANDS: &str = "PING\nSET key value\nGET key\nGET nothing\nINCR key\n\
+    RPUSH list a b c\nLRANGE list 0 -1\n\
+    BLPOP empty 0.1\nNO SUCH COMMAND\nMULTI\nINCR count\nINCR count\nEXEC\nDBSIZE\n";
 
 #[test]
 fn redis_cli_and_redis_server() {
@@ -288,8 +289,10 @@ fn redis_cli_and_redis_server() {
 const GIT_SESSION: &str = r#"
 set -e
 git init -q -b trunk here && cd here
-git config user.name Somebody && git config user.email somebody@example.org && git config gc.auto 0
-for n in 1 2 3 4 5; do seq 1 $((n * 400)) > file$n; git add file$n; git commit -q -m "commit $n"; done
+git config user.name Tester && git config user.email tester@example.org && git config gc.auto 0
+for n in 1 2 3 4 5; do
+    seq 1 $((n * 400)) > file$n; git add file$n; git commit -q -m "commit $n"
+done
 git checkout -q -b side HEAD~2 && echo side > side && git add side && git commit -q -m side
 git checkout -q trunk && git merge -q --no-edit side
 echo change >> file1 && git mv file2 file9 && echo new > new
@@ -350,7 +353,8 @@ server = threading.Thread(target=serve)
 server.start()
 for word in (b"one", b"two" * 100000, b"three"):
     with socket.create_connection(listener.getsockname()) as client:
-        threading.Thread(target=lambda: (client.sendall(word), client.shutdown(socket.SHUT_WR))).start()
+        threading.Thread(
+            target=lambda: (client.sendall(word), client.shutdown(socket.SHUT_WR))).start()
         answer = b""
         while data := client.recv(65536):
             answer += data
@@ -504,7 +508,8 @@ async def main():
         await asyncio.wait_for(asyncio.Event().wait(), 0.05)
     except asyncio.TimeoutError:
         print("timeout")
-    print(await asyncio.get_running_loop().run_in_executor(None, lambda: open("/proc/self/comm").read()))
+    print(await asyncio.get_running_loop().run_in_executor(
+        None, lambda: open("/proc/self/comm").read()))
     print(await asyncio.get_running_loop().getaddrinfo("127.0.0.1", 80, type=1))
 
 asyncio.run(main())

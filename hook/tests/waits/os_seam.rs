@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 const FIRST_FD: RawFd = 900_000;
 
 /// Records every call and returns a fake result.
-struct Pretending(Mutex<Vec<String>>);
+struct FakeOs(Mutex<Vec<String>>);
 
-impl Pretending {
+impl FakeOs {
     fn note(&self, call: String) {
         self.0.lock().unwrap().push(call);
     }
@@ -33,7 +33,7 @@ fn fill(buffer: &mut BufferMut, bytes: &[u8]) -> usize {
     count
 }
 
-impl Os for Pretending {
+impl Os for FakeOs {
     fn sleep_until(&self, _: Current<'_>, deadline: Option<Instant>) {
         let minutes = deadline.map(|deadline| (deadline - Instant::now()).as_secs_f64() / 60.0);
         self.note(format!("sleep {:.0} min", minutes.unwrap()));
@@ -147,7 +147,7 @@ impl Os for Pretending {
 
 #[test]
 fn std_calls_in_a_fiber_reach_the_attached_operating_system_only() {
-    let os: &'static Pretending = Box::leak(Box::new(Pretending(Mutex::new(Vec::new()))));
+    let os: &'static FakeOs = Box::leak(Box::new(FakeOs(Mutex::new(Vec::new()))));
     let extension: &'static OsExtension = Box::leak(Box::new(OsExtension(os)));
     let manager = IoManager::with_extension(1, false, Some(extension)).unwrap();
     let fiber = manager.spawn(|| {

@@ -30,7 +30,7 @@ fn fork(child: impl FnOnce()) -> Option<i32> {
 }
 
 #[test]
-fn what_a_child_closes_stays_registered_in_the_parent() {
+fn close_in_a_child_keeps_the_parents_registration() {
     let manager = IoManager::new(1, false).unwrap();
     let (mut near, mut far) = UnixStream::pair().unwrap();
     let mut writer = far.try_clone().unwrap();

@@ -34,7 +34,7 @@ fn pause(number: usize) {
 }
 
 /// Runs `body(number)` in `count` fibers and joins them.
-fn crowd<T: Send + 'static>(
+fn run_many<T: Send + 'static>(
     count: usize,
     body: impl Fn(usize) -> T + Send + Sync + 'static,
 ) -> Vec<T> {
@@ -45,7 +45,7 @@ fn crowd<T: Send + 'static>(
             squall_fiber::spawn(move || body(number))
         })
         .collect();
-    fibers.into_iter().map(|fiber| fiber.join().expect("a fiber of the crowd panicked")).collect()
+    fibers.into_iter().map(|fiber| fiber.join().expect("a fiber panicked")).collect()
 }
 
 /// Runs a test on one worker, then on two until the second has stolen a fiber.
@@ -68,7 +68,7 @@ fn on_one_worker_and_moving(test: fn()) {
     panic!("in twenty runs on two workers no fiber has moved");
 }
 
-const CROWD: usize = 2000;
+const FIBERS: usize = 2000;
 const ROUNDS: usize = 3;
 
 #[test]
@@ -76,7 +76,7 @@ fn std_mutexes_and_condvars() {
     on_one_worker_and_moving(|| {
         let state = Arc::new((Mutex::new(0usize), Condvar::new()));
         let shared = Arc::clone(&state);
-        crowd(CROWD, move |number| {
+        run_many(FIBERS, move |number| {
             for _ in 0..ROUNDS {
                 let mut count = shared.0.lock().unwrap();
                 let seen = *count;
@@ -84,14 +84,14 @@ fn std_mutexes_and_condvars() {
                 *count = seen + 1;
             }
             let mut count = shared.0.lock().unwrap();
-            if *count == CROWD * ROUNDS {
+            if *count == FIBERS * ROUNDS {
                 shared.1.notify_all();
             }
-            while *count < CROWD * ROUNDS {
+            while *count < FIBERS * ROUNDS {
                 count = shared.1.wait(count).unwrap();
             }
         });
-        assert_eq!(*state.0.lock().unwrap(), CROWD * ROUNDS);
+        assert_eq!(*state.0.lock().unwrap(), FIBERS * ROUNDS);
     });
 }
 
@@ -100,7 +100,7 @@ fn std_read_write_locks() {
     on_one_worker_and_moving(|| {
         let pair = Arc::new(RwLock::new((0usize, 0usize)));
         let shared = Arc::clone(&pair);
-        crowd(CROWD, move |number| {
+        run_many(FIBERS, move |number| {
             for round in 0..ROUNDS {
                 if (number + round).is_multiple_of(4) {
                     let mut pair = shared.write().unwrap();
@@ -110,11 +110,11 @@ fn std_read_write_locks() {
                 } else {
                     let pair = shared.read().unwrap();
                     pause(number);
-                    assert_eq!(pair.0, pair.1, "somebody wrote while others read");
+                    assert_eq!(pair.0, pair.1, "a write overlapped a read");
                 }
             }
         });
-        let writes = (0..CROWD).flat_map(|number| (0..ROUNDS).map(move |round| number + round));
+        let writes = (0..FIBERS).flat_map(|number| (0..ROUNDS).map(move |round| number + round));
         assert_eq!(pair.read().unwrap().0, writes.filter(|sum| sum % 4 == 0).count());
     });
 }
@@ -123,9 +123,9 @@ fn std_read_write_locks() {
 fn std_barriers_and_once() {
     on_one_worker_and_moving(|| {
         let runs = Arc::new(AtomicUsize::new(0));
-        let state = Arc::new((Barrier::new(CROWD), OnceLock::new()));
+        let state = Arc::new((Barrier::new(FIBERS), OnceLock::new()));
         let initialised = Arc::clone(&runs);
-        let leaders = crowd(CROWD, move |number| {
+        let leaders = run_many(FIBERS, move |number| {
             let mut leads = 0;
             for _ in 0..ROUNDS {
                 pause(number);
@@ -158,7 +158,7 @@ fn lazy_values_of_std_and_once_cell() {
             let other: once_cell::sync::Lazy<usize, Box<dyn FnOnce() -> usize + Send>> =
                 once_cell::sync::Lazy::new(Box::new(move || b(1)));
             let cell = once_cell::sync::OnceCell::new();
-            crowd(CROWD / 10, move |number| {
+            run_many(FIBERS / 10, move |number| {
                 pause(number);
                 let values = [*lazy, *other, *cell.get_or_init(|| once(0))];
                 assert!(values.iter().all(|value| *value < 3), "{values:?}");
@@ -178,7 +178,7 @@ fn std_channels_of_every_size() {
                     let (sender, receiver) = mpsc::channel();
                     let sender = Mutex::new(sender);
                     let consumer = squall_fiber::spawn(move || receiver.iter().sum::<usize>());
-                    let answers = crowd(CROWD, move |number| {
+                    let answers = run_many(FIBERS, move |number| {
                         let sender = sender.lock().unwrap().clone();
                         (0..ROUNDS).for_each(|_| {
                             pause(number);
@@ -190,7 +190,7 @@ fn std_channels_of_every_size() {
                 Some(size) => {
                     let (sender, receiver) = mpsc::sync_channel(size);
                     let consumer = squall_fiber::spawn(move || receiver.iter().sum::<usize>());
-                    let answers = crowd(CROWD, move |number| {
+                    let answers = run_many(FIBERS, move |number| {
                         (0..ROUNDS).for_each(|_| {
                             pause(number);
                             sender.send(number).unwrap();
@@ -199,7 +199,7 @@ fn std_channels_of_every_size() {
                     (consumer.join().unwrap(), answers.len())
                 }
             };
-            assert_eq!((sum, answers), (CROWD * (CROWD - 1) / 2 * ROUNDS, CROWD));
+            assert_eq!((sum, answers), (FIBERS * (FIBERS - 1) / 2 * ROUNDS, FIBERS));
         }
     });
 }
@@ -208,24 +208,24 @@ fn std_channels_of_every_size() {
 fn a_token_goes_round_by_park_and_unpark() {
     on_one_worker_and_moving(|| {
         let places: Arc<Vec<OnceLock<thread::Thread>>> =
-            Arc::new((0..CROWD).map(|_| OnceLock::new()).collect());
+            Arc::new((0..FIBERS).map(|_| OnceLock::new()).collect());
         let token = Arc::new(AtomicUsize::new(0));
         let at = Arc::clone(&token);
-        crowd(CROWD, move |number| {
+        run_many(FIBERS, move |number| {
             places[number].set(thread::current()).expect("each has one place");
             for round in 0..ROUNDS {
-                while at.load(Ordering::SeqCst) != round * CROWD + number {
+                while at.load(Ordering::SeqCst) != round * FIBERS + number {
                     thread::park();
                 }
                 pause(number);
                 at.fetch_add(1, Ordering::SeqCst);
                 // A fiber that has not started yet checks for the token before it parks.
-                if let Some(next) = places[(number + 1) % CROWD].get() {
+                if let Some(next) = places[(number + 1) % FIBERS].get() {
                     next.unpark();
                 }
             }
         });
-        assert_eq!(token.load(Ordering::SeqCst), CROWD * ROUNDS);
+        assert_eq!(token.load(Ordering::SeqCst), FIBERS * ROUNDS);
     });
 }
 
@@ -240,7 +240,7 @@ fn parking_lot_of_every_kind() {
             parking_lot::Once::new(),
         ));
         let shared = Arc::clone(&state);
-        crowd(CROWD, move |number| {
+        run_many(FIBERS, move |number| {
             let (mutex, condition, pair, reentrant, once) = &*shared;
             for round in 0..ROUNDS {
                 {
@@ -263,19 +263,19 @@ fn parking_lot_of_every_kind() {
                     pair.1 += 1;
                 } else {
                     let pair = pair.read();
-                    assert_eq!(pair.0, pair.1, "somebody wrote while others read");
+                    assert_eq!(pair.0, pair.1, "a write overlapped a read");
                 }
                 once.call_once(|| pause(0));
             }
             let mut count = mutex.lock();
-            if *count == CROWD * ROUNDS {
+            if *count == FIBERS * ROUNDS {
                 condition.notify_all();
             }
-            while *count < CROWD * ROUNDS {
+            while *count < FIBERS * ROUNDS {
                 condition.wait(&mut count);
             }
         });
-        assert_eq!(state.3.lock().get(), CROWD * ROUNDS);
+        assert_eq!(state.3.lock().get(), FIBERS * ROUNDS);
         assert!(state.4.state().done());
     });
 }
@@ -298,14 +298,14 @@ fn crossbeam_channels_of_every_size() {
                     })
                 })
                 .collect();
-            crowd(CROWD, move |number| {
+            run_many(FIBERS, move |number| {
                 for _ in 0..ROUNDS {
                     pause(number);
                     sender.send(number as u64).unwrap();
                 }
             });
             consumers.into_iter().for_each(|consumer| consumer.join().unwrap());
-            assert_eq!(taken.load(Ordering::SeqCst) as usize, CROWD * (CROWD - 1) / 2 * ROUNDS);
+            assert_eq!(taken.load(Ordering::SeqCst) as usize, FIBERS * (FIBERS - 1) / 2 * ROUNDS);
         }
     });
 }
@@ -329,7 +329,7 @@ fn crossbeam_selects_among_channels() {
         });
         // Otherwise the select would report their disconnection.
         let _open = (left.clone(), right.clone());
-        crowd(CROWD, move |number| {
+        run_many(FIBERS, move |number| {
             pause(number);
             let sender = if number.is_multiple_of(2) { &left } else { &right };
             sender.send(number).unwrap();
@@ -338,7 +338,7 @@ fn crossbeam_selects_among_channels() {
         thread::sleep(Duration::from_millis(10));
         drop(stop);
         let (sums, idle) = selector.join().unwrap();
-        let sum_of = |rest| (0..CROWD).filter(|number| number % 2 == rest).sum::<usize>();
+        let sum_of = |rest| (0..FIBERS).filter(|number| number % 2 == rest).sum::<usize>();
         assert_eq!(sums, (sum_of(0), sum_of(1)));
         assert!(idle > 0);
     });
