@@ -82,7 +82,7 @@ pub fn run(what: &str, fibers: usize, act: impl Fn(&Member) + Send + Sync + 'sta
         let beats = heartbeat.beats.load(Ordering::SeqCst);
         let longest = Duration::from_micros(heartbeat.longest_gap_us.load(Ordering::SeqCst));
         println!(
-            "{what}: {fibers} fibers in {took:?}; worker {}: {beats} beats, longest gap {longest:?}",
+            "{what}: {fibers} fibers in {took:?}; worker {}: {beats} beats, max gap {longest:?}",
             heartbeat.worker
         );
         assert!(beats > 0, "{what}: worker {} was blocked", heartbeat.worker);

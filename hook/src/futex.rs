@@ -129,9 +129,7 @@ pub(crate) fn wait(
 
 /// Waits for a wake-up of `address` with one of `bits`, or returns `None` if `is_over`. No wake-up
 /// after that check is missed. The argument of `deadline` is whether the address has other waiters.
-///
-/// # Blocking
-/// Suspends the fiber; nothing interrupts it.
+/// Ignores interrupts.
 pub(crate) fn wait_unless(
     current: Current<'_>,
     address: usize,

@@ -7,7 +7,6 @@
 use crate::errno::{Errno, Result};
 use crate::os::PollEntry;
 use core::ffi::{c_int, c_long, c_uint, c_void};
-use core::ptr::null_mut;
 use libc::{epoll_event, iovec, mmsghdr, msghdr, off_t, size_t, sockaddr, socklen_t};
 use squall_fiber::sys::raw_syscall;
 use std::os::fd::RawFd;
@@ -57,37 +56,15 @@ calls! {
     // 64-bit kernels ignore the next argument, the offset's upper half.
     preadv = SYS_preadv(fd: RawFd, vectors: *const iovec, count: c_int, offset: off_t);
     pwritev = SYS_pwritev(fd: RawFd, vectors: *const iovec, count: c_int, offset: off_t);
-    recvfrom = SYS_recvfrom(fd: RawFd, buffer: *mut c_void, length: size_t, flags: c_int, address: *mut sockaddr, address_length: *mut socklen_t);
-    sendto = SYS_sendto(fd: RawFd, buffer: *const c_void, length: size_t, flags: c_int, address: *const sockaddr, address_length: socklen_t);
+    recv = SYS_recvfrom(fd: RawFd, buffer: *mut c_void, length: size_t, flags: c_int);
+    send = SYS_sendto(fd: RawFd, buffer: *const c_void, length: size_t, flags: c_int);
+    recvfrom = SYS_recvfrom(fd: RawFd, buffer: *mut c_void, length: size_t, flags: c_int,
+        address: *mut sockaddr, address_length: *mut socklen_t);
+    sendto = SYS_sendto(fd: RawFd, buffer: *const c_void, length: size_t, flags: c_int,
+        address: *const sockaddr, address_length: socklen_t);
     recvmsg = SYS_recvmsg(fd: RawFd, message: *mut msghdr, flags: c_int);
     sendmsg = SYS_sendmsg(fd: RawFd, message: *const msghdr, flags: c_int);
     recvmmsg = SYS_recvmmsg(fd: RawFd, messages: *mut mmsghdr, count: c_uint, flags: c_int);
-}
-
-/// # Safety
-/// As for the libc function.
-#[inline(always)]
-pub(crate) unsafe fn recv(
-    fd: RawFd,
-    buffer: *mut c_void,
-    length: size_t,
-    flags: c_int,
-) -> Result<usize> {
-    // SAFETY: by the caller's contract.
-    unsafe { recvfrom(fd, buffer, length, flags, null_mut(), null_mut()) }
-}
-
-/// # Safety
-/// As for the libc function.
-#[inline(always)]
-pub(crate) unsafe fn send(
-    fd: RawFd,
-    buffer: *const c_void,
-    length: size_t,
-    flags: c_int,
-) -> Result<usize> {
-    // SAFETY: by the caller's contract.
-    unsafe { sendto(fd, buffer, length, flags, null_mut(), 0) }
 }
 
 /// # Safety

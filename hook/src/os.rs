@@ -316,35 +316,11 @@ macro_rules! in_fiber_or {
 }
 pub(crate) use in_fiber_or;
 
-/// As [`in_fiber_or`], for the hottest hooks. The fiber path has the hook's own signature, so the
-/// arguments stay in their registers.
-macro_rules! hot_hook {
-    ($name:ident($($argument:ident: $type:ty),*) -> $result:ty, |$current:tt, $os:tt| $fiber:expr) => {{
-        #[inline(never)]
-        unsafe extern "C" fn in_fiber($($argument: $type),*) -> $result {
-            // SAFETY: the caller's own arguments.
-            let bypass = || unsafe { $crate::real::$name($($argument),*) };
-            $crate::os::in_fiber(|$current, $os| $fiber).unwrap_or_else(bypass)
-        }
-        if squall_fiber::in_fiber() {
-            // SAFETY: the caller's own arguments.
-            unsafe { in_fiber($($argument),*) }
-        } else {
-            // SAFETY: as above.
-            unsafe { $crate::real::$name($($argument),*) }
-        }
-    }};
-}
-pub(crate) use hot_hook;
-
 #[inline(never)]
-pub(crate) fn in_fiber_or_bypass<R>(
+pub(crate) fn in_fiber_or_bypass<R: PartialOrd + Default>(
     fiber: impl FnOnce(Current<'_>, &dyn Os) -> R,
     plain: impl FnOnce() -> R,
-) -> R
-where
-    R: PartialOrd + Default,
-{
+) -> R {
     in_fiber(fiber).unwrap_or_else(plain)
 }
 

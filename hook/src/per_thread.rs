@@ -28,9 +28,6 @@ pub(crate) fn isolate(current: Current<'_>, call: &'static str) -> Result<()> {
 }
 
 /// Isolates the calling fiber if the system call changes its thread. Returns the arguments to use.
-///
-/// # Errors
-/// As [`isolate`].
 pub(crate) fn prepare(
     call: &'static str,
     number: c_long,

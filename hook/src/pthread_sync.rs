@@ -662,19 +662,3 @@ pub(crate) unsafe fn once(
     // SAFETY: by the contract.
     unsafe { real::pthread_once(control, initialise) }
 }
-
-/// Runs a pthread call on the blocking pool. Ignores interrupts: these calls cannot report them.
-///
-/// # Safety
-/// The arguments stay valid while the fiber waits.
-pub(crate) unsafe fn on_pool<A: Copy>(arguments: A, call: impl Fn(A) -> c_int + Send) -> c_int {
-    struct AssertSend<A>(A);
-    // SAFETY: by the contract of the function around it.
-    unsafe impl<A> Send for AssertSend<A> {}
-    let arguments = AssertSend(arguments);
-    squall_fiber::run_blocking(move || {
-        // The whole, not the pointers inside, which are not `Send`.
-        let arguments = arguments;
-        call(arguments.0)
-    })
-}

@@ -4,6 +4,7 @@
 //! library's constructor, resolves its function itself. `dlsym` calls no hooked function.
 
 use core::ffi::{CStr, c_char, c_int, c_long, c_uint, c_ulong, c_void};
+use core::mem::transmute;
 use core::sync::atomic::{AtomicPtr, Ordering};
 use libc::{
     FILE, addrinfo, clockid_t, hostent, id_t, idtype_t, iovec, mode_t, mqd_t, msghdr, nfds_t,
@@ -26,7 +27,8 @@ macro_rules! real_functions {
                 pub(super) type Function = unsafe extern "C" fn($($type),*) $(-> $result)?;
 
                 /// Never null, so calls need no check.
-                pub(super) static FUNCTION: AtomicPtr<c_void> = AtomicPtr::new(first as Function as *mut c_void);
+                pub(super) static FUNCTION: AtomicPtr<c_void> =
+                    AtomicPtr::new(first as Function as *mut c_void);
 
                 /// The stub in `FUNCTION` until it is resolved.
                 #[cold]
@@ -40,13 +42,9 @@ macro_rules! real_functions {
 
                 /// Returns false if it is missing: an old glibc may have it in another library.
                 pub(super) fn resolve() -> bool {
-                    const NAME: &CStr = match CStr::from_bytes_with_nul(
-                        concat!(stringify!($name), "\0").as_bytes(),
-                    ) {
-                        Ok(name) => name,
-                        Err(_) => unreachable!(),
-                    };
-                    let function = next_symbol(NAME);
+                    let name = concat!(stringify!($name), "\0");
+                    // SAFETY: the name ends with NUL.
+                    let function = unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr().cast()) };
                     let is_there = !function.is_null();
                     if is_there {
                         FUNCTION.store(function, Ordering::Relaxed);
@@ -64,7 +62,7 @@ macro_rules! real_functions {
             pub(crate) unsafe fn $name($($argument: $type),*) $(-> $result)? {
                 let function = $name::FUNCTION.load(Ordering::Relaxed);
                 // SAFETY: libc's function and the stub have this signature.
-                let function = unsafe { core::mem::transmute::<*mut c_void, $name::Function>(function) };
+                let function = unsafe { transmute::<*mut c_void, $name::Function>(function) };
                 // SAFETY: by the caller's contract.
                 unsafe { function($($argument),*) }
             }
@@ -80,34 +78,41 @@ real_functions! {
     fn sleep(seconds: c_uint) -> c_uint;
     fn usleep(microseconds: useconds_t) -> c_int;
     fn nanosleep(request: *const timespec, remaining: *mut timespec) -> c_int;
-    fn clock_nanosleep(clock: c_int, flags: c_int, request: *const timespec, remaining: *mut timespec) -> c_int;
+    fn clock_nanosleep(clock: c_int, flags: c_int, request: *const timespec,
+        remaining: *mut timespec) -> c_int;
     fn sched_yield() -> c_int;
     fn socket(domain: c_int, kind: c_int, protocol: c_int) -> c_int;
     fn socketpair(domain: c_int, kind: c_int, protocol: c_int, pair: *mut c_int) -> c_int;
     fn connect(fd: c_int, address: *const sockaddr, length: socklen_t) -> c_int;
     fn accept4(fd: c_int, address: *mut sockaddr, length: *mut socklen_t, flags: c_int) -> c_int;
     fn recv(fd: c_int, buffer: *mut c_void, length: size_t, flags: c_int) -> ssize_t;
-    fn recvfrom(fd: c_int, buffer: *mut c_void, length: size_t, flags: c_int, address: *mut sockaddr, address_length: *mut socklen_t) -> ssize_t;
+    fn recvfrom(fd: c_int, buffer: *mut c_void, length: size_t, flags: c_int,
+        address: *mut sockaddr, address_length: *mut socklen_t) -> ssize_t;
     fn recvmsg(fd: c_int, message: *mut msghdr, flags: c_int) -> ssize_t;
     fn send(fd: c_int, buffer: *const c_void, length: size_t, flags: c_int) -> ssize_t;
-    fn sendto(fd: c_int, buffer: *const c_void, length: size_t, flags: c_int, address: *const sockaddr, address_length: socklen_t) -> ssize_t;
+    fn sendto(fd: c_int, buffer: *const c_void, length: size_t, flags: c_int,
+        address: *const sockaddr, address_length: socklen_t) -> ssize_t;
     fn sendmsg(fd: c_int, message: *const msghdr, flags: c_int) -> ssize_t;
     fn read(fd: c_int, buffer: *mut c_void, length: size_t) -> ssize_t;
     fn readv(fd: c_int, vectors: *const iovec, count: c_int) -> ssize_t;
     fn write(fd: c_int, buffer: *const c_void, length: size_t) -> ssize_t;
     fn writev(fd: c_int, vectors: *const iovec, count: c_int) -> ssize_t;
-    fn preadv2(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t, flags: c_int) -> ssize_t;
-    fn pwritev2(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t, flags: c_int) -> ssize_t;
+    fn preadv2(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t,
+        flags: c_int) -> ssize_t;
+    fn pwritev2(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t,
+        flags: c_int) -> ssize_t;
     fn pread(fd: c_int, buffer: *mut c_void, length: size_t, offset: off_t) -> ssize_t;
     fn preadv(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t) -> ssize_t;
     fn pwrite(fd: c_int, buffer: *const c_void, length: size_t, offset: off_t) -> ssize_t;
     fn pwritev(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t) -> ssize_t;
     fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int;
     fn openat(directory: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int;
-    fn splice(input: c_int, input_offset: *mut off_t, output: c_int, output_offset: *mut off_t, length: size_t, flags: c_uint) -> ssize_t;
+    fn splice(input: c_int, input_offset: *mut off_t, output: c_int, output_offset: *mut off_t,
+        length: size_t, flags: c_uint) -> ssize_t;
     fn tee(input: c_int, output: c_int, length: size_t, flags: c_uint) -> ssize_t;
     fn vmsplice(fd: c_int, vectors: *const iovec, count: size_t, flags: c_uint) -> ssize_t;
-    fn copy_file_range(input: c_int, input_offset: *mut off_t, output: c_int, output_offset: *mut off_t, length: size_t, flags: c_uint) -> ssize_t;
+    fn copy_file_range(input: c_int, input_offset: *mut off_t, output: c_int,
+        output_offset: *mut off_t, length: size_t, flags: c_uint) -> ssize_t;
     fn flock(fd: c_int, operation: c_int) -> c_int;
     fn lockf(fd: c_int, command: c_int, length: off_t) -> c_int;
     fn sync();
@@ -121,36 +126,57 @@ real_functions! {
     fn popen(command: *const c_char, mode: *const c_char) -> *mut FILE;
     fn pclose(stream: *mut FILE) -> c_int;
     fn system(command: *const c_char) -> c_int;
-    fn posix_spawn(pid: *mut pid_t, path: *const c_char, actions: *const c_void, attributes: *const c_void, arguments: *const *mut c_char, environment: *const *mut c_char) -> c_int;
-    fn posix_spawnp(pid: *mut pid_t, file: *const c_char, actions: *const c_void, attributes: *const c_void, arguments: *const *mut c_char, environment: *const *mut c_char) -> c_int;
+    fn posix_spawn(pid: *mut pid_t, path: *const c_char, actions: *const c_void,
+        attributes: *const c_void, arguments: *const *mut c_char,
+        environment: *const *mut c_char) -> c_int;
+    fn posix_spawnp(pid: *mut pid_t, file: *const c_char, actions: *const c_void,
+        attributes: *const c_void, arguments: *const *mut c_char,
+        environment: *const *mut c_char) -> c_int;
     fn wait4(pid: pid_t, status: *mut c_int, options: c_int, usage: *mut rusage) -> pid_t;
     fn waitid(kind: idtype_t, id: id_t, info: *mut siginfo_t, options: c_int) -> c_int;
     fn sigsuspend(mask: *const sigset_t) -> c_int;
-    fn mq_receive(queue: mqd_t, message: *mut c_char, size: size_t, priority: *mut c_uint) -> ssize_t;
+    fn mq_receive(queue: mqd_t, message: *mut c_char, size: size_t,
+        priority: *mut c_uint) -> ssize_t;
     fn mq_send(queue: mqd_t, message: *const c_char, size: size_t, priority: c_uint) -> c_int;
-    fn mq_timedreceive(queue: mqd_t, message: *mut c_char, size: size_t, priority: *mut c_uint, time: *const timespec) -> ssize_t;
-    fn mq_timedsend(queue: mqd_t, message: *const c_char, size: size_t, priority: c_uint, time: *const timespec) -> c_int;
+    fn mq_timedreceive(queue: mqd_t, message: *mut c_char, size: size_t, priority: *mut c_uint,
+        time: *const timespec) -> ssize_t;
+    fn mq_timedsend(queue: mqd_t, message: *const c_char, size: size_t, priority: c_uint,
+        time: *const timespec) -> c_int;
     fn sigwait(set: *const sigset_t, signal: *mut c_int) -> c_int;
     fn sigwaitinfo(set: *const sigset_t, info: *mut siginfo_t) -> c_int;
     fn sigtimedwait(set: *const sigset_t, info: *mut siginfo_t, timeout: *const timespec) -> c_int;
     fn msgsnd(queue: c_int, message: *const c_void, size: size_t, flags: c_int) -> c_int;
-    fn msgrcv(queue: c_int, message: *mut c_void, size: size_t, kind: c_long, flags: c_int) -> ssize_t;
+    fn msgrcv(queue: c_int, message: *mut c_void, size: size_t, kind: c_long,
+        flags: c_int) -> ssize_t;
     fn semop(set: c_int, operations: *mut c_void, count: size_t) -> c_int;
-    fn semtimedop(set: c_int, operations: *mut c_void, count: size_t, timeout: *const timespec) -> c_int;
-    fn getnameinfo(address: *const sockaddr, length: socklen_t, host: *mut c_char, host_length: socklen_t, service: *mut c_char, service_length: socklen_t, flags: c_int) -> c_int;
+    fn semtimedop(set: c_int, operations: *mut c_void, count: size_t,
+        timeout: *const timespec) -> c_int;
+    fn getnameinfo(address: *const sockaddr, length: socklen_t, host: *mut c_char,
+        host_length: socklen_t, service: *mut c_char, service_length: socklen_t,
+        flags: c_int) -> c_int;
     fn gethostbyname(name: *const c_char) -> *mut hostent;
     fn gethostbyname2(name: *const c_char, family: c_int) -> *mut hostent;
     fn gethostbyaddr(address: *const c_void, length: socklen_t, family: c_int) -> *mut hostent;
-    fn gethostbyname_r(name: *const c_char, host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
-    fn gethostbyname2_r(name: *const c_char, family: c_int, host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
-    fn gethostbyaddr_r(address: *const c_void, address_length: socklen_t, family: c_int, host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
+    fn gethostbyname_r(name: *const c_char, host: *mut hostent, buffer: *mut c_char, length: size_t,
+        result: *mut *mut hostent, error: *mut c_int) -> c_int;
+    fn gethostbyname2_r(name: *const c_char, family: c_int, host: *mut hostent, buffer: *mut c_char,
+        length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
+    fn gethostbyaddr_r(address: *const c_void, address_length: socklen_t, family: c_int,
+        host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent,
+        error: *mut c_int) -> c_int;
     fn poll(entries: *mut pollfd, count: nfds_t, timeout_ms: c_int) -> c_int;
-    fn ppoll(entries: *mut pollfd, count: nfds_t, timeout: *const timespec, mask: *const libc::sigset_t) -> c_int;
-    fn epoll_wait(epfd: c_int, events: *mut libc::epoll_event, capacity: c_int, timeout_ms: c_int) -> c_int;
-    fn epoll_pwait(epfd: c_int, events: *mut libc::epoll_event, capacity: c_int, timeout_ms: c_int, mask: *const libc::sigset_t) -> c_int;
-    fn select(limit: c_int, read: *mut libc::fd_set, write: *mut libc::fd_set, except: *mut libc::fd_set, timeout: *mut libc::timeval) -> c_int;
-    fn pselect(limit: c_int, read: *mut libc::fd_set, write: *mut libc::fd_set, except: *mut libc::fd_set, timeout: *const timespec, mask: *const libc::sigset_t) -> c_int;
-    fn recvmmsg(fd: c_int, messages: *mut libc::mmsghdr, count: c_uint, flags: c_int, timeout: *mut timespec) -> c_int;
+    fn ppoll(entries: *mut pollfd, count: nfds_t, timeout: *const timespec,
+        mask: *const libc::sigset_t) -> c_int;
+    fn epoll_wait(epfd: c_int, events: *mut libc::epoll_event, capacity: c_int,
+        timeout_ms: c_int) -> c_int;
+    fn epoll_pwait(epfd: c_int, events: *mut libc::epoll_event, capacity: c_int, timeout_ms: c_int,
+        mask: *const libc::sigset_t) -> c_int;
+    fn select(limit: c_int, read: *mut libc::fd_set, write: *mut libc::fd_set,
+        except: *mut libc::fd_set, timeout: *mut libc::timeval) -> c_int;
+    fn pselect(limit: c_int, read: *mut libc::fd_set, write: *mut libc::fd_set,
+        except: *mut libc::fd_set, timeout: *const timespec, mask: *const libc::sigset_t) -> c_int;
+    fn recvmmsg(fd: c_int, messages: *mut libc::mmsghdr, count: c_uint, flags: c_int,
+        timeout: *mut timespec) -> c_int;
     fn sendmmsg(fd: c_int, messages: *mut libc::mmsghdr, count: c_uint, flags: c_int) -> c_int;
     fn shutdown(fd: c_int, how: c_int) -> c_int;
     fn sendfile(out: c_int, input: c_int, offset: *mut off_t, count: size_t) -> ssize_t;
@@ -160,35 +186,45 @@ real_functions! {
     fn dup3(fd: c_int, target: c_int, flags: c_int) -> c_int;
     fn fcntl(fd: c_int, command: c_int, argument: c_ulong) -> c_int;
     fn ioctl(fd: c_int, request: c_ulong, argument: *mut c_void) -> c_int;
-    fn getsockopt(fd: c_int, level: c_int, option: c_int, value: *mut c_void, length: *mut socklen_t) -> c_int;
-    fn setsockopt(fd: c_int, level: c_int, option: c_int, value: *const c_void, length: socklen_t) -> c_int;
+    fn getsockopt(fd: c_int, level: c_int, option: c_int, value: *mut c_void,
+        length: *mut socklen_t) -> c_int;
+    fn setsockopt(fd: c_int, level: c_int, option: c_int, value: *const c_void,
+        length: socklen_t) -> c_int;
     fn pipe2(pair: *mut c_int, flags: c_int) -> c_int;
     fn fsync(fd: c_int) -> c_int;
     fn fdatasync(fd: c_int) -> c_int;
-    fn getaddrinfo(node: *const c_char, service: *const c_char, hints: *const addrinfo, result: *mut *mut addrinfo) -> c_int;
+    fn getaddrinfo(node: *const c_char, service: *const c_char, hints: *const addrinfo,
+        result: *mut *mut addrinfo) -> c_int;
     fn waitpid(pid: pid_t, status: *mut c_int, options: c_int) -> pid_t;
     fn pthread_join(thread: pthread_t, value: *mut *mut c_void) -> c_int;
     fn pthread_tryjoin_np(thread: pthread_t, value: *mut *mut c_void) -> c_int;
-    fn pthread_timedjoin_np(thread: pthread_t, value: *mut *mut c_void, time: *const timespec) -> c_int;
-    fn pthread_clockjoin_np(thread: pthread_t, value: *mut *mut c_void, clock: clockid_t, time: *const timespec) -> c_int;
+    fn pthread_timedjoin_np(thread: pthread_t, value: *mut *mut c_void,
+        time: *const timespec) -> c_int;
+    fn pthread_clockjoin_np(thread: pthread_t, value: *mut *mut c_void, clock: clockid_t,
+        time: *const timespec) -> c_int;
     fn pthread_mutex_lock(mutex: *mut pthread_mutex_t) -> c_int;
     fn pthread_mutex_trylock(mutex: *mut pthread_mutex_t) -> c_int;
     fn pthread_mutex_timedlock(mutex: *mut pthread_mutex_t, time: *const timespec) -> c_int;
-    fn pthread_mutex_clocklock(mutex: *mut pthread_mutex_t, clock: clockid_t, time: *const timespec) -> c_int;
+    fn pthread_mutex_clocklock(mutex: *mut pthread_mutex_t, clock: clockid_t,
+        time: *const timespec) -> c_int;
     fn pthread_mutex_unlock(mutex: *mut pthread_mutex_t) -> c_int;
     fn pthread_cond_wait(condition: *mut pthread_cond_t, mutex: *mut pthread_mutex_t) -> c_int;
-    fn pthread_cond_timedwait(condition: *mut pthread_cond_t, mutex: *mut pthread_mutex_t, time: *const timespec) -> c_int;
-    fn pthread_cond_clockwait(condition: *mut pthread_cond_t, mutex: *mut pthread_mutex_t, clock: clockid_t, time: *const timespec) -> c_int;
+    fn pthread_cond_timedwait(condition: *mut pthread_cond_t, mutex: *mut pthread_mutex_t,
+        time: *const timespec) -> c_int;
+    fn pthread_cond_clockwait(condition: *mut pthread_cond_t, mutex: *mut pthread_mutex_t,
+        clock: clockid_t, time: *const timespec) -> c_int;
     fn pthread_cond_signal(condition: *mut pthread_cond_t) -> c_int;
     fn pthread_cond_broadcast(condition: *mut pthread_cond_t) -> c_int;
     fn pthread_rwlock_rdlock(rwlock: *mut pthread_rwlock_t) -> c_int;
     fn pthread_rwlock_tryrdlock(rwlock: *mut pthread_rwlock_t) -> c_int;
     fn pthread_rwlock_timedrdlock(rwlock: *mut pthread_rwlock_t, time: *const timespec) -> c_int;
-    fn pthread_rwlock_clockrdlock(rwlock: *mut pthread_rwlock_t, clock: clockid_t, time: *const timespec) -> c_int;
+    fn pthread_rwlock_clockrdlock(rwlock: *mut pthread_rwlock_t, clock: clockid_t,
+        time: *const timespec) -> c_int;
     fn pthread_rwlock_wrlock(rwlock: *mut pthread_rwlock_t) -> c_int;
     fn pthread_rwlock_trywrlock(rwlock: *mut pthread_rwlock_t) -> c_int;
     fn pthread_rwlock_timedwrlock(rwlock: *mut pthread_rwlock_t, time: *const timespec) -> c_int;
-    fn pthread_rwlock_clockwrlock(rwlock: *mut pthread_rwlock_t, clock: clockid_t, time: *const timespec) -> c_int;
+    fn pthread_rwlock_clockwrlock(rwlock: *mut pthread_rwlock_t, clock: clockid_t,
+        time: *const timespec) -> c_int;
     fn pthread_rwlock_unlock(rwlock: *mut pthread_rwlock_t) -> c_int;
     fn pthread_spin_lock(lock: *mut pthread_spinlock_t) -> c_int;
     fn pthread_spin_trylock(lock: *mut pthread_spinlock_t) -> c_int;
@@ -207,9 +243,12 @@ real_functions! {
     fn pthread_detach(thread: pthread_t) -> c_int;
     fn pthread_getattr_np(thread: pthread_t, attributes: *mut libc::pthread_attr_t) -> c_int;
     fn pthread_getaffinity_np(thread: pthread_t, bytes: usize, set: *mut libc::cpu_set_t) -> c_int;
-    fn pthread_setaffinity_np(thread: pthread_t, bytes: usize, set: *const libc::cpu_set_t) -> c_int;
-    fn pthread_getschedparam(thread: pthread_t, policy: *mut c_int, priority: *mut libc::sched_param) -> c_int;
-    fn pthread_setschedparam(thread: pthread_t, policy: c_int, priority: *const libc::sched_param) -> c_int;
+    fn pthread_setaffinity_np(thread: pthread_t, bytes: usize,
+        set: *const libc::cpu_set_t) -> c_int;
+    fn pthread_getschedparam(thread: pthread_t, policy: *mut c_int,
+        priority: *mut libc::sched_param) -> c_int;
+    fn pthread_setschedparam(thread: pthread_t, policy: c_int,
+        priority: *const libc::sched_param) -> c_int;
     fn pthread_setschedprio(thread: pthread_t, priority: c_int) -> c_int;
     fn pthread_getcpuclockid(thread: pthread_t, clock: *mut clockid_t) -> c_int;
     fn pthread_sigqueue(thread: pthread_t, signal: c_int, value: libc::sigval) -> c_int;
@@ -234,7 +273,7 @@ pub(crate) unsafe fn pthread_once(
         FUNCTION.store(function, Ordering::Relaxed);
     }
     // SAFETY: libc's function of that name has this signature; the rest by the caller's contract.
-    unsafe { core::mem::transmute::<*mut c_void, Once>(function)(control, initialise) }
+    unsafe { transmute::<*mut c_void, Once>(function)(control, initialise) }
 }
 
 /// Makes a system call. Returns -1 and sets errno on failure.

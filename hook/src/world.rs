@@ -5,7 +5,7 @@
 //! others are in `squall-hook-world`, which only simulations link.
 
 use crate::errno::{Errno, Result};
-use crate::os::{AddressMut, Buffer, BufferMut, Os};
+use crate::os::{AddressMut, Buffer, BufferMut, Os, OsExtension};
 use core::ffi::{CStr, c_int};
 use core::mem::MaybeUninit;
 use squall_fiber::{Current, with_current};
@@ -13,8 +13,6 @@ use std::ffi::CString;
 use std::net::IpAddr;
 use std::os::fd::RawFd;
 use std::time::Duration;
-
-use crate::os::OsExtension;
 
 /// The file that a call refers to.
 #[derive(Debug, Clone, Copy)]

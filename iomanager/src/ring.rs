@@ -92,30 +92,26 @@ impl Ring {
     /// Wakes the fibers of completed writes. Returns a limit for the worker's next sleep.
     #[inline]
     pub(crate) fn collect(&mut self) -> Option<Duration> {
-        match self {
-            Ring::Ready { ring, calls } if *calls > 0 => {
-                let calls_before = *calls;
-                for ended in ring.completion() {
-                    *calls -= 1;
-                    let call = ended.user_data() as *mut Call;
-                    // SAFETY: the call's fiber waits until its waker fires, which only this does.
-                    let waker = unsafe {
-                        (*call).result = ended.result();
-                        (*call).waker.clone()
-                    };
-                    waker.wake(Wake::Ready);
-                }
-                let is_submitted = ring.submission().is_empty() || {
-                    let _ = ring.submit();
-                    ring.submission().is_empty()
-                };
-                match is_submitted {
-                    _ if *calls < calls_before => Some(Duration::ZERO),
-                    true => None,
-                    false => Some(SUBMIT_PAUSE),
-                }
-            }
-            _ => None,
+        let Ring::Ready { ring, calls: calls @ 1.. } = self else { return None };
+        let calls_before = *calls;
+        for ended in ring.completion() {
+            *calls -= 1;
+            let call = ended.user_data() as *mut Call;
+            // SAFETY: the call's fiber waits until its waker fires, which only this does.
+            let waker = unsafe {
+                (*call).result = ended.result();
+                (*call).waker.clone()
+            };
+            waker.wake(Wake::Ready);
+        }
+        let is_submitted = ring.submission().is_empty() || {
+            let _ = ring.submit();
+            ring.submission().is_empty()
+        };
+        match is_submitted {
+            _ if *calls < calls_before => Some(Duration::ZERO),
+            true => None,
+            false => Some(SUBMIT_PAUSE),
         }
     }
 }

@@ -124,11 +124,8 @@ fn imports<'a>(hooks: &'a BTreeMap<&'a str, usize>) -> Vec<Import<'a>> {
         imports.extend(loaded.imports().into_iter().filter_map(|(name, place)| {
             let (name, _) = hooks.get_key_value(name.to_str().ok()?)?;
             // SAFETY: the place is in the module, which stays loaded during the visit.
-            Some(Import {
-                module: module.clone(),
-                name,
-                address: unsafe { place.read_unaligned() },
-            })
+            let address = unsafe { place.read_unaligned() };
+            Some(Import { module: module.clone(), name, address })
         }));
     });
     imports

@@ -56,15 +56,14 @@ pub(super) fn accept(
             result => return result,
         }
         // The call fails immediately on a socket that does not listen.
-        if !is_listening(fd) {
+        if kind::option(fd, libc::SO_ACCEPTCONN).unwrap_or(0) == 0 {
             return call(fd, &peer, flags);
         }
         waiting.wait(slot, seen_edges)?;
     }
 }
 
-/// # Errors
-/// `EAGAIN` if there is no connection; those of `accept`.
+/// Fails with `EAGAIN` if no connection is pending.
 fn accept_if_ready(
     current: Current<'_>,
     fd: RawFd,
@@ -80,11 +79,7 @@ fn accept_if_ready(
     }
     drop(threads_accepting);
     // SAFETY: the address is the caller's, which waits.
-    unsafe {
-        on_pool(current, Lane::Other, (peer.address, peer.length), |(address, length)| {
-            call(fd, &AddressMut { address, length }, flags)
-        })
-    }
+    unsafe { on_pool(current, Lane::Other, || call(fd, peer, flags)) }
 }
 
 pub(crate) fn accept_in_thread(fd: RawFd, peer: AddressMut, flags: c_int) -> Result<RawFd> {
@@ -97,22 +92,6 @@ pub(crate) fn accept_in_thread(fd: RawFd, peer: AddressMut, flags: c_int) -> Res
     let result = call(fd, &peer, flags);
     *inode_lock.lock() -= 1;
     result
-}
-
-fn is_listening(fd: RawFd) -> bool {
-    let mut value: c_int = 0;
-    let mut length = size_of::<c_int>() as libc::socklen_t;
-    // SAFETY: the option fills an int of the length given.
-    let result = unsafe {
-        real::getsockopt(
-            fd,
-            libc::SOL_SOCKET,
-            libc::SO_ACCEPTCONN,
-            (&raw mut value).cast(),
-            &mut length,
-        )
-    };
-    result == 0 && value != 0
 }
 
 fn call(fd: RawFd, peer: &AddressMut, flags: c_int) -> Result<RawFd> {

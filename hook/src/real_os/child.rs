@@ -38,7 +38,7 @@ pub(crate) unsafe fn wait_for(
         }
     }
     // SAFETY: by the contract.
-    unsafe { on_pool(current, Lane::Other, &raw const call, |call| (*call)(options)) }
+    unsafe { on_pool(current, Lane::Other, || call(options)) }
 }
 
 /// Waits in the reactor for the exit. Returns false without pidfd (before Linux 5.3), a free

@@ -3,11 +3,11 @@
 use super::kind;
 use super::nonblock::without_blocking;
 use super::poll::is_ready;
-use super::wait::{is_nonblocking, refuse_if_interrupted, timeout};
+use super::wait::{is_nonblocking, refuse_if_interrupted, timeout, wait_for_edge};
 use crate::errno::{Errno, Result, check_int};
 use crate::real;
 use core::ffi::c_int;
-use squall_fiber::{Current, Wake, run_blocking};
+use squall_fiber::{Current, run_blocking};
 use squall_iomanager::descriptor::Direction;
 use std::os::fd::RawFd;
 use std::time::Instant;
@@ -17,7 +17,7 @@ pub(super) fn connect(current: Current<'_>, fd: RawFd, address: &[u8]) -> Result
     if is_nonblocking(fd)? {
         return call(fd, address);
     }
-    let (generation, seen_edges) = (slot.generation(), slot.edges(Direction::Write));
+    let (generation, mut seen_edges) = (slot.generation(), slot.edges(Direction::Write));
     let in_progress = match without_blocking(fd, || call(fd, address))? {
         // EALREADY: an earlier call was non-blocking or timed out.
         Err(errno @ (Errno::INPROGRESS | Errno::ALREADY)) => errno,
@@ -29,22 +29,13 @@ pub(super) fn connect(current: Current<'_>, fd: RawFd, address: &[u8]) -> Result
         result => return result,
     };
     let deadline = timeout(fd, Direction::Write).map(|timeout| Instant::now() + timeout);
-    let mut seen_edges = seen_edges;
     // A new socket reports a hang-up, so an edge alone does not prove that the connect has ended.
     while !is_ready(fd, Direction::Write) {
-        match slot.wait(Direction::Write, seen_edges, deadline) {
-            // The number may belong to another socket by now.
-            Ok(Wake::Ready) if slot.generation() != generation => return Err(Errno::BADF),
-            Ok(Wake::Ready) => seen_edges = slot.edges(Direction::Write),
-            // As in the kernel: after SO_SNDTIMEO the connect continues in the background.
-            Ok(Wake::TimedOut) => return Err(in_progress),
-            Ok(Wake::Cancelled) => return Err(Errno::CANCELED),
-            Ok(Wake::Expired) => return Err(Errno::TIMEDOUT),
-            Ok(Wake::Closed) => return Err(Errno::BADF),
-            Err(error) => return Err(Errno(error.raw_os_error().unwrap_or(libc::EIO))),
-        }
+        // As in the kernel: after SO_SNDTIMEO the connect continues in the background.
+        wait_for_edge(slot, Direction::Write, seen_edges, generation, deadline, in_progress)?;
+        seen_edges = slot.edges(Direction::Write);
     }
-    match socket_error(fd)? {
+    match kind::option(fd, libc::SO_ERROR)? {
         // For most families only a second call marks the socket as connected. Without it the user's
         // next `connect` would succeed instead of failing with EISCONN.
         0 => match without_blocking(fd, || call(fd, address))? {
@@ -76,14 +67,4 @@ fn call(fd: RawFd, address: &[u8]) -> Result<()> {
         real::connect(fd, address.as_ptr().cast(), address.len() as libc::socklen_t)
     })
     .map(drop)
-}
-
-fn socket_error(fd: RawFd) -> Result<c_int> {
-    let mut value: c_int = 0;
-    let mut length = size_of::<c_int>() as libc::socklen_t;
-    // SAFETY: the option fills an int of the length given.
-    check_int(unsafe {
-        real::getsockopt(fd, libc::SOL_SOCKET, libc::SO_ERROR, (&raw mut value).cast(), &mut length)
-    })?;
-    Ok(value)
 }

@@ -37,7 +37,7 @@ pub(crate) unsafe fn read(
     offset: off_t,
 ) -> Result<usize> {
     // SAFETY: by the contract.
-    let direct = |(vectors, count): (*const iovec, c_int)| unsafe {
+    let direct = || unsafe {
         match (count, offset) {
             (1, CURRENT_POSITION) => kernel::read(fd, (*vectors).iov_base, (*vectors).iov_len),
             (_, CURRENT_POSITION) => kernel::readv(fd, vectors, count),
@@ -48,12 +48,12 @@ pub(crate) unsafe fn read(
     match kind::file(fd) {
         Some(Kind::File) => {}
         // SAFETY: by the contract.
-        Some(_) => return unsafe { on_pool(current, Lane::Disk, (vectors, count), direct) },
-        None => return direct((vectors, count)),
+        Some(_) => return unsafe { on_pool(current, Lane::Disk, direct) },
+        None => return direct(),
     }
     let attempt = match offset {
         CURRENT_POSITION => match probe_cache(fd, size) {
-            Ok(()) => return direct((vectors, count)),
+            Ok(()) => return direct(),
             Err(errno) => Err(errno),
         },
         // SAFETY: by the contract.
@@ -65,11 +65,11 @@ pub(crate) unsafe fn read(
         // SAFETY: by the contract.
         Ok(read) => unsafe { read_rest(current, fd, vectors, count, read, offset) },
         // SAFETY: by the contract.
-        Err(Errno::AGAIN) => unsafe { on_pool(current, Lane::Disk, (vectors, count), direct) },
+        Err(Errno::AGAIN) => unsafe { on_pool(current, Lane::Disk, direct) },
         // Most file systems without `RWF_NOWAIT`, such as /proc, have no disk.
         Err(Errno::OPNOTSUPP) => {
             kind::set_direct(fd);
-            direct((vectors, count))
+            direct()
         }
         error => error,
     }
@@ -132,14 +132,11 @@ unsafe fn read_rest(
         let here = offset + read as off_t;
         // SAFETY: what is left of the caller's own vector.
         let result = match unsafe { kernel::preadv2(fd, &rest, 1, here, libc::RWF_NOWAIT) } {
-            Err(Errno::AGAIN) => {
-                // SAFETY: as above, and the fiber waits meanwhile.
-                unsafe {
-                    on_pool(current, Lane::Disk, (rest.iov_base, rest.iov_len), |(base, length)| {
-                        kernel::pread(fd, base, length, here)
-                    })
-                }
-            }
+            // SAFETY: as above, and the fiber waits meanwhile.
+            Err(Errno::AGAIN) => unsafe {
+                let read = || kernel::pread(fd, rest.iov_base, rest.iov_len, here);
+                on_pool(current, Lane::Disk, read)
+            },
             result => result,
         };
         match result {
@@ -162,7 +159,7 @@ pub(crate) unsafe fn write(
     offset: off_t,
 ) -> Result<usize> {
     // SAFETY: by the contract.
-    let direct = |(vectors, count): (*const iovec, c_int)| unsafe {
+    let direct = || unsafe {
         match (count, offset) {
             (1, CURRENT_POSITION) => kernel::write(fd, (*vectors).iov_base, (*vectors).iov_len),
             (_, CURRENT_POSITION) => kernel::writev(fd, vectors, count),
@@ -171,8 +168,6 @@ pub(crate) unsafe fn write(
         }
     };
     match kind::file(fd) {
-        // SAFETY: by the contract.
-        Some(Kind::SyncedFile) => unsafe { on_pool(current, Lane::Disk, (vectors, count), direct) },
         // A write through the ring does not advance the file position.
         Some(Kind::UncachedFile) if offset != CURRENT_POSITION => {
             refuse_if_interrupted(current)?;
@@ -180,17 +175,15 @@ pub(crate) unsafe fn write(
             match unsafe { ring::write(current, fd, vectors, count, offset) } {
                 Some(written @ 0..) => Ok(written as usize),
                 // SAFETY: by the contract.
-                None | Some(NOT_DONE) => unsafe {
-                    on_pool(current, Lane::Disk, (vectors, count), direct)
-                },
+                None | Some(NOT_DONE) => unsafe { on_pool(current, Lane::Disk, direct) },
                 Some(error) => Err(Errno(-error)),
             }
         }
         // SAFETY: by the contract.
-        Some(Kind::UncachedFile) => unsafe {
-            on_pool(current, Lane::Disk, (vectors, count), direct)
+        Some(Kind::SyncedFile | Kind::UncachedFile) => unsafe {
+            on_pool(current, Lane::Disk, direct)
         },
-        _ => direct((vectors, count)),
+        _ => direct(),
     }
 }
 
@@ -205,7 +198,7 @@ pub(crate) fn open(
     mode: mode_t,
 ) -> Result<RawFd> {
     // SAFETY: the path is a C string.
-    let open = |()| check_int(unsafe { real::openat(directory, path.as_ptr(), flags, mode) });
+    let open = || check_int(unsafe { real::openat(directory, path.as_ptr(), flags, mode) });
     current.spend_budget();
     let waits_for_the_other_end = (flags & (libc::O_NONBLOCK | libc::O_PATH | libc::O_DIRECTORY))
         == 0
@@ -213,9 +206,9 @@ pub(crate) fn open(
         && is_fifo(directory, path);
     let fd = if waits_for_the_other_end {
         // SAFETY: the fiber waits meanwhile.
-        unsafe { on_pool(current, Lane::Other, (), open)? }
+        unsafe { on_pool(current, Lane::Other, open)? }
     } else {
-        open(())?
+        open()?
     };
     super::forget(fd);
     Ok(fd)
@@ -234,9 +227,6 @@ fn is_fifo(directory: RawFd, path: &CStr) -> bool {
 ///
 /// Many waiters on the blocking pool would leave no thread for the lock's holder. The cost is that
 /// the kernel sees no waiters and so detects no deadlock.
-///
-/// # Errors
-/// `ECANCELED` or `ETIMEDOUT` if interrupted; the call's errors except `EAGAIN` and `EACCES`.
 pub(crate) fn lock<T>(current: Current<'_>, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     current.spend_budget();
     let mut backoff = Backoff::up_to(Duration::from_millis(50));

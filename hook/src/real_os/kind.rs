@@ -4,6 +4,7 @@
 use crate::errno::{Errno, Result, check_int};
 use crate::real;
 use core::ffi::c_int;
+use core::mem::MaybeUninit;
 use core::sync::atomic::{AtomicBool, Ordering};
 use squall_iomanager::descriptor::{self, Slot};
 use std::os::fd::RawFd;
@@ -49,15 +50,7 @@ impl Kind {
 /// Returns the kind and the slot to wait in, or `None` if the descriptor is not polled.
 #[inline]
 pub(crate) fn pollable(fd: RawFd) -> Option<(Kind, &'static Slot)> {
-    let slot = descriptor::slot(fd)?;
-    let kind = match of(slot) {
-        Some(kind) => kind,
-        None => {
-            let kind = classify(fd)?;
-            slot.set_note(kind as u8);
-            kind
-        }
-    };
+    let (kind, slot) = look_up(fd)?;
     let is_waited_for =
         !matches!(kind, Kind::Direct | Kind::File | Kind::SyncedFile | Kind::UncachedFile);
     is_waited_for.then_some((kind, slot))
@@ -65,16 +58,18 @@ pub(crate) fn pollable(fd: RawFd) -> Option<(Kind, &'static Slot)> {
 
 /// Returns the kind of a regular file or block device.
 pub(crate) fn file(fd: RawFd) -> Option<Kind> {
+    let (kind, _) = look_up(fd)?;
+    matches!(kind, Kind::File | Kind::SyncedFile | Kind::UncachedFile).then_some(kind)
+}
+
+#[inline(always)]
+fn look_up(fd: RawFd) -> Option<(Kind, &'static Slot)> {
     let slot = descriptor::slot(fd)?;
     let kind = match of(slot) {
         Some(kind) => kind,
-        None => {
-            let kind = classify(fd)?;
-            slot.set_note(kind as u8);
-            kind
-        }
+        None => classify(fd).inspect(|kind| slot.set_note(*kind as u8))?,
     };
-    matches!(kind, Kind::File | Kind::SyncedFile | Kind::UncachedFile).then_some(kind)
+    Some((kind, slot))
 }
 
 /// Returns the cached kind.
@@ -156,15 +151,7 @@ fn classify(fd: RawFd) -> Option<Kind> {
         Err(Errno::BADF) => return None,
         Ok(_) | Err(_) => return Some(Kind::Socket),
     }
-    let mut stat = core::mem::MaybeUninit::<libc::stat>::uninit();
-    // SAFETY: fstat fills the struct it is given, or fails.
-    let mode = unsafe {
-        if libc::fstat(fd, stat.as_mut_ptr()) != 0 {
-            return None;
-        }
-        stat.assume_init().st_mode
-    };
-    Some(match mode & libc::S_IFMT {
+    Some(match status(fd)?.st_mode & libc::S_IFMT {
         libc::S_IFDIR => Kind::Direct,
         libc::S_IFREG | libc::S_IFBLK => {
             // SAFETY: F_GETFL takes no argument.
@@ -180,12 +167,26 @@ fn classify(fd: RawFd) -> Option<Kind> {
     })
 }
 
-fn option(fd: RawFd, option: c_int) -> Result<c_int> {
-    let mut value: c_int = 0;
-    let mut length = size_of::<c_int>() as libc::socklen_t;
-    // SAFETY: the option fills an int of the length given.
-    check_int(unsafe {
-        real::getsockopt(fd, libc::SOL_SOCKET, option, (&raw mut value).cast(), &mut length)
-    })?;
-    Ok(value)
+/// Reads an integer option of the level SOL_SOCKET.
+pub(super) fn option(fd: RawFd, option: c_int) -> Result<c_int> {
+    // SAFETY: any bytes are a valid int.
+    unsafe { typed_option(fd, option) }
+}
+
+/// # Safety
+/// Any bytes are a valid `T`.
+pub(super) unsafe fn typed_option<T>(fd: RawFd, option: c_int) -> Result<T> {
+    let mut value = MaybeUninit::<T>::zeroed();
+    let (start, mut length) = (value.as_mut_ptr().cast(), size_of::<T>() as libc::socklen_t);
+    // SAFETY: the kernel writes at most `length` bytes, which are valid by the contract.
+    unsafe {
+        check_int(real::getsockopt(fd, libc::SOL_SOCKET, option, start, &mut length))?;
+        Ok(value.assume_init())
+    }
+}
+
+pub(super) fn status(fd: RawFd) -> Option<libc::stat> {
+    let mut status = MaybeUninit::uninit();
+    // SAFETY: `fstat` fills the struct if it succeeds.
+    unsafe { (libc::fstat(fd, status.as_mut_ptr()) == 0).then(|| status.assume_init()) }
 }

@@ -32,6 +32,7 @@ use core::mem::MaybeUninit;
 use core::sync::atomic::{AtomicBool, Ordering};
 use squall_fiber::{Current, Lane, WaitKind, run_blocking};
 use squall_iomanager::descriptor;
+pub(crate) use squall_iomanager::descriptor::forget;
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
@@ -190,7 +191,7 @@ impl Os for RealOs {
     fn sync_file(&self, current: Current<'_>, fd: RawFd, data_only: bool) -> Result<()> {
         // SAFETY: no memory is involved.
         unsafe {
-            pool::on_pool(current, Lane::Disk, (), |()| {
+            pool::on_pool(current, Lane::Disk, || {
                 check_int(if data_only { real::fdatasync(fd) } else { real::fsync(fd) }).map(drop)
             })
         }
@@ -199,7 +200,7 @@ impl Os for RealOs {
 
 /// Closes from a fiber or a thread. Wakes the waiters before the number can be reused.
 pub(crate) fn close(fd: RawFd) -> Result<()> {
-    descriptor::forget(fd);
+    forget(fd);
     // SAFETY: no memory is involved.
     check_int(unsafe { real::close(fd) }).map(drop)
 }
@@ -213,10 +214,6 @@ pub(crate) fn note_shared(fd: RawFd) {
         Some(slot) => slot.set_shared(),
         None => UNKNOWN_DUPLICATES.store(true, Ordering::Relaxed),
     }
-}
-
-pub(crate) fn forget(fd: RawFd) {
-    descriptor::forget(fd);
 }
 
 pub(crate) fn forget_range(first: u32, last: u32) {

@@ -7,7 +7,6 @@
 use crate::errno::{Result, check_int};
 use crate::real;
 use core::ffi::{c_int, c_ulong};
-use core::mem::MaybeUninit;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use squall_fiber::is_forked_child;
 use squall_fiber::lock::Lock;
@@ -22,15 +21,8 @@ static CLOSED: AtomicUsize = AtomicUsize::new(0);
 static INODE_LOCKS: [Lock<usize>; 64] = [const { Lock::new(0) }; 64];
 
 pub(super) fn inode_lock(fd: RawFd) -> &'static Lock<usize> {
-    let mut stat = MaybeUninit::<libc::stat>::uninit();
-    // SAFETY: fstat fills the struct it is given, or fails.
-    let inode = unsafe {
-        match libc::fstat(fd, stat.as_mut_ptr()) {
-            0 => stat.assume_init().st_ino,
-            // The call itself reports a closed descriptor.
-            _ => 0,
-        }
-    };
+    // The call itself reports a closed descriptor.
+    let inode = super::kind::status(fd).map_or(0, |status| status.st_ino);
     &INODE_LOCKS[inode as usize % INODE_LOCKS.len()]
 }
 
@@ -47,29 +39,17 @@ pub(super) fn without_blocking<T>(fd: RawFd, call: impl FnOnce() -> T) -> Result
 
 /// Returns the file's flags as the user set them.
 pub(crate) fn flags(fd: RawFd) -> Result<c_int> {
-    let nonblock_check = NonblockCheck::new();
+    let closed = CLOSED.load(Ordering::SeqCst);
     let flags = get(fd)?;
-    if (flags & libc::O_NONBLOCK) == 0 || !nonblock_check.has_seen_a_window() || is_forked_child() {
+    if (flags & libc::O_NONBLOCK) == 0
+        || OPENED.load(Ordering::SeqCst) == closed
+        || is_forked_child()
+    {
         return Ok(flags);
     }
     // Lock instead of retrying: windows on other files may never stop.
     let _changing = inode_lock(fd).lock();
     get(fd)
-}
-
-/// Detects whether a read of the flags overlapped a window.
-pub(super) struct NonblockCheck {
-    closed: usize,
-}
-
-impl NonblockCheck {
-    pub(super) fn new() -> Self {
-        Self { closed: CLOSED.load(Ordering::SeqCst) }
-    }
-
-    pub(super) fn has_seen_a_window(&self) -> bool {
-        OPENED.load(Ordering::SeqCst) != self.closed
-    }
 }
 
 /// Changes the flags outside any window, whose end would undo the change.

@@ -1,7 +1,8 @@
 //! Waiting for several descriptors at once.
 
+use super::wait::wait_for_edge;
 use crate::errno::{Errno, Result};
-use crate::kernel;
+use crate::kernel::{self, poll_now};
 use crate::os::PollEntry;
 use core::ffi::c_int;
 use core::mem::MaybeUninit;
@@ -10,27 +11,24 @@ use squall_iomanager::descriptor::{self, Direction};
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
-fn look(entries: &mut [PollEntry]) -> Result<usize> {
-    kernel::poll_now(entries)
-}
-
 pub(super) fn is_ready(fd: RawFd, direction: Direction) -> bool {
     let events = match direction {
         Direction::Read => libc::POLLIN,
         Direction::Write => libc::POLLOUT,
     };
-    look(&mut [PollEntry { fd, events, revents: 0 }]).is_ok_and(|count| count > 0)
+    poll_now(&mut [PollEntry { fd, events, revents: 0 }]).is_ok_and(|count| count > 0)
 }
 
 /// Whether the peer of a stream has sent its last byte.
 pub(super) fn is_ended(fd: RawFd) -> bool {
-    look(&mut [PollEntry { fd, events: libc::POLLRDHUP, revents: 0 }]).is_ok_and(|count| count > 0)
+    poll_now(&mut [PollEntry { fd, events: libc::POLLRDHUP, revents: 0 }])
+        .is_ok_and(|count| count > 0)
 }
 
 /// Whether an error is pending.
 pub(super) fn has_error(fd: RawFd) -> bool {
     let mut entry = [PollEntry { fd, events: 0, revents: 0 }];
-    look(&mut entry).is_ok() && (entry[0].revents & libc::POLLERR) != 0
+    poll_now(&mut entry).is_ok() && (entry[0].revents & libc::POLLERR) != 0
 }
 
 pub(super) fn poll(
@@ -38,7 +36,7 @@ pub(super) fn poll(
     entries: &mut [PollEntry],
     timeout: Option<Duration>,
 ) -> Result<usize> {
-    let ready = look(entries)?;
+    let ready = poll_now(entries)?;
     if ready > 0 || timeout == Some(Duration::ZERO) {
         return Ok(ready);
     }
@@ -46,15 +44,12 @@ pub(super) fn poll(
     loop {
         let wait = current.begin_interruptible_wait(WaitKind::Poll, entries.len() as u64);
         let waker = wait.waker();
-        let mut ready = match add_wakers(entries, &waker) {
-            Ok(()) => look(entries),
-            Err(errno) => Err(errno),
-        };
+        let mut ready = add_wakers(entries, &waker).and_then(|()| poll_now(entries));
         // The wakers were added before this check, so no event can be missed.
         let mut wake = Wake::Ready;
         if ready == Ok(0) {
             wake = wait.block_interruptible(deadline);
-            ready = look(entries);
+            ready = poll_now(entries);
         } else {
             wait.abandon();
         }
@@ -77,26 +72,22 @@ pub(super) fn wait_events(
     timeout: Option<Duration>,
 ) -> Result<usize> {
     let capacity = events.len().min(c_int::MAX as usize) as c_int;
-    let mut look = || {
+    let mut attempt = || {
         // SAFETY: the slice has space for `capacity` events.
         unsafe { kernel::events_now(epoll, events.as_mut_ptr().cast(), capacity) }
     };
-    let Some(slot) = descriptor::slot(epoll) else { return look() };
+    let Some(slot) = descriptor::slot(epoll) else { return attempt() };
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     let generation = slot.generation();
     loop {
         let seen_edges = slot.edges(Direction::Read);
-        let ready = look()?;
+        let ready = attempt()?;
         if ready > 0 || timeout == Some(Duration::ZERO) {
             return Ok(ready);
         }
-        match slot.wait(Direction::Read, seen_edges, deadline) {
-            Ok(Wake::Ready) if slot.generation() == generation => {}
-            Ok(Wake::TimedOut) => return look(),
-            Ok(Wake::Cancelled) => return Err(Errno::CANCELED),
-            Ok(Wake::Expired) => return Err(Errno::TIMEDOUT),
-            Ok(Wake::Ready | Wake::Closed) => return Err(Errno::BADF),
-            Err(error) => return Err(Errno(error.raw_os_error().unwrap_or(libc::EIO))),
+        match wait_for_edge(slot, Direction::Read, seen_edges, generation, deadline, Errno::AGAIN) {
+            Err(Errno::AGAIN) => return attempt(),
+            result => result?,
         }
     }
 }

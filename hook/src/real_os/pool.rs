@@ -4,39 +4,40 @@ use super::wait::refuse_if_interrupted;
 use crate::errno::{Errno, Result};
 use squall_fiber::{Current, Lane};
 
-/// Moves the caller's pointers to the thread that makes the call for it.
-struct AssertSend<A>(A);
-
-// SAFETY: by the contract of `on_pool`, the only place that makes one.
-unsafe impl<A> Send for AssertSend<A> {}
-
-/// Runs a call on the pool and retries on EINTR: a signal to the pool thread is not for the fiber.
-/// An interrupt is only checked before the call.
+/// Runs a call that uses raw pointers on the pool. Ignores interrupts.
 ///
 /// # Safety
-/// The arguments stay valid while the fiber waits, and any thread may make the call.
+/// Any thread may make the call and hand its result to the fiber, which is suspended meanwhile.
+pub(crate) unsafe fn offload<R>(lane: Lane, call: impl FnOnce() -> R) -> R {
+    struct AssertSend<T>(T);
+    // SAFETY: by the contract of `offload`.
+    unsafe impl<T> Send for AssertSend<T> {}
+    let call = AssertSend(call);
+    let result = lane.run(move || {
+        // Captures the wrapper instead of its field, which is not `Send`.
+        let call = call;
+        AssertSend(call.0())
+    });
+    result.0
+}
+
+/// Runs a call on the pool unless the fiber is interrupted. Retries on EINTR: a signal to the pool
+/// thread is not for the fiber.
 ///
-/// # Errors
-/// `ECANCELED`, `ETIMEDOUT`; those of the call.
-///
-/// # Blocking
-/// Suspends the fiber until the call is over.
-pub(crate) unsafe fn on_pool<A: Copy, R: Send>(
+/// # Safety
+/// As for [`offload`].
+pub(crate) unsafe fn on_pool<R: Send>(
     current: Current<'_>,
     lane: Lane,
-    arguments: A,
-    call: impl Fn(A) -> Result<R> + Send,
+    call: impl Fn() -> Result<R>,
 ) -> Result<R> {
     refuse_if_interrupted(current)?;
-    let arguments = AssertSend(arguments);
-    lane.run(move || {
-        // The whole, not the pointers inside, which are not `Send`.
-        let arguments = arguments;
-        loop {
-            match call(arguments.0) {
-                Err(Errno::INTR) => {}
-                result => return result,
-            }
+    let retrying = || loop {
+        match call() {
+            Err(Errno::INTR) => {}
+            result => return result,
         }
-    })
+    };
+    // SAFETY: by the contract.
+    unsafe { offload(lane, retrying) }
 }

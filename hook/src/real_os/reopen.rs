@@ -8,7 +8,6 @@ use super::pool::on_pool;
 use crate::errno::{Errno, Result};
 use crate::kernel;
 use core::ffi::{c_int, c_long};
-use core::mem::MaybeUninit;
 use squall_fiber::{Current, Lane};
 use std::io::Write;
 use std::os::fd::RawFd;
@@ -40,18 +39,13 @@ pub(super) unsafe fn attempt(
         // A FIFO without a reader: the call fails immediately, and SIGPIPE is for this thread.
         Err(Errno(libc::ENXIO)) => call(fd),
         // SAFETY: by the contract.
-        Err(_) => unsafe { on_pool(current, Lane::Other, &raw const call, |call| (*call)(fd)) },
+        Err(_) => unsafe { on_pool(current, Lane::Other, || call(fd)) },
     }
 }
 
 fn reopen(fd: RawFd, flags: c_int) -> Result<RawFd> {
     const PSEUDO_TERMINAL_MAJORS: core::ops::RangeInclusive<u32> = 136..=143;
-    let mut status = MaybeUninit::<libc::stat>::zeroed();
-    // SAFETY: fills the struct, or leaves its zeroes.
-    let status = unsafe {
-        libc::fstat(fd, status.as_mut_ptr());
-        status.assume_init()
-    };
+    let status = super::kind::status(fd).ok_or(Errno::OPNOTSUPP)?;
     // Opening another device may create something new. O_DIRECT is the packet mode of a pipe.
     let is_same_file = match status.st_mode & libc::S_IFMT {
         libc::S_IFIFO => (flags & libc::O_DIRECT) == 0,

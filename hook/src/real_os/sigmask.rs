@@ -47,9 +47,6 @@ impl Mask {
 }
 
 /// Calls `attempt` with zero timeouts and time slices until it returns nonzero or `timeout` ends.
-///
-/// # Errors
-/// Those of `attempt`; `ECANCELED` or `ETIMEDOUT` if the fiber was interrupted.
 fn in_slices(
     current: Current<'_>,
     timeout: Option<Duration>,
@@ -118,10 +115,7 @@ pub(crate) fn wait_events(
     }
 }
 
-/// `sigtimedwait`. The signals in `set` must be blocked.
-///
-/// # Errors
-/// `EAGAIN` if none came in time; `ECANCELED` or `ETIMEDOUT` if the fiber was interrupted.
+/// `sigtimedwait`. The signals in `set` must be blocked. Fails with `EAGAIN` on a timeout.
 pub(crate) fn take_signal(
     current: Current<'_>,
     set: Mask,

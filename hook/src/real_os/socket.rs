@@ -4,9 +4,10 @@ use super::kind::{self, Kind};
 use super::poll::{has_error, is_ended, is_ready};
 use super::wait::{Backoff, Waiting, is_nonblocking, retry, retry_stream, timeout};
 use crate::errno::{Errno, Result};
+use crate::kernel;
 use crate::os::{AddressMut, Buffer, BufferMut};
-use crate::{kernel, real};
 use core::ffi::{c_int, c_void};
+use core::ptr::{null, null_mut};
 use squall_fiber::with_current;
 use squall_iomanager::descriptor::{Direction, Slot};
 use std::os::fd::RawFd;
@@ -54,7 +55,7 @@ fn receive_slow(
     flags: c_int,
     from: Option<AddressMut>,
 ) -> Result<usize> {
-    let (mut address, mut length) = (core::ptr::null_mut(), core::ptr::null_mut());
+    let (mut address, mut length) = (null_mut(), null_mut());
     if let Some(from) = &from {
         (address, length) = (from.address, from.length);
     }
@@ -91,8 +92,8 @@ pub(super) fn receive_message(
         let mut rest =
             libc::msghdr { msg_iov: nonblock.0, msg_iovlen: nonblock.1 as _, ..*message };
         // The control data and the address came with the first piece.
-        (rest.msg_control, rest.msg_controllen) = (core::ptr::null_mut(), 0);
-        (rest.msg_name, rest.msg_namelen) = (core::ptr::null_mut(), 0);
+        (rest.msg_control, rest.msg_controllen) = (null_mut(), 0);
+        (rest.msg_name, rest.msg_namelen) = (null_mut(), 0);
         // SAFETY: the window points into the caller's buffers.
         unsafe { kernel::recvmsg(fd, &mut rest, flags) }
     })
@@ -152,11 +153,8 @@ fn receive_with(
     if flags == 0 && size > 0 && kind::short_count_is_conclusive(kind) {
         return retry_stream(fd, slot, size, || attempt(0, libc::MSG_DONTWAIT));
     }
-    if (flags & libc::MSG_DONTWAIT) != 0 {
-        return attempt(0, flags);
-    }
     // Reads of the error queue and of urgent data never wait.
-    if (flags & (libc::MSG_ERRQUEUE | libc::MSG_OOB)) != 0 {
+    if (flags & (libc::MSG_DONTWAIT | libc::MSG_ERRQUEUE | libc::MSG_OOB)) != 0 {
         return attempt(0, flags);
     }
     let try_flags = flags | libc::MSG_DONTWAIT;
@@ -276,20 +274,9 @@ fn send_rest(
 ) -> Result<usize> {
     send_with(fd, 1, buffer.len(), sent, flags, |offset, flags| {
         let rest = buffer.skip(offset);
+        let (address, length) = to.map_or((null(), 0), |to| (to.as_ptr().cast(), to.len() as _));
         // SAFETY: the kernel validates the caller's buffer and address.
-        unsafe {
-            match to {
-                None => kernel::send(fd, rest.start(), rest.len(), flags),
-                Some(to) => kernel::sendto(
-                    fd,
-                    rest.start(),
-                    rest.len(),
-                    flags,
-                    to.as_ptr().cast(),
-                    to.len() as libc::socklen_t,
-                ),
-            }
-        }
+        unsafe { kernel::sendto(fd, rest.start(), rest.len(), flags, address, length) }
     })
 }
 
@@ -305,7 +292,7 @@ pub(super) fn send_message(fd: RawFd, message: &libc::msghdr, flags: c_int) -> R
         let mut rest =
             libc::msghdr { msg_iov: nonblock.0, msg_iovlen: nonblock.1 as _, ..*message };
         // The control data went with the first piece.
-        (rest.msg_control, rest.msg_controllen) = (core::ptr::null_mut(), 0);
+        (rest.msg_control, rest.msg_controllen) = (null_mut(), 0);
         // SAFETY: the window points into the caller's buffers.
         unsafe { kernel::sendmsg(fd, &rest, flags) }
     })
@@ -429,21 +416,11 @@ pub(super) fn send_all(
 }
 
 fn is_stream(fd: RawFd) -> bool {
-    socket_option(fd, libc::SO_TYPE) == Some(libc::SOCK_STREAM)
+    kind::option(fd, libc::SO_TYPE) == Ok(libc::SOCK_STREAM)
 }
 
 fn is_tcp(fd: RawFd) -> bool {
-    socket_option(fd, libc::SO_PROTOCOL) == Some(libc::IPPROTO_TCP)
-}
-
-fn socket_option(fd: RawFd, option: c_int) -> Option<c_int> {
-    let mut value: c_int = 0;
-    let mut length = size_of::<c_int>() as libc::socklen_t;
-    // SAFETY: the option fills an int of the length given.
-    let result = unsafe {
-        real::getsockopt(fd, libc::SOL_SOCKET, option, (&raw mut value).cast(), &mut length)
-    };
-    (result == 0).then_some(value)
+    kind::option(fd, libc::SO_PROTOCOL) == Ok(libc::IPPROTO_TCP)
 }
 
 /// Saturates, because the kernel rejects oversized totals.
@@ -467,7 +444,7 @@ impl VectorWindow {
     const PIECES: usize = 32;
 
     pub(super) fn new() -> Self {
-        Self([libc::iovec { iov_base: core::ptr::null_mut(), iov_len: 0 }; Self::PIECES])
+        Self([libc::iovec { iov_base: null_mut(), iov_len: 0 }; Self::PIECES])
     }
 
     pub(super) fn after(

@@ -3,7 +3,7 @@
 use super::kind;
 use super::poll::is_ready;
 use super::wait::{Backoff, Waiting, is_nonblocking};
-use crate::errno::{Errno, Result};
+use crate::errno::{Errno, Result, check};
 use core::ffi::c_uint;
 use squall_fiber::Current;
 use squall_iomanager::descriptor::{Direction, Slot};
@@ -42,14 +42,15 @@ impl End {
     }
 }
 
-/// Retries `transfer` with `SPLICE_F_NONBLOCK`. Sockets ignore that flag, so they are polled first.
+/// Retries `call` with `SPLICE_F_NONBLOCK`. Sockets ignore that flag, so they are polled first.
 pub(crate) fn transfer(
     current: Current<'_>,
     input: Option<RawFd>,
     output: Option<RawFd>,
     flags: c_uint,
-    mut transfer: impl FnMut(c_uint) -> Result<usize>,
+    call: impl Fn(c_uint) -> isize,
 ) -> Result<usize> {
+    let transfer = |flags| check(call(flags));
     current.spend_budget();
     let mut ends = [
         input.and_then(|fd| End::new(fd, Direction::Read)),

@@ -7,7 +7,6 @@
 use super::kind::{self, Kind};
 use super::nonblock;
 use crate::errno::{Errno, Result};
-use crate::real;
 use core::sync::atomic::{AtomicU32, Ordering};
 use squall_fiber::{Current, WaitKind, Wake};
 use squall_iomanager::descriptor::{self, Direction, Slot};
@@ -76,10 +75,7 @@ impl Waiting {
         Self { fd, direction, deadline: None, generation: slot.generation() }
     }
 
-    /// Returns the deadline that the descriptor's settings give.
-    ///
-    /// # Errors
-    /// `EAGAIN` if it is non-blocking.
+    /// Returns the deadline that the descriptor's settings give, or `EAGAIN` if non-blocking.
     fn read_deadline(&self, slot: &Slot) -> Result<Option<Instant>> {
         // Read the epoch first, so that a concurrent change invalidates the cache. Both counters
         // only grow, so their sum changes whenever one does.
@@ -105,11 +101,7 @@ impl Waiting {
         self.deadline.is_some()
     }
 
-    /// Waits for an edge after `seen_edges`.
-    ///
-    /// # Errors
-    /// `EAGAIN` if non-blocking or timed out, `EBADF` if closed, `ECANCELED` or `ETIMEDOUT` if
-    /// interrupted.
+    /// Calls [`wait_for_edge`]. Fails with `EAGAIN` if the descriptor is non-blocking or times out.
     #[inline(never)]
     pub(crate) fn wait(&mut self, slot: &Slot, seen_edges: u32) -> Result<()> {
         let deadline = match self.deadline {
@@ -119,16 +111,29 @@ impl Waiting {
             }
             _ => *self.deadline.insert(self.read_deadline(slot)?),
         };
-        match slot.wait(self.direction, seen_edges, deadline) {
-            // The number may have been reused since the wake-up.
-            Ok(Wake::Ready) if slot.generation() == self.generation => Ok(()),
-            Ok(Wake::Ready) => Err(Errno::BADF),
-            Ok(Wake::TimedOut) => Err(Errno::AGAIN),
-            Ok(Wake::Cancelled) => Err(Errno::CANCELED),
-            Ok(Wake::Expired) => Err(Errno::TIMEDOUT),
-            Ok(Wake::Closed) => Err(Errno::BADF),
-            Err(error) => Err(Errno(error.raw_os_error().unwrap_or(libc::EIO))),
-        }
+        wait_for_edge(slot, self.direction, seen_edges, self.generation, deadline, Errno::AGAIN)
+    }
+}
+
+/// Waits for an edge of the descriptor that had the slot in `generation`. Fails with `on_timeout`
+/// at the deadline, `EBADF` if it was closed, `ECANCELED` or `ETIMEDOUT` if interrupted.
+#[inline(always)]
+pub(crate) fn wait_for_edge(
+    slot: &Slot,
+    direction: Direction,
+    seen_edges: u32,
+    generation: u32,
+    deadline: Option<Instant>,
+    on_timeout: Errno,
+) -> Result<()> {
+    match slot.wait(direction, seen_edges, deadline) {
+        // The number may have been reused since the wake-up.
+        Ok(Wake::Ready) if slot.generation() == generation => Ok(()),
+        Ok(Wake::Ready | Wake::Closed) => Err(Errno::BADF),
+        Ok(Wake::TimedOut) => Err(on_timeout),
+        Ok(Wake::Cancelled) => Err(Errno::CANCELED),
+        Ok(Wake::Expired) => Err(Errno::TIMEDOUT),
+        Err(error) => Err(Errno(error.raw_os_error().unwrap_or(libc::EIO))),
     }
 }
 
@@ -161,14 +166,8 @@ impl Backoff {
 }
 
 /// A call on the blocking pool cannot be interrupted, so an interrupted fiber must not start one.
-///
-/// # Errors
-/// `ECANCELED`, `ETIMEDOUT`.
 pub(crate) fn refuse_if_interrupted(current: Current<'_>) -> Result<()> {
-    match current.interruption() {
-        Some(interrupt) => Err(Errno::of_interrupt(interrupt)),
-        None => Ok(()),
-    }
+    current.interruption().map_or(Ok(()), |interrupt| Err(Errno::of_interrupt(interrupt)))
 }
 
 /// Counts the changes of O_NONBLOCK or a timeout that may affect any descriptor.
@@ -196,12 +195,8 @@ pub(crate) fn timeout(fd: RawFd, direction: Direction) -> Option<Duration> {
         Direction::Read => libc::SO_RCVTIMEO,
         Direction::Write => libc::SO_SNDTIMEO,
     };
-    let mut value = libc::timeval { tv_sec: 0, tv_usec: 0 };
-    let mut length = size_of::<libc::timeval>() as libc::socklen_t;
-    // SAFETY: the option fills a timeval of the length given.
-    let result = unsafe {
-        real::getsockopt(fd, libc::SOL_SOCKET, option, (&raw mut value).cast(), &mut length)
-    };
-    let set = result == 0 && (value.tv_sec, value.tv_usec) != (0, 0);
+    // SAFETY: any bytes are a valid `timeval`.
+    let value: libc::timeval = unsafe { kind::typed_option(fd, option) }.ok()?;
+    let set = (value.tv_sec, value.tv_usec) != (0, 0);
     set.then(|| Duration::new(value.tv_sec as u64, value.tv_usec as u32 * 1000))
 }

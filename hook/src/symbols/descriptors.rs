@@ -27,54 +27,81 @@ pub(super) fn forget_stream(stream: *mut FILE) {
     }
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn fclose(stream: *mut FILE) -> c_int {
-    forget_stream(stream);
-    // SAFETY: the caller's own arguments.
-    unsafe { real::fclose(stream) }
-}
+wrappers!(
+    fn fclose(stream: *mut FILE) -> c_int {
+        forget_stream(stream);
+        real::fclose(stream)
+    }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn freopen(
-    path: *const c_char,
-    mode: *const c_char,
-    stream: *mut FILE,
-) -> *mut FILE {
-    forget_stream(stream);
-    // SAFETY: the caller's own arguments.
-    unsafe { real::freopen(path, mode, stream) }
-}
+    fn freopen(path: *const c_char, mode: *const c_char, stream: *mut FILE) -> *mut FILE {
+        forget_stream(stream);
+        real::freopen(path, mode, stream)
+    }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn freopen64(
-    path: *const c_char,
-    mode: *const c_char,
-    stream: *mut FILE,
-) -> *mut FILE {
-    // SAFETY: the same function on 64-bit Linux.
-    unsafe { freopen(path, mode, stream) }
-}
+    fn close_range(first: c_uint, last: c_uint, flags: c_int) -> c_int {
+        in_world_or(
+            |current, world| return_int(Err(world.refuse(current, "close_range"))),
+            || {
+                // With CLOSE_RANGE_CLOEXEC nothing is closed now.
+                if first <= last && (flags & libc::CLOSE_RANGE_CLOEXEC as c_int) == 0 {
+                    forget_range(first, last);
+                }
+                // A raw system call, because older glibc lacks the function.
+                let arguments = [first.into(), last.into(), flags.into(), 0, 0, 0];
+                real::syscall(libc::SYS_close_range, arguments) as c_int
+            },
+        )
+    }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn close_range(first: c_uint, last: c_uint, flags: c_int) -> c_int {
-    in_world_or(
-        |current, world| return_int(Err(world.refuse(current, "close_range"))),
-        || {
-            // With CLOSE_RANGE_CLOEXEC nothing is closed now.
-            if first <= last && (flags & libc::CLOSE_RANGE_CLOEXEC as c_int) == 0 {
-                forget_range(first, last);
-            }
-            // A raw system call, because older glibc lacks the function.
-            // SAFETY: no memory is involved.
-            unsafe {
-                real::syscall(
-                    libc::SYS_close_range,
-                    [first.into(), last.into(), flags.into(), 0, 0, 0],
-                ) as c_int
-            }
-        },
-    )
-}
+    fn dup(fd: c_int) -> c_int {
+        in_world_or(
+            |current, world| return_int(world.control(current, fd, libc::F_DUPFD, 0)),
+            || note_duplicate(fd, real::dup(fd)),
+        )
+    }
+
+    fn dup2(fd: c_int, target: c_int) -> c_int {
+        in_world_or(
+            |current, world| return_int(Err(world.refuse(current, "dup2"))),
+            || {
+                forget_target(fd, target);
+                note_duplicate(fd, real::dup2(fd, target))
+            },
+        )
+    }
+
+    fn dup3(fd: c_int, target: c_int, flags: c_int) -> c_int {
+        in_world_or(
+            |current, world| return_int(Err(world.refuse(current, "dup3"))),
+            || {
+                if (flags & !libc::O_CLOEXEC) == 0 {
+                    forget_target(fd, target);
+                }
+                note_duplicate(fd, real::dup3(fd, target, flags))
+            },
+        )
+    }
+
+    fn pipe(pair: *mut c_int) -> c_int {
+        pipe2(pair, 0)
+    }
+
+    /// Variadic in C, as `fcntl`.
+    fn ioctl(fd: c_int, request: c_ulong, argument: *mut c_void) -> c_int {
+        in_world_or(
+            |current, world| ioctl_in_world(current, world, fd, request, argument),
+            || {
+                let call = || real::ioctl(fd, request, argument);
+                if request != libc::FIONBIO as c_ulong {
+                    return call();
+                }
+                let result = nonblock::change(fd, call);
+                settings_changed(fd);
+                result
+            },
+        )
+    }
+);
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn closefrom(first: c_int) {
@@ -102,41 +129,6 @@ fn forget_target(fd: c_int, target: c_int) {
 }
 
 #[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn dup(fd: c_int) -> c_int {
-    in_world_or(
-        |current, world| return_int(world.control(current, fd, libc::F_DUPFD, 0)),
-        // SAFETY: no memory is involved.
-        || note_duplicate(fd, unsafe { real::dup(fd) }),
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn dup2(fd: c_int, target: c_int) -> c_int {
-    in_world_or(
-        |current, world| return_int(Err(world.refuse(current, "dup2"))),
-        || {
-            forget_target(fd, target);
-            // SAFETY: no memory is involved.
-            note_duplicate(fd, unsafe { real::dup2(fd, target) })
-        },
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn dup3(fd: c_int, target: c_int, flags: c_int) -> c_int {
-    in_world_or(
-        |current, world| return_int(Err(world.refuse(current, "dup3"))),
-        || {
-            if (flags & !libc::O_CLOEXEC) == 0 {
-                forget_target(fd, target);
-            }
-            // SAFETY: no memory is involved.
-            note_duplicate(fd, unsafe { real::dup3(fd, target, flags) })
-        },
-    )
-}
-
-#[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn pipe2(pair: *mut c_int, flags: c_int) -> c_int {
     in_world_or(
         |current, world| return_int(Err(world.refuse(current, "pipe"))),
@@ -152,35 +144,12 @@ pub(super) unsafe extern "C" fn pipe2(pair: *mut c_int, flags: c_int) -> c_int {
     )
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pipe(pair: *mut c_int) -> c_int {
-    // SAFETY: pipe is pipe2 without flags.
-    unsafe { pipe2(pair, 0) }
-}
-
 /// Variadic in C. The optional argument is passed in the same register as a fixed one.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: c_ulong) -> c_int {
     in_fiber_or!(|current, os| return_int(os.control(current, fd, command, argument)), || {
         return_int(control(fd, command, argument))
     })
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn fcntl64(fd: c_int, command: c_int, argument: c_ulong) -> c_int {
-    // SAFETY: the same function on 64-bit Linux.
-    unsafe { fcntl(fd, command, argument) }
-}
-
-/// Variadic in C, as `fcntl`.
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn ioctl(fd: c_int, request: c_ulong, argument: *mut c_void) -> c_int {
-    in_world_or(
-        // SAFETY: the caller's own arguments.
-        |current, world| unsafe { ioctl_in_world(current, world, fd, request, argument) },
-        // SAFETY: as above.
-        || unsafe { plain_ioctl(fd, request, argument) },
-    )
 }
 
 /// # Safety
@@ -202,15 +171,7 @@ unsafe fn ioctl_in_world(
     }
 }
 
-/// # Safety
-/// `argument` is what the request takes.
-unsafe fn plain_ioctl(fd: c_int, request: c_ulong, argument: *mut c_void) -> c_int {
-    // SAFETY: the caller's own arguments.
-    let call = || unsafe { real::ioctl(fd, request, argument) };
-    if request == libc::FIONBIO as c_ulong {
-        let result = nonblock::change(fd, call);
-        settings_changed(fd);
-        return result;
-    }
-    call()
+aliases! {
+    freopen64 = freopen(path: *const c_char, mode: *const c_char, stream: *mut FILE) -> *mut FILE;
+    fcntl64 = fcntl(fd: c_int, command: c_int, argument: c_ulong) -> c_int;
 }

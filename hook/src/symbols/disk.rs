@@ -1,47 +1,16 @@
 //! Opening and locking files, I/O at an offset, and the `splice` family.
 
 use super::aliases::check_fits;
-use crate::errno::{Errno, Result, check, check_int, return_int, return_size};
-use crate::os::{Buffer, BufferMut, Os, in_fiber_or};
+use crate::errno::{Errno, check, check_int, return_int, return_size};
+use crate::os::{BufferMut, Os, in_fiber_or};
 use crate::real;
+use crate::real_os::pool::on_pool;
 use crate::real_os::{disk, forget, splice};
 use crate::world::in_world_or;
 use core::ffi::{CStr, c_char, c_int, c_uint, c_void};
+use core::slice;
 use libc::{iovec, mode_t, off_t, size_t, ssize_t};
-use squall_fiber::Current;
-
-/// # Safety
-/// `path` is null or a C string.
-unsafe fn path<'a>(path: *const c_char) -> Result<&'a CStr> {
-    // SAFETY: by the contract.
-    if path.is_null() { Err(Errno(libc::EFAULT)) } else { Ok(unsafe { CStr::from_ptr(path) }) }
-}
-
-/// Variadic in C. The optional mode is passed in the same register as a fixed one.
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn open(name: *const c_char, flags: c_int, mode: mode_t) -> c_int {
-    in_fiber_or!(
-        // SAFETY: the caller passes a C string.
-        |current, os| unsafe { open_in_fiber(current, os, libc::AT_FDCWD, name, flags, mode) },
-        // SAFETY: the caller's own arguments.
-        || opened(unsafe { real::open(name, flags, mode) })
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn openat(
-    directory: c_int,
-    name: *const c_char,
-    flags: c_int,
-    mode: mode_t,
-) -> c_int {
-    in_fiber_or!(
-        // SAFETY: the caller passes a C string.
-        |current, os| unsafe { open_in_fiber(current, os, directory, name, flags, mode) },
-        // SAFETY: the caller's own arguments.
-        || opened(unsafe { real::openat(directory, name, flags, mode) })
-    )
-}
+use squall_fiber::{Current, Lane};
 
 /// # Safety
 /// `name` is null or a C string.
@@ -53,11 +22,11 @@ unsafe fn open_in_fiber(
     flags: c_int,
     mode: mode_t,
 ) -> c_int {
+    if name.is_null() {
+        return return_int(Err(Errno(libc::EFAULT)));
+    }
     // SAFETY: by the contract.
-    let name = match unsafe { path(name) } {
-        Ok(name) => name,
-        Err(errno) => return return_int(Err(errno)),
-    };
+    let name = unsafe { CStr::from_ptr(name) };
     return_int(match os.world() {
         None => disk::open(current, directory, name, flags, mode),
         Some(world) if directory == libc::AT_FDCWD || name.to_bytes().starts_with(b"/") => {
@@ -67,18 +36,157 @@ unsafe fn open_in_fiber(
     })
 }
 
-fn opened(fd: c_int) -> c_int {
+pub(super) fn opened(fd: c_int) -> c_int {
     if fd >= 0 {
         forget(fd);
     }
     fd
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn creat(name: *const c_char, mode: mode_t) -> c_int {
-    // SAFETY: the definition of `creat` in its manual page.
-    unsafe { open(name, libc::O_CREAT | libc::O_WRONLY | libc::O_TRUNC, mode) }
-}
+wrappers!(
+    /// Variadic in C. The optional mode is passed in the same register as a fixed one.
+    fn open(name: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+        in_fiber_or!(
+            |current, os| open_in_fiber(current, os, libc::AT_FDCWD, name, flags, mode),
+            || opened(real::open(name, flags, mode))
+        )
+    }
+
+    fn openat(directory: c_int, name: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+        in_fiber_or!(|current, os| open_in_fiber(current, os, directory, name, flags, mode), || {
+            opened(real::openat(directory, name, flags, mode))
+        })
+    }
+
+    fn creat(name: *const c_char, mode: mode_t) -> c_int {
+        open(name, libc::O_CREAT | libc::O_WRONLY | libc::O_TRUNC, mode)
+    }
+
+    fn pread(fd: c_int, buffer: *mut c_void, length: size_t, offset: off_t) -> ssize_t {
+        if !squall_fiber::in_fiber() {
+            return real::pread(fd, buffer, length, offset);
+        }
+        read_at(fd, &iovec { iov_base: buffer, iov_len: length }, 1, offset)
+    }
+
+    fn pwrite(fd: c_int, buffer: *const c_void, length: size_t, offset: off_t) -> ssize_t {
+        if !squall_fiber::in_fiber() {
+            return real::pwrite(fd, buffer, length, offset);
+        }
+        write_at(fd, &iovec { iov_base: buffer.cast_mut(), iov_len: length }, 1, offset)
+    }
+
+    fn preadv(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t) -> ssize_t {
+        if !are_vectors(vectors, count) {
+            return real::preadv(fd, vectors, count, offset);
+        }
+        read_at(fd, vectors, count, offset)
+    }
+
+    fn pwritev(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t) -> ssize_t {
+        if !are_vectors(vectors, count) {
+            return real::pwritev(fd, vectors, count, offset);
+        }
+        write_at(fd, vectors, count, offset)
+    }
+
+    /// A call with flags goes straight to the kernel: most flags are about not waiting.
+    fn preadv2(
+        fd: c_int,
+        vectors: *const iovec,
+        count: c_int,
+        offset: off_t,
+        flags: c_int,
+    ) -> ssize_t {
+        match (flags, offset) {
+            (0, disk::CURRENT_POSITION) => super::files::readv(fd, vectors, count),
+            (0, _) => preadv(fd, vectors, count, offset),
+            _ => in_world_or(
+                |current, world| return_size(Err(world.refuse(current, "preadv2 with flags"))),
+                || real::preadv2(fd, vectors, count, offset, flags),
+            ),
+        }
+    }
+
+    /// As `preadv2`, but RWF_SYNC and RWF_DSYNC use the blocking pool.
+    fn pwritev2(
+        fd: c_int,
+        vectors: *const iovec,
+        count: c_int,
+        offset: off_t,
+        flags: c_int,
+    ) -> ssize_t {
+        let call = || real::pwritev2(fd, vectors, count, offset, flags);
+        match (flags, offset) {
+            (0, disk::CURRENT_POSITION) => super::files::writev(fd, vectors, count),
+            (0, _) => pwritev(fd, vectors, count, offset),
+            _ if (flags & (libc::RWF_SYNC | libc::RWF_DSYNC)) == 0 => in_world_or(
+                |current, world| return_size(Err(world.refuse(current, "pwritev2 with flags"))),
+                call,
+            ),
+            _ => in_fiber_or!(
+                |current, os| match os.world() {
+                    Some(world) => return_size(Err(world.refuse(current, "pwritev2 with flags"))),
+                    None => return_size(on_pool(current, Lane::Disk, || check(call()))),
+                },
+                || call()
+            ),
+        }
+    }
+
+    fn splice(
+        input: c_int,
+        input_offset: *mut off_t,
+        output: c_int,
+        output_offset: *mut off_t,
+        length: size_t,
+        flags: c_uint,
+    ) -> ssize_t {
+        let call = |flags| real::splice(input, input_offset, output, output_offset, length, flags);
+        in_fiber_or!(
+            |current, os| return_size(match os.world() {
+                Some(world) => Err(world.refuse(current, "splice")),
+                None if length == 0 => check(call(flags)),
+                None => splice::transfer(current, Some(input), Some(output), flags, call),
+            }),
+            || call(flags)
+        )
+    }
+
+    fn tee(input: c_int, output: c_int, length: size_t, flags: c_uint) -> ssize_t {
+        let call = |flags| real::tee(input, output, length, flags);
+        in_fiber_or!(
+            |current, os| return_size(match os.world() {
+                Some(world) => Err(world.refuse(current, "tee")),
+                None if length == 0 => check(call(flags)),
+                None => splice::transfer(current, Some(input), Some(output), flags, call),
+            }),
+            || call(flags)
+        )
+    }
+
+    /// The `_FORTIFY_SOURCE` variant without a mode. Aborts if the flags need one, as glibc does.
+    fn __open_2(name: *const c_char, flags: c_int) -> c_int {
+        check_fits(usize::from(needs_mode(flags)), 0);
+        open(name, flags, 0)
+    }
+
+    fn __openat_2(directory: c_int, name: *const c_char, flags: c_int) -> c_int {
+        check_fits(usize::from(needs_mode(flags)), 0);
+        openat(directory, name, flags, 0)
+    }
+
+    fn __pread_chk(
+        fd: c_int,
+        buffer: *mut c_void,
+        length: size_t,
+        offset: off_t,
+        capacity: size_t,
+    ) -> ssize_t {
+        check_fits(length, capacity);
+        pread(fd, buffer, length, offset)
+    }
+);
 
 /// # Safety
 /// `vectors` points to `count` vectors.
@@ -86,12 +194,8 @@ unsafe fn read_at(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t)
     in_fiber_or!(
         |current, os| {
             // SAFETY: `BufferMut` has the layout of the caller's vectors, which are only read.
-            let buffers = unsafe {
-                core::slice::from_raw_parts_mut(
-                    vectors.cast_mut().cast::<BufferMut>(),
-                    count as usize,
-                )
-            };
+            let buffers: &mut [BufferMut] =
+                unsafe { slice::from_raw_parts_mut(vectors.cast_mut().cast(), count as usize) };
             return_size(match (os.world(), u64::try_from(offset)) {
                 (_, Err(_)) => Err(Errno::INVAL),
                 (Some(world), Ok(offset)) => world.read_at(current, fd, buffers, offset),
@@ -117,9 +221,7 @@ unsafe fn write_at(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t
                 (_, Err(_)) => Err(Errno::INVAL),
                 (Some(world), Ok(offset)) => {
                     // SAFETY: `Buffer` has the layout of the caller's vectors.
-                    let buffers = unsafe {
-                        core::slice::from_raw_parts(vectors.cast::<Buffer>(), count as usize)
-                    };
+                    let buffers = unsafe { slice::from_raw_parts(vectors.cast(), count as usize) };
                     world.write_at(current, fd, buffers, offset)
                 }
                 // SAFETY: as above.
@@ -138,127 +240,8 @@ fn are_vectors(vectors: *const iovec, count: c_int) -> bool {
     !vectors.is_null() && (1..=super::files::VECTORS_MAX).contains(&count)
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pread(
-    fd: c_int,
-    buffer: *mut c_void,
-    length: size_t,
-    offset: off_t,
-) -> ssize_t {
-    if !squall_fiber::in_fiber() {
-        // SAFETY: the caller's own arguments.
-        return unsafe { real::pread(fd, buffer, length, offset) };
-    }
-    // SAFETY: the caller passes a buffer of that length.
-    unsafe { read_at(fd, &iovec { iov_base: buffer, iov_len: length }, 1, offset) }
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pwrite(
-    fd: c_int,
-    buffer: *const c_void,
-    length: size_t,
-    offset: off_t,
-) -> ssize_t {
-    if !squall_fiber::in_fiber() {
-        // SAFETY: the caller's own arguments.
-        return unsafe { real::pwrite(fd, buffer, length, offset) };
-    }
-    // SAFETY: the caller passes a buffer of that length, which is only read.
-    unsafe { write_at(fd, &iovec { iov_base: buffer.cast_mut(), iov_len: length }, 1, offset) }
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn preadv(
-    fd: c_int,
-    vectors: *const iovec,
-    count: c_int,
-    offset: off_t,
-) -> ssize_t {
-    if !are_vectors(vectors, count) {
-        // SAFETY: the kernel validates the caller's arguments.
-        return unsafe { real::preadv(fd, vectors, count, offset) };
-    }
-    // SAFETY: the caller passes `count` vectors.
-    unsafe { read_at(fd, vectors, count, offset) }
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pwritev(
-    fd: c_int,
-    vectors: *const iovec,
-    count: c_int,
-    offset: off_t,
-) -> ssize_t {
-    if !are_vectors(vectors, count) {
-        // SAFETY: the kernel validates the caller's arguments.
-        return unsafe { real::pwritev(fd, vectors, count, offset) };
-    }
-    // SAFETY: the caller passes `count` vectors.
-    unsafe { write_at(fd, vectors, count, offset) }
-}
-
-/// A call with flags goes straight to the kernel: most flags are about not waiting.
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn preadv2(
-    fd: c_int,
-    vectors: *const iovec,
-    count: c_int,
-    offset: off_t,
-    flags: c_int,
-) -> ssize_t {
-    // SAFETY: the caller's own arguments.
-    unsafe {
-        match (flags, offset) {
-            (0, disk::CURRENT_POSITION) => super::files::readv(fd, vectors, count),
-            (0, _) => preadv(fd, vectors, count, offset),
-            _ => in_world_or(
-                |current, world| return_size(Err(world.refuse(current, "preadv2 with flags"))),
-                || real::preadv2(fd, vectors, count, offset, flags),
-            ),
-        }
-    }
-}
-
-/// As `preadv2`, but RWF_SYNC and RWF_DSYNC use the blocking pool.
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pwritev2(
-    fd: c_int,
-    vectors: *const iovec,
-    count: c_int,
-    offset: off_t,
-    flags: c_int,
-) -> ssize_t {
-    // SAFETY: the caller's own arguments.
-    let call = || unsafe { real::pwritev2(fd, vectors, count, offset, flags) };
-    // SAFETY: as above.
-    unsafe {
-        match (flags, offset) {
-            (0, disk::CURRENT_POSITION) => super::files::writev(fd, vectors, count),
-            (0, _) => pwritev(fd, vectors, count, offset),
-            _ if (flags & (libc::RWF_SYNC | libc::RWF_DSYNC)) == 0 => in_world_or(
-                |current, world| return_size(Err(world.refuse(current, "pwritev2 with flags"))),
-                call,
-            ),
-            _ => in_fiber_or!(
-                |current, os| match os.world() {
-                    Some(world) => return_size(Err(world.refuse(current, "pwritev2 with flags"))),
-                    None => return_size(crate::real_os::pool::on_pool(
-                        current,
-                        squall_fiber::Lane::Disk,
-                        vectors,
-                        |vectors| { check(real::pwritev2(fd, vectors, count, offset, flags)) }
-                    )),
-                },
-                || call()
-            ),
-        }
-    }
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn flock(fd: c_int, operation: c_int) -> c_int {
-    in_fiber_or!(
+fiber_hooks!(
+    fn flock(fd: c_int, operation: c_int) -> c_int {
         |current, os| {
             if let Some(world) = os.world() {
                 return return_int(world.lock_file(current, fd, operation).map(|()| 0));
@@ -270,15 +253,10 @@ pub(super) unsafe extern "C" fn flock(fd: c_int, operation: c_int) -> c_int {
             } else {
                 disk::lock(current, || attempt(operation | libc::LOCK_NB))
             })
-        },
-        // SAFETY: no memory is involved.
-        || unsafe { real::flock(fd, operation) }
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn lockf(fd: c_int, command: c_int, length: off_t) -> c_int {
-    in_fiber_or!(
+    fn lockf(fd: c_int, command: c_int, length: off_t) -> c_int {
         |current, os| {
             if let Some(world) = os.world() {
                 return return_int(Err(world.refuse(current, "lockf")));
@@ -290,56 +268,9 @@ pub(super) unsafe extern "C" fn lockf(fd: c_int, command: c_int, length: off_t) 
             } else {
                 attempt(command)
             })
-        },
-        // SAFETY: no memory is involved.
-        || unsafe { real::lockf(fd, command, length) }
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn splice(
-    input: c_int,
-    input_offset: *mut off_t,
-    output: c_int,
-    output_offset: *mut off_t,
-    length: size_t,
-    flags: c_uint,
-) -> ssize_t {
-    // SAFETY: the caller's own arguments.
-    let call =
-        |flags| unsafe { real::splice(input, input_offset, output, output_offset, length, flags) };
-    in_fiber_or!(
-        |current, os| return_size(match os.world() {
-            Some(world) => Err(world.refuse(current, "splice")),
-            None if length == 0 => check(call(flags)),
-            None => splice::transfer(current, Some(input), Some(output), flags, |flags| check(
-                call(flags)
-            )),
-        }),
-        || call(flags)
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn tee(
-    input: c_int,
-    output: c_int,
-    length: size_t,
-    flags: c_uint,
-) -> ssize_t {
-    // SAFETY: no memory is involved.
-    let call = |flags| unsafe { real::tee(input, output, length, flags) };
-    in_fiber_or!(
-        |current, os| return_size(match os.world() {
-            Some(world) => Err(world.refuse(current, "tee")),
-            None if length == 0 => check(call(flags)),
-            None => splice::transfer(current, Some(input), Some(output), flags, |flags| check(
-                call(flags)
-            )),
-        }),
-        || call(flags)
-    )
-}
+        }
+    }
+);
 
 /// The pipe's access mode decides the direction.
 #[unsafe(no_mangle)]
@@ -363,102 +294,35 @@ pub(super) unsafe extern "C" fn vmsplice(
                 libc::O_RDONLY => (Some(fd), None),
                 _ => (None, Some(fd)),
             };
-            return_size(splice::transfer(current, input, output, flags, |flags| check(call(flags))))
+            return_size(splice::transfer(current, input, output, flags, call))
         },
         || call(flags)
     )
 }
 
-/// On 64-bit Linux other names for the same functions.
-macro_rules! large_file_names {
-    ($($alias:ident = disk::$name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
-        $(
-            #[unsafe(no_mangle)]
-            pub(super) unsafe extern "C" fn $alias($($argument: $type),*) -> $result {
-                // SAFETY: another name of the same function, with the caller's own arguments.
-                unsafe { $name($($argument),*) }
-            }
-        )*
-    };
-}
-
-large_file_names! {
-    open64 = disk::open(name: *const c_char, flags: c_int, mode: mode_t) -> c_int;
-    __open = disk::open(name: *const c_char, flags: c_int, mode: mode_t) -> c_int;
-    __open64 = disk::open(name: *const c_char, flags: c_int, mode: mode_t) -> c_int;
-    openat64 = disk::openat(directory: c_int, name: *const c_char, flags: c_int, mode: mode_t) -> c_int;
-    creat64 = disk::creat(name: *const c_char, mode: mode_t) -> c_int;
-    pread64 = disk::pread(fd: c_int, buffer: *mut c_void, length: size_t, offset: off_t) -> ssize_t;
-    __pread64 = disk::pread(fd: c_int, buffer: *mut c_void, length: size_t, offset: off_t) -> ssize_t;
-    pwrite64 = disk::pwrite(fd: c_int, buffer: *const c_void, length: size_t, offset: off_t) -> ssize_t;
-    __pwrite64 = disk::pwrite(fd: c_int, buffer: *const c_void, length: size_t, offset: off_t) -> ssize_t;
-    preadv64 = disk::preadv(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t) -> ssize_t;
-    pwritev64 = disk::pwritev(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t) -> ssize_t;
-    preadv64v2 = disk::preadv2(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t, flags: c_int) -> ssize_t;
-    pwritev64v2 = disk::pwritev2(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t, flags: c_int) -> ssize_t;
-    lockf64 = disk::lockf(fd: c_int, command: c_int, length: off_t) -> c_int;
-}
-
-/// The `_FORTIFY_SOURCE` variant without a mode. Aborts if the flags need one, as glibc does.
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn __open_2(name: *const c_char, flags: c_int) -> c_int {
-    check_fits(usize::from(needs_mode(flags)), 0);
-    // SAFETY: the caller's own arguments.
-    unsafe { open(name, flags, 0) }
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn __open64_2(name: *const c_char, flags: c_int) -> c_int {
-    // SAFETY: the caller's own arguments.
-    unsafe { __open_2(name, flags) }
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn __openat_2(
-    directory: c_int,
-    name: *const c_char,
-    flags: c_int,
-) -> c_int {
-    check_fits(usize::from(needs_mode(flags)), 0);
-    // SAFETY: the caller's own arguments.
-    unsafe { openat(directory, name, flags, 0) }
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn __openat64_2(
-    directory: c_int,
-    name: *const c_char,
-    flags: c_int,
-) -> c_int {
-    // SAFETY: the caller's own arguments.
-    unsafe { __openat_2(directory, name, flags) }
+aliases! {
+    open64 = open(name: *const c_char, flags: c_int, mode: mode_t) -> c_int;
+    __open = open(name: *const c_char, flags: c_int, mode: mode_t) -> c_int;
+    __open64 = open(name: *const c_char, flags: c_int, mode: mode_t) -> c_int;
+    openat64 = openat(directory: c_int, name: *const c_char, flags: c_int, mode: mode_t) -> c_int;
+    creat64 = creat(name: *const c_char, mode: mode_t) -> c_int;
+    pread64 = pread(fd: c_int, buffer: *mut c_void, length: size_t, offset: off_t) -> ssize_t;
+    __pread64 = pread(fd: c_int, buffer: *mut c_void, length: size_t, offset: off_t) -> ssize_t;
+    pwrite64 = pwrite(fd: c_int, buffer: *const c_void, length: size_t, offset: off_t) -> ssize_t;
+    __pwrite64 = pwrite(fd: c_int, buffer: *const c_void, length: size_t, offset: off_t) -> ssize_t;
+    preadv64 = preadv(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t) -> ssize_t;
+    pwritev64 = pwritev(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t) -> ssize_t;
+    preadv64v2 = preadv2(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t,
+        flags: c_int) -> ssize_t;
+    pwritev64v2 = pwritev2(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t,
+        flags: c_int) -> ssize_t;
+    lockf64 = lockf(fd: c_int, command: c_int, length: off_t) -> c_int;
+    __open64_2 = __open_2(name: *const c_char, flags: c_int) -> c_int;
+    __openat64_2 = __openat_2(directory: c_int, name: *const c_char, flags: c_int) -> c_int;
+    __pread64_chk = __pread_chk(fd: c_int, buffer: *mut c_void, length: size_t, offset: off_t,
+        capacity: size_t) -> ssize_t;
 }
 
 fn needs_mode(flags: c_int) -> bool {
     (flags & libc::O_CREAT) != 0 || (flags & libc::O_TMPFILE) == libc::O_TMPFILE
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn __pread_chk(
-    fd: c_int,
-    buffer: *mut c_void,
-    length: size_t,
-    offset: off_t,
-    capacity: size_t,
-) -> ssize_t {
-    check_fits(length, capacity);
-    // SAFETY: the caller's own arguments.
-    unsafe { pread(fd, buffer, length, offset) }
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn __pread64_chk(
-    fd: c_int,
-    buffer: *mut c_void,
-    length: size_t,
-    offset: off_t,
-    capacity: size_t,
-) -> ssize_t {
-    // SAFETY: the caller's own arguments.
-    unsafe { __pread_chk(fd, buffer, length, offset, capacity) }
 }

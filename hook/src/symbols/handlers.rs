@@ -75,21 +75,21 @@ pub(super) unsafe extern "C" fn sigaction(
 }
 
 macro_rules! setters {
-    ($($name:ident = real::$real:ident(..) -> sighandler_t;)*) => {$(
+    ($($name:ident = real::$real:ident;)*) => {$(
         #[unsafe(no_mangle)]
-        pub(super) unsafe extern "C" fn $name(signal: c_int, handler: sighandler_t) -> sighandler_t {
+        pub(super) unsafe extern "C" fn $name(signal: c_int, new: sighandler_t) -> sighandler_t {
             // SAFETY: the caller's own arguments, or a handler that calls the caller's.
-            install(signal, handler, |handler| unsafe { real::$real(signal, handler) })
+            install(signal, new, |handler| unsafe { real::$real(signal, handler) })
         }
     )*};
 }
 
 setters! {
-    signal = real::signal(..) -> sighandler_t;
-    bsd_signal = real::signal(..) -> sighandler_t;
-    sysv_signal = real::sysv_signal(..) -> sighandler_t;
-    __sysv_signal = real::sysv_signal(..) -> sighandler_t;
-    sigset = real::sigset(..) -> sighandler_t;
+    signal = real::signal;
+    bsd_signal = real::signal;
+    sysv_signal = real::sysv_signal;
+    __sysv_signal = real::sysv_signal;
+    sigset = real::sigset;
 }
 
 #[unsafe(no_mangle)]

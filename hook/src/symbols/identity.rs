@@ -36,7 +36,7 @@ fn query_clock(current: Current<'_>, _: &str) -> crate::Result<()> {
 }
 
 macro_rules! on_carrier {
-    ($($name:ident = $module:ident::$prepare:ident($($argument:ident: $type:ty),*) -> c_int;)*) => {$(
+    ($($name:ident = $module:ident::$prepare:ident($($argument:ident: $type:ty),*);)*) => {$(
         #[unsafe(no_mangle)]
         pub(super) unsafe extern "C" fn $name(thread: pthread_t, $($argument: $type),*) -> c_int {
             // SAFETY: the caller's own arguments, for a live thread.
@@ -51,18 +51,18 @@ macro_rules! on_carrier {
 }
 
 on_carrier! {
-    pthread_getaffinity_np = self::query(bytes: usize, set: *mut cpu_set_t) -> c_int;
-    pthread_getschedparam = self::query(policy: *mut c_int, priority: *mut sched_param) -> c_int;
-    pthread_sigqueue = self::query(signal: c_int, value: libc::sigval) -> c_int;
-    pthread_getcpuclockid = self::query_clock(clock: *mut clockid_t) -> c_int;
-    pthread_setaffinity_np = per_thread::isolate(bytes: usize, set: *const cpu_set_t) -> c_int;
-    pthread_setschedparam = per_thread::isolate(policy: c_int, to: *const sched_param) -> c_int;
-    pthread_setschedprio = per_thread::isolate(priority: c_int) -> c_int;
+    pthread_getaffinity_np = self::query(bytes: usize, set: *mut cpu_set_t);
+    pthread_getschedparam = self::query(policy: *mut c_int, priority: *mut sched_param);
+    pthread_sigqueue = self::query(signal: c_int, value: libc::sigval);
+    pthread_getcpuclockid = self::query_clock(clock: *mut clockid_t);
+    pthread_setaffinity_np = per_thread::isolate(bytes: usize, set: *const cpu_set_t);
+    pthread_setschedparam = per_thread::isolate(policy: c_int, to: *const sched_param);
+    pthread_setschedprio = per_thread::isolate(priority: c_int);
 }
 
 /// Defines functions that are one system call in glibc too.
 macro_rules! system_calls {
-    ($($name:ident = libc::$number:ident($($argument:ident: $type:ty),*) -> c_int;)*) => {$(
+    ($($name:ident = libc::$number:ident($($argument:ident: $type:ty),*);)*) => {$(
         #[unsafe(no_mangle)]
         pub(super) unsafe extern "C" fn $name($($argument: $type),*) -> c_int {
             let given = [$($argument as c_long),*];
@@ -74,17 +74,18 @@ macro_rules! system_calls {
 }
 
 system_calls! {
-    unshare = libc::SYS_unshare(flags: c_int) -> c_int;
-    setns = libc::SYS_setns(fd: c_int, kind: c_int) -> c_int;
-    capset = libc::SYS_capset(header: *mut c_void, data: *const c_void) -> c_int;
-    prctl = libc::SYS_prctl(option: c_int, a: c_ulong, b: c_ulong, c: c_ulong, d: c_ulong) -> c_int;
-    personality = libc::SYS_personality(persona: c_ulong) -> c_int;
-    setfsuid = libc::SYS_setfsuid(user: c_uint) -> c_int;
-    setfsgid = libc::SYS_setfsgid(group: c_uint) -> c_int;
-    setpriority = libc::SYS_setpriority(which: c_uint, who: c_uint, priority: c_int) -> c_int;
-    sched_setaffinity = libc::SYS_sched_setaffinity(id: pid_t, bytes: usize, set: *const cpu_set_t) -> c_int;
-    sched_setparam = libc::SYS_sched_setparam(id: pid_t, to: *const sched_param) -> c_int;
-    sched_setscheduler = libc::SYS_sched_setscheduler(id: pid_t, policy: c_int, to: *const sched_param) -> c_int;
+    unshare = libc::SYS_unshare(flags: c_int);
+    setns = libc::SYS_setns(fd: c_int, kind: c_int);
+    capset = libc::SYS_capset(header: *mut c_void, data: *const c_void);
+    prctl = libc::SYS_prctl(option: c_int, a: c_ulong, b: c_ulong, c: c_ulong, d: c_ulong);
+    personality = libc::SYS_personality(persona: c_ulong);
+    setfsuid = libc::SYS_setfsuid(user: c_uint);
+    setfsgid = libc::SYS_setfsgid(group: c_uint);
+    setpriority = libc::SYS_setpriority(which: c_uint, who: c_uint, priority: c_int);
+    sched_setaffinity = libc::SYS_sched_setaffinity(id: pid_t, bytes: usize, set: *const cpu_set_t);
+    sched_setparam = libc::SYS_sched_setparam(id: pid_t, to: *const sched_param);
+    sched_setscheduler = libc::SYS_sched_setscheduler(id: pid_t, policy: c_int,
+        to: *const sched_param);
 }
 
 /// Makes any system call so that it changes no other fiber.
@@ -114,14 +115,23 @@ pub(super) unsafe fn system_call(
     }
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn nice(increment: c_int) -> c_int {
-    let isolate = |current: Current<'_>| per_thread::isolate(current, "nice");
-    let prepared: Result<(), Errno> =
-        with_current(|current| current.filter(|_| increment != 0).map_or(Ok(()), isolate));
-    // SAFETY: no memory is involved.
-    return_int(prepared.map(|()| unsafe { real::nice(increment) }))
-}
+wrappers!(
+    fn nice(increment: c_int) -> c_int {
+        let isolate = |current: Current<'_>| per_thread::isolate(current, "nice");
+        let prepared: Result<(), Errno> =
+            with_current(|current| current.filter(|_| increment != 0).map_or(Ok(()), isolate));
+        return_int(prepared.map(|()| real::nice(increment)))
+    }
+
+    /// The runtime owns a fiber's control block: glibc must not free it.
+    fn pthread_detach(thread: pthread_t) -> c_int {
+        if_own(thread, |_| 0, || real::pthread_detach(thread))
+    }
+
+    fn thrd_detach(thread: pthread_t) -> c_int {
+        super::pthread::to_c11(pthread_detach(thread))
+    }
+);
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn pthread_getattr_np(
@@ -152,26 +162,14 @@ pub(super) unsafe extern "C" fn pthread_getattr_np(
 /// The stack's end and size in a `pthread_attr_t` follow priority, policy, flags and guard size.
 const ATTRIBUTES_STACK_WORD: usize = 3;
 
-/// The runtime owns a fiber's control block: glibc must not free it.
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_detach(thread: pthread_t) -> c_int {
-    // SAFETY: the caller's own argument.
-    if_own(thread, |_| 0, || unsafe { real::pthread_detach(thread) })
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn thrd_detach(thread: pthread_t) -> c_int {
-    // SAFETY: the caller's own argument.
-    super::pthread::to_c11(unsafe { pthread_detach(thread) })
-}
-
 /// The kernel's limit, with the final NUL.
 const NAME_BYTES: usize = 16;
 
 squall_fiber::fiber_local! {
     static NAME: Cell<[u8; NAME_BYTES]> = {
         let fiber = squall_fiber::current();
-        Cell::new(truncated(fiber.as_ref().and_then(|fiber| fiber.name()).unwrap_or("fiber").as_bytes()))
+        let name = fiber.as_ref().and_then(|fiber| fiber.name()).unwrap_or("fiber");
+        Cell::new(truncated(name.as_bytes()))
     };
 }
 

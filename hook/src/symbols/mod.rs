@@ -4,6 +4,9 @@
 //! [`hooked`] lists them, and docs/hooked-calls.md describes each family. Calls inside libc (stdio,
 //! the resolver) and inline system calls pass no hook.
 
+#[macro_use]
+mod macros;
+
 mod aliases;
 mod descriptors;
 mod disk;
@@ -30,32 +33,37 @@ macro_rules! list {
 /// Lists the name and address of every hook.
 pub(crate) fn hooked() -> impl Iterator<Item = Symbol> {
     let list = list! {
-        aliases: __close __connect __dup2 __fcntl __nanosleep __poll __poll_chk __ppoll_chk __read __read_chk __recv_chk
-            __recvfrom_chk __sched_yield __select __send __sigsuspend __wait __waitpid __write;
-        descriptors: close close_range closefrom dup dup2 dup3 fclose fcntl fcntl64 freopen freopen64 ioctl pipe pipe2;
-        disk: __open __open64 __open64_2 __open_2 __openat64_2 __openat_2 __pread64 __pread64_chk __pread_chk __pwrite64
-            creat creat64 flock lockf lockf64 open open64 openat openat64 pread pread64 preadv preadv2 preadv64 preadv64v2
-            pwrite pwrite64 pwritev pwritev2 pwritev64 pwritev64v2 splice tee vmsplice;
+        aliases: __close __connect __dup2 __fcntl __nanosleep __poll __poll_chk __ppoll_chk __read
+            __read_chk __recv_chk __recvfrom_chk __sched_yield __select __send __sigsuspend __wait
+            __waitpid __write;
+        descriptors: close close_range closefrom dup dup2 dup3 fclose fcntl fcntl64 freopen
+            freopen64 ioctl pipe pipe2;
+        disk: __open __open64 __open64_2 __open_2 __openat64_2 __openat_2 __pread64 __pread64_chk
+            __pread_chk __pwrite64 creat creat64 flock lockf lockf64 open open64 openat openat64
+            pread pread64 preadv preadv2 preadv64 preadv64v2 pwrite pwrite64 pwritev pwritev2
+            pwritev64 pwritev64v2 splice tee vmsplice;
         files: fdatasync fsync poll ppoll read readv sendfile sendfile64 write writev;
         handlers: __sysv_signal bsd_signal sigaction sigaltstack signal sigset sysv_signal;
-        identity: capset nice personality prctl pthread_detach pthread_getaffinity_np pthread_getattr_np
-            pthread_getcpuclockid pthread_getname_np pthread_getschedparam pthread_setaffinity_np
-            pthread_setname_np pthread_setschedparam pthread_setschedprio pthread_sigqueue sched_setaffinity
-            sched_setparam sched_setscheduler setfsgid setfsuid setns setpriority thrd_detach unshare;
+        identity: capset nice personality prctl pthread_detach pthread_getaffinity_np
+            pthread_getattr_np pthread_getcpuclockid pthread_getname_np pthread_getschedparam
+            pthread_setaffinity_np pthread_setname_np pthread_setschedparam pthread_setschedprio
+            pthread_sigqueue sched_setaffinity sched_setparam sched_setscheduler setfsgid setfsuid
+            setns setpriority thrd_detach unshare;
         multiplex: epoll_pwait epoll_pwait2 epoll_wait pselect select;
-        sockets: accept accept4 connect getsockopt recv recvfrom recvmmsg recvmsg send sendmmsg sendmsg sendto setsockopt
-            shutdown socket socketpair;
-        pooled: copy_file_range fallocate fallocate64 gethostbyaddr gethostbyaddr_r gethostbyname gethostbyname2
-            gethostbyname2_r gethostbyname_r getnameinfo msgrcv msgsnd msync pclose popen
-            posix_fallocate posix_fallocate64 posix_spawn posix_spawnp semop semtimedop
-            sync sync_file_range syncfs system;
-        pthread: call_once cnd_broadcast cnd_signal cnd_timedwait cnd_wait mtx_lock mtx_timedlock mtx_unlock
-            pthread_barrier_wait pthread_clockjoin_np pthread_cond_broadcast pthread_cond_clockwait pthread_cond_signal
-            pthread_cond_timedwait pthread_cond_wait pthread_join pthread_mutex_clocklock pthread_mutex_lock
-            pthread_mutex_timedlock pthread_mutex_unlock pthread_once pthread_rwlock_clockrdlock
-            pthread_rwlock_clockwrlock pthread_rwlock_rdlock pthread_rwlock_timedrdlock pthread_rwlock_timedwrlock
-            pthread_rwlock_unlock pthread_rwlock_wrlock pthread_spin_lock pthread_timedjoin_np sem_clockwait sem_post
-            sem_timedwait sem_wait thrd_join thrd_sleep thrd_yield;
+        sockets: accept accept4 connect getsockopt recv recvfrom recvmmsg recvmsg send sendmmsg
+            sendmsg sendto setsockopt shutdown socket socketpair;
+        pooled: copy_file_range fallocate fallocate64 gethostbyaddr gethostbyaddr_r gethostbyname
+            gethostbyname2 gethostbyname2_r gethostbyname_r getnameinfo msgrcv msgsnd msync pclose
+            popen posix_fallocate posix_fallocate64 posix_spawn posix_spawnp semop semtimedop sync
+            sync_file_range syncfs system;
+        pthread: call_once cnd_broadcast cnd_signal cnd_timedwait cnd_wait mtx_lock mtx_timedlock
+            mtx_unlock pthread_barrier_wait pthread_clockjoin_np pthread_cond_broadcast
+            pthread_cond_clockwait pthread_cond_signal pthread_cond_timedwait pthread_cond_wait
+            pthread_join pthread_mutex_clocklock pthread_mutex_lock pthread_mutex_timedlock
+            pthread_mutex_unlock pthread_once pthread_rwlock_clockrdlock pthread_rwlock_clockwrlock
+            pthread_rwlock_rdlock pthread_rwlock_timedrdlock pthread_rwlock_timedwrlock
+            pthread_rwlock_unlock pthread_rwlock_wrlock pthread_spin_lock pthread_timedjoin_np
+            sem_clockwait sem_post sem_timedwait sem_wait thrd_join thrd_sleep thrd_yield;
         queues: mq_receive mq_send mq_timedreceive mq_timedsend;
         signals: sigsuspend sigtimedwait sigwait sigwaitinfo;
         threads: getaddrinfo syscall wait wait3 wait4 waitid waitpid;
@@ -86,23 +94,21 @@ mod tests {
                 let name = definition.split_once(" fn ")?.1.split('(').next()?;
                 (!name.starts_with('$')).then(|| name.to_owned())
             }));
-            // Those that a macro defines by three: `name name name (object: type)`.
-            names.extend(text.lines().filter_map(|line| line.trim().split_once(" (")).flat_map(
-                |(left, _)| {
-                    let words: Vec<&str> = left.split(' ').collect();
-                    let are_names = words
-                        .iter()
-                        .all(|word| word.chars().all(|c| c.is_ascii_lowercase() || c == '_'));
-                    let words = if words.len() == 3 && are_names { words } else { Vec::new() };
-                    words.into_iter().map(str::to_owned)
-                },
-            ));
-            // Those that a macro defines: `alias = module::name(...)`.
-            names.extend(text.lines().filter_map(|line| {
-                let (name, rest) = line.trim().split_once(" = ")?;
-                let is_alias = rest.ends_with(';') && rest.contains("::") && rest.contains(") -> ");
-                (is_alias && !name.starts_with('$')).then(|| name.to_owned())
-            }));
+            // An entry of a macro invocation starts with its names, indented by one level.
+            let mut in_macro = false;
+            for line in text.lines().filter(|line| !line.is_empty()) {
+                let Some(entry) = line.strip_prefix("    ") else {
+                    in_macro = line.ends_with("!(") || line.ends_with("! {");
+                    continue;
+                };
+                if in_macro
+                    && entry.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
+                    && !entry.starts_with("static ")
+                {
+                    let head = entry.trim_start_matches("fn ").split(['(', '=']).next().unwrap();
+                    names.extend(head.split_whitespace().map(str::to_owned));
+                }
+            }
         }
         names
     }

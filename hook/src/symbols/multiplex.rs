@@ -54,32 +54,26 @@ fn from_ms(timeout_ms: c_int) -> Option<Duration> {
     u64::try_from(timeout_ms).ok().map(Duration::from_millis)
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn epoll_wait(
-    epoll: c_int,
-    events: *mut epoll_event,
-    capacity: c_int,
-    timeout_ms: c_int,
-) -> c_int {
-    in_fiber_or!(
+fiber_hooks!(
+    fn epoll_wait(
+        epoll: c_int,
+        events: *mut epoll_event,
+        capacity: c_int,
+        timeout_ms: c_int,
+    ) -> c_int {
         // SAFETY: the caller passes space for `capacity` events.
         |current, os| unsafe {
             epoll_in_fiber(current, os, epoll, events, capacity, from_ms(timeout_ms), None)
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::epoll_wait(epoll, events, capacity, timeout_ms) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn epoll_pwait(
-    epoll: c_int,
-    events: *mut epoll_event,
-    capacity: c_int,
-    timeout_ms: c_int,
-    mask: *const sigset_t,
-) -> c_int {
-    in_fiber_or!(
+    fn epoll_pwait(
+        epoll: c_int,
+        events: *mut epoll_event,
+        capacity: c_int,
+        timeout_ms: c_int,
+        mask: *const sigset_t,
+    ) -> c_int {
         // SAFETY: the caller passes space for `capacity` events, and null or a mask.
         |current, os| unsafe {
             epoll_in_fiber(
@@ -91,11 +85,61 @@ pub(super) unsafe extern "C" fn epoll_pwait(
                 from_ms(timeout_ms),
                 Mask::new(mask),
             )
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::epoll_pwait(epoll, events, capacity, timeout_ms, mask) },
-    )
-}
+        }
+    }
+
+    fn select(
+        limit: c_int,
+        read: *mut fd_set,
+        write: *mut fd_set,
+        except: *mut fd_set,
+        timeout: *mut timeval,
+    ) -> c_int {
+        |current, os| {
+            // SAFETY: the caller passes null or a timeval.
+            let time = unsafe { timeout.as_mut() };
+            if time.as_ref().is_some_and(|time| time.tv_sec < 0 || time.tv_usec < 0) {
+                return return_int(Err(Errno::INVAL));
+            }
+            let wanted = time.as_ref().map(|time| {
+                Duration::from_secs(time.tv_sec as u64) + Duration::from_micros(time.tv_usec as u64)
+            });
+            let started = Instant::now();
+            // SAFETY: the caller passes such sets.
+            let ready =
+                unsafe { select_in_fiber(current, os, limit, [read, write, except], wanted, None) };
+            if let (Some(time), Some(wanted)) = (time, wanted) {
+                // Linux stores the remaining time.
+                let left = wanted.saturating_sub(started.elapsed());
+                time.tv_sec = left.as_secs() as libc::time_t;
+                time.tv_usec = left.subsec_micros().into();
+            }
+            ready
+        }
+    }
+
+    fn pselect(
+        limit: c_int,
+        read: *mut fd_set,
+        write: *mut fd_set,
+        except: *mut fd_set,
+        timeout: *const timespec,
+        mask: *const sigset_t,
+    ) -> c_int {
+        |current, os| {
+            // SAFETY: the caller passes null or a timespec.
+            let wanted = match unsafe { time::timeout(timeout) } {
+                Ok(wanted) => wanted,
+                Err(errno) => return return_int(Err(errno)),
+            };
+            // SAFETY: the caller passes such sets, and null or a mask.
+            unsafe {
+                let mask = Mask::new(mask);
+                select_in_fiber(current, os, limit, [read, write, except], wanted, mask)
+            }
+        }
+    }
+);
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn epoll_pwait2(
@@ -215,66 +259,4 @@ unsafe fn select_in_fiber(
         }
     }
     return_int(Ok(ready))
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn select(
-    limit: c_int,
-    read: *mut fd_set,
-    write: *mut fd_set,
-    except: *mut fd_set,
-    timeout: *mut timeval,
-) -> c_int {
-    in_fiber_or!(
-        |current, os| {
-            // SAFETY: the caller passes null or a timeval.
-            let time = unsafe { timeout.as_mut() };
-            if time.as_ref().is_some_and(|time| time.tv_sec < 0 || time.tv_usec < 0) {
-                return return_int(Err(Errno::INVAL));
-            }
-            let wanted = time.as_ref().map(|time| {
-                Duration::from_secs(time.tv_sec as u64) + Duration::from_micros(time.tv_usec as u64)
-            });
-            let started = Instant::now();
-            // SAFETY: the caller passes such sets.
-            let ready =
-                unsafe { select_in_fiber(current, os, limit, [read, write, except], wanted, None) };
-            if let (Some(time), Some(wanted)) = (time, wanted) {
-                // Linux stores the remaining time.
-                let left = wanted.saturating_sub(started.elapsed());
-                time.tv_sec = left.as_secs() as libc::time_t;
-                time.tv_usec = left.subsec_micros().into();
-            }
-            ready
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::select(limit, read, write, except, timeout) },
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pselect(
-    limit: c_int,
-    read: *mut fd_set,
-    write: *mut fd_set,
-    except: *mut fd_set,
-    timeout: *const timespec,
-    mask: *const sigset_t,
-) -> c_int {
-    in_fiber_or!(
-        |current, os| {
-            // SAFETY: the caller passes null or a timespec.
-            let wanted = match unsafe { time::timeout(timeout) } {
-                Ok(wanted) => wanted,
-                Err(errno) => return return_int(Err(errno)),
-            };
-            // SAFETY: the caller passes such sets, and null or a mask.
-            unsafe {
-                let mask = Mask::new(mask);
-                select_in_fiber(current, os, limit, [read, write, except], wanted, mask)
-            }
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::pselect(limit, read, write, except, timeout, mask) },
-    )
 }

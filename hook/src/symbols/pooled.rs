@@ -1,164 +1,121 @@
 //! Calls that have no readiness event and work on any thread. They run on the blocking pool.
 
-use crate::errno::{Result, check, check_int, return_int, return_size};
-use crate::os::in_fiber_or;
+use crate::errno::{Errno, Result, check, check_int, return_int, return_size};
 use crate::real;
-use crate::real_os::pool::on_pool;
+use crate::real_os::pool::{offload, on_pool};
 use crate::real_os::wait::refuse_if_interrupted;
 use core::ffi::{c_char, c_int, c_long, c_uint, c_void};
 use libc::{FILE, hostent, off_t, pid_t, size_t, sockaddr, socklen_t, ssize_t, timespec};
-use squall_fiber::{Current, Lane, run_blocking};
+use squall_fiber::{Current, Lane};
 
-/// Defines functions that fail with -1 and errno.
+/// Defines hooks that run on a lane of the pool. `$check` converts libc's return value to a
+/// `Result`, and `$convert` converts it back.
 macro_rules! pooled {
-    ($($name:ident = Lane::$lane:ident($($argument:ident: $type:ty),*) -> $result:ty, $check:ident, $outcome:ident;)*) => {
-        $(
-            #[unsafe(no_mangle)]
-            pub(super) unsafe extern "C" fn $name($($argument: $type),*) -> $result {
-                in_fiber_or!(
-                    |current, os| {
-                        if let Some(world) = os.world() {
-                            return $outcome(Err(world.refuse(current, stringify!($name))));
-                        }
-                        // SAFETY: the caller's own arguments, valid while it waits.
-                        $outcome(unsafe {
-                            on_pool(current, Lane::$lane, ($($argument,)*), |($($argument,)*)| $check(real::$name($($argument),*)))
-                        })
-                    },
-                    // SAFETY: the caller's own arguments.
-                    || unsafe { real::$name($($argument),*) }
-                )
-            }
-        )*
-    };
+    (($check:expr, $convert:expr) $(
+        $name:ident = Lane::$lane:ident($($argument:ident: $type:ty),*) -> $result:ty;
+    )*) => {$(fiber_hooks!(
+        fn $name($($argument: $type),*) -> $result {
+            |current, os| $convert(match os.world() {
+                Some(world) => Err(world.refuse(current, stringify!($name))),
+                // SAFETY: the caller's own arguments, valid while it waits.
+                None => unsafe {
+                    on_pool(current, Lane::$lane, || $check(real::$name($($argument),*)))
+                },
+            })
+        }
+    );)*};
+}
+
+fn return_error_number(result: Result<c_int>) -> c_int {
+    result.unwrap_or_else(|errno| errno.0)
 }
 
 pooled! {
-    copy_file_range = Lane::Disk(input: c_int, input_offset: *mut off_t, output: c_int, output_offset: *mut off_t, length: size_t, flags: c_uint) -> ssize_t, check, return_size;
-    syncfs = Lane::Disk(fd: c_int) -> c_int, check_int, return_int;
-    sync_file_range = Lane::Disk(fd: c_int, offset: off_t, length: off_t, flags: c_uint) -> c_int, check_int, return_int;
-    fallocate = Lane::Disk(fd: c_int, mode: c_int, offset: off_t, length: off_t) -> c_int, check_int, return_int;
-    msync = Lane::Disk(address: *mut c_void, length: size_t, flags: c_int) -> c_int, check_int, return_int;
-    msgsnd = Lane::Other(queue: c_int, message: *const c_void, size: size_t, flags: c_int) -> c_int, check_int, return_int;
-    msgrcv = Lane::Other(queue: c_int, message: *mut c_void, size: size_t, kind: c_long, flags: c_int) -> ssize_t, check, return_size;
-    semop = Lane::Other(set: c_int, operations: *mut c_void, count: size_t) -> c_int, check_int, return_int;
-    semtimedop = Lane::Other(set: c_int, operations: *mut c_void, count: size_t, timeout: *const timespec) -> c_int, check_int, return_int;
-    system = Lane::Other(command: *const c_char) -> c_int, check_int, return_int;
+    (check, return_size)
+    copy_file_range = Lane::Disk(input: c_int, input_offset: *mut off_t, output: c_int,
+        output_offset: *mut off_t, length: size_t, flags: c_uint) -> ssize_t;
+    msgrcv = Lane::Other(queue: c_int, message: *mut c_void, size: size_t, kind: c_long,
+        flags: c_int) -> ssize_t;
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn fallocate64(
-    fd: c_int,
-    mode: c_int,
-    offset: off_t,
-    length: off_t,
-) -> c_int {
-    // SAFETY: on 64-bit Linux the same function.
-    unsafe { fallocate(fd, mode, offset, length) }
+pooled! {
+    (check_int, return_int)
+    syncfs = Lane::Disk(fd: c_int) -> c_int;
+    sync_file_range = Lane::Disk(fd: c_int, offset: off_t, length: off_t, flags: c_uint) -> c_int;
+    fallocate = Lane::Disk(fd: c_int, mode: c_int, offset: off_t, length: off_t) -> c_int;
+    msync = Lane::Disk(address: *mut c_void, length: size_t, flags: c_int) -> c_int;
+    msgsnd = Lane::Other(queue: c_int, message: *const c_void, size: size_t, flags: c_int) -> c_int;
+    semop = Lane::Other(set: c_int, operations: *mut c_void, count: size_t) -> c_int;
+    semtimedop = Lane::Other(set: c_int, operations: *mut c_void, count: size_t,
+        timeout: *const timespec) -> c_int;
+    system = Lane::Other(command: *const c_char) -> c_int;
 }
 
-/// Defines functions that return an error number.
-macro_rules! pooled_with_number {
-    ($($name:ident = Lane::$lane:ident($($argument:ident: $type:ty),*) -> c_int;)*) => {
-        $(
-            #[unsafe(no_mangle)]
-            #[allow(clippy::too_many_arguments, reason = "libc's own signatures")]
-            pub(super) unsafe extern "C" fn $name($($argument: $type),*) -> c_int {
-                in_fiber_or!(
-                    |current, os| {
-                        if let Some(world) = os.world() {
-                            return world.refuse(current, stringify!($name)).0;
-                        }
-                        // SAFETY: the caller's own arguments, valid while it waits.
-                        let outcome = unsafe {
-                            on_pool(current, Lane::$lane, ($($argument,)*), |($($argument,)*)| Ok(real::$name($($argument),*)))
-                        };
-                        outcome.unwrap_or_else(|errno| errno.0)
-                    },
-                    // SAFETY: the caller's own arguments.
-                    || unsafe { real::$name($($argument),*) }
-                )
-            }
-        )*
-    };
-}
-
-pooled_with_number! {
+pooled! {
+    (Ok, return_error_number)
     posix_fallocate = Lane::Disk(fd: c_int, offset: off_t, length: off_t) -> c_int;
-    posix_spawn = Lane::Spawn(pid: *mut pid_t, path: *const c_char, actions: *const c_void, attributes: *const c_void, arguments: *const *mut c_char, environment: *const *mut c_char) -> c_int;
-    posix_spawnp = Lane::Spawn(pid: *mut pid_t, file: *const c_char, actions: *const c_void, attributes: *const c_void, arguments: *const *mut c_char, environment: *const *mut c_char) -> c_int;
+    posix_spawn = Lane::Spawn(pid: *mut pid_t, path: *const c_char, actions: *const c_void,
+        attributes: *const c_void, arguments: *const *mut c_char,
+        environment: *const *mut c_char) -> c_int;
+    posix_spawnp = Lane::Spawn(pid: *mut pid_t, file: *const c_char, actions: *const c_void,
+        attributes: *const c_void, arguments: *const *mut c_char,
+        environment: *const *mut c_char) -> c_int;
+    gethostbyname_r = Lane::Names(name: *const c_char, host: *mut hostent, buffer: *mut c_char,
+        length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
+    gethostbyname2_r = Lane::Names(name: *const c_char, family: c_int, host: *mut hostent,
+        buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
+    gethostbyaddr_r = Lane::Names(address: *const c_void, address_length: socklen_t, family: c_int,
+        host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent,
+        error: *mut c_int) -> c_int;
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn posix_fallocate64(
-    fd: c_int,
-    offset: off_t,
-    length: off_t,
-) -> c_int {
-    // SAFETY: on 64-bit Linux the same function.
-    unsafe { posix_fallocate(fd, offset, length) }
-}
-
-/// Moves the caller's pointers to the thread that makes the call for it.
-struct AssertSend<T>(T);
-
-// SAFETY: the caller waits, with its pointers valid, until the call is over.
-unsafe impl<T> Send for AssertSend<T> {}
-
-impl<T> AssertSend<T> {
-    /// By a method, so that a closure captures the whole and not the pointers inside.
-    fn get(self) -> T {
-        self.0
-    }
-}
-
-/// Ignores interrupts, because it cannot return an error.
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn sync() {
-    in_fiber_or!(
+fiber_hooks!(
+    /// Ignores interrupts, because it cannot return an error.
+    fn sync() {
         // SAFETY: no arguments.
-        |_, _| Lane::Disk.run(|| unsafe { real::sync() }),
-        // SAFETY: as above.
-        || unsafe { real::sync() }
-    );
-}
+        |_, _| Lane::Disk.run(|| unsafe { real::sync() })
+    }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn getnameinfo(
-    address: *const sockaddr,
-    length: socklen_t,
-    host: *mut c_char,
-    host_length: socklen_t,
-    service: *mut c_char,
-    service_length: socklen_t,
-    flags: c_int,
-) -> c_int {
-    // SAFETY: the caller's own arguments, valid while it waits.
-    let call = |address, host, service| unsafe {
-        real::getnameinfo(address, length, host, host_length, service, service_length, flags)
-    };
-    in_fiber_or!(
+    fn getnameinfo(
+        address: *const sockaddr,
+        length: socklen_t,
+        host: *mut c_char,
+        host_len: socklen_t,
+        service: *mut c_char,
+        service_len: socklen_t,
+        flags: c_int,
+    ) -> c_int {
         |current, os| {
             if let Some(world) = os.world() {
-                real::set_errno(world.refuse(current, "getnameinfo").0);
-                return libc::EAI_SYSTEM;
+                return system_error(world.refuse(current, "getnameinfo"));
             }
             if let Err(errno) = refuse_if_interrupted(current) {
-                real::set_errno(errno.0);
-                return libc::EAI_SYSTEM;
+                return system_error(errno);
             }
-            let arguments = AssertSend((address, host, service));
-            let (outcome, errno) = Lane::Names.run(move || {
-                let (address, host, service) = arguments.get();
-                (call(address, host, service), real::errno())
-            });
-            if outcome == libc::EAI_SYSTEM {
-                real::set_errno(errno);
+            // SAFETY: the caller's own arguments, valid while it waits.
+            unsafe {
+                resolve(|| {
+                    real::getnameinfo(address, length, host, host_len, service, service_len, flags)
+                })
             }
-            outcome
-        },
-        || call(address, host, service)
-    )
+        }
+    }
+);
+
+/// Reports `errno` as `getaddrinfo` and `getnameinfo` do.
+pub(super) fn system_error(errno: Errno) -> c_int {
+    real::set_errno(errno.0);
+    libc::EAI_SYSTEM
+}
+
+/// Runs `getaddrinfo` or `getnameinfo` on the pool, and copies errno back if the call sets it.
+///
+/// # Safety
+/// As for [`offload`].
+pub(super) unsafe fn resolve(call: impl FnOnce() -> c_int) -> c_int {
+    // SAFETY: by the contract.
+    let (code, errno) = unsafe { offload(Lane::Names, || (call(), Errno::last())) };
+    if code == libc::EAI_SYSTEM { system_error(errno) } else { code }
 }
 
 unsafe extern "C" {
@@ -182,20 +139,16 @@ unsafe fn look_up(current: Current<'_>, call: impl Fn() -> *mut hostent) -> *mut
         unsafe { *host_error() = TRY_AGAIN };
         return core::ptr::null_mut();
     }
-    let call = AssertSend(&call);
-    let (host, error) = Lane::Names.run(move || {
-        let host = (call.get())();
-        // SAFETY: this thread's `h_errno`.
-        (AssertSend(host), unsafe { *host_error() })
-    });
+    // SAFETY: by the contract. The pool thread reads its own `h_errno`.
+    let (host, error) = unsafe { offload(Lane::Names, || (call(), *host_error())) };
     // SAFETY: the caller's `h_errno`.
     unsafe { *host_error() = error };
-    host.get()
+    host
 }
 
 /// Defines the lookups that return static memory.
 macro_rules! lookups {
-    ($($name:ident = pooled::lookup($($argument:ident: $type:ty),*) -> *mut hostent;)*) => {
+    ($($name:ident($($argument:ident: $type:ty),*) -> *mut hostent;)*) => {
         $(
             #[unsafe(no_mangle)]
             pub(super) unsafe extern "C" fn $name($($argument: $type),*) -> *mut hostent {
@@ -213,32 +166,21 @@ macro_rules! lookups {
 }
 
 lookups! {
-    gethostbyname = pooled::lookup(name: *const c_char) -> *mut hostent;
-    gethostbyname2 = pooled::lookup(name: *const c_char, family: c_int) -> *mut hostent;
-    gethostbyaddr = pooled::lookup(address: *const c_void, length: socklen_t, family: c_int) -> *mut hostent;
-}
-
-pooled_with_number! {
-    gethostbyname_r = Lane::Names(name: *const c_char, host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
-    gethostbyname2_r = Lane::Names(name: *const c_char, family: c_int, host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
-    gethostbyaddr_r = Lane::Names(address: *const c_void, address_length: socklen_t, family: c_int, host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
+    gethostbyname(name: *const c_char) -> *mut hostent;
+    gethostbyname2(name: *const c_char, family: c_int) -> *mut hostent;
+    gethostbyaddr(address: *const c_void, length: socklen_t, family: c_int) -> *mut hostent;
 }
 
 /// Uses the pool, because it waits until the shell has started.
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn popen(command: *const c_char, mode: *const c_char) -> *mut FILE {
     // SAFETY: the caller's own arguments, valid while it waits.
-    let call = |command, mode| unsafe { real::popen(command, mode) };
+    let call = || unsafe { real::popen(command, mode) };
     if !squall_fiber::in_fiber() {
-        return call(command, mode);
+        return call();
     }
-    let arguments = AssertSend((command, mode));
-    let (stream, errno) = Lane::Spawn.run(move || {
-        let (command, mode) = arguments.get();
-        let stream = call(command, mode);
-        (AssertSend(stream), real::errno())
-    });
-    let stream = stream.get();
+    // SAFETY: any thread may open the stream.
+    let (stream, errno) = unsafe { offload(Lane::Spawn, || (call(), real::errno())) };
     if stream.is_null() {
         real::set_errno(errno);
     }
@@ -250,11 +192,15 @@ pub(super) unsafe extern "C" fn popen(command: *const c_char, mode: *const c_cha
 pub(super) unsafe extern "C" fn pclose(stream: *mut FILE) -> c_int {
     super::descriptors::forget_stream(stream);
     // SAFETY: the caller's own argument.
-    let call = |stream| check_int(unsafe { real::pclose(stream) });
+    let call = || check_int(unsafe { real::pclose(stream) });
     if !squall_fiber::in_fiber() {
-        return return_int(call(stream));
+        return return_int(call());
     }
-    let stream = AssertSend(stream);
-    let outcome: Result<c_int> = run_blocking(move || call(stream.get()));
-    return_int(outcome)
+    // SAFETY: any thread may close the stream.
+    return_int(unsafe { offload(Lane::Other, call) })
+}
+
+aliases! {
+    fallocate64 = fallocate(fd: c_int, mode: c_int, offset: off_t, length: off_t) -> c_int;
+    posix_fallocate64 = posix_fallocate(fd: c_int, offset: off_t, length: off_t) -> c_int;
 }

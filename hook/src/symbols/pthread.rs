@@ -6,11 +6,13 @@ use crate::errno::return_int;
 use crate::os::in_fiber_or;
 use crate::pthread_sync::{self, AbsTimeout, LockMode, Next};
 use crate::real;
+use crate::real_os::pool::offload;
 use core::ffi::{c_int, c_void};
 use libc::{
     clockid_t, pthread_barrier_t, pthread_cond_t, pthread_mutex_t, pthread_once_t,
     pthread_rwlock_t, pthread_spinlock_t, pthread_t, sem_t, timespec,
 };
+use squall_fiber::Lane;
 
 /// The clock of functions that have no clock argument.
 const REALTIME: clockid_t = libc::CLOCK_REALTIME;
@@ -22,209 +24,241 @@ fn knows_clock(clock: clockid_t) -> bool {
 /// Defines the three variants of a wait: plain, timed, and timed on a given clock.
 macro_rules! waits {
     ($(
-        $plain:ident $timed:ident $clocked:ident ($object:ident: $type:ty) = |$current:ident, $limit:ident| $wait:expr;
-    )*) => {
-        $(
-            #[unsafe(no_mangle)]
-            pub(super) unsafe extern "C" fn $plain($object: *mut $type) -> c_int {
-                in_fiber_or!(
-                    |$current, _| {
-                        let $limit = AbsTimeout::NONE;
-                        pthread_sync::spend_budget($current);
-                        // SAFETY: the caller's own arguments.
-                        unsafe { $wait }
-                    },
-                    // SAFETY: as above.
-                    || unsafe { real::$plain($object) }
-                )
+        $plain:ident $timed:ident $clocked:ident
+        ($object:ident: $type:ty) = |$current:ident, $limit:ident| $wait:expr;
+    )*) => {$(fiber_hooks!(
+        fn $plain($object: *mut $type) -> c_int {
+            // SAFETY: the caller's own arguments.
+            |$current, _| unsafe {
+                let $limit = AbsTimeout::NONE;
+                pthread_sync::spend_budget($current);
+                $wait
             }
+        }
 
-            #[unsafe(no_mangle)]
-            pub(super) unsafe extern "C" fn $timed($object: *mut $type, time: *const timespec) -> c_int {
-                in_fiber_or!(
-                    |$current, _| {
-                        // SAFETY: the caller passes a timespec.
-                        let $limit = unsafe { AbsTimeout::at(REALTIME, time) };
-                        pthread_sync::spend_budget($current);
-                        // SAFETY: the caller's own arguments.
-                        unsafe { $wait }
-                    },
-                    // SAFETY: as above.
-                    || unsafe { real::$timed($object, time) }
-                )
+        fn $timed($object: *mut $type, time: *const timespec) -> c_int {
+            // SAFETY: the caller's own arguments.
+            |$current, _| unsafe {
+                let $limit = AbsTimeout::at(REALTIME, time);
+                pthread_sync::spend_budget($current);
+                $wait
             }
+        }
 
-            #[unsafe(no_mangle)]
-            pub(super) unsafe extern "C" fn $clocked(
-                $object: *mut $type,
-                clock: clockid_t,
-                time: *const timespec,
-            ) -> c_int {
-                in_fiber_or!(
-                    |$current, _| {
-                        if !knows_clock(clock) {
-                            // SAFETY: the caller's own arguments, which glibc rejects.
-                            return unsafe { real::$clocked($object, clock, time) };
-                        }
-                        // SAFETY: the caller passes a timespec.
-                        let $limit = unsafe { AbsTimeout::at(clock, time) };
-                        pthread_sync::spend_budget($current);
-                        // SAFETY: the caller's own arguments.
-                        unsafe { $wait }
-                    },
-                    // SAFETY: as above.
-                    || unsafe { real::$clocked($object, clock, time) }
-                )
+        fn $clocked($object: *mut $type, clock: clockid_t, time: *const timespec) -> c_int {
+            // SAFETY: the caller's own arguments.
+            |$current, _| unsafe {
+                if !knows_clock(clock) {
+                    // glibc rejects the call.
+                    return real::$clocked($object, clock, time);
+                }
+                let $limit = AbsTimeout::at(clock, time);
+                pthread_sync::spend_budget($current);
+                $wait
             }
-        )*
-    };
+        }
+    );)*};
 }
 
 waits! {
-    pthread_mutex_lock pthread_mutex_timedlock pthread_mutex_clocklock (mutex: pthread_mutex_t)
-        = |current, limit| pthread_sync::mutex_lock(current, mutex, limit);
-    pthread_rwlock_rdlock pthread_rwlock_timedrdlock pthread_rwlock_clockrdlock (rwlock: pthread_rwlock_t)
-        = |current, limit| pthread_sync::rwlock_lock(current, rwlock, LockMode::Read, limit);
-    pthread_rwlock_wrlock pthread_rwlock_timedwrlock pthread_rwlock_clockwrlock (rwlock: pthread_rwlock_t)
-        = |current, limit| pthread_sync::rwlock_lock(current, rwlock, LockMode::Write, limit);
-    sem_wait sem_timedwait sem_clockwait (semaphore: sem_t)
-        = |current, limit| return_int(pthread_sync::semaphore_wait(current, semaphore, limit));
+    pthread_mutex_lock pthread_mutex_timedlock pthread_mutex_clocklock
+        (mutex: pthread_mutex_t) = |current, limit|
+            pthread_sync::mutex_lock(current, mutex, limit);
+    pthread_rwlock_rdlock pthread_rwlock_timedrdlock pthread_rwlock_clockrdlock
+        (rwlock: pthread_rwlock_t) = |current, limit|
+            pthread_sync::rwlock_lock(current, rwlock, LockMode::Read, limit);
+    pthread_rwlock_wrlock pthread_rwlock_timedwrlock pthread_rwlock_clockwrlock
+        (rwlock: pthread_rwlock_t) = |current, limit|
+            pthread_sync::rwlock_lock(current, rwlock, LockMode::Write, limit);
+    sem_wait sem_timedwait sem_clockwait
+        (semaphore: sem_t) = |current, limit|
+            return_int(pthread_sync::semaphore_wait(current, semaphore, limit));
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_mutex_unlock(mutex: *mut pthread_mutex_t) -> c_int {
-    // SAFETY: the caller's own arguments.
-    unsafe { pthread_sync::mutex_unlock(mutex) }
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_rwlock_unlock(rwlock: *mut pthread_rwlock_t) -> c_int {
-    // SAFETY: the caller's own arguments.
-    let result = unsafe { real::pthread_rwlock_unlock(rwlock) };
-    pthread_sync::released(rwlock as usize, Next::OneOrReaders);
-    result
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn sem_post(semaphore: *mut sem_t) -> c_int {
-    // SAFETY: the caller's own arguments.
-    let result = unsafe { real::sem_post(semaphore) };
-    pthread_sync::released(semaphore as usize, Next::One);
-    result
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_spin_lock(lock: *mut pthread_spinlock_t) -> c_int {
-    in_fiber_or!(
-        // SAFETY: the caller's own arguments.
-        |current, _| unsafe { pthread_sync::spin_lock(current, lock) },
-        // SAFETY: as above.
-        || unsafe { real::pthread_spin_lock(lock) }
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_cond_wait(
-    condition: *mut pthread_cond_t,
-    mutex: *mut pthread_mutex_t,
-) -> c_int {
-    in_fiber_or!(
-        // SAFETY: the caller's own arguments.
-        |current, _| unsafe {
-            pthread_sync::condition_wait(current, condition, mutex, AbsTimeout::NONE)
-        },
-        // SAFETY: as above.
-        || unsafe {
-            if pthread_sync::fibers_wait()
-                && let Some(result) =
-                    pthread_sync::condition_wait_in_thread(condition, mutex, AbsTimeout::NONE)
-            {
-                return result;
-            }
-            real::pthread_cond_wait(condition, mutex)
-        }
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_cond_timedwait(
-    condition: *mut pthread_cond_t,
-    mutex: *mut pthread_mutex_t,
-    time: *const timespec,
-) -> c_int {
-    // SAFETY: the caller passes a condition variable and a timespec.
-    let limit = || unsafe { AbsTimeout::at(pthread_sync::clock_of(condition), time) };
-    in_fiber_or!(
-        // SAFETY: the caller's own arguments.
-        |current, _| unsafe { pthread_sync::condition_wait(current, condition, mutex, limit()) },
-        // SAFETY: as above.
-        || unsafe {
-            if pthread_sync::fibers_wait()
-                && let Some(result) =
-                    pthread_sync::condition_wait_in_thread(condition, mutex, limit())
-            {
-                return result;
-            }
-            real::pthread_cond_timedwait(condition, mutex, time)
-        }
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_cond_clockwait(
-    condition: *mut pthread_cond_t,
-    mutex: *mut pthread_mutex_t,
-    clock: clockid_t,
-    time: *const timespec,
-) -> c_int {
-    if !knows_clock(clock) {
-        // SAFETY: the caller's own arguments, which glibc rejects.
-        return unsafe { real::pthread_cond_clockwait(condition, mutex, clock, time) };
+wrappers!(
+    fn pthread_mutex_unlock(mutex: *mut pthread_mutex_t) -> c_int {
+        pthread_sync::mutex_unlock(mutex)
     }
-    // SAFETY: the caller passes a timespec.
-    let limit = || unsafe { AbsTimeout::at(clock, time) };
-    in_fiber_or!(
-        // SAFETY: the caller's own arguments.
-        |current, _| unsafe { pthread_sync::condition_wait(current, condition, mutex, limit()) },
-        // SAFETY: as above.
-        || unsafe {
-            if pthread_sync::fibers_wait()
-                && let Some(result) =
-                    pthread_sync::condition_wait_in_thread(condition, mutex, limit())
-            {
-                return result;
-            }
-            real::pthread_cond_clockwait(condition, mutex, clock, time)
-        }
-    )
-}
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_cond_signal(condition: *mut pthread_cond_t) -> c_int {
-    if pthread_sync::signal(condition, 1) == 1 {
-        return 0;
+    fn pthread_rwlock_unlock(rwlock: *mut pthread_rwlock_t) -> c_int {
+        let result = real::pthread_rwlock_unlock(rwlock);
+        pthread_sync::released(rwlock as usize, Next::OneOrReaders);
+        result
     }
-    // SAFETY: the caller's own arguments.
-    unsafe { real::pthread_cond_signal(condition) }
-}
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_cond_broadcast(condition: *mut pthread_cond_t) -> c_int {
-    pthread_sync::signal(condition, usize::MAX);
-    // SAFETY: the caller's own arguments.
-    unsafe { real::pthread_cond_broadcast(condition) }
-}
+    fn sem_post(semaphore: *mut sem_t) -> c_int {
+        let result = real::sem_post(semaphore);
+        pthread_sync::released(semaphore as usize, Next::One);
+        result
+    }
 
-/// On the blocking pool, which grows until the barrier opens.
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_barrier_wait(barrier: *mut pthread_barrier_t) -> c_int {
-    in_fiber_or!(
+    fn pthread_cond_wait(condition: *mut pthread_cond_t, mutex: *mut pthread_mutex_t) -> c_int {
+        let in_glibc = move || real::pthread_cond_wait(condition, mutex);
+        cond_wait(condition, mutex, || AbsTimeout::NONE, in_glibc)
+    }
+
+    fn pthread_cond_timedwait(
+        condition: *mut pthread_cond_t,
+        mutex: *mut pthread_mutex_t,
+        time: *const timespec,
+    ) -> c_int {
+        let limit = move || AbsTimeout::at(pthread_sync::clock_of(condition), time);
+        let in_glibc = move || real::pthread_cond_timedwait(condition, mutex, time);
+        cond_wait(condition, mutex, limit, in_glibc)
+    }
+
+    fn pthread_cond_clockwait(
+        condition: *mut pthread_cond_t,
+        mutex: *mut pthread_mutex_t,
+        clock: clockid_t,
+        time: *const timespec,
+    ) -> c_int {
+        let in_glibc = move || real::pthread_cond_clockwait(condition, mutex, clock, time);
+        if !knows_clock(clock) {
+            return in_glibc();
+        }
+        cond_wait(condition, mutex, move || AbsTimeout::at(clock, time), in_glibc)
+    }
+
+    fn pthread_cond_signal(condition: *mut pthread_cond_t) -> c_int {
+        if pthread_sync::signal(condition, 1) == 1 {
+            return 0;
+        }
+        real::pthread_cond_signal(condition)
+    }
+
+    fn pthread_cond_broadcast(condition: *mut pthread_cond_t) -> c_int {
+        pthread_sync::signal(condition, usize::MAX);
+        real::pthread_cond_broadcast(condition)
+    }
+
+    /// glibc's C11 types are the pthread types, but its C11 functions bypass the pthread hooks.
+    fn mtx_lock(mutex: *mut pthread_mutex_t) -> c_int {
+        to_c11(pthread_mutex_lock(mutex))
+    }
+
+    fn mtx_timedlock(mutex: *mut pthread_mutex_t, time: *const timespec) -> c_int {
+        to_c11(pthread_mutex_timedlock(mutex, time))
+    }
+
+    fn mtx_unlock(mutex: *mut pthread_mutex_t) -> c_int {
+        to_c11(pthread_mutex_unlock(mutex))
+    }
+
+    fn cnd_wait(condition: *mut pthread_cond_t, mutex: *mut pthread_mutex_t) -> c_int {
+        to_c11(pthread_cond_wait(condition, mutex))
+    }
+
+    fn cnd_timedwait(
+        condition: *mut pthread_cond_t,
+        mutex: *mut pthread_mutex_t,
+        time: *const timespec,
+    ) -> c_int {
+        to_c11(pthread_cond_timedwait(condition, mutex, time))
+    }
+
+    fn cnd_signal(condition: *mut pthread_cond_t) -> c_int {
+        to_c11(pthread_cond_signal(condition))
+    }
+
+    fn cnd_broadcast(condition: *mut pthread_cond_t) -> c_int {
+        to_c11(pthread_cond_broadcast(condition))
+    }
+
+    fn thrd_sleep(request: *const timespec, remaining: *mut timespec) -> c_int {
+        match time::clock_nanosleep(REALTIME, 0, request, remaining) {
+            0 => 0,
+            libc::EINTR => -1,
+            _ => -2,
+        }
+    }
+
+    fn thrd_yield() {
+        time::sched_yield();
+    }
+);
+
+fiber_hooks!(
+    fn pthread_spin_lock(lock: *mut pthread_spinlock_t) -> c_int {
+        // SAFETY: the caller's own arguments.
+        |current, _| unsafe { pthread_sync::spin_lock(current, lock) }
+    }
+
+    /// On the blocking pool, which grows until the barrier opens.
+    fn pthread_barrier_wait(barrier: *mut pthread_barrier_t) -> c_int {
         // SAFETY: the barrier stays valid while the caller waits, and any thread may wait at it.
+        |_, _| unsafe { offload(Lane::Other, || real::pthread_barrier_wait(barrier)) }
+    }
+
+    /// glibc must not see a fiber join itself: version 2.43 takes the fiber for ended and frees it.
+    fn pthread_join(thread: pthread_t, value: *mut *mut c_void) -> c_int {
+        // SAFETY: the caller's own arguments, valid while it waits.
         |_, _| unsafe {
-            pthread_sync::on_pool(barrier, |barrier| real::pthread_barrier_wait(barrier))
-        },
+            if is_caller(thread) {
+                return libc::EDEADLK;
+            }
+            // Save a pool thread if the target has already ended.
+            match real::pthread_tryjoin_np(thread, value) {
+                libc::EBUSY => offload(Lane::Other, || real::pthread_join(thread, value)),
+                result => result,
+            }
+        }
+    }
+
+    fn pthread_timedjoin_np(
+        thread: pthread_t,
+        value: *mut *mut c_void,
+        time: *const timespec,
+    ) -> c_int {
+        // SAFETY: the caller's own arguments, valid while it waits.
+        |_, _| unsafe {
+            if is_caller(thread) {
+                return libc::EDEADLK;
+            }
+            offload(Lane::Other, || real::pthread_timedjoin_np(thread, value, time))
+        }
+    }
+
+    fn pthread_clockjoin_np(
+        thread: pthread_t,
+        value: *mut *mut c_void,
+        clock: clockid_t,
+        time: *const timespec,
+    ) -> c_int {
+        // SAFETY: the caller's own arguments, valid while it waits.
+        |_, _| unsafe {
+            if is_caller(thread) {
+                return libc::EDEADLK;
+            }
+            offload(Lane::Other, || real::pthread_clockjoin_np(thread, value, clock, time))
+        }
+    }
+);
+
+/// Waits as a fiber, as a thread in the fibers' queue, or else with `in_glibc`.
+///
+/// # Safety
+/// As for `pthread_cond_wait`.
+#[inline(always)]
+unsafe fn cond_wait(
+    condition: *mut pthread_cond_t,
+    mutex: *mut pthread_mutex_t,
+    limit: impl Fn() -> AbsTimeout + Copy,
+    in_glibc: impl FnOnce() -> c_int,
+) -> c_int {
+    in_fiber_or!(
+        // SAFETY: by the contract.
+        |current, _| unsafe { pthread_sync::condition_wait(current, condition, mutex, limit()) },
         // SAFETY: as above.
-        || unsafe { real::pthread_barrier_wait(barrier) }
+        || unsafe {
+            if pthread_sync::fibers_wait()
+                && let Some(result) =
+                    pthread_sync::condition_wait_in_thread(condition, mutex, limit())
+            {
+                return result;
+            }
+            in_glibc()
+        }
     )
 }
 
@@ -238,71 +272,6 @@ pub(super) unsafe extern "C-unwind" fn pthread_once(
         |current, _| unsafe { pthread_sync::once(current, control, initialise) },
         // SAFETY: as above.
         || unsafe { real::pthread_once(control, initialise) }
-    )
-}
-
-/// glibc must not see a fiber join itself: version 2.43 takes the fiber for ended and frees it.
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_join(thread: pthread_t, value: *mut *mut c_void) -> c_int {
-    in_fiber_or!(
-        // SAFETY: the caller's own arguments, valid while it waits.
-        |_, _| unsafe {
-            if is_caller(thread) {
-                return libc::EDEADLK;
-            }
-            // Save a pool thread if the target has already ended.
-            match real::pthread_tryjoin_np(thread, value) {
-                libc::EBUSY => pthread_sync::on_pool((thread, value), |(thread, value)| {
-                    real::pthread_join(thread, value)
-                }),
-                result => result,
-            }
-        },
-        // SAFETY: as above.
-        || unsafe { real::pthread_join(thread, value) }
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_timedjoin_np(
-    thread: pthread_t,
-    value: *mut *mut c_void,
-    time: *const timespec,
-) -> c_int {
-    in_fiber_or!(
-        // SAFETY: the caller's own arguments, valid while it waits.
-        |_, _| unsafe {
-            if is_caller(thread) {
-                return libc::EDEADLK;
-            }
-            pthread_sync::on_pool((thread, value, time), |(thread, value, time)| {
-                real::pthread_timedjoin_np(thread, value, time)
-            })
-        },
-        // SAFETY: as above.
-        || unsafe { real::pthread_timedjoin_np(thread, value, time) }
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn pthread_clockjoin_np(
-    thread: pthread_t,
-    value: *mut *mut c_void,
-    clock: clockid_t,
-    time: *const timespec,
-) -> c_int {
-    in_fiber_or!(
-        // SAFETY: the caller's own arguments, valid while it waits.
-        |_, _| unsafe {
-            if is_caller(thread) {
-                return libc::EDEADLK;
-            }
-            pthread_sync::on_pool((thread, value, clock, time), |(thread, value, clock, time)| {
-                real::pthread_clockjoin_np(thread, value, clock, time)
-            })
-        },
-        // SAFETY: as above.
-        || unsafe { real::pthread_clockjoin_np(thread, value, clock, time) }
     )
 }
 
@@ -321,78 +290,6 @@ pub(super) fn to_c11(error: c_int) -> c_int {
         libc::ETIMEDOUT => THRD_TIMEDOUT,
         _ => THRD_ERROR,
     }
-}
-
-/// glibc's C11 types are the pthread types, but its C11 functions bypass the pthread hooks.
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn mtx_lock(mutex: *mut pthread_mutex_t) -> c_int {
-    // SAFETY: the caller's own arguments.
-    to_c11(unsafe { pthread_mutex_lock(mutex) })
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn mtx_timedlock(
-    mutex: *mut pthread_mutex_t,
-    time: *const timespec,
-) -> c_int {
-    // SAFETY: the caller's own arguments.
-    to_c11(unsafe { pthread_mutex_timedlock(mutex, time) })
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn mtx_unlock(mutex: *mut pthread_mutex_t) -> c_int {
-    // SAFETY: the caller's own arguments.
-    to_c11(unsafe { pthread_mutex_unlock(mutex) })
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn cnd_wait(
-    condition: *mut pthread_cond_t,
-    mutex: *mut pthread_mutex_t,
-) -> c_int {
-    // SAFETY: the caller's own arguments.
-    to_c11(unsafe { pthread_cond_wait(condition, mutex) })
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn cnd_timedwait(
-    condition: *mut pthread_cond_t,
-    mutex: *mut pthread_mutex_t,
-    time: *const timespec,
-) -> c_int {
-    // SAFETY: the caller's own arguments.
-    to_c11(unsafe { pthread_cond_timedwait(condition, mutex, time) })
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn cnd_signal(condition: *mut pthread_cond_t) -> c_int {
-    // SAFETY: the caller's own arguments.
-    to_c11(unsafe { pthread_cond_signal(condition) })
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn cnd_broadcast(condition: *mut pthread_cond_t) -> c_int {
-    // SAFETY: the caller's own arguments.
-    to_c11(unsafe { pthread_cond_broadcast(condition) })
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn thrd_sleep(
-    request: *const timespec,
-    remaining: *mut timespec,
-) -> c_int {
-    // SAFETY: the caller's own arguments.
-    match unsafe { time::clock_nanosleep(REALTIME, 0, request, remaining) } {
-        0 => 0,
-        libc::EINTR => -1,
-        _ => -2,
-    }
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn thrd_yield() {
-    // SAFETY: no arguments.
-    unsafe { time::sched_yield() };
 }
 
 #[unsafe(no_mangle)]

@@ -4,12 +4,12 @@ use super::time;
 use crate::errno::{Errno, Result, return_int, return_size};
 use crate::futex::deadline_on;
 use crate::kernel;
-use crate::os::in_fiber_or;
 use crate::real;
+use crate::real_os::wait::wait_for_edge;
 use core::ffi::{c_char, c_int, c_long, c_uint};
 use core::ptr::null;
 use libc::{mqd_t, size_t, ssize_t, timespec};
-use squall_fiber::{Current, Wake};
+use squall_fiber::Current;
 use squall_iomanager::descriptor::{Direction, slot};
 
 /// Retries `attempt` with a deadline in the past. The kernel then returns `ETIMEDOUT` if the call
@@ -44,25 +44,18 @@ unsafe fn transfer(
             Err(Errno::TIMEDOUT) => {}
             result => return result,
         }
-        match slot.wait(direction, seen_edges, deadline) {
-            Ok(Wake::Ready) if slot.generation() == generation => {}
-            Ok(Wake::Cancelled) => return Err(Errno::CANCELED),
-            Ok(Wake::TimedOut | Wake::Expired) => return Err(Errno::TIMEDOUT),
-            Ok(Wake::Ready | Wake::Closed) => return Err(Errno::BADF),
-            Err(error) => return Err(Errno(error.raw_os_error().unwrap_or(libc::EIO))),
-        }
+        wait_for_edge(slot, direction, seen_edges, generation, deadline, Errno::TIMEDOUT)?;
     }
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn mq_timedreceive(
-    queue: mqd_t,
-    message: *mut c_char,
-    size: size_t,
-    priority: *mut c_uint,
-    time: *const timespec,
-) -> ssize_t {
-    in_fiber_or!(
+fiber_hooks!(
+    fn mq_timedreceive(
+        queue: mqd_t,
+        message: *mut c_char,
+        size: size_t,
+        priority: *mut c_uint,
+        time: *const timespec,
+    ) -> ssize_t {
         |current, os| {
             let (at, priority) = (message as c_long, priority as c_long);
             // SAFETY: the caller's own arguments, with another time.
@@ -72,36 +65,16 @@ pub(super) unsafe extern "C" fn mq_timedreceive(
             };
             // SAFETY: the caller passes null or a timespec.
             return_size(unsafe { transfer(current, os, queue, Direction::Read, time, attempt) })
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::mq_timedreceive(queue, message, size, priority, time) },
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn mq_receive(
-    queue: mqd_t,
-    message: *mut c_char,
-    size: size_t,
-    priority: *mut c_uint,
-) -> ssize_t {
-    if !squall_fiber::in_fiber() {
-        // SAFETY: the caller's own arguments.
-        return unsafe { real::mq_receive(queue, message, size, priority) };
+        }
     }
-    // SAFETY: the caller's own arguments, without a timeout.
-    unsafe { mq_timedreceive(queue, message, size, priority, null()) }
-}
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn mq_timedsend(
-    queue: mqd_t,
-    message: *const c_char,
-    size: size_t,
-    priority: c_uint,
-    time: *const timespec,
-) -> c_int {
-    in_fiber_or!(
+    fn mq_timedsend(
+        queue: mqd_t,
+        message: *const c_char,
+        size: size_t,
+        priority: c_uint,
+        time: *const timespec,
+    ) -> c_int {
         |current, os| {
             let at = message as c_long;
             // SAFETY: the caller's own arguments, with another time.
@@ -114,23 +87,27 @@ pub(super) unsafe extern "C" fn mq_timedsend(
             return_int(
                 unsafe { transfer(current, os, queue, Direction::Write, time, attempt) }.map(|_| 0),
             )
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::mq_timedsend(queue, message, size, priority, time) },
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn mq_send(
-    queue: mqd_t,
-    message: *const c_char,
-    size: size_t,
-    priority: c_uint,
-) -> c_int {
-    if !squall_fiber::in_fiber() {
-        // SAFETY: the caller's own arguments.
-        return unsafe { real::mq_send(queue, message, size, priority) };
+        }
     }
-    // SAFETY: the caller's own arguments, without a timeout.
-    unsafe { mq_timedsend(queue, message, size, priority, null()) }
-}
+);
+
+wrappers!(
+    fn mq_receive(
+        queue: mqd_t,
+        message: *mut c_char,
+        size: size_t,
+        priority: *mut c_uint,
+    ) -> ssize_t {
+        if !squall_fiber::in_fiber() {
+            return real::mq_receive(queue, message, size, priority);
+        }
+        mq_timedreceive(queue, message, size, priority, null())
+    }
+
+    fn mq_send(queue: mqd_t, message: *const c_char, size: size_t, priority: c_uint) -> c_int {
+        if !squall_fiber::in_fiber() {
+            return real::mq_send(queue, message, size, priority);
+        }
+        mq_timedsend(queue, message, size, priority, null())
+    }
+);

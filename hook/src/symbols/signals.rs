@@ -2,8 +2,6 @@
 
 use super::time;
 use crate::errno::{Errno, return_int};
-use crate::os::in_fiber_or;
-use crate::real;
 use crate::real_os::sigmask::{self, Mask};
 use core::ffi::c_int;
 use core::mem::MaybeUninit;
@@ -34,9 +32,8 @@ unsafe fn take(
     Ok(signal as c_int)
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn sigwait(set: *const sigset_t, signal: *mut c_int) -> c_int {
-    in_fiber_or!(
+fiber_hooks!(
+    fn sigwait(set: *const sigset_t, signal: *mut c_int) -> c_int {
         // SAFETY: the caller passes a set and space for the signal.
         |current, os| match unsafe { take(current, os, set, core::ptr::null_mut(), None) } {
             Ok(taken) => {
@@ -45,43 +42,25 @@ pub(super) unsafe extern "C" fn sigwait(set: *const sigset_t, signal: *mut c_int
                 0
             }
             Err(errno) => errno.0,
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::sigwait(set, signal) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn sigwaitinfo(set: *const sigset_t, info: *mut siginfo_t) -> c_int {
-    in_fiber_or!(
+    fn sigwaitinfo(set: *const sigset_t, info: *mut siginfo_t) -> c_int {
         // SAFETY: the caller's pointers are null or valid.
-        |current, os| return_int(unsafe { take(current, os, set, info, None) }),
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::sigwaitinfo(set, info) },
-    )
-}
+        |current, os| return_int(unsafe { take(current, os, set, info, None) })
+    }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn sigtimedwait(
-    set: *const sigset_t,
-    info: *mut siginfo_t,
-    timeout: *const timespec,
-) -> c_int {
-    in_fiber_or!(
+    fn sigtimedwait(set: *const sigset_t, info: *mut siginfo_t, timeout: *const timespec) -> c_int {
         // SAFETY: the caller's pointers are null or valid.
-        |current, os| return_int(unsafe {
-            time::timeout(timeout).and_then(|timeout| take(current, os, set, info, timeout))
-        }),
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::sigtimedwait(set, info, timeout) },
-    )
-}
+        |current, os| unsafe {
+            let timeout = time::timeout(timeout);
+            return_int(timeout.and_then(|timeout| take(current, os, set, info, timeout)))
+        }
+    }
 
-/// Waits until a handler has run for a signal that `mask` unblocks. `pause` is not hooked: it
-/// unblocks nothing, so any thread may run the handler.
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn sigsuspend(mask: *const sigset_t) -> c_int {
-    in_fiber_or!(
+    /// Waits until a handler has run for a signal that `mask` unblocks. `pause` is not hooked: it
+    /// unblocks nothing, so any thread may run the handler.
+    fn sigsuspend(mask: *const sigset_t) -> c_int {
         |current, os| {
             if let Some(world) = os.world() {
                 return return_int(Err(world.refuse(current, "sigsuspend")));
@@ -91,8 +70,6 @@ pub(super) unsafe extern "C" fn sigsuspend(mask: *const sigset_t) -> c_int {
                 Some(mask) => sigmask::poll(current, &mut [], None, mask).map(|_| 0),
                 None => Err(Errno(libc::EFAULT)),
             })
-        },
-        // SAFETY: the caller's own argument.
-        || unsafe { real::sigsuspend(mask) },
-    )
-}
+        }
+    }
+);

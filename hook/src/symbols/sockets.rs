@@ -2,7 +2,7 @@
 
 use super::time;
 use crate::errno::{Errno, return_int, return_size};
-use crate::os::{AddressMut, Buffer, BufferMut, hot_hook, in_fiber_or};
+use crate::os::{AddressMut, Buffer, BufferMut, in_fiber_or};
 use crate::real;
 use crate::real_os::accept::accept_in_thread;
 use crate::real_os::kind::{self, distrust_short_counts};
@@ -24,20 +24,35 @@ unsafe fn address_bytes<'a>(address: *const sockaddr, length: socklen_t) -> Opti
         .then(|| unsafe { core::slice::from_raw_parts(address.cast(), length as usize) })
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn socket(domain: c_int, kind: c_int, protocol: c_int) -> c_int {
-    in_world_or(
-        |current, world| return_int(world.socket(current, domain, kind, protocol)),
-        || {
-            // SAFETY: no memory is involved.
-            let fd = unsafe { real::socket(domain, kind, protocol) };
-            if fd >= 0 {
-                forget(fd);
-            }
-            fd
-        },
-    )
-}
+wrappers!(
+    fn socket(domain: c_int, kind: c_int, protocol: c_int) -> c_int {
+        in_world_or(
+            |current, world| return_int(world.socket(current, domain, kind, protocol)),
+            || super::disk::opened(real::socket(domain, kind, protocol)),
+        )
+    }
+
+    fn accept(fd: c_int, address: *mut sockaddr, length: *mut socklen_t) -> c_int {
+        accept4(fd, address, length, 0)
+    }
+
+    fn shutdown(fd: c_int, how: c_int) -> c_int {
+        in_world_or(
+            |current, world| return_int(world.shutdown(current, fd, how).map(|()| 0)),
+            || {
+                let result = real::shutdown(fd, how);
+                if result == 0 {
+                    if how != libc::SHUT_WR {
+                        kind::reading_ended(fd);
+                    }
+                    // A shutdown may cause no event: a Unix socket with a full buffer stays unwritable.
+                    squall_iomanager::descriptor::nudge(fd);
+                }
+                result
+            },
+        )
+    }
+);
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn socketpair(
@@ -67,32 +82,47 @@ pub(super) unsafe extern "C" fn socketpair(
     )
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn connect(
-    fd: c_int,
-    address: *const sockaddr,
-    length: socklen_t,
-) -> c_int {
-    in_fiber_or!(
+fiber_hooks!(
+    fn connect(fd: c_int, address: *const sockaddr, length: socklen_t) -> c_int {
         // SAFETY: the caller passes an address of that length.
         |current, os| match unsafe { address_bytes(address, length) } {
             Some(address) => return_int(os.connect(current, fd, address).map(|()| 0)),
             None => return_int(Err(Errno(libc::EFAULT))),
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::connect(fd, address, length) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn accept(
-    fd: c_int,
-    address: *mut sockaddr,
-    length: *mut socklen_t,
-) -> c_int {
-    // SAFETY: accept is accept4 without flags.
-    unsafe { accept4(fd, address, length, 0) }
-}
+    fn recvfrom(
+        fd: c_int,
+        buffer: *mut c_void,
+        length: size_t,
+        flags: c_int,
+        address: *mut sockaddr,
+        address_length: *mut socklen_t,
+    ) -> ssize_t {
+        |current, os| {
+            // SAFETY: the caller passes a buffer of that length.
+            let buffer = unsafe { BufferMut::new(buffer, length) };
+            let from = AddressMut { address, length: address_length };
+            return_size(os.receive(current, fd, buffer, flags, Some(from)))
+        }
+    }
+
+    fn sendto(
+        fd: c_int,
+        buffer: *const c_void,
+        length: size_t,
+        flags: c_int,
+        address: *const sockaddr,
+        address_length: socklen_t,
+    ) -> ssize_t {
+        |current, os| {
+            // SAFETY: the caller passes a buffer and an address of those lengths.
+            let (buffer, to) =
+                unsafe { (Buffer::new(buffer, length), address_bytes(address, address_length)) };
+            return_size(os.send(current, fd, buffer, flags, to))
+        }
+    }
+);
 
 #[unsafe(no_mangle)]
 pub(super) unsafe extern "C" fn accept4(
@@ -107,40 +137,23 @@ pub(super) unsafe extern "C" fn accept4(
     ))
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn recv(
-    fd: c_int,
-    buffer: *mut c_void,
-    length: size_t,
-    flags: c_int,
-) -> ssize_t {
-    hot_hook!(recv(fd: c_int, buffer: *mut c_void, length: size_t, flags: c_int) -> ssize_t, |current, os| {
-        // SAFETY: the caller passes a buffer of that length.
-        let buffer = unsafe { BufferMut::new(buffer, length) };
-        return_size(os.receive(current, fd, buffer, flags, None))
-    })
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn recvfrom(
-    fd: c_int,
-    buffer: *mut c_void,
-    length: size_t,
-    flags: c_int,
-    address: *mut sockaddr,
-    address_length: *mut socklen_t,
-) -> ssize_t {
-    in_fiber_or!(
+hot_hooks!(
+    fn recv(fd: c_int, buffer: *mut c_void, length: size_t, flags: c_int) -> ssize_t {
         |current, os| {
             // SAFETY: the caller passes a buffer of that length.
             let buffer = unsafe { BufferMut::new(buffer, length) };
-            let from = AddressMut { address, length: address_length };
-            return_size(os.receive(current, fd, buffer, flags, Some(from)))
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::recvfrom(fd, buffer, length, flags, address, address_length) },
-    )
-}
+            return_size(os.receive(current, fd, buffer, flags, None))
+        }
+    }
+
+    fn send(fd: c_int, buffer: *const c_void, length: size_t, flags: c_int) -> ssize_t {
+        |current, os| {
+            // SAFETY: the caller passes a buffer of that length.
+            let buffer = unsafe { Buffer::new(buffer, length) };
+            return_size(os.send(current, fd, buffer, flags, None))
+        }
+    }
+);
 
 /// Calls `note` on each descriptor that a message carries.
 ///
@@ -188,41 +201,6 @@ pub(super) unsafe extern "C" fn recvmsg(fd: c_int, message: *mut msghdr, flags: 
 fn descriptor_received(fd: c_int) {
     forget(fd);
     note_shared(fd);
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn send(
-    fd: c_int,
-    buffer: *const c_void,
-    length: size_t,
-    flags: c_int,
-) -> ssize_t {
-    hot_hook!(send(fd: c_int, buffer: *const c_void, length: size_t, flags: c_int) -> ssize_t, |current, os| {
-        // SAFETY: the caller passes a buffer of that length.
-        let buffer = unsafe { Buffer::new(buffer, length) };
-        return_size(os.send(current, fd, buffer, flags, None))
-    })
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn sendto(
-    fd: c_int,
-    buffer: *const c_void,
-    length: size_t,
-    flags: c_int,
-    address: *const sockaddr,
-    address_length: socklen_t,
-) -> ssize_t {
-    in_fiber_or!(
-        |current, os| {
-            // SAFETY: the caller passes a buffer and an address of those lengths.
-            let (buffer, to) =
-                unsafe { (Buffer::new(buffer, length), address_bytes(address, address_length)) };
-            return_size(os.send(current, fd, buffer, flags, to))
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::sendto(fd, buffer, length, flags, address, address_length) },
-    )
 }
 
 #[unsafe(no_mangle)]
@@ -327,25 +305,6 @@ pub(super) unsafe extern "C" fn sendmmsg(
         },
         // SAFETY: the caller's own arguments.
         || unsafe { real::sendmmsg(fd, messages, count, flags) },
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn shutdown(fd: c_int, how: c_int) -> c_int {
-    in_world_or(
-        |current, world| return_int(world.shutdown(current, fd, how).map(|()| 0)),
-        || {
-            // SAFETY: no memory is involved.
-            let result = unsafe { real::shutdown(fd, how) };
-            if result == 0 {
-                if how != libc::SHUT_WR {
-                    kind::reading_ended(fd);
-                }
-                // A shutdown may cause no event: a Unix socket with a full buffer stays unwritable.
-                squall_iomanager::descriptor::nudge(fd);
-            }
-            result
-        },
     )
 }
 

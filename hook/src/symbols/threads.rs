@@ -1,5 +1,6 @@
 //! Calls that wait without a descriptor: futexes, child processes and name resolution.
 
+use super::pooled::{resolve, system_error};
 use crate::errno::{check_int, return_int, return_long};
 use crate::os::{BufferMut, in_fiber_or};
 use crate::real_os::child;
@@ -8,7 +9,7 @@ use crate::world::{World, in_world_or};
 use crate::{futex, real};
 use core::ffi::{CStr, c_char, c_int, c_long, c_void};
 use libc::{addrinfo, id_t, idtype_t, pid_t, rusage, siginfo_t};
-use squall_fiber::{Current, Lane};
+use squall_fiber::Current;
 use std::ffi::CString;
 
 /// Variadic in C. The arguments are passed in the same registers as fixed ones.
@@ -75,31 +76,16 @@ unsafe fn syscall_in_world(
     }
 }
 
-/// Moves the caller's raw pointers to the thread that makes the call for it.
-struct AssertSend<T>(T);
-
-// SAFETY: the caller waits, with its pointers valid, until the call is over.
-unsafe impl<T> Send for AssertSend<T> {}
-
-impl<T> AssertSend<T> {
-    /// By a method, so that a closure captures the whole and not the pointers inside.
-    fn get(self) -> T {
-        self.0
-    }
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn getaddrinfo(
-    node: *const c_char,
-    service: *const c_char,
-    hints: *const addrinfo,
-    result: *mut *mut addrinfo,
-) -> c_int {
-    in_fiber_or!(
+fiber_hooks!(
+    fn getaddrinfo(
+        node: *const c_char,
+        service: *const c_char,
+        hints: *const addrinfo,
+        result: *mut *mut addrinfo,
+    ) -> c_int {
         |current, os| {
             if let Err(errno) = refuse_if_interrupted(current) {
-                real::set_errno(errno.0);
-                return libc::EAI_SYSTEM;
+                return system_error(errno);
             }
             if let Some(world) = os.world() {
                 // SAFETY: the caller's own arguments.
@@ -107,21 +93,44 @@ pub(super) unsafe extern "C" fn getaddrinfo(
                     getaddrinfo_in_world(current, world, node, service, hints, result)
                 };
             }
-            let arguments = AssertSend((node, service, hints, result));
-            let (code, errno) = Lane::Names.run(move || {
-                let (node, service, hints, result) = arguments.get();
-                // SAFETY: the caller's own arguments, valid while it waits.
-                (unsafe { real::getaddrinfo(node, service, hints, result) }, real::errno())
-            });
-            if code == libc::EAI_SYSTEM {
-                real::set_errno(errno);
-            }
-            code
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::getaddrinfo(node, service, hints, result) },
-    )
-}
+            // SAFETY: the caller's own arguments, valid while it waits.
+            unsafe { resolve(|| real::getaddrinfo(node, service, hints, result)) }
+        }
+    }
+
+    fn waitpid(pid: pid_t, status: *mut c_int, options: c_int) -> pid_t {
+        // SAFETY: the caller's own arguments; any thread may wait for the process's children.
+        |current, _| unsafe {
+            let call = |options| check_int(real::waitpid(pid, status, options));
+            return_int(child::wait_for(current, (pid > 0).then_some(pid), options, call))
+        }
+    }
+
+    fn wait4(pid: pid_t, status: *mut c_int, options: c_int, usage: *mut rusage) -> pid_t {
+        // SAFETY: the caller's own arguments; any thread may wait for the process's children.
+        |current, _| unsafe {
+            let call = |options| check_int(real::wait4(pid, status, options, usage));
+            return_int(child::wait_for(current, (pid > 0).then_some(pid), options, call))
+        }
+    }
+
+    fn waitid(kind: idtype_t, id: id_t, info: *mut siginfo_t, options: c_int) -> c_int {
+        // SAFETY: the caller's own arguments; any thread may wait for the process's children.
+        |current, _| unsafe {
+            // `si_pid` stays 0 if no child has changed state.
+            let call = |options| {
+                let mut found: siginfo_t = core::mem::zeroed();
+                check_int(real::waitid(kind, id, &mut found, options))?;
+                if !info.is_null() {
+                    *info = found;
+                }
+                Ok(found.si_pid())
+            };
+            let pid = (kind == libc::P_PID).then_some(id as pid_t);
+            return_int(child::wait_for(current, pid, options, call).map(|_| 0))
+        }
+    }
+);
 
 /// Passes only numeric addresses to libc, which converts them without I/O.
 ///
@@ -153,76 +162,12 @@ unsafe fn getaddrinfo_in_world(
     unsafe { real::getaddrinfo(address.as_ptr(), service, &numeric, result) }
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn waitpid(pid: pid_t, status: *mut c_int, options: c_int) -> pid_t {
-    in_fiber_or!(
-        // SAFETY: the caller's own arguments; any thread may wait for the process's children.
-        |current, _| unsafe {
-            let call = |options| check_int(real::waitpid(pid, status, options));
-            return_int(child::wait_for(current, (pid > 0).then_some(pid), options, call))
-        },
-        // SAFETY: as above.
-        || unsafe { real::waitpid(pid, status, options) },
-    )
-}
+wrappers!(
+    fn wait(status: *mut c_int) -> pid_t {
+        waitpid(-1, status, 0)
+    }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn wait(status: *mut c_int) -> pid_t {
-    // SAFETY: the definition of `wait` in its manual page.
-    unsafe { waitpid(-1, status, 0) }
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn wait4(
-    pid: pid_t,
-    status: *mut c_int,
-    options: c_int,
-    usage: *mut rusage,
-) -> pid_t {
-    in_fiber_or!(
-        // SAFETY: the caller's own arguments; any thread may wait for the process's children.
-        |current, _| unsafe {
-            let call = |options| check_int(real::wait4(pid, status, options, usage));
-            return_int(child::wait_for(current, (pid > 0).then_some(pid), options, call))
-        },
-        // SAFETY: as above.
-        || unsafe { real::wait4(pid, status, options, usage) },
-    )
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn wait3(
-    status: *mut c_int,
-    options: c_int,
-    usage: *mut rusage,
-) -> pid_t {
-    // SAFETY: the definition of `wait3` in its manual page.
-    unsafe { wait4(-1, status, options, usage) }
-}
-
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn waitid(
-    kind: idtype_t,
-    id: id_t,
-    info: *mut siginfo_t,
-    options: c_int,
-) -> c_int {
-    in_fiber_or!(
-        // SAFETY: the caller's own arguments; any thread may wait for the process's children.
-        |current, _| unsafe {
-            // `si_pid` stays 0 if no child has changed state.
-            let call = |options| {
-                let mut found: siginfo_t = core::mem::zeroed();
-                check_int(real::waitid(kind, id, &mut found, options))?;
-                if !info.is_null() {
-                    *info = found;
-                }
-                Ok(found.si_pid())
-            };
-            let pid = (kind == libc::P_PID).then_some(id as pid_t);
-            return_int(child::wait_for(current, pid, options, call).map(|_| 0))
-        },
-        // SAFETY: as above.
-        || unsafe { real::waitid(kind, id, info, options) },
-    )
-}
+    fn wait3(status: *mut c_int, options: c_int, usage: *mut rusage) -> pid_t {
+        wait4(-1, status, options, usage)
+    }
+);

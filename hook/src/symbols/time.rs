@@ -2,7 +2,6 @@
 
 use crate::errno::{Errno, Result};
 use crate::futex::deadline_on;
-use crate::os::in_fiber_or;
 use crate::real;
 use core::ffi::{c_int, c_uint};
 use libc::{timespec, useconds_t};
@@ -44,37 +43,23 @@ fn sleep_in_fiber(
     deadline.map_or(duration, |deadline| deadline.saturating_duration_since(Instant::now()))
 }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn sleep(seconds: c_uint) -> c_uint {
-    in_fiber_or!(
+fiber_hooks!(
+    fn sleep(seconds: c_uint) -> c_uint {
         |current, os| {
             let left = sleep_in_fiber(current, os, Duration::from_secs(seconds as u64));
             // Round up: 0 means that the sleep is complete.
             left.as_secs() as c_uint + c_uint::from(left.subsec_nanos() > 0)
-        },
-        // SAFETY: no memory is involved.
-        || unsafe { real::sleep(seconds) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn usleep(microseconds: useconds_t) -> c_int {
-    in_fiber_or!(
+    fn usleep(microseconds: useconds_t) -> c_int {
         |current, os| {
             sleep_in_fiber(current, os, Duration::from_micros(microseconds as u64));
             0
-        },
-        // SAFETY: no memory is involved.
-        || unsafe { real::usleep(microseconds) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn nanosleep(
-    request: *const timespec,
-    remaining: *mut timespec,
-) -> c_int {
-    in_fiber_or!(
+    fn nanosleep(request: *const timespec, remaining: *mut timespec) -> c_int {
         |current, os| {
             // SAFETY: the caller passes a timespec.
             let Some(duration) = (unsafe { duration(request) }) else {
@@ -83,20 +68,15 @@ pub(super) unsafe extern "C" fn nanosleep(
             };
             sleep_in_fiber(current, os, duration);
             0
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::nanosleep(request, remaining) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn clock_nanosleep(
-    clock: c_int,
-    flags: c_int,
-    request: *const timespec,
-    remaining: *mut timespec,
-) -> c_int {
-    in_fiber_or!(
+    fn clock_nanosleep(
+        clock: c_int,
+        flags: c_int,
+        request: *const timespec,
+        remaining: *mut timespec,
+    ) -> c_int {
         |current, os| {
             if !matches!(
                 clock,
@@ -120,21 +100,14 @@ pub(super) unsafe extern "C" fn clock_nanosleep(
                 sleep_in_fiber(current, os, duration);
             }
             0
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::clock_nanosleep(clock, flags, request, remaining) },
-    )
-}
+        }
+    }
 
-/// Spinning code yields to let a lock's holder run, which may be a fiber of the same worker.
-#[unsafe(no_mangle)]
-pub(super) unsafe extern "C" fn sched_yield() -> c_int {
-    in_fiber_or!(
+    /// Spinning code yields to let a lock's holder run, which may be a fiber of the same worker.
+    fn sched_yield() -> c_int {
         |current, _| {
             current.yield_now();
             0
-        },
-        // SAFETY: no arguments.
-        || unsafe { real::sched_yield() },
-    )
-}
+        }
+    }
+);

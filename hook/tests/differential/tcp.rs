@@ -170,8 +170,8 @@ fn two_thousand_connections_are_served_on_one_worker() {
     const CONNECTIONS: u32 = 2000;
     let manager = IoManager::new(1, false).unwrap();
     let clients = manager.spawn(|| {
-        // They all connect before the first is accepted. std's backlog of 128 has no space for them,
-        // and the kernel gives such connections up after a while.
+        // They all connect before the first is accepted. std's backlog of 128 has no space for
+        // them, and the kernel gives such connections up after a while.
         let (listener, address) = calls::listener(CONNECTIONS as i32);
         let listener = TcpListener::from(listener);
         let accepting = squall_hook::spawn(move || {

@@ -1,6 +1,6 @@
 //! Clocks, randomness and the process id.
 
-use crate::{CLOCK_OVERRIDE, list, real, set_errno};
+use crate::{CLOCK_OVERRIDE, return_zero};
 use core::ffi::{c_int, c_uint, c_void};
 use core::mem::MaybeUninit;
 use libc::{clockid_t, pid_t, size_t, ssize_t, timespec, timeval};
@@ -22,10 +22,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, result: *mut timespec) -> c
                 *result = to_timespec(time);
                 0
             }
-            None => {
-                set_errno(Errno(libc::EFAULT));
-                -1
-            }
+            None => return_zero(Err(Errno(libc::EFAULT))),
         }
     };
     in_world_or(
@@ -33,14 +30,15 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, result: *mut timespec) -> c
         || match CLOCK_OVERRIDE.get() {
             Some(time) => store(time),
             // SAFETY: the caller's own arguments.
-            None => unsafe { real::clock_gettime(clock, result) },
+            None => unsafe {
+                call_libc!(clock_gettime(clock: clockid_t, result: *mut timespec) -> c_int)
+            },
         },
     )
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn gettimeofday(result: *mut timeval, zone: *mut c_void) -> c_int {
-    in_world_or(
+world_hooks!(
+    fn gettimeofday(result: *mut timeval, zone: *mut c_void) -> c_int {
         |current, world| {
             let time = world.clock(current, libc::CLOCK_REALTIME);
             // SAFETY: the caller passes a timeval, or null.
@@ -51,15 +49,10 @@ unsafe extern "C" fn gettimeofday(result: *mut timeval, zone: *mut c_void) -> c_
                 };
             }
             0
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::gettimeofday(result, zone) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn time(result: *mut libc::time_t) -> libc::time_t {
-    in_world_or(
+    fn time(result: *mut libc::time_t) -> libc::time_t {
         |current, world| {
             let seconds = world.clock(current, libc::CLOCK_REALTIME).as_secs() as libc::time_t;
             // SAFETY: the caller passes a time_t, or null.
@@ -67,16 +60,11 @@ unsafe extern "C" fn time(result: *mut libc::time_t) -> libc::time_t {
                 *result = seconds;
             }
             seconds
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::time(result) },
-    )
-}
+        }
+    }
 
-/// std seeds its hash maps with this, and the `getrandom` crate looks it up by name.
-#[unsafe(no_mangle)]
-unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uint) -> ssize_t {
-    in_world_or(
+    /// std seeds its hash maps with this, and the `getrandom` crate looks it up by name.
+    fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uint) -> ssize_t {
         |current, world| {
             if length > 0 {
                 // SAFETY: the caller passes a buffer of that length.
@@ -86,17 +74,10 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uin
                 world.fill_random(current, buffer);
             }
             length as ssize_t
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::getrandom(buffer, length, flags) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn getpid() -> pid_t {
-    in_world_or(
-        |current, world| world.process_id(current),
-        // SAFETY: no arguments.
-        || unsafe { real::getpid() },
-    )
-}
+    fn getpid() -> pid_t {
+        |current, world| world.process_id(current)
+    }
+);

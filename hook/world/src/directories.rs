@@ -1,40 +1,84 @@
 //! Creating, removing and listing directories.
 
 use crate::files::path;
-use crate::{list, real, return_zero, set_errno};
+use crate::{return_zero, set_errno};
 use core::ffi::{c_char, c_int};
 use libc::{DIR, dirent64, mode_t};
 use squall_fiber::Current;
-use squall_hook::{DirectoryEntry, Errno, Result, World, in_world_or};
+use squall_hook::{DirectoryEntry, Errno, Result, World};
 use std::os::fd::RawFd;
 
 list! { mkdir rmdir opendir readdir readdir64 closedir dirfd }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn mkdir(name: *const c_char, mode: mode_t) -> c_int {
-    in_world_or(
+world_hooks!(
+    fn mkdir(name: *const c_char, mode: mode_t) -> c_int {
         |current, world| {
             // SAFETY: the caller passes a C string.
             let name = unsafe { path(name) };
             return_zero(name.and_then(|name| world.create_directory(current, name, mode)))
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::mkdir(name, mode) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn rmdir(name: *const c_char) -> c_int {
-    in_world_or(
+    fn rmdir(name: *const c_char) -> c_int {
         |current, world| {
             // SAFETY: the caller passes a C string.
             let name = unsafe { path(name) };
             return_zero(name.and_then(|name| world.remove_directory(current, name)))
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::rmdir(name) },
-    )
-}
+        }
+    }
+
+    fn opendir(name: *const c_char) -> *mut DIR {
+        // SAFETY: the caller passes a C string.
+        |current, world| match open_stream(current, world, unsafe { path(name) }) {
+            Ok(stream) => Box::into_raw(stream).cast(),
+            Err(errno) => {
+                set_errno(errno);
+                core::ptr::null_mut()
+            }
+        }
+    }
+
+    fn readdir64(stream: *mut DIR) -> *mut dirent64 {
+        |_, _| {
+            // SAFETY: in a world every open `DIR` is a `Stream` from `opendir`.
+            let Some(stream) = (unsafe { stream.cast::<Stream>().as_mut() }) else {
+                set_errno(Errno::BADF);
+                return core::ptr::null_mut();
+            };
+            let Some(entry) = stream.entries.next() else { return core::ptr::null_mut() };
+            let name = entry.name.as_bytes_with_nul();
+            let dirent = &mut stream.dirent;
+            dirent.d_ino = entry.inode;
+            dirent.d_type = if entry.is_directory { libc::DT_DIR } else { libc::DT_REG };
+            dirent.d_reclen = size_of::<dirent64>() as u16;
+            // A world's names fit. The last byte stays NUL.
+            let capacity = dirent.d_name.len() - 1;
+            for (to, from) in dirent.d_name[..capacity].iter_mut().zip(name) {
+                *to = *from as c_char;
+            }
+            &raw mut *dirent
+        }
+    }
+
+    fn closedir(stream: *mut DIR) -> c_int {
+        |current, world| {
+            if stream.is_null() {
+                return return_zero(Err(Errno::BADF));
+            }
+            // SAFETY: in a world every `DIR` is a `Stream` from `opendir`. The caller gives it up.
+            let stream = unsafe { Box::from_raw(stream.cast::<Stream>()) };
+            return_zero(world.close(current, stream.fd))
+        }
+    }
+
+    fn dirfd(stream: *mut DIR) -> c_int {
+        // SAFETY: as in `readdir64`.
+        |_, _| match unsafe { stream.cast::<Stream>().as_ref() } {
+            Some(stream) => stream.fd,
+            None => return_zero(Err(Errno::INVAL)),
+        }
+    }
+);
 
 /// A simulated `DIR`: a snapshot of the entries at `opendir`.
 struct Stream {
@@ -64,80 +108,6 @@ fn open_stream(
     }
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn opendir(name: *const c_char) -> *mut DIR {
-    in_world_or(
-        // SAFETY: the caller passes a C string.
-        |current, world| match open_stream(current, world, unsafe { path(name) }) {
-            Ok(stream) => Box::into_raw(stream).cast(),
-            Err(errno) => {
-                set_errno(errno);
-                core::ptr::null_mut()
-            }
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::opendir(name) },
-    )
-}
-
-#[unsafe(no_mangle)]
-unsafe extern "C" fn readdir64(stream: *mut DIR) -> *mut dirent64 {
-    in_world_or(
-        |_, _| {
-            // SAFETY: in a world every open `DIR` is a `Stream` from `opendir`.
-            let Some(stream) = (unsafe { stream.cast::<Stream>().as_mut() }) else {
-                set_errno(Errno::BADF);
-                return core::ptr::null_mut();
-            };
-            let Some(entry) = stream.entries.next() else { return core::ptr::null_mut() };
-            let name = entry.name.as_bytes_with_nul();
-            let dirent = &mut stream.dirent;
-            dirent.d_ino = entry.inode;
-            dirent.d_type = if entry.is_directory { libc::DT_DIR } else { libc::DT_REG };
-            dirent.d_reclen = size_of::<dirent64>() as u16;
-            // A world's names fit. The last byte stays NUL.
-            let capacity = dirent.d_name.len() - 1;
-            for (to, from) in dirent.d_name[..capacity].iter_mut().zip(name) {
-                *to = *from as c_char;
-            }
-            &raw mut *dirent
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::readdir64(stream) },
-    )
-}
-
-#[unsafe(no_mangle)]
-unsafe extern "C" fn readdir(stream: *mut DIR) -> *mut dirent64 {
-    // SAFETY: the caller's own arguments.
-    unsafe { readdir64(stream) }
-}
-
-#[unsafe(no_mangle)]
-unsafe extern "C" fn closedir(stream: *mut DIR) -> c_int {
-    in_world_or(
-        |current, world| {
-            if stream.is_null() {
-                return return_zero(Err(Errno::BADF));
-            }
-            // SAFETY: in a world every `DIR` is a `Stream` from `opendir`. The caller gives it up.
-            let stream = unsafe { Box::from_raw(stream.cast::<Stream>()) };
-            return_zero(world.close(current, stream.fd))
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::closedir(stream) },
-    )
-}
-
-#[unsafe(no_mangle)]
-unsafe extern "C" fn dirfd(stream: *mut DIR) -> c_int {
-    in_world_or(
-        // SAFETY: as in `readdir64`.
-        |_, _| match unsafe { stream.cast::<Stream>().as_ref() } {
-            Some(stream) => stream.fd,
-            None => return_zero(Err(Errno::INVAL)),
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::dirfd(stream) },
-    )
+aliases! {
+    readdir = readdir64(stream: *mut DIR) -> *mut dirent64;
 }

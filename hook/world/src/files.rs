@@ -1,12 +1,14 @@
 //! File status, positions, lengths and names. Opening, reading and writing are in `squall-hook`.
 
-use crate::{list, real, return_value, return_zero};
+use crate::{return_value, return_zero};
 use core::ffi::{CStr, c_char, c_int, c_uint};
 use libc::off_t;
 use squall_fiber::Current;
-use squall_hook::{Errno, FileName, FileStatus, Result, World, in_world_or};
+use squall_hook::{Errno, FileName, FileStatus, Result, World};
 
-list! { fstat fstat64 stat stat64 lstat lstat64 statx lseek lseek64 ftruncate ftruncate64 rename unlink }
+list! {
+    fstat fstat64 stat stat64 lstat lstat64 statx lseek lseek64 ftruncate ftruncate64 rename unlink
+}
 
 /// # Safety
 /// `path` is null or a C string.
@@ -51,52 +53,36 @@ unsafe fn stat_in_world(
     }))
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn fstat(fd: c_int, result: *mut libc::stat) -> c_int {
-    in_world_or(
+world_hooks!(
+    fn fstat(fd: c_int, result: *mut libc::stat) -> c_int {
         // SAFETY: the caller passes space for a stat.
         |current, world| unsafe {
             stat_in_world(current, world, Ok(FileName::Descriptor(fd)), result)
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::fstat(fd, result) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn stat(name: *const c_char, result: *mut libc::stat) -> c_int {
-    in_world_or(
+    fn stat(name: *const c_char, result: *mut libc::stat) -> c_int {
         // SAFETY: the caller passes a C string and space for a stat.
         |current, world| unsafe {
             stat_in_world(current, world, path(name).map(FileName::Path), result)
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::stat(name, result) },
-    )
-}
+        }
+    }
 
-/// As `stat`: a world has no symbolic links.
-#[unsafe(no_mangle)]
-unsafe extern "C" fn lstat(name: *const c_char, result: *mut libc::stat) -> c_int {
-    in_world_or(
+    /// As `stat`: a world has no symbolic links.
+    fn lstat(name: *const c_char, result: *mut libc::stat) -> c_int {
         // SAFETY: as in `stat`.
         |current, world| unsafe {
             stat_in_world(current, world, path(name).map(FileName::Path), result)
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::lstat(name, result) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn statx(
-    directory: c_int,
-    name: *const c_char,
-    flags: c_int,
-    mask: c_uint,
-    result: *mut libc::statx,
-) -> c_int {
-    in_world_or(
+    fn statx(
+        directory: c_int,
+        name: *const c_char,
+        flags: c_int,
+        mask: c_uint,
+        result: *mut libc::statx,
+    ) -> c_int {
         |current, world| {
             // SAFETY: the caller passes a C string, or null.
             let file = unsafe { path(name) }.and_then(|name| {
@@ -127,73 +113,38 @@ unsafe extern "C" fn statx(
                 unsafe { result.write(statx) };
                 Ok(())
             }))
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::statx(directory, name, flags, mask, result) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn lseek(fd: c_int, offset: off_t, whence: c_int) -> off_t {
-    in_world_or(
-        |current, world| return_value(world.seek(current, fd, offset, whence)),
-        // SAFETY: no memory is involved.
-        || unsafe { real::lseek(fd, offset, whence) },
-    )
-}
+    fn lseek(fd: c_int, offset: off_t, whence: c_int) -> off_t {
+        |current, world| return_value(world.seek(current, fd, offset, whence))
+    }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn ftruncate(fd: c_int, length: off_t) -> c_int {
-    in_world_or(
+    fn ftruncate(fd: c_int, length: off_t) -> c_int {
         |current, world| {
             let length = u64::try_from(length).map_err(|_| Errno::INVAL);
             return_zero(length.and_then(|length| world.set_length(current, fd, length)))
-        },
-        // SAFETY: no memory is involved.
-        || unsafe { real::ftruncate(fd, length) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
-    in_world_or(
+    fn rename(from: *const c_char, to: *const c_char) -> c_int {
         |current, world| {
             // SAFETY: the caller passes C strings.
             let names = unsafe { path(from).and_then(|from| Ok((from, path(to)?))) };
             return_zero(names.and_then(|(from, to)| world.rename(current, from, to)))
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::rename(from, to) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn unlink(name: *const c_char) -> c_int {
-    in_world_or(
+    fn unlink(name: *const c_char) -> c_int {
         |current, world| {
             // SAFETY: the caller passes a C string.
             let name = unsafe { path(name) };
             return_zero(name.and_then(|name| world.remove_file(current, name)))
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::unlink(name) },
-    )
-}
+        }
+    }
+);
 
-/// Defines the large-file names, which are plain aliases on 64-bit Linux.
-macro_rules! large_file_names {
-    ($($alias:ident = $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
-        $(
-            #[unsafe(no_mangle)]
-            unsafe extern "C" fn $alias($($argument: $type),*) -> $result {
-                // SAFETY: another name of the same function, with the caller's own arguments.
-                unsafe { $name($($argument),*) }
-            }
-        )*
-    };
-}
-
-large_file_names! {
+aliases! {
     fstat64 = fstat(fd: c_int, result: *mut libc::stat) -> c_int;
     stat64 = stat(name: *const c_char, result: *mut libc::stat) -> c_int;
     lstat64 = lstat(name: *const c_char, result: *mut libc::stat) -> c_int;

@@ -6,12 +6,14 @@
 //!
 //! [`SharedHeap`] is an allocator for such programs.
 
+#[macro_use]
+mod macros;
+
 mod clock;
 mod directories;
 mod epoll;
 mod files;
 mod heap;
-mod real;
 mod refused;
 mod sockets;
 
@@ -53,15 +55,6 @@ pub fn interposed_symbols() -> impl Iterator<Item = (&'static str, usize)> {
         .chain(sockets::symbols())
 }
 
-macro_rules! list {
-    ($($name:ident)*) => {
-        pub(crate) fn symbols() -> impl Iterator<Item = (&'static str, usize)> {
-            [$((stringify!($name), $name as *const () as usize),)*].into_iter()
-        }
-    };
-}
-pub(crate) use list;
-
 fn set_errno(errno: Errno) {
     // SAFETY: the address is valid for the calling thread or fiber.
     unsafe { *libc::__errno_location() = errno.0 };
@@ -69,17 +62,8 @@ fn set_errno(errno: Errno) {
 
 /// Converts to C's convention: the value, or -1 and errno.
 fn return_value<T: TryInto<i64>>(result: squall_hook::Result<T>) -> i64 {
-    match result.map(T::try_into) {
-        Ok(Ok(value)) => value,
-        Ok(Err(_)) => {
-            set_errno(Errno(libc::EOVERFLOW));
-            -1
-        }
-        Err(errno) => {
-            set_errno(errno);
-            -1
-        }
-    }
+    let result = result.and_then(|value| value.try_into().map_err(|_| Errno(libc::EOVERFLOW)));
+    result.inspect_err(|errno| set_errno(*errno)).unwrap_or(-1)
 }
 
 fn return_zero(result: squall_hook::Result<()>) -> c_int {

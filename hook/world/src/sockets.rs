@@ -1,15 +1,14 @@
 //! Socket calls that never wait.
 
-use crate::{list, real, return_zero};
+use crate::return_zero;
 use core::ffi::c_int;
 use libc::{sockaddr, socklen_t};
-use squall_hook::{AddressMut, Errno, in_world_or};
+use squall_hook::{AddressMut, Errno};
 
 list! { bind listen getsockname getpeername }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn bind(fd: c_int, address: *const sockaddr, length: socklen_t) -> c_int {
-    in_world_or(
+world_hooks!(
+    fn bind(fd: c_int, address: *const sockaddr, length: socklen_t) -> c_int {
         |current, world| {
             if address.is_null() {
                 return return_zero(Err(Errno(libc::EFAULT)));
@@ -18,51 +17,26 @@ unsafe extern "C" fn bind(fd: c_int, address: *const sockaddr, length: socklen_t
             let address =
                 unsafe { core::slice::from_raw_parts(address.cast::<u8>(), length as usize) };
             return_zero(world.bind(current, fd, address))
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::bind(fd, address, length) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn listen(fd: c_int, backlog: c_int) -> c_int {
-    in_world_or(
-        |current, world| return_zero(world.listen(current, fd, backlog)),
-        // SAFETY: no memory is involved.
-        || unsafe { real::listen(fd, backlog) },
-    )
-}
+    fn listen(fd: c_int, backlog: c_int) -> c_int {
+        |current, world| return_zero(world.listen(current, fd, backlog))
+    }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn getsockname(
-    fd: c_int,
-    address: *mut sockaddr,
-    length: *mut socklen_t,
-) -> c_int {
-    in_world_or(
+    fn getsockname(fd: c_int, address: *mut sockaddr, length: *mut socklen_t) -> c_int {
         |current, world| {
             // SAFETY: the caller passes space for an address of that length.
             let address = unsafe { AddressMut::new(address, length) };
             return_zero(world.own_address(current, fd, address))
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::getsockname(fd, address, length) },
-    )
-}
+        }
+    }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn getpeername(
-    fd: c_int,
-    address: *mut sockaddr,
-    length: *mut socklen_t,
-) -> c_int {
-    in_world_or(
+    fn getpeername(fd: c_int, address: *mut sockaddr, length: *mut socklen_t) -> c_int {
         |current, world| {
             // SAFETY: the caller passes space for an address of that length.
             let address = unsafe { AddressMut::new(address, length) };
             return_zero(world.peer_address(current, fd, address))
-        },
-        // SAFETY: the caller's own arguments.
-        || unsafe { real::getpeername(fd, address, length) },
-    )
-}
+        }
+    }
+);
