@@ -99,10 +99,9 @@ fn reused_stack_has_fresh_thread_locals() {
                         let left = DROPPED.replace(Some(CountsDrop(Cell::new(8), counter)));
                         assert!(left.is_none(), "it is another fiber's");
                         // SAFETY: errno's address is valid for the fiber.
-                        assert_eq!(
-                            unsafe { std::mem::replace(&mut *libc::__errno_location(), 5) },
-                            0
-                        );
+                        let result =
+                            unsafe { std::mem::replace(&mut *libc::__errno_location(), 5) };
+                        assert_eq!(result, 0);
                     }
                     if number % 10 == 9 {
                         // A panic that prints nothing.

@@ -204,8 +204,8 @@ fn kernel_state_stays_with_the_fiber_and_its_children() {
         parked.cancel();
         parked.join().unwrap();
     };
-    // SAFETY: no memory is involved.
     let by_number = || {
+        // SAFETY: no memory is involved.
         assert_eq!(unsafe { libc::syscall(libc::SYS_prctl, libc::PR_SET_KEEPCAPS, 1, 0, 0, 0) }, 0)
     };
     on_one_worker(Tls::Private, [by_function, by_number, || assert!(!keeps_capabilities())]);

@@ -45,7 +45,7 @@ wrappers!(
                     if how != libc::SHUT_WR {
                         kind::reading_ended(fd);
                     }
-                    // A shutdown may cause no event: a Unix socket with a full buffer stays unwritable.
+                    // There may be no event: a Unix socket with a full buffer stays unwritable.
                     squall_iomanager::descriptor::nudge(fd);
                 }
                 result

@@ -219,10 +219,9 @@ pub fn set_option(fd: RawFd, level: i32, option: i32, value: i32) -> i32 {
 pub fn option(fd: RawFd, level: i32, option: i32) -> i32 {
     let (mut value, mut length) = (-1i32, size_of::<i32>() as libc::socklen_t);
     // SAFETY: the option fills an int.
-    assert_eq!(
-        unsafe { libc::getsockopt(fd, level, option, (&raw mut value).cast(), &raw mut length) },
-        0
-    );
+    let result =
+        unsafe { libc::getsockopt(fd, level, option, (&raw mut value).cast(), &raw mut length) };
+    assert_eq!(result, 0);
     value
 }
 

@@ -172,10 +172,8 @@ fn arm(fd: i32, flags: i32, first: Duration, interval: Duration) {
     };
     let spec = libc::itimerspec { it_value: spec(first), it_interval: spec(interval) };
     // SAFETY: a live spec.
-    assert_eq!(
-        unsafe { libc::timerfd_settime(fd, flags, &raw const spec, std::ptr::null_mut()) },
-        0
-    );
+    let result = unsafe { libc::timerfd_settime(fd, flags, &raw const spec, std::ptr::null_mut()) };
+    assert_eq!(result, 0);
 }
 
 #[test]
