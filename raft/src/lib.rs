@@ -1,13 +1,10 @@
 //! Raft: a replicated log that survives crashes.
 //!
-//! - [`core`]: the algorithm as a pure state machine. No I/O, clock, thread, randomness or log line.
+//! - [`core`]: the algorithm as a pure state machine.
 //! - [`wal`] and [`snapshot`]: what a member keeps on disk.
-//! - [`group`]: the driver that runs one member of a group, in ordinary blocking style over `std`.
+//! - [`group`]: runs one member of a group, as blocking code over `std`.
 //!
-//! Sending messages belongs to the user, who implements [`group::Transport`], and so does the replicated
-//! state, a [`group::StateMachine`].
-//!
-//! [`planted`] has known mistakes for the simulation to find; an ordinary build cannot make them.
+//! The user implements [`group::Transport`] and [`group::StateMachine`].
 #![forbid(unsafe_code)]
 
 pub mod core;

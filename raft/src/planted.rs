@@ -1,24 +1,24 @@
-//! Known mistakes, for the simulation to find: each is one that real systems have shipped.
+//! Planted bugs that the simulation must find. Real systems have shipped each of them.
 //!
-//! Only a build with the feature `planted-bugs` can make one, and only while the environment names it; in any other build [`planted`] is
-//! false, and the compiler removes what depends on it. `sim/README.md` says what it takes to find each.
+//! A bug is active only with the feature `planted-bugs`, and only if [`VARIABLE`] names it. Other
+//! builds compile it out. `sim/README.md` lists what finds each bug.
 
-/// The variable that names the mistake to be made.
+/// The environment variable that selects a bug.
 pub const VARIABLE: &str = "SQUALL_PLANTED_BUG";
 
 macro_rules! bugs {
     ($($(#[doc = $text:literal])+ $name:ident = $word:literal,)*) => {
-        /// A mistake.
+        /// A bug that the `planted-bugs` build can activate.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum PlantedBug {
             $($(#[doc = $text])+ $name,)*
         }
 
         impl PlantedBug {
-            /// All of them.
+            /// All bugs, in declaration order.
             pub const ALL: &[PlantedBug] = &[$(PlantedBug::$name),*];
 
-            /// Its name, as [`VARIABLE`] has it.
+            /// Returns the value of [`VARIABLE`] that selects this bug.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -26,7 +26,7 @@ macro_rules! bugs {
                 }
             }
 
-            /// What is done wrong.
+            /// Returns a one-sentence description.
             #[must_use]
             pub fn meaning(self) -> &'static str {
                 match self {
@@ -40,21 +40,21 @@ macro_rules! bugs {
 bugs! {
     /// A new leader answers reads before it has committed an entry of its own term.
     EarlyRead = "early-read",
-    /// A leader answers reads without asking anybody whether it still leads.
+    /// A leader serves reads without confirming its leadership.
     ReadWithoutQuorum = "read-without-quorum",
-    /// A read is confirmed by answers to questions that were asked before it came.
+    /// A heartbeat round that was sent before a read confirms it.
     ReadJoinsOldRound = "read-joins-old-round",
-    /// A leader's lease begins when an answer comes, not when the heartbeats were sent that it answers.
+    /// A lease starts when the response arrives, not when the heartbeat was sent.
     LeaseFromAnswer = "lease-from-answer",
-    /// A leader compares its lease with the time that it read when it last did something.
+    /// A leader checks its lease against a cached time.
     LeaseByOldClock = "lease-by-old-clock",
-    /// A leader goes on with its lease after it has told another node to take over.
+    /// A leader keeps its lease during a leadership transfer.
     LeaseKeptInTransfer = "lease-kept-in-transfer",
-    /// A node votes as soon as it is asked, though it has just heard a leader.
+    /// A node votes during the leader's lease.
     VoteWithinLease = "vote-within-lease",
-    /// A follower answers a read that came after it had asked the leader how far its state must be.
+    /// A follower serves a read with a read index that it requested earlier.
     ReadJoinsOldQuestion = "read-joins-old-question",
-    /// A read is answered as soon as it is confirmed, though the state is not there yet.
+    /// A confirmed read is served before its index is applied.
     ReadBeforeApplied = "read-before-applied",
     /// A leader commits entries of earlier terms by counting (the Raft paper's figure 8).
     CommitByCount = "commit-by-count",
@@ -70,46 +70,45 @@ bugs! {
     OwnVoteBeforeSync = "own-vote-before-sync",
     /// Votes and terms are written only when there are entries to write.
     VotesNotPersisted = "votes-not-persisted",
-    /// A follower votes for everybody who asks in a term.
+    /// A follower votes for several candidates in a term.
     VoteTwice = "vote-twice",
     /// A follower votes for candidates that lack entries.
     VoteForShorterLog = "vote-for-shorter-log",
-    /// While voters change, a majority of the new ones decides alone, and a leader may change them before it has committed an entry of
-    /// its own term (published on raft-dev in 2015).
+    /// Voters change without joint consensus, even before the leader's first commit.
     ChangeInOneStep = "change-in-one-step",
     /// A learner's acknowledgement counts for a voter's.
     LearnerCounts = "learner-counts",
-    /// A member whose disk was lost counts as before.
+    /// A member whose disk was lost still counts in quorums.
     WipedMemberCounts = "wiped-member-counts",
-    /// Half of an even number, or one less than most of an odd one, decides.
+    /// Fewer voters than a majority form a quorum.
     SmallQuorum = "small-quorum",
     /// A follower keeps its own entries where the leader's differ.
     KeepConflictingSuffix = "keep-conflicting-suffix",
-    /// A follower takes entries without looking at what stands before them.
+    /// A follower appends without checking the previous entry.
     NoPreviousCheck = "no-previous-check",
-    /// A follower acknowledges all that it has, also what the leader did not ask about.
+    /// A follower acknowledges its whole log, not only the part that matches.
     AckOwnLog = "ack-own-log",
-    /// A follower commits entries of an old leader that the message says nothing of.
+    /// A follower commits an old leader's entries beyond the end of an append.
     CommitBeyondMatch = "commit-beyond-match",
     /// The log is written but never synced.
     NoSync = "no-sync",
-    /// A failed sync is tried again, and the second time it says that all is well.
+    /// A failed sync is retried, and the retry reports success.
     SyncRetried = "sync-retried",
-    /// A log that was damaged where it had been synced is cut there, as if it had never been finished.
+    /// Damage in the synced part of the log is truncated like a torn tail.
     CutCorruptMiddle = "cut-corrupt-middle",
-    /// A node that lost entries to a damaged disk votes for those who lack them, too, and stands for election before it has them again.
+    /// A node that lost entries ignores its vote floor when it votes and campaigns.
     DamagedLogLeads = "damaged-log-leads",
-    /// A node that takes a snapshot in place of its log forgets whom it voted for.
+    /// A node that installs a snapshot forgets its vote.
     VoteLostOnInstall = "vote-lost-on-install",
-    /// What does not fit on a full disk is taken for written.
+    /// A write to a full disk counts as successful.
     FullDiskIgnored = "full-disk-ignored",
     /// A new segment's name is not synced.
     NameNotSynced = "name-not-synced",
     /// A snapshot gets its name before its content is synced.
     SnapshotNotSynced = "snapshot-not-synced",
-    /// The log is cut before the snapshot that replaces it is on disk.
+    /// The log is compacted before the snapshot is durable.
     CutBeforeSnapshot = "cut-before-snapshot",
-    /// A snapshot says that it has one entry more than it has.
+    /// A snapshot's index is one too high.
     SnapshotIndexOffByOne = "snapshot-index-off-by-one",
     /// A restored snapshot has no sessions.
     SessionsLostInSnapshot = "sessions-lost-in-snapshot",
@@ -117,19 +116,19 @@ bugs! {
     RepeatedRequestRuns = "repeated-request-runs",
     /// A request that comes after a later one of its session runs.
     StaleRequestRuns = "stale-request-runs",
-    /// A node that does not know whether a write was done asks the next leader for it without the session that would tell.
+    /// A write with an unknown outcome is retried without its session.
     RetryWithoutSession = "retry-without-session",
     /// A transaction runs although a watched key has changed.
     GuardsIgnored = "guards-ignored",
-    /// A transaction ends at the first command that fails, and what it did before stays.
+    /// A transaction stops at the first failed command and keeps its earlier writes.
     TransactionEndsAtError = "transaction-ends-at-error",
-    /// What a deposed leader had in its log is reported as certainly not executed.
+    /// A deposed leader reports its pending proposals as not executed.
     UncertainReportedAsRefused = "uncertain-reported-as-refused",
-    /// Each replica looks at its own clock to see what has expired.
+    /// Each replica expires keys by its own clock.
     ExpiryByOwnClock = "expiry-by-own-clock",
     /// A request of a forgotten session runs as the first of a new one.
     ForgottenSessionRuns = "forgotten-session-runs",
-    /// A configuration stays in force after its entry was cut from the log.
+    /// A configuration stays in effect after its entry is truncated.
     CutConfigurationStays = "cut-configuration-stays",
     /// A follower that installs a snapshot keeps its old configuration.
     InstallKeepsMembers = "install-keeps-members",
@@ -141,7 +140,7 @@ bugs! {
     RecycledNameNotSynced = "recycled-name-not-synced",
     /// A compaction removes the segment that has the first entry to keep.
     NeededSegmentRemoved = "needed-segment-removed",
-    /// A leader is not told that a snapshot did not arrive.
+    /// A failed snapshot transfer is not reported to the leader.
     FailedSnapshotUnreported = "failed-snapshot-unreported",
     /// A watched key that was created and deleted counts as unchanged.
     DeletionUnwatched = "deletion-unwatched",
@@ -167,11 +166,11 @@ bugs! {
     EveryHintFollowed = "every-hint-followed",
 }
 
-/// Whether the mistake is to be made.
+/// Returns whether the bug is active.
 #[cfg(feature = "planted-bugs")]
 #[must_use]
 pub fn planted(bug: PlantedBug) -> bool {
-    // Asked millions of times; the answer is that of the first.
+    // Cached: a simulation calls this millions of times.
     static CHOSEN: std::sync::LazyLock<Option<PlantedBug>> = std::sync::LazyLock::new(|| {
         let name = std::env::var(VARIABLE).ok()?;
         PlantedBug::ALL.iter().copied().find(|bug| bug.name() == name)
@@ -179,7 +178,7 @@ pub fn planted(bug: PlantedBug) -> bool {
     *CHOSEN == Some(bug)
 }
 
-/// Whether the mistake is to be made: never, in this build.
+/// Returns false: this build has no planted bugs.
 #[cfg(not(feature = "planted-bugs"))]
 #[must_use]
 #[inline(always)]

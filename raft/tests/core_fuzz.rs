@@ -1,7 +1,6 @@
-//! Random schedules of a small group: messages lost, repeated and out of order, links cut one way, disks that lag, crashes
-//! that lose what was not synced, compaction at any point; in half of them members come and go, leaders hand over, and nodes
-//! that were removed come back, with their disks or without. Safety is checked at every step; then everything heals and
-//! the group must make progress.
+//! Random schedules: lost, duplicated and reordered messages, one-way partitions, slow disks,
+//! crashes and compactions. Half of them add membership changes, transfers and returning nodes.
+//! Safety is checked at every step. After healing, the group must make progress.
 
 mod support;
 
@@ -26,8 +25,7 @@ impl Drop for Seed {
 /// Something that an operator might do to member `id` next.
 fn next_change(network: &Network, id: NodeId) -> MemberChange {
     match network.members().peer_role(id) {
-        // The disk that is there now. To take the first that is heard for it is not enough here, where an answer of its
-        // former disk may still be under way.
+        // Name the current incarnation, because a response of the former one may be in flight.
         None => {
             let incarnation = network.node(id).disk.incarnation;
             MemberChange::AddLearner { id, address: Bytes::new(), incarnation }
@@ -61,8 +59,8 @@ fn run(seed: u64) {
         Network::new([1, 2, 3, 3, 3, 5][(seed % 6) as usize], seed, tune)
     };
     let ids = network.ids();
-    // Each schedule has its own weather: how fast the clock, the links and the disks are, and what goes wrong. Some
-    // kinds of trouble are left out altogether: one kind alone digs deeper than all of them at once.
+    // Each schedule draws its own speeds and fault rates. Omitting some kinds of faults explores
+    // the others more deeply.
     let loss = network.rng.below(30) as u64 * (network.rng.next() % 2);
     let ranges =
         [100..300, 300..900, 100..400, 30..150, 20..100, 2..12, 0..8, 4..20, 0..10, 1..10, 0..6];
@@ -120,7 +118,7 @@ fn run(seed: u64) {
             }
             7 => {
                 if let Some(&down) = ids.iter().find(|&&id| !network.is_up(id)) {
-                    // Only who has left may lose its disk: its promises do not count any more.
+                    // Only a removed node may lose its disk, because its votes no longer count.
                     let gone = network.node(down).is_removed && !network.may_be_member(down);
                     if gone && network.rng.chance(70) {
                         network.wipe(down);
@@ -158,7 +156,7 @@ fn run(seed: u64) {
         network.settle();
         let reads: u64 = network.nodes.values().map(|n| n.reads_done).sum();
         let last = network.committed.values().next_back().is_some_and(|e| &e.data[..] == b"last");
-        // Whoever was told to go for an old reason is started again, as an operator would who has added it since.
+        // Restart nodes that a stale refusal has stopped, as an operator would.
         for &id in &ids {
             if network.node(id).is_removed && network.members().contains(id) {
                 network.restart(id);

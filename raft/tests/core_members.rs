@@ -1,5 +1,5 @@
-//! Members that come and go, and leaders that hand over: the dissertation's chapter 4 and section 3.10, and the cases that
-//! other implementations got wrong.
+//! Membership changes and leadership transfer (dissertation, 4 and 3.10), including bugs of other
+//! implementations.
 
 mod support;
 
@@ -23,7 +23,7 @@ fn remove(id: NodeId) -> MemberChange {
     MemberChange::Remove { id }
 }
 
-/// Nodes 1 to `size`, of which the first `founders` have founded the group, with their disks known to it.
+/// Nodes 1 to `size`. The first `initial_members` form the group, with bound incarnations.
 fn founded(size: u64, initial_members: u64) -> (Network, NodeId) {
     let mut network = Network::founded(size, initial_members, 7, |_| ());
     let leader = network.elect();
@@ -37,7 +37,7 @@ fn members(network: &Network) -> String {
     network.members().to_string()
 }
 
-/// Has `leader` make a change, and waits until it is complete.
+/// Runs a change on `leader` to completion.
 fn change(network: &mut Network, leader: NodeId, changes: &[MemberChange]) {
     network.raft(leader).change_members(changes).unwrap();
     network.drain(leader);
@@ -63,7 +63,7 @@ fn dissertation_4_2_1_a_learner_gets_the_log_without_a_vote_and_is_promoted_when
     network.round();
     network.settle();
     assert_eq!(network.node(4).state, network.node(leader).state, "it has applied everything");
-    // It hears no leader for long, and still does not stand for election.
+    // A learner never campaigns, even without a leader.
     network.isolate(4);
     for _ in 0..50 {
         network.tick(4);
@@ -100,7 +100,7 @@ fn dissertation_4_3_a_change_of_voters_needs_both_majorities_and_ends_by_itself(
     let (mut network, leader) = founded(5, 3);
     change(&mut network, leader, &[add(4), add(5)]);
     let others: Vec<NodeId> = [1, 2, 3].into_iter().filter(|&id| id != leader).collect();
-    // From {1, 2, 3} to {leader, 4, 5}, while nobody else of the old majority can be reached.
+    // From {1, 2, 3} to {leader, 4, 5}, while the other old voters are unreachable.
     for &id in &others {
         network.isolate(id);
     }
@@ -130,7 +130,7 @@ fn dissertation_4_2_2_a_leader_that_removes_itself_leads_until_that_is_committed
     assert_eq!(network.raft(leader).soft_state().role, Role::Leader);
     network.settle();
     assert!(network.node(leader).is_removed, "it knows that it is no member");
-    // Without a tick: whoever took over was told to.
+    // No tick has passed, so the new leader got `TimeoutNow`.
     let next = network.leader().expect("the old leader has handed over");
     assert_ne!(next, leader);
     network.propose(next, "go on");
@@ -151,7 +151,7 @@ fn the_only_voter_besides_a_removed_leader_goes_on_alone() {
     assert_eq!(refused, ChangeError::Membership(MembershipError::NoVoterLeft));
 }
 
-/// The leader has written that it leaves, and nobody else has; then everything stops. Nobody else can win: its log is the longest.
+/// Only the leader has the entry that removes it when all nodes stop. No other node can win.
 #[test]
 fn dissertation_4_2_2_a_node_whose_removal_is_not_committed_may_have_to_lead_again() {
     let (mut network, leader) = founded(2, 2);
@@ -205,15 +205,14 @@ fn a_removed_learner_is_told() {
     assert!(network.node(4).is_removed);
 }
 
-/// The bug of single-server changes that was published on raft-dev in 2015, with its schedule: two leaders in turn change the
-/// members without knowing of each other's change. It is impossible because a leader changes nothing before it has committed an
-/// entry of its own term.
+/// The single-server change bug (raft-dev, 2015): successive leaders make changes unknown to each
+/// other. A leader prevents it by first committing an entry of its own term.
 #[test]
 fn raft_dev_2015_a_new_leader_changes_nothing_before_it_has_committed_in_its_term() {
     let (mut network, first) = founded(5, 4);
     let others: Vec<NodeId> = [1, 2, 3, 4].into_iter().filter(|&id| id != first).collect();
     let second = others[0];
-    // The first leader adds 5; nobody hears of it.
+    // The first leader adds 5 while it is isolated.
     network.isolate(first);
     assert!(network.change_members(first, &[add(5)]));
     network.settle();
@@ -271,7 +270,7 @@ fn a_crash_in_the_middle_of_a_change_neither_repeats_nor_loses_it() {
         let removed = 1 + leader % 3;
         network.raft(leader).change_members(&[promote(4), remove(removed)]).unwrap();
         network.drain(leader);
-        // The joint configuration reaches everybody's disk, but the leader dies before it hears of that.
+        // All disks get the joint configuration, but the leader dies before the acknowledgements.
         for id in network.ids() {
             network.sync(id, usize::MAX);
         }
@@ -328,8 +327,7 @@ fn a_snapshot_carries_the_members_and_a_node_restarts_with_them() {
     }
 }
 
-/// openraft's FAQ, sofa-jraft#1000, RedisRaft#2: a node that comes back with an empty disk under its old id has forgotten
-/// what it has promised.
+/// openraft's FAQ, sofa-jraft#1000, RedisRaft#2: a wiped node has forgotten its votes and entries.
 #[test]
 fn a_wiped_node_is_refused_under_its_old_id_and_counts_for_nothing() {
     let (mut network, leader) = founded(3, 3);
@@ -342,7 +340,7 @@ fn a_wiped_node_is_refused_under_its_old_id_and_counts_for_nothing() {
     let last = network.raft(leader).committed();
     network.crash(wiped, usize::MAX);
     network.wipe(wiped);
-    // As when the operator starts it again just as it was started first: it takes itself for a founder.
+    // Restarted with its original settings, the node bootstraps again.
     let entry = network.committed[&1].clone();
     network.nodes.get_mut(&wiped).unwrap().disk.entries.push(entry);
     network.nodes.get_mut(&wiped).unwrap().disk.hard_state.term = 1;
@@ -381,7 +379,7 @@ fn a_wiped_node_is_refused_under_its_old_id_and_counts_for_nothing() {
     assert_eq!(network.members().get(wiped).unwrap().incarnation, incarnation);
 }
 
-/// A refusal that was under way when the node was added again must not stop it.
+/// A refusal that was in flight when the node was added again must not stop it.
 #[test]
 fn a_node_that_was_added_again_ignores_an_old_refusal() {
     let (mut network, leader) = founded(4, 3);
@@ -408,7 +406,7 @@ fn a_node_that_was_added_again_ignores_an_old_refusal() {
     assert_eq!(network.node(4).state, network.node(leader).state);
 }
 
-/// Believed, the answer would bind the id to the old disk, and the new one would be turned away.
+/// The response would bind the old incarnation and lock out the new one.
 #[test]
 fn an_answer_of_a_removed_member_is_not_taken_for_its_successors() {
     let (mut network, leader) = founded(4, 3);
@@ -440,7 +438,7 @@ fn an_answer_of_a_removed_member_is_not_taken_for_its_successors() {
     assert_eq!(network.node(4).state, network.node(leader).state);
 }
 
-/// Its id may have been another's until a moment ago, who is still being told.
+/// The refusal may be meant for an earlier member with the same id.
 #[test]
 fn a_node_that_waits_to_be_added_is_stopped_only_if_another_has_its_id() {
     for id_is_taken in [false, true] {
@@ -455,7 +453,7 @@ fn a_node_that_waits_to_be_added_is_stopped_only_if_another_has_its_id() {
     }
 }
 
-/// Whoever asks it may be a founder that has lost its disk, and the two would go on as a second group.
+/// The candidate may be a wiped initial member, and the two would form a second group.
 #[test]
 fn a_node_that_waits_to_be_added_votes_for_nobody() {
     let (mut network, _) = founded(4, 3);
@@ -472,7 +470,7 @@ fn a_node_that_waits_to_be_added_votes_for_nobody() {
     assert!(network.messages.is_empty(), "{:?}", network.messages);
 }
 
-/// The founding configuration has its id, but means another disk: with a second node in the same state it would begin the log anew.
+/// The initial configuration lists its id for another disk. Two such nodes would restart the log.
 #[test]
 fn a_node_that_reads_the_beginning_of_the_log_is_no_voter_of_that_time() {
     let mut network = Network::founded(3, 3, 7, |config| config.joining = config.id == 3);
@@ -557,7 +555,7 @@ fn a_transfer_goes_to_another_voter_only_and_by_default_to_the_one_that_is_furth
     assert_eq!(network.raft(leader).transfer_leadership(None), Ok(ahead));
 }
 
-/// The word to take over, late: the leader of that term is known to have gone on, or to be gone.
+/// A delayed `TimeoutNow`.
 #[test]
 fn an_old_word_to_take_over_changes_nothing() {
     let (mut network, leader) = founded(3, 3);
@@ -577,7 +575,7 @@ fn an_old_word_to_take_over_changes_nothing() {
     assert_eq!((network.leader(), network.raft(third).soft_state().term), (Some(third), term));
 }
 
-/// hashicorp/raft#503, tikv#17363: a leader whose disk hangs goes on with heartbeats, and nothing it applies moves.
+/// hashicorp/raft#503, tikv#17363: a leader with a hung disk sends heartbeats but applies nothing.
 #[test]
 fn a_leader_whose_disk_hangs_gives_leadership_to_one_whose_disk_does_not() {
     let (mut network, leader) = founded(3, 3);

@@ -1,4 +1,5 @@
-//! The Raft paper and dissertation, section by section, and the cases around them that other implementations got wrong.
+//! The Raft paper and dissertation, section by section, and the cases around them that other
+//! implementations got wrong.
 
 mod support;
 
@@ -241,7 +242,7 @@ fn section_5_3_the_leader_sends_before_its_own_disk_is_done_and_counts_itself_af
     assert_eq!(raft.ready(0).unwrap().committed.len(), 1);
 }
 
-/// The first of three, as it leads, and its term.
+/// Node 1 as the leader of three, and its term.
 fn thrifty_leader() -> (Raft, Term) {
     let members = Membership::of_voters([1, 2, 3]);
     let config = Config { quorum_first: true, ..config() };
@@ -263,7 +264,7 @@ fn followed_thrifty_leader() -> (Raft, Term) {
     (raft, term)
 }
 
-/// The appends of a thrifty leader: to whom, how many entries, and what is committed.
+/// The leader's appends: receiver, number of entries, commit index.
 fn appends(raft: &mut Raft) -> Vec<(NodeId, usize, u64)> {
     let append = |message: Message| match message.body {
         Body::Append { entries, commit, .. } => Some((message.to, entries.len(), commit)),
@@ -307,7 +308,7 @@ fn section_5_3_a_thrifty_leader_sends_entries_to_a_quorum_first_and_to_all_when_
     );
     raft.step(message(3, term, Body::AppendAccepted { matched: 3 })).unwrap();
 
-    // 2 falls silent, and in a hurry 3 is asked, too: from there on it is ahead.
+    // 2 stops responding. After the flush, 3 is ahead.
     raft.propose(vec![Bytes::from_static(b"b")]).unwrap();
     assert_eq!(appends(&mut raft), [(2, 1, 3)]);
     raft.flush_deferred();
@@ -348,7 +349,7 @@ fn section_5_3_a_conflicting_suffix_is_replaced_and_a_shorter_old_append_is_not_
     let longer = vec![entry(2, 3), entry(3, 5)];
     let longer = Body::Append { prev_index: 1, prev_term: 1, entries: longer, commit: 0 };
     assert_eq!(answer(&mut raft, message(2, 5, longer)), Body::AppendAccepted { matched: 3 });
-    // Late and repeated: cutting here would lose entry 3, which was acknowledged.
+    // A stale duplicate: truncating would lose the acknowledged entry 3.
     assert_eq!(answer(&mut raft, message(2, 5, append)), Body::AppendAccepted { matched: 2 });
     assert_eq!(raft.status().last_index, 3);
 }
@@ -356,13 +357,15 @@ fn section_5_3_a_conflicting_suffix_is_replaced_and_a_shorter_old_append_is_not_
 #[test]
 fn section_5_3_commit_reaches_no_further_than_what_this_append_proves() {
     let mut raft = lone(5, &[1, 2, 2, 2]);
-    // The entries after 1 may be a dead leader's; the leader's own 2..4 would come with later messages.
+    // The entries after 1 may be a dead leader's; the leader's own 2..4 would come with later
+    // messages.
     let append = Body::Append { prev_index: 1, prev_term: 1, entries: vec![], commit: 4 };
     assert_eq!(answer(&mut raft, message(2, 5, append)), Body::AppendAccepted { matched: 1 });
     assert_eq!(raft.committed(), 1);
 }
 
-/// Figure 7: six followers whose logs differ from the leader's in every way that elections can cause.
+/// Figure 7: six followers whose logs differ from the leader's in every way that elections can
+/// cause.
 #[test]
 fn figure_7_every_divergent_log_is_repaired() {
     let leader_log = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
@@ -501,7 +504,7 @@ fn section_7_entries_that_a_follower_is_about_to_get_are_kept_within_a_limit() {
     assert_eq!(keep_from(&mut network, 1000), has + 1);
     assert_eq!(keep_from(&mut network, 100), last - 9, "a limit");
     assert_eq!(keep_from(&mut network, 0), last - 1, "as for everybody");
-    // It is not heard from any more: it will need a snapshot.
+    // The follower becomes inactive, and will need a snapshot.
     for _ in 0..15 {
         network.tick(leader);
         network.settle();
@@ -623,7 +626,7 @@ fn dissertation_6_4_reads_that_start_together_share_one_round() {
 
 #[test]
 fn dissertation_9_6_who_is_asked_for_a_pre_vote_by_somebody_behind_it_stands_itself() {
-    // An old question is of a term that has a leader by now.
+    // A stale pre-vote is for a term that already has a leader.
     for (term, last_index, stands) in [(6, 1, true), (6, 3, false), (5, 1, false)] {
         let mut raft = lone(5, &[1, 1]);
         raft.tick(u64::MAX);
@@ -701,7 +704,7 @@ fn dissertation_6_4_1_whoever_may_have_heard_a_leader_votes_for_nobody_for_an_el
     run(&mut raft);
     (0..9).for_each(|_| raft.tick(9));
     assert!(silent(&mut raft, ask_first(2)) && silent(&mut raft, ask(2)));
-    // A later term, heard of in passing, does not end the promise.
+    // A higher term does not end the lease.
     raft.step(message(3, 2, Body::VoteReply { granted: false })).unwrap();
     assert_eq!(answer(&mut raft, ask(2)), Body::VoteReply { granted: false });
     let transfer = Body::Vote { last_index: 0, last_term: 0, transfer: true };
@@ -711,7 +714,7 @@ fn dissertation_6_4_1_whoever_may_have_heard_a_leader_votes_for_nobody_for_an_el
         "the leader asks"
     );
 
-    // Nor does a restart, after which it does not know whom it heard.
+    // Nor does a restart.
     let hard_state = HardState { term: 1, ..HardState::default() };
     let members = Membership::of_voters([1, 2, 3]);
     let mut raft =
@@ -731,7 +734,7 @@ fn dissertation_6_4_1_a_leader_that_has_told_another_to_take_over_has_no_lease_i
     assert!(network.lease(leader).is_some());
     let other = 1 + leader % 3;
     assert!(network.transfer(leader, Some(other)));
-    // Its word to the other one takes its time.
+    // `TimeoutNow` is delayed.
     network.hold_back();
     for _ in 0..12 {
         network.round();
@@ -764,8 +767,8 @@ fn dissertation_9_6_a_node_that_was_cut_off_disturbs_nobody_when_it_returns() {
     assert_eq!((network.leader(), network.raft(leader).soft_state().term), (Some(leader), term));
 }
 
-/// The partial partition that stopped other systems for hours: the leader and one follower do not hear each other,
-/// the third hears both. The cut-off follower must neither depose the leader nor raise the term.
+/// A partial partition separates only the leader and one follower. That follower must neither
+/// depose the leader nor raise the term.
 #[test]
 fn a_follower_that_cannot_hear_the_leader_does_not_depose_it() {
     let mut network = network(3);
@@ -902,7 +905,8 @@ fn messages_that_no_working_peer_sends_are_refused_and_change_nothing() {
     assert!(matches!(ack, Err(StepError::AckBeyondLog { matched: 99, .. })));
 }
 
-/// An operator has removed a node's data, as the errors of the log advise, and the leader has not changed since.
+/// An operator has removed a node's data, as the errors of the log advise, and the leader has not
+/// changed since.
 #[test]
 fn a_node_that_lost_its_disk_is_brought_back_by_the_same_leader() {
     let mut network = network(3);
@@ -937,7 +941,7 @@ fn an_entry_that_is_committed_is_never_replaced() {
     ))
     .unwrap();
     run(&mut raft);
-    // Its `prev_index` lies below the commit index, so it is answered without being looked at.
+    // `prev_index` is below the commit index, so the entries are ignored.
     let append =
         Body::Append { prev_index: 1, prev_term: 1, entries: vec![entry(2, 5)], commit: 0 };
     assert_eq!(answer(&mut raft, message(2, 5, append)), Body::AppendAccepted { matched: 2 });
@@ -952,7 +956,8 @@ fn a_node_that_lacks_what_it_had_votes_as_before_and_stands_for_election_when_it
     let mut raft = lone(5, &[1, 4]);
     raft.set_vote_floor(had_up_to);
     assert!(raft.is_below_vote_floor());
-    // Ahead of what the node has, but behind what it had: a leader without entry 5 may be one without a committed entry.
+    // Ahead of what the node has, but behind what it had: a leader without entry 5 may be one
+    // without a committed entry.
     assert_eq!(answer(&mut raft, message(2, 6, vote(4, 4))), Body::VoteReply { granted: false });
     assert_eq!(answer(&mut raft, message(2, 7, vote(5, 4))), Body::VoteReply { granted: true });
     raft.step(message(2, 7, Body::TimeoutNow)).unwrap();
@@ -973,7 +978,7 @@ fn a_node_that_lacks_what_it_had_votes_as_before_and_stands_for_election_when_it
     }
     assert_eq!(raft.soft_state().role, Role::PreCandidate);
 
-    // An entry of a later term says the same, wherever it stands.
+    // An entry of a later term passes the floor at any index.
     let mut raft = lone(5, &[1, 4]);
     raft.set_vote_floor(had_up_to);
     answer(&mut raft, message(3, 6, append(2, vec![entry(3, 6)])));

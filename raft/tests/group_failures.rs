@@ -1,4 +1,4 @@
-//! A group in bad times: crashes, partitions, disks that hang or fail.
+//! A group under crashes, partitions, and disks that hang or fail.
 
 mod cluster;
 
@@ -79,7 +79,7 @@ fn nothing_is_acknowledged_before_a_quorum_has_synced_it() {
             .then_some(())
     });
     assert_eq!(answers.try_recv().unwrap_err(), TryRecvError::Empty);
-    // What was in the log before, the binding of members to their disks perhaps, may have been under way.
+    // Earlier entries, such as the binding of incarnations, may have been in flight.
     assert!(cluster.node(leader).status().unwrap().raft.committed <= before.last_index);
     cluster.disks[&followers[0]].release();
     answers.recv().unwrap().unwrap();
@@ -115,7 +115,7 @@ fn a_partitioned_leader_serves_no_stale_read_and_its_writes_are_indefinite() {
     cluster.isolate(old);
     let (sender, write) = mpsc::channel();
     cluster.node(old).propose_with(bytes("lost?"), move |result| sender.send(result).unwrap());
-    // Asked while it still believes that it leads, or after: in no case may it answer.
+    // The read must fail, whether it starts before or after the leader steps down.
     let (sender, reads) = mpsc::channel();
     for _ in 0..20 {
         let sender = sender.clone();
@@ -158,7 +158,7 @@ fn a_failed_sync_stops_the_node_and_tells_everybody() {
     let cause = handle.wait().unwrap_err();
     assert!(matches!(*cause, RaftError::Log(_)), "{cause}");
     let result = answers.recv().unwrap();
-    // `Stopped` if a sync from before has failed, and the node did not get as far as to take it.
+    // `Stopped` if an earlier sync failed before the node appended the proposal.
     let honest = matches!(result, Ok(_) | Err(ProposeError::Indefinite | ProposeError::Stopped));
     assert!(honest, "{result:?}");
     assert_eq!(handle.propose(bytes("third")).unwrap_err(), ProposeError::Stopped);

@@ -1,4 +1,4 @@
-//! A group in good times: it elects, replicates, answers, restarts, and refuses what it must.
+//! A group without faults: election, replication, reads, restarts and limits.
 
 mod cluster;
 
@@ -73,7 +73,8 @@ fn a_leader_that_was_replaced_does_not_answer_by_its_lease() {
     for round in 0..5 {
         cluster.propose(&format!("old {round}"));
         let old = cluster.leader();
-        // Usually by lease; if this machine was busy for too long, by a quorum. The answer is the same.
+        // Usually by lease; if this machine was busy for too long, by a quorum. The answer is the
+        // same.
         assert_eq!(cluster.read().last(), Some(&format!("old {round}")));
         cluster.isolate(old);
         let others: Vec<_> = cluster.ids().into_iter().filter(|&id| id != old).collect();

@@ -1,4 +1,4 @@
-//! Snapshots: taken as the log grows, sent to who lags, and what a restart makes of them.
+//! Snapshots in a group: taking, sending and recovering them.
 
 mod cluster;
 
@@ -67,7 +67,7 @@ fn a_follower_that_lags_far_gets_a_snapshot_and_goes_on() {
     cluster.propose("more");
     cluster.converge();
 
-    // It stands on the snapshot it was sent, also across a crash.
+    // The received snapshot survives a crash.
     cluster.kill(lagging);
     cluster.start(lagging);
     cluster.converge();

@@ -1,8 +1,8 @@
-//! Scenarios to be read: a script drives several cores, and everything they say to each other is compared with the file.
+//! Scripted scenarios: all messages between several cores are compared with a transcript.
 //!
-//! A file in `transcripts/` consists of blocks: commands, a line `----`, and what they print, up to an empty line. Lines that begin
-//! with `#` are for the reader. `UPDATE_TRANSCRIPTS=1 cargo test -p squall-raft --test transcripts` writes what is printed
-//! into the files; look at the difference before you keep it.
+//! A file in `transcripts/` consists of blocks: commands, a line `----`, and their output up to an
+//! empty line. `#` starts a comment. To rewrite the files, run `UPDATE_TRANSCRIPTS=1 cargo test -p
+//! squall-raft-core transcripts` and review the diff.
 //!
 //! | command | effect |
 //! |---|---|
@@ -211,7 +211,7 @@ fn replay(text: &str) -> String {
     while let Some(line) = lines.next() {
         writeln!(out, "{line}").unwrap();
         if line == "----" {
-            // The commands are what stands above, up to an empty line.
+            // The commands are the lines above, back to an empty line.
             let block =
                 out.trim_end_matches("----\n").rsplit("\n\n").next().unwrap_or_default().to_owned();
             for command in block.lines().filter(|line| !line.starts_with('#')) {

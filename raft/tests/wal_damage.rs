@@ -1,4 +1,4 @@
-//! Damaged logs: a torn tail is cut, damage to what was once synced is refused and nothing is touched.
+//! Damaged logs: a torn tail is truncated; corruption is refused without changes, or repaired.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -59,7 +59,8 @@ fn note(dir: &Path) -> PathBuf {
     dir.join("wal.synced")
 }
 
-/// Appends entries 1 to `synced`, each synced by itself, then up to `written` as a crash leaves them in the middle of a sync: without a note.
+/// Appends entries 1 to `synced`, each synced by itself, then up to `written` as a crash leaves
+/// them in the middle of a sync: without a note.
 fn log_of(dir: &Path, synced: Index, written: Index) {
     let (mut wal, _) = open(dir);
     for index in 1..=synced {
@@ -103,7 +104,7 @@ fn a_log_cut_at_any_byte_keeps_every_whole_record_before() {
                 Some((HEADER + whole as usize * RECORD) as u64)
             );
         }
-        // What is appended now is found behind the cut, and the cut is final.
+        // New appends follow the truncation, which is final.
         wal.append(None, &[entry(whole + 1)]).unwrap();
         wal.sync().unwrap();
         drop(wal);
@@ -166,7 +167,7 @@ fn damage_to_a_batch_that_nothing_proves_synced_is_a_torn_tail() {
         assert_eq!(recovered.entries, entries(1..=3), "byte {at}");
         let torn = recovered.torn_tail.unwrap();
         assert_eq!((torn.file, torn.offset), (path.clone(), batch as u64));
-        // The cut is made by a new segment; the evidence stays.
+        // A new segment truncates the log; the evidence stays.
         assert_eq!(wal.segments(), 2);
         assert_eq!(fs::read(&path).unwrap(), damaged);
         drop(wal);
@@ -194,7 +195,7 @@ fn a_later_record_of_the_same_unsynced_batch_proves_nothing() {
     let (mut wal, recovered) = open(dir.path());
     assert_eq!(recovered.entries, entries(1..=2));
     assert_eq!(recovered.torn_tail.unwrap().later_records, 1);
-    // Entry 4 of the cut tail must never come back, not even behind an entry 3 written anew.
+    // The truncated entry 4 must not return, even after entry 3 is written again.
     wal.append(None, &[entry(3)]).unwrap();
     wal.sync().unwrap();
     drop(wal);
@@ -346,8 +347,8 @@ fn old_segments_beside_a_reset_are_ignored() {
     assert_eq!(wal.segments(), 1);
 }
 
-/// Whatever byte is damaged, a member's log either goes on with its last vote, a prefix of what was committed, and the promise to get the
-/// rest again, or is refused; and it is refused only where the last vote may be lost.
+/// After damage to any byte, the log keeps its last vote, a committed prefix and a vote floor. It
+/// is refused only if the last vote may be lost.
 #[test]
 fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
     const LAST: Index = 120;
@@ -417,7 +418,7 @@ fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
                 recovered.hard_state.commit, last,
                 "{what}: of what is not known to be committed nothing is kept"
             );
-            // The promise is on disk, and the damaged files stay until it is kept.
+            // The vote floor is durable, and the damaged files stay until the log reaches it.
             let damaged = |dir: &Path| {
                 files(dir)
                     .keys()

@@ -1,4 +1,5 @@
-//! The log through its public interface: what is written comes back, and what cannot be written is refused.
+//! The log through its public interface: what is written comes back, and what cannot be written is
+//! refused.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -198,7 +199,7 @@ fn compaction_recycles_whole_segments_and_keeps_what_laggards_need() {
     assert_eq!(recovered.entries_after(1001), None);
     assert_eq!(recovered.entries_after(u64::MAX), None);
 
-    // The spares are used, and nothing of their older life comes back.
+    // The spares are reused, and none of their stale records returns.
     for round in 0..4 {
         let first = 1001 + round * 200;
         for index in first..first + 200 {

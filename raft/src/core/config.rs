@@ -1,68 +1,51 @@
-//! The settings of one member of a group. Must-match means: the same on every member.
+//! The settings of one member.
 
 use super::types::NodeId;
 
-/// Settings of the core. Times are in ticks; the owner decides how long a tick is.
+/// Settings of the core. Times are in ticks, whose length the caller chooses.
 #[derive(Debug, Clone)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct Config {
     /// This member. Not 0.
     pub id: NodeId,
-    /// What tells this member's disk from any other under its id (see [`Member`](super::Member)); 0: not known, and then a disk
-    /// that was lost is not noticed. Default 0.
+    /// See [`Member`](super::Member). With 0, the default, a lost disk goes undetected.
     pub incarnation: u64,
-    /// Silence of the leader, in ticks, after which a follower may campaign: each time it waits a random
-    /// number of ticks in `election_ticks..2 * election_ticks`. A leader that hears from no quorum for
-    /// `election_ticks` steps down. Must match; must exceed `heartbeat_ticks`, in practice ten-fold. Default 10.
+    /// Election timeout. A follower campaigns after 1 to 2 times this value without a message from
+    /// the leader. A leader steps down after this long without a quorum. Must be equal on all
+    /// members and exceed `heartbeat_ticks`, in practice tenfold. Default 10.
     pub election_ticks: u32,
-    /// Ticks between two heartbeats of a leader. At least 1. Default 1.
+    /// Heartbeat interval. At least 1. Default 1.
     pub heartbeat_ticks: u32,
-    /// Ticks between two heartbeats while nothing goes on: once a leader has had nothing to do for `election_ticks`, and every member has
-    /// all entries, it tells them to be patient for so long. A follower that misses its leader in that time, or is
-    /// [wanted](super::Raft::rouse), wakes the group. 0: no rest. Default 0.
+    /// Heartbeat interval after `election_ticks` of idleness. 0, the default, disables quiescence.
     pub quiesce_ticks: u32,
-    /// Vote for nobody in the first `election_ticks`: this member does not know whom it heard before it stopped, and that leader may
-    /// count on its silence (see [`lease_start`](super::Raft::lease_start)). Default true; without it no leader of the group may use
-    /// its lease.
+    /// Refuse votes for the first `election_ticks`, because a leader's lease may depend on this
+    /// node from before its restart. Leases are safe only if all members set this. Default true.
     pub cautious_start: bool,
-    /// This node waits to be taken into a group that exists: it is nobody's voter, and does not stand for election, before a configuration names
-    /// its disk. The first configurations of the log that it is sent may have had another node under its id. Default false.
+    /// Neither vote nor campaign until a configuration has this node's incarnation. Earlier ones
+    /// may list another node under its id. Default false.
     pub joining: bool,
-    /// On a leader: say no more than is needed. New entries go to as few peers at first as make a quorum, those that are ahead, and to the others
-    /// later, more at a time; what is committed is told together with the next entries; and for reads no more peers are asked than make a
-    /// quorum. The owner must then call [`hurry`](super::Raft::hurry) when nothing has come for a moment, and now and then while
-    /// [`is_sparing`](super::Raft::is_sparing) stays true. It saves a group under load much of its messages and syncs. Default false.
     pub quorum_first: bool,
-    /// Bytes of commands in one append message; a single larger entry is still sent, alone. 0 sends every
-    /// entry by itself. Default 1 MiB.
+    /// Payload limit of an append message. A larger entry is sent alone. Default 1 MiB.
     pub append_bytes_max: usize,
-    /// Append messages with entries that may be under way to one follower before the leader waits for an
-    /// acknowledgement. At least 1. Default 256.
+    /// Unacknowledged appends per follower. At least 1. Default 256.
     pub inflight_messages_max: usize,
-    /// Bytes of commands that may be under way to one follower; the message that passes the limit is still
-    /// sent. With a round trip of 10 ms the default of 16 MiB allows 1.6 GB/s. At least 1.
+    /// Unacknowledged bytes per follower; the last message may exceed the limit. At least 1. The
+    /// default of 16 MiB allows 1.6 GB/s at a round trip of 10 ms.
     pub inflight_bytes_max: usize,
 }
 
-/// Why a [`Config`] is refused. The caller is at fault.
+/// An invalid [`Config`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe variants and fields")]
 pub enum ConfigError {
-    /// The id 0 is reserved for "nobody".
     #[error("node id 0 is not allowed")]
     ZeroId,
-    /// A value is below what makes sense.
     #[error("{field} is {value}, the least is {least}")]
-    TooSmall {
-        /// The setting.
-        field: &'static str,
-        /// Its value.
-        value: u64,
-        /// The smallest allowed value.
-        least: u64,
-    },
+    TooSmall { field: &'static str, value: u64, least: u64 },
 }
 
 impl Config {
-    /// The defaults for member `id`.
+    /// Returns the defaults for member `id`.
     pub fn new(id: NodeId) -> Config {
         Config {
             id,

@@ -1,4 +1,4 @@
-//! `VecDeque::pop_front_if` for compilers before Rust 1.93. Used throughout this crate.
+//! `VecDeque::pop_front_if` for compilers before Rust 1.93.
 
 use std::collections::VecDeque;
 

@@ -1,10 +1,10 @@
-//! What must hold after every call, compared with how things stood after the one before. Debug builds only.
+//! Invariants that debug builds check after every call.
 
 use super::raft::Raft;
 use super::ready::Role;
 use super::types::{Index, NodeId, Term};
 
-/// The part of the state that only ever moves one way.
+/// The monotonic part of the state, as of the previous call.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Checkpoint {
     term: Term,
@@ -14,10 +14,7 @@ pub(crate) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Checks `raft` and returns its checkpoint.
-    ///
-    /// # Panics
-    /// When an invariant is broken, which is a bug in this crate.
+    /// Returns the next checkpoint. Panics if an invariant is broken.
     pub fn check(&self, raft: &Raft) -> Checkpoint {
         let now = Checkpoint {
             term: raft.term,

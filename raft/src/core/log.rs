@@ -1,5 +1,5 @@
-//! The log in memory: the entries since the last compaction, and how far they are written, committed and
-//! applied. Decides nothing; `raft` does.
+//! The in-memory log: entries since the last compaction, and how far they are written, committed
+//! and applied. `raft.rs` makes the decisions.
 
 use std::collections::VecDeque;
 use std::iter;
@@ -13,87 +13,59 @@ use super::message::POSITION_MAX;
 use super::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use crate::planted::{PlantedBug, planted};
 
-/// The log recovered from disk cannot be one that this crate wrote.
+/// The log recovered from disk is inconsistent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe variants and fields")]
 pub enum LogError {
-    /// A hole, or an entry out of place.
     #[error("recovered log: entry {found} where {expected} must follow")]
-    Gap {
-        /// The index that must come next.
-        expected: Index,
-        /// The index that was found.
-        found: Index,
-    },
-    /// Terms must not fall along the log, nor exceed the hard state's.
+    Gap { expected: Index, found: Index },
     #[error("recovered log: entry {index} has term {term}, outside {least}..={most}")]
-    Term {
-        /// The entry.
-        index: Index,
-        /// Its term.
-        term: Term,
-        /// The term of the entry before.
-        least: Term,
-        /// The hard state's term.
-        most: Term,
-    },
-    /// An entry of the kind that holds a configuration does not.
+    Term { index: Index, term: Term, least: Term, most: Term },
     #[error(
         "recovered log: entry {index} should hold the group's members and cannot be read; was it written by a later release?"
     )]
-    Members {
-        /// The entry.
-        index: Index,
-    },
-    /// The log reaches back behind the snapshot, but was not what the snapshot was taken of.
+    Members { index: Index },
     #[error("recovered log: it does not contain entry {} of term {}, at which the snapshot was taken", snapshot.index, snapshot.term)]
-    Snapshot {
-        /// The snapshot.
-        snapshot: SnapshotMeta,
-    },
+    Snapshot { snapshot: SnapshotMeta },
 }
 
-/// A write that was handed to the owner and is not yet durable.
+/// A write in flight.
 #[derive(Debug, Clone, Copy)]
 struct Write {
     seq: u64,
-    /// The log is durable up to here once the write is. Lowered when the log is cut below it, so a write that
-    /// ends after its entries were replaced counts for nothing, even if the same entries came back since.
+    /// The last index that this write makes durable. Truncation lowers it, so the write does not
+    /// count for replaced entries, even if identical ones were appended again.
     covers: Index,
     hard_state: HardState,
 }
 
-/// Invariant: `base.index <= delivered <= committed <= last` and `persisted <= handed <= last`,
-/// `applied <= delivered`, `base.index <= snapshot.index <= delivered`.
+/// [`Log::check_invariants`] states the order of the indices.
 #[derive(Debug)]
 pub(crate) struct Log {
     /// The entry before the first one kept.
     base: SnapshotMeta,
-    /// The latest snapshot: what a peer gets that needs an entry at or below `base`.
+    /// The latest snapshot, for peers that need an entry at or below `base`.
     pub snapshot: SnapshotMeta,
     entries: VecDeque<Entry>,
     /// Bytes of commands in `entries`.
     pub bytes: u64,
-    /// The configurations in the log, each from its index on, and the one in force at the snapshot.
-    /// Invariant: not empty, indices rising, the first at or below the snapshot's.
+    /// The configuration at the snapshot, then those in the log, by ascending index. Never empty.
     memberships: Vec<(Index, Arc<Membership>)>,
-    /// A snapshot replaced the log and was not yet handed to the owner.
+    /// An installed snapshot that no `Ready` has carried yet.
     restored: Option<SnapshotMeta>,
-    /// Entries up to here were handed to the owner to write.
+    /// The last index given to the caller to write.
     writing: Index,
     writes: VecDeque<Write>,
     write_seq: u64,
-    /// Entries up to here are durable.
     pub persisted: Index,
     pub committed: Index,
-    /// Committed entries up to here were handed to the owner to apply.
+    /// The last index given to the caller to apply.
     applying: Index,
-    /// Applied up to here.
     pub applied: Index,
 }
 
 impl Log {
-    /// The log as recovered from disk: everything in it is durable. `membership` is the configuration at the snapshot. `entries`
-    /// follow the snapshot, or begin before its end.
+    /// Takes the durable state; see [`Raft::new`](super::Raft::new).
     pub fn new(
         snapshot: SnapshotMeta,
         membership: Membership,
@@ -101,8 +73,8 @@ impl Log {
         hard_state: HardState,
     ) -> Result<Log, LogError> {
         let mut entries = VecDeque::from(entries);
-        // The first entry of a log that reaches back behind the snapshot serves as the base: what precedes it is
-        // gone, and with it the term that an append before it would have to name.
+        // If the log overlaps the snapshot, its first entry becomes the base: it cannot be sent,
+        // because the term before it is unknown.
         let base = match entries.take_front_if(|first| first.index <= snapshot.index) {
             Some(Entry { index, term, .. }) => SnapshotMeta { index, term },
             None => snapshot,
@@ -162,7 +134,7 @@ impl Log {
         self.entries.back().map_or(self.base.term, |e| e.term)
     }
 
-    /// The term at `index`; `None` when it is compacted or not there yet.
+    /// `None` if `index` is compacted or beyond the log.
     pub fn term(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -170,7 +142,7 @@ impl Log {
         self.entries.get(self.position(index)?).map(|e| e.term)
     }
 
-    /// The latest configuration in the log, which is the one in force, and where it stands (or the snapshot that has it).
+    /// The latest configuration, and the index of its entry or snapshot.
     pub fn membership(&self) -> (Index, &Arc<Membership>) {
         self.memberships
             .last()
@@ -184,7 +156,8 @@ impl Log {
         &self.memberships[known.max(1) - 1].1
     }
 
-    /// Whether `id` votes in a configuration that may be the group's: the last committed one, or a later one.
+    /// Whether `id` votes in the last committed configuration or a later one. Until its removal is
+    /// committed, a voter may be the only one that can win an election (dissertation, 4.2.2).
     pub fn may_vote(&self, id: NodeId) -> bool {
         let committed = self.memberships.partition_point(|(index, _)| *index <= self.committed);
         self.memberships[committed.max(1) - 1..]
@@ -192,7 +165,6 @@ impl Log {
             .any(|(_, membership)| membership.is_voter(id))
     }
 
-    /// How many configurations in the log are not known to be committed.
     pub fn memberships_uncommitted(&self) -> usize {
         self.memberships.iter().filter(|(index, _)| *index > self.committed).count()
     }
@@ -201,13 +173,12 @@ impl Log {
         self.term(index) == Some(term)
     }
 
-    /// Whether a candidate with this last entry may lead (Raft paper, section 5.4.1).
     pub fn is_behind_or_equal(&self, last_index: Index, last_term: Term) -> bool {
         (last_term, last_index) >= (self.last_term(), self.last_index())
     }
 
-    /// The last index at or below `index` whose term is at most `term`, and its term: where two logs may still
-    /// agree if one of them has `term` at `index` (section 5.3, skipping whole terms). Not below the base.
+    /// The last position up to `index` with a term up to `term`, or the base. A log with `term` at
+    /// `index` cannot match this one beyond it (Raft paper, 5.3).
     pub fn agree_at_most(&self, index: Index, term: Term) -> (Index, Term) {
         let known = self.entries.partition_point(|e| e.index <= index && e.term <= term);
         match known.checked_sub(1).and_then(|at| self.entries.get(at)) {
@@ -231,7 +202,7 @@ impl Log {
         (taken, bytes)
     }
 
-    /// The first of the entries up to `last` of which at most `count` with `bytes_max` bytes are kept.
+    /// The start of the longest run that ends at `last` and fits `count` and `bytes_max`.
     pub fn start_of_last(&self, last: Index, count: u64, bytes_max: u64) -> Index {
         let mut start = last + 1;
         let mut bytes = 0;
@@ -258,20 +229,19 @@ impl Log {
     fn put(&mut self, entry: Entry) {
         self.bytes += entry.data.len() as u64;
         if entry.kind == EntryKind::Members {
-            // Whatever comes from outside was looked at before: see `Message::check_shape` and `Log::new`.
+            // `Message::check_shape` has validated entries from peers.
             let membership = Membership::decode(&entry.data).expect("checked before it got here");
             self.memberships.push((entry.index, Arc::new(membership)));
         }
         self.entries.push_back(entry);
     }
 
-    /// The first of `entries` that differs from the log or lies beyond it, as a position in `entries`.
+    /// The position of the first of `entries` that the log does not contain.
     pub fn first_new(&self, entries: &[Entry]) -> Option<usize> {
         entries.iter().position(|e| !self.matches(e.index, e.term))
     }
 
-    /// Puts `entries` in place of whatever stands at their first index and after. The caller has checked that
-    /// they follow an entry of this log and that nothing committed is replaced.
+    /// Replaces the log from the first of `entries` on, which must leave no gap and be uncommitted.
     pub fn replace_suffix(&mut self, entries: impl IntoIterator<Item = Entry>) {
         let mut entries = entries.into_iter();
         let Some(first) = entries.next() else { return };
@@ -285,7 +255,6 @@ impl Log {
         for write in &mut self.writes {
             write.covers = write.covers.min(keep);
         }
-        // A configuration that is cut away is no longer in force. The first one is never cut: it is committed.
         while self.memberships.len() > 1
             && self.membership().0 > keep
             && !planted(PlantedBug::CutConfigurationStays)
@@ -297,7 +266,7 @@ impl Log {
         }
     }
 
-    /// Returns whether that was progress.
+    /// Returns whether the commit index rose.
     #[must_use]
     pub fn commit_to(&mut self, index: Index) -> bool {
         let news = index > self.committed;
@@ -305,7 +274,7 @@ impl Log {
         news
     }
 
-    /// A snapshot, durable on this node's disk, takes the place of everything.
+    /// Replaces the log with a locally durable snapshot.
     pub fn restore(&mut self, snapshot: SnapshotMeta, membership: Membership) {
         self.memberships = vec![(snapshot.index, Arc::new(membership))];
         self.base = snapshot;
@@ -322,9 +291,9 @@ impl Log {
         self.applying = snapshot.index;
     }
 
-    /// A snapshot was taken of the applied state; entries before `keep_from` are no longer needed.
+    /// Records a local snapshot and drops the entries before `keep_from`.
     pub fn compact(&mut self, snapshot: SnapshotMeta, keep_from: Index) {
-        // A snapshot from the leader may have overtaken it; one of a state not yet applied cannot be.
+        // A snapshot from the leader may have overtaken this one.
         if snapshot.index <= self.snapshot.index || snapshot.index > self.applied {
             return;
         }
@@ -338,14 +307,13 @@ impl Log {
         }
     }
 
-    /// What must be written now: the snapshot that replaced the log, and the entries not yet handed out.
     pub fn take_unwritten(&mut self) -> (Option<SnapshotMeta>, Vec<Entry>) {
         let start = (self.writing - self.base.index) as usize;
         self.writing = self.last_index();
         (self.restored.take(), self.entries.range(start..).cloned().collect())
     }
 
-    /// Numbers the write of everything handed out so far.
+    /// Returns the sequence number of a write of everything taken so far.
     pub fn begin_write(&mut self, hard_state: HardState) -> u64 {
         self.write_seq += 1;
         self.writes.push_back(Write { seq: self.write_seq, covers: self.writing, hard_state });
@@ -356,7 +324,7 @@ impl Log {
         !self.writes.is_empty()
     }
 
-    /// Writes up to `seq` are durable. Returns the hard state that now is, if any write ended.
+    /// Marks the writes up to `seq` durable, and returns the last one's hard state.
     pub fn end_writes(&mut self, seq: u64) -> Option<HardState> {
         let mut durable = None;
         while let Some(write) = self.writes.take_front_if(|w| w.seq <= seq) {
@@ -366,7 +334,7 @@ impl Log {
         durable
     }
 
-    /// Committed entries that are durable here and were not handed out before.
+    /// Takes the new entries that are both committed and locally durable.
     pub fn take_committed(&mut self) -> Vec<Entry> {
         let to = self.committed.min(self.persisted);
         if to <= self.applying {
@@ -377,7 +345,6 @@ impl Log {
         self.entries.range(range).cloned().collect()
     }
 
-    /// Ignores an index that was never delivered.
     pub fn set_applied(&mut self, index: Index) {
         if index <= self.applying {
             self.applied = self.applied.max(index);
@@ -400,7 +367,7 @@ impl Log {
         assert!(self.entries.front().is_none_or(|e| e.index == self.first_index()), "{self:?}");
     }
 
-    /// Where `index` stands in `entries`, if it is not compacted.
+    /// The offset of `index` in `entries`, unless it is compacted.
     fn position(&self, index: Index) -> Option<usize> {
         index.checked_sub(self.base.index + 1).map(|at| at as usize)
     }
@@ -577,7 +544,7 @@ mod tests {
         log.replace_suffix([entry(4, 3)]);
         assert_eq!(log.take_unwritten().1, vec![entry(4, 3)]);
         let second = log.begin_write(HardState::default());
-        // The very same entry comes back: a check by index and term alone would now be fooled.
+        // An identical entry returns, which a check of index and term alone would miss.
         log.replace_suffix([entry(4, 2)]);
         log.take_unwritten();
         let third = log.begin_write(HardState::default());

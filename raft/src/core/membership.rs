@@ -1,11 +1,9 @@
-//! Who belongs to the group: voters, learners, and the two sets of voters of a change under way. Pure data and the rules by
-//! which one configuration follows another; when a change may be made is decided by `raft`.
+//! Configurations and their transitions. `raft.rs` decides when a change may start.
 //!
-//! Every configuration is written to the log whole, never as a difference: an entry that is read twice, or a snapshot that
-//! overlaps the log, cannot apply a change twice.
+//! The log stores whole configurations, not differences, so replaying an entry is idempotent.
 //!
-//! A change of voters goes through a joint configuration (dissertation, section 4.3), even if it concerns one voter only: one
-//! mechanism, and none of the cases in which changes of a single server need extra rules to be safe.
+//! Every change of voters uses joint consensus (dissertation, 4.3). This avoids the special cases
+//! of single-server changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,63 +16,51 @@ use crate::planted::{PlantedBug, planted};
 
 /// The first byte of an encoded configuration.
 const VERSION: u8 = 1;
-/// The longest address; bounds what a damaged length can make a reader allocate.
+/// Bounds the allocation that a damaged length can cause.
 pub const ADDRESS_BYTES_MAX: usize = 1024;
-/// The most members: the arithmetic of quorums is meant for a handful.
+/// The quorum code is designed for small groups.
 pub const MEMBERS_MAX: usize = 127;
 
 const IS_VOTER: u8 = 1;
 const IS_OUTGOING: u8 = 2;
 
-/// What the group knows of one of its members.
+/// The identity and address of a member.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Member {
-    /// Tells the member's disk from any other that may come up under its id: drawn at random when its log was created.
-    /// 0 until the leader has heard from it; from then on whoever comes with another one is not this member.
+    /// Identifies the member's disk: a random number drawn when its log was created. 0 until the
+    /// leader binds it. After that, a node with another incarnation is not this member.
     pub incarnation: u64,
-    /// How the user of this crate reaches it; opaque here. At most `ADDRESS_BYTES_MAX` bytes.
+    /// Opaque to Raft. At most 1,024 bytes.
     pub address: Bytes,
 }
 
-/// A member's part in a configuration.
+/// A member's role in a configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerRole {
-    /// It votes, now and when the change under way (if any) is done.
+    /// Votes before and after any change in progress.
     Voter,
-    /// It gets the log and does not vote.
+    /// Receives the log and does not vote.
     Learner,
-    /// It votes once the change under way is done, and counts in its quorum already.
+    /// Votes only in the new half of a joint configuration.
     Incoming,
-    /// It votes until the change under way is done, and is removed then.
+    /// Votes only in the old half of a joint configuration, and is removed after it.
     Outgoing,
 }
 
-/// One change to the members. Several may be made at once.
+/// One step of a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum MemberChange {
-    /// A new member, which gets the log and does not vote.
-    AddLearner {
-        /// Its id; not one in use.
-        id: NodeId,
-        /// How to reach it.
-        address: Bytes,
-        /// Which disk it has; 0 if that is not known: then the first one that is heard is taken for it.
-        incarnation: u64,
-    },
-    /// A learner becomes a voter.
-    Promote {
-        /// The learner.
-        id: NodeId,
-    },
-    /// A voter or learner leaves.
-    Remove {
-        /// The member.
-        id: NodeId,
-    },
+    /// Adds a learner. With `incarnation` 0, the first incarnation that responds is bound.
+    AddLearner { id: NodeId, address: Bytes, incarnation: u64 },
+    /// Makes a learner a voter.
+    Promote { id: NodeId },
+    /// Removes a voter or learner.
+    Remove { id: NodeId },
 }
 
 impl MemberChange {
-    /// The member concerned.
+    /// Returns the affected member.
     #[must_use]
     pub fn id(&self) -> NodeId {
         match self {
@@ -85,53 +71,30 @@ impl MemberChange {
     }
 }
 
-/// Why a configuration does not follow from another. The caller is at fault.
+/// An invalid membership change. The caller is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe variants and fields")]
 pub enum MembershipError {
-    /// The id 0 is reserved for "nobody".
     #[error("node id 0 is not allowed")]
     ZeroId,
-    /// It is a member already.
     #[error("node {id} is a member already; to replace it, remove it first")]
-    AlreadyMember {
-        /// The member.
-        id: NodeId,
-    },
-    /// It is not a member.
+    AlreadyMember { id: NodeId },
     #[error("node {id} is not a member")]
-    NotAMember {
-        /// The id.
-        id: NodeId,
-    },
-    /// It votes already.
+    NotAMember { id: NodeId },
     #[error("node {id} is a voter already")]
-    AlreadyVoter {
-        /// The voter.
-        id: NodeId,
-    },
-    /// Somebody must be left to vote.
+    AlreadyVoter { id: NodeId },
     #[error("no voter would be left")]
     NoVoterLeft,
-    /// There is a limit.
     #[error("there would be {members} members, the most is {MEMBERS_MAX}")]
-    TooMany {
-        /// How many there would be.
-        members: usize,
-    },
-    /// There is a limit.
+    TooMany { members: usize },
     #[error("the address of node {id} has {bytes} bytes, the most is {ADDRESS_BYTES_MAX}")]
-    AddressTooLong {
-        /// The member.
-        id: NodeId,
-        /// The address's length.
-        bytes: usize,
-    },
+    AddressTooLong { id: NodeId, bytes: usize },
 }
 
 /// A configuration of the group.
 ///
-/// Invariant: `voters` and `outgoing` are among `members`; who is in neither is a learner. `outgoing` is empty unless a
-/// change of voters is under way (the configuration is *joint*): then every decision needs a majority of both sets.
+/// `voters` and `outgoing` are subsets of `members`; the other members are learners. `outgoing` is
+/// empty unless the configuration is *joint*: then decisions need a majority of both sets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Membership {
     members: BTreeMap<NodeId, Member>,
@@ -140,7 +103,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// The configuration with which a group is founded.
+    /// Creates the initial configuration from ids and addresses.
     #[must_use]
     pub fn bootstrap(voters: impl IntoIterator<Item = (NodeId, Bytes)>) -> Membership {
         let member = |(id, address)| (id, Member { incarnation: 0, address });
@@ -148,59 +111,59 @@ impl Membership {
         Membership { voters: members.keys().copied().collect(), members, outgoing: BTreeSet::new() }
     }
 
-    /// The configuration of these voters, without addresses.
+    /// Creates a configuration without addresses.
     #[must_use]
     pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Membership {
         Membership::bootstrap(voters.into_iter().map(|id| (id, Bytes::new())))
     }
 
-    /// Nobody: what a node knows that was told to join a group, until its leader tells it more.
+    /// Returns whether there are no members, as on a joining node before it gets the log.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    /// Whether a change of voters is under way.
+    /// Returns whether a change of voters is in progress.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether `id` belongs to the group, in whatever part.
+    /// Returns whether `id` is a member, in any role.
     #[must_use]
     pub fn contains(&self, id: NodeId) -> bool {
         self.members.contains_key(&id)
     }
 
-    /// What is known of `id`.
+    /// Returns the member with this id.
     #[must_use]
     pub fn get(&self, id: NodeId) -> Option<&Member> {
         self.members.get(&id)
     }
 
-    /// The members in ascending order.
+    /// Iterates over the members by ascending id.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Member, PeerRole)> {
         self.members.iter().map(|(&id, member)| (id, member, self.peer_role_of(id)))
     }
 
-    /// The ids of all members in ascending order.
+    /// Iterates over the ids in ascending order.
     pub fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.members.keys().copied()
     }
 
-    /// Whether `id` counts in a quorum.
+    /// Returns whether `id` counts in a quorum.
     #[must_use]
     pub fn is_voter(&self, id: NodeId) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
-    /// Whether `id` will count in a quorum once the change under way, if any, is done.
+    /// Returns whether `id` is a voter after any change in progress.
     #[must_use]
     pub fn stays_voter(&self, id: NodeId) -> bool {
         self.voters.contains(&id)
     }
 
-    /// The part of `id`, if it is a member.
+    /// Returns the role of `id`, if it is a member.
     #[must_use]
     pub fn peer_role(&self, id: NodeId) -> Option<PeerRole> {
         self.contains(id).then(|| self.peer_role_of(id))
@@ -215,7 +178,7 @@ impl Membership {
         }
     }
 
-    /// Who decides.
+    /// Returns the quorum of this configuration.
     #[must_use]
     pub fn quorum(&self) -> Quorum {
         let majority = |ids: &BTreeSet<NodeId>| Majority::new(ids.iter().copied().collect());
@@ -223,14 +186,13 @@ impl Membership {
         Quorum::new(majority(&self.voters), is_joint.then(|| majority(&self.outgoing)))
     }
 
-    /// Whether these nodes can decide by themselves.
+    /// Returns whether the nodes that satisfy the predicate form a quorum.
     #[must_use]
     pub fn has_quorum(&self, are_there: impl Fn(NodeId) -> bool) -> bool {
         self.quorum().vote_result(|id| Some(are_there(id))) == VoteResult::Won
     }
 
-    /// Whether a message of `id` that claims `incarnation` can be from the member of that id. An incarnation that is not known on
-    /// either side is not held against it.
+    /// Returns whether `id` is a member with this incarnation. 0 on either side matches any.
     #[must_use]
     pub fn admits(&self, id: NodeId, incarnation: u64) -> bool {
         let known = |member: &Member| {
@@ -240,13 +202,13 @@ impl Membership {
         self.members.get(&id).is_some_and(known)
     }
 
-    /// The configuration after `changes`: joint if the set of voters changes.
+    /// Returns the configuration after `changes`, which is joint if the voters change.
     ///
     /// # Errors
-    /// The first change that does not fit.
+    /// A change or the result is invalid.
     ///
     /// # Panics
-    /// When this configuration is joint: its change must be done first.
+    /// If this configuration is joint.
     pub fn changed(&self, changes: &[MemberChange]) -> Result<Membership, MembershipError> {
         assert!(!self.is_joint(), "a change is under way");
         let mut next = self.clone();
@@ -289,7 +251,7 @@ impl Membership {
         Ok(next)
     }
 
-    /// The configuration after the change under way is done: those who only voted before it are gone.
+    /// Returns the configuration after leaving the joint one.
     #[must_use]
     pub fn left(&self) -> Membership {
         let mut next = self.clone();
@@ -298,7 +260,7 @@ impl Membership {
         next
     }
 
-    /// The same configuration, in which these members have these incarnations.
+    /// Returns a copy with these incarnations bound.
     #[must_use]
     pub fn bound(&self, incarnations: &[(NodeId, u64)]) -> Membership {
         let mut next = self.clone();
@@ -310,9 +272,9 @@ impl Membership {
         next
     }
 
-    /// The bytes of a log entry, or of a snapshot's beginning. Numbers are little-endian: version (1 byte), number of members
-    /// (2 bytes); then for each member, ids rising: id (8), incarnation (8), flags (1; bit 0 voter, bit 1 outgoing), length of its
-    /// address (2), address.
+    /// Encodes for a log entry or snapshot, little-endian: version (1 byte), member count (2), then
+    /// by ascending id: id (8), incarnation (8), flags (1; bit 0 voter, bit 1 outgoing), address
+    /// length (2), address.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -330,7 +292,7 @@ impl Membership {
         out.freeze()
     }
 
-    /// Reads what [`encode`](Self::encode) wrote; `None` if it did not, or a later release did.
+    /// Reverses [`encode`](Self::encode). Returns `None` for invalid bytes or a later version.
     #[must_use]
     pub fn decode(mut bytes: &[u8]) -> Option<Membership> {
         let mut membership = Membership::default();
@@ -358,7 +320,6 @@ impl Membership {
                 membership.outgoing.insert(id);
             }
         }
-        // Only nobody at all has no voters.
         let sound = membership.voters.is_empty() == membership.members.is_empty();
         (bytes.is_empty() && sound && membership.members.len() <= MEMBERS_MAX).then_some(membership)
     }
@@ -469,7 +430,8 @@ mod tests {
             let bytes = membership.encode();
             prop_assert_eq!(Membership::decode(&bytes), Some(membership.clone()));
             prop_assert_eq!(Membership::decode(&bytes[..cut.index(bytes.len())]), None);
-            // A changed byte may make another configuration, but never one that does not encode as it was read.
+            // A changed byte may make another configuration, but never one that does not encode as
+            // it was read.
             let mut other = bytes.to_vec();
             let at = flip.index(other.len());
             other[at] ^= 0xff;

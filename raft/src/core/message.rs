@@ -1,113 +1,89 @@
-//! What members of a group say to each other. Plain data; the encoding belongs to the transport.
+//! Messages between members. The transport encodes them.
 
 use super::membership::Membership;
 use super::types::{Entry, EntryKind, Index, NodeId, SnapshotMeta, Term};
 
-/// Terms and indices at or above this are refused when they come from a peer or a disk: no real cluster gets
-/// near, and below it `+ 1` cannot overflow.
+/// Exclusive limit of terms and indices from peers or disks, so that `+ 1` cannot overflow.
 pub(crate) const POSITION_MAX: u64 = u64::MAX / 2;
 
 /// One message from one member to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct Message {
-    /// Who sent it.
     pub from: NodeId,
-    /// Whom it is for.
     pub to: NodeId,
     /// The sender's incarnation (see [`Member`](super::Member)); 0 if it has none.
     pub incarnation: u64,
-    /// The sender's term; for [`Body::PreVote`] and a granted [`Body::PreVoteReply`] the term that would be
-    /// campaigned for.
+    /// The sender's term. A pre-vote and its grant carry the term of the planned campaign.
     pub term: Term,
-    /// What it says.
     pub body: Body,
 }
 
-/// What a message says.
+/// The type and payload of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum Body {
-    /// "Would you vote for me?", asked before raising the term, so that a node that cannot win
-    /// disturbs nobody.
+    /// Polls the voters before raising the term, so that a node that cannot win disrupts nothing.
     PreVote {
-        /// The asker's last log entry.
         last_index: Index,
-        /// That entry's term.
         last_term: Term,
     },
-    /// The answer to a [`Body::PreVote`].
     PreVoteReply {
-        /// Whether the sender would vote for the asker.
         granted: bool,
     },
     /// RequestVote of the paper.
     Vote {
-        /// The candidate's last log entry.
         last_index: Index,
-        /// That entry's term.
         last_term: Term,
-        /// The leader has asked the sender to take over: whoever hears that leader may vote all the same.
+        /// The leader requested this campaign, so voters ignore its lease.
         transfer: bool,
     },
-    /// The answer to a [`Body::Vote`].
     VoteReply {
-        /// Whether the sender voted for the candidate.
         granted: bool,
     },
-    /// AppendEntries of the paper; without entries it is a probe, or carries news of `commit`.
+    /// AppendEntries of the paper. Without entries it is a probe or updates `commit`.
     Append {
-        /// The entry that precedes `entries` in the leader's log.
         prev_index: Index,
-        /// That entry's term.
         prev_term: Term,
-        /// Consecutive entries from `prev_index + 1` on.
         entries: Vec<Entry>,
-        /// The leader's commit index.
         commit: Index,
     },
-    /// The log now equals the leader's up to and including `matched`, durably.
+    /// The follower's durable log matches the leader's up to and including `matched`.
     AppendAccepted {
-        /// The last index known to be equal.
         matched: Index,
     },
-    /// The log does not contain the entry at `rejected` of the append (its `prev_index`).
     AppendRejected {
         /// The `prev_index` that did not match.
         rejected: Index,
-        /// The highest index at which the two logs may still agree, in the follower's view.
+        /// The highest index at which the logs may still match.
         hint_index: Index,
         /// The follower's term at `hint_index`.
         hint_term: Term,
     },
-    /// "I still lead."
     Heartbeat {
-        /// The leader's commit index, as far as this follower is known to have the entries.
+        /// The leader's commit index, capped at the follower's `matched`.
         commit: Index,
-        /// The number of the round it belongs to; sent back in the reply.
+        /// The round number, which the response repeats.
         context: u64,
-        /// Nothing goes on: the next heartbeat comes only in so many ticks, unless that changes.
+        /// Ticks until the next heartbeat if the leader quiesces, otherwise 0.
         quiesce_ticks: u32,
     },
-    /// The answer to a [`Body::Heartbeat`].
     HeartbeatReply {
-        /// The round of the heartbeat that is answered.
         context: u64,
     },
-    /// The leader has compacted the entries that the follower needs. On the leader's side this asks the
-    /// owner to send the snapshot's bytes; on the follower's side the owner steps it in once the bytes are
-    /// durable on its disk.
+    /// On the leader, makes the caller send the snapshot's bytes. On the follower, the caller steps
+    /// this message once those bytes are durable.
     InstallSnapshot {
-        /// The snapshot's position.
         snapshot: SnapshotMeta,
-        /// The configuration at that position.
         members: Membership,
     },
-    /// The leader wants the receiver, which has the whole log, to take over at once (dissertation, section 3.10).
+    /// Makes the receiver campaign immediately (dissertation, 3.10).
     TimeoutNow,
-    /// The leader does not know the sender of some message: it was removed, or another disk came up under a member's id.
+    /// The receiver is not a member: it was removed, or has the wrong incarnation.
     Refused {
-        /// Where the configuration stands that says so. It is committed.
+        /// Index of the committed configuration that excludes the receiver.
         members_index: Index,
-        /// Another disk has the receiver's id there. If not, one that has just been started may yet be added.
+        /// Another incarnation has the receiver's id. If false, a joining node may yet be added.
         id_is_taken: bool,
     },
 }
@@ -124,7 +100,6 @@ impl Body {
         )
     }
 
-    /// Whether this is an answer that its receiver counts.
     pub(crate) fn is_reply(&self) -> bool {
         matches!(
             self,
@@ -138,7 +113,7 @@ impl Body {
 }
 
 impl Message {
-    /// Checks what can be checked without knowing this node's state; a well-behaved peer always passes.
+    /// Runs the checks that need no local state. A correct peer always passes.
     pub(crate) fn check_shape(&self) -> Result<(), &'static str> {
         let small = |positions: &[u64]| positions.iter().all(|&p| p < POSITION_MAX);
         let fits = match &self.body {

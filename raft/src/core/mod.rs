@@ -2,59 +2,55 @@
 //!
 //! # Contract
 //!
-//! [`Raft`] does no I/O, reads no clock, draws no random number and starts nothing. Its owner
+//! [`Raft`] has no I/O, clock, randomness or threads. The caller:
 //!
-//! 1. feeds it: [`tick`](Raft::tick) at a fixed pace, [`step`](Raft::step) for every message of a peer,
-//!    [`propose`](Raft::propose) and [`read_index`](Raft::read_index) for clients;
-//! 2. then takes [`ready`](Raft::ready) until it returns `None`, and carries out each [`Ready`]:
-//!    - `messages` are sent at once, before or beside the disk;
-//!    - `hard_state`, `snapshot` and `entries` are written in the order of [`Ready::seq`] and synced; when write
-//!      `n` is durable (then so is every write before it) the owner sends the `messages_after_persist` of all
-//!      writes up to `n`, and calls [`persisted(n)`](Raft::persisted). Any number of writes may be under way;
-//!    - `committed` entries (after restoring `snapshot`, if there is one) are applied in order, later reported by
-//!      [`applied`](Raft::applied);
-//!    - a read of `read_states` may be answered once its index is applied.
+//! 1. Calls [`tick`](Raft::tick) at a fixed rate, [`step`](Raft::step) for each peer message, and
+//!    [`propose`](Raft::propose) or [`read_index`](Raft::read_index) for clients.
+//! 2. Calls [`ready`](Raft::ready) until it returns `None`, and for each [`Ready`]:
+//!    - Sends `messages` without waiting for the disk.
+//!    - Writes and syncs `hard_state`, `snapshot` and `entries` in the order of [`Ready::seq`].
+//!      When all writes up to `n` are durable, sends their `messages_after_persist` and calls
+//!      [`persisted(n)`](Raft::persisted). Any number of writes may be in flight.
+//!    - Restores `snapshot`, applies `committed` in order, and calls [`applied`](Raft::applied).
+//!    - Serves each of `read_states` once its index is applied.
 //!
-//! Two messages depend on the disk: a granted vote and a successful append. A lost one of these would
-//! be a broken promise after a crash; everything else may be lost or sent early. By the same rule a leader
-//! sends entries to its followers while its own disk still writes them, and counts itself towards a
-//! quorum only when `persisted` says so, and a candidate leads only when its vote for itself is durable
-//! (else, after a crash, it could lead the same term twice with two different logs).
+//! Only a granted vote and an accepted append wait for the disk, because they must hold after a
+//! crash. A leader replicates entries while it writes them, and counts itself in the quorum only
+//! after `persisted`. A candidate becomes leader only when its own vote is durable.
 //!
-//! The same inputs give the same outputs: nothing here iterates in an order that is not sorted.
+//! The same inputs give the same outputs: all iteration is in sorted order.
 //!
 //! # What it implements
 //!
-//! The Raft paper's election, replication and commit rule (sections 5.2 to 5.4), and from the
-//! dissertation: pre-vote and check-quorum (9.6, 6.2), the no-op that opens a term (6.4), ReadIndex (6.4), what leases need (6.4.1), log
-//! compaction (5), joint consensus with automatic leave and learners (4.2, 4.3), leadership transfer (3.10). Both pre-vote and check-quorum are always on, since one without the other leaves a
-//! node in a partial partition able either to depose a working leader or to keep a useless one.
+//! From the Raft paper: election, replication and commitment (5.2 to 5.4). From the dissertation:
+//! pre-vote (9.6), check-quorum (6.2), the no-op entry and ReadIndex (6.4), leases (6.4.1), log
+//! compaction (5), learners and joint consensus (4.2, 4.3), leadership transfer (3.10). Pre-vote
+//! and check-quorum are always on: with only one of them, a partial partition can depose a working
+//! leader or keep a useless one.
 //!
-//! # Rest
+//! # Quiescence
 //!
-//! A leader that has nothing to do rests (`Config::rest_ticks`): its heartbeats say how long the next one will take, and once all have
-//! answered such a one it keeps to that. Any append, read or transfer ends the rest. Followers wait for so much longer, and vote for
-//! nobody meanwhile; but the first request for a vote, which may come from one that has just been started, ends their patience and has the
-//! leader show itself. So a leader that dies at rest is noticed in the usual time by whoever [misses](Raft::rouse) it.
+//! An idle leader quiesces ([`Config::quiesce_ticks`]): it announces a longer heartbeat interval,
+//! and uses it once all peers have responded. Followers extend their election timeout and refuse
+//! votes for that long. Any append, read or transfer ends quiescence. So does a vote request, so a
+//! node that calls [`unquiesce`](Raft::unquiesce) detects a dead leader in the usual time.
 //!
 //! # Members
 //!
-//! The configuration is part of the log and in force from the moment it is appended; it is rolled back when its entry is
-//! cut away, and a snapshot carries the one at its index. A leader starts a change only when it has committed an entry of
-//! its own term and no other change is under way; it leaves a joint configuration by itself. A leader that is not in the
-//! new configuration hands leadership on and steps down when that is committed.
+//! A configuration takes effect when it is appended to the log, and is rolled back if its entry is
+//! truncated. A snapshot carries the configuration at its index. A leader starts one change at a
+//! time, after it has committed an entry of its term, and leaves a joint configuration
+//! automatically. A removed leader transfers leadership when its removal is committed.
 //!
-//! A member's disk has an incarnation. Answers of another one under the same id are not counted: a node whose data were
-//! lost must not vote again as if it had promised nothing. Until the leader has heard from a member, which binds its
-//! incarnation, a loss cannot be noticed; nor can it by a candidate that has missed everything since the group was founded.
-//! Requests for votes are judged by their log alone, whoever sends them, since the receiver's configuration may be an old
-//! one (dissertation, section 4.1); only a leader, whose own is the latest, tells strangers that they are.
+//! An incarnation identifies a member's disk. Responses from another incarnation do not count,
+//! because a node that lost its data has forgotten its votes. A loss goes undetected until the
+//! leader has bound the incarnation, and by a candidate that has only the initial configuration.
+//! Vote requests are judged by their log alone, because the receiver's configuration may be stale
+//! (dissertation, 4.1). Only the leader refuses non-members.
 //!
 //! # Files
 //!
-//! `raft` the state machine; `log` the entries in memory and how far they are written, committed and
-//! applied; `progress` what a leader knows of a peer; `membership` the configurations and their changes; `quorum` the arithmetic of majorities; `message`, `ready`,
-//! `types` plain data; `config` the settings; `invariants` what must hold after every call.
+//! Start with `raft.rs`, the state machine, and `rules.rs`, the decisions that safety depends on.
 
 mod config;
 pub(crate) mod deque;

@@ -1,24 +1,21 @@
-//! What a leader knows of one peer, and how much it may send. Owns no log and sends nothing.
+//! The leader's replication state and flow control for one peer.
 
 use std::collections::VecDeque;
 
 use super::types::Index;
 
-/// How a leader treats a peer.
+/// How the leader replicates to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum ProgressState {
-    /// Where the logs agree is not known: one append at a time, until one is accepted.
+    /// The match index is unknown: one append at a time, until one is accepted.
     Probe,
-    /// The logs agree: appends are sent ahead of their acknowledgements, as the window allows.
+    /// Appends are pipelined, as far as the window allows.
     Replicate,
-    /// A snapshot is under way, nothing else is sent.
-    Snapshot {
-        /// The snapshot's index.
-        index: Index,
-    },
+    /// The snapshot at `index` is in flight, and appends are paused.
+    Snapshot { index: Index },
 }
 
-/// A leader's view of one peer.
 #[derive(Debug, Clone)]
 pub(crate) struct Progress {
     /// The last index known to be equal and durable on the peer.
@@ -26,20 +23,19 @@ pub(crate) struct Progress {
     /// The next index to send. Invariant: `next > matched`.
     pub next: Index,
     pub state: ProgressState,
-    /// Whether anything was heard from it since the last quorum check.
+    /// Whether the peer has responded since the last quorum check.
     pub recent_active: bool,
-    /// The incarnation that its last answer came from; 0 before it has answered.
+    /// The incarnation in the last response; 0 before the first.
     pub incarnation: u64,
-    /// The latest round of heartbeats it has answered.
+    /// The latest heartbeat round acknowledged.
     pub round: u64,
-    /// It was added after this round, and has answered none since. Its id may have been another's until then, of whom answers are still under
-    /// way: believed, they would have the new member taken for one that has lost its data.
+    /// The round after which the peer was added, until it acknowledges a later one. Other responses
+    /// may come from an earlier member with this id, and would bind the wrong incarnation.
     pub added_after: Option<u64>,
-    /// The commit index that was last sent to it.
     pub commit_sent: Index,
     /// Send an append even if it is empty: the peer lags and an earlier one may be lost.
     pub resend: bool,
-    /// In `Probe`: a probe is out; wait for its answer or the next heartbeat's.
+    /// In `Probe`: paused until the response to the probe or to a heartbeat.
     probe_sent: bool,
     inflight: Inflight,
 }
@@ -61,7 +57,6 @@ impl Progress {
         }
     }
 
-    /// Whether nothing may be sent now.
     pub fn is_paused(&self) -> bool {
         match self.state {
             ProgressState::Probe => self.probe_sent,
@@ -70,7 +65,7 @@ impl Progress {
         }
     }
 
-    /// An append up to `last` with `bytes` of commands left; `last` is `next - 1` for an empty one.
+    /// Records a sent append. `last` is `next - 1` for an empty one.
     pub fn sent_append(&mut self, last: Index, bytes: usize) {
         self.resend = false;
         match self.state {
@@ -87,8 +82,7 @@ impl Progress {
         self.reset(ProgressState::Snapshot { index });
     }
 
-    /// The peer has everything up to `matched`. `first_index` is the first entry the leader still has. Returns
-    /// whether that is news.
+    /// Records an acknowledgement; returns whether `matched` rose. `first_index` is the leader's.
     #[must_use]
     pub fn accepted(&mut self, matched: Index, first_index: Index) -> bool {
         let news = matched > self.matched;
@@ -97,7 +91,7 @@ impl Progress {
         match self.state {
             ProgressState::Probe => self.become_replicate(),
             ProgressState::Replicate => self.inflight.free_up_to(matched),
-            // The snapshot arrived, or the peer caught up by other means: either way the log serves it again.
+            // The log has all that the peer still needs.
             ProgressState::Snapshot { .. } if self.matched + 1 >= first_index => {
                 self.become_replicate()
             }
@@ -106,13 +100,12 @@ impl Progress {
         news
     }
 
-    /// The peer refused an append after `rejected`; the logs cannot agree beyond `agree_max`. Returns false
-    /// for a stale refusal.
+    /// Records a rejection: the logs cannot match beyond `agree_max`. Returns false if it is stale.
     #[must_use]
     pub fn refused(&mut self, rejected: Index, agree_max: Index) -> bool {
         match self.state {
             ProgressState::Snapshot { .. } => false,
-            // Beyond doubt an old answer. Any other may be, too, but costs only a probe.
+            // Certainly stale. Any other stale rejection costs only a probe.
             ProgressState::Replicate if rejected <= self.matched && agree_max >= self.matched => {
                 false
             }
@@ -120,11 +113,11 @@ impl Progress {
                 self.become_probe();
                 true
             }
-            // Only one probe is out at a time, so an answer to any other is an old one.
+            // Only one probe is in flight, so any other response is stale.
             ProgressState::Probe if rejected + 1 != self.next => false,
             ProgressState::Probe => {
-                // Below what it had acknowledged: the peer has lost its disk and starts anew. (Or this is a repeated
-                // old answer; then its next acknowledgement restores the number. Nothing is uncommitted by it.)
+                // `matched` falls if the peer lost entries. After a stale duplicate, the next
+                // acknowledgement restores it. The commit index never falls.
                 self.matched = self.matched.min(agree_max);
                 self.next = rejected.min(agree_max + 1).max(self.matched + 1);
                 self.probe_sent = false;
@@ -133,12 +126,12 @@ impl Progress {
         }
     }
 
-    /// A heartbeat was answered: whatever was under way has arrived by now or is lost.
+    /// Records a heartbeat response: earlier appends have arrived or are lost.
     pub fn heard_heartbeat(&mut self, last_index: Index) {
         self.recent_active = true;
         self.probe_sent = false;
         if self.inflight.is_full() {
-            // Else a window whose acknowledgements were all lost would stay shut for ever.
+            // Otherwise lost acknowledgements would close the window forever.
             self.inflight.free_first();
         }
         if self.matched < last_index {
@@ -146,15 +139,14 @@ impl Progress {
         }
     }
 
-    /// A message to the peer was dropped on this side.
     pub fn unreachable(&mut self) {
         if self.state == ProgressState::Replicate {
             self.become_probe();
         }
     }
 
-    /// The transfer of the snapshot ended. Then the peer's own acknowledgement, or the next heartbeat's,
-    /// reopens the flow: a probe right away might overtake the installation and ask for the snapshot again.
+    /// Stays paused until the peer's next response: an immediate probe could overtake the
+    /// installation and cause a second snapshot.
     pub fn snapshot_ended(&mut self, ok: bool) {
         if let ProgressState::Snapshot { index } = self.state {
             self.reset(ProgressState::Probe);

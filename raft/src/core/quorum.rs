@@ -1,16 +1,14 @@
-//! The arithmetic of majorities. Pure functions of a set of voters; knows nothing of logs or messages.
+//! Majority and joint quorums, as pure functions of sets of voters.
 
 use super::types::NodeId;
 use crate::planted::{PlantedBug, planted};
 
-/// How an election stands.
+/// The state of an election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum VoteResult {
-    /// A quorum said yes.
     Won,
-    /// Yes can no longer reach a quorum.
     Lost,
-    /// Neither yet.
     Pending,
 }
 
@@ -22,24 +20,24 @@ pub struct Majority {
 }
 
 impl Majority {
-    /// The majority quorum of `voters`.
+    /// Creates the majority quorum of `voters`.
     pub fn new(mut voters: Vec<NodeId>) -> Majority {
         voters.sort_unstable();
         voters.dedup();
         Majority { voters }
     }
 
-    /// The voters in ascending order.
+    /// Returns the voters in ascending order.
     pub fn voters(&self) -> &[NodeId] {
         &self.voters
     }
 
-    /// Whether `id` votes.
+    /// Returns whether `id` is a voter.
     pub fn contains(&self, id: NodeId) -> bool {
         self.voters.binary_search(&id).is_ok()
     }
 
-    /// How many voters decide.
+    /// Returns the number of voters in a quorum.
     pub fn size(&self) -> usize {
         if planted(PlantedBug::SmallQuorum) {
             return self.voters.len().div_ceil(2).max(2) - 1;
@@ -47,10 +45,9 @@ impl Majority {
         self.voters.len() / 2 + 1
     }
 
-    /// The highest value that a quorum has reached or passed, where `reached` tells each voter's value. 0
-    /// for an empty set.
+    /// Returns the highest value that a quorum has reached, or 0 without voters.
     pub fn reached(&self, reached: impl Fn(NodeId) -> u64) -> u64 {
-        // Groups have at most a handful of voters; the stack array keeps the commit path free of allocation.
+        // The array keeps the commit path of usual groups free of allocation.
         let mut stack = [0; 9];
         let mut heap;
         let values = if self.voters.len() <= stack.len() {
@@ -69,7 +66,7 @@ impl Majority {
         values[self.voters.len() - self.size()]
     }
 
-    /// How an election stands, where `vote` tells each voter's answer so far.
+    /// Tallies an election. `vote` returns a voter's response, if it has arrived.
     pub fn vote_result(&self, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
         let count = |answer| self.voters.iter().filter(|&&id| vote(id) == answer).count();
         let yes = count(Some(true));
@@ -83,8 +80,7 @@ impl Majority {
     }
 }
 
-/// Who decides in a configuration: one majority, or, while voters change, one of the old and one of the new set
-/// (dissertation, section 4.3).
+/// One majority, or in a joint configuration those of old and new voters (dissertation, 4.3).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Quorum {
     incoming: Majority,
@@ -92,24 +88,24 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    /// A majority of `incoming`, and of `outgoing`, if there is one.
+    /// Creates a quorum, which is joint if there is `outgoing`.
     pub fn new(incoming: Majority, outgoing: Option<Majority>) -> Quorum {
         Quorum { incoming, outgoing }
     }
 
-    /// Whether `id` votes in either set.
+    /// Returns whether `id` votes in either set.
     pub fn contains(&self, id: NodeId) -> bool {
         self.incoming.contains(id)
             || self.outgoing.as_ref().is_some_and(|outgoing| outgoing.contains(id))
     }
 
-    /// The highest value that a quorum has reached or passed; see [`Majority::reached`].
+    /// Like [`Majority::reached`], for both sets.
     pub fn reached(&self, reached: impl Fn(NodeId) -> u64) -> u64 {
         let incoming = self.incoming.reached(&reached);
         self.outgoing.as_ref().map_or(incoming, |outgoing| incoming.min(outgoing.reached(&reached)))
     }
 
-    /// How an election stands; see [`Majority::vote_result`].
+    /// Like [`Majority::vote_result`], for both sets.
     pub fn vote_result(&self, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
         let incoming = self.incoming.vote_result(&vote);
         let outgoing =
@@ -162,8 +158,8 @@ mod tests {
             prop_assert_eq!(majority.vote_result(|id| votes[id as usize - 1]), expected);
         }
 
-        /// The definition itself: every way to fill in the missing answers is tried, and an election is won or lost if none
-        /// changes it; a value is reached if the voters that reached it are a majority of each set.
+        /// Compares with the definition: an election is decided if no missing vote can change it,
+        /// and a value is reached if a majority of each set has reached it.
         #[test]
         fn a_joint_quorum_needs_both_majorities(
             incoming in prop::collection::btree_set(1u64..8, 1..6),

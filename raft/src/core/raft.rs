@@ -1,8 +1,7 @@
 //! The state machine of one member: elections, replication, commitment, reads.
 //!
-//! Kept whole on purpose: every rule of the algorithm is a line in one of these functions. What a call decides is
-//! collected in fields and handed out by [`Raft::ready`]; appends to followers are composed only there, so
-//! that everything proposed between two calls travels in one message.
+//! Calls collect their output in fields until [`Raft::ready`]. Only `ready` builds appends, so all
+//! proposals between two calls share one message.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -22,197 +21,121 @@ use super::ready::{ReadState, Ready, Role, SoftState};
 use super::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use crate::planted::{PlantedBug, planted};
 
-/// How far a learner may lag behind the log to be promoted, in entries: what a follower under load lags, too. One that has
-/// to catch up first would make the quorum wait for it.
+/// Maximum lag of a learner at promotion, in entries: about that of a follower under load. With
+/// more, the quorum would wait for the new voter.
 const PROMOTION_LAG_MAX: u64 = 4096;
 
-/// A leader's disk gets one more tick for each so many bytes that it has to write.
+/// The timeout of a leader's disk write grows by one tick per this many bytes.
 const DISK_BYTES_PER_TICK: usize = 512 << 10;
 
-/// Only the leader can do this.
+/// The operation needs the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not the leader")]
 pub struct NotLeader {
-    /// The leader, as far as this node knows.
+    /// The current leader, if known.
     pub leader: Option<NodeId>,
 }
 
-/// Where proposals were put in the log; they may still be lost if leadership is.
+/// The log position of proposals. A change of leader may still discard them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Proposed {
-    /// The first proposal's index; the others follow.
+    /// Index of the first proposal.
     pub first_index: Index,
-    /// The term under which they stand.
+    /// Term of all proposals.
     pub term: Term,
 }
 
-/// Members cannot be changed, or not now.
+/// The error of [`Raft::change_members`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe variants and fields")]
 pub enum ChangeError {
-    /// Only the leader can.
     #[error("not the leader")]
-    NotLeader {
-        /// The leader, as far as this node knows.
-        leader: Option<NodeId>,
-    },
-    /// The leader is new, or about to hand over: it has to commit an entry of its own term first.
+    NotLeader { leader: Option<NodeId> },
+    /// Also returned during a leadership transfer.
     #[error("the leader has not committed an entry of its term yet")]
     NotReady,
-    /// One change at a time.
     #[error("another change of members is under way")]
     UnderWay,
-    /// A learner gets the log before it gets a vote.
     #[error("node {id} has to catch up first: it has entries up to {matched} of {last_index}")]
-    NotCaughtUp {
-        /// The learner.
-        id: NodeId,
-        /// What it has.
-        matched: Index,
-        /// What there is.
-        last_index: Index,
-    },
-    /// The change makes no sense.
+    NotCaughtUp { id: NodeId, matched: Index, last_index: Index },
     #[error(transparent)]
     Membership(#[from] MembershipError),
 }
 
-/// Leadership cannot be transferred.
+/// The error of [`Raft::transfer_leadership`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe variants and fields")]
 pub enum TransferError {
-    /// Only the leader can.
     #[error("not the leader")]
-    NotLeader {
-        /// The leader, as far as this node knows.
-        leader: Option<NodeId>,
-    },
-    /// A transfer to another node is under way.
+    NotLeader { leader: Option<NodeId> },
     #[error("a transfer to node {to} is under way")]
-    UnderWay {
-        /// The node.
-        to: NodeId,
-    },
-    /// It cannot lead.
+    UnderWay { to: NodeId },
     #[error("node {to} is not another voter of the group")]
-    NotAVoter {
-        /// The node.
-        to: NodeId,
-    },
-    /// Nobody is there to take over.
+    NotAVoter { to: NodeId },
     #[error("no other voter has been heard from lately")]
     Nobody,
 }
 
-/// A message was refused; the state is as if it had been lost. The sender, or the transport, is at fault.
+/// A message was rejected, as if it had been lost. The sender or the transport is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe variants and fields")]
 pub enum StepError {
-    /// The message is for somebody else.
     #[error("message for node {to} arrived at node {id}")]
-    Misdelivered {
-        /// Whom it is for.
-        to: NodeId,
-        /// This node.
-        id: NodeId,
-    },
-    /// The message claims to be from this very node, or from nobody.
+    Misdelivered { to: NodeId, id: NodeId },
     #[error("message from node {from}, which is not a peer")]
-    NotAPeer {
-        /// The sender.
-        from: NodeId,
-    },
-    /// No well-behaved member sends this.
+    NotAPeer { from: NodeId },
     #[error("malformed message from node {from}: {reason}")]
-    Malformed {
-        /// The sender.
-        from: NodeId,
-        /// What is wrong with it.
-        reason: &'static str,
-    },
-    /// Two nodes claim to lead one term.
+    Malformed { from: NodeId, reason: &'static str },
     #[error("nodes {leader} and {from} both lead term {term}")]
-    TwoLeaders {
-        /// The term.
-        term: Term,
-        /// The leader known so far.
-        leader: NodeId,
-        /// The other one.
-        from: NodeId,
-    },
-    /// The leader believes that this node has entries that it does not have: its disk has lost them. The leader will
-    /// notice and send them again; but until it has, a vote of this node may elect a leader that lacks them, too.
+    TwoLeaders { term: Term, leader: NodeId, from: NodeId },
+    /// This node's disk lost acknowledged entries. Until the leader has sent them again, this
+    /// node's vote may elect a leader that lacks them.
     #[error(
         "node {from} counts on entry {commit}, but the log ends at {last_index}; has this node lost data?"
     )]
-    LostEntries {
-        /// The sender.
-        from: NodeId,
-        /// What the leader says this node has.
-        commit: Index,
-        /// What it has.
-        last_index: Index,
-    },
-    /// The follower acknowledges entries that were never sent.
+    LostEntries { from: NodeId, commit: Index, last_index: Index },
     #[error("node {from} acknowledges entry {matched}, but the log ends at {last_index}")]
-    AckBeyondLog {
-        /// The sender.
-        from: NodeId,
-        /// What it acknowledges.
-        matched: Index,
-        /// The leader's last entry.
-        last_index: Index,
-    },
+    AckBeyondLog { from: NodeId, matched: Index, last_index: Index },
 }
 
-/// What the leader knows of a peer, for display.
+/// The leader's view of a peer, for display.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct PeerStatus {
-    /// The peer.
     pub id: NodeId,
-    /// The last index known to be equal and durable there.
+    /// The last index known to be durable on the peer.
     pub matched: Index,
-    /// The next index to be sent.
     pub next: Index,
-    /// How it is treated.
     pub state: ProgressState,
-    /// Whether it was heard from within the last election timeout.
+    /// Whether the peer has responded since the last quorum check.
     pub recent_active: bool,
 }
 
 /// A node's state, for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct Status {
-    /// This node.
     pub id: NodeId,
-    /// Which disk it has.
     pub incarnation: u64,
-    /// Its part.
     pub role: Role,
-    /// Its term.
     pub term: Term,
-    /// Whom it voted for in that term.
     pub vote: Option<NodeId>,
-    /// The leader it knows of.
     pub leader: Option<NodeId>,
-    /// Committed up to here.
     pub committed: Index,
-    /// Applied up to here.
     pub applied: Index,
-    /// Durable up to here.
     pub persisted: Index,
     /// The first entry in memory.
     pub first_index: Index,
-    /// The last entry.
     pub last_index: Index,
-    /// The latest snapshot.
     pub snapshot: SnapshotMeta,
-    /// The configuration in force.
     pub membership: Arc<Membership>,
-    /// Where it stands in the log, or the snapshot that has it.
+    /// Index of the entry or snapshot that contains `membership`.
     pub membership_index: Index,
-    /// To whom leadership is being transferred.
+    /// Target of the leadership transfer in progress.
     pub transfer: Option<NodeId>,
     /// Bytes of commands in memory.
     pub log_bytes: u64,
-    /// The peers; empty unless this node leads.
+    /// Empty unless this node is the leader.
     pub peers: Vec<PeerStatus>,
 }
 
@@ -224,21 +147,20 @@ struct PendingRead {
     round: u64,
 }
 
-/// A transfer of leadership under way.
+/// A leadership transfer in progress.
 #[derive(Debug, Clone, Copy)]
 struct Transfer {
     to: NodeId,
-    /// Ticks since it began.
+    /// In ticks.
     elapsed: u32,
-    /// The target has the whole log and was told to take over.
     told: bool,
 }
 
-/// One member of a Raft group. See the module documentation of `core` for the contract.
+/// One member of a Raft group. The [crate documentation](crate) has the contract.
 #[derive(Debug)]
 pub struct Raft {
     config: Config,
-    /// The configuration in force, and where it stands: a copy of the log's latest.
+    /// A copy of the log's latest configuration.
     pub(super) membership: Arc<Membership>,
     membership_index: Index,
     quorum: Quorum,
@@ -247,9 +169,9 @@ pub struct Raft {
     pub(super) role: Role,
     pub(super) leader: Option<NodeId>,
     pub(super) log: Log,
-    /// The peers as the leader sees them; empty unless this node leads.
+    /// Empty unless this node is the leader.
     pub(super) peers: BTreeMap<NodeId, Progress>,
-    /// Answers to the (pre-)campaign under way.
+    /// Responses to the current campaign or pre-campaign.
     votes: BTreeMap<NodeId, bool>,
     /// Ticks since the election timer was reset, or, on a leader, since the last quorum check.
     election_elapsed: u32,
@@ -257,44 +179,41 @@ pub struct Raft {
     election_timeout: Option<u32>,
     heartbeat_elapsed: u32,
     heartbeat_due: bool,
-    /// On a leader: all peers get all entries now, and are told what is committed though there may be nothing else to say.
+    /// Leader: the next `ready` sends all entries and the commit index to all peers.
     all_due: bool,
-    /// On a leader: the latest round did not go to all peers.
+    /// Leader: the latest heartbeat round went to a quorum only.
     spares_peers: bool,
-    /// On a leader: rounds in a row before which nothing had happened since the one before.
+    /// Leader: consecutive heartbeat rounds without other traffic.
     idle_rounds: u32,
-    /// On a follower: how many ticks more than usual it waits for its leader, which rests.
+    /// Follower: ticks added to the election timeout while the leader is quiesced.
     quiesce_grace: u32,
-    /// Ticks since a leader was last heard, whatever has become of its term since; see [`Raft::withholds_votes`].
+    /// Ticks since the last message from a leader of any term.
     leader_elapsed: u32,
     transfer: Option<Transfer>,
-    /// On a leader: somebody was told to take over in this term, and may do so however late that message arrives.
+    /// Leader: a `TimeoutNow` of this term may still arrive, after any delay.
     sent_timeout_now: bool,
-    /// On a leader: an entry that was handed to its disk and is not durable yet, and for how many ticks that has been so.
+    /// Leader: an entry that is not durable yet, and the ticks it has waited.
     slow_write: Option<(Index, u32)>,
-    /// On a leader: who was a member and is none in the configuration in force; told when that is committed.
+    /// Leader: nodes to notify when their removal is committed.
     removed_members: Vec<NodeId>,
-    /// The configuration in force was not yet told to the owner.
     membership_news: bool,
-    /// This node has learned that it does not belong to the group.
     is_removed: bool,
-    /// Reads that came before the leader had committed an entry of its own term.
+    /// Reads that wait for the first commit of this term.
     pending_read_index: Vec<u64>,
-    /// Reads that wait for their round, in the order of rounds.
+    /// Sorted by round.
     reads: VecDeque<PendingRead>,
-    /// Heartbeats go to all peers in rounds; the last one that was sent.
+    /// The last heartbeat round sent.
     round: u64,
-    /// The rounds that no quorum has answered yet, and when each was sent.
+    /// Rounds that no quorum has acknowledged yet, with their send times.
     rounds: VecDeque<(u64, u64)>,
-    /// When the latest round was sent that a quorum has answered.
+    /// Send time of the latest round that a quorum has acknowledged.
     lease_start: Option<u64>,
-    /// The position that the log had reached before its disk lost entries; zeroes if it never did. See [`Raft::promise`].
+    /// See [`Raft::set_vote_floor`]. Zero if the log never lost entries.
     vote_floor: SnapshotMeta,
     /// Term and vote as they are on disk.
     durable: (Term, Option<NodeId>),
-    /// The hard state that was last handed out.
+    /// The hard state of the last write.
     written: HardState,
-    /// The soft state that was last handed out.
     told: SoftState,
     messages: Vec<Message>,
     messages_after_persist: Vec<Message>,
@@ -302,24 +221,23 @@ pub struct Raft {
     checkpoint: Checkpoint,
 }
 
-/// Why a [`Raft`] cannot be built.
+/// The error of [`Raft::new`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe variants and fields")]
 pub enum NewError {
-    /// The settings are at fault.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// What was recovered from disk is at fault.
     #[error(transparent)]
     Log(#[from] LogError),
 }
 
 impl Raft {
-    /// A member as it was when it stopped: `entries` follow `snapshot`, or begin before its end, and all of it is
-    /// durable. `membership` is the configuration at `snapshot`. A new member passes defaults: without a configuration it waits
-    /// for a leader to tell it one. `snapshot` counts as applied.
+    /// Creates a member from its durable state. `entries` follow or overlap `snapshot`, which
+    /// counts as applied. `membership` is the configuration at `snapshot`. A joining member passes
+    /// defaults and gets its configuration from the leader.
     ///
     /// # Errors
-    /// `config` breaks a rule, or the log has a hole.
+    /// `config` is invalid, or the log is inconsistent.
     pub fn new(
         config: Config,
         hard_state: HardState,
@@ -378,20 +296,19 @@ impl Raft {
         Ok(raft)
     }
 
-    /// The log had reached `last` before its disk lost entries. Others may have relied on that: so this node votes as if it still had them,
-    /// and does not stand for election before its log has reached that position again. To be called before anything else;
-    /// `wal/salvage.rs` has the argument.
+    /// Records that the log had reached `last` before the disk lost entries. This node votes as if
+    /// it still had them, and does not campaign until it has caught up. Call this first.
+    /// `wal/repair.rs` in `squall-raft` has the safety argument.
     pub fn set_vote_floor(&mut self, last: SnapshotMeta) {
         self.vote_floor = last;
     }
 
-    /// Whether entries that this node has promised to have are still to come from a leader.
+    /// Returns whether the log still lacks entries that the disk lost.
     pub fn is_below_vote_floor(&self) -> bool {
         let SnapshotMeta { index, term } = self.vote_floor;
         (self.log.last_term(), self.log.last_index()) < (term, index)
     }
 
-    /// Whether a candidate with this last entry has everything that this node has, or has promised to have.
     fn is_up_to_date(&self, last_index: Index, last_term: Term) -> bool {
         let SnapshotMeta { index, term } = self.vote_floor;
         let reaches_vote_floor =
@@ -399,42 +316,42 @@ impl Raft {
         self.log.is_behind_or_equal(last_index, last_term) && reaches_vote_floor
     }
 
-    /// This node.
+    /// Returns this node's id.
     pub fn id(&self) -> NodeId {
         self.config.id
     }
 
-    /// Role, leader and term.
+    /// Returns role, leader and term.
     pub fn soft_state(&self) -> SoftState {
         SoftState { role: self.role, leader: self.leader, term: self.term }
     }
 
-    /// The commit index.
+    /// Returns the commit index.
     pub fn committed(&self) -> Index {
         self.log.committed
     }
 
-    /// The latest snapshot.
+    /// Returns the position of the latest snapshot.
     pub fn snapshot(&self) -> SnapshotMeta {
         self.log.snapshot
     }
 
-    /// The configuration in force: the latest in the log.
+    /// Returns the latest configuration in the log, committed or not.
     pub fn membership(&self) -> &Arc<Membership> {
         &self.membership
     }
 
-    /// Whether the configuration in force is committed, and no change of it is under way.
+    /// Returns whether the configuration is committed and not joint.
     pub fn is_membership_settled(&self) -> bool {
         self.membership_index <= self.log.committed && !self.membership.is_joint()
     }
 
-    /// Since when nobody else can have been elected: when the heartbeats were sent (as the `now` of [`ready`](Self::ready)) that a
-    /// quorum has answered. `None` if this node does not lead, has committed nothing in its term, or is handing over.
+    /// Returns the send time (`now` of [`ready`](Self::ready)) of the latest heartbeats that a
+    /// quorum acknowledged. `None` unless this node is the leader, has committed an entry of its
+    /// term, and is not transferring leadership.
     ///
-    /// Each member of that quorum votes for nobody until `election_ticks - 1` whole ticks have passed since it got its heartbeat, so
-    /// for a little less than that the committed entries of this node are all there are, and it may answer reads from
-    /// them alone. How much less is for the owner to say, who knows the clocks.
+    /// That quorum refuses votes for `election_ticks - 1` whole ticks after the heartbeat. For that
+    /// long, minus a margin for clock drift, the caller may serve reads locally.
     pub fn lease_start(&self) -> Option<u64> {
         let keeps = (self.transfer.is_none() && !self.sent_timeout_now)
             || planted(PlantedBug::LeaseKeptInTransfer);
@@ -442,15 +359,14 @@ impl Raft {
         self.lease_start.filter(|_| may)
     }
 
-    /// Whether this node is a leader that prepares to hand over: it takes no proposals meanwhile.
+    /// Returns whether a leadership transfer is in progress, which blocks proposals.
     pub fn is_transferring(&self) -> bool {
         self.transfer.is_some()
     }
 
-    /// Where to cut the log after a snapshot at `snapshot`, so that at most `entries_max` entries with at most
-    /// `bytes_max` bytes stay from before its end; but on a leader at most `lagging_bytes_max` for a peer that is heard
-    /// from and still lacks them: one that follows needs the entries for a moment, and a snapshot would take it longer; one that
-    /// is being sent a snapshot will need what comes after that, or it needs the next snapshot, and so on.
+    /// Returns the first index to keep after a snapshot at `snapshot`. Of the entries that it
+    /// covers, at most `entries_max` and `bytes_max` stay. A leader keeps up to `lagging_bytes_max`
+    /// for active peers, which could otherwise need one snapshot after another.
     pub fn keep_from(
         &self,
         snapshot: Index,
@@ -473,12 +389,12 @@ impl Raft {
         }
     }
 
-    /// The term of the entry at `index`; `None` when it is compacted or not there yet.
+    /// Returns the term at `index`, or `None` if it is compacted or beyond the log.
     pub fn entry_term(&self, index: Index) -> Option<Term> {
         self.log.term(index)
     }
 
-    /// Everything worth displaying.
+    /// Returns the state for display.
     pub fn status(&self) -> Status {
         let peer = |(&id, peer): (&NodeId, &Progress)| PeerStatus {
             id,
@@ -510,8 +426,8 @@ impl Raft {
 
     // Inputs.
 
-    /// One tick passed. `random` must be evenly distributed and independent between nodes: when the election
-    /// timer starts anew, the next tick's number decides how long it runs.
+    /// Advances time by one tick. `random` picks the election timeout after a reset, so it must be
+    /// uniform and independent between nodes.
     pub fn tick(&mut self, random: u64) {
         self.election_elapsed += 1;
         self.leader_elapsed = self.leader_elapsed.saturating_add(1);
@@ -521,8 +437,6 @@ impl Raft {
             let least = self.config.election_ticks;
             let draw = || least + (random % u64::from(least)) as u32;
             let timeout = *self.election_timeout.get_or_insert_with(draw);
-            // Who does not vote does not lead. But one whose removal is not committed may have to: nobody else may have a log
-            // that is long enough (dissertation, section 4.2.2).
             let timeout = timeout.saturating_add(self.quiesce_grace);
             if self.election_elapsed >= timeout && self.promotable() {
                 self.pre_campaign();
@@ -531,11 +445,11 @@ impl Raft {
         self.check_invariants();
     }
 
-    /// A message arrived from a peer.
+    /// Handles a message from a peer.
     ///
     /// # Errors
-    /// The message is not one that a working peer sends here; it had no effect except that a higher term in it may
-    /// have been adopted. For [`StepError::LostEntries`] it is this node that does not work. The caller logs and counts it.
+    /// The message is invalid. It has no effect, except that its term may have been adopted. With
+    /// [`StepError::LostEntries`] this node is at fault.
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
         let (from, id) = (message.from, self.config.id);
         if message.to != id {
@@ -561,17 +475,16 @@ impl Raft {
         result
     }
 
-    /// Appends commands to the leader's log, one entry each. They are replicated from the next
-    /// [`ready`](Self::ready) on.
+    /// Appends one entry per command. The next [`ready`](Self::ready) starts replication.
     ///
     /// # Errors
-    /// This node does not lead.
+    /// This node is not the leader, or is transferring leadership.
     pub fn propose(&mut self, commands: Vec<Bytes>) -> Result<Proposed, NotLeader> {
         if self.role != Role::Leader {
             return Err(NotLeader { leader: self.leader });
         }
         if let Some(transfer) = self.transfer {
-            // Else the target would never have everything.
+            // Otherwise the target might never catch up.
             return Err(NotLeader { leader: Some(transfer.to) });
         }
         let first_index = self.log.last_index() + 1;
@@ -582,9 +495,9 @@ impl Raft {
         Ok(Proposed { first_index, term: self.term })
     }
 
-    /// Starts to change the members. The change is done when [`is_membership_settled`](Self::is_membership_settled) says so
-    /// after this node, leading all the time, was the one that started it; if it loses leadership, the next leader may
-    /// finish the change or undo it. Returns the index of its first entry.
+    /// Starts a membership change and returns the index of its first entry. The change is done when
+    /// [`is_membership_settled`](Self::is_membership_settled) holds under this leader. A later
+    /// leader may finish or undo it.
     ///
     /// # Errors
     /// [`ChangeError`]; nothing has changed.
@@ -592,8 +505,6 @@ impl Raft {
         if self.role != Role::Leader {
             return Err(ChangeError::NotLeader { leader: self.leader });
         }
-        // Without an entry of its own term a leader may not know of a change that its predecessor has committed
-        // (the bug of single-server changes that was published on raft-dev in 2015).
         let hasty = planted(PlantedBug::ChangeInOneStep);
         if (!self.has_committed_in_term() && !hasty) || self.transfer.is_some() {
             return Err(ChangeError::NotReady);
@@ -609,7 +520,7 @@ impl Raft {
             let matched = peer.map_or(0, |peer| peer.matched);
             let ready = peer
                 .is_some_and(|peer| peer.recent_active && peer.state == ProgressState::Replicate);
-            // It votes only once it has read that the group knows its disk.
+            // A joining node votes only after it has the configuration with its incarnation.
             let is_named = self.membership.get(id).is_some_and(|member| {
                 member.incarnation == peer.map_or(0, |peer| peer.incarnation)
                     && matched >= self.membership_index
@@ -623,9 +534,8 @@ impl Raft {
         Ok(index)
     }
 
-    /// Starts to hand leadership over: to `to`, or to the voter that is furthest. It gets the rest of the log and is told to
-    /// campaign at once; until it leads, or an election timeout has passed, this node takes no proposals. Returns whom it is
-    /// handed to.
+    /// Starts a leadership transfer to `to` or the most up-to-date voter, and returns the target.
+    /// Proposals are rejected until the target wins or an election timeout passes.
     ///
     /// # Errors
     /// [`TransferError`]; nothing has changed.
@@ -651,8 +561,8 @@ impl Raft {
         Ok(to)
     }
 
-    /// Gives leadership up at once, because this node cannot go on: whoever is furthest is told to campaign, whether or not it has
-    /// everything. To be called when the disk has failed; what [`ready`](Self::ready) then has to send is still sent.
+    /// Steps down after a disk failure, and makes the most up-to-date voter campaign even if it
+    /// lacks entries. The caller must still send the messages of [`ready`](Self::ready).
     pub fn step_down(&mut self) {
         if self.role == Role::Leader {
             self.transfer_and_step_down();
@@ -660,18 +570,17 @@ impl Raft {
         self.check_invariants();
     }
 
-    /// Starts a linearizable read (dissertation, section 6.4). When a quorum has confirmed that this node still
-    /// led after this call, a [`ReadState`] with `context` comes out of [`ready`](Self::ready). If leadership is
-    /// lost first, it never comes: the owner drops its reads when the soft state changes. All reads
-    /// that start between two calls of `ready` share one round of heartbeats.
+    /// Starts a linearizable read (dissertation, 6.4). [`ready`](Self::ready) returns a
+    /// [`ReadState`] with `context` once a quorum has confirmed leadership. Reads between two calls
+    /// of `ready` share one heartbeat round. Loss of leadership drops reads silently, so the caller
+    /// must fail them when the soft state changes.
     ///
     /// # Errors
-    /// This node does not lead.
+    /// This node is not the leader.
     pub fn read_index(&mut self, context: u64) -> Result<(), NotLeader> {
         if self.role != Role::Leader {
             return Err(NotLeader { leader: self.leader });
         }
-        // A fresh leader's commit index may lag behind what its predecessor acknowledged (section 6.4, step 1).
         if self.has_committed_in_term() || planted(PlantedBug::EarlyRead) {
             let round = self.round + u64::from(!planted(PlantedBug::ReadJoinsOldRound));
             self.reads.push_back(PendingRead { context, index: self.log.committed, round });
@@ -684,8 +593,8 @@ impl Raft {
         Ok(())
     }
 
-    /// The leader, if it rests, is to show that it is there: somebody needs it and did not reach it, or uses its lease. A follower that hears
-    /// nothing then stands for election as if the leader had been silent from now on.
+    /// Ends quiescence, because a client cannot reach the leader or uses its lease. A follower
+    /// sends a pre-vote, to which a live leader reacts with heartbeats.
     pub fn unquiesce(&mut self) {
         if self.role == Role::Leader {
             self.idle_rounds = 0;
@@ -695,7 +604,7 @@ impl Raft {
         self.check_invariants();
     }
 
-    /// Whether a [thrifty](Config::thrifty) leader has spared peers something that they should get soon, whether or not there is more to say.
+    /// Returns whether entries, the commit index or a read's heartbeat are deferred for a peer.
     pub fn has_deferred_peers(&self) -> bool {
         let lacks = |peer: &Progress| {
             let is_behind = peer.commit_sent < self.log.committed || self.lacks_entries_of(peer);
@@ -704,19 +613,18 @@ impl Raft {
         (self.spares_peers && !self.reads.is_empty()) || self.peers.values().any(lacks)
     }
 
-    /// Nothing has come for a moment, or for too long some peers have been spared. The next [`ready`](Self::ready) sends all of them all entries,
-    /// tells what is committed, and asks them if reads wait for those that were asked.
+    /// Like [`broadcast`](Self::broadcast), but also sends all peers a heartbeat if reads wait.
     pub fn flush_deferred(&mut self) {
         self.broadcast();
         self.heartbeat_due |= self.spares_peers && !self.reads.is_empty();
     }
 
-    /// The next [`ready`](Self::ready) sends all peers all entries, and tells what is committed: somebody waits for that.
+    /// Makes the next [`ready`](Self::ready) send all entries and the commit index to all peers.
     pub fn broadcast(&mut self) {
         self.all_due = true;
     }
 
-    /// Writes up to number `seq` are durable; see [`Ready::seq`].
+    /// Reports that the writes up to [`Ready::seq`] `seq` are durable.
     pub fn persisted(&mut self, seq: u64) {
         if let Some(hard_state) = self.log.end_writes(seq) {
             self.durable = (hard_state.term, hard_state.vote);
@@ -729,36 +637,35 @@ impl Raft {
         self.check_invariants();
     }
 
-    /// Entries up to `index` were applied. An index that was never handed out is a bug of the caller, and ignored.
+    /// Reports that entries up to `index` are applied. Ignores an index that no [`Ready`] had.
     pub fn applied(&mut self, index: Index) {
         self.log.set_applied(index);
         self.check_invariants();
     }
 
-    /// A snapshot of the state up to `snapshot.index`, which must be applied, is durable. Entries before
-    /// `keep_from` leave memory; those from there on stay, for peers that lag.
+    /// Reports a durable snapshot of applied state, and drops the entries before `keep_from`.
     pub fn compacted(&mut self, snapshot: SnapshotMeta, keep_from: Index) {
         self.log.compact(snapshot, keep_from);
         self.check_invariants();
     }
 
-    /// A message to `peer` was dropped before it left this machine.
+    /// Reports that a message to `peer` was dropped locally.
     pub fn report_unreachable(&mut self, peer: NodeId) {
         if let Some(peer) = self.peers.get_mut(&peer) {
             peer.unreachable();
         }
     }
 
-    /// The transfer of a snapshot to `peer` ended: `ok` if the peer has all of it on its disk. The owner
-    /// reports every transfer, else the peer gets nothing more.
+    /// Reports the end of a snapshot transfer: `ok` if it is durable on `peer`. Replication to the
+    /// peer is paused until this call.
     pub fn report_snapshot(&mut self, peer: NodeId, ok: bool) {
         if let Some(peer) = self.peers.get_mut(&peer) {
             peer.snapshot_ended(ok);
         }
     }
 
-    /// What is to be done now; `None` when there is nothing. `now` is the time on any clock that never goes back, in any unit; only
-    /// [`lease_start`](Self::lease_start) depends on it. One that is a little old is safe.
+    /// Returns the pending work, if any. `now` is a monotonic time in any unit, used only for
+    /// [`lease_start`](Self::lease_start). A stale value is safe.
     #[must_use]
     pub fn ready(&mut self, now: u64) -> Option<Ready> {
         if self.role == Role::Leader {
@@ -772,12 +679,11 @@ impl Raft {
             self.all_due = false;
         }
         let (snapshot, entries) = self.log.take_unwritten();
-        // A crash may leave the hard state on disk and not the entries written after it, which may replace others: those would be taken
-        // for committed.
+        // A crash may keep the hard state and lose the entries after it. The old entries that they
+        // were to replace must not count as committed.
         let before = entries.first().map_or(Index::MAX, |first| first.index - 1);
         let commit = self.log.committed.min(before);
         let hard_state = HardState { term: self.term, vote: self.vote, commit };
-        // The commit index alone is not worth a write: it is a hint that rides along with the next one.
         let votes = !planted(PlantedBug::VotesNotPersisted)
             && (hard_state.term, hard_state.vote) != (self.written.term, self.written.vote);
         let must_write = !entries.is_empty() || snapshot.is_some() || votes;
@@ -813,24 +719,24 @@ impl Raft {
 
     // Terms and elections.
 
-    /// Compares the message's term with ours and adopts a higher one. Returns whether the message is to be handled.
+    /// Adopts a higher term. Returns whether to handle the message.
     fn enter_term(&mut self, message: &Message) -> bool {
         let from = message.from;
         if message.term > self.term {
             match message.body {
-                // A node that hears a leader does not help to depose it: else one that cannot hear the
-                // leader would disturb all others again and again (dissertation, section 4.2.3).
+                // Otherwise a node that is cut off from the leader would keep disrupting the group
+                // (dissertation, 4.2.3).
                 Body::PreVote { .. } | Body::Vote { transfer: false, .. }
                     if self.in_leader_lease() =>
                 {
-                    // But somebody misses the leader. If that one rests, it shows itself now; if it does not, the next to ask gets a vote.
+                    // End quiescence, so that a later request succeeds if the leader is dead.
                     self.heartbeat_due |= self.is_quiesced();
                     if std::mem::take(&mut self.quiesce_grace) > 0 {
                         self.reset_election_timer();
                     }
                     return false;
                 }
-                // These two carry a term nobody has entered yet.
+                // These carry a future term.
                 Body::PreVote { .. } | Body::PreVoteReply { granted: true } => {}
                 _ => {
                     let leader = message.body.is_from_leader().then_some(from);
@@ -841,8 +747,7 @@ impl Raft {
         }
         if message.term < self.term {
             match message.body {
-                // An old leader, or somebody who has missed elections. It must learn of our term even though we
-                // might not be able to win an election: it would ignore our pre-votes while it leads.
+                // A stale leader ignores pre-votes, so it must learn the term from a response.
                 Body::Append { .. } | Body::Heartbeat { .. } | Body::InstallSnapshot { .. } => {
                     let matched = 0;
                     self.send(from, Body::AppendAccepted { matched });
@@ -871,19 +776,19 @@ impl Raft {
                     && self.role == Role::Follower
                     && self.promotable()
                 {
-                    // Two miss the leader, and the one that asks cannot take its place: this one need not wait any longer. A thrifty leader that
-                    // fails leaves most of its followers behind the others.
+                    // The sender also misses the leader but is behind, as deferred peers usually
+                    // are. Campaign at the next tick.
                     (self.election_timeout, self.quiesce_grace) =
                         (Some(self.election_elapsed + 1), 0);
                 }
-                // A grant answers for the term that was asked about, a refusal tells ours.
+                // A grant carries the requested term, a rejection the current one.
                 let term = if granted { term } else { self.term };
                 self.send_in_term(from, term, Body::PreVoteReply { granted });
             }
             Body::Vote { last_index, last_term, transfer } => {
                 let free =
                     self.vote == Some(from) || (self.vote.is_none() && self.leader.is_none());
-                // The term may have come with another message, while the leader of the last one still counts on this node.
+                // Another message may have raised the term while the old leader's lease still runs.
                 let free = free && (transfer || !self.in_leader_lease());
                 let free = free || planted(PlantedBug::VoteTwice);
                 let is_behind = self.is_up_to_date(last_index, last_term);
@@ -901,7 +806,7 @@ impl Raft {
                 }
             }
             Body::PreVoteReply { granted } => {
-                // A grant for a term other than the one asked for is of an earlier campaign.
+                // A grant for another term belongs to an earlier campaign.
                 if self.role == Role::PreCandidate && (!granted || term == self.term + 1) {
                     self.votes.entry(from).or_insert(granted);
                     self.count_votes();
@@ -938,7 +843,7 @@ impl Raft {
                     self.campaign(true);
                 }
             }
-            Body::Refused { .. } => {} // Handled before its term was looked at.
+            Body::Refused { .. } => {} // Handled in `step`.
             Body::AppendAccepted { matched } => return self.handle_accepted(from, matched),
             Body::AppendRejected { rejected, hint_index, hint_term } => {
                 self.handle_rejected(from, rejected, hint_index, hint_term);
@@ -948,16 +853,16 @@ impl Raft {
         Ok(())
     }
 
-    /// Whether this node leads, or may have heard a leader within the least election timeout: that leader may be answering reads on
-    /// the strength of it. A later term does not end the promise, nor does a restart, after which nobody knows who was heard.
+    /// Returns whether this node refuses votes because a leader's lease may depend on it. Neither a
+    /// higher term nor a restart ends that period.
     pub fn in_leader_lease(&self) -> bool {
         let vote_floor = self.config.election_ticks.saturating_add(self.quiesce_grace);
         let silent = self.leader_elapsed < vote_floor && !planted(PlantedBug::VoteWithinLease);
         self.role == Role::Leader || silent
     }
 
-    /// Whether this node belongs to no group yet, as far as it knows. Did it vote, it could make a second group with another one that has as
-    /// little: a founder that has lost its disk and begins anew by mistake, or one that is just being taken in, too.
+    /// Whether no known configuration includes this node yet. Its vote could form a second group
+    /// with another empty node: a joining one, or a wiped one that bootstraps by mistake.
     fn waits_to_be_taken_in(&self) -> bool {
         let Config { id, incarnation, joining, .. } = self.config;
         let is_named =
@@ -999,7 +904,7 @@ impl Raft {
         self.reset_election_timer();
     }
 
-    /// `from` leads our term.
+    /// Accepts `from` as the leader of the current term.
     fn follow(&mut self, from: NodeId) -> Result<(), StepError> {
         if let Some(leader) = self.leader.filter(|&leader| leader != from) {
             return Err(StepError::TwoLeaders { term: self.term, leader, from });
@@ -1025,7 +930,7 @@ impl Raft {
         });
     }
 
-    /// `transfer`: on behalf of the leader.
+    /// `transfer`: the leader requested this campaign.
     fn campaign(&mut self, transfer: bool) {
         if self.term + 1 >= POSITION_MAX {
             return;
@@ -1051,8 +956,6 @@ impl Raft {
     fn count_votes(&mut self) {
         match (self.quorum.vote_result(|id| self.votes.get(&id).copied()), self.role) {
             (VoteResult::Won, Role::PreCandidate) => self.campaign(false),
-            // The vote for itself must be durable, whatever the others say: else after a crash this node could
-            // win the same term again and lead it with another log.
             (VoteResult::Won, _)
                 if self.durable == (self.term, Some(self.config.id))
                     || planted(PlantedBug::OwnVoteBeforeSync)
@@ -1070,7 +973,7 @@ impl Raft {
         self.role = Role::Leader;
         self.track_peers(None);
         self.heartbeat_elapsed = 0;
-        // What it owed to the leader before it has run out, or was waived: a quorum has voted.
+        // A quorum has voted, so the previous leader's lease is over.
         self.leader_elapsed = self.config.election_ticks;
         self.log.push(self.term, EntryKind::Noop, Bytes::new());
     }
@@ -1078,7 +981,7 @@ impl Raft {
     fn tick_leader(&mut self) {
         let is_quiesced = self.is_quiesced();
         if is_quiesced {
-            // Nobody is asked, so nobody has to answer.
+            // No heartbeats are sent, so check-quorum must not expect responses.
             self.election_elapsed = 0;
         }
         if self.election_elapsed >= self.config.election_ticks {
@@ -1097,7 +1000,7 @@ impl Raft {
         }
         if let Some(transfer) = &mut self.transfer {
             transfer.elapsed += 1;
-            // Whoever was told may still come to lead, by an ordinary election; but proposals wait no longer.
+            // The target may still win an election, but proposals resume.
             if transfer.elapsed >= self.config.election_ticks {
                 self.transfer = None;
             }
@@ -1111,7 +1014,7 @@ impl Raft {
         }
     }
 
-    /// Whether all peers have all entries, know that these are committed, and have answered the latest round.
+    /// Whether all peers have all entries and the commit index, and acknowledged the latest round.
     fn can_quiesce(&self) -> bool {
         let (last, round) = (self.log.last_index(), self.round);
         let knows_all = |peer: &Progress| {
@@ -1120,7 +1023,7 @@ impl Raft {
         self.log.committed == last && self.transfer.is_none() && self.peers.values().all(knows_all)
     }
 
-    /// Whether the peers have been told, and have heard, that the next heartbeat takes its time.
+    /// Whether all peers have acknowledged the longer heartbeat interval.
     fn is_quiesced(&self) -> bool {
         self.announced_quiesce_ticks() > 0 && self.can_quiesce()
     }
@@ -1131,7 +1034,7 @@ impl Raft {
         if enough { self.config.quiesce_ticks } else { 0 }
     }
 
-    /// How long the disk may take for the entries up to `index`. A large entry is no slow disk.
+    /// The timeout for writing the entries up to `index`. It grows with their size.
     fn write_ticks_max(&self, index: Index) -> u32 {
         let (entries, _) = self.log.slice(self.log.persisted + 1, usize::MAX);
         let bytes: usize = entries
@@ -1142,8 +1045,8 @@ impl Raft {
         self.config.election_ticks.saturating_add((bytes / DISK_BYTES_PER_TICK) as u32)
     }
 
-    /// A leader whose disk takes longer for an entry than an election, while somebody else has had it on disk for as
-    /// long, is in the way: every entry it applies waits for its own disk.
+    /// Transfers leadership if a local write times out while a peer has the entry. A leader applies
+    /// only locally durable entries, so its slow disk would delay all clients.
     fn watch_disk(&mut self) {
         self.slow_write = match self.slow_write {
             Some((index, ticks))
@@ -1171,14 +1074,13 @@ impl Raft {
         self.log.matches(self.log.committed, self.term)
     }
 
-    /// Puts a configuration in the log, where it is in force at once.
     fn append_membership(&mut self, membership: &Membership) -> Index {
         let index = self.log.push(self.term, EntryKind::Members, membership.encode());
         self.adopt_membership();
         index
     }
 
-    /// The log has another latest configuration, perhaps.
+    /// Switches to the log's latest configuration, if it changed.
     fn adopt_membership(&mut self) {
         let (index, membership) = self.log.membership();
         if index == self.membership_index && Arc::ptr_eq(membership, &self.membership) {
@@ -1198,10 +1100,8 @@ impl Raft {
         }
     }
 
-    /// A leader keeps track of every other member, and of nobody else. `added_after`: the last round of heartbeats, if it leads already.
+    /// Makes `peers` match the membership. `added_after`: the last round; `None` on a new leader.
     fn track_peers(&mut self, added_after: Option<u64>) {
-        // To begin earlier than at the end would be right, too, if slow; and a follower's mistakes with what follows a message in its log do no harm
-        // unless its leader does that.
         let begins_early = planted(PlantedBug::AckOwnLog) || planted(PlantedBug::CommitBeyondMatch);
         let next = if begins_early { self.log.first_index() } else { self.log.last_index() + 1 };
         let Config { id, inflight_messages_max, inflight_bytes_max, .. } = self.config;
@@ -1218,10 +1118,10 @@ impl Raft {
         }
     }
 
-    /// Whether a message is of somebody who is not, or no longer, the member of that id, and must have no effect.
+    /// Whether to drop a message because its sender is not the member with that id.
     ///
-    /// Answers are what is counted, so they must be the member's own. Requests are judged by what they say: the
-    /// sender may belong to a configuration that this node has not heard of. Unless this node leads, and knows the latest.
+    /// Responses count towards quorums, so they must come from the member. A request may come from
+    /// a newer configuration, which only the leader can rule out.
     fn is_non_member(&mut self, message: &Message) -> bool {
         let asks = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
         if asks && self.waits_to_be_taken_in() {
@@ -1237,7 +1137,7 @@ impl Raft {
                 }
                 peer.added_after = None;
             }
-            // The disk that was heard first is the one that will be bound; what another one says must not be added to that.
+            // The first incarnation that responded will be bound. Do not mix in another one.
             let heard = self.peers.get(&message.from).map_or(0, |peer| peer.incarnation);
             let is_other = heard != 0 && message.incarnation != 0 && message.incarnation != heard;
             return is_other && message.body.is_reply();
@@ -1251,10 +1151,10 @@ impl Raft {
         message.body.is_reply() || (leads && asks)
     }
 
-    /// A leader has told this node that it is a stranger, which may be news from before it was added.
+    /// Handles a leader's refusal, which may date from before this node was added.
     fn handle_refused(&mut self, members_index: Index, id_is_taken: bool) {
         if self.membership.is_empty() && !id_is_taken {
-            // It waits to be added, and a message for the member that had its id before has found it.
+            // This node is joining. The message was for an earlier member with its id.
             return;
         }
         let rightful = self.membership.admits(self.config.id, self.config.incarnation);
@@ -1262,15 +1162,13 @@ impl Raft {
             || (members_index == self.membership_index && !rightful);
     }
 
-    /// Remembers who spoke, to be bound to the member's id.
     fn note_incarnation(&mut self, message: &Message) {
         if let Some(peer) = self.peers.get_mut(&message.from).filter(|_| message.body.is_reply()) {
             peer.incarnation = message.incarnation;
         }
     }
 
-    /// The next step of a configuration, if it is the leader's turn: a committed joint one is left, and members that were heard
-    /// from for the first time are bound to their disks.
+    /// Leaves a committed joint configuration, or binds newly seen incarnations.
     fn maybe_move_membership_on(&mut self) {
         if self.membership_index > self.log.committed || !self.has_committed_in_term() {
             return;
@@ -1295,17 +1193,17 @@ impl Raft {
         }
     }
 
-    // Handing over.
+    // Leadership transfer.
 
-    /// The voter that is furthest, of those that were heard from lately.
+    /// The most up-to-date voter, preferably a recently active one.
     fn successor(&self) -> Option<NodeId> {
         let stays = self.peers.iter().filter(|(id, _)| self.membership.stays_voter(**id));
-        // A new leader has had no time to hear from anybody.
+        // Each quorum check clears `recent_active`.
         let active = stays.filter(|(_, peer)| peer.recent_active || peer.matched > 0);
         active.max_by_key(|(_, peer)| (peer.recent_active, peer.matched)).map(|(id, _)| *id)
     }
 
-    /// Tells the target of a transfer to take over, once it has everything.
+    /// Sends `TimeoutNow` once the target has the whole log.
     fn maybe_transfer_leadership(&mut self) {
         let Some(transfer) = self.transfer.filter(|transfer| !transfer.told) else { return };
         let matched = self.peers.get(&transfer.to).map_or(0, |peer| peer.matched);
@@ -1316,7 +1214,6 @@ impl Raft {
         }
     }
 
-    /// Leads no more; whoever is furthest is told, whether or not it has everything.
     fn transfer_and_step_down(&mut self) {
         if let Some(to) = self.successor() {
             self.send(to, Body::TimeoutNow);
@@ -1336,7 +1233,7 @@ impl Raft {
     ) {
         let committed = self.log.committed;
         if prev_index < committed {
-            // An old or repeated message, or a leader that does not know yet how much is known to be equal.
+            // The message is stale, or the leader is probing below the commit index.
             let matched =
                 if planted(PlantedBug::AckOwnLog) { self.log.last_index() } else { committed };
             self.send_after_persist(from, Body::AppendAccepted { matched });
@@ -1348,7 +1245,7 @@ impl Raft {
             let rejected = prev_index;
             let (hint_index, hint_term) =
                 self.log.agree_at_most(prev_index.min(self.log.last_index()), prev_term);
-            // Everything committed is equal everywhere, so the leader need not look below it.
+            // Committed entries match on all nodes, so the leader need not probe below them.
             let (hint_index, hint_term) = match self.log.term(committed) {
                 Some(term) if hint_index < committed => (committed, term),
                 _ => (hint_index, hint_term),
@@ -1362,11 +1259,10 @@ impl Raft {
             self.log.replace_suffix(entries.into_iter().filter(|entry| entry.index > last));
             self.adopt_membership();
         } else if let Some(first_new) = self.log.first_new(&entries) {
-            // Nothing committed is replaced: all of `entries` come after `prev_index`, which does not lie below it.
+            // This replaces nothing committed, because `prev_index >= committed`.
             self.log.replace_suffix(entries.into_iter().skip(first_new));
             self.adopt_membership();
         }
-        // Entries after `matched` may be an old leader's: this message says nothing of them.
         let known =
             if planted(PlantedBug::CommitBeyondMatch) { self.log.last_index() } else { matched };
         let _ = self.log.commit_to(commit.min(known));
@@ -1381,7 +1277,7 @@ impl Raft {
     fn handle_snapshot(&mut self, from: NodeId, snapshot: SnapshotMeta, members: Membership) {
         if snapshot.index > self.log.committed {
             if self.log.matches(snapshot.index, snapshot.term) {
-                // All of it is in the log already: no need to throw away what follows.
+                // The log already contains the snapshot's entries: keep the suffix.
                 let _ = self.log.commit_to(snapshot.index);
             } else {
                 if planted(PlantedBug::VoteLostOnInstall) {
@@ -1425,7 +1321,7 @@ impl Raft {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         peer.recent_active = true;
         let (agree_max, _) = self.log.agree_at_most(hint_index, hint_term);
-        // A stale refusal changes nothing, a fresh one moves `next`, and `ready` sends the next probe.
+        // A current rejection moves `next`, and `ready` sends the next probe.
         let _ = peer.refused(rejected, agree_max);
     }
 
@@ -1453,7 +1349,6 @@ impl Raft {
             true => self.log.persisted,
             false => self.peers.get(&voter).map_or(0, |p| p.matched).max(learned.unwrap_or(0)),
         });
-        // Counting replicas commits only entries of the own term, the older ones with them (Raft paper, figure 8).
         let is_own = self.log.matches(reached, self.term) || planted(PlantedBug::CommitByCount);
         if is_own && self.log.commit_to(reached) {
             for context in std::mem::take(&mut self.pending_read_index) {
@@ -1470,18 +1365,17 @@ impl Raft {
         }
     }
 
-    /// Once a configuration is committed, those that it has no place for are told, this node among them: a leader that was
-    /// removed manages the group until then, and no longer (dissertation, section 4.2.2).
+    /// Notifies removed members once their removal is committed. A removed leader steps down then
+    /// (dissertation, 4.2.2).
     ///
-    /// A follower never draws this conclusion from its own log: one that was removed and added again reads there of its
-    /// removal, and has only not read on.
+    /// A follower cannot infer its removal from its log: a later entry may add it again.
     fn notify_removed(&mut self) {
         let members_index = self.membership_index;
         if members_index > self.log.committed {
             return;
         }
         for peer in std::mem::take(&mut self.removed_members) {
-            // It may be lost. Who has a vote asks for one when it hears no leader, and is told again.
+            // If this is lost, a voter campaigns and is refused again.
             self.send(peer, Body::Refused { members_index, id_is_taken: false });
         }
         if !self.membership.admits(self.config.id, self.config.incarnation) {
@@ -1490,7 +1384,7 @@ impl Raft {
         }
     }
 
-    /// A quorum has answered a round, perhaps: then the reads that waited for it may be served, and the lease begins anew.
+    /// Releases the reads and renews the lease for the rounds that a quorum has acknowledged.
     fn confirm_rounds(&mut self) {
         let id = self.config.id;
         let confirmed = self.quorum.reached(|voter| match voter == id {
@@ -1520,7 +1414,7 @@ impl Raft {
             if !asked && self.can_quiesce() { self.idle_rounds.saturating_add(1) } else { 0 };
         self.round += 1;
         self.rounds.push_back((self.round, now));
-        self.confirm_rounds(); // Alone in its group, a leader needs nobody's answer.
+        self.confirm_rounds(); // A single voter needs no response.
         self.spares_peers = !due && self.config.quorum_first;
         let asked = if self.spares_peers {
             self.quickest_quorum()
@@ -1544,8 +1438,8 @@ impl Raft {
         }
     }
 
-    /// As few peers as make a quorum with this node: those that have answered the latest rounds. Now and then a round goes to all, and
-    /// whoever answers that too late is not among them any more.
+    /// The fewest peers that form a quorum with this node, by latest acknowledged round. Periodic
+    /// heartbeats go to all peers, which replaces slow ones.
     fn quickest_quorum(&self) -> Vec<NodeId> {
         let mut ids = self.peer_ids();
         ids.sort_by_key(|id| Reverse(self.peers.get(id).map_or(0, |peer| peer.round)));
@@ -1562,8 +1456,7 @@ impl Raft {
         peer.next <= self.log.last_index()
     }
 
-    /// Whom a thrifty leader sends no entries yet: the others are ahead, and with this node they make a quorum. Should they fail to answer, the owner
-    /// [hurries](Self::hurry); whoever answers then is ahead from there on.
+    /// The peers whose entries can wait, because those ahead of them form a quorum with this node.
     fn deferred_peers(&self) -> Vec<NodeId> {
         if !self.config.quorum_first || self.all_due || self.transfer.is_some() {
             return Vec::new();
@@ -1588,7 +1481,7 @@ impl Raft {
         ahead[count..].iter().map(|(_, id)| *id).collect()
     }
 
-    /// Sends `id` whatever it lacks and the window allows.
+    /// Sends `id` the entries it lacks, as far as its window allows.
     fn compose_appends(&mut self, id: NodeId) {
         let tells_commits = self.all_due || !self.config.quorum_first;
         loop {
@@ -1602,7 +1495,7 @@ impl Raft {
                 return;
             }
             let Some(prev_term) = self.log.term(prev_index) else {
-                // The entry before `next` is compacted. A peer that does not answer will not take a snapshot.
+                // The entry before `next` is compacted. Only an active peer gets a snapshot.
                 if peer.recent_active {
                     let snapshot = self.log.snapshot;
                     peer.sent_snapshot(snapshot.index);
@@ -1614,7 +1507,7 @@ impl Raft {
             let (entries, bytes) = self.log.slice(peer.next, self.config.append_bytes_max);
             peer.sent_append(prev_index + entries.len() as u64, bytes);
             peer.commit_sent = commit;
-            // Whoever gets it does not wait for a leader that rests any more.
+            // An append ends the follower's quiescence.
             self.idle_rounds = 0;
             self.send(id, Body::Append { prev_index, prev_term, entries, commit });
         }

@@ -1,4 +1,4 @@
-//! What the core asks its owner to do. Plain data; the contract is in the module documentation of `core`.
+//! The output of the core. The crate documentation has the contract.
 
 use std::sync::Arc;
 
@@ -6,58 +6,51 @@ use super::membership::Membership;
 use super::message::Message;
 use super::types::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 
-/// The part a node plays in its term.
+/// A node's role in its term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum Role {
-    /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether it could win an election.
     PreCandidate,
-    /// Asks for votes.
     Candidate,
-    /// Leads its term.
     Leader,
 }
 
-/// What is worth telling clients; never persisted.
+/// Volatile state that is of interest to clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct SoftState {
-    /// This node's part.
     pub role: Role,
-    /// The leader it knows of, itself included.
+    /// The current leader, if known. May be this node.
     pub leader: Option<NodeId>,
-    /// The term in which that holds.
     pub term: Term,
 }
 
-/// A confirmed [`read_index`](super::Raft::read_index): a read that sees everything applied up to
-/// `index` is linearizable.
+/// A confirmed [`read_index`](super::Raft::read_index).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadState {
-    /// What the caller passed to `read_index`.
+    /// The argument of `read_index`.
     pub context: u64,
     /// The index that must be applied before the read.
     pub index: Index,
 }
 
-/// One batch of work for the owner.
+/// One batch of work for the caller.
 #[derive(Debug, Default)]
 pub struct Ready {
-    /// The number of the write that this batch asks for, to be given to
-    /// [`persisted`](super::Raft::persisted); 0 when there is nothing to write and nothing that waits for a write.
+    /// The argument for [`persisted`](super::Raft::persisted); 0 if nothing needs the disk.
     pub seq: u64,
     /// The hard state to write, if it changed.
     pub hard_state: Option<HardState>,
     /// A snapshot from the leader replaces the whole log and state; written before `entries`.
     pub snapshot: Option<SnapshotMeta>,
-    /// The configuration in force, if it changed. It need not be committed.
+    /// The current configuration, if it changed. It may be uncommitted.
     pub membership: Option<Arc<Membership>>,
-    /// This node does not belong to the group: it was removed, or its disk is not the one with which its id joined. The
-    /// owner carries out the rest of this batch and stops it.
+    /// This node was removed, or has the wrong incarnation. Finish this batch, then stop.
     pub is_removed: bool,
-    /// Entries to write. The first one's index may lie within the log: what stood there and after is replaced.
+    /// Entries to write. They replace the log from their first index on.
     pub entries: Vec<Entry>,
-    /// To be sent at once.
+    /// To be sent immediately.
     pub messages: Vec<Message>,
     /// To be sent when write `seq` is durable.
     pub messages_after_persist: Vec<Message>,

@@ -1,4 +1,4 @@
-//! The words that the core, the log on disk and the driver share. Plain data: no behaviour, no I/O.
+//! Plain data types shared by the core, the WAL and the group.
 
 use bytes::Bytes;
 
@@ -9,49 +9,42 @@ pub type Index = u64;
 /// An election term; 0 is "before the first election".
 pub type Term = u64;
 
-/// What an entry carries.
+/// The type of an entry's payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EntryKind {
     /// A command for the state machine.
     Command,
-    /// The empty entry with which a new leader opens its term (Raft paper, section 8), so that it can
-    /// learn the commit index before it serves anything.
+    /// A new leader's first entry, which establishes the commit index (Raft paper, 8).
     Noop,
-    /// A configuration of the group, encoded by [`Membership::encode`](super::Membership::encode). It is in force from the
-    /// moment it is in the log, committed or not.
+    /// An [encoded](super::Membership::encode) configuration. It takes effect when appended.
     Members,
 }
 
 /// One slot of the replicated log.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct Entry {
-    /// Where it stands.
     pub index: Index,
-    /// The term of the leader that created it.
     pub term: Term,
-    /// What it carries.
     pub kind: EntryKind,
-    /// The command, opaque to Raft; the configuration for [`EntryKind::Members`]; empty for [`EntryKind::Noop`].
     pub data: Bytes,
 }
 
-/// What a node must remember across restarts before it may answer (Raft paper, figure 2: currentTerm, votedFor).
-/// `commit` is a hint that saves work after a restart; losing it is harmless.
+/// The state that must be durable before a node responds (Raft paper, figure 2).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The latest term this node has seen.
     pub term: Term,
-    /// Whom it voted for in that term.
+    /// The candidate it voted for in that term.
     pub vote: Option<NodeId>,
-    /// An index known to be committed.
+    /// A committed index. Only a hint that speeds up a restart.
     pub commit: Index,
 }
 
-/// The position that a snapshot stands for: it holds the effect of every entry up to and including `index`.
+/// The position of the last entry that a snapshot includes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct SnapshotMeta {
-    /// The last entry included.
     pub index: Index,
-    /// That entry's term.
     pub term: Term,
 }

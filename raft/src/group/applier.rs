@@ -1,4 +1,4 @@
-//! The applier: owns the state machine, applies in log order, answers proposals and reads.
+//! The applier: owns the state machine, applies entries, and completes proposals and reads.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,23 +17,24 @@ use crate::error::RaftError;
 use crate::planted::{PlantedBug, planted};
 use crate::snapshot::SnapshotStore;
 
-/// How many commands the state machine is shown ahead: enough that their waits for memory overlap, few enough that what the first have fetched is
-/// still in the caches when the last is applied.
+/// Commands per prefetch: enough to overlap cache misses, few enough to stay in the cache.
 const EXPECTED_MAX: usize = 16;
 
-/// Work for the applier, done in order.
 pub(super) enum ApplyJob<M: StateMachine> {
-    /// Committed entries, and the proposals among them that were made on this node, in the same order.
-    Apply { entries: Vec<Entry>, proposals: VecDeque<PendingProposal<M>> },
-    /// Reads that may be answered once `index` is applied.
-    Read { index: Index, reads: Vec<PendingRead<M>> },
-    /// A read that may be answered if this node has a lease.
+    /// Committed entries and the local proposals among them, both in log order.
+    Apply {
+        entries: Vec<Entry>,
+        proposals: VecDeque<PendingProposal<M>>,
+    },
+    /// Reads to serve once `index` is applied.
+    Read {
+        index: Index,
+        reads: Vec<PendingRead<M>>,
+    },
+    /// A read to serve if the lease holds.
     LeaseRead(PendingRead<M>),
-    /// A snapshot takes the place of the state.
     Restore(SnapshotMeta),
-    /// Take a snapshot of the state as it is.
     Snapshot,
-    /// The group has ended.
     End,
 }
 
@@ -43,7 +44,7 @@ pub(super) struct Applier<M: StateMachine> {
     pub applied: SnapshotMeta,
     /// The group's members as of that entry.
     pub members: Membership,
-    /// Reads that wait for the state to catch up, about in the order of their indices.
+    /// Reads that wait for their index, roughly in ascending order.
     pub reads: VecDeque<(Index, Vec<PendingRead<M>>)>,
     pub jobs: Receiver<ApplyJob<M>>,
     pub events: Sender<Event<M>>,
@@ -54,7 +55,6 @@ pub(super) struct Applier<M: StateMachine> {
 }
 
 impl<M: StateMachine> Applier<M> {
-    /// Works until the last job.
     pub fn run(mut self) -> Result<(), RaftError> {
         if let Some((node, observer)) = &self.observer {
             observer.restored(*node, self.applied);
@@ -103,7 +103,7 @@ impl<M: StateMachine> Applier<M> {
         match self.shared.index_by_lease() {
             Some(index) if index <= self.applied.index => self.answer(read),
             Some(index) => self.reads.push_back((index, vec![read])),
-            // It may be renewed by the round of heartbeats that the owner now has to ask for.
+            // Fall back to a heartbeat round, which also renews the lease.
             None => {
                 let _ = self.events.send(Event::Read(read));
             }
@@ -173,7 +173,7 @@ impl<M: StateMachine> Applier<M> {
         let Some((node, observer)) = &self.observer else { return };
         if observer.wants_state(*node, self.applied.index) {
             let mut content = Vec::new();
-            // Writing to memory cannot fail; a view that fails by itself will fail as a snapshot, too, and be reported there.
+            // The snapshot worker reports a view that fails.
             if self.machine.snapshot().write_to(&mut content).is_ok() {
                 observer.state(*node, self.applied.index, &content);
             }

@@ -1,11 +1,11 @@
-//! Whether a member's disk has room: noticed by the log writer and the snapshot keeper, read by whoever admits writes.
+//! Full-disk flags, set by the group and read by its user's admission control.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Shared by a group and whoever started it, to be read without asking the group.
+/// Reports whether a member's disk is full.
 ///
-/// A member without room goes on as one with a slow disk: what does not fit waits, and is not acknowledged. So that there is a way
-/// out, the log has a reserve, which should be left to commands that make room.
+/// Writes that do not fit wait without acknowledgement. The user should leave the log's reserve to
+/// commands that free space.
 #[derive(Debug, Default)]
 pub struct DiskSpace {
     log_lacks: AtomicBool,
@@ -13,7 +13,7 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Whether the log is on its reserve, or the latest snapshot did not fit.
+    /// Returns whether the log is on its reserve, or the latest snapshot did not fit.
     #[must_use]
     pub fn is_short(&self) -> bool {
         self.log_lacks.load(Ordering::Relaxed) || self.snapshots_lack.load(Ordering::Relaxed)

@@ -1,4 +1,4 @@
-//! The outside of a group: starting it, and the handle through which clients and peers talk to it.
+//! Starts a group, and provides the handle for clients, operators and the transport.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -32,17 +32,17 @@ use crate::error::RaftError;
 use crate::snapshot::{SnapshotError, SnapshotStore};
 use crate::{JoinHandle, spawn};
 
-/// What a proposal takes of the memory in flight besides its command.
+/// Memory charged per proposal in addition to its command.
 const PROPOSAL_OVERHEAD_BYTES: usize = 128;
 
-/// What arrives in the owner's mailbox.
+/// A message to the Raft loop.
 pub(super) enum Event<M: StateMachine> {
     Propose {
         command: Bytes,
         reply: ProposeReply<M::Output>,
     },
     Read(PendingRead<M>),
-    /// A read that another node will answer, which must have applied the index that comes back.
+    /// For a read that another node serves.
     ReadIndex(ReadReply<Index>),
     Receive(Message),
     Unreachable(NodeId),
@@ -58,16 +58,14 @@ pub(super) enum Event<M: StateMachine> {
     Status(Sender<GroupStatus>),
     /// From the log writer: everything up to this write is durable.
     Persisted(u64),
-    /// Somebody wants a snapshot of the state as it is now.
     TakeSnapshot(SnapshotReply),
-    /// From the snapshot keeper: a snapshot is durable, or could not be written.
+    /// From the snapshot worker.
     SnapshotTaken(Result<SnapshotMeta, TakeSnapshotError>),
-    /// From the transport: a snapshot arrived at the peer, or did not.
+    /// From the transport.
     SnapshotSent {
         to: NodeId,
         ok: bool,
     },
-    /// A file is damaged.
     Damaged(Damage),
     /// The disk lacks `bytes` for the leader's snapshot at `offered`.
     NoSpace {
@@ -76,15 +74,15 @@ pub(super) enum Event<M: StateMachine> {
     },
     /// From the log writer: the member's data are gone from the disk.
     Discarded,
-    /// An activity had to stop.
+    /// A task failed.
     Died(RaftError),
     Shutdown,
 }
 
-/// The answer to a change of members or a transfer; dropped, it says that the group has stopped.
+/// Dropping it signals that the group has stopped.
 pub(super) type MemberReply<T> = Sender<Result<T, MemberError>>;
 
-/// What the activities and the handles share.
+/// State shared by the tasks and handles.
 pub(super) struct Shared {
     in_flight: Arc<InFlight>,
     pub applied: AtomicU64,
@@ -92,13 +90,13 @@ pub(super) struct Shared {
     pub log_disk_bytes: AtomicU64,
     pub scrubs: AtomicU64,
     pub damaged_files: AtomicU64,
-    /// The log writer has discarded the member's data, and writes nothing before a snapshot is durable.
+    /// The log writer has discarded the data, and appends nothing until a snapshot is durable.
     pub lacks_snapshot: AtomicBool,
     /// A chunk of a snapshot was stored since this was last reset.
     pub receives_snapshot: AtomicBool,
     pub disk_space: Arc<DiskSpace>,
     observer: Option<(NodeId, Arc<dyn Observer>)>,
-    /// Asks long work to end early.
+    /// Aborts long work.
     pub stopping: AtomicBool,
     news: Mutex<News>,
     changed: Condvar,
@@ -107,13 +105,13 @@ pub(super) struct Shared {
 #[derive(Clone)]
 struct News {
     soft_state: SoftState,
-    /// `Some` when every activity has ended; then why, unless it was asked to.
+    /// `Some` when all tasks have ended; contains the error, if any.
     ended: Option<Option<Arc<RaftError>>>,
 }
 
 impl Shared {
     fn news(&self) -> MutexGuard<'_, News> {
-        // Whoever panicked with the lock held had written whole values only.
+        // A panic cannot leave a partial update.
         self.news.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -121,9 +119,9 @@ impl Shared {
         self.in_flight.bytes()
     }
 
-    /// The index that a read must see which came before this call, if this node's lease holds.
+    /// The read index for reads that started before this call, if the lease holds.
     pub fn index_by_lease(&self) -> Option<Index> {
-        // Asked before the clock is looked at: after that this node may be held up, and its answer is right all the same.
+        // Query the observer before the clock: a later pause does not make the read stale.
         let replaceable =
             self.observer.as_ref().filter(|(node, observer)| observer.may_be_replaced(*node));
         let index = self.lease.read_index();
@@ -153,15 +151,15 @@ impl Shared {
 pub struct GroupStatus {
     /// The core's view.
     pub raft: Status,
-    /// Bytes of the log on disk.
+    /// Size of the log on disk.
     pub log_disk_bytes: u64,
-    /// Whether the disk lacks room; see [`DiskSpace`].
+    /// See [`DiskSpace::is_short`].
     pub disk_full: bool,
-    /// Bytes of proposals that wait for an answer.
+    /// Size of the pending proposals.
     pub proposal_bytes: usize,
     /// Whether a snapshot is being written.
     pub snapshot_running: bool,
-    /// Messages refused because no working peer sends them.
+    /// Number of invalid messages from peers.
     pub messages_refused: u64,
 }
 
@@ -169,13 +167,13 @@ pub struct GroupStatus {
 pub struct Group;
 
 impl Group {
-    /// Brings a member back to where it stopped, or starts a new one, and runs it.
+    /// Recovers or creates a member and starts its tasks.
     ///
     /// # Blocking
     /// Reads the newest snapshot and restores the state machine from it.
     ///
     /// # Errors
-    /// `config` breaks a rule; what is on disk cannot be used; the system gives no activity or random number.
+    /// `config` is invalid, the data on disk are unusable, or a system call fails.
     pub fn start<M: StateMachine>(
         mut config: GroupConfig,
         storage: Storage,
@@ -325,11 +323,11 @@ impl Group {
                 End { shared, incoming, cause: Some(RaftError::TaskPanicked { task: "owner" }) };
             let last_job = last_job;
             let result = raft_loop.run();
-            // The owner is gone, and with it the queues: now the others run dry.
+            // The queues are closed, so the other tasks drain them and end.
             drop((last_job, stop_scrubber));
             end.shared.stopping.store(true, Ordering::Relaxed);
             for task in tasks {
-                let _ = task.join(); // Its panic was reported as it died.
+                let _ = task.join(); // The task has reported its own panic.
             }
             end.cause = result.err();
         })
@@ -338,7 +336,7 @@ impl Group {
     }
 }
 
-/// Ends the applier, also when the owner panics: it would wait for the handles, too, which may give it reads.
+/// Ends the applier even if the Raft loop panics. Handles keep the applier's queue open.
 struct LastJob<M: StateMachine>(Sender<ApplyJob<M>>);
 
 impl<M: StateMachine> Drop for LastJob<M> {
@@ -347,7 +345,7 @@ impl<M: StateMachine> Drop for LastJob<M> {
     }
 }
 
-/// Tells everybody that the group has ended, also when the owner panics.
+/// Publishes the end of the group, even if the Raft loop panics.
 struct End {
     shared: Arc<Shared>,
     incoming: Arc<Incoming>,
@@ -366,7 +364,7 @@ impl Drop for End {
     }
 }
 
-/// Runs one of the owner's helpers and reports to the owner if it fails or panics.
+/// Starts a task that reports its failure or panic to the Raft loop.
 fn start_task<M: StateMachine>(
     group: &str,
     task: &'static str,
@@ -393,13 +391,13 @@ fn start_task<M: StateMachine>(
     spawn(name, stack_bytes, body).map_err(RaftError::Spawn)
 }
 
-/// A running group; cheap to clone. The group runs until [`GroupHandle::shutdown`], also when every handle is gone.
+/// A cheap handle to a group. Only [`shutdown`](Self::shutdown) stops the group, not a drop.
 pub struct GroupHandle<M: StateMachine> {
     events: Sender<Event<M>>,
     apply_jobs: Sender<ApplyJob<M>>,
     shared: Arc<Shared>,
     incoming: Arc<Incoming>,
-    /// Weak, because whoever holds it holds the directory's lock.
+    /// Weak, because the store holds the directory's lock.
     snapshots: Weak<SnapshotStore>,
     id: NodeId,
     proposal_bytes_max: usize,
@@ -422,12 +420,8 @@ impl<M: StateMachine> Clone for GroupHandle<M> {
 impl<M: StateMachine> GroupHandle<M> {
     // For clients.
 
-    /// Replicates and applies a command; `reply` gets what [`StateMachine::apply`] returned. `reply` is
-    /// called exactly once, on an activity of the group or, for a refusal, at once on this one: it must be quick
-    /// and must not block.
-    ///
-    /// # Blocking
-    /// Does not.
+    /// Like [`propose`](Self::propose), but does not block. `reply` runs exactly once, on a task of
+    /// the group or, for a rejection, inside this call. It must be fast and must not block.
     pub fn propose_with(
         &self,
         command: Bytes,
@@ -449,14 +443,13 @@ impl<M: StateMachine> GroupHandle<M> {
         let _ = self.events.send(Event::Propose { command, reply });
     }
 
-    /// Replicates and applies a command, and returns what [`StateMachine::apply`] returned.
+    /// Replicates and applies a command, and returns the result of [`StateMachine::apply`].
     ///
     /// # Blocking
-    /// Until the command is applied here, or known to be in trouble: a leader that cannot reach a quorum gives up after
-    /// an election timeout.
+    /// Until it is applied locally. A leader without a quorum fails it after an election timeout.
     ///
     /// # Errors
-    /// See [`ProposeError`], above all whether it [`is_definite`](ProposeError::is_definite).
+    /// Check [`ProposeError::is_definite`] before a retry.
     pub fn propose(&self, command: Bytes) -> Result<M::Output, ProposeError> {
         let (sender, result) = mpsc::sync_channel(1);
         self.propose_with(command, move |answer| {
@@ -465,12 +458,7 @@ impl<M: StateMachine> GroupHandle<M> {
         result.recv().unwrap_or(Err(ProposeError::Indefinite))
     }
 
-    /// A linearizable read: `reply` gets the answer of a state that includes everything acknowledged before
-    /// this call. Reads that wait at the same time share one round of messages. For `reply` see
-    /// [`GroupHandle::propose_with`].
-    ///
-    /// # Blocking
-    /// Does not.
+    /// Like [`read`](Self::read), but with a `reply` as in [`propose_with`](Self::propose_with).
     pub fn read_with(
         &self,
         query: M::Query,
@@ -479,20 +467,17 @@ impl<M: StateMachine> GroupHandle<M> {
         let read =
             PendingRead { query, reply: ReadReply::new(reply), read_check: self.read_check() };
         if self.shared.lease.is_given() {
-            // The owner need not know. Whether the lease holds is seen when the read's turn has come.
+            // Bypass the Raft loop. The applier checks the lease.
             let _ = self.apply_jobs.send(ApplyJob::LeaseRead(read));
         } else {
             let _ = self.events.send(Event::Read(read));
         }
     }
 
-    /// A linearizable read.
+    /// Runs a linearizable read. Concurrent reads share one heartbeat round.
     ///
     /// # Blocking
     /// Until a quorum has confirmed the leader and the state has caught up.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
     pub fn read(&self, query: M::Query) -> Result<M::Output, ReadError> {
         let (sender, result) = mpsc::sync_channel(1);
         self.read_with(query, move |answer| {
@@ -501,14 +486,11 @@ impl<M: StateMachine> GroupHandle<M> {
         result.recv().unwrap_or(Err(ReadError::Stopped))
     }
 
-    /// For a read that another node answers: an index that includes everything acknowledged before this call. What
-    /// [`read_at`](Self::read_at) answers there is linearizable. To be asked of the leader.
+    /// Returns, on the leader, an index that includes all acknowledged writes. With it,
+    /// [`read_at`](Self::read_at) is linearizable on any node.
     ///
     /// # Blocking
     /// Until a quorum has confirmed the leader, unless its lease holds.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
     pub fn read_index(&self) -> Result<Index, ReadError> {
         if let Some(index) = self.shared.index_by_lease() {
             return Ok(index);
@@ -521,11 +503,8 @@ impl<M: StateMachine> GroupHandle<M> {
         result.recv().unwrap_or(Err(ReadError::Stopped))
     }
 
-    /// Reads the state of this node, whatever its part, once it has applied `index`; see [`read_index`](Self::read_index). A node that is
-    /// cut off may take for ever. For `reply` see [`GroupHandle::propose_with`].
-    ///
-    /// # Blocking
-    /// Does not.
+    /// Reads the local state once `index` is applied, which may never happen on a partitioned node.
+    /// Does not block; `reply` is as in [`propose_with`](Self::propose_with).
     pub fn read_at(
         &self,
         index: Index,
@@ -538,7 +517,7 @@ impl<M: StateMachine> GroupHandle<M> {
         let _ = self.apply_jobs.send(ApplyJob::Read { index, reads });
     }
 
-    /// To be asked as a read begins that [`read_at`](Self::read_at) will answer, and told what it sees.
+    /// Starts the observer's check of a read that will use [`read_at`](Self::read_at).
     #[must_use]
     pub fn read_check(&self) -> ReadCheck {
         ReadCheck::new(self.id, self.shared.observer.as_ref().map(|(_, observer)| observer))
@@ -546,31 +525,28 @@ impl<M: StateMachine> GroupHandle<M> {
 
     // For the operator.
 
-    /// This node.
+    /// Returns this node's id.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// Role, leader and term, as last published. Cheap.
+    /// Returns the last published role, leader and term, without waiting for the Raft loop.
     #[must_use]
     pub fn soft_state(&self) -> SoftState {
         self.shared.news().soft_state
     }
 
-    /// How far this node's state is. Cheap.
+    /// Returns the applied index, without waiting for the Raft loop.
     #[must_use]
     pub fn applied(&self) -> Index {
         self.shared.applied.load(Ordering::Acquire)
     }
 
-    /// Waits until a leader is known.
-    ///
-    /// # Blocking
-    /// For at most `timeout`.
+    /// Blocks until a leader is known.
     ///
     /// # Errors
-    /// None was found in time, or the group has stopped: then [`ReadError`]'s `NotLeader` without a leader, or `Stopped`.
+    /// [`ReadError::NotLeader`] after `timeout`, or [`ReadError::Stopped`].
     pub fn wait_for_leader(&self, timeout: Duration) -> Result<NodeId, ReadError> {
         let deadline = Instant::now() + timeout;
         let mut news = self.shared.news();
@@ -590,10 +566,7 @@ impl<M: StateMachine> GroupHandle<M> {
         }
     }
 
-    /// The group's state; `None` when it has stopped.
-    ///
-    /// # Blocking
-    /// Until the owner comes to it.
+    /// Waits for the Raft loop to report the group's state. Returns `None` if it has stopped.
     #[must_use]
     pub fn status(&self) -> Option<GroupStatus> {
         let (sender, status) = mpsc::channel();
@@ -601,26 +574,22 @@ impl<M: StateMachine> GroupHandle<M> {
         status.recv().ok()
     }
 
-    /// Stops the group and waits until nothing of it runs and its files are closed. Whoever waits for an answer
-    /// gets an error. Not to be called from a reply.
+    /// Stops the group and fails pending requests. Must not be called from a `reply`.
     ///
     /// # Blocking
-    /// Until writes under way have ended.
+    /// Until all tasks have ended and the files are closed.
     ///
     /// # Errors
-    /// The group had stopped by itself before, for this reason.
+    /// The group had already failed with this error.
     pub fn shutdown(&self) -> Result<(), Arc<RaftError>> {
         let _ = self.events.send(Event::Shutdown);
         self.wait()
     }
 
-    /// Waits until the group has stopped.
-    ///
-    /// # Blocking
-    /// Until then.
+    /// Blocks until the group has stopped.
     ///
     /// # Errors
-    /// Why it stopped, unless by [`GroupHandle::shutdown`]. The process should exit with it: nothing is retried.
+    /// The cause of a failure. Nothing is retried, so the process should exit.
     pub fn wait(&self) -> Result<(), Arc<RaftError>> {
         let mut news = self.shared.news();
         loop {
@@ -631,14 +600,10 @@ impl<M: StateMachine> GroupHandle<M> {
         }
     }
 
-    /// Changes the members, and waits until the change is complete: committed, and by as many voters as there then are. Returns
-    /// the members. To be asked of the leader.
+    /// Changes the membership on the leader, and returns the new one.
     ///
     /// # Blocking
-    /// Until then; a leader that cannot reach a quorum gives up after an election timeout.
-    ///
-    /// # Errors
-    /// [`MemberError`].
+    /// Until the final configuration is committed, or an election timeout passes without a quorum.
     pub fn change_members(
         &self,
         changes: Vec<MemberChange>,
@@ -648,22 +613,20 @@ impl<M: StateMachine> GroupHandle<M> {
         answer.recv().unwrap_or(Err(MemberError::Stopped))
     }
 
-    /// Hands leadership over to `to`, or to the voter that is furthest, and waits until it is gone. Returns who was asked to take
-    /// over. To be asked of the leader. Meanwhile proposals wait.
+    /// Transfers leadership to `to` or the most up-to-date voter, and returns the target.
     ///
     /// # Blocking
-    /// For an election timeout at most.
+    /// Until this node has stepped down, at most an election timeout. Proposals wait as well.
     ///
     /// # Errors
-    /// [`MemberError`]; after [`MemberError::NotTaken`] this node leads on.
+    /// After [`MemberError::NotTaken`] this node is still the leader.
     pub fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, MemberError> {
         let (reply, answer) = mpsc::channel();
         let _ = self.events.send(Event::Transfer { to, reply });
         answer.recv().unwrap_or(Err(MemberError::Stopped))
     }
 
-    /// Takes a snapshot that has everything applied on this node so far, and cuts the log behind it as far as followers that lag
-    /// a little allow. Any node can be asked.
+    /// Takes a snapshot of the applied state and compacts the log. Works in any role.
     ///
     /// # Blocking
     /// Until it is durable.
@@ -700,17 +663,14 @@ impl<M: StateMachine> GroupHandle<M> {
         answer.recv().unwrap_or(Err(TakeSnapshotError::Stopped))
     }
 
-    /// Bytes of this node's snapshots on disk.
-    ///
-    /// # Blocking
-    /// For the disk.
+    /// Reads the total size of this node's snapshots from the disk.
     #[must_use]
     pub fn snapshot_disk_bytes(&self) -> u64 {
         self.snapshots.upgrade().and_then(|snapshots| snapshots.size_bytes().ok()).unwrap_or(0)
     }
 
-    /// Opens the file of the newest snapshot, with its length in bytes. It stays readable when a newer one takes its place. Not
-    /// verified: whoever reads it must do that.
+    /// Opens the newest snapshot file and returns it with position and length. It stays readable
+    /// when it is replaced. The caller must verify it.
     ///
     /// # Blocking
     /// For the disk.
@@ -723,13 +683,10 @@ impl<M: StateMachine> GroupHandle<M> {
 
     // For the transport.
 
-    /// A message arrived from the peer `from`, as the transport knows it. What no working peer sends is dropped,
-    /// logged and counted.
-    ///
-    /// # Blocking
-    /// Does not.
+    /// Queues a message from the peer that the transport identified as `from`. Does not block.
+    /// Invalid messages are dropped and logged.
     pub fn receive(&self, from: NodeId, message: Message) {
-        // A snapshot is installed by its bytes, never by a message alone.
+        // Only `finish_snapshot` may install a snapshot.
         if message.from != from || matches!(message.body, Body::InstallSnapshot { .. }) {
             log::warn!(
                 "node {from} sent a message it must not send: from {}, {:?}",
@@ -741,27 +698,23 @@ impl<M: StateMachine> GroupHandle<M> {
         let _ = self.events.send(Event::Receive(message));
     }
 
-    /// The connection to a peer broke, so that messages given to it may be lost.
+    /// Reports that the connection to a peer broke and messages may be lost.
     pub fn report_unreachable(&self, peer: NodeId) {
         let _ = self.events.send(Event::Unreachable(peer));
     }
 
-    /// Somebody needs the leader and does not reach it. It may rest, and its followers with it: this makes them look whether it is there.
-    ///
-    /// # Blocking
-    /// Does not.
+    /// Ends quiescence because a client cannot reach the leader. Does not block.
     pub fn unquiesce(&self) {
         let _ = self.events.send(Event::Unquiesce);
     }
 
-    /// A peer begins to send a snapshot. Returns the offset of the first byte wanted, not 0 when a broken
-    /// transfer is resumed.
+    /// Starts or resumes an incoming snapshot, and returns the next expected offset.
     ///
     /// # Blocking
     /// For the disk.
     ///
     /// # Errors
-    /// [`IncomingError`]; the sender gives up.
+    /// The sender must abort the transfer.
     pub fn begin_snapshot(&self, header: SnapshotHeader) -> Result<u64, IncomingError> {
         self.incoming.begin(header).inspect_err(|error| self.note_refusal(&header, 0, error))
     }
@@ -774,13 +727,13 @@ impl<M: StateMachine> GroupHandle<M> {
         }
     }
 
-    /// A part of the snapshot announced by `header`; `crc` is its CRC-32C. Returns the offset wanted next.
+    /// Stores a chunk whose CRC-32C is `crc`, and returns the next expected offset.
     ///
     /// # Blocking
     /// For the disk.
     ///
     /// # Errors
-    /// [`IncomingError`]; after [`IncomingError::Damaged`] the chunk can be sent again, else the sender gives up.
+    /// After [`IncomingError::Damaged`] the sender may repeat the chunk. Otherwise it must abort.
     pub fn snapshot_chunk(
         &self,
         header: &SnapshotHeader,
@@ -794,19 +747,19 @@ impl<M: StateMachine> GroupHandle<M> {
             .inspect_err(|error| self.note_refusal(header, offset, error))
     }
 
-    /// The snapshot announced by `header` is complete: it is verified, made durable, and installed.
+    /// Verifies, syncs and installs a complete snapshot.
     ///
     /// # Blocking
     /// For the disk.
     ///
     /// # Errors
-    /// [`IncomingError`]; the sender gives up, and the leader starts again.
+    /// The sender must abort the transfer. The leader starts another.
     pub fn finish_snapshot(&self, header: &SnapshotHeader) -> Result<(), IncomingError> {
         let message = self.incoming.finish(header)?;
         self.events.send(Event::Receive(message)).map_err(|_| IncomingError::Stopped)
     }
 
-    /// Bytes of proposals that wait for an answer.
+    /// Returns the size of the pending proposals.
     #[must_use]
     pub fn proposal_bytes(&self) -> usize {
         self.shared.proposal_bytes()

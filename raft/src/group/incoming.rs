@@ -1,5 +1,4 @@
-//! Snapshots that arrive from the leader, in chunks. Used by the transport's activities, not by the owner, so a slow
-//! disk delays nobody else.
+//! Receives snapshots in chunks, on the transport's tasks so that the Raft loop never waits.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -9,49 +8,34 @@ use crate::core::types::{NodeId, SnapshotMeta, Term};
 use crate::core::{Body, Message};
 use crate::snapshot::{SnapshotError, SnapshotReceiver, SnapshotStore};
 
-/// What precedes the bytes of a snapshot.
+/// Announces a snapshot transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct SnapshotHeader {
-    /// The leader that sends it.
     pub from: NodeId,
-    /// The receiver.
     pub to: NodeId,
     /// The leader's term.
     pub term: Term,
-    /// The snapshot.
     pub snapshot: SnapshotMeta,
-    /// The length of the file, in bytes.
     pub total_bytes: u64,
 }
 
-/// Why a snapshot, or a part of one, is not taken.
+/// The reason why a snapshot or chunk was rejected.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe variants and fields")]
 pub enum IncomingError {
-    /// The peer's: it is for another node, or from none.
     #[error("snapshot from node {} for node {} arrived at node {id}", header.from, header.to)]
-    Misdelivered {
-        /// What it said.
-        header: SnapshotHeader,
-        /// This node.
-        id: NodeId,
-    },
-    /// The peer's: no transfer with this header is under way; it must begin again.
+    Misdelivered { header: SnapshotHeader, id: NodeId },
+    /// The sender must start again.
     #[error("no such snapshot transfer is under way")]
     NotBegun,
-    /// The peer's, or the wire's: a chunk's checksum is wrong.
     #[error("the chunk at {offset} is damaged")]
-    Damaged {
-        /// Where it belongs.
-        offset: u64,
-    },
-    /// The disk's, or the peer's: the file cannot be written, or is not what was announced.
+    Damaged { offset: u64 },
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// This node has taken no snapshot yet.
     #[error("there is no snapshot yet")]
     NoSnapshot,
-    /// The group has stopped.
     #[error("the raft group has stopped")]
     Stopped,
 }
@@ -61,14 +45,14 @@ struct Transfer {
     receiver: SnapshotReceiver,
 }
 
-/// The transfer under way; at most one.
+/// Holds at most one transfer.
 pub(super) struct Incoming {
     id: NodeId,
     state: Mutex<State>,
 }
 
 struct State {
-    /// `None` when the group has stopped: then its directory may be opened anew.
+    /// `None` after the group has stopped, which releases the directory.
     snapshots: Option<Arc<SnapshotStore>>,
     transfer: Option<Transfer>,
 }
@@ -78,8 +62,8 @@ impl Incoming {
         Incoming { id, state: Mutex::new(State { snapshots: Some(snapshots), transfer: None }) }
     }
 
-    /// Starts a transfer, or resumes the one with the same header; another one is given up, unless its leader is
-    /// of a later term or its snapshot is newer. Returns the offset wanted first.
+    /// Starts or resumes a transfer and returns the next offset. Replaces another transfer, unless
+    /// that has a later term or a newer snapshot.
     pub fn begin(&self, header: SnapshotHeader) -> Result<u64, IncomingError> {
         if header.to != self.id || header.from == self.id {
             return Err(IncomingError::Misdelivered { header, id: self.id });
@@ -105,7 +89,7 @@ impl Incoming {
         Ok(0)
     }
 
-    /// Takes a chunk. Returns the offset wanted next.
+    /// Returns the next expected offset.
     pub fn chunk(
         &self,
         header: &SnapshotHeader,
@@ -128,13 +112,13 @@ impl Incoming {
 
     /// Verifies the file and makes it durable. Returns the message with which the core installs it.
     pub fn finish(&self, header: &SnapshotHeader) -> Result<Message, IncomingError> {
-        // The lock is held to the end: the leader may begin anew while a slow disk still works on this one.
+        // Hold the lock throughout: the leader may start again while a slow disk still syncs.
         let mut state = self.lock();
         let transfer =
             state.transfer.take_if(|t| t.header == *header).ok_or(IncomingError::NotBegun)?;
         let (snapshot, members, _) = transfer.receiver.finish()?;
         let SnapshotHeader { from, to, term, .. } = *header;
-        // Whatever sends a snapshot leads its term, and a leader is believed whichever disk it has.
+        // Only leaders send snapshots, and their incarnation does not matter.
         Ok(Message {
             from,
             to,
@@ -144,7 +128,6 @@ impl Incoming {
         })
     }
 
-    /// The newest snapshot, opened to be read by somebody else than a peer.
     pub fn open_newest(&self) -> Result<(SnapshotMeta, File, u64), IncomingError> {
         let state = self.lock();
         let snapshots = state.snapshots.as_ref().ok_or(IncomingError::Stopped)?;
@@ -152,19 +135,19 @@ impl Incoming {
             let newest = snapshots.list()?.first().copied().ok_or(IncomingError::NoSnapshot)?;
             match snapshots.raw_reader(newest) {
                 Ok((file, bytes)) => return Ok((newest, file, bytes)),
-                // A newer one has just taken its place.
+                // A newer snapshot has just replaced it.
                 Err(SnapshotError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {}
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    /// Gives up what is under way and lets go of the directory.
+    /// Aborts the transfer and releases the directory.
     pub fn close(&self) {
         *self.lock() = State { snapshots: None, transfer: None };
     }
 
-    /// A panic while the lock was held leaves a transfer that fails its checks, not a broken one that passes.
+    /// Ignores poison: a transfer that a panic interrupted fails verification.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,29 +1,28 @@
-//! What lets reads be answered without asking anybody: until when no other node can lead, and what is committed.
+//! The leader's lease and commit index, published by the Raft loop for local reads.
 //!
-//! The owner says both, for everybody to look at. Only this file knows the clock: one that goes on while the machine is suspended, since the
-//! other members, who count the same time, may not have been.
+//! The lease clock advances while the host is suspended, because the other members' clocks do.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::core::types::Index;
 use crate::planted::{PlantedBug, planted};
 
-/// Now, in nanoseconds, on the clock that leases run on.
+/// The lease clock, in nanoseconds.
 pub(super) fn now() -> u64 {
     squall_hook::uptime().as_nanos() as u64
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// 0: there is none.
+    /// 0 without a lease.
     until: AtomicU64,
     committed: AtomicU64,
     used: AtomicBool,
 }
 
 impl Lease {
-    /// To be called before any message leaves that follows from the same events. A follower that has learned of an entry may show it to a
-    /// reader, who must then find it here, too; and a node that is told to take over may do so at once.
+    /// Must precede the messages of the same batch. A follower may show a new commit to a reader,
+    /// which must then see it here too, and the target of a transfer may win immediately.
     pub fn publish(&self, until: u64, committed: Index) {
         let until =
             if planted(PlantedBug::LeaseByOldClock) && now() < until { u64::MAX } else { until };
@@ -31,20 +30,19 @@ impl Lease {
         self.until.store(until, Ordering::Release);
     }
 
-    /// Whether anybody wanted it since this was asked last.
+    /// Whether a read has checked the lease since the last call.
     pub fn was_used(&self) -> bool {
         self.used.swap(false, Ordering::Relaxed)
     }
 
-    /// Whether there is one, as far as can be said without a look at the clock.
+    /// Whether a lease is published. It may have expired.
     pub fn is_given(&self) -> bool {
         self.until.load(Ordering::Relaxed) != 0
     }
 
-    /// The index that a read must see which came before this call, if this node may answer it; `None` if it has to ask.
+    /// The read index for reads that started before this call, if the lease holds.
     ///
-    /// The clock must be read here, after the read came: between any earlier look and now this process may have been held up for long enough
-    /// to be replaced.
+    /// A cached time would be unsafe: the process may since have been paused and deposed.
     pub fn read_index(&self) -> Option<Index> {
         let until = self.until.load(Ordering::Acquire);
         if until != 0 && !self.used.load(Ordering::Relaxed) {

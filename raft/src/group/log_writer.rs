@@ -1,4 +1,4 @@
-//! The log writer: turns whatever waits into one sync. The only activity that touches the log.
+//! The log writer: owns the log, and makes all queued writes durable with one sync.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -22,11 +22,9 @@ use crate::wal::WalError;
 /// Copying and summing this many bytes of entries would delay the heartbeats.
 const OFFLOAD_BYTES_MIN: usize = 4 << 20;
 
-/// Writes in a row that share a sync: what a group can have under way is bounded by its peers' windows and its
-/// clients, this only bounds how long a peer waits for the first of them.
+/// Jobs per sync. Bounds the delay of the first job's acknowledgement.
 const JOBS_MAX: usize = 1024;
 
-/// Work for the log writer, done in order.
 pub(super) enum LogJob {
     /// The persistent part of a `Ready`.
     Write(Write),
@@ -84,7 +82,7 @@ pub(super) struct Extent {
     pub last: Index,
 }
 
-/// How often a full disk is tried again, by what waits for it and for a new reserve.
+/// Retry intervals on a full disk: for waiting jobs, and for the reserve.
 const ROOM_PAUSE: Duration = Duration::from_millis(50);
 const RESERVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -104,7 +102,7 @@ pub(super) struct LogWriter<M: StateMachine> {
     pub waiting: Waiting,
 }
 
-/// What the next sync makes true.
+/// The work that the next sync completes.
 #[derive(Default)]
 pub(super) struct Batch {
     /// The last write; 0 for none.
@@ -114,14 +112,14 @@ pub(super) struct Batch {
     compacted: bool,
 }
 
-/// For when the disk is full.
+/// The jobs that wait for free space.
 #[derive(Default)]
 pub(super) struct Waiting {
     /// Writes that did not fit, and those behind them.
     writes: VecDeque<Write>,
     /// A compaction that did not fit, or that waits for one of the writes.
     compaction: Option<(SnapshotMeta, Index)>,
-    /// When the log was last asked to make a new reserve.
+    /// The last attempt to recreate the reserve.
     reserve_wanted: Option<Instant>,
 }
 
@@ -148,7 +146,7 @@ fn fits(result: Result<(), WalError>) -> Result<bool, RaftError> {
 }
 
 impl<M: StateMachine> LogWriter<M> {
-    /// Works until the owner hangs up.
+    /// Runs until the Raft loop closes the queue.
     pub fn run(mut self) -> Result<(), RaftError> {
         self.shared.disk_space.set_log(!self.log.has_reserve());
         loop {
@@ -174,8 +172,8 @@ impl<M: StateMachine> LogWriter<M> {
         }
     }
 
-    /// Does a job, or leaves it waiting for space. To its peers a member without space is one whose
-    /// disk is slow: it acknowledges nothing, and as the leader it transfers leadership.
+    /// Runs a job, or queues it until there is space. A full disk thus acts like a slow one: the
+    /// member acknowledges nothing, and a leader transfers leadership.
     fn carry_out(&mut self, job: LogJob) -> Result<(), RaftError> {
         match job {
             LogJob::Write(mut write) => {
@@ -214,7 +212,7 @@ impl<M: StateMachine> LogWriter<M> {
         Ok(())
     }
 
-    /// Syncs, and lets go what depends on it.
+    /// Syncs the log. This is where entries become durable and are acknowledged.
     fn end_batch(&mut self) -> Result<(), RaftError> {
         self.log.sync()?;
         let Batch { written, last_index, messages, compacted } = mem::take(&mut self.batch);
@@ -226,14 +224,14 @@ impl<M: StateMachine> LogWriter<M> {
             if let Some((node, observer)) = &self.observer {
                 observer.synced(*node, written);
             }
-            // The acknowledgements first: the leader waits for them.
-            // One that is dropped is asked for again after the next heartbeat.
+            // Acknowledgements first, because the leader waits. It recovers dropped ones by
+            // heartbeat.
             let observer = self.observer.as_ref().map(|(_, observer)| &**observer);
             send_messages(&*self.transport, observer, messages, |_| ());
             let _ = self.events.send(Event::Persisted(written));
         }
         if compacted {
-            // Only now: before, the log on disk still began after an older snapshot.
+            // Until this sync, the log on disk still needed an older snapshot.
             let _ = self.snapshot_jobs.send(SnapshotJob::Purge(self.extent.snapshot));
         }
         if !self.log.has_reserve() || !self.waiting.is_empty() {
@@ -255,7 +253,7 @@ impl<M: StateMachine> LogWriter<M> {
     fn write(&mut self, write: &mut Write) -> Result<bool, RaftError> {
         self.hard_state = write.hard_state.unwrap_or(self.hard_state);
         if let Some(snapshot) = write.snapshot {
-            // A crash may come before the entries that a later commit index speaks of.
+            // A crash may lose the entries that a higher commit index refers to.
             if !fits(
                 self.log.reset(snapshot, HardState { commit: snapshot.index, ..self.hard_state }),
             )? {
@@ -316,9 +314,9 @@ impl<M: StateMachine> LogWriter<M> {
 
     /// Removes the member's snapshots and applied entries, if the leader's snapshot fits then.
     ///
-    /// Entry `offered` is committed and was never on this disk, so a majority of other members has
-    /// all that is removed. The member acknowledges nothing until it has a snapshot again. After a
-    /// crash it starts empty and keeps its last position as a promise (`recovery.rs`).
+    /// Entry `offered` is committed and was never on this disk, so a quorum of other members has
+    /// the removed data. The member acknowledges nothing until it has a snapshot again. After a
+    /// crash it starts empty, with its last position as the vote floor (`recovery.rs`).
     fn discard(
         &mut self,
         applied: SnapshotMeta,
@@ -354,7 +352,7 @@ impl<M: StateMachine> LogWriter<M> {
 
     fn look_for_room(&mut self) -> Result<(), RaftError> {
         self.waiting.reserve_wanted = Some(Instant::now());
-        // The space that a discard has freed is the snapshot's.
+        // Leave the space that a discard has freed to the snapshot.
         let has_reserve =
             !self.shared.lacks_snapshot.load(Ordering::Relaxed) && self.log.make_reserve()?;
         self.shared.disk_space.set_log(!has_reserve || !self.waiting.is_empty());

@@ -1,27 +1,24 @@
-//! The driver: one member of a Raft group as a handful of blocking activities.
+//! Runs one member of a Raft group as five blocking tasks.
 //!
 //! ```text
-//!   clients, peers --> mailbox --> owner (core) --> log writer (LogStore) --> acks to peers
-//!                                    |  ^                     |
-//!                                    |  +----- persisted -----+
-//!                                    +--> applier (StateMachine) --> replies to clients
-//!                                              |
-//!                                              +--> snapshot keeper (SnapshotStore) --> owner
+//! clients, peers --> mailbox --> Raft loop --> log writer (LogStore) --> acks to peers
+//!                                  |  ^                 |
+//!                                  |  +--- persisted ---+
+//!                                  +--> applier (StateMachine) --> results to clients
+//!                                         +--> snapshot worker (SnapshotStore) --> Raft loop
 //! ```
 //!
-//! - The **owner** holds the core. It drains its mailbox, a batch at a time, so that many proposals become one
-//!   append without an added wait, and ticks on a schedule that no flood of messages can delay by more than one batch.
-//!   It never touches the disk and never waits for a peer.
-//! - The **log writer** writes everything that waits for it and syncs once, then releases what depends on it.
-//! - The **applier** owns the state machine, applies in log order and answers proposals and reads.
-//! - The **snapshot keeper** writes snapshots out while the applier goes on, opens them to be sent, and
-//!   removes old ones.
-//! - The **scrubber** reads all files at intervals, and has damaged ones replaced.
+//! - The **Raft loop** owns the core. It drains its mailbox in batches, so many proposals become
+//!   one append, and a tick is at most one batch late. It never waits for the disk or a peer.
+//! - The **log writer** writes all queued jobs, syncs once, and sends the acknowledgements.
+//! - The **applier** owns the state machine, applies entries, and completes proposals and reads.
+//! - The **snapshot worker** writes snapshots, opens them for sending, and removes old ones.
+//! - The **scrubber** verifies all files periodically and reports damage.
 //!
-//! They share nothing but channels and a few counters. Nothing is acknowledged before a quorum has synced it.
+//! They share only channels and a few counters. A proposal succeeds after a quorum has synced it.
 //!
-//! On a full disk a member goes on as one whose disk is slow ([`DiskSpace`]). Any other failed write or sync of the log, and a panic of any activity, stop the group for good: every waiting
-//! client gets an error, and [`GroupHandle::wait`] returns the reason.
+//! A full disk acts like a slow one ([`DiskSpace`]). Any other failure of the log, or a panic in a
+//! task, stops the group: waiting clients get an error, and [`GroupHandle::wait`] the cause.
 
 mod applier;
 mod disk_space;
@@ -55,15 +52,14 @@ pub use traits::{
     StateMachine, Transport,
 };
 
-/// How a leader makes sure that it still leads when it answers a read. Both are linearizable; members may differ.
+/// How a leader confirms leadership for reads. Both are linearizable; members may differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadMode {
-    /// It asks a quorum, once for all reads that wait. Depends on no clock.
+    /// One heartbeat round for all waiting reads (ReadIndex). Independent of clocks.
     Quorum,
-    /// It asks nobody as long as its lease lasts: since its latest heartbeats that a quorum has answered less time has passed than those
-    /// members let pass before they vote for another. Stale reads are possible if the clocks are worse than said here.
+    /// No messages while the leader's lease holds. Excess clock drift can cause stale reads.
     Lease {
-        /// By how much, at most, the clocks of two members differ in speed. The lease is shorter than an election timeout by that.
+        /// Maximum difference in clock rate between members. It shortens the lease.
         drift_percent: u32,
     },
 }
@@ -71,43 +67,41 @@ pub enum ReadMode {
 /// Settings of one member.
 #[derive(Debug, Clone)]
 pub struct GroupConfig {
-    /// The algorithm's settings, in ticks. The incarnation is set by [`Group::start`]: it is the log's.
+    /// Settings of the core. [`Group::start`] sets `incarnation` and `joining`.
     pub raft: core::Config,
-    /// The members of a group that is founded; looked at only if the disk holds nothing. Empty on a node that joins a group which
-    /// exists. The same on every founder. Default empty.
+    /// Bootstraps a group if the disk is empty, and must be equal on all these members. Empty, the
+    /// default, on a node that joins an existing group.
     pub initial_members: Membership,
-    /// The length of a tick. Default 50 ms: with the core's defaults a follower waits 0.5 to 1 s for its leader.
+    /// Default 50 ms, which gives an election timeout of 0.5 to 1 s with the core's defaults.
     pub tick: Duration,
-    /// How this member answers reads when it leads. Default [`Reads::Quorum`].
+    /// Default [`ReadMode::Quorum`].
     pub reads: ReadMode,
-    /// Bytes of commands that may be proposed on this node and not yet answered; beyond it a proposal is
-    /// refused as [`ProposeError::Overloaded`], unless it is the only one. Default 64 MiB.
+    /// Limit of pending proposals; see [`ProposeError::Overloaded`]. Default 64 MiB.
     pub proposal_bytes_max: usize,
     /// A larger command is refused as [`ProposeError::TooLarge`]. Default 64 MiB.
     pub command_bytes_max: usize,
-    /// A snapshot is taken when the commands committed since the last one have this many bytes. Default 64 MiB.
+    /// Committed bytes that trigger a snapshot. Default 64 MiB.
     pub snapshot_log_bytes: u64,
-    /// A snapshot is taken when this many entries were committed since the last one. Default 1,000,000.
+    /// Committed entries that trigger a snapshot. Default 1,000,000.
     pub snapshot_log_entries: u64,
-    /// Entries before a snapshot that stay in the log, so that a follower that lags a little needs no snapshot; 0
-    /// keeps none. Default 10,000.
+    /// Entries that a compaction keeps for lagging followers. Default 10,000.
     pub log_keep_entries: u64,
-    /// And at most so many bytes of them. Default 16 MiB.
+    /// Size limit of those entries. Default 16 MiB.
     pub log_keep_bytes: u64,
-    /// But on the leader, for a follower that is heard from and lacks them, at most so many bytes of entries. Default 64 MiB.
+    /// The leader's limit while an active follower needs older entries. Default 64 MiB.
     pub log_keep_lagging_bytes: u64,
     /// The pause between two passes that verify all files; zero for none. Default 1 hour.
     pub scrub_interval: Duration,
-    /// Where the group notes when its log gets how far.
+    /// Records when entries reach each [`Stage`].
     pub timeline: Arc<Timeline>,
-    /// Where the group tells whether its disk has room. Default one that nobody else reads.
+    /// Reports whether the disk is full.
     pub disk_space: Arc<DiskSpace>,
-    /// Who watches. Default nobody.
+    /// For simulations and tests. Default `None`.
     pub observer: Option<Arc<dyn Observer>>,
 }
 
 impl GroupConfig {
-    /// The defaults for one member.
+    /// Returns the defaults.
     pub fn new(raft: core::Config) -> GroupConfig {
         GroupConfig {
             raft,
@@ -128,11 +122,11 @@ impl GroupConfig {
         }
     }
 
-    /// How long after its heartbeats were sent a leader may rely on those who have answered them; zero for [`Reads::Quorum`].
+    /// The lease duration, counted from the sending of a heartbeat.
     fn lease(&self) -> Duration {
         match self.reads {
             ReadMode::Quorum => Duration::ZERO,
-            // A heartbeat may come just before a tick, so the first of them says nothing.
+            // The first tick does not count: it may directly follow the heartbeat.
             ReadMode::Lease { drift_percent } => {
                 self.tick * (self.raft.election_ticks - 1) * 100u32.saturating_sub(drift_percent)
                     / 100
@@ -143,7 +137,7 @@ impl GroupConfig {
     /// Checks every field.
     ///
     /// # Errors
-    /// [`RaftError::Config`], [`RaftError::Zero`].
+    /// [`RaftError::Config`], [`RaftError::Drift`], [`RaftError::Zero`].
     pub fn validate(&self) -> Result<(), RaftError> {
         self.raft.validate()?;
         if let ReadMode::Lease { drift_percent: percent @ 100.. } = self.reads {

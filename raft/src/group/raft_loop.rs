@@ -1,4 +1,4 @@
-//! The owner of the core: the only activity that decides anything. Never touches the disk, never waits for a peer.
+//! The Raft loop: owns the core and dispatches its output. Never waits for the disk or a peer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -29,27 +29,24 @@ use crate::core::{
 use crate::error::RaftError;
 use crate::planted::{PlantedBug, planted};
 
-/// Events taken from the mailbox before the clock is looked at and the outcome is carried out: a flood cannot
-/// delay a heartbeat by more than that.
+/// Events per batch. Bounds how long a flood can delay a heartbeat.
 const EVENTS_MAX: usize = 4096;
-/// After so long without an event the peers get what they were spared: others may have failed to answer.
+/// Deferred messages leave after this much idle time, in case the first quorum does not respond.
 const DEFER_IDLE_MAX: Duration = Duration::from_millis(1);
-/// And after so long in any case, so that all have what is committed a moment later.
+/// Maximum delay of deferred messages under load.
 const DEFER_MAX: Duration = Duration::from_millis(5);
-/// So many proposals are a batch worth its messages and syncs, whatever else is under way.
+/// This many proposals are always worth a batch, regardless of those in flight.
 const BATCH_MIN: usize = 1024;
-/// A member that has discarded its data leaves the space to the leader's snapshot for this long,
-/// and then tries a snapshot of its own.
+/// After a discard, the time to wait for the leader's snapshot before taking a local one.
 const DISCARD_GRACE: Duration = Duration::from_secs(5);
 
-/// A command of this node's clients that is in the log.
+/// A local proposal that is in the log.
 pub(super) struct PendingProposal<M: StateMachine> {
     pub index: Index,
     pub term: Term,
     pub reply: ProposeReply<M::Output>,
 }
 
-/// A read of this node's clients.
 pub(super) struct PendingRead<M: StateMachine> {
     pub query: M::Query,
     pub reply: ReadReply<M::Output>,
@@ -59,7 +56,7 @@ pub(super) struct PendingRead<M: StateMachine> {
 /// Reads that share a round.
 struct ReadBatch<M: StateMachine> {
     queries: Vec<PendingRead<M>>,
-    /// Of reads that other nodes answer: which index they must see.
+    /// Read index requests of other nodes.
     questions: Vec<ReadReply<Index>>,
 }
 
@@ -84,7 +81,6 @@ impl<M: StateMachine> ReadBatch<M> {
     }
 }
 
-/// The owner's ends of the channels.
 pub(super) struct Channels<M: StateMachine> {
     pub mailbox: Receiver<Event<M>>,
     pub log_jobs: Sender<LogJob>,
@@ -98,7 +94,7 @@ pub(super) struct RaftLoop<M: StateMachine> {
     channels: Channels<M>,
     transport: Arc<dyn Transport>,
     shared: Arc<Shared>,
-    /// State of the generator of election timeouts (splitmix64).
+    /// For election timeouts.
     random: u64,
     /// Proposals of the current batch, not yet in the log.
     commands: Vec<Bytes>,
@@ -107,12 +103,12 @@ pub(super) struct RaftLoop<M: StateMachine> {
     pending: VecDeque<PendingProposal<M>>,
     /// Reads that wait for the next round.
     reads: ReadBatch<M>,
-    /// The round under way. Only one is at a time, so that under load many reads share it.
+    /// One round at a time, so that many reads share it under load.
     read_round: Option<(u64, ReadBatch<M>)>,
     read_rounds: u64,
-    /// Who waits for a change of members to be complete, and the term in which this node started it.
+    /// The membership change in progress, and the term in which it started.
     change: Option<(Term, MemberReply<Arc<Membership>>)>,
-    /// Who waits for leadership to be gone to another node.
+    /// Callers that wait for a leadership transfer, with its target.
     transfers: Vec<(NodeId, MemberReply<NodeId>)>,
     schedule: SnapshotSchedule,
     /// The snapshot after which the log on disk begins.
@@ -162,8 +158,7 @@ impl<M: StateMachine> RaftLoop<M> {
         }
     }
 
-    /// Runs until shutdown or a failure. When it returns, every client that waits has been or is about to be
-    /// answered, and the other activities run dry.
+    /// Runs until shutdown or failure. Dropping `self` fails waiting clients and closes the queues.
     pub fn run(mut self) -> Result<(), RaftError> {
         let result = self.serve();
         if result.is_err() {
@@ -175,7 +170,7 @@ impl<M: StateMachine> RaftLoop<M> {
     fn serve(&mut self) -> Result<(), RaftError> {
         let mut next_tick = Instant::now() + self.config.tick;
         let mut deferred_since = None;
-        self.carry_out_all()?; // What the log is known to have committed is applied at once.
+        self.carry_out_all()?; // Applies the recovered committed entries.
         loop {
             let until_tick = next_tick.saturating_duration_since(Instant::now());
             let wait = if self.core.has_deferred_peers() {
@@ -206,12 +201,11 @@ impl<M: StateMachine> RaftLoop<M> {
             if now >= next_tick {
                 let random = self.random();
                 if self.shared.lease.was_used() {
-                    self.core.unquiesce(); // It would run out while the group rests.
+                    self.core.unquiesce(); // Quiescence would let the lease expire.
                 }
                 self.core.tick(random);
-                // Time that this process did not run is not counted: a node that was paused looks at the messages that
-                // piled up before it takes its leader for dead. Nor is one tick shortened because another was late: the
-                // leader's lease relies on how long they take.
+                // Missed ticks are skipped, so a paused node reads its backlog before it times out.
+                // Ticks are never shortened, because the leader's lease depends on their length.
                 next_tick = now + self.config.tick;
             }
             if deferred_since.is_some_and(|since| now.saturating_duration_since(since) >= DEFER_MAX)
@@ -223,7 +217,7 @@ impl<M: StateMachine> RaftLoop<M> {
             loop {
                 self.propose();
                 self.carry_out_all()?;
-                // What was committed by that may have been what the next ones waited for.
+                // A commit may have released the next batch.
                 if !self.may_propose() {
                     break;
                 }
@@ -253,7 +247,7 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::Read(read) => self.reads.queries.push(read),
             Event::ReadIndex(reply) => {
                 self.reads.questions.push(reply);
-                // Who asks will wait for the entries.
+                // The requesting node waits for the entries.
                 self.core.broadcast();
             }
             Event::Discarded => self.schedule.retry_at(Instant::now() + DISCARD_GRACE),
@@ -310,7 +304,7 @@ impl<M: StateMachine> RaftLoop<M> {
         }
     }
 
-    /// Answers those whose change of members is complete, or whose transfer has ended.
+    /// Replies to finished membership changes and transfers.
     fn end_changes(&mut self) {
         let SoftState { role, term, .. } = self.core.soft_state();
         if let Some((started_in, reply)) = self.change.take() {
@@ -332,7 +326,7 @@ impl<M: StateMachine> RaftLoop<M> {
         }
     }
 
-    /// This node cannot go on: whoever is furthest is told to lead, instead of finding out by an election timeout.
+    /// Transfers leadership after a fatal error, which saves the group an election timeout.
     fn step_down(&mut self) {
         self.core.step_down();
         self.shared.lease.publish(0, self.core.committed());
@@ -342,16 +336,15 @@ impl<M: StateMachine> RaftLoop<M> {
         send_messages(&*self.transport, None, farewell.collect(), |_| ());
     }
 
-    /// Whether what waits is to enter the log now. A batch costs every node the same whatever is in it, so it is at least half as large as what is
-    /// under way: clients that wait for their answers then come in two or three groups, and not in many small ones.
+    /// A batch has a fixed cost on every node, so it must be at least half as large as the
+    /// proposals in flight. Closed-loop clients then form two or three large batches.
     fn may_propose(&self) -> bool {
         let (waiting, under_way) = (self.commands.len(), self.pending.len());
         let is_worthwhile = waiting >= (under_way / 2).min(BATCH_MIN);
-        // A leader that hands over takes no more; if nobody takes over, it goes on with what has waited.
+        // Proposals wait during a transfer, and proceed here if it fails.
         waiting > 0 && is_worthwhile && !self.core.is_transferring()
     }
 
-    /// Everything proposed in this batch becomes one append.
     fn propose(&mut self) {
         if !self.may_propose() {
             return;
@@ -372,7 +365,7 @@ impl<M: StateMachine> RaftLoop<M> {
         }
     }
 
-    /// Starts a round for all reads that wait, unless one is under way.
+    /// Starts a round for all waiting reads, unless one is in progress.
     fn start_reads(&mut self) {
         if self.reads.is_empty() || self.read_round.is_some() {
             return;
@@ -431,7 +424,7 @@ impl<M: StateMachine> RaftLoop<M> {
             log::info!("node {}: the members are {members}", self.core.id());
             self.transport.members_changed(&members);
         }
-        // The peers' disks work while ours does.
+        // Send first, so that the peers write in parallel with this node.
         self.send(messages)?;
         if let Some(last) = entries.last() {
             self.config.timeline.reached(Stage::Appended, last.index);
@@ -466,7 +459,7 @@ impl<M: StateMachine> RaftLoop<M> {
             self.enter(soft_state);
         }
         if is_removed {
-            // A leader that has removed itself knows that this is done.
+            // A leader that removed itself still reports success.
             self.end_changes();
             return Err(RaftError::Evicted);
         }
@@ -498,7 +491,7 @@ impl<M: StateMachine> RaftLoop<M> {
         Ok(())
     }
 
-    /// The node's part has changed: whoever waits for this node as a leader is told.
+    /// Publishes a new soft state. After a loss of leadership, fails pending requests.
     fn enter(&mut self, soft_state: SoftState) {
         let SoftState { role, leader, term } = soft_state;
         if (self.soft_state.leader, self.soft_state.term) != (leader, term) {
@@ -512,7 +505,7 @@ impl<M: StateMachine> RaftLoop<M> {
         if role == Role::Leader {
             return;
         }
-        // What is committed will be applied here and then answered; of the rest nobody knows.
+        // Committed proposals still get their results. The outcome of the others is unknown.
         let committed = self.core.committed();
         let kept = self.pending.partition_point(|p| p.index <= committed);
         for proposal in self.pending.drain(kept..) {
@@ -525,7 +518,7 @@ impl<M: StateMachine> RaftLoop<M> {
         self.read_round.take().unwrap_or_default().1.refuse(leader);
     }
 
-    // Snapshots of our own.
+    // Local snapshots.
 
     fn take_snapshot(&mut self, reply: SnapshotReply) {
         let (applied, latest) = (self.shared.applied.load(Ordering::Acquire), self.core.snapshot());
@@ -558,12 +551,12 @@ impl<M: StateMachine> RaftLoop<M> {
                 .map_or(keep_from, |from| from.max(keep_from));
             self.core.compacted(snapshot, keep_from);
             for peer in self.core.status().peers {
-                // It may hold all entries in memory, and would never be offered the snapshot.
+                // The peer may have all entries in memory, and would never be offered the snapshot.
                 if peer.matched + 1 < keep_from && self.transport.is_disk_full(peer.id) {
                     self.core.report_unreachable(peer.id);
                 }
             }
-            // One from the leader may have overtaken it.
+            // A snapshot from the leader may have overtaken this one.
             if self.core.snapshot() == snapshot && snapshot.index >= self.log_snapshot {
                 let keep_from =
                     if self.damaged_to.is_some() { snapshot.index + 1 } else { keep_from };
@@ -609,7 +602,7 @@ impl<M: StateMachine> RaftLoop<M> {
         self.shared.lacks_snapshot.load(Ordering::Relaxed)
     }
 
-    /// Has a damaged file replaced by a snapshot of the state in memory.
+    /// Schedules a snapshot of the in-memory state to replace a damaged file.
     fn repair(&mut self, damage: Damage) -> Result<(), RaftError> {
         self.shared.damaged_files.fetch_add(1, Ordering::Relaxed);
         if damage == Damage::Log {
@@ -622,7 +615,7 @@ impl<M: StateMachine> RaftLoop<M> {
         Ok(())
     }
 
-    /// Offers this member's data in exchange for the leader's snapshot; the log writer decides.
+    /// Requests a discard of local data for the leader's snapshot. The log writer decides.
     fn make_space(&mut self, offered: Index, bytes: u64) -> Result<(), RaftError> {
         if offered > self.core.committed() {
             // The leader takes a smaller snapshot only for a member that reports a full disk.
@@ -637,8 +630,8 @@ impl<M: StateMachine> RaftLoop<M> {
         self.write(LogJob::Discard { applied: SnapshotMeta { index, term }, offered, bytes })
     }
 
-    /// Tells the log writer of a snapshot that the core did not install because it has the entries
-    /// in memory. They may not fit on the disk.
+    /// Reports a snapshot that the core did not install because it has the entries in memory. The
+    /// log writer uses it if those entries do not fit on the disk.
     fn report_received(&mut self) -> Result<(), RaftError> {
         let Some(snapshot) = self.received.take() else { return Ok(()) };
         let is_in_log =
@@ -646,7 +639,7 @@ impl<M: StateMachine> RaftLoop<M> {
         if is_in_log { self.write(LogJob::Received(snapshot)) } else { Ok(()) }
     }
 
-    // The other activities.
+    // The other tasks.
 
     fn write(&self, job: LogJob) -> Result<(), RaftError> {
         self.channels.log_jobs.send(job).map_err(|_| self.death("log writer"))
@@ -656,7 +649,7 @@ impl<M: StateMachine> RaftLoop<M> {
         self.channels.apply_jobs.send(job).map_err(|_| self.death("applier"))
     }
 
-    /// Why an activity hung up. It reports that right after, whatever ended it.
+    /// Waits for the error of a task that closed its queue. Every failed task sends one.
     fn death(&self, task: &'static str) -> RaftError {
         while let Ok(event) = self.channels.mailbox.recv() {
             if let Event::Died(error) = event {
@@ -686,7 +679,7 @@ impl<M: StateMachine> RaftLoop<M> {
     }
 }
 
-/// Gives each peer its messages in one go, and names the peers for which some were dropped.
+/// Sends one batch per peer, and calls `dropped` for each peer that lost messages.
 pub(super) fn send_messages(
     transport: &dyn Transport,
     observer: Option<&dyn Observer>,

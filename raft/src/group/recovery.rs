@@ -1,4 +1,4 @@
-//! Bringing a member back: which snapshot, which entries, and what to do when the two do not fit.
+//! Recovers a member: picks a snapshot and reconciles the log with it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,13 +10,12 @@ use crate::error::RaftError;
 use crate::snapshot::{SnapshotError, SnapshotOptions, SnapshotStore};
 use crate::wal::{Identity, Recovered, Wal, WalOptions};
 
-/// What a member keeps on disk, opened.
+/// A member's open log and snapshots.
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct Storage {
-    /// The log.
     pub log: Box<dyn LogStore>,
-    /// What was in it.
+    /// The contents of `log`.
     pub recovered: Recovered,
-    /// The snapshots.
     pub snapshots: Arc<SnapshotStore>,
 }
 
@@ -60,30 +59,28 @@ impl Storage {
     }
 }
 
-/// Where a member goes on.
+/// The state from which a member continues.
 pub(super) struct Restart {
     pub hard_state: HardState,
-    /// The state machine holds this.
+    /// Already restored in the state machine.
     pub snapshot: SnapshotMeta,
     /// The group's members at that snapshot.
     pub members: Membership,
     pub entries: Vec<Entry>,
-    /// The snapshot that the log on disk names; it cannot go back before it.
+    /// The snapshot index of the log on disk, which never decreases.
     pub log_snapshot: Index,
-    /// What the log must reach again before this member may lead; see [`Recovered::promised`].
     pub vote_floor: SnapshotMeta,
 }
 
-/// Brings the state machine to the newest snapshot that is sound and fits the log, and the log to that snapshot.
+/// Restores the newest valid snapshot that fits the log.
 ///
-/// A snapshot fits if the log contains its last entry, or ends before it: then a crash came after
-/// the snapshot was received and before the log was started anew. It is committed state, so the log, which
-/// acknowledged nothing beyond it that could matter, gives way. A damaged snapshot is passed over for an older one
-/// only if the log reaches back to that, and removed then: as the newest it would be sent to peers, and outlive the good one.
+/// A snapshot fits if the log contains its last entry or ends before it. In the second case a crash
+/// interrupted its installation; the snapshot is committed state, so the log is reset. A damaged
+/// snapshot is skipped if the log reaches back to an older one. It is then removed, because it
+/// would be sent to peers and outlive the valid one.
 ///
-/// A disk that holds nothing at all founds the group with `founders`, or waits to be told by a leader if there are none. The first
-/// entry of every founder's log is the same, and committed: from then on the configuration is what the log says, whatever
-/// the founders are called with later.
+/// An empty disk bootstraps with `initial_members`, if there are any. All of them write the same
+/// committed first entry, and later starts take the configuration from the log.
 pub(super) fn restart(
     log: &mut dyn LogStore,
     recovered: Recovered,
@@ -165,7 +162,7 @@ pub(super) fn restart(
     }
     let is_empty = recovered.hard_state == HardState::default() && recovered.entries.is_empty();
     if is_empty && !damaged.is_empty() {
-        // All that there is, as after a restore from a backup. To found a group in its place would lose it without a word.
+        // The snapshot is the only data, as after a restore. Bootstrapping would silently lose it.
         return Err(RaftError::Snapshot(damaged.remove(0).1));
     }
     damaged.iter().try_for_each(|(meta, _)| snapshots.remove(*meta))?;
@@ -182,7 +179,7 @@ pub(super) fn restart(
     Ok(Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor })
 }
 
-/// Gives the machine what is in a snapshot. Every block is verified before the machine sees it, so the file is read once.
+/// Restores a snapshot, verifying it in the same pass.
 fn load(
     snapshots: &SnapshotStore,
     machine: &mut impl StateMachine,
@@ -190,7 +187,7 @@ fn load(
 ) -> Result<Membership, RaftError> {
     let mut content = snapshots.open_reader(meta)?;
     if let Err(source) = machine.restore(&mut content) {
-        // The machine tells what it could not read, in words of its own. Whether the file is at fault only the file knows.
+        // The state machine's error does not say whether the file is corrupt.
         snapshots.verify(meta)?;
         return Err(RaftError::Restore { index: meta.index, source });
     }
@@ -199,7 +196,7 @@ fn load(
     Ok(members)
 }
 
-/// Whether a state that is lost here can be had from others: the latest configuration that can be read has another voter.
+/// Whether the latest readable configuration has another voter, which can supply the lost state.
 fn others_have_it(
     recovered: &Recovered,
     snapshots: &SnapshotStore,
@@ -208,21 +205,21 @@ fn others_have_it(
 ) -> bool {
     let in_log = recovered.entries.iter().rev().find(|entry| entry.kind == EntryKind::Members);
     let in_log = in_log.and_then(|entry| Membership::decode(&entry.data));
-    // A damaged snapshot may still tell whose it is: that stands at its beginning.
+    // The configuration at the start of a damaged snapshot may be intact.
     let in_snapshot = || {
         let metas = snapshots.list().ok()?;
         metas.into_iter().find_map(|meta| Some(snapshots.open_reader(meta).ok()?.members().clone()))
     };
     let members = in_log.or_else(in_snapshot).unwrap_or_else(|| initial_members.clone());
-    // A member without founders has joined other members.
+    // A node without initial members has joined an existing group.
     members.is_empty() || members.ids().any(|other| other != id && members.is_voter(other))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fit {
-    /// The log goes on from it.
+    /// The log continues from the snapshot.
     InLog,
-    /// It is newer than anything in the log.
+    /// The snapshot supersedes the log.
     Ahead,
     /// The log neither reaches back to it nor ends before it.
     Unrelated,
@@ -232,7 +229,7 @@ fn fit(recovered: &Recovered, meta: SnapshotMeta) -> Fit {
     let in_entries =
         recovered.entries.iter().find(|entry| entry.index == meta.index).map(|entry| entry.term);
     let noted = (recovered.snapshot.index == meta.index).then_some(recovered.snapshot.term);
-    // An entry just before the first one kept was compacted, so it was committed: its term cannot differ.
+    // A compacted entry was committed, so its term cannot differ.
     let term = in_entries.or(noted).unwrap_or(meta.term);
     if term == meta.term && recovered.entries_after(meta.index).is_some() {
         Fit::InLog

@@ -1,4 +1,4 @@
-//! Answers to clients: every proposal and read is answered exactly once, whatever happens to the group.
+//! Results for clients. Every proposal and read completes exactly once, even if the group fails.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,111 +6,80 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::core::types::NodeId;
 use crate::core::{ChangeError, TransferError};
 
-/// Why a proposal has no result.
+/// The error of a proposal. Except for `Indefinite`, the command is never applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe variants and fields")]
 pub enum ProposeError {
-    /// Not applied, and never will be: another node leads, or none does.
     #[error("not the leader")]
-    NotLeader {
-        /// The leader, as far as this node knows.
-        leader: Option<NodeId>,
-    },
-    /// Not applied: too much waits for an answer already.
+    NotLeader { leader: Option<NodeId> },
+    /// Never returned if no other proposal is pending.
     #[error("{in_flight_bytes} bytes of proposals are in flight, the limit is {limit} bytes")]
-    Overloaded {
-        /// What waits.
-        in_flight_bytes: usize,
-        /// The limit.
-        limit: usize,
-    },
-    /// Not applied: the command is too large.
+    Overloaded { in_flight_bytes: usize, limit: usize },
     #[error("the command has {bytes} bytes, the limit is {limit} bytes")]
-    TooLarge {
-        /// Its size.
-        bytes: usize,
-        /// The limit.
-        limit: usize,
-    },
-    /// Not applied: the group has stopped.
+    TooLarge { bytes: usize, limit: usize },
     #[error("the raft group has stopped")]
     Stopped,
-    /// The command is in the log, but this node no longer learns whether it is committed: leadership was
-    /// lost, or the group stopped. It may have been applied, or be applied later, once.
+    /// The command is in the log, but leadership was lost or the group stopped. It is applied at
+    /// most once, possibly later.
     #[error("the outcome is not known")]
     Indefinite,
 }
 
 impl ProposeError {
-    /// Whether the command was certainly not applied and never will be, so that it may be proposed again.
+    /// Returns whether the command will never be applied, so that a retry is safe.
     #[must_use]
     pub fn is_definite(&self) -> bool {
         !matches!(self, ProposeError::Indefinite)
     }
 }
 
-/// Why members were not changed, or leadership was not transferred.
+/// The error of a membership change or leadership transfer. `Change` and `Transfer` have no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe variants and fields")]
 pub enum MemberError {
-    /// Nothing has changed: the change makes no sense, or not now.
     #[error(transparent)]
     Change(#[from] ChangeError),
-    /// Nothing has changed: leadership cannot be transferred.
     #[error(transparent)]
     Transfer(#[from] TransferError),
-    /// The group has stopped.
     #[error("the raft group has stopped")]
     Stopped,
-    /// The change was started, but this node does not learn what comes of it: leadership was lost, or the group stopped.
+    /// The change started, but leadership was lost or the group stopped.
     #[error("the outcome is not known; look at the members")]
     Indefinite,
-    /// Leadership is where it was: the other node did not take over in time.
+    /// The transfer timed out.
     #[error("node {to} did not take over")]
-    NotTaken {
-        /// The node.
-        to: NodeId,
-    },
+    NotTaken { to: NodeId },
 }
 
-/// Why a read has no result. A read changes nothing: it may always be repeated.
+/// The error of a read. A retry is always safe.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe variants and fields")]
 pub enum ReadError {
-    /// Another node leads, or none does.
     #[error("not the leader")]
-    NotLeader {
-        /// The leader, as far as this node knows.
-        leader: Option<NodeId>,
-    },
-    /// The group has stopped.
+    NotLeader { leader: Option<NodeId> },
     #[error("the raft group has stopped")]
     Stopped,
 }
 
-/// Why there is no snapshot of the state as it is now.
+/// The error of a snapshot request. The log still has all entries.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe variants and fields")]
 pub enum TakeSnapshotError {
-    /// Nothing was applied yet.
     #[error("this node has no state yet")]
     Nothing,
-    /// It cannot be written. The log still has everything.
     #[error("{reason}")]
-    Failed {
-        /// What the disk says.
-        reason: String,
-        /// There is no room for it.
-        disk_full: bool,
-    },
-    /// The group has stopped.
+    Failed { reason: String, disk_full: bool },
     #[error("the raft group has stopped")]
     Stopped,
 }
 
 type Callback<O, E> = Box<dyn FnOnce(Result<O, E>) + Send>;
 
-/// Bytes of proposals that wait for an answer.
+/// Bytes of pending proposals.
 #[derive(Debug, Default)]
 pub(super) struct InFlight(AtomicUsize);
 
@@ -120,16 +89,15 @@ impl InFlight {
     }
 }
 
-/// Counts a proposal until it is answered.
+/// Counts a proposal until it completes.
 pub(super) struct Permit {
     in_flight: Arc<InFlight>,
     bytes: usize,
 }
 
 impl Permit {
-    /// # Errors
-    /// The bytes in flight, when these would go beyond `limit`; a proposal that is alone always passes, else one
-    /// larger than the limit could never be made.
+    /// Fails with the bytes in flight. A single proposal may exceed `limit`, or it could never
+    /// run.
     pub fn acquire(in_flight: &Arc<InFlight>, bytes: usize, limit: usize) -> Result<Permit, usize> {
         let fits = |now: usize| {
             (now == 0 || now.saturating_add(bytes) <= limit).then(|| now.saturating_add(bytes))
@@ -145,11 +113,10 @@ impl Drop for Permit {
     }
 }
 
-/// The answer to one proposal. Dropped unanswered (the group stopped, or an activity panicked), it answers by
-/// itself: a client never waits for ever.
+/// Completes one proposal. Dropping it reports an error, so that no client waits forever.
 pub(super) struct ProposeReply<O> {
     callback: Option<Callback<O, ProposeError>>,
-    /// Whether the command is in the log, where it may be committed even if nobody here learns of it.
+    /// Once in the log, the command may commit without this node's knowledge.
     in_log: bool,
     permit: Option<Permit>,
 }
@@ -172,7 +139,7 @@ impl<O> ProposeReply<O> {
     }
 
     fn call(&mut self, result: Result<O, ProposeError>) {
-        // Given back first: a client that reacts with its next proposal must find the room it had.
+        // Release first: the callback may trigger the client's next proposal.
         self.permit = None;
         if let Some(callback) = self.callback.take() {
             callback(result);
@@ -187,7 +154,7 @@ impl<O> Drop for ProposeReply<O> {
     }
 }
 
-/// The answer to one read; as [`ProposeReply`].
+/// Like [`ProposeReply`], for a read.
 pub(super) struct ReadReply<O> {
     callback: Option<Callback<O, ReadError>>,
 }

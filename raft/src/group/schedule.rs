@@ -1,4 +1,4 @@
-//! When a snapshot of the own state is due, and who waits for one. The owner asks; nothing is done here.
+//! Decides when a local snapshot is due, and tracks requests for one. The Raft loop calls it.
 
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
@@ -7,29 +7,28 @@ use super::GroupConfig;
 use super::reply::TakeSnapshotError;
 use crate::core::types::{Entry, Index, SnapshotMeta};
 
-/// What an entry takes of the log besides its command.
+/// Log bytes charged per entry in addition to its command.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
-/// A snapshot that failed is tried again after this time, then after twice as long each time. On a full disk it is what makes room,
-/// once keys were deleted, so the log's growth is not waited for.
+/// Exponential backoff after a failed snapshot. Retries do not wait for the log to grow, because on
+/// a full disk the snapshot frees the space of deleted keys.
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(2);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
-/// The answer to somebody who wants a snapshot now.
 pub(super) type SnapshotReply = Sender<Result<SnapshotMeta, TakeSnapshotError>>;
 
 /// Invariant: at most one snapshot is taken at a time.
 pub(super) struct SnapshotSchedule {
     log_bytes_max: u64,
     log_entries_max: u64,
-    /// Committed since the last one began.
+    /// Committed since the last snapshot started.
     bytes: u64,
     entries: u64,
     running: bool,
     /// A file must be replaced, however short the log is.
     forced: bool,
-    /// Who wants one that has everything up to an index.
+    /// Requests, with the index that their snapshot must include.
     waiting: Vec<(Index, SnapshotReply)>,
-    /// The last one failed: when the next one is due, and how long that was waited for.
+    /// After a failure: the time of the next attempt, and the current backoff.
     retry: Option<(Instant, Duration)>,
 }
 
@@ -51,14 +50,14 @@ impl SnapshotSchedule {
         self.running
     }
 
-    /// These entries were committed.
+    /// Counts committed entries.
     pub fn count(&mut self, entries: &[Entry]) {
         self.entries += entries.len() as u64;
         self.bytes +=
             entries.iter().map(|e| e.data.len() as u64 + ENTRY_OVERHEAD_BYTES).sum::<u64>();
     }
 
-    /// Another node's snapshot has taken the place of the log.
+    /// Records that the leader's snapshot has replaced the log.
     pub fn installed(&mut self) {
         (self.bytes, self.entries) = (0, 0);
     }
@@ -78,12 +77,12 @@ impl SnapshotSchedule {
         !self.running && !self.forced && self.retry.is_none()
     }
 
-    /// Somebody wants a snapshot that has everything up to `index`.
+    /// Requests a snapshot that includes `index`.
     pub fn ask(&mut self, index: Index, reply: SnapshotReply) {
         self.waiting.push((index, reply));
     }
 
-    /// Whether one is to be taken now; it counts as begun then.
+    /// Returns whether a snapshot is due, and if so marks it as running.
     pub fn begin(&mut self, now: Instant) -> bool {
         let is_long = self.bytes >= self.log_bytes_max || self.entries >= self.log_entries_max;
         let is_due = match self.retry {
@@ -99,7 +98,6 @@ impl SnapshotSchedule {
         true
     }
 
-    /// The one that was begun has ended.
     pub fn ended(&mut self, result: &Result<SnapshotMeta, TakeSnapshotError>, now: Instant) {
         self.running = false;
         let waited = self.retry.take().map(|(_, waited)| waited);
@@ -109,7 +107,7 @@ impl SnapshotSchedule {
             });
             self.retry = Some((now + wait, wait));
         }
-        // Who has come after it began may want more than is in it.
+        // A request that came after the start may need another snapshot.
         let reached = result.as_ref().map_or(Index::MAX, |snapshot| snapshot.index);
         for (_, reply) in self.waiting.extract_if(.., |(index, _)| *index <= reached) {
             let _ = reply.send(result.clone());

@@ -22,7 +22,6 @@ const SLICE_PAUSE: Duration = Duration::from_millis(16);
 /// After damage the next pass, which confirms the repair, comes within this time.
 const CONFIRM_AFTER: Duration = Duration::from_secs(60);
 
-/// Which kind of file is damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Damage {
     Snapshot,

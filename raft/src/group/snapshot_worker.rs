@@ -1,4 +1,4 @@
-//! The snapshot keeper: writes snapshots while the applier goes on, opens them to be sent, removes old ones.
+//! The snapshot worker: writes snapshots, opens them for sending, and removes old ones.
 
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
@@ -16,13 +16,20 @@ use crate::error::RaftError;
 use crate::planted::{PlantedBug, planted};
 use crate::snapshot::{SnapshotError, SnapshotStore};
 
-/// Work for the snapshot keeper, done in order.
 pub(super) enum SnapshotJob {
-    /// Write the state at `snapshot`, when the group had these members.
-    Write { snapshot: SnapshotMeta, members: Membership, view: Box<dyn SnapshotView> },
+    Write {
+        snapshot: SnapshotMeta,
+        members: Membership,
+        view: Box<dyn SnapshotView>,
+    },
     /// Send `snapshot`, or a newer one, as the leader `from` of `term`.
-    Send { from: NodeId, to: NodeId, term: Term, snapshot: SnapshotMeta },
-    /// The log begins after the snapshot at this index: the older ones go.
+    Send {
+        from: NodeId,
+        to: NodeId,
+        term: Term,
+        snapshot: SnapshotMeta,
+    },
+    /// Remove the snapshots before this index.
     Purge(Index),
 }
 
@@ -35,8 +42,7 @@ pub(super) struct SnapshotWorker<M: StateMachine> {
 }
 
 impl<M: StateMachine> SnapshotWorker<M> {
-    /// Works until everybody hangs up. A snapshot that cannot be written or sent stops nothing: the log still
-    /// has everything, and the next attempt may succeed.
+    /// Runs until the queue closes. Failures are not fatal, because the log still has the entries.
     pub fn run(self) -> Result<(), RaftError> {
         while let Ok(job) = self.jobs.recv() {
             match job {
@@ -95,8 +101,7 @@ impl<M: StateMachine> SnapshotWorker<M> {
         let report = move |ok| {
             let _ = events.send(Event::SnapshotSent { to, ok });
         };
-        // The newest on disk, which may be newer than what the core asked for: one received from an earlier leader,
-        // or one taken since. Any snapshot is of committed state, so it serves as well.
+        // Every snapshot is of committed state, so a newer one than requested works too.
         let newest = self.snapshots.list().map(|metas| metas.first().copied().unwrap_or(snapshot));
         let verified = newest.and_then(|newest| self.snapshots.verify(newest).map(|()| newest));
         match verified.and_then(|newest| Ok((newest, self.snapshots.raw_reader(newest)?))) {
@@ -118,7 +123,7 @@ impl<M: StateMachine> SnapshotWorker<M> {
                 } else {
                     log::warn!("cannot send the snapshot at {index} to node {to}: {error}");
                 }
-                // The leader asks again.
+                // The core retries.
                 report(false);
             }
         }

@@ -1,28 +1,27 @@
-//! When a member's log got how far: what tells, for any entry of late, where its time went.
+//! Records when recent entries reached each stage, for latency breakdowns.
 //!
-//! Noted once for each batch, by the activity that carried it on, in two stores to memory that nobody else writes; looked up by whoever wants
-//! to know, without disturbing the writers.
+//! Each stage has one writer, which adds one mark per batch. Readers take no lock.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::core::types::Index;
 
-/// How many batches are remembered for each stage.
+/// Batches kept per stage.
 const MARKS: usize = 1024;
 
 /// A point in an entry's life on one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// It is in the log in memory; messages that carry it may leave.
+    /// In the in-memory log, and ready to be sent.
     Appended,
-    /// It is in the log on this member's disk.
+    /// Durable on this member.
     Synced,
-    /// This member knows that it is committed.
+    /// Known to be committed.
     Committed,
 }
 
-/// The latest moments of each stage.
+/// A ring of recent timestamps for each stage.
 #[derive(Debug)]
 pub struct Timeline {
     started: Instant,
@@ -31,12 +30,12 @@ pub struct Timeline {
 
 #[derive(Debug)]
 struct Track {
-    /// How many marks were ever made; the next one's place follows from it.
+    /// Marks written since the start.
     count: AtomicU64,
     marks: Box<[Mark]>,
 }
 
-/// Everything up to the entry at `index` had got so far `at_ns` after the start.
+/// The entries up to `index` reached the stage `at_ns` after the start.
 #[derive(Debug, Default)]
 struct Mark {
     index: AtomicU64,
@@ -54,7 +53,7 @@ impl Default for Timeline {
 }
 
 impl Timeline {
-    /// Notes that everything up to `index` has reached a stage now. For each stage one activity does so.
+    /// Records that the entries up to `index` have reached `stage`. One task per stage may call it.
     pub(super) fn reached(&self, stage: Stage, index: Index) {
         let track = &self.tracks[stage as usize];
         let count = track.count.load(Ordering::Relaxed);
@@ -64,14 +63,14 @@ impl Timeline {
         track.count.store(count + 1, Ordering::Release);
     }
 
-    /// When the entry at `index` reached a stage; `None` if it did not yet, or so long ago that it is forgotten. An entry that replaced
-    /// another one at its index may be given the time of that.
+    /// Returns when `index` reached `stage`; `None` if it has not, or too long ago. An entry that
+    /// replaced another may get that entry's time.
     #[must_use]
     pub fn when(&self, stage: Stage, index: Index) -> Option<Instant> {
         let track = &self.tracks[stage as usize];
         let count = track.count.load(Ordering::Acquire);
         let mut at_ns = None;
-        // The last place may be written to right now.
+        // Skip the oldest slot, which the writer may be overwriting.
         for number in (count.saturating_sub(MARKS as u64 - 1)..count).rev() {
             let mark = &track.marks[number as usize % MARKS];
             if mark.index.load(Ordering::Relaxed) < index {
@@ -79,7 +78,7 @@ impl Timeline {
             }
             at_ns = Some(mark.at_ns.load(Ordering::Relaxed));
         }
-        // The first mark of all may be the one that is looked for; else an older one is forgotten.
+        // The oldest mark is the right one only if the ring has not wrapped.
         at_ns
             .filter(|_| count < MARKS as u64)
             .map(|at_ns| self.started + Duration::from_nanos(at_ns))

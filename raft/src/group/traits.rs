@@ -1,4 +1,4 @@
-//! What the user of a group brings: the replicated state, the way to the peers, and the log (normally the [`Wal`]).
+//! The traits that a group's user implements: state machine, transport, log and observer.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -12,20 +12,19 @@ use crate::core::types::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 use crate::core::{Membership, Message, SoftState};
 use crate::wal::{Identity, Wal, WalError};
 
-/// The replicated state. It is owned by one activity, which calls it in log order.
+/// The replicated state. The applier owns it and calls it in log order.
 ///
-/// The state must be a function of the commands applied, and of nothing else: no clock, no randomness, no
-/// iteration order that differs between processes.
+/// The state must depend only on the commands, not on clocks, randomness or hash order.
 ///
 /// A call that can compute for more than a few milliseconds must do so in
 /// [`offload_if`](crate::offload_if). The group does that for [`restore`](Self::restore).
 pub trait StateMachine: Send + 'static {
-    /// A read.
+    /// A read request.
     type Query: Send + 'static;
-    /// The answer to a command or a read.
+    /// The result of a command or read.
     type Output: Send + 'static;
 
-    /// Returns the size of the stack on which the machine is called.
+    /// Returns the stack size of the applier.
     fn stack_bytes() -> usize
     where
         Self: Sized,
@@ -33,92 +32,79 @@ pub trait StateMachine: Send + 'static {
         squall_fiber::STACK_BYTES_DEFAULT
     }
 
-    /// These commands are applied next, unless the group stops. Whoever has much in memory can fetch together what each of them needs.
-    /// Default: nothing.
+    /// Announces the next commands, so that their data can be prefetched.
     fn expect<'a>(&mut self, commands: impl Iterator<Item = &'a Bytes>) {
         let _ = commands;
     }
 
-    /// The same for reads that are answered next.
+    /// Announces the next reads, so that their data can be prefetched.
     fn expect_queries<'a>(&mut self, queries: impl Iterator<Item = &'a Self::Query>) {
         let _ = queries;
     }
 
-    /// Applies the committed command at `index`. What comes out goes to the proposer, if it waits on this node.
+    /// Applies a committed command. The result goes to the proposer, if it is on this node.
     ///
     /// # Errors
-    /// This node cannot apply what others can, because their release is newer: the group stops here, for the states would differ from now on.
+    /// The command needs a newer release. The group stops, because the replicas would diverge.
     fn apply(&mut self, index: Index, term: Term, command: &Bytes) -> io::Result<Self::Output>;
 
-    /// Answers a read from the current state.
+    /// Runs a read on the current state.
     fn query(&mut self, query: Self::Query) -> Self::Output;
 
-    /// A view of the state as it is now, taken without delay: applying goes on while another activity writes it.
+    /// Returns a cheap view of the current state, which another task writes concurrently.
     fn snapshot(&mut self) -> Box<dyn SnapshotView>;
 
-    /// Replaces the whole state by what a view has written, on this node or another.
+    /// Replaces the state with what a view has written, on any node.
     ///
     /// # Errors
-    /// The content cannot be read or understood. The state is as it was before.
+    /// The content is unreadable or invalid. The state must be unchanged.
     fn restore(&mut self, content: &mut dyn Read) -> io::Result<()>;
 }
 
-/// The state at one index, to be written out.
+/// The state at one index.
 pub trait SnapshotView: Send {
-    /// Writes all of it.
-    ///
-    /// # Errors
-    /// Those of `out` are to be passed on.
+    /// Writes the whole state. Must pass on the errors of `out`.
     fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()>;
 }
 
-/// What became of messages that were given to a [`Transport`].
+/// The result of [`Transport::send`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub enum Sent {
-    /// All are on their way; they may still be lost.
+    /// All messages are queued. They may still be lost.
     Queued,
     /// Some were dropped: the peer is not connected, or its queue is full.
     Dropped,
 }
 
-/// The way to the peers. What arrives goes to [`GroupHandle::receive`](super::GroupHandle::receive) and its siblings.
+/// Sends to peers. Incoming messages go to [`GroupHandle::receive`](super::GroupHandle::receive).
+/// No method may block.
 pub trait Transport: Send + Sync + 'static {
-    /// Queues messages, in order.
-    ///
-    /// # Blocking
-    /// Must not: a queue that is full drops. Raft repeats what matters.
+    /// Queues messages in order, or drops them if the queue is full. Raft retransmits.
     fn send(&self, to: NodeId, messages: Vec<Message>) -> Sent;
 
-    /// The group has these members from now on, this node perhaps not among them: where they are reached is in their addresses. Called
-    /// before the first message to any of them. Default: nothing.
-    ///
-    /// # Blocking
-    /// Must not.
+    /// Announces new members before the first message to them. They may exclude this node.
     fn members_changed(&self, members: &Membership) {
         let _ = members;
     }
 
-    /// Whether a peer has reported a full disk. The log keeps no entries for it: a snapshot may be
-    /// smaller. Default: false.
+    /// Returns whether a peer has reported a full disk. The log keeps no entries for such a peer,
+    /// because a snapshot may be smaller.
     fn is_disk_full(&self, peer: NodeId) -> bool {
         let _ = peer;
         false
     }
 
-    /// Starts to send a snapshot file; the receiver is given the header, the chunks, and the end
-    /// ([`GroupHandle::begin_snapshot`](super::GroupHandle::begin_snapshot) and so on).
-    ///
-    /// # Blocking
-    /// Must not: an activity of the transport's own does the work, and reports.
+    /// Starts a task that sends a snapshot file. The peer passes it to
+    /// [`GroupHandle::begin_snapshot`](super::GroupHandle::begin_snapshot) and the related calls.
     fn send_snapshot(&self, to: NodeId, transfer: SnapshotTransfer);
 }
 
-/// A snapshot on its way to a peer. Dropped without [`SnapshotTransfer::finish`], it counts as failed and is tried again.
+/// An outgoing snapshot. Dropping it without [`finish`](Self::finish) causes a retry.
 pub struct SnapshotTransfer {
-    /// What the receiver must know first.
+    /// Sent before the file.
     pub header: SnapshotHeader,
-    /// The file, to be sent as it is from its beginning.
+    /// Sent unchanged, from offset 0.
     pub file: File,
     report: Option<Box<dyn FnOnce(bool) + Send>>,
 }
@@ -132,7 +118,7 @@ impl SnapshotTransfer {
         SnapshotTransfer { header, file, report: Some(Box::new(report)) }
     }
 
-    /// The receiver's `finish_snapshot` succeeded.
+    /// Reports that the receiver's `finish_snapshot` succeeded.
     pub fn finish(mut self) {
         self.end(true);
     }
@@ -150,104 +136,101 @@ impl Drop for SnapshotTransfer {
     }
 }
 
-/// What a member found on its disk when it started.
+/// A member's state at its start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct RecoveredState {
-    /// Term and vote.
     pub hard_state: HardState,
-    /// Which disk it is.
     pub incarnation: u64,
-    /// It was started to be taken into a group: it has no vote before a configuration names its disk.
+    /// See [`Config::joining`](crate::core::Config::joining).
     pub joining: bool,
-    /// The last entry that it had before its disk was harmed; zeroes if it never was. It votes as if it still had it.
+    /// See [`Recovered::vote_floor`](crate::wal::Recovered::vote_floor).
     pub vote_floor: SnapshotMeta,
 }
 
-/// Watches members from inside, for simulations and tests: what several members do can be compared, which no member can. It is called
-/// by the members' own activities, and must not wait.
+/// Lets simulations and tests check invariants across members. The members' tasks call it, so it
+/// must not block.
 pub trait Observer: std::fmt::Debug + Send + Sync {
-    /// A member has another part, leader or term.
+    /// Reports a new role, leader or term.
     fn role_changed(&self, node: NodeId, state: SoftState);
 
-    /// A member starts, with this on its disk. Default: nothing.
+    /// Reports a member's start.
     fn recovers(&self, node: NodeId, found: RecoveredState) {
         let _ = (node, found);
     }
 
-    /// A member tells a candidate that it votes for it. Default: nothing.
+    /// Reports a granted vote as it is sent.
     fn votes(&self, node: NodeId, candidate: NodeId, term: Term) {
         let _ = (node, candidate, term);
     }
 
-    /// Whether a member votes for nobody now, because it leads or has just heard who does; said whenever it has done something. Default:
-    /// nothing.
+    /// Reports after each batch of events whether the member refuses votes.
     fn in_leader_lease(&self, node: NodeId, withholds: bool) {
         let _ = (node, withholds);
     }
 
-    /// A member that leads in `term` tells another to take over, for whom all vote at once. Default: nothing.
+    /// Reports that the leader of `term` sends `TimeoutNow`.
     fn hands_over(&self, node: NodeId, term: Term) {
         let _ = (node, term);
     }
 
-    /// A member is about to make a write to its log, the one of number `seq`: the first entry and all behind it replace what stood there;
-    /// with a snapshot, which may overlap them, they are the whole log. With the number 0 as it starts: then it is what it found.
+    /// Announces write `seq`. `entries` replace the log from their first index on; with `snapshot`,
+    /// which may overlap them, they are the whole log. Write 0 is the recovered log.
     fn writes(&self, node: NodeId, seq: u64, snapshot: Option<SnapshotMeta>, entries: &[Entry]);
 
-    /// A member's disk has all writes up to this number, it says. Default: nothing.
+    /// Reports that the writes up to `seq` are durable.
     fn synced(&self, node: NodeId, seq: u64) {
         let _ = (node, seq);
     }
 
     /// Reports that a member removes its data to make space for the snapshot at `offered`.
-    /// Default: nothing.
     fn discards(&self, node: NodeId, offered: Index) {
         let _ = (node, offered);
     }
 
-    /// Reports the configuration in force after a write to the log. Default: nothing.
+    /// Reports the current configuration after a write to the log.
     fn uses_members(&self, node: NodeId, members: &Membership) {
         let _ = (node, members);
     }
 
-    /// A member takes the entries up to `index` for committed.
+    /// Reports a member's commit index.
     fn commits(&self, node: NodeId, index: Index);
 
-    /// The last entry that anybody takes for committed: what a read has to see that begins now. Default 0.
+    /// Returns the highest commit index of any member, which a new read must see.
     fn committed(&self) -> Index {
         0
     }
 
-    /// A read was answered from the state after `seen`, and [`committed`](Self::committed) was `wanted` when it began. Default: nothing.
+    /// Reports that a read saw index `seen`. [`committed`](Self::committed) was `wanted` before it.
     fn reads(&self, node: NodeId, wanted: Index, seen: Index) {
         let _ = (node, wanted, seen);
     }
 
-    /// Whether so many members are free to vote that somebody else could be elected at once while `node` leads. Default: false.
+    /// Returns whether enough members would vote now to replace the leader `node`.
     fn may_be_replaced(&self, node: NodeId) -> bool {
         let _ = node;
         false
     }
 
-    /// A member relies on its lease, though just before it [could be replaced](Self::may_be_replaced). Default: nothing.
+    /// Reports that a member used its lease while it [could be replaced](Self::may_be_replaced).
     fn lease_is_wrong(&self, node: NodeId) {
         let _ = node;
     }
 
-    /// A member is about to apply an entry.
+    /// Announces that a member applies an entry.
     fn applies(&self, node: NodeId, entry: &Entry);
 
-    /// A member has taken a snapshot in place of its state, also as it starts: it has applied all up to there.
+    /// Reports that a member has restored a snapshot, also at its start.
     fn restored(&self, node: NodeId, snapshot: SnapshotMeta);
 
-    /// Whether the state after the entry at `index` is to be shown.
+    /// Returns whether to call [`state`](Self::state) for `index`.
     fn wants_state(&self, node: NodeId, index: Index) -> bool;
 
-    /// A member's state after the entry at `index`, as in a snapshot.
+    /// Reports a member's state at `index`, in snapshot encoding.
     fn state(&self, node: NodeId, index: Index, content: &[u8]);
 }
 
-/// Tells an [`Observer`], if there is one, whether the answer to a read has in it what it must. Made when the read begins.
+/// Lets an [`Observer`] check that a read is not stale. Created when the read starts.
 #[derive(Debug, Default)]
 pub struct ReadCheck(Option<Box<Begun>>);
 
@@ -266,7 +249,7 @@ impl ReadCheck {
         ReadCheck(observer.map(begun))
     }
 
-    /// The read is answered from the state after this entry.
+    /// Reports the applied index that the read saw.
     pub fn saw(self, index: Index) {
         if let Some(begun) = self.0 {
             begun.observer.reads(begun.node, begun.wanted, index);
@@ -274,63 +257,39 @@ impl ReadCheck {
     }
 }
 
-/// Where the log is kept. One activity owns it. Any error but [`WalError::NoSpace`] is fatal: what is on disk is not known any more.
+/// The durable log, normally a [`Wal`]. Every error except [`WalError::NoSpace`] stops the group.
 pub trait LogStore: Send + 'static {
-    /// Appends; an entry at or below the last index replaces everything from there on. Not durable before [`LogStore::sync`].
-    ///
-    /// # Errors
-    /// The write failed.
+    /// Replaces the log from the first entry's index on. Not durable before [`LogStore::sync`].
     fn append(&mut self, hard_state: Option<&HardState>, entries: &[Entry])
     -> Result<(), WalError>;
 
     /// Makes everything appended durable.
-    ///
-    /// # Errors
-    /// The sync failed.
     fn sync(&mut self) -> Result<(), WalError>;
 
-    /// Notes durably that `snapshot` stands for the log up to its index, and gives up the entries before `keep_from`.
-    ///
-    /// # Errors
-    /// The write failed.
+    /// Records `snapshot` durably and drops the entries before `keep_from`.
     fn compact(&mut self, snapshot: SnapshotMeta, keep_from: Index) -> Result<(), WalError>;
 
-    /// Starts anew after an installed snapshot; durable when it returns.
-    ///
-    /// # Errors
-    /// The write failed.
+    /// Restarts the log durably after an installed snapshot.
     fn reset(&mut self, snapshot: SnapshotMeta, hard_state: HardState) -> Result<(), WalError>;
 
-    /// Starts anew from nothing, promising to get everything up to `last` again; durable when it returns.
-    ///
-    /// # Errors
-    /// The write failed.
+    /// Empties the log durably, with `last` as the vote floor.
     fn forget(&mut self, last: SnapshotMeta) -> Result<(), WalError>;
 
-    /// Whether it has its reserve for when the disk is full.
+    /// Returns whether the reserve for a full disk exists.
     fn has_reserve(&self) -> bool;
 
-    /// Makes the reserve anew if there is room, and returns whether it is there.
-    ///
-    /// # Errors
-    /// The write failed.
+    /// Recreates the reserve if there is free space. Returns whether it exists.
     fn make_reserve(&mut self) -> Result<bool, WalError>;
 
-    /// Bytes on disk.
+    /// Returns the bytes in use on disk.
     fn size_bytes(&self) -> u64;
 
-    /// Continues in a new file, so that a compaction can remove the current one. Default: nothing.
-    ///
-    /// # Errors
-    /// The write failed.
+    /// Continues in a new file, so that a compaction can remove the current one.
     fn close_segment(&mut self) -> Result<(), WalError> {
         Ok(())
     }
 
-    /// Frees space that the log holds for later writes. Default: nothing.
-    ///
-    /// # Errors
-    /// The removal failed.
+    /// Frees preallocated space.
     fn release_space(&mut self) -> Result<(), WalError> {
         Ok(())
     }

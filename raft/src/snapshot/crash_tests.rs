@@ -1,4 +1,4 @@
-//! Snapshot files on a disk that loses power and fails calls: each is there as a whole, or not at all.
+//! Snapshot files are atomic under power loss and failed calls.
 
 use std::fs;
 use std::io::Write;
@@ -95,7 +95,7 @@ fn a_failed_call_or_a_loss_of_power_leaves_whole_snapshots_only() {
             for meta in &left {
                 store.verify(*meta).unwrap();
             }
-            // The newest one that was finished is there, or one that is newer still.
+            // The newest finished snapshot survives, or a later one.
             assert!(
                 left.first().map(|meta| meta.index) >= finished.last().map(|meta| meta.index),
                 "call {call}"

@@ -1,4 +1,4 @@
-//! The bytes of a snapshot file, as specified in the parent module. Pure, but for the reader's source.
+//! Encodes and decodes the format that the parent module specifies.
 
 use std::io::{self, Read};
 
@@ -8,27 +8,25 @@ use crate::wal::Identity;
 pub(super) const HEADER_BYTES: usize = 64;
 pub(super) const BLOCK_HEADER_BYTES: usize = 8;
 pub(super) const FOOTER_BYTES: usize = 16;
-/// The largest block that a reader takes, so that a damaged or hostile header cannot make it allocate more.
+/// Bounds the allocation that a damaged or hostile header can cause.
 pub(super) const BLOCK_BYTES_MAX: u32 = 16 << 20;
 
 const MAGIC: [u8; 8] = *b"SQUALSNP";
 const VERSION: u32 = 2;
 
-/// A snapshot file's header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
-    /// Who took the snapshot; a file fetched from a peer keeps the peer's node id.
+    /// A file from a peer keeps the peer's node id.
     pub(super) writer: Identity,
     pub(super) meta: SnapshotMeta,
     /// No block is larger.
     pub(super) block_bytes: u32,
 }
 
-/// Why bytes are no snapshot.
 #[derive(Debug)]
 pub(super) enum Bad {
     Version(u32),
-    /// What is wrong, and where in the file.
+    /// File offset and reason.
     Damaged(u64, &'static str),
     Io(io::Error),
 }
@@ -73,12 +71,12 @@ impl Header {
     }
 }
 
-/// The checksum of block `number`, from 0: no block passes in the place of another, or in another snapshot.
+/// The seed makes a block invalid at any other position and in any other snapshot.
 fn block_crc(header_crc: u32, number: u64, data: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(header_crc, &number.to_le_bytes()), data)
 }
 
-/// Makes the pieces that follow a header, and knows the checksum of all pieces so far.
+/// Encodes blocks and footer, and keeps the running checksum.
 pub(super) struct Encoder {
     header_crc: u32,
     file_crc: u32,
@@ -92,7 +90,7 @@ impl Encoder {
         (bytes, Encoder { header_crc, file_crc: crc32c::crc32c(&bytes), blocks: 0, body_bytes: 0 })
     }
 
-    /// Completes a block in place: `block` has room for its header in front of at least one byte.
+    /// Fills in the header at the start of `block`. At least one data byte must follow it.
     pub(super) fn block(&mut self, block: &mut [u8]) {
         let (header, data) = block.split_at_mut(BLOCK_HEADER_BYTES);
         header[..4].copy_from_slice(&(data.len() as u32).to_le_bytes());
@@ -111,7 +109,7 @@ impl Encoder {
     }
 }
 
-/// Reads blocks, and verifies each before it is handed out.
+/// Reads and verifies blocks.
 pub(super) struct Decoder<R> {
     source: R,
     header: Header,
@@ -119,7 +117,6 @@ pub(super) struct Decoder<R> {
     file_crc: u32,
     blocks: u64,
     body_bytes: u64,
-    /// Of the next byte in the source.
     offset: u64,
 }
 

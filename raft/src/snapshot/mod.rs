@@ -1,7 +1,8 @@
-//! Snapshot files: the state of the state machine at one index, written, verified, sent and received as files.
+//! Snapshot files: writing, verifying, sending and receiving.
 //!
-//! Owns the directory's files and nothing else. It must not know what a snapshot contains or when one is due. A
-//! [`SnapshotStore`] is shared: one activity writes a snapshot while others send or receive some.
+//! Owns the directory's files. It does not interpret snapshots or schedule them. Tasks share a
+//! [`SnapshotStore`]: one writes while others send or receive. Fallible calls wait for the disk,
+//! and may return [`SnapshotError::Io`] or, if they write, [`SnapshotError::NoSpace`].
 //!
 //! # Files
 //!
@@ -23,25 +24,21 @@
 //! | 8, 8 | index, term |
 //! | 4, 4 | zeroes, CRC-32C of all before |
 //! | | **blocks**, each: |
-//! | 4, 4 | length, not 0; CRC-32C of the data, seeded with the header's CRC and the block's number from 0 (8 bytes) |
-//! | length | data, which begin, all blocks taken together, with the group's members: length (4), configuration; then the state |
+//! | 4, 4 | length, not 0; CRC-32C of block number (8, from 0) and data; seed: the header's CRC |
+//! | length | data; concatenated: length of the configuration (4), configuration, state |
 //! | | **footer**: |
 //! | 4, 8 | 0, length of all data |
 //! | 4 | CRC-32C of the whole file before |
 //!
-//! A file is sent to a peer as it is. So the node id in it says who wrote it, and only the cluster id is checked.
+//! Files are sent to peers unchanged, so only the cluster id is checked.
 //!
 //! # What a crash leaves
 //!
-//! | crash | found | verdict |
-//! |---|---|---|
-//! | while a snapshot is written or received | a `.tmp` file | removed at the next open |
-//! | between the sync and the rename becoming durable | the `.tmp` file or the whole snapshot | removed, or valid |
-//! | while old ones are removed | some of them | older ones are of no harm |
+//! A `.tmp` file, which the next open removes, a complete snapshot, or obsolete snapshots.
 //!
-//! So a snapshot that does not verify was damaged after it was written. It is reported
-//! ([`SnapshotError::Corrupt`]), never skipped or removed here: an older one is of use only if the log still reaches
-//! back to it, which the caller knows ([`SnapshotStore::list`], `Recovered::entries_after`).
+//! A snapshot that fails verification was therefore damaged later. This module reports it as
+//! [`SnapshotError::Corrupt`] and never falls back to an older one: only the caller knows whether
+//! the log reaches back that far.
 
 mod error;
 mod format;
@@ -67,24 +64,21 @@ pub use error::SnapshotError;
 use format::{BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, Bad, Decoder, Encoder, Header};
 
 const LOCK_NAME: &str = "snapshot.lock";
-/// The longest configuration that a reader takes.
 const MEMBERS_BYTES_MAX: u32 = 1 << 20;
-/// An unfinished file is synced each time it has grown by this: one sync of a large file at its end would keep the
-/// disk from the log's small ones for as long as it takes.
+/// A single sync at the end of a large file would stall the log's syncs.
 const SYNC_EVERY_BYTES: u64 = 8 << 20;
-/// Beside a busy log, see [`SnapshotFileWriter::in_background`]: syncs of this size, each followed by a pause of this many times its length, so
-/// that the disk is the log's most of the time. Measured beside a log that syncs all the time, on a disk that takes a gigabyte a second: the slowest thousandth
-/// of its syncs takes 1.4 ms, and 11 ms beside a snapshot written as fast as the disk takes it; the snapshot comes at 130 MB/s.
+/// Background writes sync this often, then pause for `BACKGROUND_PAUSE` times the sync's duration.
+/// On a 1 GB/s disk this gives 130 MB/s, and lowers the p99.9 of log syncs from 11 ms to 1.4 ms.
 const BACKGROUND_SYNC_EVERY_BYTES: u64 = 512 << 10;
 const BACKGROUND_PAUSE: u32 = 4;
-/// A disk that hangs for a while must not hold up a snapshot for much longer.
+/// Keeps a stalled sync from causing a much longer pause.
 const BACKGROUND_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Sizes of snapshot files.
 #[derive(Debug, Clone, Copy)]
 pub struct SnapshotOptions {
-    /// Data are checksummed, and buffered, in blocks of this size; from 1 byte to 16 MiB, values beyond are moved
-    /// into this range. Default 256 KiB, which a busy machine writes in less than a millisecond. Files of any other block size can be read.
+    /// Unit of checksums and buffering for writes, clamped to between 1 byte and 16 MiB. The
+    /// default of 256 KiB takes under 1 ms to write.
     pub block_bytes: u32,
 }
 
@@ -110,16 +104,10 @@ struct Directory {
 }
 
 impl SnapshotStore {
-    /// Opens the snapshots in `dir`, or creates the directory. Removes what a crash left unfinished.
-    ///
-    /// # Blocking
-    ///
-    /// Reads the files' headers; verifies no snapshot.
+    /// Opens or creates `dir` and removes unfinished files. Reads only the snapshots' headers.
     ///
     /// # Errors
-    ///
-    /// [`SnapshotError::WrongIdentity`] and [`SnapshotError::Locked`] leave the directory as it was. A damaged
-    /// snapshot is no error here.
+    /// [`SnapshotError::WrongIdentity`] and [`SnapshotError::Locked`] change nothing.
     pub fn open(
         dir: &Path,
         identity: Identity,
@@ -136,7 +124,7 @@ impl SnapshotStore {
     ) -> Result<SnapshotStore, SnapshotError> {
         for meta in list(dir)? {
             let file = dir.join(file_name(meta));
-            // Any other trouble with a file is reported when that snapshot is asked for.
+            // Other errors are reported when the snapshot is used.
             if let Err(error @ SnapshotError::WrongIdentity { .. }) =
                 open_file(&file, &identity, meta)
             {
@@ -153,7 +141,7 @@ impl SnapshotStore {
                 disk.remove(&path).map_err(DiskFault::of("remove", &path))?;
             }
         }
-        // A process that was killed may have left a name unsynced, on which the log is about to rely.
+        // A killed process may have left a name unsynced that the log will rely on.
         if !list(dir)?.is_empty() {
             disk.sync_dir(dir).map_err(DiskFault::of("sync the directory", dir))?;
         }
@@ -166,12 +154,7 @@ impl SnapshotStore {
         })
     }
 
-    /// Starts the file of a snapshot at which the group had these members. Nothing of it can be seen before
-    /// [`SnapshotFileWriter::finish`].
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotError::NoSpace`], [`SnapshotError::Io`].
+    /// Starts a snapshot file. It becomes visible with [`SnapshotFileWriter::finish`].
     pub fn create(
         &self,
         meta: SnapshotMeta,
@@ -190,11 +173,7 @@ impl SnapshotStore {
         Ok(writer)
     }
 
-    /// Starts to receive the file of `total_bytes` that a peer sends of its snapshot at `meta`.
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotError::NoSpace`], [`SnapshotError::Io`].
+    /// Starts to receive a peer's snapshot file of `total_bytes`.
     pub fn receive(
         &self,
         meta: SnapshotMeta,
@@ -203,41 +182,22 @@ impl SnapshotStore {
         Ok(SnapshotReceiver { draft: self.draft(meta)?, total_bytes, identity: self.identity })
     }
 
-    /// The snapshots in the directory by their names, newest first. None of them was verified.
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotError::Io`].
+    /// Lists the snapshots, newest first, without verifying them.
     pub fn list(&self) -> Result<Vec<SnapshotMeta>, SnapshotError> {
         Ok(list(&self.directory.path)?)
     }
 
-    /// The newest snapshot with its file, verified from the first byte to the last.
-    ///
-    /// # Blocking
-    ///
-    /// Reads the whole file.
-    ///
-    /// # Errors
-    ///
-    /// As [`SnapshotStore::verify`], for the newest: never passes over a damaged one to an older one. The caller
-    /// may go through [`SnapshotStore::list`] for one that the log still reaches back to.
+    /// [Verifies](Self::verify) and returns the newest snapshot. Never falls back to an older one.
     pub fn latest(&self) -> Result<Option<(SnapshotMeta, PathBuf)>, SnapshotError> {
         let Some(meta) = self.list()?.first().copied() else { return Ok(None) };
         self.verify(meta)?;
         Ok(Some((meta, self.path(meta))))
     }
 
-    /// Verifies a snapshot from the first byte to the last.
-    ///
-    /// # Blocking
-    ///
-    /// Reads the whole file.
+    /// Reads and verifies a whole snapshot.
     ///
     /// # Errors
-    ///
-    /// [`SnapshotError::Corrupt`], [`SnapshotError::Unsupported`], [`SnapshotError::WrongIdentity`],
-    /// [`SnapshotError::Io`], also when there is no such snapshot.
+    /// The file is missing, corrupt, of a newer release or of another cluster.
     pub fn verify(&self, meta: SnapshotMeta) -> Result<(), SnapshotError> {
         self.open_reader(meta)?.finish()
     }
@@ -261,7 +221,6 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Removes the snapshots before `index`.
     pub(crate) fn remove_before(&self, index: u64) -> Result<(), SnapshotError> {
         self.list()?
             .into_iter()
@@ -272,20 +231,15 @@ impl SnapshotStore {
     /// Opens a snapshot's content, verified block by block as it is read.
     ///
     /// # Errors
-    ///
-    /// As [`SnapshotStore::verify`], for the beginning.
+    /// As [`SnapshotStore::verify`], for the start of the file.
     pub fn open_reader(&self, meta: SnapshotMeta) -> Result<SnapshotReader, SnapshotError> {
         let path = self.path(meta);
         let decoder = open_file(&path, &self.identity, meta)?;
         SnapshotReader::begin(path, decoder)
     }
 
-    /// Opens a snapshot's file to be sent as it is, with its length in bytes. It stays readable when it is purged.
-    /// Not verified: the receiver does that.
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotError::Io`], also when there is no such snapshot.
+    /// Opens a snapshot's file for sending, and returns it with its length. It stays readable after
+    /// a purge. The receiver verifies it.
     pub fn raw_reader(&self, meta: SnapshotMeta) -> Result<(File, u64), SnapshotError> {
         let path = self.path(meta);
         let file = File::open(&path).map_err(DiskFault::of("open", &path))?;
@@ -293,11 +247,7 @@ impl SnapshotStore {
         Ok((file, bytes))
     }
 
-    /// Bytes of all snapshots on disk.
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotError::Io`].
+    /// Returns the total size of all snapshots.
     pub fn size_bytes(&self) -> Result<u64, SnapshotError> {
         let sizes = self
             .list()?
@@ -306,23 +256,15 @@ impl SnapshotStore {
         Ok(sizes.sum())
     }
 
-    /// Removes a snapshot. Call it only for one that is known to be damaged, when another has taken its place.
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotError::Io`].
+    /// Removes a snapshot durably. Another one must have replaced it.
     pub fn remove(&self, meta: SnapshotMeta) -> Result<(), SnapshotError> {
         let path = self.path(meta);
         self.directory.disk.remove(&path).map_err(DiskFault::of("remove", &path))?;
         Ok(self.directory.sync()?)
     }
 
-    /// Removes all but the newest `keep` snapshots, at least one; returns how many. Call it only when the newest is
-    /// known to be good: nothing is verified here.
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotError::Io`].
+    /// Removes all but the newest `keep` snapshots (at least one), and returns how many it removed.
+    /// The caller must know that the newest is valid.
     pub fn purge_older(&self, keep: usize) -> Result<usize, SnapshotError> {
         let metas = self.list()?;
         let surplus = metas.get(keep.max(1)..).unwrap_or_default();
@@ -444,7 +386,7 @@ impl Draft {
         })
     }
 
-    /// Makes the file durable, then its name: the other way round a crash could leave a name for half a file.
+    /// Syncs before the rename, so that a crash cannot leave a partial file under the final name.
     fn finish(&mut self) -> Result<PathBuf, SnapshotError> {
         let path = self.directory.path.join(file_name(self.meta));
         self.attempt(|draft| {
@@ -465,7 +407,7 @@ impl Draft {
         synced.map_err(DiskFault::of("sync", &self.path))
     }
 
-    /// After a failure nothing more is attempted: a second sync may succeed though the data were dropped.
+    /// Refuses calls after a failure: a second sync may succeed although the data were dropped.
     fn attempt(
         &mut self,
         action: impl FnOnce(&mut Draft) -> Result<(), DiskFault>,
@@ -491,33 +433,28 @@ impl Drop for Draft {
     }
 }
 
-/// Writes a snapshot through [`std::io::Write`]. Dropped before [`SnapshotFileWriter::finish`], it leaves nothing.
+/// Writes a snapshot. Dropping it before [`finish`](Self::finish) removes the file.
 pub struct SnapshotFileWriter {
     draft: Draft,
     encoder: Encoder,
-    /// The block being filled, behind room for its header.
+    /// Space for the block header, then the data so far.
     block: Vec<u8>,
     block_bytes: usize,
 }
 
 impl SnapshotFileWriter {
-    /// Leaves most of the disk's time to others: for a snapshot that is taken while the node works.
+    /// Throttles the writes, to leave most of the disk's time to the log.
     #[must_use]
     pub fn in_background(mut self) -> SnapshotFileWriter {
         self.draft.in_background = true;
         self
     }
 
-    /// Makes the snapshot durable and visible under its name, which replaces one of the same position; returns its file.
-    ///
-    /// # Blocking
-    ///
-    /// Waits for the disk.
+    /// Makes the snapshot durable and returns its path. Replaces one at the same position.
     ///
     /// # Errors
-    ///
-    /// [`SnapshotError::NoSpace`], [`SnapshotError::Io`], and [`SnapshotError::GivenUp`] after a failed write. The
-    /// snapshot is not to be relied on then, though after a failed sync of the directory it may be there, whole.
+    /// Also [`SnapshotError::GivenUp`] after a failed write. After an error the complete file may
+    /// exist, but is not known to be durable.
     pub fn finish(mut self) -> Result<PathBuf, SnapshotError> {
         self.write_block()?;
         self.draft.write(&self.encoder.footer())?;
@@ -559,24 +496,23 @@ impl Write for SnapshotFileWriter {
     }
 }
 
-/// Reads a snapshot's content through [`std::io::Read`]; no byte is handed out before its block was verified.
-/// The end is verified when a read returns 0, or by [`SnapshotReader::finish`]. Errors of the content have the
-/// kind `InvalidData` and a [`SnapshotError`] as their cause.
+/// Reads a snapshot's content, verifying each block first. The footer is verified when a read
+/// returns 0, or by [`finish`](Self::finish). Corruption is an `InvalidData` error that wraps a
+/// [`SnapshotError`].
 pub struct SnapshotReader {
     path: PathBuf,
     members: Membership,
     decoder: Decoder<Reader>,
     block: Vec<u8>,
-    /// How much of the block was handed out.
+    /// Bytes of `block` already returned.
     taken: usize,
     ended: bool,
 }
 
 impl SnapshotReader {
-    /// Opens a snapshot's file that is in no store: a backup. Whoever wrote it, of whatever cluster.
+    /// Opens a snapshot file of any cluster outside a store, such as a backup.
     ///
     /// # Errors
-    ///
     /// [`SnapshotError::Corrupt`], [`SnapshotError::Unsupported`], [`SnapshotError::Io`].
     pub fn open(path: &Path) -> Result<SnapshotReader, SnapshotError> {
         let file = Reader::open(path, Access::Cached).map_err(DiskFault::of("open", path))?;
@@ -586,13 +522,13 @@ impl SnapshotReader {
         )
     }
 
-    /// The node that took the snapshot.
+    /// Returns the node that took the snapshot.
     #[must_use]
     pub fn writer(&self) -> Identity {
         self.decoder.header().writer
     }
 
-    /// The position in the log at which it was taken.
+    /// Returns the snapshot's log position.
     #[must_use]
     pub fn meta(&self) -> SnapshotMeta {
         self.decoder.header().meta
@@ -617,7 +553,7 @@ impl SnapshotReader {
         }
     }
 
-    /// The group's members at the snapshot.
+    /// Returns the configuration at the snapshot.
     #[must_use]
     pub fn members(&self) -> &Membership {
         &self.members
@@ -642,11 +578,9 @@ impl SnapshotReader {
         bad_file(Bad::Damaged(0, "it does not begin with the group's members"), &self.path)
     }
 
-    /// Verifies what was not read yet, up to the end of the file. Without it, or a read to the end, a file cut
-    /// between two blocks could pass as whole.
+    /// Verifies the rest of the file. This detects truncation at a block boundary.
     ///
     /// # Errors
-    ///
     /// [`SnapshotError::Corrupt`], [`SnapshotError::Io`].
     pub fn finish(mut self) -> Result<(), SnapshotError> {
         while !self.ended {
@@ -659,7 +593,7 @@ impl SnapshotReader {
 
     fn next_block(&mut self) -> Result<(), SnapshotError> {
         self.taken = 0;
-        // Cleared first: after an error nothing of a block that failed may be handed out.
+        // The buffer must be empty at the end and after an error.
         self.block.clear();
         match self.decoder.next_block(&mut self.block) {
             Ok(more) => self.ended = !more,
@@ -683,7 +617,7 @@ impl Read for SnapshotReader {
     }
 }
 
-/// Takes a snapshot file from a peer in chunks. Dropped before [`SnapshotReceiver::finish`], it leaves nothing.
+/// Receives a snapshot file in chunks. Dropping it before [`finish`](Self::finish) removes it.
 pub struct SnapshotReceiver {
     draft: Draft,
     total_bytes: u64,
@@ -691,29 +625,23 @@ pub struct SnapshotReceiver {
 }
 
 impl SnapshotReceiver {
-    /// The snapshot being received.
+    /// Returns the snapshot's log position.
     #[must_use]
     pub fn meta(&self) -> SnapshotMeta {
         self.draft.meta
     }
 
-    /// The offset of the chunk that is wanted next, in bytes; the announced length when all is there.
+    /// Returns the number of bytes received.
     #[must_use]
     pub fn next_offset(&self) -> u64 {
         self.draft.bytes
     }
 
-    /// Takes a chunk if it is the one wanted next; a chunk that came twice, or too early, is ignored. Returns the offset
-    /// wanted next, from which the sender is to go on.
-    ///
-    /// # Blocking
-    ///
-    /// Writes to the disk, and syncs now and then.
+    /// Writes a chunk, or ignores it unless it is the next one. Returns the next expected offset.
     ///
     /// # Errors
-    ///
-    /// [`SnapshotError::BadTransfer`] for more bytes than were announced; [`SnapshotError::NoSpace`],
-    /// [`SnapshotError::Io`], and [`SnapshotError::GivenUp`] after these: start again.
+    /// [`SnapshotError::BadTransfer`] for more bytes than announced. After a disk error the
+    /// transfer must start again.
     pub fn chunk(&mut self, offset: u64, bytes: &[u8]) -> Result<u64, SnapshotError> {
         if offset == self.draft.bytes {
             if bytes.len() as u64 > self.total_bytes - offset {
@@ -727,16 +655,11 @@ impl SnapshotReceiver {
         Ok(self.draft.bytes)
     }
 
-    /// Verifies the whole file, then makes it durable and visible under its name. Returns the group's members at the snapshot, too.
-    ///
-    /// # Blocking
-    ///
-    /// Reads the whole file, and waits for the disk.
+    /// Reads and verifies the file, makes it durable, and returns position, members and path.
     ///
     /// # Errors
-    ///
-    /// [`SnapshotError::BadTransfer`] when it is not whole, not the announced snapshot, or of another cluster; it is
-    /// removed then. Else as [`SnapshotFileWriter::finish`].
+    /// [`SnapshotError::BadTransfer`] if the file is incomplete, corrupt, another snapshot or of
+    /// another cluster; it is removed. Otherwise as [`SnapshotFileWriter::finish`].
     pub fn finish(mut self) -> Result<(SnapshotMeta, Membership, PathBuf), SnapshotError> {
         if self.draft.bytes != self.total_bytes {
             return Err(self.bad_transfer(format!(

@@ -1,6 +1,4 @@
-//! The bytes of the log: segment headers, record headers and payloads, as specified in the parent module.
-//!
-//! Pure: no file is touched here. Whatever comes from a disk is decoded with every length checked.
+//! Encodes and decodes the format that the parent module specifies. No I/O; checks every length.
 
 use bytes::Bytes;
 
@@ -9,9 +7,8 @@ use crate::core::types::{Entry, EntryKind, HardState, Index, SnapshotMeta};
 
 /// Size of a segment's header: a page, so that no record shares a sector with it.
 pub(super) const HEADER_BYTES: usize = 4096;
-/// Size of a record's header.
 pub(super) const RECORD_HEADER_BYTES: usize = 32;
-/// Records start at multiples of this, so that a search for them has few places to look at.
+/// Record alignment. It limits the offsets that a search for headers must try.
 pub(super) const ALIGN: usize = 8;
 /// The largest entry; keeps every length of a record within its 32 bits.
 pub(super) const ENTRY_BYTES_MAX: usize = 1 << 30;
@@ -24,9 +21,7 @@ const HEADER_CRC_AT: usize = HEADER_BYTES - 4;
 const ENTRIES_PREFIX_BYTES: usize = 16;
 const ENTRY_PREFIX_BYTES: usize = 16;
 
-/// What the log says, apart from its entries: repeated in each segment's header, so that older segments can go.
-///
-/// Invariant: `1 <= first_index <= snapshot.index + 1 <= next_index`; checked when a header or a record is read.
+/// The log's state without its entries. Each segment header repeats it, so older segments can go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LogState {
     pub(super) hard_state: HardState,
@@ -35,7 +30,7 @@ pub(super) struct LogState {
     pub(super) first_index: Index,
     /// The index after the last entry.
     pub(super) next_index: Index,
-    /// The last position that the log had when damage took entries from it; zeroes if none ever did. See `salvage`.
+    /// See `repair.rs`. Zero if the log never lost entries.
     pub(super) vote_floor: SnapshotMeta,
 }
 
@@ -63,33 +58,26 @@ pub(super) struct Tail {
     pub(super) link: u32,
 }
 
-/// A segment's header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     pub(super) identity: Identity,
-    /// Random, never 0, drawn when the log was created; the same in all segments.
     pub(super) incarnation: u64,
     pub(super) sequence: u64,
-    /// Random, never 0; every record of this segment repeats it.
     pub(super) salt: u32,
-    /// Set when the log starts anew here, with `state`, whatever the older segments say.
+    /// The log restarts with `state`, regardless of older segments.
     pub(super) restarts: bool,
     /// The end of the segment before; all zero in a directory's first segment.
     pub(super) previous: Tail,
     pub(super) state: LogState,
 }
 
-/// Why a block is not a segment's header.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum BadHeader {
-    /// A checksum or a field is wrong.
     Damaged(&'static str),
-    /// A version of the format that is not known here.
     Version(u32),
 }
 
-/// What ties records to one segment in one life of its file: a stale record of a recycled file has another
-/// salt and another seed, 64 bits in all.
+/// Ties records to a segment. Stale records of a recycled file have another salt and seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Chain {
     pub(super) salt: u32,
@@ -166,21 +154,20 @@ impl SegmentHeader {
     }
 }
 
-/// What a record carries. The numbers are the format's.
+/// The numbers are part of the format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
     HardState = 1,
     Entries = 2,
     Compaction = 3,
-    /// Not part of the log: stands where the next record will, and proves that all before it was synced.
+    /// Proves that all before its offset was synced.
     Seal = 4,
 }
 
-/// A record's header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RecordHeader {
-    /// The kind's number, which may be one that only a newer release knows.
+    /// A [`Kind`], or one of a newer release.
     pub(super) kind: u8,
     /// Bytes of payload, without padding.
     pub(super) length: u32,
@@ -207,12 +194,12 @@ impl RecordHeader {
         (bytes, crc)
     }
 
-    /// Returns the header and its checksum if these bytes were written as a header at `offset` of this segment
-    /// in this life of its file; no other record need be whole to tell.
+    /// Returns the header and its checksum if it was written at `offset` of this segment. The check
+    /// does not depend on other records.
     pub(super) fn decode(bytes: &[u8], chain: Chain, offset: u64) -> Option<(RecordHeader, u32)> {
         let bytes: &[u8; RECORD_HEADER_BYTES] = bytes.try_into().ok()?;
         let mut fields = Fields(bytes);
-        // Compared first, for it is what makes the search for headers fast.
+        // Comparing the salt first keeps the search for headers fast.
         if fields.u32()? != chain.salt {
             return None;
         }
@@ -234,18 +221,17 @@ impl RecordHeader {
     }
 }
 
-/// The checksum of a record's header, all of it but the checksum's own field.
+/// Covers the header except the checksum field.
 fn header_crc(bytes: &[u8; RECORD_HEADER_BYTES], chain: Chain, offset: u64) -> u32 {
     let crc = crc32c::crc32c_append(chain.seed, &offset.to_le_bytes());
     crc32c::crc32c_append(crc32c::crc32c_append(crc, &bytes[..4]), &bytes[8..])
 }
 
-/// `length` rounded up to a record boundary.
 pub(super) fn padded(length: usize) -> usize {
     length.next_multiple_of(ALIGN)
 }
 
-/// A payload, in memory or as it was read.
+/// A payload to write.
 #[derive(Debug)]
 pub(super) enum Payload<'a> {
     HardState(&'a HardState),
@@ -295,7 +281,7 @@ impl Payload<'_> {
     }
 }
 
-/// A payload as it was read.
+/// A payload that was read.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decoded {
     HardState(HardState),
@@ -304,16 +290,15 @@ pub(super) enum Decoded {
     Compaction(SnapshotMeta, Index),
 }
 
-/// Why a payload with the right checksum is no payload.
+/// A payload that matches its checksum but cannot be decoded.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum BadPayload {
-    /// It contradicts itself.
     Malformed,
-    /// A kind of record or of entry that is not known here.
+    /// A record or entry kind of a newer release.
     Unknown(String),
 }
 
-/// Decodes a payload whose checksum was found right.
+/// Decodes a payload whose checksum has been verified.
 pub(super) fn decode_payload(kind: u8, payload: &Bytes) -> Result<Decoded, BadPayload> {
     let mut fields = Fields(payload);
     let decoded = match kind {
@@ -333,7 +318,7 @@ fn decode_compaction(fields: &mut Fields) -> Option<Decoded> {
 fn decode_entries(payload: &Bytes) -> Result<Decoded, BadPayload> {
     let mut fields = Fields(payload);
     let (first, count) = fields.u64().zip(fields.u64()).ok_or(BadPayload::Malformed)?;
-    // The last index and the one after it must be numbers, or "the next index" would overflow.
+    // The index after the last entry must not overflow.
     let past_last = first.checked_add(count).filter(|_| first >= 1 && count >= 1);
     if past_last.is_none() {
         return Err(BadPayload::Malformed);
@@ -352,7 +337,7 @@ fn decode_entries(payload: &Bytes) -> Result<Decoded, BadPayload> {
     if fields.0.is_empty() { Ok(Decoded::Entries(entries)) } else { Err(BadPayload::Malformed) }
 }
 
-/// Divides a batch into parts that make records of a moderate size; an entry is never divided.
+/// Splits a batch into records of about `RECORD_BYTES_TARGET`, at entry boundaries.
 pub(super) fn record_batches(mut entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
     std::iter::from_fn(move || {
         let mut bytes = 0;

@@ -1,8 +1,8 @@
 //! A disk for tests that loses power and fails calls.
 //!
-//! It keeps, beside the real files (what a living kernel shows), the image that a loss of power would leave:
-//! writes since a file's last sync reach it in any subset of sectors, a sector possibly torn, and names since the
-//! directory's last sync in any subset. Random choices come from the caller's seed.
+//! The real files model the page cache, and a separate image models the disk. A power loss keeps
+//! any subset of unsynced sectors, possibly torn, and of unsynced names. The caller supplies the
+//! seed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,7 +16,6 @@ use super::disk::{Disk, OsDisk};
 pub(crate) const EIO: i32 = 5;
 pub(crate) const ENOSPC: i32 = 28;
 
-/// SplitMix64.
 pub(crate) struct Rng(pub(crate) u64);
 
 impl Rng {
@@ -68,7 +67,8 @@ struct Power {
     /// Calls made so far, and which one is to fail with which error.
     calls: usize,
     fail: Option<(usize, i32)>,
-    /// Whether a sync that fails leaves the pages to be written later, as if it had not been called.
+    /// Whether a sync that fails leaves the pages to be written later, as if it had not been
+    /// called.
     keep_unsynced: bool,
 }
 
@@ -114,7 +114,8 @@ impl CrashDisk {
         self.0.lock().unwrap().fail = None;
     }
 
-    /// Makes a failing sync keep the pages, as a kill in its place would; else it drops them, as kernels do.
+    /// Makes a failing sync keep the pages, as a kill in its place would; else it drops them, as
+    /// kernels do.
     pub(crate) fn keep_unsynced(&self, keep: bool) {
         self.0.lock().unwrap().keep_unsynced = keep;
     }
@@ -123,7 +124,7 @@ impl CrashDisk {
         self.0.lock().unwrap().calls
     }
 
-    /// The disk after the loss of power that left the files of `dir`, with the count of calls going on.
+    /// The disk after a power loss that left the files of `dir`. The call count continues.
     pub(crate) fn after_the_loss(&self, dir: &Path) -> CrashDisk {
         let before = self.0.lock().unwrap();
         let mut power = Power { calls: before.calls, fail: before.fail, ..Power::default() };

@@ -1,5 +1,5 @@
-//! The log on a disk that loses power and fails calls, against a model of what must survive. Every random choice
-//! comes from a seed, which a failure prints.
+//! The log on a disk that loses power and fails calls, against a model of what must survive. Every
+//! random choice comes from a seed, which a failure prints.
 
 use std::fs;
 use std::path::PathBuf;
@@ -46,7 +46,8 @@ impl From<Recovered> for Model {
     }
 }
 
-/// A log with the states that it may be in after a crash: the last durable one, and all since, in order.
+/// A log with the states that it may be in after a crash: the last durable one, and all since, in
+/// order.
 struct Tested {
     root: tempfile::TempDir,
     generation: usize,
@@ -96,7 +97,7 @@ impl Tested {
         Ok(())
     }
 
-    /// The process dies, the kernel lives on.
+    /// Kills the process; the page cache survives.
     fn kill(&mut self) {
         self.wal = None;
     }
@@ -113,7 +114,7 @@ impl Tested {
         self.possible.last().unwrap().clone()
     }
 
-    /// One random operation; the model is told first, so that a failure leaves every state possible.
+    /// Runs a random operation. The model is updated first, because a failed call may take effect.
     fn step(&mut self, rng: &mut Rng) -> Result<(), WalError> {
         let mut model = self.current();
         match rng.below(100) {
@@ -202,7 +203,7 @@ fn every_synced_record_survives_random_losses_of_power() {
     }
 }
 
-/// The new log has its name before it has the entries: a node that died in between lacked them, and had promised nothing.
+/// A crash between the new segment's rename and its entries must leave a vote floor.
 #[test]
 fn a_log_that_is_mended_while_calls_fail_has_or_promises_all_that_it_had() {
     for call in 1.. {
@@ -214,7 +215,7 @@ fn a_log_that_is_mended_while_calls_fail_has_or_promises_all_that_it_had() {
             tested.wal().append(None, &[entry(index)]).unwrap();
             tested.wal().sync().unwrap();
         }
-        // What is damaged is not needed any more.
+        // The damaged part is obsolete.
         tested.wal().compact(SnapshotMeta { index: 10, term: 1 }, 11).unwrap();
         tested.wal().sync().unwrap();
         tested.kill();
@@ -240,8 +241,8 @@ fn a_log_that_is_mended_while_calls_fail_has_or_promises_all_that_it_had() {
     }
 }
 
-/// Each call to the disk fails once, with each error; then the process dies, or the power is lost, and both
-/// again. Nothing synced may be lost, and a poisoned log takes no call.
+/// Each call to the disk fails once, with each error; then the process dies, or the power is lost,
+/// and both again. Nothing synced may be lost, and a poisoned log takes no call.
 #[test]
 fn every_single_failed_call_is_final_and_loses_nothing() {
     for code in [EIO, ENOSPC] {
@@ -324,8 +325,8 @@ fn a_failed_sync_is_not_retried_and_later_calls_name_the_cause() {
     assert_eq!(tested.disk.calls(), calls, "a poisoned log leaves the disk alone");
 }
 
-/// What a process wrote and did not sync, or failed to sync, the living kernel shows to the next process; after a
-/// failure it even takes the pages for written. The next process must not build on it before it is durable.
+/// The next process sees unsynced data in the page cache, even marked clean after a failed sync. It
+/// must make that data durable before it relies on it.
 #[test]
 fn records_read_back_after_a_kill_are_made_durable_first() {
     for seed in 0..8 {
@@ -343,7 +344,8 @@ fn records_read_back_after_a_kill_are_made_durable_first() {
             model.append(&entries);
             tested.possible.push(model);
             tested.wal().append(None, &entries).unwrap();
-            // Either the sync itself fails, or the process dies in its place, with the records written.
+            // Either the sync itself fails, or the process dies in its place, with the records
+            // written.
             tested.disk.fail_call(tested.disk.calls() + 2, EIO);
             tested.disk.keep_unsynced(!sync_fails);
             assert!(tested.wal().sync().is_err());

@@ -1,8 +1,6 @@
-//! The calls that change a disk, for the log and for snapshots, behind one small seam.
+//! Disk writes, directory locks and aligned buffers for `wal` and `snapshot`.
 //!
-//! Owns: the seam ([`Disk`]), its real form ([`OsDisk`]), writes past the page cache ([`Blocks`]), the directory lock and the durable creation
-//! of directories. Must not know any file format. Used by `wal` and `snapshot` only; tests put a faulty disk
-//! behind the seam, because a failed `fdatasync` or a full disk cannot be had on demand otherwise.
+//! Knows no file format. Tests implement [`Disk`] to inject failed syncs and full disks.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -14,7 +12,7 @@ use nix::fcntl::{Flock, FlockArg};
 
 use crate::planted::{PlantedBug, planted};
 
-/// Everything that changes what a crash leaves behind. Reading needs no seam: tests damage the files themselves.
+/// The calls that affect what a crash leaves. Tests inject read faults by damaging files.
 pub(crate) trait Disk: Send + Sync {
     /// Opens `path` for reading and writing, as an empty file.
     fn create(&self, path: &Path) -> io::Result<File>;
@@ -31,11 +29,10 @@ pub(crate) trait Disk: Send + Sync {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file; not durable before [`Disk::sync_dir`].
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Makes the names in `dir` durable: after a crash a renamed file is otherwise free to have its old name.
+    /// Makes the names in `dir` durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 }
 
-/// The operating system's disk.
 pub(crate) struct OsDisk;
 
 impl Disk for OsDisk {
@@ -52,7 +49,7 @@ impl Disk for OsDisk {
     }
 
     fn write_blocks(&self, file: &File, blocks: &[u8], offset: u64) -> io::Result<()> {
-        file.write_all_at(blocks, offset) // Of such a file every write is synced.
+        file.write_all_at(blocks, offset) // O_DSYNC syncs it.
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -69,15 +66,14 @@ impl Disk for OsDisk {
     }
 }
 
-/// How offsets, lengths and memory must be aligned for a write past the page cache, on any disk.
+/// Alignment of offsets, lengths and memory for direct I/O on any disk.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
-/// How a file is opened whose writes are durable when they return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Past the page cache: the disk fetches the blocks from the log's memory. Takes half the processor time of a write and a sync.
+    /// O_DIRECT. Takes half the CPU time of a buffered write and a sync.
     Direct,
-    /// Through the page cache, on file systems that know no other way.
+    /// Through the page cache.
     Cached,
 }
 
@@ -103,10 +99,10 @@ pub(crate) struct Blocks {
 }
 
 impl Blocks {
-    /// Kept for the next time up to this size.
+    /// A larger buffer is not reused.
     const KEPT_BYTES: usize = 2 << 20;
 
-    /// Puts `parts` one after the other, and behind them at least so many zeroes, up to the end of the block.
+    /// Concatenates `parts` and pads to whole blocks, with at least `zeroes` zeroes.
     pub(crate) fn fill(&mut self, parts: &[&[u8]], zeroes: usize) -> &[u8] {
         let used = parts.iter().map(|part| part.len()).sum::<usize>();
         self.length = (used + zeroes).next_multiple_of(BLOCK_BYTES);
@@ -125,7 +121,7 @@ impl Blocks {
     }
 }
 
-/// A call to the system that failed, with what was attempted on which file.
+/// A failed system call with its context.
 #[derive(Debug)]
 pub(crate) struct DiskFault {
     pub(crate) action: &'static str,
@@ -134,7 +130,7 @@ pub(crate) struct DiskFault {
 }
 
 impl DiskFault {
-    /// For `map_err`: turns an I/O error into a fault that says what was attempted.
+    /// Returns a closure for `map_err`.
     pub(crate) fn of(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskFault {
         move |source| DiskFault { action, path: path.to_path_buf(), source }
     }
@@ -145,14 +141,14 @@ impl DiskFault {
     }
 }
 
-/// Holds a directory for one owner until dropped, against other processes and against a second owner in this one.
+/// An exclusive lock on a directory, also within one process.
 pub(crate) struct DirLock {
     _file: Flock<File>,
 }
 
 impl DirLock {
-    /// Takes the lock, or returns `None` when another owner has it. The file stays when the lock is dropped:
-    /// removing it would let a third party lock a new file of the same name beside a waiting second one.
+    /// Returns `None` if the lock is held. The file is never removed, because two processes could
+    /// then lock different files of the same name.
     pub(crate) fn acquire(path: &Path) -> Result<Option<DirLock>, DiskFault> {
         let file = OpenOptions::new()
             .write(true)
@@ -168,7 +164,7 @@ impl DirLock {
     }
 }
 
-/// Creates `dir` and what is missing above it, each with its name synced in its parent.
+/// Like `create_dir_all`, but syncs each new name.
 pub(crate) fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), DiskFault> {
     if dir.is_dir() {
         return Ok(());
@@ -187,7 +183,7 @@ pub(crate) fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), Disk
     disk.sync_dir(parent).map_err(DiskFault::of("sync the directory", parent))
 }
 
-/// The names in `dir`; empty when the directory does not exist. Names that are not UTF-8 are not ours.
+/// The sorted UTF-8 names in `dir`; empty if it does not exist.
 pub(crate) fn file_names(dir: &Path) -> Result<Vec<String>, DiskFault> {
     let fault = || DiskFault::of("list the directory", dir);
     let entries = match fs::read_dir(dir) {

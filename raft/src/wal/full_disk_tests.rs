@@ -65,7 +65,7 @@ fn entry(index: Index, bytes: usize) -> Entry {
     Entry { index, term: 1, kind: EntryKind::Command, data: vec![index as u8; bytes].into() }
 }
 
-/// An entry that does not fit was once taken for the reserve's end: it was counted as there and as a segment, and the log failed.
+/// After an entry that does not fit, the reserve must not also count as a segment.
 #[test]
 fn an_entry_that_is_larger_than_the_reserve_leaves_it_as_it_is() {
     let dir = tempfile::tempdir().unwrap();
@@ -87,7 +87,7 @@ fn an_entry_that_is_larger_than_the_reserve_leaves_it_as_it_is() {
     };
     assert!(matches!(full, WalError::NoSpace { .. }), "{full:?}");
     assert!(!wal.has_reserve() && next > 10, "{next}");
-    // With room again the log goes on, through several segments.
+    // With free space the log continues through several segments.
     disk.fill(false);
     for index in next..next + 100 {
         wal.append(None, &[entry(index, 1000)]).unwrap();
@@ -102,7 +102,7 @@ fn on_a_full_disk_the_reserve_takes_what_makes_room_and_nothing_is_lost() {
     let open = || Wal::open_on(disk.clone(), dir.path(), IDENTITY, OPTIONS, false).unwrap();
     let (mut wal, _) = open();
     let mut next = 1;
-    // Several segments, so that a compaction has something to give.
+    // Several segments, so that a compaction frees some.
     while wal.segments() < 3 {
         wal.append(None, &[entry(next, 1000)]).unwrap();
         next += 1;
@@ -112,7 +112,8 @@ fn on_a_full_disk_the_reserve_takes_what_makes_room_and_nothing_is_lost() {
         wal.append(None, &[entry(next, 1000)]).unwrap();
         next += 1;
     }
-    // On the reserve: a large entry does not fit, and has no effect, however often it is tried; small ones do.
+    // On the reserve: a large entry does not fit, and has no effect, however often it is tried;
+    // small ones do.
     for _ in 0..3 {
         let refused = wal.append(None, &[entry(next, 30_000)]);
         assert!(matches!(refused, Err(WalError::NoSpace { .. })), "{refused:?}");
@@ -130,7 +131,7 @@ fn on_a_full_disk_the_reserve_takes_what_makes_room_and_nothing_is_lost() {
     let snapshot = SnapshotMeta { index: next, term: 1 };
     wal.compact(snapshot, next + 1).unwrap();
     assert!(wal.segments() < 3, "{}", wal.segments());
-    // What the compaction has taken out of use is room for the log.
+    // The log reuses the compacted segments.
     let mut more = 0;
     while wal.append(None, &[entry(next + 1 + more, 1000)]).is_ok() {
         more += 1;

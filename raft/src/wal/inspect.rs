@@ -1,4 +1,4 @@
-//! Looks at a log without opening it: what is in which file, and what a node would make of it. Changes nothing.
+//! Read-only inspection of a log: its files, its records, and the outcome of a recovery.
 
 use std::path::{Path, PathBuf};
 
@@ -12,119 +12,97 @@ use super::recovery::{
 use super::{Identity, LOCK_NAME, TornTail, WalError, repair};
 use crate::core::types::{HardState, Index, SnapshotMeta, Term};
 
-/// What is in a log's directory.
+/// The result of [`inspect`].
 #[derive(Debug)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct Inspection {
-    /// Whose log it is.
     pub identity: Identity,
-    /// Which disk the member has; see [`Recovered::incarnation`](super::Recovered::incarnation).
     pub incarnation: u64,
-    /// The segments, oldest first, also those that the log no longer needs.
+    /// Oldest first, including obsolete segments.
     pub segments: Vec<SegmentInfo>,
-    /// What a node would find; what is left of a damaged log.
+    /// The state after recovery or repair.
     pub state: Option<StateInfo>,
-    /// What a node would make of it.
     pub verdict: Verdict,
 }
 
-/// What a log says.
+/// The state that a log holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct StateInfo {
-    /// Term, vote and commit index.
     pub hard_state: HardState,
     /// The snapshot of the last compaction; index 0 when there was none.
     pub snapshot: SnapshotMeta,
-    /// The first entry in the log.
     pub first_index: Index,
-    /// The last entry in the log; the one before the first if there is none.
+    /// `first_index - 1` if the log is empty.
     pub last_index: Index,
 }
 
-/// What a node would make of a log.
+/// The outcome of a node's start on this log.
 #[derive(Debug)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum Verdict {
-    /// It goes on from where it is; a crash's torn tail is cut.
-    Sound {
-        /// Where, if there is one.
-        torn_tail: Option<TornTail>,
-    },
-    /// It goes on from the last entry before the damage, and gets the rest from the other members.
-    Mendable {
-        /// What is wrong.
-        damage: WalError,
-        /// Up to where the log went.
-        vote_floor: SnapshotMeta,
-    },
-    /// It refuses: the last term or vote may be lost, so the member must be replaced.
-    Lost {
-        /// What is wrong.
-        damage: WalError,
-    },
+    /// The node continues, after truncating any torn tail.
+    Sound { torn_tail: Option<TornTail> },
+    /// The node repairs the log and gets the lost entries from its peers.
+    Mendable { damage: WalError, vote_floor: SnapshotMeta },
+    /// The last term or vote may be lost. The member must be replaced.
+    Lost { damage: WalError },
 }
 
 /// One segment file.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct SegmentInfo {
-    /// The file.
     pub file: PathBuf,
-    /// Its length, in bytes.
     pub file_bytes: u64,
-    /// Up to where it holds records, in bytes.
+    /// The offset at which the records end.
     pub used_bytes: u64,
-    /// How many records are whole.
+    /// Number of valid records.
     pub records: u64,
-    /// The lowest and the highest index in them, whether or not a later record replaced them.
+    /// Lowest and highest index, including replaced entries.
     pub entries: Option<(Index, Index)>,
-    /// How many places are damaged, the header among them.
+    /// Number of damaged ranges, including the header.
     pub damaged: u64,
 }
 
-/// One record, or a damaged place.
+/// A record or a damaged range.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct RecordInfo {
-    /// Where it begins in its file, in bytes.
     pub offset: u64,
-    /// What it takes.
     pub bytes: u64,
-    /// What it says.
     pub content: RecordContent,
 }
 
-/// What a record says.
+/// A summary of a record's payload.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum RecordContent {
-    /// The last term, vote and commit index.
     HardState(HardState),
-    /// Entries, which replace those from the first on.
+    /// `term` is that of the last entry.
     Entries {
-        /// The first one's index.
         first: Index,
-        /// The last one's index.
         last: Index,
-        /// The last one's term.
         term: Term,
     },
-    /// A snapshot stands for everything up to its index.
     Compaction {
-        /// The snapshot.
         snapshot: SnapshotMeta,
-        /// The first entry that is kept.
         keep_from: Index,
     },
     /// A kind that a newer release has written.
     Unknown(String),
-    /// Not what was written.
     Damaged(&'static str),
 }
 
-/// Reads the log in `dir` and tells what is in it; `each` is told of every record. With `running` it may be a running node's: then the
-/// end may look unfinished.
+/// Reads the log in `dir` and calls `each` for every record. `running` skips the lock; the log of a
+/// running node may appear to have a torn tail.
 ///
 /// # Blocking
 /// Reads the whole log, more than once.
 ///
 /// # Errors
-/// [`WalError::Locked`] unless `running`; [`WalError::Corrupt`] when there is no log; [`WalError::Io`].
+/// [`WalError::Locked`] unless `running`; [`WalError::Corrupt`] when there is no log;
+/// [`WalError::Io`].
 pub fn inspect(
     dir: &Path,
     running: bool,
@@ -210,7 +188,7 @@ fn identity_of(path: &Path) -> Option<(Identity, u64)> {
     Some((header.identity, header.incarnation))
 }
 
-/// `end`: where the segment after it says that this one ends.
+/// `end` comes from the successor's header.
 fn read_segment(
     segment: &FoundSegment,
     end: Option<u64>,
@@ -245,7 +223,7 @@ fn read_segment(
             && window.later_headers(*chain, offset)?.synced_to.max(noted_end(path, *chain)?)
                 <= offset
         {
-            // The end of the log, or a tail that was never finished: the verdict tells.
+            // The end of the log, or a torn tail.
             break;
         }
         let bytes = window.get(offset, codec::RECORD_HEADER_BYTES)?;

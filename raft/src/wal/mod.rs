@@ -1,7 +1,7 @@
 //! The write-ahead log: a member's entries and hard state, in segment files of one directory.
 //!
-//! Owns the directory's files and nothing else. It must not know what an entry means, who committed it, or
-//! when to compact; it never starts anything and never waits but for the disk. One owner calls it (the group's log writer).
+//! Owns the directory's files. It does not interpret entries, decide on compaction or start tasks.
+//! The group's log writer is its only caller.
 //!
 //! # Files
 //!
@@ -9,31 +9,31 @@
 //! |---|---|
 //! | `wal.lock` | held with `flock` while the log is open; never removed |
 //! | `NNN.wal` | segment number NNN; the numbers of the live segments are consecutive |
-//! | `NNN.spare` | a segment taken out of use, whose blocks the next new segment will use |
-//! | `wal.reserve` | zeroes: room for some more records when the disk is full |
+//! | `NNN.spare` | a retired segment, to be recycled |
+//! | `wal.reserve` | zeroes: space for more records when the disk is full |
 //! | `wal.synced` | a note of how far the last segment was synced |
 //! | `wal.term` | a copy of the term, for when the last segment is unreadable (`term_copy.rs`) |
-//! | `NNN.damaged` | a segment of a log that was damaged, kept until the member has everything again |
-//! | `NNN.wal.tmp` | a segment that was being created when the process died; removed at the next open |
+//! | `NNN.damaged` | a segment from before a repair, kept until the member has caught up |
+//! | `NNN.wal.tmp` | an unfinished segment; removed at the next open |
 //!
 //! # Format, version 2
 //!
-//! Numbers are little-endian. A **segment** starts with a header of 4,096 bytes, which is synced before the file gets
-//! its name and never changes in that life of the file:
+//! Numbers are little-endian. A **segment** starts with a header of 4,096 bytes, which is synced
+//! before the file gets its name and does not change until the file is recycled:
 //!
 //! | bytes | field |
 //! |---|---|
 //! | 8, 4 | magic `SQUALWAL`, version |
-//! | 4 | salt: random, never 0, new in each life of the file |
+//! | 4 | salt: random, never 0, new when the file is recycled |
 //! | 16, 8 | cluster id, node id |
-//! | 8 | incarnation: random, never 0, drawn when the log was created; the same in all segments |
+//! | 8 | incarnation: random, never 0, the same in all segments |
 //! | 8 | sequence number, as in the name |
 //! | 4 | 1 if the log restarts here (after an installed snapshot), else 0 |
 //! | 4, 8 | link and offset at which the records of the segment before end |
 //! | 24 | hard state: term, vote (0: none), commit |
 //! | 16 | snapshot: index, term |
 //! | 8, 8 | first index that must be in the log, index after the last |
-//! | 16 | promise: index and term of the last entry that the log had before damage cut it; 0 if none did |
+//! | 16 | vote floor: index, term; 0 if the log never lost entries |
 //! | ... | zeroes |
 //! | 4, at 4,092 | CRC-32C of all before |
 //!
@@ -42,70 +42,69 @@
 //! | bytes | field |
 //! |---|---|
 //! | 4 | the segment's salt |
-//! | 4 | CRC-32C of the rest of this header, seeded with the segment header's CRC and the record's offset |
+//! | 4 | CRC-32C of the other fields, seeded with the segment header's CRC and the offset |
 //! | 4 | CRC-32C of the payload with its padding |
 //! | 4 | link: the header CRC of the record before, or of the segment |
-//! | 8 | `synced_to`: all before this offset in the segment was durable when the record was written |
+//! | 8 | `synced_to`: the durable length of the segment when the record was written |
 //! | 4, 1, 3 | length of the payload without padding, kind, zeroes |
 //!
 //! | kind | payload |
 //! |---|---|
 //! | 1 hard state | term, vote, commit: 8 bytes each |
-//! | 2 entries | index of the first, count: 8 each; then for each entry: term 8, length 4, kind 4 (0 command, 1 no-op, 2 members), data |
+//! | 2 entries | first index 8, count 8; per entry: term 8, length 4, kind 4, data |
 //! | 3 compaction | snapshot index and term, first index kept: 8 each |
 //! | 4 seal | none |
 //!
-//! An entries record whose first index is not above the last one replaces the log from there on. After the last record
-//! come at least 32 zero bytes, up to the end of the block of 4,096. What lies behind is of no meaning: zeroes written in
-//! advance, or an older life of the file. No stale record passes: salt and seed (64 bits) say which life it is from.
+//! Entry kinds are 0 command, 1 no-op, 2 members. An entries record replaces the log from its first
+//! index on. At least 32 zero bytes follow the last record, up to the end of its 4,096-byte block.
+//! The rest is preallocated zeroes or stale data of a recycled file. Salt and seed (64 bits) keep
+//! stale records from verifying.
 //!
-//! A **seal** is a header whose `synced_to` is its own offset: it stands for "all before this was synced". It is no part of the chain, and stands in
-//! the **note**, `wal.synced`: 8 bytes with the offset that it is for, then the seal, and both once more. (Earlier builds wrote it
-//! behind the last record, where it is still understood.) The note is written through the page cache after each sync, never synced itself.
+//! A **seal** is a header whose `synced_to` is its own offset. It is not part of the chain. The
+//! **note**, `wal.synced`, holds two copies of that offset (8 bytes) and the seal. It is written
+//! through the page cache after each sync and never synced. A seal after the last record, as
+//! earlier releases wrote it, is also accepted.
 //!
-//! Records are written in whole blocks, so a write repeats what its first block held before. A disk that loses power in the middle leaves of each
-//! sector what it had or what it was to have, and for those earlier records that is the same.
+//! Writes cover whole blocks, so they repeat the earlier records of their first block. This is safe
+//! because a power loss leaves each sector either old or new, and both contain those records.
 //!
-//! A segment ends where its successor's header says: the successor is created after the sync of all before.
+//! A segment is synced before its successor is created, whose header records where it ends.
 //!
-//! # What a crash leaves, and what the next open makes of it
+//! # Recovery
 //!
-//! | crash or fault | found | verdict |
-//! |---|---|---|
-//! | before a write ended | any part of what it was to write, even later records without earlier ones | **torn tail**: cut at the first bad record, logged, reported in [`Recovered::torn_tail`]; the log goes on in a new segment, whose header makes the cut final, so nothing is overwritten |
-//! | process killed, system alive | all that was written, perhaps in memory only | kept; what neither a record nor the note proves to be synced is written again before anything is built on it |
-//! | while a segment is created | `.wal.tmp`, or a `.spare` with a new header | removed; still a spare |
-//! | while segments are taken out of use | some of them, perhaps not the oldest | the newest unbroken run is the log, if it is complete; the others go |
-//! | between a reset's new segment and the removal of the old | both | the new segment's header says that the log restarts |
-//! | a damaged record, with a later genuine header whose `synced_to` lies behind it, or with a later segment | | **corrupt**: cut there, with a promise to get the rest from the other members (`salvage.rs` says why that is safe) |
-//! | a damaged segment header, a missing segment | | **corrupt**, as above: headers and names are durable before they are used |
-//! | the same, and the last term or vote may be lost with it | | [`WalError::Corrupt`], nothing is changed: the member must be replaced |
-//! | an unreadable sector | EIO, eight times in a row | **corrupt**, as above; in the last segment see [`Wal::open_replica`] |
-//! | a bit flipped behind the end | | harmless |
+//! - **Interrupted write**: any part of it may be on disk. This *torn tail* is truncated at the
+//!   first bad record ([`Recovered::torn_tail`]). The header of a new segment makes that final, so
+//!   nothing is overwritten.
+//! - **Killed process**: records are kept, and rewritten unless they are proven synced.
+//! - **Crash while creating a segment**: a `.wal.tmp` is removed, a `.spare` stays a spare.
+//! - **Crash while retiring segments**: the newest unbroken run is the log, if it is complete.
+//! - **Crash during a reset**: the new segment's header overrides the old segments.
+//! - **Corruption**: a bad record before a later `synced_to` or segment, a bad segment header, a
+//!   missing segment, or eight EIO in a row (in the last segment: [`Wal::open_replica`]). The log
+//!   is truncated and gets a vote floor (`repair.rs`). If the last term or vote may be lost, the
+//!   result is [`WalError::Corrupt`]: nothing changes, and the member must be replaced.
+//! - Damage after the end of the records is harmless.
 //!
-//! The verdict needs the header of any later record, or the note, whose checksums do not depend on the damaged one.
-//! One case cannot be told apart from a torn write: damage to the very last batch of records when the note of it
-//! was lost, which takes damage *and* a loss of power in the seconds between the sync and the kernel's write-back of the note.
-//! Then the batch is cut, as if its sync had never ended; [`Recovered::torn_tail`] tells.
+//! Any later record header or the note proves corruption, because their checksums are independent
+//! of the damaged record. One case looks like a torn tail and is truncated: damage to the last
+//! batch *and* a power loss in the seconds before the kernel writes the note back.
 //!
 //! # Failure
 //!
-//! After a failed write or sync the kernel may drop the data, mark the pages clean, and report success the next
-//! time. So nothing is retried: the log is poisoned, and each later call returns [`WalError::Poisoned`]. The one
-//! exception is a full disk found while room is made, before anything of the call was written: the call
-//! returns [`WalError::NoSpace`], had no effect, and may be repeated when there is room. Before that the log takes its
-//! reserve, a file whose blocks it has, as its next segment: so it can still note votes, the deletion of keys, and the
-//! compaction that makes room. Whoever owns the log learns of that from [`Wal::has_reserve`], and should give it nothing large
-//! until [`Wal::make_reserve`] has found room for a new one.
+//! After a failed write or sync, the kernel may drop the data and report success on a retry. So a
+//! failure poisons the log: all later calls return [`WalError::Poisoned`]. The exception is a full
+//! disk during preallocation: [`WalError::NoSpace`] then has no effect, and the call may be
+//! repeated. Before that, the log uses its reserve as the next segment, for votes, deletions and
+//! the compaction that frees space. Avoid large appends while [`Wal::has_reserve`] is false.
 //!
 //! # Cost
 //!
-//! Space is written with zeroes ahead of its use, a slice at a time, because a synced write that does not change the
-//! file's length or its extents takes about half the time; recycled segments need no zeroes.
-//! [`Wal::append`] copies into a buffer; [`Wal::sync`] is one write past the page cache (O_DIRECT and O_DSYNC) and one of 80 bytes into it. In a fiber the
-//! former goes through io_uring. Three writers at a time on one disk, Linux 6.18, ext4, medians: 336 µs and 62 µs of the system's processor time for each;
-//! a write through the page cache with an `fdatasync` on another thread 438 µs and 113 µs. (To link write and `fdatasync` in io_uring is slower
-//! than either: the kernel hands the second to a thread of its own.)
+//! Segments are zeroed in advance, because a synced write that changes neither length nor extents
+//! takes about half the time. [`Wal::append`] copies into a buffer. [`Wal::sync`] is one write with
+//! O_DIRECT and O_DSYNC (through io_uring in a fiber) and 80 bytes to the note. Medians for three
+//! writers on one disk, Linux 6.18, ext4: 336 µs with 62 µs of system time, against 438 µs and 113
+//! µs for a buffered write with `fdatasync` on another thread. Linking write and `fdatasync` in
+//! io_uring is slower than both, because a kernel thread runs the sync.
 
 mod codec;
 pub(crate) mod disk;
@@ -142,12 +141,11 @@ use recovery::Recovery;
 use repair::RepairPlan;
 use segment::{ActiveSegment, ClosedSegment, END_BYTES, SegmentStore};
 
-/// Whose log or snapshot it is; written into every file.
+/// The owner of a log or snapshot, as recorded in its files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct Identity {
-    /// The cluster, drawn at random when it was created.
     pub cluster_id: [u8; 16],
-    /// The member.
     pub node_id: u64,
 }
 
@@ -160,15 +158,13 @@ impl fmt::Display for Identity {
 /// Sizes of the log's files.
 #[derive(Debug, Clone, Copy)]
 pub struct WalOptions {
-    /// A segment is closed when the next append would take it beyond this size. A larger append gets a segment
-    /// of its own, as large as needed. Default 64 MiB.
+    /// Size limit of a segment. A larger append gets a segment of its own. Default 64 MiB.
     pub segment_bytes: u64,
-    /// Zeroes are written ahead in slices of this size; 0 writes none. Default 128 KiB: the sync that needs a new
-    /// slice waits for it.
+    /// Unit of preallocation, which delays one sync each; 0 disables it. Default 128 KiB.
     pub zeroed_slice_bytes: u64,
-    /// Segments kept for use again after a compaction. Default 2.
+    /// Segments kept for reuse after a compaction. Default 2.
     pub spare_segments_max: usize,
-    /// What is kept for when the disk is full; 0 keeps nothing. Default 8 MiB.
+    /// Space reserved for a full disk; 0 disables it. Default 8 MiB.
     pub reserve_bytes: u64,
 }
 
@@ -183,30 +179,26 @@ impl Default for WalOptions {
     }
 }
 
-/// What [`Wal::open`] found.
+/// The contents of a log when it was opened.
 #[derive(Debug)]
 pub struct Recovered {
-    /// The last one appended. Its `commit` is moved into the bounds of the log: a hint can outlive the entries of
-    /// a torn tail.
+    /// The last hard state. `commit` is clamped to the log, because it can outlive a torn tail.
     pub hard_state: HardState,
     /// The snapshot of the last compaction or reset; index 0 when there was none.
     pub snapshot: SnapshotMeta,
-    /// The log, without a gap. It starts at the `keep_from` of the last compaction, which is at most
-    /// `snapshot.index + 1`: so it may overlap the snapshot. See [`Recovered::entries_after`].
+    /// Consecutive entries from the last compaction's `keep_from`. They may overlap the snapshot.
     pub entries: Vec<Entry>,
-    /// The last position that the log had when damage took entries from it, zeroes if none ever did: see [`Wal::open_or_mend`]. Until the log
-    /// reaches it again, others may rely on entries that are not here.
+    /// The last position before the log lost entries to damage; zero if it never did.
     pub vote_floor: SnapshotMeta,
-    /// Drawn at random when the log was created, never 0: tells it from any other log that may exist under the same identity, before
-    /// it or after.
+    /// Distinguishes logs with the same identity. Random, never 0, drawn at creation.
     pub incarnation: u64,
-    /// Where the log was cut, if a crash interrupted a write.
+    /// Where the log was truncated, if a crash interrupted a write.
     pub torn_tail: Option<TornTail>,
 }
 
 impl Recovered {
-    /// The entries behind `index`, or `None` when the log does not reach back to it. With the index of a
-    /// snapshot, that of the log or an older one, this tells whether a restart from it is possible.
+    /// Returns the entries after `index`, or `None` if the log does not reach it. A restart from a
+    /// snapshot at `index` needs them.
     #[must_use]
     pub fn entries_after(&self, index: Index) -> Option<&[Entry]> {
         let first = self.entries.first().map_or(self.snapshot.index + 1, |entry| entry.index);
@@ -215,20 +207,20 @@ impl Recovered {
     }
 }
 
-/// Where a log was cut.
+/// An interrupted write that recovery truncated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornTail {
-    /// The segment.
+    /// Path of the segment.
     pub file: PathBuf,
     /// The offset of the first bad record, in bytes: the log ends there.
     pub offset: u64,
-    /// Record headers found whole behind the cut: none of them was ever acknowledged.
+    /// Valid record headers in the truncated part. None of these records was acknowledged.
     pub later_records: usize,
 }
 
 /// An open log.
 ///
-/// Dropping it loses what was appended and not synced, as a crash does.
+/// Dropping it loses unsynced appends, like a crash. All fallible calls may wait for the disk.
 pub struct Wal {
     store: SegmentStore,
     /// Closed segments, oldest first. All of their bytes are durable.
@@ -251,17 +243,13 @@ const COMPACTION_SPACE_BYTES: usize = 256;
 const BUFFER_BYTES: usize = 1 << 20;
 
 impl Wal {
-    /// Opens the log in `dir`, or creates an empty one, and reads it back. What is returned is durable. A torn
-    /// tail is cut and logged as a warning.
-    ///
-    /// # Blocking
-    ///
-    /// Reads the whole log, and syncs.
+    /// Opens or creates the log in `dir` and reads all of it. The result is durable. A torn tail is
+    /// truncated with a warning.
     ///
     /// # Errors
-    ///
-    /// [`WalError::WrongIdentity`], [`WalError::Locked`], [`WalError::Unsupported`] and [`WalError::Corrupt`]
-    /// leave the directory as it was. [`WalError::NoSpace`] and [`WalError::Io`] lose nothing.
+    /// [`WalError::WrongIdentity`], [`WalError::Locked`], [`WalError::Unsupported`] and
+    /// [`WalError::Corrupt`] leave the directory as it was. [`WalError::NoSpace`] and
+    /// [`WalError::Io`] lose nothing.
     pub fn open(
         dir: &Path,
         identity: Identity,
@@ -270,17 +258,9 @@ impl Wal {
         Wal::open_on(Arc::new(OsDisk), dir, identity, options, false)
     }
 
-    /// As [`Wal::open`], for a member that has peers. A log that is damaged in its middle is cut there if all that others must be able to
-    /// rely on can still be proven: [`Recovered::promised`] says up to where it went, and the member must keep that promise
-    /// ([`Raft::promise`](crate::core::Raft::promise)). The damaged files are kept beside it as `*.damaged`.
-    ///
-    /// # Blocking
-    ///
-    /// As [`Wal::open`].
-    ///
-    /// # Errors
-    ///
-    /// As [`Wal::open`].
+    /// Like [`Wal::open`], but truncates a corrupt log if term and vote survive. The member needs
+    /// peers, and must pass [`Recovered::vote_floor`] to
+    /// [`set_vote_floor`](crate::core::Raft::set_vote_floor). Damaged files stay as `*.damaged`.
     pub fn open_or_mend(
         dir: &Path,
         identity: Identity,
@@ -289,18 +269,10 @@ impl Wal {
         Wal::open_on(Arc::new(OsDisk), dir, identity, options, true)
     }
 
-    /// Opens a log as [`Wal::open_or_mend`] does, and keeps a second copy of the term.
+    /// Like [`Wal::open_or_repair`], but keeps a second copy of the term.
     ///
     /// `peers_have_quorum` says that the other members can elect a leader without this one. Then a
     /// log whose last segment is unreadable starts empty in the next term.
-    ///
-    /// # Blocking
-    ///
-    /// As [`Wal::open`].
-    ///
-    /// # Errors
-    ///
-    /// As [`Wal::open`].
     pub fn open_replica(
         dir: &Path,
         identity: Identity,
@@ -336,11 +308,7 @@ impl Wal {
         self.store.copy_term(term).map_err(|fault| self.fatal(fault))
     }
 
-    /// Returns whose log is in `dir`; `None` if no segment header can be read.
-    ///
-    /// # Blocking
-    ///
-    /// Reads segment headers.
+    /// Reads the identity of the log in `dir`. Returns `None` if no segment header is readable.
     #[must_use]
     pub fn stored_identity(dir: &Path) -> Option<Identity> {
         let none = Identity { cluster_id: [0; 16], node_id: 0 };
@@ -361,7 +329,7 @@ impl Wal {
     ) -> Result<(Wal, Recovered), WalError> {
         let lock_path = dir.join(LOCK_NAME);
         if !lock_path.exists() {
-            // A copied directory has no lock file yet: not even that may be added to another node's data.
+            // A copied directory has no lock file yet. Do not add one to another node's data.
             match recovery::list(dir, &identity) {
                 Err(error) if mends && error.is_damage() => {}
                 listed => drop(listed?),
@@ -369,7 +337,7 @@ impl Wal {
             create_dir_durably(&*disk, dir)?;
         }
         let lock = DirLock::acquire(&lock_path)?.ok_or(WalError::Locked { path: lock_path })?;
-        // Read again before anything is given up: a disk may return the wrong bytes once.
+        // A disk may return wrong bytes once, so read again before discarding anything.
         let read = match recovery::read(dir, &identity) {
             Err(error) if error.is_damage() => recovery::read(dir, &identity),
             read => read,
@@ -443,7 +411,7 @@ impl Wal {
         Ok((wal, recovered))
     }
 
-    /// Begins the log anew with what is left of a damaged one.
+    /// Restarts the log with the intact part of a damaged one.
     fn repair(
         mut store: SegmentStore,
         lock: DirLock,
@@ -466,7 +434,7 @@ impl Wal {
                 vote_floor.term
             );
         }
-        // As soon as the new segment has its name it is the log, and a crash may come before it has the entries: then they are promised.
+        // A crash may leave the new segment without the entries, so the floor must cover them.
         if let Some(last) = entries
             .last()
             .filter(|last| (last.term, last.index) > (vote_floor.term, vote_floor.index))
@@ -482,7 +450,7 @@ impl Wal {
             Wal { store, closed, active, buffer, state, poison, copied_term: None, _lock: lock };
         wal.append(None, &entries)?;
         wal.sync()?;
-        // Only now: until here a crash may leave the damaged log alone, from which the same is made again.
+        // Last, so that an earlier crash leaves the damaged log and the repair is repeated.
         for file in files {
             wal.store.set_aside(&file)?;
         }
@@ -493,21 +461,17 @@ impl Wal {
         ))
     }
 
-    /// Appends a hard state, entries, or both in this order. Nothing is durable before [`Wal::sync`]; a crash
-    /// before keeps any prefix of what was appended since the last sync.
+    /// Appends a hard state, then entries. A crash before [`Wal::sync`] keeps an arbitrary prefix.
     ///
-    /// The entries have consecutive indices. The first may be at most one above the last index of the log; if it is
-    /// not above it, the log is replaced from there on.
+    /// The entries must be consecutive and leave no gap. They replace the log from their first
+    /// index on.
     ///
     /// # Blocking
-    ///
-    /// Copies the entries. Writes to the disk when a megabyte is buffered or a slice of zeroes is due, and
-    /// syncs when a segment is full.
+    /// Writes when 1 MiB is buffered, preallocation is due, or the segment is full.
     ///
     /// # Errors
-    ///
-    /// [`WalError::OutOfOrder`] and [`WalError::TooLarge`]: the caller's bug, no effect. [`WalError::NoSpace`] without
-    /// poison (see the module's text): no effect. All else is fatal.
+    /// [`WalError::OutOfOrder`] and [`WalError::TooLarge`] have no effect, nor has
+    /// [`WalError::NoSpace`] during preallocation. All others poison the log.
     pub fn append(
         &mut self,
         hard_state: Option<&HardState>,
@@ -546,15 +510,10 @@ impl Wal {
         Ok(())
     }
 
-    /// Makes everything appended durable, with one write that is synced; does nothing when nothing is waiting.
-    ///
-    /// # Blocking
-    ///
-    /// Waits for the disk.
+    /// Makes all appends durable, with at most one synced write to the segment.
     ///
     /// # Errors
-    ///
-    /// All are fatal: the log is poisoned, and what was appended since the last sync may or may not be durable.
+    /// All poison the log. Appends since the last sync may or may not be durable.
     pub fn sync(&mut self) -> Result<(), WalError> {
         self.check_poison()?;
         self.flush()?;
@@ -564,20 +523,12 @@ impl Wal {
         self.store.note(&mut self.active).map_err(|fault| self.fatal(fault))
     }
 
-    /// Notes durably that `snapshot` covers the log up to its index, and gives up the entries before
-    /// `keep_from`, which may be lower to serve followers that lag. Segments that hold no other entry are recycled or removed.
-    ///
-    /// The snapshot itself must be durable before.
-    ///
-    /// # Blocking
-    ///
-    /// Waits for the disk: everything appended before is synced, too.
+    /// Records a durable `snapshot`, syncs, and drops the entries before `keep_from`. Segments
+    /// without later entries are recycled or removed.
     ///
     /// # Errors
-    ///
-    /// [`WalError::BadCompaction`] when the snapshot is older than the log's or newer than its last entry, or when
-    /// `keep_from` is before what an earlier compaction kept or behind the snapshot: the caller's bug, no effect. Else as
-    /// [`Wal::append`] and [`Wal::sync`].
+    /// [`WalError::BadCompaction`], without effect, if an argument moves backwards, `snapshot` is
+    /// beyond the log, or `keep_from` leaves a gap after it. Otherwise as [`Wal::append`].
     pub fn compact(&mut self, snapshot: SnapshotMeta, keep_from: Index) -> Result<(), WalError> {
         self.check_poison()?;
         let state = LogState { snapshot, first_index: keep_from, ..self.state };
@@ -596,17 +547,10 @@ impl Wal {
         })
     }
 
-    /// Starts the log anew behind `snapshot`, which was installed and is durable: all entries are given up.
-    /// Durable when it returns; a crash leaves either the old log or the new one.
-    ///
-    /// # Blocking
-    ///
-    /// Waits for the disk.
+    /// Drops all entries and restarts the log after a durable `snapshot`. Atomic and durable.
     ///
     /// # Errors
-    ///
-    /// [`WalError::BadCompaction`] when the log has a later snapshot: the caller's bug, no effect. Else as
-    /// [`Wal::append`] and [`Wal::sync`].
+    /// [`WalError::BadCompaction`] if the log has a later snapshot. Otherwise as [`Wal::append`].
     pub fn reset(&mut self, snapshot: SnapshotMeta, hard_state: HardState) -> Result<(), WalError> {
         self.check_poison()?;
         let next_index = snapshot.index.saturating_add(1);
@@ -620,15 +564,10 @@ impl Wal {
         self.drop_closed(|_| true)
     }
 
-    /// Starts the log anew from nothing, because the snapshot before its entries is lost. `last` is the position of the last entry: the log
-    /// has promised to have it; see [`Recovered::promised`]. Durable when it returns.
-    ///
-    /// # Blocking
-    ///
-    /// Waits for the disk.
+    /// Empties the log durably after the loss of its snapshot. `last`, the position of its last
+    /// entry, becomes the [vote floor](Recovered::vote_floor).
     ///
     /// # Errors
-    ///
     /// As [`Wal::append`] and [`Wal::sync`].
     pub fn forget(&mut self, last: SnapshotMeta) -> Result<(), WalError> {
         self.check_poison()?;
@@ -655,33 +594,28 @@ impl Wal {
         (self.store.dir.clone(), self.store.identity)
     }
 
-    /// Whether the log has its reserve. It lacks it when the disk is full, or was.
+    /// Returns whether the reserve exists. It is missing after the disk was full.
     #[must_use]
     pub fn has_reserve(&self) -> bool {
         self.store.has_reserve()
     }
 
-    /// Makes the reserve anew if there is room. Returns whether the log has it.
-    ///
-    /// # Blocking
-    ///
-    /// Writes it to the disk.
+    /// Recreates the reserve if there is free space. Returns whether it exists.
     ///
     /// # Errors
-    ///
-    /// All are fatal; a full disk is none.
+    /// All poison the log. A full disk is not an error.
     pub fn make_reserve(&mut self) -> Result<bool, WalError> {
         self.check_poison()?;
         self.store.fill_reserve().map_err(|fault| self.fatal(fault))
     }
 
-    /// Bytes of the live segments that are in use; counts neither space written ahead nor spares.
+    /// Returns the bytes in use, without preallocated space and spares.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.closed.iter().map(|segment| segment.end).sum::<u64>() + self.active.tail.end
     }
 
-    /// The number of live segments, at least 1.
+    /// Returns the number of live segments, at least 1.
     #[must_use]
     pub fn segments(&self) -> usize {
         self.closed.len() + 1
@@ -702,7 +636,6 @@ impl Wal {
                 0 => lowest <= entry.index && entry.index <= next,
                 _ => entry.index == next,
             };
-            // The index after the last must be a number, too.
             let after = entry.index.checked_add(1).filter(|_| continues);
             next = after.ok_or(WalError::OutOfOrder { got: entry.index, lowest, next })?;
             if entry.data.len() > ENTRY_BYTES_MAX {
@@ -729,12 +662,12 @@ impl Wal {
         error
     }
 
-    /// For calls that only make room: a full disk does not poison, since no record was touched.
+    /// For preallocation: a full disk does not poison the log, because no record was touched.
     fn fatal_unless_full(&mut self, fault: DiskFault) -> WalError {
         if fault.is_full() { fault.into() } else { self.fatal(fault) }
     }
 
-    /// Makes room for `bytes` of records in the active segment, or in a new one, and zeroes it.
+    /// Preallocates `bytes` for records, in the active segment or a new one.
     fn make_room(&mut self, bytes: usize) -> Result<(), WalError> {
         let bytes = (bytes + END_BYTES) as u64;
         let used = self.active.tail.end;
@@ -751,7 +684,7 @@ impl Wal {
         zeroed.map_err(|fault| self.fatal_unless_full(fault))
     }
 
-    /// Puts a record into the buffer; room was made.
+    /// Buffers a record. Its space must be preallocated.
     fn push(&mut self, payload: &Payload) -> Result<(), WalError> {
         let start = self.buffer.len();
         let body = start + RECORD_HEADER_BYTES;
@@ -786,20 +719,20 @@ impl Wal {
         Ok(())
     }
 
-    /// Closes the active segment and goes on in a new one, whose header holds `state`.
+    /// Continues in a new segment, whose header holds `state`.
     fn roll(&mut self, state: LogState, restarts: bool) -> Result<(), WalError> {
         self.sync()?;
         let (sequence, previous) = (self.active.sequence + 1, self.active.tail);
         let draft = self.store.draft(sequence, previous, state, restarts);
         let draft = draft.map_err(|fault| self.fatal_unless_full(fault))?;
-        // Fatal even on a full disk: the new segment may have its name, and then nothing may follow in the old one.
+        // Fatal even on a full disk: if the rename succeeded, the old segment must not grow.
         let active = self.store.publish(draft).map_err(|fault| self.fatal(fault))?;
         self.closed.push_back(std::mem::replace(&mut self.active, active).close());
         self.state = state;
         Ok(())
     }
 
-    /// Takes the oldest closed segments out of use for as long as `is_obsolete` says so.
+    /// Retires closed segments, oldest first, while `is_obsolete` holds.
     fn drop_closed(
         &mut self,
         is_obsolete: impl Fn(&ClosedSegment) -> bool,
@@ -810,14 +743,13 @@ impl Wal {
             dropped = true;
         }
         if dropped && !planted(PlantedBug::RecycledNameNotSynced) {
-            // Before a spare's header may be overwritten: after a crash it must not be found under its old name.
+            // Otherwise a crash could leave a reused spare under its old name.
             self.store.sync_dir().map_err(|fault| self.fatal(fault))?;
         }
         Ok(())
     }
 }
 
-/// Bytes that a record takes in the file.
 fn record_bytes(payload: &Payload) -> usize {
     RECORD_HEADER_BYTES + codec::padded(payload.length())
 }

@@ -1,6 +1,4 @@
-//! Reads the files of the log and of snapshots, and tells a bad sector from a passing error.
-//!
-//! Knows no file format. Used by `wal` and `snapshot` only.
+//! Reads files for `wal` and `snapshot`. Retries distinguish bad sectors from transient errors.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read};

@@ -1,7 +1,6 @@
-//! Reads a log directory back and judges what it finds: whole, torn at the end, or corrupt.
+//! Replays a log directory and classifies it: intact, torn tail, or corrupt.
 //!
-//! Reads only. Whatever it returns, no byte on disk has changed, so a refusal leaves the evidence as it was, and
-//! the log itself applies the verdict when there is one. Called by `Wal::open` only.
+//! Read-only, so a refusal preserves the evidence. `Wal::open` acts on the result.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,24 +18,22 @@ use super::{Identity, TornTail, WalError};
 use crate::core::types::{Entry, Index};
 use crate::planted::{PlantedBug, planted};
 
-/// Read at once, and kept in memory while a segment is read.
+/// Size of the read buffer.
 const WINDOW_BYTES: usize = 1 << 20;
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-/// The files of a log directory, by what their names say.
+/// The files of a log directory, by extension.
 #[derive(Default)]
 pub(super) struct Listing {
-    /// In order of their sequence numbers; headers read, whole and of the right identity.
+    /// In sequence order, with verified headers.
     pub(super) segments: Vec<FoundSegment>,
-    /// Segments taken out of use, whose blocks may be used again.
     pub(super) spares: Vec<PathBuf>,
     /// Left by a crash in the middle of creating a segment.
     pub(super) leftovers: Vec<PathBuf>,
-    /// Segments of a damaged log that was begun anew.
+    /// Segments that a repair has set aside.
     pub(super) damaged: Vec<PathBuf>,
 }
 
-/// A segment as it was found.
 pub(super) struct FoundSegment {
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
@@ -46,7 +43,6 @@ pub(super) struct FoundSegment {
     pub(super) last_live: Index,
 }
 
-/// What a directory holds.
 pub(super) struct Recovery {
     /// The segments that make up the log, oldest first.
     pub(super) segments: Vec<FoundSegment>,
@@ -64,7 +60,7 @@ pub(super) struct End {
     pub(super) tail: Tail,
     /// The records prove that the segment was durable up to here.
     pub(super) synced_to: u64,
-    /// The records from the beginning of that block on, as they were verified.
+    /// The verified records from the start of the block that contains `synced_to`.
     pub(super) last_blocks: Vec<u8>,
     pub(super) torn: Option<TornTail>,
 }
@@ -102,11 +98,10 @@ pub(super) fn list(dir: &Path, identity: &Identity) -> Result<Listing, WalError>
     Ok(listing)
 }
 
-/// How often the end of a log is read before it is believed, each time past the page cache. A disk
-/// can mistake the same address twice in a row.
+/// Direct reads that must agree on the end of a log. A disk can misdirect a read twice in a row.
 pub(super) const READS: usize = 3;
 
-/// The number and the kind of a file of ours. Others may lie in the directory, and are left alone.
+/// Returns sequence number and extension, or `None` for a foreign file.
 pub(super) fn parse_name(name: &str) -> Option<(u64, &str)> {
     let (number, kind) = name.split_once('.')?;
     let sequence = number.parse().ok()?;
@@ -165,18 +160,16 @@ pub(super) fn read_segment_header(
     Ok(FoundSegment { path, header, chain, file_bytes, last_live: 0 })
 }
 
-/// Lists `dir` and replays the log; the segments are in the second part.
+/// Lists `dir` and replays the log. The segments move to the `Recovery`.
 pub(super) fn read(dir: &Path, identity: &Identity) -> Result<(Listing, Recovery), WalError> {
     let mut listing = list(dir, identity)?;
     let recovery = recover(dir, std::mem::take(&mut listing.segments))?;
     Ok((listing, recovery))
 }
 
-/// Replays the log from the segments that were listed.
 pub(super) fn recover(dir: &Path, mut listed: Vec<FoundSegment>) -> Result<Recovery, WalError> {
-    // Segments are taken out of use oldest first, but a file system may make the later of two removals durable
-    // first. So the log is the newest unbroken run; whether the run is all that is needed is checked below.
-    // A restart ends a run, too: a crash in a repair leaves the damaged segments before it.
+    // Removals may become durable out of order, so the log is the newest unbroken run of segments.
+    // A restart also ends a run: a crash during a repair leaves the damaged segments before it.
     let is_break = |pair: &[FoundSegment]| {
         pair[0].header.sequence + 1 != pair[1].header.sequence || pair[1].header.restarts
     };
@@ -217,8 +210,7 @@ impl Replay {
     fn segment(&mut self, at: usize) -> Result<End, WalError> {
         let segment = &self.segments[at];
         let (path, header, chain) = (segment.path.clone(), segment.header, segment.chain);
-        // A segment with a successor was synced to its end before the successor was created, and the successor says
-        // where that end is. What lies beyond is a cut tail, or an older life of the file.
+        // The successor's header records the synced end. Later bytes are a torn tail or stale.
         let known_end = self.segments.get(at + 1).map(|next| next.header.previous);
         let limit = known_end.map_or(segment.file_bytes, |tail| tail.end.min(segment.file_bytes));
 
@@ -263,8 +255,8 @@ impl Replay {
             return Ok(End { tail, synced_to: tail.end, last_blocks: Vec::new(), torn: None });
         }
 
-        // A disk that returned the bytes of another place makes a whole log look torn, or empty: what was acknowledged would be cut. It can
-        // also hide what proves that a damaged record was synced, but not invent it: what any of the readings finds holds.
+        // A misdirected read can make acknowledged records look torn. It can hide the proof of a
+        // sync but not invent one, so the evidence of all reads is combined.
         let mut found = window.later_headers(chain, tail.end)?;
         let noted = noted_end(&path, chain)?;
         found.synced_to = found.synced_to.max(noted);
@@ -359,13 +351,11 @@ impl Replay {
     }
 }
 
-/// What another reading of a segment finds.
+/// The result of rereading a segment.
 struct Again {
-    /// Where its unbroken run of records ends.
     tail: Tail,
-    /// The records' bytes from the offset that was asked for.
+    /// The records' bytes from the requested offset.
     last_blocks: Vec<u8>,
-    /// What stands behind them.
     later: Later,
 }
 
@@ -380,7 +370,7 @@ fn read_again(path: &Path, chain: Chain, limit: u64, from: u64) -> Result<Again,
             last_blocks.extend_from_slice(&header.encode(chain, tail.end).0);
             last_blocks.extend_from_slice(&payload);
             last_blocks.resize(begun + header.record_bytes() as usize, 0);
-            // The first of them may begin in the block before.
+            // The first record may start in the previous block.
             last_blocks.drain(..from.saturating_sub(tail.end) as usize);
         }
         tail = Tail { end, link: crc };
@@ -388,7 +378,7 @@ fn read_again(path: &Path, chain: Chain, limit: u64, from: u64) -> Result<Again,
     Ok(Again { tail, last_blocks, later: window.later_headers(chain, tail.end)? })
 }
 
-/// Up to where the log has noted that it synced this segment; 0 if the note is of another one, or damaged.
+/// The synced offset in the note; 0 if the note is damaged or belongs to another segment.
 pub(super) fn noted_end(segment: &Path, chain: Chain) -> Result<u64, WalError> {
     let path = segment.with_file_name(NOTE_NAME);
     for _ in 0..READS {
@@ -413,30 +403,28 @@ pub(super) fn noted_end(segment: &Path, chain: Chain) -> Result<u64, WalError> {
     Ok(0)
 }
 
-/// What stands where the next record is expected.
+/// The contents at the offset of the next record.
 pub(super) enum Found {
     Record {
         header: RecordHeader,
         crc: u32,
         payload: Bytes,
     },
-    /// A seal: the end, and all before it was synced.
     Seal,
-    /// Zeroes, or the end of the file: the end.
+    /// Zeroes, or the end of the file.
     Nothing,
-    /// Anything else.
     Damage(&'static str),
 }
 
-/// The headers of this life of the file that stand at or after an offset.
+/// The valid headers from some offset on.
 pub(super) struct Later {
-    /// Those that stand behind the offset, or on it with a payload that is not whole.
+    /// Their number, not counting a seal at the offset itself.
     after: usize,
     /// How far the segment was durable according to them.
     pub(super) synced_to: u64,
 }
 
-/// Reads a file front to back through a buffer that follows.
+/// A sliding read buffer over a file.
 pub(super) struct Window {
     file: Reader,
     path: PathBuf,
@@ -492,7 +480,7 @@ impl Window {
             return Ok(Found::Damage("a record reaches beyond the end of the file"));
         }
         let length = header.length as usize;
-        // The header is proven genuine, and the record fits in the file: so the allocation is bounded.
+        // The header is verified and the record fits in the file, which bounds the allocation.
         let payload = self.get(offset + RECORD_HEADER_BYTES as u64, codec::padded(length))?;
         if crc32c::crc32c(payload) != header.payload_crc {
             return Ok(Found::Damage("a record's content does not match its checksum"));
@@ -500,7 +488,7 @@ impl Window {
         Ok(Found::Record { header, crc, payload: Bytes::copy_from_slice(&payload[..length]) })
     }
 
-    /// The first genuine header at or after `from`, and the link that it carries.
+    /// The offset and link of the first valid header at or after `from`.
     pub(super) fn next_header(
         &mut self,
         chain: Chain,

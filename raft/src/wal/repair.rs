@@ -1,26 +1,27 @@
-//! What can still be proven of a log that is damaged in its middle, so that the member can go on and get the rest from its peers.
+//! Plans the repair of a corrupt log, so that the member can get the lost entries from its peers.
 //!
-//! Reads only. Called by `Wal::open` when recovery has found damage that no crash explains.
+//! Read-only. `Wal` and `inspect` call it when recovery finds damage that no crash explains.
 //!
-//! # Why a member may go on without entries that it has acknowledged
+//! # Why a member may continue without acknowledged entries
 //!
-//! Others may have relied on three things that this member has put on its disk:
+//! The group relies on this member's disk in three ways:
 //!
-//! 1. **Its term and its votes.** A vote that is forgotten can be given twice. So all is lost unless the *last* hard state is known: a later
-//!    record has it, or the header of a later segment, or what is damaged is certainly of another kind. Otherwise there is nothing to
-//!    salvage: the member must be replaced, with another incarnation (`core/membership.rs`).
-//! 2. **Its entries, when others stand for election.** A committed entry is on a majority, and survives because in every majority that
-//!    elects a leader somebody has it, and votes for nobody who lacks it. What the voter compares is the position of its last entry,
-//!    not the entries. So that position is kept, as the log's *promise*: measured by it, the member votes exactly as it would have.
-//! 3. **Its entries, when it stands for election itself.** Its log may lack what is committed, so it must not lead before it has them
-//!    again. It does when its last position has reached the promise: let `e` be a committed entry that was here, and `P` the promised
-//!    position, the last one before the damage, or one behind it. `e` is not behind `P`, and the log now ends at `L >= P`. If `L` is
-//!    of a later term than `e`, the leader of that term had `e`, by leader completeness, which 1 and 2 keep true; and two logs with the
-//!    same entry at `L` are the same before it. If it is of the same term, one leader made both, and `e` comes first.
+//! 1. **Term and vote.** A forgotten vote could be cast twice, so the *last* hard state must be
+//!    known: a later record or segment header has it, or the damaged record is provably of another
+//!    kind. Otherwise the member must be replaced by a new incarnation.
+//! 2. **Entries, as a voter.** A committed entry survives because every majority includes a voter
+//!    that has it and rejects candidates without it. Voters compare only their last position. That
+//!    position is kept as the *vote floor*, so the member votes as it would have.
+//! 3. **Entries, as a candidate.** The member must not lead before it has all committed entries
+//!    again. It has them once its log reaches the floor `P`, which is at or after its old last
+//!    position. Let `e <= P` be a lost committed entry, and `L >= P` the new last position. If `L`
+//!    has a later term than `e`, that term's leader had `e` by leader completeness, which 1 and 2
+//!    preserve, and log matching puts `e` in this log. If the terms are equal, one leader created
+//!    both, and `e` comes first.
 //!
-//! Of the entries before the damage only those are kept that were known to be committed by then: a damaged record may have replaced any other.
-//! What the leader believes this member to have, it learns to be wrong from the first answer, and sends it again. Entries that were
-//! committed thanks to this member have a copy less until then, as after any failure of a disk.
+//! Entries before the damage are kept only if known to be committed, because a damaged record may
+//! have replaced the others. The leader learns of the loss from the first response and resends.
+//! Until then the lost entries have one replica less.
 
 use std::mem;
 use std::path::{Path, PathBuf};
@@ -33,27 +34,26 @@ use super::recovery::{
 use super::{Identity, WalError};
 use crate::core::types::{Entry, HardState, Index, SnapshotMeta};
 
-/// The fewest bytes that an entry takes: bounds how many were in a damaged place.
+/// Minimum size of an entry. It bounds the number of entries in a damaged range.
 const ENTRY_BYTES_MIN: u64 = 16;
 
-/// What is left of a damaged log.
+/// The intact part of a damaged log.
 #[derive(PartialEq, Eq)]
 pub(super) struct RepairPlan {
-    /// Without the entries: they follow the snapshot.
+    /// The state before `entries` are appended after the snapshot.
     pub state: LogState,
     pub entries: Vec<Entry>,
-    /// The files that it is read from.
+    /// The old segments, to be set aside.
     pub files: Vec<PathBuf>,
     pub incarnation: u64,
-    /// Of the last of them.
     pub last_sequence: u64,
 }
 
-/// Reads a log whose middle is damaged; `None` if it cannot go on.
+/// Returns `None` if the log cannot be repaired safely.
 pub(super) fn plan_repair(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>, WalError> {
     let first = read(dir, identity)?;
     for _ in 1..READS {
-        // A disk that returns other bytes each time may have made the last vote look as if it had never been written.
+        // A wrong read could hide the last vote.
         if read(dir, identity)? != first {
             return Ok(None);
         }
@@ -83,7 +83,7 @@ fn read(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>, WalError>
             Err(error) => return Err(error),
         }
     }
-    // Without the header of the last one nobody knows what was promised in it.
+    // Without the last segment's header, its votes and entries are unknown.
     let Some(Some(last)) = segments.last() else { return Ok(None) };
     let (incarnation, last_sequence) = (last.header.incarnation, last.header.sequence);
     let mut scan = Scan::default();
@@ -103,7 +103,7 @@ fn read(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>, WalError>
                     scanned => scanned?,
                 }
             }
-            // The next header says again how things stand.
+            // The next header restores the state.
             None => scan.lose(0, true),
         }
     }
@@ -120,11 +120,11 @@ fn read(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>, WalError>
 
 #[derive(Default)]
 struct Scan {
-    /// The last one; `None` while a later one may have been in a damaged place.
+    /// `None` while a damaged range may hide a later one.
     hard_state: Option<HardState>,
     snapshot: SnapshotMeta,
     vote_floor: SnapshotMeta,
-    /// The end of the log, as far as it was read without damage. Invariant: no gap.
+    /// The consecutive entries since the last damage.
     entries: Vec<Entry>,
     /// No entry of the log has a higher index.
     last_index_max: Index,
@@ -135,7 +135,7 @@ struct Scan {
 }
 
 impl Scan {
-    /// `end`: where the segment ends, if it is not the last one and that is known.
+    /// `end` is `None` for the last segment, `Some(None)` if the successor's header is damaged.
     fn segment(
         &mut self,
         segment: &FoundSegment,
@@ -185,7 +185,7 @@ impl Scan {
                 // Never acknowledged: a crash's torn tail.
                 return Ok(());
             }
-            // Perhaps only the content is damaged: then it is known what kind of a record it is, and where the next one is.
+            // An intact header still gives the record's kind and length.
             let bytes = window.get(tail.end, codec::RECORD_HEADER_BYTES)?;
             let genuine = RecordHeader::decode(bytes, chain, tail.end);
             if let Some((header, crc)) =
@@ -212,7 +212,7 @@ impl Scan {
             Decoded::Entries(entries) => {
                 let (first, last) = (entries[0].index, entries[0].index + entries.len() as u64 - 1);
                 let known = self.entries.first().map_or(first, |oldest| oldest.index);
-                // Without damage entries follow on; behind it they may begin anywhere.
+                // After damage, entries may start at any index.
                 let follows = known <= first && first <= known + self.entries.len() as u64;
                 self.entries.truncate(if follows { (first - known) as usize } else { 0 });
                 self.entries.extend(entries);
@@ -222,7 +222,7 @@ impl Scan {
         }
     }
 
-    /// So many bytes are damaged.
+    /// Accounts for a damaged range of `bytes`.
     fn lose(&mut self, bytes: u64, may_be_hard_state: bool) {
         let before = mem::take(&mut self.entries);
         if self.intact.is_none() {
@@ -266,7 +266,7 @@ impl Scan {
         let last_index = snapshot.index + entries.len() as u64;
         hard_state.commit = match is_whole {
             true => hard_state.commit.clamp(snapshot.index, last_index),
-            // The later ones are about entries that are not here.
+            // A higher commit index would refer to lost entries.
             false => last_index,
         };
         let next_index = snapshot.index + 1;

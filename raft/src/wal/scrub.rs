@@ -1,5 +1,4 @@
-//! Verifies the synced records of a log while its owner writes to it. Reads only; called by the
-//! group's scrubber.
+//! Verifies the synced records of a log that is in use. Read-only; the group's scrubber calls it.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
-//! Segment files: created, reopened, extended, closed, recycled.
+//! The life cycle of segment files: create, reopen, extend, close, recycle.
 //!
-//! Owns the order of writes, syncs and renames that makes each step safe against a crash; knows nothing of what the
-//! records say. It reports failures and leaves it to the log to stop. Called by the log only.
+//! Owns the crash-safe order of writes, syncs and renames. Does not interpret records. Only `Wal`
+//! calls it, and decides which failures are fatal.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -18,7 +18,7 @@ use super::{Identity, WalOptions};
 use crate::core::types::Index;
 use crate::planted::{PlantedBug, planted};
 
-/// Room behind the last record for the zeroes that mark the end.
+/// The zeroes that mark the end of the records.
 pub(super) const END_BYTES: usize = RECORD_HEADER_BYTES;
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -33,7 +33,7 @@ const NOTE_COPIES: usize = 2;
 /// The offset, and a seal for it.
 pub(super) const NOTE_BYTES: usize = 8 + RECORD_HEADER_BYTES;
 
-/// A segment that is written no more; all of it is durable.
+/// A complete, durable segment.
 pub(super) struct ClosedSegment {
     path: PathBuf,
     /// Where its records end.
@@ -50,9 +50,10 @@ impl ClosedSegment {
     }
 }
 
-/// The segment that is written.
+/// The segment that receives appends.
 ///
-/// Invariant: `synced_to <= tail.end`, and `tail.end + END_BYTES <= zeroed_to` while anything is buffered.
+/// Invariant: `synced_to <= tail.end`, and `tail.end + END_BYTES <= zeroed_to` while anything is
+/// buffered.
 pub(super) struct ActiveSegment {
     file: File,
     access: Access,
@@ -61,11 +62,11 @@ pub(super) struct ActiveSegment {
     pub(super) chain: Chain,
     /// Where the next record goes, and its link.
     pub(super) tail: Tail,
-    /// The file has everything before this offset, durably, and the log's buffer the rest.
+    /// Bytes before this offset are durable. The rest is in the log's buffer.
     pub(super) synced_to: u64,
-    /// What stands before that offset in its block, which the next write has to repeat.
+    /// The partial block before `synced_to`, which the next write repeats.
     block: Vec<u8>,
-    /// What the note says; see [`SegmentStore::note`].
+    /// The offset in the note.
     noted_to: u64,
     /// The file's length, in whole blocks: writes below it change neither length nor extents.
     zeroed_to: u64,
@@ -74,7 +75,7 @@ pub(super) struct ActiveSegment {
 }
 
 impl ActiveSegment {
-    /// Everything was synced before.
+    /// The segment must be synced.
     pub(super) fn close(self) -> ClosedSegment {
         let ActiveSegment { path, tail, zeroed_to, last_live, .. } = self;
         ClosedSegment { path, end: tail.end, file_bytes: zeroed_to, last_live }
@@ -86,18 +87,16 @@ pub(super) struct SegmentStore {
     disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     pub(super) identity: Identity,
-    /// Of the log; see [`SegmentHeader`].
     pub(super) incarnation: u64,
     pub(super) options: WalOptions,
     spares: Vec<PathBuf>,
-    /// There when the log has its reserve.
     reserve: Option<PathBuf>,
     note: File,
     blocks: Blocks,
 }
 
 impl SegmentStore {
-    /// `incarnation` is that of the log found in `dir`; without one it begins a new life.
+    /// `incarnation` is that of the existing log. `None` draws a new one.
     pub(super) fn new(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -140,8 +139,8 @@ impl SegmentStore {
         Ok(store)
     }
 
-    /// Makes the recovered segments ready to be continued, or creates the first one. `end` is where the last one
-    /// ends; a torn end is cut by a new segment, and stays as evidence.
+    /// Reopens the recovered segments, or creates the first. A new segment truncates a torn `end`,
+    /// which stays in its file as evidence.
     pub(super) fn resume(
         &mut self,
         found: &[FoundSegment],
@@ -166,8 +165,8 @@ impl SegmentStore {
         Ok((closed, active))
     }
 
-    /// Opens the last segment. Records that no later one proves to be durable may be in the kernel's memory only,
-    /// and even marked as written there if an earlier process saw its sync fail: they are written once more.
+    /// Opens the last segment and rewrites the records that are not proven durable. They may be
+    /// only in the page cache, even marked clean after a failed sync.
     fn reopen(&mut self, found: &FoundSegment, end: &End) -> Result<ActiveSegment, DiskFault> {
         let path = &found.path;
         let opened = open_for_blocks(path, Access::Direct);
@@ -186,7 +185,7 @@ impl SegmentStore {
             last_live: found.last_live,
         };
         if end.synced_to < end.tail.end {
-            // What was verified, not what another read returns: a disk that mistakes the address then would have it destroy the log.
+            // Write the verified bytes. Another read could be misdirected and destroy the log.
             active.synced_to = end.synced_to / BLOCK * BLOCK;
             self.write_records(&mut active, &end.last_blocks)?;
         } else {
@@ -200,18 +199,18 @@ impl SegmentStore {
         self.reserve.is_some() || self.options.reserve_bytes == 0
     }
 
-    /// Makes the reserve if it is not there. Returns false if the disk is full. What is in the file matters to nobody, so it is not
-    /// synced: the system has its blocks counted as taken, and after a loss of power it is made again.
+    /// Creates the reserve if it is missing. Returns false if the disk is full. Only its blocks
+    /// matter, so it is not synced; the next open recreates it.
     pub(super) fn fill_reserve(&mut self) -> Result<bool, DiskFault> {
         if self.has_reserve() {
             return Ok(true);
         }
         let (path, bytes) = (self.dir.join(RESERVE_NAME), self.options.reserve_bytes);
-        // It was to be the next segment, and that has failed: one file must not be both.
+        // After a failed roll, the reserve may still be listed as a spare.
         self.spares.retain(|spare| *spare != path);
         let is_there = fs::metadata(&path).is_ok_and(|found| found.len() == bytes);
         if !is_there && let Err(fault) = self.write_reserve(&path, bytes) {
-            // Best effort: a part of it is of no use, and the disk has little room.
+            // Best effort: a partial reserve only wastes space.
             let _ = self.remove(&path);
             return if fault.is_full() { Ok(false) } else { Err(fault) };
         }
@@ -231,8 +230,8 @@ impl SegmentStore {
         Ok(())
     }
 
-    /// Whether the next segment can be one that has its blocks already, enough for records of so many bytes. To be asked when the disk
-    /// is full, and only by who makes that segment then: it may be the reserve, which is among the spares from now on.
+    /// Whether a spare or the reserve can hold `bytes` of records. May turn the reserve into a
+    /// spare, so call it only on a full disk, just before creating a segment.
     pub(super) fn has_blocks_for(&mut self, bytes: u64) -> bool {
         let next =
             self.spares.last().or(self.reserve.as_ref()).and_then(|path| fs::metadata(path).ok());
@@ -244,7 +243,7 @@ impl SegmentStore {
         has
     }
 
-    /// Makes a segment, from a spare if there is one: whole and durable, but not yet under its name.
+    /// Creates a durable segment under a temporary name, from a spare if there is one.
     pub(super) fn draft(
         &mut self,
         sequence: u64,
@@ -299,12 +298,12 @@ impl SegmentStore {
             zeroed_to: file_bytes / BLOCK * BLOCK,
             last_live: 0,
         };
-        // A spare's old records begin where the new end is.
+        // The end marker overwrites a spare's first stale record.
         let beginning = self.blocks.fill(&[&header[..]], END_BYTES);
         let filled = write(&*self.disk, &mut draft, beginning, 0)
             .and_then(|()| self.zero(&mut draft, start + END_BYTES as u64));
         if let Err(fault) = filled {
-            // Best effort: the next open removes it anyway, but a full disk wants its space back now.
+            // Best effort: frees the space now instead of at the next open.
             let _ = self.remove(&draft.path);
             return Err(fault);
         }
@@ -321,7 +320,7 @@ impl SegmentStore {
         Ok(ActiveSegment { path, ..draft })
     }
 
-    /// Writes records, those that end at the segment's tail, and the zeroes that mark the end. Durable when it returns.
+    /// Durably writes the records that end at the segment's tail, and the end marker.
     pub(super) fn write_records(
         &mut self,
         segment: &mut ActiveSegment,
@@ -339,8 +338,7 @@ impl SegmentStore {
         Ok(())
     }
 
-    /// Makes sure that everything before `end` has zeroes, or older bytes, under it: to the end of a slice, but not
-    /// beyond the segment's size unless `end` is.
+    /// Preallocates up to `end`, rounded up to a slice within the segment's size limit.
     pub(super) fn zero(&self, segment: &mut ActiveSegment, end: u64) -> Result<(), DiskFault> {
         if end <= segment.zeroed_to {
             return Ok(());
@@ -351,7 +349,6 @@ impl SegmentStore {
             let count = (slice_end - segment.zeroed_to).min(ZEROES.0.len() as u64);
             match write(&*self.disk, segment, &ZEROES.0[..count as usize], segment.zeroed_to) {
                 Ok(()) => {}
-                // What is needed now is there.
                 Err(fault) if fault.is_full() && segment.zeroed_to >= end => break,
                 Err(fault) => return Err(fault),
             }
@@ -359,8 +356,8 @@ impl SegmentStore {
         Ok(())
     }
 
-    /// Notes up to where the segment is synced, so that the last records can no longer be taken for a torn tail. In a file of its own, through
-    /// the page cache: it need not be durable, but should outlive the process. Twice, because one bit of it may rot, too.
+    /// Records how far the segment is synced, so that damage to the last records is not taken for a
+    /// torn tail. The note need only outlive the process. Two copies protect it against bit rot.
     pub(super) fn note(&self, segment: &mut ActiveSegment) -> Result<(), DiskFault> {
         let Tail { end, link } = segment.tail;
         if segment.noted_to == end {
@@ -380,14 +377,14 @@ impl SegmentStore {
             .write_at(&self.note, &note, 0)
             .map_err(DiskFault::of("write the note in", &self.dir))
         {
-            // A log that began on a full disk does without.
+            // A log created on a full disk works without a note.
             Err(fault) if !fault.is_full() => return Err(fault),
             _ => segment.noted_to = end,
         }
         Ok(())
     }
 
-    /// Takes a segment out of use: a spare, or gone. Not durable before [`SegmentStore::sync_dir`].
+    /// Recycles or removes a segment. Not durable before [`SegmentStore::sync_dir`].
     pub(super) fn retire(&mut self, segment: &ClosedSegment) -> Result<(), DiskFault> {
         // The smallest file has a header and one block of records.
         let has_usual_size =
@@ -425,7 +422,8 @@ impl SegmentStore {
         super::term_copy::write(&*self.disk, &self.dir, self.identity, self.incarnation, term)
     }
 
-    /// Takes a damaged segment out of the log without removing it. Not durable before [`SegmentStore::sync_dir`].
+    /// Takes a damaged segment out of the log without removing it. Not durable before
+    /// [`SegmentStore::sync_dir`].
     pub(super) fn set_aside(&self, path: &Path) -> Result<(), DiskFault> {
         self.disk
             .rename(path, &path.with_extension("damaged"))
@@ -456,7 +454,7 @@ fn write(
     let is_refused =
         written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidInput);
     if is_refused && segment.access == Access::Direct {
-        // There are file systems that take O_DIRECT and then no such write.
+        // Some file systems accept O_DIRECT in `open` and reject the write.
         let opened = open_for_blocks(&segment.path, Access::Cached);
         (segment.file, segment.access) = opened.map_err(DiskFault::of("open", &segment.path))?;
         written = disk.write_blocks(&segment.file, blocks, offset);

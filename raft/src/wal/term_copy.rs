@@ -3,12 +3,12 @@
 //! Its 52 bytes lie in one sector: magic `SQUALTRM`, cluster id, node id, incarnation, term, and a
 //! CRC-32C of these. Numbers are little-endian.
 //!
-//! Called by the log only. With the copy a member can continue whose last segment is unreadable.
-//! The copy is durable before the member votes or acknowledges in a term. If it holds term `T`:
+//! Only `Wal` calls this. The copy lets a member continue if its last segment is unreadable. It is
+//! durable before the member votes or acknowledges in a term. If it holds term `T`:
 //!
 //! - The member has not voted in `T + 1`, so it continues in that term without a vote.
-//! - Every entry that it acknowledged has a term of at most `T`, so the first position of `T + 1`
-//!   is a safe promise (`salvage.rs`). The new term causes an election, whose winner fulfils it.
+//! - Every acknowledged entry has a term of at most `T`, so the first position of `T + 1` is a safe
+//!   vote floor (`repair.rs`). The new term forces an election, whose winner's log passes it.
 
 use std::path::Path;
 

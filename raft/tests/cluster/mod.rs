@@ -1,5 +1,5 @@
-//! A cluster in one process: real logs and snapshots in temporary directories, links that a test can cut, disks that
-//! it can stop or break.
+//! A cluster in one process: real logs and snapshots in temporary directories, links that a test
+//! can cut, disks that it can stop or break.
 #![allow(dead_code)] // Each test program uses another part.
 
 use std::collections::{BTreeMap, HashSet};
@@ -22,7 +22,7 @@ use squall_raft::snapshot::SnapshotOptions;
 use squall_raft::wal::{Identity, WalError, WalOptions};
 use tempfile::TempDir;
 
-/// Long enough for any machine: only a test that would hang for ever meets it.
+/// Only a hung test reaches this.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A list of all commands, in order.
@@ -161,7 +161,7 @@ impl Links {
     }
 }
 
-/// One node's way to the others.
+/// One node's transport.
 struct Link {
     from: NodeId,
     links: Arc<Links>,
@@ -219,7 +219,7 @@ impl Cluster {
         Cluster::tuned(size, |_| ())
     }
 
-    /// One that keeps its leader for sure, even on a machine that is busy with something else for a second.
+    /// A cluster that keeps its leader through a pause of one second.
     pub fn steady(size: u64) -> Cluster {
         Cluster::tuned(size, |config| config.raft.election_ticks = 100)
     }
@@ -280,7 +280,7 @@ impl Cluster {
         self.links.nodes.lock().unwrap().keys().copied().collect()
     }
 
-    /// Stops a node in good order.
+    /// Shuts a node down.
     pub fn stop(&mut self, id: NodeId) {
         self.take(id).shutdown().unwrap();
     }
@@ -320,14 +320,14 @@ impl Cluster {
         })
     }
 
-    /// Proposes on whoever leads until one succeeds.
+    /// Proposes on the current leader until it succeeds.
     pub fn propose(&self, command: &str) {
         wait_for("a proposal", || {
             self.node(self.leader()).propose(Bytes::copy_from_slice(command.as_bytes())).ok()
         });
     }
 
-    /// A linearizable read on whoever leads.
+    /// Runs a linearizable read on the current leader.
     pub fn read(&self) -> Vec<String> {
         wait_for("a read", || self.node(self.leader()).read(()).ok())
     }

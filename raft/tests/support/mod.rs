@@ -1,5 +1,5 @@
-//! A network of cores in memory: every message, write and crash happens when the test says so, and the safety
-//! properties of the Raft paper (figure 3) are checked throughout.
+//! A network of cores in memory: every message, write and crash happens when the test says so, and
+//! the safety properties of the Raft paper (figure 3) are checked throughout.
 #![allow(dead_code)] // Each test program uses another part.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -10,7 +10,7 @@ use squall_raft::core::{
     Body, Config, MemberChange, Membership, Message, Raft, Ready, Role, StepError,
 };
 
-/// A small seeded generator (splitmix64), so that every run can be repeated.
+/// Seeded, so that every run can be repeated.
 pub struct Rng(pub u64);
 
 impl Rng {
@@ -74,10 +74,10 @@ pub struct Node {
     pub writes: VecDeque<Ready>,
     /// The state machine: how far, and a digest of everything applied.
     pub state: (Index, u64),
-    /// Reads under way: context to the commit index that the read must see.
+    /// Pending reads: context to the commit index that the read must see.
     pub reads: BTreeMap<u64, Index>,
     pub reads_done: u64,
-    /// It has been told that it does not belong to the group, and has stopped.
+    /// The node has learned of its removal and stopped.
     pub is_removed: bool,
 }
 
@@ -111,15 +111,15 @@ pub struct Network {
     initial_members: Membership,
     next_incarnation: u64,
     next_read: u64,
-    /// Who ticked, in order. How many did is the time on the clock of leases.
+    /// The nodes that ticked, in order. The length is the lease clock.
     ticks: Vec<NodeId>,
-    /// The highest commit index that anybody has ever known.
+    /// The highest commit index of any node so far.
     commit_known: Index,
     /// Every committed entry, as applied by the first node that did.
     pub committed: BTreeMap<Index, Entry>,
     /// The digest of the state after each committed entry.
     digests: BTreeMap<Index, u64>,
-    /// Who led each term.
+    /// The leader of each term.
     leaders: BTreeMap<Term, NodeId>,
     /// Every entry ever created: index and term identify its content.
     created: BTreeMap<(Index, Term), Bytes>,
@@ -143,7 +143,7 @@ impl Network {
         network
     }
 
-    /// `size` nodes, the first `founders` of which found a group as the driver does: with a committed first entry.
+    /// `size` nodes. The first `initial_members` bootstrap with a committed first entry.
     pub fn founded(size: u64, initial_members: u64, seed: u64, tune: fn(&mut Config)) -> Network {
         let mut network = Network::empty(Membership::default(), seed, tune);
         let data = Membership::of_voters(1..=initial_members).encode();
@@ -205,12 +205,12 @@ impl Network {
         })
     }
 
-    /// The latest configuration that anybody has applied.
+    /// The latest configuration that any node has applied.
     pub fn members(&self) -> Membership {
         self.members_at(Index::MAX)
     }
 
-    /// Whether `id` is a member, or will be if an entry is committed that somebody has created.
+    /// Whether `id` is a member, or becomes one if an existing entry commits.
     pub fn may_be_member(&self, id: NodeId) -> bool {
         let committed = self.committed.keys().next_back().copied().unwrap_or(0);
         let later = self.created.iter().filter(|((index, _), _)| *index > committed);
@@ -218,7 +218,7 @@ impl Network {
         self.members().contains(id) || members.into_iter().any(|members| members.contains(id))
     }
 
-    /// Whether the node took it.
+    /// Returns whether the change started.
     pub fn change_members(&mut self, id: NodeId, changes: &[MemberChange]) -> bool {
         let Some(raft) = self.node_mut(id).raft.as_mut() else { return false };
         let taken = raft.change_members(changes).is_ok();
@@ -226,7 +226,7 @@ impl Network {
         taken
     }
 
-    /// Whether the node has begun to.
+    /// Returns whether the transfer started.
     pub fn transfer(&mut self, id: NodeId, to: Option<NodeId>) -> bool {
         let Some(raft) = self.node_mut(id).raft.as_mut() else { return false };
         let taken = raft.transfer_leadership(to).is_ok();
@@ -271,7 +271,7 @@ impl Network {
         self.drain(id);
     }
 
-    /// Stops a node; of its pending writes the first `keep` reach the disk, but nobody is told.
+    /// Stops a node. Its first `keep` pending writes become durable without acknowledgement.
     pub fn crash(&mut self, id: NodeId, keep: usize) {
         let node = self.node_mut(id);
         node.raft = None;
@@ -297,7 +297,7 @@ impl Network {
         self.check_leases();
     }
 
-    /// Since when a node has a lease that still holds: however fast or slow the clocks are, no voter has counted an election timeout.
+    /// The start of a node's lease, unless a voter has since counted an election timeout.
     pub fn lease(&self, id: NodeId) -> Option<u64> {
         let start = self.nodes[&id].raft.as_ref()?.lease_start()?;
         let mut config = Config::new(id);
@@ -308,7 +308,7 @@ impl Network {
         (!self.nodes.keys().any(|&node| runs_out(node))).then_some(start)
     }
 
-    /// Whoever has a lease knows of every commitment: it may answer reads alone.
+    /// A lease holder must know every commit.
     fn check_leases(&self) {
         for (&id, node) in &self.nodes {
             if let (Some(raft), Some(start)) = (&node.raft, self.lease(id)) {
@@ -362,10 +362,10 @@ impl Network {
         }
     }
 
-    /// A node that was told to go has been removed, or its disk is not the member's.
+    /// Checks that a refused node was removed or has the wrong incarnation.
     fn evict(&mut self, id: NodeId) {
         let incarnation = self.nodes[&id].disk.incarnation;
-        // A leader may know that this is committed before anybody has applied it.
+        // A leader may know of the commit before any node has applied it.
         let strange = self.created.iter().any(|(&(index, _), data)| {
             let members = Membership::decode(data).filter(|_| index <= self.commit_known);
             members.is_some_and(|members| !members.admits(id, incarnation))
@@ -399,7 +399,8 @@ impl Network {
         }
     }
 
-    /// Log matching: where two logs have the same term at an index, they have the same terms before it.
+    /// Log matching: where two logs have the same term at an index, they have the same terms before
+    /// it.
     pub fn check_logs(&self) {
         let running: Vec<&Raft> = self.nodes.values().filter_map(|n| n.raft.as_ref()).collect();
         for (at, a) in running.iter().enumerate() {
@@ -445,7 +446,7 @@ impl Network {
         let arrives = !held && !self.cut.contains(&(from, to)) && self.is_up(to);
         if arrives {
             let step = self.raft(to).step(message);
-            // Only a node that has lost its disk hears of entries that it should have.
+            // Only a wiped node lacks acknowledged entries.
             let lost_disk = self.disks_lost && matches!(step, Err(StepError::LostEntries { .. }));
             assert!(
                 lost_disk || step.is_ok(),
@@ -459,7 +460,7 @@ impl Network {
         }
     }
 
-    /// Delivers and syncs until nothing is under way.
+    /// Delivers and syncs until nothing is in flight.
     pub fn settle(&mut self) {
         loop {
             for id in self.ids() {
@@ -477,7 +478,6 @@ impl Network {
         }
     }
 
-    /// What thrifty leaders have spared their peers is sent.
     fn flush_deferred(&mut self) {
         for id in self.ids() {
             if self.is_up(id) && self.raft(id).has_deferred_peers() {
@@ -495,7 +495,7 @@ impl Network {
         self.settle();
     }
 
-    /// What is under way does not arrive before [`Network::let_go`].
+    /// Delays the messages in flight until [`Network::let_go`].
     pub fn hold_back(&mut self) {
         self.held_back.append(&mut self.messages);
     }
@@ -535,7 +535,7 @@ impl Network {
         panic!("no leader in 200 rounds");
     }
 
-    /// Makes everybody else forget the leader they hear, so that `id` can be elected, and has it elected.
+    /// Lets the other nodes' leases expire, then elects `id`.
     pub fn elect_instead(&mut self, id: NodeId) {
         for other in self.ids() {
             for _ in 0..10 {
@@ -563,7 +563,7 @@ impl Network {
         panic!("node {id} does not win");
     }
 
-    /// Whether the node took it.
+    /// Returns whether the node accepted the proposal.
     pub fn propose(&mut self, id: NodeId, data: &str) -> bool {
         let data = Bytes::copy_from_slice(data.as_bytes());
         let Some(raft) = self.node_mut(id).raft.as_mut() else { return false };
