@@ -7,14 +7,12 @@
 //! The user implements [`group::Transport`] and [`group::StateMachine`].
 #![forbid(unsafe_code)]
 
-pub mod core;
 mod error;
 pub mod group;
-pub mod planted;
+mod offload;
 pub mod snapshot;
-mod spawn;
 pub mod wal;
 
 pub use error::RaftError;
-pub use spawn::offload_if;
-pub(crate) use spawn::{JoinHandle, spawn};
+pub use offload::offload_if;
+pub use squall_raft_core::{self as core, planted};

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_fiber::STACK_BYTES_DEFAULT;
+use squall_hook::{Builder, JoinHandle};
 
 use super::GroupConfig;
 use super::applier::{Applier, ApplyJob};
@@ -30,7 +31,6 @@ use crate::core::types::{Index, NodeId, SnapshotMeta};
 use crate::core::{Body, MemberChange, Membership, Message, Raft, Role, SoftState, Status};
 use crate::error::RaftError;
 use crate::snapshot::{SnapshotError, SnapshotStore};
-use crate::{JoinHandle, spawn};
 
 /// Memory charged per proposal in addition to its command.
 const PROPOSAL_OVERHEAD_BYTES: usize = 128;
@@ -183,7 +183,6 @@ impl Group {
         config.validate()?;
         let Storage { mut log, recovered, snapshots } = storage;
         config.raft.incarnation = recovered.incarnation;
-        config.raft.quorum_first = true;
         config.raft.joining = config.initial_members.is_empty();
         let id = config.raft.id;
         let Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor } =
@@ -245,7 +244,6 @@ impl Group {
             command_bytes_max: config.command_bytes_max,
         };
 
-        let name = format!("raft-{}", core.id());
         let (stop_scrubber, stop) = mpsc::channel();
         let scrubber = Scrubber {
             interval: config.scrub_interval,
@@ -293,19 +291,14 @@ impl Group {
             transport: Arc::clone(&transport),
             shared: Arc::clone(&shared),
         };
+        let stack = STACK_BYTES_DEFAULT;
         let mut tasks = vec![
-            start_task(&name, "log writer", STACK_BYTES_DEFAULT, events.clone(), move || {
-                writer.run()
-            })?,
-            start_task(&name, "applier", M::stack_bytes(), events.clone(), move || applier.run())?,
-            start_task(&name, "snapshot keeper", STACK_BYTES_DEFAULT, events.clone(), move || {
-                snapshot_worker.run()
-            })?,
+            start_task(id, "log writer", stack, &events, move || writer.run()),
+            start_task(id, "applier", M::stack_bytes(), &events, move || applier.run()),
+            start_task(id, "snapshot keeper", stack, &events, move || snapshot_worker.run()),
         ];
         if !scrubber.interval.is_zero() {
-            tasks.push(start_task(&name, "scrubber", STACK_BYTES_DEFAULT, events, move || {
-                scrubber.run()
-            })?);
+            tasks.push(start_task(id, "scrubber", stack, &events, move || scrubber.run()));
         }
         let last_job = LastJob(apply_jobs.clone());
         let channels = Channels { mailbox, log_jobs, apply_jobs, snapshot_jobs };
@@ -318,7 +311,8 @@ impl Group {
             seed,
             log_snapshot,
         );
-        spawn(format!("{name}-owner"), STACK_BYTES_DEFAULT, move || {
+        // Dumps and profiles show the fiber names, so scripts depend on them.
+        Builder::new().name(format!("raft-{id}-owner")).stack_bytes(stack).spawn(move || {
             let mut end =
                 End { shared, incoming, cause: Some(RaftError::TaskPanicked { task: "owner" }) };
             let last_job = last_job;
@@ -330,8 +324,7 @@ impl Group {
                 let _ = task.join(); // The task has reported its own panic.
             }
             end.cause = result.err();
-        })
-        .map_err(RaftError::Spawn)?;
+        });
         Ok(handle)
     }
 }
@@ -366,12 +359,12 @@ impl Drop for End {
 
 /// Starts a task that reports its failure or panic to the Raft loop.
 fn start_task<M: StateMachine>(
-    group: &str,
+    id: NodeId,
     task: &'static str,
     stack_bytes: usize,
-    events: Sender<Event<M>>,
+    events: &Sender<Event<M>>,
     work: impl FnOnce() -> Result<(), RaftError> + Send + 'static,
-) -> Result<JoinHandle, RaftError> {
+) -> JoinHandle<()> {
     struct Report<M: StateMachine> {
         events: Sender<Event<M>>,
         death: Option<RaftError>,
@@ -383,12 +376,12 @@ fn start_task<M: StateMachine>(
             }
         }
     }
-    let name = format!("{group}-{}", task.replace(' ', "-"));
-    let body = move || {
+    let name = format!("raft-{id}-{}", task.replace(' ', "-"));
+    let events = events.clone();
+    Builder::new().name(name).stack_bytes(stack_bytes).spawn(move || {
         let mut report = Report { events, death: Some(RaftError::TaskPanicked { task }) };
         report.death = work().err();
-    };
-    spawn(name, stack_bytes, body).map_err(RaftError::Spawn)
+    })
 }
 
 /// A cheap handle to a group. Only [`shutdown`](Self::shutdown) stops the group, not a drop.

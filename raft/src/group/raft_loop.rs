@@ -8,6 +8,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 use super::GroupConfig;
 use super::applier::ApplyJob;
@@ -95,7 +97,7 @@ pub(super) struct RaftLoop<M: StateMachine> {
     transport: Arc<dyn Transport>,
     shared: Arc<Shared>,
     /// For election timeouts.
-    random: u64,
+    random: SplitMix64,
     /// Proposals of the current batch, not yet in the log.
     commands: Vec<Bytes>,
     replies: Vec<ProposeReply<M::Output>>,
@@ -141,7 +143,7 @@ impl<M: StateMachine> RaftLoop<M> {
             channels,
             transport,
             shared,
-            random: seed,
+            random: SplitMix64::seed_from_u64(seed),
             commands: Vec::new(),
             replies: Vec::new(),
             pending: VecDeque::new(),
@@ -199,7 +201,7 @@ impl<M: StateMachine> RaftLoop<M> {
             }
             let now = Instant::now();
             if now >= next_tick {
-                let random = self.random();
+                let random = self.random.next_u64();
                 if self.shared.lease.was_used() {
                     self.core.unquiesce(); // Quiescence would let the lease expire.
                 }
@@ -668,14 +670,6 @@ impl<M: StateMachine> RaftLoop<M> {
             snapshot_running: self.schedule.is_running(),
             messages_refused: self.messages_refused,
         }
-    }
-
-    fn random(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.random;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
     }
 }
 

@@ -63,6 +63,21 @@ impl Timeline {
         track.count.store(count + 1, Ordering::Release);
     }
 
+    /// Returns [when](Self::when) `index` was appended.
+    pub fn appended(&self, index: Index) -> Option<Instant> {
+        self.when(Stage::Appended, index)
+    }
+
+    /// Returns [when](Self::when) `index` was synced.
+    pub fn synced(&self, index: Index) -> Option<Instant> {
+        self.when(Stage::Synced, index)
+    }
+
+    /// Returns [when](Self::when) `index` was committed.
+    pub fn committed(&self, index: Index) -> Option<Instant> {
+        self.when(Stage::Committed, index)
+    }
+
     /// Returns when `index` reached `stage`; `None` if it has not, or too long ago. An entry that
     /// replaced another may get that entry's time.
     #[must_use]

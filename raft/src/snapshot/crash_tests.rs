@@ -89,7 +89,7 @@ fn a_failed_call_or_a_loss_of_power_leaves_whole_snapshots_only() {
 
             let after = root.path().join("after");
             fs::create_dir(&after).unwrap();
-            disk.lose_power(&mut Rng(call as u64), &after);
+            disk.lose_power(&mut Rng::new(call as u64), &after);
             let store = SnapshotStore::open(&after, IDENTITY, OPTIONS).unwrap();
             let left = store.list().unwrap();
             for meta in &left {

@@ -184,7 +184,7 @@ impl Tested {
 fn every_synced_record_survives_random_losses_of_power() {
     for seed in 0..150 {
         let context = SeedOnPanic(seed);
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         let mut tested = Tested::new();
         tested.options.reserve_bytes = 5000;
         tested.open().unwrap();
@@ -250,7 +250,7 @@ fn every_single_failed_call_is_final_and_loses_nothing() {
         let mut refused = 0;
         for call in 1.. {
             let context = SeedOnPanic(call as u64);
-            let mut rng = Rng(3);
+            let mut rng = Rng::new(3);
             let mut tested = Tested::new();
             tested.disk.fail_call(call, code);
             for round in 0..3 {
@@ -352,7 +352,7 @@ fn records_read_back_after_a_kill_are_made_durable_first() {
             tested.kill();
             tested.open().unwrap();
             assert_eq!(tested.current().entries, entries, "the kernel still shows them");
-            tested.lose_power(&mut Rng(seed));
+            tested.lose_power(&mut Rng::new(seed));
             tested.open().unwrap();
             drop(context);
         }

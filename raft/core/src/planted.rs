@@ -1,0 +1,188 @@
+//! Planted bugs that the simulation must find. Real systems have shipped each of them.
+//!
+//! A bug is active only with the feature `planted-bugs`, and only if [`VARIABLE`] names it. Other
+//! builds compile it out. `sim/README.md` lists what finds each bug.
+
+/// The environment variable that selects a bug.
+pub const VARIABLE: &str = "SQUALL_PLANTED_BUG";
+
+macro_rules! bugs {
+    ($($(#[doc = $text:literal])+ $name:ident = $word:literal,)*) => {
+        /// A bug that the `planted-bugs` build can activate.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum PlantedBug {
+            $($(#[doc = $text])+ $name,)*
+        }
+
+        impl PlantedBug {
+            /// All bugs, in declaration order.
+            pub const ALL: &[PlantedBug] = &[$(PlantedBug::$name),*];
+
+            /// Returns the value of [`VARIABLE`] that selects this bug.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(PlantedBug::$name => $word,)*
+                }
+            }
+
+            /// Returns a one-sentence description.
+            #[must_use]
+            pub fn meaning(self) -> &'static str {
+                match self {
+                    $(PlantedBug::$name => concat!($($text),+).trim_ascii(),)*
+                }
+            }
+        }
+    };
+}
+
+bugs! {
+    /// A new leader answers reads before it has committed an entry of its own term.
+    EarlyRead = "early-read",
+    /// A leader serves reads without confirming its leadership.
+    ReadWithoutQuorum = "read-without-quorum",
+    /// A heartbeat round that was sent before a read confirms it.
+    ReadJoinsOldRound = "read-joins-old-round",
+    /// A lease starts when the response arrives, not when the heartbeat was sent.
+    LeaseFromAnswer = "lease-from-answer",
+    /// A leader checks its lease against a cached time.
+    LeaseByOldClock = "lease-by-old-clock",
+    /// A leader keeps its lease during a leadership transfer.
+    LeaseKeptInTransfer = "lease-kept-in-transfer",
+    /// A node votes during the leader's lease.
+    VoteWithinLease = "vote-within-lease",
+    /// A follower serves a read with a read index that it requested earlier.
+    ReadJoinsOldQuestion = "read-joins-old-question",
+    /// A confirmed read is served before its index is applied.
+    ReadBeforeApplied = "read-before-applied",
+    /// A leader commits entries of earlier terms by counting (the Raft paper's figure 8).
+    CommitByCount = "commit-by-count",
+    /// A leader counts itself before its own disk has the entry.
+    LeaderCountsItselfEarly = "leader-counts-itself-early",
+    /// A leader tells a follower to commit what the follower may not have.
+    HeartbeatCommitsUnmatched = "heartbeat-commits-unmatched",
+    /// A follower acknowledges entries before its disk has them.
+    AckBeforeSync = "ack-before-sync",
+    /// A follower votes before its disk has the vote.
+    VoteBeforeSync = "vote-before-sync",
+    /// A candidate leads before its disk has its vote for itself.
+    OwnVoteBeforeSync = "own-vote-before-sync",
+    /// Votes and terms are written only when there are entries to write.
+    VotesNotPersisted = "votes-not-persisted",
+    /// A follower votes for several candidates in a term.
+    VoteTwice = "vote-twice",
+    /// A follower votes for candidates that lack entries.
+    VoteForShorterLog = "vote-for-shorter-log",
+    /// Voters change without joint consensus, even before the leader's first commit.
+    ChangeInOneStep = "change-in-one-step",
+    /// A learner's acknowledgement counts for a voter's.
+    LearnerCounts = "learner-counts",
+    /// A member whose disk was lost still counts in quorums.
+    WipedMemberCounts = "wiped-member-counts",
+    /// Fewer voters than a majority form a quorum.
+    SmallQuorum = "small-quorum",
+    /// A follower keeps its own entries where the leader's differ.
+    KeepConflictingSuffix = "keep-conflicting-suffix",
+    /// A follower appends without checking the previous entry.
+    NoPreviousCheck = "no-previous-check",
+    /// A follower acknowledges its whole log, not only the part that matches.
+    AckOwnLog = "ack-own-log",
+    /// A follower commits an old leader's entries beyond the end of an append.
+    CommitBeyondMatch = "commit-beyond-match",
+    /// The log is written but never synced.
+    NoSync = "no-sync",
+    /// A failed sync is retried, and the retry reports success.
+    SyncRetried = "sync-retried",
+    /// Damage in the synced part of the log is truncated like a torn tail.
+    CutCorruptMiddle = "cut-corrupt-middle",
+    /// A node that lost entries ignores its vote floor when it votes and campaigns.
+    DamagedLogLeads = "damaged-log-leads",
+    /// A node that installs a snapshot forgets its vote.
+    VoteLostOnInstall = "vote-lost-on-install",
+    /// A write to a full disk counts as successful.
+    FullDiskIgnored = "full-disk-ignored",
+    /// A new segment's name is not synced.
+    NameNotSynced = "name-not-synced",
+    /// A snapshot gets its name before its content is synced.
+    SnapshotNotSynced = "snapshot-not-synced",
+    /// The log is compacted before the snapshot is durable.
+    CutBeforeSnapshot = "cut-before-snapshot",
+    /// A snapshot's index is one too high.
+    SnapshotIndexOffByOne = "snapshot-index-off-by-one",
+    /// A restored snapshot has no sessions.
+    SessionsLostInSnapshot = "sessions-lost-in-snapshot",
+    /// A request that is repeated runs again.
+    RepeatedRequestRuns = "repeated-request-runs",
+    /// A request that comes after a later one of its session runs.
+    StaleRequestRuns = "stale-request-runs",
+    /// A write with an unknown outcome is retried without its session.
+    RetryWithoutSession = "retry-without-session",
+    /// A transaction runs although a watched key has changed.
+    GuardsIgnored = "guards-ignored",
+    /// A transaction stops at the first failed command and keeps its earlier writes.
+    TransactionEndsAtError = "transaction-ends-at-error",
+    /// A deposed leader reports its pending proposals as not executed.
+    UncertainReportedAsRefused = "uncertain-reported-as-refused",
+    /// Each replica expires keys by its own clock.
+    ExpiryByOwnClock = "expiry-by-own-clock",
+    /// A request of a forgotten session runs as the first of a new one.
+    ForgottenSessionRuns = "forgotten-session-runs",
+    /// A configuration stays in effect after its entry is truncated.
+    CutConfigurationStays = "cut-configuration-stays",
+    /// A follower that installs a snapshot keeps its old configuration.
+    InstallKeepsMembers = "install-keeps-members",
+    /// Snapshots after an installed one record the members from before it.
+    SnapshotOfOldMembers = "snapshot-of-old-members",
+    /// A snapshot's name is not synced.
+    SnapshotNameNotSynced = "snapshot-name-not-synced",
+    /// A segment is reused before the removal of its old name is synced.
+    RecycledNameNotSynced = "recycled-name-not-synced",
+    /// A compaction removes the segment that has the first entry to keep.
+    NeededSegmentRemoved = "needed-segment-removed",
+    /// A failed snapshot transfer is not reported to the leader.
+    FailedSnapshotUnreported = "failed-snapshot-unreported",
+    /// A watched key that was created and deleted counts as unchanged.
+    DeletionUnwatched = "deletion-unwatched",
+    /// Keys expire by the leader's wall clock.
+    ExpiryByWallClock = "expiry-by-wall-clock",
+    /// A read shows an expiry that is not in the log.
+    UnloggedExpiryShown = "unlogged-expiry-shown",
+    /// A blocked move that is woken leaves the element in its source.
+    WokenMoveCopies = "woken-move-copies",
+    /// The session of a served waiter keeps a timeout, not the element.
+    WaiterReplyNotKept = "waiter-reply-not-kept",
+    /// A node that loads a snapshot forgets the blocked clients in it.
+    WaitersLostInSnapshot = "waiters-lost-in-snapshot",
+    /// A script that a limit stops keeps what it has written.
+    StoppedScriptKeepsWrites = "stopped-script-keeps-writes",
+    /// A consumer group advances only past the first entry of a delivery.
+    GroupStopsAtFirstEntry = "group-stops-at-first-entry",
+    /// A node that catches up sends the messages of old entries to new subscribers.
+    PastMessagesPublished = "past-messages-published",
+    /// Each replica seeds a script's random numbers from its own clock.
+    ScriptSeedByOwnClock = "script-seed-by-own-clock",
+    /// A client follows every hint at a leader, and continues its search from there.
+    EveryHintFollowed = "every-hint-followed",
+}
+
+/// Returns whether the bug is active.
+#[cfg(feature = "planted-bugs")]
+#[must_use]
+pub fn planted(bug: PlantedBug) -> bool {
+    extern crate std;
+    // Cached: a simulation calls this millions of times.
+    static CHOSEN: std::sync::LazyLock<Option<PlantedBug>> = std::sync::LazyLock::new(|| {
+        let name = std::env::var(VARIABLE).ok()?;
+        PlantedBug::ALL.iter().copied().find(|bug| bug.name() == name)
+    });
+    *CHOSEN == Some(bug)
+}
+
+/// Returns false: this build has no planted bugs.
+#[cfg(not(feature = "planted-bugs"))]
+#[must_use]
+#[inline(always)]
+pub const fn planted(_: PlantedBug) -> bool {
+    false
+}

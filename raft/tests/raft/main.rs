@@ -1,0 +1,9 @@
+//! Tests of the log, the snapshots and the group, on real files.
+
+mod cluster;
+mod group_failures;
+mod group_replication;
+mod group_snapshots;
+mod snapshot_files;
+mod wal_damage;
+mod wal_log;
