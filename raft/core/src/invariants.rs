@@ -16,62 +16,42 @@ pub(crate) struct Checkpoint {
 impl Checkpoint {
     /// Returns the next checkpoint. Panics if an invariant is broken.
     pub fn check(&self, raft: &Raft) -> Checkpoint {
-        let now = Checkpoint {
-            term: raft.term,
-            vote: raft.vote,
-            committed: raft.log.committed,
-            applied: raft.log.applied,
-        };
+        let Raft { term, vote, ref log, .. } = *raft;
+        let now = Checkpoint { term, vote, committed: log.committed, applied: log.applied };
         assert!(now.term >= self.term, "the term fell: {self:?} -> {now:?}");
         assert!(now.committed >= self.committed, "the commit index fell: {self:?} -> {now:?}");
         assert!(now.applied >= self.applied, "the applied index fell: {self:?} -> {now:?}");
         let changed_vote = now.term == self.term && self.vote.is_some() && now.vote != self.vote;
         assert!(!changed_vote, "voted twice in one term: {self:?} -> {now:?}");
 
-        raft.log.check_invariants();
-        assert!(raft.log.last_term() <= raft.term, "an entry from the future");
+        log.check_invariants();
+        assert!(log.last_term() <= raft.term, "an entry from the future");
         match raft.role {
             Role::Follower => assert_ne!(raft.leader, Some(raft.id()), "leads without knowing"),
             Role::PreCandidate => assert_eq!(raft.leader, None),
             Role::Candidate => assert_eq!((raft.leader, raft.vote), (None, Some(raft.id()))),
             Role::Leader => {
                 assert_eq!((raft.leader, raft.vote), (Some(raft.id()), Some(raft.id())));
-                assert_eq!(
-                    raft.log.last_term(),
-                    raft.term,
-                    "a leader opens its term with an entry"
-                );
+                assert_eq!(log.last_term(), raft.term, "no entry opens the term");
             }
         }
-        let (_, latest) = raft.log.membership();
-        assert_eq!(
-            *latest, raft.membership,
-            "the latest configuration in the log is the one in force"
-        );
+        let (_, latest) = log.membership();
+        assert_eq!(*latest, raft.membership, "the configuration is stale");
         if raft.role == Role::Leader {
             let others = raft.membership.ids().filter(|&id| id != raft.id());
             assert!(raft.peers.keys().copied().eq(others), "a leader tracks every other member");
-            let opened = raft.log.matches(raft.log.committed, raft.term);
-            let own = raft.log.term(raft.status().membership_index) == Some(raft.term);
+            let opened = log.matches(log.committed, raft.term);
+            let own = log.term(raft.status().membership_index) == Some(raft.term);
             // Followers may not know yet that the first of two is committed.
-            assert!(
-                !own || raft.log.memberships_uncommitted() <= 1,
-                "two changes of members at once"
-            );
-            assert!(
-                !own || opened,
-                "a change of members before an entry of the term was committed"
-            );
+            assert!(!own || log.memberships_uncommitted() <= 1, "overlapping membership changes");
+            assert!(!own || opened, "a membership change before the term's first commit");
         } else {
             assert!(raft.peers.is_empty(), "only a leader tracks peers");
+            assert!(raft.lease_start().is_none(), "a lease without leadership");
         }
-        assert!(
-            raft.role == Role::Leader || raft.lease_start().is_none(),
-            "a lease without leadership"
-        );
         for (id, peer) in &raft.peers {
             assert!(peer.matched < peer.next, "peer {id}: {peer:?}");
-            assert!(peer.matched <= raft.log.last_index(), "peer {id}: {peer:?}");
+            assert!(peer.matched <= log.last_index(), "peer {id}: {peer:?}");
         }
         now
     }

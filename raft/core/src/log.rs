@@ -76,10 +76,8 @@ impl Log {
         let mut entries = VecDeque::from(entries);
         // If the log overlaps the snapshot, its first entry becomes the base: it cannot be sent,
         // because the term before it is unknown.
-        let base = match entries.take_front_if(|first| first.index <= snapshot.index) {
-            Some(Entry { index, term, .. }) => SnapshotMeta { index, term },
-            None => snapshot,
-        };
+        let overlap = entries.take_front_if(|first| first.index <= snapshot.index);
+        let base = overlap.as_ref().map_or(snapshot, Entry::position);
         let mut previous = base;
         let mut memberships = vec![(snapshot.index, Arc::new(membership))];
         for entry in &entries {
@@ -87,20 +85,15 @@ impl Log {
                 return Err(LogError::Gap { expected: previous.index + 1, found: entry.index });
             }
             if entry.term < previous.term || entry.term > hard_state.term {
-                let (index, term) = (entry.index, entry.term);
-                return Err(LogError::Term {
-                    index,
-                    term,
-                    least: previous.term,
-                    most: hard_state.term,
-                });
+                let (least, most) = (previous.term, hard_state.term);
+                return Err(LogError::Term { index: entry.index, term: entry.term, least, most });
             }
             if entry.kind == EntryKind::Members && entry.index > snapshot.index {
                 let membership = Membership::decode(&entry.data)
                     .ok_or(LogError::Members { index: entry.index })?;
                 memberships.push((entry.index, Arc::new(membership)));
             }
-            previous = SnapshotMeta { index: entry.index, term: entry.term };
+            previous = entry.position();
         }
         let log = Log {
             base,
@@ -293,7 +286,7 @@ impl Log {
         while self.base.index + 1 < keep_from.min(snapshot.index + 1) {
             let Some(gone) = self.entries.pop_front() else { break };
             self.bytes -= gone.data.len() as u64;
-            self.base = SnapshotMeta { index: gone.index, term: gone.term };
+            self.base = gone.position();
         }
     }
 
@@ -342,12 +335,9 @@ impl Log {
     }
 
     pub fn check_invariants(&self) {
-        assert!(
-            self.base.index <= self.snapshot.index && self.snapshot.index <= self.applying,
-            "{self:?}"
-        );
-        assert!(self.applied <= self.applying && self.applying <= self.committed, "{self:?}");
-        assert!(self.committed <= self.last_index(), "{self:?}");
+        let (base, last) = (self.base.index, self.last_index());
+        let order = [base, self.snapshot.index, self.applying, self.committed, last];
+        assert!(order.is_sorted() && self.applied <= self.applying, "{self:?}");
         assert!(self.persisted <= self.writing && self.writing <= self.last_index(), "{self:?}");
         assert!(self.writes.iter().all(|w| w.covers <= self.writing), "{self:?}");
         assert!(self.writes.iter().map(|w| w.seq).is_sorted_by(|a, b| a < b), "{self:?}");

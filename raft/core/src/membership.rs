@@ -109,7 +109,8 @@ impl Membership {
     pub fn bootstrap(voters: impl IntoIterator<Item = (NodeId, Bytes)>) -> Membership {
         let member = |(id, address)| (id, Member { incarnation: 0, address });
         let members: BTreeMap<_, _> = voters.into_iter().map(member).collect();
-        Membership { voters: members.keys().copied().collect(), members, outgoing: BTreeSet::new() }
+        let voters = members.keys().copied().collect();
+        Membership { voters, members, outgoing: BTreeSet::new() }
     }
 
     /// Creates a configuration without addresses.

@@ -5,10 +5,11 @@ use alloc::collections::VecDeque;
 use crate::types::Index;
 
 /// How the leader replicates to a peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum ProgressState {
     /// The match index is unknown: one append at a time, until one is accepted.
+    #[default]
     Probe,
     /// Appends are pipelined, as far as the window allows.
     Replicate,
@@ -16,7 +17,7 @@ pub enum ProgressState {
     Snapshot { index: Index },
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Progress {
     /// The last index known to be equal and durable on the peer.
     pub matched: Index,
@@ -42,19 +43,8 @@ pub(crate) struct Progress {
 
 impl Progress {
     pub fn new(next: Index, messages_max: usize, bytes_max: usize) -> Progress {
-        Progress {
-            matched: 0,
-            next,
-            state: ProgressState::Probe,
-            recent_active: false,
-            incarnation: 0,
-            round: 0,
-            added_after: None,
-            commit_sent: 0,
-            resend: false,
-            probe_sent: false,
-            inflight: Inflight { sent: VecDeque::new(), bytes: 0, messages_max, bytes_max },
-        }
+        let inflight = Inflight { messages_max, bytes_max, ..Inflight::default() };
+        Progress { next, inflight, ..Progress::default() }
     }
 
     pub fn is_paused(&self) -> bool {
@@ -89,11 +79,11 @@ impl Progress {
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched + 1);
         match self.state {
-            ProgressState::Probe => self.become_replicate(),
+            ProgressState::Probe => self.restart(ProgressState::Replicate),
             ProgressState::Replicate => self.inflight.free_up_to(matched),
             // The log has all that the peer still needs.
             ProgressState::Snapshot { .. } if self.matched + 1 >= first_index => {
-                self.become_replicate()
+                self.restart(ProgressState::Replicate)
             }
             ProgressState::Snapshot { .. } => {}
         }
@@ -110,7 +100,7 @@ impl Progress {
                 false
             }
             ProgressState::Replicate => {
-                self.become_probe();
+                self.restart(ProgressState::Probe);
                 true
             }
             // Only one probe is in flight, so any other response is stale.
@@ -141,7 +131,7 @@ impl Progress {
 
     pub fn unreachable(&mut self) {
         if self.state == ProgressState::Replicate {
-            self.become_probe();
+            self.restart(ProgressState::Probe);
         }
     }
 
@@ -155,13 +145,9 @@ impl Progress {
         }
     }
 
-    fn become_probe(&mut self) {
-        self.reset(ProgressState::Probe);
-        self.next = self.matched + 1;
-    }
-
-    fn become_replicate(&mut self) {
-        self.reset(ProgressState::Replicate);
+    /// Continues after `matched`.
+    fn restart(&mut self, state: ProgressState) {
+        self.reset(state);
         self.next = self.matched + 1;
     }
 
@@ -175,7 +161,7 @@ impl Progress {
 }
 
 /// The window of unacknowledged appends, in messages and bytes.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 struct Inflight {
     /// The last index and the bytes of each message, oldest first.
     sent: VecDeque<(Index, usize)>,

@@ -533,12 +533,10 @@ impl Raft {
         if self.role != Role::Leader {
             return Err(TransferError::NotLeader { leader: self.leader });
         }
-        if let Some(Transfer { to: before, .. }) = self.transfer {
-            return if to.is_none_or(|to| to == before) {
-                Ok(before)
-            } else {
-                Err(TransferError::UnderWay { to: before })
-            };
+        match self.transfer {
+            Some(current) if to.is_none_or(|to| to == current.to) => return Ok(current.to),
+            Some(current) => return Err(TransferError::UnderWay { to: current.to }),
+            None => {}
         }
         let to = match to {
             Some(to) if to != self.config.id && self.membership.stays_voter(to) => to,
@@ -734,8 +732,7 @@ impl Raft {
             match message.body {
                 // A stale leader ignores pre-votes, so it must learn the term from a response.
                 Body::Append { .. } | Body::Heartbeat { .. } | Body::InstallSnapshot { .. } => {
-                    let matched = 0;
-                    self.send(from, Body::AppendAccepted { matched });
+                    self.send(from, Body::AppendAccepted { matched: 0 });
                 }
                 Body::PreVote { .. } => self.send(from, Body::PreVoteReply { granted: false }),
                 Body::Vote { .. } => self.send(from, Body::VoteReply { granted: false }),
@@ -798,10 +795,8 @@ impl Raft {
                 self.send(from, Body::HeartbeatReply { context });
                 if commit > last_index {
                     let (hint_index, hint_term) = (last_index, self.log.last_term());
-                    self.send(
-                        from,
-                        Body::AppendRejected { rejected: commit, hint_index, hint_term },
-                    );
+                    let body = Body::AppendRejected { rejected: commit, hint_index, hint_term };
+                    self.send(from, body);
                     return Err(StepError::LostEntries { from, commit, last_index });
                 }
             }
@@ -880,10 +875,8 @@ impl Raft {
             return;
         }
         self.role = Role::PreCandidate;
-        self.request_votes(self.term + 1, |last_index, last_term| Body::PreVote {
-            last_index,
-            last_term,
-        });
+        let request = |last_index, last_term| Body::PreVote { last_index, last_term };
+        self.request_votes(self.term + 1, request);
     }
 
     /// `transfer`: the leader requested this campaign.
@@ -987,11 +980,8 @@ impl Raft {
     /// The timeout for writing the entries up to `index`. It grows with their size.
     fn write_ticks_max(&self, index: Index) -> u32 {
         let (entries, _) = self.log.slice(self.log.persisted + 1, usize::MAX);
-        let bytes: usize = entries
-            .iter()
-            .take_while(|entry| entry.index <= index)
-            .map(|entry| entry.data.len())
-            .sum();
+        let pending = entries.iter().take_while(|entry| entry.index <= index);
+        let bytes: usize = pending.map(|entry| entry.data.len()).sum();
         self.config.election_ticks.saturating_add((bytes / DISK_BYTES_PER_TICK) as u32)
     }
 
@@ -1005,9 +995,7 @@ impl Raft {
                 Some((index, ticks + 1))
             }
             Some((index, _)) if self.log.persisted < index => {
-                let better = self
-                    .successor()
-                    .filter(|id| self.peers.get(id).is_some_and(|p| p.matched >= index));
+                let better = self.successor().filter(|id| self.matched(*id) >= index);
                 if let (Some(to), None) = (better, self.transfer) {
                     self.transfer = Some(Transfer { to, elapsed: 0, notified: false });
                     self.maybe_transfer_leadership();
@@ -1418,7 +1406,8 @@ impl Raft {
 
     pub(crate) fn send_after_persist(&mut self, to: NodeId, body: Body) {
         let Config { id: from, incarnation, .. } = self.config;
-        self.messages_after_persist.push(Message { from, to, incarnation, term: self.term, body });
+        let term = self.term;
+        self.messages_after_persist.push(Message { from, to, incarnation, term, body });
     }
 
     /// The other members, in ascending order.

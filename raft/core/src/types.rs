@@ -48,3 +48,18 @@ pub struct SnapshotMeta {
     pub index: Index,
     pub term: Term,
 }
+
+impl Entry {
+    /// Returns index and term.
+    pub fn position(&self) -> SnapshotMeta {
+        SnapshotMeta { index: self.index, term: self.term }
+    }
+}
+
+impl SnapshotMeta {
+    /// Returns the more up-to-date position: by term, then by index (Raft paper, 5.4.1).
+    #[must_use]
+    pub fn later(self, other: SnapshotMeta) -> SnapshotMeta {
+        if (other.term, other.index) > (self.term, self.index) { other } else { self }
+    }
+}

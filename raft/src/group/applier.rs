@@ -71,11 +71,8 @@ impl<M: StateMachine> Applier<M> {
                     if planted(PlantedBug::SnapshotIndexOffByOne) {
                         snapshot.index += 1;
                     }
-                    let _ = self.snapshot_jobs.send(SnapshotJob::Write {
-                        snapshot,
-                        members: self.members.clone(),
-                        view,
-                    });
+                    let members = self.members.clone();
+                    let _ = self.snapshot_jobs.send(SnapshotJob::Write { snapshot, members, view });
                 }
                 ApplyJob::End => return Ok(()),
             }

@@ -23,25 +23,19 @@ impl DiskSpace {
         self.log_lacks.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_log(&self, lacks: bool) {
-        if self.log_lacks.swap(lacks, Ordering::Relaxed) != lacks {
-            match lacks {
-                true => log::error!(
-                    "the disk is full: the log is on its reserve, and waits for room when that is used up"
-                ),
-                false => log::info!("the disk has room for the log again"),
-            }
-        }
+    pub(super) fn set_log(&self, is_full: bool) {
+        set(&self.log_lacks, is_full, "the log", "it uses its reserve, then waits");
     }
 
-    pub(super) fn set_snapshots(&self, lack: bool) {
-        if self.snapshots_lack.swap(lack, Ordering::Relaxed) != lack {
-            match lack {
-                true => log::error!(
-                    "the disk is full: there is no room for the next snapshot, without which the log cannot be cut"
-                ),
-                false => log::info!("the disk has room for snapshots again"),
-            }
-        }
+    pub(super) fn set_snapshots(&self, is_full: bool) {
+        set(&self.snapshots_lack, is_full, "snapshots", "the log cannot be compacted");
+    }
+}
+
+fn set(flag: &AtomicBool, is_full: bool, what: &str, effect: &str) {
+    match (flag.swap(is_full, Ordering::Relaxed), is_full) {
+        (false, true) => log::error!("the disk is full: no space for {what}; {effect}"),
+        (true, false) => log::info!("the disk has free space for {what} again"),
+        _ => {}
     }
 }

@@ -185,30 +185,21 @@ impl Group {
         config.raft.incarnation = recovered.incarnation;
         config.raft.joining = config.initial_members.is_empty();
         let id = config.raft.id;
+        let initial = &config.initial_members;
         let Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor } =
-            recovery::restart(
-                &mut *log,
-                recovered,
-                &snapshots,
-                &mut machine,
-                &config.initial_members,
-                id,
-            )?;
+            recovery::restart(&mut *log, recovered, &snapshots, &mut machine, initial, id)?;
         if let Some(observer) = &config.observer {
             let (incarnation, joining) = (config.raft.incarnation, config.raft.joining);
-            observer.recovers(
-                config.raft.id,
-                RecoveredState { hard_state, incarnation, joining, vote_floor },
-            );
-            observer.writes(config.raft.id, 0, Some(snapshot), &entries);
+            observer.recovers(id, RecoveredState { hard_state, incarnation, joining, vote_floor });
+            observer.writes(id, 0, Some(snapshot), &entries);
         }
         let first_index = entries.first().map_or(log_snapshot + 1, |entry| entry.index);
         let mut core =
             Raft::new(config.raft.clone(), hard_state, snapshot, members.clone(), entries)?;
         core.set_vote_floor(vote_floor);
+        let last_index = core.status().last_index;
         if core.is_below_vote_floor() && core.membership().has_quorum(|voter| voter == id) {
-            let (last_index, vote_floor) = (core.status().last_index, vote_floor.index);
-            return Err(RaftError::EntriesLost { last_index, vote_floor });
+            return Err(RaftError::EntriesLost { last_index, vote_floor: vote_floor.index });
         }
         let seed = getrandom::u64().map_err(RaftError::Random)?;
         let observer = config.observer.clone().map(|observer| (id, observer));
@@ -232,14 +223,14 @@ impl Group {
             news: Mutex::new(News { soft_state: core.soft_state(), ended: None }),
             changed: Condvar::new(),
         });
-        let incoming = Arc::new(Incoming::new(core.id(), Arc::clone(&snapshots)));
+        let incoming = Arc::new(Incoming::new(id, Arc::clone(&snapshots)));
         let handle = GroupHandle {
             events: events.clone(),
             apply_jobs: apply_jobs.clone(),
             shared: Arc::clone(&shared),
             incoming: Arc::clone(&incoming),
             snapshots: Arc::downgrade(&snapshots),
-            id: core.id(),
+            id,
             proposal_bytes_max: config.proposal_bytes_max,
             command_bytes_max: config.command_bytes_max,
         };
@@ -255,11 +246,7 @@ impl Group {
         };
         let writer = LogWriter {
             log,
-            extent: Extent {
-                snapshot: log_snapshot,
-                first: first_index,
-                last: core.status().last_index,
-            },
+            extent: Extent { snapshot: log_snapshot, first: first_index, last: last_index },
             snapshots: Arc::clone(&snapshots),
             hard_state,
             jobs: log_queue,
@@ -302,15 +289,8 @@ impl Group {
         }
         let last_job = LastJob(apply_jobs.clone());
         let channels = Channels { mailbox, log_jobs, apply_jobs, snapshot_jobs };
-        let raft_loop = RaftLoop::new(
-            core,
-            config,
-            channels,
-            transport,
-            Arc::clone(&shared),
-            seed,
-            log_snapshot,
-        );
+        let raft_loop =
+            RaftLoop::new(core, config, channels, transport, shared.clone(), seed, log_snapshot);
         // Dumps and profiles show the fiber names, so scripts depend on them.
         Builder::new().name(format!("raft-{id}-owner")).stack_bytes(stack).spawn(move || {
             let mut end =
@@ -445,9 +425,7 @@ impl<M: StateMachine> GroupHandle<M> {
     /// Check [`ProposeError::is_definite`] before a retry.
     pub fn propose(&self, command: Bytes) -> Result<M::Output, ProposeError> {
         let (sender, result) = mpsc::sync_channel(1);
-        self.propose_with(command, move |answer| {
-            let _ = sender.send(answer);
-        });
+        self.propose_with(command, move |answer| drop(sender.send(answer)));
         result.recv().unwrap_or(Err(ProposeError::Indefinite))
     }
 
@@ -473,9 +451,7 @@ impl<M: StateMachine> GroupHandle<M> {
     /// Until a quorum has confirmed the leader and the state has caught up.
     pub fn read(&self, query: M::Query) -> Result<M::Output, ReadError> {
         let (sender, result) = mpsc::sync_channel(1);
-        self.read_with(query, move |answer| {
-            let _ = sender.send(answer);
-        });
+        self.read_with(query, move |answer| drop(sender.send(answer)));
         result.recv().unwrap_or(Err(ReadError::Stopped))
     }
 
@@ -489,9 +465,7 @@ impl<M: StateMachine> GroupHandle<M> {
             return Ok(index);
         }
         let (sender, result) = mpsc::sync_channel(1);
-        let reply = ReadReply::new(move |answer| {
-            let _ = sender.send(answer);
-        });
+        let reply = ReadReply::new(move |answer| drop(sender.send(answer)));
         let _ = self.events.send(Event::ReadIndex(reply));
         result.recv().unwrap_or(Err(ReadError::Stopped))
     }
@@ -504,9 +478,8 @@ impl<M: StateMachine> GroupHandle<M> {
         query: M::Query,
         reply: impl FnOnce(Result<M::Output, ReadError>) + Send + 'static,
     ) {
-        let read =
-            PendingRead { query, reply: ReadReply::new(reply), read_check: ReadCheck::default() };
-        let reads = vec![read];
+        let reply = ReadReply::new(reply);
+        let reads = vec![PendingRead { query, reply, read_check: ReadCheck::default() }];
         let _ = self.apply_jobs.send(ApplyJob::Read { index, reads });
     }
 
@@ -562,9 +535,14 @@ impl<M: StateMachine> GroupHandle<M> {
     /// Waits for the Raft loop to report the group's state. Returns `None` if it has stopped.
     #[must_use]
     pub fn status(&self) -> Option<GroupStatus> {
-        let (sender, status) = mpsc::channel();
-        self.events.send(Event::Status(sender)).ok()?;
-        status.recv().ok()
+        self.request(Event::Status)
+    }
+
+    /// Waits for the Raft loop's reply. `None` if the group has stopped.
+    fn request<T>(&self, event: impl FnOnce(Sender<T>) -> Event<M>) -> Option<T> {
+        let (reply, result) = mpsc::channel();
+        self.events.send(event(reply)).ok()?;
+        result.recv().ok()
     }
 
     /// Stops the group and fails pending requests. Must not be called from a `reply`.
@@ -601,9 +579,8 @@ impl<M: StateMachine> GroupHandle<M> {
         &self,
         changes: Vec<MemberChange>,
     ) -> Result<Arc<Membership>, MemberError> {
-        let (reply, answer) = mpsc::channel();
-        let _ = self.events.send(Event::ChangeMembers { changes, reply });
-        answer.recv().unwrap_or(Err(MemberError::Stopped))
+        self.request(|reply| Event::ChangeMembers { changes, reply })
+            .unwrap_or(Err(MemberError::Stopped))
     }
 
     /// Transfers leadership to `to` or the most up-to-date voter, and returns the target.
@@ -614,9 +591,7 @@ impl<M: StateMachine> GroupHandle<M> {
     /// # Errors
     /// After [`MemberError::NotTaken`] this node is still the leader.
     pub fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, MemberError> {
-        let (reply, answer) = mpsc::channel();
-        let _ = self.events.send(Event::Transfer { to, reply });
-        answer.recv().unwrap_or(Err(MemberError::Stopped))
+        self.request(|reply| Event::Transfer { to, reply }).unwrap_or(Err(MemberError::Stopped))
     }
 
     /// Takes a snapshot of the applied state and compacts the log. Works in any role.
@@ -651,9 +626,7 @@ impl<M: StateMachine> GroupHandle<M> {
     }
 
     fn request_snapshot(&self) -> Result<SnapshotMeta, TakeSnapshotError> {
-        let (reply, answer) = mpsc::channel();
-        let _ = self.events.send(Event::TakeSnapshot(reply));
-        answer.recv().unwrap_or(Err(TakeSnapshotError::Stopped))
+        self.request(Event::TakeSnapshot).unwrap_or(Err(TakeSnapshotError::Stopped))
     }
 
     /// Reads the total size of this node's snapshots from the disk.
@@ -681,11 +654,8 @@ impl<M: StateMachine> GroupHandle<M> {
     pub fn receive(&self, from: NodeId, message: Message) {
         // Only `finish_snapshot` may install a snapshot.
         if message.from != from || matches!(message.body, Body::InstallSnapshot { .. }) {
-            log::warn!(
-                "node {from} sent a message it must not send: from {}, {:?}",
-                message.from,
-                message.body
-            );
+            let Message { from: claimed, body, .. } = message;
+            log::warn!("node {from} sent a message it must not send: from {claimed}, {body:?}");
             return;
         }
         let _ = self.events.send(Event::Receive(message));

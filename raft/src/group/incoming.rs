@@ -119,13 +119,8 @@ impl Incoming {
         let (snapshot, members, _) = transfer.receiver.finish()?;
         let SnapshotHeader { from, to, term, .. } = *header;
         // Only leaders send snapshots, and their incarnation does not matter.
-        Ok(Message {
-            from,
-            to,
-            incarnation: 0,
-            term,
-            body: Body::InstallSnapshot { snapshot, members },
-        })
+        let body = Body::InstallSnapshot { snapshot, members };
+        Ok(Message { from, to, incarnation: 0, term, body })
     }
 
     pub fn open_newest(&self) -> Result<(SnapshotMeta, File, u64), IncomingError> {

@@ -254,16 +254,11 @@ impl<M: StateMachine> LogWriter<M> {
         self.hard_state = write.hard_state.unwrap_or(self.hard_state);
         if let Some(snapshot) = write.snapshot {
             // A crash may lose the entries that a higher commit index refers to.
-            if !fits(
-                self.log.reset(snapshot, HardState { commit: snapshot.index, ..self.hard_state }),
-            )? {
+            let index = snapshot.index;
+            if !fits(self.log.reset(snapshot, HardState { commit: index, ..self.hard_state }))? {
                 return Ok(false);
             }
-            self.extent = Extent {
-                snapshot: snapshot.index,
-                first: snapshot.index + 1,
-                last: snapshot.index,
-            };
+            self.extent = Extent { snapshot: index, first: index + 1, last: index };
             self.shared.lacks_snapshot.store(false, Ordering::Relaxed);
             self.batch.compacted = true;
             (write.snapshot, write.hard_state) = (None, None);

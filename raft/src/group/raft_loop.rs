@@ -74,12 +74,9 @@ impl<M: StateMachine> ReadBatch<M> {
     }
 
     fn refuse(self, leader: Option<NodeId>) {
-        self.queries
-            .into_iter()
-            .for_each(|read| read.reply.answer(Err(ReadError::NotLeader { leader })));
-        self.questions
-            .into_iter()
-            .for_each(|reply| reply.answer(Err(ReadError::NotLeader { leader })));
+        let error = || ReadError::NotLeader { leader };
+        self.queries.into_iter().for_each(|read| read.reply.answer(Err(error())));
+        self.questions.into_iter().for_each(|reply| reply.answer(Err(error())));
     }
 }
 
@@ -190,11 +187,10 @@ impl<M: StateMachine> RaftLoop<M> {
             };
             let mut events = 0;
             while let Some(now) = event {
-                match now {
-                    Event::Shutdown => return Ok(()),
-                    Event::Died(error) => return Err(error),
-                    other => self.take(other)?,
+                if matches!(now, Event::Shutdown) {
+                    return Ok(());
                 }
+                self.take(now)?;
                 events += 1;
                 event =
                     if events < EVENTS_MAX { self.channels.mailbox.try_recv().ok() } else { None };
@@ -270,9 +266,7 @@ impl<M: StateMachine> RaftLoop<M> {
                     log::info!("node {}: hands leadership over to node {to}", self.core.id());
                     self.transfers.push((to, reply));
                 }
-                Err(error) => {
-                    let _ = reply.send(Err(error.into()));
-                }
+                Err(error) => drop(reply.send(Err(error.into()))),
             },
             Event::Unreachable(peer) => self.core.report_unreachable(peer),
             Event::Unquiesce => self.core.unquiesce(),
@@ -282,9 +276,7 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::SnapshotSent { ok: false, .. }
                 if planted(PlantedBug::FailedSnapshotUnreported) => {}
             Event::SnapshotSent { to, ok } => self.core.report_snapshot(to, ok),
-            Event::Status(reply) => {
-                let _ = reply.send(self.status());
-            }
+            Event::Status(reply) => drop(reply.send(self.status())),
             Event::Died(error) => return Err(error),
             Event::Shutdown => {}
         }
@@ -300,9 +292,7 @@ impl<M: StateMachine> RaftLoop<M> {
                 );
                 self.change = Some((self.core.soft_state().term, reply));
             }
-            Err(error) => {
-                let _ = reply.send(Err(error.into()));
-            }
+            Err(error) => drop(reply.send(Err(error.into()))),
         }
     }
 
@@ -402,19 +392,7 @@ impl<M: StateMachine> RaftLoop<M> {
     }
 
     fn carry_out(&mut self, ready: Ready) -> Result<(), RaftError> {
-        let Ready {
-            seq,
-            hard_state,
-            snapshot,
-            membership,
-            is_removed,
-            entries,
-            messages,
-            messages_after_persist,
-            committed,
-            read_states,
-            soft_state,
-        } = ready;
+        let Ready { seq, hard_state, snapshot, entries, committed, .. } = ready;
         if let Some(observer) = &self.config.observer {
             if snapshot.is_some() || !entries.is_empty() {
                 observer.writes(self.core.id(), seq, snapshot, &entries);
@@ -422,18 +400,18 @@ impl<M: StateMachine> RaftLoop<M> {
             }
             observer.commits(self.core.id(), self.core.committed());
         }
-        if let Some(members) = membership {
+        if let Some(members) = ready.membership {
             log::info!("node {}: the members are {members}", self.core.id());
             self.transport.members_changed(&members);
         }
         // Send first, so that the peers write in parallel with this node.
-        self.send(messages)?;
+        self.send(ready.messages)?;
         if let Some(last) = entries.last() {
             self.config.timeline.reached(Stage::Appended, last.index);
         }
         if seq != 0 {
             self.log_snapshot = snapshot.map_or(self.log_snapshot, |s| s.index);
-            let messages = messages_after_persist;
+            let messages = ready.messages_after_persist;
             self.write(LogJob::Write(Write { seq, hard_state, snapshot, entries, messages }))?;
         }
         if let Some(snapshot) = snapshot {
@@ -449,7 +427,7 @@ impl<M: StateMachine> RaftLoop<M> {
             self.schedule.count(&committed);
             self.apply(ApplyJob::Apply { entries: committed, proposals })?;
         }
-        for state in read_states {
+        for state in ready.read_states {
             if let Some((_, reads)) =
                 self.read_round.take_if(|(context, _)| *context == state.context)
             {
@@ -457,10 +435,10 @@ impl<M: StateMachine> RaftLoop<M> {
                 self.apply(ApplyJob::Read { index: state.index, reads: reads.queries })?;
             }
         }
-        if let Some(soft_state) = soft_state {
+        if let Some(soft_state) = ready.soft_state {
             self.enter(soft_state);
         }
-        if is_removed {
+        if ready.is_removed {
             // A leader that removed itself still reports success.
             self.end_changes();
             return Err(RaftError::Evicted);
@@ -540,13 +518,11 @@ impl<M: StateMachine> RaftLoop<M> {
     ) -> Result<(), RaftError> {
         if let Ok(snapshot) = result {
             self.core.applied(self.shared.applied.load(Ordering::Acquire));
-            let GroupConfig { log_keep_entries, log_keep_bytes, log_keep_lagging_bytes, .. } =
-                self.config;
             let keep_from = self.core.keep_from(
                 snapshot.index,
-                log_keep_entries,
-                log_keep_bytes,
-                log_keep_lagging_bytes,
+                self.config.log_keep_entries,
+                self.config.log_keep_bytes,
+                self.config.log_keep_lagging_bytes,
             );
             let keep_from = self
                 .keep_from_on_full_disks(snapshot.index)
@@ -586,17 +562,10 @@ impl<M: StateMachine> RaftLoop<M> {
 
     /// If any disk is full, returns the first entry that an active peer with free space needs.
     fn keep_from_on_full_disks(&self, snapshot: Index) -> Option<Index> {
-        let (full, others): (Vec<_>, Vec<_>) = self
-            .core
-            .status()
-            .peers
-            .into_iter()
-            .partition(|peer| self.transport.is_disk_full(peer.id));
-        let matched = others
-            .iter()
-            .filter(|peer| peer.recent_active)
-            .map(|peer| peer.matched)
-            .fold(snapshot, Index::min);
+        let peers = self.core.status().peers.into_iter();
+        let (full, others): (Vec<_>, _) = peers.partition(|p| self.transport.is_disk_full(p.id));
+        let active = others.iter().filter(|peer| peer.recent_active);
+        let matched = active.map(|peer| peer.matched).fold(snapshot, Index::min);
         (!full.is_empty() || self.shared.disk_space.is_short()).then_some(matched + 1)
     }
 

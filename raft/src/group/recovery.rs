@@ -60,6 +60,7 @@ impl Storage {
 }
 
 /// The state from which a member continues.
+#[derive(Default)]
 pub(super) struct Restart {
     pub hard_state: HardState,
     /// Already restored in the state machine.
@@ -89,7 +90,8 @@ pub(super) fn restart(
     initial_members: &Membership,
     id: NodeId,
 ) -> Result<Restart, RaftError> {
-    let (log_snapshot, vote_floor) = (recovered.snapshot.index, recovered.vote_floor);
+    let Recovered { mut hard_state, mut vote_floor, .. } = recovered;
+    let mut log_snapshot = recovered.snapshot.index;
     let mut damaged: Vec<(SnapshotMeta, SnapshotError)> = Vec::new();
     for meta in snapshots.list()? {
         let fit = fit(&recovered, meta);
@@ -105,60 +107,35 @@ pub(super) fn restart(
             }
             Err(error) => return Err(error),
         };
-        let mut hard_state = recovered.hard_state;
-        if fit == Fit::InLog {
+        let entries = if fit == Fit::InLog {
             damaged.iter().try_for_each(|(meta, _)| snapshots.remove(*meta))?;
-            let entries = recovered.entries;
-            return Ok(Restart {
-                hard_state,
-                snapshot: meta,
-                members,
-                entries,
-                log_snapshot,
-                vote_floor,
-            });
-        }
-        if hard_state.term < meta.term {
-            hard_state = HardState { term: meta.term, vote: None, commit: meta.index };
-        }
-        hard_state.commit = meta.index;
-        log.reset(meta, hard_state)?;
-        let entries = Vec::new();
-        let log_snapshot = meta.index;
-        return Ok(Restart {
-            hard_state,
-            snapshot: meta,
-            members,
-            entries,
-            log_snapshot,
-            vote_floor,
-        });
+            recovered.entries
+        } else {
+            if hard_state.term < meta.term {
+                (hard_state.term, hard_state.vote) = (meta.term, None);
+            }
+            (hard_state.commit, log_snapshot) = (meta.index, meta.index);
+            log.reset(meta, hard_state)?;
+            Vec::new()
+        };
+        let snapshot = meta;
+        return Ok(Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor });
     }
     if recovered.entries_after(0).is_none() {
         let first_index = recovered.entries.first().map_or(log_snapshot + 1, |entry| entry.index);
         if !others_have_it(&recovered, snapshots, initial_members, id) {
-            let newest = damaged.into_iter().next();
-            return Err(newest.map_or(RaftError::SnapshotMissing { first_index }, |(_, error)| {
-                RaftError::Snapshot(error)
-            }));
+            let newest = damaged.into_iter().next().map(|(_, error)| error.into());
+            return Err(newest.unwrap_or(RaftError::SnapshotMissing { first_index }));
         }
-        let last = recovered.entries.last();
-        let last = last
-            .map_or(recovered.snapshot, |last| SnapshotMeta { index: last.index, term: last.term });
+        let last = recovered.entries.last().map_or(recovered.snapshot, Entry::position);
         log::error!(
             "no snapshot is left that entry {first_index} of the log could follow: this member begins from nothing, gets everything up to \
              entry {} from the others, and until then does not lead",
             last.index
         );
         log.forget(last)?;
-        let vote_floor = if (last.term, last.index) > (vote_floor.term, vote_floor.index) {
-            last
-        } else {
-            vote_floor
-        };
-        let hard_state = HardState { commit: 0, ..recovered.hard_state };
-        let ((snapshot, members), entries) = Default::default();
-        return Ok(Restart { hard_state, snapshot, members, entries, log_snapshot: 0, vote_floor });
+        (vote_floor, hard_state.commit) = (vote_floor.later(last), 0);
+        return Ok(Restart { hard_state, vote_floor, ..Restart::default() });
     }
     let is_empty = recovered.hard_state == HardState::default() && recovered.entries.is_empty();
     if is_empty && !damaged.is_empty() {
@@ -166,8 +143,8 @@ pub(super) fn restart(
         return Err(RaftError::Snapshot(damaged.remove(0).1));
     }
     damaged.iter().try_for_each(|(meta, _)| snapshots.remove(*meta))?;
-    let Recovered { mut hard_state, mut entries, .. } = recovered;
-    if hard_state == HardState::default() && entries.is_empty() && !initial_members.is_empty() {
+    let mut entries = recovered.entries;
+    if is_empty && !initial_members.is_empty() {
         let entry =
             Entry { index: 1, term: 1, kind: EntryKind::Members, data: initial_members.encode() };
         hard_state = HardState { term: 1, vote: None, commit: 1 };
@@ -175,8 +152,7 @@ pub(super) fn restart(
         log.append(Some(&hard_state), &entries)?;
         log.sync()?;
     }
-    let (snapshot, members) = Default::default();
-    Ok(Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor })
+    Ok(Restart { hard_state, entries, log_snapshot, vote_floor, ..Restart::default() })
 }
 
 /// Restores a snapshot, verifying it in the same pass.

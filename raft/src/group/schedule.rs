@@ -17,6 +17,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 pub(super) type SnapshotReply = Sender<Result<SnapshotMeta, TakeSnapshotError>>;
 
 /// Invariant: at most one snapshot is taken at a time.
+#[derive(Default)]
 pub(super) struct SnapshotSchedule {
     log_bytes_max: u64,
     log_entries_max: u64,
@@ -37,12 +38,7 @@ impl SnapshotSchedule {
         SnapshotSchedule {
             log_bytes_max: config.snapshot_log_bytes,
             log_entries_max: config.snapshot_log_entries,
-            bytes: 0,
-            entries: 0,
-            running: false,
-            forced: false,
-            waiting: Vec::new(),
-            retry: None,
+            ..SnapshotSchedule::default()
         }
     }
 

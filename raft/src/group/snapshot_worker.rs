@@ -52,20 +52,8 @@ impl<M: StateMachine> SnapshotWorker<M> {
                         let _ = self.write(snapshot, &members, view);
                         continue;
                     }
-                    let taken = match self.write(snapshot, &members, view) {
-                        Ok(()) => Ok(snapshot),
-                        Err(_) if self.shared.stopping.load(Ordering::Relaxed) => {
-                            Err(TakeSnapshotError::Stopped)
-                        }
-                        Err(error) => {
-                            log::error!("cannot write the snapshot at {}: {error}", snapshot.index);
-                            let disk_full = matches!(
-                                error.kind(),
-                                ErrorKind::StorageFull | ErrorKind::QuotaExceeded
-                            );
-                            Err(TakeSnapshotError::Failed { reason: error.to_string(), disk_full })
-                        }
-                    };
+                    let written = self.write(snapshot, &members, view);
+                    let taken = written.map(|()| snapshot).map_err(|e| self.failure(snapshot, &e));
                     let _ = self.events.send(Event::SnapshotTaken(taken));
                 }
                 SnapshotJob::Send { from, to, term, snapshot } => {
@@ -81,6 +69,15 @@ impl<M: StateMachine> SnapshotWorker<M> {
             }
         }
         Ok(())
+    }
+
+    fn failure(&self, snapshot: SnapshotMeta, error: &io::Error) -> TakeSnapshotError {
+        if self.shared.stopping.load(Ordering::Relaxed) {
+            return TakeSnapshotError::Stopped;
+        }
+        log::error!("cannot write the snapshot at {}: {error}", snapshot.index);
+        let disk_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+        TakeSnapshotError::Failed { reason: error.to_string(), disk_full }
     }
 
     fn write(
@@ -107,7 +104,8 @@ impl<M: StateMachine> SnapshotWorker<M> {
         match verified.and_then(|newest| Ok((newest, self.snapshots.raw_reader(newest)?))) {
             Ok((snapshot, (file, total_bytes))) => {
                 let header = SnapshotHeader { from, to, term, snapshot, total_bytes };
-                self.transport.send_snapshot(to, SnapshotTransfer::new(header, file, report));
+                let transfer = SnapshotTransfer { header, file, report: Some(Box::new(report)) };
+                self.transport.send_snapshot(to, transfer);
             }
             Err(error) => {
                 let index = snapshot.index;

@@ -18,6 +18,7 @@ use crate::wal::{Identity, Wal, WalError};
 ///
 /// A call that can compute for more than a few milliseconds must do so in
 /// [`offload_if`](crate::offload_if). The group does that for [`restore`](Self::restore).
+#[allow(unused_variables, reason = "the defaults ignore their arguments")]
 pub trait StateMachine: Send + 'static {
     /// A read request.
     type Query: Send + 'static;
@@ -33,14 +34,10 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Announces the next commands, so that their data can be prefetched.
-    fn expect<'a>(&mut self, commands: impl Iterator<Item = &'a Bytes>) {
-        let _ = commands;
-    }
+    fn expect<'a>(&mut self, commands: impl Iterator<Item = &'a Bytes>) {}
 
     /// Announces the next reads, so that their data can be prefetched.
-    fn expect_queries<'a>(&mut self, queries: impl Iterator<Item = &'a Self::Query>) {
-        let _ = queries;
-    }
+    fn expect_queries<'a>(&mut self, queries: impl Iterator<Item = &'a Self::Query>) {}
 
     /// Applies a committed command. The result goes to the proposer, if it is on this node.
     ///
@@ -79,19 +76,17 @@ pub enum Sent {
 
 /// Sends to peers. Incoming messages go to [`GroupHandle::receive`](super::GroupHandle::receive).
 /// No method may block.
+#[allow(unused_variables, reason = "the defaults ignore their arguments")]
 pub trait Transport: Send + Sync + 'static {
     /// Queues messages in order, or drops them if the queue is full. Raft retransmits.
     fn send(&self, to: NodeId, messages: Vec<Message>) -> Sent;
 
     /// Announces new members before the first message to them. They may exclude this node.
-    fn members_changed(&self, members: &Membership) {
-        let _ = members;
-    }
+    fn members_changed(&self, members: &Membership) {}
 
     /// Returns whether a peer has reported a full disk. The log keeps no entries for such a peer,
     /// because a snapshot may be smaller.
     fn is_disk_full(&self, peer: NodeId) -> bool {
-        let _ = peer;
         false
     }
 
@@ -106,18 +101,10 @@ pub struct SnapshotTransfer {
     pub header: SnapshotHeader,
     /// Sent unchanged, from offset 0.
     pub file: File,
-    report: Option<Box<dyn FnOnce(bool) + Send>>,
+    pub(super) report: Option<Box<dyn FnOnce(bool) + Send>>,
 }
 
 impl SnapshotTransfer {
-    pub(super) fn new(
-        header: SnapshotHeader,
-        file: File,
-        report: impl FnOnce(bool) + Send + 'static,
-    ) -> SnapshotTransfer {
-        SnapshotTransfer { header, file, report: Some(Box::new(report)) }
-    }
-
     /// Reports that the receiver's `finish_snapshot` succeeded.
     pub fn finish(mut self) {
         self.end(true);
@@ -150,48 +137,35 @@ pub struct RecoveredState {
 
 /// Lets simulations and tests check invariants across members. The members' tasks call it, so it
 /// must not block.
+#[allow(unused_variables, reason = "the defaults ignore their arguments")]
 pub trait Observer: std::fmt::Debug + Send + Sync {
     /// Reports a new role, leader or term.
     fn role_changed(&self, node: NodeId, state: SoftState);
 
     /// Reports a member's start.
-    fn recovers(&self, node: NodeId, found: RecoveredState) {
-        let _ = (node, found);
-    }
+    fn recovers(&self, node: NodeId, found: RecoveredState) {}
 
     /// Reports a granted vote as it is sent.
-    fn votes(&self, node: NodeId, candidate: NodeId, term: Term) {
-        let _ = (node, candidate, term);
-    }
+    fn votes(&self, node: NodeId, candidate: NodeId, term: Term) {}
 
     /// Reports after each batch of events whether the member refuses votes.
-    fn in_leader_lease(&self, node: NodeId, withholds: bool) {
-        let _ = (node, withholds);
-    }
+    fn in_leader_lease(&self, node: NodeId, withholds: bool) {}
 
     /// Reports that the leader of `term` sends `TimeoutNow`.
-    fn hands_over(&self, node: NodeId, term: Term) {
-        let _ = (node, term);
-    }
+    fn hands_over(&self, node: NodeId, term: Term) {}
 
     /// Announces write `seq`. `entries` replace the log from their first index on; with `snapshot`,
     /// which may overlap them, they are the whole log. Write 0 is the recovered log.
     fn writes(&self, node: NodeId, seq: u64, snapshot: Option<SnapshotMeta>, entries: &[Entry]);
 
     /// Reports that the writes up to `seq` are durable.
-    fn synced(&self, node: NodeId, seq: u64) {
-        let _ = (node, seq);
-    }
+    fn synced(&self, node: NodeId, seq: u64) {}
 
     /// Reports that a member removes its data to make space for the snapshot at `offered`.
-    fn discards(&self, node: NodeId, offered: Index) {
-        let _ = (node, offered);
-    }
+    fn discards(&self, node: NodeId, offered: Index) {}
 
     /// Reports the current configuration after a write to the log.
-    fn uses_members(&self, node: NodeId, members: &Membership) {
-        let _ = (node, members);
-    }
+    fn uses_members(&self, node: NodeId, members: &Membership) {}
 
     /// Reports a member's commit index.
     fn commits(&self, node: NodeId, index: Index);
@@ -202,20 +176,15 @@ pub trait Observer: std::fmt::Debug + Send + Sync {
     }
 
     /// Reports that a read saw index `seen`. [`committed`](Self::committed) was `wanted` before it.
-    fn reads(&self, node: NodeId, wanted: Index, seen: Index) {
-        let _ = (node, wanted, seen);
-    }
+    fn reads(&self, node: NodeId, wanted: Index, seen: Index) {}
 
     /// Returns whether enough members would vote now to replace the leader `node`.
     fn may_be_replaced(&self, node: NodeId) -> bool {
-        let _ = node;
         false
     }
 
     /// Reports that a member used its lease while it [could be replaced](Self::may_be_replaced).
-    fn lease_is_wrong(&self, node: NodeId) {
-        let _ = node;
-    }
+    fn lease_is_wrong(&self, node: NodeId) {}
 
     /// Announces that a member applies an entry.
     fn applies(&self, node: NodeId, entry: &Entry);

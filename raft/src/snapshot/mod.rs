@@ -63,6 +63,8 @@ use crate::wal::reader::{Reader, is_unreadable};
 pub use error::SnapshotError;
 use format::{BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, Bad, Decoder, Encoder, Header};
 
+type Result<T, E = SnapshotError> = std::result::Result<T, E>;
+
 const LOCK_NAME: &str = "snapshot.lock";
 const MEMBERS_BYTES_MAX: u32 = 1 << 20;
 /// A single sync at the end of a large file would stall the log's syncs.
@@ -108,11 +110,7 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// [`SnapshotError::WrongIdentity`] and [`SnapshotError::Locked`] change nothing.
-    pub fn open(
-        dir: &Path,
-        identity: Identity,
-        options: SnapshotOptions,
-    ) -> Result<SnapshotStore, SnapshotError> {
+    pub fn open(dir: &Path, identity: Identity, options: SnapshotOptions) -> Result<SnapshotStore> {
         SnapshotStore::open_on(Arc::new(OsDisk), dir, identity, options)
     }
 
@@ -121,7 +119,7 @@ impl SnapshotStore {
         dir: &Path,
         identity: Identity,
         options: SnapshotOptions,
-    ) -> Result<SnapshotStore, SnapshotError> {
+    ) -> Result<SnapshotStore> {
         for meta in list(dir)? {
             let file = dir.join(file_name(meta));
             // Other errors are reported when the snapshot is used.
@@ -155,11 +153,7 @@ impl SnapshotStore {
     }
 
     /// Starts a snapshot file. It becomes visible with [`SnapshotFileWriter::finish`].
-    pub fn create(
-        &self,
-        meta: SnapshotMeta,
-        members: &Membership,
-    ) -> Result<SnapshotFileWriter, SnapshotError> {
+    pub fn create(&self, meta: SnapshotMeta, members: &Membership) -> Result<SnapshotFileWriter> {
         let block_bytes = self.options.block_bytes;
         let (header, encoder) = Encoder::new(&Header { writer: self.identity, meta, block_bytes });
         let mut draft = self.draft(meta)?;
@@ -174,21 +168,17 @@ impl SnapshotStore {
     }
 
     /// Starts to receive a peer's snapshot file of `total_bytes`.
-    pub fn receive(
-        &self,
-        meta: SnapshotMeta,
-        total_bytes: u64,
-    ) -> Result<SnapshotReceiver, SnapshotError> {
+    pub fn receive(&self, meta: SnapshotMeta, total_bytes: u64) -> Result<SnapshotReceiver> {
         Ok(SnapshotReceiver { draft: self.draft(meta)?, total_bytes, identity: self.identity })
     }
 
     /// Lists the snapshots, newest first, without verifying them.
-    pub fn list(&self) -> Result<Vec<SnapshotMeta>, SnapshotError> {
+    pub fn list(&self) -> Result<Vec<SnapshotMeta>> {
         Ok(list(&self.directory.path)?)
     }
 
     /// [Verifies](Self::verify) and returns the newest snapshot. Never falls back to an older one.
-    pub fn latest(&self) -> Result<Option<(SnapshotMeta, PathBuf)>, SnapshotError> {
+    pub fn latest(&self) -> Result<Option<(SnapshotMeta, PathBuf)>> {
         let Some(meta) = self.list()?.first().copied() else { return Ok(None) };
         self.verify(meta)?;
         Ok(Some((meta, self.path(meta))))
@@ -198,7 +188,7 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// The file is missing, corrupt, of a newer release or of another cluster.
-    pub fn verify(&self, meta: SnapshotMeta) -> Result<(), SnapshotError> {
+    pub fn verify(&self, meta: SnapshotMeta) -> Result<()> {
         self.open_reader(meta)?.finish()
     }
 
@@ -208,10 +198,9 @@ impl SnapshotStore {
         &self,
         meta: SnapshotMeta,
         pace: &mut dyn FnMut(u64) -> bool,
-    ) -> Result<(), SnapshotError> {
+    ) -> Result<()> {
         let path = self.path(meta);
-        let file = Reader::open(&path, Access::Direct).map_err(DiskFault::of("open", &path))?;
-        let mut decoder = Decoder::new(file).map_err(|bad| bad_file(bad, &path))?;
+        let mut decoder = open_decoder(&path, Access::Direct)?;
         let mut block = Vec::new();
         while decoder.next_block(&mut block).map_err(|bad| bad_file(bad, &path))?
             && pace(block.len() as u64)
@@ -221,7 +210,7 @@ impl SnapshotStore {
         Ok(())
     }
 
-    pub(crate) fn remove_before(&self, index: u64) -> Result<(), SnapshotError> {
+    pub(crate) fn remove_before(&self, index: u64) -> Result<()> {
         self.list()?
             .into_iter()
             .filter(|meta| meta.index < index)
@@ -232,7 +221,7 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// As [`SnapshotStore::verify`], for the start of the file.
-    pub fn open_reader(&self, meta: SnapshotMeta) -> Result<SnapshotReader, SnapshotError> {
+    pub fn open_reader(&self, meta: SnapshotMeta) -> Result<SnapshotReader> {
         let path = self.path(meta);
         let decoder = open_file(&path, &self.identity, meta)?;
         SnapshotReader::begin(path, decoder)
@@ -240,7 +229,7 @@ impl SnapshotStore {
 
     /// Opens a snapshot's file for sending, and returns it with its length. It stays readable after
     /// a purge. The receiver verifies it.
-    pub fn raw_reader(&self, meta: SnapshotMeta) -> Result<(File, u64), SnapshotError> {
+    pub fn raw_reader(&self, meta: SnapshotMeta) -> Result<(File, u64)> {
         let path = self.path(meta);
         let file = File::open(&path).map_err(DiskFault::of("open", &path))?;
         let bytes = file.metadata().map_err(DiskFault::of("look at", &path))?.len();
@@ -248,16 +237,13 @@ impl SnapshotStore {
     }
 
     /// Returns the total size of all snapshots.
-    pub fn size_bytes(&self) -> Result<u64, SnapshotError> {
-        let sizes = self
-            .list()?
-            .into_iter()
-            .map(|meta| self.path(meta).metadata().map_or(0, |file| file.len()));
-        Ok(sizes.sum())
+    pub fn size_bytes(&self) -> Result<u64> {
+        let size = |meta| self.path(meta).metadata().map_or(0, |file| file.len());
+        Ok(self.list()?.into_iter().map(size).sum())
     }
 
     /// Removes a snapshot durably. Another one must have replaced it.
-    pub fn remove(&self, meta: SnapshotMeta) -> Result<(), SnapshotError> {
+    pub fn remove(&self, meta: SnapshotMeta) -> Result<()> {
         let path = self.path(meta);
         self.directory.disk.remove(&path).map_err(DiskFault::of("remove", &path))?;
         Ok(self.directory.sync()?)
@@ -265,7 +251,7 @@ impl SnapshotStore {
 
     /// Removes all but the newest `keep` snapshots (at least one), and returns how many it removed.
     /// The caller must know that the newest is valid.
-    pub fn purge_older(&self, keep: usize) -> Result<usize, SnapshotError> {
+    pub fn purge_older(&self, keep: usize) -> Result<usize> {
         let metas = self.list()?;
         let surplus = metas.get(keep.max(1)..).unwrap_or_default();
         for meta in surplus {
@@ -282,7 +268,7 @@ impl SnapshotStore {
         self.directory.path.join(file_name(meta))
     }
 
-    fn draft(&self, meta: SnapshotMeta) -> Result<Draft, SnapshotError> {
+    fn draft(&self, meta: SnapshotMeta) -> Result<Draft> {
         let number = self.unfinished.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.path.join(format!("{}.{number}.tmp", file_name(meta)));
         let file = self.directory.disk.create(&path).map_err(DiskFault::of("create", &path))?;
@@ -316,14 +302,14 @@ fn list(dir: &Path) -> Result<Vec<SnapshotMeta>, DiskFault> {
     Ok(metas)
 }
 
+fn open_decoder(path: &Path, access: Access) -> Result<Decoder<Reader>> {
+    let file = Reader::open(path, access).map_err(DiskFault::of("open", path))?;
+    Decoder::new(file).map_err(|bad| bad_file(bad, path))
+}
+
 /// Opens a file and checks that its header is that of the snapshot at `meta`.
-fn open_file(
-    path: &Path,
-    identity: &Identity,
-    meta: SnapshotMeta,
-) -> Result<Decoder<Reader>, SnapshotError> {
-    let file = Reader::open(path, Access::Cached).map_err(DiskFault::of("open", path))?;
-    let decoder = Decoder::new(file).map_err(|bad| bad_file(bad, path))?;
+fn open_file(path: &Path, identity: &Identity, meta: SnapshotMeta) -> Result<Decoder<Reader>> {
+    let decoder = open_decoder(path, Access::Cached)?;
     let header = decoder.header();
     if header.writer.cluster_id != identity.cluster_id {
         let (file, expected, found) = (path.to_path_buf(), *identity, header.writer);
@@ -368,7 +354,7 @@ enum DraftState {
 }
 
 impl Draft {
-    fn write(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
+    fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.attempt(|draft| {
             let disk = &draft.directory.disk;
             disk.write_at(&draft.file, bytes, draft.bytes)
@@ -387,7 +373,7 @@ impl Draft {
     }
 
     /// Syncs before the rename, so that a crash cannot leave a partial file under the final name.
-    fn finish(&mut self) -> Result<PathBuf, SnapshotError> {
+    fn finish(&mut self) -> Result<PathBuf> {
         let path = self.directory.path.join(file_name(self.meta));
         self.attempt(|draft| {
             if !planted(PlantedBug::SnapshotNotSynced) {
@@ -408,10 +394,7 @@ impl Draft {
     }
 
     /// Refuses calls after a failure: a second sync may succeed although the data were dropped.
-    fn attempt(
-        &mut self,
-        action: impl FnOnce(&mut Draft) -> Result<(), DiskFault>,
-    ) -> Result<(), SnapshotError> {
+    fn attempt(&mut self, action: impl FnOnce(&mut Draft) -> Result<(), DiskFault>) -> Result<()> {
         if self.state != DraftState::Open {
             return Err(SnapshotError::GivenUp { path: self.path.clone() });
         }
@@ -455,13 +438,13 @@ impl SnapshotFileWriter {
     /// # Errors
     /// Also [`SnapshotError::GivenUp`] after a failed write. After an error the complete file may
     /// exist, but is not known to be durable.
-    pub fn finish(mut self) -> Result<PathBuf, SnapshotError> {
+    pub fn finish(mut self) -> Result<PathBuf> {
         self.write_block()?;
         self.draft.write(&self.encoder.footer())?;
         self.draft.finish()
     }
 
-    fn put(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotError> {
+    fn put(&mut self, mut bytes: &[u8]) -> Result<()> {
         while !bytes.is_empty() {
             let room = BLOCK_HEADER_BYTES + self.block_bytes - self.block.len();
             let (taken, rest) = bytes.split_at(bytes.len().min(room));
@@ -474,7 +457,7 @@ impl SnapshotFileWriter {
         Ok(())
     }
 
-    fn write_block(&mut self) -> Result<(), SnapshotError> {
+    fn write_block(&mut self) -> Result<()> {
         if self.block.len() > BLOCK_HEADER_BYTES {
             self.encoder.block(&mut self.block);
             self.draft.write(&self.block)?;
@@ -514,12 +497,8 @@ impl SnapshotReader {
     ///
     /// # Errors
     /// [`SnapshotError::Corrupt`], [`SnapshotError::Unsupported`], [`SnapshotError::Io`].
-    pub fn open(path: &Path) -> Result<SnapshotReader, SnapshotError> {
-        let file = Reader::open(path, Access::Cached).map_err(DiskFault::of("open", path))?;
-        SnapshotReader::begin(
-            path.to_path_buf(),
-            Decoder::new(file).map_err(|bad| bad_file(bad, path))?,
-        )
+    pub fn open(path: &Path) -> Result<SnapshotReader> {
+        SnapshotReader::begin(path.to_path_buf(), open_decoder(path, Access::Cached)?)
     }
 
     /// Returns the node that took the snapshot.
@@ -535,7 +514,7 @@ impl SnapshotReader {
     }
 
     /// Reads up to where the state begins.
-    fn begin(path: PathBuf, decoder: Decoder<Reader>) -> Result<SnapshotReader, SnapshotError> {
+    fn begin(path: PathBuf, decoder: Decoder<Reader>) -> Result<SnapshotReader> {
         let members = Membership::default();
         let mut reader =
             SnapshotReader { path, members, decoder, block: Vec::new(), taken: 0, ended: false };
@@ -559,7 +538,7 @@ impl SnapshotReader {
         &self.members
     }
 
-    fn fill(&mut self, mut out: &mut [u8]) -> Result<(), SnapshotError> {
+    fn fill(&mut self, mut out: &mut [u8]) -> Result<()> {
         while !out.is_empty() {
             if self.taken == self.block.len() {
                 self.next_block()?;
@@ -582,7 +561,7 @@ impl SnapshotReader {
     ///
     /// # Errors
     /// [`SnapshotError::Corrupt`], [`SnapshotError::Io`].
-    pub fn finish(mut self) -> Result<(), SnapshotError> {
+    pub fn finish(mut self) -> Result<()> {
         while !self.ended {
             self.next_block()?;
             // A cached file never suspends the fiber.
@@ -591,7 +570,7 @@ impl SnapshotReader {
         Ok(())
     }
 
-    fn next_block(&mut self) -> Result<(), SnapshotError> {
+    fn next_block(&mut self) -> Result<()> {
         self.taken = 0;
         // The buffer must be empty at the end and after an error.
         self.block.clear();
@@ -642,13 +621,11 @@ impl SnapshotReceiver {
     /// # Errors
     /// [`SnapshotError::BadTransfer`] for more bytes than announced. After a disk error the
     /// transfer must start again.
-    pub fn chunk(&mut self, offset: u64, bytes: &[u8]) -> Result<u64, SnapshotError> {
+    pub fn chunk(&mut self, offset: u64, bytes: &[u8]) -> Result<u64> {
         if offset == self.draft.bytes {
             if bytes.len() as u64 > self.total_bytes - offset {
-                return Err(self.bad_transfer(format!(
-                    "it goes on behind the {} bytes that were announced",
-                    self.total_bytes
-                )));
+                let reason = format!("it exceeds the announced {} bytes", self.total_bytes);
+                return Err(self.bad_transfer(reason));
             }
             self.draft.write(bytes)?;
         }
@@ -660,12 +637,10 @@ impl SnapshotReceiver {
     /// # Errors
     /// [`SnapshotError::BadTransfer`] if the file is incomplete, corrupt, another snapshot or of
     /// another cluster; it is removed. Otherwise as [`SnapshotFileWriter::finish`].
-    pub fn finish(mut self) -> Result<(SnapshotMeta, Membership, PathBuf), SnapshotError> {
+    pub fn finish(mut self) -> Result<(SnapshotMeta, Membership, PathBuf)> {
         if self.draft.bytes != self.total_bytes {
-            return Err(self.bad_transfer(format!(
-                "{} of {} bytes arrived",
-                self.draft.bytes, self.total_bytes
-            )));
+            let reason = format!("{} of {} bytes arrived", self.draft.bytes, self.total_bytes);
+            return Err(self.bad_transfer(reason));
         }
         let path = self.draft.path.clone();
         let verified = open_file(&path, &self.identity, self.draft.meta).and_then(|decoder| {

@@ -43,6 +43,12 @@ impl LogState {
         vote_floor: SnapshotMeta { index: 0, term: 0 },
     };
 
+    /// A log without entries after `snapshot`.
+    pub fn after(snapshot: SnapshotMeta, hard_state: HardState, vote_floor: SnapshotMeta) -> Self {
+        let next_index = snapshot.index.saturating_add(1);
+        LogState { hard_state, snapshot, first_index: next_index, next_index, vote_floor }
+    }
+
     pub(super) fn is_sound(&self) -> bool {
         let after_snapshot = self.snapshot.index.checked_add(1);
         self.first_index >= 1

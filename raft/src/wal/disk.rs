@@ -95,7 +95,6 @@ pub(crate) fn open_for_blocks(path: &Path, access: Access) -> io::Result<(File, 
 pub(crate) struct Blocks {
     memory: Vec<u8>,
     start: usize,
-    length: usize,
 }
 
 impl Blocks {
@@ -105,19 +104,19 @@ impl Blocks {
     /// Concatenates `parts` and pads to whole blocks, with at least `zeroes` zeroes.
     pub(crate) fn fill(&mut self, parts: &[&[u8]], zeroes: usize) -> &[u8] {
         let used = parts.iter().map(|part| part.len()).sum::<usize>();
-        self.length = (used + zeroes).next_multiple_of(BLOCK_BYTES);
-        if self.memory.len() < self.length + BLOCK_BYTES || self.memory.len() > Self::KEPT_BYTES {
-            self.memory = vec![0; self.length + BLOCK_BYTES];
+        let length = (used + zeroes).next_multiple_of(BLOCK_BYTES);
+        if self.memory.len() < length + BLOCK_BYTES || self.memory.len() > Self::KEPT_BYTES {
+            self.memory = vec![0; length + BLOCK_BYTES];
             self.start = self.memory.as_ptr().align_offset(BLOCK_BYTES);
         }
-        let mut rest = &mut self.memory[self.start..self.start + self.length];
+        let mut rest = &mut self.memory[self.start..self.start + length];
         for part in parts {
             let (place, behind) = rest.split_at_mut(part.len());
             place.copy_from_slice(part);
             rest = behind;
         }
         rest.fill(0);
-        &self.memory[self.start..self.start + self.length]
+        &self.memory[self.start..self.start + length]
     }
 }
 

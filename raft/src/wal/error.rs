@@ -1,10 +1,11 @@
 //! The errors of the log.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::Identity;
 use super::disk::DiskFault;
+use super::reader::is_unreadable;
 use crate::core::types::Index;
 
 /// Why the log cannot be opened or written.
@@ -47,9 +48,13 @@ pub enum WalError {
 }
 
 impl WalError {
+    pub(super) fn corrupt(file: &Path, offset: u64, index: Index, why: impl Into<String>) -> Self {
+        WalError::Corrupt { file: file.into(), offset, index, reason: why.into() }
+    }
+
     /// Whether the disk cannot deliver a part of the log.
     pub(crate) fn is_unreadable(&self) -> bool {
-        matches!(self, WalError::Io { action: "read", source, .. } if super::reader::is_unreadable(source))
+        matches!(self, WalError::Io { action: "read", source, .. } if is_unreadable(source))
     }
 
     /// Whether a part of the log is corrupt or unreadable.

@@ -3,13 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use super::codec::{
-    self, BadPayload, Decoded, HEADER_BYTES, Kind, RecordHeader, SegmentHeader, Tail,
+    self, BadPayload, Decoded, HEADER_BYTES, Kind, LogState, RecordHeader, SegmentHeader, Tail,
 };
-use super::disk::{DirLock, DiskFault, file_names};
-use super::recovery::{
-    self, Found, FoundSegment, Window, noted_end, parse_name, read_segment_header,
-};
-use super::{Identity, LOCK_NAME, TornTail, WalError, repair};
+use super::disk::{DirLock, DiskFault};
+use super::recovery::{self, Found, FoundSegment, Window, read_segment_header};
+use super::{Identity, LOCK_NAME, Result, TornTail, WalError, repair};
 use crate::core::types::{HardState, Index, SnapshotMeta, Term};
 
 /// The result of [`inspect`].
@@ -107,19 +105,13 @@ pub fn inspect(
     dir: &Path,
     running: bool,
     each: &mut dyn FnMut(&Path, RecordInfo),
-) -> Result<Inspection, WalError> {
+) -> Result<Inspection> {
     let lock_path = dir.join(LOCK_NAME);
     let _lock = match lock_path.exists() && !running {
         true => Some(DirLock::acquire(&lock_path)?.ok_or(WalError::Locked { path: lock_path })?),
         false => None,
     };
-    let mut files = Vec::new();
-    for name in file_names(dir)? {
-        if let Some((sequence, "wal")) = parse_name(&name) {
-            files.push((sequence, dir.join(&name)));
-        }
-    }
-    files.sort_unstable();
+    let files = repair::segment_files(dir)?;
     let Some((identity, incarnation)) = files.iter().rev().find_map(|(_, path)| identity_of(path))
     else {
         let reason = "there is no segment with a whole header; is it a node's log?".into();
@@ -142,36 +134,25 @@ pub fn inspect(
                 let content = RecordContent::Damaged("the segment's header is damaged");
                 each(path, RecordInfo { offset: 0, bytes: HEADER_BYTES as u64, content });
                 let file_bytes = path.metadata().map_err(DiskFault::of("look at", path))?.len();
-                let (used_bytes, records, entries, damaged) = (0, 0, None, 1);
-                SegmentInfo {
-                    file: path.clone(),
-                    file_bytes,
-                    used_bytes,
-                    records,
-                    entries,
-                    damaged,
-                }
+                let (file, used_bytes) = (path.clone(), 0);
+                SegmentInfo { file, file_bytes, used_bytes, records: 0, entries: None, damaged: 1 }
             }
         });
     }
+    let info = |LogState { hard_state, snapshot, first_index, .. }, last_index| StateInfo {
+        hard_state,
+        snapshot,
+        first_index,
+        last_index,
+    };
     let (state, verdict) = match recovery::read(dir, &identity) {
         Ok((_, found)) => {
-            let state = StateInfo {
-                hard_state: found.state.hard_state,
-                snapshot: found.state.snapshot,
-                first_index: found.state.first_index,
-                last_index: found.state.next_index - 1,
-            };
+            let state = info(found.state, found.state.next_index - 1);
             (Some(state), Verdict::Sound { torn_tail: found.end.and_then(|end| end.torn) })
         }
         Err(damage @ WalError::Corrupt { .. }) => match repair::plan_repair(dir, &identity)? {
             Some(left) => {
-                let state = StateInfo {
-                    hard_state: left.state.hard_state,
-                    snapshot: left.state.snapshot,
-                    first_index: left.state.first_index,
-                    last_index: left.state.snapshot.index + left.entries.len() as u64,
-                };
+                let state = info(left.state, left.state.snapshot.index + left.entries.len() as u64);
                 (Some(state), Verdict::Mendable { damage, vote_floor: left.state.vote_floor })
             }
             None => (None, Verdict::Lost { damage }),
@@ -193,7 +174,7 @@ fn read_segment(
     segment: &FoundSegment,
     end: Option<u64>,
     each: &mut dyn FnMut(&Path, RecordInfo),
-) -> Result<SegmentInfo, WalError> {
+) -> Result<SegmentInfo> {
     let FoundSegment { path, chain, file_bytes, .. } = segment;
     let limit = end.unwrap_or(*file_bytes).min(*file_bytes);
     let mut window = Window::open(path.clone(), limit)?;
@@ -205,10 +186,8 @@ fn read_segment(
             Found::Record { header, crc, payload } => {
                 let content = content(header.kind, &payload);
                 if let RecordContent::Entries { first, last, .. } = content {
-                    entries = Some(
-                        entries
-                            .map_or((first, last), |(low, high)| (low.min(first), high.max(last))),
-                    );
+                    let (low, high) = entries.unwrap_or((first, last));
+                    entries = Some((low.min(first), high.max(last)));
                 }
                 records += 1;
                 each(path, RecordInfo { offset, bytes: header.record_bytes(), content });
@@ -219,10 +198,7 @@ fn read_segment(
             Found::Nothing => "there are zeroes where a record should be",
             Found::Damage(reason) => reason,
         };
-        if end.is_none()
-            && window.later_headers(*chain, offset)?.synced_to.max(noted_end(path, *chain)?)
-                <= offset
-        {
+        if end.is_none() && window.synced_to(*chain, offset)? <= offset {
             // The end of the log, or a torn tail.
             break;
         }
@@ -236,14 +212,8 @@ fn read_segment(
         };
         let next = next.unwrap_or(Tail { end: limit, link: 0 });
         damaged += 1;
-        each(
-            path,
-            RecordInfo {
-                offset,
-                bytes: next.end - offset,
-                content: RecordContent::Damaged(reason),
-            },
-        );
+        let content = RecordContent::Damaged(reason);
+        each(path, RecordInfo { offset, bytes: next.end - offset, content });
         tail = next;
     }
     let (file, file_bytes, used_bytes) = (path.clone(), *file_bytes, tail.end);

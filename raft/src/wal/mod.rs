@@ -141,6 +141,8 @@ use recovery::Recovery;
 use repair::RepairPlan;
 use segment::{ActiveSegment, ClosedSegment, END_BYTES, SegmentStore};
 
+type Result<T> = std::result::Result<T, WalError>;
+
 /// The owner of a log or snapshot, as recorded in its files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are self-explanatory")]
@@ -250,11 +252,7 @@ impl Wal {
     /// [`WalError::WrongIdentity`], [`WalError::Locked`], [`WalError::Unsupported`] and
     /// [`WalError::Corrupt`] leave the directory as it was. [`WalError::NoSpace`] and
     /// [`WalError::Io`] lose nothing.
-    pub fn open(
-        dir: &Path,
-        identity: Identity,
-        options: WalOptions,
-    ) -> Result<(Wal, Recovered), WalError> {
+    pub fn open(dir: &Path, identity: Identity, options: WalOptions) -> Result<(Wal, Recovered)> {
         Wal::open_on(Arc::new(OsDisk), dir, identity, options, false)
     }
 
@@ -265,7 +263,7 @@ impl Wal {
         dir: &Path,
         identity: Identity,
         options: WalOptions,
-    ) -> Result<(Wal, Recovered), WalError> {
+    ) -> Result<(Wal, Recovered)> {
         Wal::open_on(Arc::new(OsDisk), dir, identity, options, true)
     }
 
@@ -278,7 +276,7 @@ impl Wal {
         identity: Identity,
         options: WalOptions,
         peers_have_quorum: bool,
-    ) -> Result<(Wal, Recovered), WalError> {
+    ) -> Result<(Wal, Recovered)> {
         let (mut wal, recovered) = match Wal::open_or_mend(dir, identity, options) {
             Err(error) if error.is_unreadable() && peers_have_quorum => {
                 let path = dir.join(LOCK_NAME);
@@ -286,14 +284,8 @@ impl Wal {
                 let Some(plan) = term_copy::plan_empty_log(dir, &identity)? else {
                     return Err(error);
                 };
-                let store = SegmentStore::new(
-                    Arc::new(OsDisk),
-                    dir,
-                    identity,
-                    Some(plan.incarnation),
-                    options,
-                    Vec::new(),
-                )?;
+                let (disk, incarnation) = (Arc::new(OsDisk), Some(plan.incarnation));
+                let store = SegmentStore::new(disk, dir, identity, incarnation, options, vec![])?;
                 Wal::repair(store, lock, plan, &error)?
             }
             opened => opened?,
@@ -302,7 +294,7 @@ impl Wal {
         Ok((wal, recovered))
     }
 
-    fn copy_term(&mut self) -> Result<(), WalError> {
+    fn copy_term(&mut self) -> Result<()> {
         let term = self.state.hard_state.term;
         self.copied_term = Some(term);
         self.store.copy_term(term).map_err(|fault| self.fatal(fault))
@@ -326,7 +318,7 @@ impl Wal {
         identity: Identity,
         options: WalOptions,
         mends: bool,
-    ) -> Result<(Wal, Recovered), WalError> {
+    ) -> Result<(Wal, Recovered)> {
         let lock_path = dir.join(LOCK_NAME);
         if !lock_path.exists() {
             // A copied directory has no lock file yet. Do not add one to another node's data.
@@ -370,12 +362,8 @@ impl Wal {
             store.sync_dir()?;
         }
         let (closed, active) = store.resume(&segments, state, end.as_ref())?;
-        let has_caught_up = entries
-            .last()
-            .map_or(state.snapshot, |last| SnapshotMeta { index: last.index, term: last.term });
-        if (has_caught_up.term, has_caught_up.index)
-            >= (state.vote_floor.term, state.vote_floor.index)
-        {
+        let last = entries.last().map_or(state.snapshot, Entry::position);
+        if last.later(state.vote_floor) == last {
             for path in &listing.damaged {
                 store.remove(path)?;
             }
@@ -398,17 +386,12 @@ impl Wal {
         let LogState { snapshot, vote_floor, .. } = state;
         let recovered =
             Recovered { hard_state, snapshot, entries, vote_floor, incarnation, torn_tail };
-        let wal = Wal {
-            store,
-            closed,
-            active,
-            buffer: Vec::new(),
-            state,
-            poison: None,
-            copied_term: None,
-            _lock: lock,
-        };
-        Ok((wal, recovered))
+        Ok((Wal { closed, ..Wal::new(store, active, state, lock) }, recovered))
+    }
+
+    fn new(store: SegmentStore, active: ActiveSegment, state: LogState, lock: DirLock) -> Wal {
+        let (closed, buffer) = Default::default();
+        Wal { store, closed, active, buffer, state, poison: None, copied_term: None, _lock: lock }
     }
 
     /// Restarts the log with the intact part of a damaged one.
@@ -417,7 +400,7 @@ impl Wal {
         lock: DirLock,
         repair: RepairPlan,
         damage: &WalError,
-    ) -> Result<(Wal, Recovered), WalError> {
+    ) -> Result<(Wal, Recovered)> {
         let RepairPlan { mut state, entries, files, incarnation, last_sequence } = repair;
         let LogState { hard_state, snapshot, vote_floor, .. } = state;
         let last_index = snapshot.index + entries.len() as u64;
@@ -435,19 +418,12 @@ impl Wal {
             );
         }
         // A crash may leave the new segment without the entries, so the floor must cover them.
-        if let Some(last) = entries
-            .last()
-            .filter(|last| (last.term, last.index) > (vote_floor.term, vote_floor.index))
-        {
-            state.vote_floor = SnapshotMeta { index: last.index, term: last.term };
-        }
-        let vote_floor = state.vote_floor;
+        let vote_floor = vote_floor.later(entries.last().map_or(vote_floor, Entry::position));
+        state.vote_floor = vote_floor;
         store.fill_reserve()?;
         let draft = store.draft(last_sequence + 1, Tail { end: 0, link: 0 }, state, true)?;
         let active = store.publish(draft)?;
-        let (closed, buffer, poison) = (VecDeque::new(), Vec::new(), None);
-        let mut wal =
-            Wal { store, closed, active, buffer, state, poison, copied_term: None, _lock: lock };
+        let mut wal = Wal::new(store, active, state, lock);
         wal.append(None, &entries)?;
         wal.sync()?;
         // Last, so that an earlier crash leaves the damaged log and the repair is repeated.
@@ -472,11 +448,7 @@ impl Wal {
     /// # Errors
     /// [`WalError::OutOfOrder`] and [`WalError::TooLarge`] have no effect, nor has
     /// [`WalError::NoSpace`] during preallocation. All others poison the log.
-    pub fn append(
-        &mut self,
-        hard_state: Option<&HardState>,
-        entries: &[Entry],
-    ) -> Result<(), WalError> {
+    pub fn append(&mut self, hard_state: Option<&HardState>, entries: &[Entry]) -> Result<()> {
         self.check_poison()?;
         self.check_entries(entries)?;
         let hard_state_payload = hard_state.map(Payload::HardState);
@@ -514,7 +486,7 @@ impl Wal {
     ///
     /// # Errors
     /// All poison the log. Appends since the last sync may or may not be durable.
-    pub fn sync(&mut self) -> Result<(), WalError> {
+    pub fn sync(&mut self) -> Result<()> {
         self.check_poison()?;
         self.flush()?;
         if self.copied_term.is_some_and(|term| term != self.state.hard_state.term) {
@@ -529,7 +501,7 @@ impl Wal {
     /// # Errors
     /// [`WalError::BadCompaction`], without effect, if an argument moves backwards, `snapshot` is
     /// beyond the log, or `keep_from` leaves a gap after it. Otherwise as [`Wal::append`].
-    pub fn compact(&mut self, snapshot: SnapshotMeta, keep_from: Index) -> Result<(), WalError> {
+    pub fn compact(&mut self, snapshot: SnapshotMeta, keep_from: Index) -> Result<()> {
         self.check_poison()?;
         let state = LogState { snapshot, first_index: keep_from, ..self.state };
         let backwards =
@@ -551,14 +523,11 @@ impl Wal {
     ///
     /// # Errors
     /// [`WalError::BadCompaction`] if the log has a later snapshot. Otherwise as [`Wal::append`].
-    pub fn reset(&mut self, snapshot: SnapshotMeta, hard_state: HardState) -> Result<(), WalError> {
+    pub fn reset(&mut self, snapshot: SnapshotMeta, hard_state: HardState) -> Result<()> {
         self.check_poison()?;
-        let next_index = snapshot.index.saturating_add(1);
-        let vote_floor = self.state.vote_floor;
-        let state =
-            LogState { hard_state, snapshot, first_index: next_index, next_index, vote_floor };
+        let state = LogState::after(snapshot, hard_state, self.state.vote_floor);
         if snapshot.index < self.state.snapshot.index || !state.is_sound() {
-            return Err(self.bad_compaction(snapshot, next_index));
+            return Err(self.bad_compaction(snapshot, state.next_index));
         }
         self.roll(state, true)?;
         self.drop_closed(|_| true)
@@ -569,23 +538,21 @@ impl Wal {
     ///
     /// # Errors
     /// As [`Wal::append`] and [`Wal::sync`].
-    pub fn forget(&mut self, last: SnapshotMeta) -> Result<(), WalError> {
+    pub fn forget(&mut self, last: SnapshotMeta) -> Result<()> {
         self.check_poison()?;
-        let before = self.state.vote_floor;
-        let vote_floor =
-            if (last.term, last.index) > (before.term, before.index) { last } else { before };
+        let vote_floor = self.state.vote_floor.later(last);
         let hard_state = HardState { commit: 0, ..self.state.hard_state };
         self.roll(LogState { hard_state, vote_floor, ..LogState::EMPTY }, true)?;
         self.drop_closed(|_| true)
     }
 
     /// Continues in a new segment, so that a compaction can remove the current one.
-    pub(crate) fn close_segment(&mut self) -> Result<(), WalError> {
+    pub(crate) fn close_segment(&mut self) -> Result<()> {
         self.check_poison()?;
         self.roll(self.state, false)
     }
 
-    pub(crate) fn release_space(&mut self) -> Result<(), WalError> {
+    pub(crate) fn release_space(&mut self) -> Result<()> {
         self.check_poison()?;
         self.store.release_space(&mut self.active).map_err(|fault| self.fatal(fault))
     }
@@ -604,7 +571,7 @@ impl Wal {
     ///
     /// # Errors
     /// All poison the log. A full disk is not an error.
-    pub fn make_reserve(&mut self) -> Result<bool, WalError> {
+    pub fn make_reserve(&mut self) -> Result<bool> {
         self.check_poison()?;
         self.store.fill_reserve().map_err(|fault| self.fatal(fault))
     }
@@ -621,14 +588,14 @@ impl Wal {
         self.closed.len() + 1
     }
 
-    fn check_poison(&self) -> Result<(), WalError> {
+    fn check_poison(&self) -> Result<()> {
         match &self.poison {
             None => Ok(()),
             Some(cause) => Err(WalError::Poisoned { cause: cause.clone() }),
         }
     }
 
-    fn check_entries(&self, entries: &[Entry]) -> Result<(), WalError> {
+    fn check_entries(&self, entries: &[Entry]) -> Result<()> {
         let lowest = self.state.snapshot.index + 1;
         let mut next = self.state.next_index;
         for (position, entry) in entries.iter().enumerate() {
@@ -647,12 +614,8 @@ impl Wal {
     }
 
     fn bad_compaction(&self, snapshot: SnapshotMeta, keep_from: Index) -> WalError {
-        WalError::BadCompaction {
-            snapshot: snapshot.index,
-            keep_from,
-            current: self.state.snapshot.index,
-            next: self.state.next_index,
-        }
+        let (current, next) = (self.state.snapshot.index, self.state.next_index);
+        WalError::BadCompaction { snapshot: snapshot.index, keep_from, current, next }
     }
 
     /// Poisons the log.
@@ -668,7 +631,7 @@ impl Wal {
     }
 
     /// Preallocates `bytes` for records, in the active segment or a new one.
-    fn make_room(&mut self, bytes: usize) -> Result<(), WalError> {
+    fn make_room(&mut self, bytes: usize) -> Result<()> {
         let bytes = (bytes + END_BYTES) as u64;
         let used = self.active.tail.end;
         if used + bytes > self.store.options.segment_bytes && used > HEADER_BYTES as u64 {
@@ -685,7 +648,7 @@ impl Wal {
     }
 
     /// Buffers a record. Its space must be preallocated.
-    fn push(&mut self, payload: &Payload) -> Result<(), WalError> {
+    fn push(&mut self, payload: &Payload) -> Result<()> {
         let start = self.buffer.len();
         let body = start + RECORD_HEADER_BYTES;
         let length = payload.length();
@@ -708,7 +671,7 @@ impl Wal {
     }
 
     /// Writes the buffer. Durable when it returns.
-    fn flush(&mut self) -> Result<(), WalError> {
+    fn flush(&mut self) -> Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
         }
@@ -720,7 +683,7 @@ impl Wal {
     }
 
     /// Continues in a new segment, whose header holds `state`.
-    fn roll(&mut self, state: LogState, restarts: bool) -> Result<(), WalError> {
+    fn roll(&mut self, state: LogState, restarts: bool) -> Result<()> {
         self.sync()?;
         let (sequence, previous) = (self.active.sequence + 1, self.active.tail);
         let draft = self.store.draft(sequence, previous, state, restarts);
@@ -733,10 +696,7 @@ impl Wal {
     }
 
     /// Retires closed segments, oldest first, while `is_obsolete` holds.
-    fn drop_closed(
-        &mut self,
-        is_obsolete: impl Fn(&ClosedSegment) -> bool,
-    ) -> Result<(), WalError> {
+    fn drop_closed(&mut self, is_obsolete: impl Fn(&ClosedSegment) -> bool) -> Result<()> {
         let mut dropped = false;
         while let Some(segment) = self.closed.take_front_if(&is_obsolete) {
             self.store.retire(&segment).map_err(|fault| self.fatal(fault))?;

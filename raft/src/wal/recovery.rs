@@ -14,7 +14,7 @@ use super::codec::{
 use super::disk::{Access, BLOCK_BYTES, DiskFault, file_names};
 use super::reader::{Reader, is_unreadable};
 use super::segment::{NOTE_BYTES, NOTE_NAME};
-use super::{Identity, TornTail, WalError};
+use super::{Identity, Result, TornTail, WalError};
 use crate::core::types::{Entry, Index};
 use crate::planted::{PlantedBug, planted};
 
@@ -66,7 +66,7 @@ pub(super) struct End {
 }
 
 /// Lists `dir` and reads every segment's header.
-pub(super) fn list(dir: &Path, identity: &Identity) -> Result<Listing, WalError> {
+pub(super) fn list(dir: &Path, identity: &Identity) -> Result<Listing> {
     let mut listing = Listing::default();
     for name in file_names(dir)? {
         let path = dir.join(&name);
@@ -112,7 +112,7 @@ pub(super) fn read_segment_header(
     path: PathBuf,
     sequence: u64,
     identity: &Identity,
-) -> Result<FoundSegment, WalError> {
+) -> Result<FoundSegment> {
     let mut file = Reader::open(&path, Access::Direct).map_err(DiskFault::of("open", &path))?;
     let file_bytes = file.len().map_err(DiskFault::of("look at", &path))?;
     let mut block = [0; HEADER_BYTES];
@@ -126,48 +126,33 @@ pub(super) fn read_segment_header(
     let (header, chain) = match decoded {
         Ok(decoded) => decoded,
         Err(BadHeader::Version(version)) => {
-            return Err(WalError::Unsupported {
-                file: path,
-                what: format!("format version {version}"),
-            });
+            let what = format!("format version {version}");
+            return Err(WalError::Unsupported { file: path, what });
         }
         // A header is synced before its file gets its name, so no crash leaves a bad one.
         Err(BadHeader::Damaged(reason)) => {
-            return Err(WalError::Corrupt {
-                file: path,
-                offset: 0,
-                index: 0,
-                reason: reason.into(),
-            });
+            return Err(WalError::corrupt(&path, 0, 0, reason));
         }
     };
     if header.identity != *identity {
-        return Err(WalError::WrongIdentity {
-            file: path,
-            expected: *identity,
-            found: header.identity,
-        });
+        let (expected, found) = (*identity, header.identity);
+        return Err(WalError::WrongIdentity { file: path, expected, found });
     }
     if header.sequence != sequence {
         let reason = format!("the file is segment {} under another name", header.sequence);
-        return Err(WalError::Corrupt {
-            file: path,
-            offset: 0,
-            index: header.state.next_index,
-            reason,
-        });
+        return Err(WalError::corrupt(&path, 0, header.state.next_index, reason));
     }
     Ok(FoundSegment { path, header, chain, file_bytes, last_live: 0 })
 }
 
 /// Lists `dir` and replays the log. The segments move to the `Recovery`.
-pub(super) fn read(dir: &Path, identity: &Identity) -> Result<(Listing, Recovery), WalError> {
+pub(super) fn read(dir: &Path, identity: &Identity) -> Result<(Listing, Recovery)> {
     let mut listing = list(dir, identity)?;
     let recovery = recover(dir, std::mem::take(&mut listing.segments))?;
     Ok((listing, recovery))
 }
 
-pub(super) fn recover(dir: &Path, mut listed: Vec<FoundSegment>) -> Result<Recovery, WalError> {
+pub(super) fn recover(dir: &Path, mut listed: Vec<FoundSegment>) -> Result<Recovery> {
     // Removals may become durable out of order, so the log is the newest unbroken run of segments.
     // A restart also ends a run: a crash during a repair leaves the damaged segments before it.
     let is_break = |pair: &[FoundSegment]| {
@@ -183,17 +168,11 @@ pub(super) fn recover(dir: &Path, mut listed: Vec<FoundSegment>) -> Result<Recov
     }
     let Replay { segments, state, entries } = replay;
     if entries.len() as u64 != state.next_index - state.first_index {
-        return Err(WalError::Corrupt {
-            file: dir.to_path_buf(),
-            offset: 0,
-            index: state.first_index,
-            reason: format!(
-                "the log needs entries {} to {}, but has only {} of them: its older segments are missing",
-                state.first_index,
-                state.next_index - 1,
-                entries.len()
-            ),
-        });
+        let (first, last, count) = (state.first_index, state.next_index - 1, entries.len());
+        let reason = format!(
+            "the log needs entries {first} to {last}, but has only {count} of them: its older segments are missing"
+        );
+        return Err(WalError::corrupt(dir, 0, first, reason));
     }
     Ok(Recovery { segments, obsolete: listed, state, entries, end })
 }
@@ -207,7 +186,7 @@ struct Replay {
 
 impl Replay {
     /// Replays the segment at position `at` of the run.
-    fn segment(&mut self, at: usize) -> Result<End, WalError> {
+    fn segment(&mut self, at: usize) -> Result<End> {
         let segment = &self.segments[at];
         let (path, header, chain) = (segment.path.clone(), segment.header, segment.chain);
         // The successor's header records the synced end. Later bytes are a torn tail or stale.
@@ -303,7 +282,7 @@ impl Replay {
         offset: u64,
         kind: u8,
         payload: Bytes,
-    ) -> Result<(), WalError> {
+    ) -> Result<()> {
         match codec::decode_payload(kind, &payload) {
             Ok(Decoded::HardState(hard_state)) => self.state.hard_state = hard_state,
             Ok(Decoded::Entries(entries)) => {
@@ -347,7 +326,7 @@ impl Replay {
     }
 
     fn corrupt(&self, path: &Path, offset: u64, reason: String) -> WalError {
-        WalError::Corrupt { file: path.to_path_buf(), offset, index: self.state.next_index, reason }
+        WalError::corrupt(path, offset, self.state.next_index, reason)
     }
 }
 
@@ -359,7 +338,7 @@ struct Again {
     later: Later,
 }
 
-fn read_again(path: &Path, chain: Chain, limit: u64, from: u64) -> Result<Again, WalError> {
+fn read_again(path: &Path, chain: Chain, limit: u64, from: u64) -> Result<Again> {
     let mut window = Window::open(path.to_path_buf(), limit)?;
     let mut tail = Tail { end: HEADER_BYTES as u64, link: chain.seed };
     let mut last_blocks = Vec::new();
@@ -379,7 +358,7 @@ fn read_again(path: &Path, chain: Chain, limit: u64, from: u64) -> Result<Again,
 }
 
 /// The synced offset in the note; 0 if the note is damaged or belongs to another segment.
-pub(super) fn noted_end(segment: &Path, chain: Chain) -> Result<u64, WalError> {
+pub(super) fn noted_end(segment: &Path, chain: Chain) -> Result<u64> {
     let path = segment.with_file_name(NOTE_NAME);
     for _ in 0..READS {
         let mut note = [0; BLOCK_BYTES];
@@ -435,13 +414,13 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn open(path: PathBuf, limit: u64) -> Result<Window, WalError> {
+    pub(super) fn open(path: PathBuf, limit: u64) -> Result<Window> {
         let file = Reader::open(&path, Access::Direct).map_err(DiskFault::of("open", &path))?;
         Ok(Window { file, path, limit, start: 0, bytes: Vec::new() })
     }
 
     /// Returns `length` bytes at `offset`, fewer only at the limit.
-    pub(super) fn get(&mut self, offset: u64, length: usize) -> Result<&[u8], WalError> {
+    pub(super) fn get(&mut self, offset: u64, length: usize) -> Result<&[u8]> {
         let left = self.limit.saturating_sub(offset);
         let length = length.min(usize::try_from(left).unwrap_or(usize::MAX));
         let inside = offset >= self.start
@@ -460,7 +439,7 @@ impl Window {
         Ok(&self.bytes[from..from + length])
     }
 
-    pub(super) fn record(&mut self, chain: Chain, tail: Tail) -> Result<Found, WalError> {
+    pub(super) fn record(&mut self, chain: Chain, tail: Tail) -> Result<Found> {
         let offset = tail.end;
         let limit = self.limit;
         let bytes = self.get(offset, RECORD_HEADER_BYTES)?;
@@ -489,12 +468,16 @@ impl Window {
     }
 
     /// The offset and link of the first valid header at or after `from`.
-    pub(super) fn next_header(
+    pub(super) fn next_header(&mut self, chain: Chain, from: u64) -> Result<Option<Tail>> {
+        self.find_header(chain, from, |_, _| true)
+    }
+
+    fn find_header(
         &mut self,
         chain: Chain,
-        from: u64,
-    ) -> Result<Option<Tail>, WalError> {
-        let mut offset = from;
+        mut offset: u64,
+        mut stops: impl FnMut(u64, RecordHeader) -> bool,
+    ) -> Result<Option<Tail>> {
         while offset + RECORD_HEADER_BYTES as u64 <= self.limit {
             let bytes = self.get(offset, WINDOW_BYTES)?;
             let last = bytes.len() - RECORD_HEADER_BYTES;
@@ -502,6 +485,7 @@ impl Window {
                 let end = offset + at as u64;
                 if let Some((header, _)) =
                     RecordHeader::decode(&bytes[at..at + RECORD_HEADER_BYTES], chain, end)
+                    && stops(end, header)
                 {
                     return Ok(Some(Tail { end, link: header.link }));
                 }
@@ -511,24 +495,19 @@ impl Window {
         Ok(None)
     }
 
+    /// How far the note and the headers from `from` on prove the segment synced.
+    pub(super) fn synced_to(&mut self, chain: Chain, from: u64) -> Result<u64> {
+        Ok(self.later_headers(chain, from)?.synced_to.max(noted_end(&self.path, chain)?))
+    }
+
     /// Searches the rest of the file, from the end of the last good record on.
-    pub(super) fn later_headers(&mut self, chain: Chain, from: u64) -> Result<Later, WalError> {
+    pub(super) fn later_headers(&mut self, chain: Chain, from: u64) -> Result<Later> {
         let mut later = Later { after: 0, synced_to: 0 };
-        let mut offset = from;
-        while offset + RECORD_HEADER_BYTES as u64 <= self.limit {
-            let bytes = self.get(offset, WINDOW_BYTES)?;
-            let last = bytes.len() - RECORD_HEADER_BYTES;
-            for at in (0..=last).step_by(ALIGN) {
-                let position = offset + at as u64;
-                let candidate = &bytes[at..at + RECORD_HEADER_BYTES];
-                if let Some((header, _)) = RecordHeader::decode(candidate, chain, position) {
-                    later.synced_to = later.synced_to.max(header.synced_to);
-                    let seals_the_end = position == from && header.kind == Kind::Seal as u8;
-                    later.after += usize::from(!seals_the_end);
-                }
-            }
-            offset += (last / ALIGN * ALIGN + ALIGN) as u64;
-        }
+        self.find_header(chain, from, |offset, header| {
+            later.synced_to = later.synced_to.max(header.synced_to);
+            later.after += usize::from(offset != from || header.kind != Kind::Seal as u8);
+            false
+        })?;
         Ok(later)
     }
 }
@@ -541,7 +520,7 @@ mod tests {
     const IDENTITY: Identity = Identity { cluster_id: [1; 16], node_id: 1 };
 
     /// Recovers a segment made of records, given as (kind, payload, change of the link).
-    fn recover_records(records: &[(u8, &[u8], u32)]) -> Result<Recovery, WalError> {
+    fn recover_records(records: &[(u8, &[u8], u32)]) -> Result<Recovery> {
         let previous = Tail { end: 0, link: 0 };
         let (identity, state) = (IDENTITY, LogState::EMPTY);
         let header = SegmentHeader {

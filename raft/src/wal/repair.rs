@@ -28,10 +28,8 @@ use std::path::{Path, PathBuf};
 
 use super::codec::{self, Decoded, HEADER_BYTES, Kind, LogState, RecordHeader, Tail};
 use super::disk::file_names;
-use super::recovery::{
-    Found, FoundSegment, READS, Window, noted_end, parse_name, read_segment_header,
-};
-use super::{Identity, WalError};
+use super::recovery::{Found, FoundSegment, READS, Window, parse_name, read_segment_header};
+use super::{Identity, Result, WalError};
 use crate::core::types::{Entry, HardState, Index, SnapshotMeta};
 
 /// Minimum size of an entry. It bounds the number of entries in a damaged range.
@@ -50,7 +48,7 @@ pub(super) struct RepairPlan {
 }
 
 /// Returns `None` if the log cannot be repaired safely.
-pub(super) fn plan_repair(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>, WalError> {
+pub(super) fn plan_repair(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>> {
     let first = read(dir, identity)?;
     for _ in 1..READS {
         // A wrong read could hide the last vote.
@@ -62,7 +60,7 @@ pub(super) fn plan_repair(dir: &Path, identity: &Identity) -> Result<Option<Repa
 }
 
 /// The segments' files with their sequence numbers, oldest first.
-pub(super) fn segment_files(dir: &Path) -> Result<Vec<(u64, PathBuf)>, WalError> {
+pub(super) fn segment_files(dir: &Path) -> Result<Vec<(u64, PathBuf)>> {
     let mut files: Vec<(u64, PathBuf)> = Vec::new();
     for name in file_names(dir)? {
         if let Some((sequence, "wal")) = parse_name(&name) {
@@ -73,7 +71,7 @@ pub(super) fn segment_files(dir: &Path) -> Result<Vec<(u64, PathBuf)>, WalError>
     Ok(files)
 }
 
-fn read(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>, WalError> {
+fn read(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>> {
     let files = segment_files(dir)?;
     let mut segments = Vec::new();
     for (sequence, path) in &files {
@@ -94,11 +92,8 @@ fn read(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>, WalError>
         match segment {
             Some(segment) if segment.header.incarnation != incarnation => return Ok(None),
             Some(segment) => {
-                let next = segments.get(at + 1);
-                match scan.segment(
-                    segment,
-                    next.map(|next| next.as_ref().map(|next| next.header.previous)),
-                ) {
+                let end = |next: &Option<FoundSegment>| Some(next.as_ref()?.header.previous);
+                match scan.segment(segment, segments.get(at + 1).map(end)) {
                     Err(error) if error.is_unreadable() => scan.lose(0, true),
                     scanned => scanned?,
                 }
@@ -107,15 +102,9 @@ fn read(dir: &Path, identity: &Identity) -> Result<Option<RepairPlan>, WalError>
             None => scan.lose(0, true),
         }
     }
-    let plan = scan.end();
+    let Some((state, entries)) = scan.end() else { return Ok(None) };
     let files = files.into_iter().map(|(_, path)| path).collect();
-    Ok(plan.map(|(state, entries)| RepairPlan {
-        state,
-        entries,
-        files,
-        incarnation,
-        last_sequence,
-    }))
+    Ok(Some(RepairPlan { state, entries, files, incarnation, last_sequence }))
 }
 
 #[derive(Default)]
@@ -136,11 +125,7 @@ struct Scan {
 
 impl Scan {
     /// `end` is `None` for the last segment, `Some(None)` if the successor's header is damaged.
-    fn segment(
-        &mut self,
-        segment: &FoundSegment,
-        end: Option<Option<Tail>>,
-    ) -> Result<(), WalError> {
+    fn segment(&mut self, segment: &FoundSegment, end: Option<Option<Tail>>) -> Result<()> {
         let LogState { hard_state, snapshot, next_index, vote_floor, .. } = segment.header.state;
         if segment.header.restarts {
             *self = Scan::default();
@@ -174,13 +159,7 @@ impl Scan {
                 Found::Seal => return Ok(()),
                 Found::Nothing | Found::Damage(_) => {}
             }
-            let synced_to = match is_last {
-                true => window
-                    .later_headers(chain, tail.end)?
-                    .synced_to
-                    .max(noted_end(&segment.path, chain)?),
-                false => limit,
-            };
+            let synced_to = if is_last { window.synced_to(chain, tail.end)? } else { limit };
             if synced_to <= tail.end {
                 // Never acknowledged: a crash's torn tail.
                 return Ok(());
@@ -238,26 +217,15 @@ impl Scan {
     }
 
     fn end(self) -> Option<(LogState, Vec<Entry>)> {
-        let Scan {
-            mut hard_state,
-            snapshot,
-            mut vote_floor,
-            mut entries,
-            last_index_max,
-            is_exact,
-            intact,
-        } = self;
-        let hard_state = hard_state.as_mut()?;
+        let Scan { snapshot, mut vote_floor, mut entries, last_index_max, is_exact, .. } = self;
+        let mut hard_state = self.hard_state?;
         let is_whole = last_index_max <= snapshot.index
             || (is_exact && entries.first().is_some_and(|first| first.index <= snapshot.index + 1));
         if !is_whole {
             let last = entries.last().filter(|_| is_exact);
-            let last =
-                last.map_or((hard_state.term, last_index_max), |last| (last.term, last.index));
-            if last > (vote_floor.term, vote_floor.index) {
-                vote_floor = SnapshotMeta { term: last.0, index: last.1 };
-            }
-            entries = intact.unwrap_or_default();
+            let bound = SnapshotMeta { term: hard_state.term, index: last_index_max };
+            vote_floor = vote_floor.later(last.map_or(bound, Entry::position));
+            entries = self.intact.unwrap_or_default();
         }
         entries.retain(|entry| entry.index > snapshot.index);
         if entries.first().is_some_and(|first| first.index != snapshot.index + 1) {
@@ -269,14 +237,6 @@ impl Scan {
             // A higher commit index would refer to lost entries.
             false => last_index,
         };
-        let next_index = snapshot.index + 1;
-        let state = LogState {
-            hard_state: *hard_state,
-            snapshot,
-            first_index: next_index,
-            next_index,
-            vote_floor,
-        };
-        Some((state, entries))
+        Some((LogState::after(snapshot, hard_state, vote_floor), entries))
     }
 }

@@ -5,14 +5,14 @@ use std::path::Path;
 use super::codec::{HEADER_BYTES, Tail};
 use super::recovery::{Found, FoundSegment, Window, noted_end, read_segment_header};
 use super::repair::segment_files;
-use super::{Identity, WalError};
+use super::{Identity, Result, WalError};
 
 /// Reads all segments from the disk. `pace` gets each record's bytes, and ends the pass with false.
 pub(crate) fn scrub(
     dir: &Path,
     identity: &Identity,
     pace: &mut dyn FnMut(u64) -> bool,
-) -> Result<(), WalError> {
+) -> Result<()> {
     // Newest first: a segment's header says where its predecessor ends.
     let mut successor: Option<(u64, Tail)> = None;
     for (sequence, path) in segment_files(dir)?.into_iter().rev() {
@@ -31,11 +31,7 @@ pub(crate) fn scrub(
     Ok(())
 }
 
-fn verify(
-    segment: &FoundSegment,
-    end: u64,
-    pace: &mut dyn FnMut(u64) -> bool,
-) -> Result<(), WalError> {
+fn verify(segment: &FoundSegment, end: u64, pace: &mut dyn FnMut(u64) -> bool) -> Result<()> {
     let mut window = Window::open(segment.path.clone(), end)?;
     let mut tail = Tail { end: HEADER_BYTES as u64, link: segment.chain.seed };
     while tail.end < end {

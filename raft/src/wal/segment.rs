@@ -18,6 +18,8 @@ use super::{Identity, WalOptions};
 use crate::core::types::Index;
 use crate::planted::{PlantedBug, planted};
 
+type Result<T> = std::result::Result<T, DiskFault>;
+
 /// The zeroes that mark the end of the records.
 pub(super) const END_BYTES: usize = RECORD_HEADER_BYTES;
 const BLOCK: u64 = BLOCK_BYTES as u64;
@@ -104,7 +106,7 @@ impl SegmentStore {
         incarnation: Option<u64>,
         options: WalOptions,
         spares: Vec<PathBuf>,
-    ) -> Result<SegmentStore, DiskFault> {
+    ) -> Result<SegmentStore> {
         let dir = dir.to_path_buf();
         let incarnation = match incarnation {
             Some(incarnation) => incarnation,
@@ -120,17 +122,8 @@ impl SegmentStore {
         };
         let note = note.map_err(DiskFault::of("open the note in", &dir))?;
         let (reserve, blocks) = (None, Blocks::default());
-        let mut store = SegmentStore {
-            disk,
-            dir,
-            identity,
-            incarnation,
-            options,
-            spares,
-            reserve,
-            note,
-            blocks,
-        };
+        let mut store =
+            Self { disk, dir, identity, incarnation, options, spares, reserve, note, blocks };
         while store.spares.len() > options.spare_segments_max
             && let Some(surplus) = store.spares.pop()
         {
@@ -146,7 +139,7 @@ impl SegmentStore {
         found: &[FoundSegment],
         state: LogState,
         end: Option<&End>,
-    ) -> Result<(VecDeque<ClosedSegment>, ActiveSegment), DiskFault> {
+    ) -> Result<(VecDeque<ClosedSegment>, ActiveSegment)> {
         let (Some((last, older)), Some(end)) = (found.split_last(), end) else {
             let draft = self.draft(1, Tail { end: 0, link: 0 }, state, false)?;
             return Ok((VecDeque::new(), self.publish(draft)?));
@@ -167,7 +160,7 @@ impl SegmentStore {
 
     /// Opens the last segment and rewrites the records that are not proven durable. They may be
     /// only in the page cache, even marked clean after a failed sync.
-    fn reopen(&mut self, found: &FoundSegment, end: &End) -> Result<ActiveSegment, DiskFault> {
+    fn reopen(&mut self, found: &FoundSegment, end: &End) -> Result<ActiveSegment> {
         let path = &found.path;
         let opened = open_for_blocks(path, Access::Direct);
         let (file, access) = opened.map_err(DiskFault::of("open", path))?;
@@ -201,7 +194,7 @@ impl SegmentStore {
 
     /// Creates the reserve if it is missing. Returns false if the disk is full. Only its blocks
     /// matter, so it is not synced; the next open recreates it.
-    pub(super) fn fill_reserve(&mut self) -> Result<bool, DiskFault> {
+    pub(super) fn fill_reserve(&mut self) -> Result<bool> {
         if self.has_reserve() {
             return Ok(true);
         }
@@ -218,7 +211,7 @@ impl SegmentStore {
         Ok(true)
     }
 
-    fn write_reserve(&self, path: &Path, bytes: u64) -> Result<(), DiskFault> {
+    fn write_reserve(&self, path: &Path, bytes: u64) -> Result<()> {
         let file = self.disk.create(path).map_err(DiskFault::of("create", path))?;
         let mut written = 0;
         while written < bytes {
@@ -250,7 +243,7 @@ impl SegmentStore {
         previous: Tail,
         state: LogState,
         restarts: bool,
-    ) -> Result<ActiveSegment, DiskFault> {
+    ) -> Result<ActiveSegment> {
         let draft = self.draft_once(sequence, previous, state, restarts);
         if draft.as_ref().is_err_and(DiskFault::is_full) && self.has_blocks_for(END_BYTES as u64) {
             return self.draft_once(sequence, previous, state, restarts);
@@ -264,7 +257,7 @@ impl SegmentStore {
         previous: Tail,
         state: LogState,
         restarts: bool,
-    ) -> Result<ActiveSegment, DiskFault> {
+    ) -> Result<ActiveSegment> {
         let salt = getrandom::u32()
             .map_err(|error| io::Error::other(error.to_string()))
             .map_err(DiskFault::of("draw a random salt for a segment in", &self.dir))?
@@ -311,9 +304,9 @@ impl SegmentStore {
     }
 
     /// Gives a drafted segment its name, durably.
-    pub(super) fn publish(&self, draft: ActiveSegment) -> Result<ActiveSegment, DiskFault> {
+    pub(super) fn publish(&self, draft: ActiveSegment) -> Result<ActiveSegment> {
         let path = self.segment_path(draft.sequence);
-        self.disk.rename(&draft.path, &path).map_err(DiskFault::of("rename", &draft.path))?;
+        self.rename(&draft.path, &path)?;
         if !planted(PlantedBug::NameNotSynced) {
             self.sync_dir()?;
         }
@@ -325,7 +318,7 @@ impl SegmentStore {
         &mut self,
         segment: &mut ActiveSegment,
         records: &[u8],
-    ) -> Result<(), DiskFault> {
+    ) -> Result<()> {
         let start = segment.synced_to - segment.block.len() as u64;
         let blocks = self.blocks.fill(&[&segment.block, records], END_BYTES);
         write(&*self.disk, segment, blocks, start)?;
@@ -339,7 +332,7 @@ impl SegmentStore {
     }
 
     /// Preallocates up to `end`, rounded up to a slice within the segment's size limit.
-    pub(super) fn zero(&self, segment: &mut ActiveSegment, end: u64) -> Result<(), DiskFault> {
+    pub(super) fn zero(&self, segment: &mut ActiveSegment, end: u64) -> Result<()> {
         if end <= segment.zeroed_to {
             return Ok(());
         }
@@ -358,25 +351,17 @@ impl SegmentStore {
 
     /// Records how far the segment is synced, so that damage to the last records is not taken for a
     /// torn tail. The note need only outlive the process. Two copies protect it against bit rot.
-    pub(super) fn note(&self, segment: &mut ActiveSegment) -> Result<(), DiskFault> {
+    pub(super) fn note(&self, segment: &mut ActiveSegment) -> Result<()> {
         let Tail { end, link } = segment.tail;
         if segment.noted_to == end {
             return Ok(());
         }
-        let header = RecordHeader {
-            kind: Kind::Seal as u8,
-            length: 0,
-            payload_crc: 0,
-            link,
-            synced_to: end,
-        };
+        let kind = Kind::Seal as u8;
+        let header = RecordHeader { kind, length: 0, payload_crc: 0, link, synced_to: end };
         let (seal, _) = header.encode(segment.chain, end);
         let note = [&end.to_le_bytes()[..], &seal].concat().repeat(NOTE_COPIES);
-        match self
-            .disk
-            .write_at(&self.note, &note, 0)
-            .map_err(DiskFault::of("write the note in", &self.dir))
-        {
+        let written = self.disk.write_at(&self.note, &note, 0);
+        match written.map_err(DiskFault::of("write the note in", &self.dir)) {
             // A log created on a full disk works without a note.
             Err(fault) if !fault.is_full() => return Err(fault),
             _ => segment.noted_to = end,
@@ -385,15 +370,13 @@ impl SegmentStore {
     }
 
     /// Recycles or removes a segment. Not durable before [`SegmentStore::sync_dir`].
-    pub(super) fn retire(&mut self, segment: &ClosedSegment) -> Result<(), DiskFault> {
+    pub(super) fn retire(&mut self, segment: &ClosedSegment) -> Result<()> {
         // The smallest file has a header and one block of records.
         let has_usual_size =
             segment.file_bytes <= self.options.segment_bytes.next_multiple_of(BLOCK).max(2 * BLOCK);
         if has_usual_size && self.spares.len() < self.options.spare_segments_max {
             let spare = segment.path.with_extension("spare");
-            self.disk
-                .rename(&segment.path, &spare)
-                .map_err(DiskFault::of("rename", &segment.path))?;
+            self.rename(&segment.path, &spare)?;
             self.spares.push(spare);
             Ok(())
         } else {
@@ -403,7 +386,7 @@ impl SegmentStore {
 
     /// Gives large spares and the far end of the active segment back, for a snapshot to use. The
     /// log keeps enough for votes and deletions, in case another program takes the space.
-    pub(super) fn release_space(&mut self, active: &mut ActiveSegment) -> Result<(), DiskFault> {
+    pub(super) fn release_space(&mut self, active: &mut ActiveSegment) -> Result<()> {
         const KEPT_BYTES: u64 = 1 << 20;
         let is_large =
             |spare: &mut PathBuf| fs::metadata(spare).is_ok_and(|file| file.len() > KEPT_BYTES);
@@ -418,23 +401,25 @@ impl SegmentStore {
         Ok(())
     }
 
-    pub(super) fn copy_term(&self, term: u64) -> Result<(), DiskFault> {
+    pub(super) fn copy_term(&self, term: u64) -> Result<()> {
         super::term_copy::write(&*self.disk, &self.dir, self.identity, self.incarnation, term)
     }
 
     /// Takes a damaged segment out of the log without removing it. Not durable before
     /// [`SegmentStore::sync_dir`].
-    pub(super) fn set_aside(&self, path: &Path) -> Result<(), DiskFault> {
-        self.disk
-            .rename(path, &path.with_extension("damaged"))
-            .map_err(DiskFault::of("rename", path))
+    pub(super) fn set_aside(&self, path: &Path) -> Result<()> {
+        self.rename(path, &path.with_extension("damaged"))
     }
 
-    pub(super) fn remove(&self, path: &Path) -> Result<(), DiskFault> {
+    fn rename(&self, from: &Path, to: &Path) -> Result<()> {
+        self.disk.rename(from, to).map_err(DiskFault::of("rename", from))
+    }
+
+    pub(super) fn remove(&self, path: &Path) -> Result<()> {
         self.disk.remove(path).map_err(DiskFault::of("remove", path))
     }
 
-    pub(super) fn sync_dir(&self) -> Result<(), DiskFault> {
+    pub(super) fn sync_dir(&self) -> Result<()> {
         self.disk.sync_dir(&self.dir).map_err(DiskFault::of("sync the directory", &self.dir))
     }
 
@@ -444,12 +429,7 @@ impl SegmentStore {
 }
 
 /// Writes whole blocks, durably.
-fn write(
-    disk: &dyn Disk,
-    segment: &mut ActiveSegment,
-    blocks: &[u8],
-    offset: u64,
-) -> Result<(), DiskFault> {
+fn write(disk: &dyn Disk, segment: &mut ActiveSegment, blocks: &[u8], offset: u64) -> Result<()> {
     let mut written = disk.write_blocks(&segment.file, blocks, offset);
     let is_refused =
         written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidInput);

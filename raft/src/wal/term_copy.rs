@@ -74,13 +74,10 @@ pub(super) fn plan_empty_log(
     let Some((incarnation, term)) = read(dir, identity) else { return Ok(None) };
     let term = term.saturating_add(1);
     let hard_state = HardState { term, ..HardState::default() };
+    let vote_floor = SnapshotMeta { index: 1, term };
     let files = segment_files(dir)?;
     Ok(Some(RepairPlan {
-        state: LogState {
-            hard_state,
-            vote_floor: SnapshotMeta { index: 1, term },
-            ..LogState::EMPTY
-        },
+        state: LogState::after(SnapshotMeta::default(), hard_state, vote_floor),
         entries: Vec::new(),
         incarnation,
         last_sequence: files.last().map_or(0, |(sequence, _)| *sequence),
