@@ -23,30 +23,32 @@ pub enum RaftError {
     #[error("a snapshot failed: {0}")]
     Snapshot(#[from] SnapshotError),
     #[error(
-        "the log is not consistent: {0}; remove this node's data, remove it from the group, and let it join anew"
+        "the log is not consistent: {0}; remove this node's data, remove it from the group, and \
+         let it join again"
     )]
     Inconsistent(#[from] LogError),
     #[error(
         "entries before {first_index} are compacted, and there is no snapshot to stand for them; \
-         remove this node's data, remove it from the group, and let it join anew"
+         remove this node's data, remove it from the group, and let it join again"
     )]
     SnapshotMissing { first_index: u64 },
     #[error(
-        "entries {last_index} to {vote_floor} of the log were damaged, and no other member has them: restore a backup. The damaged files are \
-         beside the log, as *.damaged"
+        "entries {last_index} to {vote_floor} of the log were damaged, and no other member has \
+         them: restore a backup. The damaged files are next to the log, as *.damaged"
     )]
     EntriesLost { last_index: u64, vote_floor: u64 },
     #[error("the state machine refuses the snapshot at {index}: {source}")]
     Restore { index: u64, source: io::Error },
     #[error("entry {index} cannot be applied: {source}")]
     Apply { index: u64, source: io::Error },
-    #[error("cannot start an activity: {0}")]
+    #[error("cannot start a task: {0}")]
     Spawn(io::Error),
     #[error("no random numbers: {0}")]
     Random(getrandom::Error),
     #[error(
-        "the group does not know this node: it was removed, or its data were lost. To bring it back: remove \
-         what is left of its data, remove it from the group if it is a member, add it, and start it to join"
+        "the group does not know this node: it was removed, or its data were lost. To bring it \
+         back: remove what is left of its data, remove it from the group if it is a member, add \
+         it, and start it to join"
     )]
     Evicted,
     /// A bug in this crate or in the state machine.

@@ -10,6 +10,7 @@
 mod error;
 pub mod group;
 mod offload;
+mod renamed;
 pub mod snapshot;
 pub mod wal;
 

@@ -76,6 +76,7 @@ mod progress;
 pub mod quorum;
 mod raft;
 mod ready;
+mod renamed;
 mod rules;
 pub mod types;
 
@@ -88,3 +89,4 @@ pub use raft::{
     ChangeError, NewError, NotLeader, PeerStatus, Proposed, Raft, Status, StepError, TransferError,
 };
 pub use ready::{ReadState, Ready, Role, SoftState};
+pub use renamed::*;

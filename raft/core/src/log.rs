@@ -23,10 +23,14 @@ pub enum LogError {
     #[error("recovered log: entry {index} has term {term}, outside {least}..={most}")]
     Term { index: Index, term: Term, least: Term, most: Term },
     #[error(
-        "recovered log: entry {index} should hold the group's members and cannot be read; was it written by a later release?"
+        "recovered log: entry {index} should hold the group's members and cannot be read; was it \
+         written by a later release?"
     )]
     Members { index: Index },
-    #[error("recovered log: it does not contain entry {} of term {}, at which the snapshot was taken", snapshot.index, snapshot.term)]
+    #[error(
+        "recovered log: it does not contain entry {} of term {}, at which the snapshot was taken",
+        snapshot.index, snapshot.term
+    )]
     Snapshot { snapshot: SnapshotMeta },
 }
 
@@ -484,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_for_laggards_is_limited_in_count_and_bytes() {
+    fn retained_entries_are_limited_in_count_and_bytes() {
         let log = log(&[1, 1, 1, 1]);
         assert_eq!(log.start_of_last(5, 2, 1000), 4);
         assert_eq!(log.start_of_last(5, 9, 25), 4);

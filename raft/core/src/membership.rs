@@ -208,7 +208,7 @@ impl Membership {
     /// # Panics
     /// If this configuration is joint.
     pub fn changed(&self, changes: &[MemberChange]) -> Result<Membership, MembershipError> {
-        assert!(!self.is_joint(), "a change is under way");
+        assert!(!self.is_joint(), "a change is in progress");
         let mut next = self.clone();
         for change in changes {
             let id = change.id();
@@ -413,7 +413,11 @@ mod tests {
     proptest! {
         #[test]
         fn the_encoding_round_trips_and_nothing_else_is_read(
-            members in prop::collection::btree_map(1u64..50, (any::<u64>(), prop::collection::vec(any::<u8>(), 0..20), 0u8..4), 1..9),
+            members in prop::collection::btree_map(
+                1u64..50,
+                (any::<u64>(), prop::collection::vec(any::<u8>(), 0..20), 0u8..4),
+                1..9,
+            ),
             cut in any::<prop::sample::Index>(),
             flip in any::<prop::sample::Index>(),
         ) {

@@ -152,7 +152,7 @@ impl Message {
             }
             Body::Heartbeat { commit, .. } => small(&[*commit]),
             Body::InstallSnapshot { members, .. } if members.is_empty() => {
-                return Err("a snapshot of nobody's");
+                return Err("a snapshot without members");
             }
             Body::InstallSnapshot { snapshot, .. } => {
                 if snapshot.index == 0 || snapshot.term == 0 || snapshot.term > self.term {

@@ -166,6 +166,10 @@ bugs! {
     EveryHintFollowed = "every-hint-followed",
 }
 
+#[doc(hidden)]
+#[deprecated = "renamed to `PlantedBug`"]
+pub type Mistake = PlantedBug;
+
 /// Returns whether the bug is active.
 #[cfg(feature = "planted-bugs")]
 #[must_use]

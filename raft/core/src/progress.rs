@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_lost_what_it_acknowledged_starts_anew() {
+    fn matched_falls_when_a_peer_loses_entries() {
         let mut peer = Progress::new(10, 2, 100);
         assert!(peer.accepted(9, 1));
         assert!(peer.refused(9, 0));

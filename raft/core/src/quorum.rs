@@ -138,7 +138,8 @@ mod tests {
         #[test]
         fn reached_equals_the_naive_count(values in prop::collection::vec(0u64..20, 0..12)) {
             let majority = Majority::new((1..=values.len() as u64).collect());
-            prop_assert_eq!(majority.reached(|id| values[id as usize - 1]), reached_naively(&values));
+            let reached = majority.reached(|id| values[id as usize - 1]);
+            prop_assert_eq!(reached, reached_naively(&values));
         }
 
         #[test]
@@ -166,15 +167,15 @@ mod tests {
             values in prop::collection::vec(0u64..6, 8),
             votes in prop::collection::vec(prop::option::of(any::<bool>()), 8),
         ) {
-            let sets: Vec<&BTreeSet<NodeId>> = core::iter::once(&incoming).chain(&outgoing).collect();
+            let sets: Vec<_> = core::iter::once(&incoming).chain(&outgoing).collect();
             let is_quorum = |yes: &dyn Fn(NodeId) -> bool| {
                 sets.iter().all(|set| set.iter().filter(|&&id| yes(id)).count() * 2 > set.len())
             };
             let majority = |set: &BTreeSet<NodeId>| Majority::new(set.iter().copied().collect());
             let quorum = Quorum::new(majority(&incoming), outgoing.as_ref().map(majority));
 
-            let naive = (0..6).rev().find(|&value| is_quorum(&|id| values[id as usize] >= value)).unwrap_or(0);
-            prop_assert_eq!(quorum.reached(|id| values[id as usize]), naive);
+            let naive = (0..6).rev().find(|&value| is_quorum(&|id| values[id as usize] >= value));
+            prop_assert_eq!(quorum.reached(|id| values[id as usize]), naive.unwrap_or(0));
 
             let open: Vec<NodeId> = (1..8).filter(|&id| votes[id as usize].is_none()).collect();
             let outcomes: BTreeSet<bool> = (0..1u32 << open.len())

@@ -55,7 +55,7 @@ pub enum ChangeError {
     /// Also returned during a leadership transfer.
     #[error("the leader has not committed an entry of its term yet")]
     NotReady,
-    #[error("another change of members is under way")]
+    #[error("another change of members is in progress")]
     UnderWay,
     #[error("node {id} has to catch up first: it has entries up to {matched} of {last_index}")]
     NotCaughtUp { id: NodeId, matched: Index, last_index: Index },
@@ -69,11 +69,11 @@ pub enum ChangeError {
 pub enum TransferError {
     #[error("not the leader")]
     NotLeader { leader: Option<NodeId> },
-    #[error("a transfer to node {to} is under way")]
+    #[error("a transfer to node {to} is in progress")]
     UnderWay { to: NodeId },
     #[error("node {to} is not another voter of the group")]
     NotAVoter { to: NodeId },
-    #[error("no other voter has been heard from lately")]
+    #[error("no other voter has responded recently")]
     Nobody,
 }
 
@@ -92,7 +92,8 @@ pub enum StepError {
     /// This node's disk lost acknowledged entries. Until the leader has sent them again, this
     /// node's vote may elect a leader that lacks them.
     #[error(
-        "node {from} counts on entry {commit}, but the log ends at {last_index}; has this node lost data?"
+        "node {from} counts on entry {commit}, but the log ends at {last_index}; has this node \
+         lost data?"
     )]
     LostEntries { from: NodeId, commit: Index, last_index: Index },
     #[error("node {from} acknowledges entry {matched}, but the log ends at {last_index}")]

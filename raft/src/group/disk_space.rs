@@ -8,27 +8,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// commands that free space.
 #[derive(Debug, Default)]
 pub struct DiskSpace {
-    log_lacks: AtomicBool,
-    snapshots_lack: AtomicBool,
+    log_full: AtomicBool,
+    snapshots_full: AtomicBool,
 }
 
 impl DiskSpace {
     /// Returns whether the log is on its reserve, or the latest snapshot did not fit.
     #[must_use]
     pub fn is_short(&self) -> bool {
-        self.log_lacks.load(Ordering::Relaxed) || self.snapshots_lack.load(Ordering::Relaxed)
+        self.log_full.load(Ordering::Relaxed) || self.snapshots_full.load(Ordering::Relaxed)
     }
 
     pub(super) fn log_is_short(&self) -> bool {
-        self.log_lacks.load(Ordering::Relaxed)
+        self.log_full.load(Ordering::Relaxed)
     }
 
     pub(super) fn set_log(&self, is_full: bool) {
-        set(&self.log_lacks, is_full, "the log", "it uses its reserve, then waits");
+        set(&self.log_full, is_full, "the log", "it uses its reserve, then waits");
     }
 
     pub(super) fn set_snapshots(&self, is_full: bool) {
-        set(&self.snapshots_lack, is_full, "snapshots", "the log cannot be compacted");
+        set(&self.snapshots_full, is_full, "snapshots", "the log cannot be compacted");
     }
 }
 

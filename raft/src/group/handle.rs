@@ -98,21 +98,21 @@ pub(super) struct Shared {
     observer: Option<(NodeId, Arc<dyn Observer>)>,
     /// Aborts long work.
     pub stopping: AtomicBool,
-    news: Mutex<News>,
+    published: Mutex<Published>,
     changed: Condvar,
 }
 
 #[derive(Clone)]
-struct News {
+struct Published {
     soft_state: SoftState,
     /// `Some` when all tasks have ended; contains the error, if any.
     ended: Option<Option<Arc<RaftError>>>,
 }
 
 impl Shared {
-    fn news(&self) -> MutexGuard<'_, News> {
+    fn published(&self) -> MutexGuard<'_, Published> {
         // A panic cannot leave a partial update.
-        self.news.lock().unwrap_or_else(PoisonError::into_inner)
+        self.published.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn proposal_bytes(&self) -> usize {
@@ -132,16 +132,16 @@ impl Shared {
     }
 
     pub fn publish(&self, soft_state: SoftState) {
-        self.news().soft_state = soft_state;
+        self.published().soft_state = soft_state;
         self.changed.notify_all();
     }
 
     fn publish_end(&self, cause: Option<RaftError>) {
-        let mut news = self.news();
-        let SoftState { term, .. } = news.soft_state;
-        news.soft_state = SoftState { role: Role::Follower, leader: None, term };
-        news.ended.get_or_insert(cause.map(Arc::new));
-        drop(news);
+        let mut published = self.published();
+        let SoftState { term, .. } = published.soft_state;
+        published.soft_state = SoftState { role: Role::Follower, leader: None, term };
+        published.ended.get_or_insert(cause.map(Arc::new));
+        drop(published);
         self.changed.notify_all();
     }
 }
@@ -220,7 +220,7 @@ impl Group {
             disk_space: Arc::clone(&config.disk_space),
             observer: observer.clone(),
             stopping: AtomicBool::new(false),
-            news: Mutex::new(News { soft_state: core.soft_state(), ended: None }),
+            published: Mutex::new(Published { soft_state: core.soft_state(), ended: None }),
             changed: Condvar::new(),
         });
         let incoming = Arc::new(Incoming::new(id, Arc::clone(&snapshots)));
@@ -500,7 +500,7 @@ impl<M: StateMachine> GroupHandle<M> {
     /// Returns the last published role, leader and term, without waiting for the Raft loop.
     #[must_use]
     pub fn soft_state(&self) -> SoftState {
-        self.shared.news().soft_state
+        self.shared.published().soft_state
     }
 
     /// Returns the applied index, without waiting for the Raft loop.
@@ -515,20 +515,20 @@ impl<M: StateMachine> GroupHandle<M> {
     /// [`ReadError::NotLeader`] after `timeout`, or [`ReadError::Stopped`].
     pub fn wait_for_leader(&self, timeout: Duration) -> Result<NodeId, ReadError> {
         let deadline = Instant::now() + timeout;
-        let mut news = self.shared.news();
+        let mut published = self.shared.published();
         loop {
-            if news.ended.is_some() {
+            if published.ended.is_some() {
                 return Err(ReadError::Stopped);
             }
-            if let Some(leader) = news.soft_state.leader {
+            if let Some(leader) = published.soft_state.leader {
                 return Ok(leader);
             }
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Err(ReadError::NotLeader { leader: None });
             }
-            let waited = self.shared.changed.wait_timeout(news, left);
-            news = waited.unwrap_or_else(PoisonError::into_inner).0;
+            let waited = self.shared.changed.wait_timeout(published, left);
+            published = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 
@@ -562,12 +562,12 @@ impl<M: StateMachine> GroupHandle<M> {
     /// # Errors
     /// The cause of a failure. Nothing is retried, so the process should exit.
     pub fn wait(&self) -> Result<(), Arc<RaftError>> {
-        let mut news = self.shared.news();
+        let mut published = self.shared.published();
         loop {
-            if let Some(cause) = &news.ended {
+            if let Some(cause) = &published.ended {
                 return cause.clone().map_or(Ok(()), Err);
             }
-            news = self.shared.changed.wait(news).unwrap_or_else(PoisonError::into_inner);
+            published = self.shared.changed.wait(published).unwrap_or_else(PoisonError::into_inner);
         }
     }
 

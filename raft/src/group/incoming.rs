@@ -28,7 +28,7 @@ pub enum IncomingError {
     #[error("snapshot from node {} for node {} arrived at node {id}", header.from, header.to)]
     Misdelivered { header: SnapshotHeader, id: NodeId },
     /// The sender must start again.
-    #[error("no such snapshot transfer is under way")]
+    #[error("no such snapshot transfer is in progress")]
     NotBegun,
     #[error("the chunk at {offset} is damaged")]
     Damaged { offset: u64 },

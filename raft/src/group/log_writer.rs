@@ -83,7 +83,7 @@ pub(super) struct Extent {
 }
 
 /// Retry intervals on a full disk: for waiting jobs, and for the reserve.
-const ROOM_PAUSE: Duration = Duration::from_millis(50);
+const SPACE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const RESERVE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct LogWriter<M: StateMachine> {
@@ -151,7 +151,7 @@ impl<M: StateMachine> LogWriter<M> {
         self.shared.disk_space.set_log(!self.log.has_reserve());
         loop {
             let first = if !self.waiting.is_empty() {
-                self.jobs.recv_timeout(ROOM_PAUSE)
+                self.jobs.recv_timeout(SPACE_RETRY_INTERVAL)
             } else if self.shared.disk_space.log_is_short() {
                 self.jobs.recv_timeout(RESERVE_INTERVAL)
             } else {
@@ -163,7 +163,7 @@ impl<M: StateMachine> LogWriter<M> {
             };
             let mut jobs = 0;
             while let Some(job) = next {
-                self.carry_out(job)?;
+                self.run_job(job)?;
                 jobs += 1;
                 next = if jobs < JOBS_MAX { self.jobs.try_recv().ok() } else { None };
             }
@@ -174,7 +174,7 @@ impl<M: StateMachine> LogWriter<M> {
 
     /// Runs a job, or queues it until there is space. A full disk thus acts like a slow one: the
     /// member acknowledges nothing, and a leader transfers leadership.
-    fn carry_out(&mut self, job: LogJob) -> Result<(), RaftError> {
+    fn run_job(&mut self, job: LogJob) -> Result<(), RaftError> {
         match job {
             LogJob::Write(mut write) => {
                 if !self.waiting.writes.is_empty() || !self.write(&mut write)? {
@@ -243,7 +243,7 @@ impl<M: StateMachine> LogWriter<M> {
             }
             let wanted = self.waiting.reserve_wanted;
             if compacted || wanted.is_none_or(|wanted| wanted.elapsed() >= RESERVE_INTERVAL) {
-                self.look_for_room()?;
+                self.retry_reserve()?;
             }
         }
         Ok(())
@@ -330,7 +330,8 @@ impl<M: StateMachine> LogWriter<M> {
             observer.discards(*node, offered);
         }
         log::warn!(
-            "the disk is full: the data up to entry {} make way for the leader's snapshot at {offered}",
+            "the disk is full: discarding the data up to entry {} for the leader's snapshot at \
+             {offered}",
             applied.index
         );
         self.shared.lacks_snapshot.store(true, Ordering::Relaxed);
@@ -345,7 +346,7 @@ impl<M: StateMachine> LogWriter<M> {
         Ok(self.log.release_space()?)
     }
 
-    fn look_for_room(&mut self) -> Result<(), RaftError> {
+    fn retry_reserve(&mut self) -> Result<(), RaftError> {
         self.waiting.reserve_wanted = Some(Instant::now());
         // Leave the space that a discard has freed to the snapshot.
         let has_reserve =

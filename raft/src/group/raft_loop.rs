@@ -59,24 +59,24 @@ pub(super) struct PendingRead<M: StateMachine> {
 struct ReadBatch<M: StateMachine> {
     queries: Vec<PendingRead<M>>,
     /// Read index requests of other nodes.
-    questions: Vec<ReadReply<Index>>,
+    index_requests: Vec<ReadReply<Index>>,
 }
 
 impl<M: StateMachine> Default for ReadBatch<M> {
     fn default() -> Self {
-        ReadBatch { queries: Vec::new(), questions: Vec::new() }
+        ReadBatch { queries: Vec::new(), index_requests: Vec::new() }
     }
 }
 
 impl<M: StateMachine> ReadBatch<M> {
     fn is_empty(&self) -> bool {
-        self.queries.is_empty() && self.questions.is_empty()
+        self.queries.is_empty() && self.index_requests.is_empty()
     }
 
     fn refuse(self, leader: Option<NodeId>) {
         let error = || ReadError::NotLeader { leader };
         self.queries.into_iter().for_each(|read| read.reply.answer(Err(error())));
-        self.questions.into_iter().for_each(|reply| reply.answer(Err(error())));
+        self.index_requests.into_iter().for_each(|reply| reply.answer(Err(error())));
     }
 }
 
@@ -169,7 +169,7 @@ impl<M: StateMachine> RaftLoop<M> {
     fn serve(&mut self) -> Result<(), RaftError> {
         let mut next_tick = Instant::now() + self.config.tick;
         let mut deferred_since = None;
-        self.carry_out_all()?; // Applies the recovered committed entries.
+        self.handle_readies()?; // Applies the recovered committed entries.
         loop {
             let until_tick = next_tick.saturating_duration_since(Instant::now());
             let wait = if self.core.has_deferred_peers() {
@@ -190,7 +190,7 @@ impl<M: StateMachine> RaftLoop<M> {
                 if matches!(now, Event::Shutdown) {
                     return Ok(());
                 }
-                self.take(now)?;
+                self.handle_event(now)?;
                 events += 1;
                 event =
                     if events < EVENTS_MAX { self.channels.mailbox.try_recv().ok() } else { None };
@@ -214,7 +214,7 @@ impl<M: StateMachine> RaftLoop<M> {
             self.core.applied(self.shared.applied.load(Ordering::Acquire));
             loop {
                 self.propose();
-                self.carry_out_all()?;
+                self.handle_readies()?;
                 // A commit may have released the next batch.
                 if !self.may_propose() {
                     break;
@@ -236,7 +236,7 @@ impl<M: StateMachine> RaftLoop<M> {
         }
     }
 
-    fn take(&mut self, event: Event<M>) -> Result<(), RaftError> {
+    fn handle_event(&mut self, event: Event<M>) -> Result<(), RaftError> {
         match event {
             Event::Propose { command, reply } => {
                 self.commands.push(command);
@@ -244,7 +244,7 @@ impl<M: StateMachine> RaftLoop<M> {
             }
             Event::Read(read) => self.reads.queries.push(read),
             Event::ReadIndex(reply) => {
-                self.reads.questions.push(reply);
+                self.reads.index_requests.push(reply);
                 // The requesting node waits for the entries.
                 self.core.broadcast();
             }
@@ -331,8 +331,8 @@ impl<M: StateMachine> RaftLoop<M> {
     /// A batch has a fixed cost on every node, so it must be at least half as large as the
     /// proposals in flight. Closed-loop clients then form two or three large batches.
     fn may_propose(&self) -> bool {
-        let (waiting, under_way) = (self.commands.len(), self.pending.len());
-        let is_worthwhile = waiting >= (under_way / 2).min(BATCH_MIN);
+        let (waiting, in_flight) = (self.commands.len(), self.pending.len());
+        let is_worthwhile = waiting >= (in_flight / 2).min(BATCH_MIN);
         // Proposals wait during a transfer, and proceed here if it fails.
         waiting > 0 && is_worthwhile && !self.core.is_transferring()
     }
@@ -370,7 +370,7 @@ impl<M: StateMachine> RaftLoop<M> {
         }
     }
 
-    fn carry_out_all(&mut self) -> Result<(), RaftError> {
+    fn handle_readies(&mut self) -> Result<(), RaftError> {
         let now = lease::now();
         let lease_ns = self.config.lease().as_nanos() as u64;
         let until =
@@ -382,7 +382,7 @@ impl<M: StateMachine> RaftLoop<M> {
         loop {
             self.start_reads();
             match self.core.ready(now) {
-                Some(ready) => self.carry_out(ready)?,
+                Some(ready) => self.handle_ready(ready)?,
                 None => {
                     self.end_changes();
                     return Ok(());
@@ -391,7 +391,7 @@ impl<M: StateMachine> RaftLoop<M> {
         }
     }
 
-    fn carry_out(&mut self, ready: Ready) -> Result<(), RaftError> {
+    fn handle_ready(&mut self, ready: Ready) -> Result<(), RaftError> {
         let Ready { seq, hard_state, snapshot, entries, committed, .. } = ready;
         if let Some(observer) = &self.config.observer {
             if snapshot.is_some() || !entries.is_empty() {
@@ -431,7 +431,7 @@ impl<M: StateMachine> RaftLoop<M> {
             if let Some((_, reads)) =
                 self.read_round.take_if(|(context, _)| *context == state.context)
             {
-                reads.questions.into_iter().for_each(|reply| reply.answer(Ok(state.index)));
+                reads.index_requests.into_iter().for_each(|reply| reply.answer(Ok(state.index)));
                 self.apply(ApplyJob::Read { index: state.index, reads: reads.queries })?;
             }
         }
@@ -460,7 +460,7 @@ impl<M: StateMachine> RaftLoop<M> {
                     self.channels
                         .snapshot_jobs
                         .send(job)
-                        .map_err(|_| self.death("snapshot keeper"))?;
+                        .map_err(|_| self.task_error("snapshot keeper"))?;
                 }
                 _ => plain.push(message),
             }
@@ -613,15 +613,15 @@ impl<M: StateMachine> RaftLoop<M> {
     // The other tasks.
 
     fn write(&self, job: LogJob) -> Result<(), RaftError> {
-        self.channels.log_jobs.send(job).map_err(|_| self.death("log writer"))
+        self.channels.log_jobs.send(job).map_err(|_| self.task_error("log writer"))
     }
 
     fn apply(&self, job: ApplyJob<M>) -> Result<(), RaftError> {
-        self.channels.apply_jobs.send(job).map_err(|_| self.death("applier"))
+        self.channels.apply_jobs.send(job).map_err(|_| self.task_error("applier"))
     }
 
     /// Waits for the error of a task that closed its queue. Every failed task sends one.
-    fn death(&self, task: &'static str) -> RaftError {
+    fn task_error(&self, task: &'static str) -> RaftError {
         while let Ok(event) = self.channels.mailbox.recv() {
             if let Event::Died(error) = event {
                 return error;

@@ -33,7 +33,7 @@ impl Storage {
         wal: WalOptions,
         snapshots: SnapshotOptions,
     ) -> Result<Storage, RaftError> {
-        let (log, recovered) = Wal::open_or_mend(&dir.join("wal"), identity, wal)?;
+        let (log, recovered) = Wal::open_or_repair(&dir.join("wal"), identity, wal)?;
         let snapshots = Arc::new(SnapshotStore::open(&dir.join("snapshots"), identity, snapshots)?);
         Ok(Storage { log: Box::new(log), recovered, snapshots })
     }
@@ -123,14 +123,15 @@ pub(super) fn restart(
     }
     if recovered.entries_after(0).is_none() {
         let first_index = recovered.entries.first().map_or(log_snapshot + 1, |entry| entry.index);
-        if !others_have_it(&recovered, snapshots, initial_members, id) {
+        if !has_other_voter(&recovered, snapshots, initial_members, id) {
             let newest = damaged.into_iter().next().map(|(_, error)| error.into());
             return Err(newest.unwrap_or(RaftError::SnapshotMissing { first_index }));
         }
         let last = recovered.entries.last().map_or(recovered.snapshot, Entry::position);
         log::error!(
-            "no snapshot is left that entry {first_index} of the log could follow: this member begins from nothing, gets everything up to \
-             entry {} from the others, and until then does not lead",
+            "no snapshot is left that entry {first_index} of the log could follow: this member \
+             begins from nothing, gets everything up to entry {} from the others, and until then \
+             does not lead",
             last.index
         );
         log.forget(last)?;
@@ -173,7 +174,7 @@ fn load(
 }
 
 /// Whether the latest readable configuration has another voter, which can supply the lost state.
-fn others_have_it(
+fn has_other_voter(
     recovered: &Recovered,
     snapshots: &SnapshotStore,
     initial_members: &Membership,

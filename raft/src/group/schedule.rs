@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn one_is_due_when_the_log_has_grown_and_after_a_failure_soon_and_ever_later() {
+    fn snapshots_follow_log_growth_and_back_off_after_failures() {
         let (mut schedule, now) = (schedule(), Instant::now());
         schedule.count(&[entry()]);
         assert!(!schedule.begin(now));
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_gets_one_that_has_what_was_there_then() {
+    fn requested_snapshot_includes_current_state() {
         let (mut schedule, now) = (schedule(), Instant::now());
         let (early, first) = mpsc::channel();
         let (late, second) = mpsc::channel();

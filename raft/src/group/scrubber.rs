@@ -46,7 +46,8 @@ impl<M: StateMachine> Scrubber<M> {
             // One wrong read is no reason to write a snapshot.
             if let Some((damage, what)) = self.find_damage().and_then(|_| self.find_damage()) {
                 log::error!(
-                    "scrub: {what}; a new snapshot replaces the file. Replace the disk if it is failing"
+                    "scrub: {what}; a new snapshot replaces the file. Replace the disk if it is \
+                     failing"
                 );
                 let _ = self.events.send(Event::Damaged(damage));
                 pause = pause.min(CONFIRM_AFTER);

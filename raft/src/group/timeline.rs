@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_has_no_time() {
+    fn overwritten_marks_have_no_time() {
         let timeline = Timeline::default();
         (1..=2 * MARKS as u64).for_each(|index| timeline.reached(Stage::Appended, index));
         assert_eq!(timeline.when(Stage::Appended, 1), None);

@@ -12,16 +12,24 @@ use crate::wal::disk::DiskFault;
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe variants and fields")]
 pub enum SnapshotError {
-    #[error("{} was written by {found}, but this is {expected}: nothing was changed; check the data directory", file.display())]
+    #[error(
+        "{} was written by {found}, but this is {expected}: nothing was changed; check the data \
+         directory",
+        file.display()
+    )]
     WrongIdentity { file: PathBuf, expected: Identity, found: Identity },
     #[error("{} is locked: another process uses this directory; stop it first", path.display())]
     Locked { path: PathBuf },
-    #[error("{} has format version {version}, which this release does not know: start the release that wrote it", file.display())]
+    #[error(
+        "{} has format version {version}, which this release does not know: start the release that \
+         wrote it",
+        file.display()
+    )]
     Unsupported { file: PathBuf, version: u32 },
     #[error(
-        "{} is corrupt at byte {offset}: {reason}; it was left as it is. An older snapshot serves if the log still \
-         reaches back to it; if none does, remove this node from the group, remove its data directory, and let it join \
-         anew (docs/members.md)",
+        "{} is corrupt at byte {offset}: {reason}; it was left as it is. An older snapshot serves \
+         if the log still reaches back to it; if none does, remove this node from the group, \
+         remove its data directory, and let it join again (docs/members.md)",
         file.display()
     )]
     Corrupt { file: PathBuf, offset: u64, reason: &'static str },

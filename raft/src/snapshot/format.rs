@@ -177,9 +177,10 @@ impl<R: Read> Decoder<R> {
         let mut beyond = [0];
         match self.source.read(&mut beyond) {
             Ok(0) => Ok(()),
-            Ok(_) => {
-                Err(Bad::Damaged(start + FOOTER_BYTES as u64, "the file goes on behind its footer"))
-            }
+            Ok(_) => Err(Bad::Damaged(
+                start + FOOTER_BYTES as u64,
+                "the file continues after its footer",
+            )),
             Err(error) => Err(Bad::Io(error)),
         }
     }

@@ -205,7 +205,7 @@ fn every_synced_record_survives_random_losses_of_power() {
 
 /// A crash between the new segment's rename and its entries must leave a vote floor.
 #[test]
-fn a_log_that_is_mended_while_calls_fail_has_or_promises_all_that_it_had() {
+fn an_interrupted_repair_keeps_the_entries_or_a_vote_floor() {
     for call in 1.. {
         let mut tested = Tested::new();
         tested.open().unwrap();

@@ -13,19 +13,26 @@ use crate::core::types::Index;
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe variants and fields")]
 pub enum WalError {
-    #[error("{} belongs to {found}, but this is {expected}: nothing was changed; check the data directory and the node id in the configuration", file.display())]
+    #[error(
+        "{} belongs to {found}, but this is {expected}: nothing was changed; check the data \
+         directory and the node id in the configuration",
+        file.display()
+    )]
     WrongIdentity { file: PathBuf, expected: Identity, found: Identity },
     #[error("{} is locked: another process uses this directory; stop it first", path.display())]
     Locked { path: PathBuf },
-    #[error("{} has {what}, which this release does not know: start the release that wrote it", file.display())]
+    #[error(
+        "{} has {what}, which this release does not know: start the release that wrote it",
+        file.display()
+    )]
     Unsupported { file: PathBuf, what: String },
     /// Durable bytes have changed. `file` is the directory if a segment is missing. The entries
     /// before `index` were read without error.
     #[error(
-        "{} is corrupt at byte {offset}, where entry {index} was expected: {reason}; nothing was changed. \
-         This is not a crash's torn tail, so entries that were acknowledged may be lost here: do not repair the \
-         file by hand. Replace the disk if it is failing, remove this node from the group, remove its data \
-         directory, and let it join anew (docs/members.md)",
+        "{} is corrupt at byte {offset}, where entry {index} was expected: {reason}; nothing was \
+         changed. This is not a crash's torn tail, so entries that were acknowledged may be lost \
+         here: do not repair the file by hand. Replace the disk if it is failing, remove this node \
+         from the group, remove its data directory, and let it join anew (docs/members.md)",
         file.display()
     )]
     Corrupt { file: PathBuf, offset: u64, index: Index, reason: String },
@@ -40,7 +47,8 @@ pub enum WalError {
     OutOfOrder { got: Index, lowest: Index, next: Index },
     /// The caller's bug.
     #[error(
-        "cannot compact to snapshot {snapshot} keeping entries from {keep_from}: the log has snapshot {current} and ends before {next}"
+        "cannot compact to snapshot {snapshot} keeping entries from {keep_from}: the log has \
+         snapshot {current} and ends before {next}"
     )]
     BadCompaction { snapshot: Index, keep_from: Index, current: Index, next: Index },
     #[error("entry {index} has {bytes} bytes, more than the limit of {limit}")]

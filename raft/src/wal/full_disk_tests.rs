@@ -96,7 +96,7 @@ fn an_entry_that_is_larger_than_the_reserve_leaves_it_as_it_is() {
 }
 
 #[test]
-fn on_a_full_disk_the_reserve_takes_what_makes_room_and_nothing_is_lost() {
+fn the_reserve_allows_compaction_on_a_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Arc::new(SmallDisk::default());
     let open = || Wal::open_on(disk.clone(), dir.path(), IDENTITY, OPTIONS, false).unwrap();

@@ -259,7 +259,7 @@ impl Wal {
     /// Like [`Wal::open`], but truncates a corrupt log if term and vote survive. The member needs
     /// peers, and must pass [`Recovered::vote_floor`] to
     /// [`set_vote_floor`](crate::core::Raft::set_vote_floor). Damaged files stay as `*.damaged`.
-    pub fn open_or_mend(
+    pub fn open_or_repair(
         dir: &Path,
         identity: Identity,
         options: WalOptions,
@@ -277,7 +277,7 @@ impl Wal {
         options: WalOptions,
         peers_have_quorum: bool,
     ) -> Result<(Wal, Recovered)> {
-        let (mut wal, recovered) = match Wal::open_or_mend(dir, identity, options) {
+        let (mut wal, recovered) = match Wal::open_or_repair(dir, identity, options) {
             Err(error) if error.is_unreadable() && peers_have_quorum => {
                 let path = dir.join(LOCK_NAME);
                 let lock = DirLock::acquire(&path)?.ok_or(WalError::Locked { path })?;
@@ -317,13 +317,13 @@ impl Wal {
         dir: &Path,
         identity: Identity,
         options: WalOptions,
-        mends: bool,
+        repairs: bool,
     ) -> Result<(Wal, Recovered)> {
         let lock_path = dir.join(LOCK_NAME);
         if !lock_path.exists() {
             // A copied directory has no lock file yet. Do not add one to another node's data.
             match recovery::list(dir, &identity) {
-                Err(error) if mends && error.is_damage() => {}
+                Err(error) if repairs && error.is_damage() => {}
                 listed => drop(listed?),
             }
             create_dir_durably(&*disk, dir)?;
@@ -335,7 +335,7 @@ impl Wal {
             read => read,
         };
         let (listing, recovery) = match read {
-            Err(error) if mends && error.is_damage() => {
+            Err(error) if repairs && error.is_damage() => {
                 let Some(repair) = repair::plan_repair(dir, &identity)? else { return Err(error) };
                 let incarnation = Some(repair.incarnation);
                 let store =
@@ -373,7 +373,8 @@ impl Wal {
         let torn_tail = end.and_then(|end| end.torn);
         if let Some(torn) = &torn_tail {
             log::warn!(
-                "{}: cut a torn tail at byte {}, before entry {}; {} later records were dropped, none of them acknowledged",
+                "{}: cut a torn tail at byte {}, before entry {}; {} later records were dropped, \
+                 none of them acknowledged",
                 torn.file.display(),
                 torn.offset,
                 state.next_index,
@@ -411,8 +412,9 @@ impl Wal {
         }
         if last_index < vote_floor.index {
             log::error!(
-                "the log goes on from entry {last_index}: what followed, up to entry {} of term {}, is to be fetched from the other \
-                 members, and until then this one does not lead. Replace the disk if it is failing",
+                "the log continues from entry {last_index}: the rest, up to entry {} of term {}, \
+                 is to be fetched from the other members, and until then this one does not lead. \
+                 Replace the disk if it is failing",
                 vote_floor.index,
                 vote_floor.term
             );
@@ -460,7 +462,7 @@ impl Wal {
         }
         let deferred =
             if entries.is_empty() || self.has_reserve() { 0 } else { COMPACTION_SPACE_BYTES };
-        self.make_room(bytes + deferred)?;
+        self.preallocate(bytes + deferred)?;
         if let Some(payload) = hard_state_payload {
             self.push(&payload)?;
         }
@@ -510,7 +512,7 @@ impl Wal {
             return Err(self.bad_compaction(snapshot, keep_from));
         }
         let payload = Payload::Compaction(snapshot, keep_from);
-        self.make_room(record_bytes(&payload))?;
+        self.preallocate(record_bytes(&payload))?;
         self.push(&payload)?;
         self.sync()?;
         self.state = state;
@@ -631,7 +633,7 @@ impl Wal {
     }
 
     /// Preallocates `bytes` for records, in the active segment or a new one.
-    fn make_room(&mut self, bytes: usize) -> Result<()> {
+    fn preallocate(&mut self, bytes: usize) -> Result<()> {
         let bytes = (bytes + END_BYTES) as u64;
         let used = self.active.tail.end;
         if used + bytes > self.store.options.segment_bytes && used > HEADER_BYTES as u64 {

@@ -170,7 +170,8 @@ pub(super) fn recover(dir: &Path, mut listed: Vec<FoundSegment>) -> Result<Recov
     if entries.len() as u64 != state.next_index - state.first_index {
         let (first, last, count) = (state.first_index, state.next_index - 1, entries.len());
         let reason = format!(
-            "the log needs entries {first} to {last}, but has only {count} of them: its older segments are missing"
+            "the log needs entries {first} to {last}, but has only {count} of them: its older \
+             segments are missing"
         );
         return Err(WalError::corrupt(dir, 0, first, reason));
     }

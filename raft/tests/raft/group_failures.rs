@@ -145,7 +145,7 @@ fn a_partitioned_leader_serves_no_stale_read_and_its_writes_are_indefinite() {
 }
 
 #[test]
-fn a_failed_sync_stops_the_node_and_tells_everybody() {
+fn a_failed_sync_stops_the_node_and_fails_its_clients() {
     let mut cluster = Cluster::new(3);
     cluster.propose("first");
     let leader = cluster.leader();

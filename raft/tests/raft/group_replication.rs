@@ -163,7 +163,7 @@ fn the_whole_cluster_restarts_from_its_disks() {
 }
 
 #[test]
-fn what_is_too_much_is_refused_before_it_enters_the_log() {
+fn proposals_over_a_limit_never_enter_the_log() {
     let cluster = Cluster::tuned(3, |config| {
         config.raft.election_ticks = 100;
         config.command_bytes_max = 1000;

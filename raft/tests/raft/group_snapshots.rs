@@ -47,7 +47,7 @@ fn the_log_is_compacted_as_it_grows_and_a_restart_needs_no_more_than_what_is_lef
 }
 
 #[test]
-fn a_follower_that_lags_far_gets_a_snapshot_and_goes_on() {
+fn a_lagging_follower_catches_up_by_snapshot() {
     let mut cluster = Cluster::tuned(3, often);
     cluster.propose("first");
     let leader = cluster.leader();
@@ -76,7 +76,7 @@ fn a_follower_that_lags_far_gets_a_snapshot_and_goes_on() {
 }
 
 #[test]
-fn an_empty_node_joins_by_snapshot_while_writes_go_on() {
+fn an_empty_node_joins_by_snapshot_during_writes() {
     let mut cluster = Cluster::tuned(3, often);
     cluster.propose("first");
     let leader = cluster.leader();

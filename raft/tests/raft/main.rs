@@ -4,6 +4,7 @@ mod cluster;
 mod group_failures;
 mod group_replication;
 mod group_snapshots;
+mod old_names;
 mod snapshot_files;
 mod wal_damage;
 mod wal_log;

@@ -202,7 +202,7 @@ fn a_file_sent_in_chunks_with_losses_and_repeats_arrives_as_it_was() {
 }
 
 #[test]
-fn what_a_peer_sends_wrongly_is_refused_and_thrown_away() {
+fn invalid_transfers_are_discarded() {
     let dirs =
         [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let whole = fs::read(write(&open(dirs[0].path()), META, &body(3000))).unwrap();

@@ -330,7 +330,7 @@ fn a_damaged_segment_header_is_refused() {
 
 /// A reset's new segment is durable before the old ones go; a crash in between leaves both.
 #[test]
-fn old_segments_beside_a_reset_are_ignored() {
+fn segments_before_a_reset_are_ignored() {
     let dir = tempfile::tempdir().unwrap();
     log_of(dir.path(), 20, 20);
     let old = files(dir.path());
@@ -350,10 +350,10 @@ fn old_segments_beside_a_reset_are_ignored() {
 /// After damage to any byte, the log keeps its last vote, a committed prefix and a vote floor. It
 /// is refused only if the last vote may be lost.
 #[test]
-fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
+fn a_damaged_log_is_repaired_unless_its_last_vote_may_be_lost() {
     const LAST: Index = 120;
     let dir = tempfile::tempdir().unwrap();
-    let repair = |dir: &Path| Wal::open_or_mend(dir, IDENTITY, OPTIONS);
+    let repair = |dir: &Path| Wal::open_or_repair(dir, IDENTITY, OPTIONS);
     let state = |index: Index| HardState {
         term: 1 + index / 50,
         vote: Some(1 + index % 3),
@@ -372,7 +372,7 @@ fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
         .filter(|path| path.extension().is_some_and(|extension| extension == "wal"))
         .collect();
     assert!(segments.len() >= 3);
-    let (mut mended, mut refusals) = (0, 0);
+    let (mut repaired, mut refusals) = (0, 0);
     for path in segments.iter().copied() {
         for at in (0..before[path].len()).step_by(29) {
             restore(dir.path(), &before);
@@ -408,7 +408,7 @@ fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
                 );
                 continue;
             }
-            mended += 1;
+            repaired += 1;
             assert!(
                 (recovered.vote_floor.term, recovered.vote_floor.index)
                     >= (written(LAST).term, LAST),
@@ -432,7 +432,7 @@ fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
                 "{what}"
             );
             assert!(damaged(dir.path()) >= 1, "{what}");
-            if mended % 50 == 1 {
+            if repaired % 50 == 1 {
                 let rest: Vec<Entry> = (last + 1..=recovered.vote_floor.index)
                     .map(|index| Entry { term: 3, ..entry(index) })
                     .collect();
@@ -444,6 +444,6 @@ fn a_damaged_log_is_mended_unless_its_last_vote_may_be_lost() {
             }
         }
     }
-    println!("{mended} logs were mended, {refusals} refused");
-    assert!(mended > 300 && refusals > 5 && refusals * 3 < mended);
+    println!("{repaired} logs were repaired, {refusals} refused");
+    assert!(repaired > 300 && refusals > 5 && refusals * 3 < repaired);
 }

@@ -63,7 +63,7 @@ fn an_empty_log_is_created_with_the_directories_above_it() {
 }
 
 #[test]
-fn what_is_synced_comes_back_after_each_restart() {
+fn synced_records_survive_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let mut expected = Vec::new();
     for term in 1..6 {
@@ -248,7 +248,7 @@ fn a_recycled_segment_without_a_record_is_an_empty_one() {
 }
 
 #[test]
-fn compaction_of_everything_leaves_an_empty_log_that_goes_on() {
+fn a_fully_compacted_log_accepts_appends() {
     let dir = tempfile::tempdir().unwrap();
     let (mut wal, _) = open(dir.path());
     wal.append(None, &entries(1..=10, 1)).unwrap();
@@ -288,7 +288,7 @@ fn a_reset_forgets_the_old_log_and_starts_behind_the_snapshot() {
 }
 
 #[test]
-fn entries_larger_than_a_segment_are_kept_beside_small_ones() {
+fn entries_may_be_larger_than_a_segment() {
     let dir = tempfile::tempdir().unwrap();
     let (mut wal, _) = open(dir.path());
     let batch = [entry(1, 1, 10), entry(2, 1, 65 << 20), entry(3, 1, 0), entry(4, 1, 100_000)];
@@ -353,7 +353,7 @@ fn a_directory_of_another_cluster_or_node_is_refused_and_left_as_it_is() {
 }
 
 #[test]
-fn what_a_crash_left_of_a_new_segment_is_removed() {
+fn an_unfinished_segment_is_removed() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()));
     fs::write(dir.path().join("00000000000000000002.wal.tmp"), [0; 5000]).unwrap();

@@ -132,13 +132,13 @@ fn dissertation_4_2_2_a_leader_that_removes_itself_leads_until_that_is_committed
     // No tick has passed, so the new leader got `TimeoutNow`.
     let next = network.leader().expect("the old leader has handed over");
     assert_ne!(next, leader);
-    network.propose(next, "go on");
+    network.propose(next, "next");
     network.round();
     assert!(!network.members().contains(leader));
 }
 
 #[test]
-fn the_only_voter_besides_a_removed_leader_goes_on_alone() {
+fn the_last_voter_continues_after_the_leader_is_removed() {
     let (mut network, leader) = founded(2, 2);
     change(&mut network, leader, &[remove(leader)]);
     let other = 3 - leader;
@@ -178,7 +178,7 @@ fn dissertation_4_2_2_a_node_whose_removal_is_not_committed_may_have_to_lead_aga
 }
 
 #[test]
-fn dissertation_4_2_3_a_removed_node_disturbs_nobody_and_is_told() {
+fn dissertation_4_2_3_a_removed_node_is_refused_without_disruption() {
     let (mut network, leader) = founded(3, 3);
     let removed = 1 + leader % 3;
     network.isolate(removed);
@@ -197,7 +197,7 @@ fn dissertation_4_2_3_a_removed_node_disturbs_nobody_and_is_told() {
 }
 
 #[test]
-fn a_removed_learner_is_told() {
+fn a_removed_learner_is_notified() {
     let (mut network, leader) = founded(4, 3);
     change(&mut network, leader, &[add(4)]);
     change(&mut network, leader, &[remove(4)]);
@@ -455,7 +455,7 @@ fn a_node_that_waits_to_be_added_is_stopped_only_if_another_has_its_id() {
 
 /// The candidate may be a wiped initial member, and the two would form a second group.
 #[test]
-fn a_node_that_waits_to_be_added_votes_for_nobody() {
+fn a_joining_node_does_not_vote() {
     let (mut network, _) = founded(4, 3);
     let (last_index, last_term) = (100, 40);
     for body in [
@@ -516,7 +516,7 @@ fn dissertation_3_10_a_transfer_waits_for_the_target_to_catch_up_and_takes_no_pr
     network.heal();
     network.tick(leader);
     network.settle();
-    assert_eq!(network.leader(), Some(target), "at once, while everybody hears the old leader");
+    assert_eq!(network.leader(), Some(target), "despite the old leader's lease");
     assert_eq!(network.raft(target).soft_state().term, term + 1);
     assert!(network.propose(target, "taken over"));
 }
@@ -534,7 +534,7 @@ fn a_transfer_to_a_node_that_does_not_answer_is_given_up_after_an_election_timeo
         assert!(!network.propose(leader, "waits"));
         network.round();
     }
-    assert!(network.propose(leader, "goes on"));
+    assert!(network.propose(leader, "next"));
     network.round();
     assert_eq!(network.leader(), Some(leader));
 }
@@ -557,7 +557,7 @@ fn a_transfer_goes_to_another_voter_only_and_by_default_to_the_one_that_is_furth
 
 /// A delayed `TimeoutNow`.
 #[test]
-fn an_old_word_to_take_over_changes_nothing() {
+fn a_stale_timeout_now_changes_nothing() {
     let (mut network, leader) = founded(3, 3);
     let target = 1 + leader % 3;
     assert!(network.transfer(leader, Some(target)));
@@ -601,7 +601,7 @@ fn a_leader_whose_disk_hangs_gives_leadership_to_one_whose_disk_does_not() {
     }
     let next = network.leader().expect("it was handed over");
     assert_ne!(next, leader);
-    assert!(network.propose(next, "goes on"));
+    assert!(network.propose(next, "next"));
 }
 
 #[test]
@@ -623,7 +623,7 @@ fn a_leader_whose_disk_is_no_slower_than_the_others_keeps_leadership() {
 }
 
 #[test]
-fn a_leader_that_has_to_stop_names_whoever_is_furthest() {
+fn step_down_picks_the_most_up_to_date_voter() {
     let (mut network, leader) = founded(3, 3);
     network.raft(leader).step_down();
     network.drain(leader);

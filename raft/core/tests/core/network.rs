@@ -359,12 +359,12 @@ impl Network {
             self.node_mut(id).writes.push_back(ready);
         }
         if is_removed {
-            self.evict(id);
+            self.stop_removed(id);
         }
     }
 
     /// Checks that a refused node was removed or has the wrong incarnation.
-    fn evict(&mut self, id: NodeId) {
+    fn stop_removed(&mut self, id: NodeId) {
         let incarnation = self.nodes[&id].disk.incarnation;
         // A leader may know of the commit before any node has applied it.
         let strange = self.created.iter().any(|(&(index, _), data)| {
@@ -620,14 +620,8 @@ impl Network {
         for (id, node) in &self.nodes {
             let incarnation = node.disk.incarnation;
             lines.push(match node.raft.as_ref().map(Raft::status) {
-                Some(s) => format!(
-                    "{id} ({incarnation}): {:?} in term {}, leader {:?}, log {}..={} committed {} applied {}, {} at {} {:?}, {:?}",
-                    s.role, s.term, s.leader, s.first_index, s.last_index, s.committed, s.applied, s.membership,
-                    s.membership_index,
-                    s.membership.iter().map(|(id, member, _)| (id, member.incarnation)).collect::<Vec<_>>(),
-                    s.peers
-                ),
-                None => format!("{id} ({incarnation}): down, evicted {}", node.is_removed),
+                Some(status) => format!("{status:?}"),
+                None => format!("{id} ({incarnation}): down, removed {}", node.is_removed),
             });
         }
         lines

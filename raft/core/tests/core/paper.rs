@@ -288,7 +288,7 @@ fn section_5_3_commits_may_wait_for_the_next_entries_but_not_for_ever() {
 }
 
 #[test]
-fn section_5_3_a_thrifty_leader_sends_entries_to_a_quorum_first_and_to_all_when_it_hurries() {
+fn section_5_3_entries_go_to_a_quorum_first_and_to_all_on_flush() {
     let (mut raft, term) = replicating_leader();
     for commit in [1, 2] {
         raft.propose(vec![Bytes::from_static(b"a")]).unwrap();
@@ -498,7 +498,7 @@ fn section_7_entries_that_a_follower_is_about_to_get_are_kept_within_a_limit() {
     };
     assert_eq!(keep_from(&mut network, 1000), has + 1);
     assert_eq!(keep_from(&mut network, 100), last - 9, "a limit");
-    assert_eq!(keep_from(&mut network, 0), last - 1, "as for everybody");
+    assert_eq!(keep_from(&mut network, 0), last - 1, "the usual limit");
     // The follower becomes inactive, and will need a snapshot.
     for _ in 0..15 {
         network.tick(leader);
@@ -619,20 +619,21 @@ fn dissertation_6_4_reads_that_start_together_share_one_round() {
     assert_eq!(ready.messages.len(), 1, "one follower completes the quorum");
 }
 
+/// A late pre-vote must not start one: the campaign would break the current leader's lease.
 #[test]
-fn dissertation_9_6_who_is_asked_for_a_pre_vote_by_somebody_behind_it_stands_itself() {
+fn dissertation_9_6_a_pre_vote_from_a_lagging_node_starts_a_campaign() {
     // A stale pre-vote is for a term that already has a leader.
-    for (term, last_index, stands) in [(6, 1, true), (6, 3, false), (5, 1, false)] {
+    for (term, last_index, campaigns) in [(6, 1, true), (6, 3, false), (5, 1, false)] {
         let mut raft = lone(5, &[1, 1]);
         raft.tick(u64::MAX);
         raft.step(message(2, term, Body::PreVote { last_index, last_term: 1 })).unwrap();
         raft.tick(u64::MAX);
-        assert_eq!(raft.soft_state().role == Role::PreCandidate, stands, "{term}, {last_index}");
+        assert_eq!(raft.soft_state().role == Role::PreCandidate, campaigns, "{term}, {last_index}");
     }
 }
 
 #[test]
-fn dissertation_6_4_a_thrifty_leader_asks_the_quickest_quorum_and_in_a_hurry_everybody() {
+fn dissertation_6_4_read_heartbeats_go_to_a_quorum_first_and_to_all_on_flush() {
     let (mut raft, term) = new_leader();
     run(&mut raft);
     raft.step(message(2, term, Body::AppendAccepted { matched: 1 })).unwrap();
@@ -644,16 +645,16 @@ fn dissertation_6_4_a_thrifty_leader_asks_the_quickest_quorum_and_in_a_hurry_eve
         sent(run(raft)).into_iter().filter_map(round).collect::<Vec<_>>()
     };
     raft.tick(0);
-    let everybody = asked(&mut raft);
-    assert_eq!(everybody.len(), 2);
-    raft.step(message(3, term, Body::HeartbeatReply { context: everybody[1].1 })).unwrap();
+    let all = asked(&mut raft);
+    assert_eq!(all.len(), 2);
+    raft.step(message(3, term, Body::HeartbeatReply { context: all[1].1 })).unwrap();
     raft.read_index(7).unwrap();
     let quickest = asked(&mut raft);
     assert_eq!((quickest.len(), quickest[0].0, raft.has_deferred_peers()), (1, 3, true));
     raft.flush_deferred();
-    let everybody = asked(&mut raft);
-    assert_eq!((everybody.len(), raft.has_deferred_peers()), (2, false));
-    raft.step(message(2, term, Body::HeartbeatReply { context: everybody[0].1 })).unwrap();
+    let all = asked(&mut raft);
+    assert_eq!((all.len(), raft.has_deferred_peers()), (2, false));
+    raft.step(message(2, term, Body::HeartbeatReply { context: all[0].1 })).unwrap();
     assert_eq!(run(&mut raft)[0].read_states.len(), 1);
     raft.read_index(8).unwrap();
     assert_eq!(asked(&mut raft)[0].0, 2, "3 has fallen silent");
@@ -687,7 +688,7 @@ fn dissertation_6_4_1_a_lease_begins_when_the_heartbeats_were_sent_that_a_quorum
 }
 
 #[test]
-fn dissertation_6_4_1_whoever_may_have_heard_a_leader_votes_for_nobody_for_an_election_timeout() {
+fn dissertation_6_4_1_votes_are_refused_during_the_leader_lease() {
     let ask = |term| message(3, term, Body::Vote { last_index: 0, last_term: 0, transfer: false });
     let ask_first = |term| message(3, term, Body::PreVote { last_index: 0, last_term: 0 });
     let silent = |raft: &mut Raft, question| {
@@ -745,7 +746,7 @@ fn dissertation_6_4_1_a_leader_that_has_told_another_to_take_over_has_no_lease_i
 }
 
 #[test]
-fn dissertation_9_6_a_node_that_was_cut_off_disturbs_nobody_when_it_returns() {
+fn dissertation_9_6_a_partitioned_node_returns_without_disruption() {
     let mut network = network(3);
     let leader = network.elect();
     network.settle();
@@ -782,7 +783,7 @@ fn a_follower_that_cannot_hear_the_leader_does_not_depose_it() {
 
 /// A leader that can send but not receive keeps its followers quiet; check-quorum makes it give up.
 #[test]
-fn a_leader_that_hears_nobody_is_replaced() {
+fn a_leader_that_cannot_receive_is_replaced() {
     let mut network = network(3);
     let old = network.elect();
     for id in network.ids() {
@@ -945,7 +946,7 @@ fn an_entry_that_is_committed_is_never_replaced() {
 
 /// Its disk has lost entries that others count on (protocol-aware recovery, FAST '18).
 #[test]
-fn a_node_that_lacks_what_it_had_votes_as_before_and_stands_for_election_when_it_has_it_again() {
+fn the_vote_floor_restricts_votes_and_campaigns() {
     let vote = |last_index, last_term| Body::Vote { last_index, last_term, transfer: false };
     let had_up_to = SnapshotMeta { index: 5, term: 4 };
     let mut raft = lone(5, &[1, 4]);

@@ -227,7 +227,7 @@ fn replay(text: &str) -> String {
 }
 
 #[test]
-fn every_transcript_is_what_happens() {
+fn transcripts_match() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/core/transcripts");
     let mut files = 0;
     for entry in fs::read_dir(dir).unwrap() {
