@@ -48,7 +48,11 @@ fn the_log_is_compacted_as_it_grows_and_a_restart_needs_no_more_than_what_is_lef
 
 #[test]
 fn a_lagging_follower_catches_up_by_snapshot() {
-    let mut cluster = Cluster::tuned(3, often);
+    let mut cluster = Cluster::tuned(3, |config| {
+        often(config);
+        // The isolated follower counts as active until the next quorum check.
+        config.log_keep_lagging_bytes = 0;
+    });
     cluster.propose("first");
     let leader = cluster.leader();
     let lagging = cluster.ids().into_iter().find(|&id| id != leader).unwrap();
@@ -61,7 +65,8 @@ fn a_lagging_follower_catches_up_by_snapshot() {
     });
     cluster.heal();
     cluster.converge();
-    assert!(cluster.links.snapshots_delivered.load(Ordering::SeqCst) >= 1);
+    let delivered = &cluster.links.snapshots_delivered;
+    wait_for("a snapshot transfer", || (delivered.load(Ordering::SeqCst) >= 1).then_some(()));
     assert!(snapshot_index(&cluster, lagging) > 100);
     cluster.propose("more");
     cluster.converge();
