@@ -23,3 +23,21 @@ pub mod history {
 }
 
 pub use crate::{load_generator as load, supervisor as cluster};
+
+impl crate::node::NodeError {
+    #[deprecated = "use `is_removed`"]
+    pub fn is_evicted(&self) -> bool {
+        self.is_removed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    #[allow(deprecated)]
+    fn old_names_for_removal_work() {
+        let source = squall_raft::RaftError::Evicted.into();
+        assert!(crate::node::NodeError::Stopped { id: 1, source }.is_evicted());
+        assert_eq!(crate::cluster::EXIT_EVICTED, 3);
+    }
+}

@@ -63,6 +63,7 @@ pub fn supervise(
     let arguments = |id: u64| {
         let mut command = Command::new(&program);
         command.args(["node", "--supervised", "--id"]).arg(id.to_string());
+        // The old flag: a rollback may have replaced the executable with an earlier release.
         command.arg("-f").arg(config_file).arg("--data").arg(data_dir);
         // The node stops when this pipe closes, so it cannot outlive a killed supervisor.
         command.stdin(Stdio::piped());

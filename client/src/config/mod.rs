@@ -10,10 +10,10 @@ mod address;
 mod identity;
 mod password;
 mod raw;
+mod settings;
 mod write;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -22,8 +22,6 @@ use squall_raft::core::Membership;
 use squall_rpc::Endpoint;
 use squall_rpc::tls::Tls;
 
-use crate::features;
-use crate::limits::{Limits, SessionLimits};
 use crate::siphash::siphash_1_3;
 
 #[doc(hidden)]
@@ -31,6 +29,8 @@ pub use address::MemberAddress;
 use address::{UNRESOLVED, is_host_name};
 pub use password::Password;
 use raw::{Malformed, RawSetting};
+pub use settings::Settings;
+use settings::{ALIASES, NUMBERS, Number, TLS_KEYS};
 
 /// The maximum cluster size. Every write goes to all nodes, so more would only be slower.
 pub const NODES_MAX: usize = 31;
@@ -53,21 +53,17 @@ pub enum ConfigError {
     #[error("{}: cannot write the configuration: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
     /// The content is invalid. `line` counts from 1, and `problem` includes the remedy.
-    #[error("{}{}: {}{problem}", path.display(), Shown(":", line), Shown("", &key.as_ref().map(|key| format!("{key}: "))))]
+    #[error(
+        "{}{}: {}{problem}",
+        path.display(),
+        line.map(|line| format!(":{line}")).unwrap_or_default(),
+        key.as_ref().map(|key| format!("{key}: ")).unwrap_or_default()
+    )]
     Invalid { path: PathBuf, line: Option<usize>, key: Option<String>, problem: String },
     #[error("a cluster of {nodes} nodes is not possible; choose 1 to {NODES_MAX}")]
     NodeCount { nodes: usize },
     #[error("there is no node {id}; the configuration has nodes 1 to {nodes}")]
     NoSuchNode { id: u64, nodes: usize },
-}
-
-/// Shows a prefix and a value, or nothing for `None`.
-struct Shown<'a, T>(&'static str, &'a Option<T>);
-
-impl<T: fmt::Display> fmt::Display for Shown<'_, T> {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.1.as_ref().map_or(Ok(()), |value| write!(formatter, "{}{value}", self.0))
-    }
 }
 
 /// One node of the cluster.
@@ -102,309 +98,6 @@ impl NodeConfig {
         SocketAddr::new(self.ip, self.admin_port)
     }
 }
-
-/// The settings that all nodes share.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// Identifies the cluster in every file and handshake. It also keys the store's hash, so
-    /// clients should not see all of it.
-    pub cluster_id: u128,
-    /// The file names no id, so it was derived from the initial addresses.
-    pub cluster_id_is_derived: bool,
-    /// The clients' password. Without one, only this machine may connect.
-    pub password: Option<Password>,
-    /// The certificates, if connections are encrypted.
-    pub tls: Option<Tls>,
-    /// The address to bind to instead of the node's own.
-    pub listen: Option<IpAddr>,
-    /// A follower that hears nothing from a leader for this long, and up to twice as long, stands
-    /// for election.
-    pub election_timeout_ms: u64,
-    /// How often an idle leader tells its followers that it is there.
-    pub heartbeat_ms: u64,
-    /// Whether `read_mode` is `lease`.
-    pub lease_reads: bool,
-    /// By how much the clocks of two nodes may differ in speed; leases are shorter by that.
-    pub clock_drift_percent: u64,
-    /// How long a request waits for a leader before it fails.
-    pub no_leader_wait_ms: u64,
-    /// How large the log may grow before a snapshot is taken.
-    pub snapshot_log_bytes: u64,
-    /// The longest key.
-    pub key_bytes_max: u64,
-    /// The longest value.
-    pub value_bytes_max: u64,
-    /// How many Redis connections a node serves at a time.
-    pub connections_max: u64,
-    /// How many bytes of replies a node keeps for a Redis client that does not read them yet.
-    pub output_bytes_max: u64,
-    /// How many bytes of changes a node keeps for those who watch keys.
-    pub watch_history_bytes: u64,
-    /// Above this a leader refuses writes that may take memory; 0 for no limit.
-    pub memory_bytes_max: u64,
-    /// Requests that take so long are kept in the slow log.
-    pub slowlog_threshold_us: u64,
-    /// How many requests the slow log keeps.
-    pub slowlog_entries_max: u64,
-    /// Features of higher levels are not used.
-    pub feature_level_max: u64,
-    /// A Redis client that sends nothing for this long is disconnected; 0 for never.
-    pub timeout_seconds: u64,
-    /// After this much silence TCP probes a Redis client's host; 0 for never.
-    pub tcp_keepalive_seconds: u64,
-    /// The pause between two passes that verify a node's files; 0 for none.
-    pub scrub_interval_ms: u64,
-    /// The host names of the nodes that have one, by id.
-    pub host_names: BTreeMap<u64, String>,
-    /// Further `Host` names that the admin port accepts.
-    pub admin_hosts: Vec<String>,
-    /// The bounds of the session table. No file sets them: they must be equal on all nodes.
-    pub sessions: SessionLimits,
-}
-
-impl Settings {
-    /// Returns the request limits. A request may hold the largest key and value, plus 1 MiB.
-    pub fn limits(&self) -> Limits {
-        Limits {
-            key_bytes_max: self.key_bytes_max,
-            value_bytes_max: self.value_bytes_max,
-            request_bytes_max: self.key_bytes_max + self.value_bytes_max + (1 << 20),
-        }
-    }
-
-    /// Returns the id for the RPC handshake. It grants full access, so it depends on the password.
-    #[doc(hidden)]
-    pub fn handshake_id(&self) -> [u8; 16] {
-        let Some(password) = &self.password else { return self.cluster_id.to_be_bytes() };
-        let (high, low) = ((self.cluster_id >> 64) as u64, self.cluster_id as u64);
-        let half = |number| u128::from(siphash_1_3(high, low ^ number, password.expose()));
-        (half(0) << 64 | half(1)).to_be_bytes()
-    }
-
-    /// Returns the first 8 digits of the cluster id, which are safe to show.
-    pub fn cluster_id_short(&self) -> String {
-        format!("{:08x}", self.cluster_id >> 96)
-    }
-
-    fn with_id(cluster_id: u128) -> Self {
-        let mut settings = Self {
-            cluster_id,
-            cluster_id_is_derived: false,
-            password: None,
-            tls: None,
-            listen: None,
-            election_timeout_ms: 0,
-            heartbeat_ms: 0,
-            lease_reads: false,
-            clock_drift_percent: 0,
-            no_leader_wait_ms: 0,
-            snapshot_log_bytes: 0,
-            key_bytes_max: 0,
-            value_bytes_max: 0,
-            connections_max: 0,
-            output_bytes_max: 0,
-            watch_history_bytes: 0,
-            memory_bytes_max: 0,
-            slowlog_threshold_us: 0,
-            slowlog_entries_max: 0,
-            feature_level_max: 0,
-            timeout_seconds: 0,
-            tcp_keepalive_seconds: 0,
-            scrub_interval_ms: 0,
-            host_names: BTreeMap::new(),
-            admin_hosts: Vec::new(),
-            sessions: SessionLimits::DEFAULT,
-        };
-        for number in NUMBERS {
-            *(number.field)(&mut settings) = number.default;
-        }
-        settings
-    }
-}
-
-struct Number {
-    name: &'static str,
-    default: u64,
-    min: u64,
-    max: u64,
-    /// The comment in a generated file.
-    meaning: &'static [&'static str],
-    field: fn(&mut Settings) -> &mut u64,
-}
-
-const TLS_KEYS: [&str; 3] = ["tls_certificate", "tls_key", "tls_authority"];
-
-const KIB: u64 = 1 << 10;
-const MIB: u64 = 1 << 20;
-const GIB: u64 = 1 << 30;
-
-static NUMBERS: &[Number] = &[
-    Number {
-        name: "election_timeout_ms",
-        default: 500,
-        min: 50,
-        max: 60_000,
-        meaning: &[
-            "A follower that hears nothing from a leader for this long, and up to twice as long, stands for",
-            "election. Lower finds a new leader sooner; too low elects a new one whenever the machine is busy.",
-        ],
-        field: |settings| &mut settings.election_timeout_ms,
-    },
-    Number {
-        name: "heartbeat_ms",
-        default: 100,
-        min: 5,
-        max: 20_000,
-        meaning: &[
-            "How often an idle leader tells its followers that it is there: at most a third of the above.",
-        ],
-        field: |settings| &mut settings.heartbeat_ms,
-    },
-    Number {
-        name: "clock_drift_percent",
-        default: 10,
-        min: 0,
-        max: 50,
-        meaning: &[
-            "With reads=lease: by how much the clocks of two nodes may differ in speed. Leases are shorter than an",
-            "election timeout by that. Clocks that are kept by NTP differ by less than a tenth of a percent.",
-        ],
-        field: |settings| &mut settings.clock_drift_percent,
-    },
-    Number {
-        name: "no_leader_wait_ms",
-        default: 5_000,
-        min: 0,
-        max: 600_000,
-        meaning: &[
-            "How long a request waits for a leader before it fails with CLUSTERDOWN; 0 fails at once.",
-        ],
-        field: |settings| &mut settings.no_leader_wait_ms,
-    },
-    Number {
-        name: "snapshot_log_bytes",
-        default: 256 * MIB,
-        min: MIB,
-        max: 1024 * GIB,
-        meaning: &["How large the log may grow before a snapshot is taken and the log is cut."],
-        field: |settings| &mut settings.snapshot_log_bytes,
-    },
-    Number {
-        name: "key_bytes_max",
-        default: MIB,
-        min: 1,
-        max: 512 * MIB,
-        meaning: &["The longest key."],
-        field: |settings| &mut settings.key_bytes_max,
-    },
-    Number {
-        name: "value_bytes_max",
-        default: 128 * MIB,
-        min: 1,
-        max: 512 * MIB,
-        meaning: &["The longest value."],
-        field: |settings| &mut settings.value_bytes_max,
-    },
-    Number {
-        name: "connections_max",
-        default: 10_000,
-        min: 1,
-        max: 1_000_000,
-        meaning: &[
-            "How many Redis connections a node serves at a time; further ones are refused with a message.",
-        ],
-        field: |settings| &mut settings.connections_max,
-    },
-    Number {
-        name: "timeout",
-        default: 0,
-        min: 0,
-        max: 31_536_000,
-        meaning: &[
-            "A Redis client that sends nothing for this many seconds is disconnected; 0 for never.",
-        ],
-        field: |settings| &mut settings.timeout_seconds,
-    },
-    Number {
-        name: "tcp_keepalive",
-        default: 300,
-        min: 0,
-        max: 32_767,
-        meaning: &["Seconds of silence after which TCP probes a Redis client's host; 0 for never."],
-        field: |settings| &mut settings.tcp_keepalive_seconds,
-    },
-    Number {
-        name: "scrub_interval_ms",
-        default: 3_600_000,
-        min: 0,
-        max: 31_536_000_000,
-        meaning: &[
-            "The pause between two passes that verify a node's files at 16 MiB/s; 0 for none.",
-        ],
-        field: |settings| &mut settings.scrub_interval_ms,
-    },
-    Number {
-        name: "output_bytes_max",
-        default: 64 * MIB,
-        min: 64 * KIB,
-        max: 16 * GIB,
-        meaning: &[
-            "How many bytes of replies are kept for a Redis client that does not read them yet.",
-        ],
-        field: |settings| &mut settings.output_bytes_max,
-    },
-    Number {
-        name: "watch_history_bytes",
-        default: 16 * MIB,
-        min: 64 * KIB,
-        max: 64 * GIB,
-        meaning: &[
-            "How many bytes of changes a node keeps in memory for those who watch keys (CHANGES). A watcher that was away",
-            "for longer must read the keys again.",
-        ],
-        field: |settings| &mut settings.watch_history_bytes,
-    },
-    Number {
-        name: "memory_bytes_max",
-        default: 0,
-        min: 0,
-        max: 1024 * 1024 * GIB,
-        meaning: &[
-            "Above this many bytes of keys and values (with their places in the indexes) writes that may take memory are refused",
-            "with OOM, until keys are deleted or expire; 0 for no limit. The process takes somewhat more.",
-        ],
-        field: |settings| &mut settings.memory_bytes_max,
-    },
-    Number {
-        name: "slowlog_threshold_us",
-        default: 10_000,
-        min: 0,
-        max: 3_600_000_000,
-        meaning: &[
-            "Requests that take so many microseconds or more are kept for SLOWLOG GET, with where the time went; 0 keeps all.",
-        ],
-        field: |settings| &mut settings.slowlog_threshold_us,
-    },
-    Number {
-        name: "slowlog_entries_max",
-        default: 128,
-        min: 0,
-        max: 1_000_000,
-        meaning: &["How many of them are kept."],
-        field: |settings| &mut settings.slowlog_entries_max,
-    },
-    Number {
-        name: "feature_level_max",
-        default: features::LEVEL as u64,
-        min: features::LEVEL_FIRST as u64,
-        max: features::LEVEL as u64,
-        meaning: &[
-            "Features that came with a release are used once all members have it, and from then on there is no way back to the",
-            "release before. To keep that way open after an upgrade, set the level that `kvctl status --json` showed before it.",
-        ],
-        field: |settings| &mut settings.feature_level_max,
-    },
-];
 
 /// A validated configuration.
 #[derive(Clone, Debug)]
@@ -552,14 +245,16 @@ fn validate(raw: &[RawSetting], is_toml: bool, folder: &Path) -> Result<ClusterC
     let mut cluster_id = None;
     let mut tls_files = [None; TLS_KEYS.len()];
     for setting in raw {
-        if let Some(first) = seen.insert((setting.node, &setting.name), setting) {
+        let alias = ALIASES.iter().find(|(old, _)| *old == setting.name);
+        let name = alias.map_or(setting.name.as_str(), |(_, new)| new);
+        if let Some(first) = seen.insert((setting.node, name), setting) {
             return Err(malformed(
                 setting,
                 format!("set twice, first on line {}; remove one", first.line),
             ));
         }
         let Some(index) = setting.node else {
-            match setting.name.as_str() {
+            match name {
                 "cluster_id" => cluster_id = Some(parse_cluster_id(setting)?),
                 "password" => {
                     let problem = "a password has 1 to 16384 bytes; remove the line to have none";
@@ -571,8 +266,8 @@ fn validate(raw: &[RawSetting], is_toml: bool, folder: &Path) -> Result<ClusterC
                 "admin_hosts" => settings.admin_hosts = parse_names(setting)?,
                 "tls_certificate" => tls_files[0] = Some(setting),
                 "tls_key" => tls_files[1] = Some(setting),
-                "tls_authority" => tls_files[2] = Some(setting),
-                "reads" => settings.lease_reads = parse_reads(setting)?,
+                "tls_ca_certificate" => tls_files[2] = Some(setting),
+                "read_mode" => settings.lease_reads = parse_read_mode(setting)?,
                 name => match NUMBERS.iter().find(|number| number.name == name) {
                     Some(number) => *(number.field)(&mut settings) = parse_number(setting, number)?,
                     None => return Err(unknown_key(setting, is_toml)),
@@ -587,7 +282,7 @@ fn validate(raw: &[RawSetting], is_toml: bool, folder: &Path) -> Result<ClusterC
             ));
         }
         let node = raw_nodes.entry(index).or_default();
-        match (setting.name.as_str(), is_toml) {
+        match (name, is_toml) {
             ("ip", _) => node.ip = Some(setting),
             ("port", _) => node.port = Some(setting),
             ("redis_port", true) | ("redisport", false) => node.redis_port = Some(setting),
@@ -598,10 +293,11 @@ fn validate(raw: &[RawSetting], is_toml: bool, folder: &Path) -> Result<ClusterC
 
     let heartbeat_ms_max = settings.election_timeout_ms / 3;
     if settings.heartbeat_ms > heartbeat_ms_max {
-        let at_fault =
-            seen.get(&(None, "heartbeat_ms")).or_else(|| seen.get(&(None, "election_timeout_ms")));
+        let at_fault = seen
+            .get(&(None, "heartbeat_interval_ms"))
+            .or_else(|| seen.get(&(None, "election_timeout_ms")));
         let problem = format!(
-            "heartbeat_ms is {}, but may be at most a third of election_timeout_ms ({}), {heartbeat_ms_max}: one lost \
+            "heartbeat_interval_ms is {}, but may be at most a third of election_timeout_ms ({}), {heartbeat_ms_max}: one lost \
              heartbeat must not cause an election",
             settings.heartbeat_ms, settings.election_timeout_ms
         );
@@ -727,18 +423,13 @@ fn unknown_key(setting: &RawSetting, is_toml: bool) -> Malformed {
         (true, None) => "[[node]]",
         (false, _) => "node0ip, node0port, node0redisport, node0adminport (and so on for node1, …)",
     };
-    let numbers: Vec<&str> = NUMBERS.iter().map(|number| number.name).collect();
-    let problem = format!(
-        "unknown; the keys are {node_keys}, cluster_id, password, listen, admin_hosts, reads, {}, {}",
-        TLS_KEYS.join(", "),
-        numbers.join(", ")
-    );
-    malformed(setting, problem)
+    let keys = settings::keys().join(", ");
+    malformed(setting, format!("unknown; the keys are {node_keys}, {keys}"))
 }
 
 fn parse_number(setting: &RawSetting, number: &Number) -> Result<u64, Malformed> {
-    let Number { min, max, default, .. } = number;
-    setting.value.parse().ok().filter(|value| (min..=max).contains(&value)).ok_or_else(|| {
+    let (min, max, default) = (number.range.start(), number.range.end(), number.default);
+    setting.value.parse().ok().filter(|value| number.range.contains(value)).ok_or_else(|| {
         let value = &setting.value;
         malformed(
             setting,
@@ -766,7 +457,7 @@ fn parse_names(setting: &RawSetting) -> Result<Vec<String>, Malformed> {
 }
 
 /// Returns whether reads use leases.
-fn parse_reads(setting: &RawSetting) -> Result<bool, Malformed> {
+fn parse_read_mode(setting: &RawSetting) -> Result<bool, Malformed> {
     match setting.value.as_str() {
         "quorum" => Ok(false),
         "lease" => Ok(true),
@@ -803,6 +494,7 @@ fn derived_cluster_id(config: &ClusterConfig) -> u128 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::Limits;
 
     const TWO_NODES: &str =
         "node0ip=127.0.0.1\nnode0port=29016\nnode1ip=127.0.0.1\nnode1port=29017\n";
@@ -860,6 +552,20 @@ mod tests {
     }
 
     #[test]
+    fn old_keys_are_aliases() {
+        let parse = |text: &str| lines(&format!("{text}\n{TWO_NODES}"));
+        for text in [
+            "heartbeat_ms=7\nno_leader_wait_ms=8\nreads=lease",
+            "heartbeat_interval_ms=7\nleader_wait_timeout_ms=8\nread_mode=lease",
+        ] {
+            let set = parse(text).unwrap().settings;
+            assert_eq!((set.heartbeat_ms, set.no_leader_wait_ms, set.lease_reads), (7, 8, true));
+        }
+        let error = parse("tls_authority=a\ntls_ca_certificate=b").unwrap_err().to_string();
+        assert!(error.contains("set twice, first on line 1"), "{error}");
+    }
+
+    #[test]
     fn without_an_id_the_addresses_make_one() {
         let id = |text: &str| lines(text).unwrap().settings.cluster_id;
         assert_eq!(id(TWO_NODES), id(&format!("heartbeat_ms=50\n{TWO_NODES}")));
@@ -907,11 +613,11 @@ mod tests {
             ("election_timeout_ms=1s", "test.conf:5: election_timeout_ms: `1s` is not a number"),
             (
                 "election_timeout_ms=200",
-                "test.conf:5: election_timeout_ms: heartbeat_ms is 100, but may be at most",
+                "test.conf:5: election_timeout_ms: heartbeat_interval_ms is 100, but may be at most",
             ),
             (
                 "heartbeat_ms=400",
-                "test.conf:5: heartbeat_ms: heartbeat_ms is 400, but may be at most a third",
+                "test.conf:5: heartbeat_ms: heartbeat_interval_ms is 400, but may be at most a third",
             ),
             (
                 "value_bytes_max=99999999999999999999",
@@ -924,7 +630,7 @@ mod tests {
             ),
             (
                 "tls_key=node.key",
-                "test.conf:5: tls_key: encryption needs all three of tls_certificate, tls_key, tls_authority",
+                "test.conf:5: tls_key: encryption needs all three of tls_certificate, tls_key, tls_ca_certificate",
             ),
             (
                 "tls_certificate=/none.pem\ntls_key=/none.key\ntls_authority=/ca.pem",
@@ -988,7 +694,7 @@ mod tests {
 
     #[test]
     fn the_defaults_are_within_their_bounds_and_the_limits_agree() {
-        assert!(NUMBERS.iter().all(|number| (number.min..=number.max).contains(&number.default)));
+        assert!(NUMBERS.iter().all(|number| number.range.contains(&number.default)));
         let limits = Settings::with_id(0).limits();
         assert_eq!(
             (limits.key_bytes_max, limits.value_bytes_max),

@@ -1,11 +1,35 @@
 //! Generates a commented configuration file.
 
-use std::fmt::Write as _;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use super::{ClusterConfig, ConfigError, NUMBERS, TLS_KEYS, is_toml};
+use super::{ALIASES, ClusterConfig, ConfigError, NUMBERS, NodeConfig, Number, is_toml};
+
+/// The start of a file, as TOML. Only keys that every release knows may be active in the file.
+const HEAD: &str = r#"# A Squall cluster. All nodes read the same file; restart them after a change.
+
+# Identifies the cluster. Never change it: nodes refuse data with another id.
+cluster_id = "{id}"
+
+# The clients' password. Without one, only this machine may connect.
+# password = "…"
+
+# These encrypt all connections: the node's certificate for its address, its private key, and the
+# certificate of the CA that signed those of all nodes. PEM files, relative to this file.
+# tls_certificate = "node.pem"
+# tls_key = "node.key"
+# tls_ca_certificate = "ca.pem"
+
+# The address to bind to, if it is not the node's own, as in a container.
+# listen = "0.0.0.0"
+
+# How a leader confirms its leadership for a read. `quorum` takes one round of heartbeats for all
+# waiting reads. `lease` skips the round and is faster, but relies on clocks that keep running: do
+# not use it on virtual machines that are paused or migrated.
+# read_mode = "quorum"
+
+"#;
 
 impl ClusterConfig {
     /// Writes and returns the configuration of a new local cluster with a random id. The extension
@@ -23,90 +47,34 @@ impl ClusterConfig {
         getrandom::fill(&mut random)
             .map_err(|error| failed(io::Error::other(error.to_string())))?;
         let config = Self::default_cluster(nodes, u128::from_le_bytes(random))?;
-        write_new(
-            path,
-            &config.render(is_toml(path)),
-            u64::from_le_bytes(*random.first_chunk().expect("16 bytes")),
-        )
-        .map_err(failed)?;
+        write_new(path, &config.render(is_toml(path)), config.settings.cluster_id as u64)
+            .map_err(failed)?;
         Ok(config)
     }
 
     fn render(&self, is_toml: bool) -> String {
-        let mut text = String::new();
-        self.render_into(is_toml, &mut text).expect("writing to a string cannot fail");
-        text
-    }
-
-    fn render_into(&self, is_toml: bool, text: &mut String) -> std::fmt::Result {
         let (equals, quote) = if is_toml { (" = ", "\"") } else { ("=", "") };
-        writeln!(
-            text,
-            "# A Squall cluster. Every node reads the same file; restart the nodes after a change.\n"
-        )?;
-        writeln!(
-            text,
-            "# Tells this cluster from any other. Never change it: data of another id is refused."
-        )?;
         let id = format!("{:032x}", self.settings.cluster_id);
-        let (a, b, c, d, e) = (&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]);
-        writeln!(text, "cluster_id{equals}{quote}{a}-{b}-{c}-{d}-{e}{quote}\n")?;
-        writeln!(
-            text,
-            "# What clients must authenticate with. Without it, only this machine may connect."
-        )?;
-        writeln!(text, "# password{equals}{quote}…{quote}\n")?;
-        writeln!(
-            text,
-            "# With these, all connections are encrypted: the node's certificate, for its ip, its private key, and the authority\n\
-             # that has signed the certificates of all nodes. Files in PEM form; paths are relative to this one."
-        )?;
-        for (key, file) in TLS_KEYS.iter().zip(["node.pem", "node.key", "ca.pem"]) {
-            writeln!(text, "# {key}{equals}{quote}{file}{quote}")?;
+        let id = [&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-");
+        let mut text = HEAD.replace("{id}", &id).replace(" = ", equals).replace('"', quote);
+        for Number { name, default, meaning, .. } in NUMBERS {
+            text += &format!("#{}\n# {name}{equals}{default}\n\n", meaning.join("\n#"));
         }
-        writeln!(text)?;
-        writeln!(
-            text,
-            "# The address to bind to, if it is not the node's own, as in a container."
-        )?;
-        writeln!(text, "# listen{equals}{quote}0.0.0.0{quote}\n")?;
-        writeln!(
-            text,
-            "# How a leader makes sure that it still leads when it answers a read. `quorum` asks the other nodes, once for all reads"
-        )?;
-        writeln!(
-            text,
-            "# that wait. `lease` does not while they have promised not to elect another, and is faster; it relies on clocks that"
-        )?;
-        writeln!(
-            text,
-            "# go on: not for virtual machines that are paused or moved while they run."
-        )?;
-        writeln!(text, "# reads{equals}{quote}quorum{quote}\n")?;
-        for number in NUMBERS {
-            for line in number.meaning {
-                writeln!(text, "# {line}")?;
-            }
-            writeln!(text, "# {}{equals}{}\n", number.name, number.default)?;
-        }
-        writeln!(
-            text,
-            "# The nodes: an address, and the ports for the nodes, for Redis clients, and for status and metrics."
-        )?;
+        text += "# Earlier releases know only these old keys; use them while any node runs one:\n";
+        text.extend(ALIASES.map(|(old, new)| format!("#   {old} for {new}\n")));
+        text += "\n# The nodes: an address, and the ports for peers, Redis clients and metrics.\n";
         for (index, node) in self.nodes.iter().enumerate() {
-            let (ip, rpc, redis, admin) =
-                (node.ip, node.rpc_port, node.redis_port, node.admin_port);
+            let NodeConfig { ip, rpc_port, redis_port, admin_port, .. } = node;
             if is_toml {
-                writeln!(
-                    text,
-                    "[[node]]\nip = \"{ip}\"\nport = {rpc}\nredis_port = {redis}\nadmin_port = {admin}\n"
-                )?;
+                text += &format!("[[node]]\nip = \"{ip}\"\nport = {rpc_port}\n");
+                text += &format!("redis_port = {redis_port}\nadmin_port = {admin_port}\n\n");
             } else {
-                writeln!(text, "node{index}ip={ip}\nnode{index}port={rpc}")?;
-                writeln!(text, "node{index}redisport={redis}\nnode{index}adminport={admin}")?;
+                let node = format!("node{index}");
+                text += &format!("{node}ip={ip}\n{node}port={rpc_port}\n");
+                text += &format!("{node}redisport={redis_port}\n{node}adminport={admin_port}\n");
             }
         }
-        Ok(())
+        text
     }
 }
 
@@ -154,7 +122,7 @@ mod tests {
                     if setting.split(['=', ' ']).next().is_some_and(|key| {
                         key == "password"
                             || key == "listen"
-                            || key == "reads"
+                            || key == "read_mode"
                             || NUMBERS.iter().any(|number| number.name == key)
                     }) =>
                 {
@@ -179,9 +147,8 @@ mod tests {
             written.settings.cluster_id
         );
         let error = ClusterConfig::write_default(&path, 5).unwrap_err();
-        assert!(
-            matches!(error, ConfigError::Write { source, .. } if source.kind() == io::ErrorKind::AlreadyExists)
-        );
+        let ConfigError::Write { source, .. } = error else { panic!("{error}") };
+        assert_eq!(source.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(fs::read_to_string(&path).unwrap(), text);
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1, "no temporary file is left");
         let other = ClusterConfig::write_default(&directory.path().join("other.toml"), 1).unwrap();

@@ -104,7 +104,8 @@ fn print(cluster: &Cluster, members: &[MemberInfo]) {
         let member = |member: &MemberInfo| {
             json!({
                 "node_id": member.id,
-                "part": member.part,
+                "peer_role": member.part,
+                "part": member.part, // The old name.
                 "leader": member.leads,
                 "incarnation": format!("{:016x}", member.incarnation),
                 "rpc": address(member),

@@ -56,7 +56,8 @@ Exit codes: 0 done, 1 no such key, the condition does not hold, the nodes differ
 #[command(name = "kvctl", version, after_help = AFTER_HELP)]
 struct Arguments {
     /// The cluster's configuration file.
-    #[arg(short, default_value = "squall-data/cluster.conf", value_name = "FILE", global = true)]
+    #[arg(short, long = "config", value_name = "FILE", global = true)]
+    #[arg(default_value = "squall-data/cluster.conf")]
     file: PathBuf,
     /// Give up after this many seconds.
     #[arg(long, default_value_t = 10, value_name = "SECONDS", global = true)]

@@ -54,8 +54,8 @@ pub enum Snapshot {
         /// The backup file.
         input: PathBuf,
         /// The new data directory; each node gets a subdirectory.
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
+        #[arg(long, alias = "data", value_name = "DIR")]
+        data_dir: PathBuf,
         /// Restore only this node; by default all nodes of the configuration.
         #[arg(long, value_name = "ID")]
         id: Option<u64>,
@@ -67,18 +67,18 @@ impl Snapshot {
         match self {
             Snapshot::Save { output, node } => save(cluster, &output, node),
             Snapshot::Status { input } => status(cluster.server, &input, cluster.json),
-            Snapshot::Restore { input, data, id } => {
+            Snapshot::Restore { input, data_dir, id } => {
                 let nodes = match id {
                     Some(id) => vec![cluster.config.node(id)?.id],
                     None => cluster.config.nodes.iter().map(|node| node.id).collect(),
                 };
-                let info = cluster.server.restore(&input, &cluster.config, &nodes, &data)?;
+                let info = cluster.server.restore(&input, &cluster.config, &nodes, &data_dir)?;
                 if cluster.json {
                     say!("{:#}", json!({ "backup": to_json(&info), "nodes": nodes }));
                 } else {
                     let names: Vec<String> = nodes.iter().map(u64::to_string).collect();
                     let (keys, names) = (info.keys, names.join(" "));
-                    say!("{keys} keys for node {names} in {}: start them", data.display());
+                    say!("{keys} keys for node {names} in {}: start them", data_dir.display());
                 }
                 Ok(ExitCode::SUCCESS)
             }

@@ -27,7 +27,7 @@ impl Status {
         let mut goal = None;
         let (members, nodes, is_well) = loop {
             let members = cluster.members();
-            let nodes: Vec<Value> = members.iter().map(|node| ask(cluster, node)).collect();
+            let nodes: Vec<Value> = members.iter().map(|node| fetch(cluster, node)).collect();
             let leader = nodes.iter().find(|status| status["role"] == "leader");
             // Keep the first commit index: under load, followers never reach the latest one.
             goal = goal.or(leader.and_then(|status| status["commit"].as_u64()));
@@ -54,11 +54,17 @@ impl Status {
     }
 }
 
-fn ask(cluster: &Cluster, node: &NodeConfig) -> Value {
-    cluster.get_json(node, "/status").unwrap_or_else(|error| {
-        let error = explain(&error);
-        json!({ "node_id": node.id, "role": "unreachable", "error": error })
-    })
+fn fetch(cluster: &Cluster, node: &NodeConfig) -> Value {
+    let mut status = cluster.get_json(node, "/status").unwrap_or_else(
+        |error| json!({ "node_id": node.id, "role": "unreachable", "error": explain(&error) }),
+    );
+    // A node of an earlier release sends only the old name.
+    for member in status.get_mut("members").and_then(Value::as_array_mut).into_iter().flatten() {
+        if let Some(role) = member.get("part").cloned() {
+            member["peer_role"] = role;
+        }
+    }
+    status
 }
 
 fn print_table(members: &[NodeConfig], nodes: &[Value]) {

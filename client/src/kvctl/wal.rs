@@ -180,7 +180,8 @@ fn report(
         "incarnation": format!("{:016x}", found.incarnation),
         "verdict": verdict,
         "damage": damage,
-        "promised_index": vote_floor,
+        "vote_floor_index": vote_floor,
+        "promised_index": vote_floor, // The old name.
         "state": state,
         "segments": segments,
         "snapshots": snapshots,

@@ -286,7 +286,8 @@ impl Admin {
                     let node = self.peers.address(id).map(|address| address.node);
                     json!({
                         "node_id": id,
-                        "part": peer_role_name(part),
+                        "peer_role": peer_role_name(part),
+                        "part": peer_role_name(part), // The old name.
                         "incarnation": format!("{:016x}", member.incarnation),
                         "rpc": node.as_ref().map(NodeConfig::rpc_address),
                         "redis": node.as_ref().map(NodeConfig::redis_address),
@@ -335,11 +336,9 @@ impl Admin {
         gauge("store_bytes", "Memory of keys and values", machine.store_bytes);
         gauge("sessions", "Client sessions remembered", machine.sessions);
         gauge("feature_level", "Up to which level the cluster uses features", machine.level.into());
-        gauge(
-            "redis_clients",
-            "Redis clients connected",
-            self.front_end.clients().connected() as u64,
-        );
+        let clients = self.front_end.clients().connected() as u64;
+        gauge("redis_connected_clients", "Redis clients connected", clients);
+        gauge("redis_clients", "Old name of squall_redis_connected_clients", clients);
         gauge("uptime_seconds", "Time since the start", self.started.elapsed().as_secs());
         if let Some(group) = self.group.status() {
             let raft = group.raft;
@@ -382,11 +381,9 @@ impl Admin {
             process.stack_high_water_bytes as u64,
         );
         let blocking = process.blocking;
-        gauge(
-            "blocking_jobs",
-            "Calls that wait for a thread of the blocking pool",
-            blocking.queued as u64,
-        );
+        let queued = blocking.queued as u64;
+        gauge("blocking_queue_depth", "Calls queued for the blocking pool", queued);
+        gauge("blocking_jobs", "Old name of squall_blocking_queue_depth", queued);
         gauge("blocking_threads", "Threads of the blocking pool", blocking.threads as u64);
 
         let offset = ConstGauge::new(self.clock.offset_ms(self.gauges.skew_ms()) as f64 / 1000.0);
@@ -404,7 +401,7 @@ impl Admin {
             ("redis_commands", "Redis commands taken on", self.front_end.commands_total()),
             ("redis_connections", "Redis connections ever made", self.front_end.clients().total()),
             ("fiber_switches", "Switches into a fiber", fibers.switches),
-            ("worker_sleeps", "Times a worker went to sleep", fibers.parks),
+            ("worker_sleeps", "Old name for the sum of squall_worker_parks", fibers.parks),
             ("fibers_spawned", "Fibers ever spawned", fibers.fibers_spawned),
             ("fiber_steals", "Times a worker took fibers from another", fibers.steals),
             (

@@ -54,11 +54,11 @@ enum Action {
         #[arg(short, default_value_t = 3, value_name = "NODES")]
         n: usize,
         /// The configuration file; written if it is missing. TOML if the name ends in .toml.
-        #[arg(short, value_name = "FILE")]
+        #[arg(short, long = "config", value_name = "FILE")]
         file: PathBuf,
         /// The data directory; each node uses a subdirectory.
-        #[arg(long, default_value = "squall-data", value_name = "DIR")]
-        data: PathBuf,
+        #[arg(long, alias = "data", default_value = "squall-data", value_name = "DIR")]
+        data_dir: PathBuf,
     },
     /// Run one node in the foreground.
     Node {
@@ -66,11 +66,11 @@ enum Action {
         #[arg(long)]
         id: u64,
         /// The cluster's configuration file, the same for every node.
-        #[arg(short, value_name = "FILE")]
+        #[arg(short, long = "config", value_name = "FILE")]
         file: PathBuf,
         /// The data directory; the node uses a subdirectory.
-        #[arg(long, default_value = "squall-data", value_name = "DIR")]
-        data: PathBuf,
+        #[arg(long, alias = "data", default_value = "squall-data", value_name = "DIR")]
+        data_dir: PathBuf,
         /// Join an existing cluster: a node without data waits for `kvctl member add` instead of
         /// bootstrapping a new one. The cluster's id comes from the file or a running node.
         #[arg(long)]
@@ -104,9 +104,9 @@ fn main() -> ExitCode {
     };
     let result = match arguments.command {
         None => run_default(),
-        Some(Action::Cluster { n, file, data }) => run_cluster(n, &file, &data),
-        Some(Action::Node { id, file, data, join, workers, supervised }) => {
-            run_node(id, &file, &data, join, workers, supervised)
+        Some(Action::Cluster { n, file, data_dir }) => run_cluster(n, &file, &data_dir),
+        Some(Action::Node { id, file, data_dir, join, workers, supervised }) => {
+            run_node(id, &file, &data_dir, join, workers, supervised)
         }
         Some(Action::Completions { shell }) => {
             clap_complete::generate(
@@ -121,23 +121,16 @@ fn main() -> ExitCode {
     let failure =
         result.as_ref().err().map(|error| format!("kvserver: {}\n", explain(error.as_ref())));
     logger.finish(failure.unwrap_or_default());
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let permanent = error.downcast_ref::<NodeError>().is_some_and(NodeError::is_permanent)
-                || error.downcast_ref::<ConfigError>().is_some()
-                || error.downcast_ref::<supervisor::SupervisorError>().is_some();
-            let is_removed = error.downcast_ref::<NodeError>().is_some_and(NodeError::is_removed);
-            let code = if is_removed {
-                EXIT_REMOVED
-            } else if permanent {
-                EXIT_PERMANENT
-            } else {
-                1
-            };
-            ExitCode::from(code as u8)
+    let Err(error) = result else { return ExitCode::SUCCESS };
+    let code = match error.downcast_ref::<NodeError>() {
+        Some(error) if error.is_removed() => EXIT_REMOVED,
+        Some(error) if error.is_permanent() => EXIT_PERMANENT,
+        _ if error.is::<ConfigError>() || error.is::<supervisor::SupervisorError>() => {
+            EXIT_PERMANENT
         }
-    }
+        _ => 1,
+    };
+    ExitCode::from(code as u8)
 }
 
 fn run_default() -> anyhow::Result<()> {
@@ -194,29 +187,26 @@ fn run_node(
     }
     // From here on everything runs on fibers: what a fiber spawns becomes a fiber.
     let data = data.to_owned();
-    let node = squall_hook::Builder::new()
-        .name(format!("node-{id}"))
-        .spawn(move || {
-            let options = NodeOptions { join, ..NodeOptions::default() };
-            Node::start_with(&config, id, &data, options).map(Arc::new)
-        })
-        .join()
-        .expect("starting a node does not panic")?;
-    let (waiting, stopping) = (node.clone(), node.clone());
+    let node = squall_hook::spawn_named(format!("node-{id}"), move || {
+        let options = NodeOptions { join, ..NodeOptions::default() };
+        Node::start_with(&config, id, &data, options).map(Arc::new)
+    })
+    .join()
+    .expect("starting a node does not panic")?;
+    let waiting = node.clone();
+    let stop = || squall_hook::spawn(move || node.stop()).join().expect("stop does not panic");
     drop(squall_hook::spawn(move || sender.send(NodeEvent::Ended(waiting.wait()))));
     match events.recv().context("nothing is left that could stop the node")? {
         NodeEvent::Ended(result) => {
             if result.as_ref().is_err_and(NodeError::is_removed) {
                 // A client may still wait for the response to the removal.
-                squall_hook::spawn(move || stopping.stop())
-                    .join()
-                    .expect("stopping a node does not panic");
+                stop();
             }
             Ok(result?)
         }
         NodeEvent::Stop => {
             log::info!("node {id} stops");
-            squall_hook::spawn(move || node.stop()).join().expect("stopping a node does not panic");
+            stop();
             Ok(())
         }
     }

@@ -1,0 +1,164 @@
+//! The cluster-wide settings: keys, defaults and ranges. `mod.rs` parses them.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use squall_rpc::tls::Tls;
+
+use super::Password;
+use crate::features::{LEVEL, LEVEL_FIRST};
+use crate::limits::{Limits, SessionLimits};
+use crate::siphash::siphash_1_3;
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+const GIB: u64 = 1 << 30;
+
+const TEXT_KEYS: [&str; 5] = ["cluster_id", "password", "listen", "admin_hosts", "read_mode"];
+pub(super) const TLS_KEYS: [&str; 3] = ["tls_certificate", "tls_key", "tls_ca_certificate"];
+
+/// Old keys that files may still use, each with its current name.
+pub(super) const ALIASES: [(&str, &str); 4] = [
+    ("heartbeat_ms", "heartbeat_interval_ms"),
+    ("no_leader_wait_ms", "leader_wait_timeout_ms"),
+    ("tls_authority", "tls_ca_certificate"),
+    ("reads", "read_mode"),
+];
+
+/// Returns the current names of all cluster-wide keys.
+pub(super) fn keys() -> Vec<&'static str> {
+    TEXT_KEYS.into_iter().chain(TLS_KEYS).chain(NUMBERS.iter().map(|number| number.name)).collect()
+}
+
+/// A numeric setting.
+pub(super) struct Number {
+    pub name: &'static str,
+    pub default: u64,
+    pub range: RangeInclusive<u64>,
+    /// The lines of the field's documentation, which a generated file repeats.
+    pub meaning: &'static [&'static str],
+    pub field: fn(&mut Settings) -> &mut u64,
+}
+
+/// Defines [`Settings`] and [`NUMBERS`] from rows of `"key" => field = default, range;`.
+macro_rules! settings {
+    ($($(#[doc = $doc:literal])+ $key:literal => $field:ident = $default:expr, $range:expr;)+) => {
+        /// The settings that all nodes share.
+        #[derive(Clone, Debug)]
+        pub struct Settings {
+            /// Identifies the cluster in every file and handshake. It also keys the store's hash, so
+            /// clients should not see all of it.
+            pub cluster_id: u128,
+            /// The file names no id, so it was derived from the initial addresses.
+            pub cluster_id_is_derived: bool,
+            /// The clients' password. Without one, only this machine may connect.
+            pub password: Option<Password>,
+            /// The certificates, if connections are encrypted.
+            pub tls: Option<Tls>,
+            /// The address to bind to instead of the node's own.
+            pub listen: Option<IpAddr>,
+            /// Whether `read_mode` is `lease`.
+            pub lease_reads: bool,
+            /// The host names of the nodes that have one, by id.
+            pub host_names: BTreeMap<u64, String>,
+            /// Further `Host` names that the admin port accepts.
+            pub admin_hosts: Vec<String>,
+            /// The bounds of the session table. No file sets them: they must be equal on all nodes.
+            pub sessions: SessionLimits,
+            $($(#[doc = $doc])+ pub $field: u64,)+
+        }
+
+        impl Settings {
+            pub(super) fn with_id(cluster_id: u128) -> Self {
+                Self {
+                    cluster_id,
+                    cluster_id_is_derived: false,
+                    password: None,
+                    tls: None,
+                    listen: None,
+                    lease_reads: false,
+                    host_names: BTreeMap::new(),
+                    admin_hosts: Vec::new(),
+                    sessions: SessionLimits::DEFAULT,
+                    $($field: $default,)+
+                }
+            }
+        }
+
+        pub(super) const NUMBERS: &[Number] = &[$(Number {
+            name: $key,
+            default: $default,
+            range: $range,
+            meaning: &[$($doc),+],
+            field: |settings| &mut settings.$field,
+        }),+];
+    };
+}
+
+settings! {
+    /// A follower campaigns after 1 to 2 times this value without a message from the leader. Lower
+    /// values fail over sooner, but cause needless elections on a busy machine.
+    "election_timeout_ms" => election_timeout_ms = 500, 50..=60_000;
+    /// The interval between a leader's heartbeats: at most a third of the election timeout.
+    "heartbeat_interval_ms" => heartbeat_ms = 100, 5..=20_000;
+    /// For lease reads: how much two nodes' clocks may differ in speed. A lease is shorter than the
+    /// election timeout by this share. Clocks under NTP differ by less than 0.1 %.
+    "clock_drift_percent" => clock_drift_percent = 10, 0..=50;
+    /// How long a request waits for a leader before it fails with CLUSTERDOWN; 0 does not wait.
+    "leader_wait_timeout_ms" => no_leader_wait_ms = 5_000, 0..=600_000;
+    /// The log size at which a node takes a snapshot and compacts the log.
+    "snapshot_log_bytes" => snapshot_log_bytes = 256 * MIB, MIB..=1024 * GIB;
+    /// The longest key.
+    "key_bytes_max" => key_bytes_max = MIB, 1..=512 * MIB;
+    /// The longest value.
+    "value_bytes_max" => value_bytes_max = 128 * MIB, 1..=512 * MIB;
+    /// The limit on a node's Redis connections; further ones get an error.
+    "connections_max" => connections_max = 10_000, 1..=1_000_000;
+    /// Seconds after which an idle Redis client is disconnected; 0 for never.
+    "timeout" => timeout_seconds = 0, 0..=31_536_000;
+    /// Idle seconds after which TCP probes a Redis client's host; 0 for never.
+    "tcp_keepalive" => tcp_keepalive_seconds = 300, 0..=32_767;
+    /// The pause between two passes that verify a node's files at 16 MiB/s; 0 disables them.
+    "scrub_interval_ms" => scrub_interval_ms = 3_600_000, 0..=31_536_000_000;
+    /// The limit on buffered replies for a Redis client that does not read them.
+    "output_bytes_max" => output_bytes_max = 64 * MIB, 64 * KIB..=16 * GIB;
+    /// The size of the change feed (CHANGES). A watcher that lags further must reread its keys.
+    "watch_history_bytes" => watch_history_bytes = 16 * MIB, 64 * KIB..=64 * GIB;
+    /// The store size, including indexes, above which writes that may allocate fail with OOM; 0 for
+    /// no limit. The process uses somewhat more.
+    "memory_bytes_max" => memory_bytes_max = 0, 0..=1024 * 1024 * GIB;
+    /// Requests that take at least this long enter the slow log; 0 logs all.
+    "slowlog_threshold_us" => slowlog_threshold_us = 10_000, 0..=3_600_000_000;
+    /// The number of requests that the slow log keeps.
+    "slowlog_entries_max" => slowlog_entries_max = 128, 0..=1_000_000;
+    /// The highest feature level to use. Once all members support a level, the cluster adopts it
+    /// and cannot be downgraded. To allow a rollback, set the level that `kvctl status --json`
+    /// showed before the upgrade.
+    "feature_level_max" => feature_level_max = LEVEL as u64, LEVEL_FIRST as _..=LEVEL as _;
+}
+
+impl Settings {
+    /// Returns the request limits. A request may hold the largest key and value, plus 1 MiB.
+    pub fn limits(&self) -> Limits {
+        Limits {
+            key_bytes_max: self.key_bytes_max,
+            value_bytes_max: self.value_bytes_max,
+            request_bytes_max: self.key_bytes_max + self.value_bytes_max + (1 << 20),
+        }
+    }
+
+    /// Returns the id for the RPC handshake. It grants full access, so it depends on the password.
+    #[doc(hidden)]
+    pub fn handshake_id(&self) -> [u8; 16] {
+        let Some(password) = &self.password else { return self.cluster_id.to_be_bytes() };
+        let (high, low) = ((self.cluster_id >> 64) as u64, self.cluster_id as u64);
+        let half = |number| u128::from(siphash_1_3(high, low ^ number, password.expose()));
+        (half(0) << 64 | half(1)).to_be_bytes()
+    }
+
+    /// Returns the first 8 digits of the cluster id, which are safe to show.
+    pub fn cluster_id_short(&self) -> String {
+        format!("{:08x}", self.cluster_id >> 96)
+    }
+}
