@@ -15,19 +15,19 @@ use crate::config::{ClusterConfig, MemberAddress, NodeConfig};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The timeout for one node's list of members.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for the incarnation of a node that is being added.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Attempts per backup chunk, for transient errors.
-const PIECE_ATTEMPTS: u32 = 5;
+const CHUNK_ATTEMPTS: u32 = 5;
 
 /// Why a request failed. Only after [`AdminError::Uncertain`] may the members have changed.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum AdminError {
-    #[error("no leader was found within {waited:.1?}; the last node asked said: {last}")]
+    #[error("no leader was found within {waited:.1?}; last error: {last}")]
     NoLeader { waited: Duration, last: String },
     /// The request is invalid.
     #[error("{0}")]
@@ -124,12 +124,12 @@ impl AdminClient {
     /// [`AdminError::NoLeader`] if no node responds.
     pub fn members(&mut self) -> Result<Vec<MemberInfo>, AdminError> {
         let started = Instant::now();
-        let mut last = String::from("nothing was asked");
+        let mut last = String::from("no request was sent");
         let mut known = None;
-        let mut ask = self.nodes.keys().copied().collect::<Vec<_>>();
+        let mut pending = self.nodes.keys().copied().collect::<Vec<_>>();
         // Try each node once, and the leader next as soon as a node names it.
-        while let Some(id) = ask.pop() {
-            match self.ask(id, &MembersRequest::default(), LOOK_TIMEOUT) {
+        while let Some(id) = pending.pop() {
+            match self.send(id, &MembersRequest::default(), LIST_TIMEOUT) {
                 Ok(MembersResponse { error: Some(error), .. }) => last = error.message,
                 Ok(response) if response.leader_id == id => return Ok(infos(&response)),
                 Ok(response) => {
@@ -138,8 +138,8 @@ impl AdminClient {
                         && known.is_none()
                         && response.leader_id != 0
                     {
-                        ask.retain(|other| *other != response.leader_id);
-                        ask.push(response.leader_id);
+                        pending.retain(|other| *other != response.leader_id);
+                        pending.push(response.leader_id);
                     }
                     known = Some(response);
                 }
@@ -167,8 +167,8 @@ impl AdminClient {
         let address = Some(member.to_wire());
         self.nodes.insert(node.id, member);
         // If the node is not running yet, the leader accepts the first incarnation that it sees.
-        let asked = self.ask(node.id, &MembersRequest::default(), JOIN_TIMEOUT);
-        let incarnation = asked.map_or(0, |response| response.incarnation);
+        let result = self.send(node.id, &MembersRequest::default(), JOIN_TIMEOUT);
+        let incarnation = result.map_or(0, |response| response.incarnation);
         self.change(&MembersRequest {
             action: Action::Add.into(),
             node_id: node.id,
@@ -203,11 +203,11 @@ impl AdminClient {
 
     /// Makes a node take a snapshot and compact its log. Waits up to an hour for the snapshot.
     pub fn compact(&mut self, id: u64) -> Result<Compaction, AdminError> {
-        let answer: CompactResponse = self
+        let response: CompactResponse = self
             .call(id, Method::KV_COMPACT, &CompactRequest {}, SNAPSHOT_TIMEOUT)
             .map_err(|source| AdminError::Node { id, source })?;
         let CompactResponse { snapshot_index, snapshot_bytes, log_bytes_before, log_bytes } =
-            answer;
+            response;
         Ok(Compaction { snapshot_index, snapshot_bytes, log_bytes_before, log_bytes })
     }
 
@@ -241,7 +241,7 @@ impl AdminClient {
                     Ok(response) => break response.data,
                     // The node's own refusal is final.
                     Err(error @ RpcError::Remote(_)) => return Err(of_node(error)),
-                    Err(error) if attempt == PIECE_ATTEMPTS => return Err(of_node(error)),
+                    Err(error) if attempt == CHUNK_ATTEMPTS => return Err(of_node(error)),
                     Err(_) => std::thread::sleep(RETRY_PAUSE),
                 }
                 attempt += 1;
@@ -270,17 +270,17 @@ impl AdminClient {
     /// Sends `request` to the leader, and retries attempts that certainly had no effect.
     fn change(&mut self, request: &MembersRequest) -> Result<Vec<MemberInfo>, AdminError> {
         let started = Instant::now();
-        let mut last = String::from("nothing was asked");
+        let mut last = String::from("no request was sent");
         let mut not_now = None;
         loop {
-            let asked = match self.find_leader() {
-                Ok(leader) => self.ask(leader, request, self.timeout),
+            let result = match self.find_leader() {
+                Ok(leader) => self.send(leader, request, self.timeout),
                 Err(error) => {
                     last = error;
                     Err(RpcError::Closed)
                 }
             };
-            match asked {
+            match result {
                 Ok(response) => {
                     self.learn(&response);
                     let Some(error) = &response.error else {
@@ -317,9 +317,9 @@ impl AdminClient {
 
     /// Returns the first leader that a node names, or the last error.
     fn find_leader(&mut self) -> Result<u64, String> {
-        let mut last = String::from("nothing was asked");
+        let mut last = String::from("no request was sent");
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
-            match self.ask(id, &MembersRequest::default(), LOOK_TIMEOUT) {
+            match self.send(id, &MembersRequest::default(), LIST_TIMEOUT) {
                 Ok(MembersResponse { error: Some(error), .. }) => last = error.message,
                 Ok(response) => {
                     self.learn(&response);
@@ -334,7 +334,7 @@ impl AdminClient {
         Err(last)
     }
 
-    fn ask(
+    fn send(
         &mut self,
         id: u64,
         request: &MembersRequest,
@@ -361,8 +361,8 @@ impl AdminClient {
             };
             self.clients.insert(id, Client::to(node.rpc_endpoint(), rpc, self.local)?);
         }
-        let answer = self.clients[&id].call(method, proto::encode(request), timeout, 0)?;
-        proto::decode(answer).map_err(RpcError::Remote)
+        let response = self.clients[&id].call(method, proto::encode(request), timeout, 0)?;
+        proto::decode(response).map_err(RpcError::Remote)
     }
 
     /// Records the members' addresses, which the configuration file may lack.

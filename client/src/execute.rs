@@ -22,8 +22,8 @@ pub const LONG_COST: usize = 8192;
 /// Copying or comparing this many bytes costs 1.
 const BYTES_PER_UNIT: usize = 256;
 
-pub const NEEDS_UPGRADE: &str = "this request needs feature level 4: start every member with a release that has it, and \
-                             set no lower feature_level_max";
+pub const NEEDS_UPGRADE: &str = "this request needs feature level 4: start every member with a \
+    release that has it, and set no lower feature_level_max";
 
 /// A batch of commands to be executed together.
 #[derive(Clone, Debug)]
@@ -173,15 +173,15 @@ pub fn send(
     timeout: Duration,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<Executed<Frame>, ExecuteFailure> {
-    let answer = client
+    let response = client
         .call_while(method, body, timeout, trace.map_or(0, NonZeroU64::get), is_wanted)
         .map_err(from_rpc_error)?;
-    offload_if(is_large_message(answer.len()), || response_from_wire(answer))
+    offload_if(is_large_message(response.len()), || response_from_wire(response))
 }
 
-fn response_from_wire(answer: Bytes) -> Result<Executed<Frame>, ExecuteFailure> {
+fn response_from_wire(response: Bytes) -> Result<Executed<Frame>, ExecuteFailure> {
     let undecodable = || ExecuteFailure::Indefinite("the answer cannot be understood".into());
-    let response: ExecuteResponse = proto::decode(answer).map_err(|_| undecodable())?;
+    let response: ExecuteResponse = proto::decode(response).map_err(|_| undecodable())?;
     if let Some(error) = response.error {
         return Err(failure_from_wire(error));
     }

@@ -26,7 +26,7 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 #[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum KvClientError {
     /// Not executed: no leader was reached within the timeout.
-    #[error("no leader was found within {waited:.1?}; the last node asked said: {last}")]
+    #[error("no leader was found within {waited:.1?}; last error: {last}")]
     NoLeader { waited: Duration, last: ExecuteFailure },
     /// The operation may have been executed, or may be executed later.
     #[error("the outcome is not known: {0}")]
@@ -170,10 +170,8 @@ impl KvClient {
     ) -> Result<Vec<Reply>, KvClientError> {
         let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
         if read_only {
-            return self.attempt(
-                &mut session,
-                &mut Request { trace, ..Request::new(None, commands, read_only) },
-            );
+            let mut request = Request { trace, ..Request::new(None, commands, true) };
+            return self.attempt(&mut session, &mut request);
         }
         let commands = Arc::new(commands);
         // An idle session expires. The request was not executed then, so retry in a new session.
@@ -200,13 +198,8 @@ impl KvClient {
             (session.client_id, session.seq) = open.session.unwrap_or_default();
         }
         session.seq += 1;
-        let mut request = Request {
-            session: Some((session.client_id, session.seq)),
-            commands: Arc::clone(commands),
-            read_only: false,
-            received: Instant::now(),
-            trace,
-        };
+        let id = Some((session.client_id, session.seq));
+        let mut request = Request { trace, ..Request::of(id, Arc::clone(commands)) };
         let result = self.attempt(session, &mut request);
         if result.is_err() {
             // The request may still be in flight, so the next one needs a new session.
@@ -236,7 +229,7 @@ impl KvClient {
         let mut attempt_timeout = ATTEMPT_TIMEOUT_MIN;
         loop {
             let (_, client) = &session.clients[session.leader];
-            let asked = Instant::now();
+            let sent_at = Instant::now();
             let timeout = attempt_timeout.min(self.timeout.saturating_sub(started.elapsed()));
             let failure = match call(client, request, timeout) {
                 Ok(replies) => return Ok(replies),
@@ -246,7 +239,7 @@ impl KvClient {
                 request.session =
                     request.session.map(|(client_id, seq)| (client_id.wrapping_add(1).max(1), seq));
             }
-            if asked.elapsed() >= attempt_timeout {
+            if sent_at.elapsed() >= attempt_timeout {
                 attempt_timeout *= 2;
             }
             let hint = match &failure {
@@ -265,17 +258,14 @@ impl KvClient {
                 | ExecuteFailure::Refused(_)
                 | ExecuteFailure::OutOfMemory(_)
                 | ExecuteFailure::DiskFull(_) => {
-                    return Err(match in_doubt {
-                        Some(reason) => KvClientError::Uncertain(reason),
-                        None => KvClientError::Refused(failure.to_string()),
-                    });
+                    let refused = KvClientError::Refused(failure.to_string());
+                    return Err(in_doubt.map_or(refused, KvClientError::Uncertain));
                 }
             };
             if started.elapsed() >= self.timeout {
-                return Err(match in_doubt {
-                    Some(reason) => KvClientError::Uncertain(reason),
-                    None => KvClientError::NoLeader { waited: started.elapsed(), last: failure },
-                });
+                let no_leader =
+                    KvClientError::NoLeader { waited: started.elapsed(), last: failure };
+                return Err(in_doubt.map_or(no_leader, KvClientError::Uncertain));
             }
             let position =
                 |session: &Session, id| session.clients.iter().position(|(other, _)| *other == id);
@@ -301,16 +291,14 @@ impl KvClient {
             }
         }
     }
-}
 
-impl KvClient {
     /// Fetches the members from the node that named a leader which the configuration lacks.
     fn learn_members(&self, session: &mut Session) {
         let (_, client) = &session.clients[session.leader];
         let body = proto::encode(&MembersRequest::default());
-        let answer = client.call(Method::KV_MEMBERS, body, MEMBERS_TIMEOUT, 0);
+        let response = client.call(Method::KV_MEMBERS, body, MEMBERS_TIMEOUT, 0);
         let Some(response) =
-            answer.ok().and_then(|answer| proto::decode::<MembersResponse>(answer).ok())
+            response.ok().and_then(|response| proto::decode::<MembersResponse>(response).ok())
         else {
             return; // The next attempt asks again.
         };

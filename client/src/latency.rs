@@ -38,14 +38,28 @@ impl Stage {
 
     /// Returns the name in metrics and in the slow log.
     pub fn name(self) -> &'static str {
+        self.labels().0
+    }
+
+    /// Returns the name of the step in a trace that marks the stage's end; for `Parse`, its start.
+    pub fn step(self) -> &'static str {
+        self.labels().1
+    }
+
+    /// Returns how `kvctl trace` describes that step.
+    pub fn description(self) -> &'static str {
+        self.labels().2
+    }
+
+    fn labels(self) -> (&'static str, &'static str, &'static str) {
         match self {
-            Stage::Parse => "parse",
-            Stage::Propose => "propose",
-            Stage::Queue => "queue",
-            Stage::Wal => "wal",
-            Stage::Quorum => "quorum",
-            Stage::Apply => "apply",
-            Stage::Reply => "reply",
+            Stage::Parse => ("parse", "received", "has received it"),
+            Stage::Propose => ("propose", "proposed", "leads, and hands it to the log"),
+            Stage::Queue => ("queue", "appended", "has it in its log"),
+            Stage::Wal => ("wal", "synced", "has it on disk"),
+            Stage::Quorum => ("quorum", "committed", "knows that a majority has it on disk"),
+            Stage::Apply => ("apply", "applied", "has applied it"),
+            Stage::Reply => ("reply", "answered", "answers"),
         }
     }
 }
@@ -222,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_found_again_to_an_eighth() {
+    fn quantiles_are_accurate_to_an_eighth() {
         for us in [2_u64, 3, 10, 77, 150, 1000, 1023, 1024, 55_555, 59_000_000] {
             let histogram = Histogram::default();
             let time = Duration::from_micros(us);
@@ -249,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leaders_disk_counts_only_as_one_of_the_majority() {
+    fn total_excludes_the_wal_stage() {
         let start = Instant::now();
         let after = |ms: u64| start + Duration::from_millis(ms);
         let times = StageTimes::from(StageTimestamps {

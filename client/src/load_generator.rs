@@ -6,7 +6,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
@@ -109,6 +109,11 @@ pub struct Second {
 }
 
 impl Report {
+    fn empty() -> Self {
+        let (elapsed, latency_us) = (Duration::ZERO, std::array::from_fn(|_| new_histogram()));
+        Self { elapsed, latency_us, errors: 0, first_error: None, timeline: Vec::new() }
+    }
+
     /// Returns the number of successful requests.
     pub fn requests(&self) -> u64 {
         self.latency_us.iter().map(Histogram::len).sum()
@@ -153,7 +158,7 @@ struct Run {
     requests: AtomicU64,
     errors: AtomicU64,
     stopping: AtomicBool,
-    first_error: Mutex<Option<String>>,
+    first_error: OnceLock<String>,
 }
 
 /// Generates load until the time is up or `proceed` returns false. Calls it every 250 ms.
@@ -163,7 +168,7 @@ struct Run {
 ///
 /// # Blocking
 /// For the duration of the run.
-pub fn run(load: Load, mut goes_on: impl FnMut(Progress) -> bool) -> io::Result<Report> {
+pub fn run(load: Load, mut proceed: impl FnMut(Progress) -> bool) -> io::Result<Report> {
     // Fail early with the system's error, instead of once per client.
     for address in &load.addresses {
         RespClient::connect(*address, load.tls.as_ref(), load.password.as_deref(), TIMEOUT)
@@ -178,7 +183,7 @@ pub fn run(load: Load, mut goes_on: impl FnMut(Progress) -> bool) -> io::Result<
         requests: AtomicU64::new(0),
         errors: AtomicU64::new(0),
         stopping: AtomicBool::new(false),
-        first_error: Mutex::default(),
+        first_error: OnceLock::new(),
     });
     let (sender, measured) = mpsc::channel();
     for number in 0..clients {
@@ -194,7 +199,7 @@ pub fn run(load: Load, mut goes_on: impl FnMut(Progress) -> bool) -> io::Result<
             requests: run.requests.load(Ordering::Relaxed),
             errors: run.errors.load(Ordering::Relaxed),
         };
-        if !goes_on(progress) {
+        if !proceed(progress) {
             break;
         }
         std::thread::sleep(
@@ -203,13 +208,7 @@ pub fn run(load: Load, mut goes_on: impl FnMut(Progress) -> bool) -> io::Result<
     }
     run.stopping.store(true, Ordering::Relaxed);
     let elapsed = run.started.elapsed().saturating_sub(run.load.warm_up);
-    let mut report = Report {
-        elapsed,
-        latency_us: std::array::from_fn(|_| new_histogram()),
-        errors: 0,
-        first_error: None,
-        timeline: Vec::new(),
-    };
+    let mut report = Report { elapsed, ..Report::empty() };
     for measured in measured {
         for (all, own) in report.latency_us.iter_mut().zip(&measured.latency_us) {
             let _ = all.add(own);
@@ -225,13 +224,8 @@ pub fn run(load: Load, mut goes_on: impl FnMut(Progress) -> bool) -> io::Result<
     // A partial last second would look like a slow one.
     report.timeline.truncate(elapsed.as_secs().max(1) as usize);
     report.errors = run.errors.load(Ordering::Relaxed);
-    report.first_error = run.first_error.lock().unwrap_or_else(PoisonError::into_inner).take();
+    report.first_error = run.first_error.get().cloned();
     Ok(report)
-}
-
-struct Measured {
-    latency_us: [Histogram<u64>; 3],
-    timeline: Vec<Second>,
 }
 
 struct Client<'a> {
@@ -241,7 +235,7 @@ struct Client<'a> {
     /// In an open loop: when the next request is due, and the interval.
     due: Option<(Instant, Duration)>,
     number: usize,
-    measured: Measured,
+    measured: Report,
 }
 
 impl<'a> Client<'a> {
@@ -254,19 +248,17 @@ impl<'a> Client<'a> {
             // Stagger the clients, so that they do not send in bursts.
             (run.started + interval.mul_f64(number as f64 / clients as f64), interval)
         });
-        let measured =
-            Measured { latency_us: std::array::from_fn(|_| new_histogram()), timeline: Vec::new() };
-        Self { run, random, value, due, number, measured }
+        Self { run, random, value, due, number, measured: Report::empty() }
     }
 
-    fn work(mut self) -> Measured {
+    fn work(mut self) -> Report {
         let addresses = &self.run.load.addresses;
         let mut node = self.number % addresses.len();
         while !self.is_stopping() {
             let Load { tls, password, .. } = &self.run.load;
             let connected =
                 RespClient::connect(addresses[node], tls.as_ref(), password.as_deref(), TIMEOUT);
-            if let Err(error) = connected.and_then(|client| self.converse(client)) {
+            if let Err(error) = connected.and_then(|client| self.run_connection(client)) {
                 self.note_error(&format!("{}: {error}", addresses[node]));
                 node = (node + 1) % addresses.len();
                 std::thread::sleep(RETRY_PAUSE);
@@ -281,14 +273,10 @@ impl<'a> Client<'a> {
 
     fn note_error(&self, error: &str) {
         self.run.errors.fetch_add(1, Ordering::Relaxed);
-        self.run
-            .first_error
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get_or_insert_with(|| error.into());
+        self.run.first_error.get_or_init(|| error.into());
     }
 
-    fn converse(&mut self, mut client: RespClient) -> io::Result<()> {
+    fn run_connection(&mut self, mut client: RespClient) -> io::Result<()> {
         let mut sent = Vec::new();
         while !self.is_stopping() {
             for _ in 0..self.run.load.pipeline.max(1) {
@@ -359,8 +347,7 @@ impl<'a> Client<'a> {
             return;
         };
         let latency_us = (now.duration_since(due).as_micros() as u64).clamp(1, LATENCY_US_MAX);
-        let kind = OPERATIONS.iter().position(|other| *other == operation).unwrap_or_default();
-        self.measured.latency_us[kind].saturating_record(latency_us);
+        self.measured.latency_us[operation as usize].saturating_record(latency_us);
         let second = measured_for.as_secs() as usize;
         if self.measured.timeline.len() <= second {
             self.measured.timeline.resize(second + 1, Second::default());
@@ -383,15 +370,12 @@ impl Keys {
         match distribution {
             Distribution::Uniform => Keys::Uniform(keys),
             Distribution::Zipfian => {
-                let weights = (1..=keys).map(|rank| (rank as f64).powf(-ZIPF_EXPONENT));
-                Keys::Zipfian(
-                    weights
-                        .scan(0.0, |sum, weight| {
-                            *sum += weight;
-                            Some(*sum)
-                        })
-                        .collect(),
-                )
+                let mut sum = 0.0;
+                let sums = (1..=keys).map(|rank| {
+                    sum += (rank as f64).powf(-ZIPF_EXPONENT);
+                    sum
+                });
+                Keys::Zipfian(sums.collect())
             }
         }
     }
@@ -412,7 +396,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn popular_keys_are_as_popular_as_they_should_be() {
+    fn keys_follow_their_distribution() {
         let mut random = fastrand::Rng::with_seed(7);
         let keys = Keys::new(1000, Distribution::Zipfian);
         let mut counts = vec![0_u32; 1000];

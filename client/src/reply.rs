@@ -188,7 +188,7 @@ mod tests {
         }
 
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+        fn decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
             let _ = Reply::decode(&mut Bytes::from(bytes));
         }
     }

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reply_is_an_error() {
+    fn malformed_replies_are_errors() {
         for bad in [&b"+OK"[..], b"?\r\n", b":x\r\n", b"$1\r\n", b"$200\r\n", b"*2\r\n:1\r\n", b""]
         {
             assert!(read(bad).is_err(), "{}", String::from_utf8_lossy(bad));

@@ -48,12 +48,16 @@ pub enum BackupError {
     #[error("{}: {source}", file.display())]
     Content { file: PathBuf, source: store::SnapshotError },
     #[error(
-        "{} is a backup of the very cluster that the configuration names: nothing was written. Its nodes would mix with what is restored; \
-         give the new cluster an id of its own in its configuration file, for example cluster_id={proposal:032x}",
+        "{} is a backup of the very cluster that the configuration names: nothing was written. \
+         Its nodes would mix with what is restored; give the new cluster an id of its own in its \
+         configuration file, for example cluster_id={proposal:032x}",
         file.display()
     )]
     SameCluster { file: PathBuf, proposal: u128 },
-    #[error("{} is not empty: nothing was written; restore into a new directory, or remove what is there", dir.display())]
+    #[error(
+        "{} is not empty: nothing was written; restore into a new directory, or empty this one",
+        dir.display()
+    )]
     NotEmpty { dir: PathBuf },
     #[error("cannot {action} {}: {source}", path.display())]
     Io { action: &'static str, path: PathBuf, source: io::Error },
@@ -107,7 +111,7 @@ pub struct BackupInfo {
 /// # Blocking
 /// For disk I/O.
 pub fn verify(file: &Path) -> Result<BackupInfo, BackupError> {
-    let bytes = fs::metadata(file).map_err(at("look at", file))?.len();
+    let bytes = fs::metadata(file).map_err(at("inspect", file))?.len();
     let mut reader = SnapshotReader::open(file)?;
     let (writer, SnapshotMeta { index, term }) = (reader.writer(), reader.meta());
     let content = SnapshotSummary::read(&mut reader)

@@ -22,7 +22,12 @@ pub mod history {
     pub use crate::change_feed::{ChangeFeed as History, *};
 }
 
-pub use crate::{load_generator as load, supervisor as cluster};
+#[deprecated = "use `supervisor`"]
+pub mod cluster {
+    pub use crate::supervisor::{EXIT_REMOVED as EXIT_EVICTED, *};
+}
+
+pub use crate::load_generator as load;
 
 impl crate::node::NodeError {
     #[deprecated = "use `is_removed`"]

@@ -297,8 +297,8 @@ fn validate(raw: &[RawSetting], is_toml: bool, folder: &Path) -> Result<ClusterC
             .get(&(None, "heartbeat_interval_ms"))
             .or_else(|| seen.get(&(None, "election_timeout_ms")));
         let problem = format!(
-            "heartbeat_interval_ms is {}, but may be at most a third of election_timeout_ms ({}), {heartbeat_ms_max}: one lost \
-             heartbeat must not cause an election",
+            "heartbeat_interval_ms is {}, but may be at most a third of election_timeout_ms ({}), \
+             {heartbeat_ms_max}: one lost heartbeat must not cause an election",
             settings.heartbeat_ms, settings.election_timeout_ms
         );
         return Err(Malformed {
@@ -378,7 +378,8 @@ fn validate_nodes(
             (ip, ip.to_string())
         };
         if !has_name && (ip.is_unspecified() || ip.is_multicast()) {
-            let problem = "an address at which the others reach the node is needed; `listen` sets what to bind to";
+            let problem = "an address at which the others reach the node is needed; `listen` sets \
+                what to bind to";
             return Err(malformed(raw_ip, problem));
         }
         let raw_port = raw.port.ok_or_else(|| missing("port"))?;
@@ -529,15 +530,16 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_say_the_same() {
-        let settings = "password=secret\nlisten=0.0.0.0\nelection_timeout_ms=900\nvalue_bytes_max=1000\n\
-             cluster_id=01234567-89ab-cdef-0123-456789abcdef\n";
+    fn both_forms_are_equivalent() {
+        let settings = "password=secret\nlisten=0.0.0.0\nelection_timeout_ms=900\n\
+            value_bytes_max=1000\ncluster_id=01234567-89ab-cdef-0123-456789abcdef\n";
         let a =
             lines(&format!("{settings}{TWO_NODES}node1redisport=1\nnode1adminport=2\n")).unwrap();
         let b = toml(
-            "password = \"secret\"\nlisten = \"0.0.0.0\"\nelection_timeout_ms = 900\nvalue_bytes_max = 1000\n\
-             cluster_id = \"0123456789ABCDEF0123456789abcdef\"\n[[node]]\nip = \"127.0.0.1\"\nport = 29016\n[[node]]\n\
-             ip = \"127.0.0.1\"\nport = 29017\nredis_port = 1\nadmin_port = 2\n",
+            "password = \"secret\"\nlisten = \"0.0.0.0\"\nelection_timeout_ms = 900\n\
+             value_bytes_max = 1000\ncluster_id = \"0123456789ABCDEF0123456789abcdef\"\n[[node]]\n\
+             ip = \"127.0.0.1\"\nport = 29016\n[[node]]\nip = \"127.0.0.1\"\nport = 29017\n\
+             redis_port = 1\nadmin_port = 2\n",
         )
         .unwrap();
         assert_eq!(a.nodes, b.nodes);
@@ -600,7 +602,8 @@ mod tests {
             ("node0redisport=-1", "test.conf:5: node0redisport: `-1` is not a port"),
             (
                 "node0redisport=29017",
-                "test.conf:4: node1port: node1port is 29017, and so is node0redisport at 127.0.0.1; give each its own port",
+                "test.conf:4: node1port: node1port is 29017, and so is node0redisport at \
+                 127.0.0.1; give each its own port",
             ),
             (
                 "node0adminport=30016",
@@ -613,11 +616,13 @@ mod tests {
             ("election_timeout_ms=1s", "test.conf:5: election_timeout_ms: `1s` is not a number"),
             (
                 "election_timeout_ms=200",
-                "test.conf:5: election_timeout_ms: heartbeat_interval_ms is 100, but may be at most",
+                "test.conf:5: election_timeout_ms: heartbeat_interval_ms is 100, but may be at \
+                 most",
             ),
             (
                 "heartbeat_ms=400",
-                "test.conf:5: heartbeat_ms: heartbeat_interval_ms is 400, but may be at most a third",
+                "test.conf:5: heartbeat_ms: heartbeat_interval_ms is 400, but may be at most a \
+                 third",
             ),
             (
                 "value_bytes_max=99999999999999999999",
@@ -630,7 +635,8 @@ mod tests {
             ),
             (
                 "tls_key=node.key",
-                "test.conf:5: tls_key: encryption needs all three of tls_certificate, tls_key, tls_ca_certificate",
+                "test.conf:5: tls_key: encryption needs all three of tls_certificate, tls_key, \
+                 tls_ca_certificate",
             ),
             (
                 "tls_certificate=/none.pem\ntls_key=/none.key\ntls_authority=/ca.pem",
@@ -668,7 +674,8 @@ mod tests {
         let high = "node0ip=127.0.0.1\nnode0port=65000\n";
         assert_eq!(
             lines(high).unwrap_err().to_string(),
-            "test.conf:2: node0port: 66000, the default redis_port for it, is above 65535; set node0redisport"
+            "test.conf:2: node0port: 66000, the default redis_port for it, is above 65535; set \
+             node0redisport"
         );
         let error =
             ClusterConfig::load(Path::new("/nonexistent/test.conf")).unwrap_err().to_string();

@@ -43,13 +43,14 @@ pub(super) fn decode(bytes: &[u8]) -> Result<&str, Malformed> {
         let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
         fault(
             Some(line),
-            "the line is not UTF-8, perhaps Latin-1; save the file as UTF-8 (iconv -f LATIN1 -t UTF-8)",
+            "the line is not UTF-8, perhaps Latin-1; save the file as UTF-8 (iconv -f LATIN1 -t \
+             UTF-8)",
         )
     })
 }
 
-const BAD_QUOTES: &str = "the value begins with a quote but is no TOML string; close the quote, put only \
- a comment after it, and use '…' around a value that contains \" or \\";
+const BAD_QUOTES: &str = "the value begins with a quote but is no TOML string; close the quote, \
+    put only a comment after it, and use '…' around a value that contains \" or \\";
 const AMBIGUOUS_HASH: &str =
     "` #` may begin a comment or belong to the value; put the value in quotes";
 const QUOTES_REMOVED: &str =
@@ -238,7 +239,8 @@ mod tests {
 
     #[test]
     fn lines_with_comments_and_spaces() {
-        let text = "\u{feff}# head\n\n node0ip = 127.0.0.1 # here\nnode12port=1\r\npassword=a=b#c\nnode=1\nnodes=2\n";
+        let text = "\u{feff}# head\n\n node0ip = 127.0.0.1 # here\nnode12port=1\r\n\
+            password=a=b#c\nnode=1\nnodes=2\n";
         assert_eq!(
             shown(parse_lines(text)),
             [
@@ -254,7 +256,8 @@ mod tests {
 
     #[test]
     fn toml_with_lines() {
-        let text = "password = \"a # b\"\n\n[[node]]\nip = \"::1\"\nport = 7_001\n[[node]]\nport = \"1\"\n";
+        let text = "password = \"a # b\"\n\n[[node]]\nip = \"::1\"\nport = 7_001\n[[node]]\nport \
+            = \"1\"\n";
         assert_eq!(
             shown(parse_toml(text)),
             [

@@ -47,8 +47,8 @@ macro_rules! settings {
         /// The settings that all nodes share.
         #[derive(Clone, Debug)]
         pub struct Settings {
-            /// Identifies the cluster in every file and handshake. It also keys the store's hash, so
-            /// clients should not see all of it.
+            /// Identifies the cluster in every file and handshake. It also keys the store's hash,
+            /// so clients should not see all of it.
             pub cluster_id: u128,
             /// The file names no id, so it was derived from the initial addresses.
             pub cluster_id_is_derived: bool,

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_back_in_both_forms() {
+    fn generated_file_parses_in_both_forms() {
         let config = ClusterConfig::default_cluster(3, 0x1234).unwrap();
         for name in ["test.conf", "test.toml"] {
             let text = config.render(is_toml(Path::new(name)));

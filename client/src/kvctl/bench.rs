@@ -1,6 +1,6 @@
 //! Runs the load generator and prints its report.
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,8 +25,8 @@ const PERCENTILES: [(&str, f64); 6] = [
 const BAR_WIDTH: usize = 50;
 
 const AFTER_HELP: &str = "\
-Without --rate every client sends as soon as it is answered; throughput is what that yields. With --rate requests come at fixed times, and
-a request's time counts from when it was due: the figure that users feel.
+Without --rate each client sends its next request as soon as it has a reply. With --rate requests
+are due at fixed times, and latency counts from when a request was due, as users experience it.
 
 Examples:
   kvctl bench                                  kvctl bench --mix get=1,put=0 --keys 1000000
@@ -39,7 +39,8 @@ pub struct Bench {
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     clients: u32,
     /// How many requests a client sends before it waits for their replies.
-    #[arg(long, short = 'P', default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    #[arg(long, short = 'P', default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pipeline: u32,
     /// How long to measure.
     #[arg(long, default_value_t = 10.0)]
@@ -51,7 +52,8 @@ pub struct Bench {
     #[arg(long, default_value = "get=1,put=1,append=0", value_parser = parse_mix)]
     mix: [u32; 3],
     /// The number of distinct keys.
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+    #[arg(long, default_value_t = 100_000)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     keys: u64,
     /// Favour a few hot keys, as YCSB does, instead of choosing uniformly.
     #[arg(long)]
@@ -117,7 +119,6 @@ impl Bench {
                     now.elapsed.as_secs_f64(),
                     now.errors
                 );
-                let _ = std::io::stderr().flush();
                 last = now;
             }
             !interrupted.load(Ordering::Relaxed)
@@ -145,13 +146,14 @@ fn to_json(report: &Report) -> Value {
         }
         value
     };
+    let timeline = report.timeline.iter().map(|second| [second.requests, second.latency_us_max]);
     let mut value = json!({
         "seconds": report.elapsed.as_secs_f64(),
         "requests_per_s": report.rate(),
         "errors": report.errors,
         "first_error": report.first_error,
         "all": latency(&report.all_latency_us()),
-        "timeline": report.timeline.iter().map(|second| json!([second.requests, second.latency_us_max])).collect::<Value>(),
+        "timeline": timeline.collect::<Value>(),
     });
     for (operation, latency_us) in
         OPERATIONS.iter().zip(&report.latency_us).filter(|(_, latency_us)| !latency_us.is_empty())

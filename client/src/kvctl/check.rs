@@ -57,7 +57,8 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     }
     if !agree {
         eprintln!(
-            "kvctl: the nodes do NOT hold the same state; keep their data, stop the odd one out, and report this"
+            "kvctl: the nodes do NOT hold the same state; keep their data, stop the node that \
+             differs, and report this"
         );
         return Ok(ExitCode::from(NOT_DONE));
     }

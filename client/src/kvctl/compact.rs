@@ -23,13 +23,13 @@ impl Compact {
         let members = admin.members()?.into_iter().map(|member| member.id).collect();
         let nodes = if self.nodes.is_empty() { members } else { self.nodes };
         let mut failures = 0;
-        let mut answers = Vec::new();
+        let mut results = Vec::new();
         if !cluster.json {
             say!("node     snapshot  snapshot MiB   log MiB before      now");
         }
         for id in nodes {
             match admin.compact(id) {
-                Ok(done) if cluster.json => answers.push(json!({
+                Ok(done) if cluster.json => results.push(json!({
                     "node_id": id,
                     "snapshot_index": done.snapshot_index,
                     "snapshot_bytes": done.snapshot_bytes,
@@ -44,13 +44,13 @@ impl Compact {
                 }
                 Err(error) => {
                     failures += 1;
-                    answers.push(json!({ "node_id": id, "error": explain(&error) }));
+                    results.push(json!({ "node_id": id, "error": explain(&error) }));
                     eprintln!("kvctl: {}", explain(&error));
                 }
             }
         }
         if cluster.json {
-            say!("{:#}", Value::Array(answers));
+            say!("{:#}", Value::Array(results));
         }
         Ok(if failures == 0 { ExitCode::SUCCESS } else { ExitCode::from(FAILED) })
     }

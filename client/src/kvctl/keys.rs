@@ -7,7 +7,7 @@ use anyhow::bail;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::output::{bytes_json, plain, reply_json, reply_text, say};
+use super::output::{bytes_json, plain, print_reply, reply_text, say};
 use super::{Cluster, CommandKind, NOT_DONE};
 use crate::Reply;
 use crate::prefix_end;
@@ -171,7 +171,7 @@ impl Get {
             return Ok(refuse(cluster, &format!("there is no key '{key}'")));
         };
         let [Reply::Bulk(value), Reply::Integer(version)] = &found[..] else {
-            bail!("the cluster answered {}", reply_text(&Reply::Array(found)));
+            bail!("unexpected reply: {}", reply_text(&Reply::Array(found)));
         };
         if cluster.json {
             say!("{}", json!({ "key": key, "value": bytes_json(value), "version": version }));
@@ -244,31 +244,24 @@ impl List {
             }
             let reply = kv_client.execute(vec![command], true)?.pop();
             let Some(Reply::Array(page)) = reply else {
-                bail!(
-                    "the cluster answered {}",
-                    reply.as_ref().map(reply_text).unwrap_or_default()
-                );
+                bail!("unexpected reply: {}", reply.as_ref().map(reply_text).unwrap_or_default());
             };
-            let [next, Reply::Array(found)] = &page[..] else {
-                bail!("the cluster's answer is no range")
-            };
+            let [next, Reply::Array(found)] = &page[..] else { bail!("the reply is not a range") };
             for item in found.chunks(if self.values { 2 } else { 1 }) {
                 let bytes = |index: usize| match item.get(index) {
                     Some(Reply::Bulk(bytes)) => bytes.clone(),
                     _ => Bytes::new(),
                 };
-                match (cluster.json, self.values) {
+                let (key, value) = (bytes(0), bytes(1));
+                let line = match (cluster.json, self.values) {
                     (true, true) => {
-                        writeln!(
-                            out,
-                            "{}",
-                            json!({ "key": bytes_json(&bytes(0)), "value": bytes_json(&bytes(1)) })
-                        )?;
+                        json!({ "key": bytes_json(&key), "value": bytes_json(&value) }).to_string()
                     }
-                    (true, false) => writeln!(out, "{}", json!({ "key": bytes_json(&bytes(0)) }))?,
-                    (false, true) => writeln!(out, "{}\t{}", plain(&bytes(0)), plain(&bytes(1)))?,
-                    (false, false) => writeln!(out, "{}", plain(&bytes(0)))?,
-                }
+                    (true, false) => json!({ "key": bytes_json(&key) }).to_string(),
+                    (false, true) => format!("{}\t{}", plain(&key), plain(&value)),
+                    (false, false) => plain(&key),
+                };
+                writeln!(out, "{line}")?;
                 left -= 1;
             }
             match next {
@@ -284,11 +277,7 @@ impl List {
 impl Exec {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let reply = execute(cluster, self.command.into_iter().map(Bytes::from).collect())?;
-        if cluster.json {
-            say!("{}", reply_json(&reply));
-        } else {
-            say!("{}", reply_text(&reply));
-        }
+        print_reply(&reply, cluster.json);
         Ok(if reply.is_error() { ExitCode::from(super::FAILED) } else { ExitCode::SUCCESS })
     }
 }

@@ -49,9 +49,7 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
         } else if nodes.iter().all(|(_, stages)| writes(stages) == 0) {
             say!("Nothing was written since the nodes were started.");
         } else {
-            say!(
-                "wal and quorum begin together: the leader's disk works while the others' do, and only a majority is waited for."
-            );
+            say!("wal and quorum begin together: a write waits only for quorum.");
         }
     }
     Ok(if nodes.is_empty() { ExitCode::from(FAILED) } else { ExitCode::SUCCESS })

@@ -48,8 +48,9 @@ Examples:
   kvctl slowlog --count 20               kvctl status --wait
   kvctl snapshot save monday.snap        kvctl snapshot restore --help
 
-Writes are applied exactly once, whatever fails on the way. Values go to standard output as they are, messages to standard error.
-Exit codes: 0 done, 1 no such key, the condition does not hold, the nodes differ, or what was looked at is damaged, 2 failed.";
+Writes are applied exactly once, even across failovers. Values go to standard output unchanged,
+messages to standard error.
+Exit codes: 0 done; 1 no such key, condition not met, nodes differ, or file damaged; 2 failed.";
 
 /// Reads and writes keys of a Squall cluster, watches them, shows its status, and measures it.
 #[derive(Parser)]
@@ -246,33 +247,34 @@ impl Cluster {
 
     /// Returns the Redis addresses that accept connections.
     fn redis_addresses(&self) -> anyhow::Result<Vec<SocketAddr>> {
-        let is_there =
+        let accepts =
             |address: &SocketAddr| TcpStream::connect_timeout(address, self.timeout).is_ok();
         let all = self.config.nodes.iter().map(|node| node.redis_address());
-        let answering: Vec<_> = all.filter(is_there).collect();
+        let reachable: Vec<_> = all.filter(accepts).collect();
         anyhow::ensure!(
-            !answering.is_empty(),
+            !reachable.is_empty(),
             "no node of the cluster answers at its Redis port; `kvctl status` tells more"
         );
-        Ok(answering)
+        Ok(reachable)
     }
 
     /// Connects to the first reachable Redis port from `node` on. Adds `block` to the timeout.
-    fn redis(&self, node: &mut usize, patience: Duration) -> anyhow::Result<RespClient> {
+    fn redis(&self, node: &mut usize, block: Duration) -> anyhow::Result<RespClient> {
         let nodes = &self.config.nodes;
-        let mut last_error = None;
-        for _ in 0..nodes.len() {
-            let address = nodes[*node % nodes.len()].redis_address();
-            let tls = self.config.settings.tls.as_ref();
-            match RespClient::connect(address, tls, self.password(), self.timeout + patience) {
-                Ok(client) => return Ok(client),
-                Err(error) => {
-                    last_error =
-                        Some(anyhow::Error::new(error).context(format!("cannot use {address}")))
-                }
+        let mut result = Err(anyhow::anyhow!("the cluster has no nodes"));
+        for _ in nodes {
+            result = self.connect(&nodes[*node % nodes.len()], block);
+            if result.is_ok() {
+                break;
             }
             *node += 1;
         }
-        Err(last_error.context("the cluster has no nodes")?)
+        result
+    }
+
+    fn connect(&self, node: &NodeConfig, block: Duration) -> anyhow::Result<RespClient> {
+        let (address, tls) = (node.redis_address(), self.config.settings.tls.as_ref());
+        RespClient::connect(address, tls, self.password(), self.timeout + block)
+            .with_context(|| format!("cannot use {address}"))
     }
 }

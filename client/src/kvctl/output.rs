@@ -47,6 +47,10 @@ pub fn plain(bytes: &[u8]) -> String {
     }
 }
 
+pub fn print_reply(reply: &Reply, as_json: bool) {
+    say!("{}", if as_json { reply_json(reply).to_string() } else { reply_text(reply) });
+}
+
 pub fn reply_json(reply: &Reply) -> Value {
     match reply {
         Reply::Status(text) => json!(text),

@@ -6,21 +6,19 @@ use std::process::ExitCode;
 
 use rustyline::error::ReadlineError;
 
-use super::output::{reply_json, reply_text, say};
+use super::output::{print_reply, say};
 use super::{Cluster, FAILED, keys};
 
 const HELP: &str = "\
-Type a Redis command, for example SET greeting 'hello world', GET greeting, RANGE - + LIMIT 10, EXGET greeting.
-COMMANDS lists all, EXIT or Ctrl-D ends. Several at once, all or none: TRANSACTION 0 3 SET a 1 2 INCR b";
+Type a Redis command: SET greeting 'hello world', GET greeting, RANGE - + LIMIT 10, EXGET greeting.
+COMMANDS lists all commands; EXIT or Ctrl-D quits.
+To run several atomically: TRANSACTION 0 3 SET a 1 2 INCR b";
 
 pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     if !std::io::stdin().is_terminal() {
         return run_script(cluster);
     }
-    say!(
-        "Connected to a cluster of {} nodes. HELP tells what can be typed.",
-        cluster.config.nodes.len()
-    );
+    say!("Connected to a cluster of {} nodes. Type HELP for examples.", cluster.config.nodes.len());
     let mut editor = rustyline::DefaultEditor::new()?;
     let change_feed = history_file();
     if let Some(file) = &change_feed {
@@ -75,11 +73,7 @@ fn execute(cluster: &Cluster, line: &str) -> bool {
     };
     match keys::execute(cluster, words) {
         Ok(reply) => {
-            if cluster.json {
-                say!("{}", reply_json(&reply));
-            } else {
-                say!("{}", reply_text(&reply));
-            }
+            print_reply(&reply, cluster.json);
             !reply.is_error()
         }
         Err(error) => {

@@ -1,15 +1,15 @@
 //! The slow requests of all nodes.
 
 use std::process::ExitCode;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
 
 use super::output::{reply_text, say};
 use super::{Cluster, FAILED};
+use crate::Reply;
 use crate::config::NodeConfig;
-use crate::{Reply, RespClient};
 
 #[derive(clap::Args)]
 pub struct Slowlog {
@@ -36,7 +36,7 @@ impl Slowlog {
         let mut entries = Vec::new();
         let mut answered = 0;
         for node in cluster.members() {
-            match self.ask(cluster, &node) {
+            match self.fetch(cluster, &node) {
                 Ok(found) => {
                     answered += 1;
                     entries.extend(found);
@@ -56,39 +56,27 @@ impl Slowlog {
                 cluster.config.settings.slowlog_threshold_us as f64 / 1000.0
             );
         } else {
-            let now_s = SystemTime::now()
-                .duration_since(UNIX_EPOCH)
-                .map_or(0, |since| since.as_secs() as i64);
+            let now_s = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs() as i64);
             entries.iter().for_each(|entry| say!("{}", entry.to_text(now_s)));
         }
         Ok(if answered == 0 { ExitCode::from(FAILED) } else { ExitCode::SUCCESS })
     }
 
-    fn ask(&self, cluster: &Cluster, node: &NodeConfig) -> anyhow::Result<Vec<Entry>> {
-        let address = node.redis_address();
-        let mut client = RespClient::connect(
-            address,
-            cluster.config.settings.tls.as_ref(),
-            cluster.password(),
-            cluster.timeout,
-        )
-        .with_context(|| format!("cannot use {address}"))?;
+    fn fetch(&self, cluster: &Cluster, node: &NodeConfig) -> anyhow::Result<Vec<Entry>> {
+        let mut client = cluster.connect(node, Duration::ZERO)?;
         let reply = client.call(&[b"SLOWLOG", b"GET", self.count.to_string().as_bytes()])?;
         let Reply::Array(found) = &reply else { bail!("{}", reply_text(&reply)) };
         let entries = found.iter().map(|entry| Entry::read(node.id, entry)).collect::<Option<_>>();
         if self.reset {
             client.call(&[b"SLOWLOG", b"RESET"])?;
         }
-        entries.context("the answer is no slow log")
+        entries.context("the reply is not a slow log")
     }
 }
 
 fn text(reply: &Reply) -> Option<String> {
-    if let Reply::Bulk(bytes) = reply {
-        Some(String::from_utf8_lossy(bytes).into_owned())
-    } else {
-        None
-    }
+    let Reply::Bulk(bytes) = reply else { return None };
+    Some(String::from_utf8_lossy(bytes).into_owned())
 }
 
 fn integer(reply: &Reply) -> Option<i64> {
@@ -136,7 +124,8 @@ impl Entry {
         let stages: String =
             self.stages.iter().map(|(stage, us)| format!("  {stage} {:.1}", ms(*us))).collect();
         format!(
-            "{took:>10.1} ms  {command}  (node {node}, client {client}, {ago_s} s ago)\n{:>13}{stages}",
+            "{took:>10.1} ms  {command}  (node {node}, client {client}, {ago_s} s ago)\n\
+             {:>13}{stages}",
             ""
         )
     }

@@ -1,6 +1,6 @@
 //! Saves, verifies and restores backups.
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -17,20 +17,20 @@ use super::{Backup, Cluster, Server};
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 const SAVE_HELP: &str = "\
-The file is a snapshot of one moment, with everything that was acknowledged before. It gets its name when it is whole, verified and on disk;
-until then an older one of that name stays as it is.
+The backup includes every write that was acknowledged before this command. It replaces an existing
+file only once it is complete, verified and durable.
 
 Example, for a nightly job:
   kvctl -f cluster.conf snapshot save /backup/squall-$(date +%F).snap";
 
 const RESTORE_HELP: &str = "\
-The configuration file (-f) is that of the new cluster: it names the new nodes, and an id that is not the old cluster's, so that nothing of the
-two can mix. Every node must begin with the same backup. Keys that have expired since are gone.
+The configuration file (-f) describes the new cluster. Its id must differ from the old cluster's, so
+that the two cannot mix. Restore the same backup on every node. Keys that have expired are dropped.
 
-Examples:
-  kvctl -f new.conf snapshot restore monday.snap --data squall-new              all nodes, on this machine
-  kvctl -f new.conf snapshot restore monday.snap --data /var/lib/squall --id 2  node 2, on its machine
-Then start the nodes as ever: kvserver node --id 2 -f new.conf --data /var/lib/squall";
+Examples, for all nodes on this machine and for node 2 on its own:
+  kvctl -f new.conf snapshot restore monday.snap --data-dir squall-new
+  kvctl -f new.conf snapshot restore monday.snap --data-dir /var/lib/squall --id 2
+Then start the nodes: kvserver node --id 2 -f new.conf --data-dir /var/lib/squall";
 
 #[derive(Subcommand)]
 pub enum Snapshot {
@@ -108,7 +108,6 @@ fn save(cluster: &Cluster, output: &Path, node: Option<u64>) -> anyhow::Result<E
         if shows_progress && (is_due || now.bytes == now.total_bytes) {
             let (percent, mib) = (100 * now.bytes / now.total_bytes.max(1), now.total_bytes >> 20);
             eprint!("\rnode {}, entry {}: {percent:3} % of {mib} MiB ", now.node, now.index);
-            let _ = std::io::stderr().flush();
             shown = Some(Instant::now());
         }
         !interrupted.load(Ordering::Relaxed)

@@ -25,7 +25,7 @@ impl Status {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let started = Instant::now();
         let mut goal = None;
-        let (members, nodes, is_well) = loop {
+        let (members, nodes, is_healthy) = loop {
             let members = cluster.members();
             let nodes: Vec<Value> = members.iter().map(|node| fetch(cluster, node)).collect();
             let leader = nodes.iter().find(|status| status["role"] == "leader");
@@ -33,9 +33,9 @@ impl Status {
             goal = goal.or(leader.and_then(|status| status["commit"].as_u64()));
             let has_caught_up =
                 |status: &Value| status["applied"].as_u64() >= goal.or(Some(u64::MAX));
-            let is_well = leader.is_some() && (!self.wait || nodes.iter().all(has_caught_up));
-            if is_well || !self.wait || started.elapsed() >= cluster.timeout {
-                break (members, nodes, is_well);
+            let is_healthy = leader.is_some() && (!self.wait || nodes.iter().all(has_caught_up));
+            if is_healthy || !self.wait || started.elapsed() >= cluster.timeout {
+                break (members, nodes, is_healthy);
             }
             std::thread::sleep(POLL_INTERVAL);
         };
@@ -44,13 +44,13 @@ impl Status {
         } else {
             print_table(&members, &nodes);
         }
-        if self.wait && !is_well {
+        if self.wait && !is_healthy {
             eprintln!(
                 "kvctl: not every member has caught up with a leader within {:?}",
                 cluster.timeout
             );
         }
-        Ok(if is_well { ExitCode::SUCCESS } else { ExitCode::from(FAILED) })
+        Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(FAILED) })
     }
 }
 
@@ -69,7 +69,8 @@ fn fetch(cluster: &Cluster, node: &NodeConfig) -> Value {
 
 fn print_table(members: &[NodeConfig], nodes: &[Value]) {
     say!(
-        "node  role           term  leader      commit     applied        keys   log MiB  snapshot MiB  redis"
+        "node  role           term  leader      commit     applied        keys   log MiB  \
+         snapshot MiB  redis"
     );
     for (node, status) in members.iter().zip(nodes) {
         let number =
@@ -114,9 +115,6 @@ fn print_table(members: &[NodeConfig], nodes: &[Value]) {
         }
     }
     for status in nodes.iter().filter(|status| status["disk_full"] == true) {
-        eprintln!(
-            "kvctl: node {}: its disk is full; it takes only what makes room",
-            status["node_id"]
-        );
+        eprintln!("kvctl: node {}: its disk is full; delete keys or free space", status["node_id"]);
     }
 }

@@ -2,13 +2,14 @@
 
 use std::num::NonZeroU64;
 use std::process::ExitCode;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::output::{reply_json, reply_text, say};
 use super::{Cluster, CommandKind, FAILED};
+use crate::latency::Stage;
 
 /// How long to poll followers that have not applied the write yet.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -81,26 +82,27 @@ impl Trace {
             clock_errors_us.extend((apart_us != 0).then_some(error_us));
             for step in found["steps"].as_array().into_iter().flatten() {
                 let at_us = step["at_us"].as_i64().unwrap_or(0) - apart_us;
-                events.push(Event {
-                    at_us,
-                    node: Some(node.id),
-                    what: words(step["step"].as_str()).into(),
-                });
+                let step = step["step"].as_str().unwrap_or_default();
+                let stage = Stage::ALL.into_iter().find(|stage| stage.step() == step);
+                let what = stage.map_or(step, |stage| stage.description()).into();
+                events.push(Event { at_us, node: Some(node.id), what });
             }
         }
         if !is_followed {
             eprintln!(
-                "kvctl: only its leader has traced it; the others do so from feature level 2 on, which every member must have"
+                "kvctl: only its leader has traced it; the others do so from feature level 2 on, \
+                 which every member must have"
             );
         }
         events.sort_by_key(|event| event.at_us);
         if cluster.json {
-            let event = |event: &Event| json!({ "us": event.at_us - sent_us, "node_id": event.node, "what": event.what });
-            let events: Vec<Value> = events.iter().map(event).collect();
-            say!(
-                "{:#}",
-                json!({ "trace": format!("{id:016x}"), "reply": reply_json(&reply), "events": events })
-            );
+            let event = |Event { at_us, node, what }| {
+                let us = at_us - sent_us;
+                json!({ "us": us, "node_id": node, "what": what })
+            };
+            let events: Value = events.into_iter().map(event).collect();
+            let (id, reply) = (format!("{id:016x}"), reply_json(&reply));
+            say!("{:#}", json!({ "trace": id, "reply": reply, "events": events }));
         } else {
             say!("{}\n\ntrace {id:016x}\n{:>10}", reply_text(&reply), "µs");
             for Event { at_us, node, what } in &events {
@@ -109,7 +111,8 @@ impl Trace {
             }
             if let Some(error_us) = clock_errors_us.iter().max() {
                 say!(
-                    "\nThe machines' clocks differ; times of other machines are right to about {error_us} µs."
+                    "\nThe machines' clocks differ; times of other machines are right to about \
+                     {error_us} µs."
                 );
             }
         }
@@ -118,18 +121,5 @@ impl Trace {
 }
 
 fn now_us() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as i64)
-}
-
-fn words(step: Option<&str>) -> &str {
-    match step.unwrap_or_default() {
-        "received" => "has received it",
-        "proposed" => "leads, and hands it to the log",
-        "appended" => "has it in its log",
-        "synced" => "has it on disk",
-        "committed" => "knows that a majority has it on disk",
-        "applied" => "has applied it",
-        "answered" => "answers",
-        other => other,
-    }
+    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as i64)
 }

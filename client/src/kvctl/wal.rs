@@ -13,8 +13,10 @@ use super::NOT_DONE;
 use super::output::say;
 
 const AFTER_HELP: &str = "\
-DIR is a node's data directory, such as squall-data/node-1. Nothing in it is changed, and no cluster is needed.
-Exit codes: 0 whole (a torn end, as a power loss leaves it, is cut when the node starts), 1 damaged, 2 it cannot be read, or a node runs there.";
+DIR is a node's data directory, such as squall-data/node-1. The command changes nothing, and needs
+no cluster.
+Exit codes: 0 intact (the node truncates a torn tail when it starts), 1 damaged, 2 unreadable, or
+a node runs there.";
 
 #[derive(Subcommand)]
 pub enum Wal {
@@ -64,7 +66,7 @@ impl Wal {
         };
         let found = inspect(wal, target.running, &mut each)?;
         let snapshots = snapshots(&target.dir.join("snapshots"))?;
-        let is_whole = matches!(found.verdict, Verdict::Sound { .. })
+        let is_intact = matches!(found.verdict, Verdict::Sound { .. })
             && snapshots.iter().all(|snapshot| snapshot["damage"].is_null());
         if as_json {
             say!("{:#}", report(&found, &snapshots, &records, shows_records));
@@ -74,7 +76,7 @@ impl Wal {
             }
             print_verdict(&found, &records, &snapshots);
         }
-        Ok(if is_whole { ExitCode::SUCCESS } else { ExitCode::from(NOT_DONE) })
+        Ok(if is_intact { ExitCode::SUCCESS } else { ExitCode::from(NOT_DONE) })
     }
 }
 
@@ -95,7 +97,13 @@ fn snapshots(dir: &Path) -> anyhow::Result<Vec<Value>> {
         });
         let bytes = path.metadata()?.len();
         found.push(match read {
-            Ok(meta) => json!({ "file": path, "bytes": bytes, "index": meta.index, "term": meta.term, "damage": null }),
+            Ok(meta) => json!({
+                "file": path,
+                "bytes": bytes,
+                "index": meta.index,
+                "term": meta.term,
+                "damage": null,
+            }),
             Err(error) => json!({ "file": path, "bytes": bytes, "damage": error.to_string() }),
         });
     }
@@ -103,10 +111,10 @@ fn snapshots(dir: &Path) -> anyhow::Result<Vec<Value>> {
     Ok(found)
 }
 
-fn words(content: &RecordContent) -> (&'static str, String) {
+fn describe(content: &RecordContent) -> (&'static str, String) {
     match content {
         RecordContent::HardState(state) => {
-            let vote = state.vote.map_or_else(|| "nobody".into(), |id| format!("node {id}"));
+            let vote = state.vote.map_or_else(|| "no node".into(), |id| format!("node {id}"));
             ("state", format!("term {}, vote for {vote}, committed {}", state.term, state.commit))
         }
         RecordContent::Entries { first, last, term } => {
@@ -125,13 +133,19 @@ fn name(file: &Path) -> String {
 }
 
 fn to_text(file: &Path, record: &RecordInfo) -> String {
-    let (kind, text) = words(&record.content);
+    let (kind, text) = describe(&record.content);
     format!("{:<8} {:>10} {:>9}  {kind:<10} {text}", name(file), record.offset, record.bytes)
 }
 
 fn to_json(file: &Path, record: &RecordInfo) -> Value {
-    let (kind, text) = words(&record.content);
-    json!({ "file": file, "offset": record.offset, "bytes": record.bytes, "kind": kind.to_lowercase(), "text": text })
+    let (kind, text) = describe(&record.content);
+    json!({
+        "file": file,
+        "offset": record.offset,
+        "bytes": record.bytes,
+        "kind": kind.to_lowercase(),
+        "text": text,
+    })
 }
 
 fn report(
@@ -140,21 +154,17 @@ fn report(
     records: &[Value],
     shows_records: bool,
 ) -> Value {
-    let segments: Vec<Value> = found
-        .segments
-        .iter()
-        .map(|segment| {
-            json!({
-                "file": segment.file,
-                "file_bytes": segment.file_bytes,
-                "used_bytes": segment.used_bytes,
-                "records": segment.records,
-                "first_index": segment.entries.map(|(first, _)| first),
-                "last_index": segment.entries.map(|(_, last)| last),
-                "damaged": segment.damaged,
-            })
+    let segments = found.segments.iter().map(|segment| {
+        json!({
+            "file": segment.file,
+            "file_bytes": segment.file_bytes,
+            "used_bytes": segment.used_bytes,
+            "records": segment.records,
+            "first_index": segment.entries.map(|(first, _)| first),
+            "last_index": segment.entries.map(|(_, last)| last),
+            "damaged": segment.damaged,
         })
-        .collect();
+    });
     let (verdict, damage, vote_floor) = match &found.verdict {
         Verdict::Sound { torn_tail } => {
             (if torn_tail.is_some() { "torn" } else { "whole" }, None, None)
@@ -183,7 +193,7 @@ fn report(
         "vote_floor_index": vote_floor,
         "promised_index": vote_floor, // The old name.
         "state": state,
-        "segments": segments,
+        "segments": segments.collect::<Value>(),
         "snapshots": snapshots,
         (if shows_records { "records" } else { "damaged_places" }): records,
     })
@@ -192,7 +202,7 @@ fn report(
 fn print_segments(found: &Inspection, snapshots: &[Value]) {
     say!("{}, incarnation {:016x}", found.identity, found.incarnation);
     if let Some(state) = found.state {
-        say!("{}", words(&RecordContent::HardState(state.hard_state)).1);
+        say!("{}", describe(&RecordContent::HardState(state.hard_state)).1);
         say!(
             "entries {} to {} behind the snapshot at {}",
             state.first_index,
@@ -234,14 +244,15 @@ fn print_verdict(found: &Inspection, damaged: &[Value], snapshots: &[Value]) {
     match &found.verdict {
         Verdict::Sound { torn_tail: None } => say!("The log is whole."),
         Verdict::Sound { torn_tail: Some(torn) } => say!(
-            "The log is whole up to byte {} of {}, where a crash has interrupted a write that nobody was told of. It is cut there when the \
-             node starts.",
+            "The log is whole up to byte {} of {}, where a crash interrupted an unacknowledged \
+             write. The node truncates it there when it starts.",
             torn.offset,
             torn.file.display()
         ),
         Verdict::Mendable { vote_floor, .. } => say!(
-            "The log is DAMAGED, and the node can mend it: start it. It goes on from entry {} and gets the rest, up to entry {}, from the \
-             other members; until then it does not lead. If the disk is failing, replace it and the member (docs/members.md).",
+            "The log is DAMAGED, and the node can mend it: start it. It continues from entry {} \
+             and gets the rest, up to entry {}, from the other members; until then it does not \
+             lead. If the disk is failing, replace it and the member (docs/members.md).",
             found.state.map_or(0, |state| state.last_index),
             vote_floor.index
         ),

@@ -60,14 +60,14 @@ impl Watch {
                     Ok(Reply::Array(page)) => page,
                     Ok(other) => bail!("{}", reply_text(&other)),
                     Err(error) => {
-                        log::info!("a node is gone, going on at the next: {error}");
+                        log::info!("connection lost, trying the next node: {error}");
                         node += 1;
                         std::thread::sleep(RETRY_PAUSE);
                         break;
                     }
                 };
                 let [Reply::Integer(now), Reply::Array(changes)] = &page[..] else {
-                    bail!("the answer is no page of changes")
+                    bail!("the reply is not a page of changes")
                 };
                 for change in changes {
                     print(cluster, change)?;
@@ -81,11 +81,11 @@ impl Watch {
 }
 
 fn print(cluster: &Cluster, change: &Reply) -> anyhow::Result<()> {
-    let Reply::Array(fields) = change else { bail!("the answer is no change") };
+    let Reply::Array(fields) = change else { bail!("the reply is not a change") };
     let mut out = std::io::stdout().lock();
     let field = |index: usize| fields.get(index).unwrap_or(&Reply::Nil);
     if cluster.json {
-        let Reply::Bulk(kind) = field(1) else { bail!("the answer is no change") };
+        let Reply::Bulk(kind) = field(1) else { bail!("the reply is not a change") };
         let kind = String::from_utf8_lossy(kind).into_owned();
         let mut line = json!({ "revision": reply_json(field(0)), "change": kind });
         for (index, name) in names(&kind).iter().enumerate() {

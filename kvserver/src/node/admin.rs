@@ -4,32 +4,22 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::text::encode;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::{ConstCounter, Counter};
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
-use prometheus_client::registry::{Registry, Unit};
 use serde_json::{Value, json};
-use squall_fiber::WorkerMetrics;
+use squall_hook::spawn_named;
 use squall_profile::flame::{self, Subject};
-use squall_raft::group::GroupHandle;
 use squall_rpc::RpcMetrics;
 use squall_rpc::tls::{Admission, Stream};
 
 use super::check::Check;
-use super::clock::{self, Clock};
+use super::clock;
+use super::executor::Executor;
 use super::http::{self, Request, Response};
 use super::members::peer_role_name;
+use super::metrics::to_text_format;
 use super::role_name;
-use super::state_machine::{Gauges, ReplicatedMachine};
-use super::traces::Traces;
-use super::transport::Peers;
 use crate::config::{ClusterConfig, NodeConfig, Password};
 use crate::latency::{Histogram, Latencies};
 use crate::resp::{FrontEnd, protected_mode_refusal};
@@ -44,14 +34,10 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 pub(super) struct Admin {
     pub config: ClusterConfig,
     pub node: NodeConfig,
-    pub peers: Arc<Peers>,
-    pub clock: Arc<Clock>,
-    pub group: GroupHandle<ReplicatedMachine>,
-    pub gauges: Arc<Gauges>,
+    pub executor: Executor,
     pub front_end: Arc<FrontEnd>,
     pub rpc_metrics: Arc<RpcMetrics>,
-    pub latencies: Arc<Latencies>,
-    pub traces: Arc<Traces>,
+
     pub started: Instant,
 }
 
@@ -65,7 +51,7 @@ impl AdminServer {
         let address = listener.local_addr()?;
         let stopping = Arc::new(AtomicBool::new(false));
         let (admin, stop) = (Arc::new(admin), stopping.clone());
-        crate::spawn("admin-accept", move || {
+        spawn_named("admin-accept", move || {
             loop {
                 let accepted = listener.accept();
                 if stop.load(Ordering::Relaxed) {
@@ -76,16 +62,13 @@ impl AdminServer {
                     continue;
                 };
                 let admin = admin.clone();
-                let served = crate::spawn("admin-request", move || {
+                spawn_named("admin-request", move || {
                     if let Err(error) = admin.serve(stream, peer) {
                         log::debug!("admin client {peer}: {error}");
                     }
                 });
-                if let Err(error) = served {
-                    log::warn!("no activity can be started for admin client {peer}: {error}");
-                }
             }
-        })?;
+        });
         Ok(Self { address, stopping })
     }
 
@@ -104,9 +87,9 @@ impl AdminServer {
 const HELP: &str = "\
 /status   this node and its view of the cluster, as JSON
 /metrics  counters and gauges, in Prometheus' text format or, if accepted, OpenMetrics
-/latency  where the time of the writes went that this node led, as JSON
+/latency  the duration of each stage of the writes that this node led, as JSON
 /trace?id=HEX   what this node did with a traced request (`kvctl trace`), as JSON
-/fibers   the live fibers, what each waits for, and on which worker; /fibers?backtraces=1 tells where they stand, too
+/fibers   the live fibers, what each waits for, and its worker; ?backtraces=1 adds their stacks
 
 Flame graphs, taken while you wait; &folded=1 gives the stacks as text:
 /debug/profile?seconds=10   what fibers compute
@@ -124,7 +107,7 @@ impl Admin {
         })?;
         let response = match request {
             Ok(request) => {
-                self.refusal(peer.ip(), &request).unwrap_or_else(|| self.answer(&request))
+                self.refusal(peer.ip(), &request).unwrap_or_else(|| self.route(&request))
             }
             Err(problem) => problem,
         };
@@ -146,7 +129,7 @@ impl Admin {
             return None;
         }
         if !peer.to_canonical().is_loopback() {
-            let remedy = "from another machine say `Authorization: Bearer …` with the password\n";
+            let remedy = "from another machine send `Authorization: Bearer …` with the password\n";
             return Some(Response::text("401 Unauthorized", remedy));
         }
         // A web page whose name points at this machine could read the response (DNS rebinding).
@@ -161,7 +144,7 @@ impl Admin {
         (!is_own).then(|| Response::text("403 Forbidden", remedy))
     }
 
-    fn answer(&self, request: &Request) -> Response {
+    fn route(&self, request: &Request) -> Response {
         let path = request.path.as_str();
         match path.split('?').next().unwrap_or(path) {
             "/" => Response::text("200 OK", HELP),
@@ -179,11 +162,11 @@ impl Admin {
                 },
                 Err(error) => Response::text("500 Internal Server Error", format!("{error}\n")),
             },
-            "/latency" => Response::json(&latencies(&self.latencies)),
+            "/latency" => Response::json(&latencies(&self.executor.latencies)),
             "/trace" => {
                 let id = query_value(path, "id").and_then(|id| u64::from_str_radix(id, 16).ok());
                 match id.and_then(NonZeroU64::new) {
-                    Some(id) => Response::json(&self.traces.to_json(id)),
+                    Some(id) => Response::json(&self.executor.traces.to_json(id)),
                     None => Response::text(
                         "400 Bad Request",
                         "id is the hexadecimal number of a trace\n",
@@ -232,11 +215,12 @@ impl Admin {
     }
 
     fn status(&self) -> Value {
-        let machine = self.gauges.stats();
+        let Executor { clock, gauges, group, peers, .. } = &self.executor;
+        let machine = gauges.stats();
         let settings = &self.config.settings;
         let derived_id =
             settings.cluster_id_is_derived.then(|| format!("{:032x}", settings.cluster_id));
-        let clock_offset_ms = self.clock.offset_ms(self.gauges.skew_ms());
+        let clock_offset_ms = clock.offset_ms(gauges.skew_ms());
         let mut status = json!({
             "cluster_id": self.config.settings.cluster_id_short(),
             "node_id": self.node.id,
@@ -258,46 +242,35 @@ impl Admin {
             "derived_cluster_id": derived_id,
             "clock_offset_ms": clock_offset_ms,
             "clock_is_off": clock::is_off(clock_offset_ms),
-            "clock_jumps": self.clock.jumps(),
-            "scrubs": self.group.scrubs(),
-            "damaged_files": self.group.damaged_files(),
+            "clock_jumps": clock.jumps(),
+            "scrubs": group.scrubs(),
+            "damaged_files": group.damaged_files(),
             "role": "stopped",
-            "check": self.gauges.check().map(Check::to_json),
+            "check": gauges.check().map(Check::to_json),
         });
-        if let Some(group) = self.group.status() {
-            let raft = group.raft;
-            let peers: Vec<Value> = raft
-                .peers
-                .iter()
-                .map(|peer| {
-                    json!({
-                        "node_id": peer.id,
-                        "matched": peer.matched,
-                        "next": peer.next,
-                        "state": format!("{:?}", peer.state).to_lowercase(),
-                        "recently_active": peer.recent_active,
-                    })
+        if let Some(state) = group.status() {
+            let raft = state.raft;
+            let progress = raft.peers.iter().map(|peer| {
+                json!({
+                    "node_id": peer.id,
+                    "matched": peer.matched,
+                    "next": peer.next,
+                    "state": format!("{:?}", peer.state).to_lowercase(),
+                    "recently_active": peer.recent_active,
                 })
-                .collect();
-            let members: Vec<Value> = raft
-                .membership
-                .iter()
-                .map(|(id, member, part)| {
-                    let node = self.peers.address(id).map(|address| address.node);
-                    json!({
-                        "node_id": id,
-                        "peer_role": peer_role_name(part),
-                        "part": peer_role_name(part), // The old name.
-                        "incarnation": format!("{:016x}", member.incarnation),
-                        "rpc": node.as_ref().map(NodeConfig::rpc_address),
-                        "redis": node.as_ref().map(NodeConfig::redis_address),
-                        "admin": node.as_ref().map(NodeConfig::admin_address),
-                    })
+            });
+            let members = raft.membership.iter().map(|(id, member, role)| {
+                let node = peers.address(id).map(|address| address.node);
+                json!({
+                    "node_id": id,
+                    "peer_role": peer_role_name(role),
+                    "part": peer_role_name(role), // The old name.
+                    "incarnation": format!("{:016x}", member.incarnation),
+                    "rpc": node.as_ref().map(NodeConfig::rpc_address),
+                    "redis": node.as_ref().map(NodeConfig::redis_address),
+                    "admin": node.as_ref().map(NodeConfig::admin_address),
                 })
-                .collect();
-            let Value::Object(fields) = &mut status else {
-                unreachable!("made as an object above")
-            };
+            });
             let raft_fields = json!({
                 "role": role_name(raft.role),
                 "term": raft.term,
@@ -308,157 +281,21 @@ impl Admin {
                 "first_index": raft.first_index,
                 "last_index": raft.last_index,
                 "snapshot_index": raft.snapshot.index,
-                "snapshot_running": group.snapshot_running,
-                "log_bytes": group.log_disk_bytes,
-                "snapshot_bytes": self.group.snapshot_disk_bytes(),
-                "disk_full": group.disk_full,
-                "proposal_bytes": group.proposal_bytes,
-                "peers": peers,
-                "members": members,
+                "snapshot_running": state.snapshot_running,
+                "log_bytes": state.log_disk_bytes,
+                "snapshot_bytes": group.snapshot_disk_bytes(),
+                "disk_full": state.disk_full,
+                "proposal_bytes": state.proposal_bytes,
+                "peers": progress.collect::<Value>(),
+                "members": members.collect::<Value>(),
                 "transfer_to": raft.transfer,
             });
-            if let Value::Object(raft_fields) = raft_fields {
+            if let (Value::Object(fields), Value::Object(raft_fields)) = (&mut status, raft_fields)
+            {
                 fields.extend(raft_fields);
             }
         }
         status
-    }
-
-    /// Collects the metrics on demand, so that they cost nothing between scrapes.
-    fn metrics(&self) -> Result<String, std::fmt::Error> {
-        let mut registry = Registry::with_prefix("squall");
-        let mut gauge = |name: &str, help: &str, value: u64| {
-            registry.register(name, help, ConstGauge::new(value as i64));
-        };
-        let machine = self.gauges.stats();
-        gauge("keys", "Keys in the store", machine.keys);
-        gauge("expiring_keys", "Keys with an expiry", machine.expiring_keys);
-        gauge("store_bytes", "Memory of keys and values", machine.store_bytes);
-        gauge("sessions", "Client sessions remembered", machine.sessions);
-        gauge("feature_level", "Up to which level the cluster uses features", machine.level.into());
-        let clients = self.front_end.clients().connected() as u64;
-        gauge("redis_connected_clients", "Redis clients connected", clients);
-        gauge("redis_clients", "Old name of squall_redis_connected_clients", clients);
-        gauge("uptime_seconds", "Time since the start", self.started.elapsed().as_secs());
-        if let Some(group) = self.group.status() {
-            let raft = group.raft;
-            gauge("raft_term", "The current term", raft.term);
-            gauge(
-                "raft_is_leader",
-                "Whether this node leads",
-                u64::from(raft.leader == Some(raft.id)),
-            );
-            gauge("raft_commit_index", "Committed up to here", raft.committed);
-            gauge("raft_applied_index", "Applied up to here", raft.applied);
-            gauge("raft_last_index", "The last entry of the log", raft.last_index);
-            gauge("raft_log_bytes", "The log on disk", group.log_disk_bytes);
-            gauge("snapshot_bytes", "The snapshots on disk", self.group.snapshot_disk_bytes());
-            gauge(
-                "disk_full",
-                "Whether the disk is short of room for log or snapshots",
-                group.disk_full.into(),
-            );
-            gauge(
-                "raft_proposal_bytes",
-                "Proposals that wait for an answer",
-                group.proposal_bytes as u64,
-            );
-        }
-        let fibers = squall_fiber::current_metrics();
-        let process = squall_fiber::metrics();
-        gauge("fibers", "Live fibers", fibers.fibers_live as u64);
-        gauge("fibers_ready", "Fibers that are ready to run", fibers.run_queue as u64);
-        gauge("timers", "Timers that are set", fibers.timers as u64);
-        gauge("stacks", "Stacks that exist, in use or free", process.stacks_mapped as u64);
-        gauge(
-            "stack_address_bytes",
-            "Address space of the stacks",
-            process.stack_bytes_mapped as u64,
-        );
-        gauge(
-            "stack_high_water_bytes",
-            "The deepest use of a stack seen",
-            process.stack_high_water_bytes as u64,
-        );
-        let blocking = process.blocking;
-        let queued = blocking.queued as u64;
-        gauge("blocking_queue_depth", "Calls queued for the blocking pool", queued);
-        gauge("blocking_jobs", "Old name of squall_blocking_queue_depth", queued);
-        gauge("blocking_threads", "Threads of the blocking pool", blocking.threads as u64);
-
-        let offset = ConstGauge::new(self.clock.offset_ms(self.gauges.skew_ms()) as f64 / 1000.0);
-        registry.register(
-            "clock_offset_seconds",
-            "The wall clock minus the cluster's time",
-            offset,
-        );
-        let rpc = &self.rpc_metrics;
-        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        for (name, help, value) in [
-            ("clock_jumps", "Jumps of the wall clock by more than a second", self.clock.jumps()),
-            ("scrubs", "Passes that verified all files", self.group.scrubs()),
-            ("damaged_files", "Damaged files found while running", self.group.damaged_files()),
-            ("redis_commands", "Redis commands taken on", self.front_end.commands_total()),
-            ("redis_connections", "Redis connections ever made", self.front_end.clients().total()),
-            ("fiber_switches", "Switches into a fiber", fibers.switches),
-            ("worker_sleeps", "Old name for the sum of squall_worker_parks", fibers.parks),
-            ("fibers_spawned", "Fibers ever spawned", fibers.fibers_spawned),
-            ("fiber_steals", "Times a worker took fibers from another", fibers.steals),
-            (
-                "watchdog_incidents",
-                "Fibers that kept a worker for too long",
-                process.watchdog_incidents,
-            ),
-            ("hook_hits", "Calls in fibers that the hooks served", fibers.hook_hits),
-            ("hook_bypasses", "Calls in fibers that went straight to libc", process.hook_bypasses),
-            ("blocking_calls", "Calls handed to the blocking pool", blocking.calls),
-            ("rpc_connections", "RPC connections established", read(&rpc.connections_opened)),
-            ("rpc_frames_received", "RPC frames read", read(&rpc.frames_in)),
-            ("rpc_frames_sent", "RPC frames written", read(&rpc.frames_out)),
-            ("rpc_received_bytes", "RPC bytes read", read(&rpc.bytes_in)),
-            ("rpc_sent_bytes", "RPC bytes written", read(&rpc.bytes_out)),
-            ("rpc_requests_served", "RPC requests answered", read(&rpc.requests_served)),
-            ("rpc_calls", "RPC calls made", read(&rpc.calls)),
-        ] {
-            registry.register(name, help, ConstCounter::new(value));
-        }
-        register_workers(&mut registry, &fibers.workers);
-        registry.register_collector(Box::new(WriteLatencies(self.latencies.clone())));
-        let mut text = String::new();
-        encode(&mut text, &registry)?;
-        Ok(text)
-    }
-}
-
-/// The histograms of a write's stages, for Prometheus.
-#[derive(Debug)]
-struct WriteLatencies(Arc<Latencies>);
-
-impl Collector for WriteLatencies {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let help = "Where the time of writes led by this node went; wal and quorum begin together";
-        let mut family = encoder.encode_descriptor(
-            "write",
-            help,
-            Some(&Unit::Seconds),
-            MetricType::Histogram,
-        )?;
-        for (stage, histogram) in self.0.iter() {
-            let counted = histogram.counted();
-            let mut buckets: Vec<(f64, u64)> =
-                counted.powers().map(|(up_to, count)| (up_to.as_secs_f64(), count)).collect();
-            if let Some((up_to, _)) = buckets.last_mut() {
-                // Encoded as `+Inf`.
-                *up_to = f64::MAX;
-            }
-            family.encode_family(&[("stage", stage)])?.encode_histogram::<NoLabelSet>(
-                counted.sum.as_secs_f64(),
-                counted.count(),
-                &buckets,
-                None,
-            )?;
-        }
-        Ok(())
     }
 }
 
@@ -479,26 +316,6 @@ fn latencies(latencies: &Latencies) -> Value {
         })
     };
     latencies.iter().map(stage).collect()
-}
-
-/// Converts OpenMetrics to Prometheus' text format, which declares a counter with its `_total`.
-fn to_text_format(open_metrics: &str) -> String {
-    let mut text = String::with_capacity(open_metrics.len());
-    let mut lines = open_metrics
-        .lines()
-        .filter(|line| !line.starts_with("# UNIT ") && *line != "# EOF")
-        .peekable();
-    while let Some(line) = lines.next() {
-        // A family's HELP comes right before its TYPE.
-        let declaration =
-            if line.starts_with("# HELP ") { lines.peek().copied() } else { Some(line) };
-        match declaration.and_then(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")) {
-            Some(name) => text += &line.replacen(name, &format!("{name}_total"), 1),
-            None => text += line,
-        }
-        text.push('\n');
-    }
-    text
 }
 
 /// Returns the value of a query parameter; empty if it has no `=`.
@@ -531,40 +348,6 @@ fn fibers(with_backtraces: bool) -> String {
         text += &format!("{fiber}\n");
     }
     text
-}
-
-fn register_workers(registry: &mut Registry, workers: &[WorkerMetrics]) {
-    type Labels = Vec<(&'static str, String)>;
-    type Figure = (&'static str, &'static str, fn(&WorkerMetrics) -> u64);
-    let gauges: [Figure; 2] = [
-        ("worker_run_queue", "Fibers that are ready to run on the worker", |worker| {
-            worker.run_queue as u64
-        }),
-        ("worker_timers", "Timers that the worker keeps", |worker| worker.timers as u64),
-    ];
-    for (name, help, value) in gauges {
-        let family = Family::<Labels, Gauge>::default();
-        for (index, worker) in workers.iter().enumerate() {
-            family.get_or_create(&vec![("worker", index.to_string())]).set(value(worker) as i64);
-        }
-        registry.register(name, help, family);
-    }
-    let counters: [Figure; 5] = [
-        ("worker_switches", "Switches into a fiber", |worker| worker.switches),
-        ("worker_parks", "Times the worker went to sleep", |worker| worker.parks),
-        ("worker_steals", "Times the worker took fibers from another", |worker| worker.steals),
-        ("worker_hook_hits", "Hooked calls served", |worker| worker.hook_hits),
-        ("worker_watchdog_incidents", "Fibers that kept the worker for too long", |worker| {
-            worker.watchdog_incidents
-        }),
-    ];
-    for (name, help, value) in counters {
-        let family = Family::<Labels, Counter>::default();
-        for (index, worker) in workers.iter().enumerate() {
-            family.get_or_create(&vec![("worker", index.to_string())]).inc_by(value(worker));
-        }
-        registry.register(name, help, family);
-    }
 }
 
 #[cfg(test)]

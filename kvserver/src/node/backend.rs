@@ -5,7 +5,7 @@
 //! nothing that the cluster could forget.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use squall_client::execute::{ExecuteFailure, Executed, Request};
@@ -15,17 +15,16 @@ use squall_resp::Frame;
 use super::broadcast::Broadcast;
 use super::executor::Executor;
 use super::role_name;
-use super::state_machine::Gauges;
 use crate::change_feed::{ChangeFeed, Compacted, Filter, Page};
 use crate::command::{Batch, PENDING, Waiting};
 use crate::config::{NodeConfig, Settings};
+use crate::lock;
 use crate::resp::{BackendError, ClientSession, Cluster, ServerInfo, StoreFigures};
 
 pub(super) struct NodeBackend {
     executor: Executor,
     cluster_id: String,
     redis_port: u16,
-    gauges: Arc<Gauges>,
     change_feed: Arc<ChangeFeed>,
     started: Instant,
     /// Open sessions with their last request's number; the most recently used is last.
@@ -41,7 +40,6 @@ impl NodeBackend {
         executor: Executor,
         node: &NodeConfig,
         settings: &Settings,
-        gauges: Arc<Gauges>,
         change_feed: Arc<ChangeFeed>,
         started: Instant,
     ) -> Self {
@@ -49,7 +47,6 @@ impl NodeBackend {
             executor,
             cluster_id: settings.cluster_id_short(),
             redis_port: node.redis_port,
-            gauges,
             change_feed,
             started,
             sessions: Mutex::default(),
@@ -67,7 +64,7 @@ impl NodeBackend {
         request: &mut Request<Batch>,
     ) -> Result<Executed<Frame>, ExecuteFailure> {
         if session.client_id == 0 {
-            (session.client_id, session.seq) = self.sessions().pop().unwrap_or_default();
+            (session.client_id, session.seq) = lock(&self.sessions).pop().unwrap_or_default();
         }
         loop {
             let is_new = session.client_id == 0;
@@ -99,7 +96,7 @@ impl NodeBackend {
     #[cold]
     fn open_session_for(&self, request: &Request<Batch>) -> Result<(u128, u64), ExecuteFailure> {
         // On full disks the session may never open, and the refusal must not wait for that.
-        self.executor.check_room(request)?;
+        self.executor.check_disk_space(request)?;
         let (bytes, limit) = (request.commands.bytes(), self.proposal_bytes_max);
         let in_flight_bytes = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed)
             + self.executor.group.proposal_bytes();
@@ -124,17 +121,13 @@ impl NodeBackend {
             let session = *request.session.insert((u128::from_be_bytes(id).max(1), 1));
             match self.executor.execute(&request) {
                 Err(ExecuteFailure::Indefinite(_))
-                    if request.received.elapsed() < self.executor.no_leader_wait => {}
+                    if request.received.elapsed() < self.executor.leader_wait_timeout => {}
                 Err(ExecuteFailure::Indefinite(_)) => {
                     return Err(ExecuteFailure::NotLeader { leader: None });
                 }
                 result => return result.map(|_| session),
             }
         }
-    }
-
-    fn sessions(&self) -> MutexGuard<'_, Vec<(u128, u64)>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -190,7 +183,7 @@ impl Cluster for NodeBackend {
     }
 
     fn release(&self, session: &mut ClientSession) {
-        self.sessions().push((std::mem::take(&mut session.client_id), session.seq));
+        lock(&self.sessions).push((std::mem::take(&mut session.client_id), session.seq));
     }
 
     fn changes(
@@ -210,8 +203,13 @@ impl Cluster for NodeBackend {
 
     fn committed_index(&self) -> Option<u64> {
         let Executor { group, peers, .. } = &self.executor;
-        let of_leader =
-            || Some(super::follower_reads::ask(group, peers).ok()?.map_or(0, |point| point.index));
+        let of_leader = || {
+            Some(
+                super::follower_reads::fetch_read_point(group, peers)
+                    .ok()?
+                    .map_or(0, |point| point.index),
+            )
+        };
         let index = if group.soft_state().leader == Some(group.id()) {
             group.read_index().ok()
         } else {
@@ -225,11 +223,11 @@ impl Cluster for NodeBackend {
     }
 
     fn figures(&self) -> StoreFigures {
-        self.gauges.figures()
+        self.executor.gauges.figures()
     }
 
     fn memory_refusal(&self) -> Option<String> {
-        self.executor.memory.refusal()
+        self.executor.memory_refusal()
     }
 
     fn has_leader(&self) -> bool {
@@ -259,7 +257,7 @@ impl Cluster for NodeBackend {
             raft_first_index: raft.map_or(0, |raft| raft.first_index),
             raft_last_index: raft.map_or(0, |raft| raft.last_index),
             raft_log_bytes: status.as_ref().map_or(0, |status| status.log_disk_bytes),
-            machine: self.gauges.stats(),
+            machine: self.executor.gauges.stats(),
         }
     }
 }

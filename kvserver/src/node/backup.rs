@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -16,13 +16,14 @@ use squall_rpc::proto::kv::{BackupRequest, BackupResponse, CompactResponse};
 use squall_rpc::{Status, StatusCode};
 
 use super::state_machine::{Query, ReplicatedMachine};
+use crate::lock;
 
 const CHUNK_BYTES: u64 = 1 << 20;
 /// An idle backup is dropped after this time: its open file may hold the space of a deleted one.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const BACKUPS_MAX: usize = 8;
 /// How long `compact` waits for the log to shrink after the snapshot.
-const CUT_WAIT: Duration = Duration::from_millis(300);
+const COMPACTION_WAIT: Duration = Duration::from_millis(300);
 
 /// The backups that are being read.
 #[derive(Default)]
@@ -64,14 +65,14 @@ impl Backups {
         group: &GroupHandle<ReplicatedMachine>,
         any_node: bool,
     ) -> Result<BackupResponse, Status> {
-        self.open().forget_idle()?;
+        lock(&self.0).forget_idle()?;
         if !any_node {
             // The backup must include every write acknowledged before this request.
             group.read(Query::default()).map_err(failed)?;
         }
         group.take_snapshot().map_err(failed)?;
         let (snapshot, file, total_bytes) = group.open_snapshot().map_err(failed)?;
-        let mut open = self.open();
+        let mut open = lock(&self.0);
         open.forget_idle()?;
         open.last_id += 1;
         let (backup_id, index) = (open.last_id, snapshot.index);
@@ -85,14 +86,14 @@ impl Backups {
 
     fn read(&self, request: &BackupRequest) -> Result<BackupResponse, Status> {
         let (backup_id, offset) = (request.backup_id, request.offset);
-        let mut open = self.open();
-        let gone = || failed("the backup was given up; begin again");
+        let mut open = lock(&self.0);
+        let gone = || failed("the backup has expired; start it again");
         let backup = open.files.get_mut(&backup_id).ok_or_else(gone)?;
         backup.read_at = Instant::now();
         let (file, index, total_bytes) =
             (Arc::clone(&backup.file), backup.index, backup.total_bytes);
         let left =
-            total_bytes.checked_sub(offset).ok_or_else(|| failed("the backup ends before"))?;
+            total_bytes.checked_sub(offset).ok_or_else(|| failed("the offset is past the end"))?;
         if left == 0 {
             // A read at the end shows that the client has everything.
             open.files.remove(&backup_id);
@@ -101,10 +102,6 @@ impl Backups {
         let mut data = BytesMut::zeroed(left.min(CHUNK_BYTES) as usize);
         file.read_exact_at(&mut data, offset).map_err(failed)?;
         Ok(BackupResponse { backup_id, index, total_bytes, data: data.freeze() })
-    }
-
-    fn open(&self) -> MutexGuard<'_, Open> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -124,22 +121,18 @@ impl Open {
 
 /// Takes a snapshot, and waits for the log to be compacted.
 pub(super) fn compact(group: &GroupHandle<ReplicatedMachine>) -> Result<CompactResponse, Status> {
-    let log_bytes = || group.status().map(|status| status.log_disk_bytes);
+    let log_size = || group.status().map(|status| status.log_disk_bytes);
     let stopped = || failed("the node is stopping");
-    let log_bytes_before = log_bytes().ok_or_else(stopped)?;
+    let log_bytes_before = log_size().ok_or_else(stopped)?;
     let snapshot = group.take_snapshot().map_err(failed)?;
     let (_, _, snapshot_bytes) = group.open_snapshot().map_err(failed)?;
     let started = Instant::now();
-    let mut log_bytes_now = log_bytes().ok_or_else(stopped)?;
+    let mut log_bytes = log_size().ok_or_else(stopped)?;
     // Compaction removes whole segments, so a short log may not shrink.
-    while log_bytes_now >= log_bytes_before && started.elapsed() < CUT_WAIT {
+    while log_bytes >= log_bytes_before && started.elapsed() < COMPACTION_WAIT {
         std::thread::sleep(Duration::from_millis(20));
-        log_bytes_now = log_bytes().ok_or_else(stopped)?;
+        log_bytes = log_size().ok_or_else(stopped)?;
     }
-    Ok(CompactResponse {
-        snapshot_index: snapshot.index,
-        snapshot_bytes,
-        log_bytes_before,
-        log_bytes: log_bytes_now,
-    })
+    let snapshot_index = snapshot.index;
+    Ok(CompactResponse { snapshot_index, snapshot_bytes, log_bytes_before, log_bytes })
 }

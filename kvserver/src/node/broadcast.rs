@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use squall_hook::spawn_named;
 use squall_raft::core::types::NodeId;
 use squall_resp::Frame;
 use squall_rpc::{Client, Method, RpcError};
@@ -60,7 +61,7 @@ impl Broadcast {
             return;
         }
         let (peers, silent) = (executor.peers.clone(), self.silent.clone());
-        let _ = crate::spawn(format!("broadcast-probe-{id}"), move || {
+        spawn_named(format!("broadcast-probe-{id}"), move || {
             while let Some(client) = peers.get(id)
                 && !matches!(
                     call(&client, encode(&Frame::EMPTY)),

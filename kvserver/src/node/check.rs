@@ -27,7 +27,9 @@ impl Check {
     }
 
     pub fn to_json(self) -> Value {
-        json!({ "number": self.number, "index": self.index, "checksum": format!("{:08x}", self.checksum), "bytes": self.bytes })
+        let Self { number, index, checksum, bytes } = self;
+        let checksum = format!("{checksum:08x}");
+        json!({ "number": number, "index": index, "checksum": checksum, "bytes": bytes })
     }
 }
 

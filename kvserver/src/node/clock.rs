@@ -12,11 +12,13 @@
 //! Used by the node's executor, transport, service and upkeep. Proposes nothing itself.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::UNIX_EPOCH;
 
 use squall_raft::core::Membership;
 use squall_raft::core::types::{NodeId, Term};
+
+use crate::lock;
 
 /// Clocks that differ by no more than this agree.
 const TOLERANCE_MS: i64 = 1000;
@@ -80,7 +82,7 @@ impl Clock {
     /// Returns log time in milliseconds; `None` before the clock is set.
     pub fn now_ms(&self) -> Option<u64> {
         let now = monotonic_ms();
-        self.lock().log.map(|log| (now + log).max(0) as u64)
+        lock(&self.state).log.map(|log| (now + log).max(0) as u64)
     }
 
     /// Returns the wall clock and the log clock as a message carries them.
@@ -92,7 +94,7 @@ impl Clock {
     /// Notes the readings in a peer's message. `leads` is the peer's term if it is the leader.
     pub fn receive(&self, from: NodeId, wall_ms: u64, log_time_ms: u64, leads: Option<Term>) {
         let now = monotonic_ms();
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         if wall_ms != 0 {
             state.peers.insert(from, (signed(wall_ms) - now, now));
         }
@@ -137,12 +139,12 @@ impl Clock {
 
     /// Returns how often this host's wall clock has jumped.
     pub fn jumps(&self) -> u64 {
-        self.lock().jumps
+        lock(&self.state).jumps
     }
 
     /// Updates the state from the wall clock, and returns it with the monotonic time.
     fn read_wall(&self) -> (MutexGuard<'_, State>, i64) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let now = monotonic_ms();
         let wall = wall_ms() - now;
         let jump_ms = wall - std::mem::replace(&mut state.wall, wall);
@@ -155,10 +157,6 @@ impl Clock {
         }
         state.peers.retain(|_, (_, at)| now - *at <= SAMPLE_AGE_MS_MAX);
         (state, now)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use squall_client::execute::ExecuteFailure;
@@ -15,6 +15,7 @@ use squall_raft::core::types::NodeId;
 use squall_raft::group::DiskSpace;
 
 use crate::command::{Batch, Waiting, flag};
+use crate::lock;
 
 /// A peer that is silent for this long no longer counts as having free space.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
@@ -30,14 +31,17 @@ pub(super) struct DiskAdmission {
 struct Peers {
     members: Membership,
     /// Each peer's latest flag and its arrival time, tracked while any disk is full.
-    heard: BTreeMap<NodeId, (Instant, bool)>,
+    reported: BTreeMap<NodeId, (Instant, bool)>,
     since: Instant,
 }
 
 impl DiskAdmission {
     pub fn new(id: NodeId, own: Arc<DiskSpace>) -> Self {
-        let peers =
-            Peers { members: Membership::default(), heard: BTreeMap::new(), since: Instant::now() };
+        let peers = Peers {
+            members: Membership::default(),
+            reported: BTreeMap::new(),
+            since: Instant::now(),
+        };
         Self { id, own, is_any_short: AtomicBool::new(false), peers: Mutex::new(peers) }
     }
 
@@ -53,18 +57,18 @@ impl DiskAdmission {
     }
 
     pub fn is_short(&self, peer: NodeId) -> bool {
-        self.lock()
-            .heard
+        lock(&self.peers)
+            .reported
             .get(&peer)
             .is_some_and(|(at, is_short)| *is_short && at.elapsed() < SILENCE_MAX)
     }
 
     pub fn members(&self) -> Membership {
-        self.lock().members.clone()
+        lock(&self.peers).members.clone()
     }
 
     pub fn members_changed(&self, members: &Membership) {
-        self.lock().members = members.clone();
+        lock(&self.peers).members = members.clone();
     }
 
     /// Records a peer's disk-full flag.
@@ -72,18 +76,18 @@ impl DiskAdmission {
         if !is_short && !self.is_any_short.load(Ordering::Relaxed) {
             return;
         }
-        let mut peers = self.lock();
+        let mut peers = lock(&self.peers);
         let now = Instant::now();
-        let before = peers.heard.insert(peer, (now, is_short));
+        let before = peers.reported.insert(peer, (now, is_short));
         if is_short && !before.is_some_and(|(_, is_short)| is_short) {
-            log::warn!("node {peer} says that its disk is full");
+            log::warn!("node {peer} reports that its disk is full");
         }
-        let is_any_short = peers.heard.values().any(|(_, is_short)| *is_short);
+        let is_any_short = peers.reported.values().any(|(_, is_short)| *is_short);
         if !self.is_any_short.swap(is_any_short, Ordering::Relaxed) {
             peers.since = now;
         }
         if !is_any_short {
-            peers.heard.clear();
+            peers.reported.clear();
         }
     }
 
@@ -109,20 +113,16 @@ impl DiskAdmission {
         if !self.own.is_short() && !self.is_any_short.load(Ordering::Relaxed) {
             return None;
         }
-        let peers = self.lock();
-        let has_room = |id: NodeId| match peers.heard.get(&id) {
+        let peers = lock(&self.peers);
+        let has_space = |id: NodeId| match peers.reported.get(&id) {
             _ if id == self.id => !self.own.is_short(),
             Some((at, is_short)) => !is_short && at.elapsed() < SILENCE_MAX,
             None => {
                 !self.is_any_short.load(Ordering::Relaxed) || peers.since.elapsed() < SILENCE_MAX
             }
         };
-        let short = peers.members.ids().filter(|id| !has_room(*id)).map(|id| id.to_string());
-        (!peers.members.has_quorum(has_room)).then(|| short.collect())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Peers> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        let short = peers.members.ids().filter(|id| !has_space(*id)).map(|id| id.to_string());
+        (!peers.members.has_quorum(has_space)).then(|| short.collect())
     }
 }
 
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_are_refused_when_no_quorum_has_room_and_deletes_never() {
+    fn writes_are_refused_when_no_quorum_has_space_and_deletes_never() {
         let disk_admission = DiskAdmission::new(1, Arc::default());
         disk_admission.members_changed(&Membership::of_voters([1, 2, 3]));
         let command = |line: &str| {

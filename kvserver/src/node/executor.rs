@@ -12,7 +12,7 @@ use squall_client::execute::{
     ExecuteFailure, Executed, NEEDS_UPGRADE, Request, by_names, send, session_to_wire,
 };
 use squall_raft::core::types::{Index, NodeId};
-use squall_raft::group::{self, GroupHandle, ProposeError, ReadError, Timeline};
+use squall_raft::group::{GroupHandle, ProposeError, ReadError, Timeline};
 use squall_raft::offload_if;
 use squall_raft::planted::{PlantedBug, planted};
 use squall_resp::Frame;
@@ -25,11 +25,11 @@ use super::feature_levels::FeatureLevels;
 use super::follower_reads::{FollowerReads, ReadPoint};
 use super::oneshot;
 use super::state_machine::{Gauges, Output, Query, ReplicatedMachine};
-use super::traces::{Step, Traces};
+use super::traces::Traces;
 use super::transport::Peers;
 use crate::command::{Batch, LONG_COST, Waiting, flag};
 use crate::features;
-use crate::latency::{Latencies, StageTimes, StageTimestamps};
+use crate::latency::{Latencies, Stage, StageTimes, StageTimestamps};
 use crate::resp::{Hub, Limits, StoreFigures};
 use crate::state_machine::{ApplyError, Proposal};
 
@@ -55,41 +55,34 @@ pub(super) struct Executor {
     pub peers: Arc<Peers>,
     pub follower_reads: FollowerReads,
     pub value_bytes_max: u64,
-    pub no_leader_wait: Duration,
+    pub leader_wait_timeout: Duration,
     pub disk_admission: Arc<DiskAdmission>,
     pub clock: Arc<Clock>,
     pub levels: Arc<FeatureLevels>,
-    pub memory: MemoryLimit,
+    pub gauges: Arc<Gauges>,
+    /// The store size above which writes that may allocate are refused; 0 for no limit.
+    pub memory_bytes_max: u64,
     pub timeline: Arc<Timeline>,
     pub latencies: Arc<Latencies>,
     pub traces: Arc<Traces>,
     pub hub: Arc<Hub>,
 }
 
-/// The store size above which writes that may allocate are refused.
-#[derive(Clone)]
-pub(super) struct MemoryLimit {
-    /// 0 for no limit.
-    pub bytes_max: u64,
-    pub gauges: Arc<Gauges>,
-}
-
-impl MemoryLimit {
+impl Executor {
     /// Returns why the store is full, if it is.
-    pub fn refusal(&self) -> Option<String> {
-        let (bytes, bytes_max) = (self.gauges.store_bytes(), self.bytes_max);
+    pub fn memory_refusal(&self) -> Option<String> {
+        let (bytes, bytes_max) = (self.gauges.store_bytes(), self.memory_bytes_max);
         if (1..bytes).contains(&bytes_max) {
             return Some(format!(
-                "the store has {bytes} bytes, the limit is {bytes_max} (memory_bytes_max): delete keys, or raise it on every node"
+                "the store has {bytes} bytes, the limit is {bytes_max} (memory_bytes_max): delete \
+                 keys, or raise it on every node"
             ));
         }
         let is_full =
             (1..bytes + StoreFigures::OVERHEAD_BYTES).contains(&self.gauges.memory_bytes_max());
         is_full.then(|| "command not allowed when used memory > 'maxmemory'.".into())
     }
-}
 
-impl Executor {
     /// Returns log time in milliseconds.
     ///
     /// # Blocking
@@ -104,7 +97,7 @@ impl Executor {
     #[cold]
     fn start_clock(&self) -> Result<u64, ExecuteFailure> {
         self.group.read(Query::default()).map_err(from_read_error)?;
-        let gauges = &self.memory.gauges;
+        let gauges = &self.gauges;
         Ok(self.clock.start(
             &self.disk_admission.members(),
             gauges.stats().log_time_ms,
@@ -114,7 +107,7 @@ impl Executor {
 
     /// Returns the feature level that all members have, if the cluster's is lower.
     pub fn level_to_raise(&self) -> Option<u32> {
-        let level = self.memory.gauges.level();
+        let level = self.gauges.level();
         if level >= self.levels.own() {
             return None;
         }
@@ -123,7 +116,7 @@ impl Executor {
     }
 
     /// Refuses a write that needs disk space if this node leads and too few disks have any.
-    pub fn check_room(&self, request: &Request<Batch>) -> Result<(), ExecuteFailure> {
+    pub fn check_disk_space(&self, request: &Request<Batch>) -> Result<(), ExecuteFailure> {
         match self.disk_admission.check(&request.commands) {
             Err(refusal) if self.group.soft_state().leader == Some(self.group.id()) => {
                 // A quiesced group would not learn that there is space again.
@@ -160,13 +153,13 @@ impl Executor {
     }
 
     fn has_types(&self) -> bool {
-        self.level_to_raise().unwrap_or(self.memory.gauges.level()) >= features::TYPES
+        self.level_to_raise().unwrap_or(self.gauges.level()) >= features::TYPES
     }
 
     /// Admits a write, and encodes it in the format that all members read.
     #[inline(never)] // As `read_here`.
     fn entry(&self, request: &Request<Batch>, now_ms: u64) -> Result<Bytes, ExecuteFailure> {
-        let (batch, full) = (&*request.commands, self.memory.refusal());
+        let (batch, full) = (&*request.commands, self.memory_refusal());
         let is_full = full.is_some();
         // A waiter that repeats its request must get through. A blocking move needs no memory.
         if let Some(reason) =
@@ -174,7 +167,7 @@ impl Executor {
         {
             return Err(ExecuteFailure::OutOfMemory(reason));
         }
-        self.check_room(request)?;
+        self.check_disk_space(request)?;
         let needs_types = || {
             batch.needs_types()
                 || (self.value_bytes_max == Limits::DEFAULT.value_bytes_max
@@ -185,7 +178,7 @@ impl Executor {
         }
         let proposal = Proposal {
             session: request.session,
-            trace: request.trace.filter(|_| self.memory.gauges.level() >= features::TRACED_ENTRIES),
+            trace: request.trace.filter(|_| self.gauges.level() >= features::TRACED_ENTRIES),
             // The first writes of a new cluster come before the first round of upkeep.
             level: self.level_to_raise(),
             now_ms,
@@ -193,7 +186,7 @@ impl Executor {
             commands: batch,
         };
         offload_if(batch.cost() >= LONG_COST, || {
-            match proposal.level.unwrap_or(self.memory.gauges.level()) {
+            match proposal.level.unwrap_or(self.gauges.level()) {
                 features::TYPES.. => Ok(proposal.encode_batch(is_full)),
                 _ if needs_types() => Err(ExecuteFailure::Refused(NEEDS_UPGRADE.into())),
                 _ => Ok(proposal.map(Batch::flatten).encode()),
@@ -206,7 +199,7 @@ impl Executor {
         &self,
         request: &Request<Batch>,
     ) -> Result<Executed<Frame>, ExecuteFailure> {
-        let (sender, answer) = oneshot::pair();
+        let (sender, receiver) = oneshot::pair();
         // Untraced reads skip the clock.
         let is_timed = !request.read_only || request.trace.is_some();
         let now = || if is_timed { Instant::now() } else { request.received };
@@ -224,7 +217,7 @@ impl Executor {
             });
         }
         let proposed = now();
-        let (output, applied) = answer.wait().ok_or(ExecuteFailure::Stopped)?;
+        let (output, applied) = receiver.wait().ok_or(ExecuteFailure::Stopped)?;
         let Output { index, result, .. } = match output? {
             Output { needs_tick: true, .. } => self.read_after_tick(request, now_ms)?,
             output => output,
@@ -232,11 +225,8 @@ impl Executor {
         let replies = from_result(result)?;
         if let Some(trace) = request.trace {
             let now = Instant::now();
-            let steps = [
-                (Step::Received, request.received),
-                (Step::Proposed, proposed),
-                (Step::Answered, now),
-            ];
+            let steps =
+                [(Stage::Parse, request.received), (Stage::Propose, proposed), (Stage::Reply, now)];
             self.traces.note(trace, &steps);
         }
         let times = if request.read_only || opens_session(request) {
@@ -256,14 +246,13 @@ impl Executor {
         proposed: Instant,
         applied: Instant,
     ) -> Option<StageTimes> {
-        let when = |stage| self.timeline.when(stage, index);
         let times = StageTimes::from(StageTimestamps {
             received: request.received,
             parsed,
             proposed,
-            appended: when(group::Stage::Appended)?,
-            synced: when(group::Stage::Synced),
-            committed: when(group::Stage::Committed)?,
+            appended: self.timeline.appended(index)?,
+            synced: self.timeline.synced(index),
+            committed: self.timeline.committed(index)?,
             applied,
             woken: Instant::now(),
         });
@@ -279,11 +268,11 @@ impl Executor {
         request: &Request<Batch>,
     ) -> Result<Executed<Frame>, ExecuteFailure> {
         let read_check = self.group.read_check();
-        let Some(ReadPoint { index, now_ms }) = self.follower_reads.next_moment()? else {
+        let Some(ReadPoint { index, now_ms }) = self.follower_reads.next_read_point()? else {
             return self.forward(leader, request);
         };
         read_check.saw(index);
-        let (sender, answer) = oneshot::pair();
+        let (sender, receiver) = oneshot::pair();
         self.group.read_at(
             index,
             Query { is_strict: true, now_ms, commands: Arc::clone(&request.commands) },
@@ -291,7 +280,7 @@ impl Executor {
                 sender.send(result.map_err(from_read_error));
             },
         );
-        let output = answer.wait().unwrap_or(Err(ExecuteFailure::Stopped))?;
+        let output = receiver.wait().unwrap_or(Err(ExecuteFailure::Stopped))?;
         if output.needs_tick {
             return self.forward(leader, request);
         }
@@ -301,7 +290,8 @@ impl Executor {
     /// Executes a request wherever the leader is, and retries attempts that are safe to repeat.
     ///
     /// # Errors
-    /// `NotLeader` or `Unreachable` after `no_leader_wait` without a leader. Refusals are final.
+    /// `NotLeader` or `Unreachable` after `leader_wait_timeout` without a leader. Refusals are
+    /// final.
     pub fn execute(&self, request: &Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure> {
         let may_repeat =
             request.read_only || (request.session.is_some() && !opens_session(request));
@@ -328,10 +318,9 @@ impl Executor {
                 ExecuteFailure::Unreachable(_) => {}
                 ExecuteFailure::Indefinite(_) if may_repeat => in_doubt = Some(failure.clone()),
                 // Even an expired session leaves an earlier attempt in doubt.
-                ExecuteFailure::Session(_) => return Err(in_doubt.unwrap_or(failure)),
                 _ => return Err(in_doubt.unwrap_or(failure)),
             }
-            if received.elapsed() >= self.no_leader_wait {
+            if received.elapsed() >= self.leader_wait_timeout {
                 return Err(in_doubt.unwrap_or(failure));
             }
             if in_doubt.is_some() && planted(PlantedBug::RetryWithoutSession) {
@@ -358,7 +347,7 @@ impl Executor {
         };
         let (batch, read_only) = (&*request.commands, request.read_only);
         let message = offload_if(batch.cost() >= LONG_COST, || {
-            if self.memory.gauges.level() < features::TYPES && !batch.needs_types() {
+            if self.gauges.level() < features::TYPES && !batch.needs_types() {
                 return by_names(request, batch.flatten(), true);
             }
             let ((client_id, seq), mut encoded) =

@@ -1,20 +1,21 @@
 //! Tracks the feature level that each member sends in its handshake. See [`crate::features`].
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use squall_raft::core::types::NodeId;
 
 use crate::features::LEVEL_FIRST;
+use crate::lock;
 
 pub(super) struct FeatureLevels {
     own: (NodeId, u32),
-    heard: Mutex<BTreeMap<NodeId, u32>>,
+    reported: Mutex<BTreeMap<NodeId, u32>>,
 }
 
 impl FeatureLevels {
     pub fn new(node: NodeId, level: u32) -> Self {
-        Self { own: (node, level), heard: Mutex::default() }
+        Self { own: (node, level), reported: Mutex::default() }
     }
 
     pub fn own(&self) -> u32 {
@@ -22,18 +23,15 @@ impl FeatureLevels {
     }
 
     /// Records a peer's level. A release without levels sends 0.
-    pub fn hear(&self, node: NodeId, level: u32) {
-        self.heard
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(node, level.max(LEVEL_FIRST));
+    pub fn record(&self, node: NodeId, level: u32) {
+        lock(&self.reported).insert(node, level.max(LEVEL_FIRST));
     }
 
     /// Returns the lowest level of `members`; `None` while one is unknown.
     pub fn common(&self, members: impl IntoIterator<Item = NodeId>) -> Option<u32> {
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let reported = lock(&self.reported);
         let (own, level) = self.own;
-        let of = |id| if id == own { Some(level) } else { heard.get(&id).copied() };
+        let of = |id| if id == own { Some(level) } else { reported.get(&id).copied() };
         members.into_iter().map(of).try_fold(level, |common, level| Some(common.min(level?)))
     }
 }
@@ -43,15 +41,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_weakest_member_counts_and_one_that_is_silent_holds_all_back() {
+    fn common_level_is_the_lowest_once_all_are_known() {
         let levels = FeatureLevels::new(1, 5);
         assert_eq!(levels.common([1]), Some(5));
         assert_eq!(levels.common([1, 2]), None);
-        levels.hear(2, 9);
-        levels.hear(3, 0);
+        levels.record(2, 9);
+        levels.record(3, 0);
         assert_eq!(levels.common([1, 2]), Some(5));
         assert_eq!(levels.common([1, 2, 3]), Some(1));
-        levels.hear(3, 4);
+        levels.record(3, 4);
         assert_eq!(levels.common([1, 2, 3]), Some(4));
     }
 }

@@ -2,13 +2,13 @@
 //!
 //! One request is in flight at a time, and it serves all readers that were waiting.
 
-use std::io;
 use std::iter;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
 
 use squall_client::execute::{ExecuteFailure, failure_from_wire, failure_to_wire, from_rpc_error};
+use squall_hook::spawn_named;
 use squall_raft::core::types::Index;
 use squall_raft::group::GroupHandle;
 use squall_raft::planted::{PlantedBug, planted};
@@ -32,59 +32,59 @@ pub(super) struct ReadPoint {
 }
 
 /// `None` means that the read must be forwarded.
-type Answer = Result<Option<ReadPoint>, ExecuteFailure>;
+type Outcome = Result<Option<ReadPoint>, ExecuteFailure>;
 
 /// A handle of the task that requests read indexes. The task ends with the last handle.
 #[derive(Clone)]
 pub(super) struct FollowerReads {
-    questions: Sender<oneshot::Sender<Answer>>,
+    requests: Sender<oneshot::Sender<Outcome>>,
 }
 
 impl FollowerReads {
-    pub fn start(group: GroupHandle<ReplicatedMachine>, peers: Arc<Peers>) -> io::Result<Self> {
-        let (questions, queue) = mpsc::channel();
-        crate::spawn(format!("follower-reads-{}", group.id()), move || {
+    pub fn start(group: GroupHandle<ReplicatedMachine>, peers: Arc<Peers>) -> Self {
+        let (requests, queue) = mpsc::channel();
+        spawn_named(format!("follower-reads-{}", group.id()), move || {
             serve(&queue, &group, &peers)
-        })?;
-        Ok(Self { questions })
+        });
+        Self { requests }
     }
 
     /// Waits for a read point that is newer than this call and that this node has applied.
-    pub fn next_moment(&self) -> Answer {
-        let (reader, answer) = oneshot::pair();
-        let _ = self.questions.send(reader);
-        answer.wait().unwrap_or(Err(ExecuteFailure::Stopped))
+    pub fn next_read_point(&self) -> Outcome {
+        let (reader, outcome) = oneshot::pair();
+        let _ = self.requests.send(reader);
+        outcome.wait().unwrap_or(Err(ExecuteFailure::Stopped))
     }
 }
 
 fn serve(
-    questions: &Receiver<oneshot::Sender<Answer>>,
+    requests: &Receiver<oneshot::Sender<Outcome>>,
     group: &GroupHandle<ReplicatedMachine>,
     peers: &Peers,
 ) {
-    while let Ok(first) = questions.recv() {
+    while let Ok(first) = requests.recv() {
         // Later readers need the next request: this one may miss writes that precede them.
-        let mut readers: Vec<_> = iter::once(first).chain(questions.try_iter()).collect();
-        let answer =
-            ask(group, peers).map(|moment| moment.filter(|moment| catches_up(group, moment.index)));
+        let mut readers: Vec<_> = iter::once(first).chain(requests.try_iter()).collect();
+        let outcome = fetch_read_point(group, peers)
+            .map(|point| point.filter(|point| catches_up(group, point.index)));
         if planted(PlantedBug::ReadJoinsOldQuestion) {
-            readers.extend(questions.try_iter());
+            readers.extend(requests.try_iter());
         }
         for reader in readers {
-            reader.send(answer.clone());
+            reader.send(outcome.clone());
         }
     }
 }
 
-pub(super) fn ask(group: &GroupHandle<ReplicatedMachine>, peers: &Peers) -> Answer {
+pub(super) fn fetch_read_point(group: &GroupHandle<ReplicatedMachine>, peers: &Peers) -> Outcome {
     let leader = group.soft_state().leader;
     let Some((id, client)) = leader.and_then(|id| Some((id, peers.get(id)?))) else {
         return Err(ExecuteFailure::NotLeader { leader });
     };
     let body = proto::encode(&ReadIndexRequest {});
-    let answer =
+    let outcome =
         client.call_while(Method::KV_READ_INDEX, body, REQUEST_TIMEOUT, 0, &leads(group, id));
-    let body = match answer {
+    let body = match outcome {
         Ok(body) => body,
         // A leader of an earlier release can still serve forwarded reads.
         Err(RpcError::Remote(status)) if status.code == StatusCode::Unimplemented => {
@@ -107,7 +107,7 @@ fn catches_up(group: &GroupHandle<ReplicatedMachine>, index: Index) -> bool {
 }
 
 /// Serves a follower's request. Blocks until leadership is confirmed or lost.
-pub(super) fn answer(executor: &Executor) -> ReadIndexResponse {
+pub(super) fn respond(executor: &Executor) -> ReadIndexResponse {
     let index = executor.group.read_index().map_err(from_read_error);
     match index.and_then(|index| Ok((index, executor.now_ms()?))) {
         Ok((index, now_ms)) => ReadIndexResponse { index, now_ms, error: None },

@@ -7,6 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use serde_json::Value;
+use squall_hook::spawn_named;
 use squall_rpc::tls::Stream;
 
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
@@ -39,7 +40,8 @@ impl Response {
     pub fn write_to(&self, mut stream: &Stream) -> io::Result<()> {
         let Self { status, content_type, body } = self;
         let head = format!(
-            "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
+            "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n\
+             Connection: close\r\n\r\n",
             body.len()
         );
         stream.write_all(head.as_bytes())?;
@@ -57,11 +59,11 @@ pub(super) fn within<R>(
 ) -> io::Result<R> {
     let (_running, ended) = mpsc::channel::<()>();
     let watched = Arc::clone(stream);
-    crate::spawn("admin-deadline", move || {
+    spawn_named("admin-deadline", move || {
         if ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
             let _ = watched.socket().shutdown(Shutdown::Both);
         }
-    })?;
+    });
     exchange(stream)
 }
 

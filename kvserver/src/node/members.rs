@@ -66,12 +66,12 @@ pub(super) fn serve(executor: &Executor, request: &MembersRequest) -> MembersRes
 
 fn list(status: &GroupStatus, members: &Membership, peers: &Peers) -> Vec<Member> {
     let raft = &status.raft;
-    let member = |(id, member, part): (NodeId, &squall_raft::core::Member, PeerRole)| {
+    let member = |(id, member, role): (NodeId, &squall_raft::core::Member, PeerRole)| {
         let peer = raft.peers.iter().find(|peer| peer.id == id);
         let own = id == raft.id;
         Member {
             node_id: id,
-            part: peer_role_name(part).into(),
+            part: peer_role_name(role).into(),
             incarnation: member.incarnation,
             address: peers.address(id).as_ref().map(MemberAddress::to_wire),
             matched: peer.map_or(if own { raft.persisted } else { 0 }, |peer| peer.matched),

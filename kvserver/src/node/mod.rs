@@ -14,6 +14,7 @@ mod feature_levels;
 mod follower_reads;
 pub(crate) mod http;
 mod members;
+mod metrics;
 mod oneshot;
 mod peer;
 mod presence;
@@ -31,6 +32,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use squall_client::limits::APPEND_BYTES_MAX;
+use squall_hook::spawn_named;
 use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{Membership, Role};
@@ -39,7 +41,6 @@ use squall_raft::group::{
 };
 use squall_raft::snapshot::SnapshotError;
 use squall_raft::wal::{Identity, WalError, WalOptions};
-use squall_rpc::tls::Tls;
 use squall_rpc::{ClientConfig, LocalIdentity, RpcError, RpcMetrics, Server, ServerConfig};
 
 pub use squall_client::config::data_dir;
@@ -47,7 +48,6 @@ pub use squall_client::execute::{ExecuteFailure, Executed, Request};
 
 use crate::change_feed::ChangeFeed;
 use crate::config::{ClusterConfig, ConfigError, NodeConfig};
-use crate::latency::Latencies;
 use crate::resp::{FrontEnd, FrontEndOptions, Hub, NodeLimits, RedisServer};
 use crate::state_machine::MachineOptions;
 use admin::{Admin, AdminServer};
@@ -55,7 +55,7 @@ use backend::NodeBackend;
 use backup::Backups;
 use clock::Clock;
 use disk_admission::DiskAdmission;
-use executor::{Executor, MemoryLimit};
+use executor::Executor;
 use feature_levels::FeatureLevels;
 use follower_reads::FollowerReads;
 use service::Service;
@@ -78,7 +78,8 @@ pub enum NodeError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(
-        "node {id}: cannot listen on {address} for {purpose}: {source}; is another process using the port?"
+        "node {id}: cannot listen on {address} for {purpose}: {source}; is another process using \
+         the port?"
     )]
     Listen { id: NodeId, address: SocketAddr, purpose: &'static str, source: io::Error },
     /// The data directory is unusable or damaged.
@@ -87,7 +88,7 @@ pub enum NodeError {
     /// The RPC layer refuses the settings.
     #[error("node {id}: {source}")]
     Rpc { id: NodeId, source: RpcError },
-    /// The system cannot start a task, supply random numbers or resolve the node's name.
+    /// The system cannot supply random numbers, set up a port or resolve the node's name.
     #[error("node {id}: {source}")]
     System { id: NodeId, source: io::Error },
     /// The group stopped because of the disk, a bug or the node's removal.
@@ -183,6 +184,7 @@ impl Node {
         options: NodeOptions,
     ) -> Result<Self, NodeError> {
         let NodeOptions { join, observer, append_bytes_max, log_keep_bytes } = options;
+        let system = |source| NodeError::System { id, source };
         let node = config.node(id)?;
         let settings = &config.settings;
         // Bind first: a second start of the same node must fail before it touches the data.
@@ -194,7 +196,7 @@ impl Node {
         {
             let problem =
                 format!("its name {name} cannot be resolved; correct the name, or set `listen`");
-            return Err(NodeError::System { id, source: io::Error::other(problem) });
+            return Err(system(io::Error::other(problem)));
         }
         let redis_listener = listen(id, SocketAddr::new(ip, node.redis_port), "Redis clients")?;
         let admin_listener = listen(id, SocketAddr::new(ip, node.admin_port), "administration")?;
@@ -210,15 +212,18 @@ impl Node {
         let disk_space = Arc::new(DiskSpace::default());
         let disk_admission = Arc::new(DiskAdmission::new(id, disk_space.clone()));
         let clock = Arc::new(Clock::new(id));
-        let peers = Peers::new(
-            config,
-            config.address(node),
-            local,
-            &client_config(body_bytes_max, settings.tls.clone(), &metrics),
-            disk_admission.clone(),
-            clock.clone(),
-        )
-        .map_err(|source| NodeError::Rpc { id, source })?;
+        let client_config = ClientConfig {
+            body_bytes_max,
+            queue_bytes_max: 2 * body_bytes_max,
+            // Reconnect quickly, so that a restarted node soon learns of the new leader.
+            backoff_max: Duration::from_millis(250),
+            tls: settings.tls.clone(),
+            metrics: metrics.clone(),
+            ..ClientConfig::default()
+        };
+        let (own, disks) = (config.address(node), disk_admission.clone());
+        let peers = Peers::new(config, own, local, &client_config, disks, clock.clone())
+            .map_err(|source| NodeError::Rpc { id, source })?;
         let peers = Arc::new(peers);
 
         let dir = self::data_dir(data_dir, id);
@@ -233,14 +238,12 @@ impl Node {
         .map_err(data_error)?;
         let gauges = Arc::new(Gauges::default());
         let options = MachineOptions { hash_key: settings.cluster_id, sessions: settings.sessions };
-        let history_bytes_max = usize::try_from(settings.watch_history_bytes).unwrap_or(usize::MAX);
-        let change_feed = Arc::new(ChangeFeed::new(history_bytes_max));
-        let (timeline, latencies) = (Arc::<Timeline>::default(), Arc::<Latencies>::default());
+        let feed_bytes_max = usize::try_from(settings.watch_history_bytes).unwrap_or(usize::MAX);
+        let change_feed = Arc::new(ChangeFeed::new(feed_bytes_max));
+        let timeline = Arc::<Timeline>::default();
         let traces = Arc::new(Traces::new(id, timeline.clone()));
-        let start = getrandom::u64().map_err(|error| NodeError::System {
-            id,
-            source: io::Error::other(error.to_string()),
-        })?;
+        let start =
+            getrandom::u64().map_err(|error| system(io::Error::other(error.to_string())))?;
         let hub = Arc::new(Hub::new((id, start)));
         let machine = ReplicatedMachine::new(
             options,
@@ -261,32 +264,29 @@ impl Node {
         let group =
             Group::start(group_config, storage, peers.clone(), machine).map_err(data_error)?;
 
-        let follower_reads =
-            FollowerReads::start(group.clone(), peers.clone()).map_err(|source| {
-                stop_group(&group);
-                NodeError::System { id, source }
-            })?;
+        let follower_reads = FollowerReads::start(group.clone(), peers.clone());
         let executor = Executor {
             group: group.clone(),
             peers: peers.clone(),
             follower_reads,
             value_bytes_max: settings.value_bytes_max,
-            no_leader_wait: Duration::from_millis(settings.no_leader_wait_ms),
+            leader_wait_timeout: Duration::from_millis(settings.no_leader_wait_ms),
             disk_admission,
             clock,
             levels: Arc::new(FeatureLevels::new(id, feature_level)),
-            memory: MemoryLimit { bytes_max: settings.memory_bytes_max, gauges: gauges.clone() },
-            timeline: timeline.clone(),
-            latencies: latencies.clone(),
-            traces: traces.clone(),
+            gauges,
+            memory_bytes_max: settings.memory_bytes_max,
+            timeline,
+            latencies: Arc::default(),
+            traces,
             hub: hub.clone(),
         };
         let service = Service {
             executor: executor.clone(),
             limits,
             backups: Backups::default(),
-            answer_bytes_max: body_bytes_max,
-            clients_must_know_the_cluster: settings.password.is_some(),
+            response_bytes_max: body_bytes_max,
+            has_password: settings.password.is_some(),
         };
         let address = SocketAddr::new(ip, node.rpc_port);
         let server_config = ServerConfig {
@@ -296,33 +296,20 @@ impl Node {
             metrics: metrics.clone(),
             ..ServerConfig::default()
         };
-        let rpc = match Server::bind(address, server_config, local, Arc::new(service)) {
-            Ok(rpc) => rpc,
-            Err(error) => {
+        let rpc =
+            Server::bind(address, server_config, local, Arc::new(service)).map_err(|source| {
                 stop_group(&group);
-                return Err(match error {
-                    RpcError::Bind { kind, .. } => NodeError::Listen {
-                        id,
-                        address,
-                        purpose: "the other nodes",
-                        source: kind.into(),
-                    },
-                    source => NodeError::Rpc { id, source },
-                });
-            }
-        };
+                let RpcError::Bind { kind, .. } = source else {
+                    return NodeError::Rpc { id, source };
+                };
+                NodeError::Listen { id, address, purpose: "the other nodes", source: kind.into() }
+            })?;
 
         let started = Instant::now();
-        let backend = Arc::new(NodeBackend::new(
-            executor.clone(),
-            node,
-            settings,
-            gauges.clone(),
-            change_feed.clone(),
-            started,
-        ));
+        let backend =
+            NodeBackend::new(executor.clone(), node, settings, change_feed.clone(), started);
         let front_end = FrontEnd::of_cluster(
-            backend,
+            Arc::new(backend),
             hub.clone(),
             FrontEndOptions {
                 password: settings.password.clone(),
@@ -342,23 +329,17 @@ impl Node {
         );
         let front_end = Arc::new(front_end);
         let admin = Admin {
-            peers: peers.clone(),
-            clock: executor.clock.clone(),
+            executor: executor.clone(),
             config: config.clone(),
             node: node.clone(),
-            group: group.clone(),
-            gauges: gauges.clone(),
             front_end: front_end.clone(),
             rpc_metrics: metrics,
-            latencies,
-            traces,
             started,
         };
-        let system = |source| NodeError::System { id, source };
+
         let for_upkeep = executor.clone();
-        crate::spawn(format!("upkeep-{id}"), move || upkeep::run(&for_upkeep)).map_err(system)?;
-        crate::spawn(format!("free-space-{id}"), move || upkeep::free_space(&executor))
-            .map_err(system)?;
+        spawn_named(format!("upkeep-{id}"), move || upkeep::run(&for_upkeep));
+        spawn_named(format!("free-space-{id}"), move || upkeep::free_space(&executor));
         let redis = RedisServer::start(redis_listener, front_end).map_err(system)?;
         let admin = AdminServer::start(admin_listener, admin).map_err(system)?;
         log::info!(
@@ -419,22 +400,6 @@ fn listen(
         Ok(listener)
     };
     listen().map_err(|source| NodeError::Listen { id, address, purpose, source })
-}
-
-fn client_config(
-    body_bytes_max: usize,
-    tls: Option<Tls>,
-    metrics: &Arc<RpcMetrics>,
-) -> ClientConfig {
-    ClientConfig {
-        body_bytes_max,
-        queue_bytes_max: 2 * body_bytes_max,
-        // Reconnect quickly, so that a restarted node soon learns of the new leader.
-        backoff_max: Duration::from_millis(250),
-        tls,
-        metrics: metrics.clone(),
-        ..ClientConfig::default()
-    }
 }
 
 /// Compaction removes whole segments, so they must be small relative to `snapshot_log_bytes`.

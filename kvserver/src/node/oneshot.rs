@@ -1,7 +1,9 @@
 //! A oneshot channel. `std::sync::mpsc` would cost three allocations and four locks per request.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, Thread};
+
+use crate::lock;
 
 struct Shared<T> {
     state: Mutex<State<T>>,
@@ -9,10 +11,10 @@ struct Shared<T> {
 }
 
 enum State<T> {
-    Awaited,
-    Given(T),
+    Empty,
+    Sent(T),
     /// The sender was dropped without a value.
-    Over,
+    Closed,
 }
 
 pub(super) struct Sender<T>(Arc<Shared<T>>);
@@ -21,19 +23,19 @@ pub(super) struct Sender<T>(Arc<Shared<T>>);
 pub(super) struct Receiver<T>(Arc<Shared<T>>);
 
 pub(super) fn pair<T>() -> (Sender<T>, Receiver<T>) {
-    let shared = Arc::new(Shared { state: Mutex::new(State::Awaited), waiting: thread::current() });
+    let shared = Arc::new(Shared { state: Mutex::new(State::Empty), waiting: thread::current() });
     (Sender(Arc::clone(&shared)), Receiver(shared))
 }
 
 impl<T> Shared<T> {
     fn replace(&self, state: State<T>) -> State<T> {
-        std::mem::replace(&mut *self.state.lock().unwrap_or_else(PoisonError::into_inner), state)
+        std::mem::replace(&mut *lock(&self.state), state)
     }
 }
 
 impl<T> Sender<T> {
-    pub fn send(self, answer: T) {
-        self.0.replace(State::Given(answer));
+    pub fn send(self, value: T) {
+        self.0.replace(State::Sent(value));
         // `drop` wakes the receiver.
     }
 }
@@ -41,9 +43,9 @@ impl<T> Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         {
-            let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
-            if matches!(*state, State::Awaited) {
-                *state = State::Over;
+            let mut state = lock(&self.0.state);
+            if matches!(*state, State::Empty) {
+                *state = State::Closed;
             }
         }
         self.0.waiting.unpark();
@@ -54,11 +56,11 @@ impl<T> Receiver<T> {
     /// Blocks until the value arrives; `None` if the sender was dropped without one.
     pub fn wait(self) -> Option<T> {
         loop {
-            match self.0.replace(State::Awaited) {
-                State::Given(answer) => return Some(answer),
-                State::Over => return None,
+            match self.0.replace(State::Empty) {
+                State::Sent(value) => return Some(value),
+                State::Closed => return None,
                 // Wakeups can be spurious.
-                State::Awaited => thread::park(),
+                State::Empty => thread::park(),
             }
         }
     }
@@ -69,21 +71,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_arrives_before_or_after_somebody_waits() {
-        let (sender, answer) = pair();
+    fn value_arrives_before_or_during_the_wait() {
+        let (sender, receiver) = pair();
         sender.send(1);
-        assert_eq!(answer.wait(), Some(1));
-        let (sender, answer) = pair();
+        assert_eq!(receiver.wait(), Some(1));
+        let (sender, receiver) = pair();
         let other = thread::spawn(move || sender.send(2));
-        assert_eq!(answer.wait(), Some(2));
+        assert_eq!(receiver.wait(), Some(2));
         other.join().unwrap();
     }
 
     #[test]
     fn a_dropped_sender_ends_the_wait() {
-        let (sender, answer) = pair::<()>();
+        let (sender, receiver) = pair::<()>();
         let other = thread::spawn(move || drop(sender));
-        assert_eq!(answer.wait(), None);
+        assert_eq!(receiver.wait(), None);
         other.join().unwrap();
     }
 }

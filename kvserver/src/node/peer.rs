@@ -5,9 +5,10 @@
 //! second connection meanwhile.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use squall_hook::spawn_named;
 use squall_raft::core::types::{Index, NodeId, Term};
 use squall_raft::core::{Body, Message};
 use squall_raft::group::Sent;
@@ -16,6 +17,7 @@ use squall_rpc::proto::raft::MessageBatch;
 use squall_rpc::{Client, ClientConfig, Endpoint, LocalIdentity, Method, RpcError, proto};
 
 use super::wire;
+use crate::lock;
 
 /// Entries from this size on, together, are large.
 const LARGE_BYTES_MIN: usize = 4 << 20;
@@ -72,7 +74,7 @@ impl Peer {
             ..empty.clone()
         };
         let is_large = messages.iter().map(entry_bytes).sum::<usize>() >= LARGE_BYTES_MIN;
-        let mut bulk = self.bulk();
+        let mut bulk = lock(&self.bulk);
         bulk.latest.take_if(|(at, _)| at.elapsed() >= BYPASS_TIME);
         if !is_large && bulk.latest.is_none() && bulk.queue.is_none() {
             drop(bulk);
@@ -99,9 +101,7 @@ impl Peer {
                 return self.notify(&self.client, &batch(appends));
             }
             let peer = Arc::clone(self);
-            if crate::spawn(format!("bulk-to-{}", self.id), move || peer.send_queued()).is_err() {
-                return Sent::Dropped;
-            }
+            spawn_named(format!("bulk-to-{}", self.id), move || peer.send_queued());
         }
         let queue = bulk.queue.get_or_insert_default();
         if queue.len() >= QUEUED_BATCHES_MAX {
@@ -118,7 +118,7 @@ impl Peer {
 
     fn send_queued(&self) {
         loop {
-            let mut bulk = self.bulk();
+            let mut bulk = lock(&self.bulk);
             let Some(batch) = bulk.queue.as_mut().and_then(VecDeque::pop_front) else {
                 bulk.queue = None;
                 return;
@@ -141,10 +141,6 @@ impl Peer {
                 Sent::Dropped
             }
         }
-    }
-
-    fn bulk(&self) -> MutexGuard<'_, Bulk> {
-        self.bulk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use squall_client::execute::Request;
+use squall_hook::spawn_named;
 use squall_raft::core::types::Term;
 use squall_rpc::Method;
 
@@ -28,7 +29,7 @@ pub(super) struct Presence(BTreeMap<Owner, Weak<()>>);
 impl Presence {
     /// Checks all owners once per term, then starts a monitor for each.
     pub fn check(&mut self, executor: &Executor, term: Term) {
-        let (owners, checked_term) = executor.memory.gauges.presence();
+        let (owners, checked_term) = executor.gauges.presence();
         if checked_term != term && !owners.is_empty() {
             return report(
                 executor,
@@ -42,7 +43,7 @@ impl Presence {
                 let (executor, alive) = (executor.clone(), Arc::new(()));
                 let watcher = Arc::downgrade(&alive);
                 // After a failure the next round starts another.
-                let _ = crate::spawn(format!("presence-{}", owner.0), move || {
+                spawn_named(format!("presence-{}", owner.0), move || {
                     while leads(&executor, term) && responds(&executor, owner, true) {}
                     report(&executor, term, vec![owner]);
                     drop(alive);

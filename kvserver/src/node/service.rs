@@ -8,7 +8,7 @@ use squall_client::execute::{ExecuteFailure, Executed, Request, response_to_wire
 use squall_raft::group::{IncomingError, SnapshotHeader};
 use squall_raft::offload_if;
 use squall_resp::Frame;
-use squall_rpc::proto::kv::{BatchRequest, ExecuteRequest, MembersRequest};
+use squall_rpc::proto::kv::{BatchRequest, ExecuteRequest};
 use squall_rpc::proto::raft::{MessageBatch, SnapshotChunkRequest, SnapshotChunkResponse};
 use squall_rpc::{CallContext, Handler, Method, PeerIdentity, Status, StatusCode, proto};
 
@@ -23,9 +23,9 @@ pub(super) struct Service {
     pub limits: Limits,
     pub backups: Backups,
     /// The RPC layer's limit on a response.
-    pub answer_bytes_max: usize,
+    pub response_bytes_max: usize,
     /// Set if the cluster has a password: local clients must then know the handshake id too.
-    pub clients_must_know_the_cluster: bool,
+    pub has_password: bool,
 }
 
 impl Handler for Service {
@@ -36,11 +36,11 @@ impl Handler for Service {
             if peer.node_id == self.executor.group.id() {
                 return Err(format!("this is node {} itself", peer.node_id));
             }
-            self.executor.levels.hear(peer.node_id, peer.feature_level);
+            self.executor.levels.record(peer.node_id, peer.feature_level);
             return Ok(());
         }
         let local = peer.addr.ip().to_canonical().is_loopback();
-        if peer.knows_cluster || (local && !self.clients_must_know_the_cluster) {
+        if peer.knows_cluster || (local && !self.has_password) {
             return Ok(());
         }
         Err("a client must know the cluster's id and password, which are in its configuration file"
@@ -54,8 +54,10 @@ impl Handler for Service {
             Method::KV_EXECUTE_BATCH if is_node => self.execute(context, body),
             Method::KV_BROADCAST if is_node => Ok(broadcast::encode(&self.receive_broadcast(body))),
             Method::KV_PRESENCE if is_node => Ok(presence::respond(&self.executor, &body)),
-            Method::KV_MEMBERS => self.members(body),
-            Method::KV_READ_INDEX => Ok(proto::encode(&follower_reads::answer(&self.executor))),
+            Method::KV_MEMBERS => {
+                Ok(proto::encode(&members::serve(&self.executor, &proto::decode(body)?)))
+            }
+            Method::KV_READ_INDEX => Ok(proto::encode(&follower_reads::respond(&self.executor))),
             Method::KV_COMPACT => Ok(proto::encode(&backup::compact(&self.executor.group)?)),
             Method::KV_BACKUP => {
                 let request = proto::decode(body)?;
@@ -80,7 +82,7 @@ impl Handler for Service {
         let batch: MessageBatch = match proto::decode(body) {
             Ok(batch) => batch,
             Err(error) => {
-                log::warn!("node {from} sent messages that cannot be understood: {error}");
+                log::warn!("node {from} sent malformed messages: {error}");
                 return;
             }
         };
@@ -124,12 +126,8 @@ impl Service {
                     return Ok((client_id, seq, read_only, batch));
                 }
                 let BatchRequest { client_id, seq, batch, read_only } = proto::decode(body)?;
-                Ok::<_, Status>((
-                    client_id,
-                    seq,
-                    read_only,
-                    Batch::decode(&batch, &batch).ok_or_else(|| "a malformed batch".into()),
-                ))
+                let batch = Batch::decode(&batch, &batch).ok_or_else(|| "a malformed batch".into());
+                Ok::<_, Status>((client_id, seq, read_only, batch))
             })?;
         let request = session(&client_id, seq).and_then(|session| {
             Ok(Request { session, commands: batch?.into(), read_only, received, trace })
@@ -141,29 +139,25 @@ impl Service {
         // Counted first: replies share their values, so their encoding can be of any size.
         let (count, mut bytes) =
             (replies.len(), replies.iter().map(Frame::encoded_bytes_min).sum());
-        if bytes <= self.answer_bytes_max {
-            let answer = offload_if(command::is_large_message(bytes), || {
+        if bytes <= self.response_bytes_max {
+            let response = offload_if(command::is_large_message(bytes), || {
                 proto::encode(&response_to_wire(result, method))
             });
-            bytes = answer.len();
-            if bytes <= self.answer_bytes_max {
-                return Ok(answer);
+            bytes = response.len();
+            if bytes <= self.response_bytes_max {
+                return Ok(response);
             }
         } else {
             offload_if(true, || drop(result));
         }
         // Send error replies: the caller would retry a failure, with the same result.
         let text = format!(
-            "ERR executed, but the replies have {} bytes together, and nodes pass on {} at most: ask for less at once, or connect to the leader",
-            bytes, self.answer_bytes_max
+            "ERR executed, but the replies have {} bytes together, and nodes pass on {} at most: \
+             ask for less at once, or connect to the leader",
+            bytes, self.response_bytes_max
         );
         let replies = vec![Frame::Error(text.into()); count];
         Ok(proto::encode(&response_to_wire(Ok(Executed { replies, times: None }), method)))
-    }
-
-    fn members(&self, body: Bytes) -> Result<Bytes, Status> {
-        let request: MembersRequest = proto::decode(body)?;
-        Ok(proto::encode(&members::serve(&self.executor, &request)))
     }
 
     /// Validates a command as the Redis front end does, so that no invalid one enters the log.
@@ -198,20 +192,14 @@ impl Service {
             total_bytes: chunk.total_bytes,
         };
         let term = group.soft_state().term;
+        let skip =
+            |accepted| Ok(proto::encode(&SnapshotChunkResponse { term, next_offset: 0, accepted }));
         if term > chunk.term {
-            return Ok(proto::encode(&SnapshotChunkResponse {
-                term,
-                next_offset: 0,
-                accepted: false,
-            }));
+            return skip(false);
         }
         if group.applied() >= header.snapshot.index {
             // The last response was lost, or the log has caught up meanwhile.
-            return Ok(proto::encode(&SnapshotChunkResponse {
-                term,
-                next_offset: 0,
-                accepted: true,
-            }));
+            return skip(true);
         }
         let store = || {
             let mut next_offset = group.begin_snapshot(header)?;
@@ -226,7 +214,7 @@ impl Service {
             Ok(SnapshotChunkResponse { term, next_offset, accepted })
         };
         let response = store().map_err(|error: IncomingError| {
-            log::warn!("the snapshot from node {from} is not taken: {error}");
+            log::warn!("the snapshot from node {from} is rejected: {error}");
             Status::new(StatusCode::Failed, error.to_string())
         })?;
         Ok(proto::encode(&response))

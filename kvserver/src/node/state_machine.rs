@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use squall_hook::spawn_named;
 use squall_raft::core::types::{Index, Term};
 use squall_raft::group::{SnapshotView, StateMachine};
 use squall_raft::offload_if;
@@ -111,7 +112,7 @@ impl Gauges {
     }
 
     pub fn check(&self) -> Option<Check> {
-        *self.check.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.check)
     }
 
     /// Whether expired or cleared keys wait to be removed by an entry.
@@ -194,24 +195,19 @@ impl ReplicatedMachine {
             return Ok(());
         }
         Err(io::Error::other(format!(
-            "the cluster uses features of level {level}, and this node has those up to {}: start a newer release, and set no lower \
-             feature_level_max",
+            "the cluster uses features of level {level}, and this node has those up to {}: start \
+             a newer release, and set no lower feature_level_max",
             self.level_max
         )))
     }
-}
 
-impl ReplicatedMachine {
     /// Computes the checksum of the current state in the background.
-    fn sum_up(&self, number: u64, index: Index) {
+    fn start_check(&self, number: u64, index: Index) {
         let (view, gauges) = (self.machine.view(), Arc::clone(&self.gauges));
-        let started = crate::spawn("check", move || {
+        spawn_named("check", move || {
             let check = Check::of(number, index, view);
-            *gauges.check.lock().unwrap_or_else(PoisonError::into_inner) = Some(check);
+            *lock(&gauges.check) = Some(check);
         });
-        if let Err(error) = started {
-            log::warn!("the state is not summed up: {error}");
-        }
     }
 }
 
@@ -253,7 +249,7 @@ impl StateMachine for ReplicatedMachine {
             );
         }
         if let Some(number) = self.machine.take_check() {
-            self.sum_up(number, index);
+            self.start_check(number, index);
         }
         self.gauges.publish(&self.machine, expired_keys);
         if let Some(trace) = self.machine.trace() {
@@ -276,12 +272,12 @@ impl StateMachine for ReplicatedMachine {
     }
 
     fn snapshot(&mut self) -> Box<dyn SnapshotView> {
-        Box::new(View(self.machine.view()))
+        Box::new(self.machine.view())
     }
 
     fn restore(&mut self, content: &mut dyn Read) -> io::Result<()> {
         let mut content =
-            ProgressLog { content, bytes: 0, started: Instant::now(), told: Instant::now() };
+            ProgressLog { content, bytes: 0, started: Instant::now(), logged_at: Instant::now() };
         self.machine.restore(&mut content).map_err(io::Error::other)?;
         let (keys, mib, took) =
             (self.machine.stats(0).keys, content.bytes >> 20, content.started.elapsed());
@@ -299,25 +295,23 @@ struct ProgressLog<'a> {
     content: &'a mut dyn Read,
     bytes: u64,
     started: Instant,
-    told: Instant,
+    logged_at: Instant,
 }
 
 impl Read for ProgressLog<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let count = self.content.read(out)?;
         self.bytes += count as u64;
-        if self.told.elapsed() >= PROGRESS_INTERVAL {
-            self.told = Instant::now();
+        if self.logged_at.elapsed() >= PROGRESS_INTERVAL {
+            self.logged_at = Instant::now();
             log::info!("loading a snapshot: {} MiB so far", self.bytes >> 20);
         }
         Ok(count)
     }
 }
 
-struct View(MachineView);
-
-impl SnapshotView for View {
+impl SnapshotView for MachineView {
     fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
-        self.0.write_snapshot(out)
+        self.write_snapshot(out)
     }
 }

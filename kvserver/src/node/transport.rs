@@ -7,6 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use squall_hook::spawn_named;
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{Membership, Message};
 use squall_raft::group::{Sent, SnapshotTransfer, Transport};
@@ -120,7 +121,7 @@ impl Peers {
         match MemberAddress::decode(id, address).map(|address| self.learn(source, address)) {
             Some(Ok(())) => {}
             Some(Err(error)) => log::warn!("node {id} cannot be reached: {error}"),
-            None => log::warn!("an address of node {id} cannot be understood"),
+            None => log::warn!("an address of node {id} is malformed"),
         }
     }
 
@@ -199,7 +200,7 @@ impl Transport for Peers {
     fn send_snapshot(&self, to: NodeId, transfer: SnapshotTransfer) {
         let Some(client) = self.get(to) else { return };
         let chunk_bytes = self.chunk_bytes;
-        let started = crate::spawn(format!("snapshot-to-{to}"), move || {
+        spawn_named(format!("snapshot-to-{to}"), move || {
             let index = transfer.header.snapshot.index;
             log::info!("sending the snapshot at {index} to node {to}");
             match send_file(&client, transfer, chunk_bytes) {
@@ -209,10 +210,6 @@ impl Transport for Peers {
                 }
             }
         });
-        if let Err(error) = started {
-            // Dropping the transfer reports it as failed, so Raft retries.
-            log::warn!("no activity can be started to send a snapshot to node {to}: {error}");
-        }
     }
 }
 
@@ -226,7 +223,7 @@ enum SendError {
     Superseded(u64),
     #[error("the peer wants byte {wanted} of {total}")]
     OutOfRange { wanted: u64, total: u64 },
-    #[error("the peer's answer cannot be understood")]
+    #[error("the peer's response is malformed")]
     Undecodable,
 }
 
@@ -255,11 +252,11 @@ fn send_file(
             done: !data.is_empty() && offset + data.len() as u64 == total,
             data,
         };
-        let answer =
+        let response =
             client.call(Method::RAFT_SNAPSHOT_CHUNK, proto::encode(&chunk), CHUNK_TIMEOUT, 0);
-        refusals += u32::from(matches!(answer, Err(RpcError::Remote(_))));
-        let answer: SnapshotChunkResponse = match answer {
-            Ok(answer) => proto::decode(answer).map_err(|_| SendError::Undecodable)?,
+        refusals += u32::from(matches!(response, Err(RpcError::Remote(_))));
+        let response: SnapshotChunkResponse = match response {
+            Ok(response) => proto::decode(response).map_err(|_| SendError::Undecodable)?,
             Err(error)
                 if error == RpcError::Closed
                     || refusals == REFUSALS_MAX
@@ -268,7 +265,7 @@ fn send_file(
                 return Err(error.into());
             }
             Err(error) => {
-                log::debug!("the snapshot at {} makes a pause: {error}", header.snapshot.index);
+                log::debug!("the snapshot at {} is paused: {error}", header.snapshot.index);
                 std::thread::sleep(pause);
                 pause = (2 * pause).min(RETRY_PAUSE_MAX);
                 // Request the offset again: the peer may have restarted or found damage.
@@ -276,14 +273,14 @@ fn send_file(
                 continue;
             }
         };
-        if answer.term > header.term {
-            return Err(SendError::Superseded(answer.term));
+        if response.term > header.term {
+            return Err(SendError::Superseded(response.term));
         }
-        if answer.accepted {
+        if response.accepted {
             transfer.finish();
             return Ok(total);
         }
-        offset = answer.next_offset;
+        offset = response.next_offset;
         if offset >= total {
             return Err(SendError::OutOfRange { wanted: offset, total });
         }

@@ -16,7 +16,7 @@ const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the group stops.
 pub(super) fn run(executor: &Executor) {
-    let (group, gauges) = (&executor.group, &executor.memory.gauges);
+    let (group, gauges) = (&executor.group, &executor.gauges);
     let (id, mut was_off) = (group.id(), false);
     let mut presence = Presence::default();
     loop {
@@ -36,7 +36,8 @@ pub(super) fn run(executor: &Executor) {
         match (was_off, clock::is_off(offset_ms)) {
             (false, true) => {
                 log::warn!(
-                    "node {id}: the wall clock is {offset_ms:+} ms off the cluster's time; check NTP"
+                    "node {id}: the wall clock is {offset_ms:+} ms off the cluster's time; check \
+                     NTP"
                 )
             }
             (true, false) => {
@@ -49,7 +50,7 @@ pub(super) fn run(executor: &Executor) {
 }
 
 fn lead(executor: &Executor) -> Option<()> {
-    let (group, gauges) = (&executor.group, &executor.memory.gauges);
+    let (group, gauges) = (&executor.group, &executor.gauges);
     let now_ms = executor.now_ms().ok()?;
     if let Some(level) = executor.level_to_raise() {
         group.propose(Proposal::raise(level, now_ms).encode()).ok()?;
@@ -62,7 +63,8 @@ fn lead(executor: &Executor) -> Option<()> {
     if let Some(skew_ms) = skew_ms.filter(|_| gauges.level() >= features::CLOCK_SKEW) {
         let moved_ms = gauges.skew_ms().saturating_sub(skew_ms);
         log::warn!(
-            "the cluster's time moves by {moved_ms:+} ms to that of most clocks; keys keep their lifetimes"
+            "the cluster's time moves by {moved_ms:+} ms to that of most clocks; keys keep their \
+             lifetimes"
         );
         group.propose(Proposal::set_skew(skew_ms, now_ms).encode()).ok()?;
     }
@@ -81,8 +83,7 @@ pub(super) fn free_space(executor: &Executor) {
         std::thread::sleep(SPACE_INTERVAL);
         let Some(status) = group.status() else { return };
         let has_shrunk = || {
-            2 * executor.memory.gauges.store_bytes()
-                < status.log_disk_bytes + group.snapshot_disk_bytes()
+            2 * executor.gauges.store_bytes() < status.log_disk_bytes + group.snapshot_disk_bytes()
         };
         if executor.disk_admission.is_any_short()
             && status.raft.applied > status.raft.snapshot.index

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_release_says_is_not_guessed_at() {
+    fn unknown_kinds_are_rejected() {
         let message = wire::Message { from: 1, to: 2, term: 3, body: None, incarnation: 0 };
         assert_eq!(from_wire(message), None);
         let entry = wire::Entry { index: 1, term: 1, kind: 99, data: Bytes::new() };

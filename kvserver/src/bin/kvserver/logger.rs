@@ -42,8 +42,8 @@ impl Logger {
     }
 
     /// Flushes the queue and `last_line`, unless standard error blocks for too long.
-    pub fn finish(self, last_words: String) {
-        let _ = self.lines.try_send(Some(last_words.into_bytes()));
+    pub fn finish(self, last_line: String) {
+        let _ = self.lines.try_send(Some(last_line.into_bytes()));
         let _ = self.lines.try_send(None);
         let _ = self.ended.recv_timeout(FLUSH_TIMEOUT);
     }

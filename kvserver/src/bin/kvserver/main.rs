@@ -27,16 +27,16 @@ Examples:
   kvserver                                   three nodes on this machine, data in ./squall-data
   kvserver cluster -n 5 -f test.conf         five nodes; test.conf is written if it is missing
   kvserver node --id 1 -f test.conf          node 1 (node0 in the file) in the foreground
-  kvserver node --id 4 -f test.conf --join   a node that `kvctl member add 4` adds to the running cluster
+  kvserver node --id 4 -f test.conf --join   a new node; then run `kvctl member add 4`
 
   redis-cli -p 7379 set greeting hello       any Redis client, any node
-  kvctl status                               who leads, how far each node is
+  kvctl status                               each node's role and progress
   curl http://127.0.0.1:7479/metrics         for Prometheus
 
-Log lines go to standard error; RUST_LOG=debug shows more. Ctrl-C stops in order. SIGUSR1 lists a
+Log lines go to standard error; RUST_LOG=debug shows more. Ctrl-C stops cleanly. SIGUSR1 lists a
 node's fibers on its standard error, with what each waits for and where.
-Exit codes: 0 stopped on request, 1 failed while running, 2 cannot run as configured, 3 not a member of the cluster
-(removed, or its data were lost).";
+Exit codes: 0 stopped on request, 1 failed while running, 2 cannot run as configured, 3 not a
+member of the cluster (removed, or its data were lost).";
 
 /// A replicated, linearizable, durable key-value store that any Redis client can use.
 #[derive(Parser)]
@@ -226,7 +226,8 @@ fn find_cluster(
         || (1..=config.nodes.len() as u64).any(|other| config.adopt_stored_id(data, other))
         || config.adopt_running_id();
     if join && config.settings.cluster_id_is_derived && !is_found {
-        let problem = "no node of the file answers with the cluster's id; add cluster_id=… as `kvctl member list` shows it";
+        let problem = "no node of the file answers with the cluster's id; add cluster_id=… as \
+            `kvctl member list` shows it";
         let (path, key) = (file.to_owned(), Some("cluster_id".into()));
         return Err(ConfigError::Invalid { path, line: None, key, problem: problem.into() });
     }
@@ -235,7 +236,8 @@ fn find_cluster(
         return Ok(join);
     }
     log::warn!(
-        "{}: the cluster was founded with other addresses and keeps its id; add cluster_id={cluster_id:032x}",
+        "{}: the cluster was founded with other addresses and keeps its id; add \
+         cluster_id={cluster_id:032x}",
         file.display()
     );
     if !has_data {

@@ -1,0 +1,188 @@
+//! The admin port's `/metrics` page. `docs/metrics.md` lists the metrics.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::registry::{Registry, Unit};
+use squall_fiber::WorkerMetrics;
+
+use super::admin::Admin;
+use super::executor::Executor;
+use crate::latency::Latencies;
+
+impl Admin {
+    /// Collects the metrics on demand, so that they cost nothing between scrapes.
+    pub(super) fn metrics(&self) -> Result<String, std::fmt::Error> {
+        let Executor { clock, gauges, group, latencies, .. } = &self.executor;
+        let mut registry = Registry::with_prefix("squall");
+        let mut gauge = |name: &str, help: &str, value: u64| {
+            registry.register(name, help, ConstGauge::new(value as i64));
+        };
+        let machine = gauges.stats();
+        gauge("keys", "Keys in the store", machine.keys);
+        gauge("expiring_keys", "Keys with an expiry", machine.expiring_keys);
+        gauge("store_bytes", "Memory of keys and values", machine.store_bytes);
+        gauge("sessions", "Client sessions remembered", machine.sessions);
+        gauge("feature_level", "The cluster's feature level", machine.level.into());
+        let clients = self.front_end.clients().connected() as u64;
+        gauge("redis_connected_clients", "Redis clients connected", clients);
+        gauge("redis_clients", "Old name of squall_redis_connected_clients", clients);
+        gauge("uptime_seconds", "Time since the start", self.started.elapsed().as_secs());
+        if let Some(state) = group.status() {
+            let raft = state.raft;
+            gauge("raft_term", "The current term", raft.term);
+            gauge("raft_is_leader", "1 on the leader", u64::from(raft.leader == Some(raft.id)));
+            gauge("raft_commit_index", "The last committed entry", raft.committed);
+            gauge("raft_applied_index", "The last applied entry", raft.applied);
+            gauge("raft_last_index", "The last entry of the log", raft.last_index);
+            gauge("raft_log_bytes", "Size of the log on disk", state.log_disk_bytes);
+            gauge("snapshot_bytes", "Size of the snapshots on disk", group.snapshot_disk_bytes());
+            gauge("disk_full", "Whether the disk lacks free space", state.disk_full.into());
+            gauge("raft_proposal_bytes", "Size of pending proposals", state.proposal_bytes as u64);
+        }
+        let fibers = squall_fiber::current_metrics();
+        let process = squall_fiber::metrics();
+        gauge("fibers", "Live fibers", fibers.fibers_live as u64);
+        gauge("fibers_ready", "Fibers that are ready to run", fibers.run_queue as u64);
+        gauge("timers", "Timers that are set", fibers.timers as u64);
+        gauge("stacks", "Stacks that exist, in use or free", process.stacks_mapped as u64);
+        gauge("stack_address_bytes", "Address space of stacks", process.stack_bytes_mapped as u64);
+        let high_water = process.stack_high_water_bytes as u64;
+        gauge("stack_high_water_bytes", "The deepest use of a stack seen", high_water);
+        let blocking = process.blocking;
+        let queued = blocking.queued as u64;
+        gauge("blocking_queue_depth", "Calls queued for the blocking pool", queued);
+        gauge("blocking_jobs", "Old name of squall_blocking_queue_depth", queued);
+        gauge("blocking_threads", "Threads of the blocking pool", blocking.threads as u64);
+
+        let offset = ConstGauge::new(clock.offset_ms(gauges.skew_ms()) as f64 / 1000.0);
+        registry.register(
+            "clock_offset_seconds",
+            "The wall clock minus the cluster's time",
+            offset,
+        );
+        let rpc = &self.rpc_metrics;
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        for (name, help, value) in [
+            ("clock_jumps", "Jumps of the wall clock by more than a second", clock.jumps()),
+            ("scrubs", "Passes that verified all files", group.scrubs()),
+            ("damaged_files", "Damaged files found while running", group.damaged_files()),
+            ("redis_commands", "Redis commands received", self.front_end.commands_total()),
+            ("redis_connections", "Redis connections ever made", self.front_end.clients().total()),
+            ("fiber_switches", "Switches into a fiber", fibers.switches),
+            ("worker_sleeps", "Old name for the sum of squall_worker_parks", fibers.parks),
+            ("fibers_spawned", "Fibers ever spawned", fibers.fibers_spawned),
+            ("fiber_steals", "Times a worker took fibers from another", fibers.steals),
+            ("watchdog_incidents", "Times a fiber blocked a worker", process.watchdog_incidents),
+            ("hook_hits", "Calls in fibers that the hooks served", fibers.hook_hits),
+            ("hook_bypasses", "Calls in fibers that went straight to libc", process.hook_bypasses),
+            ("blocking_calls", "Calls handed to the blocking pool", blocking.calls),
+            ("rpc_connections", "RPC connections established", read(&rpc.connections_opened)),
+            ("rpc_frames_received", "RPC frames read", read(&rpc.frames_in)),
+            ("rpc_frames_sent", "RPC frames written", read(&rpc.frames_out)),
+            ("rpc_received_bytes", "RPC bytes read", read(&rpc.bytes_in)),
+            ("rpc_sent_bytes", "RPC bytes written", read(&rpc.bytes_out)),
+            ("rpc_requests_served", "RPC requests answered", read(&rpc.requests_served)),
+            ("rpc_calls", "RPC calls made", read(&rpc.calls)),
+        ] {
+            registry.register(name, help, ConstCounter::new(value));
+        }
+        register_workers(&mut registry, &fibers.workers);
+        registry.register_collector(Box::new(WriteLatencies(latencies.clone())));
+        let mut text = String::new();
+        encode(&mut text, &registry)?;
+        Ok(text)
+    }
+}
+
+/// The histograms of a write's stages, for Prometheus.
+#[derive(Debug)]
+struct WriteLatencies(Arc<Latencies>);
+
+impl Collector for WriteLatencies {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let help = "Duration of each stage of the writes that this node led; wal and quorum begin \
+            together";
+        let mut family = encoder.encode_descriptor(
+            "write",
+            help,
+            Some(&Unit::Seconds),
+            MetricType::Histogram,
+        )?;
+        for (stage, histogram) in self.0.iter() {
+            let counted = histogram.counted();
+            let mut buckets: Vec<(f64, u64)> =
+                counted.powers().map(|(up_to, count)| (up_to.as_secs_f64(), count)).collect();
+            if let Some((up_to, _)) = buckets.last_mut() {
+                // Encoded as `+Inf`.
+                *up_to = f64::MAX;
+            }
+            family.encode_family(&[("stage", stage)])?.encode_histogram::<NoLabelSet>(
+                counted.sum.as_secs_f64(),
+                counted.count(),
+                &buckets,
+                None,
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// Converts OpenMetrics to Prometheus' text format, which declares a counter with its `_total`.
+pub(super) fn to_text_format(open_metrics: &str) -> String {
+    let mut text = String::with_capacity(open_metrics.len());
+    let mut lines = open_metrics
+        .lines()
+        .filter(|line| !line.starts_with("# UNIT ") && *line != "# EOF")
+        .peekable();
+    while let Some(line) = lines.next() {
+        // A family's HELP comes right before its TYPE.
+        let declaration =
+            if line.starts_with("# HELP ") { lines.peek().copied() } else { Some(line) };
+        match declaration.and_then(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")) {
+            Some(name) => text += &line.replacen(name, &format!("{name}_total"), 1),
+            None => text += line,
+        }
+        text.push('\n');
+    }
+    text
+}
+
+fn register_workers(registry: &mut Registry, workers: &[WorkerMetrics]) {
+    type Labels = Vec<(&'static str, String)>;
+    type Figure = (&'static str, &'static str, fn(&WorkerMetrics) -> u64);
+    let gauges: [Figure; 2] = [
+        ("worker_run_queue", "Runnable fibers of the worker", |worker| worker.run_queue as u64),
+        ("worker_timers", "Timers that the worker keeps", |worker| worker.timers as u64),
+    ];
+    for (name, help, value) in gauges {
+        let family = Family::<Labels, Gauge>::default();
+        for (index, worker) in workers.iter().enumerate() {
+            family.get_or_create(&vec![("worker", index.to_string())]).set(value(worker) as i64);
+        }
+        registry.register(name, help, family);
+    }
+    let counters: [Figure; 5] = [
+        ("worker_switches", "Switches into a fiber", |worker| worker.switches),
+        ("worker_parks", "Times the worker went to sleep", |worker| worker.parks),
+        ("worker_steals", "Steals from other workers", |worker| worker.steals),
+        ("worker_hook_hits", "Hooked calls served", |worker| worker.hook_hits),
+        ("worker_watchdog_incidents", "Times a fiber blocked the worker", |worker| {
+            worker.watchdog_incidents
+        }),
+    ];
+    for (name, help, value) in counters {
+        let family = Family::<Labels, Counter>::default();
+        for (index, worker) in workers.iter().enumerate() {
+            family.get_or_create(&vec![("worker", index.to_string())]).inc_by(value(worker));
+        }
+        registry.register(name, help, family);
+    }
+}
