@@ -162,3 +162,26 @@ impl Settings {
         format!("{:08x}", self.cluster_id >> 96)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configuration_page_matches_the_code() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
+        let page = std::fs::read_to_string(path).unwrap();
+        let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
+        let (mut documented, mut keys) = (rows.map(|(key, _)| key).collect::<Vec<_>>(), keys());
+        documented.sort_unstable();
+        keys.sort_unstable();
+        assert_eq!(documented, keys);
+        for Number { name, default, range, .. } in NUMBERS {
+            let row = format!("| `{name}` | {default} | {} to {} |", range.start(), range.end());
+            assert!(page.contains(&row), "the page lacks {row}");
+        }
+        for (old, _) in ALIASES {
+            assert!(page.contains(&format!("`{old}`")), "the page lacks the alias {old}");
+        }
+    }
+}
