@@ -49,12 +49,3 @@ pub(crate) fn paced<I: IntoIterator>(items: I) -> impl Iterator<Item = I::Item> 
         }
     })
 }
-
-/// Starts a detached task.
-pub(crate) fn spawn<F>(name: impl Into<String>, body: F) -> std::io::Result<()>
-where
-    F: FnOnce() + Send + 'static,
-{
-    drop(squall_hook::Builder::new().name(name).spawn(body));
-    Ok(())
-}

@@ -12,8 +12,8 @@ use super::transport::Peers;
 use crate::config::MemberAddress;
 
 /// Returns the name of a peer role on the wire, in `/status` and in `kvctl`.
-pub(super) fn peer_role_name(part: PeerRole) -> &'static str {
-    match part {
+pub(super) fn peer_role_name(role: PeerRole) -> &'static str {
+    match role {
         PeerRole::Voter => "voter",
         PeerRole::Learner => "learner",
         PeerRole::Incoming => "incoming",
