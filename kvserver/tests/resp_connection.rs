@@ -1,4 +1,5 @@
-//! The Redis front end over real sockets, with one state machine behind a mutex in place of a cluster.
+//! The Redis front end over real sockets, with one state machine behind a mutex in place of a
+//! cluster.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -17,7 +18,7 @@ use squall_kvserver::state_machine::{KvStateMachine, MachineOptions, Proposal};
 /// Only keeps a broken test from hanging.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A whole Redis in one process: what a node does, without replication.
+/// A backend without replication.
 struct SingleNode(Mutex<KvStateMachine>, ChangeFeed);
 
 impl Backend for SingleNode {
@@ -133,8 +134,8 @@ fn clients_count_together() {
     server.stop();
 }
 
-/// A client may write all of a long pipeline before it reads the first reply. Neither side may wait forever,
-/// though the replies are far more than the sockets hold.
+/// Writing a long pipeline before reading must not deadlock, even if the replies exceed the socket
+/// buffers.
 #[test]
 fn a_pipeline_that_is_read_only_after_it_is_written() {
     const REQUESTS: usize = 20_000;
@@ -167,7 +168,7 @@ fn impossible_lengths_are_told_and_hurt_nobody_else() {
         ("*1\r\nPING\r\n", "expected '$', got 'P'"),
     ] {
         let mut stream = connect(server.address());
-        // More than the server will look at, so that it ends the connection with input unread.
+        // More than the server reads, so that it closes with unread input.
         let request = [request.as_bytes(), &[b'x'; 300_000]].concat();
         stream.write_all(&request).unwrap();
         assert_eq!(rest(stream), format!("-ERR Protocol error: {error}\r\n"));

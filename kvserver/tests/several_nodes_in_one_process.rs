@@ -1,5 +1,4 @@
-//! Invariant 3, its other half: no global mutable state, so a whole cluster lives in one process, on fibers that share workers. A node
-//! that stops and starts again finds its data and the others.
+//! Invariant 3: the server has no global mutable state, so a whole cluster can run in one process.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -10,7 +9,6 @@ use squall_kvserver::client::KvClient;
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::node::Node;
 
-/// A cluster of three on ports that are free now.
 fn config() -> ClusterConfig {
     let listeners: Vec<_> = (0..9).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     let ports: Vec<u16> =
@@ -25,7 +23,7 @@ fn config() -> ClusterConfig {
     ClusterConfig::parse(Path::new("test.conf"), &text).unwrap()
 }
 
-/// Nodes live in fibers: what a fiber starts becomes fibers.
+/// Starts the node from a fiber, so that its tasks are fibers too.
 fn start(config: &ClusterConfig, id: u64, data: &Path) -> Node {
     let (config, data) = (config.clone(), data.to_owned());
     squall_hook::spawn(move || Node::start(&config, id, &data)).join().unwrap().unwrap()
@@ -54,14 +52,14 @@ fn three_nodes_serve_fail_over_and_recover_in_one_process() {
         assert_eq!(redis(&config, id, "GET greeting"), "hello");
     }
 
-    // Two of three go on without the third, whichever leads.
+    // Any two nodes continue without the third.
     stop(nodes.remove(0));
     assert_eq!(redis(&config, 2, "SET greeting again"), "+OK");
     assert_eq!(redis(&config, 3, "GET greeting"), "again");
     nodes.insert(0, start(&config, 1, directory.path()));
     assert_eq!(redis(&config, 1, "GET greeting"), "again");
 
-    // And all of them after all have stopped.
+    // The data survive a stop of all nodes.
     nodes.drain(..).for_each(stop);
     let nodes: Vec<Node> = (1..=3).map(|id| start(&config, id, directory.path())).collect();
     assert_eq!(redis(&config, 3, "GET greeting"), "again");

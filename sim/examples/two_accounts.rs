@@ -1,9 +1,9 @@
-//! Two accounts on two machines, and a transfer between them: a service in blocking style, simulated with a lossy world around it.
+//! A blocking service that moves money between two hosts over a lossy link.
 //!
-//! Alice's machine takes the money from her account and asks Bob's to add it. A message or an answer may be lost, so Alice asks again until
-//! she has an answer; and so that Bob does not get the money twice, each transfer has a number, and he remembers the last one that he
-//! took. `cargo run -p squall-sim --example two_accounts` runs 200 seeds; with `forgetful` Bob does not remember, and the sum of both
-//! accounts shows it.
+//! Alice debits her account and retries the credit until Bob responds. Bob remembers the number of
+//! the last transfer, so that a retry does not credit twice. `cargo run -p squall-sim --example
+//! two_accounts` runs 200 seeds. With the argument `forgetful` Bob forgets the number, and the
+//! total is wrong.
 
 #![forbid(unsafe_code)]
 
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 const TRANSFERS: u8 = 20;
 
-/// Bob's machine: a connection, a number and an amount; the answer is one byte.
+/// Serves Bob's account. A request is a number and an amount, and the response is one byte.
 fn serve(balance: &Arc<AtomicI64>, forgetful: bool) -> io::Result<()> {
     let taken = Arc::new(Mutex::new(0));
     for stream in TcpListener::bind("0.0.0.0:700")?.incoming() {
@@ -35,7 +35,7 @@ fn serve(balance: &Arc<AtomicI64>, forgetful: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Alice's machine asks for one transfer, once.
+/// Makes one attempt at a transfer.
 fn transfer(number: u8, amount: u8) -> io::Result<()> {
     let mut stream = TcpStream::connect("bob:700")?;
     stream.set_read_timeout(Some(Duration::from_millis(100)))?;

@@ -1,4 +1,4 @@
-//! What the one worker of a simulation does when it has nothing to run: it lets the next thing happen, at once.
+//! The driver of a simulation's only worker: when idle, it jumps to the next event.
 
 use crate::kernel::Kernel;
 use core::any::Any;
@@ -11,10 +11,10 @@ pub(crate) struct SimDriver {
 }
 
 impl Driver for SimDriver {
-    /// Moves time to the next thing that is due, instead of sleeping until then.
+    /// Advances time to the next timer or network event instead of sleeping.
     ///
     /// # Panics
-    /// If every fiber waits and nothing will ever happen again.
+    /// If every fiber waits and no event is scheduled.
     fn poll(&mut self, timeout: Option<Duration>) {
         let mut state = self.kernel.lock();
         if timeout != Some(Duration::ZERO) {
@@ -61,7 +61,7 @@ impl Driver for SimDriver {
     }
 }
 
-/// No other thread has anything to do with a simulation, and its worker never sleeps.
+/// The worker never sleeps, so there is nothing to unpark.
 struct Nobody;
 
 impl Unpark for Nobody {

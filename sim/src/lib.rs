@@ -1,16 +1,15 @@
-//! The operating system under the hooks, simulated: real programs in blocking style, with several machines, their disks and the network
-//! between them, in one deterministic process.
+//! A simulated operating system under the hooks. It runs real blocking programs on several hosts,
+//! with disks and a network, in one deterministic process.
 //!
-//! A [`Simulation`] runs a scenario in a [`World`] made from a seed. The scenario adds [`Host`]s and starts programs on them: ordinary code
-//! over std, the same that runs in production. Every call that waits, tells the time, draws a random number or names a file comes here
-//! instead of to the machine. Time passes when nobody has anything to do, which fiber runs next is drawn from the seed, and so is how
-//! long everything takes: the same seed has the same run, event by event, and a digest to show it.
+//! A [`Simulation`] runs a scenario in a [`World`]. The scenario adds [`Host`]s and starts
+//! unmodified programs on them. The world handles every call that waits, reads a clock, draws a
+//! random number or names a file. Time jumps when all fibers wait. The seed determines scheduling
+//! and latencies, so equal seeds give equal runs, with equal digests.
 //!
-//! What may go wrong, goes wrong when the scenario says so: programs are killed in the middle of a call, machines lose power and with it
-//! what was not synced, links are cut in one direction or both, disks fail, clocks are wrong.
+//! The scenario injects faults: kills during a call, power loss, one-way and two-way partitions,
+//! disk errors and clock skew.
 //!
-//! `kernel/` is the world's state, `os.rs` is how a program sees it. The crate has no unsafe code: the symbols are `squall-hook`'s and
-//! `squall-hook-world`'s.
+//! `kernel/` holds the world's state, and `os.rs` the system calls on it.
 
 #![forbid(unsafe_code)]
 
@@ -30,5 +29,5 @@ pub use trace::Line;
 
 pub use squall_hook_world::SharedHeap;
 
-/// Counted among a run's faults: a write that a loss of power could leave under the file's old name.
+/// Key in [`Outcome::faults`] for writes that a power loss could leave under the file's old name.
 pub const WRITE_AFTER_UNSYNCED_RENAME: &str = "write after an unsynced rename";

@@ -1,67 +1,66 @@
-//! Whether what clients saw of one object could have happened one operation at a time, each at some moment between its call and its return.
+//! Checks that each operation on an object could have taken effect atomically, between its call and
+//! its return.
 //!
-//! The algorithm is Wing and Gong's search as Lowe improved it (2017) and porcupine uses it: walk the calls and returns in the order of time,
-//! take an operation as done next if the object's state allows its result, undo the last one where a return comes before its
-//! operation was taken, and never look twice at the same set of taken operations with the same state. Objects are checked one by one,
-//! because a history is linearizable if its part for each object is.
+//! The algorithm is Wing and Gong's search with Lowe's improvements (2017), as in porcupine. It
+//! walks the events in time order and takes an operation next if the state allows its result. It
+//! backtracks at the return of an operation that is not taken, and visits each pair of taken set
+//! and state once. Linearizability is local, so objects are checked separately.
 //!
-//! Plain data in, a verdict out: usable for histories of real clusters as well. The server's tests include this file, without the
-//! rest of this crate: it must name nothing else of it.
+//! The server's tests include this file by path: it must use nothing else from this crate.
 
 use core::hash::Hash;
 use std::collections::HashSet;
 
-/// What an object is: its states, and what an operation with its result means.
+/// The sequential specification of an object.
 pub trait Model {
-    /// The object's state.
+    /// The object's state. The search stores a copy for each step.
     type State: Clone + Eq + Hash;
-    /// An operation with its result, or without one if that is not known.
+    /// An operation with its result, if known.
     type Operation;
 
-    /// The state before anything has happened.
+    /// Returns the state before the first operation.
     fn initial(&self) -> Self::State;
 
-    /// The state after the operation, or `None` if in this state it would have had another result.
+    /// Returns the next state, or `None` if the operation's result is impossible in `state`.
     fn step(&self, state: &Self::State, operation: &Self::Operation) -> Option<Self::State>;
 }
 
 /// One operation of a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry<O> {
-    /// What it was.
+    /// The operation with its result.
     pub operation: O,
-    /// When it was called, in any unit.
+    /// Time of the call, in any unit.
     pub called: u64,
-    /// When it returned; `None` if nobody knows whether it has happened, or will.
+    /// Time of the return. With `None` the operation may take effect at any later time, or never.
     pub returned: Option<u64>,
 }
 
-/// What the search found.
+/// The result of [`check`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order that explains every result.
+    /// Some order explains every result.
     Linearizable,
-    /// There is none. In the order that goes furthest these are taken, and after them no operation can be the next.
+    /// No order explains every result.
     Illegal {
-        /// Indices into the history.
+        /// The longest valid order found, as indices into the history.
         longest: Vec<usize>,
     },
-    /// The search was given up after the steps allowed.
+    /// The search reached its step limit.
     Undecided,
 }
 
-/// An event of the list that the search walks: the call of an operation, or its return. Linked both ways, so that the events of operations
-/// that are taken can be lifted out and put back.
+/// A call or a return. The list is doubly linked, so that taken operations can be unlinked.
 #[derive(Clone, Copy)]
 struct Node {
     operation: usize,
-    /// The node of the return, in a node of a call.
+    /// Set for calls only.
     return_node: Option<usize>,
     previous: usize,
     next: usize,
 }
 
-/// A set of operations.
+/// A bit set of operations.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Taken(Box<[u64]>);
 
@@ -77,7 +76,7 @@ struct List(Vec<Node>);
 
 impl List {
     fn new<O>(history: &[Entry<O>]) -> Self {
-        // At the same moment a call counts as before a return: both orders are then allowed.
+        // At equal times calls sort before returns, which allows both orders.
         let mut events: Vec<(u64, bool, usize)> = Vec::with_capacity(2 * history.len());
         for (index, entry) in history.iter().enumerate() {
             events.push((entry.called, false, index));
@@ -116,7 +115,7 @@ impl List {
         }
     }
 
-    /// Takes an operation's call and return out.
+    /// Unlinks an operation's call and return.
     fn lift(&mut self, call: usize) {
         self.unlink(call);
         if let Some(end) = self.0[call].return_node {
@@ -124,7 +123,7 @@ impl List {
         }
     }
 
-    /// Puts them back: the last one lifted first.
+    /// Undoes the latest `lift`.
     fn unlift(&mut self, call: usize) {
         if let Some(end) = self.0[call].return_node {
             self.relink(end);
@@ -133,7 +132,7 @@ impl List {
     }
 }
 
-/// Searches for an order of one object's history, for at most so many steps.
+/// Searches for a linearization of one object's history, for at most `steps_max` steps.
 ///
 /// ```
 /// use squall_sim::linearizability::{Entry, Model, Verdict, check};
@@ -162,7 +161,7 @@ pub fn check<M: Model>(model: &M, history: &[Entry<M::Operation>], steps_max: u6
     let mut taken = Taken(vec![0; history.len().div_ceil(64)].into());
     let mut seen: HashSet<(Taken, M::State)> = HashSet::new();
     let mut state = model.initial();
-    // Each with the state before it.
+    // The taken calls, each with the state before it.
     let mut order: Vec<(usize, M::State)> = Vec::new();
     let mut longest: Vec<usize> = Vec::new();
     let mut at = list.0[HEAD].next;
@@ -193,7 +192,7 @@ pub fn check<M: Model>(model: &M, history: &[Entry<M::Operation>], steps_max: u6
             at = node.next;
             continue;
         }
-        // A return, or the end: what was taken so far leads nowhere.
+        // A return or the end of the list: backtrack.
         let Some((call, before)) = order.pop() else { return Verdict::Illegal { longest } };
         state = before;
         let operation = list.0[call].operation;

@@ -1,7 +1,7 @@
-//! The operating system that one simulated program sees.
+//! The system calls of one simulated process.
 //!
-//! Every call begins at the gate, where a paused program is held up, one that has ended stays for ever, and now and then other fibers
-//! run first. Then it is tried on the world's state, again and again with waits in between, until there is a result; and that is recorded.
+//! Every call first passes `gate`, and may yield to other fibers. It then retries on the world's
+//! state, waiting between attempts, and records its result in the trace.
 
 mod world;
 
@@ -20,21 +20,19 @@ use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often a sync on a disk that hangs looks whether it still does.
+/// Poll interval of a sync on a hanging disk.
 const HANG: Duration = Duration::from_millis(10);
-/// How long a connection is asked for before TCP gives up.
+/// Linux's default, with six SYN retries.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(127);
 
-/// How a call waits.
 struct WaitMode {
     kind: WaitKind,
     fd: RawFd,
     timeout: Option<Duration>,
-    /// What the caller is told when the time is up.
+    /// The error after a timeout.
     late: Errno,
 }
 
-/// What reading and writing a descriptor means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FdKind {
     Stream,
@@ -50,7 +48,7 @@ pub(crate) struct ProcessOs {
 }
 
 impl ProcessOs {
-    /// Holds the caller up as long as its program must not go on.
+    /// Locks the state. Blocks while the process is paused, and forever once it has ended.
     fn gate(&self, current: Current<'_>) -> Guard<'_, State> {
         loop {
             let mut state = self.kernel.lock();
@@ -61,7 +59,7 @@ impl ProcessOs {
                     state.enqueue(Queue::Process(self.id), wait.waker());
                     wait
                 }
-                // Nobody has a waker of this wait.
+                // This wait has no waker.
                 ProcessState::Ended => current.begin_wait(WaitKind::Park, 0),
             };
             drop(state);
@@ -69,7 +67,7 @@ impl ProcessOs {
         }
     }
 
-    /// Begins a call: others may run first, and the program may end in the middle of it.
+    /// Begins a call. The fiber may yield here, and the process may be killed.
     fn enter(&self, current: Current<'_>, call: Call) -> Guard<'_, State> {
         let mut state = self.gate(current);
         let yields = state.begin_call();
@@ -98,8 +96,7 @@ impl ProcessOs {
         self.record(&mut state, call, about, result, size)
     }
 
-    /// Tries until there is a result, or the time is up: then the answer is `late`. The world's state stays locked from one step to the
-    /// next, but for the waits in between.
+    /// Retries until there is a result or a timeout. Unlocks the state only while it waits.
     fn wait<'a, T>(
         &'a self,
         current: Current<'_>,
@@ -137,8 +134,7 @@ impl ProcessOs {
         }
     }
 
-    /// Looks again and again whether any of several things has happened, with waits in between: `None` if the time is up before. A look
-    /// without a result says where to wait.
+    /// Waits on several queues: `look` returns a result or the queues. Gives `None` on timeout.
     fn watch<'a, T>(
         &'a self,
         current: Current<'_>,
@@ -191,7 +187,7 @@ impl ProcessOs {
         &mut state.hosts[self.host]
     }
 
-    /// Sleeps for a time of the world's own, such as a disk takes.
+    /// Sleeps in true time, unaffected by the host's clock drift.
     fn pass<'a>(
         &'a self,
         current: Current<'_>,
@@ -326,7 +322,7 @@ impl ProcessOs {
                 _ => Err(Stop::Wait(Queue::End { connection, side })),
             }
         });
-        // What was sent before the trouble came counts first.
+        // A partial send takes precedence over an error.
         let result = if sent > 0 { Ok(sent) } else { result };
         self.record(&mut state, Call::Send, content, result, |size| *size as u64)
     }
@@ -340,7 +336,7 @@ impl ProcessOs {
         }
     }
 
-    /// An eventfd's count, which is 0 afterwards.
+    /// Reads and resets an eventfd.
     fn read_counter(
         &self,
         current: Current<'_>,
@@ -401,7 +397,7 @@ impl ProcessOs {
             };
             match next {
                 Some(next) => {
-                    // Whoever found the inbox full.
+                    // Senders may be waiting for free space.
                     socket.waiters.wake();
                     Ok(next)
                 }
@@ -488,7 +484,7 @@ impl ProcessOs {
         Ok(taken)
     }
 
-    /// After a write: what went to a file that was opened with O_DSYNC is to be on the disk before the call returns.
+    /// Syncs after a write if the file has O_DSYNC.
     fn write_through(&self, current: Current<'_>, fd: RawFd) -> Result<()> {
         let is_durable = matches!(
             self.kernel.lock().object(self.id, fd)?.kind,
@@ -550,7 +546,7 @@ impl ProcessOs {
     }
 }
 
-/// Copies bytes into a caller's buffer, as many as both have. Returns how many.
+/// Copies as many bytes as fit, and returns the count.
 fn fill(room: &mut [core::mem::MaybeUninit<u8>], bytes: &[u8]) -> usize {
     room.iter_mut().zip(bytes).for_each(|(place, byte)| _ = place.write(*byte));
     room.len().min(bytes.len())
@@ -560,7 +556,7 @@ fn content_of(buffers: &[Buffer]) -> u64 {
     buffers.iter().fold(0, |sum, buffer| sum ^ digest(buffer.as_slice()))
 }
 
-/// The time in a `timeval`; none if it is zero, which means no limit.
+/// Decodes a timeout. Zero means no limit.
 fn decode_timeval(bytes: &[u8]) -> Result<Option<Duration>> {
     let field = |range: core::ops::Range<usize>| -> Result<u64> {
         let bytes = bytes.get(range).ok_or(Errno::INVAL)?;
@@ -746,7 +742,7 @@ impl Os for ProcessOs {
 
     fn write(&self, current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result<usize> {
         if fd < FIRST_FD {
-            // What a program says to people is for them.
+            // Standard output and error reach the real terminal.
             return RealOs.write(current, fd, buffers);
         }
         match self.kind(fd) {
@@ -818,7 +814,7 @@ impl Os for ProcessOs {
         _: Option<&mut i64>,
         _: usize,
     ) -> Result<usize> {
-        // What std takes for "copy it yourself".
+        // EINVAL makes std fall back to read and write.
         let _ = self.call(current, Call::Control, 0, |_| Ok(()), |()| 0);
         Err(Errno::INVAL)
     }
@@ -853,7 +849,7 @@ impl Os for ProcessOs {
                 _ => Err(Errno::INVAL),
             }
         };
-        // Asked for so that a debug build finds mistakes; no program depends on it, and letting others run here would be no help.
+        // Only debug builds of std make this call. It must not affect scheduling or the digest.
         if command == libc::F_GETFD {
             return control(&mut self.kernel.lock());
         }

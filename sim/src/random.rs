@@ -1,7 +1,6 @@
-//! Randomness that comes from the seed alone.
+//! Seeded random numbers.
 //!
-//! Every purpose has a stream of its own, so that a further draw for one (a fault left out, a test that asks for a number) does not change
-//! what all the others get.
+//! Each purpose has its own stream, so an extra draw for one purpose does not affect the others.
 
 use core::ops::Range;
 use std::time::Duration;
@@ -18,16 +17,16 @@ use std::time::Duration;
 pub struct Random(fastrand::Rng);
 
 impl Random {
-    /// The stream of a seed for a purpose.
+    /// Creates the stream for a seed and a purpose.
     pub fn new(seed: u64, purpose: &str) -> Self {
-        // FNV-1a of the purpose, spread by the seed's own bits.
+        // FNV-1a.
         let name = purpose.bytes().fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
         });
         Self(fastrand::Rng::with_seed(name ^ seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)))
     }
 
-    /// A number below `limit`.
+    /// Returns a number below `limit`.
     ///
     /// # Panics
     /// If `limit` is 0.
@@ -35,7 +34,7 @@ impl Random {
         self.0.u64(..limit)
     }
 
-    /// An index of a collection of `length`.
+    /// Returns an index below `length`.
     ///
     /// # Panics
     /// If `length` is 0.
@@ -43,37 +42,37 @@ impl Random {
         self.0.usize(..length)
     }
 
-    /// True with this probability.
+    /// Returns true with this probability.
     pub fn chance(&mut self, probability: f64) -> bool {
         self.0.f64() < probability
     }
 
-    /// A time in a range, each as likely; its start if the range is empty.
+    /// Returns a uniform duration in `range`, or its start if it is empty.
     pub fn duration(&mut self, range: Range<Duration>) -> Duration {
         let (start, end) = (range.start.as_nanos() as u64, range.end.as_nanos() as u64);
         Duration::from_nanos(if start < end { self.0.u64(start..end) } else { start })
     }
 
-    /// A time around `typical`: mostly less, sometimes many times as long.
+    /// Returns 0.5 to 9.5 times `typical`, with a median near 1 and a long tail.
     pub fn skewed(&mut self, typical: Duration) -> Duration {
         let unit = self.0.f64();
         typical.mul_f64(0.5 + unit + 8.0 * unit.powi(8))
     }
 
-    /// One of several.
+    /// Picks one item uniformly.
     ///
     /// # Panics
-    /// If there are none.
+    /// If `items` is empty.
     pub fn choice<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.index(items.len())]
     }
 
-    /// Puts them in any order.
+    /// Shuffles `items` in place.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         self.0.shuffle(items);
     }
 
-    /// Any 64 bits.
+    /// Returns 64 random bits.
     pub fn bits(&mut self) -> u64 {
         self.0.u64(..)
     }

@@ -1,4 +1,4 @@
-//! Running a simulation, and what a scenario may do to its world.
+//! The public API: runs a simulation, and lets its scenario control hosts, links and processes.
 
 use crate::driver::SimDriver;
 use crate::kernel::disk::DiskFaults;
@@ -52,32 +52,32 @@ pub struct Simulation {
     detailed: bool,
 }
 
-/// What came of a simulation.
+/// The result of a simulation.
 #[derive(Debug)]
 pub struct Outcome<R> {
-    /// The seed.
+    /// The seed that reproduces this run.
     pub seed: u64,
-    /// What the scenario returned, or the message of its panic.
+    /// The scenario's return value or panic message.
     pub result: Result<R, String>,
-    /// Panics in programs, and calls that a world does not have.
+    /// Panics and unsupported calls of programs.
     pub failures: Vec<String>,
-    /// The digest of everything that happened: the same for the same seed, in every run and on every machine.
+    /// Hash of all events, including the text of notes. It is equal in every run of a seed.
     pub digest: u64,
-    /// How many events are in it.
+    /// Number of events in the digest.
     pub events: u64,
-    /// How much time passed in the world.
+    /// Elapsed simulated time.
     pub simulated: Duration,
-    /// What the scenario and the programs noted; every event, if the simulation was [`detailed`](Simulation::detailed).
+    /// Notes and log lines, plus every event if the run was [`detailed`](Simulation::detailed).
     pub timeline: Vec<Line>,
-    /// How often each kind of fault was made.
+    /// Number of injected faults by kind.
     pub faults: BTreeMap<&'static str, u64>,
 }
 
 impl<R> Outcome<R> {
-    /// What the scenario returned.
+    /// Returns the scenario's result.
     ///
     /// # Panics
-    /// If it panicked, or anything else failed: with the seed, and the end of the timeline.
+    /// If the scenario or a program failed. The message has the seed and the end of the timeline.
     pub fn expect(self) -> R {
         const SHOWN_LINES: usize = 60;
         match self.result {
@@ -99,28 +99,28 @@ impl<R> Outcome<R> {
 }
 
 impl Simulation {
-    /// A world of this seed, with a local network and good disks.
+    /// Creates a simulation with default [`Conditions`].
     pub fn new(seed: u64) -> Self {
         Self { seed, conditions: Conditions::default(), detailed: false }
     }
 
-    /// Sets what the network, the disks and the scheduling are like.
+    /// Sets the latencies and the preemption rate.
     pub fn conditions(mut self, conditions: Conditions) -> Self {
         self.conditions = conditions;
         self
     }
 
-    /// Writes every event into the timeline: for one run that somebody will read.
+    /// Writes every event to the timeline, for debugging a single run.
     pub fn detailed(mut self) -> Self {
         self.detailed = true;
         self
     }
 
-    /// Runs the scenario to its end on the calling thread. Its fiber is a program on a machine of its own, `outside`. When it returns,
-    /// everything else in the world stops where it is.
+    /// Runs the scenario on the calling thread, as a program on the host `outside`. All other
+    /// programs stop when it returns.
     ///
     /// # Panics
-    /// If every fiber waits for something that will never happen: that ends the process.
+    /// If all fibers deadlock. That ends the process.
     ///
     /// # Blocking
     /// Until the scenario has returned. Its sleeps take no time.
@@ -153,7 +153,7 @@ impl Simulation {
                 .extension(extension)
                 .spawn(move || scenario(&inner));
             let result = fiber.join();
-            // Nothing may run any more: not even to close what it had open.
+            // No program may continue, not even to close its descriptors.
             let extensions: Vec<_> = world
                 .kernel
                 .lock()
@@ -182,7 +182,7 @@ impl Simulation {
             timeline: state.trace.take_lines(),
             faults: core::mem::take(&mut state.faults),
         };
-        // The programs' operating systems stay, as their fibers do, but not what they know.
+        // Each leaked `ProcessOs` keeps the kernel alive, so free its contents.
         state.clear();
         outcome
     }
@@ -193,7 +193,7 @@ fn message(payload: &(dyn Any + Send)) -> String {
     text.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_else(|| "a panic".into())
 }
 
-/// Has panics of simulated programs noted in their world, instead of written to the terminal.
+/// Redirects panics of simulated programs from the terminal to their world.
 fn watch_panics() {
     static WATCH: Once = Once::new();
     WATCH.call_once(|| {
@@ -207,8 +207,8 @@ fn watch_panics() {
     });
 }
 
-/// Has log lines of simulated programs noted in their world's timeline, up to `level`. Other lines of the process go nowhere. Without effect
-/// if the process has a logger already.
+/// Sends log lines of simulated programs, up to `level`, to their world's timeline, and discards
+/// all others. Has no effect if the process already has a logger.
 pub fn log_to_timeline(level: log::LevelFilter) {
     struct Timeline;
     impl log::Log for Timeline {
@@ -231,7 +231,7 @@ pub fn log_to_timeline(level: log::LevelFilter) {
     }
 }
 
-/// The world of a simulation: what its scenario may see and do.
+/// A scenario's handle to its simulation.
 #[derive(Clone)]
 pub struct World {
     kernel: Arc<Kernel>,
@@ -248,33 +248,33 @@ impl World {
         f(&mut self.kernel.lock())
     }
 
-    /// The seed.
+    /// Returns the simulation's seed.
     pub fn seed(&self) -> u64 {
         self.state(|state| state.seed)
     }
 
-    /// True time since the beginning.
+    /// Returns the true time since the start.
     pub fn now(&self) -> Duration {
         self.state(|state| Duration::from_nanos(state.now))
     }
 
-    /// Randomness for the scenario's own decisions.
+    /// Creates a random stream for the scenario's own decisions.
     pub fn random(&self, purpose: &str) -> Random {
         Random::new(self.seed(), &format!("scenario: {purpose}"))
     }
 
-    /// Writes a line into the timeline.
+    /// Adds a line to the timeline and the digest.
     pub fn note(&self, text: impl Into<String>) {
         self.state(|state| state.note(None, text.into()));
     }
 
-    /// Adds a machine, connected to all others. Programs find it by its name.
+    /// Adds a host with links to all others. Programs can resolve its name.
     pub fn add_host(&self, name: &str) -> Host {
         let id = self.state(|state| state.add_host(name));
         Host { world: self.clone(), id }
     }
 
-    /// The machine of that name; the scenario itself runs on `outside`.
+    /// Finds a host by name. The scenario itself runs on `outside`.
     ///
     /// # Panics
     /// If there is none.
@@ -283,17 +283,17 @@ impl World {
         Host { world: self.clone(), id: id.unwrap_or_else(|| panic!("there is no host {name}")) }
     }
 
-    /// Counts a fault that the scenario made, for the summary.
+    /// Counts a fault in [`Outcome::faults`].
     pub fn count_fault(&self, fault: &'static str) {
         self.state(|state| state.count_fault(fault));
     }
 
-    /// Cuts the way from one host to another; not the way back.
+    /// Cuts a link in one direction.
     pub fn cut(&self, from: &Host, to: &Host) {
         self.state(|state| state.link_mut(from.id, to.id).cut = true);
     }
 
-    /// Cuts both ways between each of `some` and each of `others`.
+    /// Cuts all links between `some` and `others`, in both directions.
     pub fn separate(&self, some: &[&Host], others: &[&Host]) {
         for (one, other) in some.iter().flat_map(|one| others.iter().map(move |other| (one, other)))
         {
@@ -302,7 +302,7 @@ impl World {
         }
     }
 
-    /// Mends the way from one host to another.
+    /// Restores a cut link in one direction.
     pub fn mend(&self, from: &Host, to: &Host) {
         self.state(|state| {
             state.link_mut(from.id, to.id).cut = false;
@@ -310,7 +310,7 @@ impl World {
         });
     }
 
-    /// Mends all ways, and makes all links as good as they were in the beginning.
+    /// Restores all links, and resets their latency and loss.
     pub fn mend_all(&self) {
         self.state(|state| {
             let latency = state.conditions.latency;
@@ -330,7 +330,7 @@ impl World {
     }
 }
 
-/// A machine: an address, a disk, a clock, and the programs that run there.
+/// A simulated machine with an address, a disk and a clock.
 #[derive(Clone)]
 pub struct Host {
     world: World,
@@ -344,22 +344,22 @@ impl core::fmt::Debug for Host {
 }
 
 impl Host {
-    /// Its name.
+    /// Returns the name given to [`World::add_host`].
     pub fn name(&self) -> String {
         self.world.state(|state| state.hosts[self.id].name.clone())
     }
 
-    /// Its address.
+    /// Returns the host's address, in 10.0.0.0/16.
     pub fn address(&self) -> Ipv4Addr {
         self.world.state(|state| state.hosts[self.id].ip)
     }
 
-    /// Whether it has power.
+    /// Returns whether the host has power.
     pub fn is_up(&self) -> bool {
         self.world.state(|state| state.hosts[self.id].up)
     }
 
-    /// A new process with its operating system.
+    /// Creates a process without fibers.
     fn prepare(&self) -> (ProcessId, &'static OsExtension) {
         let kernel = &self.world.kernel;
         let id = kernel.lock().add_process(self.id);
@@ -370,10 +370,10 @@ impl Host {
         (id, extension)
     }
 
-    /// Starts a program here. What it starts in turn, fibers of fibers included, belongs to it and ends with it.
+    /// Starts a program. All fibers that it spawns, directly or not, end with it.
     ///
     /// # Panics
-    /// If the machine has no power.
+    /// If the host has no power.
     ///
     /// # Blocking
     /// Never.
@@ -384,7 +384,7 @@ impl Host {
         let main = Builder::new().name(name).extension(extension).spawn(move || {
             catch_unwind(AssertUnwindSafe(program)).err().map(|payload| message(&*payload))
         });
-        // The end of the main function is the end of the program, seen from outside of it.
+        // The process ends when its main function does.
         let (world, name, host) = (self.world.clone(), name.to_owned(), self.id);
         squall_fiber::spawn(move || {
             let exit = match main.join() {
@@ -401,11 +401,11 @@ impl Host {
         Process { world: self.world.clone(), id, extension }
     }
 
-    /// Takes the power from the machine: its programs stop in the middle of everything, nobody is told, and of what was not synced to its
-    /// disk an arbitrary part is lost.
+    /// Cuts the power. Programs stop immediately, peers receive no reset, and a random part of the
+    /// unsynced writes is lost.
     ///
     /// # Panics
-    /// When called from a program on this machine.
+    /// If called from a program on this host.
     pub fn power_off(&self) {
         let extensions: Vec<_> = self.world.state(|state| {
             state.lose_power(self.id);
@@ -417,7 +417,7 @@ impl Host {
         }
     }
 
-    /// Gives the machine its power back. It has its disk, and runs nothing.
+    /// Restores the power. Programs do not restart.
     pub fn power_on(&self) {
         self.world.state(|state| {
             state.note(Some(self.id), "has power again".into());
@@ -425,7 +425,7 @@ impl Host {
         });
     }
 
-    /// Resets its connections with other machines, as a firewall does that has forgotten them. Both sides are told, and what was under way is lost.
+    /// Resets all connections to other hosts at both ends. Data in flight is lost.
     pub fn reset_connections(&self) {
         self.world.state(|state| {
             state.count_fault("connections reset");
@@ -433,7 +433,7 @@ impl Host {
         });
     }
 
-    /// Puts an empty disk in the place of its own. Its programs must have ended.
+    /// Replaces the disk with an empty one. The host's programs must have ended.
     pub fn replace_disk(&self) {
         self.world.state(|state| {
             state.note(Some(self.id), "has an empty disk".into());
@@ -442,7 +442,7 @@ impl Host {
         });
     }
 
-    /// Sets what goes wrong on its disk from now on. The next read of each page reaches the disk.
+    /// Sets the disk's faults and evicts the page cache.
     pub fn set_disk_faults(&self, faults: DiskFaults) {
         self.world.state(|state| {
             state.note(Some(self.id), format!("{faults:?}"));
@@ -451,7 +451,7 @@ impl Host {
         });
     }
 
-    /// Sets how far its wall clock is ahead of true time, in milliseconds, and by how many millionths both its clocks run too fast.
+    /// Sets the offset of the wall clock, and the drift of the wall and monotonic clocks.
     pub fn set_clock(&self, ahead_ms: i64, drift_ppm: i64) {
         self.world.state(|state| {
             state.note(
@@ -466,14 +466,14 @@ impl Host {
         });
     }
 
-    /// The paths of the files below a directory, in order.
+    /// Lists the files below a directory, recursively and sorted.
     pub fn files(&self, directory: &str) -> Vec<String> {
         let files = self.world.state(|state| state.hosts[self.id].disk.files(directory.as_bytes()));
         files.into_iter().map(|path| String::from_utf8_lossy(&path).into_owned()).collect()
     }
 
-    /// Makes a sector of a file, drawn from the seed, fail with EIO until it is written. Returns
-    /// false if the file is missing or empty.
+    /// Makes reads of a random sector of a file fail with EIO until it is written. Returns false if
+    /// the file is missing or empty.
     pub fn break_sector(&self, path: &str) -> bool {
         self.world.state(|state| {
             let is_broken = state.break_sector(self.id, path.as_bytes());
@@ -485,7 +485,7 @@ impl Host {
         })
     }
 
-    /// Flips a bit of a file, drawn from the seed. False if there is no such file, or nothing in it that is on the disk.
+    /// Flips a random bit of a file. Returns false if the file is missing or has no durable bytes.
     pub fn rot(&self, path: &str) -> bool {
         self.world.state(|state| {
             let rotten = state.rot(self.id, path.as_bytes());
@@ -513,19 +513,19 @@ impl core::fmt::Debug for Process {
 }
 
 impl Process {
-    /// How it ended, if it has.
+    /// Returns how the process ended, if it has.
     pub fn exit(&self) -> Option<Exit> {
         self.world.state(|state| state.processes[self.id].exit.clone())
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to end.
     ///
     /// # Blocking
     /// Suspends the fiber.
     pub fn wait(&self) -> Exit {
         loop {
             if let Some(exit) = self.exit() {
-                // Killed in the middle of one of its calls, it still has fibers.
+                // A process killed during a call still has fibers.
                 abandon(self.extension);
                 return exit;
             }
@@ -538,7 +538,7 @@ impl Process {
         }
     }
 
-    /// Kills it wherever it is (`kill -9`). Its machine closes its connections; its files keep what was written.
+    /// Kills the process like `kill -9`: its connections close, and its unsynced writes stay.
     pub fn kill(&self) {
         self.world.state(|state| {
             if state.processes[self.id].exit.is_none() {
@@ -551,17 +551,17 @@ impl Process {
         abandon(self.extension);
     }
 
-    /// Kills it in the middle of a call: the one that it makes after so many more of these.
+    /// Lets `calls` more calls of this kind pass, and kills the process during the next.
     pub fn kill_after(&self, calls: u64, of: Counted) {
         self.count_down("kill in a call", Countdown { of, left: calls, loses_power: false });
     }
 
-    /// As [`Process::kill_after`], but its whole machine loses its power, as by [`Host::power_off`].
+    /// Works like [`Process::kill_after`], but powers off the whole host.
     pub fn unplug_after(&self, calls: u64, of: Counted) {
         self.count_down("power loss in a call", Countdown { of, left: calls, loses_power: true });
     }
 
-    /// Takes back [`Process::kill_after`] and [`Process::unplug_after`], if it has not happened yet.
+    /// Cancels a pending [`Process::kill_after`] or [`Process::unplug_after`].
     pub fn spare(&self) {
         self.world.state(|state| state.processes[self.id].countdown = None);
     }
@@ -573,13 +573,13 @@ impl Process {
         });
     }
 
-    /// Holds it up: from now on none of its calls returns before [`Process::resume`]. What arrives for it is kept, and time passes.
+    /// Blocks all calls of the process until [`Process::resume`], like SIGSTOP.
     pub fn pause(&self) {
         self.change(ProcessState::Running, ProcessState::Paused, "the program is paused");
         self.world.count_fault("pause");
     }
 
-    /// Lets it go on.
+    /// Continues a paused process.
     pub fn resume(&self) {
         self.change(ProcessState::Paused, ProcessState::Running, "the program goes on");
     }

@@ -1,26 +1,25 @@
-//! What happened, in order: a digest of every event, and for people a timeline of some or all of them.
+//! The record of a run: a digest of all events, and a readable timeline.
 
 use core::fmt;
 use core::hash::{Hash, Hasher};
 use std::time::Duration;
 
-/// Something that happened in a simulation. Whatever can differ between two runs must be in here, and nothing that may: no address, no
-/// number that the process has counted before the run.
+/// An input of the digest. Events must reveal any divergence between two runs of a seed, and must
+/// not contain memory addresses or process-wide counters. The order of variants is hashed too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Event {
-    /// Of so many fibers that were ready this one was chosen.
+    /// The scheduler chose a fiber.
     Pick { runnable: usize, index: usize },
-    /// Time passed with nothing to do.
+    /// Time jumped while all fibers waited.
     Sleep { nanos: u64 },
-    /// A fiber made a call; what the call was about, and its result or error.
+    /// A system call returned. `about` identifies its argument.
     Call { process: usize, call: Call, about: u64, result: Result<u64, i32> },
-    /// A part of a connection's stream was sent, arrived, or waits for a link to be mended.
+    /// A TCP segment or a datagram moved.
     Segment { connection: u64, to: usize, what: Passage, kind: SegmentKind, bytes: u32 },
-    /// A fault or another thing that the scenario did: the digest of its description.
+    /// A line was added to the timeline. Rewording a note therefore changes the run's digest.
     Note { digest: u64 },
 }
 
-/// The calls of an operating system that can be told apart in a trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Call {
     Accept,
@@ -77,11 +76,11 @@ pub(crate) enum SegmentKind {
 /// A line of a run's timeline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
-    /// Since the beginning.
+    /// True time since the start.
     pub at: Duration,
-    /// Where; empty for the world itself.
+    /// Empty for events of the world itself.
     pub host: String,
-    /// What.
+    /// The note, log line or event.
     pub text: String,
 }
 
@@ -91,7 +90,6 @@ impl fmt::Display for Line {
     }
 }
 
-/// The record of one run.
 #[derive(Debug)]
 pub(crate) struct Trace {
     digest: Digest,
@@ -102,7 +100,7 @@ pub(crate) struct Trace {
     detailed: bool,
 }
 
-/// A 64-bit digest that is the same in every process, unlike those of std's maps.
+/// A 64-bit hash that is equal in every process, unlike std's `RandomState`.
 #[derive(Debug, Default, Clone, Copy)]
 struct Digest(u64);
 
@@ -145,7 +143,6 @@ impl Hasher for Digest {
     }
 }
 
-/// The digest of some bytes, the same in every process.
 pub(crate) fn digest(bytes: &[u8]) -> u64 {
     let mut digest = Digest::default();
     digest.write(bytes);
@@ -166,7 +163,6 @@ impl Trace {
         }
     }
 
-    /// For people, and for the digest.
     pub(crate) fn note(&mut self, now: u64, host: &str, text: String) {
         self.record(now, host, Event::Note { digest: digest(text.as_bytes()) });
         self.push(now, host, text);

@@ -1,4 +1,4 @@
-//! Ordinary code over std in a simulated world: sockets, files, clocks, randomness, and what faults look like from inside.
+//! Sockets, files, clocks, randomness and faults, as ordinary std code sees them in a simulation.
 
 use nix::fcntl::{Flock, FlockArg};
 use squall_sim::{Counted, DiskFaults, Exit, Simulation, World};
@@ -34,7 +34,7 @@ fn time_passes_only_when_nobody_has_anything_to_do() {
     assert!(real.elapsed() < Duration::from_secs(60));
 }
 
-/// Everything that a program can observe and that could come from the machine.
+/// Samples each source of nondeterminism that a program can observe.
 fn observe(world: &World) -> String {
     let host = world.add_host("node");
     let (sender, seen) = mpsc::channel();
@@ -65,14 +65,14 @@ fn the_same_seed_has_the_same_run_and_another_seed_another() {
     assert_ne!(first.1, other.1);
 }
 
-/// The check must be able to fail: an address in a decision, and the order of a map whose keys the machine has drawn.
+/// The digest must detect decisions based on a memory address or on a real hash seed.
 #[test]
 fn a_leak_of_the_machine_into_a_decision_changes_the_digest() {
     fn digest(leak: impl Fn() -> u64 + Send + 'static) -> u64 {
         Simulation::new(7).run(move |_| sleep_ms(leak() % 1000)).digest
     }
     assert_eq!(digest(|| 5), digest(|| 5));
-    // Kept alive, so that no address is given out twice.
+    // Leaked, so that addresses differ.
     let address = || Box::leak(Box::new([0_u8; 100_003])) as *const _ as u64 / 16;
     let addresses: std::collections::HashSet<u64> = (0..8).map(|_| digest(address)).collect();
     assert!(addresses.len() > 1, "an address did not show");
@@ -166,7 +166,7 @@ fn datagrams_may_be_lost_doubled_and_overtaken_on_a_bad_link_only() {
             (0..100_u8).for_each(|n| assert_eq!(socket.send(&[n, 7]).unwrap(), 2));
             let mut seen = Vec::new();
             let mut buffer = [0; 1];
-            // A buffer that is too short loses the rest, as everywhere.
+            // A short buffer truncates the datagram.
             while let Ok(length) = socket.recv(&mut buffer) {
                 seen.push(buffer[length - 1]);
             }
@@ -182,7 +182,7 @@ fn datagrams_may_be_lost_doubled_and_overtaken_on_a_bad_link_only() {
         assert!((30..90).contains(&distinct.len()) && some.len() > distinct.len(), "{some:?}");
         world.cut(&outside, &server);
         assert!(echo().is_empty());
-        // Nobody listens there, and nobody says so.
+        // Sending to a closed port is no error.
         let nobody = UdpSocket::bind("0.0.0.0:0").unwrap();
         assert_eq!(nobody.send_to(b"x", "server:54").unwrap(), 1);
         assert_eq!(
@@ -245,7 +245,7 @@ fn unix_sockets_connect_programs_of_one_machine() {
             assert_eq!(other.recv(&mut buffer).unwrap_err().kind(), ErrorKind::WouldBlock);
         });
         assert_eq!((server.wait(), client.wait()), (Exit::Returned, Exit::Returned));
-        // Another machine's file is another file.
+        // Each host has its own file system.
         assert_eq!(UnixStream::connect("/datagrams").unwrap_err().kind(), ErrorKind::NotFound);
     });
     outcome.expect();
@@ -276,7 +276,7 @@ fn a_cut_link_delays_and_a_lost_machine_is_not_noticed_until_it_is_back() {
             Ok(started.elapsed())
         };
         assert!(echo().unwrap() < Duration::from_millis(100));
-        // One direction only: the answer waits until somebody mends the way.
+        // A one-way cut stalls the response until the link heals.
         world.cut(&server, &outside);
         let (mender, target, source) = (world.clone(), outside.clone(), server.clone());
         squall_hook::spawn(move || {
@@ -285,7 +285,7 @@ fn a_cut_link_delays_and_a_lost_machine_is_not_noticed_until_it_is_back() {
         });
         assert!(echo().unwrap() >= Duration::from_secs(5));
         assert!(echo().unwrap() < Duration::from_millis(100));
-        // Without power it is silent; afterwards it knows nothing of the connection.
+        // A host without power is silent, and resets the connection after it boots.
         let (victim, again) = (server.clone(), serve);
         squall_hook::spawn(move || {
             victim.power_off();
@@ -297,7 +297,7 @@ fn a_cut_link_delays_and_a_lost_machine_is_not_noticed_until_it_is_back() {
         let started = Instant::now();
         assert_eq!(echo().unwrap_err().kind(), ErrorKind::ConnectionReset);
         assert!(started.elapsed() >= Duration::from_secs(59));
-        // Reset on the way, with the server as it was.
+        // A reset while the server keeps running.
         let mut stream = TcpStream::connect("server:80").unwrap();
         stream.write_all(b"x").unwrap();
         server.reset_connections();
@@ -357,7 +357,7 @@ fn files_behave_and_survive_a_kill_but_a_power_loss_only_if_they_were_synced() {
             program.kill();
             assert_eq!(program.wait(), Exit::Killed);
             let look = host.start("reader", || {
-                // The lock has gone with its owner, the page cache has not.
+                // The kill released the lock, but kept the page cache.
                 Flock::lock(File::open("/data/a").unwrap(), FlockArg::LockExclusiveNonblock)
                     .unwrap();
                 assert_eq!(fs::read("/data/c").unwrap(), b"not synced");
@@ -427,7 +427,7 @@ fn a_program_is_killed_in_any_of_its_calls_and_paused_without_noticing() {
     }
     assert!(lengths.is_sorted() && lengths[0] == 0 && lengths[11] >= 2, "{lengths:?}");
 
-    // Also a program that only waits for its own activities, which is no call.
+    // Pausing must also work when the program only waits for its own fibers.
     for sleeps in [true, false] {
         Simulation::new(6)
             .run(move |world| {

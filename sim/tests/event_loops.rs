@@ -1,4 +1,4 @@
-//! Programs that bring an event loop of their own, over epoll: tokio, unmodified, one runtime on each of several machines.
+//! Unmodified tokio on the simulated epoll, with one runtime per host.
 
 use squall_sim::Simulation;
 use std::net::SocketAddr;
@@ -58,7 +58,7 @@ fn tokio_runs_on_simulated_machines() {
     let began = Instant::now();
     let (first, again) = (run(), run());
     assert_eq!(first.digest, again.digest);
-    // All at the same time, ten minutes long.
+    // The ten-minute waits run concurrently.
     assert_eq!(first.expect(), 601);
     assert!(began.elapsed() < Duration::from_secs(60));
 }

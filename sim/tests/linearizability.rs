@@ -1,4 +1,4 @@
-//! The checker of histories, against examples and against the definition of what it checks.
+//! Tests the linearizability checker against examples and against brute force.
 
 use squall_sim::Random;
 use squall_sim::linearizability::{Entry, Model, Verdict, check};
@@ -51,7 +51,7 @@ fn stale_reads_and_lost_writes_are_found() {
     assert!(is_legal(&[entry(Write(1), 0, 10), entry(Read(0), 1, 2), entry(Read(1), 3, 4)]));
     assert!(!is_legal(&[entry(Write(1), 0, 10), entry(Read(1), 1, 2), entry(Read(0), 3, 4)]));
     assert!(!is_legal(&[entry(Write(1), 0, 1), entry(Read(0), 2, 3)]));
-    // Two that both say they were first.
+    // Two swaps from the same value cannot both succeed.
     let swap = |new, done| CompareAndSet { expected: 0, new, done };
     assert!(!is_legal(&[entry(swap(1, true), 0, 9), entry(swap(2, true), 0, 9)]));
     assert!(is_legal(&[entry(swap(1, true), 0, 9), entry(swap(2, false), 0, 9)]));

@@ -1,4 +1,4 @@
-//! Read faults strike reads that reach the disk, and the page cache repeats what it was given.
+//! Read faults affect only reads that reach the disk. The page cache keeps wrong data.
 
 use squall_sim::{DiskFaults, Simulation};
 use std::fs::{self, OpenOptions};

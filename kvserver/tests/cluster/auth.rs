@@ -1,4 +1,4 @@
-//! Who may connect.
+//! Passwords, and the refusal of remote clients without one.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -33,7 +33,7 @@ fn with_a_password_only_who_knows_it_is_served() {
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), &b"1\n"[..]), "{output:?}");
 }
 
-/// The port that nodes have for each other serves clerks and operators, too.
+/// The RPC port serves `KvClient` and `AdminClient` too.
 #[test]
 fn the_clusters_id_without_its_password_opens_no_port() {
     let cluster = Cluster::start(&[PASSWORD]);
@@ -48,7 +48,7 @@ fn the_clusters_id_without_its_password_opens_no_port() {
     assert!(get(config).is_err());
 }
 
-/// An address of this machine that is not the loopback's. Connecting a datagram socket sends nothing; it only asks for the route.
+/// Finds a local non-loopback address. Connecting a UDP socket only looks up the route.
 fn outside_address() -> Option<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     socket.connect("192.0.2.1:9").ok()?;
@@ -70,7 +70,7 @@ fn without_a_password_another_machine_is_refused_with_a_message() {
     assert_eq!(code, 403, "{body}");
     assert_eq!(cluster.redis(1).call(&["SET", "a", "1"]), Reply::ok());
 
-    // The same machine with the password may.
+    // With a password, the same address is accepted.
     for id in cluster.ids() {
         assert_eq!(cluster.stop_node(id).code(), Some(0));
     }

@@ -1,4 +1,4 @@
-//! Backups of a working cluster, and the new clusters that begin with them.
+//! Backups of a running cluster, and restores into a new one.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,7 +17,7 @@ fn number(redis: &mut Redis, key: &str) -> u64 {
     redis.call(&["GET", key]).text().parse().unwrap()
 }
 
-/// Runs kvctl, which must end with `code`, and returns what it printed and what it complained of.
+/// Runs kvctl, checks its exit code, and returns stdout and stderr.
 #[track_caller]
 fn kvctl(cluster: &Cluster, code: i32, arguments: &[&str]) -> (String, String) {
     let output = cluster.kvctl(arguments);
@@ -69,7 +69,7 @@ fn a_backup_made_under_load_is_one_moment_and_begins_a_new_cluster() {
     assert_eq!(saved["node_id"], leader);
     let revision = redis.call(&["REVISION"]).integer();
 
-    // Whole, or not at all.
+    // Only an intact backup is valid.
     let (status, _) = kvctl(&cluster, 0, &["snapshot", "status", path, "--json"]);
     assert_eq!(serde_json::from_str::<Value>(&status).unwrap(), saved);
     let bytes = fs::read(&file).unwrap();
@@ -83,7 +83,7 @@ fn a_backup_made_under_load_is_one_moment_and_begins_a_new_cluster() {
         "{error}"
     );
 
-    // Nobody may mix with the old cluster, and nothing is overwritten.
+    // A restore must not reuse the old cluster's id or overwrite data.
     let data = cluster.data_dir();
     let data = data.to_str().unwrap();
     let (_, error) = kvctl(&cluster, 2, &["snapshot", "restore", path, "--data", data]);
@@ -131,7 +131,7 @@ fn a_backup_made_under_load_is_one_moment_and_begins_a_new_cluster() {
     kvctl(&cluster, 0, &["put", "new", "life"]);
     kvctl(&cluster, 0, &["check"]);
 
-    // A node of the old cluster has no place in the new one.
+    // The new cluster rejects the data of an old node.
     cluster.stop_node(3);
     fs::rename(cluster.node_dir(3), old_data.join("restored")).unwrap();
     fs::rename(old_data.join("node-3"), cluster.node_dir(3)).unwrap();

@@ -1,4 +1,4 @@
-//! What operators, disks, clients and strangers get wrong: each is told what is wrong, and nothing is lost.
+//! Bad configurations, data and requests produce a clear error and lose no data.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use crate::harness::{Cluster, Ports, Redis, Reply, TIMEOUT, files_below, free_ports};
 
-/// Checks that a node refuses to start for good, and says all of `words`.
+/// Checks that a node fails permanently, with all of `words` in its message.
 #[track_caller]
 fn assert_refuses(cluster: &Cluster, node: u64, words: &[&str]) {
     let (code, text) = cluster.run_node_to_its_end(node);
@@ -65,7 +65,7 @@ fn a_configuration_that_makes_no_sense_is_refused_with_file_line_and_key() {
     ] {
         cluster.write_config("127.0.0.1", &["# first line", setting]);
         assert_refuses(&cluster, 1, words);
-        // The supervisor reads the same file and says the same.
+        // The supervisor reports the same error.
         let output = cluster.kvserver(&["cluster"]).output().unwrap();
         assert_eq!(output.status.code(), Some(2), "{setting}");
         let text = String::from_utf8(output.stderr).unwrap();
@@ -142,13 +142,13 @@ fn a_node_that_runs_already_is_not_started_again() {
     write_keys(&cluster, 5);
 }
 
-/// The whole id, which is derived from the addresses when the file names none.
+/// Returns the full cluster id. By default it is derived from the addresses.
 fn cluster_id(cluster: &Cluster) -> String {
     let id = format!("{:032x}", cluster.config().settings.cluster_id);
     format!("{}-{}-{}-{}-{}", &id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..])
 }
 
-/// The segment of a node's log that was written last, and where its records end.
+/// Returns the path, content and used length of a node's last log segment.
 fn last_segment(cluster: &Cluster, node: u64) -> (PathBuf, Vec<u8>, usize) {
     let files = files_below(&cluster.node_dir(node).join("wal"));
     let mut segments = files.into_iter().filter(|(_, content)| content.starts_with(b"SQUALWAL"));
@@ -165,7 +165,7 @@ fn a_log_whose_last_vote_may_be_lost_stops_its_node_and_no_other() {
     let victim = cluster.wait_for_leader();
     cluster.kill_node(victim);
     let (path, mut content, end) = last_segment(&cluster, victim);
-    // A file beside it notes that these records were synced.
+    // `wal.synced` shows that these records were synced.
     let whole = content.clone();
     content[end - 200..end].fill(0xff);
     fs::write(&path, &content).unwrap();
@@ -183,7 +183,7 @@ fn a_log_whose_last_vote_may_be_lost_stops_its_node_and_no_other() {
     others.iter().for_each(|id| check_keys(&cluster, *id, 200));
     write_keys_through(&cluster, others[0], 300);
 
-    // The damage undone, the node is as good as before.
+    // With the file restored, the node starts normally.
     fs::write(&path, &whole).unwrap();
     cluster.start_node(victim);
     cluster.wait_until_replicas_agree();
@@ -209,7 +209,7 @@ fn a_log_whose_last_record_was_cut_is_taken_up_to_there_and_completed_by_the_pee
     cluster.kill_node(victim);
     let (path, content, end) = last_segment(&cluster, victim);
     fs::write(&path, &content[..end - 10]).unwrap();
-    // As after a loss of power: what notes that the record was synced has not reached the disk either.
+    // Simulate a power loss before the sync marker reached the disk.
     fs::remove_file(path.with_file_name("wal.synced")).unwrap();
 
     cluster.start_node(victim);
@@ -219,7 +219,6 @@ fn a_log_whose_last_record_was_cut_is_taken_up_to_there_and_completed_by_the_pee
     check_keys(&cluster, victim, 210);
 }
 
-/// The memory that a node's process occupies.
 fn resident_bytes(cluster: &Cluster, node: u64) -> usize {
     let pages = fs::read_to_string(format!("/proc/{}/statm", cluster.pid(node))).unwrap();
     pages.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
@@ -285,12 +284,12 @@ fn what_is_over_a_limit_is_refused_and_the_connection_goes_on() {
     }
 }
 
-/// Sends bytes to a port and reads until the other side has had enough of them.
+/// Sends bytes to a port and reads until the server closes the connection.
 fn pester(address: SocketAddr, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.set_write_timeout(Some(TIMEOUT)).unwrap();
-    // The other side may close the connection at any point of this; that is an answer, too.
+    // The server may close the connection at any point.
     let _ = stream.write_all(bytes).and_then(|()| stream.shutdown(Shutdown::Write));
     let _ = stream.read_to_end(&mut Vec::new());
 }
@@ -321,7 +320,7 @@ fn garbage_on_any_port_hurts_nobody_else() {
             pester(address, b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n");
             pester(address, b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nset key\\ 0 changed\r\n");
             pester(address, b"*3\r\n$3\r\nSET\r\n$5\r\nkey 0\r\n$9\r\nhalf of a");
-            // TLS, as a client that was told the wrong port would begin.
+            // A TLS handshake on the wrong port.
             pester(
                 address,
                 &[b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".as_slice(), &garbage(506)]

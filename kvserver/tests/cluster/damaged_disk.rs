@@ -1,4 +1,4 @@
-//! Bits that have changed on a node's disk: seen, told, and mended from the other members.
+//! A node detects and reports flipped bits, and repairs its data from the other members.
 
 use std::fs;
 use std::path::PathBuf;
@@ -61,7 +61,7 @@ fn a_damaged_log_is_mended_from_the_other_members() {
         "{log}"
     );
     clients.wait_for_operations(100);
-    // It counts like any other: it can lead, and without it there is no quorum.
+    // The repaired node can lead, and counts for the quorum.
     let name = victim.to_string();
     eventually("it leads", || cluster.kvctl(&["transfer", &name]).status.success().then_some(()));
     let other = cluster.ids().into_iter().find(|id| *id != victim).unwrap();

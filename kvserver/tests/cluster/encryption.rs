@@ -1,4 +1,4 @@
-//! With certificates every connection is encrypted, and who has none of the cluster's authority is no member of it.
+//! TLS on all ports. A node needs a certificate from the cluster's CA to be a member.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -7,7 +7,7 @@ use squall_kvserver::resp::{Reply as Answer, RespClient};
 
 use crate::harness::{Cluster, Redis, TIMEOUT};
 
-/// What docs/operations.md tells operators to do.
+/// The commands from docs/operations.md.
 const COMMANDS: [&str; 3] = [
     "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650 -subj /CN=authority -keyout ca.key -out ca.pem",
     "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node -addext subjectAltName=IP:127.0.0.1 -keyout node.key -out node.csr",
@@ -55,7 +55,7 @@ fn all_connections_are_encrypted_and_strangers_are_no_members() {
     write(&cluster, &ours);
     cluster.start_node(1);
     cluster.start_node(2);
-    // Two trust each other and lead; the third trusts neither.
+    // Two nodes trust each other and elect a leader. The third trusts neither.
     done(&cluster.kvctl(&["--timeout", "50", "put", "greeting", "hello"]));
     let status = cluster.kvctl(&["--timeout", "2", "status", "--wait"]);
     assert_eq!(status.status.code(), Some(2));
@@ -69,7 +69,7 @@ fn all_connections_are_encrypted_and_strangers_are_no_members() {
     done(&cluster.kvctl(&["--timeout", "50", "status", "--wait"]));
     assert_eq!(done(&cluster.kvctl(&["get", "greeting"])), "hello\n");
 
-    // Whoever does not encrypt is not understood, and whoever does is served by any client that knows the authority.
+    // Plaintext clients fail, and any client that trusts the CA succeeds.
     for node in cluster.ids() {
         assert!(
             Redis::connect(cluster.redis_address(node))
@@ -87,7 +87,7 @@ fn all_connections_are_encrypted_and_strangers_are_no_members() {
         assert!(done(&output).contains("\"feature_level\""));
     }
 
-    // A client that reads late: what the socket does not take is encrypted once, and sent in order.
+    // With a slow reader, buffered output must be encrypted once and sent in order.
     const REPLIES: usize = 300;
     let config = cluster.config();
     let mut client =

@@ -1,4 +1,4 @@
-//! Clerks append while leaders die: each append is there once, in its clerk's order.
+//! `KvClient` applies each append once and in order, while leaders are killed.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -39,7 +39,7 @@ fn every_append_of_every_clerk_is_applied_exactly_once() {
             counts.zip(&goals).all(|(count, goal)| count >= *goal).then_some(())
         });
     };
-    /// Ends the clerks also when the test fails, which the scope waits for.
+    /// Stops the clients on a panic too, or the scope would hang.
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {
@@ -58,7 +58,7 @@ fn every_append_of_every_clerk_is_applied_exactly_once() {
             wait_until_all_go_on();
         }
         for pid in cluster.supervised_pids() {
-            // One may be on its way up, and so not yet known by its id.
+            // A node that is still starting cannot be found by its id.
             nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
         }
         wait_until_all_go_on();
@@ -110,7 +110,7 @@ fn a_clerk_whose_session_was_forgotten_opens_another() {
     let config = cluster.config();
     let kv_client = KvClient::new(&config).unwrap().with_timeout(TIMEOUT);
     kv_client.append("a", "1").unwrap();
-    // So many others come that the cluster does not remember this one.
+    // Enough other sessions to evict this one.
     let local = LocalIdentity {
         cluster_id: config.settings.cluster_id.to_be_bytes(),
         node_id: 0,

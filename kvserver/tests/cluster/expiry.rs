@@ -40,7 +40,7 @@ fn keys_expire_on_every_node_alike() {
             Reply::Integer(4)
         );
     }
-    // Nobody writes any more, and still every replica gives the memory back.
+    // Every replica frees the memory without further client writes.
     for node in &ids {
         eventually("expired keys are purged", || {
             let figures = (cluster.number(*node, "keys"), cluster.number(*node, "expiring_keys"));

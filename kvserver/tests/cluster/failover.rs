@@ -5,9 +5,9 @@ use std::time::Duration;
 use crate::harness::load::Load;
 use crate::harness::{Cluster, eventually};
 
-/// Longer than any election on a busy machine: a client of a node that lives should notice nothing but a pause.
+/// Longer than an election on a busy machine, so clients of surviving nodes see only a pause.
 const PATIENT: &str = "no_leader_wait_ms=30000";
-/// The goal is 2 s; this bound only tells a slow machine from a cluster that waits for something that never comes.
+/// The target is 2 s. This bound only separates a slow machine from a stuck cluster.
 const RESUME_MAX: Duration = Duration::from_secs(10);
 
 /// Waits until each of `nodes` takes writes again.
@@ -54,7 +54,7 @@ fn a_leader_that_stays_dead_is_replaced_and_catches_up_when_it_returns() {
     load.wait_for_rounds(&survivors, 50);
     let record = load.stop();
     record.check(&cluster, &survivors);
-    // What a surviving node forwarded to the dead leader was asked of the next one again, under the same number.
+    // Survivors retried forwarded writes on the new leader, with the same sequence number.
     for node in &survivors {
         assert_eq!(record.in_doubt(*node), 0, "a client of node {node} was left in doubt");
     }
@@ -63,7 +63,7 @@ fn a_leader_that_stays_dead_is_replaced_and_catches_up_when_it_returns() {
     cluster.wait_until_replicas_agree();
     record.check(&cluster, &cluster.ids());
 
-    // Now the one that was dead is needed for every quorum, and what it has is all that another one can add to its own.
+    // Make the restarted node necessary for every quorum.
     let next = cluster.wait_for_leader();
     cluster.kill_node(next);
     cluster.wait_for_other_leader(next);

@@ -1,4 +1,4 @@
-//! A node tells what its fibers do: on the admin port, and on standard error when it gets SIGUSR1.
+//! Fiber dumps and profiles of a node: on the admin port, and on stderr after SIGUSR1.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use crate::harness::{Cluster, eventually, http_get};
 fn the_admin_port_says_what_each_fiber_waits_for_and_since_when() {
     let cluster = Cluster::start(&[]);
     let idle = cluster.redis(1);
-    // Whoever waits for the next command has not done anything since the connection was made.
+    // The connection's fiber has been idle since the connect.
     eventually("a fiber has waited for a second", || {
         let (code, fibers) = http_get(cluster.admin_address(1), "/fibers").unwrap();
         assert_eq!(code, 200, "{fibers}");
@@ -36,7 +36,7 @@ fn sigusr1_writes_all_fibers_with_backtraces_to_standard_error() {
     kill(Pid::from_raw(pid as i32), Signal::SIGUSR1).unwrap();
     let log = eventually("the dump is in the log", || {
         let log = cluster.log("node-1");
-        // The last fiber's last line may not be there yet, those of the group's owner are what matters.
+        // The dump may be incomplete. Only the frames of the Raft loop matter.
         log.contains("src/group/owner.rs:").then_some(log)
     });
     let start =
@@ -49,7 +49,7 @@ fn sigusr1_writes_all_fibers_with_backtraces_to_standard_error() {
     let backtrace: Vec<_> =
         lines[owner + 1..].iter().take_while(|line| line.starts_with("    ")).collect();
     assert!(backtrace.iter().any(|line| line.contains("src/group/owner.rs:")), "{backtrace:#?}");
-    // It goes on as if nothing had happened.
+    // The node keeps running.
     assert!(cluster.status(1).is_some());
 }
 
@@ -63,14 +63,14 @@ fn a_node_draws_flame_graphs_of_itself() {
 
     let svg = get("/debug/offcpu?seconds=1").unwrap();
     assert!(svg.starts_with("<?xml") && svg.trim_end().ends_with("</svg>"), "{svg}");
-    // The group's owner, which waits for messages of a channel of std.
+    // The Raft loop waits on a std channel.
     assert!(svg.contains("raft-#-owner") && svg.contains("[futex]"), "{svg}");
     let folded = get("/debug/offcpu?seconds=1&folded=1").unwrap();
     let owner = folded.lines().find(|line| line.starts_with("raft-#-owner;")).unwrap();
     let (_, waited_us) = owner.rsplit_once(' ').unwrap();
     assert!(waited_us.parse::<u64>().unwrap() > 0, "{owner}");
 
-    // Something to compute.
+    // Load for the CPU profile.
     let is_over = Arc::new(AtomicBool::new(false));
     let load = {
         let (is_over, mut client) = (is_over.clone(), cluster.redis(1));

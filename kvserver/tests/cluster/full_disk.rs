@@ -1,4 +1,4 @@
-//! Nodes on disks that are full: a small file system for each. Clients of all nodes go on meanwhile, and what they are told has one order.
+//! Nodes on small file systems that fill up. The clients' history must stay linearizable.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -13,11 +13,11 @@ const SETTINGS: &[&str] = &["no_leader_wait_ms=30000", "snapshot_log_bytes=20971
 const DISK_MIB: u64 = 24;
 const VALUE_BYTES: usize = 50_000;
 
-/// File systems of a few mebibytes, gone with the test.
+/// File systems of a few MiB, unmounted on drop.
 struct SmallDisks(Vec<PathBuf>);
 
 impl SmallDisks {
-    /// One below each of these directories; `None`, and a visible word, where mounting is not permitted.
+    /// Mounts one on each directory. Prints the reason and returns `None` if that is not permitted.
     fn mount(dirs: &[PathBuf]) -> Option<SmallDisks> {
         let mut disks = SmallDisks(Vec::new());
         for dir in dirs {
@@ -42,7 +42,7 @@ impl SmallDisks {
 impl Drop for SmallDisks {
     fn drop(&mut self) {
         for dir in &self.0 {
-            // At once, also while a node that is being killed still has files open.
+            // A lazy unmount, because a dying node may still have open files.
             let _ = Command::new("umount").arg("-l").arg(dir).status();
         }
     }
@@ -80,7 +80,7 @@ fn when_all_disks_are_full_reads_and_deletes_go_on_and_deletes_make_room() {
     println!("{written} values, then: {refusal}");
     assert!(refusal.starts_with("DISKFULL") && refusal.contains("delete keys"), "{refusal}");
     assert!(cluster.ids().into_iter().any(|id| cluster.status(id).unwrap()["disk_full"] == true));
-    // Their reads.
+    // Reads still succeed.
     clients.wait_for_operations(50);
 
     let check = |redis: &mut Redis, keys: std::ops::Range<usize>| {
@@ -97,7 +97,7 @@ fn when_all_disks_are_full_reads_and_deletes_go_on_and_deletes_make_room() {
     for key in kept..written {
         assert_eq!(redis.call(&["DEL", &key.to_string()]), Reply::Integer(1), "key {key}");
     }
-    // A smaller snapshot, and the log behind it goes: nobody has to do anything else.
+    // A smaller snapshot and the compaction after it free space without an operator.
     eventually("there is room again", || {
         (redis.call(&["SET", "after", "that"]) == Reply::ok()).then_some(())
     });
@@ -188,7 +188,7 @@ fn follower_recovers_when_the_data_shrink(settings: &[&str], values: usize, rest
         fill(&foreign);
         cluster.start_node(3);
         eventually("the node starts", || cluster.status(3));
-        // What the node had just given up for a snapshot is not the test's to keep.
+        // Give back space that the node had just freed for a snapshot.
         if fs::metadata(&foreign).unwrap().len() > 4 << 20 {
             fs::remove_file(foreign).unwrap();
         }

@@ -1,4 +1,4 @@
-//! What scripts rely on: what the tool prints, and its exit codes.
+//! The output and exit codes of kvctl, on which scripts rely.
 
 use std::io::Write;
 use std::process::Stdio;

@@ -1,5 +1,5 @@
-//! Limits of a node as a whole: who is over one is told which, and nobody else is hurt. Those of single requests are in bad_input.rs, that of
-//! memory in transactions.rs.
+//! Node-wide limits: the error names the limit, and other clients are unaffected. bad_input.rs has
+//! the limits per request, and transactions.rs the memory limit.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -19,7 +19,7 @@ fn a_client_too_many_is_told_the_limit() {
     let refusal = cluster.redis(1).rest();
     assert_eq!(refusal, "-ERR max number of clients reached: 3 (connections_max)\r\n");
     served.pop();
-    // Its place is free once the node has noticed.
+    // The slot is free once the node sees the disconnect.
     eventually("there is room again", || {
         cluster
             .redis(1)
@@ -30,7 +30,7 @@ fn a_client_too_many_is_told_the_limit() {
     assert_eq!(served[0].call(&["SET", "a", "1"]), Reply::ok());
 }
 
-/// std's listeners have room for 128.
+/// std's listen backlog is only 128.
 #[test]
 fn a_crowd_that_comes_at_once_finds_room_to_wait() {
     let cluster = Cluster::start(&[]);

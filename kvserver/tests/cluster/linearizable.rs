@@ -1,5 +1,5 @@
-//! Whatever happens to the nodes' processes, what all clients are told has one order: reads and writes through every node, while leaders are killed
-//! and frozen, with both ways to read. The network's failures are in partition.rs.
+//! Linearizability in both read modes while leaders are killed or frozen. partition.rs has the
+//! network faults.
 
 use std::thread;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::harness::history::Clients;
 use crate::pause::Frozen;
 
 const ROUNDS: usize = 3;
-/// Above an election timeout and a lease, so that another leader has taken over when the old one goes on.
+/// Longer than an election timeout plus a lease, so the old leader is replaced before it resumes.
 const PAUSE: Duration = Duration::from_secs(2);
 
 fn while_leaders_are_killed(reads: &str) {
@@ -17,7 +17,7 @@ fn while_leaders_are_killed(reads: &str) {
     let clients = Clients::of(&cluster, None);
     for _ in 0..ROUNDS {
         let leader = cluster.wait_for_leader();
-        // It starts again at once, and may be elected again.
+        // It restarts immediately and may be reelected.
         cluster.kill_node(leader);
         clients.wait_for_operations(100);
     }
@@ -32,7 +32,7 @@ fn while_leaders_are_frozen(reads: &str) {
         let frozen = Frozen::new(&cluster, leader);
         thread::sleep(PAUSE);
         clients.wait_for_operations(20);
-        // Its clients have asked it meanwhile, and it believes to lead.
+        // It resumes as a stale leader with queued requests.
         drop(frozen);
         clients.wait_for_operations(100);
     }

@@ -1,7 +1,7 @@
-//! Clusters of real processes: what an operator and a client rely on, above all while something fails.
+//! Integration tests with clusters of real processes, mostly under faults.
 //!
-//! One program, so that the number of clusters that run at the same time can be limited. Nothing asserts how fast
-//! something is, beyond bounds that only a broken cluster misses.
+//! They form one program, so that it can limit the number of concurrent clusters. Time bounds are
+//! so wide that only a broken cluster misses them.
 
 #[path = "../harness/mod.rs"]
 mod harness;

@@ -1,4 +1,4 @@
-//! Nodes that come and go while clients work: grown, shrunk, replaced, and led by one after the other.
+//! Membership changes and leadership transfers under load.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::harness::history::Clients;
 use crate::harness::{Cluster, eventually};
 
-/// Longer than any election on a busy machine: a client of a node that lives should notice nothing but a pause.
+/// Longer than an election on a busy machine, so clients of surviving nodes see only a pause.
 const PATIENT: &str = "no_leader_wait_ms=30000";
 const CLUSTER_ID: &str = "cluster_id=5e0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
 
@@ -21,7 +21,7 @@ fn kvctl(cluster: &Cluster, arguments: &[&str]) -> Value {
     serde_json::from_str(&out).unwrap()
 }
 
-/// The members as `kvctl member list` shows them: `1 voter, 2 voter, 4 learner`.
+/// Formats `kvctl member list` as `1 voter, 2 voter, 4 learner`.
 fn members(cluster: &Cluster) -> String {
     let list = kvctl(cluster, &["member", "list"]);
     let members = list["members"].as_array().unwrap().iter();
@@ -61,7 +61,7 @@ fn a_cluster_grows_from_one_to_three_to_five_and_shrinks_to_three_while_clients_
     clients.use_nodes(&redis(&cluster, &[1, 2, 3, 4, 5]));
     clients.wait_for_operations(100);
 
-    // The leader, and another one.
+    // Remove the leader and one more node.
     for _ in 0..2 {
         let leader = cluster.wait_for_leader();
         kvctl(&cluster, &["member", "remove", &leader.to_string()]);
@@ -119,7 +119,7 @@ fn a_node_whose_data_were_lost_is_refused_and_joins_anew_under_its_id() {
     fs::remove_dir_all(cluster.node_dir(lost)).unwrap();
     grow(&mut cluster, lost);
     assert_eq!(members(&cluster), "1 voter, 2 voter, 3 voter");
-    // Now it is needed: without it, and one that never failed, there is no quorum.
+    // Make the replaced node necessary for the quorum.
     let other =
         cluster.ids().into_iter().find(|id| *id != lost && Some(*id) != cluster.leader()).unwrap();
     cluster.kill_node(other);
@@ -156,7 +156,7 @@ fn leadership_goes_round_under_load_and_no_client_is_left_in_doubt() {
 fn a_leader_that_is_stopped_hands_over_first() {
     let mut cluster = Cluster::start(&[PATIENT]);
     let leader = cluster.wait_for_leader();
-    // It has heard from the others lately, or it would not lead.
+    // A leader has recent contact with its followers, so it has a transfer target.
     assert_eq!(cluster.stop_node(leader).code(), Some(0));
     let log = cluster.log(&format!("node-{leader}"));
     assert!(log.contains(&format!("node {leader} has handed leadership over")), "{log}");

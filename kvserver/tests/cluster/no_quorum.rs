@@ -1,4 +1,4 @@
-//! Too few nodes: better no answer than a wrong one.
+//! Without a quorum, reads and writes fail.
 
 use crate::harness::{Cluster, Reply, eventually};
 
@@ -16,7 +16,7 @@ fn a_node_alone_neither_writes_nor_reads_until_a_second_one_returns() {
         cluster.kill_node(*id);
     }
     let mut redis = cluster.redis(alone);
-    // It was the leader, and until it notices that it is alone, it may take a write of which it cannot say what will become.
+    // Until the leader steps down, it may accept a write with an unknown outcome.
     eventually("the leader has stepped down", || (cluster.leader() != Some(alone)).then_some(()));
     for _ in 0..2 {
         assert_eq!(redis.call(&["SET", "a", "2"]), cluster_down());
@@ -47,7 +47,7 @@ fn a_leader_that_has_just_lost_its_followers_answers_no_read() {
     for id in cluster.ids().into_iter().filter(|id| *id != leader) {
         cluster.kill_node(id);
     }
-    // Others may have elected a new leader for all that this one knows, so it must ask, and nobody answers.
+    // Another leader may exist, and no quorum confirms this one.
     assert_eq!(redis.call(&["GET", "a"]), cluster_down());
     let write = redis.call(&["SET", "a", "2"]).text();
     assert!(write.starts_with("CLUSTERDOWN") || write.starts_with("UNCERTAIN"), "{write}");

@@ -1,4 +1,4 @@
-//! Where the time of requests goes: what operators look at when something is slow.
+//! Latency diagnostics: traces, the slow log and per-stage metrics.
 
 use serde_json::Value;
 
@@ -32,7 +32,7 @@ fn a_write_is_followed_from_its_client_to_every_node_s_disk() {
         assert!(at(Some(id), "has it on disk") > 0);
         assert!(at(Some(id), "has it in its log") <= at(Some(id), "has applied it"));
     }
-    // One machine has one clock.
+    // All nodes share one clock here.
     let leader =
         events.iter().find(|event| event["what"] == "answers").unwrap()["node_id"].as_u64();
     let way =
@@ -53,7 +53,7 @@ fn requests_over_the_threshold_are_told_with_the_time_of_each_stage() {
         "election_timeout_ms=2000",
     ]);
     let leader = cluster.wait_for_leader();
-    // Also where the write was only passed on.
+    // Followers, which only forward the write, log it too.
     for node in cluster.ids() {
         let mut redis = cluster.redis(node);
         for number in 0..5 {

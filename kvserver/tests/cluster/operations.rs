@@ -1,4 +1,4 @@
-//! What operators and their tools expect of ports, signals and logs.
+//! Operational behaviour of ports, signals and logs.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! The network fails: wholly, in one direction, or between some nodes only. Clients reach every node throughout, and what they are told must
+//! Full, one-way and partial partitions. Clients reach all nodes throughout, and their history must
 //! be linearizable.
 
 use std::thread;
@@ -10,7 +10,6 @@ use crate::harness::{Cluster, Network, PASSWORD, eventually};
 /// Clients of a node that finds no leader should soon try another one.
 const IMPATIENT: &str = "no_leader_wait_ms=1000";
 const QUORUM: &str = "reads=quorum";
-/// So long that each node has stood for election several times, if it was going to.
 const SEVERAL_ELECTIONS: Duration = Duration::from_secs(5);
 
 fn start(nodes: usize, reads: &str) -> Option<(Cluster, Clients)> {
@@ -19,7 +18,7 @@ fn start(nodes: usize, reads: &str) -> Option<(Cluster, Clients)> {
     Some((cluster, clients))
 }
 
-/// Mends the network, and looks whether everything is as it should be.
+/// Heals the network and checks the cluster and the history.
 #[track_caller]
 fn end(cluster: &Cluster, clients: Clients) {
     cluster.network().heal();
@@ -33,7 +32,6 @@ fn others(cluster: &Cluster, id: u64) -> impl Iterator<Item = u64> {
     cluster.ids().into_iter().filter(move |other| *other != id)
 }
 
-/// All links between nodes are cut but those of `hub`.
 fn leave_only_links_of(cluster: &Cluster, hub: u64) {
     for one in others(cluster, hub) {
         others(cluster, hub)
@@ -42,7 +40,8 @@ fn leave_only_links_of(cluster: &Cluster, hub: u64) {
     }
 }
 
-/// The leader loses some of its traffic, and another one must take over. With leases the old one answers reads until its own is over.
+/// Cuts some of the leader's links and expects a failover. With leases the old leader serves reads
+/// until its lease expires.
 fn replaces_a_leader_that(loses: impl Fn(&Network, u64, u64)) {
     for reads in [QUORUM, "reads=lease"] {
         let Some((cluster, clients)) = start(3, reads) else { return };
@@ -69,8 +68,8 @@ fn a_leader_that_hears_nobody_is_replaced_though_everybody_hears_it() {
     replaces_a_leader_that(|network, leader, other| network.cut(other, leader));
 }
 
-/// Of OmniPaxos' scenarios the chained one: two of three nodes do not see each other. The one that misses its leader must not take leadership
-/// from it, and then lose it again in the same way.
+/// OmniPaxos's "chained" scenario: one link of three is cut. Leadership must not alternate between
+/// its ends.
 #[test]
 fn leadership_does_not_go_to_and_fro_between_two_nodes_that_do_not_see_each_other() {
     let Some((cluster, clients)) = start(3, QUORUM) else { return };
@@ -87,7 +86,7 @@ fn leadership_does_not_go_to_and_fro_between_two_nodes_that_do_not_see_each_othe
     end(&cluster, clients);
 }
 
-/// The quorum loss: every node sees a single other one, which alone sees a majority, and so must come to lead.
+/// "Quorum loss": all nodes reach only one hub, which must become leader.
 #[test]
 fn the_only_node_that_sees_a_majority_comes_to_lead() {
     let Some((cluster, clients)) = start(5, QUORUM) else { return };
@@ -98,8 +97,8 @@ fn the_only_node_that_sees_a_majority_comes_to_lead() {
     end(&cluster, clients);
 }
 
-/// The constrained election: the same, but the only node that sees a majority lacks entries, and the old leader is gone. Raft elects nobody
-/// who lacks what may be committed, so this cluster waits. Nothing may be lost, and it must go on by itself when the network does.
+/// "Constrained election": the hub lacks entries and the old leader is gone, so Raft elects no
+/// leader. The cluster must lose nothing, and recover when the network heals.
 #[test]
 fn a_node_that_lacks_entries_does_not_lead_though_only_it_sees_a_majority() {
     let Some((cluster, clients)) = start(5, QUORUM) else { return };

@@ -1,4 +1,4 @@
-//! The leader is frozen, as by a debugger, a swapping machine or a migrating VM, and then goes on as if nothing had been.
+//! The leader freezes and later resumes, as with a debugger, swapping or a VM migration.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -12,10 +12,10 @@ use crate::harness::load::Load;
 use crate::harness::{Cluster, Reply};
 
 const PAUSE: Duration = Duration::from_secs(3);
-/// Far above what an election takes, and below the timeouts that would end the wait for a node that never answers.
+/// Far above the time of an election, but below the timeouts for an unresponsive node.
 const RESUME_MAX: Duration = Duration::from_secs(8);
 
-/// Wakes the node also when the test fails, so that it can be ended.
+/// Resumes the node on drop, so that a failed test can stop it.
 pub struct Frozen<'a> {
     cluster: &'a Cluster,
     node: u64,
@@ -54,7 +54,7 @@ fn freeze_leader(reads: &str) {
 
     let stopping = AtomicBool::new(false);
     thread::scope(|scope| {
-        // Whatever was acknowledged through one node is seen through the other at once.
+        // A write acknowledged by one node is immediately visible on the other.
         let clock = scope.spawn(|| {
             let (mut writer, mut reader) = (cluster.redis(others[0]), cluster.redis(others[1]));
             let mut time = 0;
@@ -66,7 +66,7 @@ fn freeze_leader(reads: &str) {
             }
             time
         });
-        // Asked while it sleeps, so that it answers first thing when it wakes: at that moment it believes to lead.
+        // Queue a read that the node handles when it resumes, still in the leader role.
         let mut asleep = cluster.redis(old);
         let at_freeze: u64 = {
             let _frozen = Frozen::new(&cluster, old);
@@ -103,7 +103,7 @@ fn a_clerk_does_not_wait_for_a_leader_that_is_frozen() {
     let old = cluster.wait_for_leader();
     {
         let _frozen = Frozen::new(&cluster, old);
-        // Within the clerk's ten seconds, though nothing answers at first.
+        // Succeeds within the client's 10 s timeout, although the first attempt hangs.
         kv_client.append("list", "2;").unwrap();
         assert_eq!(kv_client.get("list").unwrap().unwrap(), "1;2;");
     }

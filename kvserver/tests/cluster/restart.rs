@@ -1,4 +1,4 @@
-//! Everything stops, in order or not, and comes back.
+//! Restarts of the whole cluster, after a graceful stop or a kill.
 
 use nix::sys::signal::Signal;
 
@@ -8,7 +8,7 @@ use crate::harness::{Cluster, Reply, eventually};
 const PATIENT: &str = "no_leader_wait_ms=30000";
 
 fn kill_all(cluster: &mut Cluster) {
-    // All are hit before the first is gone: none has a moment to carry on alone.
+    // Signal all nodes before reaping any, so that none continues alone.
     for id in cluster.ids() {
         cluster.signal(id, Signal::SIGKILL);
     }
@@ -67,7 +67,7 @@ fn snapshots_cut_the_log_and_bring_back_a_node_that_was_away_for_long() {
     let pad = "x".repeat(20_000);
     let mut redis = cluster.redis(leader);
     let mut written = 0;
-    // Until even the oldest entry that the absent node needs is gone from the leader's log.
+    // Write until the leader has compacted entries that the absent node needs.
     while cluster.number(leader, "first_index").unwrap() <= missed_from + 1 || written < 400 {
         for _ in 0..50 {
             let (key, value) = (format!("large {written}"), format!("{written} {pad}"));
@@ -106,7 +106,7 @@ fn snapshots_cut_the_log_and_bring_back_a_node_that_was_away_for_long() {
         }
     };
     check(&cluster);
-    // And once more from what is on disk: snapshots and what is left of the logs.
+    // Recover from the snapshots and the remaining logs.
     kill_all(&mut cluster);
     start_all(&mut cluster);
     cluster.wait_until_replicas_agree();

@@ -1,4 +1,4 @@
-//! Nodes are restarted one after the other, for another configuration or another release, while clients work: no request of theirs may fail.
+//! Rolling restarts and upgrades under load must fail no request.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -8,7 +8,6 @@ use squall_kvserver::client::KvClient;
 use crate::harness::history::Clients;
 use crate::harness::{Cluster, TIMEOUT, eventually};
 
-/// As an operator does it.
 fn restart(cluster: &mut Cluster, id: u64) {
     assert_eq!(cluster.stop_node(id).code(), Some(0));
     cluster.start_node(id);
@@ -16,13 +15,13 @@ fn restart(cluster: &mut Cluster, id: u64) {
     assert!(status.status.success(), "{status:?}");
 }
 
-/// Clients of the Redis ports, who change over when their node stops, and clerks, who find the leader, while `operate` works on the cluster.
+/// Runs `operate` under load from `KvClient`s and from Redis clients that change nodes.
 fn no_request_fails_while(cluster: &mut Cluster, operate: impl FnOnce(&mut Cluster, &Clients)) {
     let addresses: Vec<_> = cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect();
     let clients = Clients::start(&addresses);
     let config = cluster.config();
     let stopping = AtomicBool::new(false);
-    /// Ends the clerks also when the test fails, which the scope waits for.
+    /// Stops the clients on a panic too, or the scope would hang.
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {
@@ -86,7 +85,7 @@ fn a_rolling_upgrade_fails_no_request_and_new_features_wait_for_the_last_node() 
         }
     });
 
-    // There is no way back: the old release, started again, stops instead of guessing.
+    // There is no downgrade: the old release refuses to run.
     cluster.write_config("127.0.0.1", &[OLD]);
     assert_eq!(cluster.stop_node(2).code(), Some(0));
     let (code, message) = cluster.run_node_to_its_end(2);

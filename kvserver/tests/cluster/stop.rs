@@ -1,4 +1,4 @@
-//! The end of a supervised cluster: nothing is left behind.
+//! Stopping a supervised cluster leaves no process behind.
 
 use std::net::TcpListener;
 

@@ -1,8 +1,8 @@
-//! What an earlier release has stored opens whole.
+//! Data written by earlier releases must open without loss.
 //!
-//! Each `stored/level-N.tar.gz` was written by the first release with that feature level; level 2 by
-//! commit 3219032. It holds three data directories, each with a snapshot and a log after it, and a
-//! backup of the snapshot's state. Never write one again.
+//! Each `stored/level-N.tar.gz` was written by the first release with that feature level; level 2
+//! by commit 3219032. It holds three data directories, each with a snapshot and a log after it, and
+//! a backup of the snapshot's state. Never write one again.
 
 use std::process::Command;
 

@@ -8,7 +8,7 @@ fn integer(reply: &Reply) -> i64 {
     reply.text().parse().unwrap()
 }
 
-/// Reads a counter and writes it back plus one, if nobody has changed it meanwhile. False if somebody had.
+/// Increments a counter under `WATCH`. Returns false on a conflict.
 fn increment_watched(redis: &mut Redis, key: &str) -> bool {
     assert_eq!(redis.call(&["WATCH", key]), Reply::ok());
     let value = redis.call(&["GET", key]);
@@ -31,7 +31,7 @@ fn optimistic_increments_over_all_nodes_lose_none_while_the_leader_dies() {
     const EACH: usize = 40;
     let mut cluster = Cluster::start_supervised(&["no_leader_wait_ms=30000"]);
     let leader = cluster.wait_for_leader();
-    // Not at the leader, which dies and takes its connections along.
+    // Avoid the leader: its connections break when it is killed.
     let nodes: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
     let addresses: Vec<_> = nodes.iter().map(|id| cluster.redis_address(*id)).collect();
     thread::scope(|scope| {

@@ -1,18 +1,18 @@
-//! Watchers see every change once, in order, whatever becomes of the node they watch at; and go on at another one.
+//! Watchers receive every change once and in order, across node failures.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crate::harness::{Cluster, Redis, Reply, TIMEOUT, eventually};
 
-/// What a watcher has seen: the revision to go on from, and the numbers that were set, in order.
+/// The revision to resume from, and the values received so far.
 struct Watcher {
     seen: i64,
     numbers: Vec<u64>,
 }
 
 impl Watcher {
-    /// Asks once; false if the node is not there, or dies meanwhile.
+    /// Fetches one page. Returns false if the node is down.
     fn ask(&mut self, redis: &mut Redis) -> bool {
         let seen = self.seen.to_string();
         let Ok(reply) = redis.try_call(&["CHANGES", &seen, "PREFIX", "watched:", "BLOCK", "200"])
@@ -51,13 +51,13 @@ fn nothing_is_lost_repeated_or_out_of_order_while_nodes_die() {
     let watch = |first: usize| {
         let mut watcher = Watcher { seen: 0, numbers: Vec::new() };
         let mut node = first;
-        // After the last write everything up to the last revision must come, from whichever node.
+        // After the last write, any node must deliver all remaining changes.
         let mut quiet = 0;
         while quiet < 3 {
             let is_over = finished.load(Ordering::SeqCst);
             let before = watcher.numbers.len();
             if let Ok(mut redis) = Redis::connect(addresses[node]) {
-                // To the next node now and then, also if this one lives on.
+                // Change nodes regularly, even without a failure.
                 for _ in 0..5 {
                     if !watcher.ask(&mut redis) {
                         break;
@@ -104,7 +104,7 @@ fn a_watcher_that_was_away_too_long_is_told_and_can_start_anew() {
     }
     let refused = redis.call(&["CHANGES", "3"]).text();
     assert!(refused.starts_with("COMPACTED"), "{refused}");
-    // The keys and the revision at which they are what they are, in one transaction.
+    // Read the keys and their revision in one transaction.
     assert_eq!(redis.call(&["MULTI"]), Reply::ok());
     redis.call(&["REVISION"]);
     redis.call(&["PREFIX", "k", "KEYSONLY"]);

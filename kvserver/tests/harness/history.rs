@@ -1,5 +1,5 @@
-//! Clients that read, write, delete, watch and let expire a few registers through any node. They
-//! record when each operation was called and returned, for the check of linearizability.
+//! Clients that operate on a few registers through all nodes, and record a history for the
+//! linearizability check.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,10 +12,10 @@ use super::linearizability::{Entry, Model, Verdict, check};
 use super::{Cluster, Redis, Reply, eventually};
 
 const CLIENTS: usize = 6;
-/// So few that operations on one of them overlap all the time.
+/// Few, so that operations on one register often overlap.
 pub const REGISTERS: u64 = 6;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
-/// Beyond any history that these tests make.
+/// More than any history of these tests needs.
 const SEARCH_STEPS_MAX: u64 = 50_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,13 +23,13 @@ enum Operation {
     /// Values are never repeated.
     Write(u64),
     Read(Option<u64>),
-    /// Writes if the value is the expected one. Whether it was is not always known.
+    /// Compare-and-swap. Its result may be unknown.
     Replace {
         expected: u64,
         value: u64,
         held: Option<bool>,
     },
-    /// Writes a value that may vanish at any later time, and never returns.
+    /// Writes a value that may expire at any later time, and must then stay expired.
     WriteExpiring(u64),
     /// Whether there was a value, if that is known.
     Delete(Option<bool>),
@@ -114,7 +114,6 @@ fn model_rejects_a_missed_deletion_and_a_revived_key() {
 
 type Histories = BTreeMap<u64, Vec<Entry<Operation>>>;
 
-/// Clients at work.
 pub struct Clients {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<Histories>>,
@@ -156,17 +155,17 @@ impl Clients {
         Clients { threads: (0..CLIENTS).map(client).collect(), shared }
     }
 
-    /// From now on the clients know these nodes; who is connected to another one changes over.
+    /// Replaces the node list. Clients of other nodes reconnect.
     pub fn use_nodes(&self, nodes: &[SocketAddr]) {
         *self.shared.nodes.lock().unwrap() = nodes.to_vec();
     }
 
-    /// What nodes have answered instead of a result. A connection that ends between two requests, as one to a node that stops, is none.
+    /// Returns the error replies. A disconnect between two requests is not an error.
     pub fn errors(&self) -> Vec<String> {
         self.shared.errors.lock().unwrap().clone()
     }
 
-    /// Waits until so many more operations have succeeded.
+    /// Waits for this many more successful operations.
     #[track_caller]
     pub fn wait_for_operations(&self, more: u64) {
         let goal = self.shared.done.load(Ordering::SeqCst) + more;
@@ -175,7 +174,7 @@ impl Clients {
         });
     }
 
-    /// Stops the clients and checks what they have seen. Returns how many operations have succeeded.
+    /// Stops the clients and checks their history. Returns the number of successful operations.
     #[track_caller]
     pub fn check(self) -> u64 {
         self.shared.stopping.store(true, Ordering::SeqCst);
@@ -234,7 +233,7 @@ fn work(number: u64, shared: &Shared, started: Instant) -> Histories {
         let register = commits.unwrap_or(random.u64(..REGISTERS));
         let key = format!("history:{register}");
         let value = round * CLIENTS as u64 + number;
-        // A value that was there lately: often still the right one.
+        // A recently seen value often still matches.
         let expected = seen.get(&register).copied();
         let (lines, begun) = match (random.u8(..9), expected) {
             _ if commits.is_some() => (
@@ -293,7 +292,7 @@ fn work(number: u64, shared: &Shared, started: Instant) -> Histories {
             connection = None;
             thread::sleep(RETRY_PAUSE);
         }
-        // Short enough to leave the machine to the cluster, and the history to the checker.
+        // Leaves CPU time to the cluster, and keeps the history short.
         thread::sleep(Duration::from_millis(15));
     }
     histories

@@ -1,4 +1,4 @@
-//! Writers that keep a cluster busy and remember what they were promised.
+//! Writers that keep a cluster busy and record which writes were acknowledged.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 
 use super::{Cluster, Redis, Reply, eventually};
 
-/// The key that all writers count with.
+/// The key that all writers increment.
 const COUNTER: &str = "counter";
 const WRITERS_PER_NODE: usize = 3;
 const MGET_KEYS: usize = 500;
-/// Between two attempts to connect, or to write while there is no leader.
+/// The delay after a failed connect, or while there is no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A load that runs until it is stopped: several writers on each node.
 ///
-/// Each writer numbers its rounds. In round i it sets a key of that round, sets its register to i, and counts with everybody else,
-/// all in one pipeline.
+/// In round i a writer sends one pipeline: it sets a new key, sets its register to i, and
+/// increments the shared counter.
 pub struct Load {
     stopping: Arc<AtomicBool>,
     writers: Vec<Writer>,
@@ -31,12 +31,12 @@ struct Writer {
     thread: JoinHandle<Journal>,
 }
 
-/// What one writer knows.
+/// The outcomes of one writer's rounds.
 #[derive(Default)]
 struct Journal {
     name: String,
     acknowledged: Vec<u64>,
-    /// Refused with a promise that it was not executed.
+    /// Rounds that certainly did not run.
     refused: Vec<u64>,
     uncertain: BTreeSet<u64>,
     register_acknowledged: u64,
@@ -64,7 +64,8 @@ impl Load {
         Load { stopping, writers }
     }
 
-    /// Waits until each writer of these nodes has had `rounds` more rounds acknowledged; returns how long the slowest took.
+    /// Waits for `rounds` more acknowledged rounds from each writer of these nodes, and returns the
+    /// elapsed time.
     #[track_caller]
     pub fn wait_for_rounds(&self, nodes: &[u64], rounds: u64) -> Duration {
         let started = Instant::now();
@@ -80,7 +81,6 @@ impl Load {
         started.elapsed()
     }
 
-    /// Stops the writers.
     #[track_caller]
     pub fn stop(self) -> Record {
         self.stopping.store(true, Ordering::SeqCst);
@@ -174,7 +174,7 @@ impl Journal {
     }
 }
 
-/// What a load was promised.
+/// The outcomes of a finished load.
 pub struct Record {
     journals: Vec<Journal>,
 }
@@ -184,15 +184,15 @@ impl Record {
         self.journals.iter().map(count).sum()
     }
 
-    /// How many rounds of one node's clients ended without their knowing what became of them.
+    /// Counts the rounds with unknown outcome at one node.
     pub fn in_doubt(&self, node: u64) -> usize {
         let of_node =
             self.journals.iter().filter(|journal| journal.name.starts_with(&format!("{node}.")));
         of_node.map(|journal| journal.uncertain.len()).sum()
     }
 
-    /// Checks through each of `nodes` that every acknowledged write is there, that none which was refused is, and that each
-    /// count was counted once.
+    /// Checks on each of `nodes` that acknowledged writes exist, that refused ones do not, and that
+    /// each increment ran once.
     #[track_caller]
     pub fn check(&self, cluster: &Cluster, nodes: &[u64]) {
         for node in nodes {

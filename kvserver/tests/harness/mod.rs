@@ -1,8 +1,7 @@
-//! Clusters of real processes for the integration tests: started from the built programs on free ports, killed in every way a
-//! process can end, and gone when the test is, also when it panics.
+//! Clusters of real processes on free ports. They are killed when the test ends, even by a panic.
 
 pub mod history;
-/// The simulation's checker. Only the file: to link that crate would put its clocks under everything here.
+/// Included by path, because linking `squall-sim` would hook the clocks of all tests.
 #[path = "../../../sim/src/linearizability.rs"]
 #[allow(dead_code)]
 mod linearizability;
@@ -28,22 +27,20 @@ use squall_kvserver::config::ClusterConfig;
 pub use network::Network;
 pub use redis::{Redis, Reply};
 
-/// What clients of a cluster with a network of its own must know: they come from another address than the node's.
+/// Clusters in a private network need a password, because their clients are not local.
 pub const PASSWORD: &str = "open sesame";
 /// Only keeps a broken test from hanging.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 const KVSERVER: &str = env!("CARGO_BIN_EXE_kvserver");
 const KVCTL: &str = env!("CARGO_BIN_EXE_kvctl");
-/// Clusters that run at the same time: more would only slow each other down.
+/// More concurrent clusters would only slow each other down.
 const CLUSTERS_MAX: usize = 2;
-/// Below the range from which the system takes the local ends of outgoing connections. A port from that range could be
-/// taken by any client while the node that owns it is down.
+/// Below the ephemeral range, where any client could take the port of a node that is down.
 const PORTS: Range<u16> = 10_000..32_000;
 /// Processes claim ports in blocks of this size.
 const PORT_BLOCK: u16 = 500;
 
-/// The ports of one node.
 #[derive(Clone, Copy, Debug)]
 pub struct Ports {
     pub rpc: u16,
@@ -62,19 +59,19 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Three nodes that do not run yet, with these lines in their configuration beside the addresses.
+    /// Configures three nodes with these extra lines, without starting them.
     pub fn prepare(settings: &[&str]) -> Cluster {
         Cluster::prepare_at("127.0.0.1", settings)
     }
 
-    /// The same, reached at another address of this machine.
+    /// Works like `prepare`, on another local address.
     pub fn prepare_at(ip: &str, settings: &[&str]) -> Cluster {
         let cluster = Cluster::of(3);
         cluster.write_config(ip, settings);
         cluster
     }
 
-    /// `nodes` nodes that do not run yet, of which the first `founders` are in the configuration.
+    /// Reserves ports for `nodes` nodes, but configures only the initial members.
     pub fn prepare_to_grow(nodes: usize, initial_members: usize, settings: &[&str]) -> Cluster {
         let cluster = Cluster::of(nodes);
         cluster.write_config_of(initial_members, settings);
@@ -114,7 +111,7 @@ impl Cluster {
         fs::write(self.config_file(), text).unwrap();
     }
 
-    /// Three nodes, each started by the test, with a leader.
+    /// Starts three nodes and waits for a leader.
     pub fn start(settings: &[&str]) -> Cluster {
         let mut cluster = Cluster::prepare(settings);
         for id in cluster.ids() {
@@ -124,8 +121,7 @@ impl Cluster {
         cluster
     }
 
-    /// Nodes that have a network of their own, which the test can cut, with a leader. Clients need [`PASSWORD`]. `None` where that is not
-    /// possible.
+    /// Starts nodes in a private network, if the system allows one. Clients need [`PASSWORD`].
     pub fn start_in_network(nodes: usize, settings: &[&str]) -> Option<Cluster> {
         let mut cluster = Cluster::of(nodes);
         cluster.network = Some(Network::enter(nodes as u64)?);
@@ -138,12 +134,11 @@ impl Cluster {
         Some(cluster)
     }
 
-    /// The network of a cluster that has one.
     pub fn network(&self) -> &Network {
         self.network.as_ref().unwrap()
     }
 
-    /// Three nodes under a supervisor that restarts them, with a leader.
+    /// Starts three nodes under a supervisor and waits for a leader.
     pub fn start_supervised(settings: &[&str]) -> Cluster {
         let mut cluster = Cluster::prepare(settings);
         cluster.start_supervisor();
@@ -174,7 +169,7 @@ impl Cluster {
         self.spawn_node(id, command);
     }
 
-    /// Starts one node by a program that becomes it, such as `env`.
+    /// Starts one node through a wrapper such as `env`.
     pub fn start_node_under(&mut self, id: u64, prefix: &[&str]) {
         let node = self.kvserver(&["node", "--supervised", "--id", &id.to_string()]);
         let mut command = Command::new(prefix[0]);
@@ -232,12 +227,11 @@ impl Cluster {
         assert!(previous.is_none(), "node {id} runs already");
     }
 
-    /// Starts one node that is expected to refuse, and returns its exit code and what it said.
+    /// Runs a node that is expected to fail, and returns its exit code and stderr.
     pub fn run_node_to_its_end(&self, id: u64) -> (Option<i32>, String) {
         self.run_node_to_its_end_with(id, &[])
     }
 
-    /// The same, with more options.
     pub fn run_node_to_its_end_with(&self, id: u64, options: &[&str]) -> (Option<i32>, String) {
         let mut command = self.kvserver(&["node", "--supervised", "--id", &id.to_string()]);
         command.args(options);
@@ -258,7 +252,7 @@ impl Cluster {
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     }
 
-    /// The server program with this cluster's configuration and data.
+    /// Builds a `kvserver` command with this cluster's configuration and data.
     pub fn kvserver(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(KVSERVER);
         command
@@ -271,7 +265,6 @@ impl Cluster {
         command
     }
 
-    /// Runs kvctl to its end.
     pub fn kvctl(&self, arguments: &[&str]) -> Output {
         Command::new(KVCTL).arg("-f").arg(self.config_file()).args(arguments).output().unwrap()
     }
@@ -280,7 +273,7 @@ impl Cluster {
         (1..=self.ports.len() as u64).collect()
     }
 
-    /// The nodes that the test has started and not seen end.
+    /// Lists the nodes that the test has started and not reaped.
     pub fn running(&self) -> Vec<u64> {
         self.nodes.keys().copied().collect()
     }
@@ -313,14 +306,14 @@ impl Cluster {
         self.config().node(id).unwrap().rpc_address()
     }
 
-    /// A connection to a node's Redis port, as soon as there is one.
+    /// Connects to a node's Redis port, with retries.
     pub fn redis(&self, id: u64) -> Redis {
         eventually(&format!("node {id} accepts connections"), || {
             Redis::connect(self.redis_address(id)).ok()
         })
     }
 
-    /// What a node says about itself; `None` if it does not answer.
+    /// Fetches `/status`. Returns `None` if the node does not respond.
     pub fn status(&self, id: u64) -> Option<Value> {
         let settings = self.config().settings;
         let password =
@@ -330,13 +323,13 @@ impl Cluster {
         Some(serde_json::from_str(&body).unwrap())
     }
 
-    /// A number in a node's status; `None` if it does not answer.
+    /// Fetches a numeric field of `/status`.
     pub fn number(&self, id: u64, field: &str) -> Option<u64> {
         let status = self.status(id)?;
         Some(status[field].as_u64().unwrap_or_else(|| panic!("no number {field} in {status}")))
     }
 
-    /// The leader, if one is known to be.
+    /// Returns the leader of the highest term, if there is one.
     pub fn leader(&self) -> Option<u64> {
         let configured = self.config().nodes.into_iter().map(|node| node.id);
         let statuses = configured.filter_map(|id| Some((id, self.status(id)?)));
@@ -354,7 +347,7 @@ impl Cluster {
         eventually("another node leads", || self.leader().filter(|leader| *leader != old))
     }
 
-    /// The process of a node, whoever started it.
+    /// Returns a node's process id, even under a supervisor.
     pub fn pid(&self, id: u64) -> Pid {
         let number = match self.nodes.get(&id) {
             Some(child) => u64::from(child.id()),
@@ -367,7 +360,7 @@ impl Cluster {
         kill(self.pid(id), signal).unwrap();
     }
 
-    /// kill -9. A node that the test started is gone for good when this returns; a supervised one comes back.
+    /// Sends SIGKILL, and reaps the node unless a supervisor owns it.
     pub fn kill_node(&mut self, id: u64) {
         self.signal(id, Signal::SIGKILL);
         if let Some(mut child) = self.nodes.remove(&id) {
@@ -375,7 +368,7 @@ impl Cluster {
         }
     }
 
-    /// Stops a node in order.
+    /// Stops a node gracefully.
     pub fn stop_node(&mut self, id: u64) -> ExitStatus {
         self.signal(id, Signal::SIGTERM);
         self.wait_for_node(id)
@@ -399,12 +392,11 @@ impl Cluster {
         wait_for(&mut self.supervisor.take().unwrap())
     }
 
-    /// The processes of the nodes that the supervisor has started.
     pub fn supervised_pids(&self) -> Vec<Pid> {
         self.supervisor.as_ref().map_or_else(Vec::new, |child| children_of(child.id()))
     }
 
-    /// What a node, or `cluster` for a supervised one, has logged so far.
+    /// Reads the log of `node-N`, or of `cluster` under a supervisor.
     pub fn log(&self, name: &str) -> String {
         fs::read_to_string(self.log_file(name)).unwrap_or_default()
     }
@@ -417,7 +409,7 @@ impl Cluster {
         File::options().create(true).append(true).open(self.log_file(name)).unwrap()
     }
 
-    /// Waits until every node has applied all that any has, and checks that they hold the same amount of data.
+    /// Waits until all nodes report the same applied index and amount of data.
     pub fn wait_until_replicas_agree(&self) {
         const FIELDS: [&str; 5] = ["applied", "keys", "expiring_keys", "store_bytes", "sessions"];
         eventually("all replicas agree", || {
@@ -437,7 +429,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if let Some(mut supervisor) = self.supervisor.take() {
-            // Stopped first, so that it starts no node between the two.
+            // Freeze the supervisor, so that it starts no node after its children are listed.
             let pid = Pid::from_raw(supervisor.id() as i32);
             let _ = kill(pid, Signal::SIGSTOP);
             let nodes = children_of(supervisor.id());
@@ -464,7 +456,7 @@ impl Drop for Cluster {
     }
 }
 
-/// The right to run a cluster.
+/// A permit to run a cluster.
 struct Turn;
 
 static TURNS: (Mutex<usize>, Condvar) = (Mutex::new(CLUSTERS_MAX), Condvar::new());
@@ -486,9 +478,9 @@ impl Drop for Turn {
     }
 }
 
-/// Ports on which nobody listens, none of them given out twice, by this process or by another one that runs the same tests.
+/// Returns unused ports that no other test gets, in this process or another.
 pub fn free_ports(count: usize) -> Vec<u16> {
-    /// The blocks that this process has claimed, each by listening on its first port, and what is left of the last one.
+    /// Listeners on the first port of each claimed block, and the rest of the last block.
     static CLAIMED: Mutex<(Vec<TcpListener>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
     let mut claimed = CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);
     let (guards, left) = &mut *claimed;
@@ -510,7 +502,7 @@ pub fn free_ports(count: usize) -> Vec<u16> {
     free
 }
 
-/// Asks until there is an answer.
+/// Polls until there is a result. Panics after `TIMEOUT`.
 #[track_caller]
 pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     let give_up_at = Instant::now() + TIMEOUT;
@@ -528,7 +520,7 @@ fn wait_for(child: &mut Child) -> ExitStatus {
     eventually(&what, || child.try_wait().unwrap())
 }
 
-/// Whether a process exists and is not merely waiting to be reaped.
+/// Returns whether a process exists and is not a zombie.
 pub fn is_alive(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The state follows the name, which is in parentheses and may contain anything.
@@ -549,12 +541,11 @@ fn children_of(parent: u32) -> Vec<Pid> {
     pids.filter(|pid| parent_of(*pid) == Some(parent)).map(Pid::from_raw).collect()
 }
 
-/// The status code and body of an answer.
+/// Returns the status code and the body.
 pub fn http_get(address: SocketAddr, path: &str) -> std::io::Result<(u16, String)> {
     http_get_as(address, path, None)
 }
 
-/// The same, with a password if there is one.
 pub fn http_get_as(
     address: SocketAddr,
     path: &str,
@@ -573,7 +564,7 @@ pub fn http_get_as(
     Ok((code.ok_or(std::io::ErrorKind::InvalidData)?, body.to_owned()))
 }
 
-/// Every file below a directory with its content.
+/// Reads all files below a directory.
 pub fn files_below(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap() {

@@ -1,7 +1,7 @@
-//! A network of a test's own, whose links can be cut one by one, also in one direction only.
+//! A private network whose links a test can cut in each direction.
 //!
-//! Each node has a network namespace with a cable to a bridge; the test's thread, and all that it starts, live where the bridge is. Nothing
-//! has a name in the system: the kernel removes a namespace with the last process and descriptor in it, whatever became of the test.
+//! Each node has a network namespace, connected to a bridge in the namespace of the test's thread.
+//! The namespaces are anonymous, so the kernel removes them even if the test crashes.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -10,19 +10,18 @@ use std::process::Command;
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns, unshare};
 
-/// The namespaces.
 pub struct Network {
-    /// Where the thread was before.
+    /// The thread's original namespace.
     home: File,
-    /// Where it is now, with the bridge.
+    /// The namespace with the bridge.
     hub: File,
-    /// Of node 1, 2, …
+    /// Indexed by node id minus 1.
     nodes: Vec<File>,
 }
 
 impl Network {
-    /// Makes a network of `nodes` nodes and moves this thread into it until it is dropped. `None`, and a line that says why, where that is
-    /// not possible.
+    /// Creates the network and moves this thread into it until the drop. Prints the reason and
+    /// returns `None` if that is not possible.
     pub fn enter(nodes: u64) -> Option<Network> {
         if Command::new("ip").arg("-V").output().is_err() {
             squall_test_support::skip!("ip is not installed (Debian package iproute2)");
@@ -60,20 +59,19 @@ impl Network {
         Some(network)
     }
 
-    /// Where a node is reached.
     pub fn address(id: u64) -> String {
         format!("10.0.0.{id}")
     }
 
-    /// Moves this thread to a node until the guard is dropped: what it starts meanwhile is there for good.
+    /// Enters a node's namespace until the guard drops. Processes started meanwhile stay there.
     pub fn visit(&self, id: u64) -> Visit<'_> {
         move_to(&self.nodes[id as usize - 1]);
         Visit { hub: &self.hub }
     }
 
-    /// Loses, from now on and without a word to anybody, all that `from` sends to `to`.
+    /// Silently drops all packets from `from` to `to`.
     pub fn cut(&self, from: u64, to: u64) {
-        // No card has this address, so no card takes the frames.
+        // No interface has this MAC address.
         self.aim(from, to, "02:00:00:00:00:ff");
     }
 
@@ -88,7 +86,6 @@ impl Network {
         self.cut(other, one);
     }
 
-    /// Mends everything.
     pub fn heal(&self) {
         let ids = 1..=self.nodes.len() as u64;
         for (from, to) in ids.clone().flat_map(|from| ids.clone().map(move |to| (from, to))) {
@@ -113,7 +110,6 @@ impl Drop for Network {
     }
 }
 
-/// Ends a visit when it is dropped.
 pub struct Visit<'a> {
     hub: &'a File,
 }
@@ -128,7 +124,7 @@ fn mac(id: u64) -> String {
     format!("02:00:00:00:00:{id:02x}")
 }
 
-/// This thread's.
+/// Opens this thread's network namespace.
 fn namespace() -> File {
     File::open("/proc/thread-self/ns/net").unwrap()
 }

@@ -5,7 +5,6 @@ use std::net::{SocketAddr, TcpStream};
 
 use super::TIMEOUT;
 
-/// What a server answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     Status(String),
@@ -25,7 +24,7 @@ impl Reply {
         Reply::Bulk(value.as_ref().to_vec())
     }
 
-    /// The text of a bulk string, a status or an error.
+    /// Returns the text of a bulk string, a status or an error.
     #[track_caller]
     pub fn text(&self) -> String {
         match self {
@@ -44,7 +43,6 @@ impl Reply {
     }
 }
 
-/// A connection to a server.
 pub struct Redis {
     stream: BufReader<TcpStream>,
 }
@@ -58,7 +56,6 @@ impl Redis {
         Ok(Redis { stream: BufReader::new(stream) })
     }
 
-    /// The same, with a password if there is one.
     pub fn connect_as(address: SocketAddr, password: Option<&str>) -> io::Result<Redis> {
         let mut redis = Redis::connect(address)?;
         match password.map(|password| redis.try_call(&["AUTH", password])).transpose()? {
@@ -67,7 +64,7 @@ impl Redis {
         }
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.get_mut().write_all(bytes)
     }
@@ -84,7 +81,7 @@ impl Redis {
         self.receive()
     }
 
-    /// Sends a command and returns its reply, where nothing is expected to fail.
+    /// Sends a command and returns its reply. Panics on I/O errors.
     #[track_caller]
     pub fn call<S: AsRef<str>>(&mut self, command: &[S]) -> Reply {
         self.try_call(command).unwrap()
@@ -93,7 +90,7 @@ impl Redis {
     /// Reads until the server ends the connection.
     pub fn rest(mut self) -> String {
         let mut rest = Vec::new();
-        // A reset ends it as well as an orderly end.
+        // A reset counts as the end too.
         let _ = self.stream.read_to_end(&mut rest);
         String::from_utf8_lossy(&rest).into_owned()
     }

@@ -1,17 +1,17 @@
-//! What those who watch keys were told, page by page, from whatever node: together it must be one list of changes.
+//! Checks that the change feed pages from all nodes form one consistent list.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// What all watchers were told.
+/// The pages that all watchers have received.
 #[derive(Debug, Default)]
 pub struct Changes(Mutex<Told>);
 
 #[derive(Debug, Default)]
 struct Told {
-    /// What happened at each revision, by whoever was told first.
+    /// The first change reported for each revision.
     known: BTreeMap<u64, String>,
-    /// Everything after the first revision and up to the second was said to be these.
+    /// Each page's `after`, `seen` and revisions.
     pages: Vec<(u64, u64, Vec<u64>)>,
     violations: Vec<String>,
 }
@@ -21,7 +21,7 @@ impl Changes {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A watcher that had seen everything up to `after` is told the next changes, and that it has now seen everything up to `seen`.
+    /// Records a page that claims to hold all changes in `after + 1..=seen`.
     pub fn page(&self, node: usize, after: u64, seen: u64, changes: Vec<(u64, String)>) {
         let told = &mut *self.told();
         let revisions: Vec<u64> = changes.iter().map(|(revision, _)| *revision).collect();
@@ -45,7 +45,6 @@ impl Changes {
         told.pages.push((after, seen, revisions));
     }
 
-    /// How many changes were told.
     pub fn count(&self) -> usize {
         self.told().known.len()
     }
@@ -55,7 +54,7 @@ impl Changes {
         self.told().known.values().find(|what| what.contains(text)).cloned()
     }
 
-    /// What contradicts itself: also pages that leave out what somebody else was told.
+    /// Returns all contradictions, including pages that omit a change from another page.
     pub fn violations(&self) -> Vec<String> {
         let told = self.told();
         let mut violations = told.violations.clone();

@@ -1,4 +1,4 @@
-//! What the members of a group do, side by side: properties of Raft that no member can see alone.
+//! Checks the invariants of Raft that span members. Every node calls it as its `Observer`.
 
 use bytes::Bytes;
 use squall_raft::core::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
@@ -8,34 +8,33 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How often states are compared: every so many entries.
+/// Entries between two comparisons of replicas.
 const STATE_INTERVAL: Index = 200;
 
-/// Compares the members of one group. Nothing is ever taken back: once a property is broken, [`Watch::violations`] says so.
+/// Compares the members of one group and collects violations.
 #[derive(Debug, Default)]
 pub struct Checker {
     seen: Mutex<Seen>,
-    /// Somebody has been elected.
     elected: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct Seen {
     leaders: BTreeMap<Term, NodeId>,
-    /// What any log has ever had at an index in a term, and the term of the entry before, where that was seen.
+    /// The data of every entry ever written, and the previous entry's term if known.
     written: BTreeMap<(Index, Term), (Bytes, Option<Term>)>,
-    /// What was applied at each index, by whoever did so first.
+    /// The first entry applied at each index.
     log: BTreeMap<Index, (Term, Bytes)>,
-    /// The state at some indices.
+    /// The first state reported at each compared index.
     states: BTreeMap<Index, (NodeId, Vec<u8>)>,
     members: BTreeMap<NodeId, Member>,
-    /// For whom each node has voted in each term, as far as anybody was told. Who leads has voted for itself.
+    /// The vote that each node has sent in each term. A leader has voted for itself.
     votes: BTreeMap<(NodeId, Term), NodeId>,
-    /// The latest configuration that anybody has applied.
+    /// The latest configuration applied on any node.
     membership: Option<(Index, Membership)>,
-    /// Every configuration that any log has ever had.
+    /// Every configuration ever written to a log.
     memberships: BTreeMap<(Index, Term), Membership>,
-    /// The last entry that anybody takes for committed, and its term.
+    /// The highest entry committed on any node.
     committed: (Index, Term),
     /// The highest feature level in an applied entry.
     level: u32,
@@ -50,28 +49,26 @@ type Log = BTreeMap<Index, Term>;
 #[derive(Debug, Default)]
 struct Member {
     soft_state: Option<SoftState>,
-    /// Its log, with what is not on its disk yet.
+    /// Includes unsynced entries.
     log: Log,
-    /// Its log as it is on its disk, also while it does not run.
+    /// The synced log. It survives restarts.
     disk: Log,
-    /// What it writes, and its disk does not have yet.
+    /// Writes that are not synced yet.
     writes: VecDeque<Write>,
     found: Option<RecoveredState>,
-    /// Whether it would vote for somebody now.
+    /// The node is outside the leader's lease, so it may vote.
     is_free: bool,
-    /// The last term in which it has told another to take over.
+    /// The last term in which it transferred leadership.
     handed_over: Term,
     committed: Index,
     applied: Option<Index>,
-    /// The last entry that it has ever applied, in any of its lives: nothing is applied that is not on its own disk.
+    /// The highest entry ever applied, across restarts. Applied entries are on the node's disk.
     kept: Index,
-    /// What it had when its disk was harmed: until it has that again, nobody else may be.
+    /// `kept` at the time of disk damage. The node counts as damaged until it is back there.
     owes: Index,
-    /// Its disk was harmed.
     is_harmed: bool,
 }
 
-/// A write to a log, by its number.
 #[derive(Debug)]
 struct Write {
     seq: u64,
@@ -84,7 +81,7 @@ impl Checker {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A node is about to be started: what it knew only in memory is gone.
+    /// Resets a node's volatile state before it starts.
     pub fn starts(&self, node: NodeId) {
         let mut seen = self.seen();
         let before = seen.members.remove(&node).unwrap_or_default();
@@ -102,7 +99,7 @@ impl Checker {
         self.seen().level
     }
 
-    /// A node's disk was harmed: it may lack what it had, until the others have given it back.
+    /// Records disk damage: the node may lack entries until it has copied them from the others.
     pub fn may_lack_entries(&self, node: NodeId) {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
@@ -110,36 +107,35 @@ impl Checker {
         member.is_harmed = true;
     }
 
-    /// Whether a node still lacks what its disk had when it was harmed.
+    /// Returns whether a node has yet to recover from disk damage.
     pub fn is_below_vote_floor(&self, node: NodeId) -> bool {
         let seen = self.seen();
         seen.discarded.contains(&node)
             || seen.members.get(&node).is_some_and(|member| member.kept < member.owes)
     }
 
-    /// A node has lost its disk, and with it whatever it has promised.
+    /// Forgets the log and votes of a node whose disk is gone.
     pub fn forgets(&self, node: NodeId) {
         let mut seen = self.seen();
         seen.members.remove(&node);
         seen.votes.retain(|(voter, _), _| *voter != node);
     }
 
-    /// The group's members, as far as anybody has applied them; `None` before that.
     pub fn membership(&self) -> Option<Membership> {
         self.seen().membership.as_ref().map(|(_, membership)| membership.clone())
     }
 
-    /// Whether one of these nodes has the first half of a change of members in its log, and not the second.
+    /// Returns whether one of these nodes is in a joint configuration.
     pub fn is_changing(&self, nodes: &[NodeId]) -> bool {
         let seen = self.seen();
         let known = nodes.iter().filter_map(|id| seen.membership_of(&seen.members.get(id)?.log));
         known.into_iter().any(Membership::is_joint)
     }
 
-    /// The leader of a term after this one, and its term; `None` if nobody is elected within this time.
+    /// Waits up to `limit` for a leader in a term above `after`.
     ///
     /// # Blocking
-    /// Until then.
+    /// Suspends the fiber.
     pub fn wait_for_election(&self, after: Term, limit: Duration) -> Option<(Term, NodeId)> {
         let next = |seen: &Seen| {
             seen.leaders.range(after + 1..).next_back().map(|(term, leader)| (*term, *leader))
@@ -149,27 +145,24 @@ impl Checker {
         next(&waited.unwrap_or_else(PoisonError::into_inner).0)
     }
 
-    /// The latest term that had a leader.
+    /// Returns the latest term that had a leader.
     pub fn term(&self) -> Term {
         self.seen().leaders.last_key_value().map_or(0, |(term, _)| *term)
     }
 
-    /// What was broken.
     pub fn violations(&self) -> Vec<String> {
         self.seen().violations.clone()
     }
 
-    /// The leader of the latest term, as far as anybody was elected.
+    /// Returns the most recently elected node.
     pub fn leader(&self) -> Option<NodeId> {
         self.seen().leaders.last_key_value().map(|(_, leader)| *leader)
     }
 
-    /// How many terms had a leader.
     pub fn elections(&self) -> usize {
         self.seen().leaders.len()
     }
 
-    /// The last entry that each node has applied.
     pub fn applied(&self) -> BTreeMap<NodeId, Index> {
         self.seen()
             .members
@@ -180,7 +173,7 @@ impl Checker {
 }
 
 impl Seen {
-    /// One vote in a term, whatever happens to the node in between.
+    /// A node votes once per term, even across restarts.
     fn vote(&mut self, node: NodeId, term: Term, candidate: NodeId) {
         let first = *self.votes.entry((node, term)).or_insert(candidate);
         if first != candidate {
@@ -190,7 +183,7 @@ impl Seen {
         }
     }
 
-    /// The entries that were applied anywhere, are of earlier terms, and should be in a node's log, but are not.
+    /// Returns the applied entries of earlier terms that a node's log lacks.
     fn missing_in(&self, node: NodeId, term: Term) -> Vec<Index> {
         let Some(log) = self.members.get(&node).map(|member| &member.log) else {
             return Vec::new();
@@ -204,12 +197,12 @@ impl Seen {
     }
 }
 
-/// The term and the index of a log's last entry, by which logs are compared in an election.
+/// Returns the last term and index, by which elections compare logs.
 fn position(log: &Log) -> (Term, Index) {
     log.last_key_value().map_or((0, 0), |(index, term)| (*term, *index))
 }
 
-/// Puts entries where a log has others, or none. With a snapshot they are all that there is.
+/// Appends entries, truncating any conflicting suffix. A snapshot replaces the whole log.
 fn write(log: &mut Log, snapshot: Option<SnapshotMeta>, entries: &[(Index, Term)]) {
     if let Some(snapshot) = snapshot {
         *log = Log::from([(snapshot.index, snapshot.term)]);
@@ -221,7 +214,7 @@ fn write(log: &mut Log, snapshot: Option<SnapshotMeta>, entries: &[(Index, Term)
 }
 
 impl Member {
-    /// As what it counts in an election, whenever it is started again.
+    /// Returns the log position that the node would require of candidates after a restart.
     fn votes_as(&self) -> (Term, Index) {
         position(&self.disk).max(self.vote_floor())
     }
@@ -236,7 +229,7 @@ impl Member {
 }
 
 impl Seen {
-    /// Not who has nothing, and not who is being taken in and has not read of it yet.
+    /// An empty node does not vote, nor does a joining node that its own log does not list.
     fn has_a_vote(&self, id: NodeId, member: &Member) -> bool {
         let incarnation = member.incarnation();
         let is_named = || {
@@ -247,11 +240,11 @@ impl Seen {
             && (!member.found.is_some_and(|found| found.joining) || is_named())
     }
 
-    /// The configuration in force for who has this log.
+    /// Returns the latest configuration in a log.
     fn membership_of(&self, log: &Log) -> Option<&Membership> {
         let (first, _) = log.first_key_value()?;
         let has = |index: &Index, term: &Term| match index <= first {
-            // Behind a snapshot there is only what was committed.
+            // A snapshot covers only committed entries.
             true => self.log.get(index).is_some_and(|(of, _)| of == term),
             false => log.get(index) == Some(term),
         };
@@ -262,9 +255,9 @@ impl Seen {
             .map(|(_, known)| known)
     }
 
-    /// What is committed has to be in the log of whoever may be elected from now on (Raft paper, section 5.4.3). To wait until somebody without
-    /// it is elected would be to wait for luck: here everybody who lacks it stands for election, and everybody votes as his disk
-    /// has it.
+    /// Every node that can win an election must have all committed entries (Raft paper, section
+    /// 5.4.3). A real bad election is rare. So this holds a hypothetical one for each node that
+    /// lacks the entry, with votes based on the logs now on disk.
     fn check_that_nothing_can_be_lost(&mut self) {
         let (index, term) = self.committed;
         let lacks = |log: &&Log| {
@@ -302,8 +295,7 @@ impl Seen {
 }
 
 impl Observer for Checker {
-    /// A vote that somebody counts on is known to the voter as long as its term lasts. And whatever happens to its disk, it has, or has promised,
-    /// what it has acknowledged.
+    /// A node remembers its vote for the whole term, and has a vote floor only after disk damage.
     fn recovers(&self, node: NodeId, found: RecoveredState) {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
@@ -329,8 +321,8 @@ impl Observer for Checker {
         self.seen().vote(node, term, candidate);
     }
 
-    /// Log matching: where two logs have an entry of the same term at an index, it is the same entry, and the one before is of the same
-    /// term; so by induction everything before is the same.
+    /// Log matching: entries with equal index and term have equal data and an equal previous term.
+    /// By induction, the logs are equal up to there.
     fn writes(&self, node: NodeId, seq: u64, snapshot: Option<SnapshotMeta>, entries: &[Entry]) {
         let seen = &mut *self.seen();
         for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Members) {
@@ -391,7 +383,7 @@ impl Observer for Checker {
         }
     }
 
-    /// A node gives up its data only for a committed state that its disk has not reached.
+    /// A node discards its data only for a committed snapshot beyond its log.
     fn discards(&self, node: NodeId, offered: Index) {
         let seen = &mut *self.seen();
         let (_, last) = position(&seen.members.entry(node).or_default().disk);
@@ -436,7 +428,7 @@ impl Observer for Checker {
         self.seen().committed.0
     }
 
-    /// A read sees what was committed when it began, wherever that was.
+    /// A read sees all entries that were committed on any node when it began.
     fn reads(&self, node: NodeId, wanted: Index, seen_index: Index) {
         if seen_index < wanted {
             let text = format!(
@@ -457,7 +449,7 @@ impl Observer for Checker {
             || seen.membership_of(&leader.log).is_some_and(|known| known.has_quorum(is_free))
     }
 
-    /// Nobody relies on a lease while others could elect somebody else.
+    /// A leader must not use its lease while another node could be elected.
     fn lease_is_wrong(&self, node: NodeId) {
         let text = format!(
             "node {node} relies on its lease, though a majority may vote for another already"
@@ -465,7 +457,7 @@ impl Observer for Checker {
         self.seen().violations.push(text);
     }
 
-    /// A commit index does not go back, and is not beyond the log.
+    /// A commit index never decreases and never exceeds the log.
     fn commits(&self, node: NodeId, index: Index) {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
@@ -486,8 +478,8 @@ impl Observer for Checker {
         }
     }
 
-    /// Election safety: at most one leader in a term. Leader completeness: its log has everything that was applied in earlier terms. And
-    /// terms do not go back.
+    /// Election safety: at most one leader per term. Leader completeness: its log has all entries
+    /// applied in earlier terms. Terms never decrease.
     fn role_changed(&self, node: NodeId, state: SoftState) {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
@@ -515,7 +507,7 @@ impl Observer for Checker {
         }
     }
 
-    /// State-machine safety: at each index all apply the same entry. And they apply in order, without gaps.
+    /// State machine safety: all nodes apply the same entries, in order and without gaps.
     fn applies(&self, node: NodeId, entry: &Entry) {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
@@ -598,7 +590,7 @@ mod tests {
         }
     }
 
-    /// Three nodes whose disks have the group's first entry, and a first leader.
+    /// Bootstraps three nodes and elects node 1.
     fn found_group(checker: &Checker) {
         let members = Membership::of_voters(1..=3).encode();
         for node in 1..=3 {
@@ -668,7 +660,7 @@ mod tests {
         });
         assert_eq!(well, Vec::<String>::new());
         let bad: [fn(&Checker); 26] = [
-            // Committed, but on too few disks: only one has it, another has not synced it, another has lost it.
+            // Too few disks have a committed entry: it is unreplicated, unsynced or lost.
             |checker| {
                 found_group(checker);
                 checker.writes(1, 1, None, &[entry(2, 2, "a")]);
@@ -697,7 +689,7 @@ mod tests {
                 let vote_floor = SnapshotMeta { index: 7, term: 1 };
                 checker.recovers(1, RecoveredState { vote_floor, ..found(HardState::default()) });
             },
-            // Reads: of too old a state, by a lease that others do not respect, or no more.
+            // Stale reads and invalid leases.
             |checker| {
                 checker.writes(
                     1,
@@ -728,7 +720,7 @@ mod tests {
                 assert!(checker.may_be_replaced(1));
                 checker.lease_is_wrong(1);
             },
-            // Log matching: another entry, another one before it.
+            // Log matching: different data, different previous term.
             |checker| {
                 checker.writes(1, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "a")]);
                 checker.writes(2, 0, Some(SnapshotMeta::default()), &[entry(1, 1, "b")]);
@@ -747,7 +739,7 @@ mod tests {
                     &[entry(1, 2, "a"), entry(2, 3, "b")],
                 );
             },
-            // Commit index: back, beyond the log, given up.
+            // Commit index: decreased, beyond the log, overwritten.
             |checker| {
                 checker.writes(
                     1,
@@ -769,7 +761,7 @@ mod tests {
                 checker.commits(1, 2);
                 checker.writes(1, 1, None, &[entry(2, 2, "c")]);
             },
-            // What was on the disk.
+            // An applied entry is lost in a restart.
             |checker| {
                 checker.applies(1, &entry(1, 1, "a"));
                 checker.starts(1);
@@ -786,7 +778,7 @@ mod tests {
                 checker.role_changed(1, SoftState { role: Role::Leader, leader: None, term: 3 });
                 checker.role_changed(2, SoftState { role: Role::Leader, leader: None, term: 3 });
             },
-            // Votes: two in a term, also of a leader, and one that is forgotten.
+            // Double votes and forgotten votes.
             |checker| {
                 checker.votes(1, 2, 5);
                 checker.votes(1, 3, 5);

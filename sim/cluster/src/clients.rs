@@ -1,4 +1,4 @@
-//! Clients: some use the cluster's own clerk, some the `redis` crate, which knows nothing of any of this.
+//! The clients of the linearizability check. They use `KvClient` or the unmodified `redis` crate.
 
 use crate::changes::Changes;
 use crate::history::{History, Operation, Token, decode, encode};
@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-/// How many keys are in use at a time, and for how long: new ones now and then keep histories short, and with them the search.
+/// Keys in use at a time. They rotate to keep histories, and so the search, short.
 const KEYS: u64 = 5;
 const KEYS_LAST: Duration = Duration::from_secs(8);
-/// At the end of each such time nobody wants anything, for long enough that the cluster falls silent.
+/// Clients idle for `NIGHT` at the end of each `DAY`, long enough for the cluster to quiesce.
 const DAY: Duration = Duration::from_secs(30);
 const NIGHT: Duration = Duration::from_secs(7);
 
-/// What clients share.
+/// The state that all clients share.
 pub(crate) struct Traffic {
     pub(crate) config: ClusterConfig,
     pub(crate) password: &'static str,
@@ -26,7 +26,7 @@ pub(crate) struct Traffic {
     pub(crate) changes: Changes,
     pub(crate) stop: AtomicBool,
     tokens: AtomicU32,
-    /// What a client was told that makes no sense at all.
+    /// Replies that a correct cluster never gives.
     pub(crate) nonsense: std::sync::Mutex<Vec<String>>,
 }
 
@@ -52,23 +52,21 @@ impl Traffic {
     }
 }
 
-/// What a client wants.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ClientOp {
     Get,
     Set(Token),
     SetIfAbsent(Token),
     Append(Token),
-    /// To replace what it has read before.
     Swap(Vec<Token>, Token),
     Delete,
 }
 
-/// Keys that begin so are two, with the suffixes `a` and `b`: transactions alone write them, both at once, so they are always equal.
+/// Prefix of key pairs (suffixes `a` and `b`). Transactions write both, so they are always equal.
 const TWINS: &str = "twins-";
 
 impl ClientOp {
-    /// The operation without a result; reads without one are nothing.
+    /// Returns the history entry for an unknown outcome. Reads have none.
     fn unknown(&self) -> Option<Operation> {
         match self {
             ClientOp::Get => None,
@@ -81,14 +79,13 @@ impl ClientOp {
     }
 }
 
-/// What became of it.
 enum OpResult {
     Done(Operation),
-    /// It may have happened, or happen later.
+    /// It may have run, or may run later.
     Unknown,
-    /// It has not happened, and will not.
+    /// It has not run and never will.
     Refused,
-    /// The answer is none that a working cluster gives.
+    /// A correct cluster never gives this reply.
     Nonsense(String),
 }
 
@@ -96,7 +93,7 @@ pub(crate) fn is_night(world: &World) -> bool {
     world.now().as_secs() % DAY.as_secs() >= (DAY - NIGHT).as_secs()
 }
 
-/// Works until told to stop. `with_redis` says by which means.
+/// Runs random operations until the run stops.
 pub(crate) fn work(traffic: &Arc<Traffic>, world: &World, client: usize, with_redis: bool) {
     let mut random = world.random(&format!("client {client}"));
     let mut means = match with_redis {
@@ -104,9 +101,9 @@ pub(crate) fn work(traffic: &Arc<Traffic>, world: &World, client: usize, with_re
         false => ClientKind::KvClient(new_kv_client(traffic, &mut random)),
     };
     let pause = random.duration(Duration::from_millis(5)..Duration::from_millis(120));
-    // Some write more than they read. Some only read: they alone go on asking a leader that cannot write any more.
+    // Read-only clients matter: only they keep querying a leader that cannot commit.
     let reads = *random.choice(&[0.4, 0.4, 0.7, 1.0]);
-    // Some stand for many short clients, each with a connection and a session of its own.
+    // Reconnecting models many short-lived clients, each with its own session.
     let leaves = *random.choice(&[0.0, 0.0, 0.02, 0.2]);
     while !traffic.stop.load(Ordering::Relaxed) {
         std::thread::sleep(random.duration(Duration::ZERO..pause * 2));
@@ -133,7 +130,7 @@ pub(crate) fn work(traffic: &Arc<Traffic>, world: &World, client: usize, with_re
             continue;
         }
         if random.chance(0.15) {
-            // What expires is not part of the history: it depends on clocks. But the replicas must agree on it.
+            // Expiry depends on clocks, so only the comparison of replicas checks these keys.
             set_for_a_while(&means, &mut random);
             continue;
         }
@@ -151,7 +148,7 @@ pub(crate) fn work(traffic: &Arc<Traffic>, world: &World, client: usize, with_re
     }
 }
 
-/// Watches all keys until told to stop, at one node as long as that answers, then at the next.
+/// Follows the change feed until the run stops. Moves to the next node after an error.
 pub(crate) fn checker(traffic: &Arc<Traffic>, first: usize) {
     let (mut node, mut seen, mut compacted) = (first, 0, 0);
     let mut slot = None;
@@ -184,7 +181,7 @@ pub(crate) fn checker(traffic: &Arc<Traffic>, first: usize) {
                 }
             },
             Some(Err(error)) if error.code() == Some("COMPACTED") => {
-                // Another node may still have them. If none has, what follows the gap is watched.
+                // Another node may still have the changes. If none does, skip the gap.
                 compacted += 1;
                 let kept = error.to_string().split("revision ").nth(1).and_then(first_number);
                 if let (true, Some(kept)) = (compacted >= nodes, kept) {
@@ -210,7 +207,7 @@ fn first_number(text: &str) -> Option<u64> {
     text.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// A reply to `CHANGES`: the revision up to which everything was seen, and the changes with theirs.
+/// Parses a reply to `CHANGES` into its last revision and its changes.
 fn page(reply: &redis::Value) -> Option<(u64, Vec<(u64, String)>)> {
     use redis::Value::{Array, Int};
     let Array(parts) = reply else { return None };
@@ -227,7 +224,6 @@ fn page(reply: &redis::Value) -> Option<(u64, Vec<(u64, String)>)> {
     Some((u64::try_from(*seen).ok()?, changes.iter().map(change).collect::<Option<_>>()?))
 }
 
-/// Sets a key that vanishes soon. What becomes of the request does not matter.
 fn set_for_a_while(means: &ClientKind, random: &mut Random) {
     if let ClientKind::KvClient(Some(kv_client)) = means {
         let (key, ms) = (format!("fleeting-{}", random.below(20)), random.below(3_000) + 1);
@@ -236,7 +232,7 @@ fn set_for_a_while(means: &ClientKind, random: &mut Random) {
     }
 }
 
-/// Reads every key that was ever used, with patience. False if one cannot be read.
+/// Reads every key in the history, with retries. Returns false if one stays unreadable.
 pub(crate) fn read_all(traffic: &Arc<Traffic>, world: &World, client: usize) -> bool {
     let mut random = world.random("reader");
     let mut means = ClientKind::KvClient(new_kv_client(traffic, &mut random));
@@ -253,14 +249,14 @@ fn new_kv_client(traffic: &Traffic, random: &mut Random) -> Option<KvClient> {
 #[expect(clippy::large_enum_variant, reason = "each client has one")]
 enum ClientKind {
     KvClient(Option<KvClient>),
-    /// Each begins with a node of its own, so that there is one on each side of a cut, and goes on to the next if that is not there.
+    /// Each client starts on a different node, so that both sides of a partition have one.
     Redis {
         connection: Option<redis::Connection>,
         node: usize,
     },
 }
 
-/// Has one wish fulfilled, or tries to. Returns what was done, if it was.
+/// Runs one client operation. Returns it if it succeeded.
 fn step(
     traffic: &Arc<Traffic>,
     means: &mut ClientKind,
@@ -313,7 +309,7 @@ fn value(bytes: &[u8]) -> OpResult {
     }
 }
 
-/// What both of two keys say.
+/// Merges the results for a key pair, which must be equal.
 fn both(one: OpResult, other: OpResult) -> OpResult {
     match (one, other) {
         (OpResult::Done(one), OpResult::Done(other)) if one != other => {
@@ -337,7 +333,7 @@ fn by_kv_client(kv_client: &KvClient, key: &str, wish: &ClientOp) -> OpResult {
     let command = match wish {
         ClientOp::Get if key.starts_with(TWINS) => words(["MGET", &a, &b]),
         ClientOp::Get => words(["GET", key]),
-        // One of its commands fails, and the others are executed all the same.
+        // `INCR` fails, and the other commands must still run.
         ClientOp::Append(token) if key.starts_with(TWINS) => {
             let token = encode(*token);
             words([
@@ -418,7 +414,7 @@ pub(crate) fn connect(traffic: &Traffic, node: usize) -> redis::RedisResult<redi
     Ok(connection)
 }
 
-/// `None` if the connection has broken.
+/// Returns `None` if the connection broke.
 fn by_redis(connection: &mut redis::Connection, key: &str, wish: &ClientOp) -> Option<OpResult> {
     use redis::Value;
     let (a, b) = (format!("{key}a"), format!("{key}b"));
@@ -457,7 +453,7 @@ fn by_redis(connection: &mut redis::Connection, key: &str, wish: &ClientOp) -> O
         (ClientOp::SetIfAbsent(token), Ok(reply @ (Value::Okay | Value::Nil))) => {
             OpResult::Done(Operation::SetIfAbsent(*token, Some(reply == Value::Okay)))
         }
-        // It may have been changed between the two looks at it: then a refusal says nothing of the value that was seen.
+        // `WATCH` also fails on writes that keep the value, so nil proves nothing about it.
         (ClientOp::Swap(..), Ok(Value::Nil)) => OpResult::Refused,
         (ClientOp::Swap(seen, token), Ok(Value::Array(_))) => {
             OpResult::Done(Operation::Swap(seen.clone(), *token, Some(true)))
@@ -482,8 +478,7 @@ fn by_redis(connection: &mut redis::Connection, key: &str, wish: &ClientOp) -> O
     })
 }
 
-/// Replaces a value as programs do that know Redis only: watches the key, looks whether it is still what was seen, and sets it in a
-/// transaction. Nil if it was changed.
+/// Runs a compare-and-swap with `WATCH`, `GET` and `MULTI`. Returns nil on a conflict.
 fn swap(
     connection: &mut redis::Connection,
     key: &str,
@@ -493,7 +488,7 @@ fn swap(
     redis::cmd("WATCH").arg(key).exec(connection)?;
     let now: redis::RedisResult<Option<Vec<u8>>> = redis::cmd("GET").arg(key).query(connection);
     if now.as_ref().ok().and_then(|now| decode(now.as_deref()?)).as_deref() != Some(seen) {
-        // Else the next transaction would answer for this one.
+        // A leftover watch would abort the next transaction.
         redis::cmd("UNWATCH").exec(connection)?;
         return now.map(|_| redis::Value::Nil);
     }

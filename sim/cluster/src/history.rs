@@ -1,44 +1,38 @@
-//! What clients did and saw, key by key, and what a key is: the model for the linearizability check.
+//! The clients' operations by key, and the model of a key for the linearizability check.
 
 use squall_sim::linearizability::{self, Entry, Model, Verdict};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// How far the search for an order goes before it is given up.
+/// Step limit of the search, per key.
 const STEPS_MAX: u64 = 3_000_000;
 
-/// What a value is made of: every write adds a token that no other write adds, so a value tells which writes it has seen.
+/// Each write uses a unique token, so a value identifies the writes that made it.
 pub type Token = u32;
 
-/// An operation on a key with what the client was told; `None` if it was told nothing.
+/// An operation with its result. The result of a write is `None` if unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    /// Its value, if it has one.
     Get(Option<Vec<Token>>),
-    /// Sets it to one token.
     Set(Token),
-    /// Sets it if it has no value: whether it was set.
     SetIfAbsent(Token, Option<bool>),
-    /// Adds a token: the value's length in bytes afterwards.
+    /// The result is the new length in bytes.
     Append(Token, Option<u64>),
-    /// Sets it to one token if its value is still this one: whether it was.
+    /// Compare-and-swap: the expected value, the new token, and whether they were swapped.
     Swap(Vec<Token>, Token, Option<bool>),
-    /// Removes it: whether there was one.
     Delete(Option<bool>),
 }
 
-/// How a token is written in a value.
 pub fn encode(token: Token) -> String {
     format!("{token},")
 }
 
-/// The tokens of a value; `None` if it is none that anybody wrote.
+/// Returns `None` for a value that no client can have written.
 pub fn decode(value: &[u8]) -> Option<Vec<Token>> {
     let text = core::str::from_utf8(value).ok()?.strip_suffix(',')?;
     text.split(',').map(|token| token.parse().ok()).collect()
 }
 
-/// A key: nothing, or a list of tokens.
 struct Key;
 
 impl Model for Key {
@@ -76,10 +70,10 @@ impl Model for Key {
     }
 }
 
-/// A key's operations, each with who made it.
+/// A key's operations, each with its client.
 type OfKey = Vec<(usize, Entry<Operation>)>;
 
-/// The operations of all clients. The moments in it are numbers of a common order: a simulation has one.
+/// The operations of all clients, timed by a global logical clock.
 #[derive(Debug, Default)]
 pub struct History(Mutex<Recorded>);
 
@@ -87,7 +81,6 @@ pub struct History(Mutex<Recorded>);
 struct Recorded {
     moments: u64,
     keys: BTreeMap<String, OfKey>,
-    /// Operations that returned, and those of which nobody knows.
     counts: (u64, u64),
 }
 
@@ -96,15 +89,15 @@ impl History {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next moment.
+    /// Advances the logical clock.
     pub fn moment(&self) -> u64 {
         let mut recorded = self.recorded();
         recorded.moments += 1;
         recorded.moments
     }
 
-    /// Records an operation that was called at a moment and has returned now, or of which nothing is known (`returned` is false). What is
-    /// known not to have been executed, and a read without an answer, are not recorded.
+    /// Records an operation that has just `returned`, or whose outcome is unknown. Callers omit
+    /// refused operations and failed reads.
     pub fn record(
         &self,
         client: usize,
@@ -123,17 +116,16 @@ impl History {
         of_key.push((client, Entry { operation, called, returned }));
     }
 
-    /// How many operations returned, and of how many nobody knows.
+    /// Counts the operations with known and with unknown outcome.
     pub fn counts(&self) -> (u64, u64) {
         self.recorded().counts
     }
 
-    /// The keys that were used.
     pub fn keys(&self) -> Vec<String> {
         self.recorded().keys.keys().cloned().collect()
     }
 
-    /// Checks every key. The first list says what cannot be explained, the second which keys the search gave up.
+    /// Checks every key. Returns the violations, and the keys that reached the step limit.
     pub fn check(&self) -> (Vec<String>, Vec<String>) {
         let recorded = self.recorded();
         let (mut illegal, mut undecided) = (Vec::new(), Vec::new());
@@ -150,7 +142,7 @@ impl History {
     }
 }
 
-/// A history that has no order, for people: its operations in the order of their calls, marked if the longest order explains them.
+/// Lists the operations in call order, with their positions in the longest valid order.
 fn explain(key: &str, of_key: &OfKey, longest: &[usize]) -> String {
     let mut lines = vec![format!(
         "the operations on {key} are not linearizable (explained are those with a number):"

@@ -1,8 +1,8 @@
-//! A whole cluster of the real server in a simulated world: its nodes, clients, faults, and the checks that must hold throughout.
+//! A cluster of the real server in a simulated world, with clients, faults and checks.
 //!
-//! [`run`] makes one run from a seed: which faults come when, what the clients do, how the network and the disks behave, are all
-//! drawn from it. [`plan`] is what may go wrong, as data that can be drawn, written by hand, shortened and printed. [`watch`] sees every
-//! entry that any node applies. [`history`] is what the clients saw.
+//! [`run`] runs one seed. [`plan`] describes its faults as data, which [`shrink`] minimizes after a
+//! failure. The checks are in `checker.rs` (Raft's invariants), `history.rs` (linearizability),
+//! `changes.rs` (the change feed), `probes.rs` and `workloads/`.
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,6 @@
-//! The operator of a simulated cluster: adds, removes and replaces nodes, and hands leadership over, by the same requests as `kvctl`.
+//! The simulated operator: changes members and transfers leadership with `kvctl`'s requests.
 //!
-//! What it is told to do it does later, one thing after the other, and only if a careful operator would: a majority of the voters must
-//! be sound before and after.
+//! Changes run one at a time in the background, and must leave a healthy majority of voters.
 
 use crate::plan::Target;
 use crate::run::{Cluster, Member, Start};
@@ -11,18 +10,16 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-/// How long a request may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An operator at work.
 struct Work<'a> {
     cluster: &'a Cluster,
     operator: AdminClient,
-    /// Nobody knows what became of the last change.
+    /// The outcome of the last change is unknown.
     in_doubt: &'a mut bool,
 }
 
-/// Does something as soon as what was begun before is done, unless everything has calmed down by then.
+/// Queues an action. It is skipped if the fault phase ends first.
 fn later(cluster: &Arc<Cluster>, act: impl FnOnce(&mut Work<'_>) + Send + 'static) {
     let cluster = Arc::clone(cluster);
     squall_hook::spawn(move || {
@@ -35,7 +32,7 @@ fn later(cluster: &Arc<Cluster>, act: impl FnOnce(&mut Work<'_>) + Send + 'stati
 }
 
 impl Work<'_> {
-    /// Makes a change. True if it is done.
+    /// Requests a change, and returns whether it succeeded.
     fn change<T>(
         &mut self,
         what: &str,
@@ -61,7 +58,7 @@ impl Work<'_> {
             if let Some(process) = member.process() {
                 process.kill();
             }
-            // Nobody starts it again with what it has.
+            // It never restarts with this disk.
             self.cluster.checker.forgets(member.id);
         }
         is_out
@@ -79,13 +76,13 @@ pub(crate) fn transfer(cluster: &Arc<Cluster>, to: &Arc<Member>) {
     });
 }
 
-/// Takes a machine in, with an empty disk if it has no use for what it has. A member whose data are lost is removed first.
+/// Adds a host with an empty disk. A member that has lost its data is removed first.
 pub(crate) fn add(cluster: &Arc<Cluster>, member: &Arc<Member>, promotes: bool) {
     let member = Arc::clone(member);
     cluster.world.count_fault("member added");
     later(cluster, move |work| {
         let (cluster, id) = (work.cluster, member.id);
-        // Not before there is a cluster: until then nobody can say that a founder is a member.
+        // Until the bootstrap entry is applied, an initial member would look like a spare.
         let Some(membership) = cluster.checker.membership() else { return };
         let is_member = membership.contains(id);
         if is_member && !member.is_lost() {
@@ -122,14 +119,15 @@ pub(crate) fn remove(cluster: &Arc<Cluster>, member: &Arc<Member>) {
         let left: Vec<_> =
             work.cluster.voters().into_iter().filter(|voter| voter.id != member.id).collect();
         let sound = left.iter().filter(|voter| work.cluster.is_sound(voter)).count();
-        // While nobody knows what became of the last change, nobody knows either who would be left.
+        // After a change with unknown outcome, the remaining voters are unknown too.
         if left.len() >= 2 && sound > left.len() / 2 && !*work.in_doubt {
             work.take_out(&member);
         }
     });
 }
 
-/// Replaces a member's disk by an empty one. Nobody is told; but the cluster must know the disks of all, or it could not notice.
+/// Replaces a voter's disk with an empty one. Skipped until all incarnations are recorded, because
+/// the cluster could not detect the loss before.
 pub(crate) fn wipe(cluster: &Arc<Cluster>, target: Target) {
     let Some(membership) = cluster.checker.membership() else { return };
     let are_bound = membership.iter().all(|(_, member, _)| member.incarnation != 0);
@@ -149,7 +147,7 @@ pub(crate) fn wipe(cluster: &Arc<Cluster>, target: Target) {
     member.wiped.store(true, Ordering::Relaxed);
 }
 
-/// Waits until no change of members is under way. False if that takes longer than `limit`.
+/// Waits until no membership change is in progress. Returns false after `limit`.
 pub(crate) fn settle(cluster: &Cluster, limit: Duration) -> bool {
     if cluster.members.len() == cluster.bootstrap.nodes.len() {
         return true;
@@ -161,7 +159,7 @@ pub(crate) fn settle(cluster: &Cluster, limit: Duration) -> bool {
         let known = operator.members().unwrap_or_default();
         let is_settled =
             known.iter().all(|member| member.part == "voter" || member.part == "learner");
-        // As its leader says: others may have missed the latest. But where nobody leads any more, others are asked.
+        // Only the leader's list is current. Without a leader, another node responds.
         let voters: Vec<NodeId> = cluster.voters().iter().map(|voter| voter.id).collect();
         if is_settled
             && known.iter().any(|member| member.leads)

@@ -1,58 +1,58 @@
-//! What will go wrong in a run, and when: a list that is drawn from a seed, or written by hand, and that can be shortened and printed.
+//! The fault schedule of a run, drawn from a seed or parsed from a scenario file.
 //!
-//! A step is a line, such as `12.5s isolate leader for 3s`. The words are those of [`Fault`]'s variants.
+//! A step is one line, such as `12.5s isolate leader for 3s`. [`Fault`] lists the syntax.
 
 use core::fmt;
 use core::str::FromStr;
 use squall_sim::{Counted, Random};
 use std::time::Duration;
 
-/// Which node a step is about; the role is looked up when its time has come.
+/// The node that a step affects. Roles are resolved when the step runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
-    /// By its number, from 1.
+    /// A node id, from 1.
     Node(u64),
-    /// Whoever was elected last.
+    /// The most recently elected node.
     Leader,
-    /// The first that is not.
+    /// The first node that is not the leader.
     Follower,
 }
 
-/// Something that goes wrong, for a time if it says so.
+/// A fault, an operator action or an expectation, with its syntax in scenario files.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Fault {
-    /// `kill NODE`: `kill -9`, wherever it waits.
+    /// `kill NODE`: like `kill -9`.
     Kill(Target),
-    /// `stop NODE`: an orderly stop, as after SIGTERM. Only scripts have it.
+    /// `stop NODE`: a graceful stop, as after SIGTERM. Never drawn.
     Stop(Target),
-    /// `kill NODE after N calls`: in the middle of the call that follows. `disk-calls` counts only those that change a disk,
-    /// `name-calls` only those that make, rename or remove files.
+    /// `kill NODE after N calls`: during the next call. See [`Counted`] for `disk-calls` and
+    /// `name-calls`.
     KillInCall(Target, u64, Counted),
-    /// `unplug NODE for TIME`: the machine loses its power, and what was not synced.
+    /// `power-off NODE for TIME`: unsynced writes may be lost.
     Unplug(Target, Duration),
-    /// `unplug NODE after N calls for TIME`: in the middle of a call.
+    /// `power-off NODE after N calls for TIME`: during the next call.
     UnplugInCall(Target, u64, Counted, Duration),
-    /// `churn for TIME`: whoever is elected is killed, loses its power, or is cut off, within moments.
+    /// `churn for TIME`: kills, powers off or isolates each new leader.
     Churn(Duration),
-    /// `unplug all for TIME`.
+    /// `power-off all for TIME`.
     UnplugAll(Duration),
-    /// `pause NODE for TIME`: the program is held up, its clock and what arrives are not.
+    /// `pause NODE for TIME`: like SIGSTOP.
     Pause(Target, Duration),
-    /// `isolate NODE for TIME`: no other node reaches it or is reached by it. Clients are.
+    /// `isolate NODE for TIME`: cuts it off from other nodes, but not from clients.
     Isolate(Target, Duration),
-    /// `hide NODE for TIME`: no client reaches it or is reached by it. Other nodes are.
+    /// `isolate-clients NODE for TIME`: cuts it off from clients only.
     Hide(Target, Duration),
-    /// `mute NODE for TIME`: what it sends to other nodes does not arrive.
+    /// `drop-outgoing NODE for TIME`: cuts its links to other nodes.
     Mute(Target, Duration),
-    /// `deafen NODE for TIME`: what other nodes send to it does not arrive.
+    /// `drop-incoming NODE for TIME`: cuts its links from other nodes.
     Deafen(Target, Duration),
-    /// `unlink A B for TIME`: two nodes do not reach each other, though both reach the others.
+    /// `unlink A B for TIME`: cuts both links between two nodes.
     Unlink(Target, Target, Duration),
-    /// `scatter for TIME`: no node reaches any other.
+    /// `partition-all for TIME`: cuts all links between nodes.
     Scatter(Duration),
-    /// `reset NODE`: its connections with other nodes and with clients end in the middle of whatever they carry.
+    /// `reset NODE`: resets its connections to nodes and clients.
     Reset(Target),
-    /// `slow-links N ms for TIME`: everything takes so long.
+    /// `slow-links N ms for TIME`: sets the latency for nodes and clients.
     SlowLinks(u64, Duration),
     /// `lossy-links N percent for TIME`.
     LossyLinks(u64, Duration),
@@ -64,72 +64,71 @@ pub enum Fault {
     FailingWrites(Target, Duration),
     /// `full-disk NODE for TIME`.
     FullDisk(Target, Duration),
-    /// `hanging-disk NODE for TIME`: a sync that has begun does not end before.
+    /// `hanging-disk NODE for TIME`: syncs block.
     HangingDisk(Target, Duration),
-    /// `failing-reads NODE for TIME`: it is killed, so that it reads what it has when it starts again.
+    /// `failing-reads NODE for TIME`: also kills the node, so that it reads its disk.
     FailingReads(Target, Duration),
-    /// `misdirected-reads NODE for TIME`: some reads get what stands elsewhere on the disk. It is killed, so that it reads.
+    /// `misdirected-reads NODE for TIME`: some reads return other sectors. Also kills the node.
     MisdirectedReads(Target, Duration),
-    /// `rot NODE`: a bit of its log or of a snapshot flips, or a sector becomes unreadable. Usually
-    /// the node is killed, too.
+    /// `rot NODE`: flips a bit or breaks a sector in the log or a snapshot. Usually kills the node.
     Rot(Target),
-    /// `clock NODE AHEAD ms DRIFT ppm`: from then on.
+    /// `clock NODE AHEAD ms DRIFT ppm`: lasts until the next such step.
     Clock(Target, i64, i64),
-    /// `transfer to NODE`: an operator has leadership handed over.
+    /// `transfer to NODE`: transfers leadership.
     Transfer(Target),
-    /// `add NODE`: a machine with an empty disk becomes a learner, and then a voter; unless it is a member.
+    /// `add NODE`: adds a host with an empty disk as a learner, and promotes it.
     Add(Target),
-    /// `add-learner NODE`: the same without the promotion. Only scripts have it.
+    /// `add-learner NODE`: the same without the promotion. Never drawn.
     AddLearner(Target),
-    /// `remove NODE`: it is no member any more; unless too few good ones would be left.
+    /// `remove NODE`: skipped if too few healthy voters would remain.
     Remove(Target),
-    /// `wipe NODE`: its disk is replaced by an empty one, and nobody is told.
+    /// `wipe NODE`: replaces its disk with an empty one, without a membership change.
     Wipe(Target),
-    /// `expect deletes within TIME`: a key can be deleted, also where there is no room for anything else.
+    /// `expect deletes within TIME`: a delete must succeed, even on full disks.
     ExpectDeletes(Duration),
-    /// `expect progress within TIME`: no fault; a write must succeed in this time, whatever is going on.
+    /// `expect progress within TIME`: a write must succeed despite the current faults.
     ExpectProgress(Duration),
 }
 
 impl Fault {
-    /// Whether machines must stand ready to become members.
+    /// Returns whether the run needs spare hosts.
     pub fn changes_members(&self) -> bool {
         matches!(self, Fault::Add(_) | Fault::AddLearner(_) | Fault::Remove(_) | Fault::Wipe(_))
     }
 }
 
-/// A fault and when it comes.
+/// One line of a scenario.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Step {
-    /// Since the clients began.
+    /// Time since the start of the run.
     pub at: Duration,
-    /// What.
+    /// The action at that time.
     pub fault: Fault,
 }
 
-/// What kinds of faults a run may have.
+/// The kinds of faults that a run may draw.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Profile {
-    /// A few kinds of any sort, drawn anew for each seed.
+    /// All kinds except membership changes. As in every profile, each seed picks a few.
     Swarm,
-    /// Disks and power.
+    /// Disk faults, power loss and kills.
     Disk,
-    /// Links.
+    /// Network faults and leader changes.
     Net,
     /// Clocks, pauses and kills.
     Clock,
-    /// Members that come and go, leadership that is handed over, disks that are lost; some links and machines fail meanwhile.
+    /// Membership changes and lost disks, with some network and host faults.
     Membership,
-    /// None.
+    /// No faults.
     Calm,
 }
 
 impl Profile {
-    /// Those in which something goes wrong.
+    /// The profiles of `--profile all`.
     pub const FAULTY: [Profile; 5] =
         [Profile::Swarm, Profile::Disk, Profile::Net, Profile::Clock, Profile::Membership];
 
-    /// Its name on the command line.
+    /// Returns the name for `--profile`.
     pub fn name(self) -> &'static str {
         match self {
             Profile::Swarm => "swarm",
@@ -141,7 +140,6 @@ impl Profile {
         }
     }
 
-    /// What may go wrong.
     fn kinds(self) -> &'static [Kind] {
         use Kind::*;
         match self {
@@ -204,7 +202,7 @@ impl Profile {
     }
 }
 
-/// A kind of fault; the rest of it is drawn.
+/// A fault without its parameters.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     Kill,
@@ -239,7 +237,7 @@ enum Kind {
     Wipe,
 }
 
-/// How many machines stand ready to be added to a cluster.
+/// Number of spare hosts in runs with membership changes.
 pub const SPARES: u64 = 2;
 
 /// Draws the faults of a run that lasts `length`, in a cluster of `nodes`.
@@ -250,7 +248,6 @@ pub fn draw(profile: Profile, nodes: u64, length: Duration, random: &mut Random)
     }
     random.shuffle(&mut kinds);
     kinds.truncate(random.index(kinds.len().min(6)) + 1);
-    // Members that do not change would be another profile's.
     let machines = match profile {
         Profile::Membership => {
             kinds.extend([Kind::Add, Kind::Remove]);
@@ -265,11 +262,11 @@ pub fn draw(profile: Profile, nodes: u64, length: Duration, random: &mut Random)
         let kind = *random.choice(&kinds);
         let fault = draw_fault(kind, machines, random);
         match fault {
-            // The change reaches the leader's log alone, and the next leader cuts it.
+            // The change reaches only the leader's log, and the next leader truncates it.
             Fault::Add(_) | Fault::AddLearner(_) | Fault::Remove(_) if random.chance(0.25) => {
                 steps.push(Step { at, fault: Fault::Mute(Target::Leader, Duration::from_secs(3)) });
             }
-            // The moments between a change of names and its sync are short, so they get more tries.
+            // The window between a rename and its sync is short, so try several times.
             Fault::UnplugInCall(target, ..) => {
                 for _ in 0..random.below(5) {
                     let fault = Fault::UnplugInCall(
@@ -297,7 +294,7 @@ fn draw_fault(kind: Kind, nodes: u64, random: &mut Random) -> Fault {
         _ => Target::Node(random.below(nodes) + 1),
     };
     let other = Target::Node(random.below(nodes) + 1);
-    // Too short for an election, about as long as one, so that an old leader and a new one meet, or long enough for several.
+    // Shorter than an election, about as long (so that two leaders overlap), or longer.
     let (shortest, longest) = *random.choice(&[(20, 700), (500, 1_300), (20, 2_500), (20, 7_000)]);
     let time = Duration::from_millis(random.below(longest - shortest) + shortest);
     match kind {
@@ -335,7 +332,7 @@ fn draw_fault(kind: Kind, nodes: u64, random: &mut Random) -> Fault {
         Kind::Rot => Fault::Rot(target),
         Kind::Clock => {
             let sign = if random.chance(0.5) { 1 } else { -1 };
-            // Right again, seconds off, or up to twenty years.
+            // Correct, seconds off, or up to twenty years off.
             let off_ms_max = *random.choice(&[1, 3_000, 100_000, 20 * 365 * 86_400_000]);
             Fault::Clock(
                 target,
@@ -435,7 +432,7 @@ impl fmt::Display for Step {
     }
 }
 
-/// A line of a scenario that cannot be understood.
+/// A syntax error in a scenario.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{line}` is not a step, such as `12.5s isolate leader for 3s`")]
 pub struct NotAStep {
@@ -540,22 +537,22 @@ impl FromStr for Step {
     }
 }
 
-/// How many nodes a cluster has if nothing else is said.
+/// The default cluster size.
 pub const NODES: u64 = 3;
 
-/// What a file of faults says.
+/// A parsed scenario file.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Scenario {
-    /// How many nodes the cluster has.
+    /// Initial number of nodes.
     pub nodes: u64,
-    /// The faults.
+    /// The steps, in file order.
     pub steps: Vec<Step>,
 }
 
 impl FromStr for Scenario {
     type Err = NotAStep;
 
-    /// A step a line; what follows a `#` is for people. The line `5 nodes` says how many there are.
+    /// Parses one step per line. `#` starts a comment, and `5 nodes` sets the cluster size.
     fn from_str(text: &str) -> Result<Self, NotAStep> {
         let mut scenario = Scenario { nodes: NODES, steps: Vec::new() };
         let lines = text.lines().map(|line| line.split('#').next().unwrap_or(line).trim());
@@ -580,7 +577,7 @@ mod tests {
         for _ in 0..300 {
             for profile in Profile::FAULTY {
                 for step in draw(profile, 3, Duration::from_secs(60), &mut random) {
-                    // Written in milliseconds.
+                    // The text format has millisecond precision.
                     let step =
                         Step { at: Duration::from_millis(step.at.as_millis() as u64), ..step };
                     assert_eq!(step.to_string().parse(), Ok(step));

@@ -1,7 +1,6 @@
-//! Short sequences on private keys whose right results need no search: `WATCH` and expiry.
+//! Checks of `WATCH` and expiry: short sequences on private keys, with known results.
 //!
-//! None bounds when a key expires while faults last: a delayed message may delay log time.
-//! Called by the run.
+//! No probe bounds the expiry time during faults, because a delayed message may delay log time.
 
 use crate::checker::Checker;
 use crate::clients::{Traffic, connect};
@@ -11,7 +10,7 @@ use squall_sim::{Random, World};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Probes through changing nodes until told to stop. Returns whether `lasting` was set.
+/// Probes random nodes until the run stops. Returns whether the key `lasting` was set.
 pub(crate) fn probe(traffic: &Traffic, checker: &Checker, world: &World) -> bool {
     let mut random = world.random("probes");
     let mut has_lasting = false;

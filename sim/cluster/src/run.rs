@@ -1,5 +1,5 @@
-//! One run: the cluster is started, clients work while the plan's faults come, then the faults stop and a majority must get on with it, and
-//! in the end everything that was seen is checked.
+//! One run: starts the cluster, injects the planned faults while clients work, requires recovery,
+//! and checks the results.
 
 use crate::checker::Checker;
 use crate::clients::{Traffic, checker, read_all, work};
@@ -30,26 +30,25 @@ const TINY_SESSIONS: SessionLimits =
     SessionLimits { sessions_max: 2, idle_ms_max: 2_000, reply_bytes_max: 200 };
 /// A clock within this many milliseconds cannot expire a key that has a day to live.
 const CLOCK_NEAR_MS: RangeInclusive<i64> = -100_000..=100_000;
-/// How long a majority may take to do a write once nothing goes wrong any more: some elections, and the clients' own pauses.
+/// Time for a majority to complete a write after the faults: several elections plus client backoff.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
-/// How long all nodes together may take to be at the same entry.
+/// Time for all nodes to reach the same entry.
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
-/// How long an orderly stop may take, also on a node that is cut off: the supervisor of a local
-/// cluster kills it then.
+/// Time for a graceful stop, even of an isolated node. The real supervisor then kills the node.
 const STOP_MAX: Duration = Duration::from_secs(15);
 
-/// What to run.
+/// The parameters of a run, apart from its seed.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The kinds of faults.
+    /// The kinds of faults to draw.
     pub profile: Profile,
-    /// How long clients work and faults come, in simulated time.
+    /// Simulated duration of the fault phase.
     pub length: Duration,
-    /// How many nodes.
+    /// Initial number of nodes.
     pub nodes: u64,
-    /// These faults and no others.
+    /// Replaces the drawn faults.
     pub steps: Option<Vec<Step>>,
-    /// Every event becomes a line of the timeline.
+    /// Writes every event to the timeline.
     pub detailed: bool,
 }
 
@@ -65,47 +64,47 @@ impl Default for Options {
     }
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Report {
-    /// The seed.
+    /// The seed that reproduces this run.
     pub seed: u64,
-    /// What is wrong; empty if all is well.
+    /// Empty if the run passed.
     pub failures: Vec<String>,
-    /// The faults that were planned.
+    /// The planned faults.
     pub steps: Vec<Step>,
-    /// The digest of everything that happened.
+    /// See [`squall_sim::Outcome::digest`].
     pub digest: u64,
-    /// How many events are in it.
+    /// Number of events in the digest.
     pub events: u64,
-    /// Operations of clients that returned, and those of which nobody knows.
+    /// Client operations with a known outcome, and with an unknown one.
     pub operations: (u64, u64),
-    /// Keys whose history the search for an order gave up.
+    /// Keys whose linearizability check reached its step limit.
     pub undecided: usize,
     /// Terms that had a leader.
     pub elections: usize,
-    /// How much time passed in the world.
+    /// Elapsed simulated time.
     pub simulated: Duration,
-    /// How often each kind of fault was made.
+    /// Number of injected faults by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// What happened, for people.
+    /// Notes and log lines of all hosts.
     pub timeline: Vec<Line>,
 }
 
-/// The faults that a seed brings.
+/// Returns the faults of a seed.
 pub fn steps_of(seed: u64, options: &Options) -> Vec<Step> {
     let drawn =
         || draw(options.profile, options.nodes, options.length, &mut Random::new(seed, "plan"));
     options.steps.clone().unwrap_or_else(drawn)
 }
 
-/// Makes the run of a seed.
+/// Runs one seed.
 pub fn run(seed: u64, options: &Options) -> Report {
     squall_sim::log_to_timeline(log::LevelFilter::Info);
     let steps = steps_of(seed, options);
     let mut random = Random::new(seed, "conditions");
     let conditions = Conditions {
-        // Of one room, or of several towns: there two candidates often stand at the same time.
+        // LAN or WAN latency. The latter causes split votes.
         latency: match random.chance(0.75) {
             true => random.duration(Duration::from_micros(50)..Duration::from_millis(3)),
             false => random.duration(Duration::from_millis(3)..Duration::from_millis(30)),
@@ -139,7 +138,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
         faults: outcome.faults,
         timeline: outcome.timeline,
     };
-    // The power would have to fail within a few calls to show the harm.
+    // A power loss exposes this only within a few calls, so fail on the write itself.
     if report.faults.contains_key(squall_sim::WRITE_AFTER_UNSYNCED_RENAME) {
         report
             .failures
@@ -163,36 +162,36 @@ struct Seen {
     elections: usize,
 }
 
-/// How a machine's service manager starts the node.
+/// How the service manager starts a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Start {
-    /// With the others, as the configuration file has them.
+    /// As an initial member.
     Bootstrap,
-    /// To wait until the cluster takes it in.
+    /// With `--join`.
     Joining,
-    /// Not at all: it belongs to no cluster.
+    /// The host is a spare, or its node was removed.
     Not,
 }
 
-/// A node's machine, and the program that runs there.
+/// A node's host and process. The flags are its part of the fault atlas.
 pub(crate) struct Member {
     pub(crate) id: NodeId,
     pub(crate) host: Host,
     process: Mutex<Option<Process>>,
     start: Mutex<Start>,
-    /// Its removal was asked for.
+    /// The operator has requested its removal.
     pub(crate) leaves: AtomicBool,
     /// Its disk was replaced by an empty one while it was a member.
     pub(crate) wiped: AtomicBool,
-    /// A bit of what it has on its disk was flipped.
+    /// Its disk has a flipped bit or an unreadable sector.
     pub(crate) rotten: AtomicBool,
-    /// Its machine has lost its power, and it has not read its disk since.
+    /// It lost power and has not recovered its log since.
     has_lost_power: AtomicBool,
-    /// What it reads may be something else.
+    /// Its reads may be misdirected.
     misled: AtomicBool,
-    /// It was ever misled: files from a repair may remain.
+    /// It has had misdirected reads, so files from a repair may remain.
     was_misled: AtomicBool,
-    /// It has refused its rotten data, or was refused without data; until somebody repairs it, it stays away.
+    /// It rejected its corrupt data, or the cluster rejected it. It stays down until replaced.
     pub(crate) retired: AtomicBool,
     must_stop: AtomicBool,
 }
@@ -217,12 +216,12 @@ impl Member {
         }
     }
 
-    /// Not everything that it has acknowledged is there.
+    /// Returns whether the node may lack acknowledged data.
     pub(crate) fn is_harmed(&self) -> bool {
         self.is_lost() || self.misled.load(Ordering::Relaxed)
     }
 
-    /// Nothing is expected of it but that it does no harm.
+    /// Returns whether the node is exempt from liveness checks.
     pub(crate) fn is_lost(&self) -> bool {
         self.rotten.load(Ordering::Relaxed) || self.wiped.load(Ordering::Relaxed)
     }
@@ -244,31 +243,31 @@ impl Member {
     }
 }
 
-/// Everything that the activities of a scenario share.
+/// The state that the tasks of a run share.
 pub(crate) struct Cluster {
     pub(crate) world: World,
-    /// All machines, those that are no members now among them.
+    /// All node hosts, including spares.
     pub(crate) members: Vec<Arc<Member>>,
     pub(crate) clients: Vec<Host>,
-    /// The cluster as its founders' configuration files have it.
+    /// The configuration file of the initial members.
     pub(crate) bootstrap: ClusterConfig,
     tuning: Tuning,
     pub(crate) checker: Arc<Checker>,
     pub(crate) traffic: Arc<Traffic>,
-    /// Nothing goes wrong any more.
+    /// The fault phase is over.
     calm: AtomicBool,
-    /// Who changes the members, one change at a time; true if the outcome of the last one is not known.
+    /// Serializes membership changes. True if the outcome of the last one is unknown.
     pub(crate) operator: Mutex<bool>,
-    /// What the plan expected and did not come.
+    /// Failed expectations about nodes and progress.
     unexpected: Mutex<Vec<String>>,
-    /// The clocks that were ever far off: each node with whether its clock was ahead.
+    /// Each node whose clock was ever far off, and whether it was ahead.
     far_clocks: Mutex<Vec<(NodeId, bool)>>,
     has_lasting_key: AtomicBool,
-    /// The plan stops nodes in order. Other runs save the polling for that.
+    /// The plan has graceful stops. Other runs skip the polling for them.
     has_stops: bool,
 }
 
-/// What differs between the clusters of two seeds.
+/// Server settings that vary by seed. Their `Debug` text is part of the digest.
 #[derive(Debug, Clone, Copy)]
 struct Tuning {
     snapshot_log_bytes: u64,
@@ -291,7 +290,7 @@ fn make_config(hosts: &[Host], tuning: Tuning) -> ClusterConfig {
     }
     let mut config = ClusterConfig::parse(Path::new("sim.conf"), &text)
         .unwrap_or_else(|error| panic!("the scenario's own configuration: {error}"));
-    // Below what a file may say: snapshots and compaction must happen all the time.
+    // Below the parser's minimum, so that snapshots and compaction happen constantly.
     config.settings.snapshot_log_bytes = tuning.snapshot_log_bytes;
     config.settings.lease_reads = tuning.lease_reads;
     config.settings.scrub_interval_ms = tuning.scrub_interval_ms;
@@ -372,7 +371,8 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     }
     if failures.is_empty() {
         failures.extend(workload.finish(&cluster).err());
-        // After a restart of all nodes a clock that is behind may set the time; one that is ahead never does.
+        // After a restart of all nodes a clock that is behind may set the time; one that is ahead
+        // never does.
         let far = cluster.far_clocks.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let is_outvoted = far.iter().all(|clock| nodes >= NODES && *clock == (far[0].0, true));
         probes::check_lifetimes(
@@ -395,7 +395,7 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     }
 }
 
-/// Starts a node whenever its machine has power and it does not run, as an operating system's service manager does.
+/// Restarts a node whenever it is down and its host has power, like a service manager.
 fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
     let mut random = cluster.world.random(&format!("supervisor of node {}", member.id));
     loop {
@@ -416,7 +416,7 @@ fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
                 append_bytes_max: inner.tuning.append_bytes_max,
                 log_keep_bytes: inner.tuning.log_keep_bytes,
             };
-            // The file of a node that joins names all that there are: until it has the log, it knows its leader from there.
+            // A joining node finds its leader in the file, so that must list all nodes.
             let config = if options.join { &inner.traffic.config } else { &inner.bootstrap };
             let started = Node::start_with(config, own.id, Path::new("/data"), options);
             let ended = started.and_then(|node| {
@@ -446,7 +446,7 @@ fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
     }
 }
 
-/// Whether a node stopped because what it has on its disk cannot be what it wrote there.
+/// Returns whether a node stopped because it found corrupt data.
 fn blames_data(error: &NodeError) -> bool {
     let error = match error {
         NodeError::Data { source, .. } => source,
@@ -474,7 +474,8 @@ fn blames_data(error: &NodeError) -> bool {
 }
 
 impl Cluster {
-    /// A node says that its data are bad. If nothing was done to them, that is a bug. Rotten, they stay so; misread, they may be fine.
+    /// Handles a node that rejects its data. Bit rot is permanent, a misdirected read is not, and
+    /// any other cause is a bug.
     fn note_refusal(&self, member: &Member, error: &NodeError) {
         if member.rotten.load(Ordering::Relaxed) {
             member.retired.store(true, Ordering::Relaxed);
@@ -487,7 +488,8 @@ impl Cluster {
         }
     }
 
-    /// A crash alone never leaves a log that needs repair. A repair that loses nothing would hide it.
+    /// A crash alone never leaves a log that needs repair. A repair that loses nothing would hide
+    /// it.
     fn check_no_repair(&self, member: &Member) {
         let is_excused = member.is_harmed() || member.was_misled.load(Ordering::Relaxed);
         if !is_excused && member.host.files("/data").iter().any(|file| file.ends_with(".damaged")) {
@@ -498,7 +500,7 @@ impl Cluster {
         }
     }
 
-    /// A node was told that it does not belong to the cluster, and stays away.
+    /// Handles a node that exits because it is not a member.
     fn note_removal(&self, member: &Member) {
         if member.leaves.load(Ordering::Relaxed) {
             member.set_start(Start::Not);
@@ -509,7 +511,7 @@ impl Cluster {
             ));
         }
         member.retired.store(true, Ordering::Relaxed);
-        // Whatever it has on its disk, it is not started again.
+        // It never restarts with this disk.
         self.checker.forgets(member.id);
         self.world.note(format!("node {} is no member any more", member.id));
     }
@@ -525,18 +527,17 @@ impl Cluster {
         self.calm.load(Ordering::Relaxed)
     }
 
-    /// Whether a member has all that it has acknowledged.
+    /// Returns whether a member has all entries that it acknowledged.
     pub(crate) fn is_sound(&self, member: &Member) -> bool {
         !member.is_harmed() && !self.checker.is_below_vote_floor(member.id)
     }
 
-    /// Whether a node must serve clients once the faults are over.
+    /// Returns whether a node must serve clients after the faults.
     pub(crate) fn must_serve(&self, member: &Member) -> bool {
         self.voters().iter().any(|voter| voter.id == member.id)
             && !(member.is_lost() || member.is_retired() || member.leaves.load(Ordering::Relaxed))
     }
 
-    /// Stops a node in order when the plan says so.
     fn stop_on_request(&self, member: &Member, node: &Node) {
         while !member.must_stop.swap(false, Ordering::Relaxed) {
             std::thread::sleep(Duration::from_millis(50));
@@ -549,7 +550,7 @@ impl Cluster {
         }
     }
 
-    /// Who votes, as far as anybody knows.
+    /// Returns the voters of the latest applied configuration.
     pub(crate) fn voters(&self) -> Vec<&Arc<Member>> {
         let membership = self.checker.membership();
         let votes = |member: &&Arc<Member>| match &membership {
@@ -559,9 +560,9 @@ impl Cluster {
         self.members.iter().filter(votes).collect()
     }
 
-    /// The node to harm, if it may be: of every acknowledged entry a majority has a copy, and only as long as a minority is harmed must one
-    /// of the good ones be found in every majority.
-    /// And not while members change, because then two majorities count.
+    /// Returns the target if its disk may be damaged. Every majority has a good copy of each
+    /// acknowledged entry only while a minority is damaged. No damage is allowed during a
+    /// membership change, when two majorities count.
     pub(crate) fn find_to_harm(&self, target: Target) -> Option<&Arc<Member>> {
         let (member, voters) = (self.find(target), self.voters());
         let others =
@@ -586,7 +587,7 @@ impl Cluster {
         pairs.filter(|(from, to)| from.address() != to.address()).collect()
     }
 
-    /// Does something later, unless everything has calmed down by then.
+    /// Schedules `undo`. It is skipped if the fault phase ends first.
     fn later(self: &Arc<Self>, after: Duration, undo: impl FnOnce(&Self) + Send + 'static) {
         let cluster = Arc::clone(self);
         squall_hook::spawn(move || {
@@ -597,7 +598,7 @@ impl Cluster {
         });
     }
 
-    /// Cuts ways between nodes for a time.
+    /// Cuts the selected links between nodes for `time`.
     fn cut(
         self: &Arc<Self>,
         is_meant: impl Fn(&Host, &Host) -> bool,
@@ -622,7 +623,7 @@ impl Cluster {
         });
     }
 
-    /// Cuts the ways between all clients and a node. What they have sent arrives when the time is up.
+    /// Cuts a node off from all clients. Their requests arrive after `time`.
     fn hide(self: &Arc<Self>, node: Target, time: Duration) {
         self.world.count_fault("cut from clients");
         let member = Arc::clone(self.find(node));
@@ -639,7 +640,7 @@ impl Cluster {
         });
     }
 
-    /// Of nodes and of clients: what a client has sent may arrive when it has long asked somebody else, and gone on.
+    /// Degrades client links too, so that a request can arrive long after its retry.
     fn set_links(
         self: &Arc<Self>,
         latency: Duration,
@@ -681,8 +682,8 @@ impl Cluster {
         self.later(time, move |_| host.set_disk_faults(DiskFaults::default()));
     }
 
-    /// Not a rotten one: what proves that a record was synced need not be synced itself, and without it a rotten record at the end cannot
-    /// be told from one that was never finished.
+    /// Skips nodes with bit rot. The proof that a record was synced may itself be unsynced, and
+    /// without it a corrupt last record looks like a torn tail.
     fn unplug(self: &Arc<Self>, member: &Member, time: Duration) {
         let host = member.host.clone();
         if host.is_up() && !member.rotten.load(Ordering::Relaxed) {
@@ -705,7 +706,6 @@ impl Cluster {
         };
         process.unplug_after(calls, of);
         let member = Arc::clone(member);
-        // Not before it has happened.
         squall_hook::spawn(move || {
             process.wait();
             member.has_lost_power.store(true, Ordering::Relaxed);
@@ -714,7 +714,7 @@ impl Cluster {
         });
     }
 
-    /// Has a node read its data again, from a disk with these faults.
+    /// Restarts a node, so that it recovers from a disk with these faults.
     fn restart_with(self: &Arc<Self>, member: &Arc<Member>, faults: DiskFaults, time: Duration) {
         member.host.set_disk_faults(faults);
         if let Some(process) = member.process() {
@@ -742,7 +742,6 @@ impl Cluster {
     }
 }
 
-/// Makes a fault.
 fn make(cluster: &Arc<Cluster>, fault: Fault) {
     cluster.world.note(format!("fault: {fault}"));
     let is = |host: &Host, target: Target| host.address() == cluster.find(target).host.address();
@@ -847,18 +846,18 @@ fn make(cluster: &Arc<Cluster>, fault: Fault) {
             }
         }
         Fault::Rot(node) => {
-            // Nor one that has lost its power and did not start since, for the same reason as in `unplug`.
+            // Bit rot must not follow an unrecovered power loss either: see `power_off`.
             let is_meant = |member: &&Arc<Member>| !member.has_lost_power.load(Ordering::Relaxed);
             if let Some(member) = cluster.find_to_harm(node).filter(is_meant) {
                 cluster.rot(member);
             }
         }
-        // What the smallest logs keep in reserve is less than a single entry.
+        // The reserve of the smallest logs is less than one entry.
         Fault::ExpectDeletes(_) if cluster.tuning.snapshot_log_bytes < 50 << 10 => {}
         Fault::ExpectDeletes(limit) => {
             let kv_client = KvClient::new(&cluster.traffic.config)
                 .map(|kv_client| kv_client.with_timeout(limit));
-            // A read first: what was written must be there, too.
+            // Reads must work too.
             let delete = |kv_client: &KvClient| {
                 kv_client.get("progress").and_then(|_| kv_client.delete("progress"))
             };
@@ -892,13 +891,13 @@ fn make(cluster: &Arc<Cluster>, fault: Fault) {
     }
 }
 
-/// Harms whoever is elected, while it begins to lead: when more is under way between nodes and disks than at any other time.
+/// Disrupts each new leader right after its election, when the most work is in flight.
 fn churn(cluster: &Arc<Cluster>, time: Duration) {
     let cluster = Arc::clone(cluster);
     let until = cluster.world.now() + time;
     let mut random = cluster.world.random(&format!("churn until {until:?}"));
     squall_hook::spawn(move || {
-        // Whoever leads now is the first.
+        // Start with the current leader.
         let mut term = cluster.checker.term().saturating_sub(1);
         loop {
             let election =
@@ -919,7 +918,7 @@ fn churn(cluster: &Arc<Cluster>, time: Duration) {
     });
 }
 
-/// Ends all faults, and demands progress: first of a random majority, then of all.
+/// Ends all faults and requires progress: first from a random majority, then from all nodes.
 fn calm_down(cluster: &Arc<Cluster>) -> Vec<String> {
     let world = &cluster.world;
     let mut random = world.random("majority");
@@ -943,7 +942,8 @@ fn calm_down(cluster: &Arc<Cluster>) -> Vec<String> {
     }
     let mut voters = cluster.voters();
     random.shuffle(&mut voters);
-    // A node that lost entries, also by a misdirected read, may rightly refuse its only peer a vote.
+    // A node that lost entries, also by a misdirected read, may rightly refuse its only peer a
+    // vote.
     voters.sort_by_key(|member| cluster.is_sound(member));
     let (others, majority) = voters.split_at((voters.len() - 1) / 2);
     let some: Vec<&Host> = others.iter().map(|member| &member.host).collect();
@@ -956,7 +956,7 @@ fn calm_down(cluster: &Arc<Cluster>) -> Vec<String> {
         return vec![format!("a majority without faults did no write within {RECOVERY_MAX:?}")];
     }
     let took = world.now() - began;
-    // A node that was away writes its log in pieces of a few entries here, and would follow for ever if more came all the time.
+    // With tiny append limits a lagging node would never catch up under load.
     cluster.traffic.stop.store(true, Ordering::Relaxed);
     world.note(format!("a majority writes again after {took:?}; now all nodes"));
     world.mend_all();
@@ -985,7 +985,7 @@ fn calm_down(cluster: &Arc<Cluster>) -> Vec<String> {
     }
 }
 
-/// Tries again when it is refused: nodes whose disks were full a moment ago take a second to find out that they have room.
+/// Retries refused writes: a node needs a second to notice that its disk has free space again.
 fn write_within(cluster: &Cluster, limit: Duration) -> bool {
     let Ok(kv_client) =
         KvClient::new(&cluster.traffic.config).map(|kv_client| kv_client.with_timeout(limit))

@@ -1,9 +1,9 @@
-//! Finding out which of a run's faults it takes to fail.
+//! Minimizes the faults of a failing run.
 
 use crate::plan::Step;
 
-/// Leaves out as many steps as possible so that `fails` still holds, asking it at most `runs_max` times. In a deterministic world the rest
-/// of the run stays as it was up to the first step that is missing.
+/// Removes as many steps as possible while `fails` holds, calling it at most `runs_max` times. A
+/// run is deterministic, so it stays the same up to the first removed step.
 pub fn shrink(
     steps: &[Step],
     runs_max: usize,

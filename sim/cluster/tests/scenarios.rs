@@ -1,14 +1,13 @@
-//! The scripts in `scenarios/`: for each kind of failure that stores of this sort are known for, a schedule that has it, with several seeds.
+//! Runs each file in `scenarios/`, and a few random seeds as a smoke test. `bin/sim` runs many.
 
 use squall_sim_cluster::plan::Scenario;
 use squall_sim_cluster::run::{Options, run};
 use std::path::Path;
 use std::time::Duration;
 
-/// Unoptimised, a run takes tens of times as long.
+/// A debug build is tens of times slower.
 const SEEDS: u64 = if cfg!(debug_assertions) { 1 } else { 10 };
 
-/// Runs a script.
 fn passes(name: &str) {
     let path =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios").join(name).with_extension("txt");

@@ -1,4 +1,5 @@
-//! A few runs of the whole cluster: enough to notice that something is badly wrong, in the time of a test. `sim` runs the many.
+//! A few runs of the whole cluster: enough to notice that something is badly wrong, in the time of
+//! a test. `sim` runs the many.
 
 use squall_sim_cluster::plan::Profile;
 use squall_sim_cluster::run::{Options, run};
@@ -31,7 +32,7 @@ fn every_profile_passes_and_makes_its_faults() {
     assert!(!faults.is_empty() && !faults.contains_key("power loss"), "{faults:?}");
 }
 
-/// Hash maps, addresses, threads, the machine's clock: whatever the server uses, none of it shows.
+/// Hash map order, memory addresses, threads and the real clock must not affect a run.
 #[test]
 fn a_seed_has_one_run() {
     let digests: Vec<u64> = (0..2).map(|_| passes(44, &options(Profile::Swarm))).collect();

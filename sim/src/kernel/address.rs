@@ -1,4 +1,4 @@
-//! Addresses of sockets: as programs give them, and by which a machine finds the socket that is meant.
+//! Socket addresses, and the ports that identify a socket on its host.
 
 use super::disk::Inode;
 use squall_hook::{Errno, Result};
@@ -12,14 +12,13 @@ pub(crate) enum Address {
     Unix(Vec<u8>),
 }
 
-/// What a socket that can be reached has for itself on its machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Port {
     Tcp(u16),
     Udp(u16),
-    /// The file that `bind` has made.
+    /// The file that `bind` created.
     Unix(Inode),
-    /// One of a pair.
+    /// One end of a `socketpair`.
     Unnamed(u64),
 }
 
@@ -33,7 +32,7 @@ impl Address {
             }
             libc::AF_UNIX => {
                 let path = rest.split(|byte| *byte == 0).next().unwrap_or_default();
-                // Linux's names without a file are not in this world.
+                // Abstract socket names are not simulated.
                 if path.is_empty() { Err(Errno::INVAL) } else { Ok(Self::Unix(path.to_vec())) }
             }
             _ => Err(Errno(libc::EAFNOSUPPORT)),
@@ -60,7 +59,6 @@ impl Address {
         }
     }
 
-    /// What a socket that was not bound has.
     pub(crate) fn unbound(unix: bool) -> Self {
         if unix {
             Self::Unix(Vec::new())

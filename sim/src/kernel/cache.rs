@@ -1,4 +1,4 @@
-//! What reads of one file get from the page cache, and which of its pages the disk cannot read.
+//! The page cache of one file, and its unreadable pages.
 //!
 //! A read of cached pages does not reach the disk, so it meets no fault. A wrong read fills the
 //! cache, so the next read gets the same wrong bytes. Owned by the disk.

@@ -1,7 +1,7 @@
 //! Datagrams: UDP between hosts, and Unix sockets within one.
 //!
-//! A datagram of UDP takes its own way: it may come late, after one that was sent later, twice, or not at all, over a link that loses
-//! something or is cut. Nobody is told. Those within a machine arrive, at once and in order.
+//! UDP datagrams can be delayed, reordered, duplicated or silently lost. Unix datagrams arrive
+//! immediately and in order.
 
 use super::address::{Address, Port};
 use super::{HostId, Kind, NetworkEvent, ObjectId, Queue, State, Stop, Waiters};
@@ -10,24 +10,22 @@ use squall_hook::Errno;
 use std::collections::VecDeque;
 use std::net::SocketAddrV4;
 
-/// What waits to be read at most, beyond which more is dropped, or the sender of the same machine waits.
+/// Unread datagrams per socket. Beyond this UDP drops, and Unix senders wait.
 const INBOX_MAX: usize = 256;
-/// A datagram's content at most, as IPv4 has it.
+/// The largest UDP payload over IPv4.
 const BYTES_MAX: usize = 65_507;
 
-/// A socket for datagrams.
 #[derive(Debug)]
 pub(crate) struct Datagrams {
     pub(crate) unix: bool,
     pub(crate) port: Option<Port>,
     pub(crate) address: Address,
-    /// Where what is sent without an address goes, and from where alone something is taken.
+    /// Set by `connect`: the default destination, and the only accepted UDP source.
     pub(crate) peer: Option<Destination>,
     pub(crate) inbox: VecDeque<(Address, Vec<u8>)>,
     pub(crate) waiters: Waiters,
 }
 
-/// Where a datagram goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Destination {
     pub(crate) host: HostId,
@@ -56,7 +54,6 @@ impl State {
         }
     }
 
-    /// Who has an address, seen from a host.
     pub(crate) fn destination(&self, from: HostId, address: Address) -> Result<Destination, Errno> {
         let (host, port) = match &address {
             Address::Inet(inet) if inet.ip().is_loopback() => (from, Port::Udp(inet.port())),
@@ -69,7 +66,6 @@ impl State {
         Ok(Destination { host, port, address })
     }
 
-    /// Sends a datagram from a socket on a host.
     pub(crate) fn send_datagram(
         &mut self,
         host: HostId,
@@ -134,7 +130,6 @@ impl State {
         Ok(bytes.len())
     }
 
-    /// A datagram has come to the end of its way.
     pub(crate) fn arrive_datagram(
         &mut self,
         from: SocketAddrV4,
@@ -167,7 +162,7 @@ impl State {
         });
     }
 
-    /// Gives a UDP socket a port; 0 for any.
+    /// Binds a UDP socket to `port`, or to a free port if it is 0.
     pub(crate) fn name_datagrams(
         &mut self,
         host: HostId,

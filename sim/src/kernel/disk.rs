@@ -1,18 +1,17 @@
-//! A disk with a page cache: what programs see, what would survive a power loss, and the changes in between.
+//! A file system that distinguishes visible from durable state.
 //!
-//! A file's changes are kept in order since the last sync. Losing power keeps any of them, none, or parts of them, sector by sector; a
-//! directory's changes are kept in any combination, but in order for each name. A rename within a directory is one change.
-//! Syncing a file says nothing about its name: that is the directory's.
+//! A power loss keeps any subset of a file's unsynced changes, and can tear writes at sector
+//! boundaries. It keeps any subset of a directory's changes, but in order for each name. A rename
+//! within a directory is atomic. A file's name becomes durable only when its directory is synced.
 
 use super::cache::Pages;
 use crate::random::Random;
 use squall_hook::{Errno, Result};
 use std::collections::BTreeMap;
 
-/// What a disk writes as a whole, or not at all.
+/// The unit of atomic writes.
 const SECTOR_BYTES: usize = 512;
 
-/// The number of a file or directory.
 pub(crate) type Inode = usize;
 
 pub(crate) const ROOT: Inode = 0;
@@ -25,15 +24,14 @@ enum Change {
 
 #[derive(Debug, Default)]
 pub(crate) struct File {
-    /// What programs see.
+    /// The content that programs see.
     bytes: Vec<u8>,
-    /// What survives.
+    /// The content that survives a power loss.
     durable: Vec<u8>,
-    /// The way from `durable` to `bytes`, but for what a failed sync has dropped.
+    /// The changes from `durable` to `bytes`, except those that a failed sync dropped.
     pending: Vec<Change>,
-    /// How many changes have left `pending`: the number of its first.
+    /// Sequence number of the first pending change.
     settled: u64,
-    /// When it was last changed.
     modified: u64,
     pages: Pages,
     /// The directory of its latest rename, and the number of that change there.
@@ -46,9 +44,9 @@ type Names = BTreeMap<Vec<u8>, Inode>;
 pub(crate) struct Directory {
     names: Names,
     durable: Names,
-    /// Each is one step: names with what they mean afterwards.
+    /// Atomic steps, each a list of names with their new targets.
     pending: Vec<Vec<(Vec<u8>, Option<Inode>)>>,
-    /// As for files.
+    /// Sequence number of the first pending step.
     settled: u64,
 }
 
@@ -58,28 +56,28 @@ enum Node {
     Directory(Directory),
 }
 
-/// What goes wrong on a disk, as the scenario has set it.
+/// The faults of a disk. The default has none.
 #[derive(Debug, Clone, Copy)]
 pub struct DiskFaults {
     /// The probability that a read which reaches the disk fails with EIO.
     pub read_error: f64,
-    /// The probability that a read gets what stands elsewhere on the disk. The next few reads are right then: of a disk that lies every
-    /// time nothing can be known.
+    /// The probability that a read returns data from another location. The next seven reads are
+    /// then correct, because no program can cope with a disk that is always wrong.
     pub misdirected_read: f64,
     /// The probability that a write fails with EIO.
     pub write_error: f64,
-    /// The probability that a sync fails with EIO; the changes it should have saved never will be, though programs still see them.
+    /// The probability that a sync fails with EIO. A file's unsynced changes then stay visible, but
+    /// never become durable.
     pub sync_error: f64,
-    /// How many bytes all files together may have: beyond it writes fail with ENOSPC.
+    /// Total size of all files, beyond which writes fail with ENOSPC.
     pub capacity_bytes: u64,
-    /// How many times as long a sync takes as on a good disk.
+    /// Factor on the sync latency.
     pub slowness: f64,
-    /// Syncs do not end.
+    /// Syncs block while this is set.
     pub hangs: bool,
 }
 
 impl Default for DiskFaults {
-    /// A good disk.
     fn default() -> Self {
         Self {
             read_error: 0.0,
@@ -93,14 +91,12 @@ impl Default for DiskFaults {
     }
 }
 
-/// What a power loss does to changes that were not synced.
+/// Which unsynced changes a power loss discards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Loss {
-    /// They are gone.
     All,
-    /// They happened to be written just before.
     None,
-    /// Each may be there, or not, or in part.
+    /// Each change is kept, lost or torn at random.
     Some,
 }
 
@@ -109,11 +105,11 @@ pub(crate) struct Disk {
     nodes: Vec<Node>,
     used_bytes: u64,
     pub(crate) faults: DiskFaults,
-    /// So many reads must be right before one may be misdirected.
+    /// Countdown to the next read that may be misdirected.
     right_reads: u32,
 }
 
-/// How many reads are right after one that was not.
+/// Minimum distance between misdirected reads.
 const RIGHT_READS: u32 = 8;
 
 impl Disk {
@@ -126,7 +122,7 @@ impl Disk {
         }
     }
 
-    /// Whether the next read is misdirected.
+    /// Draws whether the next read is misdirected.
     pub(crate) fn mistakes(&mut self, random: &mut Random) -> bool {
         let probability = self.faults.misdirected_read;
         self.right_reads = self.right_reads.saturating_sub(1);
@@ -179,7 +175,7 @@ impl Disk {
 
     // Names.
 
-    /// The parts of a path from the root.
+    /// Splits a path into normalized components.
     fn parts(path: &[u8]) -> Result<Vec<&[u8]>> {
         if path.is_empty() {
             return Err(Errno(libc::ENOENT));
@@ -204,7 +200,7 @@ impl Disk {
         })
     }
 
-    /// The directory that a path's last name is in, and that name.
+    /// Returns the parent directory and the last component.
     fn parent<'a>(&self, path: &'a [u8]) -> Result<(Inode, &'a [u8])> {
         let mut parts = Self::parts(path)?;
         let name = parts.pop().ok_or(Errno(libc::EEXIST))?;
@@ -298,7 +294,7 @@ impl Disk {
         Ok(&mut self.file_mut(inode)?.pages)
     }
 
-    /// Whether a loss of power could give the file its earlier name back.
+    /// Returns whether a power loss could restore the file's old name.
     pub(crate) fn has_unsynced_rename(&self, inode: Inode) -> bool {
         let renamed = self.file(inode).ok().and_then(|file| file.renamed);
         renamed.is_some_and(|(parent, change)| {
@@ -315,14 +311,13 @@ impl Disk {
         }
     }
 
-    /// The bytes from `offset`, at most `length`.
     pub(crate) fn read(&self, inode: Inode, offset: usize, length: usize) -> Result<&[u8]> {
         let bytes = &self.file(inode)?.bytes;
         let start = offset.min(bytes.len());
         Ok(&bytes[start..bytes.len().min(start.saturating_add(length))])
     }
 
-    /// What a disk returns that has mistaken the address: as many bytes of another place, of this or another file.
+    /// Returns the data of a misdirected read: `length` bytes from a random sector of any file.
     pub(crate) fn read_elsewhere(&self, length: usize, random: &mut Random) -> Vec<u8> {
         let files = self.nodes.iter().filter_map(|node| match node {
             Node::File(file) if !file.bytes.is_empty() => Some(&file.bytes),
@@ -339,7 +334,7 @@ impl Disk {
         bytes
     }
 
-    /// The paths of the files below a directory, in order.
+    /// Lists the files below a directory, recursively and sorted.
     pub(crate) fn files(&self, directory: &[u8]) -> Vec<Vec<u8>> {
         let mut found = Vec::new();
         let names =
@@ -391,7 +386,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Which changes a sync that begins now is about.
+    /// Returns the end of the changes that a sync covers if it starts now.
     pub(crate) fn sync_mark(&self, inode: Inode) -> u64 {
         match &self.nodes[inode] {
             Node::File(file) => file.settled + file.pending.len() as u64,
@@ -399,11 +394,11 @@ impl Disk {
         }
     }
 
-    /// A sync has ended: the changes before the mark are durable, or if it failed, given up.
+    /// Completes a sync of the changes before `mark`. A failed sync of a file drops them.
     pub(crate) fn settle(&mut self, inode: Inode, mark: u64, saved: bool) {
         match &mut self.nodes[inode] {
             Node::File(file) => {
-                // Another sync may have ended meanwhile, and settled some of them.
+                // A concurrent sync may have settled some of them.
                 let count = mark.saturating_sub(file.settled) as usize;
                 for change in file.pending.drain(..count) {
                     if saved {
@@ -424,7 +419,6 @@ impl Disk {
         }
     }
 
-    /// The power goes: what was not synced is lost in a way that is drawn.
     pub(crate) fn lose_power(&mut self, loss: Loss, random: &mut Random) {
         for node in &mut self.nodes {
             match node {
@@ -483,8 +477,8 @@ impl Disk {
         used
     }
 
-    /// Flips one bit of a file, in the cache and on the disk: of a byte that is not zero, if one is found soon, because what was written in
-    /// advance is of no interest. False if the file is empty.
+    /// Flips one bit in the cache and on disk. Prefers nonzero bytes, to avoid preallocated space.
+    /// Returns false if the file is empty.
     pub(crate) fn rot(&mut self, inode: Inode, random: &mut Random) -> Result<bool> {
         let file = self.file_mut(inode)?;
         let length = file.bytes.len().min(file.durable.len());
@@ -524,7 +518,7 @@ fn apply(to: &mut Vec<u8>, change: &Change) {
     }
 }
 
-/// Some of the sectors that a write touches have it.
+/// Applies a write to a random subset of its sectors.
 fn tear(to: &mut Vec<u8>, offset: usize, bytes: &[u8], random: &mut Random) {
     let mut done = 0;
     while done < bytes.len() {

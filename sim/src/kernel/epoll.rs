@@ -1,29 +1,26 @@
-//! What epoll is told and tells, and eventfd's counters: with both, programs that wait for many descriptors at once (mio, tokio) run in a
-//! simulated world.
+//! epoll and eventfd, which mio and tokio need.
 
 use super::{Kind, ObjectId, ProcessId, Queue, State, Waiters};
 use squall_hook::Errno;
 use std::collections::BTreeMap;
 use std::os::fd::RawFd;
 
-/// A descriptor that an epoll instance looks at.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Interest {
-    /// What the descriptor stood for when it was added.
+    /// The object that the descriptor referred to when it was added.
     object: ObjectId,
     events: u32,
     data: u64,
-    /// What there was to tell when it was told last, for `EPOLLET`.
+    /// The queue's wake count at the last report, for `EPOLLET`.
     told: Option<u64>,
-    /// It was told once, and that was all (`EPOLLONESHOT`).
+    /// `EPOLLONESHOT` has fired.
     is_spent: bool,
 }
 
-/// An epoll instance.
 #[derive(Debug, Default)]
 pub(crate) struct Epoll {
     interests: BTreeMap<RawFd, Interest>,
-    /// Who waits hears of new interests, too.
+    /// Woken when an interest is added or changed.
     pub(crate) waiters: Waiters,
 }
 
@@ -34,7 +31,7 @@ pub(crate) struct Counter {
     pub(crate) waiters: Waiters,
 }
 
-/// What is ready: events and the caller's data. And where to wait if nothing is.
+/// The ready events with their user data, and the queues to wait on if there are none.
 pub(crate) type Look = (Vec<(u32, u64)>, Vec<Queue>);
 
 impl State {
@@ -45,7 +42,7 @@ impl State {
         }
     }
 
-    /// `epoll_ctl`; `wanted` are events and data.
+    /// Implements `epoll_ctl`. `wanted` is the event mask and the user data.
     pub(crate) fn control_epoll(
         &mut self,
         process: ProcessId,
@@ -78,7 +75,7 @@ impl State {
         Ok(())
     }
 
-    /// What an epoll instance has to tell now, at most `limit` events.
+    /// Collects up to `limit` ready events.
     pub(crate) fn look_at_epoll(
         &mut self,
         process: ProcessId,

@@ -1,7 +1,7 @@
-//! The state of a simulated world: time, machines, their programs, descriptors, disks and connections.
+//! The state of a simulated world: time, hosts, processes, descriptors, disks and connections.
 //!
-//! One lock around everything, held for one call at a time and never across a suspension; on the one thread of a simulation it is always
-//! free. Nothing in here waits: what a call has to wait for, it says (`Stop::Wait`), and `os.rs` waits.
+//! One lock guards everything. It is never held across a suspension, so it is never contended.
+//! Nothing here waits: a call returns `Stop::Wait`, and `os.rs` waits.
 
 pub(crate) mod address;
 mod cache;
@@ -27,24 +27,23 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
-/// Far above any descriptor of the real system, so that the two are never mixed up.
+/// Far above all real descriptors, so that the two ranges never overlap.
 pub(crate) const FIRST_FD: RawFd = 1 << 30;
-/// What the monotonic clocks show when a simulation begins, about; no program should see a clock near zero.
+/// Initial monotonic time. Programs do not expect a clock near zero.
 pub(crate) const UPTIME: Duration = Duration::from_secs(100_000);
-/// What the wall clocks show then: 2026-01-01.
+/// Initial wall time: the start of 2026.
 pub(crate) const EPOCH: Duration = Duration::from_secs(1_767_225_600);
-/// What a call takes, in nanoseconds: without it a program that looks at the clock until it moves would never end.
+/// Nanoseconds per call. Without a cost, a program that spins on the clock would never end.
 const CALL_COST: u64 = 200;
 
 pub(crate) type HostId = usize;
 pub(crate) type ProcessId = usize;
 pub(crate) type ObjectId = usize;
 
-/// Why a call has no result yet, or will have none.
+/// The reason why an attempt has no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stop {
     Fail(Errno),
-    /// Nothing to be had before something happens here.
     Wait(Queue),
 }
 
@@ -56,26 +55,25 @@ impl From<Errno> for Stop {
 
 pub(crate) type Attempt<T> = Result<T, Stop>;
 
-/// Where fibers wait.
+/// Identifies a wait queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Queue {
     End {
         connection: ConnectionId,
         side: usize,
     },
-    /// A socket that listens or has datagrams, an epoll instance, a counter.
+    /// A listener, datagram socket, epoll instance or eventfd.
     Object(ObjectId),
-    /// The lock of a file.
+    /// A file's `flock`.
     File(HostId, Inode),
-    /// A program that is held up to go on.
+    /// A change of the process state.
     Process(ProcessId),
 }
 
-/// Fibers that wait until something happens somewhere.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     wakers: Vec<Waker>,
-    /// How often something has happened.
+    /// Number of `wake` calls, for edge-triggered epoll.
     pub(crate) news: u64,
 }
 
@@ -88,21 +86,21 @@ impl Waiters {
     }
 }
 
-/// What an open descriptor refers to; duplicates share it.
+/// An open file description. Duplicated descriptors share it.
 #[derive(Debug)]
 pub(crate) struct Object {
     references: u32,
     pub(crate) nonblocking: bool,
     pub(crate) receive_timeout: Option<Duration>,
     pub(crate) send_timeout: Option<Duration>,
-    /// Options that have no effect here, as they were set.
+    /// Other socket options. Only `SO_LINGER` has an effect.
     pub(crate) options: BTreeMap<(i32, i32), i32>,
     pub(crate) kind: Kind,
 }
 
 #[derive(Debug)]
 pub(crate) enum Kind {
-    /// A socket for a stream that is neither listening nor connected.
+    /// A stream socket that is neither listening nor connected.
     Socket {
         unix: bool,
         bound: Option<Address>,
@@ -137,24 +135,22 @@ pub(crate) struct Host {
     pub(crate) name: String,
     pub(crate) ip: Ipv4Addr,
     pub(crate) up: bool,
-    /// Counts its lives.
+    /// Incremented at each power-on.
     pub(crate) boot: u32,
     pub(crate) disk: Disk,
-    /// How much the wall clock is ahead, in nanoseconds.
+    /// Offset of the wall clock in nanoseconds.
     pub(crate) clock_offset: i64,
-    /// What its monotonic clock shows, which the wall clock follows.
     pub(crate) clock: Clock,
     next_port: u16,
     file_locks: BTreeMap<Inode, FileLock>,
 }
 
-/// A monotonic clock: it may run too fast or too slowly, and change that, but it never jumps. All in nanoseconds since the beginning.
+/// A monotonic clock with adjustable drift. Times are nanoseconds since the start.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Clock {
-    /// How much faster than true time it runs, in millionths, and since when.
     drift_ppm: i64,
     since: u64,
-    /// What it showed then.
+    /// The reading at true time `since`.
     shown: u64,
 }
 
@@ -173,8 +169,7 @@ impl Clock {
         *self = Self { drift_ppm, since: now, shown: self.at(now) };
     }
 
-    /// The true time at which it will show this, or a moment after: a timer that fired before its time would have its fiber look at the
-    /// clock and wait again.
+    /// Converts a reading to true time. Rounds up, or a timer would fire early and wait again.
     fn true_time(&self, shown: u64) -> u64 {
         let left = i128::from(shown.saturating_sub(self.shown));
         let drift = i128::from(1_000_000 + self.drift_ppm);
@@ -182,7 +177,6 @@ impl Clock {
     }
 }
 
-/// Who has a file locked (`flock`), and who waits.
 #[derive(Debug, Default)]
 struct FileLock {
     holders: Vec<ObjectId>,
@@ -193,9 +187,9 @@ struct FileLock {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProcessState {
     Running,
-    /// Its calls do not return before it is told to go on.
+    /// Calls block until the process is resumed.
     Paused,
-    /// It has ended, or was killed: its calls never return.
+    /// Calls never return.
     Ended,
 }
 
@@ -206,31 +200,30 @@ pub enum Exit {
     Returned,
     /// Its main function panicked, with this message.
     Panicked(String),
-    /// It was killed, or its machine lost its power.
+    /// It was killed, or its host lost power.
     Killed,
 }
 
 pub(crate) struct Process {
     pub(crate) host: HostId,
     pub(crate) standing: ProcessState,
-    /// How it ended.
     pub(crate) exit: Option<Exit>,
     pub(crate) extension: Option<&'static OsExtension>,
-    /// By number, from `FIRST_FD` on.
+    /// Indexed by `fd - FIRST_FD`.
     fds: Vec<Option<ObjectId>>,
     waiters: Waiters,
     pub(crate) countdown: Option<Countdown>,
     random: Random,
 }
 
-/// Which calls are counted until a program ends in the middle of one.
+/// The calls that [`Process::kill_after`](crate::Process::kill_after) counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Counted {
-    /// All.
+    /// All calls.
     Calls,
-    /// Those that change what is on a disk, or make it durable.
+    /// Calls that open, change or sync files.
     DiskCalls,
-    /// Those that make, rename or remove files: the few steps between which a program's files do not fit together.
+    /// Calls that open, rename or remove files. Between them a program's files may be inconsistent.
     NameCalls,
 }
 
@@ -247,17 +240,14 @@ impl Counted {
     }
 }
 
-/// The end of a program in the middle of one of its next calls.
+/// A pending kill, which happens after `left` more calls.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Countdown {
     pub(crate) of: Counted,
-    /// How many return before.
     pub(crate) left: u64,
-    /// With the program its machine goes.
     pub(crate) loses_power: bool,
 }
 
-/// Something that is due at some time.
 pub(crate) enum NetworkEvent {
     Arrival { connection: ConnectionId, to: usize, segment: Segment },
     Resumption { connection: ConnectionId, to: usize },
@@ -287,21 +277,20 @@ impl Ord for Scheduled {
     }
 }
 
-/// A stream per purpose.
 pub(crate) struct Streams {
     schedule: Random,
     network: Random,
     pub(crate) disk: Random,
 }
 
-/// How a world behaves when nobody interferes.
+/// The behaviour of a world without faults.
 #[derive(Debug, Clone, Copy)]
 pub struct Conditions {
-    /// What a segment typically takes from one host to another.
+    /// Typical one-way network latency.
     pub latency: Duration,
-    /// What a sync of a file typically takes.
+    /// Typical duration of a file sync.
     pub sync_latency: Duration,
-    /// The probability that a fiber that makes a call lets others run first.
+    /// The probability that a fiber yields at the start of a call.
     pub preemption: f64,
 }
 
@@ -325,25 +314,24 @@ pub(crate) struct State {
     pub(crate) random: Streams,
     pub(crate) trace: Trace,
     pub(crate) hosts: Vec<Host>,
-    /// By source and target; square.
+    /// A square matrix, indexed by source and target.
     pub(crate) links: Vec<Link>,
     pub(crate) processes: Vec<Process>,
     pub(crate) objects: Slab<Object>,
-    /// By number; those that are over are gone.
+    /// Indexed by id. Finished connections are `None`.
     pub(crate) connections: Vec<Option<Box<Connection>>>,
-    /// The sockets that can be reached.
+    /// Listeners and bound datagram sockets.
     listeners: BTreeMap<(HostId, Port), ObjectId>,
     next_pair: u64,
-    /// What went wrong with the simulation itself, or in its programs.
+    /// Panics and unsupported calls of programs.
     pub(crate) failures: Vec<String>,
-    /// How often each fault was made.
     pub(crate) faults: BTreeMap<&'static str, u64>,
 }
 
-/// A world, shared by its programs' operating systems, the driver, and the scenario.
+/// The state that the processes, the driver and the scenario share.
 pub(crate) struct Kernel {
     state: Lock<State>,
-    /// What clocks without drift show at the beginning.
+    /// The `Instant` of true time 0.
     origin: Instant,
 }
 
@@ -380,12 +368,12 @@ impl Kernel {
         self.state.lock()
     }
 
-    /// True time as an `Instant`: what the scheduler's timers go by.
+    /// Converts true time to an `Instant` for the scheduler's timers.
     pub(crate) fn instant(&self, nanos: u64) -> Instant {
         self.origin + Duration::from_nanos(nanos)
     }
 
-    /// When true time will be what a host's monotonic clock shows as `deadline`.
+    /// Converts a deadline on a host's monotonic clock to true time.
     pub(crate) fn true_time(&self, host: HostId, deadline: Instant) -> Instant {
         let shown = deadline.saturating_duration_since(self.origin).as_nanos() as u64;
         let at = self.lock().hosts[host].clock.true_time(shown);
@@ -405,7 +393,7 @@ impl State {
         self.happenings.peek().map(|Reverse(next)| next.at)
     }
 
-    /// Lets everything happen that is due.
+    /// Runs all network events that are due.
     pub(crate) fn run_happenings(&mut self) {
         while self.next_happening().is_some_and(|at| at <= self.now) {
             let Some(Reverse(Scheduled { what, .. })) = self.happenings.pop() else { return };
@@ -427,21 +415,21 @@ impl State {
         self.record_world(Event::Sleep { nanos });
     }
 
-    /// Which of the fibers that are ready runs next.
+    /// Draws the next fiber to run.
     pub(crate) fn pick(&mut self, runnable: usize) -> usize {
         let index = self.random.schedule.index(runnable);
         self.record_world(Event::Pick { runnable, index });
         index
     }
 
-    /// A call begins. True if another fiber should run first.
+    /// Charges the cost of a call. Returns whether the fiber should yield.
     pub(crate) fn begin_call(&mut self) -> bool {
         self.now += CALL_COST;
         let preemption = self.conditions.preemption;
         preemption > 0.0 && self.random.schedule.chance(preemption)
     }
 
-    /// Counts a call of a program that is to end in the middle of one. True if this is it.
+    /// Advances the process's countdown. Returns true if that killed the process.
     pub(crate) fn count_down(&mut self, process: ProcessId, call: Call) -> bool {
         let host = self.processes[process].host;
         let Some(countdown) = &mut self.processes[process].countdown else { return false };
@@ -462,7 +450,7 @@ impl State {
         true
     }
 
-    /// The clock is read.
+    /// Charges the cost of a clock read.
     pub(crate) fn begin_reading(&mut self) {
         self.now += CALL_COST / 4;
     }
@@ -524,7 +512,7 @@ impl State {
         disk.find(path).is_ok_and(|inode| disk.rot(inode, &mut random.disk) == Ok(true))
     }
 
-    /// How long a sync on a host takes, and whether it fails.
+    /// Draws the duration of a sync, and whether it fails.
     pub(crate) fn draw_sync(&mut self, host: HostId) -> (Duration, bool) {
         let faults = self.hosts[host].disk.faults;
         let time = self.random.disk.skewed(self.conditions.sync_latency).mul_f64(faults.slowness);
@@ -543,7 +531,7 @@ impl State {
         if offset < 0 { true_wall.saturating_sub(size) } else { true_wall + size }
     }
 
-    // The record.
+    // Trace.
 
     pub(crate) fn record_world(&mut self, event: Event) {
         self.trace.record(self.now, "", event);
@@ -629,7 +617,6 @@ impl State {
         process.waiters.wake();
     }
 
-    /// A process has ended, by itself or not. Its machine closes what it had open.
     pub(crate) fn end_process(&mut self, process: ProcessId, exit: Exit) {
         if self.processes[process].exit.is_some() {
             return;
@@ -641,13 +628,12 @@ impl State {
         }
     }
 
-    /// A machine stops in the middle of everything, and an arbitrary part of what was not synced is lost.
     pub(crate) fn lose_power(&mut self, host: HostId) {
         let loss = [Loss::All, Loss::Some, Loss::Some, Loss::None][self.random.disk.index(4)];
         self.note(Some(host), format!("loses its power; of what was not synced, {loss:?} is lost"));
         self.count_fault("power loss");
         self.hosts[host].up = false;
-        // First the connections: nobody is told of their end.
+        // Drop the connections first, so that ending the processes sends no FIN or reset.
         self.forget_connections_of(host);
         for process in 0..self.processes.len() {
             if self.processes[process].host == host {
@@ -687,7 +673,7 @@ impl State {
         self.assign(process, object, FIRST_FD)
     }
 
-    /// Gives an object the lowest free number from `least`.
+    /// Gives an object the lowest free descriptor from `least`.
     pub(crate) fn assign(&mut self, process: ProcessId, object: ObjectId, least: RawFd) -> RawFd {
         let fds = &mut self.processes[process].fds;
         let least = (least.max(FIRST_FD) - FIRST_FD) as usize;
@@ -750,7 +736,7 @@ impl State {
 
     // Waiting.
 
-    /// What a descriptor is ready for, as `poll` says it, and where to wait for more.
+    /// Returns a descriptor's `poll` events and its wait queue.
     pub(crate) fn readiness(&mut self, process: ProcessId, fd: RawFd) -> (i16, Option<Queue>) {
         let Ok(id) = self.object_id(process, fd) else { return (libc::POLLNVAL, None) };
         match &self.objects[id].kind {
@@ -797,7 +783,7 @@ impl State {
         if let Some(waiters) = self.waiters(queue) {
             waiters.wakers.push(waker);
         } else {
-            // What it waits for is gone: it looks again, and learns that.
+            // The object is gone. The fiber's retry reports that.
             waker.wake(Wake::Ready);
         }
     }
@@ -827,7 +813,6 @@ impl State {
 
     // Sockets.
 
-    /// Makes a socket listen, or fails if another does at its address.
     pub(crate) fn start_listening(
         &mut self,
         process: ProcessId,
@@ -869,7 +854,6 @@ impl State {
         Ok(())
     }
 
-    /// Gives a socket an address.
     pub(crate) fn bind(
         &mut self,
         process: ProcessId,
@@ -926,7 +910,7 @@ impl State {
         }
     }
 
-    /// Two sockets without names that are connected to each other.
+    /// Implements `socketpair`.
     pub(crate) fn pair(
         &mut self,
         process: ProcessId,
@@ -953,7 +937,7 @@ impl State {
         })
     }
 
-    // Locks of files.
+    // File locks.
 
     pub(crate) fn lock_file(
         &mut self,
@@ -996,14 +980,14 @@ impl State {
         lock.waiters.wake();
     }
 
-    /// The object numbers are the world's, so no other host has a lock of this one.
+    /// Object ids are global, so this releases no lock of another host.
     fn unlock_everywhere(&mut self, object: ObjectId, inode: Inode) {
         for host in 0..self.hosts.len() {
             self.unlock(host, inode, object);
         }
     }
 
-    /// Drops everything that could keep fibers or programs alive, at the end.
+    /// Frees the world's memory after a run.
     pub(crate) fn clear(&mut self) {
         self.happenings.clear();
         self.hosts.clear();

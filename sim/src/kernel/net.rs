@@ -1,11 +1,11 @@
 //! The network: TCP connections over links with latency, loss, and cuts.
 //!
-//! A connection is two ends. What an end sends arrives at the other in order, each segment after the link's latency; a lost one later, as
-//! TCP would send it again. What arrives over a cut link, or at a machine without power, waits with everything behind it until the link is
-//! mended, and some time more, as TCP's pauses between attempts grow. Connections do not wait for each other.
+//! Segments of a connection arrive in order, after the link's latency. Loss appears as
+//! retransmission delay. Segments stall while the link is cut or the target has no power, and for a
+//! random backoff afterwards. Connections do not delay each other.
 //!
-//! A machine that lost its power knows nothing of its connections afterwards, and answers what still arrives for them with a reset; until
-//! then the other side notices nothing.
+//! After a power loss a host responds to segments of its old connections with a reset. Until then
+//! the peer notices nothing.
 
 use super::address::{Address, Port};
 use super::{HostId, ObjectId, State, Waiters};
@@ -17,26 +17,24 @@ use std::time::Duration;
 
 pub(crate) type ConnectionId = u64;
 
-/// How many bytes may be under way, or unread, in one direction.
+/// Limit on bytes in flight or unread, per direction.
 const WINDOW_BYTES: usize = 256 << 10;
-/// TCP's first pause before it sends something again, and before a connection is asked for again.
+/// Initial retransmission timeout.
 const RETRANSMIT: Duration = Duration::from_millis(200);
-/// A mended link has everything delivered after this at the latest.
+/// Maximum backoff after a link heals.
 const RESUME_MAX: Duration = Duration::from_secs(2);
 
 /// One direction between two hosts.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Link {
     pub(crate) cut: bool,
-    /// What a segment typically takes.
     pub(crate) latency: Duration,
-    /// The probability that a segment has to be sent again.
+    /// The probability that a segment needs a retransmission.
     pub(crate) loss: f64,
 }
 
 #[derive(Debug)]
 pub(crate) enum Segment {
-    /// Asks for a connection.
     Open,
     Accept,
     Data(Vec<u8>),
@@ -64,30 +62,28 @@ impl Segment {
 #[derive(Debug)]
 pub(crate) struct End {
     pub(crate) host: HostId,
-    /// Which of the host's lives it belongs to.
+    /// The host's boot count when this end was created.
     boot: u32,
     pub(crate) address: Address,
-    /// Bytes can be sent and received.
+    /// The connection is established.
     pub(crate) open: bool,
-    /// No program has it any more.
+    /// No descriptor refers to this end.
     closed: bool,
-    /// What has arrived and was not read.
     pub(crate) unread: VecDeque<u8>,
-    /// The other side sends no more.
+    /// FIN received.
     pub(crate) finished: bool,
-    /// This side sends no more.
     pub(crate) sent_finish: bool,
-    /// This side reads no more.
+    /// `SHUT_RD` was called.
     pub(crate) deaf: bool,
-    /// What a call is told next.
+    /// The pending `SO_ERROR`.
     pub(crate) error: Option<i32>,
-    /// The connection has ended by a reset.
+    /// The connection was reset.
     pub(crate) broken: bool,
     /// Bytes that this side has sent and the other has not read.
     underway: usize,
-    /// Nothing that this side sends may arrive before.
+    /// Earliest arrival of the next segment from this side, which keeps the order.
     next_arrival: u64,
-    /// What could not be delivered *to* this side, and since when.
+    /// Segments *to* this side that wait for the link or the host.
     stalled: VecDeque<Segment>,
     stalled_since: u64,
     pub(crate) waiters: Waiters,
@@ -126,15 +122,13 @@ impl End {
 
 #[derive(Debug)]
 pub(crate) struct Connection {
-    /// The one that asked for it, and the one that was asked.
+    /// The client's end and the server's end.
     pub(crate) ends: [End; 2],
-    /// What was asked for.
     port: Port,
     /// Segments in the event queue.
     in_flight: u32,
 }
 
-/// A socket that waits for connections.
 #[derive(Debug)]
 pub(crate) struct Listener {
     pub(crate) backlog: VecDeque<ConnectionId>,
@@ -159,7 +153,6 @@ impl State {
         self.connections.get_mut(id as usize)?.as_deref_mut()
     }
 
-    /// Those that are not over, with their numbers.
     fn open_connections(&self) -> impl Iterator<Item = (ConnectionId, &Connection)> {
         (0..)
             .zip(&self.connections)
@@ -171,7 +164,6 @@ impl State {
         Some(&mut self.connection_mut(connection)?.ends[side])
     }
 
-    /// Asks for a connection from a host to an address.
     pub(crate) fn open_connection(
         &mut self,
         from: HostId,
@@ -204,7 +196,7 @@ impl State {
         id
     }
 
-    /// A connection of a machine with itself that nobody had to accept.
+    /// Creates an established local connection for `socketpair`.
     pub(crate) fn connect_within(&mut self, host: HostId) -> ConnectionId {
         let end = || (host, Address::unbound(true));
         let id = self.add_connection([end(), end()], Port::Unnamed(0));
@@ -216,7 +208,7 @@ impl State {
         id
     }
 
-    /// A port that nobody has, the next of a range.
+    /// Allocates an ephemeral port.
     pub(crate) fn free_port(&mut self, host: HostId, kind: fn(u16) -> Port) -> u16 {
         loop {
             let port = self.hosts[host].next_port;
@@ -227,7 +219,6 @@ impl State {
         }
     }
 
-    /// Sends a segment from one side to the other.
     fn transmit(&mut self, id: ConnectionId, side: usize, segment: Segment) {
         let Some(connection) = self.connection(id) else { return };
         let link = self.link(connection.ends[side].host, connection.ends[1 - side].host);
@@ -267,7 +258,6 @@ impl State {
         );
     }
 
-    /// A segment has come to the end of its way.
     pub(crate) fn arrive(&mut self, id: ConnectionId, to: usize, segment: Segment) {
         let Some(connection) = self.connection_mut(id) else { return };
         connection.in_flight -= 1;
@@ -305,7 +295,7 @@ impl State {
             return; // It was under way when the connection was reset.
         }
         match segment {
-            // A machine that was started again may well be listening.
+            // A rebooted host may be listening again.
             Segment::Open => self.welcome(id),
             Segment::Reset => self.break_end(id, to),
             _ if is_gone => self.transmit(id, to, Segment::Reset),
@@ -316,7 +306,6 @@ impl State {
             }
             Segment::Data(bytes) => {
                 let Some(end) = self.end(id, to) else { return };
-                // What nobody will read needs no room.
                 if !end.deaf {
                     end.unread.extend(bytes);
                 }
@@ -330,7 +319,7 @@ impl State {
         }
     }
 
-    /// A host is asked for a connection.
+    /// Handles a SYN.
     fn welcome(&mut self, id: ConnectionId) {
         let Some(connection) = self.connection(id) else { return };
         let (host, port) = (connection.ends[1].host, connection.port);
@@ -340,7 +329,7 @@ impl State {
             return self.transmit(id, 1, Segment::Reset);
         };
         if listener.backlog.len() >= listener.limit {
-            // The kernel drops it, and the other side asks again.
+            // Linux drops the SYN, and the client retransmits it.
             let retry = Duration::from_secs(1);
             return self.transmit_after(id, 0, Segment::Open, retry);
         }
@@ -360,7 +349,6 @@ impl State {
         end.wake();
     }
 
-    /// Resets what connects a host with others, at both ends.
     pub(crate) fn reset_connections_of(&mut self, host: HostId) {
         let is_meant = |[one, other]: &[End; 2]| {
             one.open
@@ -375,7 +363,7 @@ impl State {
         }
     }
 
-    /// Sends as much of the bytes as there is room for; returns how much.
+    /// Sends as many bytes as the window allows, and returns the count.
     pub(crate) fn send_bytes(&mut self, id: ConnectionId, side: usize, bytes: &[u8]) -> usize {
         let Some(end) = self.end(id, side) else { return 0 };
         let count = end.room().min(bytes.len());
@@ -386,7 +374,7 @@ impl State {
         count
     }
 
-    /// The program has read so many bytes; the other side may send more.
+    /// Opens the peer's send window by `count` bytes.
     pub(crate) fn bytes_read(&mut self, id: ConnectionId, side: usize, count: usize) {
         if let Some(other) = self.end(id, 1 - side) {
             other.underway = other.underway.saturating_sub(count);
@@ -403,11 +391,10 @@ impl State {
         }
     }
 
-    /// The last descriptor of a side was closed.
     pub(crate) fn close_end(&mut self, id: ConnectionId, side: usize, abruptly: bool) {
         let Some(end) = self.end(id, side) else { return };
         if end.closed {
-            // Its machine has lost the power: nobody is told.
+            // The host lost power, so it sends nothing.
             return;
         }
         end.closed = true;
@@ -432,7 +419,6 @@ impl State {
         }
     }
 
-    /// The power of a host has gone, and with it what it knew of its connections.
     pub(crate) fn forget_connections_of(&mut self, host: HostId) {
         self.listeners.retain(|(of, _), _| *of != host);
         for connection in self.connections.iter_mut().flatten() {
@@ -445,7 +431,7 @@ impl State {
         ids.into_iter().for_each(|id| self.forget_if_over(id));
     }
 
-    /// Has what waits for the way between two hosts to be free sent again.
+    /// Schedules the delivery of stalled segments on the selected links.
     pub(crate) fn resume_traffic(&mut self, is_mended: impl Fn(HostId, HostId) -> bool) {
         let mended: Vec<(ConnectionId, usize)> = self
             .open_connections()
@@ -468,7 +454,7 @@ impl State {
         }
     }
 
-    /// What has waited is delivered, if the way is still free.
+    /// Delivers stalled segments, unless the link is down again.
     pub(crate) fn resume(&mut self, id: ConnectionId, to: usize) {
         let Some(connection) = self.connection(id) else { return };
         let (source, target) = (connection.ends[1 - to].host, connection.ends[to].host);
@@ -490,7 +476,6 @@ impl State {
         self.forget_if_over(id);
     }
 
-    /// The listener behind a socket, if it is one.
     pub(crate) fn listener(&mut self, object: ObjectId) -> Option<&mut Listener> {
         match &mut self.objects.get_mut(object)?.kind {
             super::Kind::Listener { listener, .. } => Some(listener),

@@ -1,5 +1,5 @@
-//! The calls that only a simulation answers: clocks, randomness, names, and what makes, names and removes files and sockets. How a call is
-//! made, and those that move data and wait, are in `os.rs`.
+//! The calls that are hooked only in a simulation: clocks, randomness, name resolution, and the
+//! management of files and sockets. `os.rs` has the calls that move data and wait.
 
 use super::{ProcessOs, WaitMode, content_of, decode_timeval, store};
 use crate::kernel::address::Address;
@@ -19,7 +19,7 @@ use std::os::fd::RawFd;
 use std::time::Duration;
 
 impl World for ProcessOs {
-    /// The fiber goes on at once: a clock is read in places where no lock may be given away.
+    /// Never yields: callers may hold a raw lock.
     fn clock(&self, _: Current<'_>, clock: libc::clockid_t) -> Duration {
         let mut state = self.kernel.lock();
         state.begin_reading();
@@ -143,7 +143,7 @@ impl World for ProcessOs {
     fn shutdown(&self, current: Current<'_>, fd: RawFd, how: c_int) -> Result<()> {
         let shut = |state: &mut State| {
             if let Kind::Listener { listener, .. } = &mut state.object(self.id, fd)?.kind {
-                // Linux ends an `accept` that waits; std's listeners are never shut down otherwise.
+                // Linux wakes a blocked `accept` on shutdown.
                 listener.waiters.wake();
                 return Ok(());
             }
@@ -258,7 +258,7 @@ impl World for ProcessOs {
                     object.send_timeout = decode_timeval(value)?
                 }
                 (libc::SOL_SOCKET, libc::SO_LINGER) => {
-                    // A struct of two ints: whether, and for how long.
+                    // `struct linger` has two ints: `l_onoff` and `l_linger`.
                     let is_on = value.get(..4).is_some_and(|bytes| bytes != [0; 4]);
                     let is_zero = value.get(4..8).is_some_and(|bytes| bytes == [0; 4]);
                     object.options.insert((level, option), c_int::from(!(is_on && is_zero)));
@@ -486,7 +486,6 @@ impl World for ProcessOs {
 
     fn log(&self, _: Current<'_>, line: &str, is_panic: bool) {
         let mut state = self.kernel.lock();
-        // What an abandoned program says in its last moment is not heard.
         if state.processes[self.id].standing == ProcessState::Ended {
             return;
         }

@@ -1,5 +1,5 @@
-//! Makes known mistakes, one at a time, and counts the seeds and seconds until the simulation finds each. Needs a build with
-//! `--features planted-bugs`, of this program and of `sim` beside it.
+//! Enables each planted bug in turn, and counts the seeds and seconds until `sim` finds it. Both
+//! programs must be in one directory, built with `--features planted-bugs`.
 
 #![forbid(unsafe_code)]
 
@@ -15,27 +15,27 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How many seeds of a profile, or of a script, are tried before it is the next one's turn.
+/// Seeds per turn of a profile or a scenario file.
 const SEEDS_OF_PROFILE: u64 = 20;
 const SEEDS_OF_SCRIPT: u64 = 4;
 
 /// Finds planted bugs.
 #[derive(Parser, Debug)]
 struct Arguments {
-    /// The mistakes to make; all of them if none is named.
+    /// The bugs to plant (default: all).
     bugs: Vec<String>,
-    /// How many seeds to try for each at most: of each profile in turn, then of each script, then again.
+    /// Maximum seeds per bug. Profiles and scenario files take turns.
     #[arg(long, default_value_t = 2_000)]
     seeds: u64,
-    /// The scripts.
+    /// The directory with the scenario files.
     #[arg(long, value_name = "FOLDER", default_value = "sim/cluster/scenarios")]
     scripts: PathBuf,
-    /// How many mistakes to look for at a time.
+    /// How many bugs to search for in parallel.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
 }
 
-/// Where to look for mistakes.
+/// A source of faults.
 #[derive(Debug, Clone)]
 enum Ground {
     Profile(Profile),
@@ -43,7 +43,7 @@ enum Ground {
 }
 
 impl Ground {
-    /// All of them, in turn and for ever, with the seeds that are to be tried there.
+    /// Cycles through all sources, each with its next range of seeds.
     fn all(scripts: &Path) -> anyhow::Result<impl Iterator<Item = (Ground, u64, u64)> + Clone> {
         let entries = std::fs::read_dir(scripts).with_context(|| scripts.display().to_string())?;
         let mut scripts =
@@ -81,7 +81,6 @@ impl Ground {
     }
 }
 
-/// What it took to find a mistake.
 struct Found {
     seeds: u64,
     ground: String,
@@ -173,7 +172,7 @@ fn find(
                 }
             }
             let status = child.wait()?;
-            // Somebody outside ended it: that says nothing of the mistake.
+            // SIGINT, SIGKILL and SIGTERM come from outside, not from the bug.
             let was_stopped = status.signal().is_some_and(|signal| [2, 9, 15].contains(&signal));
             if first <= last && !was_stopped {
                 return Ok(found(tried + 1, &format!("the process ended: {status}")));

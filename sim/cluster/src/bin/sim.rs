@@ -1,7 +1,7 @@
-//! Runs the cluster's simulation for many seeds, or for one again.
+//! Runs the cluster simulation for many seeds, or replays one.
 //!
-//! Seeds are run by child processes, some seeds each: a program that is killed in a simulation leaves its memory behind, and a child that
-//! dies names the seed it died of.
+//! Child processes run the seeds in batches. That frees the memory that killed programs leak, and
+//! lets the parent attribute a crash to its seed.
 
 #![forbid(unsafe_code)]
 
@@ -24,14 +24,12 @@ use std::time::{Duration, Instant};
 #[global_allocator]
 static HEAP: squall_sim::SharedHeap = squall_sim::SharedHeap;
 
-/// How many seeds a child runs.
 const SEEDS_PER_CHILD: u64 = 20;
-/// Every so many seeds one is run twice, and must do the same.
+/// One seed in this many runs twice, to check determinism.
 const TWICE_EVERY: u64 = 25;
-/// How often a failing run is repeated with fewer faults.
 const SHRINK_RUNS_MAX: usize = 60;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// Fresh seeds begin below it: short enough to be typed.
+/// Keeps fresh seeds short enough to type.
 const FRESH_MAX: u64 = 1_000_000_000;
 
 const EXPLANATION: &str = "\
@@ -59,45 +57,45 @@ Exit status: 0 if all seeds passed, 1 if one failed.";
 #[derive(Parser, Debug, Clone)]
 #[command(name = "sim", version, long_about = EXPLANATION, after_long_help = EXAMPLES)]
 struct Arguments {
-    /// The seeds to run, the last one included; `fresh` draws where to begin.
+    /// The seeds to run, inclusive. `fresh` starts at a random seed.
     #[arg(long, value_name = "FIRST..LAST|FIRST..|fresh", default_value = "1..100", value_parser = parse_seeds)]
     seeds: (u64, u64),
-    /// Stops after this long, whatever seeds are left.
+    /// Stops after this much real time, even if seeds remain.
     #[arg(long, value_name = "SECONDS", value_parser = parse_time)]
     time: Option<Duration>,
-    /// How many to run at a time.
+    /// How many seeds to run in parallel.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// What may go wrong; several with commas, `all` for each in turn.
+    /// Kinds of faults: swarm, disk, net, clock, membership or none. `all` rotates the first five.
     #[arg(long, value_name = "NAME,...", default_value = "swarm", value_parser = parse_profiles)]
     profile: Profiles,
-    /// How long clients work and faults come in each run, in simulated seconds.
+    /// Duration of each run's fault phase, in simulated seconds.
     #[arg(long, value_name = "SECONDS", default_value = "60s", value_parser = parse_time)]
     length: Duration,
-    /// How many nodes the cluster has; 3, if the file of `--scenario` says nothing else.
+    /// Cluster size (default: from `--scenario`, or 3).
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=9))]
     nodes: Option<u64>,
-    /// The faults of this file, a line each, instead of those drawn from the seed.
+    /// Reads the faults from this file, one per line, instead of drawing them.
     #[arg(long, value_name = "FILE")]
     scenario: Option<PathBuf>,
-    /// Runs one seed and shows its timeline; if it fails, with as few of its faults as it takes.
+    /// Runs one seed and prints its timeline. If it fails, minimizes its faults first.
     #[arg(long, value_name = "SEED")]
     replay: Option<u64>,
     /// Writes every event of the replayed run here.
     #[arg(long, value_name = "FILE", requires = "replay")]
     trace: Option<PathBuf>,
-    /// Runs on after a seed has failed.
+    /// Continues after a failed seed.
     #[arg(long)]
     keep_going: bool,
     /// Prints the summary as one line of JSON.
     #[arg(long)]
     json: bool,
-    /// Runs the seeds here and prints a line for each: what the children of this program do.
+    /// Runs the seeds in this process and prints one line for each.
     #[arg(long, hide = true)]
     child: bool,
 }
 
-/// A list that is one argument.
+/// A newtype, so that clap parses the list as one value.
 #[derive(Debug, Clone)]
 struct Profiles(Vec<Profile>);
 
@@ -165,7 +163,6 @@ fn main() -> anyhow::Result<ExitCode> {
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Shows one run.
 fn replay(seed: u64, options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
     let detailed = Options { detailed: arguments.trace.is_some(), ..options.clone() };
     let report = run(seed, &detailed);
@@ -226,7 +223,7 @@ fn summary(report: &Report) -> String {
     )
 }
 
-/// What a child says of a seed, in words that `Line::parse` understands.
+/// The child's work: prints one line per seed, for `Line::parse` and for `planted`.
 fn run_here((first, last): (u64, u64), options: &Options) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     for seed in first..=last {
@@ -257,7 +254,6 @@ fn run_here((first, last): (u64, u64), options: &Options) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// One seed's line.
 struct Line {
     seed: u64,
     simulated: Duration,
@@ -293,12 +289,12 @@ impl Line {
     }
 }
 
-/// What all runs together came to.
+/// Totals of all runs: the output of `--json`.
 #[derive(Serialize, Default)]
 struct Sum {
     first_seed: u64,
     seeds: u64,
-    /// Seeds that were run twice, and did the same both times.
+    /// Seeds that ran twice.
     replayed: u64,
     seconds: f64,
     simulated_seconds: f64,
@@ -310,7 +306,6 @@ struct Sum {
     failures: Vec<Failure>,
 }
 
-/// A seed that failed.
 #[derive(Serialize, Clone)]
 struct Failure {
     seed: u64,
@@ -344,7 +339,7 @@ impl Sum {
     }
 }
 
-/// To the terminal: whoever reads the summary from a pipe is not to be bothered.
+/// Prints to stderr, so that stdout has only the summary.
 fn println_unless_broken(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
@@ -357,7 +352,7 @@ struct Piece {
     profile: Profile,
 }
 
-/// What the threads that wait for children share.
+/// The state shared by the threads that wait for children.
 struct Runner {
     arguments: Arguments,
     started: Instant,
@@ -366,10 +361,10 @@ struct Runner {
 
 struct State {
     sum: Sum,
-    /// The next seed that no child has, and how many pieces there were.
+    /// The first unassigned seed.
     next: Option<u64>,
     pieces: usize,
-    /// What children that died have left.
+    /// The remaining seeds of crashed children.
     left: VecDeque<Piece>,
     children: Vec<Arc<Mutex<Child>>>,
     stopped: bool,
@@ -486,12 +481,12 @@ fn show_progress(sum: &Sum, started: Instant) {
 }
 
 impl Runner {
-    /// Ends the run: what was seen so far is summed up.
+    /// Kills the children, so that `run_all` prints the summary.
     fn stop(&self) {
         let mut state = lock(&self.state);
         state.stopped = true;
         for child in &state.children {
-            // It may have ended by itself a moment ago.
+            // The child may have exited already.
             let _ = lock(child).kill();
         }
     }
@@ -513,7 +508,6 @@ impl Runner {
         Some(Piece { first, last, profile })
     }
 
-    /// Has children run pieces until none are left.
     fn work(&self) -> anyhow::Result<()> {
         while let Some(piece) = self.next_piece() {
             self.run_piece(piece)?;
@@ -524,7 +518,7 @@ impl Runner {
     fn run_piece(&self, Piece { first, last, profile }: Piece) -> anyhow::Result<()> {
         let mut command = same_options(&self.arguments, profile.name())?;
         command.args(["--child", "--seeds", &format!("{first}..{last}")]);
-        // In a group of its own, so that Ctrl-C reaches this process alone, which then sums up.
+        // With a separate process group, Ctrl-C reaches only the parent.
         let mut child =
             command.stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).spawn()?;
         let lines = BufReader::new(child.stdout.take().context("the child has a pipe")?).lines();

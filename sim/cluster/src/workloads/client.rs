@@ -25,7 +25,7 @@ pub(super) type Outcome<T = Value> = Result<T, Failure>;
 pub(super) struct Client {
     pub cluster: Arc<Cluster>,
     pub random: Random,
-    /// For all following requests.
+    /// The database for all following requests.
     pub database: u8,
     /// Replaces the timeout of the next request.
     pub next_timeout: Option<Duration>,

@@ -157,7 +157,7 @@ impl Workload for Messages {
                     (0..subscriber.random.below(8)).for_each(|_| subscriber.change_node());
                     subscribe(subscriber)
                 })?;
-                // A node that is no member accepts a plain `PUBLISH`, but no write.
+                // A non-member accepts a plain `PUBLISH`, but no write.
                 client.insist(|client| client.call(LIMIT_STEPS))?;
                 let sent = client.insist(|client| self.publish(source, client))?;
                 let mut messages = std::iter::from_fn(|| next_message(subscriber));

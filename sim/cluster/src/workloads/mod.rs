@@ -28,7 +28,7 @@ use squall_sim::Process;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Begins keys that watchers must not see: those of other databases, and of stopped scripts.
+/// Prefix of keys that watchers must not see: those of other databases and of stopped scripts.
 const UNSEEN: &str = "unseen";
 /// Makes an endless script cheap.
 const LIMIT_STEPS: &[&str] = &["CONFIG", "SET", "script-steps-max", "20000"];
@@ -93,7 +93,7 @@ impl Running {
         Self { clients: clients.collect(), workload, sleepers }
     }
 
-    /// Waits for the clients, which must have been told to stop, and checks what they have left.
+    /// Waits for the clients and checks the final state. `Traffic::stop` must be set.
     pub(crate) fn finish(self, cluster: &Arc<Cluster>) -> Verdict {
         for client in &self.clients {
             client.wait();
