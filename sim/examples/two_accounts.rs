@@ -24,7 +24,7 @@ fn serve(balance: &Arc<AtomicI64>, forgetful: bool) -> io::Result<()> {
         squall_hook::spawn(move || -> io::Result<()> {
             let mut request = [0; 2];
             stream.read_exact(&mut request)?;
-            let mut last = taken.lock().expect("nobody panics with the lock");
+            let mut last = taken.lock().expect("no holder of the lock panics");
             if request[0] > *last || forgetful {
                 *last = request[0];
                 balance.fetch_add(request[1].into(), Ordering::Relaxed);
@@ -66,9 +66,7 @@ fn main() {
     for seed in 1..=200 {
         let sum = Simulation::new(seed).run(move |world| scenario(world, forgetful)).expect();
         if sum != 200 {
-            println!(
-                "seed {seed}: both accounts together have {sum} instead of 200, and will have in every run of this seed"
-            );
+            println!("seed {seed}: the total is {sum} instead of 200");
             std::process::exit(1);
         }
     }

@@ -19,7 +19,7 @@ impl Driver for SimDriver {
         let mut state = self.kernel.lock();
         if timeout != Some(Duration::ZERO) {
             let timer = timeout.map(|timeout| state.now + timeout.as_nanos() as u64);
-            let Some(next) = timer.into_iter().chain(state.next_happening()).min() else {
+            let Some(next) = timer.into_iter().chain(state.next_event_at()).min() else {
                 let (seed, now) = (state.seed, Duration::from_nanos(state.now));
                 drop(state);
                 panic!(
@@ -30,11 +30,11 @@ impl Driver for SimDriver {
                 state.advance(next);
             }
         }
-        state.run_happenings();
+        state.run_due_events();
     }
 
     fn unparker(&self) -> Arc<dyn Unpark> {
-        Arc::new(Nobody)
+        Arc::new(NoUnpark)
     }
 
     fn as_any(&self) -> &dyn Any {
@@ -62,8 +62,8 @@ impl Driver for SimDriver {
 }
 
 /// The worker never sleeps, so there is nothing to unpark.
-struct Nobody;
+struct NoUnpark;
 
-impl Unpark for Nobody {
+impl Unpark for NoUnpark {
     fn unpark(&self) {}
 }

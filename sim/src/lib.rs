@@ -18,6 +18,7 @@ mod kernel;
 pub mod linearizability;
 mod os;
 mod random;
+mod renamed;
 mod simulation;
 mod trace;
 

@@ -154,7 +154,8 @@ impl List {
 /// let write = Entry { operation: Operation::Write(1), called: 0, returned: Some(10) };
 /// let fresh = Entry { operation: Operation::Read(1), called: 2, returned: Some(3) };
 /// let stale = Entry { operation: Operation::Read(0), called: 4, returned: Some(5) };
-/// assert_eq!(check(&Register, &[write, fresh, stale], 1000), Verdict::Illegal { longest: vec![0, 1] });
+/// let verdict = check(&Register, &[write, fresh, stale], 1000);
+/// assert_eq!(verdict, Verdict::Illegal { longest: vec![0, 1] });
 /// ```
 pub fn check<M: Model>(model: &M, history: &[Entry<M::Operation>], steps_max: u64) -> Verdict {
     let mut list = List::new(history);

@@ -8,9 +8,10 @@ mod world;
 use crate::kernel::address::Address;
 use crate::kernel::net::ConnectionId;
 use crate::kernel::{
-    Attempt, FIRST_FD, Host, HostId, Kernel, Kind, ProcessId, ProcessState, Queue, State, Stop,
+    Attempt, FIRST_FD, Host, HostId, Kernel, Kind, OpenFile, ProcessId, ProcessState, Queue, State,
+    Stop,
 };
-use crate::trace::{Call, digest};
+use crate::trace::{Call, Event, digest};
 use core::ffi::{c_int, c_ulong};
 use core::mem::MaybeUninit;
 use squall_fiber::lock::Guard;
@@ -30,7 +31,7 @@ struct WaitMode {
     fd: RawFd,
     timeout: Option<Duration>,
     /// The error after a timeout.
-    late: Errno,
+    on_timeout: Errno,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +53,7 @@ impl ProcessOs {
     fn gate(&self, current: Current<'_>) -> Guard<'_, State> {
         loop {
             let mut state = self.kernel.lock();
-            let wait = match state.processes[self.id].standing {
+            let wait = match state.processes[self.id].state {
                 ProcessState::Running => return state,
                 ProcessState::Paused => {
                     let wait = current.begin_wait(WaitKind::Park, 0);
@@ -101,10 +102,10 @@ impl ProcessOs {
         &'a self,
         current: Current<'_>,
         mut state: Guard<'a, State>,
-        wait_mode: WaitMode,
+        mode: WaitMode,
         mut attempt: impl FnMut(&mut State) -> Attempt<T>,
     ) -> (Guard<'a, State>, Result<T>) {
-        let WaitMode { kind, fd, timeout, late } = wait_mode;
+        let WaitMode { kind, fd, timeout, on_timeout } = mode;
         let mut deadline = None;
         loop {
             let queue = match attempt(&mut state) {
@@ -125,7 +126,7 @@ impl ProcessOs {
             }
             state.dequeue(queue, &waker);
             let errno = match wake {
-                Wake::TimedOut => late,
+                Wake::TimedOut => on_timeout,
                 Wake::Cancelled => Errno::CANCELED,
                 Wake::Expired => Errno::TIMEDOUT,
                 _ => Errno::BADF,
@@ -134,17 +135,17 @@ impl ProcessOs {
         }
     }
 
-    /// Waits on several queues: `look` returns a result or the queues. Gives `None` on timeout.
-    fn watch<'a, T>(
+    /// Waits on several queues: `query` returns a result or the queues. Gives `None` on timeout.
+    fn wait_any<'a, T>(
         &'a self,
         current: Current<'_>,
         mut state: Guard<'a, State>,
         timeout: Option<Duration>,
-        mut look: impl FnMut(&mut State) -> Result<core::result::Result<T, Vec<Queue>>>,
+        mut query: impl FnMut(&mut State) -> Result<core::result::Result<T, Vec<Queue>>>,
     ) -> (Guard<'a, State>, Result<Option<T>>) {
         let mut deadline = None;
         loop {
-            let queues = match look(&mut state) {
+            let queues = match query(&mut state) {
                 Ok(Ok(result)) => return (state, Ok(Some(result))),
                 Ok(Err(_)) if timeout == Some(Duration::ZERO) => return (state, Ok(None)),
                 Ok(Err(queues)) => queues,
@@ -178,9 +179,14 @@ impl ProcessOs {
         result: Result<T>,
         size: impl FnOnce(&T) -> u64,
     ) -> Result<T> {
-        let recorded = result.as_ref().map(size).map_err(|errno| *errno);
-        state.record_call(self.id, call, about, recorded);
+        self.trace(state, call, about, result.as_ref().map(size).map_err(|errno| *errno));
         result
+    }
+
+    fn trace(&self, state: &mut State, call: Call, about: u64, result: Result<u64>) {
+        let result = result.map_err(|errno| errno.0);
+        let event = Event::Call { process: self.id, call, about, result };
+        state.trace.record(state.now, &state.hosts[self.host].name, event);
     }
 
     fn host_of<'a>(&self, state: &'a mut State) -> &'a mut Host {
@@ -200,12 +206,8 @@ impl ProcessOs {
         self.gate(current)
     }
 
-    fn connection(
-        state: &mut State,
-        process: ProcessId,
-        fd: RawFd,
-    ) -> Result<(ConnectionId, usize)> {
-        match state.object(process, fd)?.kind {
+    fn connection(&self, state: &mut State, fd: RawFd) -> Result<(ConnectionId, usize)> {
+        match state.object(self.id, fd)?.kind {
             Kind::Connection { id, side } => Ok((id, side)),
             Kind::Socket { .. } | Kind::Listener { .. } => Err(Errno(libc::ENOTCONN)),
             _ => Err(Errno::NOTSOCK),
@@ -213,16 +215,16 @@ impl ProcessOs {
     }
 
     fn receive_some(
+        &self,
         state: &mut State,
-        process: ProcessId,
         fd: RawFd,
         buffers: &mut [BufferMut],
         flags: i32,
     ) -> Attempt<usize> {
-        let (connection, side) = Self::connection(state, process, fd)?;
+        let (connection, side) = self.connection(state, fd)?;
         let nonblocking =
-            state.object(process, fd)?.nonblocking || (flags & libc::MSG_DONTWAIT) != 0;
-        let Some(end) = state.end(connection, side) else { return Err(Errno::BADF.into()) };
+            state.object(self.id, fd)?.nonblocking || (flags & libc::MSG_DONTWAIT) != 0;
+        let end = state.end(connection, side).ok_or(Errno::BADF)?;
         let wanted: usize = buffers.iter().map(BufferMut::len).sum();
         if wanted == 0 {
             return Ok(0);
@@ -232,12 +234,11 @@ impl ProcessOs {
             let (first, second) = end.unread.as_slices();
             let mut rest = [first, second];
             for buffer in buffers {
-                let mut room = buffer.as_mut_slice();
+                let mut space = buffer.as_mut_slice();
                 for part in &mut rest {
-                    let count = room.len().min(part.len());
-                    fill(&mut room[..count], &part[..count]);
+                    let count = fill(space, part);
                     *part = &part[count..];
-                    room = &mut room[count..];
+                    space = &mut space[count..];
                     taken += count;
                 }
             }
@@ -250,14 +251,10 @@ impl ProcessOs {
         if let Some(errno) = end.error.take() {
             return Err(Errno(errno).into());
         }
-        if end.finished || end.deaf || end.broken {
+        if end.finished || end.read_shut || end.broken {
             return Ok(0);
         }
-        Err(if nonblocking {
-            Errno::AGAIN.into()
-        } else {
-            Stop::Wait(Queue::End { connection, side })
-        })
+        Err(would_block(nonblocking, Queue::End { connection, side }))
     }
 
     fn receive_into(
@@ -269,10 +266,9 @@ impl ProcessOs {
     ) -> Result<usize> {
         let mut state = self.enter(current, Call::Receive);
         let timeout = state.object(self.id, fd)?.receive_timeout;
-        let wait_mode = WaitMode { kind: WaitKind::Readable, fd, timeout, late: Errno::AGAIN };
-        let (mut state, result) = self.wait(current, state, wait_mode, |state| {
-            Self::receive_some(state, self.id, fd, buffers, flags)
-        });
+        let mode = WaitMode { kind: WaitKind::Readable, fd, timeout, on_timeout: Errno::AGAIN };
+        let (mut state, result) =
+            self.wait(current, state, mode, |state| self.receive_some(state, fd, buffers, flags));
         self.record(&mut state, Call::Receive, fd as u64, result, |size| *size as u64)
     }
 
@@ -288,12 +284,12 @@ impl ProcessOs {
         let total: usize = buffers.iter().map(Buffer::len).sum();
         let mut sent = 0_usize;
         let mut content = 0;
-        let wait_mode = WaitMode { kind: WaitKind::Writable, fd, timeout, late: Errno::AGAIN };
-        let (mut state, result) = self.wait(current, state, wait_mode, |state| {
-            let (connection, side) = Self::connection(state, self.id, fd)?;
+        let mode = WaitMode { kind: WaitKind::Writable, fd, timeout, on_timeout: Errno::AGAIN };
+        let (mut state, result) = self.wait(current, state, mode, |state| {
+            let (connection, side) = self.connection(state, fd)?;
             let nonblocking =
                 state.object(self.id, fd)?.nonblocking || (flags & libc::MSG_DONTWAIT) != 0;
-            let Some(end) = state.end(connection, side) else { return Err(Errno::BADF.into()) };
+            let end = state.end(connection, side).ok_or(Errno::BADF)?;
             if let Some(errno) = end.error.take() {
                 return Err(Errno(errno).into());
             }
@@ -331,7 +327,7 @@ impl ProcessOs {
         match self.kernel.lock().object(self.id, fd).map(|object| &object.kind) {
             Ok(Kind::Datagrams(_)) => FdKind::Datagrams,
             Ok(Kind::Counter(_)) => FdKind::Counter,
-            Ok(Kind::File { .. } | Kind::Directory { .. }) => FdKind::File,
+            Ok(Kind::File(_) | Kind::Directory(_)) => FdKind::File,
             _ => FdKind::Stream,
         }
     }
@@ -344,15 +340,14 @@ impl ProcessOs {
         buffers: &mut [BufferMut],
     ) -> Result<usize> {
         let state = self.enter(current, Call::Read);
-        let wait_mode =
-            WaitMode { kind: WaitKind::Readable, fd, timeout: None, late: Errno::AGAIN };
-        let (mut state, result) = self.wait(current, state, wait_mode, |state| {
+        let mode =
+            WaitMode { kind: WaitKind::Readable, fd, timeout: None, on_timeout: Errno::AGAIN };
+        let (mut state, result) = self.wait(current, state, mode, |state| {
             let id = state.object_id(self.id, fd)?;
             let nonblocking = state.objects[id].nonblocking;
             let counter = state.counter(self.id, fd).ok_or(Errno::BADF)?;
             match core::mem::take(&mut counter.value) {
-                0 if nonblocking => Err(Errno::AGAIN.into()),
-                0 => Err(Stop::Wait(Queue::Object(id))),
+                0 => Err(would_block(nonblocking, Queue::Object(id))),
                 value => Ok(value),
             }
         });
@@ -386,34 +381,26 @@ impl ProcessOs {
     ) -> Result<usize> {
         let mut state = self.enter(current, Call::Receive);
         let timeout = state.object(self.id, fd)?.receive_timeout;
-        let wait_mode = WaitMode { kind: WaitKind::Readable, fd, timeout, late: Errno::AGAIN };
-        let (mut state, result) = self.wait(current, state, wait_mode, |state| {
+        let mode = WaitMode { kind: WaitKind::Readable, fd, timeout, on_timeout: Errno::AGAIN };
+        let (mut state, result) = self.wait(current, state, mode, |state| {
             let id = state.object_id(self.id, fd)?;
             let nonblocking = state.objects[id].nonblocking || (flags & libc::MSG_DONTWAIT) != 0;
-            let Some(socket) = state.datagrams(id) else { return Err(Errno::NOTSOCK.into()) };
+            let socket = state.datagrams(id).ok_or(Errno::NOTSOCK)?;
             let next = match (flags & libc::MSG_PEEK) != 0 {
                 true => socket.inbox.front().cloned(),
                 false => socket.inbox.pop_front(),
             };
-            match next {
-                Some(next) => {
-                    // Senders may be waiting for free space.
-                    socket.waiters.wake();
-                    Ok(next)
-                }
-                None if nonblocking => Err(Errno::AGAIN.into()),
-                None => Err(Stop::Wait(Queue::Object(id))),
-            }
+            let next = next.ok_or(would_block(nonblocking, Queue::Object(id)))?;
+            // Senders may be waiting for free space.
+            socket.waiters.wake();
+            Ok(next)
         });
         let (sender, bytes) =
             self.record(&mut state, Call::Receive, fd as u64, result, |(_, bytes)| digest(bytes))?;
         drop(state);
         let mut rest = &bytes[..];
         for buffer in buffers {
-            let room = buffer.as_mut_slice();
-            let count = room.len().min(rest.len());
-            fill(&mut room[..count], &rest[..count]);
-            rest = &rest[count..];
+            rest = &rest[fill(buffer.as_mut_slice(), rest)..];
         }
         if let Some(mut from) = from {
             from.set(&sender.encode());
@@ -434,8 +421,8 @@ impl ProcessOs {
         let bytes =
             buffers.iter().flat_map(|buffer| buffer.as_slice()).copied().collect::<Vec<u8>>();
         let timeout = state.object(self.id, fd)?.send_timeout;
-        let wait_mode = WaitMode { kind: WaitKind::Writable, fd, timeout, late: Errno::AGAIN };
-        let (mut state, result) = self.wait(current, state, wait_mode, |state| {
+        let mode = WaitMode { kind: WaitKind::Writable, fd, timeout, on_timeout: Errno::AGAIN };
+        let (mut state, result) = self.wait(current, state, mode, |state| {
             let id = state.object_id(self.id, fd)?;
             let nonblocking = state.objects[id].nonblocking || (flags & libc::MSG_DONTWAIT) != 0;
             let to = to.clone().map(|to| state.destination(self.host, to)).transpose()?;
@@ -447,10 +434,10 @@ impl ProcessOs {
         self.record(&mut state, Call::Send, digest(&bytes), result, |size| *size as u64)
     }
 
-    fn file(state: &mut State, process: ProcessId, fd: RawFd) -> Result<(usize, bool, bool)> {
-        match state.object(process, fd)?.kind {
-            Kind::File { inode, readable, writable, .. } => Ok((inode, readable, writable)),
-            Kind::Directory { .. } => Err(Errno(libc::EISDIR)),
+    fn file<'a>(&self, state: &'a mut State, fd: RawFd) -> Result<&'a mut OpenFile> {
+        match &mut state.object(self.id, fd)?.kind {
+            Kind::File(file) => Ok(file),
+            Kind::Directory(_) => Err(Errno(libc::EISDIR)),
             _ => Err(Errno(libc::ESPIPE)),
         }
     }
@@ -462,34 +449,26 @@ impl ProcessOs {
         buffers: &mut [BufferMut],
         at: Option<u64>,
     ) -> Result<usize> {
-        let (inode, readable, _) = Self::file(state, self.id, fd)?;
-        if !readable {
+        let file = *self.file(state, fd)?;
+        if file.access() == libc::O_WRONLY {
             return Err(Errno::BADF);
         }
-        let Kind::File { offset, direct, .. } = state.object(self.id, fd)?.kind else {
-            return Err(Errno::BADF);
-        };
+        let (start, direct) = (at.unwrap_or(file.offset) as usize, file.has(libc::O_DIRECT));
         let length = buffers.iter_mut().map(|buffer| buffer.as_mut_slice().len()).sum();
-        let bytes =
-            state.read_file(self.host, inode, at.unwrap_or(offset) as usize, length, direct)?;
+        let bytes = state.read_file(self.host, file.inode, start, length, direct)?;
         let mut taken = 0;
         for buffer in buffers {
             taken += fill(buffer.as_mut_slice(), &bytes[taken..]);
         }
-        if at.is_none()
-            && let Kind::File { offset, .. } = &mut state.object(self.id, fd)?.kind
-        {
-            *offset += taken as u64;
+        if at.is_none() {
+            self.file(state, fd)?.offset += taken as u64;
         }
         Ok(taken)
     }
 
     /// Syncs after a write if the file has O_DSYNC.
     fn write_through(&self, current: Current<'_>, fd: RawFd) -> Result<()> {
-        let is_durable = matches!(
-            self.kernel.lock().object(self.id, fd)?.kind,
-            Kind::File { durable: true, .. }
-        );
+        let is_durable = self.file(&mut self.kernel.lock(), fd)?.has(libc::O_DSYNC);
         if is_durable { self.sync_file(current, fd, true) } else { Ok(()) }
     }
 
@@ -500,24 +479,20 @@ impl ProcessOs {
         buffers: &[Buffer],
         at: Option<u64>,
     ) -> Result<usize> {
-        let (inode, _, writable) = Self::file(state, self.id, fd)?;
-        if !writable {
+        let file @ OpenFile { inode, offset, .. } = *self.file(state, fd)?;
+        if file.access() == libc::O_RDONLY {
             return Err(Errno::BADF);
         }
-        let faults = state.hosts[self.host].disk.faults;
-        if faults.write_error > 0.0 && state.draw_disk_fault(faults.write_error) {
+        if state.draw_disk_fault(state.hosts[self.host].disk.faults.write_error) {
             state.note(Some(self.host), format!("a write fails with EIO (file {inode})"));
             state.count_fault("disk write error");
             return Err(Errno(libc::EIO));
         }
-        let Kind::File { offset, append, direct, .. } = state.object(self.id, fd)?.kind else {
-            return Err(Errno::BADF);
-        };
         let now = state.now;
         let disk = &mut state.hosts[self.host].disk;
         let mut end = match at {
             Some(at) => at as usize,
-            None if append => disk.length(inode),
+            None if file.has(libc::O_APPEND) => disk.length(inode),
             None => offset as usize,
         };
         let start = end;
@@ -533,23 +508,25 @@ impl ProcessOs {
             }
             end += buffer.len();
         }
-        disk.pages(inode)?.written(&(start..end), direct);
+        disk.pages(inode)?.written(&(start..end), file.has(libc::O_DIRECT));
         if disk.has_unsynced_rename(inode) {
             state.count_fault(crate::WRITE_AFTER_UNSYNCED_RENAME);
         }
-        if at.is_none()
-            && let Kind::File { offset, .. } = &mut state.object(self.id, fd)?.kind
-        {
-            *offset = end as u64;
+        if at.is_none() {
+            self.file(state, fd)?.offset = end as u64;
         }
         Ok(end - start)
     }
 }
 
 /// Copies as many bytes as fit, and returns the count.
-fn fill(room: &mut [core::mem::MaybeUninit<u8>], bytes: &[u8]) -> usize {
-    room.iter_mut().zip(bytes).for_each(|(place, byte)| _ = place.write(*byte));
-    room.len().min(bytes.len())
+fn fill(space: &mut [core::mem::MaybeUninit<u8>], bytes: &[u8]) -> usize {
+    space.iter_mut().zip(bytes).for_each(|(place, byte)| _ = place.write(*byte));
+    space.len().min(bytes.len())
+}
+
+fn would_block(nonblocking: bool, queue: Queue) -> Stop {
+    if nonblocking { Errno::AGAIN.into() } else { Stop::Wait(queue) }
 }
 
 fn content_of(buffers: &[Buffer]) -> u64 {
@@ -567,17 +544,10 @@ fn decode_timeval(bytes: &[u8]) -> Result<Option<Duration>> {
     Ok((!time.is_zero()).then_some(time))
 }
 
-fn store(mut buffer: BufferMut, bytes: &[u8]) -> usize {
-    let room = buffer.as_mut_slice();
-    let count = room.len().min(bytes.len());
-    fill(&mut room[..count], &bytes[..count]);
-    count
-}
-
 impl Os for ProcessOs {
     fn sleep_until(&self, current: Current<'_>, deadline: Option<Instant>) {
         let mut state = self.enter(current, Call::Sleep);
-        state.record_call(self.id, Call::Sleep, 0, Ok(0));
+        self.trace(&mut state, Call::Sleep, 0, Ok(0));
         drop(state);
         let deadline = deadline.map(|deadline| self.deadline(current, deadline));
         current.begin_wait(WaitKind::Sleep, 0).block_interruptible(deadline);
@@ -589,10 +559,10 @@ impl Os for ProcessOs {
         let address = Address::decode(address)?;
         let mut begun = false;
         let timeout = state.object(self.id, fd)?.send_timeout;
-        let late = if timeout.is_some() { Errno::INPROGRESS } else { Errno::TIMEDOUT };
+        let on_timeout = if timeout.is_some() { Errno::INPROGRESS } else { Errno::TIMEDOUT };
         let timeout = Some(timeout.unwrap_or(CONNECT_TIMEOUT));
-        let wait_mode = WaitMode { kind: WaitKind::Writable, fd, timeout, late };
-        let (mut state, result) = self.wait(current, state, wait_mode, |state| {
+        let mode = WaitMode { kind: WaitKind::Writable, fd, timeout, on_timeout };
+        let (mut state, result) = self.wait(current, state, mode, |state| {
             let id = state.object_id(self.id, fd)?;
             match state.objects[id].kind {
                 Kind::Datagrams(_) => {
@@ -601,7 +571,7 @@ impl Os for ProcessOs {
                         .datagrams(id)
                         .is_some_and(|socket| !socket.unix && socket.port.is_none())
                     {
-                        state.name_datagrams(self.host, id, 0)?;
+                        state.bind_udp(self.host, id, 0)?;
                     }
                     if let Some(socket) = state.datagrams(id) {
                         socket.peer = Some(peer);
@@ -619,9 +589,7 @@ impl Os for ProcessOs {
                 }
                 Kind::Connection { id: connection, side } => {
                     let nonblocking = state.objects[id].nonblocking;
-                    let Some(end) = state.end(connection, side) else {
-                        return Err(Errno::BADF.into());
-                    };
+                    let end = state.end(connection, side).ok_or(Errno::BADF)?;
                     match end.error.take() {
                         Some(errno) => Err(Errno(errno).into()),
                         None if end.open && begun => Ok(()),
@@ -647,24 +615,16 @@ impl Os for ProcessOs {
     ) -> Result<RawFd> {
         let mut state = self.enter(current, Call::Accept);
         let timeout = state.object(self.id, fd)?.receive_timeout;
-        let wait_mode = WaitMode { kind: WaitKind::Readable, fd, timeout, late: Errno::AGAIN };
-        let (mut state, result) = self.wait(current, state, wait_mode, |state| {
+        let mode = WaitMode { kind: WaitKind::Readable, fd, timeout, on_timeout: Errno::AGAIN };
+        let (mut state, result) = self.wait(current, state, mode, |state| {
             let id = state.object_id(self.id, fd)?;
             let nonblocking = state.objects[id].nonblocking;
             let Kind::Listener { listener, .. } = &mut state.objects[id].kind else {
                 return Err(Errno::INVAL.into());
             };
-            let Some(connection) = listener.backlog.pop_front() else {
-                return Err(if nonblocking {
-                    Errno::AGAIN.into()
-                } else {
-                    Stop::Wait(Queue::Object(id))
-                });
-            };
-            let from = state
-                .end(connection, 0)
-                .map(|end| end.address.clone())
-                .ok_or(Errno(libc::ECONNABORTED))?;
+            let empty = would_block(nonblocking, Queue::Object(id));
+            let connection = listener.backlog.pop_front().ok_or(empty)?;
+            let from = state.end(connection, 0).ok_or(Errno(libc::ECONNABORTED))?.address.clone();
             let kind = Kind::Connection { id: connection, side: 1 };
             Ok((state.install(self.id, kind, (flags & libc::SOCK_NONBLOCK) != 0), from))
         });
@@ -765,7 +725,7 @@ impl Os for ProcessOs {
         timeout: Option<Duration>,
     ) -> Result<usize> {
         let state = self.enter(current, Call::Poll);
-        let (mut state, ready) = self.watch(current, state, timeout, |state| {
+        let (mut state, ready) = self.wait_any(current, state, timeout, |state| {
             let (mut ready, mut queues) = (0, Vec::new());
             for entry in entries.iter_mut() {
                 entry.revents = 0;
@@ -793,8 +753,8 @@ impl Os for ProcessOs {
     ) -> Result<usize> {
         let state = self.enter(current, Call::Poll);
         let limit = events.len();
-        let (mut state, result) = self.watch(current, state, timeout, |state| {
-            let (ready, queues) = state.look_at_epoll(self.id, epoll, limit)?;
+        let (mut state, result) = self.wait_any(current, state, timeout, |state| {
+            let (ready, queues) = state.poll_epoll(self.id, epoll, limit)?;
             Ok(if ready.is_empty() { Err(queues) } else { Ok(ready) })
         });
         let result = result.map(Option::unwrap_or_default);
@@ -865,11 +825,7 @@ impl Os for ProcessOs {
 
     fn sync_file(&self, current: Current<'_>, fd: RawFd, _: bool) -> Result<()> {
         let mut state = self.enter(current, Call::Sync);
-        let (Kind::File { inode, .. } | Kind::Directory { inode }) =
-            state.object(self.id, fd)?.kind
-        else {
-            return Err(Errno::INVAL);
-        };
+        let inode = state.object(self.id, fd)?.kind.inode().ok_or(Errno::INVAL)?;
         let (time, fails) = state.draw_sync(self.host);
         let mark = self.host_of(&mut state).disk.sync_mark(inode);
         state = self.pass(current, state, time);

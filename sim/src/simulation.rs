@@ -130,7 +130,7 @@ impl Simulation {
         R: Send + 'static,
     {
         let Simulation { seed, conditions, detailed } = self;
-        watch_panics();
+        install_panic_hook();
         let kernel = Arc::new(Kernel::new(seed, conditions, detailed));
         let driver_kernel = Arc::clone(&kernel);
         let scheduler = Scheduler::new(SchedulerConfig {
@@ -194,7 +194,7 @@ fn message(payload: &(dyn Any + Send)) -> String {
 }
 
 /// Redirects panics of simulated programs from the terminal to their world.
-fn watch_panics() {
+fn install_panic_hook() {
     static WATCH: Once = Once::new();
     WATCH.call_once(|| {
         let usual = std::panic::take_hook();
@@ -294,7 +294,7 @@ impl World {
     }
 
     /// Cuts all links between `some` and `others`, in both directions.
-    pub fn separate(&self, some: &[&Host], others: &[&Host]) {
+    pub fn partition(&self, some: &[&Host], others: &[&Host]) {
         for (one, other) in some.iter().flat_map(|one| others.iter().map(move |other| (one, other)))
         {
             self.cut(one, other);
@@ -303,7 +303,7 @@ impl World {
     }
 
     /// Restores a cut link in one direction.
-    pub fn mend(&self, from: &Host, to: &Host) {
+    pub fn heal(&self, from: &Host, to: &Host) {
         self.state(|state| {
             state.link_mut(from.id, to.id).cut = false;
             state.resume_traffic(|source, target| (source, target) == (from.id, to.id));
@@ -311,7 +311,7 @@ impl World {
     }
 
     /// Restores all links, and resets their latency and loss.
-    pub fn mend_all(&self) {
+    pub fn heal_all(&self) {
         self.state(|state| {
             let latency = state.conditions.latency;
             for link in &mut state.links {
@@ -557,11 +557,11 @@ impl Process {
     }
 
     /// Works like [`Process::kill_after`], but powers off the whole host.
-    pub fn unplug_after(&self, calls: u64, of: Counted) {
+    pub fn power_off_after(&self, calls: u64, of: Counted) {
         self.count_down("power loss in a call", Countdown { of, left: calls, loses_power: true });
     }
 
-    /// Cancels a pending [`Process::kill_after`] or [`Process::unplug_after`].
+    /// Cancels a pending [`Process::kill_after`] or [`Process::power_off_after`].
     pub fn spare(&self) {
         self.world.state(|state| state.processes[self.id].countdown = None);
     }
@@ -581,15 +581,15 @@ impl Process {
 
     /// Continues a paused process.
     pub fn resume(&self) {
-        self.change(ProcessState::Paused, ProcessState::Running, "the program goes on");
+        self.change(ProcessState::Paused, ProcessState::Running, crate::renamed::RESUMED);
     }
 
     fn change(&self, from: ProcessState, to: ProcessState, note: &str) {
         self.world.state(|state| {
-            if state.processes[self.id].standing == from {
+            if state.processes[self.id].state == from {
                 let host = state.processes[self.id].host;
                 state.note(Some(host), note.into());
-                state.set_standing(self.id, to);
+                state.set_state(self.id, to);
             }
         });
     }

@@ -1,5 +1,6 @@
 //! Checks the invariants of Raft that span members. Every node calls it as its `Observer`.
 
+use crate::lock;
 use bytes::Bytes;
 use squall_raft::core::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use squall_raft::core::{Membership, Role, SoftState};
@@ -16,6 +17,11 @@ const STATE_INTERVAL: Index = 200;
 pub struct Checker {
     seen: Mutex<Seen>,
     elected: Condvar,
+}
+
+/// Records a violation.
+macro_rules! fail {
+    ($seen:expr, $($text:tt)+) => { $seen.violations.push(format!($($text)+)) };
 }
 
 #[derive(Debug, Default)]
@@ -66,7 +72,7 @@ struct Member {
     kept: Index,
     /// `kept` at the time of disk damage. The node counts as damaged until it is back there.
     owes: Index,
-    is_harmed: bool,
+    is_damaged: bool,
 }
 
 #[derive(Debug)]
@@ -78,16 +84,16 @@ struct Write {
 
 impl Checker {
     fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.seen)
     }
 
     /// Resets a node's volatile state before it starts.
     pub fn starts(&self, node: NodeId) {
         let mut seen = self.seen();
         let before = seen.members.remove(&node).unwrap_or_default();
-        let Member { kept, owes, is_harmed, disk, found, .. } = before;
+        let Member { kept, owes, is_damaged, disk, found, .. } = before;
         seen.members
-            .insert(node, Member { kept, owes, is_harmed, disk, found, ..Member::default() });
+            .insert(node, Member { kept, owes, is_damaged, disk, found, ..Member::default() });
         if seen.discarded.remove(&node) {
             drop(seen);
             self.may_lack_entries(node);
@@ -104,11 +110,11 @@ impl Checker {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
         member.owes = member.owes.max(std::mem::take(&mut member.kept));
-        member.is_harmed = true;
+        member.is_damaged = true;
     }
 
     /// Returns whether a node has yet to recover from disk damage.
-    pub fn is_below_vote_floor(&self, node: NodeId) -> bool {
+    pub fn is_recovering(&self, node: NodeId) -> bool {
         let seen = self.seen();
         seen.discarded.contains(&node)
             || seen.members.get(&node).is_some_and(|member| member.kept < member.owes)
@@ -177,9 +183,7 @@ impl Seen {
     fn vote(&mut self, node: NodeId, term: Term, candidate: NodeId) {
         let first = *self.votes.entry((node, term)).or_insert(candidate);
         if first != candidate {
-            let text =
-                format!("node {node} has voted for both {first} and {candidate} in term {term}");
-            self.violations.push(text);
+            fail!(self, "node {node} voted for both {first} and {candidate} in term {term}");
         }
     }
 
@@ -258,7 +262,7 @@ impl Seen {
     /// Every node that can win an election must have all committed entries (Raft paper, section
     /// 5.4.3). A real bad election is rare. So this holds a hypothetical one for each node that
     /// lacks the entry, with votes based on the logs now on disk.
-    fn check_that_nothing_can_be_lost(&mut self) {
+    fn check_electable_logs(&mut self) {
         let (index, term) = self.committed;
         let lacks = |log: &&Log| {
             log.first_key_value().is_some_and(|(first, _)| *first <= index)
@@ -283,10 +287,7 @@ impl Seen {
                     && self.has_a_vote(*id, candidate)
                     && membership.has_quorum(votes)
                 {
-                    let text = format!(
-                        "entry {index} of term {term} is committed, but node {id} could be elected without it"
-                    );
-                    self.violations.push(text);
+                    fail!(self, "node {id} can win without committed entry {index}, term {term}");
                     return;
                 }
             }
@@ -300,9 +301,9 @@ impl Observer for Checker {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
         member.found = Some(found);
-        if found.vote_floor.index > 0 && !member.is_harmed {
-            let text = format!("node {node} lacks entries up to {}", found.vote_floor.index);
-            seen.violations.push(format!("{text}, though nobody has harmed its disk"));
+        if found.vote_floor.index > 0 && !member.is_damaged {
+            let floor = found.vote_floor.index;
+            fail!(seen, "node {node} lacks entries up to {floor} without a disk fault");
         }
         let hard_state = found.hard_state;
         let last = seen.votes.range((node, 0)..=(node, Term::MAX)).next_back();
@@ -311,9 +312,10 @@ impl Observer for Checker {
         };
         let HardState { term: found, vote, .. } = hard_state;
         if found < term || (found == term && vote != Some(candidate)) {
-            seen.violations.push(format!(
-                "node {node} has voted for {candidate} in term {term}, and has forgotten it: its disk says {vote:?} in term {found}"
-            ));
+            fail!(
+                seen,
+                "node {node} forgot its vote for {candidate} in term {term}: {hard_state:?}"
+            );
         }
     }
 
@@ -338,9 +340,7 @@ impl Observer for Checker {
             member.disk.clear();
             write(&mut member.disk, snapshot, &positions);
             if member.votes_as() < before {
-                let text =
-                    format!("node {node} had synced entry {} of term {}", before.1, before.0);
-                seen.violations.push(format!("{text}, and neither has nor promises it"));
+                fail!(seen, "node {node} silently lost entry {} of term {}", before.1, before.0);
             }
         } else {
             member.writes.push_back(Write { seq, snapshot, entries: positions });
@@ -349,20 +349,14 @@ impl Observer for Checker {
             member.log = BTreeMap::from([(snapshot.index, snapshot.term)]);
             let last = entries.last().map_or(0, |last| last.index).max(snapshot.index);
             if last < member.kept {
-                let text = format!(
-                    "node {node} had entry {} on its disk, and has only {last} now",
-                    member.kept
-                );
-                seen.violations.push(text);
+                fail!(seen, "node {node} had entry {}, but its log ends at {last}", member.kept);
             }
         }
         if let Some(first) = entries.first() {
             member.log.split_off(&first.index);
             if first.index <= member.committed {
-                seen.violations.push(format!(
-                    "node {node} replaces entry {} though it took {} for committed",
-                    first.index, member.committed
-                ));
+                let commit = member.committed;
+                fail!(seen, "node {node} replaces entry {} at commit index {commit}", first.index);
             }
         }
         for entry in entries {
@@ -372,14 +366,11 @@ impl Observer for Checker {
             let known = seen.written.entry(key).or_insert_with(|| (entry.data.clone(), before));
             known.1 = known.1.or(before);
             if known.0 != entry.data || before.is_some_and(|before| known.1 != Some(before)) {
-                let text =
-                    format!("node {node} has another entry {} of term {}", entry.index, entry.term);
-                seen.violations
-                    .push(format!("{text} than somebody else, or another one before it"));
+                fail!(seen, "node {node} breaks log matching at entry {} of term {}", key.0, key.1);
             }
         }
         if seq == 0 {
-            seen.check_that_nothing_can_be_lost();
+            seen.check_electable_logs();
         }
     }
 
@@ -388,9 +379,7 @@ impl Observer for Checker {
         let seen = &mut *self.seen();
         let (_, last) = position(&seen.members.entry(node).or_default().disk);
         if offered <= last || offered > seen.committed.0 {
-            seen.violations.push(format!(
-                "node {node} discards entries up to {last} for a snapshot at {offered}"
-            ));
+            fail!(seen, "node {node} discards entries up to {last} for a snapshot at {offered}");
         }
         seen.discarded.insert(node);
     }
@@ -400,10 +389,7 @@ impl Observer for Checker {
         let seen = &mut *self.seen();
         let in_log = seen.members.get(&node).and_then(|member| seen.membership_of(&member.log));
         if let Some(in_log) = in_log.filter(|in_log| *in_log != members) {
-            let text = format!(
-                "node {node} uses another configuration ({members}) than its log has ({in_log})"
-            );
-            seen.violations.push(text);
+            fail!(seen, "node {node} uses configuration ({members}), but its log has ({in_log})");
         }
     }
 
@@ -431,10 +417,7 @@ impl Observer for Checker {
     /// A read sees all entries that were committed on any node when it began.
     fn reads(&self, node: NodeId, wanted: Index, seen_index: Index) {
         if seen_index < wanted {
-            let text = format!(
-                "node {node} answered a read from entry {seen_index}, though {wanted} was committed"
-            );
-            self.seen().violations.push(format!("{text} when it began"));
+            fail!(self.seen(), "node {node} read at entry {seen_index} after {wanted} committed");
         }
     }
 
@@ -451,10 +434,7 @@ impl Observer for Checker {
 
     /// A leader must not use its lease while another node could be elected.
     fn lease_is_wrong(&self, node: NodeId) {
-        let text = format!(
-            "node {node} relies on its lease, though a majority may vote for another already"
-        );
-        self.seen().violations.push(text);
+        fail!(self.seen(), "node {node} uses its lease while another node can be elected");
     }
 
     /// A commit index never decreases and never exceeds the log.
@@ -463,18 +443,15 @@ impl Observer for Checker {
         let member = seen.members.entry(node).or_default();
         let last = member.log.last_key_value().map_or(0, |(last, _)| *last);
         if index < member.committed {
-            seen.violations
-                .push(format!("node {node} went back from commit {} to {index}", member.committed));
+            fail!(seen, "node {node} went back from commit {} to {index}", member.committed);
         }
         if index > last {
-            seen.violations.push(format!(
-                "node {node} takes {index} for committed, but its log ends at {last}"
-            ));
+            fail!(seen, "node {node} commits entry {index}, but its log ends at {last}");
         }
         member.committed = index;
         if let Some(term) = member.log.get(&index).copied().filter(|_| index > seen.committed.0) {
             seen.committed = (index, term);
-            seen.check_that_nothing_can_be_lost();
+            seen.check_electable_logs();
         }
     }
 
@@ -484,8 +461,7 @@ impl Observer for Checker {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
         if let Some(before) = member.soft_state.filter(|before| before.term > state.term) {
-            seen.violations
-                .push(format!("node {node} went back from term {} to {}", before.term, state.term));
+            fail!(seen, "node {node} went back from term {} to {}", before.term, state.term);
         }
         member.soft_state = Some(state);
         if state.role == Role::Leader {
@@ -493,16 +469,12 @@ impl Observer for Checker {
             seen.vote(node, state.term, node);
             let leader = *seen.leaders.entry(state.term).or_insert(node);
             if leader != node {
-                seen.violations
-                    .push(format!("nodes {leader} and {node} both lead in term {}", state.term));
+                fail!(seen, "nodes {leader} and {node} both lead in term {}", state.term);
             }
             let missing = seen.missing_in(node, state.term);
             if let (Some(first), Some(last)) = (missing.first(), missing.last()) {
-                let text = format!(
-                    "node {node} leads in term {} without entries that were applied",
-                    state.term
-                );
-                seen.violations.push(format!("{text}, among {first} to {last}"));
+                let term = state.term;
+                fail!(seen, "node {node} leads term {term} but lacks entries in {first}..={last}");
             }
         }
     }
@@ -512,8 +484,7 @@ impl Observer for Checker {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
         if let Some(before) = member.applied.filter(|before| before + 1 != entry.index) {
-            seen.violations
-                .push(format!("node {node} applied entry {} after {before}", entry.index));
+            fail!(seen, "node {node} applied entry {} after {before}", entry.index);
         }
         member.applied = Some(entry.index);
         member.kept = member.kept.max(entry.index);
@@ -531,11 +502,12 @@ impl Observer for Checker {
         }
         let first = seen.log.entry(entry.index).or_insert_with(|| (entry.term, entry.data.clone()));
         if *first != (entry.term, entry.data.clone()) {
-            let text = format!(
-                "node {node} applied another entry at {}: of term {} where somebody applied one of term {}",
-                entry.index, entry.term, first.0
+            let Entry { index, term, .. } = entry;
+            fail!(
+                seen,
+                "node {node} applied a different entry {index}: term {term}, was {}",
+                first.0
             );
-            seen.violations.push(text);
         }
     }
 
@@ -543,18 +515,18 @@ impl Observer for Checker {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
         if member.applied.is_some_and(|before| before > snapshot.index) {
-            seen.violations
-                .push(format!("node {node} went back to the snapshot at {}", snapshot.index));
+            fail!(seen, "node {node} went back to the snapshot at {}", snapshot.index);
         }
         member.applied = Some(snapshot.index);
         member.kept = member.kept.max(snapshot.index);
         let known = seen.log.get(&snapshot.index).map(|(term, _)| *term);
         if known.is_some_and(|term| term != snapshot.term) {
-            let text = format!(
+            fail!(
+                seen,
                 "node {node} has a snapshot of term {} at {}",
-                snapshot.term, snapshot.index
+                snapshot.term,
+                snapshot.index
             );
-            seen.violations.push(text);
         }
     }
 
@@ -567,8 +539,7 @@ impl Observer for Checker {
         let seen = &mut *self.seen();
         let (first, state) = seen.states.entry(index).or_insert_with(|| (node, content.to_vec()));
         if state != content {
-            let text = format!("after entry {index} the states of nodes {first} and {node} differ");
-            seen.violations.push(text);
+            fail!(seen, "after entry {index} the states of nodes {first} and {node} differ");
         }
     }
 }
@@ -591,7 +562,7 @@ mod tests {
     }
 
     /// Bootstraps three nodes and elects node 1.
-    fn found_group(checker: &Checker) {
+    fn bootstrap_group(checker: &Checker) {
         let members = Membership::of_voters(1..=3).encode();
         for node in 1..=3 {
             checker.recovers(node, found(HardState::default()));
@@ -610,10 +581,10 @@ mod tests {
     }
 
     #[test]
-    fn each_broken_property_is_seen_and_none_where_all_is_well() {
+    fn each_violation_is_detected_without_false_alarms() {
         let soft_state = |role, term| SoftState { role, leader: None, term };
         let well = broken(|checker| {
-            found_group(checker);
+            bootstrap_group(checker);
             for node in [1, 3] {
                 checker.writes(node, 1, None, &[entry(2, 2, "a")]);
                 checker.synced(node, 1);
@@ -662,13 +633,13 @@ mod tests {
         let bad: [fn(&Checker); 26] = [
             // Too few disks have a committed entry: it is unreplicated, unsynced or lost.
             |checker| {
-                found_group(checker);
+                bootstrap_group(checker);
                 checker.writes(1, 1, None, &[entry(2, 2, "a")]);
                 checker.synced(1, 1);
                 checker.commits(1, 2);
             },
             |checker| {
-                found_group(checker);
+                bootstrap_group(checker);
                 for node in 1..=2 {
                     checker.writes(node, 1, None, &[entry(2, 2, "a")]);
                 }
@@ -676,7 +647,7 @@ mod tests {
                 checker.commits(1, 2);
             },
             |checker| {
-                found_group(checker);
+                bootstrap_group(checker);
                 checker.writes(2, 1, None, &[entry(2, 2, "a")]);
                 checker.synced(2, 1);
                 checker.starts(2);
@@ -701,7 +672,7 @@ mod tests {
                 checker.reads(2, checker.committed(), 1);
             },
             |checker| {
-                found_group(checker);
+                bootstrap_group(checker);
                 checker.in_leader_lease(2, false);
                 assert!(!checker.may_be_replaced(1));
                 checker.in_leader_lease(3, false);
@@ -709,13 +680,13 @@ mod tests {
                 checker.lease_is_wrong(1);
             },
             |checker| {
-                found_group(checker);
+                bootstrap_group(checker);
                 checker.role_changed(2, SoftState { role: Role::Leader, leader: None, term: 3 });
                 assert!(checker.may_be_replaced(1) && !checker.may_be_replaced(2));
                 checker.lease_is_wrong(1);
             },
             |checker| {
-                found_group(checker);
+                bootstrap_group(checker);
                 checker.hands_over(1, 2);
                 assert!(checker.may_be_replaced(1));
                 checker.lease_is_wrong(1);

@@ -2,21 +2,23 @@
 
 use crate::changes::Changes;
 use crate::history::{History, Operation, Token, decode, encode};
+use crate::lock;
+use OpResult::{Done, Invalid, Refused, Unknown};
 use bytes::Bytes;
+use redis::{Connection, RedisResult, Value, cmd};
 use squall_kvserver::client::{KvClient, KvClientError};
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::resp::Reply;
 use squall_sim::{Random, World};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Keys in use at a time. They rotate to keep histories, and so the search, short.
 const KEYS: u64 = 5;
 const KEYS_LAST: Duration = Duration::from_secs(8);
-/// Clients idle for `NIGHT` at the end of each `DAY`, long enough for the cluster to quiesce.
-const DAY: Duration = Duration::from_secs(30);
-const NIGHT: Duration = Duration::from_secs(7);
+/// Clients idle for `IDLE` at the end of each `CYCLE`, long enough for the cluster to quiesce.
+const CYCLE: Duration = Duration::from_secs(30);
+const IDLE: Duration = Duration::from_secs(7);
 
 /// The state that all clients share.
 pub(crate) struct Traffic {
@@ -27,7 +29,7 @@ pub(crate) struct Traffic {
     pub(crate) stop: AtomicBool,
     tokens: AtomicU32,
     /// Replies that a correct cluster never gives.
-    pub(crate) nonsense: std::sync::Mutex<Vec<String>>,
+    pub(crate) invalid_replies: std::sync::Mutex<Vec<String>>,
 }
 
 impl Traffic {
@@ -39,16 +41,16 @@ impl Traffic {
             changes: Changes::default(),
             stop: AtomicBool::new(false),
             tokens: AtomicU32::new(1),
-            nonsense: std::sync::Mutex::default(),
+            invalid_replies: std::sync::Mutex::default(),
         }
     }
 
     pub(crate) fn token(&self) -> Token {
-        self.tokens.fetch_add(1, Ordering::Relaxed)
+        self.tokens.fetch_add(1, Relaxed)
     }
 
-    pub(crate) fn complain(&self, text: String) {
-        self.nonsense.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(text);
+    pub(crate) fn fail(&self, text: String) {
+        lock(&self.invalid_replies).push(text);
     }
 }
 
@@ -86,17 +88,17 @@ enum OpResult {
     /// It has not run and never will.
     Refused,
     /// A correct cluster never gives this reply.
-    Nonsense(String),
+    Invalid(String),
 }
 
-pub(crate) fn is_night(world: &World) -> bool {
-    world.now().as_secs() % DAY.as_secs() >= (DAY - NIGHT).as_secs()
+pub(crate) fn is_idle_time(world: &World) -> bool {
+    world.now().as_secs() % CYCLE.as_secs() >= (CYCLE - IDLE).as_secs()
 }
 
 /// Runs random operations until the run stops.
-pub(crate) fn work(traffic: &Arc<Traffic>, world: &World, client: usize, with_redis: bool) {
+pub(crate) fn work(traffic: &Traffic, world: &World, client: usize, with_redis: bool) {
     let mut random = world.random(&format!("client {client}"));
-    let mut means = match with_redis {
+    let mut kind = match with_redis {
         true => ClientKind::Redis { connection: None, node: client },
         false => ClientKind::KvClient(new_kv_client(traffic, &mut random)),
     };
@@ -105,13 +107,13 @@ pub(crate) fn work(traffic: &Arc<Traffic>, world: &World, client: usize, with_re
     let reads = *random.choice(&[0.4, 0.4, 0.7, 1.0]);
     // Reconnecting models many short-lived clients, each with its own session.
     let leaves = *random.choice(&[0.0, 0.0, 0.02, 0.2]);
-    while !traffic.stop.load(Ordering::Relaxed) {
+    while !traffic.stop.load(Relaxed) {
         std::thread::sleep(random.duration(Duration::ZERO..pause * 2));
-        if is_night(world) {
+        if is_idle_time(world) {
             continue;
         }
         if random.chance(leaves) {
-            match &mut means {
+            match &mut kind {
                 ClientKind::KvClient(kv_client) => *kv_client = new_kv_client(traffic, &mut random),
                 ClientKind::Redis { connection, .. } => *connection = None,
             }
@@ -120,36 +122,36 @@ pub(crate) fn work(traffic: &Arc<Traffic>, world: &World, client: usize, with_re
         let epoch = if random.chance(0.1) { epoch.saturating_sub(1) } else { epoch };
         let reads = random.chance(reads);
         if random.chance(0.08) {
-            let wish = if reads { ClientOp::Get } else { ClientOp::Append(traffic.token()) };
-            step(traffic, &mut means, client, &format!("{TWINS}{epoch}"), wish);
+            let op = if reads { ClientOp::Get } else { ClientOp::Append(traffic.token()) };
+            step(traffic, &mut kind, client, &format!("{TWINS}{epoch}"), op);
             continue;
         }
         let key = format!("key-{epoch}-{}", random.below(KEYS));
         if reads {
-            step(traffic, &mut means, client, &key, ClientOp::Get);
+            step(traffic, &mut kind, client, &key, ClientOp::Get);
             continue;
         }
         if random.chance(0.15) {
             // Expiry depends on clocks, so only the comparison of replicas checks these keys.
-            set_for_a_while(&means, &mut random);
+            set_expiring(&kind, &mut random);
             continue;
         }
-        let wish = match random.below(12) {
+        let op = match random.below(12) {
             0..4 => ClientOp::Set(traffic.token()),
             4..6 => ClientOp::SetIfAbsent(traffic.token()),
             6..9 => ClientOp::Append(traffic.token()),
             9 => ClientOp::Delete,
-            _ => match step(traffic, &mut means, client, &key, ClientOp::Get) {
+            _ => match step(traffic, &mut kind, client, &key, ClientOp::Get) {
                 Some(Operation::Get(Some(seen))) => ClientOp::Swap(seen, traffic.token()),
                 _ => continue,
             },
         };
-        step(traffic, &mut means, client, &key, wish);
+        step(traffic, &mut kind, client, &key, op);
     }
 }
 
 /// Follows the change feed until the run stops. Moves to the next node after an error.
-pub(crate) fn checker(traffic: &Arc<Traffic>, first: usize) {
+pub(crate) fn watch(traffic: &Traffic, first: usize) {
     let (mut node, mut seen, mut compacted) = (first, 0, 0);
     let mut slot = None;
     loop {
@@ -157,17 +159,11 @@ pub(crate) fn checker(traffic: &Arc<Traffic>, first: usize) {
         if slot.is_none() {
             slot = connect(traffic, node).ok();
         }
-        let ask = |connection: &mut redis::Connection| {
-            redis::cmd("CHANGES")
-                .arg(seen)
-                .arg("COUNT")
-                .arg(100)
-                .arg("BLOCK")
-                .arg(300)
-                .query(connection)
+        let ask = |connection: &mut Connection| {
+            cmd("CHANGES").arg(seen).arg("COUNT").arg(100).arg("BLOCK").arg(300).query(connection)
         };
-        let answer: Option<redis::RedisResult<redis::Value>> = slot.as_mut().map(ask);
-        let quiet = match answer {
+        let reply: Option<RedisResult<Value>> = slot.as_mut().map(ask);
+        let quiet = match reply {
             Some(Ok(value)) => match page(&value) {
                 Some((next, changes)) => {
                     let quiet = changes.is_empty();
@@ -176,7 +172,7 @@ pub(crate) fn checker(traffic: &Arc<Traffic>, first: usize) {
                     quiet
                 }
                 None => {
-                    traffic.complain(format!("a watcher was told {value:?}"));
+                    traffic.fail(format!("a watcher received {value:?}"));
                     return;
                 }
             },
@@ -197,7 +193,7 @@ pub(crate) fn checker(traffic: &Arc<Traffic>, first: usize) {
                 true
             }
         };
-        if quiet && traffic.stop.load(Ordering::Relaxed) {
+        if quiet && traffic.stop.load(Relaxed) {
             return;
         }
     }
@@ -208,37 +204,33 @@ fn first_number(text: &str) -> Option<u64> {
 }
 
 /// Parses a reply to `CHANGES` into its last revision and its changes.
-fn page(reply: &redis::Value) -> Option<(u64, Vec<(u64, String)>)> {
+fn page(reply: &Value) -> Option<(u64, Vec<(u64, String)>)> {
     use redis::Value::{Array, Int};
     let Array(parts) = reply else { return None };
     let [Int(seen), Array(changes)] = parts.as_slice() else { return None };
-    let change = |change: &redis::Value| match change {
-        Array(parts) => match parts.as_slice() {
-            [Int(revision), what @ ..] => {
-                Some((u64::try_from(*revision).ok()?, format!("{what:?}")))
-            }
-            _ => None,
-        },
-        _ => None,
+    let change = |change: &Value| {
+        let Array(parts) = change else { return None };
+        let [Int(revision), what @ ..] = parts.as_slice() else { return None };
+        Some((u64::try_from(*revision).ok()?, format!("{what:?}")))
     };
     Some((u64::try_from(*seen).ok()?, changes.iter().map(change).collect::<Option<_>>()?))
 }
 
-fn set_for_a_while(means: &ClientKind, random: &mut Random) {
-    if let ClientKind::KvClient(Some(kv_client)) = means {
-        let (key, ms) = (format!("fleeting-{}", random.below(20)), random.below(3_000) + 1);
-        let words = ["SET".to_owned(), key, "x".to_owned(), "PX".to_owned(), ms.to_string()];
-        let _ = kv_client.execute(vec![words.into_iter().map(Bytes::from).collect()], false);
+fn set_expiring(kind: &ClientKind, random: &mut Random) {
+    if let ClientKind::KvClient(Some(kv_client)) = kind {
+        let key = format!("fleeting-{}", random.below(20));
+        let ms = (random.below(3_000) + 1).to_string();
+        let _ = kv_client.execute(vec![words(["SET", &key, "x", "PX", &ms])], false);
     }
 }
 
 /// Reads every key in the history, with retries. Returns false if one stays unreadable.
-pub(crate) fn read_all(traffic: &Arc<Traffic>, world: &World, client: usize) -> bool {
+pub(crate) fn read_all(traffic: &Traffic, world: &World, client: usize) -> bool {
     let mut random = world.random("reader");
-    let mut means = ClientKind::KvClient(new_kv_client(traffic, &mut random));
+    let mut kind = ClientKind::KvClient(new_kv_client(traffic, &mut random));
     let keys = traffic.history.keys();
     keys.iter()
-        .all(|key| (0..20).any(|_| step(traffic, &mut means, client, key, ClientOp::Get).is_some()))
+        .all(|key| (0..20).any(|_| step(traffic, &mut kind, client, key, ClientOp::Get).is_some()))
 }
 
 fn new_kv_client(traffic: &Traffic, random: &mut Random) -> Option<KvClient> {
@@ -251,71 +243,69 @@ enum ClientKind {
     KvClient(Option<KvClient>),
     /// Each client starts on a different node, so that both sides of a partition have one.
     Redis {
-        connection: Option<redis::Connection>,
+        connection: Option<Connection>,
         node: usize,
     },
 }
 
 /// Runs one client operation. Returns it if it succeeded.
 fn step(
-    traffic: &Arc<Traffic>,
-    means: &mut ClientKind,
+    traffic: &Traffic,
+    kind: &mut ClientKind,
     client: usize,
     key: &str,
-    wish: ClientOp,
+    op: ClientOp,
 ) -> Option<Operation> {
     let called = traffic.history.moment();
-    let fate = match means {
-        ClientKind::KvClient(Some(kv_client)) => by_kv_client(kv_client, key, &wish),
-        ClientKind::KvClient(None) => OpResult::Nonsense("a clerk cannot be made".into()),
+    let result = match kind {
+        ClientKind::KvClient(Some(kv_client)) => by_kv_client(kv_client, key, &op),
+        ClientKind::KvClient(None) => Invalid("cannot create a KvClient".into()),
         ClientKind::Redis { connection, node } => {
             if connection.is_none() {
                 *connection = connect(traffic, *node).ok();
             }
             match connection {
-                Some(open) => by_redis(open, key, &wish).unwrap_or_else(|| {
+                Some(open) => by_redis(open, key, &op).unwrap_or_else(|| {
                     *connection = None;
-                    OpResult::Unknown
+                    Unknown
                 }),
                 None => {
                     *node += 1;
-                    OpResult::Refused
+                    Refused
                 }
             }
         }
     };
-    match fate {
-        OpResult::Done(operation) => {
+    match result {
+        Done(operation) => {
             traffic.history.record(client, key, operation.clone(), called, true);
             return Some(operation);
         }
-        OpResult::Unknown => {
-            if let Some(operation) = wish.unknown() {
+        Unknown => {
+            if let Some(operation) = op.unknown() {
                 traffic.history.record(client, key, operation, called, false);
             }
         }
-        OpResult::Refused => {}
-        OpResult::Nonsense(text) => {
-            traffic.complain(format!("client {client}, {wish:?} of {key}: {text}"))
-        }
+        Refused => {}
+        Invalid(text) => traffic.fail(format!("client {client}, {op:?} of {key}: {text}")),
     }
     None
 }
 
 fn value(bytes: &[u8]) -> OpResult {
     match decode(bytes) {
-        Some(tokens) => OpResult::Done(Operation::Get(Some(tokens))),
-        None => OpResult::Nonsense(format!("the value is {:?}", String::from_utf8_lossy(bytes))),
+        Some(tokens) => Done(Operation::Get(Some(tokens))),
+        None => Invalid(format!("the value is {:?}", String::from_utf8_lossy(bytes))),
     }
 }
 
 /// Merges the results for a key pair, which must be equal.
 fn both(one: OpResult, other: OpResult) -> OpResult {
     match (one, other) {
-        (OpResult::Done(one), OpResult::Done(other)) if one != other => {
-            OpResult::Nonsense(format!("a transaction is there in part: {one:?}, {other:?}"))
+        (Done(one), Done(other)) if one != other => {
+            Invalid(format!("a transaction is partly visible: {one:?}, {other:?}"))
         }
-        (OpResult::Nonsense(text), _) | (_, OpResult::Nonsense(text)) => OpResult::Nonsense(text),
+        (Invalid(text), _) | (_, Invalid(text)) => Invalid(text),
         (one, _) => one,
     }
 }
@@ -325,32 +315,20 @@ pub(crate) fn words<const N: usize>(words: [&str; N]) -> Vec<Bytes> {
 }
 
 fn appended(token: Token, length: i64) -> OpResult {
-    OpResult::Done(Operation::Append(token, Some(length.max(0) as u64)))
+    Done(Operation::Append(token, Some(length.max(0) as u64)))
 }
 
-fn by_kv_client(kv_client: &KvClient, key: &str, wish: &ClientOp) -> OpResult {
+fn by_kv_client(kv_client: &KvClient, key: &str, op: &ClientOp) -> OpResult {
     let (a, b) = (format!("{key}a"), format!("{key}b"));
-    let command = match wish {
+    let command = match op {
         ClientOp::Get if key.starts_with(TWINS) => words(["MGET", &a, &b]),
         ClientOp::Get => words(["GET", key]),
         // `INCR` fails, and the other commands must still run.
         ClientOp::Append(token) if key.starts_with(TWINS) => {
             let token = encode(*token);
-            words([
-                "TRANSACTION",
-                "0",
-                "3",
-                "APPEND",
-                &a,
-                &token,
-                "2",
-                "INCR",
-                &a,
-                "3",
-                "APPEND",
-                &b,
-                &token,
-            ])
+            let line =
+                format!("TRANSACTION 0 3 APPEND {a} {token} 2 INCR {a} 3 APPEND {b} {token}");
+            line.split(' ').map(|word| Bytes::from(word.to_owned())).collect()
         }
         ClientOp::Set(token) => words(["SET", key, &encode(*token)]),
         ClientOp::SetIfAbsent(token) => words(["SET", key, &encode(*token), "NX"]),
@@ -361,50 +339,48 @@ fn by_kv_client(kv_client: &KvClient, key: &str, wish: &ClientOp) -> OpResult {
         }
         ClientOp::Delete => words(["DEL", key]),
     };
-    let replies = match kv_client.execute(vec![command], *wish == ClientOp::Get) {
+    let replies = match kv_client.execute(vec![command], *op == ClientOp::Get) {
         Ok(replies) => replies,
-        Err(KvClientError::Uncertain(_)) => return OpResult::Unknown,
+        Err(KvClientError::Uncertain(_)) => return Unknown,
         Err(
             KvClientError::NoLeader { .. }
             | KvClientError::Refused(_)
             | KvClientError::SessionForgotten,
         ) => {
-            return OpResult::Refused;
+            return Refused;
         }
-        Err(error) => return OpResult::Nonsense(error.to_string()),
+        Err(error) => return Invalid(error.to_string()),
     };
     let get = |reply: &Reply| match reply {
         Reply::Bulk(bytes) => value(bytes),
-        Reply::Nil => OpResult::Done(Operation::Get(None)),
-        reply => OpResult::Nonsense(format!("{reply:?}")),
+        Reply::Nil => Done(Operation::Get(None)),
+        reply => Invalid(format!("{reply:?}")),
     };
-    match (wish, replies.as_slice()) {
+    match (op, replies.as_slice()) {
         (ClientOp::Get, [Reply::Array(values)]) if values.len() == 2 => {
             both(get(&values[0]), get(&values[1]))
         }
         (ClientOp::Get, [reply]) => get(reply),
-        (ClientOp::Set(token), [Reply::Status(_)]) => OpResult::Done(Operation::Set(*token)),
+        (ClientOp::Set(token), [Reply::Status(_)]) => Done(Operation::Set(*token)),
         (ClientOp::SetIfAbsent(token), [reply @ (Reply::Status(_) | Reply::Nil)]) => {
-            OpResult::Done(Operation::SetIfAbsent(*token, Some(*reply != Reply::Nil)))
+            Done(Operation::SetIfAbsent(*token, Some(*reply != Reply::Nil)))
         }
         (ClientOp::Swap(seen, token), [reply @ (Reply::Status(_) | Reply::Nil)]) => {
-            OpResult::Done(Operation::Swap(seen.clone(), *token, Some(*reply != Reply::Nil)))
+            Done(Operation::Swap(seen.clone(), *token, Some(*reply != Reply::Nil)))
         }
         (ClientOp::Append(token), [Reply::Integer(length)]) => appended(*token, *length),
         (ClientOp::Append(token), [Reply::Array(replies)]) => match replies.as_slice() {
             [Reply::Integer(one), Reply::Error(_), Reply::Integer(other)] => {
                 both(appended(*token, *one), appended(*token, *other))
             }
-            replies => OpResult::Nonsense(format!("{replies:?}")),
+            replies => Invalid(format!("{replies:?}")),
         },
-        (ClientOp::Delete, [Reply::Integer(count)]) => {
-            OpResult::Done(Operation::Delete(Some(*count > 0)))
-        }
-        (_, replies) => OpResult::Nonsense(format!("{replies:?}")),
+        (ClientOp::Delete, [Reply::Integer(count)]) => Done(Operation::Delete(Some(*count > 0))),
+        (_, replies) => Invalid(format!("{replies:?}")),
     }
 }
 
-pub(crate) fn connect(traffic: &Traffic, node: usize) -> redis::RedisResult<redis::Connection> {
+pub(crate) fn connect(traffic: &Traffic, node: usize) -> RedisResult<Connection> {
     let nodes = &traffic.config.nodes;
     let address = nodes[node % nodes.len()].redis_address();
     let client = redis::Client::open(format!("redis://:{}@{address}/", traffic.password))?;
@@ -415,64 +391,57 @@ pub(crate) fn connect(traffic: &Traffic, node: usize) -> redis::RedisResult<redi
 }
 
 /// Returns `None` if the connection broke.
-fn by_redis(connection: &mut redis::Connection, key: &str, wish: &ClientOp) -> Option<OpResult> {
-    use redis::Value;
+fn by_redis(connection: &mut Connection, key: &str, op: &ClientOp) -> Option<OpResult> {
     let (a, b) = (format!("{key}a"), format!("{key}b"));
     let get = |reply: &Value| match reply {
         Value::BulkString(bytes) => value(bytes),
-        Value::Nil => OpResult::Done(Operation::Get(None)),
-        reply => OpResult::Nonsense(format!("{reply:?}")),
+        Value::Nil => Done(Operation::Get(None)),
+        reply => Invalid(format!("{reply:?}")),
     };
-    let answer = match wish {
-        ClientOp::Get if key.starts_with(TWINS) => {
-            redis::cmd("MGET").arg(a).arg(b).query(connection)
-        }
-        ClientOp::Get => redis::cmd("GET").arg(key).query(connection),
+    let reply = match op {
+        ClientOp::Get if key.starts_with(TWINS) => cmd("MGET").arg(a).arg(b).query(connection),
+        ClientOp::Get => cmd("GET").arg(key).query(connection),
         ClientOp::Append(token) if key.starts_with(TWINS) => {
             let token = encode(*token);
             let mut pipe = redis::pipe();
             pipe.atomic().cmd("APPEND").arg(a).arg(&token).cmd("APPEND").arg(b).arg(&token);
             pipe.query(connection)
         }
-        ClientOp::Set(token) => redis::cmd("SET").arg(key).arg(encode(*token)).query(connection),
+        ClientOp::Set(token) => cmd("SET").arg(key).arg(encode(*token)).query(connection),
         ClientOp::SetIfAbsent(token) => {
-            redis::cmd("SET").arg(key).arg(encode(*token)).arg("NX").query(connection)
+            cmd("SET").arg(key).arg(encode(*token)).arg("NX").query(connection)
         }
-        ClientOp::Append(token) => {
-            redis::cmd("APPEND").arg(key).arg(encode(*token)).query(connection)
-        }
+        ClientOp::Append(token) => cmd("APPEND").arg(key).arg(encode(*token)).query(connection),
         ClientOp::Swap(seen, token) => swap(connection, key, seen, *token),
-        ClientOp::Delete => redis::cmd("DEL").arg(key).query(connection),
+        ClientOp::Delete => cmd("DEL").arg(key).query(connection),
     };
-    Some(match (wish, answer) {
+    Some(match (op, reply) {
         (ClientOp::Get, Ok(Value::Array(values))) if values.len() == 2 => {
             both(get(&values[0]), get(&values[1]))
         }
         (ClientOp::Get, Ok(reply)) => get(&reply),
-        (ClientOp::Set(token), Ok(Value::Okay)) => OpResult::Done(Operation::Set(*token)),
+        (ClientOp::Set(token), Ok(Value::Okay)) => Done(Operation::Set(*token)),
         (ClientOp::SetIfAbsent(token), Ok(reply @ (Value::Okay | Value::Nil))) => {
-            OpResult::Done(Operation::SetIfAbsent(*token, Some(reply == Value::Okay)))
+            Done(Operation::SetIfAbsent(*token, Some(reply == Value::Okay)))
         }
         // `WATCH` also fails on writes that keep the value, so nil proves nothing about it.
-        (ClientOp::Swap(..), Ok(Value::Nil)) => OpResult::Refused,
+        (ClientOp::Swap(..), Ok(Value::Nil)) => Refused,
         (ClientOp::Swap(seen, token), Ok(Value::Array(_))) => {
-            OpResult::Done(Operation::Swap(seen.clone(), *token, Some(true)))
+            Done(Operation::Swap(seen.clone(), *token, Some(true)))
         }
         (ClientOp::Append(token), Ok(Value::Int(length))) => appended(*token, length),
         (ClientOp::Append(token), Ok(Value::Array(replies))) => match replies.as_slice() {
             [Value::Int(one), Value::Int(other)] => {
                 both(appended(*token, *one), appended(*token, *other))
             }
-            replies => OpResult::Nonsense(format!("{replies:?}")),
+            replies => Invalid(format!("{replies:?}")),
         },
-        (ClientOp::Delete, Ok(Value::Int(count))) => {
-            OpResult::Done(Operation::Delete(Some(count > 0)))
-        }
-        (_, Ok(value)) => OpResult::Nonsense(format!("{value:?}")),
+        (ClientOp::Delete, Ok(Value::Int(count))) => Done(Operation::Delete(Some(count > 0))),
+        (_, Ok(value)) => Invalid(format!("{value:?}")),
         (_, Err(error)) => match error.code() {
-            Some("CLUSTERDOWN" | "TRYAGAIN" | "MOVED" | "DISKFULL") => OpResult::Refused,
-            Some("UNCERTAIN") => OpResult::Unknown,
-            Some(code) => OpResult::Nonsense(format!("{code}: {error}")),
+            Some("CLUSTERDOWN" | "TRYAGAIN" | "MOVED" | "DISKFULL") => Refused,
+            Some("UNCERTAIN") => Unknown,
+            Some(code) => Invalid(format!("{code}: {error}")),
             None => return None,
         },
     })
@@ -480,17 +449,17 @@ fn by_redis(connection: &mut redis::Connection, key: &str, wish: &ClientOp) -> O
 
 /// Runs a compare-and-swap with `WATCH`, `GET` and `MULTI`. Returns nil on a conflict.
 fn swap(
-    connection: &mut redis::Connection,
+    connection: &mut Connection,
     key: &str,
     seen: &[Token],
     token: Token,
-) -> redis::RedisResult<redis::Value> {
-    redis::cmd("WATCH").arg(key).exec(connection)?;
-    let now: redis::RedisResult<Option<Vec<u8>>> = redis::cmd("GET").arg(key).query(connection);
+) -> RedisResult<Value> {
+    cmd("WATCH").arg(key).exec(connection)?;
+    let now: RedisResult<Option<Vec<u8>>> = cmd("GET").arg(key).query(connection);
     if now.as_ref().ok().and_then(|now| decode(now.as_deref()?)).as_deref() != Some(seen) {
         // A leftover watch would abort the next transaction.
-        redis::cmd("UNWATCH").exec(connection)?;
-        return now.map(|_| redis::Value::Nil);
+        cmd("UNWATCH").exec(connection)?;
+        return now.map(|_| Value::Nil);
     }
     redis::pipe().atomic().cmd("SET").arg(key).arg(encode(token)).query(connection)
 }

@@ -1,8 +1,9 @@
 //! The clients' operations by key, and the model of a key for the linearizability check.
 
+use crate::lock;
 use squall_sim::linearizability::{self, Entry, Model, Verdict};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 /// Step limit of the search, per key.
 const STEPS_MAX: u64 = 3_000_000;
@@ -47,24 +48,24 @@ impl Model for Key {
         match operation {
             Operation::Get(seen) => (seen == state).then(|| state.clone()),
             Operation::Set(token) => Some(Some(vec![*token])),
-            Operation::SetIfAbsent(token, told) => {
+            Operation::SetIfAbsent(token, received) => {
                 let sets = state.is_none();
                 let next = if sets { Some(vec![*token]) } else { state.clone() };
-                told.is_none_or(|told| told == sets).then_some(next)
+                received.is_none_or(|received| received == sets).then_some(next)
             }
-            Operation::Append(token, told) => {
+            Operation::Append(token, received) => {
                 let mut tokens = state.clone().unwrap_or_default();
                 tokens.push(*token);
                 let length: usize = tokens.iter().map(|token| encode(*token).len()).sum();
-                told.is_none_or(|told| told == length as u64).then_some(Some(tokens))
+                received.is_none_or(|received| received == length as u64).then_some(Some(tokens))
             }
-            Operation::Swap(seen, token, told) => {
+            Operation::Swap(seen, token, received) => {
                 let swaps = state.as_ref() == Some(seen);
                 let next = if swaps { Some(vec![*token]) } else { state.clone() };
-                told.is_none_or(|told| told == swaps).then_some(next)
+                received.is_none_or(|received| received == swaps).then_some(next)
             }
-            Operation::Delete(told) => {
-                told.is_none_or(|told| told == state.is_some()).then_some(None)
+            Operation::Delete(received) => {
+                received.is_none_or(|received| received == state.is_some()).then_some(None)
             }
         }
     }
@@ -85,13 +86,9 @@ struct Recorded {
 }
 
 impl History {
-    fn recorded(&self) -> MutexGuard<'_, Recorded> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Advances the logical clock.
     pub fn moment(&self) -> u64 {
-        let mut recorded = self.recorded();
+        let mut recorded = lock(&self.0);
         recorded.moments += 1;
         recorded.moments
     }
@@ -107,7 +104,7 @@ impl History {
         returned: bool,
     ) {
         let returned = returned.then(|| self.moment());
-        let mut recorded = self.recorded();
+        let mut recorded = lock(&self.0);
         match returned {
             Some(_) => recorded.counts.0 += 1,
             None => recorded.counts.1 += 1,
@@ -118,16 +115,16 @@ impl History {
 
     /// Counts the operations with known and with unknown outcome.
     pub fn counts(&self) -> (u64, u64) {
-        self.recorded().counts
+        lock(&self.0).counts
     }
 
     pub fn keys(&self) -> Vec<String> {
-        self.recorded().keys.keys().cloned().collect()
+        lock(&self.0).keys.keys().cloned().collect()
     }
 
     /// Checks every key. Returns the violations, and the keys that reached the step limit.
     pub fn check(&self) -> (Vec<String>, Vec<String>) {
-        let recorded = self.recorded();
+        let recorded = lock(&self.0);
         let (mut illegal, mut undecided) = (Vec::new(), Vec::new());
         for (key, of_key) in &recorded.keys {
             let entries: Vec<Entry<Operation>> =
@@ -144,9 +141,8 @@ impl History {
 
 /// Lists the operations in call order, with their positions in the longest valid order.
 fn explain(key: &str, of_key: &OfKey, longest: &[usize]) -> String {
-    let mut lines = vec![format!(
-        "the operations on {key} are not linearizable (explained are those with a number):"
-    )];
+    let mut lines =
+        vec![format!("the operations on {key} are not linearizable (valid prefix numbered):")];
     let mut order: Vec<usize> = (0..of_key.len()).collect();
     order.sort_by_key(|index| of_key[*index].1.called);
     for index in order {
@@ -164,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_tell_their_writes() {
+    fn values_decode_to_their_tokens() {
         assert_eq!(decode(b"1,22,"), Some(vec![1, 22]));
         assert_eq!(decode(b"1,22"), None);
         assert_eq!(decode(b""), None);

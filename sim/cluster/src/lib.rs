@@ -6,13 +6,21 @@
 
 #![forbid(unsafe_code)]
 
-pub mod changes;
-pub mod checker;
+mod changes;
+mod checker;
 mod clients;
-pub mod history;
+mod cluster;
+mod faults;
+mod history;
 mod members;
 pub mod plan;
 mod probes;
 pub mod run;
 pub mod shrink;
 mod workloads;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

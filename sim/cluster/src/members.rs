@@ -2,12 +2,13 @@
 //!
 //! Changes run one at a time in the background, and must leave a healthy majority of voters.
 
+use crate::cluster::{Cluster, Member, Start};
+use crate::lock;
 use crate::plan::Target;
-use crate::run::{Cluster, Member, Start};
 use squall_kvserver::admin_client::{AdminClient, AdminError};
 use squall_raft::core::types::NodeId;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,8 +24,8 @@ struct Work<'a> {
 fn later(cluster: &Arc<Cluster>, act: impl FnOnce(&mut Work<'_>) + Send + 'static) {
     let cluster = Arc::clone(cluster);
     squall_hook::spawn(move || {
-        let mut in_doubt = cluster.operator.lock().unwrap_or_else(PoisonError::into_inner);
-        if !cluster.is_calm() {
+        let mut in_doubt = lock(&cluster.operator);
+        if !cluster.faults_ended() {
             let operator = AdminClient::new(&cluster.traffic.config, TIMEOUT);
             act(&mut Work { cluster: &cluster, operator, in_doubt: &mut in_doubt });
         }
@@ -50,14 +51,12 @@ impl Work<'_> {
         !*self.in_doubt && text == "done"
     }
 
-    fn take_out(&mut self, member: &Member) -> bool {
-        member.leaves.store(true, Ordering::Relaxed);
+    fn remove(&mut self, member: &Member) -> bool {
+        member.leaves.store(true, Relaxed);
         let is_out = self.change("remove", member.id, |operator| operator.remove(member.id));
         if is_out {
             member.set_start(Start::Not);
-            if let Some(process) = member.process() {
-                process.kill();
-            }
+            member.kill();
             // It never restarts with this disk.
             self.cluster.checker.forgets(member.id);
         }
@@ -91,17 +90,15 @@ pub(crate) fn add(cluster: &Arc<Cluster>, member: &Arc<Member>, promotes: bool) 
             }
             return;
         }
-        if is_member && !work.take_out(&member) {
+        if is_member && !work.remove(&member) {
             return;
         }
         if member.start() != Start::Joining {
-            if let Some(process) = member.process() {
-                process.kill();
-            }
+            member.kill();
             member.host.replace_disk();
             cluster.checker.forgets(id);
             for flag in [&member.leaves, &member.wiped, &member.rotten, &member.retired] {
-                flag.store(false, Ordering::Relaxed);
+                flag.store(false, Relaxed);
             }
             member.set_start(Start::Joining);
         }
@@ -118,10 +115,10 @@ pub(crate) fn remove(cluster: &Arc<Cluster>, member: &Arc<Member>) {
     later(cluster, move |work| {
         let left: Vec<_> =
             work.cluster.voters().into_iter().filter(|voter| voter.id != member.id).collect();
-        let sound = left.iter().filter(|voter| work.cluster.is_sound(voter)).count();
+        let sound = left.iter().filter(|voter| work.cluster.is_healthy(voter)).count();
         // After a change with unknown outcome, the remaining voters are unknown too.
         if left.len() >= 2 && sound > left.len() / 2 && !*work.in_doubt {
-            work.take_out(&member);
+            work.remove(&member);
         }
     });
 }
@@ -132,19 +129,17 @@ pub(crate) fn wipe(cluster: &Arc<Cluster>, target: Target) {
     let Some(membership) = cluster.checker.membership() else { return };
     let are_bound = membership.iter().all(|(_, member, _)| member.incarnation != 0);
     let Some(member) =
-        cluster.find_to_harm(target).filter(|member| membership.stays_voter(member.id))
+        cluster.find_to_damage(target).filter(|member| membership.stays_voter(member.id))
     else {
         return;
     };
     if !are_bound || membership.is_joint() || member.is_lost() {
         return;
     }
-    if let Some(process) = member.process() {
-        process.kill();
-    }
+    member.kill();
     member.host.replace_disk();
     cluster.checker.forgets(member.id);
-    member.wiped.store(true, Ordering::Relaxed);
+    member.wiped.store(true, Relaxed);
 }
 
 /// Waits until no membership change is in progress. Returns false after `limit`.
@@ -153,7 +148,7 @@ pub(crate) fn settle(cluster: &Cluster, limit: Duration) -> bool {
         return true;
     }
     let until = cluster.world.now() + limit;
-    let _nobody_else = cluster.operator.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = lock(&cluster.operator);
     let mut operator = AdminClient::new(&cluster.traffic.config, TIMEOUT);
     while cluster.world.now() < until {
         let known = operator.members().unwrap_or_default();

@@ -29,27 +29,27 @@ pub enum Fault {
     /// `name-calls`.
     KillInCall(Target, u64, Counted),
     /// `power-off NODE for TIME`: unsynced writes may be lost.
-    Unplug(Target, Duration),
+    PowerOff(Target, Duration),
     /// `power-off NODE after N calls for TIME`: during the next call.
-    UnplugInCall(Target, u64, Counted, Duration),
+    PowerOffInCall(Target, u64, Counted, Duration),
     /// `churn for TIME`: kills, powers off or isolates each new leader.
     Churn(Duration),
     /// `power-off all for TIME`.
-    UnplugAll(Duration),
+    PowerOffAll(Duration),
     /// `pause NODE for TIME`: like SIGSTOP.
     Pause(Target, Duration),
     /// `isolate NODE for TIME`: cuts it off from other nodes, but not from clients.
     Isolate(Target, Duration),
     /// `isolate-clients NODE for TIME`: cuts it off from clients only.
-    Hide(Target, Duration),
+    IsolateClients(Target, Duration),
     /// `drop-outgoing NODE for TIME`: cuts its links to other nodes.
-    Mute(Target, Duration),
+    DropOutgoing(Target, Duration),
     /// `drop-incoming NODE for TIME`: cuts its links from other nodes.
-    Deafen(Target, Duration),
+    DropIncoming(Target, Duration),
     /// `unlink A B for TIME`: cuts both links between two nodes.
     Unlink(Target, Target, Duration),
     /// `partition-all for TIME`: cuts all links between nodes.
-    Scatter(Duration),
+    PartitionAll(Duration),
     /// `reset NODE`: resets its connections to nodes and clients.
     Reset(Target),
     /// `slow-links N ms for TIME`: sets the latency for nodes and clients.
@@ -90,7 +90,21 @@ pub enum Fault {
     ExpectProgress(Duration),
 }
 
+/// The released words that scenarios may still use, each with its replacement.
+const RENAMED: [(&str, &str); 5] = [
+    ("unplug", "power-off"),
+    ("mute", "drop-outgoing"),
+    ("deafen", "drop-incoming"),
+    ("hide", "isolate-clients"),
+    ("scatter", "partition-all"),
+];
+
 impl Fault {
+    /// Formats the fault with the released words. The digest covers the text of the timeline.
+    pub(crate) fn timeline_text(&self) -> String {
+        RENAMED.iter().fold(self.to_string(), |text, (old, new)| text.replace(new, old))
+    }
+
     /// Returns whether the run needs spare hosts.
     pub fn changes_members(&self) -> bool {
         matches!(self, Fault::Add(_) | Fault::AddLearner(_) | Fault::Remove(_) | Fault::Wipe(_))
@@ -120,10 +134,16 @@ pub enum Profile {
     /// Membership changes and lost disks, with some network and host faults.
     Membership,
     /// No faults.
-    Calm,
+    #[value(alias = "calm")]
+    None,
 }
 
 impl Profile {
+    /// The released name of [`Profile::None`].
+    #[deprecated = "use `Profile::None`"]
+    #[allow(non_upper_case_globals)]
+    pub const Calm: Profile = Profile::None;
+
     /// The profiles of `--profile all`.
     pub const FAULTY: [Profile; 5] =
         [Profile::Swarm, Profile::Disk, Profile::Net, Profile::Clock, Profile::Membership];
@@ -136,113 +156,87 @@ impl Profile {
             Profile::Net => "net",
             Profile::Clock => "clock",
             Profile::Membership => "membership",
-            Profile::Calm => "calm",
+            Profile::None => "none",
         }
     }
 
-    fn kinds(self) -> &'static [Kind] {
-        use Kind::*;
+    /// Lists the kinds of faults. A different order gives every seed a different run.
+    fn kinds(self) -> Vec<Kind> {
+        use Fault::*;
+        let kill: Kind = |d| Kill(d.target);
+        let kill_in_call: Kind = |d| KillInCall(d.target, d.random.below(2_000), Counted::Calls);
+        let power_off: Kind = |d| PowerOff(d.target, d.time);
+        let churn: Kind = |d| Churn(d.time * 2);
+        let pause: Kind = |d| Pause(d.target, d.time);
+        let isolate: Kind = |d| Isolate(d.target, d.time);
+        let unlink: Kind = |d| Unlink(d.target, d.other, d.time);
+        let slow_links: Kind = |d| SlowLinks(d.random.below(150) + 1, d.time);
+        let transfer: Kind = |d| Transfer(d.other);
+        let wipe: Kind = |d| Wipe(d.target);
+        let crashes: &[Kind] = &[
+            kill,
+            kill_in_call,
+            |d| KillInCall(d.target, d.random.below(30), Counted::NameCalls),
+            power_off,
+            draw_power_off_in_call,
+            |d| PowerOffAll(d.time),
+        ];
+        let network: &[Kind] = &[
+            isolate,
+            |d| IsolateClients(d.target, d.time),
+            |d| DropOutgoing(d.target, d.time),
+            |d| DropIncoming(d.target, d.time),
+            unlink,
+            |d| PartitionAll(d.time),
+            |d| Reset(d.target),
+            slow_links,
+            |d| LossyLinks(d.random.below(40) + 1, d.time),
+        ];
+        let disk: &[Kind] = &[
+            |d| SlowDisk(d.target, d.random.below(1_000) + 1, d.time),
+            |d| FailingSyncs(d.target, d.time),
+            |d| FailingWrites(d.target, d.time),
+            |d| FullDisk(d.target, d.time),
+            |d| HangingDisk(d.target, d.time),
+            |d| FailingReads(d.target, d.time),
+            |d| MisdirectedReads(d.target, d.time),
+            |d| Rot(d.target),
+        ];
         match self {
-            Profile::Swarm => &[
-                Kill,
-                KillInCall,
-                KillInNameCall,
-                Unplug,
-                UnplugInCall,
-                UnplugAll,
-                Churn,
-                Pause,
-                Isolate,
-                Hide,
-                Mute,
-                Deafen,
-                Unlink,
-                Scatter,
-                Reset,
-                SlowLinks,
-                LossyLinks,
-                SlowDisk,
-                FailingSyncs,
-                FailingWrites,
-                FullDisk,
-                HangingDisk,
-                FailingReads,
-                MisdirectedReads,
-                Rot,
-                Clock,
-                Transfer,
+            Profile::Swarm => {
+                [crashes, &[churn, pause], network, disk, &[draw_clock, transfer]].concat()
+            }
+            Profile::Disk => [crashes, disk].concat(),
+            Profile::Net => [&[churn], network, &[transfer]].concat(),
+            Profile::Clock => vec![kill, kill_in_call, pause, draw_clock, transfer],
+            Profile::Membership => vec![
+                ADD, ADD, REMOVE, REMOVE, wipe, transfer, kill, power_off, isolate, unlink, pause,
+                slow_links, churn,
             ],
-            Profile::Disk => &[
-                Kill,
-                KillInCall,
-                KillInNameCall,
-                Unplug,
-                UnplugInCall,
-                UnplugAll,
-                SlowDisk,
-                FailingSyncs,
-                FailingWrites,
-                FullDisk,
-                HangingDisk,
-                FailingReads,
-                MisdirectedReads,
-                Rot,
-            ],
-            Profile::Net => &[
-                Churn, Isolate, Hide, Mute, Deafen, Unlink, Scatter, Reset, SlowLinks, LossyLinks,
-                Transfer,
-            ],
-            Profile::Clock => &[Kill, KillInCall, Pause, Clock, Transfer],
-            Profile::Membership => &[
-                Add, Add, Remove, Remove, Wipe, Transfer, Kill, Unplug, Isolate, Unlink, Pause,
-                SlowLinks, Churn,
-            ],
-            Profile::Calm => &[],
+            Profile::None => Vec::new(),
         }
     }
 }
 
-/// A fault without its parameters.
-#[derive(Debug, Clone, Copy)]
-enum Kind {
-    Kill,
-    KillInCall,
-    KillInNameCall,
-    Unplug,
-    UnplugInCall,
-    UnplugAll,
-    Churn,
-    Pause,
-    Isolate,
-    Hide,
-    Mute,
-    Deafen,
-    Unlink,
-    Scatter,
-    Reset,
-    SlowLinks,
-    LossyLinks,
-    SlowDisk,
-    FailingSyncs,
-    FailingWrites,
-    FullDisk,
-    HangingDisk,
-    FailingReads,
-    MisdirectedReads,
-    Rot,
-    Clock,
-    Transfer,
-    Add,
-    Remove,
-    Wipe,
+/// A kind of fault: builds one from random parameters.
+type Kind = fn(Draw<'_>) -> Fault;
+
+struct Draw<'a> {
+    target: Target,
+    other: Target,
+    time: Duration,
+    random: &'a mut Random,
 }
+
+const ADD: Kind = |d| Fault::Add(d.other);
+const REMOVE: Kind = |d| Fault::Remove(d.target);
 
 /// Number of spare hosts in runs with membership changes.
 pub const SPARES: u64 = 2;
 
 /// Draws the faults of a run that lasts `length`, in a cluster of `nodes`.
 pub fn draw(profile: Profile, nodes: u64, length: Duration, random: &mut Random) -> Vec<Step> {
-    let mut kinds: Vec<Kind> = profile.kinds().to_vec();
+    let mut kinds = profile.kinds();
     if kinds.is_empty() {
         return Vec::new();
     }
@@ -250,7 +244,7 @@ pub fn draw(profile: Profile, nodes: u64, length: Duration, random: &mut Random)
     kinds.truncate(random.index(kinds.len().min(6)) + 1);
     let machines = match profile {
         Profile::Membership => {
-            kinds.extend([Kind::Add, Kind::Remove]);
+            kinds.extend([ADD, REMOVE]);
             nodes + SPARES
         }
         _ => nodes,
@@ -264,12 +258,15 @@ pub fn draw(profile: Profile, nodes: u64, length: Duration, random: &mut Random)
         match fault {
             // The change reaches only the leader's log, and the next leader truncates it.
             Fault::Add(_) | Fault::AddLearner(_) | Fault::Remove(_) if random.chance(0.25) => {
-                steps.push(Step { at, fault: Fault::Mute(Target::Leader, Duration::from_secs(3)) });
+                steps.push(Step {
+                    at,
+                    fault: Fault::DropOutgoing(Target::Leader, Duration::from_secs(3)),
+                });
             }
             // The window between a rename and its sync is short, so try several times.
-            Fault::UnplugInCall(target, ..) => {
+            Fault::PowerOffInCall(target, ..) => {
                 for _ in 0..random.below(5) {
-                    let fault = Fault::UnplugInCall(
+                    let fault = Fault::PowerOffInCall(
                         target,
                         random.below(12),
                         Counted::NameCalls,
@@ -297,62 +294,24 @@ fn draw_fault(kind: Kind, nodes: u64, random: &mut Random) -> Fault {
     // Shorter than an election, about as long (so that two leaders overlap), or longer.
     let (shortest, longest) = *random.choice(&[(20, 700), (500, 1_300), (20, 2_500), (20, 7_000)]);
     let time = Duration::from_millis(random.below(longest - shortest) + shortest);
-    match kind {
-        Kind::Kill => Fault::Kill(target),
-        Kind::KillInCall => Fault::KillInCall(target, random.below(2_000), Counted::Calls),
-        Kind::KillInNameCall => Fault::KillInCall(target, random.below(30), Counted::NameCalls),
-        Kind::Unplug => Fault::Unplug(target, time),
-        Kind::UnplugInCall => {
-            let (of, most) = *random.choice(&[
-                (Counted::Calls, 500),
-                (Counted::DiskCalls, 200),
-                (Counted::NameCalls, 30),
-            ]);
-            Fault::UnplugInCall(target, random.below(most), of, time)
-        }
-        Kind::UnplugAll => Fault::UnplugAll(time),
-        Kind::Churn => Fault::Churn(time * 2),
-        Kind::Pause => Fault::Pause(target, time),
-        Kind::Isolate => Fault::Isolate(target, time),
-        Kind::Hide => Fault::Hide(target, time),
-        Kind::Mute => Fault::Mute(target, time),
-        Kind::Deafen => Fault::Deafen(target, time),
-        Kind::Unlink => Fault::Unlink(target, other, time),
-        Kind::Scatter => Fault::Scatter(time),
-        Kind::Reset => Fault::Reset(target),
-        Kind::SlowLinks => Fault::SlowLinks(random.below(150) + 1, time),
-        Kind::LossyLinks => Fault::LossyLinks(random.below(40) + 1, time),
-        Kind::SlowDisk => Fault::SlowDisk(target, random.below(1_000) + 1, time),
-        Kind::FailingSyncs => Fault::FailingSyncs(target, time),
-        Kind::FailingWrites => Fault::FailingWrites(target, time),
-        Kind::FullDisk => Fault::FullDisk(target, time),
-        Kind::HangingDisk => Fault::HangingDisk(target, time),
-        Kind::FailingReads => Fault::FailingReads(target, time),
-        Kind::MisdirectedReads => Fault::MisdirectedReads(target, time),
-        Kind::Rot => Fault::Rot(target),
-        Kind::Clock => {
-            let sign = if random.chance(0.5) { 1 } else { -1 };
-            // Correct, seconds off, or up to twenty years off.
-            let off_ms_max = *random.choice(&[1, 3_000, 100_000, 20 * 365 * 86_400_000]);
-            Fault::Clock(
-                target,
-                sign * random.below(off_ms_max) as i64,
-                sign * random.below(500) as i64,
-            )
-        }
-        Kind::Transfer => Fault::Transfer(other),
-        Kind::Add => Fault::Add(other),
-        Kind::Remove => Fault::Remove(target),
-        Kind::Wipe => Fault::Wipe(target),
-    }
+    kind(Draw { target, other, time, random })
 }
 
-struct Time(Duration);
+fn draw_power_off_in_call(Draw { target, time, random, .. }: Draw<'_>) -> Fault {
+    let limits = [(Counted::Calls, 500), (Counted::DiskCalls, 200), (Counted::NameCalls, 30)];
+    let (of, most) = *random.choice(&limits);
+    Fault::PowerOffInCall(target, random.below(most), of, time)
+}
 
-impl fmt::Display for Time {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}ms", self.0.as_millis())
-    }
+fn draw_clock(Draw { target, random, .. }: Draw<'_>) -> Fault {
+    let sign = if random.chance(0.5) { 1 } else { -1 };
+    // Correct, seconds off, or up to twenty years off.
+    let off_ms_max = *random.choice(&[1, 3_000, 100_000, 20 * 365 * 86_400_000]);
+    Fault::Clock(target, sign * random.below(off_ms_max) as i64, sign * random.below(500) as i64)
+}
+
+fn time(time: &Duration) -> String {
+    format!("{}ms", time.as_millis())
 }
 
 fn word(of: Counted) -> &'static str {
@@ -375,60 +334,60 @@ impl fmt::Display for Target {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = |time: &Duration| Time(*time);
+        use Fault::*;
         match self {
-            Fault::Kill(node) => write!(f, "kill {node}"),
-            Fault::Stop(node) => write!(f, "stop {node}"),
-            Fault::KillInCall(node, calls, of) => {
+            Kill(node) => write!(f, "kill {node}"),
+            Stop(node) => write!(f, "stop {node}"),
+            KillInCall(node, calls, of) => {
                 write!(f, "kill {node} after {calls} {}", word(*of))
             }
-            Fault::Unplug(node, long) => write!(f, "unplug {node} for {}", time(long)),
-            Fault::UnplugInCall(node, calls, of, long) => {
-                write!(f, "unplug {node} after {calls} {} for {}", word(*of), time(long))
+            PowerOff(node, span) => write!(f, "power-off {node} for {}", time(span)),
+            PowerOffInCall(node, calls, of, span) => {
+                write!(f, "power-off {node} after {calls} {} for {}", word(*of), time(span))
             }
-            Fault::Churn(long) => write!(f, "churn for {}", time(long)),
-            Fault::UnplugAll(long) => write!(f, "unplug all for {}", time(long)),
-            Fault::Pause(node, long) => write!(f, "pause {node} for {}", time(long)),
-            Fault::Isolate(node, long) => write!(f, "isolate {node} for {}", time(long)),
-            Fault::Hide(node, long) => write!(f, "hide {node} for {}", time(long)),
-            Fault::Mute(node, long) => write!(f, "mute {node} for {}", time(long)),
-            Fault::Deafen(node, long) => write!(f, "deafen {node} for {}", time(long)),
-            Fault::Unlink(one, other, long) => write!(f, "unlink {one} {other} for {}", time(long)),
-            Fault::Scatter(long) => write!(f, "scatter for {}", time(long)),
-            Fault::Reset(node) => write!(f, "reset {node}"),
-            Fault::SlowLinks(ms, long) => write!(f, "slow-links {ms} ms for {}", time(long)),
-            Fault::LossyLinks(percent, long) => {
-                write!(f, "lossy-links {percent} percent for {}", time(long))
+            Churn(span) => write!(f, "churn for {}", time(span)),
+            PowerOffAll(span) => write!(f, "power-off all for {}", time(span)),
+            Pause(node, span) => write!(f, "pause {node} for {}", time(span)),
+            Isolate(node, span) => write!(f, "isolate {node} for {}", time(span)),
+            IsolateClients(node, span) => write!(f, "isolate-clients {node} for {}", time(span)),
+            DropOutgoing(node, span) => write!(f, "drop-outgoing {node} for {}", time(span)),
+            DropIncoming(node, span) => write!(f, "drop-incoming {node} for {}", time(span)),
+            Unlink(one, other, span) => write!(f, "unlink {one} {other} for {}", time(span)),
+            PartitionAll(span) => write!(f, "partition-all for {}", time(span)),
+            Reset(node) => write!(f, "reset {node}"),
+            SlowLinks(ms, span) => write!(f, "slow-links {ms} ms for {}", time(span)),
+            LossyLinks(percent, span) => {
+                write!(f, "lossy-links {percent} percent for {}", time(span))
             }
-            Fault::SlowDisk(node, times, long) => {
-                write!(f, "slow-disk {node} {times} times for {}", time(long))
+            SlowDisk(node, times, span) => {
+                write!(f, "slow-disk {node} {times} times for {}", time(span))
             }
-            Fault::FailingSyncs(node, long) => write!(f, "failing-syncs {node} for {}", time(long)),
-            Fault::FailingWrites(node, long) => {
-                write!(f, "failing-writes {node} for {}", time(long))
+            FailingSyncs(node, span) => write!(f, "failing-syncs {node} for {}", time(span)),
+            FailingWrites(node, span) => {
+                write!(f, "failing-writes {node} for {}", time(span))
             }
-            Fault::FullDisk(node, long) => write!(f, "full-disk {node} for {}", time(long)),
-            Fault::HangingDisk(node, long) => write!(f, "hanging-disk {node} for {}", time(long)),
-            Fault::FailingReads(node, long) => write!(f, "failing-reads {node} for {}", time(long)),
-            Fault::MisdirectedReads(node, long) => {
-                write!(f, "misdirected-reads {node} for {}", time(long))
+            FullDisk(node, span) => write!(f, "full-disk {node} for {}", time(span)),
+            HangingDisk(node, span) => write!(f, "hanging-disk {node} for {}", time(span)),
+            FailingReads(node, span) => write!(f, "failing-reads {node} for {}", time(span)),
+            MisdirectedReads(node, span) => {
+                write!(f, "misdirected-reads {node} for {}", time(span))
             }
-            Fault::Rot(node) => write!(f, "rot {node}"),
-            Fault::Clock(node, ahead, drift) => write!(f, "clock {node} {ahead} ms {drift} ppm"),
-            Fault::Transfer(node) => write!(f, "transfer to {node}"),
-            Fault::Add(node) => write!(f, "add {node}"),
-            Fault::AddLearner(node) => write!(f, "add-learner {node}"),
-            Fault::Remove(node) => write!(f, "remove {node}"),
-            Fault::Wipe(node) => write!(f, "wipe {node}"),
-            Fault::ExpectDeletes(limit) => write!(f, "expect deletes within {}", time(limit)),
-            Fault::ExpectProgress(limit) => write!(f, "expect progress within {}", time(limit)),
+            Rot(node) => write!(f, "rot {node}"),
+            Clock(node, ahead, drift) => write!(f, "clock {node} {ahead} ms {drift} ppm"),
+            Transfer(node) => write!(f, "transfer to {node}"),
+            Add(node) => write!(f, "add {node}"),
+            AddLearner(node) => write!(f, "add-learner {node}"),
+            Remove(node) => write!(f, "remove {node}"),
+            Wipe(node) => write!(f, "wipe {node}"),
+            ExpectDeletes(limit) => write!(f, "expect deletes within {}", time(limit)),
+            ExpectProgress(limit) => write!(f, "expect progress within {}", time(limit)),
         }
     }
 }
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", Time(self.at), self.fault)
+        write!(f, "{} {}", time(&self.at), self.fault)
     }
 }
 
@@ -463,70 +422,68 @@ fn parse_counted(word_of: &str) -> Option<Counted> {
 }
 
 fn parse_step(line: &str) -> Option<Step> {
-    let words: Vec<&str> = line.split_whitespace().collect();
-    let (at, words) = words.split_first()?;
-    let fault = match *words {
-        ["kill", node] => Fault::Kill(parse_target(node)?),
-        ["stop", node] => Fault::Stop(parse_target(node)?),
+    use Fault::*;
+    let mut words: Vec<&str> = line.split_whitespace().collect();
+    let verb = words.get_mut(1)?;
+    if let Some((_, new)) = RENAMED.iter().find(|(old, _)| old == verb) {
+        *verb = new;
+    }
+    let fault = match words[1..] {
+        ["kill", node] => Kill(parse_target(node)?),
+        ["stop", node] => Stop(parse_target(node)?),
         ["kill", node, "after", calls, of] => {
-            Fault::KillInCall(parse_target(node)?, calls.parse().ok()?, parse_counted(of)?)
+            KillInCall(parse_target(node)?, calls.parse().ok()?, parse_counted(of)?)
         }
-        ["unplug", "all", "for", time] => Fault::UnplugAll(parse_time(time)?),
-        ["unplug", node, "for", time] => Fault::Unplug(parse_target(node)?, parse_time(time)?),
-        ["unplug", node, "after", calls, of, "for", time] => {
+        ["power-off", "all", "for", time] => PowerOffAll(parse_time(time)?),
+        ["power-off", node, "after", calls, of, "for", time] => {
             let (calls, of) = (calls.parse().ok()?, parse_counted(of)?);
-            Fault::UnplugInCall(parse_target(node)?, calls, of, parse_time(time)?)
+            PowerOffInCall(parse_target(node)?, calls, of, parse_time(time)?)
         }
-        ["churn", "for", time] => Fault::Churn(parse_time(time)?),
-        ["pause", node, "for", time] => Fault::Pause(parse_target(node)?, parse_time(time)?),
-        ["isolate", node, "for", time] => Fault::Isolate(parse_target(node)?, parse_time(time)?),
-        ["hide", node, "for", time] => Fault::Hide(parse_target(node)?, parse_time(time)?),
-        ["mute", node, "for", time] => Fault::Mute(parse_target(node)?, parse_time(time)?),
-        ["deafen", node, "for", time] => Fault::Deafen(parse_target(node)?, parse_time(time)?),
+        ["churn", "for", time] => Churn(parse_time(time)?),
         ["unlink", one, other, "for", time] => {
-            Fault::Unlink(parse_target(one)?, parse_target(other)?, parse_time(time)?)
+            Unlink(parse_target(one)?, parse_target(other)?, parse_time(time)?)
         }
-        ["scatter", "for", time] => Fault::Scatter(parse_time(time)?),
-        ["reset", node] => Fault::Reset(parse_target(node)?),
-        ["slow-links", ms, "ms", "for", time] => {
-            Fault::SlowLinks(ms.parse().ok()?, parse_time(time)?)
-        }
+        ["partition-all", "for", time] => PartitionAll(parse_time(time)?),
+        ["reset", node] => Reset(parse_target(node)?),
+        ["slow-links", ms, "ms", "for", time] => SlowLinks(ms.parse().ok()?, parse_time(time)?),
         ["lossy-links", percent, "percent", "for", time] => {
-            Fault::LossyLinks(percent.parse().ok()?, parse_time(time)?)
+            LossyLinks(percent.parse().ok()?, parse_time(time)?)
         }
         ["slow-disk", node, times, "times", "for", time] => {
-            Fault::SlowDisk(parse_target(node)?, times.parse().ok()?, parse_time(time)?)
+            SlowDisk(parse_target(node)?, times.parse().ok()?, parse_time(time)?)
         }
-        ["failing-syncs", node, "for", time] => {
-            Fault::FailingSyncs(parse_target(node)?, parse_time(time)?)
-        }
-        ["failing-writes", node, "for", time] => {
-            Fault::FailingWrites(parse_target(node)?, parse_time(time)?)
-        }
-        ["full-disk", node, "for", time] => Fault::FullDisk(parse_target(node)?, parse_time(time)?),
-        ["hanging-disk", node, "for", time] => {
-            Fault::HangingDisk(parse_target(node)?, parse_time(time)?)
-        }
-        ["failing-reads", node, "for", time] => {
-            Fault::FailingReads(parse_target(node)?, parse_time(time)?)
-        }
-        ["misdirected-reads", node, "for", time] => {
-            Fault::MisdirectedReads(parse_target(node)?, parse_time(time)?)
-        }
-        ["rot", node] => Fault::Rot(parse_target(node)?),
-        ["transfer", "to", node] => Fault::Transfer(parse_target(node)?),
-        ["add", node] => Fault::Add(parse_target(node)?),
-        ["add-learner", node] => Fault::AddLearner(parse_target(node)?),
-        ["remove", node] => Fault::Remove(parse_target(node)?),
-        ["wipe", node] => Fault::Wipe(parse_target(node)?),
-        ["expect", "deletes", "within", time] => Fault::ExpectDeletes(parse_time(time)?),
-        ["expect", "progress", "within", time] => Fault::ExpectProgress(parse_time(time)?),
+        ["rot", node] => Rot(parse_target(node)?),
+        ["transfer", "to", node] => Transfer(parse_target(node)?),
+        ["add", node] => Add(parse_target(node)?),
+        ["add-learner", node] => AddLearner(parse_target(node)?),
+        ["remove", node] => Remove(parse_target(node)?),
+        ["wipe", node] => Wipe(parse_target(node)?),
+        ["expect", "deletes", "within", time] => ExpectDeletes(parse_time(time)?),
+        ["expect", "progress", "within", time] => ExpectProgress(parse_time(time)?),
         ["clock", node, ahead, "ms", drift, "ppm"] => {
-            Fault::Clock(parse_target(node)?, ahead.parse().ok()?, drift.parse().ok()?)
+            Clock(parse_target(node)?, ahead.parse().ok()?, drift.parse().ok()?)
+        }
+        [verb, node, "for", time] => {
+            let fault = match verb {
+                "power-off" => PowerOff,
+                "pause" => Pause,
+                "isolate" => Isolate,
+                "isolate-clients" => IsolateClients,
+                "drop-outgoing" => DropOutgoing,
+                "drop-incoming" => DropIncoming,
+                "failing-syncs" => FailingSyncs,
+                "failing-writes" => FailingWrites,
+                "full-disk" => FullDisk,
+                "hanging-disk" => HangingDisk,
+                "failing-reads" => FailingReads,
+                "misdirected-reads" => MisdirectedReads,
+                _ => return None,
+            };
+            fault(parse_target(node)?, parse_time(time)?)
         }
         _ => return None,
     };
-    Some(Step { at: parse_time(at)?, fault })
+    Some(Step { at: parse_time(words[0])?, fault })
 }
 
 impl FromStr for Step {
@@ -571,7 +528,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_drawn_can_be_written_and_read() {
+    fn released_words_mean_the_same_as_their_replacements() {
+        for (old, new, rest) in [
+            ("unplug", "power-off", "all for 5ms"),
+            ("unplug", "power-off", "node1 after 2 calls for 5ms"),
+            ("unplug", "power-off", "leader for 5ms"),
+            ("mute", "drop-outgoing", "leader for 5ms"),
+            ("deafen", "drop-incoming", "leader for 5ms"),
+            ("hide", "isolate-clients", "leader for 5ms"),
+            ("scatter", "partition-all", "for 5ms"),
+        ] {
+            let step: Step = format!("1ms {old} {rest}").parse().unwrap();
+            assert_eq!(step.to_string(), format!("1ms {new} {rest}"));
+            assert_eq!(step.fault.timeline_text(), format!("{old} {rest}"));
+        }
+    }
+
+    #[test]
+    fn drawn_steps_round_trip_through_text() {
         let mut random = Random::new(1, "plans");
         let mut kinds = std::collections::BTreeSet::new();
         for _ in 0..300 {
@@ -586,7 +560,7 @@ mod tests {
             }
         }
         assert_eq!(kinds.len(), 26, "{kinds:?}");
-        assert!(draw(Profile::Calm, 3, Duration::from_secs(60), &mut random).is_empty());
+        assert!(draw(Profile::None, 3, Duration::from_secs(60), &mut random).is_empty());
     }
 
     #[test]
@@ -599,7 +573,7 @@ mod tests {
         assert_eq!(scenario.steps[0].to_string(), "1500ms isolate leader for 3000ms");
         for bad in [
             "isolate leader for 3s",
-            "1s isolate nobody for 3s",
+            "1s isolate all for 3s",
             "1s isolate leader",
             "-1s kill node1",
             "1s kill node0",

@@ -7,16 +7,16 @@ use crate::clients::{Traffic, connect};
 use redis::{Connection, RedisResult, Value, cmd};
 use squall_kvserver::features;
 use squall_sim::{Random, World};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Probes random nodes until the run stops. Returns whether the key `lasting` was set.
 pub(crate) fn probe(traffic: &Traffic, checker: &Checker, world: &World) -> bool {
     let mut random = world.random("probes");
     let mut has_lasting = false;
-    while !traffic.stop.load(Ordering::Relaxed) {
+    while !traffic.stop.load(Relaxed) {
         std::thread::sleep(random.duration(Duration::from_millis(100)..Duration::from_secs(1)));
-        if crate::clients::is_night(world) {
+        if crate::clients::is_idle_time(world) {
             continue;
         }
         let Ok(mut connection) = connect(traffic, random.index(100)) else { continue };
@@ -46,7 +46,7 @@ fn watch_absent(
     }
     std::thread::sleep(random.duration(Duration::ZERO..Duration::from_millis(600)));
     if redis::pipe().atomic().cmd("DEL").arg(key).query::<Value>(connection)? != Value::Nil {
-        traffic.complain(format!("a transaction ran though {key} was written after WATCH"));
+        traffic.fail(format!("a transaction ran though {key} was written after WATCH"));
     }
     Ok(())
 }
@@ -66,7 +66,7 @@ fn expire(
     for _ in 0..5 {
         let exists: bool = cmd("EXISTS").arg(key).query(connection)?;
         if was_gone && exists {
-            traffic.complain(format!("{key} had expired, and exists again"));
+            traffic.fail(format!("{key} had expired, and exists again"));
         }
         was_gone = !exists;
         std::thread::sleep(Duration::from_millis(2));
@@ -78,8 +78,7 @@ fn expire(
 pub(crate) fn check_lifetimes(traffic: &Traffic, expects_lasting: bool) {
     let Ok(kv_client) = squall_kvserver::client::KvClient::new(&traffic.config) else { return };
     if expects_lasting && matches!(kv_client.get("lasting"), Ok(None)) {
-        traffic
-            .complain("a key with a day to live has expired, though most clocks were right".into());
+        traffic.fail("a key with a day to live has expired, though most clocks were right".into());
     }
     let _ = kv_client.execute(vec![crate::clients::words(["PSETEX", "brief", "100", "1"])], false);
     let has_expired = |_| {
@@ -87,8 +86,6 @@ pub(crate) fn check_lifetimes(traffic: &Traffic, expects_lasting: bool) {
         matches!(kv_client.get("brief"), Ok(None))
     };
     if !(0..300).any(has_expired) {
-        traffic.complain(
-            "without faults a key with 100 ms to live has not expired in a minute".into(),
-        );
+        traffic.fail("without faults a key with 100 ms to live has not expired in a minute".into());
     }
 }

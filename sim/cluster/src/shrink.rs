@@ -37,7 +37,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn what_matters_stays_and_the_rest_goes() {
+    fn only_the_needed_steps_remain() {
         let steps = draw(Profile::Swarm, 3, Duration::from_secs(600), &mut Random::new(1, "steps"));
         assert!(steps.len() > 30);
         let needed = [steps[3], steps[20]];

@@ -1,14 +1,21 @@
 //! Runs each file in `scenarios/`, and a few random seeds as a smoke test. `bin/sim` runs many.
 
-use squall_sim_cluster::plan::Scenario;
-use squall_sim_cluster::run::{Options, run};
+use squall_sim_cluster::plan::{Profile, Scenario};
+use squall_sim_cluster::run::{Options, Report, run};
 use std::path::Path;
 use std::time::Duration;
 
 /// A debug build is tens of times slower.
 const SEEDS: u64 = if cfg!(debug_assertions) { 1 } else { 10 };
 
-fn passes(name: &str) {
+fn run_checked(seed: u64, options: &Options) -> Report {
+    let report = run(seed, options);
+    let timeline: String = report.timeline.iter().map(|line| format!("{line}\n")).collect();
+    assert!(report.failures.is_empty(), "seed {seed}: {:#?}\n{timeline}", report.failures);
+    report
+}
+
+fn scenario_passes(name: &str) {
     let path =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios").join(name).with_extension("txt");
     let text = std::fs::read_to_string(&path)
@@ -22,16 +29,41 @@ fn passes(name: &str) {
         ..Options::default()
     };
     for seed in 1..=SEEDS {
-        let report = run(seed, &options);
-        let lines: Vec<String> = report.timeline.iter().map(ToString::to_string).collect();
-        assert!(
-            report.failures.is_empty(),
-            "seed {seed}: {:#?}\n{}",
-            report.failures,
-            lines.join("\n")
-        );
+        let report = run_checked(seed, &options);
         assert!(!report.faults.is_empty(), "nothing went wrong");
     }
+}
+
+fn options(profile: Profile) -> Options {
+    Options { profile, length: Duration::from_secs(15), ..Options::default() }
+}
+
+fn passes(seed: u64, options: &Options) -> u64 {
+    let report = run_checked(seed, options);
+    assert!(report.operations.0 > 100, "only {} operations", report.operations.0);
+    assert!(report.elections > 0);
+    report.digest
+}
+
+#[test]
+fn every_profile_passes_and_makes_its_faults() {
+    for profile in Profile::FAULTY.into_iter().chain([Profile::None]) {
+        passes(1, &options(profile));
+    }
+    let faults = run(3, &options(Profile::Net)).faults;
+    assert!(!faults.is_empty() && !faults.contains_key("power loss"), "{faults:?}");
+}
+
+/// Hash map order, memory addresses, threads and the real clock must not affect a run.
+#[test]
+fn same_seed_gives_the_same_digest() {
+    let digests: Vec<u64> = (0..2).map(|_| passes(44, &options(Profile::Swarm))).collect();
+    assert_eq!(digests[0], digests[1]);
+}
+
+#[test]
+fn five_nodes_run_as_well_as_three() {
+    passes(4, &Options { nodes: 5, ..options(Profile::Swarm) });
 }
 
 macro_rules! scenarios {
@@ -39,7 +71,7 @@ macro_rules! scenarios {
         $(
             #[test]
             fn $name() {
-                passes(stringify!($name));
+                scenario_passes(stringify!($name));
             }
         )*
 
@@ -48,7 +80,8 @@ macro_rules! scenarios {
             let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
             let mut scripts: Vec<String> = std::fs::read_dir(folder)
                 .unwrap()
-                .map(|entry| entry.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned())
+                .map(|entry| entry.unwrap().path())
+                .map(|path| path.file_stem().unwrap().to_string_lossy().into_owned())
                 .collect();
             scripts.sort();
             let mut run = vec![$(stringify!($name).to_owned()),*];
@@ -68,7 +101,6 @@ scenarios! {
     cut_configuration;
     damaged_log;
     deposed_leaders;
-    everybody_loses_power;
     failing_reads;
     failing_syncs;
     full_disk_behind_the_log;
@@ -102,4 +134,5 @@ scenarios! {
     stale_hints;
     stale_suffix;
     stop_while_cut_off;
+    total_power_loss;
 }

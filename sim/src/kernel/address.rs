@@ -22,6 +22,12 @@ pub(crate) enum Port {
     Unnamed(u64),
 }
 
+impl Default for Address {
+    fn default() -> Self {
+        Self::unbound(false)
+    }
+}
+
 impl Address {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self> {
         let (family, rest) = bytes.split_first_chunk::<2>().ok_or(Errno::INVAL)?;

@@ -4,9 +4,9 @@
 //! immediately and in order.
 
 use super::address::{Address, Port};
-use super::{HostId, Kind, NetworkEvent, ObjectId, Queue, State, Stop, Waiters};
+use super::{Attempt, HostId, Kind, NetworkEvent, ObjectId, Queue, State, Stop, Waiters};
 use crate::trace::{Event, Passage, SegmentKind};
-use squall_hook::Errno;
+use squall_hook::{Errno, Result};
 use std::collections::VecDeque;
 use std::net::SocketAddrV4;
 
@@ -15,7 +15,7 @@ const INBOX_MAX: usize = 256;
 /// The largest UDP payload over IPv4.
 const BYTES_MAX: usize = 65_507;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Datagrams {
     pub(crate) unix: bool,
     pub(crate) port: Option<Port>,
@@ -35,14 +35,7 @@ pub(crate) struct Destination {
 
 impl Datagrams {
     pub(crate) fn new(unix: bool) -> Self {
-        Self {
-            unix,
-            port: None,
-            address: Address::unbound(unix),
-            peer: None,
-            inbox: VecDeque::new(),
-            waiters: Waiters::default(),
-        }
+        Self { unix, address: Address::unbound(unix), ..Self::default() }
     }
 }
 
@@ -54,11 +47,11 @@ impl State {
         }
     }
 
-    pub(crate) fn destination(&self, from: HostId, address: Address) -> Result<Destination, Errno> {
+    pub(crate) fn destination(&self, from: HostId, address: Address) -> Result<Destination> {
         let (host, port) = match &address {
             Address::Inet(inet) if inet.ip().is_loopback() => (from, Port::Udp(inet.port())),
             Address::Inet(inet) => {
-                let host = self.hosts.iter().position(|host| host.ip == *inet.ip());
+                let host = self.host_at(*inet.ip());
                 (host.ok_or(Errno(libc::ENETUNREACH))?, Port::Udp(inet.port()))
             }
             Address::Unix(path) => (from, Port::Unix(self.hosts[from].disk.find(path)?)),
@@ -72,31 +65,29 @@ impl State {
         object: ObjectId,
         bytes: &[u8],
         to: Option<Destination>,
-    ) -> Result<usize, Stop> {
+    ) -> Attempt<usize> {
         if bytes.len() > BYTES_MAX {
             return Err(Errno(libc::EMSGSIZE).into());
         }
-        let Some(socket) = self.datagrams(object) else { return Err(Errno::NOTSOCK.into()) };
+        let socket = self.datagrams(object).ok_or(Errno::NOTSOCK)?;
         let Some(to) = to.or_else(|| socket.peer.clone()) else {
-            return Err(Errno(if socket.unix { libc::ENOTCONN } else { libc::EDESTADDRREQ }).into());
+            let errno = if socket.unix { libc::ENOTCONN } else { libc::EDESTADDRREQ };
+            return Err(Errno(errno).into());
         };
         if socket.unix {
             let from = socket.address.clone();
-            let target = self.listeners.get(&(to.host, to.port)).copied();
-            let Some(inbox) = target.and_then(|target| self.datagrams(target)) else {
-                return Err(Errno(libc::ECONNREFUSED).into());
-            };
+            let refused = Errno(libc::ECONNREFUSED);
+            let target = *self.listeners.get(&(to.host, to.port)).ok_or(refused)?;
+            let inbox = self.datagrams(target).ok_or(refused)?;
             if inbox.inbox.len() >= INBOX_MAX {
-                return Err(
-                    target.map_or(Errno::AGAIN.into(), |target| Stop::Wait(Queue::Object(target)))
-                );
+                return Err(Stop::Wait(Queue::Object(target)));
             }
             inbox.inbox.push_back((from, bytes.to_vec()));
             inbox.waiters.wake();
             return Ok(bytes.len());
         }
         if socket.port.is_none() {
-            self.name_datagrams(host, object, 0)?;
+            self.bind_udp(host, object, 0)?;
         }
         let link = self.link(host, to.host);
         let Some(Datagrams { address: Address::Inet(own), .. }) = self.datagrams(object) else {
@@ -111,18 +102,10 @@ impl State {
         };
         let from = SocketAddrV4::new(ip, own.port());
         let lost = link.cut || (link.loss > 0.0 && self.random.network.chance(link.loss));
-        let copies = match lost {
-            true => 0,
-            false => {
-                1 + usize::from(link.loss > 0.0 && self.random.network.chance(link.loss / 4.0))
-            }
-        };
-        self.record_datagram(
-            to.host,
-            if lost { Passage::Lost } else { Passage::Sent },
-            bytes.len(),
-        );
-        for _ in 0..copies {
+        let doubled = !lost && link.loss > 0.0 && self.random.network.chance(link.loss / 4.0);
+        let what = if lost { Passage::Lost } else { Passage::Sent };
+        self.record_datagram(to.host, what, bytes.len());
+        for _ in 0..usize::from(!lost) + usize::from(doubled) {
             let at = self.now + self.random.network.skewed(link.latency).as_nanos() as u64;
             let (to, port, bytes) = (to.host, to.port, bytes.to_vec());
             self.schedule(at, NetworkEvent::Datagram { from, to, port, bytes });
@@ -152,23 +135,12 @@ impl State {
     }
 
     fn record_datagram(&mut self, to: HostId, what: Passage, bytes: usize) {
-        let kind = SegmentKind::Datagram;
-        self.record_world(Event::Segment {
-            connection: u64::MAX,
-            to,
-            what,
-            kind,
-            bytes: bytes as u32,
-        });
+        let (kind, bytes) = (SegmentKind::Datagram, bytes as u32);
+        self.record_world(Event::Segment { connection: u64::MAX, to, what, kind, bytes });
     }
 
     /// Binds a UDP socket to `port`, or to a free port if it is 0.
-    pub(crate) fn name_datagrams(
-        &mut self,
-        host: HostId,
-        object: ObjectId,
-        port: u16,
-    ) -> Result<(), Errno> {
+    pub(crate) fn bind_udp(&mut self, host: HostId, object: ObjectId, port: u16) -> Result<()> {
         let port = match port {
             0 => self.free_port(host, Port::Udp),
             port if self.listeners.contains_key(&(host, Port::Udp(port))) => {
@@ -176,7 +148,7 @@ impl State {
             }
             port => port,
         };
-        let Some(socket) = self.datagrams(object) else { return Err(Errno::NOTSOCK) };
+        let socket = self.datagrams(object).ok_or(Errno::NOTSOCK)?;
         if let Address::Inet(address) = &mut socket.address {
             address.set_port(port);
         }

@@ -123,14 +123,14 @@ impl Disk {
     }
 
     /// Draws whether the next read is misdirected.
-    pub(crate) fn mistakes(&mut self, random: &mut Random) -> bool {
+    pub(crate) fn draw_misdirected(&mut self, random: &mut Random) -> bool {
         let probability = self.faults.misdirected_read;
         self.right_reads = self.right_reads.saturating_sub(1);
-        let mistakes = probability > 0.0 && self.right_reads == 0 && random.chance(probability);
-        if mistakes {
+        let misdirected = probability > 0.0 && self.right_reads == 0 && random.chance(probability);
+        if misdirected {
             self.right_reads = RIGHT_READS;
         }
-        mistakes
+        misdirected
     }
 
     fn file(&self, inode: Inode) -> Result<&File> {
@@ -195,18 +195,22 @@ impl Disk {
     }
 
     pub(crate) fn find(&self, path: &[u8]) -> Result<Inode> {
-        Self::parts(path)?.into_iter().try_fold(ROOT, |inode, part| {
-            self.directory(inode)?.names.get(part).copied().ok_or(Errno(libc::ENOENT))
-        })
+        self.walk(&Self::parts(path)?)
+    }
+
+    fn walk(&self, parts: &[&[u8]]) -> Result<Inode> {
+        parts.iter().try_fold(ROOT, |inode, part| self.lookup(inode, part))
+    }
+
+    fn lookup(&self, directory: Inode, name: &[u8]) -> Result<Inode> {
+        self.directory(directory)?.names.get(name).copied().ok_or(Errno(libc::ENOENT))
     }
 
     /// Returns the parent directory and the last component.
     fn parent<'a>(&self, path: &'a [u8]) -> Result<(Inode, &'a [u8])> {
         let mut parts = Self::parts(path)?;
         let name = parts.pop().ok_or(Errno(libc::EEXIST))?;
-        let parent = parts.into_iter().try_fold(ROOT, |inode, part| {
-            self.directory(inode)?.names.get(part).copied().ok_or(Errno(libc::ENOENT))
-        })?;
+        let parent = self.walk(&parts)?;
         self.directory(parent)?;
         Ok((parent, name))
     }
@@ -243,7 +247,7 @@ impl Disk {
 
     pub(crate) fn remove(&mut self, path: &[u8], directory: bool) -> Result<()> {
         let (parent, name) = self.parent(path)?;
-        let inode = *self.directory(parent)?.names.get(name).ok_or(Errno(libc::ENOENT))?;
+        let inode = self.lookup(parent, name)?;
         match (&self.nodes[inode], directory) {
             (Node::File(file), false) => self.used_bytes -= file.bytes.len() as u64,
             (Node::Directory(content), true) if content.names.is_empty() => {}
@@ -257,8 +261,7 @@ impl Disk {
     pub(crate) fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<()> {
         let (from_parent, from_name) = self.parent(from)?;
         let (to_parent, to_name) = self.parent(to)?;
-        let inode =
-            *self.directory(from_parent)?.names.get(from_name).ok_or(Errno(libc::ENOENT))?;
+        let inode = self.lookup(from_parent, from_name)?;
         if let Some(replaced) = self.directory(to_parent)?.names.get(to_name).copied() {
             match (self.is_directory(inode), self.is_directory(replaced)) {
                 _ if replaced == inode => return Ok(()),
@@ -618,8 +621,12 @@ mod tests {
         let file = disk.create_file(b"/f", 0).unwrap();
         disk.write(file, 0, &[7; 2000], 0).unwrap();
         disk.faults.misdirected_read = 1.0;
-        let mistakes: Vec<bool> = (0..20).map(|_| disk.mistakes(&mut random)).collect();
-        assert_eq!(mistakes.iter().filter(|mistake| **mistake).count(), 3, "{mistakes:?}");
+        let misdirected: Vec<bool> = (0..20).map(|_| disk.draw_misdirected(&mut random)).collect();
+        assert_eq!(
+            misdirected.iter().filter(|misdirected| **misdirected).count(),
+            3,
+            "{misdirected:?}"
+        );
         let other = disk.read_elsewhere(600, &mut random);
         assert!(other.len() == 600 && other.starts_with(&[7; 100]), "{other:?}");
         assert_eq!(disk.files(b"/"), [b"/f"]);

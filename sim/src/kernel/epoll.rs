@@ -1,7 +1,7 @@
 //! epoll and eventfd, which mio and tokio need.
 
 use super::{Kind, ObjectId, ProcessId, Queue, State, Waiters};
-use squall_hook::Errno;
+use squall_hook::{Errno, Result};
 use std::collections::BTreeMap;
 use std::os::fd::RawFd;
 
@@ -12,7 +12,7 @@ pub(crate) struct Interest {
     events: u32,
     data: u64,
     /// The queue's wake count at the last report, for `EPOLLET`.
-    told: Option<u64>,
+    reported: Option<u64>,
     /// `EPOLLONESHOT` has fired.
     is_spent: bool,
 }
@@ -24,7 +24,7 @@ pub(crate) struct Epoll {
     pub(crate) waiters: Waiters,
 }
 
-/// An eventfd.
+/// The state of an eventfd.
 #[derive(Debug, Default)]
 pub(crate) struct Counter {
     pub(crate) value: u64,
@@ -32,10 +32,10 @@ pub(crate) struct Counter {
 }
 
 /// The ready events with their user data, and the queues to wait on if there are none.
-pub(crate) type Look = (Vec<(u32, u64)>, Vec<Queue>);
+pub(crate) type Polled = (Vec<(u32, u64)>, Vec<Queue>);
 
 impl State {
-    pub(crate) fn epoll(&mut self, object: ObjectId) -> Result<&mut Epoll, Errno> {
+    pub(crate) fn epoll(&mut self, object: ObjectId) -> Result<&mut Epoll> {
         match &mut self.objects.get_mut(object).ok_or(Errno::BADF)?.kind {
             Kind::Epoll(epoll) => Ok(epoll),
             _ => Err(Errno::INVAL),
@@ -50,9 +50,9 @@ impl State {
         operation: i32,
         fd: RawFd,
         wanted: Option<(u32, u64)>,
-    ) -> Result<(), Errno> {
+    ) -> Result<()> {
         let (own, object) = (self.object_id(process, epoll)?, self.object_id(process, fd)?);
-        if matches!(self.objects[object].kind, Kind::File { .. } | Kind::Directory { .. }) {
+        if matches!(self.objects[object].kind, Kind::File(_) | Kind::Directory(_)) {
             return Err(Errno(libc::EPERM));
         }
         let epoll = self.epoll(own)?;
@@ -66,7 +66,7 @@ impl State {
             }
             (libc::EPOLL_CTL_ADD | libc::EPOLL_CTL_MOD, _) => {
                 let (events, data) = wanted.ok_or(Errno(libc::EFAULT))?;
-                let interest = Interest { object, events, data, told: None, is_spent: false };
+                let interest = Interest { object, events, data, reported: None, is_spent: false };
                 epoll.interests.insert(fd, interest);
                 epoll.waiters.wake();
             }
@@ -76,15 +76,14 @@ impl State {
     }
 
     /// Collects up to `limit` ready events.
-    pub(crate) fn look_at_epoll(
+    pub(crate) fn poll_epoll(
         &mut self,
         process: ProcessId,
         epoll: RawFd,
         limit: usize,
-    ) -> Result<Look, Errno> {
+    ) -> Result<Polled> {
         let own = self.object_id(process, epoll)?;
-        let interests: Vec<(RawFd, Interest)> =
-            self.epoll(own)?.interests.iter().map(|(fd, interest)| (*fd, *interest)).collect();
+        let interests = self.epoll(own)?.interests.clone();
         let (mut ready, mut queues) = (Vec::new(), vec![Queue::Object(own)]);
         for (fd, interest) in interests {
             if self.object_id(process, fd) != Ok(interest.object) {
@@ -94,17 +93,18 @@ impl State {
             let (events, queue) = self.readiness(process, fd);
             let always = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
             let events = events as u16 as u32 & (interest.events | always);
-            let news = queue.and_then(|queue| self.waiters(queue)).map(|waiters| waiters.news);
+            let wake_count =
+                queue.and_then(|queue| self.waiters(queue)).map(|waiters| waiters.wake_count);
             queues.extend(queue);
             let is_old = (interest.events & libc::EPOLLET as u32) != 0
-                && interest.told.is_some()
-                && interest.told == news;
+                && interest.reported.is_some()
+                && interest.reported == wake_count;
             if events == 0 || interest.is_spent || is_old || ready.len() == limit {
                 continue;
             }
             ready.push((events, interest.data));
             if let Some(interest) = self.epoll(own)?.interests.get_mut(&fd) {
-                interest.told = news;
+                interest.reported = wake_count;
                 interest.is_spent = (interest.events & libc::EPOLLONESHOT as u32) != 0;
             }
         }

@@ -20,9 +20,8 @@ use net::{Connection, ConnectionId, Link, Listener, Segment};
 use slab::Slab;
 use squall_fiber::lock::{Guard, Lock};
 use squall_fiber::{Wake, Waker};
-use squall_hook::{Errno, OsExtension};
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use squall_hook::{Errno, OsExtension, Result};
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
@@ -53,7 +52,7 @@ impl From<Errno> for Stop {
     }
 }
 
-pub(crate) type Attempt<T> = Result<T, Stop>;
+pub(crate) type Attempt<T> = core::result::Result<T, Stop>;
 
 /// Identifies a wait queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,12 +73,12 @@ pub(crate) enum Queue {
 pub(crate) struct Waiters {
     wakers: Vec<Waker>,
     /// Number of `wake` calls, for edge-triggered epoll.
-    pub(crate) news: u64,
+    pub(crate) wake_count: u64,
 }
 
 impl Waiters {
     pub(crate) fn wake(&mut self) {
-        self.news += 1;
+        self.wake_count += 1;
         for waker in self.wakers.drain(..) {
             waker.wake(Wake::Ready);
         }
@@ -114,20 +113,37 @@ pub(crate) enum Kind {
         id: ConnectionId,
         side: usize,
     },
-    File {
-        inode: Inode,
-        offset: u64,
-        append: bool,
-        readable: bool,
-        writable: bool,
-        durable: bool,
-        direct: bool,
-    },
-    Directory {
-        inode: Inode,
-    },
+    File(OpenFile),
+    Directory(Inode),
     Epoll(Epoll),
     Counter(Counter),
+}
+
+impl Kind {
+    pub(crate) fn inode(&self) -> Option<Inode> {
+        match self {
+            Kind::File(OpenFile { inode, .. }) | Kind::Directory(inode) => Some(*inode),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OpenFile {
+    pub(crate) inode: Inode,
+    pub(crate) offset: u64,
+    /// As given to `open`.
+    pub(crate) flags: i32,
+}
+
+impl OpenFile {
+    pub(crate) fn has(&self, flag: i32) -> bool {
+        (self.flags & flag) != 0
+    }
+
+    pub(crate) fn access(&self) -> i32 {
+        self.flags & libc::O_ACCMODE
+    }
 }
 
 #[derive(Debug)]
@@ -206,14 +222,14 @@ pub enum Exit {
 
 pub(crate) struct Process {
     pub(crate) host: HostId,
-    pub(crate) standing: ProcessState,
+    pub(crate) state: ProcessState,
     pub(crate) exit: Option<Exit>,
     pub(crate) extension: Option<&'static OsExtension>,
     /// Indexed by `fd - FIRST_FD`.
     fds: Vec<Option<ObjectId>>,
     waiters: Waiters,
     pub(crate) countdown: Option<Countdown>,
-    random: Random,
+    pub(crate) random: Random,
 }
 
 /// The calls that [`Process::kill_after`](crate::Process::kill_after) counts.
@@ -254,29 +270,6 @@ pub(crate) enum NetworkEvent {
     Datagram { from: SocketAddrV4, to: HostId, port: Port, bytes: Vec<u8> },
 }
 
-struct Scheduled {
-    at: u64,
-    order: u64,
-    what: NetworkEvent,
-}
-
-impl PartialEq for Scheduled {
-    fn eq(&self, other: &Self) -> bool {
-        self.order == other.order
-    }
-}
-impl Eq for Scheduled {}
-impl PartialOrd for Scheduled {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl Ord for Scheduled {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.order).cmp(&(other.at, other.order))
-    }
-}
-
 pub(crate) struct Streams {
     schedule: Random,
     network: Random,
@@ -307,7 +300,8 @@ impl Default for Conditions {
 
 pub(crate) struct State {
     pub(crate) now: u64,
-    happenings: BinaryHeap<Reverse<Scheduled>>,
+    /// Keyed by due time, then by `order`.
+    events: BTreeMap<(u64, u64), NetworkEvent>,
     order: u64,
     pub(crate) seed: u64,
     pub(crate) conditions: Conditions,
@@ -345,7 +339,7 @@ impl Kernel {
         };
         let state = State {
             now: 0,
-            happenings: BinaryHeap::new(),
+            events: BTreeMap::new(),
             order: 0,
             seed,
             conditions,
@@ -386,18 +380,17 @@ impl State {
 
     pub(crate) fn schedule(&mut self, at: u64, what: NetworkEvent) {
         self.order += 1;
-        self.happenings.push(Reverse(Scheduled { at, order: self.order, what }));
+        self.events.insert((at, self.order), what);
     }
 
-    pub(crate) fn next_happening(&self) -> Option<u64> {
-        self.happenings.peek().map(|Reverse(next)| next.at)
+    pub(crate) fn next_event_at(&self) -> Option<u64> {
+        self.events.first_key_value().map(|((at, _), _)| *at)
     }
 
     /// Runs all network events that are due.
-    pub(crate) fn run_happenings(&mut self) {
-        while self.next_happening().is_some_and(|at| at <= self.now) {
-            let Some(Reverse(Scheduled { what, .. })) = self.happenings.pop() else { return };
-            match what {
+    pub(crate) fn run_due_events(&mut self) {
+        while let Some(due) = self.events.first_entry().filter(|e| e.key().0 <= self.now) {
+            match due.remove() {
                 NetworkEvent::Arrival { connection, to, segment } => {
                     self.arrive(connection, to, segment)
                 }
@@ -456,16 +449,15 @@ impl State {
     }
 
     pub(crate) fn draw_disk_fault(&mut self, probability: f64) -> bool {
-        self.random.disk.chance(probability)
+        probability > 0.0 && self.random.disk.chance(probability)
     }
 
     pub(crate) fn break_sector(&mut self, host: HostId, path: &[u8]) -> bool {
-        let State { hosts, random, .. } = self;
-        let disk = &mut hosts[host].disk;
+        let disk = &mut self.hosts[host].disk;
         let Some(inode) = disk.find(path).ok().filter(|inode| disk.length(*inode) > 0) else {
             return false;
         };
-        let page = random.disk.index(disk.length(inode)) / cache::PAGE_BYTES;
+        let page = self.random.disk.index(disk.length(inode)) / cache::PAGE_BYTES;
         disk.pages(inode).map(|pages| pages.break_page(page)).is_ok()
     }
 
@@ -477,22 +469,20 @@ impl State {
         start: usize,
         length: usize,
         direct: bool,
-    ) -> squall_hook::Result<Vec<u8>> {
+    ) -> Result<Vec<u8>> {
         let disk = &mut self.hosts[host].disk;
         let (mut bytes, read_error) =
             (disk.read(inode, start, length)?.to_vec(), disk.faults.read_error);
         let pages = disk.pages(inode)?;
         let missing = pages.missing(&(start..start + bytes.len()), direct);
         let is_broken = missing.iter().any(|page| pages.is_unreadable(*page));
-        if is_broken
-            || (!missing.is_empty() && read_error > 0.0 && self.draw_disk_fault(read_error))
-        {
+        if is_broken || (!missing.is_empty() && self.draw_disk_fault(read_error)) {
             self.note(Some(host), format!("a read fails with EIO (file {inode})"));
             self.count_fault("disk read error");
             return Err(Errno(libc::EIO));
         }
         let (disk, random) = (&mut self.hosts[host].disk, &mut self.random.disk);
-        let is_misdirected = !missing.is_empty() && disk.mistakes(random);
+        let is_misdirected = !missing.is_empty() && disk.draw_misdirected(random);
         let wrong =
             is_misdirected.then(|| disk.read_elsewhere(missing.len() * cache::PAGE_BYTES, random));
         let mut uncached = cache::Pages::default();
@@ -507,16 +497,15 @@ impl State {
     }
 
     pub(crate) fn rot(&mut self, host: HostId, path: &[u8]) -> bool {
-        let State { hosts, random, .. } = self;
-        let disk = &mut hosts[host].disk;
-        disk.find(path).is_ok_and(|inode| disk.rot(inode, &mut random.disk) == Ok(true))
+        let disk = &mut self.hosts[host].disk;
+        disk.find(path).is_ok_and(|inode| disk.rot(inode, &mut self.random.disk) == Ok(true))
     }
 
     /// Draws the duration of a sync, and whether it fails.
     pub(crate) fn draw_sync(&mut self, host: HostId) -> (Duration, bool) {
         let faults = self.hosts[host].disk.faults;
         let time = self.random.disk.skewed(self.conditions.sync_latency).mul_f64(faults.slowness);
-        (time, faults.sync_error > 0.0 && self.random.disk.chance(faults.sync_error))
+        (time, self.draw_disk_fault(faults.sync_error))
     }
 
     pub(crate) fn monotonic(&self, host: HostId) -> Duration {
@@ -535,18 +524,6 @@ impl State {
 
     pub(crate) fn record_world(&mut self, event: Event) {
         self.trace.record(self.now, "", event);
-    }
-
-    pub(crate) fn record_call(
-        &mut self,
-        process: ProcessId,
-        call: Call,
-        about: u64,
-        result: Result<u64, Errno>,
-    ) {
-        let event = Event::Call { process, call, about, result: result.map_err(|errno| errno.0) };
-        let host = self.processes[process].host;
-        self.trace.record(self.now, &self.hosts[host].name, event);
     }
 
     pub(crate) fn note(&mut self, host: Option<HostId>, text: String) {
@@ -596,7 +573,7 @@ impl State {
         let id = self.processes.len();
         self.processes.push(Process {
             host,
-            standing: ProcessState::Running,
+            state: ProcessState::Running,
             exit: None,
             extension: None,
             fds: Vec::new(),
@@ -607,13 +584,9 @@ impl State {
         id
     }
 
-    pub(crate) fn random_of(&mut self, process: ProcessId) -> &mut Random {
-        &mut self.processes[process].random
-    }
-
-    pub(crate) fn set_standing(&mut self, process: ProcessId, standing: ProcessState) {
+    pub(crate) fn set_state(&mut self, process: ProcessId, state: ProcessState) {
         let process = &mut self.processes[process];
-        process.standing = standing;
+        process.state = state;
         process.waiters.wake();
     }
 
@@ -622,7 +595,7 @@ impl State {
             return;
         }
         self.processes[process].exit = Some(exit);
-        self.set_standing(process, ProcessState::Ended);
+        self.set_state(process, ProcessState::Ended);
         for object in core::mem::take(&mut self.processes[process].fds).into_iter().flatten() {
             self.release(object);
         }
@@ -641,8 +614,7 @@ impl State {
             }
         }
         self.hosts[host].file_locks.clear();
-        let State { hosts, random, .. } = self;
-        hosts[host].disk.lose_power(loss, &mut random.disk);
+        self.hosts[host].disk.lose_power(loss, &mut self.random.disk);
     }
 
     pub(crate) fn replace_disk(&mut self, host: HostId) {
@@ -688,17 +660,17 @@ impl State {
     }
 
     #[inline]
-    pub(crate) fn object_id(&self, process: ProcessId, fd: RawFd) -> Result<ObjectId, Errno> {
+    pub(crate) fn object_id(&self, process: ProcessId, fd: RawFd) -> Result<ObjectId> {
         let place = usize::try_from(fd.wrapping_sub(FIRST_FD)).map_err(|_| Errno::BADF)?;
         self.processes[process].fds.get(place).copied().flatten().ok_or(Errno::BADF)
     }
 
-    pub(crate) fn object(&mut self, process: ProcessId, fd: RawFd) -> Result<&mut Object, Errno> {
+    pub(crate) fn object(&mut self, process: ProcessId, fd: RawFd) -> Result<&mut Object> {
         let id = self.object_id(process, fd)?;
         Ok(&mut self.objects[id])
     }
 
-    pub(crate) fn close(&mut self, process: ProcessId, fd: RawFd) -> Result<(), Errno> {
+    pub(crate) fn close(&mut self, process: ProcessId, fd: RawFd) -> Result<()> {
         let object = self.object_id(process, fd)?;
         self.processes[process].fds[(fd - FIRST_FD) as usize] = None;
         self.release(object);
@@ -712,7 +684,7 @@ impl State {
         }
         let Object { kind, options, .. } = self.objects.remove(id);
         match kind {
-            Kind::Socket { .. } | Kind::Directory { .. } => {}
+            Kind::Socket { .. } | Kind::Directory(_) => {}
             Kind::Epoll(mut epoll) => epoll.waiters.wake(),
             Kind::Counter(mut counter) => counter.waiters.wake(),
             Kind::Datagrams(mut socket) => {
@@ -727,10 +699,10 @@ impl State {
                 }
             }
             Kind::Connection { id, side } => {
-                let lingers_not = options.get(&(libc::SOL_SOCKET, libc::SO_LINGER)) == Some(&0);
-                self.close_end(id, side, lingers_not);
+                let abortive = options.get(&(libc::SOL_SOCKET, libc::SO_LINGER)) == Some(&0);
+                self.close_end(id, side, abortive);
             }
-            Kind::File { inode, .. } => self.unlock_everywhere(id, inode),
+            Kind::File(OpenFile { inode, .. }) => self.unlock_everywhere(id, inode),
         }
     }
 
@@ -740,7 +712,7 @@ impl State {
     pub(crate) fn readiness(&mut self, process: ProcessId, fd: RawFd) -> (i16, Option<Queue>) {
         let Ok(id) = self.object_id(process, fd) else { return (libc::POLLNVAL, None) };
         match &self.objects[id].kind {
-            Kind::File { .. } | Kind::Directory { .. } => (libc::POLLIN | libc::POLLOUT, None),
+            Kind::File(_) | Kind::Directory(_) => (libc::POLLIN | libc::POLLOUT, None),
             Kind::Epoll(_) => (0, Some(Queue::Object(id))),
             Kind::Counter(counter) => {
                 let readable = if counter.value > 0 { libc::POLLIN } else { 0 };
@@ -762,7 +734,7 @@ impl State {
                 if end.broken || end.error.is_some() {
                     events |= libc::POLLERR | libc::POLLHUP | libc::POLLIN | libc::POLLOUT;
                 }
-                if !end.unread.is_empty() || end.finished || end.deaf {
+                if !end.unread.is_empty() || end.finished || end.read_shut {
                     events |= libc::POLLIN;
                 }
                 if end.finished {
@@ -771,7 +743,7 @@ impl State {
                 if end.finished && end.sent_finish {
                     events |= libc::POLLHUP;
                 }
-                if end.open && end.room() > 0 {
+                if end.open && end.space() > 0 {
                     events |= libc::POLLOUT;
                 }
                 (events, Some(Queue::End { connection, side }))
@@ -813,12 +785,7 @@ impl State {
 
     // Sockets.
 
-    pub(crate) fn start_listening(
-        &mut self,
-        process: ProcessId,
-        fd: RawFd,
-        backlog: i32,
-    ) -> Result<(), Errno> {
+    pub(crate) fn listen(&mut self, process: ProcessId, fd: RawFd, backlog: i32) -> Result<()> {
         let host = self.processes[process].host;
         let id = self.object_id(process, fd)?;
         let address = match &self.objects[id].kind {
@@ -845,27 +812,18 @@ impl State {
             return Err(Errno(libc::EADDRINUSE));
         }
         self.listeners.insert((host, port), id);
-        let listener = Listener {
-            backlog: VecDeque::new(),
-            limit: backlog.clamp(1, 4096) as usize,
-            waiters: Waiters::default(),
-        };
+        let listener = Listener { limit: backlog.clamp(1, 4096) as usize, ..Listener::default() };
         self.objects[id].kind = Kind::Listener { address, listener };
         Ok(())
     }
 
-    pub(crate) fn bind(
-        &mut self,
-        process: ProcessId,
-        fd: RawFd,
-        address: Address,
-    ) -> Result<(), Errno> {
+    pub(crate) fn bind(&mut self, process: ProcessId, fd: RawFd, address: Address) -> Result<()> {
         let host = self.processes[process].host;
         let id = self.object_id(process, fd)?;
         let (unix, datagrams) = match &self.objects[id].kind {
             Kind::Socket { unix, bound: None } => (*unix, false),
             Kind::Datagrams(Datagrams { unix, port: None, .. }) => (*unix, true),
-            Kind::File { .. } | Kind::Directory { .. } => return Err(Errno::NOTSOCK),
+            Kind::File(_) | Kind::Directory(_) => return Err(Errno::NOTSOCK),
             _ => return Err(Errno::INVAL),
         };
         if unix != address.is_unix() {
@@ -896,7 +854,7 @@ impl State {
             _ => return Err(Errno::INVAL),
         }
         match (address, file) {
-            (Address::Inet(inet), _) if datagrams => self.name_datagrams(host, id, inet.port())?,
+            (Address::Inet(inet), _) if datagrams => self.bind_udp(host, id, inet.port())?,
             (_, Some(inode)) if datagrams => self.reach_datagrams(host, id, Port::Unix(inode)),
             _ => {}
         }
@@ -947,7 +905,7 @@ impl State {
     ) -> Attempt<()> {
         let host = self.processes[process].host;
         let id = self.object_id(process, fd)?;
-        let Kind::File { inode, .. } = self.objects[id].kind else {
+        let Kind::File(OpenFile { inode, .. }) = self.objects[id].kind else {
             return Err(Errno::BADF.into());
         };
         let exclusive = match operation & !libc::LOCK_NB {
@@ -989,7 +947,7 @@ impl State {
 
     /// Frees the world's memory after a run.
     pub(crate) fn clear(&mut self) {
-        self.happenings.clear();
+        self.events.clear();
         self.hosts.clear();
         self.processes.clear();
         self.objects.clear();

@@ -8,9 +8,9 @@
 //! the peer notices nothing.
 
 use super::address::{Address, Port};
-use super::{HostId, ObjectId, State, Waiters};
+use super::{HostId, NetworkEvent, ObjectId, State, Waiters};
 use crate::trace::{Event, Passage, SegmentKind};
-use squall_hook::Errno;
+use squall_hook::{Errno, Result};
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
@@ -43,23 +43,20 @@ pub(crate) enum Segment {
 }
 
 impl Segment {
-    fn kind(&self) -> SegmentKind {
-        match self {
-            Segment::Open => SegmentKind::Open,
-            Segment::Accept => SegmentKind::Accept,
-            Segment::Data(_) => SegmentKind::Data,
-            Segment::Finish => SegmentKind::Finish,
-            Segment::Reset => SegmentKind::Reset,
-        }
-    }
-
-    fn bytes(&self) -> u32 {
-        if let Segment::Data(bytes) = self { bytes.len() as u32 } else { 0 }
+    fn event(&self, connection: ConnectionId, to: usize, what: Passage) -> Event {
+        let (kind, bytes) = match self {
+            Segment::Open => (SegmentKind::Open, 0),
+            Segment::Accept => (SegmentKind::Accept, 0),
+            Segment::Data(bytes) => (SegmentKind::Data, bytes.len() as u32),
+            Segment::Finish => (SegmentKind::Finish, 0),
+            Segment::Reset => (SegmentKind::Reset, 0),
+        };
+        Event::Segment { connection, to, what, kind, bytes }
     }
 }
 
 /// One side of a connection.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct End {
     pub(crate) host: HostId,
     /// The host's boot count when this end was created.
@@ -74,13 +71,13 @@ pub(crate) struct End {
     pub(crate) finished: bool,
     pub(crate) sent_finish: bool,
     /// `SHUT_RD` was called.
-    pub(crate) deaf: bool,
+    pub(crate) read_shut: bool,
     /// The pending `SO_ERROR`.
     pub(crate) error: Option<i32>,
     /// The connection was reset.
     pub(crate) broken: bool,
     /// Bytes that this side has sent and the other has not read.
-    underway: usize,
+    unconsumed: usize,
     /// Earliest arrival of the next segment from this side, which keeps the order.
     next_arrival: u64,
     /// Segments *to* this side that wait for the link or the host.
@@ -90,29 +87,8 @@ pub(crate) struct End {
 }
 
 impl End {
-    fn new(host: HostId, boot: u32, address: Address) -> Self {
-        Self {
-            host,
-            boot,
-            address,
-            open: false,
-            closed: false,
-            unread: VecDeque::new(),
-            finished: false,
-            sent_finish: false,
-            deaf: false,
-            error: None,
-            broken: false,
-            underway: 0,
-            next_arrival: 0,
-            stalled: VecDeque::new(),
-            stalled_since: 0,
-            waiters: Waiters::default(),
-        }
-    }
-
-    pub(crate) fn room(&self) -> usize {
-        WINDOW_BYTES.saturating_sub(self.underway)
+    pub(crate) fn space(&self) -> usize {
+        WINDOW_BYTES.saturating_sub(self.unconsumed)
     }
 
     pub(crate) fn wake(&mut self) {
@@ -129,7 +105,7 @@ pub(crate) struct Connection {
     in_flight: u32,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Listener {
     pub(crate) backlog: VecDeque<ConnectionId>,
     pub(crate) limit: usize,
@@ -142,6 +118,10 @@ impl State {
             return Link { cut: false, latency: Duration::from_micros(30), loss: 0.0 };
         }
         self.links[from * self.hosts.len() + to]
+    }
+
+    pub(crate) fn host_at(&self, ip: Ipv4Addr) -> Option<HostId> {
+        self.hosts.iter().position(|host| host.ip == ip)
     }
 
     fn connection(&self, id: ConnectionId) -> Option<&Connection> {
@@ -168,14 +148,12 @@ impl State {
         &mut self,
         from: HostId,
         address: Address,
-    ) -> Result<ConnectionId, Errno> {
+    ) -> Result<ConnectionId> {
         let (to, port, own) = match &address {
             Address::Inet(inet) => {
-                let own_ip =
-                    if inet.ip().is_loopback() { Ipv4Addr::LOCALHOST } else { self.hosts[from].ip };
-                let to = match inet.ip().is_loopback() {
-                    true => Some(from),
-                    false => self.hosts.iter().position(|host| host.ip == *inet.ip()),
+                let (own_ip, to) = match inet.ip().is_loopback() {
+                    true => (Ipv4Addr::LOCALHOST, Some(from)),
+                    false => (self.hosts[from].ip, self.host_at(*inet.ip())),
                 };
                 let own = Address::Inet(SocketAddrV4::new(own_ip, self.free_port(from, Port::Tcp)));
                 (to.ok_or(Errno(libc::EHOSTUNREACH))?, Port::Tcp(inet.port()), own)
@@ -191,7 +169,13 @@ impl State {
 
     fn add_connection(&mut self, ends: [(HostId, Address); 2], port: Port) -> ConnectionId {
         let id = self.connections.len() as ConnectionId;
-        let ends = ends.map(|(host, address)| End::new(host, self.hosts[host].boot, address));
+        let end = |(host, address): (HostId, Address)| End {
+            host,
+            boot: self.hosts[host].boot,
+            address,
+            ..End::default()
+        };
+        let ends = ends.map(end);
         self.connections.push(Some(Box::new(Connection { ends, port, in_flight: 0 })));
         id
     }
@@ -244,36 +228,20 @@ impl State {
         let arrival = (now + latency.as_nanos() as u64).max(end.next_arrival);
         end.next_arrival = arrival + 1;
         connection.in_flight += 1;
-        let (kind, bytes) = (segment.kind(), segment.bytes());
-        self.record_world(Event::Segment {
-            connection: id,
-            to: 1 - side,
-            what: Passage::Sent,
-            kind,
-            bytes,
-        });
-        self.schedule(
-            arrival,
-            super::NetworkEvent::Arrival { connection: id, to: 1 - side, segment },
-        );
+        self.record_world(segment.event(id, 1 - side, Passage::Sent));
+        self.schedule(arrival, NetworkEvent::Arrival { connection: id, to: 1 - side, segment });
     }
 
     pub(crate) fn arrive(&mut self, id: ConnectionId, to: usize, segment: Segment) {
         let Some(connection) = self.connection_mut(id) else { return };
         connection.in_flight -= 1;
         let (source, target) = (connection.ends[1 - to].host, connection.ends[to].host);
-        let held_up = self.link(source, target).cut || !self.hosts[target].up;
+        let is_down = self.link(source, target).cut || !self.hosts[target].up;
         let now = self.now;
         let Some(end) = self.end(id, to) else { return };
-        let stalls = held_up || !end.stalled.is_empty();
+        let stalls = is_down || !end.stalled.is_empty();
         let what = if stalls { Passage::Stalled } else { Passage::Arrived };
-        let event = Event::Segment {
-            connection: id,
-            to,
-            what,
-            kind: segment.kind(),
-            bytes: segment.bytes(),
-        };
+        let event = segment.event(id, to, what);
         if stalls {
             if end.stalled.is_empty() {
                 end.stalled_since = now;
@@ -292,11 +260,11 @@ impl State {
         let end = &connection.ends[to];
         let is_gone = end.closed || end.boot != self.hosts[end.host].boot;
         if end.broken && !is_gone {
-            return; // It was under way when the connection was reset.
+            return; // It was in flight when the connection was reset.
         }
         match segment {
             // A rebooted host may be listening again.
-            Segment::Open => self.welcome(id),
+            Segment::Open => self.handle_open(id),
             Segment::Reset => self.break_end(id, to),
             _ if is_gone => self.transmit(id, to, Segment::Reset),
             Segment::Accept => {
@@ -306,7 +274,7 @@ impl State {
             }
             Segment::Data(bytes) => {
                 let Some(end) = self.end(id, to) else { return };
-                if !end.deaf {
+                if !end.read_shut {
                     end.unread.extend(bytes);
                 }
                 end.wake();
@@ -320,7 +288,7 @@ impl State {
     }
 
     /// Handles a SYN.
-    fn welcome(&mut self, id: ConnectionId) {
+    fn handle_open(&mut self, id: ConnectionId) {
         let Some(connection) = self.connection(id) else { return };
         let (host, port) = (connection.ends[1].host, connection.port);
         let boot = self.hosts[host].boot;
@@ -350,14 +318,15 @@ impl State {
     }
 
     pub(crate) fn reset_connections_of(&mut self, host: HostId) {
-        let is_meant = |[one, other]: &[End; 2]| {
+        let is_selected = |[one, other]: &[End; 2]| {
             one.open
                 && other.open
                 && one.host != other.host
                 && (one.host == host || other.host == host)
         };
-        let meant = self.open_connections().filter(|(_, connection)| is_meant(&connection.ends));
-        for id in meant.map(|(id, _)| id).collect::<Vec<_>>() {
+        let selected =
+            self.open_connections().filter(|(_, connection)| is_selected(&connection.ends));
+        for id in selected.map(|(id, _)| id).collect::<Vec<_>>() {
             self.break_end(id, 0);
             self.break_end(id, 1);
         }
@@ -366,9 +335,9 @@ impl State {
     /// Sends as many bytes as the window allows, and returns the count.
     pub(crate) fn send_bytes(&mut self, id: ConnectionId, side: usize, bytes: &[u8]) -> usize {
         let Some(end) = self.end(id, side) else { return 0 };
-        let count = end.room().min(bytes.len());
+        let count = end.space().min(bytes.len());
         if count > 0 {
-            end.underway += count;
+            end.unconsumed += count;
             self.transmit(id, side, Segment::Data(bytes[..count].to_vec()));
         }
         count
@@ -377,7 +346,7 @@ impl State {
     /// Opens the peer's send window by `count` bytes.
     pub(crate) fn bytes_read(&mut self, id: ConnectionId, side: usize, count: usize) {
         if let Some(other) = self.end(id, 1 - side) {
-            other.underway = other.underway.saturating_sub(count);
+            other.unconsumed = other.unconsumed.saturating_sub(count);
             other.wake();
         }
     }
@@ -432,25 +401,23 @@ impl State {
     }
 
     /// Schedules the delivery of stalled segments on the selected links.
-    pub(crate) fn resume_traffic(&mut self, is_mended: impl Fn(HostId, HostId) -> bool) {
-        let mended: Vec<(ConnectionId, usize)> = self
+    pub(crate) fn resume_traffic(&mut self, is_healed: impl Fn(HostId, HostId) -> bool) {
+        let healed: Vec<(ConnectionId, usize)> = self
             .open_connections()
             .flat_map(|(id, connection)| [(id, 0, connection), (id, 1, connection)])
             .filter(|(_, to, connection)| {
                 let [source, target] = [&connection.ends[1 - to], &connection.ends[*to]];
-                !target.stalled.is_empty() && is_mended(source.host, target.host)
+                !target.stalled.is_empty() && is_healed(source.host, target.host)
             })
             .map(|(id, to, _)| (id, to))
             .collect();
-        for (id, to) in mended {
+        for (id, to) in healed {
             let now = self.now;
             let Some(end) = self.end(id, to) else { continue };
             let outage = Duration::from_nanos(now - end.stalled_since).min(RESUME_MAX);
             let pause = self.random.network.duration(Duration::ZERO..outage);
-            self.schedule(
-                now + pause.as_nanos() as u64,
-                super::NetworkEvent::Resumption { connection: id, to },
-            );
+            let at = now + pause.as_nanos() as u64;
+            self.schedule(at, NetworkEvent::Resumption { connection: id, to });
         }
     }
 
@@ -463,14 +430,7 @@ impl State {
         }
         let Some(end) = self.end(id, to) else { return };
         for segment in core::mem::take(&mut end.stalled) {
-            let (kind, bytes) = (segment.kind(), segment.bytes());
-            self.record_world(Event::Segment {
-                connection: id,
-                to,
-                what: Passage::Arrived,
-                kind,
-                bytes,
-            });
+            self.record_world(segment.event(id, to, Passage::Arrived));
             self.deliver(id, to, segment);
         }
         self.forget_if_over(id);

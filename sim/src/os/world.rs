@@ -1,11 +1,11 @@
 //! The calls that are hooked only in a simulation: clocks, randomness, name resolution, and the
 //! management of files and sockets. `os.rs` has the calls that move data and wait.
 
-use super::{ProcessOs, WaitMode, content_of, decode_timeval, store};
+use super::{ProcessOs, WaitMode, content_of, decode_timeval, fill};
 use crate::kernel::address::Address;
 use crate::kernel::datagrams::Datagrams;
 use crate::kernel::epoll::{Counter, Epoll};
-use crate::kernel::{Kind, ProcessState, State};
+use crate::kernel::{Kind, OpenFile, ProcessState, State};
 use crate::trace::{Call, digest};
 use core::ffi::{CStr, c_int};
 use core::mem::MaybeUninit;
@@ -38,10 +38,10 @@ impl World for ProcessOs {
     fn fill_random(&self, _: Current<'_>, buffer: &mut [MaybeUninit<u8>]) {
         let mut state = self.kernel.lock();
         for chunk in buffer.chunks_mut(8) {
-            let bytes = state.random_of(self.id).bits().to_ne_bytes();
-            super::fill(chunk, &bytes[..chunk.len()]);
+            let bytes = state.processes[self.id].random.bits().to_ne_bytes();
+            fill(chunk, &bytes);
         }
-        state.record_call(self.id, Call::Random, buffer.len() as u64, Ok(0));
+        self.trace(&mut state, Call::Random, buffer.len() as u64, Ok(0));
     }
 
     fn process_id(&self, _: Current<'_>) -> i32 {
@@ -136,7 +136,7 @@ impl World for ProcessOs {
     }
 
     fn listen(&self, current: Current<'_>, fd: RawFd, backlog: c_int) -> Result<()> {
-        let listen = |state: &mut State| state.start_listening(self.id, fd, backlog);
+        let listen = |state: &mut State| state.listen(self.id, fd, backlog);
         self.call(current, Call::Listen, fd as u64, listen, |()| 0)
     }
 
@@ -147,13 +147,13 @@ impl World for ProcessOs {
                 listener.waiters.wake();
                 return Ok(());
             }
-            let (connection, side) = Self::connection(state, self.id, fd)?;
-            let Some(end) = state.end(connection, side) else { return Err(Errno::BADF) };
+            let (connection, side) = self.connection(state, fd)?;
+            let end = state.end(connection, side).ok_or(Errno::BADF)?;
             if !end.open {
                 return Err(Errno(libc::ENOTCONN));
             }
             if how != libc::SHUT_WR {
-                end.deaf = true;
+                end.read_shut = true;
                 end.wake();
             }
             if how != libc::SHUT_RD {
@@ -165,7 +165,7 @@ impl World for ProcessOs {
     }
 
     fn own_address(&self, current: Current<'_>, fd: RawFd, mut address: AddressMut) -> Result<()> {
-        let look = |state: &mut State| match &state.object(self.id, fd)?.kind {
+        let query = |state: &mut State| match &state.object(self.id, fd)?.kind {
             Kind::Socket { unix, bound } => Ok(bound.clone().unwrap_or(Address::unbound(*unix))),
             Kind::Listener { address, .. } => Ok(address.clone()),
             Kind::Datagrams(socket) => Ok(socket.address.clone()),
@@ -175,18 +175,18 @@ impl World for ProcessOs {
             }
             _ => Err(Errno::NOTSOCK),
         };
-        let own = self.call(current, Call::Peer, fd as u64, look, |_| 0)?;
+        let own = self.call(current, Call::Peer, fd as u64, query, |_| 0)?;
         address.set(&own.encode());
         Ok(())
     }
 
     fn peer_address(&self, current: Current<'_>, fd: RawFd, mut address: AddressMut) -> Result<()> {
-        let look = |state: &mut State| {
+        let query = |state: &mut State| {
             if let Kind::Datagrams(socket) = &state.object(self.id, fd)?.kind {
                 let peer = socket.peer.as_ref().ok_or(Errno(libc::ENOTCONN))?;
                 return Ok(peer.address.clone());
             }
-            let (connection, side) = Self::connection(state, self.id, fd)?;
+            let (connection, side) = self.connection(state, fd)?;
             let is_open = state.end(connection, side).is_some_and(|end| end.open);
             if !is_open {
                 return Err(Errno(libc::ENOTCONN));
@@ -196,7 +196,7 @@ impl World for ProcessOs {
                 .map(|end| end.address.clone())
                 .ok_or(Errno(libc::ENOTCONN))
         };
-        let peer = self.call(current, Call::Peer, fd as u64, look, |_| 0)?;
+        let peer = self.call(current, Call::Peer, fd as u64, query, |_| 0)?;
         address.set(&peer.encode());
         Ok(())
     }
@@ -207,9 +207,9 @@ impl World for ProcessOs {
         fd: RawFd,
         level: c_int,
         option: c_int,
-        value: BufferMut,
+        mut value: BufferMut,
     ) -> Result<usize> {
-        let look = |state: &mut State| {
+        let query = |state: &mut State| {
             let object = state.object(self.id, fd)?;
             let timeout = match (level, option) {
                 (libc::SOL_SOCKET, libc::SO_RCVTIMEO) => Some(object.receive_timeout),
@@ -221,7 +221,7 @@ impl World for ProcessOs {
                 let mut bytes = [0; 16];
                 bytes[..8].copy_from_slice(&(timeout.as_secs() as i64).to_ne_bytes());
                 bytes[8..].copy_from_slice(&i64::from(timeout.subsec_micros()).to_ne_bytes());
-                return Ok(store(value, &bytes));
+                return Ok(fill(value.as_mut_slice(), &bytes));
             }
             let number = match (level, option, &object.kind) {
                 (libc::SOL_SOCKET, libc::SO_ERROR, Kind::Connection { id, side }) => {
@@ -235,9 +235,9 @@ impl World for ProcessOs {
                 }
                 _ => object.options.get(&(level, option)).copied().unwrap_or(0),
             };
-            Ok(store(value, &number.to_ne_bytes()))
+            Ok(fill(value.as_mut_slice(), &number.to_ne_bytes()))
         };
-        self.call(current, Call::Option, option as u64, look, |size| *size as u64)
+        self.call(current, Call::Option, option as u64, query, |size| *size as u64)
     }
 
     fn set_option(
@@ -264,11 +264,8 @@ impl World for ProcessOs {
                     object.options.insert((level, option), c_int::from(!(is_on && is_zero)));
                 }
                 _ => {
-                    let number = value
-                        .get(..4)
-                        .and_then(|bytes| bytes.try_into().ok())
-                        .map(c_int::from_ne_bytes);
-                    object.options.insert((level, option), number.unwrap_or(0));
+                    let number = value.first_chunk().copied().map_or(0, c_int::from_ne_bytes);
+                    object.options.insert((level, option), number);
                 }
             }
             Ok(())
@@ -288,7 +285,7 @@ impl World for ProcessOs {
                 state.object(self.id, fd)?.nonblocking = *argument != 0;
                 return Ok(());
             }
-            let (connection, side) = Self::connection(state, self.id, fd)?;
+            let (connection, side) = self.connection(state, fd)?;
             *argument = state.end(connection, side).map_or(0, |end| end.unread.len() as c_int);
             Ok(())
         };
@@ -300,8 +297,7 @@ impl World for ProcessOs {
         let open = |state: &mut State| {
             let now = state.now;
             let disk = &mut state.hosts[self.host].disk;
-            let access = flags & libc::O_ACCMODE;
-            let (readable, writable) = (access != libc::O_WRONLY, access != libc::O_RDONLY);
+            let writable = (flags & libc::O_ACCMODE) != libc::O_RDONLY;
             let inode = match disk.find(path) {
                 Ok(_) if (flags & libc::O_CREAT) != 0 && (flags & libc::O_EXCL) != 0 => {
                     return Err(Errno(libc::EEXIST));
@@ -316,7 +312,7 @@ impl World for ProcessOs {
                 if writable {
                     return Err(Errno(libc::EISDIR));
                 }
-                return Ok(state.install(self.id, Kind::Directory { inode }, false));
+                return Ok(state.install(self.id, Kind::Directory(inode), false));
             }
             if (flags & libc::O_DIRECTORY) != 0 {
                 return Err(Errno(libc::ENOTDIR));
@@ -324,14 +320,7 @@ impl World for ProcessOs {
             if (flags & libc::O_TRUNC) != 0 && writable && disk.length(inode) > 0 {
                 disk.set_length(inode, 0, now)?;
             }
-            let append = (flags & libc::O_APPEND) != 0;
-            let durable = (flags & libc::O_DSYNC) != 0;
-            let direct = (flags & libc::O_DIRECT) != 0;
-            Ok(state.install(
-                self.id,
-                Kind::File { inode, offset: 0, append, readable, writable, durable, direct },
-                false,
-            ))
+            Ok(state.install(self.id, Kind::File(OpenFile { inode, offset: 0, flags }), false))
         };
         self.call(current, Call::Open, digest(path), open, |fd| *fd as u64)
     }
@@ -341,18 +330,14 @@ impl World for ProcessOs {
             FileName::Path(path) => digest(path.to_bytes()),
             FileName::Descriptor(fd) => fd as u64,
         };
-        let look = |state: &mut State| {
+        let query = |state: &mut State| {
             let inode = match file {
                 FileName::Path(path) => state.hosts[self.host].disk.find(path.to_bytes())?,
-                FileName::Descriptor(fd) => match state.object(self.id, fd)?.kind {
-                    Kind::File { inode, .. } | Kind::Directory { inode } => inode,
-                    _ => {
-                        return Ok(FileStatus {
-                            inode: 0,
-                            mode: libc::S_IFSOCK | 0o777,
-                            size: 0,
-                            modified: Duration::ZERO,
-                        });
+                FileName::Descriptor(fd) => match state.object(self.id, fd)?.kind.inode() {
+                    Some(inode) => inode,
+                    None => {
+                        let (mode, modified) = (libc::S_IFSOCK | 0o777, Duration::ZERO);
+                        return Ok(FileStatus { inode: 0, mode, size: 0, modified });
                     }
                 },
             };
@@ -372,7 +357,7 @@ impl World for ProcessOs {
                 modified,
             })
         };
-        self.call(current, Call::Status, about, look, |status| status.size)
+        self.call(current, Call::Status, about, query, |status| status.size)
     }
 
     fn read_at(
@@ -402,11 +387,9 @@ impl World for ProcessOs {
 
     fn seek(&self, current: Current<'_>, fd: RawFd, by: i64, whence: c_int) -> Result<u64> {
         let seek = |state: &mut State| {
-            let (inode, ..) = Self::file(state, self.id, fd)?;
+            let inode = self.file(state, fd)?.inode;
             let length = state.hosts[self.host].disk.length(inode) as i64;
-            let Kind::File { offset, .. } = &mut state.object(self.id, fd)?.kind else {
-                return Err(Errno::BADF);
-            };
+            let offset = &mut self.file(state, fd)?.offset;
             let from = match whence {
                 libc::SEEK_SET => 0,
                 libc::SEEK_CUR => *offset as i64,
@@ -422,21 +405,20 @@ impl World for ProcessOs {
 
     fn set_length(&self, current: Current<'_>, fd: RawFd, length: u64) -> Result<()> {
         let set = |state: &mut State| {
-            let (inode, _, writable) = Self::file(state, self.id, fd)?;
-            if !writable {
+            let file = *self.file(state, fd)?;
+            if file.access() == libc::O_RDONLY {
                 return Err(Errno::INVAL);
             }
-            let now = state.now;
-            state.hosts[self.host].disk.set_length(inode, length as usize, now)
+            state.hosts[self.host].disk.set_length(file.inode, length as usize, state.now)
         };
         self.call(current, Call::SetLength, length, set, |()| 0)
     }
 
     fn lock_file(&self, current: Current<'_>, fd: RawFd, operation: c_int) -> Result<()> {
         let state = self.enter(current, Call::Lock);
-        let wait_mode = WaitMode { kind: WaitKind::Lock, fd, timeout: None, late: Errno::AGAIN };
+        let mode = WaitMode { kind: WaitKind::Lock, fd, timeout: None, on_timeout: Errno::AGAIN };
         let (mut state, result) =
-            self.wait(current, state, wait_mode, |state| state.lock_file(self.id, fd, operation));
+            self.wait(current, state, mode, |state| state.lock_file(self.id, fd, operation));
         self.record(&mut state, Call::Lock, operation as u64, result, |()| 0)
     }
 
@@ -466,7 +448,7 @@ impl World for ProcessOs {
 
     fn entries(&self, current: Current<'_>, fd: RawFd) -> Result<Vec<DirectoryEntry>> {
         let list = |state: &mut State| {
-            let Kind::Directory { inode } = state.object(self.id, fd)?.kind else {
+            let Kind::Directory(inode) = state.object(self.id, fd)?.kind else {
                 return Err(Errno(libc::ENOTDIR));
             };
             let disk = &state.hosts[self.host].disk;
@@ -486,7 +468,7 @@ impl World for ProcessOs {
 
     fn log(&self, _: Current<'_>, line: &str, is_panic: bool) {
         let mut state = self.kernel.lock();
-        if state.processes[self.id].standing == ProcessState::Ended {
+        if state.processes[self.id].state == ProcessState::Ended {
             return;
         }
         state.note(Some(self.host), line.to_owned());
@@ -498,11 +480,9 @@ impl World for ProcessOs {
 
     fn refuse(&self, current: Current<'_>, call: &'static str) -> Errno {
         let mut state = self.gate(current);
-        state.record_call(self.id, Call::Refused, digest(call.as_bytes()), Ok(0));
+        self.trace(&mut state, Call::Refused, digest(call.as_bytes()), Ok(0));
         let host = state.hosts[self.host].name.clone();
-        state
-            .failures
-            .push(format!("a program on {host} made a call that this world does not have: {call}"));
+        state.failures.push(format!("a program on {host} made an unsupported call: {call}"));
         Errno(libc::ENOSYS)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Verdict;
 use crate::clients::connect;
-use crate::run::Cluster;
+use crate::cluster::Cluster;
 use redis::{Connection, RedisResult, Value, cmd};
 use squall_sim::Random;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ impl Client {
     }
 
     /// Repeats a request until it succeeds, which it must without faults.
-    pub fn insist<T>(
+    pub fn retry<T>(
         &mut self,
         mut request: impl FnMut(&mut Self) -> Verdict<Outcome<T>>,
     ) -> Verdict<T> {

@@ -99,9 +99,9 @@ impl Workload for Locks {
     }
 
     fn check(&self, client: &mut Client) -> Verdict {
-        let exists = client.insist(|client| client.call(&["EXISTS", "unseen-undone"]))?;
+        let exists = client.retry(|client| client.call(&["EXISTS", "unseen-undone"]))?;
         require!(exists == Value::Int(0), "a script that hit its limit has left a key");
-        let counter = client.insist(|client| client.call(&["GET", "fence"]))?;
+        let counter = client.retry(|client| client.call(&["GET", "fence"]))?;
         lock(&self.0).check(words(&counter).concat().parse().unwrap_or(0))
     }
 }

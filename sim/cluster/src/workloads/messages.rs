@@ -15,7 +15,8 @@ const SUBSCRIBERS: usize = 3;
 /// Keyspace events use this channel, with the key as the message. So do all publishers.
 const CHANNEL: &str = "__keyevent@5__:sadd";
 const DATABASE: u8 = 5;
-const SCRIPT: &str = "redis.call('INCR', 'unseen-count') redis.call('PUBLISH', ARGV[1], ARGV[2]) while ARGV[3] do end";
+const SCRIPT: &str = "redis.call('INCR', 'unseen-count') \
+    redis.call('PUBLISH', ARGV[1], ARGV[2]) while ARGV[3] do end";
 
 /// How a message is published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -152,19 +153,19 @@ impl Workload for Messages {
         let mut subscriber = Client::new(&client.cluster, self.clients() + 1);
         for source in DELIVERED {
             let arrives = |subscriber: &mut Client| {
-                subscriber.insist(|subscriber| {
+                subscriber.retry(|subscriber| {
                     // A fixed order of nodes could miss all members.
                     (0..subscriber.random.below(8)).for_each(|_| subscriber.change_node());
                     subscribe(subscriber)
                 })?;
                 // A non-member accepts a plain `PUBLISH`, but no write.
-                client.insist(|client| client.call(LIMIT_STEPS))?;
-                let sent = client.insist(|client| self.publish(source, client))?;
+                client.retry(|client| client.call(LIMIT_STEPS))?;
+                let sent = client.retry(|client| self.publish(source, client))?;
                 let mut messages = std::iter::from_fn(|| next_message(subscriber));
                 Ok(messages.find(|message| *message == sent).ok_or(Failure::Unknown))
             };
             subscriber
-                .insist(arrives)
+                .retry(arrives)
                 .map_err(|error| format!("no message arrives ({source:?}): {error}"))?;
         }
         lock(&self.0).check()

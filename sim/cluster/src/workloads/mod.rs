@@ -21,12 +21,13 @@ mod sleepers;
 mod streams;
 
 use self::client::Client;
-use crate::clients::is_night;
-use crate::run::Cluster;
+use crate::clients::is_idle_time;
+use crate::cluster::Cluster;
+use crate::lock;
 use squall_kvserver::features;
 use squall_sim::Process;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Prefix of keys that watchers must not see: those of other databases and of stopped scripts.
 const UNSEEN: &str = "unseen";
@@ -85,7 +86,7 @@ impl Running {
             let (workload, cluster) = (Arc::clone(&workload), Arc::clone(cluster));
             host.start("workload", move || {
                 if let Err(violation) = work(&*workload, &cluster, number) {
-                    cluster.traffic.complain(violation);
+                    cluster.traffic.fail(violation);
                 }
             })
         });
@@ -100,13 +101,14 @@ impl Running {
         }
         // A member that is lost from the start keeps the level down. A client that has ended at a
         // violation leaves its records incomplete.
-        if cluster.checker.level() < features::TYPES || !lock(&cluster.traffic.nonsense).is_empty()
+        if cluster.checker.level() < features::TYPES
+            || !lock(&cluster.traffic.invalid_replies).is_empty()
         {
             return Ok(());
         }
         let client = &mut Client::new(cluster, self.clients.len());
         for command in self.workload.setup() {
-            client.insist(|client| client.call(command))?;
+            client.retry(|client| client.call(command))?;
         }
         if let Some(sleepers) = self.sleepers {
             sleepers.wake(client)?;
@@ -120,7 +122,7 @@ impl Running {
 fn work(workload: &dyn Workload, cluster: &Arc<Cluster>, number: usize) -> Verdict {
     let (client, mut setup) = (&mut Client::new(cluster, number), workload.setup());
     while !cluster.traffic.stop.load(Relaxed) {
-        if is_night(&cluster.world) {
+        if is_idle_time(&cluster.world) {
             client.pause(1_000);
         } else if let [command, rest @ ..] = setup {
             if client.call(command)?.is_ok() {
@@ -131,8 +133,4 @@ fn work(workload: &dyn Workload, cluster: &Arc<Cluster>, number: usize) -> Verdi
         }
     }
     Ok(())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -118,7 +118,7 @@ impl Workload for Queues {
             let range = if pop == "BZPOPMIN" { "ZRANGE" } else { "LRANGE" };
             let reads: [&[&str]; 2] = [&[range, key, "0", "-1"], &["LRANGE", MOVED, "0", "-1"]];
             client.database = database;
-            let [left, moved] = parts(&client.insist(|client| client.transaction(&reads))?)?;
+            let [left, moved] = parts(&client.retry(|client| client.transaction(&reads))?)?;
             lock(ledger).check(pop, &left)?;
             if pop == "BLMOVE" {
                 lock(ledger).check_found(pop, &[left, moved].concat(), 0)?;

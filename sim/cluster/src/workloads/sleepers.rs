@@ -2,7 +2,7 @@
 
 use super::Verdict;
 use super::client::Client;
-use crate::run::Cluster;
+use crate::cluster::Cluster;
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Sleepers {
         let waiting = || (0..self.0.len()).filter(waits);
         for _ in (0..PUSHES_MAX).take_while(|_| waiting().next().is_some()) {
             for node in waiting() {
-                client.insist(|client| client.call(&["RPUSH", &format!("wake-{node}"), "x"]))?;
+                client.retry(|client| client.call(&["RPUSH", &format!("wake-{node}"), "x"]))?;
             }
             std::thread::sleep(INTERVAL);
         }
@@ -68,7 +68,7 @@ fn pop(cluster: &Cluster, node: usize) -> io::Result<bool> {
             Ok(_) => return Ok(text == "+OK\r\n*2\r\n"),
             Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
             // Only a write shows that the node's host has lost the connection with its power.
-            Err(_) if cluster.is_calm() => (&stream).write_all(b"PING\r\n")?,
+            Err(_) if cluster.faults_ended() => (&stream).write_all(b"PING\r\n")?,
             Err(_) => {}
         }
     }

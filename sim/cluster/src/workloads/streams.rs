@@ -131,7 +131,7 @@ impl Workload for Streams {
 
     fn check(&self, client: &mut Client) -> Verdict {
         let count = lock(&self.ledger).offered.len();
-        let reply = client.insist(|client| {
+        let reply = client.retry(|client| {
             let outcome = client.transaction(&[
                 &["XREADGROUP", "GROUP", GROUP, "last", "STREAMS", KEY, ">"],
                 &["XRANGE", KEY, "-", "+"],

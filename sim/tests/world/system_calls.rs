@@ -16,7 +16,7 @@ fn sleep_ms(ms: u64) {
 }
 
 #[test]
-fn time_passes_only_when_nobody_has_anything_to_do() {
+fn time_advances_only_when_all_fibers_wait() {
     let real = Instant::now();
     let outcome = Simulation::new(1).run(|world| {
         let started = Instant::now();
@@ -67,7 +67,7 @@ fn the_same_seed_has_the_same_run_and_another_seed_another() {
 
 /// The digest must detect decisions based on a memory address or on a real hash seed.
 #[test]
-fn a_leak_of_the_machine_into_a_decision_changes_the_digest() {
+fn nondeterminism_changes_the_digest() {
     fn digest(leak: impl Fn() -> u64 + Send + 'static) -> u64 {
         Simulation::new(7).run(move |_| sleep_ms(leak() % 1000)).digest
     }
@@ -126,7 +126,7 @@ fn programs_talk_over_tcp_by_name() {
             TcpStream::connect("server:81").unwrap_err().kind(),
             ErrorKind::ConnectionRefused
         );
-        assert!(TcpStream::connect("nobody:81").is_err());
+        assert!(TcpStream::connect("unknown:81").is_err());
         let own = TcpListener::bind("127.0.0.1:0").unwrap();
         assert_eq!(
             TcpListener::bind(own.local_addr().unwrap()).unwrap_err().kind(),
@@ -183,10 +183,10 @@ fn datagrams_may_be_lost_doubled_and_overtaken_on_a_bad_link_only() {
         world.cut(&outside, &server);
         assert!(echo().is_empty());
         // Sending to a closed port is no error.
-        let nobody = UdpSocket::bind("0.0.0.0:0").unwrap();
-        assert_eq!(nobody.send_to(b"x", "server:54").unwrap(), 1);
+        let sender = UdpSocket::bind("0.0.0.0:0").unwrap();
+        assert_eq!(sender.send_to(b"x", "server:54").unwrap(), 1);
         assert_eq!(
-            UdpSocket::bind(nobody.local_addr().unwrap()).unwrap_err().kind(),
+            UdpSocket::bind(sender.local_addr().unwrap()).unwrap_err().kind(),
             ErrorKind::AddrInUse
         );
     });
@@ -281,7 +281,7 @@ fn a_cut_link_delays_and_a_lost_machine_is_not_noticed_until_it_is_back() {
         let (mender, target, source) = (world.clone(), outside.clone(), server.clone());
         squall_hook::spawn(move || {
             sleep_ms(5_000);
-            mender.mend(&source, &target);
+            mender.heal(&source, &target);
         });
         assert!(echo().unwrap() >= Duration::from_secs(5));
         assert!(echo().unwrap() < Duration::from_millis(100));
@@ -378,7 +378,7 @@ fn files_behave_and_survive_a_kill_but_a_power_loss_only_if_they_were_synced() {
 }
 
 #[test]
-fn bad_disks_fail_as_they_are_told() {
+fn disk_faults_take_effect() {
     let outcome = Simulation::new(5).run(|world| {
         let host = world.add_host("node");
         host.set_disk_faults(DiskFaults {
@@ -479,7 +479,7 @@ fn clocks_can_be_wrong() {
 }
 
 #[test]
-fn what_a_world_does_not_have_is_refused_and_told() {
+fn unsupported_calls_and_panics_fail_the_run() {
     let outcome = Simulation::new(1).run(|world| {
         let program = world.add_host("node").start("threads", || {
             assert!(std::thread::Builder::new().spawn(|| ()).is_err());

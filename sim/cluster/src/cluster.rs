@@ -1,0 +1,325 @@
+//! The shared state of a run: its nodes, their service manager, and the fault atlas, which limits
+//! disk damage so that a good copy of all acknowledged data survives.
+
+use crate::checker::Checker;
+use crate::clients::Traffic;
+use crate::lock;
+use crate::plan::Target;
+use crate::workloads::Kind;
+use squall_kvserver::config::ClusterConfig;
+use squall_kvserver::node::{Node, NodeError, NodeOptions};
+use squall_raft::RaftError;
+use squall_raft::core::types::NodeId;
+use squall_raft::group::Observer;
+use squall_raft::snapshot::SnapshotError;
+use squall_raft::wal::WalError;
+use squall_sim::{Host, Process, World};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// Time for a graceful stop, even of an isolated node. The real supervisor then kills the node.
+const STOP_MAX: Duration = Duration::from_secs(15);
+
+/// How the service manager starts a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Start {
+    /// As an initial member.
+    Bootstrap,
+    /// With `--join`.
+    Joining,
+    /// The host is a spare, or its node was removed.
+    Not,
+}
+
+/// A node's host and process. The flags are its part of the fault atlas.
+pub struct Member {
+    pub id: NodeId,
+    pub host: Host,
+    process: Mutex<Option<Process>>,
+    start: Mutex<Start>,
+    /// The operator has requested its removal.
+    pub leaves: AtomicBool,
+    /// Its disk was replaced by an empty one while it was a member.
+    pub wiped: AtomicBool,
+    /// Its disk has a flipped bit or an unreadable sector.
+    pub rotten: AtomicBool,
+    /// It lost power and has not recovered its log since.
+    pub has_lost_power: AtomicBool,
+    /// Its reads may be misdirected.
+    pub misreads: AtomicBool,
+    /// It has had misdirected reads, so files from a repair may remain.
+    pub has_misread: AtomicBool,
+    /// It rejected its corrupt data, or the cluster rejected it. It stays down until replaced.
+    pub retired: AtomicBool,
+    pub must_stop: AtomicBool,
+}
+
+impl Member {
+    pub fn new(id: NodeId, host: Host, start: Start) -> Self {
+        let no = || AtomicBool::new(false);
+        let (process, start) = (Mutex::new(None), Mutex::new(start));
+        Self {
+            id,
+            host,
+            process,
+            start,
+            leaves: no(),
+            wiped: no(),
+            rotten: no(),
+            has_lost_power: no(),
+            misreads: no(),
+            has_misread: no(),
+            retired: no(),
+            must_stop: no(),
+        }
+    }
+
+    /// Returns whether the node may lack acknowledged data.
+    pub fn is_damaged(&self) -> bool {
+        self.is_lost() || self.misreads.load(Relaxed)
+    }
+
+    /// Returns whether the node is exempt from liveness checks.
+    pub fn is_lost(&self) -> bool {
+        self.rotten.load(Relaxed) || self.wiped.load(Relaxed)
+    }
+
+    pub fn start(&self) -> Start {
+        *lock(&self.start)
+    }
+
+    pub fn is_retired(&self) -> bool {
+        self.retired.load(Relaxed)
+    }
+
+    pub fn set_start(&self, start: Start) {
+        *lock(&self.start) = start;
+    }
+
+    pub fn kill(&self) {
+        if let Some(process) = self.process() {
+            process.kill();
+        }
+    }
+
+    pub fn process(&self) -> Option<Process> {
+        lock(&self.process).clone()
+    }
+}
+
+/// The state that the tasks of a run share.
+pub struct Cluster {
+    pub world: World,
+    /// All node hosts, including spares.
+    pub members: Vec<Arc<Member>>,
+    pub clients: Vec<Host>,
+    /// The configuration file of the initial members.
+    pub bootstrap: ClusterConfig,
+    pub tuning: Tuning,
+    pub checker: Arc<Checker>,
+    pub traffic: Arc<Traffic>,
+    /// The fault phase is over.
+    pub faults_ended: AtomicBool,
+    /// Serializes membership changes. True if the outcome of the last one is unknown.
+    pub operator: Mutex<bool>,
+    /// Failed expectations about nodes and progress.
+    pub unexpected: Mutex<Vec<String>>,
+    /// Each node whose clock was ever far off, and whether it was ahead.
+    pub far_clocks: Mutex<Vec<(NodeId, bool)>>,
+    pub has_lasting_key: AtomicBool,
+    /// The plan has graceful stops. Other runs skip the polling for them.
+    pub has_stops: bool,
+}
+
+/// Server settings that vary by seed. Their `Debug` text is part of the digest.
+#[derive(Debug, Clone, Copy)]
+pub struct Tuning {
+    pub snapshot_log_bytes: u64,
+    pub append_bytes_max: Option<usize>,
+    pub log_keep_bytes: Option<u64>,
+    pub lease_reads: bool,
+    pub has_tiny_limits: bool,
+    pub scrub_interval_ms: u64,
+    pub workload: Kind,
+}
+
+impl Cluster {
+    /// Handles a node that rejects its data. Bit rot is permanent, a misdirected read is not, and
+    /// any other cause is a bug.
+    fn note_refusal(&self, member: &Member, error: &NodeError) {
+        if member.rotten.load(Relaxed) {
+            member.retired.store(true, Relaxed);
+            self.world.note(format!("node {} is retired", member.id));
+        } else if !member.misreads.load(Relaxed) {
+            self.fail(format!("node {} rejects undamaged data: {error}", member.id));
+        }
+    }
+
+    /// A crash alone never leaves a log that needs repair. A repair that loses nothing would hide
+    /// it.
+    fn check_no_repair(&self, member: &Member) {
+        let is_excused = member.is_damaged() || member.has_misread.load(Relaxed);
+        if !is_excused && member.host.files("/data").iter().any(|file| file.ends_with(".damaged")) {
+            self.fail(format!("node {} repaired an undamaged log", member.id));
+        }
+    }
+
+    /// Handles a node that exits because it is not a member.
+    fn note_removal(&self, member: &Member) {
+        if member.leaves.load(Relaxed) {
+            member.set_start(Start::Not);
+        } else if !member.wiped.load(Relaxed) {
+            self.fail(format!("node {} was rejected, but never removed", member.id));
+        }
+        member.retired.store(true, Relaxed);
+        // It never restarts with this disk.
+        self.checker.forgets(member.id);
+        self.world.note(format!("node {} is no member any more", member.id));
+    }
+
+    pub fn fail(&self, text: String) {
+        let mut unexpected = lock(&self.unexpected);
+        if !unexpected.contains(&text) {
+            unexpected.push(text);
+        }
+    }
+
+    pub fn faults_ended(&self) -> bool {
+        self.faults_ended.load(Relaxed)
+    }
+
+    /// Returns whether a member has all entries that it acknowledged.
+    pub fn is_healthy(&self, member: &Member) -> bool {
+        !member.is_damaged() && !self.checker.is_recovering(member.id)
+    }
+
+    /// Returns whether a node must serve clients after the faults.
+    pub fn must_serve(&self, member: &Member) -> bool {
+        self.voters().iter().any(|voter| voter.id == member.id)
+            && !(member.is_lost() || member.is_retired() || member.leaves.load(Relaxed))
+    }
+
+    fn stop_on_request(&self, member: &Member, node: &Node) {
+        while !member.must_stop.swap(false, Relaxed) {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        let began = self.world.now();
+        node.stop();
+        let took = self.world.now() - began;
+        if took > STOP_MAX {
+            self.fail(format!("node {} took {took:?} to stop", member.id));
+        }
+    }
+
+    /// Returns the voters of the latest applied configuration.
+    pub fn voters(&self) -> Vec<&Arc<Member>> {
+        let membership = self.checker.membership();
+        let votes = |member: &&Arc<Member>| match &membership {
+            Some(membership) => membership.stays_voter(member.id),
+            None => self.bootstrap.node(member.id).is_ok(),
+        };
+        self.members.iter().filter(votes).collect()
+    }
+
+    /// Returns the target if its disk may be damaged. Every majority has a good copy of each
+    /// acknowledged entry only while a minority is damaged. No damage is allowed during a
+    /// membership change, when two majorities count.
+    pub fn find_to_damage(&self, target: Target) -> Option<&Arc<Member>> {
+        let (member, voters) = (self.find(target), self.voters());
+        let others =
+            voters.iter().filter(|other| other.id != member.id && !self.is_healthy(other)).count();
+        let is_settled = self.operator.try_lock().is_ok_and(|in_doubt| !*in_doubt);
+        (others < (voters.len() - 1) / 2 && member.host.is_up() && is_settled).then_some(member)
+    }
+
+    pub fn find(&self, target: Target) -> &Arc<Member> {
+        let leader = self.checker.leader();
+        let is_selected = |member: &&Arc<Member>| match target {
+            Target::Node(id) => member.id == id,
+            Target::Leader => leader.is_none_or(|leader| member.id == leader),
+            Target::Follower => leader != Some(member.id),
+        };
+        self.members.iter().find(is_selected).unwrap_or(&self.members[0])
+    }
+}
+
+/// Restarts a node whenever it is down and its host has power, like a service manager.
+pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
+    let mut random = cluster.world.random(&format!("supervisor of node {}", member.id));
+    loop {
+        let start = member.start();
+        if !member.host.is_up() || member.is_retired() || start == Start::Not {
+            std::thread::sleep(Duration::from_millis(10));
+            continue;
+        }
+        cluster.checker.starts(member.id);
+        if member.is_damaged() {
+            cluster.checker.may_lack_entries(member.id);
+        }
+        let (inner, own) = (Arc::clone(cluster), Arc::clone(member));
+        let process = member.host.start("node", move || {
+            let options = NodeOptions {
+                join: start == Start::Joining,
+                observer: Some(Arc::clone(&inner.checker) as Arc<dyn Observer>),
+                append_bytes_max: inner.tuning.append_bytes_max,
+                log_keep_bytes: inner.tuning.log_keep_bytes,
+            };
+            // A joining node finds its leader in the file, so that must list all nodes.
+            let config = if options.join { &inner.traffic.config } else { &inner.bootstrap };
+            let started = Node::start_with(config, own.id, Path::new("/data"), options);
+            let ended = started.and_then(|node| {
+                own.has_lost_power.store(false, Relaxed);
+                inner.check_no_repair(&own);
+                let node = Arc::new(node);
+                let stopper = inner.has_stops.then(|| {
+                    let (cluster, member, node) =
+                        (Arc::clone(&inner), Arc::clone(&own), Arc::clone(&node));
+                    squall_hook::spawn(move || cluster.stop_on_request(&member, &node))
+                });
+                node.wait().map(|()| drop(stopper.map(|stopper| stopper.join())))
+            });
+            if let Err(error) = ended {
+                // The digest covers the target.
+                log::error!(target: "squall_sim_cluster::run", "{error}");
+                if is_corruption(&error) {
+                    inner.note_refusal(&own, &error);
+                } else if error.is_removed() {
+                    inner.note_removal(&own);
+                }
+            }
+        });
+        *lock(&member.process) = Some(process.clone());
+        process.wait();
+        let longest = if cluster.faults_ended.load(Relaxed) { 200 } else { 3_000 };
+        std::thread::sleep(Duration::from_millis(random.below(longest)));
+    }
+}
+
+/// Returns whether a node stopped because it found corrupt data.
+fn is_corruption(error: &NodeError) -> bool {
+    let error = match error {
+        NodeError::Data { source, .. } => source,
+        NodeError::Stopped { source, .. } => &**source,
+        _ => return false,
+    };
+    match error {
+        RaftError::Log(error) => {
+            matches!(
+                error,
+                WalError::Corrupt { .. }
+                    | WalError::Unsupported { .. }
+                    | WalError::WrongIdentity { .. }
+            )
+        }
+        RaftError::Snapshot(error) => matches!(
+            error,
+            SnapshotError::Corrupt { .. }
+                | SnapshotError::Unsupported { .. }
+                | SnapshotError::WrongIdentity { .. }
+        ),
+        RaftError::Inconsistent(_) | RaftError::SnapshotMissing { .. } => true,
+        _ => false,
+    }
+}

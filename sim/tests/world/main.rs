@@ -1,0 +1,7 @@
+//! Tests of the simulated operating system, in one program to save link time.
+
+mod event_loops;
+mod linearizability;
+mod old_names;
+mod page_cache;
+mod system_calls;
