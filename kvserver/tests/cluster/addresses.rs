@@ -2,7 +2,7 @@
 
 use crate::harness::{Cluster, Ports, Reply, free_ports};
 
-const SETTINGS: &[&str] = &["password=secret", "no_leader_wait_ms=30000"];
+const SETTINGS: &[&str] = &["password=secret", "leader_wait_timeout_ms=30000"];
 
 fn move_node(cluster: &mut Cluster, id: u64, host: &str) {
     let free = free_ports(3);

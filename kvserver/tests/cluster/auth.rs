@@ -11,7 +11,7 @@ use crate::harness::{Cluster, Redis, Reply, TIMEOUT, http_get, http_get_as};
 const PASSWORD: &str = "password=correct horse";
 
 #[test]
-fn with_a_password_only_who_knows_it_is_served() {
+fn password_is_required_once_configured() {
     let cluster = Cluster::start(&[PASSWORD]);
     let error = |text: &str| Reply::Error(text.into());
     for node in cluster.ids() {

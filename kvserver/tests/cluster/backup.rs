@@ -10,7 +10,7 @@ use crate::harness::{Cluster, Redis, Reply, eventually};
 
 const OLD_ID: &str = "cluster_id=5e0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
 const NEW_ID: &str = "cluster_id=aa0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
-const PATIENT: &str = "no_leader_wait_ms=30000";
+const LONG_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000";
 const WRITERS: usize = 3;
 
 fn number(redis: &mut Redis, key: &str) -> u64 {
@@ -27,8 +27,8 @@ fn kvctl(cluster: &Cluster, code: i32, arguments: &[&str]) -> (String, String) {
 }
 
 #[test]
-fn a_backup_made_under_load_is_one_moment_and_begins_a_new_cluster() {
-    let mut cluster = Cluster::start(&[PATIENT, OLD_ID]);
+fn backup_under_load_is_consistent_and_restores() {
+    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT, OLD_ID]);
     let leader = cluster.wait_for_leader();
     let mut redis = cluster.redis(leader);
     redis.call(&["SET", "lease", "held", "PX", "600000"]);
@@ -55,12 +55,12 @@ fn a_backup_made_under_load_is_one_moment_and_begins_a_new_cluster() {
         }
         let figures =
             || acknowledged.iter().map(|count| count.load(Ordering::SeqCst)).collect::<Vec<_>>();
-        eventually("everybody writes", || figures().iter().all(|count| *count > 50).then_some(()));
+        eventually("all writers write", || figures().iter().all(|count| *count > 50).then_some(()));
         let before = figures();
         let (saved, _) = kvctl(&cluster, 0, &["snapshot", "save", path, "--json"]);
         let saved: Value = serde_json::from_str(&saved).unwrap();
         let reached = figures();
-        eventually("everybody goes on", || {
+        eventually("all writers continue", || {
             figures().iter().zip(&reached).all(|(now, then)| *now > then + 10).then_some(())
         });
         stopping.store(true, Ordering::SeqCst);
@@ -86,22 +86,22 @@ fn a_backup_made_under_load_is_one_moment_and_begins_a_new_cluster() {
     // A restore must not reuse the old cluster's id or overwrite data.
     let data = cluster.data_dir();
     let data = data.to_str().unwrap();
-    let (_, error) = kvctl(&cluster, 2, &["snapshot", "restore", path, "--data", data]);
+    let (_, error) = kvctl(&cluster, 2, &["snapshot", "restore", path, "--data-dir", data]);
     assert!(error.contains("is not empty"), "{error}");
     for id in cluster.ids() {
         cluster.stop_node(id);
     }
     let old_data = cluster.data_dir().with_file_name("old-data");
     fs::rename(cluster.data_dir(), &old_data).unwrap();
-    let (_, error) = kvctl(&cluster, 2, &["snapshot", "restore", path, "--data", data]);
+    let (_, error) = kvctl(&cluster, 2, &["snapshot", "restore", path, "--data-dir", data]);
     assert!(
         error.contains("an id of its own") && error.contains("for example cluster_id="),
         "{error}"
     );
     assert!(!cluster.data_dir().exists());
 
-    cluster.write_config("127.0.0.1", &[PATIENT, NEW_ID]);
-    kvctl(&cluster, 0, &["snapshot", "restore", path, "--data", data]);
+    cluster.write_config("127.0.0.1", &[LONG_LEADER_WAIT, NEW_ID]);
+    kvctl(&cluster, 0, &["snapshot", "restore", path, "--data-dir", data]);
     for id in cluster.ids() {
         cluster.start_node(id);
     }
@@ -114,7 +114,8 @@ fn a_backup_made_under_load_is_one_moment_and_begins_a_new_cluster() {
             number(&mut redis, &format!("right {writer}")),
         );
         println!(
-            "writer {writer}: {before} acknowledged before the backup, {left} in it, {after} in the end"
+            "writer {writer}: {before} acknowledged before the backup, {left} in it, \
+             {after} in the end"
         );
         assert_eq!(left, right, "both were set by one command");
         assert!(
@@ -135,14 +136,14 @@ fn a_backup_made_under_load_is_one_moment_and_begins_a_new_cluster() {
     cluster.stop_node(3);
     fs::rename(cluster.node_dir(3), old_data.join("restored")).unwrap();
     fs::rename(old_data.join("node-3"), cluster.node_dir(3)).unwrap();
-    let (code, message) = cluster.run_node_to_its_end(3);
+    let (code, message) = cluster.run_node_to_exit(3);
     assert_eq!(code, Some(2), "{message}");
     assert!(message.contains("belongs to node 3 of cluster 5e0c9a52"), "{message}");
 }
 
 #[test]
-fn a_log_is_cut_on_request() {
-    let cluster = Cluster::start(&[PATIENT]);
+fn log_is_compacted_on_request() {
+    let cluster = Cluster::start(&[LONG_LEADER_WAIT]);
     let leader = cluster.wait_for_leader();
     let mut redis = cluster.redis(leader);
     let value = "x".repeat(1 << 20);

@@ -10,7 +10,7 @@ use crate::harness::{Cluster, Ports, Redis, Reply, TIMEOUT, files_below, free_po
 /// Checks that a node fails permanently, with all of `words` in its message.
 #[track_caller]
 fn assert_refuses(cluster: &Cluster, node: u64, words: &[&str]) {
-    let (code, text) = cluster.run_node_to_its_end(node);
+    let (code, text) = cluster.run_node_to_exit(node);
     assert_eq!(code, Some(2), "{text}");
     for word in words {
         assert!(text.contains(word), "no {word:?} in: {text}");
@@ -51,12 +51,15 @@ fn start_all(cluster: &mut Cluster) {
 }
 
 #[test]
-fn a_configuration_that_makes_no_sense_is_refused_with_file_line_and_key() {
+fn invalid_configuration_is_refused_with_file_line_and_key() {
     let cluster = Cluster::prepare(&[]);
     for (setting, words) in [
         ("bogus=1", &["test.conf:2", "bogus"][..]),
-        ("heartbeat_ms=0", &["test.conf:2", "heartbeat_ms", "5"]),
-        ("heartbeat_ms=400", &["test.conf:2", "heartbeat_ms", "third of election_timeout_ms"]),
+        ("heartbeat_interval_ms=0", &["test.conf:2", "heartbeat_interval_ms", "5"]),
+        (
+            "heartbeat_interval_ms=400",
+            &["test.conf:2", "heartbeat_interval_ms", "third of election_timeout_ms"],
+        ),
         ("election_timeout_ms=soon", &["test.conf:2", "election_timeout_ms", "soon"]),
         ("node7ip=127.0.0.1", &["test.conf", "node3ip", "missing"]),
         ("node0ip=127.0.0.2", &["test.conf:3", "node0ip", "line 2"]),
@@ -86,7 +89,7 @@ fn a_port_that_is_taken_is_named() {
             1,
             &[&format!("node 1: cannot listen on {address}"), "is another process using the port?"],
         );
-        let (_, text) = cluster.run_node_to_its_end(1);
+        let (_, text) = cluster.run_node_to_exit(1);
         assert_eq!(text.matches("in use").count(), 1, "said once: {text}");
     }
 }
@@ -172,11 +175,7 @@ fn a_log_whose_last_vote_may_be_lost_stops_its_node_and_no_other() {
     let damaged = files_below(&cluster.node_dir(victim));
 
     let file = path.file_name().unwrap().to_str().unwrap();
-    assert_refuses(
-        &cluster,
-        victim,
-        &[file, "is corrupt at byte", "nothing was changed", "join anew"],
-    );
+    assert_refuses(&cluster, victim, &[file, "is corrupt at byte", "nothing was changed", "join"]);
     assert!(files_below(&cluster.node_dir(victim)) == damaged, "the refusal changed files");
     let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != victim).collect();
     cluster.wait_for_other_leader(victim);
@@ -201,7 +200,7 @@ fn write_keys_through(cluster: &Cluster, node: u64, count: usize) {
 }
 
 #[test]
-fn a_log_whose_last_record_was_cut_is_taken_up_to_there_and_completed_by_the_peers() {
+fn torn_tail_is_truncated_and_refilled_by_peers() {
     let mut cluster = Cluster::start(&[]);
     write_keys(&cluster, 200);
     cluster.wait_until_replicas_agree();
@@ -256,7 +255,7 @@ fn impossible_requests_are_protocol_errors_and_take_no_memory() {
 }
 
 #[test]
-fn what_is_over_a_limit_is_refused_and_the_connection_goes_on() {
+fn oversized_request_is_refused_and_the_connection_survives() {
     let cluster = Cluster::start(&["value_bytes_max=1000", "key_bytes_max=100"]);
     for node in cluster.ids() {
         let mut redis = cluster.redis(node);
@@ -285,7 +284,7 @@ fn what_is_over_a_limit_is_refused_and_the_connection_goes_on() {
 }
 
 /// Sends bytes to a port and reads until the server closes the connection.
-fn pester(address: SocketAddr, bytes: &[u8]) {
+fn send_garbage(address: SocketAddr, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.set_write_timeout(Some(TIMEOUT)).unwrap();
@@ -295,7 +294,7 @@ fn pester(address: SocketAddr, bytes: &[u8]) {
 }
 
 #[test]
-fn garbage_on_any_port_hurts_nobody_else() {
+fn garbage_on_any_port_does_not_affect_other_clients() {
     let cluster = Cluster::start(&[]);
     write_keys(&cluster, 10);
     let processes: Vec<_> = cluster.ids().into_iter().map(|id| cluster.pid(id)).collect();
@@ -314,14 +313,17 @@ fn garbage_on_any_port_hurts_nobody_else() {
             [cluster.redis_address(node), cluster.rpc_address(node), cluster.admin_address(node)]
         {
             for length in [1, 7, 64, 5_000, 300_000] {
-                pester(address, &garbage(length));
+                send_garbage(address, &garbage(length));
             }
-            pester(address, b"");
-            pester(address, b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n");
-            pester(address, b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nset key\\ 0 changed\r\n");
-            pester(address, b"*3\r\n$3\r\nSET\r\n$5\r\nkey 0\r\n$9\r\nhalf of a");
+            send_garbage(address, b"");
+            send_garbage(address, b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n");
+            send_garbage(
+                address,
+                b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nset key\\ 0 changed\r\n",
+            );
+            send_garbage(address, b"*3\r\n$3\r\nSET\r\n$5\r\nkey 0\r\n$9\r\nhalf of a");
             // A TLS handshake on the wrong port.
-            pester(
+            send_garbage(
                 address,
                 &[b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".as_slice(), &garbage(506)]
                     .concat(),

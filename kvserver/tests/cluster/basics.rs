@@ -10,7 +10,7 @@ fn code_and_texts(output: &Output) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn what_is_written_through_one_node_is_read_through_every_node() {
+fn write_through_one_node_is_visible_on_all() {
     let cluster = Cluster::start(&[]);
     for writer in cluster.ids() {
         let key = format!("from {writer}");
@@ -70,7 +70,7 @@ fn a_connection_to_any_node_takes_pipelines_inline_commands_and_select() {
 }
 
 #[test]
-fn each_node_tells_its_part_in_the_cluster() {
+fn each_node_reports_its_role() {
     // Long enough that the leader stays the leader on a busy machine.
     let cluster = Cluster::start(&["election_timeout_ms=2000"]);
     let leader = cluster.wait_for_leader();
@@ -107,7 +107,7 @@ fn each_node_tells_its_part_in_the_cluster() {
 }
 
 #[test]
-fn kvctl_does_what_it_says_and_its_exit_codes_tell_how_it_went() {
+fn kvctl_commands_return_their_exit_codes() {
     let mut cluster = Cluster::start(&[]);
     let run = |arguments: &[&str]| code_and_texts(&cluster.kvctl(arguments));
     let done = |out: &str| (Some(0), out.to_owned(), String::new());

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::harness::history::Clients;
 use crate::harness::{Cluster, eventually};
 
-const PATIENT: &str = "no_leader_wait_ms=30000";
+const LONG_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000";
 
 /// Runs `kvctl wal … --json` on a node's files; returns its exit code and what it prints.
 fn wal(cluster: &Cluster, id: u64, command: &str, options: &[&str]) -> (Option<i32>, Value) {
@@ -35,8 +35,8 @@ fn damage(cluster: &Cluster, id: u64) -> u64 {
 }
 
 #[test]
-fn a_damaged_log_is_mended_from_the_other_members() {
-    let mut cluster = Cluster::start(&[PATIENT]);
+fn damaged_log_is_repaired_from_other_members() {
+    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
     let addresses: Vec<_> = cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect();
     let clients = Clients::start(&addresses);
     clients.wait_for_operations(300);
@@ -49,7 +49,8 @@ fn a_damaged_log_is_mended_from_the_other_members() {
     let (code, report) = wal(&cluster, victim, "verify", &[]);
     assert_eq!((code, &report["verdict"]), (Some(1), &Value::from("mendable")), "{report}");
     assert!(report["state"]["last_index"].as_u64().unwrap() < last_index, "{report}");
-    assert_eq!(report["promised_index"], last_index);
+    assert_eq!(report["vote_floor_index"], last_index);
+    assert_eq!(report["promised_index"], last_index, "the released name");
     clients.wait_for_operations(100);
     cluster.start_node(victim);
     eventually("it has everything again", || {
@@ -75,8 +76,8 @@ fn a_damaged_log_is_mended_from_the_other_members() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_mended_from_the_other_members() {
-    let mut cluster = Cluster::start(&[PATIENT]);
+fn damaged_snapshot_is_repaired_from_other_members() {
+    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
     let leader = cluster.wait_for_leader();
     let victim = 1 + leader % 3;
     let mut redis = cluster.redis(leader);

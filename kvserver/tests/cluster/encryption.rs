@@ -9,9 +9,12 @@ use crate::harness::{Cluster, Redis, TIMEOUT};
 
 /// The commands from docs/operations.md.
 const COMMANDS: [&str; 3] = [
-    "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650 -subj /CN=authority -keyout ca.key -out ca.pem",
-    "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node -addext subjectAltName=IP:127.0.0.1 -keyout node.key -out node.csr",
-    "x509 -req -in node.csr -CA ca.pem -CAkey ca.key -CAcreateserial -days 3650 -copy_extensions copy -out node.pem",
+    "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650 -subj \
+     /CN=authority -keyout ca.key -out ca.pem",
+    "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node -addext \
+     subjectAltName=IP:127.0.0.1 -keyout node.key -out node.csr",
+    "x509 -req -in node.csr -CA ca.pem -CAkey ca.key -CAcreateserial -days 3650 \
+     -copy_extensions copy -out node.pem",
 ];
 
 fn make_certificates(folder: &Path) {
@@ -24,7 +27,7 @@ fn make_certificates(folder: &Path) {
 }
 
 fn settings(folder: &str) -> [String; 3] {
-    [("certificate", "node.pem"), ("key", "node.key"), ("authority", "ca.pem")]
+    [("certificate", "node.pem"), ("key", "node.key"), ("ca_certificate", "ca.pem")]
         .map(|(key, file)| format!("tls_{key}={folder}/{file}"))
 }
 
@@ -35,7 +38,7 @@ fn done(output: &Output) -> String {
 }
 
 #[test]
-fn all_connections_are_encrypted_and_strangers_are_no_members() {
+fn all_connections_use_tls_and_reject_other_authorities() {
     if Command::new("openssl").arg("version").output().is_err() {
         squall_test_support::skip!("openssl is not installed");
         return;
@@ -54,6 +57,9 @@ fn all_connections_are_encrypted_and_strangers_are_no_members() {
     cluster.redis(3);
     write(&cluster, &ours);
     cluster.start_node(1);
+    cluster.redis(1);
+    // Node 2 and the clients use the released name of the key.
+    write(&cluster, &ours.clone().map(|line| line.replace("tls_ca_certificate", "tls_authority")));
     cluster.start_node(2);
     // Two nodes trust each other and elect a leader. The third trusts neither.
     done(&cluster.kvctl(&["--timeout", "50", "put", "greeting", "hello"]));

@@ -13,10 +13,10 @@ use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, proto};
 use crate::harness::{Cluster, TIMEOUT, eventually};
 
 const KV_CLIENTS: usize = 4;
-const KEY: &str = "log of all clerks";
+const KEY: &str = "log of all clients";
 
 #[test]
-fn every_append_of_every_clerk_is_applied_exactly_once() {
+fn every_append_is_applied_exactly_once() {
     let mut cluster = Cluster::start_supervised(&[]);
     let config = cluster.config();
     let stopping = AtomicBool::new(false);
@@ -31,10 +31,10 @@ fn every_append_of_every_clerk_is_applied_exactly_once() {
             acknowledged[number].store(count, Ordering::SeqCst);
         }
     };
-    let wait_until_all_go_on = || {
+    let wait_for_progress = || {
         let goals: Vec<u64> =
             acknowledged.iter().map(|count| count.load(Ordering::SeqCst) + 20).collect();
-        eventually("every clerk goes on", || {
+        eventually("every client continues", || {
             let counts = acknowledged.iter().map(|count| count.load(Ordering::SeqCst));
             counts.zip(&goals).all(|(count, goal)| count >= *goal).then_some(())
         });
@@ -51,17 +51,17 @@ fn every_append_of_every_clerk_is_applied_exactly_once() {
         for number in 0..KV_CLIENTS {
             scope.spawn(move || append(number));
         }
-        wait_until_all_go_on();
+        wait_for_progress();
         for _ in 0..3 {
             let leader = cluster.wait_for_leader();
             cluster.kill_node(leader);
-            wait_until_all_go_on();
+            wait_for_progress();
         }
         for pid in cluster.supervised_pids() {
             // A node that is still starting cannot be found by its id.
             nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
         }
-        wait_until_all_go_on();
+        wait_for_progress();
     });
 
     let kv_client = KvClient::new(&config).unwrap().with_timeout(Duration::from_secs(30));
@@ -70,7 +70,7 @@ fn every_append_of_every_clerk_is_applied_exactly_once() {
     for token in value.split_terminator(';') {
         let (number, count) = token.split_once('.').unwrap();
         let number: usize = number.parse().unwrap();
-        assert_eq!(count.parse(), Ok(next[number]), "append {} of clerk {number}", next[number]);
+        assert_eq!(count.parse(), Ok(next[number]), "append {} of client {number}", next[number]);
         next[number] += 1;
     }
     let acknowledged: Vec<u64> =
@@ -80,7 +80,7 @@ fn every_append_of_every_clerk_is_applied_exactly_once() {
 }
 
 #[test]
-fn one_clerk_in_many_hands_keeps_its_promise() {
+fn shared_client_applies_each_write_once() {
     let mut cluster = Cluster::start(&[]);
     let config = cluster.config();
     let kv_client = KvClient::new(&config).unwrap().with_timeout(TIMEOUT);
@@ -103,7 +103,7 @@ fn one_clerk_in_many_hands_keeps_its_promise() {
 }
 
 #[test]
-fn a_clerk_whose_session_was_forgotten_opens_another() {
+fn client_replaces_an_evicted_session() {
     const CLIENTS: u128 = 64;
     let cluster = Cluster::start(&[]);
     let leader = cluster.wait_for_leader();

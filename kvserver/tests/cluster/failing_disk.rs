@@ -41,7 +41,7 @@ fn history_is_linearizable_while_writes_and_reads_of_a_disk_fail() {
     {
         return squall_test_support::skip!("strace is missing, or may not trace");
     }
-    for reads in ["reads=quorum", "reads=lease"] {
+    for reads in ["read_mode=quorum", "read_mode=lease"] {
         let mut cluster = Cluster::start(&[reads]);
         let clients = Clients::of(&cluster, None);
         let id = cluster.wait_for_leader();
@@ -62,7 +62,7 @@ fn history_is_linearizable_while_writes_and_reads_of_a_disk_fail() {
 
 #[test]
 fn supervisor_keeps_the_majority_when_one_node_cannot_run() {
-    let mut cluster = Cluster::start_supervised(&["no_leader_wait_ms=30000"]);
+    let mut cluster = Cluster::start_supervised(&["leader_wait_timeout_ms=30000"]);
     cluster.wait_for_all_features();
     flip(&newest(&cluster, 2, "wal", "wal"), 100);
     cluster.kill_node(2);
@@ -74,7 +74,8 @@ fn supervisor_keeps_the_majority_when_one_node_cannot_run() {
 
 #[test]
 fn leader_replaces_a_rotten_snapshot_before_it_sends_it() {
-    let mut cluster = Cluster::start(&["snapshot_log_bytes=1048576", "no_leader_wait_ms=30000"]);
+    let mut cluster =
+        Cluster::start(&["snapshot_log_bytes=1048576", "leader_wait_timeout_ms=30000"]);
     cluster.kill_node(3);
     for key in 0..40 {
         assert_eq!(

@@ -6,7 +6,7 @@ use crate::harness::load::Load;
 use crate::harness::{Cluster, eventually};
 
 /// Longer than an election on a busy machine, so clients of surviving nodes see only a pause.
-const PATIENT: &str = "no_leader_wait_ms=30000";
+const LONG_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000";
 /// The target is 2 s. This bound only separates a slow machine from a stuck cluster.
 const RESUME_MAX: Duration = Duration::from_secs(10);
 
@@ -24,7 +24,7 @@ fn others(cluster: &Cluster, id: u64) -> Vec<u64> {
 
 #[test]
 fn a_supervised_leader_that_is_killed_again_and_again_loses_nothing() {
-    let mut cluster = Cluster::start_supervised(&[PATIENT]);
+    let mut cluster = Cluster::start_supervised(&[LONG_LEADER_WAIT]);
     let load = Load::start(&cluster);
     load.wait_for_rounds(&cluster.ids(), 100);
     for _ in 0..3 {
@@ -44,7 +44,7 @@ fn a_supervised_leader_that_is_killed_again_and_again_loses_nothing() {
 
 #[test]
 fn a_leader_that_stays_dead_is_replaced_and_catches_up_when_it_returns() {
-    let mut cluster = Cluster::start(&[PATIENT]);
+    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
     let load = Load::start(&cluster);
     load.wait_for_rounds(&cluster.ids(), 100);
     let dead = cluster.wait_for_leader();

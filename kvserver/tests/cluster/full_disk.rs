@@ -9,7 +9,7 @@ use crate::harness::history::{Clients, REGISTERS};
 use crate::harness::{Cluster, Redis, Reply, eventually};
 
 /// A small log, so that snapshots come often and a small disk is enough.
-const SETTINGS: &[&str] = &["no_leader_wait_ms=30000", "snapshot_log_bytes=2097152"];
+const SETTINGS: &[&str] = &["leader_wait_timeout_ms=30000", "snapshot_log_bytes=2097152"];
 const DISK_MIB: u64 = 24;
 const VALUE_BYTES: usize = 50_000;
 
@@ -58,7 +58,7 @@ fn value(key: usize) -> String {
 }
 
 #[test]
-fn when_all_disks_are_full_reads_and_deletes_go_on_and_deletes_make_room() {
+fn full_disks_allow_reads_and_deletes_that_free_space() {
     let mut cluster = Cluster::prepare(SETTINGS);
     let dirs: Vec<PathBuf> = cluster.ids().into_iter().map(|id| cluster.node_dir(id)).collect();
     let Some(_disks) = SmallDisks::mount(&dirs) else { return };
@@ -128,7 +128,7 @@ fn when_all_disks_are_full_reads_and_deletes_go_on_and_deletes_make_room() {
 
 #[test]
 fn a_follower_with_a_full_disk_waits_and_catches_up() {
-    ["reads=quorum", "reads=lease"].into_iter().for_each(follower_waits_and_catches_up);
+    ["read_mode=quorum", "read_mode=lease"].into_iter().for_each(follower_waits_and_catches_up);
 }
 
 fn follower_waits_and_catches_up(reads: &str) {
@@ -143,7 +143,7 @@ fn follower_waits_and_catches_up(reads: &str) {
     }
     let leader = cluster.wait_for_other_leader(id);
     let clients = Clients::of(&cluster, None);
-    let foreign = cluster.node_dir(id).join("somebody else's");
+    let foreign = cluster.node_dir(id).join("foreign");
     fill(&foreign);
     let mut redis = cluster.redis(leader);
     let mut written = 0;
@@ -205,15 +205,15 @@ fn follower_full_of_snapshots_recovers_when_the_data_shrink() {
 
 #[test]
 fn follower_full_of_log_recovers_when_the_data_shrink() {
-    follower_recovers_when_the_data_shrink(&["no_leader_wait_ms=30000"], 700, true);
+    follower_recovers_when_the_data_shrink(&["leader_wait_timeout_ms=30000"], 700, true);
 }
 
 #[test]
 fn follower_with_the_rest_of_the_log_in_memory_recovers_when_the_data_shrink() {
-    follower_recovers_when_the_data_shrink(&["no_leader_wait_ms=30000"], 520, false);
+    follower_recovers_when_the_data_shrink(&["leader_wait_timeout_ms=30000"], 520, false);
 }
 
 #[test]
 fn follower_on_its_reserve_recovers_when_the_data_shrink() {
-    follower_recovers_when_the_data_shrink(&["no_leader_wait_ms=30000"], 370, false);
+    follower_recovers_when_the_data_shrink(&["leader_wait_timeout_ms=30000"], 370, false);
 }

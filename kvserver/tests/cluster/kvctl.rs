@@ -61,7 +61,7 @@ fn conditions_lists_and_watching_from_the_command_line() {
 }
 
 #[test]
-fn nodes_that_hold_the_same_say_so_and_a_missing_one_is_told() {
+fn replica_comparison_reports_equal_and_missing_nodes() {
     let mut cluster = Cluster::start(&[]);
     let mut redis = cluster.redis(1);
     for number in 0..100 {

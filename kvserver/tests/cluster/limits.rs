@@ -10,7 +10,7 @@ use crate::harness::{Cluster, Redis, Reply, TIMEOUT, eventually};
 use crate::pause::Frozen;
 
 #[test]
-fn a_client_too_many_is_told_the_limit() {
+fn client_over_the_limit_gets_an_error() {
     let cluster = Cluster::start(&["connections_max=3"]);
     let mut served: Vec<Redis> = (0..3).map(|_| cluster.redis(1)).collect();
     served
@@ -32,7 +32,7 @@ fn a_client_too_many_is_told_the_limit() {
 
 /// std's listen backlog is only 128.
 #[test]
-fn a_crowd_that_comes_at_once_finds_room_to_wait() {
+fn listen_backlog_holds_a_burst_of_connections() {
     let cluster = Cluster::start(&[]);
     let frozen = Frozen::new(&cluster, 1);
     let crowd: Vec<TcpStream> = (0..400)
@@ -52,14 +52,14 @@ fn a_crowd_that_comes_at_once_finds_room_to_wait() {
 
 /// Writes pile up at a leader whose followers hang.
 #[test]
-fn a_leader_takes_on_so_many_bytes_of_writes_and_refuses_more_with_the_limit() {
+fn leader_refuses_writes_over_its_pending_limit() {
     const VALUE_BYTES: usize = 1_000_000;
     const CLIENTS: usize = 40;
     // It must not step down meanwhile.
     let cluster = Cluster::start(&[
         "value_bytes_max=1000000",
         "election_timeout_ms=3000",
-        "no_leader_wait_ms=60000",
+        "leader_wait_timeout_ms=60000",
     ]);
     let leader = cluster.wait_for_leader();
     let (sender, replies) = mpsc::channel();

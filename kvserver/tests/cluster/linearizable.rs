@@ -41,20 +41,20 @@ fn while_leaders_are_frozen(reads: &str) {
 
 #[test]
 fn while_leaders_are_killed_and_reads_ask_a_majority() {
-    while_leaders_are_killed("reads=quorum");
+    while_leaders_are_killed("read_mode=quorum");
 }
 
 #[test]
 fn while_leaders_are_killed_and_reads_use_leases() {
-    while_leaders_are_killed("reads=lease");
+    while_leaders_are_killed("read_mode=lease");
 }
 
 #[test]
 fn while_leaders_are_frozen_and_reads_ask_a_majority() {
-    while_leaders_are_frozen("reads=quorum");
+    while_leaders_are_frozen("read_mode=quorum");
 }
 
 #[test]
 fn while_leaders_are_frozen_and_reads_use_leases() {
-    while_leaders_are_frozen("reads=lease");
+    while_leaders_are_frozen("read_mode=lease");
 }

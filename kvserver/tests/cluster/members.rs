@@ -8,7 +8,7 @@ use crate::harness::history::Clients;
 use crate::harness::{Cluster, eventually};
 
 /// Longer than an election on a busy machine, so clients of surviving nodes see only a pause.
-const PATIENT: &str = "no_leader_wait_ms=30000";
+const LONG_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000";
 const CLUSTER_ID: &str = "cluster_id=5e0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
 
 /// Runs `kvctl … --json`, which must succeed, and returns what it prints.
@@ -25,8 +25,8 @@ fn kvctl(cluster: &Cluster, arguments: &[&str]) -> Value {
 fn members(cluster: &Cluster) -> String {
     let list = kvctl(cluster, &["member", "list"]);
     let members = list["members"].as_array().unwrap().iter();
-    let shown =
-        members.map(|member| format!("{} {}", member["node_id"], member["part"].as_str().unwrap()));
+    let shown = members
+        .map(|member| format!("{} {}", member["node_id"], member["peer_role"].as_str().unwrap()));
     shown.collect::<Vec<_>>().join(", ")
 }
 
@@ -39,10 +39,10 @@ fn grow(cluster: &mut Cluster, id: u64) {
 
 #[test]
 fn a_cluster_grows_from_one_to_three_to_five_and_shrinks_to_three_while_clients_write() {
-    let mut cluster = Cluster::prepare_to_grow(5, 1, &[PATIENT, CLUSTER_ID]);
+    let mut cluster = Cluster::prepare_to_grow(5, 1, &[LONG_LEADER_WAIT, CLUSTER_ID]);
     cluster.start_node(1);
     cluster.wait_for_leader();
-    cluster.write_config_of(5, &[PATIENT, CLUSTER_ID]);
+    cluster.write_config_of(5, &[LONG_LEADER_WAIT, CLUSTER_ID]);
     let redis = |cluster: &Cluster, ids: &[u64]| {
         ids.iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>()
     };
@@ -85,15 +85,15 @@ fn a_cluster_grows_from_one_to_three_to_five_and_shrinks_to_three_while_clients_
     if cluster.wait_for_leader() != last {
         kvctl(&cluster, &["transfer", &last.to_string()]);
     }
-    cluster.write_config_of(last as usize - 1, &[PATIENT, CLUSTER_ID]);
+    cluster.write_config_of(last as usize - 1, &[LONG_LEADER_WAIT, CLUSTER_ID]);
     let written = cluster.kvctl(&["--timeout", "50", "put", "by", "an old file"]);
     assert!(written.status.success(), "{written:?}");
     println!("{} operations", clients.check());
 }
 
 #[test]
-fn a_node_whose_data_were_lost_is_refused_and_joins_anew_under_its_id() {
-    let mut cluster = Cluster::start(&[PATIENT, CLUSTER_ID]);
+fn wiped_node_is_rejected_and_rejoins_under_its_id() {
+    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT, CLUSTER_ID]);
     let clients = Clients::start(
         &cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>(),
     );
@@ -106,7 +106,7 @@ fn a_node_whose_data_were_lost_is_refused_and_joins_anew_under_its_id() {
     });
     cluster.kill_node(lost);
     fs::remove_dir_all(cluster.node_dir(lost)).unwrap();
-    let (code, message) = cluster.run_node_to_its_end(lost);
+    let (code, message) = cluster.run_node_to_exit(lost);
     assert_eq!(code, Some(3), "{message}");
     assert!(message.contains("its data were lost"), "{message}");
     clients.wait_for_operations(50);
@@ -130,8 +130,8 @@ fn a_node_whose_data_were_lost_is_refused_and_joins_anew_under_its_id() {
 }
 
 #[test]
-fn leadership_goes_round_under_load_and_no_client_is_left_in_doubt() {
-    let cluster = Cluster::start(&[PATIENT]);
+fn leadership_transfers_leave_no_write_uncertain() {
+    let cluster = Cluster::start(&[LONG_LEADER_WAIT]);
     let clients = Clients::start(
         &cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>(),
     );
@@ -143,18 +143,18 @@ fn leadership_goes_round_under_load_and_no_client_is_left_in_doubt() {
         }
         clients.wait_for_operations(50);
     }
-    let nobody = cluster.kvctl(&["transfer", "9"]);
-    assert_eq!(nobody.status.code(), Some(2));
+    let unknown = cluster.kvctl(&["transfer", "9"]);
+    assert_eq!(unknown.status.code(), Some(2));
     assert!(
-        String::from_utf8_lossy(&nobody.stderr).contains("node 9 is not another voter"),
-        "{nobody:?}"
+        String::from_utf8_lossy(&unknown.stderr).contains("node 9 is not another voter"),
+        "{unknown:?}"
     );
     clients.check();
 }
 
 #[test]
-fn a_leader_that_is_stopped_hands_over_first() {
-    let mut cluster = Cluster::start(&[PATIENT]);
+fn stopping_leader_transfers_leadership() {
+    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
     let leader = cluster.wait_for_leader();
     // A leader has recent contact with its followers, so it has a transfer target.
     assert_eq!(cluster.stop_node(leader).code(), Some(0));
@@ -166,11 +166,11 @@ fn a_leader_that_is_stopped_hands_over_first() {
 #[test]
 fn a_node_joins_by_the_cluster_s_id_only() {
     let mut cluster = Cluster::prepare(&[]);
-    let (code, message) = cluster.run_node_to_its_end_with(1, &["--join"]);
+    let (code, message) = cluster.run_node_to_exit_with(1, &["--join"]);
     assert_eq!(code, Some(2), "{message}");
     assert!(message.contains("cluster_id"), "{message}");
     let list = cluster.kvctl(&["--timeout", "1", "member", "list"]);
-    assert_eq!(list.status.code(), Some(2), "nobody is there");
+    assert_eq!(list.status.code(), Some(2), "no node runs");
     cluster.start_node(1);
     drop(cluster);
 }

@@ -8,7 +8,7 @@ fn cluster_down() -> Reply {
 
 #[test]
 fn a_node_alone_neither_writes_nor_reads_until_a_second_one_returns() {
-    let mut cluster = Cluster::start(&["no_leader_wait_ms=300"]);
+    let mut cluster = Cluster::start(&["leader_wait_timeout_ms=300"]);
     let alone = cluster.wait_for_leader();
     let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != alone).collect();
     assert_eq!(cluster.redis(others[0]).call(&["SET", "a", "1"]), Reply::ok());
@@ -40,7 +40,7 @@ fn a_node_alone_neither_writes_nor_reads_until_a_second_one_returns() {
 
 #[test]
 fn a_leader_that_has_just_lost_its_followers_answers_no_read() {
-    let mut cluster = Cluster::start(&["no_leader_wait_ms=300"]);
+    let mut cluster = Cluster::start(&["leader_wait_timeout_ms=300"]);
     let leader = cluster.wait_for_leader();
     let mut redis = cluster.redis(leader);
     assert_eq!(redis.call(&["SET", "a", "1"]), Reply::ok());

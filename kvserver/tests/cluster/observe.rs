@@ -46,7 +46,7 @@ fn a_write_is_followed_from_its_client_to_every_node_s_disk() {
 }
 
 #[test]
-fn requests_over_the_threshold_are_told_with_the_time_of_each_stage() {
+fn slow_log_has_the_time_of_each_stage() {
     let cluster = Cluster::start(&[
         "slowlog_threshold_us=0",
         "slowlog_entries_max=3",

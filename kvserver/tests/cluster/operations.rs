@@ -85,7 +85,7 @@ fn follower_passes_on_a_refusal_with_one_code() {
     let mut cluster = Cluster::prepare(&["value_bytes_max=10"]);
     (1..=2).for_each(|id| cluster.start_node(id));
     cluster.wait_for_leader();
-    cluster.write_config_of(3, &["election_timeout_ms=60000", "no_leader_wait_ms=30000"]);
+    cluster.write_config_of(3, &["election_timeout_ms=60000", "leader_wait_timeout_ms=30000"]);
     cluster.start_node(3);
     let refusal = cluster.redis(3).call(&["SET", "key", "eleven bytes"]).text();
     assert!(refusal.starts_with("ERR value is"), "{refusal}");
@@ -93,7 +93,7 @@ fn follower_passes_on_a_refusal_with_one_code() {
 
 #[test]
 fn slow_log_names_the_wait_for_a_leader() {
-    let mut cluster = Cluster::prepare(&["no_leader_wait_ms=50000", "slowlog_threshold_us=0"]);
+    let mut cluster = Cluster::prepare(&["leader_wait_timeout_ms=50000", "slowlog_threshold_us=0"]);
     cluster.start_node(1);
     let mut redis = cluster.redis(1);
     redis.send(b"SET key value\r\n").unwrap();

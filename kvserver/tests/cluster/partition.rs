@@ -8,12 +8,12 @@ use crate::harness::history::Clients;
 use crate::harness::{Cluster, Network, PASSWORD, eventually};
 
 /// Clients of a node that finds no leader should soon try another one.
-const IMPATIENT: &str = "no_leader_wait_ms=1000";
-const QUORUM: &str = "reads=quorum";
+const SHORT_LEADER_WAIT: &str = "leader_wait_timeout_ms=1000";
+const QUORUM: &str = "read_mode=quorum";
 const SEVERAL_ELECTIONS: Duration = Duration::from_secs(5);
 
 fn start(nodes: usize, reads: &str) -> Option<(Cluster, Clients)> {
-    let cluster = Cluster::start_in_network(nodes, &[IMPATIENT, reads])?;
+    let cluster = Cluster::start_in_network(nodes, &[SHORT_LEADER_WAIT, reads])?;
     let clients = Clients::of(&cluster, Some(PASSWORD));
     Some((cluster, clients))
 }
@@ -43,7 +43,7 @@ fn leave_only_links_of(cluster: &Cluster, hub: u64) {
 /// Cuts some of the leader's links and expects a failover. With leases the old leader serves reads
 /// until its lease expires.
 fn replaces_a_leader_that(loses: impl Fn(&Network, u64, u64)) {
-    for reads in [QUORUM, "reads=lease"] {
+    for reads in [QUORUM, "read_mode=lease"] {
         let Some((cluster, clients)) = start(3, reads) else { return };
         let leader = cluster.wait_for_leader();
         others(&cluster, leader).for_each(|other| loses(cluster.network(), leader, other));
@@ -59,19 +59,19 @@ fn a_leader_that_is_cut_off_is_replaced() {
 }
 
 #[test]
-fn a_leader_that_nobody_hears_is_replaced() {
+fn leader_that_cannot_send_is_replaced() {
     replaces_a_leader_that(Network::cut);
 }
 
 #[test]
-fn a_leader_that_hears_nobody_is_replaced_though_everybody_hears_it() {
+fn leader_that_cannot_receive_is_replaced() {
     replaces_a_leader_that(|network, leader, other| network.cut(other, leader));
 }
 
 /// OmniPaxos's "chained" scenario: one link of three is cut. Leadership must not alternate between
-/// its ends.
+/// the two nodes.
 #[test]
-fn leadership_does_not_go_to_and_fro_between_two_nodes_that_do_not_see_each_other() {
+fn leadership_is_stable_with_one_link_cut() {
     let Some((cluster, clients)) = start(3, QUORUM) else { return };
     let leader = cluster.wait_for_leader();
     cluster.network().unlink(leader, 1 + leader % 3);
@@ -108,8 +108,8 @@ fn a_node_that_lacks_entries_does_not_lead_though_only_it_sees_a_majority() {
     clients.wait_for_operations(100);
     leave_only_links_of(&cluster, hub);
     others(&cluster, hub).filter(|other| *other != old).for_each(|other| {
-        cluster.network().mend(hub, other);
-        cluster.network().mend(other, hub);
+        cluster.network().restore(hub, other);
+        cluster.network().restore(other, hub);
     });
     thread::sleep(SEVERAL_ELECTIONS);
     assert_eq!(cluster.leader(), None);

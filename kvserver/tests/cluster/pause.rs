@@ -36,16 +36,16 @@ impl Drop for Frozen<'_> {
 
 #[test]
 fn a_leader_that_was_frozen_loses_nothing_and_answers_no_read_from_the_past() {
-    freeze_leader("reads=quorum");
+    freeze_leader("read_mode=quorum");
 }
 
 #[test]
 fn a_leader_that_was_frozen_finds_its_lease_over() {
-    freeze_leader("reads=lease");
+    freeze_leader("read_mode=lease");
 }
 
 fn freeze_leader(reads: &str) {
-    let cluster = Cluster::start(&["no_leader_wait_ms=30000", reads]);
+    let cluster = Cluster::start(&["leader_wait_timeout_ms=30000", reads]);
     let load = Load::start(&cluster);
     load.wait_for_rounds(&cluster.ids(), 100);
     let old = cluster.wait_for_leader();
@@ -96,7 +96,7 @@ fn freeze_leader(reads: &str) {
 }
 
 #[test]
-fn a_clerk_does_not_wait_for_a_leader_that_is_frozen() {
+fn client_does_not_wait_for_a_frozen_leader() {
     let cluster = Cluster::start(&[]);
     let kv_client = KvClient::new(&cluster.config()).unwrap();
     kv_client.append("list", "1;").unwrap();
@@ -112,6 +112,6 @@ fn a_clerk_does_not_wait_for_a_leader_that_is_frozen() {
     assert_eq!(
         kv_client.get("list").unwrap().unwrap(),
         "1;2;3;",
-        "what the old leader still had in hand came to nothing"
+        "the old leader's pending request must not run"
     );
 }

@@ -5,7 +5,7 @@ use nix::sys::signal::Signal;
 use crate::harness::load::Load;
 use crate::harness::{Cluster, Reply, eventually};
 
-const PATIENT: &str = "no_leader_wait_ms=30000";
+const LONG_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000";
 
 fn kill_all(cluster: &mut Cluster) {
     // Signal all nodes before reaping any, so that none continues alone.
@@ -26,7 +26,7 @@ fn start_all(cluster: &mut Cluster) {
 
 #[test]
 fn a_cluster_that_is_killed_under_load_again_and_again_loses_nothing() {
-    let mut cluster = Cluster::start(&[PATIENT]);
+    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
     let load = Load::start(&cluster);
     for _ in 0..4 {
         load.wait_for_rounds(&cluster.ids(), 100);
@@ -40,7 +40,7 @@ fn a_cluster_that_is_killed_under_load_again_and_again_loses_nothing() {
 
 #[test]
 fn a_cluster_that_is_stopped_under_load_loses_nothing() {
-    let mut cluster = Cluster::start(&[PATIENT]);
+    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
     let load = Load::start(&cluster);
     load.wait_for_rounds(&cluster.ids(), 100);
     for id in cluster.ids() {
@@ -53,9 +53,9 @@ fn a_cluster_that_is_stopped_under_load_loses_nothing() {
 }
 
 #[test]
-fn snapshots_cut_the_log_and_bring_back_a_node_that_was_away_for_long() {
+fn snapshots_compact_the_log_and_catch_up_a_lagging_node() {
     const LOG_BYTES: u64 = 1 << 20;
-    let mut cluster = Cluster::start(&[PATIENT, "snapshot_log_bytes=1048576"]);
+    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT, "snapshot_log_bytes=1048576"]);
     let leader = cluster.wait_for_leader();
     let away = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     cluster.redis(leader).call(&["SET", "before", "1"]);

@@ -30,7 +30,7 @@ fn no_request_fails_while(cluster: &mut Cluster, operate: impl FnOnce(&mut Clust
     }
     let append = |number: usize| {
         let kv_client = KvClient::new(&config).unwrap().with_timeout(TIMEOUT);
-        let (key, mut written) = (format!("clerk {number}"), String::new());
+        let (key, mut written) = (format!("client {number}"), String::new());
         while !stopping.load(Ordering::SeqCst) {
             let next = format!("{};", written.len());
             written += &next;
@@ -88,7 +88,7 @@ fn a_rolling_upgrade_fails_no_request_and_new_features_wait_for_the_last_node() 
     // There is no downgrade: the old release refuses to run.
     cluster.write_config("127.0.0.1", &[OLD]);
     assert_eq!(cluster.stop_node(2).code(), Some(0));
-    let (code, message) = cluster.run_node_to_its_end(2);
+    let (code, message) = cluster.run_node_to_exit(2);
     assert_eq!(code, Some(2), "{message}");
     assert!(
         message.contains("the cluster uses features of level 4, and this node has those up to 1"),
@@ -101,7 +101,7 @@ fn a_rolling_upgrade_fails_no_request_and_new_features_wait_for_the_last_node() 
 
 #[test]
 fn new_commands_and_databases_are_refused_below_their_feature_level() {
-    let cluster = Cluster::start(&["feature_level_max=3", "no_leader_wait_ms=30000"]);
+    let cluster = Cluster::start(&["feature_level_max=3", "leader_wait_timeout_ms=30000"]);
     let mut redis = cluster.redis(cluster.wait_for_leader() % 3 + 1);
     for lines in ["LPUSH list a", "SELECT 1; SET key a"] {
         assert!(redis.run(lines).contains("ERR this request needs feature level 4"), "{lines}");

@@ -6,7 +6,8 @@ use crate::harness::{Cluster, eventually};
 fn random_scripts_leave_equal_replicas_and_stay_loaded_after_a_restart() {
     let mut cluster = Cluster::start_with_all_features();
     let script = "for i = 1, 300 do redis.call('sadd', 's', math.random(1e9)) end \
-                  return redis.call('rpush', 'l', redis.call('spop', 's'), unpack(redis.call('time')))";
+                  return redis.call('rpush', 'l', redis.call('spop', 's'), \
+                  unpack(redis.call('time')))";
     let run = format!("EVALSHA {} 0", cluster.redis(1).call(&["SCRIPT", "LOAD", script]).text());
     assert_eq!(cluster.redis(2).run(&run), "3");
     cluster.kvctl_ok(&["compact"]);

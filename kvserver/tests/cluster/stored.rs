@@ -85,7 +85,7 @@ fn backup_restores() {
             "snapshot",
             "restore",
             backup.to_str().unwrap(),
-            "--data",
+            "--data-dir",
             data.to_str().unwrap(),
         ]);
         cluster.start_all();

@@ -38,7 +38,7 @@ impl Watcher {
 
 #[test]
 fn nothing_is_lost_repeated_or_out_of_order_while_nodes_die() {
-    let mut cluster = Cluster::start_supervised(&["no_leader_wait_ms=30000"]);
+    let mut cluster = Cluster::start_supervised(&["leader_wait_timeout_ms=30000"]);
     let finished = AtomicBool::new(false);
     let addresses: Vec<_> = cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect();
     // Ends the watchers also when the writer fails.
@@ -95,7 +95,7 @@ fn nothing_is_lost_repeated_or_out_of_order_while_nodes_die() {
 }
 
 #[test]
-fn a_watcher_that_was_away_too_long_is_told_and_can_start_anew() {
+fn lagging_watcher_gets_compacted_and_can_restart() {
     let cluster = Cluster::start(&["watch_history_bytes=65536"]);
     let mut redis = cluster.redis(1);
     let value = "x".repeat(10_000);

@@ -73,7 +73,7 @@ impl Load {
         let goals: Vec<u64> =
             of_nodes().map(|writer| writer.acknowledged.load(Ordering::SeqCst) + rounds).collect();
         for (writer, goal) in of_nodes().zip(goals) {
-            let what = format!("the writers of node {} go on", writer.node);
+            let what = format!("the writers of node {} continue", writer.node);
             eventually(&what, || {
                 (writer.acknowledged.load(Ordering::SeqCst) >= goal).then_some(())
             });
@@ -211,7 +211,8 @@ impl Record {
             };
             assert!(
                 (acknowledged..=acknowledged + uncertain).contains(&count),
-                "node {node} counted {count}; {acknowledged} counts were acknowledged, {uncertain} are uncertain"
+                "node {node} counted {count}; {acknowledged} counts were acknowledged, \
+                 {uncertain} are uncertain"
             );
         }
     }

@@ -32,8 +32,8 @@ pub const PASSWORD: &str = "open sesame";
 /// Only keeps a broken test from hanging.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-const KVSERVER: &str = env!("CARGO_BIN_EXE_kvserver");
-const KVCTL: &str = env!("CARGO_BIN_EXE_kvctl");
+pub const KVSERVER: &str = env!("CARGO_BIN_EXE_kvserver");
+pub const KVCTL: &str = env!("CARGO_BIN_EXE_kvctl");
 /// More concurrent clusters would only slow each other down.
 const CLUSTERS_MAX: usize = 2;
 /// Below the ephemeral range, where any client could take the port of a node that is down.
@@ -55,7 +55,7 @@ pub struct Cluster {
     supervisor: Option<Child>,
     dir: tempfile::TempDir,
     network: Option<Network>,
-    _turn: Turn,
+    _permit: Permit,
 }
 
 impl Cluster {
@@ -79,14 +79,21 @@ impl Cluster {
     }
 
     fn of(nodes: usize) -> Cluster {
-        let turn = Turn::take();
+        let permit = Permit::take();
         let dir = tempfile::tempdir().unwrap();
         let free = free_ports(3 * nodes);
         let ports: Vec<Ports> = free
             .chunks(3)
             .map(|free| Ports { rpc: free[0], redis: free[1], admin: free[2] })
             .collect();
-        Cluster { ports, nodes: BTreeMap::new(), supervisor: None, dir, network: None, _turn: turn }
+        Cluster {
+            ports,
+            nodes: BTreeMap::new(),
+            supervisor: None,
+            dir,
+            network: None,
+            _permit: permit,
+        }
     }
 
     /// Replaces the configuration file.
@@ -197,7 +204,7 @@ impl Cluster {
 
     /// Starts a cluster whose clients wait out an election on a busy machine.
     pub fn start_with_all_features() -> Cluster {
-        let cluster = Cluster::start(&["no_leader_wait_ms=30000"]);
+        let cluster = Cluster::start(&["leader_wait_timeout_ms=30000"]);
         cluster.wait_for_all_features();
         cluster
     }
@@ -228,11 +235,11 @@ impl Cluster {
     }
 
     /// Runs a node that is expected to fail, and returns its exit code and stderr.
-    pub fn run_node_to_its_end(&self, id: u64) -> (Option<i32>, String) {
-        self.run_node_to_its_end_with(id, &[])
+    pub fn run_node_to_exit(&self, id: u64) -> (Option<i32>, String) {
+        self.run_node_to_exit_with(id, &[])
     }
 
-    pub fn run_node_to_its_end_with(&self, id: u64, options: &[&str]) -> (Option<i32>, String) {
+    pub fn run_node_to_exit_with(&self, id: u64, options: &[&str]) -> (Option<i32>, String) {
         let mut command = self.kvserver(&["node", "--supervised", "--id", &id.to_string()]);
         command.args(options);
         let mut child = command
@@ -259,7 +266,7 @@ impl Cluster {
             .args(arguments)
             .arg("-f")
             .arg(self.config_file())
-            .arg("--data")
+            .arg("--data-dir")
             .arg(self.data_dir());
         command.env("RUST_LOG", "info");
         command
@@ -457,24 +464,26 @@ impl Drop for Cluster {
 }
 
 /// A permit to run a cluster.
-struct Turn;
+struct Permit;
 
-static TURNS: (Mutex<usize>, Condvar) = (Mutex::new(CLUSTERS_MAX), Condvar::new());
+static PERMITS: (Mutex<usize>, Condvar) = (Mutex::new(CLUSTERS_MAX), Condvar::new());
 
-impl Turn {
-    fn take() -> Turn {
-        let turns = TURNS.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut turns =
-            TURNS.1.wait_while(turns, |turns| *turns == 0).unwrap_or_else(PoisonError::into_inner);
-        *turns -= 1;
-        Turn
+impl Permit {
+    fn take() -> Permit {
+        let permits = PERMITS.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut permits = PERMITS
+            .1
+            .wait_while(permits, |permits| *permits == 0)
+            .unwrap_or_else(PoisonError::into_inner);
+        *permits -= 1;
+        Permit
     }
 }
 
-impl Drop for Turn {
+impl Drop for Permit {
     fn drop(&mut self) {
-        *TURNS.0.lock().unwrap_or_else(PoisonError::into_inner) += 1;
-        TURNS.1.notify_one();
+        *PERMITS.0.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        PERMITS.1.notify_one();
     }
 }
 
@@ -510,7 +519,7 @@ pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
         if let Some(answer) = ask() {
             return answer;
         }
-        assert!(Instant::now() < give_up_at, "waited in vain until {what}");
+        assert!(Instant::now() < give_up_at, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -48,7 +48,8 @@ impl Network {
             let (process, node) = (std::process::id(), network.nodes.last().unwrap().as_raw_fd());
             let mac = mac(id);
             ip(&format!(
-                "link add port{id} type veth peer name eth0 address {mac} netns /proc/{process}/fd/{node}"
+                "link add port{id} type veth peer name eth0 address {mac} netns \
+                 /proc/{process}/fd/{node}"
             ));
             ip(&format!("link set port{id} master bridge up"));
             let _there = network.visit(id);
@@ -76,7 +77,7 @@ impl Network {
     }
 
     /// Undoes [`Network::cut`].
-    pub fn mend(&self, from: u64, to: u64) {
+    pub fn restore(&self, from: u64, to: u64) {
         self.aim(from, to, &mac(to));
     }
 
@@ -90,7 +91,7 @@ impl Network {
         let ids = 1..=self.nodes.len() as u64;
         for (from, to) in ids.clone().flat_map(|from| ids.clone().map(move |to| (from, to))) {
             if from != to {
-                self.mend(from, to);
+                self.restore(from, to);
             }
         }
     }

@@ -87,7 +87,7 @@ fn rest(mut stream: TcpStream) -> String {
 }
 
 #[test]
-fn what_one_client_writes_another_reads() {
+fn write_is_visible_to_other_clients() {
     let server = start(FrontEndOptions::default());
     let (mut a, mut b) = (connect(server.address()), connect(server.address()));
     exchange(&mut a, b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$5\r\nx\r\n\0y\r\n", "+OK\r\n");
@@ -156,7 +156,7 @@ fn a_pipeline_that_is_read_only_after_it_is_written() {
 }
 
 #[test]
-fn impossible_lengths_are_told_and_hurt_nobody_else() {
+fn impossible_lengths_fail_only_their_connection() {
     let server = start(FrontEndOptions::default());
     let mut other = connect(server.address());
     exchange(&mut other, b"set a 1\r\n", "+OK\r\n");
@@ -178,7 +178,7 @@ fn impossible_lengths_are_told_and_hurt_nobody_else() {
 }
 
 #[test]
-fn a_value_over_the_limit_is_refused_and_the_connection_goes_on() {
+fn oversized_value_is_refused_and_the_connection_survives() {
     let limits = Limits { key_bytes_max: 64 << 10, value_bytes_max: 64 << 20, ..Limits::DEFAULT };
     let server = start(FrontEndOptions { limits, ..FrontEndOptions::default() });
     let mut stream = connect(server.address());

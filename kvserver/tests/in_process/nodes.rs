@@ -16,7 +16,8 @@ fn config() -> ClusterConfig {
     let node = |n: usize| {
         let [rpc, redis, admin] = [ports[3 * n], ports[3 * n + 1], ports[3 * n + 2]];
         format!(
-            "node{n}ip=127.0.0.1\nnode{n}port={rpc}\nnode{n}redisport={redis}\nnode{n}adminport={admin}\n"
+            "node{n}ip=127.0.0.1\nnode{n}port={rpc}\n\
+             node{n}redisport={redis}\nnode{n}adminport={admin}\n"
         )
     };
     let text: String = (0..3).map(node).collect();

@@ -1,0 +1,37 @@
+//! docs/metrics.md lists exactly the metrics that a node exports, with their types.
+
+use std::collections::BTreeSet;
+
+use crate::harness::{Cluster, Reply, http_get};
+
+/// Returns the name and the type in a table row about a metric.
+fn parse_row(line: &str) -> Option<(&str, &str)> {
+    let mut cells = line.strip_prefix('|')?.split('|').map(|cell| cell.trim().trim_matches('`'));
+    let (name, kind) = (cells.next()?, cells.next()?);
+    (name.starts_with("squall_") || ["counter", "gauge", "histogram"].contains(&kind))
+        .then_some((name, kind))
+}
+
+#[test]
+fn page_matches_the_metrics_of_a_node() {
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md"))
+        .unwrap();
+    let documented: BTreeSet<_> = page.lines().filter_map(parse_row).collect();
+
+    // Metrics with labels may be absent until they have a sample.
+    let cluster = Cluster::start_with_all_features();
+    let mut metrics = String::new();
+    for id in cluster.ids() {
+        assert_eq!(cluster.redis(id).call(&["SET", "a", "1"]), Reply::ok());
+        metrics += &http_get(cluster.admin_address(id), "/metrics").unwrap().1;
+    }
+    let exported: BTreeSet<_> =
+        metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
+
+    let (missing, stale) = (&exported - &documented, &documented - &exported);
+    assert!(!exported.is_empty(), "{metrics}");
+    assert!(
+        missing.is_empty() && stale.is_empty(),
+        "undocumented: {missing:?}\nnot exported: {stale:?}"
+    );
+}
