@@ -37,7 +37,7 @@ fn sigusr1_writes_all_fibers_with_backtraces_to_standard_error() {
     let log = eventually("the dump is in the log", || {
         let log = cluster.log("node-1");
         // The dump may be incomplete. Only the frames of the Raft loop matter.
-        log.contains("src/group/owner.rs:").then_some(log)
+        log.contains("src/group/raft_loop.rs:").then_some(log)
     });
     let start =
         log.lines().position(|line| line.ends_with("workers")).expect("a line that says how many");
@@ -48,7 +48,10 @@ fn sigusr1_writes_all_fibers_with_backtraces_to_standard_error() {
     assert!(lines[owner].contains(" for "), "since when: {}", lines[owner]);
     let backtrace: Vec<_> =
         lines[owner + 1..].iter().take_while(|line| line.starts_with("    ")).collect();
-    assert!(backtrace.iter().any(|line| line.contains("src/group/owner.rs:")), "{backtrace:#?}");
+    assert!(
+        backtrace.iter().any(|line| line.contains("src/group/raft_loop.rs:")),
+        "{backtrace:#?}"
+    );
     // The node keeps running.
     assert!(cluster.status(1).is_some());
 }
