@@ -38,7 +38,7 @@ pub const REVISIONS_SKIPPED: u64 = 1 << 40;
 pub enum BackupError {
     /// The cluster or a node failed the request.
     #[error(transparent)]
-    AdminClient(#[from] AdminError),
+    Operator(#[from] AdminError),
     #[error("{} is damaged at byte {offset}: {reason}; use another backup", file.display())]
     Damaged { file: PathBuf, offset: u64, reason: &'static str },
     /// Any other failure of the file or the disk.

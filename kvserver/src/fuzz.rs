@@ -231,7 +231,7 @@ fn log_files() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(name), [header, input].concat()).unwrap();
         let _ = squall_raft::wal::inspect::inspect(dir.path(), false, &mut |_, _| ());
-        if let Ok((_, recovered)) = Wal::open_or_mend(dir.path(), IDENTITY, options) {
+        if let Ok((_, recovered)) = Wal::open_or_repair(dir.path(), IDENTITY, options) {
             assert!(entries().starts_with(&recovered.entries));
         }
     });

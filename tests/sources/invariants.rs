@@ -196,7 +196,8 @@ fn tokens(source: &str) -> Vec<String> {
                 _ => all.push(tree.to_string()),
             }
             joins = !joins
-                && matches!(&tree, TokenTree::Punct(sign) if "':".contains(sign.as_char()) && sign.spacing() == proc_macro2::Spacing::Joint);
+                && matches!(&tree, TokenTree::Punct(sign) if "':".contains(sign.as_char())
+                    && sign.spacing() == proc_macro2::Spacing::Joint);
         }
     }
     let mut all = Vec::new();

@@ -25,8 +25,9 @@ const BANNED: [(&str, &str); 12] = [
 const GLOSSARIES: [&str; 5] =
     ["CHANGELOG.md", "CONTRIBUTING.md", "language.rs", "old_names.rs", "renamed.rs"];
 
-/// Released names that other files must spell.
-const RELEASED: [&str; 2] = ["Anybody", "promised_index"];
+/// Released names and replies, and the Unix account.
+const RELEASED: [&str; 6] =
+    ["Anybody", "::Nobody", "    Nobody,", "\"nobody\"", "promised_index", "reads go on"];
 
 /// Reports the lines of all hand-written files for which `check` finds a fault.
 fn assert_lines(check: impl Fn(&str, &str) -> Option<String>) {

@@ -32,7 +32,7 @@ pub enum WalError {
         "{} is corrupt at byte {offset}, where entry {index} was expected: {reason}; nothing was \
          changed. This is not a crash's torn tail, so entries that were acknowledged may be lost \
          here: do not repair the file by hand. Replace the disk if it is failing, remove this node \
-         from the group, remove its data directory, and let it join anew (docs/members.md)",
+         from the group, remove its data directory, and let it join again (docs/members.md)",
         file.display()
     )]
     Corrupt { file: PathBuf, offset: u64, index: Index, reason: String },

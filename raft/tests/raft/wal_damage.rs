@@ -134,7 +134,7 @@ fn a_flipped_bit_anywhere_in_a_synced_record_is_refused_and_changes_nothing() {
             (HEADER + record * RECORD, record as u64 + 1),
             "byte {at}: {reason}"
         );
-        assert!(error.to_string().contains("let it join anew"), "{error}");
+        assert!(error.to_string().contains("let it join again"), "{error}");
     }
     fs::write(&path, original).unwrap();
     assert_eq!(open(dir.path()).1.entries, entries(1..=5));
