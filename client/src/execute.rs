@@ -22,8 +22,12 @@ pub const LONG_COST: usize = 8192;
 /// Copying or comparing this many bytes costs 1.
 const BYTES_PER_UNIT: usize = 256;
 
-pub const NEEDS_UPGRADE: &str = "this request needs feature level 4: start every member with a \
-    release that has it, and set no lower feature_level_max";
+pub fn needs_upgrade(level: u32) -> String {
+    format!(
+        "this request needs feature level {level}: start every member with a release that has it, \
+         and set no lower feature_level_max"
+    )
+}
 
 /// A batch of commands to be executed together.
 #[derive(Clone, Debug)]
@@ -197,7 +201,7 @@ pub fn from_rpc_error(error: RpcError) -> ExecuteFailure {
     match error {
         RpcError::BodyTooLong { .. } => ExecuteFailure::Refused(error.to_string()),
         RpcError::Remote(status) if status.code == StatusCode::Unimplemented => {
-            ExecuteFailure::Refused(NEEDS_UPGRADE.into())
+            ExecuteFailure::Refused(needs_upgrade(crate::features::TYPES))
         }
         RpcError::Closed => ExecuteFailure::Stopped,
         error if error.definitely_not_executed() => ExecuteFailure::Unreachable(error.to_string()),

@@ -7,7 +7,7 @@
 //! To extend a replicated format, raise [`LEVEL`], add a constant here, and check it before use.
 
 /// The highest level that this release supports.
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = 5;
 
 /// The level of releases without levels, and of a new cluster until all members have connected.
 pub const LEVEL_FIRST: u32 = 1;
@@ -27,3 +27,7 @@ pub const RETAINED_SESSIONS: u32 = 3;
 /// From this level on the store has all of Redis's types, databases, scripts and blocked clients,
 /// and is ordered by slot. Log entries have format 2, and the state has format 5.
 pub const TYPES: u32 = 4;
+
+/// From this level on the store has users, eviction, unique numbers and `RESTORE`, and a log entry
+/// may name its client. The state has format 6.
+pub const USERS: u32 = 5;

@@ -13,6 +13,7 @@
 
 #![forbid(unsafe_code)]
 
+mod acl;
 pub mod backup;
 pub mod change_feed;
 mod codec;

@@ -192,7 +192,9 @@ fn call_host(
     let protocol = context.state().protocol;
     let reply = match convert::to_command(context, &values, count)? {
         Ok(command) if !only_check => host.call(command, protocol, read_only),
-        Ok(command) if host.is_command(&command[0]) => return Ok((Value::Boolean(true), false)),
+        Ok(command) if host.is_command(&command[0]) => {
+            return Ok((Value::Boolean(host.permits(command)), false));
+        }
         Ok(_) => Frame::error("ERR Invalid command passed to redis.acl_check_cmd()"),
         Err(reply) => reply,
     };

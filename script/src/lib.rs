@@ -72,6 +72,11 @@ pub trait Host {
     /// Whether a command has this name, in any case.
     fn is_command(&self, name: &[u8]) -> bool;
 
+    /// Whether the script's user may run this command, for `redis.acl_check_cmd`.
+    fn permits(&self, _command: Vec<Bytes>) -> bool {
+        true
+    }
+
     /// Undoes everything since [`Host::admit`], also `SELECT` and the use of random numbers.
     ///
     /// The run may start again afterwards, on some replicas only, and may roll back a second time.

@@ -2,14 +2,17 @@
 //!
 //! ```text
 //! database       u8
-//! flags          u8       bit 0: RESP3; bits 1 and 2: the variant of `Waiting`
+//! flags          u8       bit 0: RESP3; bits 1 and 2: the variant of `Waiting`; bit 3: a caller
 //! waiting        varints  `Allowed`: node, start, token. `Absent`: a count, then node and start
+//! caller         varints  from feature level 5 on: run, client, tracks reads, length; the user
 //! script steps   varint
 //! calls          varint   their number, then for each:
 //!   number       varint   of the command in the table
 //!   arguments    varint   their number without the name, then for each: varint length, bytes
 //!   calls                 only for a transaction
 //! ```
+
+use std::sync::Arc;
 
 use super::prelude::*;
 use super::{Call, Spec};
@@ -35,8 +38,19 @@ pub(crate) enum Waiting {
     Absent(Vec<Owner>),
 }
 
+/// The client behind a batch. Present only if replicas must check its user, or it tracks keys.
+#[derive(Debug)]
+pub(crate) struct Caller {
+    /// The random part of its node's [`Owner`].
+    pub run: u64,
+    pub client: u64,
+    pub tracks_reads: bool,
+    pub user: Bytes,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Batch {
+    pub caller: Option<Arc<Caller>>,
     pub database: u8,
     pub protocol: Protocol,
     pub waiting: Waiting,
@@ -65,9 +79,15 @@ impl Batch {
 
     /// Whether a release below feature level 4 would not understand it.
     pub fn needs_types(&self) -> bool {
-        self.database != 0
+        self.caller.is_some()
+            || self.database != 0
             || self.waiting != Waiting::Never
             || self.calls.iter().any(Call::needs_types)
+    }
+
+    /// Whether a release below feature level 5 would not understand it.
+    pub fn needs_users(&self) -> bool {
+        self.caller.is_some() || self.calls.iter().any(Call::needs_users)
     }
 
     pub fn cost(&self) -> usize {
@@ -90,8 +110,15 @@ impl Batch {
                 (3, std::iter::once(owners.len() as u64).chain(numbers).collect())
             }
         };
-        out.extend([self.database, variant << 1 | u8::from(self.protocol == Protocol::Resp3)]);
+        let flags = u8::from(self.caller.is_some()) << 3 | variant << 1;
+        out.extend([self.database, flags | u8::from(self.protocol == Protocol::Resp3)]);
         numbers.into_iter().for_each(|number| put_varint(out, number));
+        if let Some(caller) = &self.caller {
+            for number in [caller.run, caller.client, caller.tracks_reads.into()] {
+                put_varint(out, number);
+            }
+            put_bytes(out, &caller.user);
+        }
         put_varint(out, self.script_steps);
         encode_calls(&self.calls, out);
     }
@@ -100,7 +127,7 @@ impl Batch {
     pub fn take_head(rest: &mut &[u8]) -> Option<Self> {
         let (database, flags) = (*rest.split_off_first()?, *rest.split_off_first()?);
         let mut number = || take_varint(rest);
-        let waiting = match flags >> 1 {
+        let waiting = match (flags & !8) >> 1 {
             0 => Waiting::Never,
             1 => Waiting::Allowed { owner: (number()?, number()?), token: number()? },
             2 => Waiting::Cancel,
@@ -110,7 +137,14 @@ impl Batch {
             _ => return None,
         };
         let protocol = if flags & 1 == 0 { Protocol::Resp2 } else { Protocol::Resp3 };
-        let head = Self { database, protocol, waiting, script_steps: number()?, calls: Vec::new() };
+        let mut caller = None;
+        if flags & 8 != 0 {
+            let (run, client, tracks_reads) = (number()?, number()?, number()? != 0);
+            let user = Bytes::copy_from_slice(take_slice(rest)?);
+            caller = Some(Arc::new(Caller { run, client, tracks_reads, user }));
+        }
+        let script_steps = take_varint(rest)?;
+        let head = Self { caller, database, protocol, waiting, script_steps, calls: Vec::new() };
         (usize::from(database) < DATABASES).then_some(head)
     }
 

@@ -2,6 +2,7 @@
 
 use super::prelude::*;
 use super::spec::{Action, Search, Spec, flag, unknown_command};
+use super::table::INTERNAL;
 use super::{collection, key_too_long, stream, transaction, value_too_long};
 use crate::resp::Limits;
 use squall_client::execute::size_cost;
@@ -59,6 +60,12 @@ impl Call {
     /// Makes a call of the node's own.
     pub fn of(name: &'static str, rest: &[Bytes]) -> Self {
         Self::unchecked(name.split('|').map(Bytes::from).chain(rest.iter().cloned()).collect())
+    }
+
+    /// Makes a call of [`INTERNAL`].
+    pub fn internal(name: &'static str, rest: impl IntoIterator<Item = Bytes>) -> Self {
+        let spec = INTERNAL.iter().find(|spec| spec.name == name).expect("the table has it");
+        Self { spec, args: [name.into()].into_iter().chain(rest).collect(), inner: Vec::new() }
     }
 
     pub fn is_transaction(&self) -> bool {
@@ -123,6 +130,12 @@ impl Call {
         self.spec.action.query.is_some()
     }
 
+    pub fn needs_users(&self) -> bool {
+        self.all().any(|call| call.spec.needs_users())
+            || (self.spec.name == "config|set"
+                && self.args.iter().any(|name| name == "maxmemory-policy"))
+    }
+
     pub fn needs_types(&self) -> bool {
         self.all().any(|call| call.spec.needs_types())
             || (self.is_transaction() && transaction::names_database(self))
@@ -148,8 +161,12 @@ impl Call {
     /// Executes it within an entry of the log.
     pub fn run(&self, db: &mut Writer) -> Frame {
         db.random.next();
+        if db.tracks_reads && self.spec.has(flag::READONLY) && !self.spec.has(flag::LUA) {
+            db.note_reads(self.keys());
+        }
         match self.spec.action.update {
             _ if self.spec.needs_types() && !db.store.has_types() => unknown_command(&self.args),
+            _ if self.spec.needs_users() && !db.store.has_users => unknown_command(&self.args),
             _ if self.is_transaction() => transaction::run(db, self).unwrap_or_else(|error| error),
             Some(update) => {
                 // Lua needs the stack of the applier, and pauses by itself.

@@ -7,7 +7,9 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use squall_script::Engine;
 
+use super::Caller;
 use super::prelude::*;
+use crate::acl::{Denial, Limit, User};
 use crate::store::types::Typed;
 use crate::store::{Database, Store, WrongType};
 
@@ -116,6 +118,9 @@ pub(crate) struct Writer<'a> {
     /// The script has used up `script_steps`, and was undone.
     pub is_postponed: bool,
     pub blocking: Blocking,
+    /// `None`: the commands of scripts need no check, and memory has no limit by user.
+    pub caller: Option<(&'a Caller, &'a User)>,
+    pub tracks_reads: bool,
     pub observer: Option<&'a dyn ScriptObserver>,
 }
 
@@ -139,6 +144,8 @@ impl<'a> Writer<'a> {
             is_postponed: false,
             blocking: Blocking::Never,
             observer: None,
+            caller: None,
+            tracks_reads: false,
         }
     }
 
@@ -146,6 +153,29 @@ impl<'a> Writer<'a> {
         let Self { now_ms, protocol, mut random, .. } = *self;
         let random = Random(random.next());
         Reader { store: self.store, database: self.store.selected(), now_ms, protocol, random }
+    }
+
+    /// Records reads for `CLIENT TRACKING`.
+    pub fn note_reads<'k>(&mut self, keys: impl Iterator<Item = &'k Bytes>) {
+        let changes = self.store.changes.len();
+        self.store.reads.extend(keys.map(|key| (changes, key.clone())));
+    }
+
+    /// Returns the error for growth if the caller's user is beyond its limit on memory.
+    pub fn quota_refusal(&self) -> Option<Frame> {
+        let (_, user) = self.caller?;
+        let (bytes, limit) = (self.store.bytes_of(&user.name), user.limit(Limit::Memory));
+        let name = text(&user.name);
+        (bytes > limit)
+            .then(|| error!("OOM user '{name}' has {bytes} bytes, beyond its limit memory={limit}"))
+    }
+
+    /// Reports a refusal of [`Writer::quota_refusal`], and returns it.
+    pub fn refused_for_quota(&self, error: Frame) -> Frame {
+        self.observer
+            .zip(self.caller)
+            .inspect(|(observer, caller)| observer.denied(caller.0, None));
+        error
     }
 
     /// See [`Store::edit`].
@@ -213,5 +243,7 @@ impl<'a> Writer<'a> {
 /// Sees the commands that scripts run. It must not influence the state.
 pub(crate) trait ScriptObserver: Sync {
     fn ran(&self, database: usize, call: &super::Call, reply: &Frame);
+    /// `None` is the limit on memory, which also refuses commands outside scripts.
+    fn denied(&self, caller: &Caller, denial: Option<&Denial>);
     fn refused(&self, spec: Option<&super::Spec>, error: &Frame);
 }

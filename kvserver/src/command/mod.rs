@@ -13,6 +13,7 @@ mod bitmap;
 mod call;
 mod collection;
 mod context;
+mod eviction;
 mod expiry;
 mod geo;
 mod geohash;
@@ -38,6 +39,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod users;
 mod version;
 
 use prelude::{Bytes, Frame, Protocol, Reader, Writer, error};
@@ -45,7 +47,7 @@ use prelude::{Bytes, Frame, Protocol, Reader, Writer, error};
 use crate::resp::{Limits, Refusal, Reply};
 use crate::store::Store;
 
-pub(crate) use batch::{Batch, Owner, PENDING, Waiting};
+pub(crate) use batch::{Batch, Caller, Owner, PENDING, Waiting};
 pub(crate) use call::Call;
 pub(crate) use context::{Blocking, Random, ScriptObserver, Wait};
 pub(crate) use object::example;

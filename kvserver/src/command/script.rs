@@ -19,11 +19,22 @@ struct StoreHost<'a, 'b> {
     random: Random,
     /// The store is full, and the script may not begin to make it grow.
     denies_growth: bool,
+    /// Set if the limit is that of the user.
+    quota_refusal: Option<Frame>,
     has_written: bool,
     steps: usize,
 }
 
 impl StoreHost<'_, '_> {
+    /// Replicas of an earlier release do not know the commands of a later feature level.
+    fn knows(&self, spec: &Spec) -> bool {
+        !spec.needs_users() || self.db.store.has_users
+    }
+
+    fn out_of_memory(&self) -> Frame {
+        self.quota_refusal.clone().map_or(OUT_OF_MEMORY, |error| self.db.refused_for_quota(error))
+    }
+
     fn admit_call(
         &self,
         spec: Option<&'static Spec>,
@@ -35,11 +46,20 @@ impl StoreHost<'_, '_> {
             Frame::error("ERR Wrong number of args calling Redis command from script")
         })?;
         ensure!(spec.action.is_of_store() && !spec.has(flag::NOSCRIPT), NOT_ALLOWED);
+        if let Some((caller, user)) = self.db.caller
+            && let Err(denial) = user.permit(&call)
+        {
+            self.db.observer.inspect(|observer| observer.denied(caller, Some(&denial)));
+            return Err(denial.reply_to_script());
+        }
         ensure!(
             !(read_only && spec.has(flag::WRITE | flag::MAY_REPLICATE)),
             "ERR Write commands are not allowed from read-only scripts."
         );
-        ensure!(!self.denies_growth || self.has_written || !spec.has(flag::DENYOOM), OUT_OF_MEMORY);
+        ensure!(
+            !self.denies_growth || self.has_written || !spec.has(flag::DENYOOM),
+            self.out_of_memory()
+        );
         ensure!(
             spec.group != "stream" || !call.may_block(),
             error!(
@@ -72,7 +92,7 @@ impl StoreHost<'_, '_> {
 impl Host for StoreHost<'_, '_> {
     fn call(&mut self, args: Vec<Bytes>, protocol: Protocol, read_only: bool) -> Frame {
         self.steps += CALL_STEPS + ELEMENT_STEPS * size_cost(&args);
-        let spec = Spec::of(&args).ok();
+        let spec = Spec::of(&args).ok().filter(|spec| self.knows(spec));
         let call = match self.admit_call(spec, args, read_only) {
             Ok(call) => call,
             Err(error) => {
@@ -100,13 +120,21 @@ impl Host for StoreHost<'_, '_> {
     }
 
     fn admit(&mut self, flags: Flags) -> Parsed<()> {
-        self.denies_growth = self.db.is_full && !flags.allow_oom && !flags.no_writes;
-        ensure!(!(self.denies_growth && flags.has_shebang), OUT_OF_MEMORY);
+        self.denies_growth = (self.db.is_full || self.quota_refusal.is_some())
+            && !flags.allow_oom
+            && !flags.no_writes;
+        ensure!(!(self.denies_growth && flags.has_shebang), self.out_of_memory());
         Ok(())
     }
 
     fn is_command(&self, name: &[u8]) -> bool {
-        Spec::named(name).is_some()
+        Spec::named(name).is_some_and(|spec| self.knows(spec))
+    }
+
+    fn permits(&self, args: Vec<Bytes>) -> bool {
+        self.db
+            .caller
+            .is_none_or(|(_, user)| Call::find(args).is_ok_and(|call| user.permit(&call).is_ok()))
     }
 
     fn roll_back(&mut self) {
@@ -132,12 +160,23 @@ pub fn execute(args: &[Bytes]) -> Parsed<impl Update> {
             run.seed = std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64);
         }
         let mut scripts = std::mem::take(&mut db.store.scripts);
+        let reads = db.store.reads.len();
         db.store.begin();
-        let mut host =
-            StoreHost { random: db.random, db, denies_growth: false, has_written: false, steps: 0 };
+        let mut host = StoreHost {
+            random: db.random,
+            quota_refusal: db.quota_refusal(),
+            db,
+            denies_growth: false,
+            has_written: false,
+            steps: 0,
+        };
         let reply = engine.execute(&mut scripts, &mut host, run, args);
         db.is_postponed = is_trial && engine.ran_out_of_steps();
         db.store.commit();
+        if db.store.reads.len() > reads {
+            // Redis 7.0 tracks the declared keys of a script that reads.
+            db.note_reads(args.iter().skip(3).take(count(&args[2]).unwrap_or(0)));
+        }
         (db.store.scripts, db.engine, db.protocol) = (scripts, Some(engine), run.protocol);
         Ok(reply)
     })

@@ -1,7 +1,7 @@
 //! The commands about the server that need the replicated state, or that scripts may call.
 
 use super::prelude::*;
-use crate::store::Message;
+use crate::store::{ID_RANGE_MAX, Message};
 
 pub fn ping(args: &[Bytes]) -> Parsed<impl Query> {
     ensure!(args.len() <= 2, wrong_arity("ping"));
@@ -33,6 +33,17 @@ pub fn publish(args: &[Bytes], is_sharded: bool) -> Parsed<impl Update> {
         let message = Message { is_sharded, channel: args[1].clone(), payload: args[2].clone() };
         db.store.messages.push(message);
         Ok(Frame::Integer(0))
+    })
+}
+
+pub fn next_id(args: &[Bytes]) -> Parsed<impl Update> {
+    ensure!(args.len() <= 2, wrong_arity("nextid"));
+    let count = args.get(1).map_or(Ok(1), |count| integer(count))? as u64;
+    ensure!((1..=ID_RANGE_MAX).contains(&count), "ERR count must be between 1 and {ID_RANGE_MAX}");
+    Ok(move |db: &mut Writer| {
+        let unix_ms = db.store.to_unix_ms(db.now_ms);
+        let first = db.store.ids.take(count, unix_ms);
+        Ok(first.ok_or(Frame::error("ERR all unique numbers are used"))?.into())
     })
 }
 

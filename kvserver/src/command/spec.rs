@@ -1,7 +1,7 @@
 //! One row of the command table, and the lookup of rows by name and by number.
 
 use super::prelude::*;
-use super::table::COMMANDS;
+use super::table::{COMMANDS, INTERNAL};
 use crate::resp::Connection;
 
 macro_rules! flags {
@@ -44,10 +44,14 @@ flags! {
     NO_TOUCH = 18;
     /// May visit every element of its keys, however short its reply is.
     LINEAR = 19;
+    /// A read that a follower forwards, so that its own lag does not delay it.
+    AT_LEADER = 20;
 }
 
 /// Releases below feature level 4 execute the commands up to this number.
 const RELEASED_NUMBER_MAX: u16 = 63;
+/// The same for level 5.
+const TYPES_NUMBER_MAX: u16 = 375;
 pub(crate) const NUMBERS: usize = 512;
 
 /// Where a group of keys is, from the argument `start` on.
@@ -73,9 +77,6 @@ pub(crate) struct KeySpec {
 
 impl KeySpec {
     pub fn positions(&self, args: &[Bytes]) -> impl Iterator<Item = usize> + use<> {
-        let after = |word| {
-            (self.start..args.len()).find(|at| is(&args[*at], word)).map_or(args.len(), |at| at + 1)
-        };
         let (start, count, step) = match self.search {
             Search::Range { last, step } => {
                 (self.start, ranks(self.start as i64, last, args.len()).len(), step)
@@ -89,7 +90,14 @@ impl KeySpec {
                 let at = (self.start + 1..args.len()).rfind(|at| is(&args[at - 1], word));
                 (at.unwrap_or(args.len()), 1, 1)
             }
-            Search::Streams => (after("STREAMS"), (args.len() - after("STREAMS")) / 2, 1),
+            Search::Streams => {
+                let mut at = 1;
+                while let Some(word) = args.get(at).filter(|word| !is(word, "STREAMS")) {
+                    // A group or a consumer may be named like the keyword.
+                    at += if is(word, "GROUP") { 3 } else { 1 };
+                }
+                (at + 1, args.len().saturating_sub(at + 1) / 2, 1)
+            }
         };
         (start..(start + count).min(args.len())).step_by(step)
     }
@@ -188,6 +196,7 @@ impl Index {
 static INDEX: Index = {
     let mut index = Index { by_name: [None; PLACES], by_number: [None; NUMBERS] };
     index.add(COMMANDS, true);
+    index.add(INTERNAL, false);
     index
 };
 
@@ -266,6 +275,10 @@ impl Spec {
         self.flags & flags != 0
     }
 
+    pub(crate) fn needs_users(&self) -> bool {
+        self.number > TYPES_NUMBER_MAX
+    }
+
     pub(crate) fn needs_types(&self) -> bool {
         self.number > RELEASED_NUMBER_MAX
     }
@@ -280,7 +293,9 @@ impl Spec {
             group => Some(group),
         };
         let by = |flags, category| self.has(flags).then_some(category);
-        let access = by(flag::READONLY, "read").or(by(flag::WRITE, "write"));
+        // As in Redis, `+@read` grants no scripts.
+        let reads = by(flag::READONLY, "read").filter(|_| !self.has(flag::LUA));
+        let access = reads.or(by(flag::WRITE, "write"));
         let speed = by(flag::FAST, "fast").or(Some("slow"));
         let first = if group == Some("keyspace") { [group, access] } else { [access, group] };
         let rest = [

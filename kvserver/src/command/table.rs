@@ -14,13 +14,13 @@ use super::set::Operation::{Diff, Inter, Union};
 use super::sorted_set::By::{Lex, Rank, Score};
 use super::spec::{Action, KeySpec, Search, Spec, first_word, flag};
 use super::{
-    bitmap, collection, expiry, geo, hash, hyperloglog, key, list, object, range, script, server,
-    set, sort, sorted_set, stream, stream_group, string, transaction, version,
+    bitmap, collection, eviction, expiry, geo, hash, hyperloglog, key, list, object, range, script,
+    server, set, sort, sorted_set, stream, stream_group, string, transaction, users, version,
 };
 use crate::resp::Topic::{Channel, Pattern, Shard};
 use crate::resp::local::{
-    changes, client, config, describe, info, memory, multi, node, pubsub, scripts, session,
-    slowlog, stats,
+    acl, changes, client, config, describe, info, memory, multi, node, pubsub, scripts, session,
+    slowlog, stats, tracking,
 };
 use crate::store::types::End::{Left, Right};
 use crate::store::types::{Hash, List, Set, SortedSet, Stream};
@@ -93,11 +93,32 @@ macro_rules! table {
 }
 
 pub(super) static COMMANDS: &[Spec] = table! {
-    64 "acl" -2 "server" [] [] => "" "Describes the one user." {
+    64 "acl" -2 "server" [] [] => "" "Manages users." {
         65 "acl|cat" -2 "server" [NOSCRIPT] [] local(describe::categories)
             => "[categoryname]" "Lists the categories, or the commands of one.";
+        376 "acl|deluser" -3 "server" [ADMIN NOSCRIPT] [] write(users::delete) local(acl::deluser)
+            => "username ..." "Deletes users and ends their connections.";
+        377 "acl|dryrun" -4 "server" [ADMIN NOSCRIPT] [] local(acl::dryrun)
+            => "username command [arg ...]" "Tests whether a user may run a command.";
+        378 "acl|genpass" -2 "server" [NOSCRIPT] [] local(acl::genpass)
+            => "[bits]" "Generates a password.";
+        379 "acl|getuser" 3 "server" [ADMIN NOSCRIPT] [] local(acl::getuser)
+            => "username" "Describes a user.";
         66 "acl|help" 2 "server" [] [] local(describe::help) => "" "Lists the subcommands.";
-        67 "acl|whoami" 2 "server" [NOSCRIPT] [] local(session::whoami)
+        380 "acl|list" 2 "server" [ADMIN NOSCRIPT] [] local(acl::list)
+            => "" "Lists the users with their rules.";
+        381 "acl|load" 2 "server" [ADMIN NOSCRIPT] [] local(acl::no_file)
+            => "" "Fails: the cluster stores its users.";
+        382 "acl|log" -2 "server" [ADMIN NOSCRIPT] [] local(acl::log)
+            => "[count|RESET]" "Lists this node's latest denials.";
+        383 "acl|save" 2 "server" [ADMIN NOSCRIPT] [] local(acl::no_file)
+            => "" "Fails: the cluster stores its users.";
+        384 "acl|setuser" -3 "server" [ADMIN NOSCRIPT] [] write(users::set) local(acl::setuser)
+            => "username [rule ...]" "Creates or changes a user on all nodes.";
+        385 "acl|usage" 3 "server" [ADMIN NOSCRIPT] [] read(users::memory) local(acl::usage)
+            => "username" "Shows a user's memory, and its connections and refusals on this node.";
+        386 "acl|users" 2 "server" [ADMIN NOSCRIPT] [] local(acl::names) => "" "Lists the users.";
+        67 "acl|whoami" 2 "server" [NOSCRIPT] [] local(acl::whoami)
             => "" "Names the user of the connection.";
     };
     1 "append" 3 "string" [WRITE DENYOOM FAST] [one(1, ADD)] write(string::append)
@@ -157,8 +178,12 @@ pub(super) static COMMANDS: &[Spec] = table! {
     4 "check" 2 "server" [ADMIN NOSCRIPT] [] write(server::check)
         => "number" "Makes every node sum up its state.";
     86 "client" -2 "connection" [] [] => "" "Manages the connections of this node." {
+        387 "client|caching" 3 "connection" [NOSCRIPT] [] local(tracking::caching)
+            => "<YES|NO>" "Chooses whether the next command's reads are tracked.";
         87 "client|getname" 2 "connection" [NOSCRIPT] [] local(client::getname)
             => "" "Reads the name of the connection.";
+        388 "client|getredir" 2 "connection" [NOSCRIPT] [] local(tracking::getredir)
+            => "" "Names the connection that receives the invalidations.";
         88 "client|help" 2 "connection" [] [] local(describe::help) => "" "Lists the subcommands.";
         89 "client|id" 2 "connection" [NOSCRIPT] [] local(client::id)
             => "" "Gives the number of the connection.";
@@ -181,6 +206,11 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "<LIB-NAME|LIB-VER> value" "Names the client library.";
         98 "client|setname" 3 "connection" [NOSCRIPT] [] local(client::setname)
             => "connection-name" "Names the connection.";
+        389 "client|tracking" -3 "connection" [NOSCRIPT] [] local(tracking::tracking)
+            => "<ON|OFF> [REDIRECT client-id] [PREFIX prefix ...] [BCAST|OPTIN|OPTOUT] [NOLOOP]"
+            "Requests invalidations for a cache in the client.";
+        390 "client|trackinginfo" 2 "connection" [NOSCRIPT] [] local(tracking::info)
+            => "" "Describes the connection's tracking.";
         99 "client|unblock" -3 "connection" [ADMIN NOSCRIPT] [] local(client::unblock)
             => "client-id [TIMEOUT|ERROR]" "Ends the wait of a blocked connection.";
         100 "client|unpause" 2 "connection" [ADMIN NOSCRIPT] [] local(client::unpause)
@@ -449,7 +479,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         203 "latency|help" 2 "server" [] [] local(describe::help) => "" "Lists the subcommands.";
         204 "latency|histogram" -2 "server" [ADMIN NOSCRIPT] [] local(stats::histogram)
             => "[command ...]" "Gives the distribution for commands.";
-        205 "latency|history" 3 "server" [ADMIN NOSCRIPT] [] local(stats::change_feed)
+        205 "latency|history" 3 "server" [ADMIN NOSCRIPT] [] local(stats::history)
             => "event" "Lists the spikes of an event.";
         206 "latency|latest" 2 "server" [ADMIN NOSCRIPT] [] local(stats::latest)
             => "" "Gives the latest spike of each event.";
@@ -517,11 +547,13 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "<key value> ..." "Sets several strings if none of the keys exists.";
     235 "multi" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [] local(multi::multi)
         => "" "Starts to queue commands.";
+    391 "nextid" -1 "string" [WRITE FAST] [] write(server::next_id)
+        => "[count]" "Issues consecutive unique numbers, and returns the first.";
     236 "object" -2 "generic" [] [] => "" "Describes a value." {
         237 "object|encoding" 3 "generic" [READONLY NO_TOUCH] [one(2, PEEK)] read(object::encoding)
             => "key" "Names the encoding that Redis would use.";
         238 "object|freq" 3 "generic" [READONLY NO_TOUCH] [one(2, PEEK)] read(object::freq)
-            => "key" "Fails: no eviction policy counts accesses.";
+            local(memory::freq) => "key" "Gives the logarithmic counter of an LFU policy.";
         239 "object|help" 2 "generic" [] [] local(describe::help) => "" "Lists the subcommands.";
         240 "object|idletime" 3 "generic" [READONLY NO_TOUCH] [one(2, PEEK)] local(memory::idletime)
             => "key" "Gives a lower bound of the seconds without access.";
@@ -863,4 +895,11 @@ pub(super) static COMMANDS: &[Spec] = table! {
         write(sorted_set::store, Union)
         => "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX>]"
         "Stores a union.";
+};
+
+/// Commands of the nodes themselves. A client's lookup does not find them.
+pub(super) static INTERNAL: &[Spec] = table! {
+    392 "evict" -1 "server" [] [] write(eviction::evict) => "" "";
+    393 "sample" 2 "server" [] [] read(eviction::sample) => "" "";
+    394 "users" 2 "server" [AT_LEADER] [] read(users::newer) => "" "";
 };

@@ -16,7 +16,7 @@ use super::broadcast::Broadcast;
 use super::executor::Executor;
 use super::role_name;
 use crate::change_feed::{ChangeFeed, Compacted, Filter, Page};
-use crate::command::{Batch, PENDING, Waiting};
+use crate::command::{Batch, Call, PENDING, Waiting};
 use crate::config::{NodeConfig, Settings};
 use crate::lock;
 use crate::resp::{BackendError, ClientSession, Cluster, ServerInfo, StoreFigures};
@@ -227,7 +227,25 @@ impl Cluster for NodeBackend {
     }
 
     fn memory_refusal(&self) -> Option<String> {
-        self.executor.memory_refusal()
+        self.executor.memory_refusal().filter(|_| self.figures().settings.eviction().is_none())
+    }
+
+    fn users_after(&self, version: u64) -> Result<Option<bytes::Bytes>, BackendError> {
+        let calls = vec![Call::internal("users", [version.to_string().into()])];
+        let request = Request::of(None, Batch { calls, ..Batch::default() });
+        match self
+            .executor
+            .execute(&Request { read_only: true, ..request })
+            .map(|mut done| done.replies.pop())
+        {
+            Ok(Some(Frame::Bulk(users))) => Ok(Some(users)),
+            Ok(Some(Frame::Error(text))) => Err(ExecuteFailure::Refused(text.into()).into()),
+            // A leader of an earlier release has no users.
+            Ok(_) | Err(ExecuteFailure::Refused(_)) => Ok(None),
+            // The client's request was not sent, so it is not in doubt.
+            Err(ExecuteFailure::Indefinite(_)) => Err(BackendError::NoLeader),
+            Err(failure) => Err(failure.into()),
+        }
     }
 
     fn has_leader(&self) -> bool {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_client::execute::{
-    ExecuteFailure, Executed, NEEDS_UPGRADE, Request, by_names, send, session_to_wire,
+    ExecuteFailure, Executed, Request, by_names, needs_upgrade, send, session_to_wire,
 };
 use squall_raft::core::types::{Index, NodeId};
 use squall_raft::group::{GroupHandle, ProposeError, ReadError, Timeline};
@@ -21,6 +21,7 @@ use squall_rpc::{Method, proto};
 
 use super::clock::Clock;
 use super::disk_admission::DiskAdmission;
+use super::eviction::Evictor;
 use super::feature_levels::FeatureLevels;
 use super::follower_reads::{FollowerReads, ReadPoint};
 use super::oneshot;
@@ -66,6 +67,7 @@ pub(super) struct Executor {
     pub latencies: Arc<Latencies>,
     pub traces: Arc<Traces>,
     pub hub: Arc<Hub>,
+    pub evictor: Arc<Evictor>,
 }
 
 impl Executor {
@@ -81,6 +83,14 @@ impl Executor {
         let is_full =
             (1..bytes + StoreFigures::OVERHEAD_BYTES).contains(&self.gauges.memory_bytes_max());
         is_full.then(|| "command not allowed when used memory > 'maxmemory'.".into())
+    }
+
+    /// Returns by how much the store exceeds the lower of its limits.
+    pub fn excess_bytes(&self) -> u64 {
+        let excess = |bytes: u64, limit| if limit == 0 { 0 } else { bytes.saturating_sub(limit) };
+        let bytes = self.gauges.store_bytes();
+        excess(bytes, self.memory_bytes_max)
+            .max(excess(bytes + StoreFigures::OVERHEAD_BYTES, self.gauges.memory_bytes_max()))
     }
 
     /// Returns log time in milliseconds.
@@ -152,14 +162,17 @@ impl Executor {
         self.group.read(self.query(request, now_ms)).map_err(from_read_error)
     }
 
-    fn has_types(&self) -> bool {
-        self.level_to_raise().unwrap_or(self.gauges.level()) >= features::TYPES
+    fn next_level(&self) -> u32 {
+        self.level_to_raise().unwrap_or(self.gauges.level())
     }
 
     /// Admits a write, and encodes it in the format that all members read.
     #[inline(never)] // As `read_here`.
     fn entry(&self, request: &Request<Batch>, now_ms: u64) -> Result<Bytes, ExecuteFailure> {
-        let (batch, full) = (&*request.commands, self.memory_refusal());
+        let (batch, mut full) = (&*request.commands, self.memory_refusal());
+        if full.is_some() && batch.has(flag::DENYOOM | flag::LUA) && self.evict()? {
+            full = None;
+        }
         let is_full = full.is_some();
         // A waiter that repeats its request must get through. A blocking move needs no memory.
         if let Some(reason) =
@@ -173,7 +186,11 @@ impl Executor {
                 || (self.value_bytes_max == Limits::DEFAULT.value_bytes_max
                     && batch.bytes() > RELEASED_ENTRY_BYTES_MAX)
         };
-        while !self.has_types() && needs_types() && request.received.elapsed() < LEVEL_WAIT {
+        let lacks = |level| {
+            (level < features::TYPES && needs_types())
+                || (level < features::USERS && batch.needs_users())
+        };
+        while lacks(self.next_level()) && request.received.elapsed() < LEVEL_WAIT {
             std::thread::sleep(RETRY_PAUSE);
         }
         let proposal = Proposal {
@@ -187,8 +204,11 @@ impl Executor {
         };
         offload_if(batch.cost() >= LONG_COST, || {
             match proposal.level.unwrap_or(self.gauges.level()) {
+                level if level < features::USERS && batch.needs_users() => {
+                    Err(ExecuteFailure::Refused(needs_upgrade(features::USERS)))
+                }
                 features::TYPES.. => Ok(proposal.encode_batch(is_full)),
-                _ if needs_types() => Err(ExecuteFailure::Refused(NEEDS_UPGRADE.into())),
+                _ if needs_types() => Err(ExecuteFailure::Refused(needs_upgrade(features::TYPES))),
                 _ => Ok(proposal.map(Batch::flatten).encode()),
             }
         })
@@ -303,7 +323,9 @@ impl Executor {
             let leader = hint.take().or(self.group.soft_state().leader);
             let result = match leader {
                 Some(id) if id == self.group.id() => self.execute_here(&request),
-                Some(id) if request.read_only => self.read_here(id, &request),
+                Some(id) if request.read_only && !request.commands.has(flag::AT_LEADER) => {
+                    self.read_here(id, &request)
+                }
                 Some(id) => self.forward(id, &request),
                 None => Err(ExecuteFailure::NotLeader { leader: None }),
             };

@@ -72,6 +72,7 @@ impl Admin {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         for (name, help, value) in [
             ("clock_jumps", "Jumps of the wall clock by more than a second", clock.jumps()),
+            ("evicted_keys", "Keys that were evicted", gauges.figures().evicted_keys),
             ("scrubs", "Passes that verified all files", group.scrubs()),
             ("damaged_files", "Damaged files found while running", group.damaged_files()),
             ("redis_commands", "Redis commands received", self.front_end.commands_total()),
@@ -95,6 +96,7 @@ impl Admin {
             registry.register(name, help, ConstCounter::new(value));
         }
         register_workers(&mut registry, &fibers.workers);
+        register_users(&mut registry, &self.executor.hub);
         registry.register_collector(Box::new(WriteLatencies(latencies.clone())));
         let mut text = String::new();
         encode(&mut text, &registry)?;
@@ -155,8 +157,25 @@ pub(super) fn to_text_format(open_metrics: &str) -> String {
     text
 }
 
+type Labels = Vec<(&'static str, String)>;
+
+fn register_users(registry: &mut Registry, hub: &crate::resp::Hub) {
+    let (connections, refusals): (Family<Labels, Gauge>, Family<Labels, Counter>) =
+        Default::default();
+    for usage in crate::paced(hub.usage()) {
+        // The encoder does not escape values. A name has no line break.
+        let name = String::from_utf8_lossy(&usage.name).replace('\\', r"\\").replace('"', "\\\"");
+        connections.get_or_create(&vec![("user", name.clone())]).set(usage.connections as i64);
+        for (reason, count) in usage.refusals {
+            let labels = vec![("user", name.clone()), ("reason", reason.into())];
+            refusals.get_or_create(&labels).inc_by(count);
+        }
+    }
+    registry.register("user_connections", "Connections of the user", connections);
+    registry.register("user_refusals", "Requests and logins that were refused", refusals);
+}
+
 fn register_workers(registry: &mut Registry, workers: &[WorkerMetrics]) {
-    type Labels = Vec<(&'static str, String)>;
     type Figure = (&'static str, &'static str, fn(&WorkerMetrics) -> u64);
     let gauges: [Figure; 2] = [
         ("worker_run_queue", "Runnable fibers of the worker", |worker| worker.run_queue as u64),

@@ -9,6 +9,7 @@ mod broadcast;
 mod check;
 mod clock;
 mod disk_admission;
+mod eviction;
 mod executor;
 mod feature_levels;
 mod follower_reads;
@@ -244,7 +245,7 @@ impl Node {
         let traces = Arc::new(Traces::new(id, timeline.clone()));
         let start =
             getrandom::u64().map_err(|error| system(io::Error::other(error.to_string())))?;
-        let hub = Arc::new(Hub::new((id, start)));
+        let hub = Arc::new(Hub::new((id, start), config.settings.password.as_ref()));
         let machine = ReplicatedMachine::new(
             options,
             feature_level,
@@ -266,6 +267,7 @@ impl Node {
 
         let follower_reads = FollowerReads::start(group.clone(), peers.clone());
         let executor = Executor {
+            evictor: Arc::default(),
             group: group.clone(),
             peers: peers.clone(),
             follower_reads,

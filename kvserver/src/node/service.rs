@@ -119,7 +119,7 @@ impl Service {
                         proto::decode(body)?;
                     let calls = commands
                         .into_iter()
-                        .map(|command| self.admit_call(command.args, read_only));
+                        .map(|command| self.admit_call(command.args, read_only, received));
                     let batch = calls
                         .collect::<Result<_, _>>()
                         .map(|calls| Batch { calls, ..Batch::default() });
@@ -161,13 +161,19 @@ impl Service {
     }
 
     /// Validates a command as the Redis front end does, so that no invalid one enters the log.
-    fn admit_call(&self, args: Vec<Bytes>, read_only: bool) -> Result<Call, String> {
+    fn admit_call(
+        &self,
+        args: Vec<Bytes>,
+        read_only: bool,
+        received: Instant,
+    ) -> Result<Call, String> {
         let checked = Call::find(args).and_then(|call| {
             call.check_limits(&self.limits).and_then(|()| call.check()).map(|()| call)
         });
         let call = checked.map_err(|reply| {
             if let Frame::Error(text) = reply { text } else { "invalid command".into() }
         })?;
+        self.executor.hub.key_use.note(&call, received);
         match call.spec.kind() {
             Kind::Write if read_only => Err(format!("'{}' writes", call.spec.name)),
             Kind::Read | Kind::Write if !call.spec.has(flag::LOOPBACK) => Ok(call),

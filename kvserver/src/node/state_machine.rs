@@ -120,10 +120,10 @@ impl Gauges {
         self.tick_due_ms.load(Ordering::Relaxed) <= now_ms
     }
 
-    fn publish(&self, machine: &KvStateMachine, expired_keys: u64) {
+    fn publish(&self, machine: &KvStateMachine, removed_keys: [u64; 2]) {
         let (store, (owners, term)) = (machine.store(), machine.waiters().presence());
         let Details { figures, presence } = &mut *lock(&self.details);
-        figures.update(store, expired_keys);
+        figures.update(store, removed_keys);
         if presence.1 != term || presence.0 != *owners {
             *presence = (owners.clone(), term);
         }
@@ -165,7 +165,7 @@ impl ReplicatedMachine {
         hub: Arc<Hub>,
     ) -> Self {
         let machine = KvStateMachine::new(options);
-        gauges.publish(&machine, 0);
+        gauges.publish(&machine, [0; 2]);
         Self {
             machine,
             gauges,
@@ -235,12 +235,17 @@ impl StateMachine for ReplicatedMachine {
             // Lua needs this fiber's stack.
             cost = (cost + SCRIPT_COST).min(LONG_COST - 1);
         }
+        let caller = entry.proposal.commands.caller.clone();
         let result = self.run(cost, move |this| {
             this.machine.apply_entry(&entry, (index, term), Some(&*this.hub))
         });
-        let expired_keys = self.machine.feed(&self.change_feed);
+
         let (messages, wakeups) = self.machine.take_news();
+        let is_sole_writer = wakeups.is_empty();
         self.hub.applied(index, messages, wakeups);
+        self.hub.track_entry(self.machine.store(), caller.as_deref(), is_sole_writer);
+        self.hub.follow(self.machine.store());
+        let removed_keys = self.machine.feed(&self.change_feed);
         self.check_level()?;
         if self.machine.level() > level {
             log::info!(
@@ -251,7 +256,7 @@ impl StateMachine for ReplicatedMachine {
         if let Some(number) = self.machine.take_check() {
             self.start_check(number, index);
         }
-        self.gauges.publish(&self.machine, expired_keys);
+        self.gauges.publish(&self.machine, removed_keys);
         if let Some(trace) = self.machine.trace() {
             self.traces.applied(trace, index);
         }
@@ -261,6 +266,8 @@ impl StateMachine for ReplicatedMachine {
     fn query(&mut self, query: Query) -> Output {
         let Query { is_strict, now_ms, commands } = query;
         self.run(1 + commands.cost(), |this| {
+            // Also for a read that the leader then serves, from a state that is no older.
+            this.hub.track_queries(&commands);
             let needs_tick = is_strict && this.machine.shows_unlogged_expiry(now_ms, &commands);
             let replies = if needs_tick {
                 Vec::new()
@@ -283,8 +290,9 @@ impl StateMachine for ReplicatedMachine {
             (self.machine.stats(0).keys, content.bytes >> 20, content.started.elapsed());
         log::info!("loaded {keys} keys from a snapshot of {mib} MiB in {took:.1?}");
         self.check_level()?;
-        self.gauges.publish(&self.machine, 0);
+        self.gauges.publish(&self.machine, [0; 2]);
         self.hub.restored();
+        self.hub.follow(self.machine.store());
         self.change_feed.restart(self.machine.revision());
         Ok(())
     }

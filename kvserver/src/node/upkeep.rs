@@ -1,4 +1,4 @@
-//! A node's background tasks: they remove expired keys, raise the feature level, monitor the
+//! A node's background tasks: they expire and evict keys, raise the feature level, monitor the
 //! clocks, announce the node's address and free disk space.
 
 use std::time::Duration;
@@ -22,6 +22,9 @@ pub(super) fn run(executor: &Executor) {
     loop {
         std::thread::sleep(INTERVAL);
         let Some(status) = group.status() else { return };
+        if status.raft.leader.is_none() {
+            executor.hub.doubt_users();
+        }
         match status.raft.leader {
             // A refusal means that another node leads, and does the same.
             Some(leader) if leader == id => {
@@ -71,6 +74,9 @@ fn lead(executor: &Executor) -> Option<()> {
     // Without writes log time would stand still, and expired keys would stay in memory.
     for _ in (0..TICKS_MAX).take_while(|_| gauges.is_tick_due(now_ms)) {
         group.propose(Proposal::tick(now_ms).encode()).ok()?;
+    }
+    if executor.excess_bytes() > 0 {
+        executor.evict().ok()?;
     }
     Some(())
 }

@@ -141,6 +141,11 @@ pub(crate) trait Cluster: Send + Sync {
         None
     }
 
+    /// Returns the leader's encoded users, if they are newer than `version`.
+    fn users_after(&self, _version: u64) -> Result<Option<Bytes>, BackendError> {
+        Ok(None)
+    }
+
     fn has_leader(&self) -> bool {
         false
     }

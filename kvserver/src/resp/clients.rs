@@ -10,6 +10,7 @@ use std::time::Instant;
 use squall_resp::{Frame, Protocol};
 use squall_rpc::tls::Stream;
 
+use super::access::Login;
 use super::waiting::Mailbox;
 use crate::lock;
 
@@ -20,8 +21,9 @@ const MESSAGE_OVERHEAD_BYTES: usize = 128;
 #[derive(Debug, Default)]
 pub struct Clients {
     connected: Mutex<BTreeMap<u64, Arc<Client>>>,
-    /// The number of connections so far, which is also the latest id.
     total: AtomicU64,
+    /// Differs by node, so that an id from another node names no client here.
+    id_base: u64,
 }
 
 #[derive(Debug)]
@@ -54,9 +56,29 @@ pub(super) struct ClientState {
     pub subscriptions: [usize; 3],
     pub is_monitor: bool,
     pub is_blocked: bool,
+    pub login: Option<Login>,
+    /// Set while it tracks: the client that receives its invalidations, 0 for itself.
+    pub redirect: Option<u64>,
+    /// It speaks RESP3, but waits only for its socket.
+    pub ignores_pushes: bool,
+}
+
+impl ClientState {
+    pub fn user(&self) -> &[u8] {
+        self.login.as_ref().map_or(crate::acl::DEFAULT_USER, |login| &login.user)
+    }
 }
 
 impl Clients {
+    /// Ids stay below 2^53, for clients that parse them as doubles.
+    pub(super) fn of_node(node: u64) -> Self {
+        Self { id_base: (node.saturating_sub(1) % 8192) << 40, ..Self::default() }
+    }
+
+    pub(super) fn get(&self, id: u64) -> Option<Arc<Client>> {
+        lock(&self.connected).get(&id).cloned()
+    }
+
     /// Counts the connected clients.
     pub fn connected(&self) -> usize {
         lock(&self.connected).len()
@@ -73,7 +95,8 @@ impl Clients {
         stream: Option<Arc<Stream>>,
         message_bytes_max: usize,
     ) -> Arc<Client> {
-        let (id, connected_at) = (self.total.fetch_add(1, Ordering::Relaxed) + 1, Instant::now());
+        let (id, connected_at) =
+            (self.id_base + self.total.fetch_add(1, Ordering::Relaxed) + 1, Instant::now());
         let state = Mutex::new(ClientState { command: "NULL", ..ClientState::default() });
         let mailbox = Mailbox::default();
         let client =
@@ -139,6 +162,7 @@ impl Client {
             (sub + psub + ssub > 0, 'P'),
             (state.queued.is_some(), 'x'),
             (state.is_blocked, 'b'),
+            (state.redirect.is_some(), 't'),
         ];
         let flags: String =
             flags.iter().filter(|(is_set, _)| *is_set).map(|(_, letter)| letter).collect();
@@ -147,13 +171,15 @@ impl Client {
         let mail = lock(&self.mailbox.mail);
         let (messages, message_bytes) = (mail.messages.len(), mail.message_bytes);
         let total_bytes = buffer_bytes + multi_bytes + message_bytes;
+        let user = String::from_utf8_lossy(state.user());
+        let redirect = state.redirect.map_or(-1, |id| id as i64);
         let resp = state.protocol as u8 + 2;
         format!(
             "id={id} addr={peer} laddr={local} fd={fd} name={name} age={age} idle={idle} \
              flags={flags:N<1} db={database} sub={sub} psub={psub} ssub={ssub} multi={multi} \
              qbuf={read_bytes} qbuf-free={buffer_bytes} argv-mem=0 multi-mem={multi_bytes} rbs=0 \
              rbp=0 obl=0 oll={messages} omem={message_bytes} tot-mem={total_bytes} events=r \
-             cmd={command} user=default redir=-1 resp={resp} lib-name={library_name} \
+             cmd={command} user={user} redir={redirect} resp={resp} lib-name={library_name} \
              lib-ver={library_version}\n"
         )
     }

@@ -6,14 +6,17 @@
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use super::access::NO_AUTH;
 use super::clients::Client;
-use super::local::{client, multi, node, pubsub, scripts, stats};
+use super::local::{client, multi, node, pubsub, scripts, stats, tracking};
+use super::meter::Meter;
 use super::output::Output;
 use super::{BackendError, ClientSession, FrontEnd, Request, RequestParser};
+use crate::acl::{Limit, User};
 use crate::command::prelude::*;
-use crate::command::{self, Batch, Call, Local, PENDING, Spec, flag};
+use crate::command::{self, Batch, Call, Caller, Local, PENDING, Spec, flag};
 
 /// A batch is submitted at either limit, even if more requests have arrived.
 pub(super) const BATCH_COMMANDS_MAX: usize = 1024;
@@ -21,7 +24,8 @@ const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Yield after a read of this size: a client that keeps sending never blocks its fiber.
 const YIELD_AFTER_BYTES: usize = 32 * 1024;
 
-const NO_AUTH: Frame = Frame::error("NOAUTH Authentication required.");
+/// A client that retries a refused request immediately must not take the others' processor time.
+const THROTTLE_PAUSE: Duration = Duration::from_millis(10);
 const REPLIES_MISSING: Frame =
     Frame::error("ERR internal error: the command may or may not have been executed");
 
@@ -33,7 +37,13 @@ pub(crate) struct Connection<'a> {
     pub(super) session: ClientSession,
     pub(super) protocol: Protocol,
     pub(super) database: u8,
-    pub(super) is_authenticated: bool,
+    /// As of `users_version`; see `access.rs`.
+    pub(super) user: Arc<User>,
+    pub(super) users_version: u64,
+    /// `None` until the client has authenticated.
+    pub(super) meter: Option<Arc<Meter>>,
+    pub(super) is_throttled: bool,
+    pub(super) caching: tracking::Caching,
     pub(super) touches_keys: bool,
     pub(super) replies: client::Replies,
     pub(super) transaction: multi::Transaction,
@@ -55,6 +65,7 @@ pub(crate) struct Connection<'a> {
 impl Drop for Connection<'_> {
     fn drop(&mut self) {
         pubsub::leave_all(self);
+        tracking::stop(self);
         self.front.hub.clients.leave(&self.client);
     }
 }
@@ -75,7 +86,11 @@ impl<'a> Connection<'a> {
             session: ClientSession { id, peer, client_id: 0, seq: 0, received, times: None },
             protocol: Protocol::Resp2,
             database: 0,
-            is_authenticated: false,
+            user: front.hub.access.default_user(),
+            users_version: 0,
+            meter: None,
+            is_throttled: false,
+            caching: tracking::Caching::default(),
             touches_keys: true,
             replies: client::Replies::On,
             transaction: multi::Transaction::default(),
@@ -89,15 +104,13 @@ impl<'a> Connection<'a> {
             last_read_bytes: 0,
             failure: None,
         });
-        connection.set_authenticated(front.options().password.is_none());
+        connection.log_out();
         connection
     }
 
     pub(super) fn run(&mut self, mut reader: &mut dyn Read) -> io::Result<()> {
         while !self.is_closing {
-            if self.is_read_delegated
-                || (self.subscriptions.is_listening() && self.client.stream.is_some())
-            {
+            if self.is_read_delegated || (self.receives_pushes() && self.client.stream.is_some()) {
                 self.wait_for_input();
             } else {
                 match self.parser.read_from(&mut reader) {
@@ -116,6 +129,9 @@ impl<'a> Connection<'a> {
             self.run_batch();
             self.publish_state();
             self.flush();
+            if std::mem::take(&mut self.is_throttled) {
+                std::thread::sleep(THROTTLE_PAUSE);
+            }
         }
         self.failure.take().map_or(Ok(()), Err)
     }
@@ -125,8 +141,17 @@ impl<'a> Connection<'a> {
     fn take_next(&mut self) -> bool {
         match self.parser.next_request() {
             Ok(None) => return false,
-            Ok(Some(Request::Command(args))) => self.take(args),
-            Ok(Some(Request::Refused(_))) if !self.is_authenticated => self.refuse(None, NO_AUTH),
+            Ok(Some(Request::Command(args))) => {
+                self.take(args);
+                if self.caching.is_opted
+                    && !self.transaction.is_queueing()
+                    && !self.last_command.starts_with("client")
+                {
+                    self.run_batch();
+                    self.caching.is_opted = false;
+                }
+            }
+            Ok(Some(Request::Refused(_))) if !self.is_authenticated() => self.refuse(None, NO_AUTH),
             Ok(Some(Request::Refused(refusal))) => self.refuse(
                 None,
                 command::refusal_reply(&refusal, &self.front.options().limits).into(),
@@ -179,7 +204,10 @@ impl<'a> Connection<'a> {
         self.run_batch();
         let reply = match (checked, spec.action.local) {
             (_, Some(local)) => self.run_local(local, &call),
-            (Ok(()), None) => self.run_blocking(call),
+            (Ok(()), None) => match self.confirm_access(std::slice::from_ref(&call)) {
+                Ok(()) => self.run_blocking(call),
+                Err(error) => self.recorded(&call, error),
+            },
             (Err(error), None) => self.recorded(&call, error),
         };
         self.send(reply);
@@ -187,9 +215,9 @@ impl<'a> Connection<'a> {
     }
 
     /// Checks whether the client may run this command in its present state.
-    fn admit(&self, spec: &'static Spec, args: Vec<Bytes>) -> Parsed<Call> {
+    fn admit(&mut self, spec: &'static Spec, args: Vec<Bytes>) -> Parsed<Call> {
         let (call, name) = (Call::new(spec, args)?, spec.name);
-        ensure!(self.is_authenticated || spec.has(flag::NO_AUTH), NO_AUTH);
+        self.authorize(&call)?;
         ensure!(
             !spec.has(flag::LOOPBACK) || self.session.peer.ip().to_canonical().is_loopback(),
             "ERR DEBUG command not allowed. Connect from the node's own host."
@@ -203,6 +231,14 @@ impl<'a> Connection<'a> {
         node::check_replicas(self.front, std::slice::from_ref(&call))?;
         call.check_limits(&self.front.options().limits)?;
         Ok(call)
+    }
+
+    fn receives_invalidations(&self) -> bool {
+        self.protocol == Protocol::Resp3 && (self.caching.is_on() || self.caching.may_be_target)
+    }
+
+    fn receives_pushes(&self) -> bool {
+        self.subscriptions.is_listening() || self.receives_invalidations()
     }
 
     /// Whether the client could not tell a reply from a message.
@@ -221,7 +257,7 @@ impl<'a> Connection<'a> {
     /// Shows a call that is about to run to monitors, and to the idle times of its keys.
     pub(super) fn observe(&self, call: &Call) {
         if self.touches_keys {
-            self.front.hub.accesses.note(call, self.session.received);
+            self.front.hub.key_use.note(call, self.session.received);
         }
         if self.front.hub.is_monitored() {
             pubsub::show(self, call);
@@ -255,6 +291,14 @@ impl<'a> Connection<'a> {
 
     /// Returns the reads that the store has postponed.
     fn run_calls(&mut self, calls: Vec<Call>) -> Vec<Call> {
+        if !calls[0].spec.has(flag::PUBSUB)
+            && let Err(error) = self.confirm_access(&calls)
+        {
+            let replies = vec![error; calls.len()];
+            stats::record(self, &calls, &replies);
+            replies.into_iter().for_each(|reply| self.send(reply));
+            return Vec::new();
+        }
         let has_scripts = calls.iter().any(|call| call.spec.has(flag::LUA));
         let may_postpone = has_scripts || calls.iter().all(Call::is_query);
         let script_steps = if may_postpone { scripts::FIRST_STEPS } else { 0 };
@@ -275,7 +319,24 @@ impl<'a> Connection<'a> {
     }
 
     pub(super) fn batch(&self, calls: Vec<Call>) -> Batch {
-        Batch { database: self.database, protocol: self.protocol, calls, ..Batch::default() }
+        let is_checked = self.user.limit(Limit::Memory) > 0
+            || (!self.user.is_unrestricted()
+                && calls.iter().flat_map(Call::all).any(|call| call.spec.has(flag::LUA)));
+        let caller = (is_checked || self.caching.is_on()).then(|| {
+            Arc::new(Caller {
+                run: self.front.hub.owner.1,
+                client: self.client.id,
+                tracks_reads: self.caching.tracks_reads(),
+                user: self.user.name.clone(),
+            })
+        });
+        Batch {
+            caller,
+            database: self.database,
+            protocol: self.protocol,
+            calls,
+            ..Batch::default()
+        }
     }
 
     /// Returns as many replies as there are calls.
@@ -293,14 +354,17 @@ impl<'a> Connection<'a> {
 
     /// Executes a call of the connection's own in the store.
     pub(super) fn ask(&mut self, call: Call) -> Outcome {
+        self.confirm_access(std::slice::from_ref(&call))?;
         let reply = self.try_execute(&Arc::new(self.batch(vec![call])))?.remove(0);
         if reply.is_error() { Err(reply) } else { Ok(reply) }
     }
 
     pub(super) fn run_local(&mut self, local: Local, call: &Call) -> Frame {
         self.publish_state();
-        // Messages precede the confirmation that ends their subscription.
-        if self.subscriptions.counts() != [0; 3] && !self.transaction.is_running {
+        // Messages precede the confirmation that ends their subscription, and invalidations a PONG.
+        if (self.subscriptions.counts() != [0; 3] || self.receives_invalidations())
+            && !self.transaction.is_running
+        {
             self.deliver_messages();
         }
         let reply = local(self, &call.args).unwrap_or_else(|error| error);
@@ -324,6 +388,9 @@ impl<'a> Connection<'a> {
     }
 
     fn write(&mut self, frame: Frame) {
+        if let Some(meter) = self.meter.as_ref().filter(|_| self.user.limit(Limit::Bytes) > 0) {
+            meter.charge_reply(frame.encoded_bytes_min());
+        }
         let written = frame.write_to(self.protocol, &mut self.out);
         self.check(written);
         // Freeing millions of items takes long enough to delay consensus.
@@ -352,13 +419,9 @@ impl<'a> Connection<'a> {
         state.subscriptions = self.subscriptions.counts();
         state.is_monitor = self.subscriptions.is_monitor;
         (state.command, state.read_bytes) = (self.last_command, self.last_read_bytes);
+        state.ignores_pushes = self.protocol == Protocol::Resp3 && !self.receives_pushes();
         state.active_at = Some(self.session.received);
         state.buffer_bytes = self.parser.buffered().1;
-    }
-
-    pub(super) fn set_authenticated(&mut self, is_authenticated: bool) {
-        self.is_authenticated = is_authenticated;
-        self.parser.set_authenticated(is_authenticated);
     }
 }
 

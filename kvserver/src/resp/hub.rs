@@ -8,15 +8,19 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use super::Clients;
+use super::access::Access;
 use super::clients::Client;
-use super::local::memory::Accesses;
+use super::key_use::KeyUse;
 use super::local::stats::Stats;
 use super::subscribers::{Subscribers, Topic};
+use super::tracking::Tracking;
+use crate::acl::{Denial, Limit, Users};
 use crate::command::prelude::*;
-use crate::command::{Call, Owner, ScriptObserver, Spec};
+use crate::command::{Call, Caller, Owner, ScriptObserver, Spec};
+use crate::config::Password;
 use crate::lock;
 use crate::state_machine::Wakeup;
-use crate::store::Message;
+use crate::store::{Message, Store};
 
 /// A flag with a deadline. Checking it costs one load while it is unset.
 #[derive(Default)]
@@ -31,7 +35,9 @@ pub(crate) struct Hub {
     pub(super) clients: Clients,
     pub(super) subscribers: Mutex<Subscribers>,
     pub(super) stats: Stats,
-    pub(super) accesses: Accesses,
+    pub key_use: KeyUse,
+    pub(super) access: Access,
+    pub(super) tracking: Tracking,
     /// `CLIENT PAUSE` of writes, and of all commands.
     pub(super) pauses: [Lease; 2],
     /// Some node has a monitor.
@@ -44,11 +50,11 @@ pub(crate) struct Hub {
 }
 
 impl Hub {
-    pub fn new(owner: Owner) -> Self {
+    pub fn new(owner: Owner, password: Option<&Password>) -> Self {
         Self {
             owner,
             is_stopping: false.into(),
-            clients: Clients::default(),
+            clients: Clients::of_node(owner.0),
             subscribers: Mutex::default(),
             stats: Stats::default(),
             pauses: Default::default(),
@@ -57,7 +63,9 @@ impl Hub {
             next_token: 0.into(),
             applied_index: 0.into(),
             started: Instant::now(),
-            accesses: Accesses::new(),
+            key_use: KeyUse::new(),
+            access: Access::new(password),
+            tracking: Tracking::default(),
         }
     }
 
@@ -115,8 +123,16 @@ impl Hub {
         }
     }
 
+    /// Follows the replicated users and settings.
+    #[inline]
+    pub fn follow(&self, store: &Store) {
+        self.offer_users(&store.users);
+        self.key_use.adapt(store);
+    }
+
     /// A snapshot has replaced entries that may have served waiters.
     pub fn restored(&self) {
+        self.tracking.restored();
         lock(&self.blocked)
             .values()
             .for_each(|client| client.mailbox.post(|mail| mail.must_repeat = true));
@@ -147,7 +163,12 @@ impl Hub {
             (b"channels", [Integer(of)]) => {
                 return Some(Frame::array(subscribers().names(topic(of)?).cloned()));
             }
-            (b"idle", [Bulk(key)]) => return Some(self.accesses.idle_seconds(key).into()),
+            (b"idle", [Bulk(key)]) => return Some((self.key_use.of(key).0 / 1000).into()),
+            (b"frequency", [Bulk(key)]) => return Some(self.key_use.of(key).1.into()),
+            (b"use", [Bulk(key)]) => {
+                return Some(Frame::array(<[_; 2]>::from(self.key_use.of(key))));
+            }
+            (b"users", [Bulk(users)]) => self.offer_users(&Users::decode(users)?),
             (b"applied", []) => return Some(self.applied_index.load(Relaxed).into()),
             (b"monitor", [Integer(duration_ms)]) => self.extend(&self.monitored, *duration_ms),
             (b"show", [line]) => subscribers().show(line.clone()),
@@ -165,13 +186,23 @@ impl Hub {
 }
 
 impl ScriptObserver for Hub {
+    fn denied(&self, caller: &Caller, denial: Option<&Denial>) {
+        let Some(client) = self.local_id(caller).and_then(|id| self.clients.get(id)) else {
+            return;
+        };
+        match denial {
+            Some(denial) => self.log_denial(&client, &caller.user, denial.subject(), "lua"),
+            None => self.access.count_refusal(&caller.user, Limit::Memory.name()),
+        }
+    }
+
     fn refused(&self, spec: Option<&Spec>, error: &Frame) {
         self.stats.count_refusal(spec, error);
     }
 
     fn ran(&self, database: usize, call: &Call, reply: &Frame) {
         self.stats.count_scripted(call.spec, reply);
-        self.accesses.note(call, Instant::now());
+        self.key_use.note(call, Instant::now());
         if self.is_monitored() {
             lock(&self.subscribers)
                 .show(super::local::pubsub::monitor_line(database, &"lua", call));

@@ -3,12 +3,15 @@
 //! [`RequestParser`] decodes requests and [`Reply`] encodes results. [`FrontEnd`] serves
 //! connections, and passes the commands of the store ([`crate::command`]) to a [`Backend`].
 
+mod access;
 mod backend;
 mod clients;
 mod connection;
 mod front_end;
 mod hub;
+mod key_use;
 pub(crate) mod local;
+mod meter;
 mod output;
 mod output_buffer;
 mod parser;
@@ -16,6 +19,7 @@ mod server;
 mod subscribers;
 #[cfg(test)]
 mod tests;
+mod tracking;
 mod waiting;
 
 pub(crate) use backend::Cluster;

@@ -148,9 +148,9 @@ fn accept(stream: TcpStream, peer: SocketAddr, front_end: &Arc<FrontEnd>, shared
     state.connections.insert(id, stream.clone());
     let connections = state.connections.len();
     drop(state);
-    let options = front_end.options();
+    let is_closed = !front_end.hub.access.default_user().accepts(None);
     let connections_max = front_end.config.get(Tunable::ConnectionsMax) as usize;
-    let refusal = match protected_mode_refusal(peer.ip(), options.password.is_some()) {
+    let refusal = match protected_mode_refusal(peer.ip(), is_closed) {
         None if connections > connections_max => Some(format!(
             "-ERR max number of clients reached: {connections_max} (connections_max)\r\n"
         )),

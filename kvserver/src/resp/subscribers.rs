@@ -95,6 +95,22 @@ impl Subscribers {
         receivers
     }
 
+    /// Lists the clients with a subscription that their user does not allow.
+    pub fn forbidden(&self, users: &crate::acl::Users) -> Vec<Arc<Client>> {
+        let mut clients = Vec::new();
+        for (topic, names) in Topic::ALL.into_iter().zip(&self.topics) {
+            for (name, audience) in paced(names) {
+                for (client, _) in audience.values() {
+                    let user = users.resolve(client.state().user());
+                    if !user.may_subscribe(name, topic == Topic::Pattern) {
+                        clients.push(Arc::clone(client));
+                    }
+                }
+            }
+        }
+        clients
+    }
+
     pub fn show(&self, line: Frame) {
         let line = Arc::new(line);
         self.monitors.values().for_each(|client| client.push(&line));

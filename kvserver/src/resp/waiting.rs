@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::clients::Client;
 use super::local::pubsub;
+use super::tracking::for_resp2;
 use super::{BackendError, Connection};
 use crate::command::prelude::*;
 use crate::command::{Batch, Call, PENDING, Waiting};
@@ -101,8 +102,10 @@ impl Connection<'_> {
         drop(mail);
         // In RESP2 a late message would pass for a reply.
         if self.protocol == Protocol::Resp3 || self.subscriptions.is_listening() {
+            let is_resp3 = self.protocol == Protocol::Resp3;
             let written = messages
-                .iter()
+                .into_iter()
+                .filter_map(|push| if is_resp3 { Some(push) } else { for_resp2(push) })
                 .try_for_each(|message| message.write_to(self.protocol, &mut self.out));
             self.check(written);
         }
@@ -120,8 +123,12 @@ impl Connection<'_> {
         let input = mail.input.take();
         self.is_closing |= mail.is_closed;
         self.is_read_delegated &= input.is_none();
+        // A blocking command's reply precedes the invalidations that it has caused.
+        let is_done = is_done(&mail);
         drop(mail);
-        self.deliver_messages();
+        if !is_done {
+            self.deliver_messages();
+        }
         match input {
             Some(Ok(bytes)) if !bytes.is_empty() => self.parser.feed(&bytes),
             // A client that waits is not idle.

@@ -170,12 +170,13 @@ impl KvStateMachine {
         &self.store
     }
 
-    /// Moves the changes to the change feed, and returns how many keys have expired.
-    pub(crate) fn feed(&mut self, change_feed: &crate::change_feed::ChangeFeed) -> u64 {
+    /// Moves the changes to the change feed, and returns how many keys have expired or were
+    /// evicted.
+    pub(crate) fn feed(&mut self, change_feed: &crate::change_feed::ChangeFeed) -> [u64; 2] {
         let changes = &mut self.store.changes;
         offload_if(changes.len() >= LONG_COST, || change_feed.record_noted(changes.iter()));
         changes.truncate(Mark::default());
-        std::mem::take(&mut self.store.expired_keys)
+        [&mut self.store.expired_keys, &mut self.store.evicted_keys].map(std::mem::take)
     }
 
     pub(crate) fn waiters(&self) -> &Waiters {
@@ -241,6 +242,10 @@ impl KvStateMachine {
         if self.level >= features::TYPES && !self.store.has_types() {
             offload_if(self.store.stored_len() >= LONG_COST, || self.store.enable_types());
         }
+        if self.level >= features::USERS && !self.store.has_users {
+            self.store.enable_users();
+        }
+        self.store.reads.clear();
         if let Some(skew_ms) = entry.skew_ms().filter(|_| self.level >= features::CLOCK_SKEW) {
             self.store.set_skew_ms(skew_ms);
             return Ok(vec![Frame::OK]);
@@ -257,8 +262,12 @@ impl KvStateMachine {
 
         self.store.select(batch.database.into());
         let Batch { protocol, script_steps, .. } = *batch;
+        let caller = batch.caller.as_deref();
+        let user = caller.map(|caller| self.store.users.resolve(&caller.user));
+        let tracks_reads = caller.is_some_and(|caller| caller.tracks_reads);
+        let (caller, is_full) = (caller.zip(user.as_deref()), entry.is_full);
         let db = Writer::new(&mut self.store, &mut self.engine, &context, index);
-        let db = Writer { protocol, script_steps, is_full: entry.is_full, observer, ..db };
+        let db = Writer { protocol, script_steps, is_full, observer, caller, tracks_reads, ..db };
         let replies =
             Execution { db, sessions: &mut self.sessions, waiters: &mut self.waiters, term }
                 .run(proposal, seen);
@@ -391,6 +400,12 @@ impl Execution<'_> {
             }
             _ if db.is_postponed => return PENDING,
             _ => {}
+        }
+        if batch.waiting == Waiting::Never
+            && let Some(error) = db.quota_refusal()
+            && call.all().any(|call| call.spec.has(flag::DENYOOM))
+        {
+            return db.refused_for_quota(error);
         }
         let seen = db.store.changes.end();
         let reply = call.run(db);

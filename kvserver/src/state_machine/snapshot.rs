@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! magic      "SQUALLKV"
-//! version    u32, little-endian: the feature level plus 1, up to 5
+//! version    u32, little-endian: the feature level plus 1, up to 6
 //! level      varint; not in version 2
 //! log time   varint, milliseconds since the Unix epoch
 //! records    see store/snapshot.rs
@@ -17,14 +17,14 @@ use std::io::{self, BufRead, BufWriter, Read, Write};
 
 use super::{KvStateMachine, MachineOptions, Waiters};
 use crate::codec;
-use crate::features::{LEVEL_FIRST, REMOVED_VERSIONS, TYPES};
+use crate::features::{LEVEL_FIRST, REMOVED_VERSIONS, TYPES, USERS};
 use crate::session::{Sessions, SessionsView};
 use crate::store::{SnapshotError, Store, StoreView};
 use squall_raft::planted::{PlantedBug, planted};
 
 const MAGIC: [u8; 8] = *b"SQUALLKV";
 const VERSION_FIRST_LEVEL: u32 = 2;
-const VERSION: u32 = 5;
+const VERSION: u32 = 6;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// A point-in-time view of the state; see [`KvStateMachine::view`].
@@ -91,6 +91,7 @@ impl KvStateMachine {
         let mut input = ChecksumReader { input, buffer, start: 0, end: 0, summed: 0, checksum: 0 };
         let (level, log_time_ms) = read_header(&mut input)?;
         let mut store = Store::read_records(options.hash_key, level >= TYPES, &mut input)?;
+        store.has_users = level >= USERS;
         if level >= REMOVED_VERSIONS {
             store.read_trailer(&mut input)?;
         }

@@ -104,7 +104,7 @@ impl Waiters {
         let end_ms = now_ms.saturating_add(wait.timeout_ms + 1);
         let waiter = Waiter {
             session,
-            batch: Batch { calls, waiting: batch.waiting.clone(), ..*batch },
+            batch: Batch { calls, caller: None, waiting: batch.waiting.clone(), ..*batch },
             keys: wait.keys,
             value_type: wait.value_type as u8,
             deadline_ms: if wait.timeout_ms == 0 { NEVER } else { end_ms },

@@ -45,6 +45,11 @@ impl<'a> Noted<'a> {
         (!matches!(self.kind, Kind::Cleared | Kind::Swapped)).then_some(self.key)
     }
 
+    /// Whether time has caused it, and no client.
+    pub fn is_expiry(&self) -> bool {
+        self.kind == Kind::Expired || (self.kind == Kind::Modified && self.value == b"hexpired")
+    }
+
     /// Returns the change as a watcher of its database sees it.
     pub fn to_kind(self) -> ChangeKind {
         let (key, expires_at_ms) = (self.key.into(), self.expires_at_ms);

@@ -10,6 +10,7 @@ use squall_resp::glob;
 
 use super::bucket::{self, Bucket};
 use super::hash::{HASH_BITS, Order, SLOTS, slot_of};
+use super::quota::Account;
 use super::types::{Collection, Hash, Typed};
 use super::{KeyIndex, Record, RemovedVersions, ScanPage, WrongType};
 
@@ -33,6 +34,7 @@ pub(crate) struct Database {
     pub(super) field_expiries: Deadlines,
     /// Invariant: the keys of all records.
     pub(super) keys: KeyIndex,
+    pub(super) accounts: Vec<Account>,
     /// `None` before the cluster's feature level has them.
     pub(super) removed: Option<RemovedVersions>,
 }
@@ -61,8 +63,8 @@ pub(super) fn due(deadlines: &Deadlines, now_ms: u64) -> impl Iterator<Item = &A
 
 impl Database {
     pub(super) fn new(order: Order, removed: Option<RemovedVersions>) -> Self {
-        let (buckets, expiries, field_expiries, keys) = Default::default();
-        Self { order, buckets, len: 0, bytes: 0, expiries, field_expiries, keys, removed }
+        let (buckets, expiries, field_expiries, keys, accounts) = Default::default();
+        Self { order, buckets, len: 0, bytes: 0, expiries, field_expiries, keys, accounts, removed }
     }
 
     /// Counts the visible records, in time proportional to those that wait to be purged.
@@ -208,6 +210,17 @@ impl Database {
         Some(record.key())
     }
 
+    /// Returns all records in memory, starting at a random one.
+    pub fn random_run(&self, seed: u64) -> impl Iterator<Item = &Record> {
+        let start = self.random_key(seed, 0).map_or(0, |key| self.order.position(key));
+        self.records_from(start).chain(self.records_from(0)).take(self.len)
+    }
+
+    /// Returns the records with an expiry, the earliest first.
+    pub fn by_expiry(&self) -> impl Iterator<Item = &Record> {
+        self.expiries.iter().filter_map(|(_, key)| self.stored(key))
+    }
+
     /// Puts a record in place, and returns the one that it replaces.
     pub(super) fn put(&mut self, key: &[u8], record: Record) -> Option<Record> {
         if self.buckets.is_empty() {
@@ -258,6 +271,9 @@ impl Database {
 
     fn reindex(&mut self, key: &[u8], old: Indexed, new: Indexed) {
         self.bytes = self.bytes + new.bytes - old.bytes;
+        for account in self.accounts.iter_mut().filter(|account| account.covers(key)) {
+            account.bytes = account.bytes + new.bytes - old.bytes;
+        }
         let change = |deadlines: &mut Deadlines, old: Option<u64>, new: Option<u64>| {
             if old != new {
                 old.map(|at_ms| deadlines.remove(&(at_ms, key.into())));

@@ -29,6 +29,7 @@ impl Event {
     pub const NONE: Event = Event::silent("");
     pub const DEL: Event = Event::generic("del");
     pub const EXPIRED: Event = Event { class: b'x', name: "expired" };
+    pub const EVICTED: Event = Event { class: b'e', name: "evicted" };
     pub const NEW: Event = Event { class: b'n', name: "new" };
 
     pub const fn generic(name: &'static str) -> Self {

@@ -23,7 +23,9 @@ mod change_log;
 mod database;
 mod events;
 pub(crate) mod hash;
+mod ids;
 mod index;
+mod quota;
 mod record;
 mod removed;
 mod restore;
@@ -39,16 +41,18 @@ use std::ops::Bound;
 use bytes::Bytes;
 use squall_script::Catalog;
 
+use crate::acl::Users;
 use bucket::Bucket;
 pub use change::{Change, ChangeKind};
 pub(crate) use change_log::{ChangeLog, Mark, Noted};
 pub(crate) use database::Database;
 pub(crate) use events::{Event, Message};
 use hash::Order;
+pub(crate) use ids::ID_RANGE_MAX;
 use index::KeyIndex;
 pub use record::Record;
 use removed::RemovedVersions;
-pub(crate) use settings::{Setting, Settings, parse_amount};
+pub(crate) use settings::{Rank, Setting, Settings, parse_amount};
 pub use snapshot::SnapshotError;
 pub use squall_client::prefix_end;
 
@@ -77,6 +81,10 @@ pub struct Store {
     used: usize,
     pub(crate) settings: Settings,
     pub(crate) scripts: Catalog,
+    /// Whether the store is at [`USERS`](crate::features::USERS).
+    pub(crate) has_users: bool,
+    pub(crate) users: Users,
+    pub(crate) ids: ids::Ids,
     revision: u64,
     /// Log time minus Unix time, in milliseconds.
     skew_ms: i64,
@@ -84,6 +92,9 @@ pub struct Store {
     /// Output of applied entries that the node has not taken yet.
     pub(crate) changes: ChangeLog,
     pub(crate) expired_keys: u64,
+    pub(crate) evicted_keys: u64,
+    /// The keys that a tracking client has read, each with the number of changes before.
+    pub(crate) reads: Vec<(usize, Bytes)>,
     pub(crate) messages: Vec<Message>,
     check: Option<u64>,
 
@@ -100,7 +111,9 @@ pub struct Store {
 impl Store {
     /// Creates an empty store. All replicas must use the same `hash_key`; keep it from clients.
     pub fn new(hash_key: u128) -> Self {
-        Self { packs: false, ..Self::packed(hash_key, true) }
+        let mut store = Self { packs: false, ..Self::packed(hash_key, true) };
+        store.enable_users();
+        store
     }
 
     /// Makes an empty store that packs short values: that of the state machine.
@@ -113,6 +126,11 @@ impl Store {
             used: 1,
             settings: Settings::default(),
             scripts: Catalog::default(),
+            has_users: false,
+            users: Users::default(),
+            ids: ids::Ids::default(),
+            evicted_keys: 0,
+            reads: Vec::new(),
             revision: 0,
             skew_ms: 0,
             changes: ChangeLog::default(),
@@ -138,6 +156,11 @@ impl Store {
             database.order_by_slot();
             database.removed = Some(RemovedVersions::new(self.revision));
         }
+    }
+
+    pub(crate) fn enable_users(&mut self) {
+        self.has_users = true;
+        self.ids.start_generation(self.databases[0].order.hash_key);
     }
 
     /// Starts to remember the versions of removed keys, if it does not yet.
@@ -236,13 +259,17 @@ impl Store {
         self.revision
     }
 
-    /// Advances the revision by `count` without a change.
+    /// Advances the revision by `count` without a change, and starts a generation of unique
+    /// numbers.
     pub fn skip_revisions(&mut self, count: u64) {
         // The buckets may have been those of another hash key.
         for removed in self.databases.iter_mut().filter_map(|database| database.removed.as_mut()) {
             *removed = RemovedVersions::new(self.revision);
         }
         self.revision = self.revision.saturating_add(count);
+        if self.has_users {
+            self.ids.start_generation(self.databases[0].order.hash_key);
+        }
     }
 
     /// Takes the changes since the last call, in order.

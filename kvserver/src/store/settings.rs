@@ -40,7 +40,36 @@ settings! {
     SortedSetEntries = 128, "zset-max-listpack-entries";
     SortedSetValueBytes = 64, "zset-max-listpack-value";
     IntegerSetEntries = 512, "set-max-intset-entries";
+    /// An index of `POLICIES`. From feature level 5 on.
+    EvictionPolicy = 0, "maxmemory-policy";
 }
+
+/// Which keys are evicted first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rank {
+    Lru,
+    Lfu,
+    Random,
+    Ttl,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Eviction {
+    pub rank: Rank,
+    /// Only keys with an expiry are evicted.
+    pub is_volatile: bool,
+}
+
+const POLICIES: [(&str, Option<Rank>); 8] = [
+    ("noeviction", None),
+    ("allkeys-lru", Some(Rank::Lru)),
+    ("allkeys-lfu", Some(Rank::Lfu)),
+    ("allkeys-random", Some(Rank::Random)),
+    ("volatile-lru", Some(Rank::Lru)),
+    ("volatile-lfu", Some(Rank::Lfu)),
+    ("volatile-random", Some(Rank::Random)),
+    ("volatile-ttl", Some(Rank::Ttl)),
+];
 
 impl Setting {
     /// Finds a setting by a name in lower case. Redis 6 said `ziplist` for `listpack`.
@@ -53,6 +82,14 @@ impl Setting {
         match self {
             Setting::KeyspaceEvents => events::parse_classes(text)
                 .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
+            Setting::EvictionPolicy => {
+                let is_named = |(name, _): &(&str, _)| text.eq_ignore_ascii_case(name.as_bytes());
+                POLICIES.iter().position(is_named).map(|index| index as u64).ok_or(
+                    "argument(s) must be one of the following: volatile-lru, volatile-lfu, \
+                     volatile-random, volatile-ttl, allkeys-lru, allkeys-lfu, allkeys-random, \
+                     noeviction",
+                )
+            }
             _ => parse_amount(text).ok_or("argument must be a memory value"),
         }
     }
@@ -87,17 +124,28 @@ impl Settings {
         self.0[setting as usize] = value;
     }
 
+    fn policy(&self) -> (&'static str, Option<Rank>) {
+        POLICIES[self.get(Setting::EvictionPolicy) as usize % POLICIES.len()]
+    }
+
+    pub fn eviction(&self) -> Option<Eviction> {
+        let (name, rank) = self.policy();
+        Some(Eviction { rank: rank?, is_volatile: name.starts_with("volatile") })
+    }
+
     pub fn format(&self, setting: Setting) -> String {
         match setting {
             Setting::KeyspaceEvents => events::format_classes(self.get(setting)),
+            Setting::EvictionPolicy => self.policy().0.into(),
             _ => self.get(setting).to_string(),
         }
     }
 
     /// Appends their number, then the values, as varints.
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        codec::put_varint(out, self.0.len() as u64);
-        self.0.iter().for_each(|value| codec::put_varint(out, *value));
+    pub(super) fn encode(&self, has_users: bool, out: &mut Vec<u8>) {
+        let values = if has_users { &self.0 } else { &self.0[..Setting::EvictionPolicy as usize] };
+        codec::put_varint(out, values.len() as u64);
+        values.iter().for_each(|value| codec::put_varint(out, *value));
     }
 
     pub(super) fn read(input: &mut impl Read) -> Result<Self, SnapshotError> {

@@ -17,13 +17,17 @@
 //! A version has the number of the type in three more, lowest bits, and the value of a collection
 //! is its encoding (`types/`). The trailer has the removed versions of each database with the
 //! revision of its last swap, then the settings, and the scripts after their length.
+//!
+//! Format 6 adds, after the settings, the users (`acl/`) after their length, and `ids.rs`.
 
 use std::io::{self, BufRead, Write};
 
 use squall_script::Catalog;
 
 use super::hash::HASH_BITS;
+use super::ids::Ids;
 use super::{Record, RemovedVersions, Settings, Store, StoreView, restore};
+use crate::acl::Users;
 use crate::codec;
 
 pub(super) const TYPE_BITS: u32 = 3;
@@ -107,7 +111,11 @@ impl Store {
             }
         }
         if self.has_types() {
-            self.settings.encode(&mut trailer);
+            self.settings.encode(self.has_users, &mut trailer);
+        }
+        if self.has_users {
+            codec::put_bytes(&mut trailer, &self.users.encode());
+            self.ids.encode(&mut trailer);
         }
         trailer
     }
@@ -123,6 +131,13 @@ impl Store {
         }
         if self.has_types() {
             self.settings = Settings::read(input)?;
+            if self.has_users {
+                let users = Users::decode(&codec::read_bytes(input, u64::MAX)?);
+                self.users =
+                    users.ok_or(SnapshotError::Damaged("the users cannot be understood"))?;
+                self.ids = Ids::read(input)?;
+                self.update_accounts();
+            }
             let scripts = Catalog::decode(&codec::read_bytes(input, u64::MAX)?);
             self.scripts =
                 scripts.ok_or(SnapshotError::Damaged("the scripts cannot be understood"))?;
@@ -137,6 +152,7 @@ impl Store {
         let input = &mut &bytes[..];
         let mut copy =
             Self::read_records(self.databases[0].order.hash_key, self.has_types(), input)?;
+        copy.has_users = self.has_users;
         copy.read_trailer(input)?;
         if self.packs {
             (self.databases, self.settings, self.scripts) =

@@ -34,6 +34,8 @@ pub(super) struct UndoLog {
     selected: usize,
     changes: Mark,
     messages_len: usize,
+    reads_len: usize,
+    next_id: (u64, u64),
 }
 
 impl UndoLog {
@@ -58,6 +60,8 @@ impl Store {
             selected: self.selected,
             changes: self.changes.end(),
             messages_len: self.messages.len(),
+            reads_len: self.reads.len(),
+            next_id: self.ids.next,
         });
     }
 
@@ -95,6 +99,8 @@ impl Store {
         (self.revision, self.selected) = (log.revision, log.selected);
         self.changes.truncate(log.changes);
         self.messages.truncate(log.messages_len);
+        self.reads.truncate(log.reads_len);
+        self.ids.next = log.next_id;
         self.begin();
     }
 }

@@ -269,6 +269,8 @@ impl Store {
         let database = &mut self.databases[self.selected];
         let removed = database.removed.as_ref().map(|_| RemovedVersions::new(revision));
         let old = std::mem::replace(database, Database::new(database.order, removed));
+        database.accounts.clone_from(&old.accounts);
+        database.accounts.iter_mut().for_each(|account| account.bytes = 0);
         match &mut self.undo {
             Some(undo) => undo.push(self.selected, Undo::Clear(Box::new(old))),
             None => self.free_later(old),

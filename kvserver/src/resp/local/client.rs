@@ -44,6 +44,7 @@ pub fn printable(what: &str, text: &[u8]) -> Parsed<String> {
 }
 
 pub fn id(connection: &mut Connection, _: &[Bytes]) -> Outcome {
+    connection.caching.may_be_target = true;
     Ok(connection.client.id.into())
 }
 
@@ -119,7 +120,11 @@ pub fn kill(connection: &mut Connection, args: &[Bytes]) -> Outcome {
             "TYPE" => of_type(value).map(|has_type| clients.retain(|client| has_type(client)))?,
             "ADDR" => clients.retain(|client| client.peer.to_string() == *value),
             "LADDR" => clients.retain(|client| client.local.to_string() == *value),
-            "USER" => ensure!(value == "default", error!("ERR No such user '{}'", text(value))),
+            "USER" => {
+                let is_known = connection.front.hub.access.users().get(value).is_some();
+                ensure!(is_known, error!("ERR No such user '{}'", text(value)));
+                clients.retain(|client| client.state().user() == value)
+            }
             "SKIPME" if is(value, "YES") || is(value, "NO") => skips_me = is(value, "YES"),
             _ => return Err(SYNTAX_ERROR),
         }

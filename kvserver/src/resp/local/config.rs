@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use super::prelude::*;
+use crate::acl::DEFAULT_USER;
 use crate::resp::{FrontEndOptions, NodeLimits};
 use crate::store::parse_amount;
 
@@ -18,6 +19,8 @@ pub(crate) enum Tunable {
     IdleTimeoutSeconds,
     KeepaliveSeconds,
     ReplicasMin,
+    DenialsMax,
+    TrackedKeysMax,
 }
 
 #[derive(Clone)]
@@ -31,9 +34,13 @@ enum Parameter {
     Overruled(String),
     /// It tunes what only Redis has. Its value is remembered.
     Inert(&'static str),
+    /// The default user's password. Only its hash is stored, so it cannot be read.
+    Password,
 }
 
-const TUNABLES: [(&str, Tunable, i64); 9] = [
+const TUNABLES: [(&str, Tunable, i64); 11] = [
+    ("acllog-max-len", Tunable::DenialsMax, 0),
+    ("tracking-table-max-keys", Tunable::TrackedKeysMax, 0),
     ("min-replicas-to-write", Tunable::ReplicasMin, 0),
     ("slowlog-log-slower-than", Tunable::SlowLogThresholdUs, -1),
     ("slowlog-max-len", Tunable::SlowLogEntriesMax, 0),
@@ -67,7 +74,7 @@ const INERT: [(&str, &str); 18] = [
 ];
 
 pub(crate) struct Config {
-    tunables: [AtomicI64; 8],
+    tunables: [AtomicI64; 10],
     inert: Mutex<BTreeMap<String, String>>,
     /// The slow log shows values only after an operator has set its threshold as on Redis.
     pub shows_values: AtomicBool,
@@ -82,6 +89,8 @@ impl Config {
             (Tunable::SlowLogThresholdUs, options.slowlog_threshold.as_micros() as u64),
             (Tunable::SlowLogEntriesMax, options.slowlog_entries_max as u64),
             (Tunable::BusyThresholdMs, 5000),
+            (Tunable::DenialsMax, 128),
+            (Tunable::TrackedKeysMax, crate::resp::tracking::ITEMS_MAX_DEFAULT as u64),
             (Tunable::ConnectionsMax, options.connections_max as u64),
             (Tunable::IdleTimeoutSeconds, config.node.idle_timeout_seconds),
             (Tunable::KeepaliveSeconds, config.node.keepalive_seconds),
@@ -112,7 +121,7 @@ fn parameters(connection: &Connection) -> BTreeMap<&'static str, Parameter> {
         ("daemonize", "no"),
         ("databases", "16"),
         ("maxmemory-clients", "0"),
-        ("maxmemory-policy", "noeviction"),
+        ("acl-pubsub-default", "resetchannels"),
         ("replicaof", ""),
         ("slaveof", ""),
     ]
@@ -124,6 +133,7 @@ fn parameters(connection: &Connection) -> BTreeMap<&'static str, Parameter> {
         ("proto-max-bulk-len", limits.value_bytes_max.to_string()),
     ];
     let mut all = BTreeMap::from(fixed);
+    all.insert("requirepass", Parameter::Password);
     all.extend(overruled.map(|(name, value)| (name, Parameter::Overruled(value))));
     all.extend(Setting::ALL.iter().map(|(setting, name)| (*name, Parameter::Replicated(*setting))));
     all.extend(TUNABLES.map(|(name, tunable, min)| (name, Parameter::Tunable(tunable, min))));
@@ -163,6 +173,7 @@ pub fn get(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         Parameter::Replicated(setting) => settings.format(*setting),
         Parameter::Tunable(tunable, _) => front.config.get(*tunable).to_string(),
         Parameter::Fixed(value) | Parameter::Overruled(value) => value.clone(),
+        Parameter::Password => String::new(),
         Parameter::Inert(default) => {
             lock(&front.config.inert).get(name).map_or(*default, String::as_str).to_owned()
         }
@@ -225,6 +236,15 @@ pub fn set(connection: &mut Connection, args: &[Bytes]) -> Outcome {
             Parameter::Tunable(tunable, _) => {
                 config.tunables[tunable as usize].store(integer(value)?, Relaxed);
                 config.shows_values.fetch_or(tunable == Tunable::SlowLogThresholdUs, Relaxed);
+                super::tracking::apply_limit(connection.front);
+            }
+            Parameter::Password => {
+                let rule = if value.is_empty() {
+                    "nopass".into()
+                } else {
+                    [b">", &value[..]].concat().into()
+                };
+                super::acl::set_user(connection, DEFAULT_USER, &["resetpass".into(), rule])?;
             }
             Parameter::Inert(_) => _ = lock(&config.inert).insert(name.into(), text(value).into()),
             _ => {}

@@ -52,6 +52,7 @@ pub fn list(_: &mut Connection, args: &[Bytes]) -> Outcome {
 }
 
 pub fn categories(_: &mut Connection, args: &[Bytes]) -> Outcome {
+    ensure!(args.len() <= 3, "ERR unknown subcommand or wrong number of arguments for 'CAT'");
     let all: BTreeSet<&str> = Spec::all().flat_map(Spec::categories).collect();
     let Some(category) = args.get(2) else { return Ok(Frame::bulks(all)) };
     ensure!(

@@ -48,6 +48,8 @@ pub(crate) struct StoreFigures {
     pub peak_bytes: u64,
     pub revision: u64,
     pub expired_keys: u64,
+    pub evicted_keys: u64,
+    pub has_users: bool,
     pub has_cleared: bool,
     pub settings: Settings,
     pub scripts: CatalogStats,
@@ -61,7 +63,7 @@ impl StoreFigures {
         self.bytes + Self::OVERHEAD_BYTES + self.scripts.bytes
     }
 
-    pub fn update(&mut self, store: &Store, expired_keys: u64) {
+    pub fn update(&mut self, store: &Store, [expired_keys, evicted_keys]: [u64; 2]) {
         self.keys = Default::default();
         self.keys
             .iter_mut()
@@ -72,6 +74,8 @@ impl StoreFigures {
         (self.settings, self.scripts) = (store.settings, store.scripts.stats());
         self.peak_bytes = self.peak_bytes.max(self.used_bytes());
         self.expired_keys += expired_keys;
+        self.evicted_keys += evicted_keys;
+        self.has_users = store.has_users;
     }
 }
 
@@ -146,6 +150,7 @@ fn clients(report: &mut Report) {
         ("connected_clients", &clients.len()),
         ("maxclients", &report.front.config.get(Tunable::ConnectionsMax)),
         ("blocked_clients", &clients.iter().filter(|client| client.state().is_blocked).count()),
+        ("tracking_clients", &clients.iter().filter_map(|client| client.state().redirect).count()),
     ]);
 }
 
@@ -170,7 +175,8 @@ fn memory(report: &mut Report) {
         ("number_of_cached_scripts", &figures.scripts.scripts),
         ("number_of_functions", &figures.scripts.functions),
         ("number_of_libraries", &figures.scripts.libraries),
-        ("maxmemory_policy", &"noeviction"),
+        ("maxmemory_policy", &figures.settings.format(Setting::EvictionPolicy)),
+        ("mem_not_counted_for_evict", &0),
         ("mem_fragmentation_ratio", &format_args!("{fragmentation:.2}")),
         ("mem_allocator", &"libc"),
         ("lazyfree_pending_objects", &u8::from(figures.has_cleared)),
@@ -209,13 +215,21 @@ fn stats(report: &mut Report) {
         ("total_commands_processed", &state.counters.processed),
         ("instantaneous_ops_per_sec", &state.commands_per_second()),
         ("expired_keys", &report.figures.expired_keys.saturating_sub(state.counters.expired_keys)),
-        ("evicted_keys", &0),
+        ("evicted_keys", &report.figures.evicted_keys.saturating_sub(state.counters.evicted_keys)),
         ("keyspace_hits", &state.counters.hits),
         ("keyspace_misses", &state.counters.misses),
         ("pubsub_channels", &channels),
         ("pubsub_patterns", &patterns),
         ("pubsubshard_channels", &shards),
         ("total_error_replies", &state.counters.errors.values().sum::<u64>()),
+    ]);
+    drop(state);
+    let table = hub.tracking.lock();
+    let prefixes: usize = table.trackers.values().map(|tracker| tracker.prefixes.len()).sum();
+    report.add(&[
+        ("tracking_total_keys", &table.keys),
+        ("tracking_total_items", &table.items.len()),
+        ("tracking_total_prefixes", &prefixes),
     ]);
 }
 

@@ -1,56 +1,23 @@
-//! `MEMORY`, and the idle times of keys.
-
-use std::sync::atomic::AtomicU32;
+//! `MEMORY`, and the commands that show the use of keys.
 
 use super::prelude::*;
 use super::pubsub::numbers;
-use crate::command::{KeySpec, Search};
 use crate::resp::StoreFigures;
-
-const PLACES: usize = 4096;
-
-/// When this node's clients last named a key, in seconds since its start. Keys share places, so an
-/// idle time is a lower bound.
-pub(crate) struct Accesses {
-    seconds: Box<[AtomicU32]>,
-    started: Instant,
-}
-
-impl Accesses {
-    pub fn new() -> Self {
-        Self { seconds: (0..PLACES).map(|_| AtomicU32::new(0)).collect(), started: Instant::now() }
-    }
-
-    fn place(&self, key: &[u8]) -> &AtomicU32 {
-        // Keys mostly differ at their ends.
-        let tail = key.last_chunk().map_or_else(
-            || key.iter().fold(0, |tail, byte| tail << 8 | u64::from(*byte)),
-            |tail| u64::from_le_bytes(*tail),
-        );
-        &self.seconds[(tail.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - PLACES.ilog2())) as usize]
-    }
-
-    pub fn note(&self, call: &Call, now: Instant) {
-        if !call.spec.has(flag::NO_TOUCH) {
-            let seconds = now.saturating_duration_since(self.started).as_secs() as u32;
-            let touch = |key: &Bytes| self.place(key).store(seconds, Relaxed);
-            match call.spec.keys {
-                [KeySpec { start: 1, search: Search::Range { last: 1, .. }, .. }] => {
-                    touch(&call.args[1])
-                }
-                _ => call.keys().for_each(touch),
-            }
-        }
-    }
-
-    pub fn idle_seconds(&self, key: &[u8]) -> u64 {
-        self.started.elapsed().as_secs().saturating_sub(self.place(key).load(Relaxed).into())
-    }
-}
+use crate::store::Rank;
 
 pub fn idletime(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     ensure!(connection.ask(Call::of("exists", &args[2..]))? == true.into(), Frame::Nil);
     Ok(numbers(&connection.front.everywhere([array!["idle", &args[2]]])[0]).min().into())
+}
+
+pub fn freq(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+    ensure!(connection.ask(Call::of("exists", &args[2..]))? == true.into(), Frame::Nil);
+    let policy = connection.front.cluster.figures().settings.eviction();
+    ensure!(
+        policy.is_some_and(|policy| policy.rank == Rank::Lfu),
+        "ERR An LFU maxmemory policy is not selected, access frequency not tracked."
+    );
+    Ok(numbers(&connection.front.everywhere([array!["frequency", &args[2]]])[0]).max().into())
 }
 
 /// Returns the resident memory of the process and its peak, in bytes.

@@ -1,5 +1,6 @@
 //! The commands that a connection executes itself. The command table names these functions.
 
+pub(crate) mod acl;
 pub(crate) mod changes;
 pub(crate) mod client;
 pub(crate) mod config;
@@ -13,6 +14,7 @@ pub(crate) mod scripts;
 pub(crate) mod session;
 pub(crate) mod slowlog;
 pub(crate) mod stats;
+pub(crate) mod tracking;
 
 mod prelude {
     pub(super) use std::sync::Mutex;

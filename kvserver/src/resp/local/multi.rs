@@ -143,6 +143,12 @@ pub fn exec(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         .chain([&Call::find(args.to_vec())?])
         .for_each(|call| connection.observe(call));
     ensure!(!queue.has_errors, "EXECABORT Transaction discarded because of previous errors.");
+    if queue.calls.iter().any(|call| call.spec.action.local.is_none()) {
+        connection.confirm_access(&[])?;
+    }
+    // The permissions may have changed since the commands were queued.
+    paced(&queue.calls).try_for_each(|call| connection.permit(call, "multi"))?;
+    super::tracking::prepare_transaction(connection, &queue.calls);
     check_memory(connection.front, &queue.calls).map_err(aborted)?;
     super::node::check_replicas(connection.front, &queue.calls).map_err(aborted)?;
 

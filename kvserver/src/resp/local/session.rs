@@ -2,6 +2,8 @@
 
 use super::prelude::*;
 use super::{client, info, multi, pubsub};
+use crate::acl::hash_password;
+use crate::resp::access::WRONG_PASSWORD;
 
 pub fn ping(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     ensure!(args.len() <= 2, wrong_arity("ping"));
@@ -31,18 +33,15 @@ pub fn reset(connection: &mut Connection, _: &[Bytes]) -> Outcome {
     connection.replies = client::Replies::On;
     (connection.protocol, connection.database, connection.touches_keys) =
         (Protocol::Resp2, 0, true);
-    connection.set_authenticated(connection.front.options().password.is_none());
+    super::tracking::stop(connection);
+    connection.log_out();
     connection.client.state().name.clear();
     Ok(Frame::status("RESET"))
 }
 
-pub fn whoami(_: &mut Connection, _: &[Bytes]) -> Outcome {
-    Ok("default".into())
-}
-
 pub fn auth(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     match args {
-        [_, _] if connection.front.options().password.is_none() => Err(Frame::error(
+        [_, _] if !needs_password(connection) => Err(Frame::error(
             "ERR AUTH <password> called without any password configured for the default user. Are \
              you sure your configuration is correct?",
         )),
@@ -52,16 +51,29 @@ pub fn auth(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     }
 }
 
-/// Authenticates the client, or leaves it as it was.
-fn log_in(connection: &mut Connection, user: &[u8], password: &[u8]) -> Outcome {
-    let expected = connection.front.options().password.as_ref();
-    let is_right = expected.is_none_or(|expected| expected.matches(password));
-    if !is_right || user != b"default" {
-        log::warn!("Redis client {} failed to authenticate", connection.session.peer);
-        return Err(Frame::error("WRONGPASS invalid username-password pair or user is disabled."));
+fn needs_password(connection: &mut Connection) -> bool {
+    let access = &connection.front.hub.access;
+    if !access.default_user().needs_password() {
+        connection.try_fetch_users();
     }
-    connection.set_authenticated(true);
-    Ok(Frame::OK)
+    access.default_user().needs_password()
+}
+
+fn log_in(connection: &mut Connection, user: &[u8], password: &[u8]) -> Outcome {
+    let hash = Some(offload_if(password.len() >= LONG_BYTES, || hash_password(password)));
+    let hub = &connection.front.hub;
+    let users = hub.access.users();
+    let is_known = users.get(user).is_some_and(|user| user.accepts(hash.as_ref()));
+    // This node may not have the latest passwords yet.
+    if !hub.access.is_confirmed(Instant::now()) && (!is_known || users.version > 0) {
+        connection.try_fetch_users();
+    }
+    let result = connection.log_in(user, hash);
+    if result == Err(WRONG_PASSWORD) {
+        log::warn!("Redis client {} failed to authenticate", connection.session.peer);
+        hub.log_denial(&connection.client, user, ("auth", "AUTH"), "toplevel");
+    }
+    result.map(|()| Frame::OK)
 }
 
 pub fn hello(connection: &mut Connection, args: &[Bytes]) -> Outcome {
@@ -83,7 +95,7 @@ pub fn hello(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         }
     }
     ensure!(
-        connection.is_authenticated,
+        connection.is_authenticated(),
         "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
          <proto> AUTH <user> <pass> option can be used to authenticate the client and select the \
          RESP protocol version at the same time"

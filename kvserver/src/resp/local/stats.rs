@@ -34,6 +34,7 @@ pub(crate) struct Counters {
     pub misses: u64,
     /// The count of the store at the reset.
     pub expired_keys: u64,
+    pub evicted_keys: u64,
 }
 
 #[derive(Default)]
@@ -163,8 +164,10 @@ pub fn record(connection: &mut Connection, calls: &[Call], replies: &[Frame]) {
 }
 
 pub fn reset(connection: &mut Connection, _: &[Bytes]) -> Outcome {
-    let expired_keys = connection.front.cluster.figures().expired_keys;
-    connection.front.hub.stats.lock().counters = Counters { expired_keys, ..Counters::default() };
+    let crate::resp::StoreFigures { expired_keys, evicted_keys, .. } =
+        connection.front.cluster.figures();
+    connection.front.hub.stats.lock().counters =
+        Counters { expired_keys, evicted_keys, ..Counters::default() };
     Ok(Frame::OK)
 }
 
@@ -196,7 +199,7 @@ fn spikes(connection: &Connection, event: &[u8]) -> VecDeque<(u64, u64)> {
     }
 }
 
-pub fn change_feed(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+pub fn history(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     Ok(Frame::array(
         spikes(connection, &args[2]).into_iter().map(|(at, took_ms)| array![at, took_ms]),
     ))

@@ -1,0 +1,72 @@
+//! What Redis's own suite cannot judge: Squall's commands, and the encoding of users.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::command::{Call, Spec, flag};
+
+fn words(line: &str) -> Vec<Bytes> {
+    line.split(' ').map(|word| word.to_owned().into()).collect()
+}
+
+fn permits(rules: &str, command: &str) -> bool {
+    let mut users = Users::default();
+    users.set(b"app", &words(rules)).unwrap();
+    users.resolve(b"app").permit(&Call::find(words(command)).unwrap()).is_ok()
+}
+
+#[test]
+fn ranges_feeds_and_transactions_stay_within_the_patterns() {
+    for (allowed, denied) in [
+        ("PREFIX app:x", "PREFIX ap"),
+        ("RANGE [app:a (app:z", "RANGE [app:a +"),
+        ("RANGE [app:z [app:a REV", "RANGE [app:a [b"),
+        ("CHANGES 0 PREFIX app:", "CHANGES 0"),
+        ("CHANGES 0 COUNT 1 KEY app:1", "CHANGES 0 COUNT KEY KEY other"),
+        ("TRANSACTION 1 app:1 0 2 GET app:2", "TRANSACTION 1 other 0 2 GET app:2"),
+        ("TRANSACTION 0 2 DEL app:2", "TRANSACTION 0 2 DEL other"),
+        ("SORT app:1 BY nosort GET #", "SORT app:1 GET app:*"),
+    ] {
+        assert!(permits("+@all ~app:*", allowed), "{allowed}");
+        assert!(!permits("+@all ~app:*", denied), "{denied}");
+    }
+    assert!(!permits("+@all ~a\\*", "PREFIX a\\"));
+    assert!(!permits("+@all %W~app:*", "PREFIX app:"));
+}
+
+#[test]
+fn values_that_resemble_options_hide_no_key() {
+    assert!(!permits("+@all ~a*", "SORT a STORE other BY STORE alpha"));
+    assert!(!permits("+@all ~s*", "XREADGROUP GROUP g c GROUP streams s streams other >"));
+    assert!(permits("+@all ~a", "XREADGROUP NOACK GROUP g streams STREAMS a >"));
+}
+
+#[test]
+fn every_write_needs_the_permission_to_write_a_key_or_is_dangerous() {
+    // These change no key, or contain other commands. Redis counts XREADGROUP as a read of its key.
+    let exempt = ["function", "nextid", "transaction", "xreadgroup"];
+    for spec in Spec::all().filter(|spec| spec.has(flag::WRITE) && !exempt.contains(&spec.word)) {
+        let writes =
+            |access: &str| ["insert", "update", "delete"].iter().any(|w| access.contains(w));
+        let is_dangerous = spec.has(flag::ADMIN | flag::DANGEROUS);
+        assert!(is_dangerous || spec.keys.iter().any(|keys| writes(keys.access)), "{spec:?}");
+    }
+}
+
+proptest! {
+    /// A replica that loads a snapshot must decide, and encode, as one that has applied the log.
+    #[test]
+    fn users_survive_their_encoding(rules in prop::collection::vec(prop::sample::select(words(
+        "on off nopass resetpass +@all -@all +@read -@read -@string +@slow +get -get +get|a \
+         +client -client +client|id -client|id ~* %R~* %W~* ~a %R~a %W~b resetkeys &a &* \
+         resetchannels (+set) (~b) clearselectors memory=1kb connections=0"
+    )), 0..12)) {
+        let (mut applied, mut loaded) = (Users::default(), Users::default());
+        for rule in rules.chunks(1) {
+            prop_assert_eq!(applied.set(b"app", rule), loaded.set(b"app", rule));
+            loaded = Users::decode(&loaded.encode()).unwrap();
+            prop_assert_eq!(applied.resolve(b"app").rules(), loaded.resolve(b"app").rules());
+            prop_assert!(applied.by_name == loaded.by_name);
+        }
+    }
+}
