@@ -4,9 +4,6 @@
 
 use crate::{Counted, Host, Process, World};
 
-/// The note of [`Process::resume`]. It keeps its released text, which the digest covers.
-pub(crate) const RESUMED: &str = "the program goes on";
-
 impl World {
     #[deprecated = "use `partition`"]
     pub fn separate(&self, some: &[&Host], others: &[&Host]) {

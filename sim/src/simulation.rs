@@ -581,7 +581,7 @@ impl Process {
 
     /// Continues a paused process.
     pub fn resume(&self) {
-        self.change(ProcessState::Paused, ProcessState::Running, crate::renamed::RESUMED);
+        self.change(ProcessState::Paused, ProcessState::Running, "the program resumes");
     }
 
     fn change(&self, from: ProcessState, to: ProcessState, note: &str) {

@@ -281,8 +281,7 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
                 node.wait().map(|()| drop(stopper.map(|stopper| stopper.join())))
             });
             if let Err(error) = ended {
-                // The digest covers the target.
-                log::error!(target: "squall_sim_cluster::run", "{error}");
+                log::error!("{error}");
                 if is_corruption(&error) {
                     inner.note_refusal(&own, &error);
                 } else if error.is_removed() {

@@ -14,7 +14,7 @@ use std::time::Duration;
 const CLOCK_NEAR_MS: RangeInclusive<i64> = -100_000..=100_000;
 
 pub fn inject(cluster: &Arc<Cluster>, fault: Fault) {
-    cluster.world.note(format!("fault: {}", fault.timeline_text()));
+    cluster.world.note(format!("fault: {fault}"));
     let is = |host: &Host, target: Target| host.address() == cluster.find(target).host.address();
     let healthy = DiskFaults::default();
     let set_disk = |target, faults, time, name| {

@@ -100,11 +100,6 @@ const RENAMED: [(&str, &str); 5] = [
 ];
 
 impl Fault {
-    /// Formats the fault with the released words. The digest covers the text of the timeline.
-    pub(crate) fn timeline_text(&self) -> String {
-        RENAMED.iter().fold(self.to_string(), |text, (old, new)| text.replace(new, old))
-    }
-
     /// Returns whether the run needs spare hosts.
     pub fn changes_members(&self) -> bool {
         matches!(self, Fault::Add(_) | Fault::AddLearner(_) | Fault::Remove(_) | Fault::Wipe(_))
@@ -540,7 +535,6 @@ mod tests {
         ] {
             let step: Step = format!("1ms {old} {rest}").parse().unwrap();
             assert_eq!(step.to_string(), format!("1ms {new} {rest}"));
-            assert_eq!(step.fault.timeline_text(), format!("{old} {rest}"));
         }
     }
 
