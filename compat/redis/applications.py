@@ -2,7 +2,8 @@
 """Runs Celery, RQ, Sidekiq, BullMQ and Django's cache while the leader is killed.
 
 A producer enqueues jobs while two workers run them. Half-way, the leader gets SIGKILL. Every
-acknowledged job must run; repeats are counted. A worker that exits is started again.
+acknowledged job must run; repeats are counted. A worker that exits is started again. Each
+application logs in as a user who may touch only its own keys and channels.
 
   --at follower   the application uses a node that survives; the old leader stays down
   --at leader     it uses the leader, which restarts after another node has become leader
@@ -21,6 +22,7 @@ Needs node and npm for BullMQ, and Debian's ruby-sidekiq for Sidekiq.
 
 import dataclasses
 import shutil
+import socket
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -28,6 +30,7 @@ from dataclasses import dataclass, field
 
 import downloads
 import tool
+from resp import Connection
 from servers import DURABLE, Server, Setup
 from tool import HERE, CheckError, Process, SetupError
 
@@ -35,6 +38,16 @@ APPS = HERE / "apps"
 NAMES = "celery", "rq", "sidekiq", "bullmq", "django"
 PYTHON_PACKAGES = "celery[redis]==5.7.0", "kombu==5.7.0", "rq==3.1.0", "Django==5.2.20"
 NODE_PACKAGES = "bullmq@6.9.0", "ioredis@6.2.0"
+# Sidekiq has no common prefix: it names some keys after the host.
+PATTERNS = {
+    "celery": "~celery* ~_kombu* ~unacked* ~*.celery.pidbox* &celery* &/0.celery* "
+    "&/0.celery.pidbox &/0.celeryev/worker.*",
+    "rq": "~rq:* &rq:*",
+    "sidekiq": f"~queue* ~stat:* ~retry ~schedule ~dead ~process* ~{socket.gethostname()}:*",
+    "bullmq": "~bull:*",
+    "django": "~:1:*",
+}
+COMMANDS = "+@all -@dangerous +info +client|list"
 
 
 @dataclass
@@ -67,7 +80,7 @@ def install(name: str) -> Application:
 class Trial:
     def __init__(self, application: Application, server: Server, timeout: float) -> None:
         self.application, self.server, self.timeout = application, server, timeout
-        url = f"redis://127.0.0.1:{server.port()}/0"
+        url = f"redis://app:secret@127.0.0.1:{server.port()}/0"
         self.env = {"REDIS_URL": url, "RQ_REDIS_URL": url, **application.env}
         self.restarts = 0
         self.workers = [self.start(command, "workers") for command in application.workers]
@@ -142,7 +155,12 @@ class Trial:
 def check(name: str, setup: Setup, jobs: int, timeout: float) -> bool:
     application = install(name)
     start = time.monotonic()
+    user = f"app on >secret {COMMANDS} {PATTERNS[name]}".split()
+    # redis-server would forget ACL SETUSER when it is killed.
+    setup = dataclasses.replace(setup, redis_options=(*setup.redis_options, "--user", *user))
     with setup.start() as server:
+        with Connection(server.port()) as admin:
+            admin("ACL", "SETUSER", *user)
         trial = Trial(application, server, timeout)
         try:
             trial.run(jobs)

@@ -3,16 +3,13 @@
 import os
 import re
 import sys
-from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
 import pytest
-from redis.connection import AbstractConnection
 
 FOLDER = Path(os.environ["SUITE_FOLDER"])
 ADDRESS = "127.0.0.1", int(os.environ["SUITE_PORT"])
-COMMAND = re.compile(rb"\*\d+\r\n\$\d+\r\n([\w.]+)\r\n(?:\$\d+\r\n([\w-]+)\r\n)?")
 
 
 class Driver:
@@ -20,7 +17,6 @@ class Driver:
         self.protocol = protocol
         self.events = (FOLDER / "events").open("a", buffering=1)
         self.current = ""
-        self.sent: set[bytes] = set()
         self.reports: list[pytest.TestReport] = []
         self.connected = self.strayed = False
 
@@ -41,20 +37,12 @@ class Driver:
             self.strayed = True
             pytest.skip("needs more than the server under test", allow_module_level=True)
 
-    def record(self, request: Iterable[object]) -> None:
-        data = b"".join(part for part in request if isinstance(part, bytes)).lower()
-        for name, argument in COMMAND.findall(data):
-            command = name + b" " + argument if name in (b"acl", b"client") else name
-            if command not in self.sent:
-                self.sent.add(command)
-                self.report("sends", command.decode())
-
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
         skip = set((FOLDER / "skip").read_text().split("\n"))
         items[:] = [item for item in items if self.name(item.nodeid) not in skip]
 
     def pytest_runtest_logstart(self, nodeid: str) -> None:
-        self.current, self.sent, self.reports = self.name(nodeid), set(), []
+        self.current, self.reports = self.name(nodeid), []
         self.connected = self.strayed = False
         self.report("testing")
 
@@ -80,11 +68,3 @@ def pytest_configure(config: pytest.Config) -> None:
     driver = Driver(config.getoption("--protocol"))
     config.pluginmanager.register(driver)
     sys.addaudithook(driver.audit)
-    send: Any = AbstractConnection.send_packed_command
-
-    def send_and_record(connection: object, command: Any, *rest: object, **named: object) -> Any:
-        if isinstance(command, list | tuple):
-            driver.record(command)
-        return send(connection, command, *rest, **named)
-
-    pytest.MonkeyPatch().setattr(AbstractConnection, "send_packed_command", send_and_record)

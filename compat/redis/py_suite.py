@@ -2,9 +2,9 @@
 """Runs redis-py's own synchronous tests against Squall, with RESP2 and RESP3.
 
 The baseline is every test that connects to the given server, to no other address, and passes on
-redis-server; the first run measures and caches it. Tests about ACL users, CLIENT TRACKING, DUMP,
-RESTORE and MIGRATE are set aside. Tests listed in docs/commands.md under "Exceptions in redis-py's
-suite" are skipped and count as not passed. Any other failure fails the run.
+redis-server; the first run measures and caches it. Tests listed in docs/commands.md under
+"Exceptions in redis-py's suite" are skipped and count as not passed. Any other failure fails the
+run.
 
 Examples:
   py_suite.py --data /dev/shm
@@ -51,9 +51,6 @@ class PySuite(suite.Suite):
         ]
         env = {"PYTHONPATH": str(HERE), "SUITE_FOLDER": str(server.folder), "SUITE_PORT": str(port)}
         return Process(command, server.folder / "suite.log", self.source, env)
-
-    def is_set_aside(self, unit: str, name: str) -> bool:
-        return "::test_acl_" in name
 
 
 if __name__ == "__main__":

@@ -4,7 +4,6 @@ A driver inside the suite's process skips the tests in the file `skip`, one name
 appends lines of the form EVENT, tab, NAME, tab, TEXT to the file `events`:
 
     testing, ok, err   the test NAME starts, passes, or fails with the message TEXT
-    sends              the test NAME sends the command TEXT for the first time
     alive              the test makes progress
     abort              code outside of tests failed with the message TEXT
     done               the unit is complete
@@ -26,21 +25,11 @@ from downloads import CACHE, digest
 from servers import Server, Setup
 from tool import ROOT, Process, SetupError
 
-# A test that sends one of these commands is outside the score.
-SET_ASIDE = re.compile(
-    r"acl (setuser|deluser|getuser)|client (tracking|trackinginfo|caching|getredir)"
-    r"|dump|restore|migrate"
-)
-
-# The tests of a unit that pass on redis-server, each with the commands that it sends.
-Baseline = dict[str, list[str]]
-
 
 @dataclass
 class Outcome:
     passed: list[str] = field(default_factory=list)
     failed: dict[str, str] = field(default_factory=dict)
-    sent: dict[str, list[str]] = field(default_factory=dict)
     abort: str = ""
     culprit: str = ""
 
@@ -50,13 +39,12 @@ class Score:
     passed: int
     excepted: int
     failed: int
-    set_aside: int
 
     def __str__(self) -> str:
         total = self.passed + self.excepted + self.failed
         return (
             f"{self.passed}/{total} passed ({self.passed / total if total else 1:.1%}), "
-            f"{self.failed} failed, {self.excepted} listed, {self.set_aside} set aside"
+            f"{self.failed} failed, {self.excepted} listed"
         )
 
 
@@ -99,8 +87,6 @@ def read_events(path: Path, reason: str) -> Outcome:
         match line.split("\t", 2):
             case "testing", name, _:
                 running.append(name)
-            case "sends", name, command:
-                outcome.sent.setdefault(name, []).append(command)
             case "ok", name, _:
                 running = [other for other in running if other != name]
                 outcome.passed.append(name)
@@ -138,10 +124,6 @@ class Suite(ABC):
     @abstractmethod
     def launch(self, unit: str, server: Server) -> Process:
         """Starts the driver, with `skip` and `events` in the server's folder."""
-
-    @abstractmethod
-    def is_set_aside(self, unit: str, name: str) -> bool:
-        """Tells whether a test is about a feature of `SET_ASIDE`, whatever it sends."""
 
     def watch(self, driver: Process, server: Server, deadline: float) -> str:
         """Waits until the driver exits or has to be stopped, and returns the reason."""
@@ -182,7 +164,7 @@ class Suite(ABC):
                 return outcome
             culprits[outcome.culprit] = outcome.failed[outcome.culprit]
 
-    def baseline(self, unit: str) -> tuple[Baseline, list[str]]:
+    def baseline(self, unit: str) -> tuple[list[str], list[str]]:
         """Returns the tests that pass on redis-server, and the names of those that fail."""
         folder = CACHE / f"baseline-{self.source.name}-{digest(self.driver.read_text())}"
         path = folder / f"{unit}.json"
@@ -190,27 +172,21 @@ class Suite(ABC):
             outcome = self.run_unit(unit, Setup("redis", data=self.setup.data), set())
             if outcome.abort:
                 raise SetupError(f"{unit} aborts on redis-server: {outcome.abort}")
-            passed = {name: outcome.sent.get(name, []) for name in outcome.passed}
+            result = {"passed": outcome.passed, "failed": outcome.failed}
             path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_text(json.dumps({"passed": passed, "failed": outcome.failed}, indent=1))
+            path.write_text(json.dumps(result, indent=1))
         stored = json.loads(path.read_text())
         return stored["passed"], list(stored["failed"])
 
     def score(self, unit: str) -> Score:
         """Runs a unit on the server under test, and prints its result."""
         baseline, broken = self.baseline(unit)
-        aside = {
-            name
-            for name, sent in baseline.items()
-            if self.is_set_aside(unit, name) or any(map(SET_ASIDE.fullmatch, sent))
-        }
-        scored = [name for name in baseline if name not in aside]
-        listed = {name for name in scored if any(matches(e, name) for e in self.exceptions)}
-        due = [name for name in scored if name not in listed]
+        listed = {name for name in baseline if any(matches(e, name) for e in self.exceptions)}
+        due = [name for name in baseline if name not in listed]
         start = time.monotonic()
-        outcome = self.run_unit(unit, self.setup, {*aside, *listed, *broken}) if due else Outcome()
+        outcome = self.run_unit(unit, self.setup, {*listed, *broken}) if due else Outcome()
         failed = [name for name in due if name not in outcome.passed]
-        score = Score(len(due) - len(failed), len(listed), len(failed), len(aside))
+        score = Score(len(due) - len(failed), len(listed), len(failed))
         lines = [f"{unit}: {score}, {time.monotonic() - start:.0f} s"]
         for name in failed:
             if name in outcome.failed:

@@ -46,6 +46,16 @@ proc find_available_port {start count} {
     try {lindex [fconfigure $listener -sockname] 2} finally {close $listener}
 }
 
+# Redis spares external servers these blocks, because they change users or evict. Ours is a new one.
+rename start_server suite_start_server
+proc start_server {options code} {
+    set block $::driver::unit:[incr ::driver::blocks]
+    if {$block in {unit/acl:1 unit/acl-v2:1 unit/auth:1 unit/maxmemory:2}} {
+        set options [string map {external:skip ""} $options]
+    }
+    tailcall suite_start_server $options $code
+}
+
 rename test suite_test
 proc test {name args} {
     set id [driver::printable $name]
@@ -59,8 +69,6 @@ proc test {name args} {
 rename ::redis::__dispatch__raw__ ::redis::suite_dispatch
 proc ::redis::__dispatch__raw__ {id method argv} {
     set command [string tolower $method]
-    if {$command in {acl client}} {append command " " [string tolower [lindex $argv 0]]}
-    if {[incr ::driver::sent($::driver::current,$command)] == 1} {::driver::report sends $command}
     if {[clock seconds] != $::driver::second} {
         set ::driver::second [clock seconds]
         ::driver::report alive

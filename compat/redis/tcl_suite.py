@@ -2,9 +2,8 @@
 """Runs Redis's own Tcl suite against Squall as an external server.
 
 Each unit gets a new server. The baseline is every test that passes on an external redis-server;
-the first run measures and caches it. Tests about ACL users, CLIENT TRACKING, DUMP, RESTORE and
-MIGRATE are set aside. Tests listed in docs/commands.md under "Exceptions in Redis's suite" are
-skipped and count as not passed. Any other failure fails the run.
+the first run measures and caches it. Tests listed in docs/commands.md under "Exceptions in Redis's
+suite" are skipped and count as not passed. Any other failure fails the run.
 
 Examples:
   tcl_suite.py --data /dev/shm
@@ -50,9 +49,6 @@ class TclSuite(suite.Suite):
         (folder / "src/redis-cli").symlink_to(cli)
         command = ["tclsh", self.driver, unit, server.port(), server.reserve_port()]
         return Process(command, folder / "suite.log", env={"REDISCLI_HISTFILE": "/dev/null"})
-
-    def is_set_aside(self, unit: str, name: str) -> bool:
-        return unit in ("unit/dump", "unit/tracking") or name.startswith("DUMP RESTORE")
 
 
 if __name__ == "__main__":

@@ -4,7 +4,8 @@ const { setTimeout: sleep } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 
 const url = new URL(process.env.REDIS_URL);
-const connection = { host: url.hostname, port: Number(url.port) };
+const { hostname: host, username, password } = url;
+const connection = { host, port: Number(url.port), username, password };
 const record = (file, job) => fs.appendFileSync(file, `${job}\n`);
 
 async function perform({ data }) {

@@ -39,7 +39,7 @@ pub(crate) enum Waiting {
 }
 
 /// The client behind a batch. Present only if replicas must check its user, or it tracks keys.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Caller {
     /// The random part of its node's [`Owner`].
     pub run: u64,

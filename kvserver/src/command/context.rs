@@ -161,12 +161,12 @@ impl<'a> Writer<'a> {
         self.store.reads.extend(keys.map(|key| (changes, key.clone())));
     }
 
-    /// Returns the error for growth if the caller's user is beyond its limit on memory.
-    pub fn quota_refusal(&self) -> Option<Frame> {
+    /// Returns the error for growth if the caller's user has over `factor` times its memory limit.
+    pub fn quota_refusal(&self, factor: u64) -> Option<Frame> {
         let (_, user) = self.caller?;
         let (bytes, limit) = (self.store.bytes_of(&user.name), user.limit(Limit::Memory));
         let name = text(&user.name);
-        (bytes > limit)
+        (bytes > limit.saturating_mul(factor))
             .then(|| error!("OOM user '{name}' has {bytes} bytes, beyond its limit memory={limit}"))
     }
 

@@ -60,6 +60,12 @@ impl StoreHost<'_, '_> {
             !self.denies_growth || self.has_written || !spec.has(flag::DENYOOM),
             self.out_of_memory()
         );
+        // A script may finish what it has begun, but cannot evade its user's limit that way.
+        if spec.has(flag::DENYOOM)
+            && let Some(error) = self.db.quota_refusal(2)
+        {
+            return Err(self.db.refused_for_quota(error));
+        }
         ensure!(
             spec.group != "stream" || !call.may_block(),
             error!(
@@ -164,7 +170,7 @@ pub fn execute(args: &[Bytes]) -> Parsed<impl Update> {
         db.store.begin();
         let mut host = StoreHost {
             random: db.random,
-            quota_refusal: db.quota_refusal(),
+            quota_refusal: db.quota_refusal(1),
             db,
             denies_growth: false,
             has_written: false,

@@ -277,6 +277,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "message" "Writes to the node's log.";
         131 "debug|object" 3 "server" [ADMIN LOOPBACK NOSCRIPT] [] read(object::debug_object)
             => "key" "Describes a value.";
+        395 "debug|pause-cron" 3 "server" [ADMIN LOOPBACK] [] read(object::ignore)
+            => "flag" "Has no effect.";
         132 "debug|populate" -3 "server" [ADMIN LOOPBACK WRITE DENYOOM NOSCRIPT] []
             write(object::populate) => "count [prefix] [size]" "Creates numbered strings.";
         133 "debug|protocol" 3 "server" [ADMIN LOOPBACK] []

@@ -240,8 +240,9 @@ impl Cluster for NodeBackend {
         {
             Ok(Some(Frame::Bulk(users))) => Ok(Some(users)),
             Ok(Some(Frame::Error(text))) => Err(ExecuteFailure::Refused(text.into()).into()),
+            Ok(_) => Ok(None),
             // A leader of an earlier release has no users.
-            Ok(_) | Err(ExecuteFailure::Refused(_)) => Ok(None),
+            Err(ExecuteFailure::Refused(_)) if !self.figures().has_users => Ok(None),
             // The client's request was not sent, so it is not in doubt.
             Err(ExecuteFailure::Indefinite(_)) => Err(BackendError::NoLeader),
             Err(failure) => Err(failure.into()),

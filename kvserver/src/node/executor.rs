@@ -289,6 +289,11 @@ impl Executor {
     ) -> Result<Executed<Frame>, ExecuteFailure> {
         let read_check = self.group.read_check();
         let Some(ReadPoint { index, now_ms }) = self.follower_reads.next_read_point()? else {
+            if request.commands.caller.is_some() {
+                // The read of a tracking client must pass this node's applier; see
+                // `resp/tracking.rs`.
+                return Err(ExecuteFailure::Unreachable("this node lags behind".into()));
+            }
             return self.forward(leader, request);
         };
         read_check.saw(index);

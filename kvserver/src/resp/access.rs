@@ -190,7 +190,7 @@ impl Connection<'_> {
 
     /// Follows a change of the users, and returns whether it affects this client.
     #[inline]
-    fn update_user(&mut self) -> bool {
+    pub(super) fn update_user(&mut self) -> bool {
         self.users_version != self.front.hub.access.version.load(Acquire) && self.reload_user()
     }
 
@@ -232,6 +232,11 @@ impl Connection<'_> {
     /// Checks a command that has just arrived.
     #[inline]
     pub(super) fn authorize(&mut self, call: &Call) -> Parsed<()> {
+        if call.spec.has(flag::ADMIN | flag::PUBSUB)
+            && !self.front.hub.access.is_confirmed(self.session.received)
+        {
+            self.try_fetch_users();
+        }
         if self.users_version != self.front.hub.access.version.load(Acquire) {
             // The collected calls were checked against the former users.
             self.run_batch();
@@ -269,13 +274,19 @@ impl Connection<'_> {
         })
     }
 
-    /// Confirms the users before calls go to the store, and checks the calls again after a change.
+    /// Confirms the users before calls go to the store.
     #[inline]
     pub(super) fn confirm_access(&mut self, calls: &[Call]) -> Parsed<()> {
         let access = &self.front.hub.access;
         if !access.is_confirmed(self.session.received) {
             self.fetch_users(access.version.load(Acquire))?;
         }
+        self.recheck(calls)
+    }
+
+    /// Checks calls again if the user has changed since they arrived.
+    #[inline]
+    pub(super) fn recheck(&mut self, calls: &[Call]) -> Parsed<()> {
         if self.update_user() {
             ensure!(self.is_authenticated(), NO_AUTH);
             calls.iter().try_for_each(|call| self.permit(call, "toplevel"))?;

@@ -319,7 +319,7 @@ impl<'a> Connection<'a> {
     }
 
     pub(super) fn batch(&self, calls: Vec<Call>) -> Batch {
-        let is_checked = self.user.limit(Limit::Memory) > 0
+        let is_checked = (self.user.limit(Limit::Memory) > 0 && !calls.iter().all(Call::is_query))
             || (!self.user.is_unrestricted()
                 && calls.iter().flat_map(Call::all).any(|call| call.spec.has(flag::LUA)));
         let caller = (is_checked || self.caching.is_on()).then(|| {
@@ -354,7 +354,12 @@ impl<'a> Connection<'a> {
 
     /// Executes a call of the connection's own in the store.
     pub(super) fn ask(&mut self, call: Call) -> Outcome {
-        self.confirm_access(std::slice::from_ref(&call))?;
+        // Other calls are only steps of the client's command, and need no permission.
+        self.confirm_access(if call.spec.has(flag::ADMIN) {
+            std::slice::from_ref(&call)
+        } else {
+            &[]
+        })?;
         let reply = self.try_execute(&Arc::new(self.batch(vec![call])))?.remove(0);
         if reply.is_error() { Err(reply) } else { Ok(reply) }
     }

@@ -233,7 +233,9 @@ impl Hub {
     /// Runs while any client tracks. A linearizable read proves that this node has applied every
     /// write that was acknowledged before the read began.
     fn watch_lag(&self, cluster: &Arc<dyn Cluster>, session: &ClientSession) {
-        let read = Arc::new(Batch { calls: vec![Call::of("revision", &[])], ..Batch::default() });
+        // A lagging follower would forward a read without a caller.
+        let (calls, caller) = (vec![Call::of("revision", &[])], Some(Arc::default()));
+        let read = Arc::new(Batch { calls, caller, ..Batch::default() });
         let current_at = Arc::new(Mutex::new(Instant::now()));
         loop {
             // A probe may hang. It holds the second reference until it ends.

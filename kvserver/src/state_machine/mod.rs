@@ -402,7 +402,7 @@ impl Execution<'_> {
             _ => {}
         }
         if batch.waiting == Waiting::Never
-            && let Some(error) = db.quota_refusal()
+            && let Some(error) = db.quota_refusal(1)
             && call.all().any(|call| call.spec.has(flag::DENYOOM))
         {
             return db.refused_for_quota(error);

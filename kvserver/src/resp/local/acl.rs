@@ -76,6 +76,7 @@ fn change(connection: &mut Connection, call: Call) -> Outcome {
     if let Ok(Some(users)) = connection.fetch_users(0) {
         connection.front.everywhere([array!["users", users]]);
     }
+    connection.update_user();
     Ok(reply)
 }
 

@@ -47,6 +47,7 @@ pub fn changes(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         connection.front.cluster.changes(connection.database, seen, &filter, count_max, wait);
     // The wait does not make a request slow.
     connection.session.received = Instant::now();
+    connection.recheck(&[Call::find(args.to_vec())?])?;
     let page = page.map_err(|error| error!("COMPACTED {error}"))?;
     Ok(array![page.seen, Frame::array(page.changes.into_iter().map(change))])
 }

@@ -1,0 +1,79 @@
+//! Eviction: the leader chooses by the use on all nodes, and all replicas delete the same keys.
+
+use std::time::Duration;
+
+use crate::harness::{Cluster, Redis, eventually};
+
+/// Writes keys of 4 KB each. The limit holds about 200.
+fn write(redis: &mut Redis, prefix: &str, count: usize, options: &str) -> String {
+    let set = |number| format!("SET {prefix}:{number} {} {options}", "x".repeat(4000));
+    redis.run(&Vec::from_iter((0..count).map(set)).join(";"))
+}
+
+fn count(redis: &mut Redis, prefix: &str) -> usize {
+    redis.run(&format!("KEYS {prefix}*")).matches(prefix).count()
+}
+
+fn reset(redis: &mut Redis, policy: &str) {
+    let commands = format!("FLUSHALL;CONFIG SET maxmemory 1100k maxmemory-policy {policy}");
+    assert_eq!(redis.run(&commands), "OK, OK");
+}
+
+#[test]
+fn keys_that_a_follower_reads_survive() {
+    let cluster = Cluster::start_with_all_features();
+    cluster.make_leader(1);
+    let (writer, reader) = (&mut cluster.redis(2), &mut cluster.redis(3));
+    let touch = String::from_iter((0..20).map(|number| format!(" hot:{number}"))).repeat(30);
+    for policy in ["allkeys-lru", "allkeys-lfu", "volatile-lru", "volatile-lfu"] {
+        reset(writer, policy);
+        write(writer, "hot", 20, "EX 1000");
+        for round in 0..15 {
+            reader.run(&format!("TOUCH{touch}"));
+            assert!(!write(writer, &format!("{policy}{round}"), 40, "EX 1000").contains("OOM"));
+            // Times of use have a resolution of 125 ms.
+            std::thread::sleep(Duration::from_millis(130));
+        }
+        // A random choice would leave about 3.
+        assert!(count(reader, "hot") >= 17, "{policy}: {}", count(reader, "hot"));
+        assert!((100..260).contains(&count(reader, policy)), "{policy}");
+    }
+    cluster.kvctl_ok(&["check"]);
+}
+
+#[test]
+fn volatile_policies_spare_keys_without_an_expiry() {
+    let cluster = Cluster::start_with_all_features();
+    let redis = &mut cluster.redis(1);
+    for policy in ["volatile-ttl", "volatile-random", "volatile-lru", "volatile-lfu"] {
+        reset(redis, policy);
+        write(redis, "late", 50, "EX 9000");
+        write(redis, "soon", 100, "EX 1000");
+        write(redis, "kept", 100, "");
+        assert_eq!(redis.run("MULTI;SET a 1;EXEC"), "OK, QUEUED, [OK]");
+        assert!(count(redis, "soon") < 100);
+        assert!(policy != "volatile-ttl" || count(redis, "late") == 50);
+        write(redis, "more", 150, "");
+        eventually("the store is full", || redis.run("SET a 1").starts_with("OOM").then_some(()));
+        assert_eq!(["kept", "soon", "late"].map(|prefix| count(redis, prefix)), [100, 0, 0]);
+    }
+}
+
+#[test]
+fn new_leader_evicts_without_a_write_when_the_limit_falls() {
+    let mut cluster = Cluster::start_with_all_features();
+    cluster.make_leader(1);
+    let redis = &mut cluster.redis(2);
+    reset(redis, "allkeys-random");
+    redis.run("SELECT 5");
+    write(redis, "key", 150, "");
+    cluster.kill_node(1);
+    cluster.wait_for_other_leader(1);
+    assert_eq!(redis.run("CONFIG SET maxmemory 470k"), "OK");
+    eventually("keys are evicted", || {
+        let left = count(redis, "key");
+        let is_counted =
+            redis.run("INFO stats").contains(&format!("evicted_keys:{}\r", 150 - left));
+        ((45..=50).contains(&left) && is_counted).then_some(())
+    });
+}
