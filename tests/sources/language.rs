@@ -1,7 +1,6 @@
 //! The rules of CONTRIBUTING.md that a search can check: line width and words to avoid.
 
-use std::path::Path;
-use std::process::Command;
+use std::path::{Path, PathBuf};
 
 const COLUMNS_MAX: usize = 100;
 
@@ -29,21 +28,29 @@ const GLOSSARIES: [&str; 5] =
 const RELEASED: [&str; 6] =
     ["Anybody", "::Nobody", "    Nobody,", "\"nobody\"", "promised_index", "reads go on"];
 
+/// Folders with generated files.
+const GENERATED: [&str; 6] =
+    [".git", "target", "node_modules", "squall-data", "results", "reports"];
+
+fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
+    for path in folder.read_dir().unwrap().map(|entry| entry.unwrap().path()) {
+        let is_script = || ["tools", "arm64", ".ci"].iter().any(|name| folder.ends_with(name));
+        match path.extension().and_then(|extension| extension.to_str()) {
+            _ if GENERATED.iter().any(|name| path.ends_with(name)) => {}
+            _ if path.is_dir() => collect(&path, files),
+            Some("rs" | "md" | "proto" | "toml" | "py" | "lua" | "go" | "sh") => files.push(path),
+            None if is_script() || path.ends_with("Makefile") => files.push(path),
+            _ => {}
+        }
+    }
+}
+
 /// Reports the lines of all hand-written files for which `check` finds a fault.
 fn assert_lines(check: impl Fn(&str, &str) -> Option<String>) {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut git = Command::new("git");
-    git.current_dir(root).args(["ls-files", "--cached", "--others", "--exclude-standard"]);
-    git.args(["*.rs", "*.md", "*.proto", "*.toml", "*.py", "*.lua", "*.go", "Makefile", ".ci"]);
-    git.args(["tools", ":!perf/results", ":!docs/reports"]);
-    let Some(listing) = git.output().ok().filter(|output| output.status.success()) else {
-        squall_test_support::skip!("this is no git checkout");
-        return;
-    };
-    let (mut faults, mut count) = (Vec::new(), 0);
-    for path in String::from_utf8(listing.stdout).unwrap().lines() {
-        // A file may be deleted and not yet committed.
-        let text = std::fs::read_to_string(root.join(path)).unwrap_or_default();
+    let (mut files, mut faults, mut count) = (Vec::new(), Vec::new(), 0);
+    collect(env!("CARGO_MANIFEST_DIR").as_ref(), &mut files);
+    for path in files.iter().map(|path| path.to_str().unwrap()) {
+        let text = std::fs::read_to_string(path).unwrap();
         for (line, number) in text.lines().zip(1..) {
             faults.extend(check(path, line).map(|fault| format!("{path}:{number}: {fault}")));
             count += 1;

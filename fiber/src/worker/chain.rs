@@ -5,7 +5,7 @@
 //! write. Otherwise another worker could run the fiber while a signal handler on this thread uses
 //! the same thread-locals.
 //!
-//! `switch.rs` supplies the steps. The model below checks this order.
+//! `switch.rs` supplies the steps. The loom test below checks this order.
 
 /// A thread that runs fibers. No step but `resume` may touch a thread-local or call the program's
 /// allocator while a fiber's thread pointer is set.
@@ -19,7 +19,7 @@ pub(super) trait Carrier {
     /// Takes the fiber that follows `last`; `None` if the worker's loop must run first.
     fn pick_next(&self, last: &Self::Fiber) -> Option<Self::Fiber>;
     /// Sets the thread's own thread pointer.
-    fn prepare_switch(&self);
+    fn restore_thread_pointer(&self);
     /// Queues, parks or retires a fiber. From then on another worker may run it.
     fn release(&self, fiber: Self::Fiber);
 }
@@ -31,7 +31,7 @@ pub(super) fn run<C: Carrier>(carrier: &C, mut fiber: C::Fiber) {
     loop {
         let last = carrier.resume(fiber);
         let Some(next) = carrier.pick_next(&last) else {
-            carrier.prepare_switch();
+            carrier.restore_thread_pointer();
             return carrier.release(last);
         };
         carrier.enter(&next);
@@ -80,7 +80,7 @@ mod loom_tests {
         type Fiber = &'a Fiber;
 
         fn enter(&self, fiber: &&'a Fiber) {
-            self.prepare_switch();
+            self.restore_thread_pointer();
             self.entered.set(Some(fiber));
         }
 
@@ -96,7 +96,7 @@ mod loom_tests {
             unsafe { self.queue.pop().map(|fiber| &*fiber) }
         }
 
-        fn prepare_switch(&self) {
+        fn restore_thread_pointer(&self) {
             // A signal handler may use the thread-locals up to the last moment.
             self.entered.take().map(|fiber| fiber.add_turns(0));
         }

@@ -111,7 +111,7 @@ impl Carrier for Worker {
     }
 
     #[inline(always)]
-    fn prepare_switch(&self) {
+    fn restore_thread_pointer(&self) {
         let thread = self.switch.thread.get();
         // SAFETY: both belong to this thread.
         unsafe {

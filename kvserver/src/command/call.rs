@@ -7,7 +7,7 @@ use super::{collection, key_too_long, stream, transaction, value_too_long};
 use crate::resp::Limits;
 use squall_client::execute::size_cost;
 
-/// A command that is not flagged fast pauses by itself if it takes much longer than this.
+/// The extra cost of a command without `FAST`, in units of `size_cost`. A longer one yields.
 const SLOW_COST: usize = 4;
 
 /// What an entry of format 1 holds when its name, arity or nesting is wrong.
@@ -57,7 +57,7 @@ impl Call {
         Self::find(args.clone()).unwrap_or(Self { spec: &INVALID, args, inner: Vec::new() })
     }
 
-    /// Makes a call of the node's own.
+    /// Builds a call that the node itself sends.
     pub fn of(name: &'static str, rest: &[Bytes]) -> Self {
         Self::unchecked(name.split('|').map(Bytes::from).chain(rest.iter().cloned()).collect())
     }

@@ -189,7 +189,7 @@ impl RequestParser {
     pub fn next_request(&mut self) -> Result<Option<Request>, ProtocolError> {
         loop {
             if let Some(multibulk) = self.multibulk.take() {
-                return self.next_argument(multibulk);
+                return self.parse_multibulk(multibulk);
             }
             match self.buffer.first() {
                 None => return Ok(None),
@@ -240,7 +240,7 @@ impl RequestParser {
     }
 
     /// Continues an array of bulk strings as far as the buffer reaches.
-    fn next_argument(
+    fn parse_multibulk(
         &mut self,
         mut multibulk: Multibulk,
     ) -> Result<Option<Request>, ProtocolError> {

@@ -21,6 +21,7 @@ pub(crate) trait Disk: Send + Sync {
     /// Makes the file's content durable, and its length.
     fn sync_data(&self, file: &File) -> io::Result<()>;
     /// Writes whole blocks to a file opened by [`open_for_blocks`]; durable when it returns.
+    /// `OsDisk` overrides this and relies on O_DSYNC.
     fn write_blocks(&self, file: &File, blocks: &[u8], offset: u64) -> io::Result<()> {
         self.write_at(file, blocks, offset)?;
         self.sync_data(file)

@@ -239,7 +239,7 @@ pub struct Wal {
 
 const LOCK_NAME: &str = "wal.lock";
 
-/// What entries leave free in a log without a reserve, for the record of a compaction.
+/// Bytes kept for a compaction record when the reserve is missing.
 const COMPACTION_SPACE_BYTES: usize = 256;
 /// The buffer is written out when it has grown to this size, and is not kept much larger.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -490,11 +490,11 @@ impl Wal {
     /// All poison the log. Appends since the last sync may or may not be durable.
     pub fn sync(&mut self) -> Result<()> {
         self.check_poison()?;
-        self.flush()?;
+        self.write_durably()?;
         if self.copied_term.is_some_and(|term| term != self.state.hard_state.term) {
             self.copy_term()?;
         }
-        self.store.note(&mut self.active).map_err(|fault| self.fatal(fault))
+        self.store.record_synced_offset(&mut self.active).map_err(|fault| self.fatal(fault))
     }
 
     /// Records a durable `snapshot`, syncs, and drops the entries before `keep_from`. Segments
@@ -669,11 +669,11 @@ impl Wal {
         let (bytes, link) = header.encode(active.chain, active.tail.end);
         self.buffer[start..body].copy_from_slice(&bytes);
         active.tail = Tail { end: active.tail.end + header.record_bytes(), link };
-        if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
+        if self.buffer.len() >= BUFFER_BYTES { self.write_durably() } else { Ok(()) }
     }
 
     /// Writes the buffer. Durable when it returns.
-    fn flush(&mut self) -> Result<()> {
+    fn write_durably(&mut self) -> Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
         }

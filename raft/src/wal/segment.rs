@@ -184,7 +184,7 @@ impl SegmentStore {
         } else {
             active.block.clone_from(&end.last_blocks);
         }
-        self.note(&mut active)?;
+        self.record_synced_offset(&mut active)?;
         Ok(active)
     }
 
@@ -351,7 +351,7 @@ impl SegmentStore {
 
     /// Records how far the segment is synced, so that damage to the last records is not taken for a
     /// torn tail. The note need only outlive the process. Two copies protect it against bit rot.
-    pub(super) fn note(&self, segment: &mut ActiveSegment) -> Result<()> {
+    pub(super) fn record_synced_offset(&self, segment: &mut ActiveSegment) -> Result<()> {
         let Tail { end, link } = segment.tail;
         if segment.noted_to == end {
             return Ok(());
