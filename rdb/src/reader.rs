@@ -1,0 +1,226 @@
+//! Reads what surrounds values: the records of a file, and the footer of a payload.
+
+use std::io::Read;
+
+use crate::code::*;
+use crate::input::Input;
+use crate::packed::parse;
+use crate::{CRC, Cause, Element, Error, Kind};
+
+const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
+
+/// A key of a file. [`Reader::read_value`] reads its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names suffice")]
+pub struct Key {
+    pub database: u64,
+    pub name: Vec<u8>,
+    pub kind: Kind,
+    /// A Unix time, which may be in the past.
+    pub expiry_ms: Option<u64>,
+}
+
+/// A record of a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names suffice")]
+pub enum Item {
+    Key(Key),
+    /// The source of a library, for `FUNCTION LOAD`.
+    Function(Vec<u8>),
+    /// The source of a script, which Redis 4 to 6 send to replicas.
+    Script(Vec<u8>),
+    /// A fact about the server, such as `redis-ver`.
+    Aux {
+        name: Vec<u8>,
+        value: Vec<u8>,
+    },
+    /// Data of a module that was skipped: a key, or the module's global state.
+    Skipped {
+        module: String,
+        key: Option<Vec<u8>>,
+    },
+}
+
+/// Reads an RDB file, and no byte after it. See the [example](crate).
+///
+/// It holds one string or packed node at a time, and the pending entries of one consumer group.
+///
+/// # Errors
+/// Methods return an [`Error`] for unreadable, damaged or unsupported input. The checksum is at the
+/// end, so items are unverified until [`Reader::next_item`] returns `None`.
+///
+/// # Blocking
+/// Methods block as the source does. Reads are small: use a buffered source.
+pub struct Reader<R> {
+    input: Input<R>,
+    database: u64,
+    /// The encoding of the value that comes next.
+    unread: Option<u8>,
+    skips_module_keys: bool,
+    has_ended: bool,
+}
+
+impl<R: Read> Reader<R> {
+    /// Reads the header. A later version is readable as far as it has only known records.
+    pub fn new(source: R) -> Result<Self, Error> {
+        let mut input = Input::new(source, 0, u32::MAX.into());
+        let header = input.array::<9>()?;
+        let digits = header.strip_prefix(b"REDIS").or(header.strip_prefix(b"VALKEY"));
+        input.version = digits.and_then(parse).ok_or(Error { offset: 0, cause: Cause::NotRdb })?;
+        Ok(Self { input, database: 0, unread: None, skips_module_keys: false, has_ended: false })
+    }
+
+    /// Sets whether a key of a module is an [`Item::Skipped`] instead of an error.
+    pub fn skip_module_keys(self, skips_module_keys: bool) -> Self {
+        Self { skips_module_keys, ..self }
+    }
+
+    /// Returns how many bytes it has read.
+    pub fn offset(&self) -> u64 {
+        self.input.offset
+    }
+
+    /// Returns the next item, after it has skipped an unread value.
+    pub fn next_item(&mut self) -> Result<Option<Item>, Error> {
+        self.read_value(|_| Ok::<_, Error>(()))?;
+        let mut expiry_ms = None;
+        while !self.has_ended {
+            let input = &mut self.input;
+            match input.byte()? {
+                END => self.end()?,
+                SELECT => self.database = input.length()?,
+                EXPIRY_MS => expiry_ms = Some(input.time_ms()?.unwrap_or(0)),
+                EXPIRY_SECONDS => {
+                    expiry_ms = Some(1000 * u64::from(u32::from_le_bytes(input.array()?)));
+                }
+                FREQUENCY => _ = input.byte()?,
+                IDLE => input.skip_lengths(1)?,
+                RESIZE => input.skip_lengths(2)?,
+                SLOT_INFO => input.skip_lengths(3)?,
+                FUNCTION => return Ok(Some(Item::Function(input.string()?))),
+                AUX => {
+                    return Ok(Some(match (input.string()?, input.string()?) {
+                        (name, source) if name == b"lua" => Item::Script(source),
+                        (name, value) => Item::Aux { name, value },
+                    }));
+                }
+                code @ (MODULE | MODULE_UNTAGGED | MODULE_AUX) => return self.skip(code).map(Some),
+                code => {
+                    let (kind, name, database) =
+                        (input.kind(code)?, input.string()?, self.database);
+                    self.unread = Some(code);
+                    return Ok(Some(Item::Key(Key { database, name, kind, expiry_ms })));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Passes each element of the latest key to `visit`, and stops at its first error.
+    pub fn read_value<E: From<Error>>(
+        &mut self,
+        mut visit: impl FnMut(Element<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.unread.take().map_or(Ok(()), |code| self.input.value(code, &mut visit))
+    }
+
+    fn end(&mut self) -> Result<(), Error> {
+        // A server with `rdbchecksum no` writes 0.
+        let valid = [self.input.digest.clone().finalize(), 0];
+        if self.input.version >= FIRST_VERSION_WITH_CHECKSUM
+            && !valid.contains(&u64::from_le_bytes(self.input.array()?))
+        {
+            return Err(self.input.error(Cause::Checksum));
+        }
+        self.has_ended = true;
+        Ok(())
+    }
+
+    /// Skips a module's data, in which a tag precedes each integer, float, double and string.
+    fn skip(&mut self, code: u8) -> Result<Item, Error> {
+        let input = &mut self.input;
+        let mut key = (code != MODULE_AUX).then(|| input.string()).transpose()?;
+        let module = module_name(input.length()?);
+        if let Some(key) = key.take_if(|_| code == MODULE_UNTAGGED || !self.skips_module_keys) {
+            return Err(input.error(Cause::Module { key, module }));
+        }
+        loop {
+            match input.length()? {
+                0 => return Ok(Item::Skipped { module, key }),
+                1 | 2 => input.skip_lengths(1)?,
+                3 => _ = input.array::<4>()?,
+                4 => _ = input.array::<8>()?,
+                5 => _ = input.string()?,
+                _ => return Err(input.error(Cause::Malformed("module data"))),
+            }
+        }
+    }
+}
+
+/// An id has nine characters of URL-safe Base64, then 10 bits of version.
+fn module_name(id: u64) -> String {
+    let letters = Vec::from_iter(('A'..='Z').chain('a'..='z').chain('0'..='9').chain(['-', '_']));
+    (0..9).map(|at| letters[(id >> (58 - 6 * at)) as usize & 63]).collect()
+}
+
+/// A reply of `DUMP` or `FUNCTION DUMP` with a valid footer. See [`Encoder`](crate::Encoder) for an
+/// example.
+///
+/// # Errors
+/// Methods return an [`Error`] for damaged or unsupported input.
+#[derive(Clone, Copy, Debug)]
+pub struct Payload<'a> {
+    body: &'a [u8],
+    version: u16,
+    string_bytes_max: u64,
+}
+
+impl<'a> Payload<'a> {
+    /// Checks version and checksum. No string or packed node may expand beyond `string_bytes_max`.
+    pub fn new(bytes: &'a [u8], string_bytes_max: u64) -> Result<Self, Error> {
+        let error = |cause| Error { offset: bytes.len() as u64, cause };
+        let (summed, checksum) = bytes.split_last_chunk().ok_or(error(Cause::Truncated))?;
+        let (body, version) = summed.split_last_chunk().ok_or(error(Cause::Truncated))?;
+        if CRC.checksum(summed) != u64::from_le_bytes(*checksum) {
+            return Err(error(Cause::Checksum));
+        }
+        match u16::from_le_bytes(*version) {
+            version @ (..=REDIS_VERSION_MAX | VALKEY_VERSION) => {
+                Ok(Self { body, version, string_bytes_max })
+            }
+            version => Err(error(Cause::Version(version))),
+        }
+    }
+
+    fn input(&self) -> Input<&'a [u8]> {
+        Input::new(self.body, self.version, self.string_bytes_max)
+    }
+
+    /// Returns the type of the value.
+    pub fn kind(&self) -> Result<Kind, Error> {
+        let mut input = self.input();
+        input.byte().and_then(|code| input.kind(code))
+    }
+
+    /// Passes each element to `visit`, and stops at its first error.
+    pub fn read_value<E: From<Error>>(
+        &self,
+        mut visit: impl FnMut(Element<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut input = self.input();
+        let code = input.byte()?;
+        input.value(code, &mut visit)?;
+        Ok(input.ensure(input.offset == self.body.len() as u64, "end of the payload")?)
+    }
+
+    /// Returns the sources of the libraries in a reply of `FUNCTION DUMP`.
+    pub fn functions(&self) -> Result<Vec<Vec<u8>>, Error> {
+        let (mut input, mut sources) = (self.input(), Vec::new());
+        while input.offset < self.body.len() as u64 {
+            let code = input.byte()?;
+            input.ensure(code == FUNCTION, "library")?;
+            sources.push(input.string()?);
+        }
+        Ok(sources)
+    }
+}
