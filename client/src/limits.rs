@@ -6,6 +6,10 @@ const BATCH_SLACK_BYTES: usize = 2 << 20;
 /// What an append message may carry besides its largest entry.
 pub const APPEND_BYTES_MAX: usize = 1 << 20;
 
+/// A live import holds an expiry back by adding the start of this range: the years 6429 to 8659.
+/// `IMPORT RELEASE` subtracts it again.
+pub const HELD_EXPIRIES_MS: std::ops::Range<u64> = 2 << 46..3 << 46;
+
 /// Size limits of a request. A larger request is refused, and the connection stays open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {

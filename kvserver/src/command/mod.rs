@@ -13,6 +13,7 @@ mod bitmap;
 mod call;
 mod collection;
 mod context;
+mod dump;
 mod eviction;
 mod expiry;
 mod geo;

@@ -87,6 +87,7 @@ impl StoreHost<'_, '_> {
         match call.spec.name {
             "keys" => db.database.counts().0,
             "flushall" | "flushdb" => 4096,
+            "restore" => 8 * call.args[3].len(),
             "debug|sleep" => 1 << 18,
             "lcs" => sizes().fold(16, |product, size| product.saturating_mul(size + 1)),
             _ if call.spec.has(flag::LINEAR) => sizes().sum(),

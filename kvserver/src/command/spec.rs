@@ -65,6 +65,8 @@ pub(crate) enum Search {
     After(&'static str),
     /// The first half of what follows `STREAMS`.
     Streams,
+    /// That argument, or all after the option `KEYS`.
+    Migrate,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -97,6 +99,10 @@ impl KeySpec {
                     at += if is(word, "GROUP") { 3 } else { 1 };
                 }
                 (at + 1, args.len().saturating_sub(at + 1) / 2, 1)
+            }
+            Search::Migrate => {
+                let keys = crate::resp::local::migrate::key_positions(args);
+                (keys.start, keys.len(), 1)
             }
         };
         (start..(start + count).min(args.len())).step_by(step)

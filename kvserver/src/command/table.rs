@@ -14,13 +14,14 @@ use super::set::Operation::{Diff, Inter, Union};
 use super::sorted_set::By::{Lex, Rank, Score};
 use super::spec::{Action, KeySpec, Search, Spec, first_word, flag};
 use super::{
-    bitmap, collection, eviction, expiry, geo, hash, hyperloglog, key, list, object, range, script,
-    server, set, sort, sorted_set, stream, stream_group, string, transaction, users, version,
+    bitmap, collection, dump, eviction, expiry, geo, hash, hyperloglog, key, list, object, range,
+    script, server, set, sort, sorted_set, stream, stream_group, string, transaction, users,
+    version,
 };
 use crate::resp::Topic::{Channel, Pattern, Shard};
 use crate::resp::local::{
-    acl, changes, client, config, describe, info, memory, multi, node, pubsub, scripts, session,
-    slowlog, stats, tracking,
+    acl, changes, client, config, describe, info, memory, migrate, multi, node, pubsub, scripts,
+    session, slowlog, stats, tracking,
 };
 use crate::store::types::End::{Left, Right};
 use crate::store::types::{Hash, List, Set, SortedSet, Stream};
@@ -305,6 +306,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key old" "Deletes a string if it has this value.";
     139 "discard" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [] local(multi::discard)
         => "" "Drops the queued commands.";
+    420 "dump" 2 "generic" [READONLY LINEAR] [one(1, GET)] read(dump::dump)
+        => "key" "Serializes a value in the RDB format.";
     140 "echo" 2 "connection" [FAST] [] read(server::ping) local(session::echo)
         => "message" "Replies with its argument.";
     141 "eval" -3 "scripting" [NOSCRIPT LUA MAY_REPLICATE] [counted(2, SWAP)] write(script::execute)
@@ -461,6 +464,18 @@ pub(super) static COMMANDS: &[Spec] = table! {
     195 "httl" -5 "hash" [READONLY FAST] [one(1, GET)] read(hash::httl, EX)
         => "key FIELDS count field ..." "Reads the seconds that fields have left.";
     196 "hvals" 2 "hash" [READONLY] [one(1, GET)] read(hash::hvals) => "key" "Lists the values.";
+    423 "import" -2 "server" [] [] => "" "Serves `kvctl import`, at the RPC port only." {
+        424 "import|extend" 4 "server" [WRITE DENYOOM ADMIN NOSCRIPT] [one(2, ADD)]
+            write(dump::extend) local(migrate::refuse_import)
+            => "key serialized-value" "For `kvctl import`: adds a piece to a collection.";
+        425 "import|help" 2 "server" [] [] local(describe::help) => "" "Lists the subcommands.";
+        426 "import|release" 2 "server" [WRITE ADMIN NOSCRIPT] []
+            write(dump::release) local(migrate::refuse_import)
+            => "" "For `kvctl import`: lets imported keys expire.";
+        427 "import|select" 3 "server" [WRITE ADMIN NOSCRIPT] []
+            write(dump::select) local(migrate::refuse_import)
+            => "index" "For `kvctl import`: chooses the database within a batch.";
+    };
     23 "incr" 2 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::increment, 1)
         => "key" "Adds 1 to an integer.";
     24 "incrby" 3 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::increment, 1)
@@ -534,6 +549,11 @@ pub(super) static COMMANDS: &[Spec] = table! {
     };
     26 "mget" -2 "string" [READONLY FAST] [many(1, -1, 1, GET)] read(string::mget)
         => "key ..." "Reads several strings.";
+    422 "migrate" -6 "generic" [WRITE DANGEROUS NOSCRIPT NO_MULTI]
+        [KeySpec { start: 3, search: Search::Migrate, access: "RW access delete incomplete" }]
+        local(migrate::migrate)
+        => "host port key db timeout [COPY] [REPLACE] [AUTH password] [AUTH2 username password] \
+            [KEYS key ...]" "Moves keys to another server.";
     230 "module" -2 "server" [] [] => "" "Describes modules." {
         231 "module|help" 2 "server" [] [] local(describe::help) => "" "Lists the subcommands.";
         232 "module|list" 2 "server" [ADMIN NOSCRIPT] [] local(node::modules)
@@ -628,6 +648,9 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "host port" "Accepts only NO ONE.";
     264 "reset" 1 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY IMMEDIATE SUBSCRIBED] []
         local(session::reset) => "" "Returns the connection to its first state.";
+    421 "restore" -4 "generic" [WRITE DENYOOM DANGEROUS] [one(1, PUT)] write(dump::restore)
+        => "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"
+        "Creates a key from a reply of `DUMP`.";
     38 "revision" 1 "server" [READONLY FAST] [] read(version::revision)
         => "" "Reads the number of the last change.";
     265 "role" 1 "server" [NOSCRIPT FAST DANGEROUS] [] local(node::role)

@@ -175,6 +175,7 @@ impl Service {
         })?;
         self.executor.hub.key_use.note(&call, received);
         match call.spec.kind() {
+            _ if call.spec.word == "import" && call.spec.has(flag::WRITE) && !read_only => Ok(call),
             Kind::Write if read_only => Err(format!("'{}' writes", call.spec.name)),
             Kind::Read | Kind::Write if !call.spec.has(flag::LOOPBACK) => Ok(call),
             _ => Err(format!("'{}' concerns a connection only", call.spec.word)),

@@ -26,6 +26,7 @@ pub(crate) mod hash;
 mod ids;
 mod index;
 mod quota;
+pub(crate) mod rdb;
 mod record;
 mod removed;
 mod restore;

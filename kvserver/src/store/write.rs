@@ -54,7 +54,7 @@ impl Store {
         }
     }
 
-    fn set_value(
+    pub(super) fn set_value(
         &mut self,
         key: &[u8],
         value: Value<'_>,

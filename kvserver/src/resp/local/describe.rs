@@ -114,6 +114,7 @@ fn describe_keys(&KeySpec { start, search, access }: &KeySpec) -> Frame {
             (index, numbers("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]))
         }
         Search::After(word) => (after(word), range(0, 1, 0)),
+        Search::Migrate => (index, range(0, 1, 0)),
         Search::Streams => (after("STREAMS"), range(-1, 1, 2)),
     };
     let flags = words(access.split(' '));

@@ -7,6 +7,7 @@ pub(crate) mod config;
 pub(crate) mod describe;
 pub(crate) mod info;
 pub(crate) mod memory;
+pub(crate) mod migrate;
 pub(crate) mod multi;
 pub(crate) mod node;
 pub(crate) mod pubsub;

@@ -201,6 +201,7 @@ pub fn redacted(call: &Call) -> impl Iterator<Item = &[u8]> {
     let is_secret = |at: usize| match call.spec.name {
         "auth" => at > 0,
         "acl|setuser" => at > 1,
+        "migrate" => super::migrate::is_secret(&call.args, at),
         "hello" => call.args[at.saturating_sub(2)..at].iter().any(|word| is(word, "AUTH")),
         "config|set" => {
             at > 0 && ["requirepass", "masterauth"].iter().any(|name| is(&call.args[at - 1], name))
