@@ -18,6 +18,7 @@ pub mod backup;
 pub mod change_feed;
 mod codec;
 pub mod command;
+pub mod export;
 #[cfg(test)]
 mod fuzz;
 pub mod node;

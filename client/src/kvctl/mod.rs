@@ -5,10 +5,13 @@
 mod bench;
 mod check;
 mod compact;
+mod export;
+mod import;
 mod keys;
 mod latency;
 mod members;
 mod output;
+mod progress;
 mod server;
 mod shell;
 mod slowlog;
@@ -108,6 +111,10 @@ enum Action {
     /// Save, verify or restore a backup.
     #[command(subcommand)]
     Snapshot(snapshot::Snapshot),
+    /// Import an RDB file, or follow a running Redis and switch over.
+    Import(import::Import),
+    /// Write all data as an RDB file that Redis loads.
+    Export(export::Export),
     Compact(compact::Compact),
     /// Inspect a stopped node's files.
     #[command(subcommand)]
@@ -186,6 +193,8 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
         Action::Transfer(transfer) => transfer.run(&cluster),
         Action::Check => check::run(&cluster),
         Action::Snapshot(snapshot) => snapshot.run(&cluster),
+        Action::Import(import) => import.run(&cluster),
+        Action::Export(export) => export.run(&cluster),
         Action::Compact(compact) => compact.run(&cluster),
         Action::Wal(_) | Action::Completions { .. } => unreachable!("answered above"),
     }

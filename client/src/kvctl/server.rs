@@ -1,9 +1,11 @@
 //! What `kvctl` needs of the server's crate: the command table, and the store for backups.
 
+use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Error, Result};
 use bytes::Bytes;
+use squall_rdb::Format;
 
 use crate::admin_client::BackupProgress;
 use crate::{AdminClient, ClusterConfig, Reply};
@@ -30,6 +32,8 @@ pub trait Server {
     fn restore(&self, file: &Path, new: &ClusterConfig, ids: &[u64], dir: &Path) -> Result<Backup>;
     /// Returns whether `error` reports a damaged backup.
     fn is_damage(&self, error: &Error) -> bool;
+    /// Converts a backup to RDB, in `newer` if fields expire. Returns format and number of keys.
+    fn export(&self, backup: &Path, newer: Format, out: &mut dyn Write) -> Result<(Format, u64)>;
 }
 
 /// Whether a command reads the store, writes it, or concerns only a Redis connection.

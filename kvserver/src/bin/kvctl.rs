@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Error, Result};
@@ -11,6 +12,7 @@ use squall_client::kvctl::{self, Backup, CommandKind};
 use squall_client::{AdminClient, ClusterConfig, Reply};
 use squall_kvserver::backup::{self, BackupError, BackupInfo};
 use squall_kvserver::command::{self, Kind};
+use squall_rdb::Format;
 
 fn main() -> std::process::ExitCode {
     kvctl::main(&Server)
@@ -53,6 +55,10 @@ impl kvctl::Server for Server {
 
     fn restore(&self, file: &Path, new: &ClusterConfig, ids: &[u64], dir: &Path) -> Result<Backup> {
         Ok(describe(backup::restore(file, new, ids, dir)?))
+    }
+
+    fn export(&self, backup: &Path, newer: Format, out: &mut dyn Write) -> Result<(Format, u64)> {
+        Ok(squall_kvserver::export::write_rdb(backup, newer, out)?)
     }
 
     fn is_damage(&self, error: &Error) -> bool {
