@@ -28,6 +28,7 @@ mod linearizable;
 mod long_commands;
 mod members;
 mod metrics_page;
+mod migration;
 mod no_quorum;
 mod observe;
 mod old_names;
