@@ -1,6 +1,7 @@
 //! The key-value client: finds the leader, retries across nodes, and writes exactly once.
 
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -86,6 +87,9 @@ struct Session {
 }
 
 impl KvClient {
+    /// The most numbers that [`KvClient::next_ids`] reserves.
+    pub const ID_RANGE_MAX: u64 = 16_384;
+
     /// Creates a client, which connects on first use. The default timeout is 10 s.
     ///
     /// # Errors
@@ -152,6 +156,24 @@ impl KvClient {
         }
     }
 
+    /// Returns a unique number above all that the cluster has issued. An
+    /// [`IdSupply`](crate::IdSupply) avoids the write for each number.
+    pub fn next_id(&self) -> Result<u64, KvClientError> {
+        Ok(self.next_ids(1)?.start)
+    }
+
+    /// Reserves `count` consecutive numbers above all that the cluster has issued.
+    ///
+    /// # Errors
+    /// Also [`KvClientError::Refused`] unless `count` is 1 to [`KvClient::ID_RANGE_MAX`]. Repeating
+    /// a failed call is safe: at worst it leaves a gap.
+    pub fn next_ids(&self, count: u64) -> Result<Range<u64>, KvClientError> {
+        match self.one(&[b"NEXTID", count.to_string().as_bytes()], false)? {
+            Reply::Integer(first @ 0..) => Ok(first as u64..count.saturating_add(first as u64)),
+            reply => Err(unexpected(reply)),
+        }
+    }
+
     /// Executes a batch of Redis commands together, and returns a reply for each.
     pub fn execute(
         &self,
@@ -168,7 +190,7 @@ impl KvClient {
         read_only: bool,
         trace: Option<NonZeroU64>,
     ) -> Result<Vec<Reply>, KvClientError> {
-        let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut session = crate::lock(&self.session);
         if read_only {
             let mut request = Request { trace, ..Request::new(None, commands, true) };
             return self.attempt(&mut session, &mut request);

@@ -1,6 +1,8 @@
 //! Clients of a Squall cluster, and the types that they share with the server.
 //!
 //! - [`KvClient`] reads and writes keys, exactly once across failovers.
+//! - [`CachingClient`] serves repeated reads from memory, with a bound on staleness.
+//! - [`IdSupply`] hands out unique numbers from reserved ranges.
 //! - [`AdminClient`] changes the members and takes backups.
 //! - [`RespClient`] and [`http`] connect to one node's Redis port and admin port.
 //!
@@ -9,11 +11,13 @@
 #![forbid(unsafe_code)]
 
 pub mod admin_client;
+mod cache;
 pub mod config;
 #[doc(hidden)]
 pub mod execute;
 pub mod features;
 pub mod http;
+mod id_supply;
 pub mod kv_client;
 #[cfg(feature = "kvctl")]
 pub mod kvctl;
@@ -26,11 +30,17 @@ mod resp_client;
 pub mod siphash;
 
 pub use admin_client::{AdminClient, AdminError};
+pub use cache::{CacheError, CacheOptions, CacheStats, CachingClient};
 pub use config::ClusterConfig;
 pub use execute::{ExecuteFailure, SessionError};
+pub use id_supply::IdSupply;
 pub use kv_client::{KvClient, KvClientError};
 pub use reply::Reply;
 pub use resp_client::RespClient;
+
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
 
 /// Formats an error with those of its causes that its message does not already contain.
 pub fn explain(error: &(dyn std::error::Error + 'static)) -> String {

@@ -38,12 +38,7 @@ impl RespClient {
         password: Option<&[u8]>,
         timeout: Duration,
     ) -> io::Result<Self> {
-        let stream = Stream::new(TcpStream::connect_timeout(&address, timeout)?);
-        stream.socket().set_nodelay(true)?;
-        stream.socket().set_write_timeout(Some(timeout))?;
-        if let Some(tls) = tls {
-            stream.connect(tls, address.ip(), Instant::now() + timeout)?;
-        }
+        let stream = open_stream(address, tls, timeout)?;
         stream.socket().set_read_timeout(Some(timeout))?;
         let mut client = Self { stream: BufReader::new(stream), out: Vec::new() };
         if let Some(password) = password
@@ -63,12 +58,7 @@ impl RespClient {
 
     /// Adds a command to those that [`RespClient::flush`] sends.
     pub fn push(&mut self, command: &[&[u8]]) {
-        self.out.extend_from_slice(format!("*{}\r\n", command.len()).as_bytes());
-        for argument in command {
-            self.out.extend_from_slice(format!("${}\r\n", argument.len()).as_bytes());
-            self.out.extend_from_slice(argument);
-            self.out.extend_from_slice(b"\r\n");
-        }
+        encode_command(command, &mut self.out);
     }
 
     /// Sends the pushed commands.
@@ -80,9 +70,37 @@ impl RespClient {
 
     /// Waits for the next reply.
     pub fn receive(&mut self) -> io::Result<Reply> {
-        let mut budget = REPLY_BYTES_MAX;
-        read_reply(&mut self.stream, &mut budget, 0)
+        receive_reply(&mut self.stream)
     }
+}
+
+pub(crate) fn open_stream(
+    address: SocketAddr,
+    tls: Option<&Tls>,
+    timeout: Duration,
+) -> io::Result<Stream> {
+    let stream = Stream::new(TcpStream::connect_timeout(&address, timeout)?);
+    stream.socket().set_nodelay(true)?;
+    stream.socket().set_write_timeout(Some(timeout))?;
+    if let Some(tls) = tls {
+        stream.connect(tls, address.ip(), Instant::now() + timeout)?;
+    }
+    Ok(stream)
+}
+
+pub(crate) fn encode_command(command: &[&[u8]], out: &mut Vec<u8>) {
+    out.extend_from_slice(format!("*{}\r\n", command.len()).as_bytes());
+    for argument in command {
+        out.extend_from_slice(format!("${}\r\n", argument.len()).as_bytes());
+        out.extend_from_slice(argument);
+        out.extend_from_slice(b"\r\n");
+    }
+}
+
+/// Reads one reply. A push becomes an array.
+pub(crate) fn receive_reply(input: &mut impl BufRead) -> io::Result<Reply> {
+    let mut budget = REPLY_BYTES_MAX;
+    read_reply(input, &mut budget, 0)
 }
 
 fn read_reply(input: &mut impl BufRead, budget: &mut usize, depth: usize) -> io::Result<Reply> {
@@ -113,9 +131,14 @@ fn read_reply(input: &mut impl BufRead, budget: &mut usize, depth: usize) -> io:
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             input.read_exact(&mut [0; 2])?;
-            Reply::Bulk(Bytes::from(bytes))
+            // Without spare capacity, which a cache would keep and not count.
+            Reply::Bulk(Bytes::from(bytes.into_boxed_slice()))
         }
-        b'*' if depth < DEPTH_MAX => {
+        b'%' if depth < DEPTH_MAX => {
+            let mut next = || read_reply(input, budget, depth + 1);
+            Reply::Map((0..number()?).map(|_| Ok((next()?, next()?))).collect::<io::Result<_>>()?)
+        }
+        b'*' | b'>' if depth < DEPTH_MAX => {
             let count = number()?;
             Reply::Array(
                 (0..count)

@@ -64,6 +64,9 @@ pub struct Bench {
     /// Requests per second, over all clients.
     #[arg(long, value_parser = parse_rate)]
     rate: Option<f64>,
+    /// Compare sources of unique numbers instead: INCR, NEXTID, and a supply in each client.
+    #[arg(long, conflicts_with_all = ["pipeline", "mix", "keys", "zipfian", "value_bytes", "rate"])]
+    ids: bool,
 }
 
 fn parse_mix(text: &str) -> Result<[u32; 3], String> {
@@ -90,6 +93,10 @@ fn parse_rate(text: &str) -> Result<f64, String> {
 impl Bench {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let seconds = |seconds: f64| Duration::try_from_secs_f64(seconds);
+        if self.ids {
+            let (warm_up, duration) = (seconds(self.warm_up)?, seconds(self.seconds)?);
+            return super::bench_ids::run(cluster, self.clients as usize, warm_up, duration);
+        }
         let load = Load {
             addresses: cluster.redis_addresses()?,
             password: cluster.password().map(<[u8]>::to_vec),

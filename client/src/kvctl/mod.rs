@@ -3,6 +3,7 @@
 //! `squall-kvserver` builds the executable, and supplies what needs the store as a [`Server`].
 
 mod bench;
+mod bench_ids;
 mod check;
 mod compact;
 mod export;
