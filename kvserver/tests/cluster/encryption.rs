@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
+use squall_client::{CacheOptions, CachingClient};
 use squall_kvserver::resp::{Reply as Answer, RespClient};
 
 use crate::harness::{Cluster, Redis, TIMEOUT};
@@ -35,6 +36,22 @@ fn settings(folder: &str) -> [String; 3] {
 fn done(output: &Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout.clone()).unwrap()
+}
+
+#[test]
+fn caching_client_uses_the_configured_certificates() {
+    if Command::new("openssl").arg("version").output().is_err() {
+        squall_test_support::skip!("openssl is not installed");
+        return;
+    }
+    let mut cluster = Cluster::prepare(&[]);
+    make_certificates(&cluster.config_file().with_file_name("ours"));
+    cluster.write_config("127.0.0.1", &settings("ours").each_ref().map(String::as_str));
+    cluster.ids().into_iter().for_each(|id| cluster.start_node(id));
+    let options = CacheOptions { timeout: TIMEOUT, node_timeout: TIMEOUT, ..Default::default() };
+    let (cache, value) = (CachingClient::new(&cluster.config(), options), vec![7; 100_000]);
+    cache.put("key", &value).unwrap();
+    assert_eq!(cache.get("key").unwrap().unwrap(), value);
 }
 
 #[test]
