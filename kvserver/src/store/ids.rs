@@ -9,6 +9,8 @@
 
 use std::io::BufRead;
 
+use squall_raft::planted::{PlantedBug, planted};
+
 use crate::codec;
 
 /// 2024-01-01 in Unix time. The 41 bits last until 2093.
@@ -41,6 +43,9 @@ impl Ids {
     pub fn take(&mut self, count: u64, unix_ms: u64) -> Option<u64> {
         // A clock beyond the range must not use up all numbers.
         let now_ms = unix_ms.checked_sub(EPOCH_MS).filter(|ms| *ms < TIME_END_MS).unwrap_or(0);
+        if planted(PlantedBug::IdsFollowClock) && now_ms < self.next.0 {
+            self.next = (now_ms, 0);
+        }
         let (mut time_ms, mut sequence) = self.next.max((now_ms, 0));
         if sequence + count > ID_RANGE_MAX {
             (time_ms, sequence) = (time_ms + 1, 0);

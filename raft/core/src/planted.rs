@@ -164,6 +164,10 @@ bugs! {
     ScriptSeedByOwnClock = "script-seed-by-own-clock",
     /// A client follows every hint at a leader, and continues its search from there.
     EveryHintFollowed = "every-hint-followed",
+    /// A client's cache serves values after its lease has ended.
+    CacheIgnoresLease = "cache-ignores-lease",
+    /// Unique numbers restart from the clock, even if it is behind the last number.
+    IdsFollowClock = "ids-follow-clock",
 }
 
 #[doc(hidden)]

@@ -61,6 +61,14 @@ fn same_seed_gives_the_same_digest() {
     assert_eq!(digests[0], digests[1]);
 }
 
+/// The seeds of the other tests select the other four workloads.
+#[test]
+fn ids_users_and_messages_pass() {
+    for seed in [5, 6] {
+        run_checked(seed, &options(Profile::Swarm));
+    }
+}
+
 #[test]
 fn five_nodes_run_as_well_as_three() {
     passes(4, &Options { nodes: 5, ..options(Profile::Swarm) });

@@ -1,4 +1,4 @@
-//! Clients of collections, scripts, blocking commands and pub/sub. Started by the run.
+//! Clients of collections, scripts, queues, pub/sub, caches, ids and users. Started by the run.
 //!
 //! A seed has one workload, which keeps it cheap. No check assumes that a request with an unknown
 //! outcome is over: it may run at any later time, so the final state is read in one transaction.
@@ -13,12 +13,16 @@ macro_rules! require {
     };
 }
 
+mod caches;
 mod client;
+mod floor;
+mod ids;
 mod locks;
 mod messages;
 mod queues;
 mod sleepers;
 mod streams;
+mod users;
 
 use self::client::Client;
 use crate::clients::is_idle_time;
@@ -40,6 +44,11 @@ type Verdict<T = ()> = Result<T, String>;
 trait Workload: Send + Sync {
     fn clients(&self) -> usize;
 
+    /// Returns the feature level that the final check needs.
+    fn level(&self) -> u32 {
+        features::TYPES
+    }
+
     /// Returns the commands that each client needs done before its first step.
     fn setup(&self) -> &[&[&str]] {
         &[]
@@ -52,18 +61,45 @@ trait Workload: Send + Sync {
     fn check(&self, client: &mut Client) -> Verdict;
 }
 
+/// Two light workloads in one seed. Neither has a setup.
+struct Both<A, B>(A, B);
+
+impl<A: Workload, B: Workload> Workload for Both<A, B> {
+    fn clients(&self) -> usize {
+        self.0.clients() + self.1.clients()
+    }
+
+    fn level(&self) -> u32 {
+        self.0.level().max(self.1.level())
+    }
+
+    fn step(&self, number: usize, client: &mut Client) -> Verdict {
+        match number.checked_sub(self.0.clients()) {
+            None => self.0.step(number, client),
+            Some(number) => self.1.step(number, client),
+        }
+    }
+
+    fn check(&self, client: &mut Client) -> Verdict {
+        self.0.check(client).and_then(|()| self.1.check(client))
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Queues,
     Locks,
     Streams,
     Messages,
+    Caches,
+    IdsAndUsers,
 }
 
 impl Kind {
-    /// Any four consecutive seeds have all kinds.
+    /// Any six consecutive seeds have all kinds.
     pub(crate) fn of(seed: u64) -> Self {
-        [Self::Messages, Self::Queues, Self::Locks, Self::Streams][(seed % 4) as usize]
+        [Self::Messages, Self::Queues, Self::Locks, Self::Streams, Self::Caches, Self::IdsAndUsers]
+            [(seed % 6) as usize]
     }
 }
 
@@ -80,6 +116,8 @@ impl Running {
             Kind::Locks => Arc::new(locks::Locks::default()),
             Kind::Streams => Arc::new(streams::Streams::default()),
             Kind::Messages => Arc::new(messages::Messages::default()),
+            Kind::Caches => Arc::new(caches::Caches::default()),
+            Kind::IdsAndUsers => Arc::new(Both(ids::Ids::default(), users::Users)),
         };
         let hosts = cluster.clients.iter().cycle().take(workload.clients());
         let clients = hosts.enumerate().map(|(number, host)| {
@@ -101,7 +139,7 @@ impl Running {
         }
         // A member that is lost from the start keeps the level down. A client that has ended at a
         // violation leaves its records incomplete.
-        if cluster.checker.level() < features::TYPES
+        if cluster.checker.level() < self.workload.level()
             || !lock(&cluster.traffic.invalid_replies).is_empty()
         {
             return Ok(());
@@ -117,6 +155,10 @@ impl Running {
         let unseen = cluster.traffic.changes.find(UNSEEN);
         unseen.map_or(Ok(()), |change| Err(format!("a watcher of database 0 received {change}")))
     }
+}
+
+fn is_working_time(cluster: &Cluster) -> bool {
+    !cluster.traffic.stop.load(Relaxed) && !is_idle_time(&cluster.world)
 }
 
 fn work(workload: &dyn Workload, cluster: &Arc<Cluster>, number: usize) -> Verdict {
