@@ -69,6 +69,15 @@ fn ids_users_and_messages_pass() {
     }
 }
 
+/// A follower that lags forwards reads to the leader. It must not do so for a tracking client: it
+/// would not remember the key, and the client's barrier would prove nothing.
+#[test]
+fn caches_stay_fresh_at_a_follower_with_a_slow_disk() {
+    let Scenario { steps, .. } = include_str!("../scenarios/gray_disk.txt").parse().unwrap();
+    let length = Duration::from_secs(22);
+    run_checked(4, &Options { length, steps: Some(steps), ..Options::default() });
+}
+
 #[test]
 fn five_nodes_run_as_well_as_three() {
     passes(4, &Options { nodes: 5, ..options(Profile::Swarm) });
