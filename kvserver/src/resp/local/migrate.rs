@@ -58,6 +58,7 @@ struct Migration<'a> {
 
 pub fn migrate(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let mut migration = Migration::parse(args)?;
+    connection.confirm_access(&[Call::find(args.to_vec())?])?;
     let (mut seen, mut deletions, mut failure) = (BTreeSet::new(), Vec::new(), None);
     let started = connection.session.received;
     for key in paced(&args[key_positions(args)]).filter(|key| seen.insert(*key)) {

@@ -119,6 +119,7 @@ pub fn watch(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         bytes <= limit,
         "ERR watched keys are {bytes} bytes, the limit is {limit} (request_bytes_max)"
     );
+    connection.confirm_access(&[])?;
     let batch = connection.batch(vec![Call::of("version", &args[1..]), Call::of("revision", &[])]);
     let mut replies = connection.try_execute(&Arc::new(batch))?;
     let [Frame::Array(versions), Frame::Integer(revision)] = &replies[..] else {
