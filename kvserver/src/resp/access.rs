@@ -126,9 +126,11 @@ impl Hub {
             let user = new.get(user).filter(|new| new.created == users.resolve(user).created);
             if user.is_none_or(|user| !access.is_confirmed(*at) && !user.accepts(password.as_ref()))
             {
+                // A client that has named a user must not continue as the default user.
+                let has_named = password.is_some();
                 state.login = None;
                 let receives = state.is_monitor || state.redirect.is_some();
-                if user.is_none() || receives || state.subscriptions != [0; 3] {
+                if has_named || receives || state.subscriptions != [0; 3] {
                     expelled.push(client.clone());
                 }
             }
