@@ -688,8 +688,8 @@ fn small_collections_have_the_order_that_redis_has() {
 #[test]
 fn the_numbers_in_released_logs_keep_their_commands() {
     let names: Vec<_> =
-        (0..=375).map(|number| Spec::numbered(number).map_or("", Spec::name)).collect();
-    assert_eq!(crc32c::crc32c(names.join(" ").as_bytes()), 2_360_271_632);
+        (0..=427).map(|number| Spec::numbered(number).map_or("", Spec::name)).collect();
+    assert_eq!(crc32c::crc32c(names.join(" ").as_bytes()), 285_863_150);
 }
 
 #[test]

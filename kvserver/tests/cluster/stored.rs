@@ -54,9 +54,20 @@ fn check_types(redis: &mut Redis, database: &str) {
     assert_eq!(ask("EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0").integer(), 1);
 }
 
+/// Checks level 5: the user `app1` is in the snapshot, and `app2` is in the log.
+fn check_users(mut redis: Redis, number: u8) {
+    assert_eq!(redis.run("CONFIG GET maxmemory-policy"), "[maxmemory-policy allkeys-lfu]");
+    let log_in = format!("AUTH app{number} secret;SELECT {number}");
+    assert_eq!(redis.run(&format!("{log_in};LLEN app:restored;GET app:scripted")), "OK, OK, 3, 1");
+    assert!(redis.run("GET other").starts_with("NOPERM"));
+    assert!(redis.run(&format!("ACL GETUSER app{number}")).contains("memory=1048576"));
+    assert!(redis.call(&["NEXTID"]).integer() > 0);
+    assert_eq!(redis.run("AUTH default x;EXISTS other"), "OK, 0");
+}
+
 #[test]
 fn data_directories_open_and_migrate() {
-    for level in 2..=4 {
+    for level in 2..=5 {
         let mut cluster = Cluster::prepare(&[CLUSTER_ID]);
         unpack(&cluster, level, "data");
         // The second round reads the snapshots that the first has written.
@@ -68,6 +79,9 @@ fn data_directories_open_and_migrate() {
                 check_types(&mut cluster.redis(1), "1");
                 check_types(&mut cluster.redis(2), "2");
             }
+            if level >= 5 {
+                (1..=2).for_each(|number| check_users(cluster.redis(3), number));
+            }
             cluster.kvctl_ok(&["check"]);
             cluster.kvctl_ok(&["compact"]);
             cluster.kill_all();
@@ -77,7 +91,7 @@ fn data_directories_open_and_migrate() {
 
 #[test]
 fn backup_restores() {
-    for level in 2..=4 {
+    for level in 2..=5 {
         let mut cluster = Cluster::prepare(&[]);
         unpack(&cluster, level, "backup");
         let (backup, data) = (cluster.data_dir().with_file_name("backup"), cluster.data_dir());
@@ -92,6 +106,9 @@ fn backup_restores() {
         check(&mut cluster.redis(1), 0..100, "");
         if level >= 4 {
             check_types(&mut cluster.redis(1), "1");
+        }
+        if level >= 5 {
+            check_users(cluster.redis(1), 1);
         }
     }
 }
