@@ -171,6 +171,8 @@ pub fn raft_commits(count: u64) -> Measured {
     let measured = measure(count, || {
         for _ in 0..count {
             group.members[0].propose(vec![data.clone()]).expect("it leads");
+            // All three members work on each command; a leader alone would defer one follower.
+            group.members[0].broadcast();
             group.settle();
         }
     });
