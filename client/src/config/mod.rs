@@ -222,6 +222,22 @@ pub fn data_dir(data: &Path, id: u64) -> PathBuf {
     data.join(format!("node-{id}"))
 }
 
+/// Returns the file that a program reads without `--config`: that of a local cluster in the current
+/// directory, or else that of an installed server.
+///
+/// ```no_run
+/// let config = squall_client::ClusterConfig::load(&squall_client::config::default_file());
+/// ```
+///
+/// # Blocking
+/// For disk I/O.
+pub fn default_file() -> PathBuf {
+    let (local, installed) = (Path::new("squall-data"), Path::new("/etc/squall"));
+    // Tests the directories, so that a user who may not read the file gets that error.
+    let folder = if installed.exists() && !local.exists() { installed } else { local };
+    folder.join("cluster.conf")
+}
+
 fn is_toml(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
 }

@@ -40,6 +40,7 @@ mod pubsub;
 mod restart;
 mod rolling;
 mod scripts;
+mod service;
 mod stop;
 mod stored;
 mod tracking;

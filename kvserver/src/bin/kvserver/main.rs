@@ -2,7 +2,9 @@
 
 #![forbid(unsafe_code)]
 
+mod health;
 mod logger;
+mod own_id;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -28,6 +30,7 @@ Examples:
   kvserver cluster -n 5 -f test.conf         five nodes; test.conf is written if it is missing
   kvserver node --id 1 -f test.conf          node 1 (node0 in the file) in the foreground
   kvserver node --id 4 -f test.conf --join   a new node; then run `kvctl member add 4`
+  kvserver health --id 1 -f test.conf        exit code 0 if node 1 is ready for clients
 
   redis-cli -p 7379 set greeting hello       any Redis client, any node
   kvctl status                               each node's role and progress
@@ -62,9 +65,10 @@ enum Action {
     },
     /// Run one node in the foreground.
     Node {
-        /// The node's id, from 1: node 1 is node0 in the file.
+        /// The node's id, from 1: node 1 is node0 in the file. By default the node that has an
+        /// address of this host.
         #[arg(long)]
-        id: u64,
+        id: Option<u64>,
         /// The cluster's configuration file, the same for every node.
         #[arg(short, long = "config", value_name = "FILE")]
         file: PathBuf,
@@ -82,6 +86,15 @@ enum Action {
         #[arg(long, hide = true)]
         supervised: bool,
     },
+    /// Check that a node has caught up with a leader; exit code 1 if not.
+    Health {
+        /// The node's id. By default the node that has an address of this host.
+        #[arg(long)]
+        id: Option<u64>,
+        /// The configuration file. By default cluster.conf in ./squall-data or /etc/squall.
+        #[arg(short, long = "config", value_name = "FILE")]
+        file: Option<PathBuf>,
+    },
     /// Print a completion script for a shell.
     Completions {
         /// The shell to complete for.
@@ -92,7 +105,8 @@ enum Action {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let origin = match arguments.command {
-        Some(Action::Node { id, .. }) => format!("node-{id}"),
+        Some(Action::Node { id: Some(id), .. }) => format!("node-{id}"),
+        Some(Action::Node { .. } | Action::Health { .. }) => "node".into(),
         _ => "cluster".into(),
     };
     let logger = match logger::Logger::start(origin) {
@@ -107,6 +121,9 @@ fn main() -> ExitCode {
         Some(Action::Cluster { n, file, data_dir }) => run_cluster(n, &file, &data_dir),
         Some(Action::Node { id, file, data_dir, join, workers, supervised }) => {
             run_node(id, &file, &data_dir, join, workers, supervised)
+        }
+        Some(Action::Health { id, file }) => {
+            health::check(id, &file.unwrap_or_else(squall_client::config::default_file))
         }
         Some(Action::Completions { shell }) => {
             clap_complete::generate(
@@ -163,7 +180,7 @@ enum NodeEvent {
 }
 
 fn run_node(
-    id: u64,
+    id: Option<u64>,
     file: &Path,
     data: &Path,
     join: bool,
@@ -172,6 +189,7 @@ fn run_node(
 ) -> anyhow::Result<()> {
     squall_fiber::dump_on_signal(SIGUSR1).context("SIGUSR1 cannot be handled")?;
     let mut config = ClusterConfig::load(file)?;
+    let id = id.map_or_else(|| own_id::find(&config, file), Ok)?;
     let join = find_cluster(&mut config, id, file, data, join)?;
     squall_hook::set_workers(workers.into());
     let (sender, events) = mpsc::channel();
@@ -193,6 +211,10 @@ fn run_node(
     })
     .join()
     .expect("starting a node does not panic")?;
+    // Not after an election: the first node of a cluster must be able to start alone.
+    if !supervised && let Err(error) = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]) {
+        log::warn!("cannot report the start to the service manager: {error}");
+    }
     let waiting = node.clone();
     let stop = || squall_hook::spawn(move || node.stop()).join().expect("stop does not panic");
     drop(squall_hook::spawn(move || sender.send(NodeEvent::Ended(waiting.wait()))));
