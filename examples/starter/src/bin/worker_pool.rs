@@ -1,0 +1,58 @@
+//! A worker pool with a database: counts the words of files into the sorted set `words` of Redis or
+//! kvserver. The workers share a few connections through r2d2, which also has adapters for
+//! PostgreSQL, MySQL and SQLite.
+//!
+//! `find . -name '*.rs' | cargo run --bin worker_pool -- redis://127.0.0.1:7379`
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use anyhow::{Context, Result, ensure};
+use redis::Commands;
+
+const WORKERS: usize = 200;
+const CONNECTIONS: u32 = 16;
+
+fn count_words(path: &str, pool: &r2d2::Pool<redis::Client>) -> Result<()> {
+    let text = std::fs::read_to_string(path)?.to_lowercase();
+    let mut counts = HashMap::<&str, u64>::new();
+    for word in text.split(|c: char| !c.is_alphabetic()).filter(|word| !word.is_empty()) {
+        *counts.entry(word).or_default() += 1;
+    }
+    if counts.is_empty() {
+        return Ok(());
+    }
+    let mut transaction = redis::pipe();
+    for (word, count) in counts {
+        transaction.zincr("words", word, count);
+    }
+    // The waits for a free connection and for the reply suspend only this fiber.
+    Ok(transaction.atomic().exec(&mut *pool.get()?)?)
+}
+
+fn main() -> Result<()> {
+    let url = std::env::args().nth(1).context("usage: worker_pool URL <LIST_OF_FILES")?;
+    let pool = r2d2::Pool::builder().max_size(CONNECTIONS).build(redis::Client::open(url)?)?;
+    let failed = AtomicUsize::new(0);
+    // Bounded, so that the input is read no faster than the database accepts it.
+    let (sender, jobs) = squall::sync::bounded::<String>(WORKERS);
+    squall::scope(|scope| {
+        for _ in 0..WORKERS {
+            scope.spawn(|| {
+                while let Ok(path) = jobs.recv() {
+                    if let Err(error) = count_words(&path, &pool) {
+                        eprintln!("{path}: {error}");
+                        failed.fetch_add(1, Ordering::Relaxed);
+                    }
+                }
+            });
+        }
+        // The workers end when this drops the sender.
+        std::io::stdin().lines().try_for_each(move |path| anyhow::Ok(sender.send(path?)?))
+    })?;
+    let top: Vec<(String, u64)> = pool.get()?.zrevrange_withscores("words", 0, 9)?;
+    top.iter().for_each(|(word, count)| println!("{count} {word}"));
+    let failed = failed.into_inner();
+    ensure!(failed == 0, "{failed} files failed");
+    Ok(())
+}
