@@ -1,0 +1,22 @@
+# One Squall node. In the repository's root, after `make deb`:
+#
+#   docker build -t squall --build-context packages=target/dist packaging/container
+ARG BASE=debian:13-slim
+# hadolint ignore=DL3006
+FROM $BASE
+
+# The user has a fixed number, so that volumes stay readable across images.
+RUN --mount=from=packages,type=bind,target=/packages \
+    useradd --uid 7379 --user-group --no-log-init --home-dir /var/lib/squall \
+        --shell /usr/sbin/nologin squall \
+    && dpkg --install /packages/"$(dpkg --print-architecture)"/squall-*.deb \
+    && chmod 0755 /etc/squall \
+    && ln -sf /tmp/cluster.conf /etc/squall/cluster.conf
+COPY entrypoint /usr/local/bin/
+
+USER 7379:7379
+VOLUME /var/lib/squall
+EXPOSE 7001 7379 7479
+HEALTHCHECK --interval=10s --timeout=10s --start-period=5m CMD ["entrypoint", "health"]
+ENTRYPOINT ["entrypoint"]
+CMD ["node"]

@@ -1,0 +1,128 @@
+# Three nodes on Kubernetes 1.28 or later. docs/install.md has the commands.
+apiVersion: v1
+kind: Service
+metadata:
+  name: squall
+spec:
+  selector: {app.kubernetes.io/name: squall}
+  ports:
+    - {name: redis, port: 7379}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: squall-peers
+spec:
+  clusterIP: None
+  # The nodes must find each other to become ready.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: squall}
+  ports:
+    - {name: rpc, port: 7001}
+    - {name: admin, port: 7479}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: squall
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: squall}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: squall
+spec:
+  serviceName: squall-peers
+  replicas: 3
+  # Pod squall-1 is node 1.
+  ordinals: {start: 1}
+  # No node is ready before a majority runs. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  updateStrategy: {type: RollingUpdate}
+  # Longer than the cluster's DNS caches the previous address of a pod.
+  minReadySeconds: 35
+  selector:
+    matchLabels: {app.kubernetes.io/name: squall}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: squall}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 60
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 7379
+        runAsGroup: 7379
+        fsGroup: 7379
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: squall}
+      containers:
+        - name: squall
+          image: registry.example/squall:VERSION
+          env:
+            - name: SQUALL_NODES
+              value: squall-1.squall-peers,squall-2.squall-peers,squall-3.squall-peers
+            # Half of the memory limit: a snapshot keeps a copy of what changes meanwhile.
+            - name: SQUALL_SETTINGS
+              value: memory_bytes_max=1073741824
+            - name: SQUALL_NODE_ID
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            - name: SQUALL_PASSWORD
+              valueFrom:
+                secretKeyRef: {name: squall, key: password}
+          ports:
+            - {name: rpc, containerPort: 7001}
+            - {name: redis, containerPort: 7379}
+            - {name: admin, containerPort: 7479}
+          # Recovery reads all data into memory.
+          startupProbe:
+            exec: {command: [entrypoint, alive]}
+            periodSeconds: 5
+            timeoutSeconds: 10
+            failureThreshold: 360
+          # Independent of the other nodes: a restart does not bring a majority back.
+          livenessProbe:
+            exec: {command: [entrypoint, alive]}
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            exec: {command: [entrypoint, health]}
+            periodSeconds: 5
+            timeoutSeconds: 10
+          # The service needs some seconds to stop sending new connections.
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "5"]}
+          resources:
+            requests: {cpu: 500m, memory: 2Gi}
+            limits: {memory: 2Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/squall}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - name: tmp
+          emptyDir: {}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}
