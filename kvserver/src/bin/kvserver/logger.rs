@@ -3,6 +3,7 @@
 
 use std::io::{self, Write};
 use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const QUEUED_LINES_MAX: usize = 4096;
@@ -13,6 +14,7 @@ pub struct Logger {
     /// `None` ends the thread.
     lines: SyncSender<Option<Vec<u8>>>,
     ended: Receiver<()>,
+    node: Arc<OnceLock<String>>,
 }
 
 struct Queue {
@@ -31,14 +33,22 @@ impl Logger {
             }
             drop(running);
         })?;
+        let node = Arc::new(OnceLock::new());
+        let known = node.clone();
         env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("info"))
             .format(move |out, record| {
                 let (time, level) = (out.timestamp_millis(), record.level());
+                let origin = known.get().unwrap_or(&origin);
                 writeln!(out, "{time} {level:5} {origin} {}", record.args())
             })
             .target(env_logger::Target::Pipe(Box::new(Queue { lines: lines.clone(), dropped: 0 })))
             .init();
-        Ok(Logger { lines, ended })
+        Ok(Logger { lines, ended, node })
+    }
+
+    /// Makes a node the origin of all later lines.
+    pub fn set_node(&self, id: u64) {
+        self.node.get_or_init(|| format!("node-{id}"));
     }
 
     /// Flushes the queue and `last_line`, unless standard error blocks for too long.

@@ -120,7 +120,7 @@ fn main() -> ExitCode {
         None => run_default(),
         Some(Action::Cluster { n, file, data_dir }) => run_cluster(n, &file, &data_dir),
         Some(Action::Node { id, file, data_dir, join, workers, supervised }) => {
-            run_node(id, &file, &data_dir, join, workers, supervised)
+            run_node(id, &file, &data_dir, join, workers, supervised, &logger)
         }
         Some(Action::Health { id, file }) => {
             health::check(id, &file.unwrap_or_else(squall_client::config::default_file))
@@ -186,10 +186,12 @@ fn run_node(
     join: bool,
     workers: u16,
     supervised: bool,
+    logger: &logger::Logger,
 ) -> anyhow::Result<()> {
     squall_fiber::dump_on_signal(SIGUSR1).context("SIGUSR1 cannot be handled")?;
     let mut config = ClusterConfig::load(file)?;
     let id = id.map_or_else(|| own_id::find(&config, file), Ok)?;
+    logger.set_node(id);
     let join = find_cluster(&mut config, id, file, data, join)?;
     squall_hook::set_workers(workers.into());
     let (sender, events) = mpsc::channel();
