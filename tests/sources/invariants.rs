@@ -313,6 +313,7 @@ const CONSTANT_STATICS: &[&str] = &[
     "COMMANDS:&{Spec}",
     "CRC16:crc::Crc<u16,crc::Table<16>>",
     "INDEX:Index",
+    "INTERNAL:&{Spec}",
     "INVALID:Spec",
     "NO_STRING:Bytes",
     "NUMBERS:&{Number}",

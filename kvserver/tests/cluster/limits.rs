@@ -62,6 +62,8 @@ fn leader_refuses_writes_over_its_pending_limit() {
         "leader_wait_timeout_ms=60000",
     ]);
     let leader = cluster.wait_for_leader();
+    // A node's first request confirms the users, which needs a majority.
+    assert_eq!(cluster.redis(leader).call(&["GET", "small"]), Reply::Nil);
     let (sender, replies) = mpsc::channel();
     let frozen: Vec<Frozen<'_>> = cluster
         .ids()

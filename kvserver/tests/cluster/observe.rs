@@ -81,9 +81,11 @@ fn slow_log_has_the_time_of_each_stage() {
     }
 
     cluster.redis(leader).call(&["SET", "the latest", "1"]);
-    let slow = kvctl(&cluster, &["slowlog", "--json", "--count", "1"]);
-    assert_eq!(slow[0]["command"][1], "the latest", "{slow:#}");
-    assert!(slow[0]["stages_us"]["quorum"].as_u64() > Some(0), "{slow:#}");
+    // Times have whole seconds, so entries of different nodes are in no certain order.
+    let slow = kvctl(&cluster, &["slowlog", "--json", "--count", "9"]);
+    let latest = slow.as_array().unwrap().iter().find(|entry| entry["node_id"] == leader).unwrap();
+    assert_eq!(latest["command"][1], "the latest", "{slow:#}");
+    assert!(latest["stages_us"]["quorum"].as_u64() > Some(0), "{slow:#}");
 
     let latency = kvctl(&cluster, &["latency", "--json"]);
     let nodes = latency.as_array().unwrap();

@@ -5,6 +5,8 @@ use std::thread;
 
 use squall_kvserver::client::KvClient;
 
+use squall_kvserver::features::LEVEL;
+
 use crate::harness::history::Clients;
 use crate::harness::{Cluster, TIMEOUT, eventually};
 
@@ -80,7 +82,7 @@ fn a_rolling_upgrade_fails_no_request_and_new_features_wait_for_the_last_node() 
         }
         for id in cluster.ids() {
             eventually("the new features are used", || {
-                level(cluster, id).filter(|level| *level == 4)
+                level(cluster, id).filter(|level| *level == u64::from(LEVEL))
             });
         }
     });
@@ -91,7 +93,7 @@ fn a_rolling_upgrade_fails_no_request_and_new_features_wait_for_the_last_node() 
     let (code, message) = cluster.run_node_to_exit(2);
     assert_eq!(code, Some(2), "{message}");
     assert!(
-        message.contains("the cluster uses features of level 4, and this node has those up to 1"),
+        message.contains(&format!("features of level {LEVEL}, and this node has those up to 1")),
         "{message}"
     );
     cluster.write_config("127.0.0.1", &[]);
