@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use squall_rpc::proto::kv::members_error::Kind;
@@ -11,7 +13,10 @@ use squall_rpc::proto::kv::{MembersRequest, MembersResponse};
 use squall_rpc::tls::Tls;
 use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, RpcError, proto};
 
-use crate::config::{ClusterConfig, MemberAddress, NodeConfig};
+use crate::config::{
+    ADMIN_PORT_OFFSET, ClusterConfig, MemberAddress, NodeConfig, REDIS_PORT_OFFSET,
+};
+use crate::health::Inquiry;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The timeout for one node's list of members.
@@ -102,7 +107,7 @@ pub struct MemberInfo {
 /// Each request suspends the calling fiber or thread until it completes or times out.
 pub struct AdminClient {
     nodes: BTreeMap<u64, MemberAddress>,
-    clients: BTreeMap<u64, Client>,
+    clients: BTreeMap<u64, Arc<Client>>,
     local: LocalIdentity,
     tls: Option<Tls>,
     timeout: Duration,
@@ -175,6 +180,44 @@ impl AdminClient {
             address,
             incarnation,
         })
+    }
+
+    /// Adds the node at `HOST:PORT` as a learner. Its other ports default to those in the
+    /// configuration, or to `PORT` + 1000 and `PORT` + 2000.
+    pub fn add_at(
+        &mut self,
+        id: u64,
+        address: &str,
+        redis_port: Option<u16>,
+        admin_port: Option<u16>,
+    ) -> Result<Vec<MemberInfo>, AdminError> {
+        let name = address.rsplit_once(':').filter(|_| address.parse::<SocketAddr>().is_err());
+        let found = address.to_socket_addrs().and_then(|found| {
+            found.min_by_key(SocketAddr::is_ipv6).ok_or(io::ErrorKind::NotFound.into())
+        });
+        let found = found.map_err(|error| {
+            AdminError::Refused(format!("cannot resolve {address} as HOST:PORT: {error}"))
+        })?;
+        let (ip, rpc_port) = (found.ip(), found.port());
+        let known =
+            self.nodes.get(&id).map(|known| &known.node).filter(|node| node.rpc_port == rpc_port);
+        let port = |given: Option<u16>, offset, flag| {
+            given.or(rpc_port.checked_add(offset)).ok_or_else(|| {
+                AdminError::Refused(format!("give {flag}: {rpc_port} + {offset} is above 65535"))
+            })
+        };
+        let redis_port = port(
+            redis_port.or(known.map(|node| node.redis_port)),
+            REDIS_PORT_OFFSET,
+            "--redis-port",
+        )?;
+        let admin_port = port(
+            admin_port.or(known.map(|node| node.admin_port)),
+            ADMIN_PORT_OFFSET,
+            "--admin-port",
+        )?;
+        let node = NodeConfig { id, ip, rpc_port, redis_port, admin_port };
+        self.add_named(&node, name.map(|(name, _)| name.to_owned()))
     }
 
     /// Makes a learner a voter, once it has caught up.
@@ -350,6 +393,25 @@ impl AdminClient {
         request: &impl prost::Message,
         timeout: Duration,
     ) -> Result<Response, RpcError> {
+        let response = self.client(id)?.call(method, proto::encode(request), timeout, 0)?;
+        proto::decode(response).map_err(RpcError::Remote)
+    }
+
+    /// Sends an inquiry to every member, or to the configured nodes if none responds.
+    #[doc(hidden)]
+    pub fn inspect<R: serde::de::DeserializeOwned + Send + 'static>(
+        &mut self,
+        inquiry: &Inquiry,
+    ) -> BTreeMap<u64, Result<R, String>> {
+        let mut ids: Vec<_> = self.members().iter().flatten().map(|member| member.id).collect();
+        if ids.is_empty() {
+            ids.extend(self.nodes.keys());
+        }
+        let timeout = self.timeout;
+        inquiry.send_to_all(ids.into_iter().map(|id| (id, self.client(id).ok().cloned())), timeout)
+    }
+
+    fn client(&mut self, id: u64) -> Result<&Arc<Client>, RpcError> {
         let Some(node) = self.nodes.get(&id) else { return Err(RpcError::Closed) };
         if !self.clients.contains_key(&id) {
             let rpc = ClientConfig {
@@ -359,10 +421,9 @@ impl AdminClient {
                 backoff_max: Duration::from_millis(200),
                 ..ClientConfig::default()
             };
-            self.clients.insert(id, Client::to(node.rpc_endpoint(), rpc, self.local)?);
+            self.clients.insert(id, Client::to(node.rpc_endpoint(), rpc, self.local)?.into());
         }
-        let response = self.clients[&id].call(method, proto::encode(request), timeout, 0)?;
-        proto::decode(response).map_err(RpcError::Remote)
+        Ok(&self.clients[&id])
     }
 
     /// Records the members' addresses, which the configuration file may lack.
@@ -383,7 +444,7 @@ impl AdminClient {
 
 impl Drop for AdminClient {
     fn drop(&mut self) {
-        self.clients.values().for_each(Client::close);
+        self.clients.values().for_each(|client| client.close());
     }
 }
 

@@ -54,8 +54,8 @@ pub fn get(address: SocketAddr, path: &str, timeout: Duration) -> io::Result<Str
     request(address, &format!("GET {path}"), "", timeout)
 }
 
-/// Sends `line`, such as `POST /path`, without TLS, and returns the response's body. Blocks for up
-/// to 2 s to connect, and up to `timeout` per read.
+/// Sends `line`, such as `POST /path`, with a JSON `body` and without TLS, and returns the
+/// response's body. Blocks for up to 2 s to connect, and up to `timeout` per read.
 ///
 /// # Errors
 /// If the connection fails or the status is not 200.
@@ -93,6 +93,9 @@ fn exchange(
     let mut request = format!("{line} HTTP/1.0\r\nHost: {address}\r\n").into_bytes();
     if let Some(password) = settings.and_then(|settings| settings.password.as_ref()) {
         request.extend([b"Authorization: Bearer ", password.expose(), b"\r\n"].concat());
+    }
+    if !body.is_empty() {
+        request.extend(b"Content-Type: application/json\r\n");
     }
     request.extend(format!("Content-Length: {}\r\n\r\n{body}", body.len()).bytes());
     stream.write_all(&request).map_err(failed)?;

@@ -126,6 +126,11 @@ impl StageTimes {
         Stage::ALL.into_iter().zip(self.0)
     }
 
+    /// Returns the duration of one stage.
+    pub fn of(&self, stage: Stage) -> Duration {
+        self.0[stage as usize]
+    }
+
     /// Returns the time from arrival to reply.
     pub fn total(&self) -> Duration {
         self.iter().filter(|(stage, _)| *stage != Stage::Wal).map(|(_, time)| time).sum()
@@ -205,6 +210,12 @@ impl Counted {
     /// Returns the number of samples.
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
+    }
+
+    /// Returns the samples that an `earlier` snapshot of the same histogram lacks.
+    pub fn since(&self, earlier: &Counted) -> Counted {
+        let buckets = self.buckets.iter().zip(&earlier.buckets).map(|(a, b)| a.saturating_sub(*b));
+        Counted { buckets: buckets.collect(), sum: self.sum.saturating_sub(earlier.sum) }
     }
 
     /// Returns the quantile `share`, at most 12.5 % too high; zero without samples.

@@ -16,6 +16,8 @@ pub mod config;
 #[doc(hidden)]
 pub mod execute;
 pub mod features;
+#[doc(hidden)]
+pub mod health;
 pub mod http;
 mod id_supply;
 pub mod kv_client;

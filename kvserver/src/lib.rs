@@ -28,6 +28,7 @@ pub mod session;
 pub mod state_machine;
 pub mod store;
 pub mod supervisor;
+mod trace_parent;
 
 #[doc(hidden)]
 pub use renamed::*;

@@ -32,6 +32,8 @@ impl Method {
     /// Between nodes: the 8 bytes that identify a run of the receiver, and 1 if the response is to
     /// be delayed → 1 if this is that run.
     pub const KV_PRESENCE: Method = Method(23);
+    /// An inquiry about the node → its report, as JSON; see `client/src/health/mod.rs`.
+    pub const KV_INSPECT: Method = Method(24);
 
     /// Returns the name for logs and metrics, or `unknown`.
     pub const fn name(self) -> &'static str {
@@ -46,6 +48,7 @@ impl Method {
             Method::KV_EXECUTE_BATCH => "kv_execute_batch",
             Method::KV_BROADCAST => "kv_broadcast",
             Method::KV_PRESENCE => "kv_presence",
+            Method::KV_INSPECT => "kv_inspect",
             _ => "unknown",
         }
     }

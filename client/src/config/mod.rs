@@ -264,6 +264,7 @@ fn validate(raw: &[RawSetting], is_toml: bool, folder: &Path) -> Result<ClusterC
                 }
                 "listen" => settings.listen = Some(parse_ip(setting)?),
                 "admin_hosts" => settings.admin_hosts = parse_names(setting)?,
+                "otlp_endpoint" => settings.otlp_endpoint = Some(parse_endpoint(setting)?),
                 "tls_certificate" => tls_files[0] = Some(setting),
                 "tls_key" => tls_files[1] = Some(setting),
                 "tls_ca_certificate" => tls_files[2] = Some(setting),
@@ -455,6 +456,24 @@ fn parse_names(setting: &RawSetting) -> Result<Vec<String>, Malformed> {
         )),
     };
     setting.value.split(',').map(str::trim).map(check).collect()
+}
+
+/// Returns the address and the path of a collector's URL, with the defaults of OTLP.
+fn parse_endpoint(setting: &RawSetting) -> Result<(String, String), Malformed> {
+    let parse = || {
+        let rest = setting.value.strip_prefix("http://")?.trim_end_matches('/');
+        let (host, path) = rest.split_once('/').unwrap_or((rest, "v1/traces"));
+        let (host, port) = match host.rsplit_once(':').filter(|_| !host.ends_with(']')) {
+            Some((host, port)) => (host, port.parse::<u16>().ok()?),
+            None => (host, 4318),
+        };
+        let target = format!("{host}:{port}");
+        let is_host = address::is_host_name(host) || target.parse::<SocketAddr>().is_ok();
+        (is_host && path.bytes().all(|byte| byte.is_ascii_graphic()))
+            .then(|| (target, format!("/{path}")))
+    };
+    let problem = "write http://HOST:PORT; for https, forward through a local collector";
+    parse().ok_or_else(|| malformed(setting, problem))
 }
 
 /// Returns whether reads use leases.

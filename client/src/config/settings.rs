@@ -15,7 +15,8 @@ const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
-const TEXT_KEYS: [&str; 5] = ["cluster_id", "password", "listen", "admin_hosts", "read_mode"];
+const TEXT_KEYS: [&str; 6] =
+    ["otlp_endpoint", "cluster_id", "password", "listen", "admin_hosts", "read_mode"];
 pub(super) const TLS_KEYS: [&str; 3] = ["tls_certificate", "tls_key", "tls_ca_certificate"];
 
 /// Old keys that files may still use, each with its current name.
@@ -64,6 +65,8 @@ macro_rules! settings {
             pub host_names: BTreeMap<u64, String>,
             /// Further `Host` names that the admin port accepts.
             pub admin_hosts: Vec<String>,
+            /// The `HOST:PORT` and the path to which nodes send traces.
+            pub otlp_endpoint: Option<(String, String)>,
             /// The bounds of the session table. No file sets them: they must be equal on all nodes.
             pub sessions: SessionLimits,
             $($(#[doc = $doc])+ pub $field: u64,)+
@@ -80,6 +83,7 @@ macro_rules! settings {
                     lease_reads: false,
                     host_names: BTreeMap::new(),
                     admin_hosts: Vec::new(),
+                    otlp_endpoint: None,
                     sessions: SessionLimits::DEFAULT,
                     $($field: $default,)+
                 }
@@ -132,6 +136,8 @@ settings! {
     "slowlog_threshold_us" => slowlog_threshold_us = 10_000, 0..=3_600_000_000;
     /// The number of requests that the slow log keeps.
     "slowlog_entries_max" => slowlog_entries_max = 128, 0..=1_000_000;
+    /// With an otlp_endpoint, also trace one in this many requests without a trace id; 0 for none.
+    "trace_one_in" => trace_one_in = 0, 0..=1_000_000_000;
     /// The highest feature level to use. Once all members support a level, the cluster adopts it
     /// and cannot be downgraded. To allow a rollback, set the level that `kvctl status --json`
     /// showed before the upgrade.

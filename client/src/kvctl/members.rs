@@ -1,16 +1,14 @@
 //! Lists and changes the members, and transfers leadership.
 
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::process::ExitCode;
 
-use anyhow::Context;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
 use super::Cluster;
 use super::output::say;
 use crate::admin_client::MemberInfo;
-use crate::config::{ADMIN_PORT_OFFSET, NodeConfig, REDIS_PORT_OFFSET};
+use crate::config::NodeConfig;
 
 #[derive(Subcommand)]
 pub enum Member {
@@ -48,33 +46,7 @@ impl Member {
             Member::List => admin.members()?,
             Member::Add { id, address: None, .. } => admin.add(cluster.config.node(id)?)?,
             Member::Add { id, address: Some(address), redis_port, admin_port } => {
-                let name = address
-                    .rsplit_once(':')
-                    .filter(|_| address.parse::<SocketAddr>().is_err())
-                    .map(|(name, _)| name.to_owned());
-                let found = address
-                    .to_socket_addrs()
-                    .with_context(|| format!("cannot resolve {address} as HOST:PORT"))?;
-                let address =
-                    found.min_by_key(SocketAddr::is_ipv6).context("the host has no address")?;
-                let in_file =
-                    cluster.config.node(id).ok().filter(|node| node.rpc_port == address.port());
-                let redis_port = redis_port.or(in_file.map(|node| node.redis_port));
-                let admin_port = admin_port.or(in_file.map(|node| node.admin_port));
-                let above = |given: Option<u16>, offset| {
-                    let port = given.or_else(|| address.port().checked_add(offset));
-                    port.with_context(|| format!("{} + {offset} is above 65535", address.port()))
-                };
-                let node = NodeConfig {
-                    id,
-                    ip: address.ip(),
-                    rpc_port: address.port(),
-                    redis_port: above(redis_port, REDIS_PORT_OFFSET)
-                        .context("give --redis-port")?,
-                    admin_port: above(admin_port, ADMIN_PORT_OFFSET)
-                        .context("give --admin-port")?,
-                };
-                admin.add_named(&node, name)?
+                admin.add_at(id, &address, redis_port, admin_port)?
             }
             Member::Promote { id } => admin.promote(id)?,
             Member::Remove { id } => admin.remove(id)?,

@@ -2,10 +2,12 @@
 //!
 //! `squall-kvserver` builds the executable, and supplies what needs the store as a [`Server`].
 
+mod availability;
 mod bench;
 mod bench_ids;
 mod check;
 mod compact;
+mod doctor;
 mod export;
 mod import;
 mod keys;
@@ -50,6 +52,7 @@ Examples:
   kvctl member promote 4                 kvctl transfer 4
   kvctl latency                          kvctl trace SET greeting hello
   kvctl slowlog --count 20               kvctl status --wait
+  kvctl doctor                           kvctl status --since 30d
   kvctl snapshot save monday.snap        kvctl snapshot restore --help
 
 Writes are applied exactly once, even across failovers. Values go to standard output unchanged,
@@ -96,6 +99,8 @@ enum Action {
     Bench(bench::Bench),
     /// Show every node: its role, term and progress.
     Status(status::Status),
+    /// Examine the cluster, and say what would help.
+    Doctor(doctor::Doctor),
     /// Show the latency of writes, stage by stage.
     Latency,
     /// Show recent slow requests, with the time of each stage.
@@ -187,6 +192,7 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
         Action::Shell => shell::run(&cluster),
         Action::Bench(bench) => bench.run(&cluster),
         Action::Status(status) => status.run(&cluster),
+        Action::Doctor(doctor) => doctor.run(&cluster),
         Action::Latency => latency::run(&cluster),
         Action::Slowlog(slowlog) => slowlog.run(&cluster),
         Action::Trace(trace) => trace.run(&cluster),

@@ -18,11 +18,17 @@ pub struct Status {
     /// each step of a rolling restart.
     #[arg(long)]
     wait: bool,
+    /// Show the cluster's availability over this period instead, such as 30d or 12h.
+    #[arg(long, value_name = "PERIOD", conflicts_with = "wait")]
+    since: Option<humantime::Duration>,
 }
 
 impl Status {
     /// Succeeds if a member is the leader.
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+        if let Some(period) = self.since {
+            return super::availability::run(cluster, period.into());
+        }
         let started = Instant::now();
         let mut goal = None;
         let (members, nodes, is_healthy) = loop {

@@ -204,7 +204,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         96 "client|reply" 3 "connection" [NOSCRIPT NO_MULTI] [] local(client::reply)
             => "<ON|OFF|SKIP>" "Turns replies off or on.";
         97 "client|setinfo" 4 "connection" [NOSCRIPT] [] local(client::setinfo)
-            => "<LIB-NAME|LIB-VER> value" "Names the client library.";
+            => "<LIB-NAME|LIB-VER|TRACEPARENT> value"
+            "Names the client library, or the trace of the next request.";
         98 "client|setname" 3 "connection" [NOSCRIPT] [] local(client::setname)
             => "connection-name" "Names the connection.";
         389 "client|tracking" -3 "connection" [NOSCRIPT] [] local(tracking::tracking)

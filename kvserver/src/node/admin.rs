@@ -1,8 +1,9 @@
-//! The admin port: read-only status, metrics and profiles over HTTP, one `GET` per connection.
+//! The admin port: console, status, metrics and profiles over HTTP, one request per connection.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::num::NonZeroU64;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -14,12 +15,13 @@ use squall_rpc::RpcMetrics;
 use squall_rpc::tls::{Admission, Stream};
 
 use super::check::Check;
-use super::clock;
 use super::executor::Executor;
 use super::http::{self, Request, Response};
 use super::members::peer_role_name;
 use super::metrics::to_text_format;
+use super::monitor::Monitor;
 use super::role_name;
+use super::{clock, console};
 use crate::config::{ClusterConfig, NodeConfig, Password};
 use crate::latency::{Histogram, Latencies};
 use crate::resp::{FrontEnd, protected_mode_refusal};
@@ -37,7 +39,8 @@ pub(super) struct Admin {
     pub executor: Executor,
     pub front_end: Arc<FrontEnd>,
     pub rpc_metrics: Arc<RpcMetrics>,
-
+    pub monitor: Arc<Monitor>,
+    pub dir: PathBuf,
     pub started: Instant,
 }
 
@@ -47,10 +50,10 @@ pub(super) struct AdminServer {
 }
 
 impl AdminServer {
-    pub fn start(listener: TcpListener, admin: Admin) -> io::Result<Self> {
+    pub fn start(listener: TcpListener, admin: Arc<Admin>) -> io::Result<Self> {
         let address = listener.local_addr()?;
         let stopping = Arc::new(AtomicBool::new(false));
-        let (admin, stop) = (Arc::new(admin), stopping.clone());
+        let stop = stopping.clone();
         spawn_named("admin-accept", move || {
             loop {
                 let accepted = listener.accept();
@@ -85,6 +88,7 @@ impl AdminServer {
 }
 
 const HELP: &str = "\
+/         the console, for a browser
 /status   this node and its view of the cluster, as JSON
 /metrics  counters and gauges, in Prometheus' text format or, if accepted, OpenMetrics
 /latency  the duration of each stage of the writes that this node led, as JSON
@@ -106,9 +110,14 @@ impl Admin {
             http::read_request(stream)
         })?;
         let response = match request {
-            Ok(request) => {
-                self.refusal(peer.ip(), &request).unwrap_or_else(|| self.route(&request))
-            }
+            Ok(request) => match (self.refusal(peer.ip(), &request), &request.body) {
+                (Some(refusal), _) => refusal,
+                (None, None) => self.page(&request.path, request.wants_open_metrics),
+                (None, Some(body)) => match console::serve(self, &stream, peer, body) {
+                    Ok(Some(response)) | Err(response) => response,
+                    Ok(None) => return stream.end(),
+                },
+            },
             Err(problem) => problem,
         };
         http::within(CLIENT_TIMEOUT, &stream, |stream| response.write_to(stream))
@@ -129,6 +138,10 @@ impl Admin {
             return None;
         }
         if !peer.to_canonical().is_loopback() {
+            // The console's page has no data, and its requests name a user.
+            if request.path == "/" || request.body.is_some() {
+                return None;
+            }
             let remedy = "from another machine send `Authorization: Bearer …` with the password\n";
             return Some(Response::text("401 Unauthorized", remedy));
         }
@@ -144,13 +157,13 @@ impl Admin {
         (!is_own).then(|| Response::text("403 Forbidden", remedy))
     }
 
-    fn route(&self, request: &Request) -> Response {
-        let path = request.path.as_str();
+    pub(super) fn page(&self, path: &str, wants_open_metrics: bool) -> Response {
         match path.split('?').next().unwrap_or(path) {
-            "/" => Response::text("200 OK", HELP),
+            "/" => console::page(),
+            "/help" => Response::text("200 OK", HELP),
             "/status" => Response::json(&self.status()),
             "/metrics" => match self.metrics() {
-                Ok(body) if !request.wants_open_metrics => Response {
+                Ok(body) if !wants_open_metrics => Response {
                     status: "200 OK",
                     content_type: "text/plain; version=0.0.4; charset=utf-8",
                     body: to_text_format(&body),
@@ -214,7 +227,7 @@ impl Admin {
         }
     }
 
-    fn status(&self) -> Value {
+    pub(super) fn status(&self) -> Value {
         let Executor { clock, gauges, group, peers, .. } = &self.executor;
         let machine = gauges.stats();
         let settings = &self.config.settings;

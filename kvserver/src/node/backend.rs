@@ -20,6 +20,7 @@ use crate::command::{Batch, Call, PENDING, Waiting};
 use crate::config::{NodeConfig, Settings};
 use crate::lock;
 use crate::resp::{BackendError, ClientSession, Cluster, ServerInfo, StoreFigures};
+use crate::trace_parent::TraceParent;
 
 pub(super) struct NodeBackend {
     executor: Executor,
@@ -57,7 +58,23 @@ impl NodeBackend {
         }
     }
 
+    #[inline(always)] // A frame of its own would deepen the stack of every connection.
+    fn run(
+        &self,
+        session: &mut ClientSession,
+        request: &mut Request<Batch>,
+    ) -> Result<Executed<Frame>, ExecuteFailure> {
+        let executed = if request.read_only {
+            self.executor.execute(request)
+        } else {
+            self.write(session, request)
+        }?;
+        session.times = executed.times;
+        Ok(executed)
+    }
+
     /// Writes within a session, so that a retry after a failover cannot run twice.
+    #[inline(always)] // As `run`.
     fn write(
         &self,
         session: &mut ClientSession,
@@ -158,15 +175,31 @@ impl Cluster for NodeBackend {
         commands: Arc<Batch>,
         read_only: bool,
     ) -> Result<Vec<Frame>, BackendError> {
+        if self.executor.exporter.as_ref().is_some_and(|exporter| exporter.samples()) {
+            return self.execute_traced(session, commands, read_only, &TraceParent::default());
+        }
         let mut request =
             Request { session: None, commands, read_only, received: session.received, trace: None };
-        let executed = if read_only {
-            self.executor.execute(&request)
-        } else {
-            self.write(session, &mut request)
-        }?;
-        session.times = executed.times;
-        Ok(executed.replies)
+        Ok(self.run(session, &mut request)?.replies)
+    }
+
+    #[cold]
+    #[inline(never)] // Its frame would deepen the stack of every connection.
+    fn execute_traced(
+        &self,
+        session: &mut ClientSession,
+        commands: Arc<Batch>,
+        read_only: bool,
+        parent: &TraceParent,
+    ) -> Result<Vec<Frame>, BackendError> {
+        let (exporter, received) = (self.executor.exporter.as_ref(), session.received);
+        let trace = exporter.and_then(|exporter| exporter.admit());
+        let mut request = Request { session: None, commands, read_only, received, trace };
+        let result = self.run(session, &mut request);
+        if let Some(exporter) = exporter {
+            exporter.record(&request, parent, received.elapsed(), &result);
+        }
+        Ok(result?.replies)
     }
 
     fn repeat(

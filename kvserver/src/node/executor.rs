@@ -25,6 +25,7 @@ use super::eviction::Evictor;
 use super::feature_levels::FeatureLevels;
 use super::follower_reads::{FollowerReads, ReadPoint};
 use super::oneshot;
+use super::otlp::Exporter;
 use super::state_machine::{Gauges, Output, Query, ReplicatedMachine};
 use super::traces::Traces;
 use super::transport::Peers;
@@ -66,6 +67,7 @@ pub(super) struct Executor {
     pub timeline: Arc<Timeline>,
     pub latencies: Arc<Latencies>,
     pub traces: Arc<Traces>,
+    pub exporter: Option<Arc<Exporter>>,
     pub hub: Arc<Hub>,
     pub evictor: Arc<Evictor>,
 }
@@ -83,6 +85,13 @@ impl Executor {
         let is_full =
             (1..bytes + StoreFigures::OVERHEAD_BYTES).contains(&self.gauges.memory_bytes_max());
         is_full.then(|| "command not allowed when used memory > 'maxmemory'.".into())
+    }
+
+    /// Returns the store size from which writes fail; 0 without a limit, or with eviction.
+    pub fn memory_limit_bytes(&self) -> u64 {
+        let evicts = self.gauges.figures().settings.eviction().is_some();
+        let limits = [self.memory_bytes_max, self.gauges.memory_bytes_max()];
+        limits.into_iter().filter(|limit| *limit > 0 && !evicts).min().unwrap_or(0)
     }
 
     /// Returns by how much the store exceeds the lower of its limits.

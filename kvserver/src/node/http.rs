@@ -1,4 +1,4 @@
-//! The admin port's HTTP server side: one `GET` and its response, each within a deadline.
+//! The admin port's HTTP server side: one request and its response, each within a deadline.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Shutdown};
@@ -12,6 +12,7 @@ use squall_rpc::tls::Stream;
 
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
 const HEADERS_MAX: usize = 64;
+const BODY_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct Request {
     pub path: String,
@@ -20,6 +21,8 @@ pub(crate) struct Request {
     /// The name in `Host`; `None` for an address, or without the header.
     pub host_name: Option<String>,
     pub wants_open_metrics: bool,
+    /// The JSON of a `POST`, which only the console's own page can send from a browser.
+    pub body: Option<Vec<u8>>,
 }
 
 pub(crate) struct Response {
@@ -38,16 +41,19 @@ impl Response {
     }
 
     pub fn write_to(&self, mut stream: &Stream) -> io::Result<()> {
-        let Self { status, content_type, body } = self;
-        let head = format!(
-            "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n\
-             Connection: close\r\n\r\n",
-            body.len()
-        );
-        stream.write_all(head.as_bytes())?;
-        stream.write_all(body.as_bytes())?;
+        stream
+            .write_all(head(self.status, self.content_type, self.body.len() as u64).as_bytes())?;
+        stream.write_all(self.body.as_bytes())?;
         stream.end()
     }
+}
+
+pub(super) fn head(status: &str, content_type: &str, body_bytes: u64) -> String {
+    format!(
+        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {body_bytes}\r\n\
+         Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\nX-Frame-Options: DENY\r\n\
+         Connection: close\r\n\r\n"
+    )
 }
 
 /// Runs `exchange`, and ends the connection if that takes longer than `limit`. A socket's own
@@ -67,7 +73,7 @@ pub(super) fn within<R>(
     exchange(stream)
 }
 
-/// Reads the head of a request. The inner error is the response to a bad one.
+/// Reads a request. The inner error is the response to a bad one.
 pub(crate) fn read_request(mut stream: impl Read) -> io::Result<Result<Request, Response>> {
     let mut head = Vec::new();
     let mut buffer = [0; 1024];
@@ -80,7 +86,13 @@ pub(crate) fn read_request(mut stream: impl Read) -> io::Result<Result<Request, 
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut request = httparse::Request::new(&mut headers);
         return Ok(match request.parse(&head) {
-            Ok(httparse::Status::Complete(_)) => interpret(&request),
+            Ok(httparse::Status::Complete(end)) => {
+                let mut request = interpret(&request);
+                if let Ok(Request { body: Some(body), .. }) = &mut request {
+                    head[end..].chain(stream).read_exact(body)?;
+                }
+                request
+            }
             Ok(httparse::Status::Partial) if head.len() < REQUEST_BYTES_MAX => continue,
             Ok(httparse::Status::Partial) => Err(Response::text(
                 "431 Request Header Fields Too Large",
@@ -94,16 +106,40 @@ pub(crate) fn read_request(mut stream: impl Read) -> io::Result<Result<Request, 
 }
 
 fn interpret(request: &httparse::Request<'_, '_>) -> Result<Request, Response> {
-    let (Some("GET"), Some(path)) = (request.method, request.path) else {
-        return Err(Response::text("405 Method Not Allowed", "only GET is served\n"));
-    };
     let header = |name| {
         Some(request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?.value)
+    };
+    let path = request.path.unwrap_or_default();
+    // A browser says where a request comes from. Links may lead to pages that cost nothing.
+    let is_link = header("sec-fetch-dest") == Some(b"document")
+        && !path.contains('?')
+        && !path.starts_with("/debug");
+    let is_foreign = match (header("sec-fetch-site"), header("origin")) {
+        (Some(b"same-origin" | b"none"), _) | (None, None) => false,
+        (Some(_), _) => !is_link,
+        (None, Some(origin)) => origin.rsplit(|byte| *byte == b'/').next() != header("host"),
+    };
+    if is_foreign {
+        return Err(Response::text("403 Forbidden", "requests from other sites are refused\n"));
+    }
+    // Another site can send this type only after a preflight request, which fails here.
+    let is_json = header("content-type") == Some(b"application/json");
+    let length = header("content-length").and_then(|text| str::from_utf8(text).ok()?.parse().ok());
+    let body = match (request.method, length) {
+        (Some("GET"), _) => None,
+        (Some("POST"), Some(length @ ..=BODY_BYTES_MAX)) if is_json && path == "/console" => {
+            Some(vec![0; length])
+        }
+        (Some("POST"), Some(length)) if length > BODY_BYTES_MAX => {
+            return Err(Response::text("413 Content Too Large", "a request has up to 1 MiB\n"));
+        }
+        _ => return Err(Response::text("405 Method Not Allowed", "only GET is served\n")),
     };
     let accept = String::from_utf8_lossy(header("accept").unwrap_or_default());
     let open_metrics = quality(&accept, "application/openmetrics-text");
     Ok(Request {
         path: path.to_owned(),
+        body,
         bearer: header("authorization").and_then(bearer),
         host_name: header("host").and_then(|host| host_name(&String::from_utf8_lossy(host))),
         wants_open_metrics: open_metrics > 0.0 && open_metrics >= quality(&accept, "text/plain"),

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
+use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
@@ -15,7 +15,7 @@ use squall_fiber::WorkerMetrics;
 
 use super::admin::Admin;
 use super::executor::Executor;
-use crate::latency::Latencies;
+use crate::latency::{Counted, Latencies};
 
 impl Admin {
     /// Collects the metrics on demand, so that they cost nothing between scrapes.
@@ -35,10 +35,20 @@ impl Admin {
         gauge("redis_connected_clients", "Redis clients connected", clients);
         gauge("redis_clients", "Old name of squall_redis_connected_clients", clients);
         gauge("uptime_seconds", "Time since the start", self.started.elapsed().as_secs());
+        gauge("resident_bytes", "Memory of the process", super::monitor::resident_bytes());
+        gauge(
+            "memory_limit_bytes",
+            "Store size from which writes fail",
+            self.executor.memory_limit_bytes(),
+        );
+        if let Some(bytes) = self.disk_free_bytes() {
+            gauge("disk_free_bytes", "Free space for the data directory", bytes);
+        }
         if let Some(state) = group.status() {
             let raft = state.raft;
             gauge("raft_term", "The current term", raft.term);
             gauge("raft_is_leader", "1 on the leader", u64::from(raft.leader == Some(raft.id)));
+            gauge("raft_has_leader", "1 if the node knows a leader", raft.leader.is_some().into());
             gauge("raft_commit_index", "The last committed entry", raft.committed);
             gauge("raft_applied_index", "The last applied entry", raft.applied);
             gauge("raft_last_index", "The last entry of the log", raft.last_index);
@@ -70,7 +80,14 @@ impl Admin {
         );
         let rpc = &self.rpc_metrics;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let totals = crate::lock(&self.monitor.journal).totals();
+        let unavailable = ConstCounter::new(totals.unavailable_ms as f64 / 1000.0);
+        registry.register("unavailable_seconds", "Time in which it did not serve", unavailable);
+        let dropped = self.executor.exporter.as_ref().map_or(0, |otlp| read(&otlp.dropped));
         for (name, help, value) in [
+            ("store_commands", "Commands that needed the cluster", totals.commands),
+            ("unanswered_commands", "Commands that failed or took 500 ms", totals.unanswered),
+            ("dropped_traces", "Traces that were not exported", dropped),
             ("clock_jumps", "Jumps of the wall clock by more than a second", clock.jumps()),
             ("evicted_keys", "Keys that were evicted", gauges.figures().evicted_keys),
             ("scrubs", "Passes that verified all files", group.scrubs()),
@@ -97,18 +114,21 @@ impl Admin {
         }
         register_workers(&mut registry, &fibers.workers);
         register_users(&mut registry, &self.executor.hub);
-        registry.register_collector(Box::new(WriteLatencies(latencies.clone())));
+        let requests = self.executor.hub.stats.lock().activity.latency.counted();
+        registry.register_collector(Box::new(Histograms { writes: latencies.clone(), requests }));
         let mut text = String::new();
         encode(&mut text, &registry)?;
         Ok(text)
     }
 }
 
-/// The histograms of a write's stages, for Prometheus.
 #[derive(Debug)]
-struct WriteLatencies(Arc<Latencies>);
+struct Histograms {
+    writes: Arc<Latencies>,
+    requests: Counted,
+}
 
-impl Collector for WriteLatencies {
+impl Collector for Histograms {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let help = "Duration of each stage of the writes that this node led; wal and quorum begin \
             together";
@@ -118,23 +138,31 @@ impl Collector for WriteLatencies {
             Some(&Unit::Seconds),
             MetricType::Histogram,
         )?;
-        for (stage, histogram) in self.0.iter() {
-            let counted = histogram.counted();
-            let mut buckets: Vec<(f64, u64)> =
-                counted.powers().map(|(up_to, count)| (up_to.as_secs_f64(), count)).collect();
-            if let Some((up_to, _)) = buckets.last_mut() {
-                // Encoded as `+Inf`.
-                *up_to = f64::MAX;
-            }
-            family.encode_family(&[("stage", stage)])?.encode_histogram::<NoLabelSet>(
-                counted.sum.as_secs_f64(),
-                counted.count(),
-                &buckets,
-                None,
-            )?;
+        for (stage, histogram) in self.writes.iter() {
+            encode_histogram(family.encode_family(&[("stage", stage)])?, &histogram.counted())?;
         }
-        Ok(())
+        let (help, unit) =
+            ("Duration of the requests of this node's clients", Some(&Unit::Seconds));
+        encode_histogram(
+            encoder.encode_descriptor("request", help, unit, MetricType::Histogram)?,
+            &self.requests,
+        )
     }
+}
+
+fn encode_histogram(mut encoder: MetricEncoder<'_>, counted: &Counted) -> std::fmt::Result {
+    let mut buckets: Vec<(f64, u64)> =
+        counted.powers().map(|(up_to, count)| (up_to.as_secs_f64(), count)).collect();
+    if let Some((up_to, _)) = buckets.last_mut() {
+        // Encoded as `+Inf`.
+        *up_to = f64::MAX;
+    }
+    encoder.encode_histogram::<NoLabelSet>(
+        counted.sum.as_secs_f64(),
+        counted.count(),
+        &buckets,
+        None,
+    )
 }
 
 /// Converts OpenMetrics to Prometheus' text format, which declares a counter with its `_total`.

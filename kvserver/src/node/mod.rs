@@ -8,15 +8,19 @@ mod backup;
 mod broadcast;
 mod check;
 mod clock;
+mod console;
 mod disk_admission;
 mod eviction;
 mod executor;
 mod feature_levels;
 mod follower_reads;
 pub(crate) mod http;
+mod inspect;
 mod members;
 mod metrics;
+mod monitor;
 mod oneshot;
+mod otlp;
 mod peer;
 mod presence;
 mod service;
@@ -151,6 +155,7 @@ pub struct Node {
     rpc: Server,
     redis: RedisServer,
     admin: AdminServer,
+    monitor: Arc<monitor::Monitor>,
     change_feed: Arc<ChangeFeed>,
     hub: Arc<Hub>,
 }
@@ -280,33 +285,10 @@ impl Node {
             memory_bytes_max: settings.memory_bytes_max,
             timeline,
             latencies: Arc::default(),
+            exporter: otlp::Exporter::new(settings).map(Arc::new),
             traces,
             hub: hub.clone(),
         };
-        let service = Service {
-            executor: executor.clone(),
-            limits,
-            backups: Backups::default(),
-            response_bytes_max: body_bytes_max,
-            has_password: settings.password.is_some(),
-        };
-        let address = SocketAddr::new(ip, node.rpc_port);
-        let server_config = ServerConfig {
-            body_bytes_max,
-            queue_bytes_max: 2 * body_bytes_max,
-            tls: settings.tls.clone(),
-            metrics: metrics.clone(),
-            ..ServerConfig::default()
-        };
-        let rpc =
-            Server::bind(address, server_config, local, Arc::new(service)).map_err(|source| {
-                stop_group(&group);
-                let RpcError::Bind { kind, .. } = source else {
-                    return NodeError::Rpc { id, source };
-                };
-                NodeError::Listen { id, address, purpose: "the other nodes", source: kind.into() }
-            })?;
-
         let started = Instant::now();
         let backend =
             NodeBackend::new(executor.clone(), node, settings, change_feed.clone(), started);
@@ -330,18 +312,51 @@ impl Node {
             },
         );
         let front_end = Arc::new(front_end);
-        let admin = Admin {
+        let monitor = Arc::new(monitor::Monitor::open(&dir));
+        let admin = Arc::new(Admin {
             executor: executor.clone(),
             config: config.clone(),
             node: node.clone(),
             front_end: front_end.clone(),
-            rpc_metrics: metrics,
+            rpc_metrics: metrics.clone(),
+            monitor: monitor.clone(),
+            dir,
             started,
+        });
+        let service = Service {
+            executor: executor.clone(),
+            admin: admin.clone(),
+            limits,
+            backups: Backups::default(),
+            response_bytes_max: body_bytes_max,
+            has_password: settings.password.is_some(),
         };
+        let address = SocketAddr::new(ip, node.rpc_port);
+        let server_config = ServerConfig {
+            body_bytes_max,
+            queue_bytes_max: 2 * body_bytes_max,
+            tls: settings.tls.clone(),
+            metrics,
+            ..ServerConfig::default()
+        };
+        let rpc =
+            Server::bind(address, server_config, local, Arc::new(service)).map_err(|source| {
+                stop_group(&group);
+                let RpcError::Bind { kind, .. } = source else {
+                    return NodeError::Rpc { id, source };
+                };
+                NodeError::Listen { id, address, purpose: "the other nodes", source: kind.into() }
+            })?;
 
-        let for_upkeep = executor.clone();
-        spawn_named(format!("upkeep-{id}"), move || upkeep::run(&for_upkeep));
-        spawn_named(format!("free-space-{id}"), move || upkeep::free_space(&executor));
+        let start_task = |name: &str, task: fn(&Admin)| {
+            let admin = admin.clone();
+            spawn_named(format!("{name}-{id}"), move || task(&admin));
+        };
+        start_task("upkeep", |admin| upkeep::run(&admin.executor));
+        start_task("free-space", |admin| upkeep::free_space(&admin.executor));
+        start_task("monitor", |admin| admin.monitor.run(admin));
+        start_task("journal", |admin| admin.monitor.keep_saved(&admin.executor));
+        start_task("otlp", |admin| admin.executor.exporter.iter().for_each(|otlp| otlp.run(admin)));
         let redis = RedisServer::start(redis_listener, front_end).map_err(system)?;
         let admin = AdminServer::start(admin_listener, admin).map_err(system)?;
         log::info!(
@@ -350,7 +365,7 @@ impl Node {
             rpc.local_addr(),
             admin.address()
         );
-        Ok(Self { id, group, peers, rpc, redis, admin, change_feed, hub })
+        Ok(Self { id, group, peers, rpc, redis, admin, monitor, change_feed, hub })
     }
 
     /// Blocks until the node has stopped, by [`Node::stop`] or by a failure.
@@ -378,6 +393,7 @@ impl Node {
         // A request to a leader that is cut off would hold the stop for its whole timeout.
         self.redis.stop_with(|| self.peers.close());
         self.admin.stop();
+        self.monitor.save();
         self.rpc.shutdown();
         stop_group(&self.group);
         self.peers.close();

@@ -1,6 +1,7 @@
 //! Handles the RPCs of peers and clients.
 
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -12,14 +13,17 @@ use squall_rpc::proto::kv::{BatchRequest, ExecuteRequest};
 use squall_rpc::proto::raft::{MessageBatch, SnapshotChunkRequest, SnapshotChunkResponse};
 use squall_rpc::{CallContext, Handler, Method, PeerIdentity, Status, StatusCode, proto};
 
+use super::admin::Admin;
 use super::backup::{self, Backups};
 use super::executor::Executor;
 use super::{broadcast, follower_reads, members, presence, wire};
 use crate::command::{self, Batch, Call, Kind, flag};
-use crate::resp::Limits;
+use crate::resp::{BackendError, Completed, Limits};
+use crate::trace_parent::TraceParent;
 
 pub(super) struct Service {
     pub executor: Executor,
+    pub admin: Arc<Admin>,
     pub limits: Limits,
     pub backups: Backups,
     /// The RPC layer's limit on a response.
@@ -62,6 +66,13 @@ impl Handler for Service {
             Method::KV_BACKUP => {
                 let request = proto::decode(body)?;
                 Ok(proto::encode(&self.backups.serve(&self.executor.group, &request)?))
+            }
+            Method::KV_INSPECT => {
+                let inquiry = serde_json::from_slice(&body).map_err(|error| error.to_string());
+                let response = inquiry.and_then(|inquiry| self.admin.inspect(&inquiry));
+                response
+                    .map(Bytes::from)
+                    .map_err(|problem| Status::new(StatusCode::Failed, problem))
             }
             Method::RAFT_SNAPSHOT_CHUNK => self.snapshot_chunk(context.peer.node_id, body),
             method => {
@@ -132,9 +143,15 @@ impl Service {
         let request = session(&client_id, seq).and_then(|session| {
             Ok(Request { session, commands: batch?.into(), read_only, received, trace })
         });
-        let result = request
-            .map_err(ExecuteFailure::Refused)
-            .and_then(|request| self.executor.execute_here(&request));
+        let result = request.map_err(ExecuteFailure::Refused).and_then(|request| {
+            let result = self.executor.execute_here(&request);
+            // A forwarding node counts its own clients, and a redirected client tries elsewhere.
+            if context.peer.node_id == 0 && !matches!(result, Err(ExecuteFailure::NotLeader { .. }))
+            {
+                self.count(&context.peer, &request, &result);
+            }
+            result
+        });
         let replies = result.as_ref().map_or(&[][..], |executed| &executed.replies);
         // Counted first: replies share their values, so their encoding can be of any size.
         let (count, mut bytes) =
@@ -158,6 +175,31 @@ impl Service {
         );
         let replies = vec![Frame::Error(text.into()); count];
         Ok(proto::encode(&response_to_wire(Ok(Executed { replies, times: None }), method)))
+    }
+
+    fn count(
+        &self,
+        peer: &PeerIdentity,
+        request: &Request<Batch>,
+        result: &Result<Executed<Frame>, ExecuteFailure>,
+    ) {
+        let (replies, times) = match result {
+            Ok(executed) => (&executed.replies, &executed.times),
+            Err(failure) => (&vec![BackendError::from(failure.clone()).into()], &None),
+        };
+        let (calls, took) = (&request.commands.calls, request.received.elapsed());
+        let client = &|| format!("KvClient ({})", peer.addr.ip());
+        self.admin.front_end.count(&Completed { calls, replies, took, times, client });
+        if let (Some(id), Some(exporter)) = (request.trace, &self.executor.exporter)
+            && exporter.admit().is_some()
+        {
+            exporter.record(
+                request,
+                &TraceParent { trace_id: id.get().into(), span_id: 0 },
+                took,
+                result,
+            );
+        }
     }
 
     /// Validates a command as the Redis front end does, so that no invalid one enters the log.

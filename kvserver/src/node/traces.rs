@@ -12,8 +12,8 @@ use squall_raft::group::Timeline;
 use crate::latency::Stage;
 use crate::lock;
 
-/// Traces are requested by hand, so few need to be kept.
-const TRACES_MAX: usize = 256;
+/// Enough for two exports by each of five nodes; see `otlp.rs`.
+const TRACES_MAX: usize = 1024;
 
 struct Trace {
     id: NonZeroU64,

@@ -11,6 +11,7 @@ use super::{Reply, ServerInfo, StoreFigures};
 use crate::change_feed::{Compacted, Filter, Page};
 use crate::command::{Batch, Call};
 use crate::latency::StageTimes;
+use crate::trace_parent::TraceParent;
 
 /// Executes commands for a program with its own store. Only database 0 exists, and nothing blocks.
 pub trait Backend: Send + Sync {
@@ -113,6 +114,17 @@ pub(crate) trait Cluster: Send + Sync {
     fn info(&self) -> ServerInfo;
 
     fn figures(&self) -> StoreFigures;
+
+    /// As [`Self::execute`], within a client's trace.
+    fn execute_traced(
+        &self,
+        session: &mut ClientSession,
+        batch: Arc<Batch>,
+        read_only: bool,
+        _parent: &TraceParent,
+    ) -> Result<Vec<Frame>, BackendError> {
+        self.execute(session, batch, read_only)
+    }
 
     /// Repeats or cancels a request that waits. `None`: the cluster has forgotten it.
     fn repeat(

@@ -123,6 +123,13 @@ impl Client {
         lock(&self.state)
     }
 
+    /// Returns a name that the connections of one application share.
+    pub fn label(&self) -> String {
+        let state = self.state();
+        let origin = format!("{}@{}", String::from_utf8_lossy(state.user()), self.peer.ip());
+        if state.name.is_empty() { origin } else { format!("{:.48} ({origin})", state.name) }
+    }
+
     pub fn shut_down(&self, how: Shutdown) {
         // An error means that the connection is gone already.
         self.stream.iter().for_each(|stream| _ = stream.socket().shutdown(how));

@@ -17,6 +17,7 @@ use super::{BackendError, ClientSession, FrontEnd, Request, RequestParser};
 use crate::acl::{Limit, User};
 use crate::command::prelude::*;
 use crate::command::{self, Batch, Call, Caller, Local, PENDING, Spec, flag};
+use crate::trace_parent::TraceParent;
 
 /// A batch is submitted at either limit, even if more requests have arrived.
 pub(super) const BATCH_COMMANDS_MAX: usize = 1024;
@@ -45,6 +46,8 @@ pub(crate) struct Connection<'a> {
     pub(super) is_throttled: bool,
     pub(super) caching: tracking::Caching,
     pub(super) touches_keys: bool,
+    /// Applies to the next batch.
+    pub(super) trace_parent: Option<TraceParent>,
     pub(super) replies: client::Replies,
     pub(super) transaction: multi::Transaction,
     pub(super) subscriptions: pubsub::Subscriptions,
@@ -92,6 +95,7 @@ impl<'a> Connection<'a> {
             is_throttled: false,
             caching: tracking::Caching::default(),
             touches_keys: true,
+            trace_parent: None,
             replies: client::Replies::On,
             transaction: multi::Transaction::default(),
             subscriptions: pubsub::Subscriptions::default(),
@@ -346,10 +350,23 @@ impl<'a> Connection<'a> {
 
     pub(super) fn try_execute(&mut self, batch: &Arc<Batch>) -> Parsed<Vec<Frame>> {
         let read_only = batch.calls.iter().all(Call::is_query);
-        let replies = self.front.cluster.execute(&mut self.session, batch.clone(), read_only)?;
+        let replies = self.submit(batch.clone(), read_only)?;
         // Else every later request would get another one's reply.
         ensure!(replies.len() == batch.calls.len(), REPLIES_MISSING);
         Ok(replies)
+    }
+
+    #[inline]
+    pub(super) fn submit(
+        &mut self,
+        batch: Arc<Batch>,
+        read_only: bool,
+    ) -> Result<Vec<Frame>, BackendError> {
+        let (cluster, session) = (&self.front.cluster, &mut self.session);
+        match self.trace_parent.take() {
+            None => cluster.execute(session, batch, read_only),
+            Some(parent) => cluster.execute_traced(session, batch, read_only, &parent),
+        }
     }
 
     /// Executes a call of the connection's own in the store.

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use squall_resp::Frame;
 use squall_rpc::tls::{Stream, Tls};
 
-use super::local::config::Config;
+use super::local::config::{Config, Tunable};
 use super::local::scripts::LongScripts;
 use super::local::slowlog::SlowLog;
-use super::{Backend, Clients, Cluster, Connection, Hub, Limits};
+use super::{Backend, Clients, Cluster, Completed, Connection, Hub, Limits};
 use crate::config::Password;
 
 /// The settings of a front end.
@@ -116,6 +116,14 @@ impl FrontEnd {
     /// Counts the commands of all connections.
     pub fn commands_total(&self) -> u64 {
         self.hub.stats.lock().commands_total
+    }
+
+    /// Counts a request that came through the RPC port.
+    pub(crate) fn count(&self, request: &Completed) {
+        self.hub.stats.lock().activity.count(request);
+        if request.took.as_micros() as u64 >= self.config.get(Tunable::SlowLogThresholdUs) as u64 {
+            self.hub.stats.count_slow(request);
+        }
     }
 
     /// Serves one connection until either side ends it. A subscriber receives its messages with

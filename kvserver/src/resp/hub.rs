@@ -34,7 +34,7 @@ pub(crate) struct Hub {
     pub is_stopping: AtomicBool,
     pub(super) clients: Clients,
     pub(super) subscribers: Mutex<Subscribers>,
-    pub(super) stats: Stats,
+    pub stats: Stats,
     pub key_use: KeyUse,
     pub(super) access: Access,
     pub(super) tracking: Tracking,

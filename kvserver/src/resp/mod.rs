@@ -4,6 +4,7 @@
 //! connections, and passes the commands of the store ([`crate::command`]) to a [`Backend`].
 
 mod access;
+mod activity;
 mod backend;
 mod clients;
 mod connection;
@@ -20,8 +21,10 @@ mod subscribers;
 #[cfg(test)]
 mod tests;
 mod tracking;
+mod visit;
 mod waiting;
 
+pub(crate) use activity::{Completed, Outcomes};
 pub(crate) use backend::Cluster;
 pub use backend::{Backend, BackendError, ClientSession};
 pub use clients::Clients;
@@ -37,6 +40,7 @@ pub use server::RedisServer;
 pub use squall_client::{Reply, RespClient};
 pub use squall_resp::{DecodeError, Protocol};
 pub(crate) use subscribers::Topic;
+pub(crate) use visit::{Right, Visit};
 
 /// The released name of [`OutputBuffer`].
 #[deprecated = "use `OutputBuffer`"]

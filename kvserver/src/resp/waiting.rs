@@ -171,7 +171,7 @@ impl Connection<'_> {
         let token = hub.expect_wakeup(&self.client);
         let waiting = Waiting::Allowed { owner: hub.owner, token };
         let batch = Arc::new(Batch { waiting, ..self.batch(vec![call]) });
-        let reply = match self.front.cluster.execute(&mut self.session, Arc::clone(&batch), false) {
+        let reply = match self.submit(Arc::clone(&batch), false) {
             Ok(mut replies) if replies != [PENDING] => replies.pop().unwrap_or(Frame::NilArray),
             Ok(_) => self.wait_for_reply(&batch, REPEAT_INTERVAL),
             Err(BackendError::Uncertain(_)) => self.wait_for_reply(&batch, RETRY_PAUSE),

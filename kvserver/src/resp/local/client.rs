@@ -4,6 +4,7 @@ use std::net::Shutdown;
 
 use super::prelude::*;
 use crate::resp::clients::Client;
+use crate::trace_parent::TraceParent;
 
 /// The state of `CLIENT REPLY`.
 pub(crate) enum Replies {
@@ -62,6 +63,11 @@ pub fn setinfo(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     match &*keyword(&args[2]) {
         "LIB-NAME" => connection.client.state().library_name = value,
         "LIB-VER" => connection.client.state().library_version = value,
+        "TRACEPARENT" => {
+            let malformed = Frame::error("ERR a traceparent is 00-TRACEID-PARENTID-FLAGS, in hex");
+            let (parent, is_sampled) = TraceParent::parse(&value).ok_or(malformed)?;
+            connection.trace_parent = is_sampled.then_some(parent);
+        }
         _ => return Err(error!("ERR Unrecognized option '{}'", text(&args[2]))),
     }
     Ok(Frame::OK)

@@ -35,6 +35,7 @@ pub fn reset(connection: &mut Connection, _: &[Bytes]) -> Outcome {
         (Protocol::Resp2, 0, true);
     super::tracking::stop(connection);
     connection.log_out();
+    connection.trace_parent = None;
     connection.client.state().name.clear();
     Ok(Frame::status("RESET"))
 }
@@ -59,7 +60,7 @@ fn needs_password(connection: &mut Connection) -> bool {
     access.default_user().needs_password()
 }
 
-fn log_in(connection: &mut Connection, user: &[u8], password: &[u8]) -> Outcome {
+pub fn log_in(connection: &mut Connection, user: &[u8], password: &[u8]) -> Outcome {
     let hash = Some(offload_if(password.len() >= LONG_BYTES, || hash_password(password)));
     let hub = &connection.front.hub;
     let users = hub.access.users();

@@ -7,6 +7,7 @@ use std::sync::MutexGuard;
 use super::config::Tunable;
 use super::prelude::*;
 use crate::command::NUMBERS;
+use crate::resp::activity::{Activity, Completed};
 
 /// Scripts can invent any number of error codes.
 const ERROR_CODES_MAX: usize = 128;
@@ -40,6 +41,7 @@ pub(crate) struct Counters {
 #[derive(Default)]
 pub(crate) struct State {
     pub counters: Counters,
+    pub activity: Activity,
     /// Never reset.
     pub commands_total: u64,
     /// The start of the current second and of the one before, with `commands_total` then.
@@ -131,6 +133,13 @@ impl Stats {
         counters.count_error(error, false);
     }
 
+    #[cold]
+    pub fn count_slow(&self, request: &Completed) {
+        if let Some(cause) = request.cause() {
+            self.lock().activity.count_slow(request, cause);
+        }
+    }
+
     pub fn count_scripted(&self, spec: &Spec, reply: &Frame) {
         self.lock().counters.count(spec, reply, 0);
     }
@@ -155,10 +164,14 @@ pub fn record(connection: &mut Connection, calls: &[Call], replies: &[Frame]) {
     if (1..=took_us / 1000).contains(&(config.get(Tunable::LatencyThresholdMs) as u64)) {
         state.add_spike(took_us / 1000);
     }
+    let (times, client) = (&connection.session.times, &|| connection.client.label());
+    let request = Completed { calls, replies, took, times, client };
+    state.activity.count(&request);
     drop(state);
     // A threshold of -1 is the highest.
     if took_us >= config.get(Tunable::SlowLogThresholdUs) as u64 {
         super::slowlog::add(connection, calls, took);
+        connection.front.hub.stats.count_slow(&request);
     }
     connection.session.times = None;
 }

@@ -1,0 +1,140 @@
+//! Combines the nodes' records into the cluster's availability. `docs/monitoring.md` defines it.
+
+use serde::{Deserialize, Serialize};
+
+/// What a node's clients experienced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Service {
+    Serving,
+    /// The node knew no leader, and no client was affected.
+    Leaderless,
+    /// At least a fifth of the commands went unanswered.
+    Failing,
+}
+
+/// A period in which a node ran with unchanged service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Span {
+    pub start_ms: u64,
+    pub end_ms: u64,
+    pub service: Service,
+    pub commands: u64,
+    pub unanswered: u64,
+}
+
+impl Span {
+    pub fn length_ms(&self) -> u64 {
+        self.end_ms.saturating_sub(self.start_ms)
+    }
+
+    /// Returns the part from `start_ms` on, with its share of the counts.
+    pub fn since(self, start_ms: u64) -> Option<Span> {
+        let part = Span { start_ms: start_ms.max(self.start_ms), ..self };
+        let share = part.length_ms() as f64 / self.length_ms() as f64;
+        let [commands, unanswered] =
+            [self.commands, self.unanswered].map(|count| (count as f64 * share).round() as u64);
+        (part.length_ms() > 0).then_some(Span { commands, unanswered, ..part })
+    }
+}
+
+/// The sums of one node's spans.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Totals {
+    pub running_ms: u64,
+    pub unavailable_ms: u64,
+    pub commands: u64,
+    pub unanswered: u64,
+}
+
+impl Totals {
+    pub fn plus(mut self, span: &Span) -> Self {
+        self.running_ms += span.length_ms();
+        self.unavailable_ms += if span.service == Service::Serving { 0 } else { span.length_ms() };
+        self.commands += span.commands;
+        self.unanswered += span.unanswered;
+        self
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Availability {
+    /// The part of the period that the records cover.
+    pub recorded_ms: u64,
+    /// The time in which no node served, or a node failed its clients.
+    pub unavailable_ms: u64,
+    /// The part of that in which no node served.
+    pub down_ms: u64,
+    /// The start and the end of each unavailable period.
+    pub outages_ms: Vec<[u64; 2]>,
+}
+
+impl Availability {
+    /// Evaluates the spans of all nodes from `start_ms` to `end_ms`, or from the first span on.
+    pub fn of(spans: &[Span], start_ms: u64, end_ms: u64) -> Self {
+        let edges =
+            |span: &Span| [(span.start_ms, span.service, 1), (span.end_ms, span.service, -1)];
+        let mut edges: Vec<_> = spans.iter().flat_map(edges).collect();
+        edges.sort_by_key(|(at_ms, ..)| *at_ms);
+        let mut result = Self { recorded_ms: 0, unavailable_ms: 0, down_ms: 0, outages_ms: vec![] };
+        let mut nodes = [0_i64; 3];
+        for ((from_ms, service, change), (to_ms, ..)) in edges.iter().zip(edges.iter().skip(1)) {
+            nodes[*service as usize] += change;
+            let (from_ms, to_ms) = (start_ms.max(*from_ms), end_ms.min(*to_ms));
+            let (length_ms, [serving, _, failing]) = (to_ms.saturating_sub(from_ms), nodes);
+            result.recorded_ms += length_ms;
+            result.down_ms += if serving == 0 { length_ms } else { 0 };
+            if length_ms > 0 && (serving == 0 || failing > 0) {
+                result.unavailable_ms += length_ms;
+                match result.outages_ms.last_mut() {
+                    Some([_, end_ms]) if *end_ms == from_ms => *end_ms = to_ms,
+                    _ => result.outages_ms.push([from_ms, to_ms]),
+                }
+            }
+        }
+        result
+    }
+
+    /// Returns the available share of the recorded time, from 0 to 1.
+    pub fn share(&self) -> f64 {
+        1.0 - self.unavailable_ms as f64 / self.recorded_ms.max(1) as f64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Service::*;
+    use super::*;
+
+    fn evaluate(start_ms: u64, spans: &[(u64, u64, Service)]) -> Availability {
+        let span = |&(start_ms, end_ms, service)| Span {
+            start_ms,
+            end_ms,
+            service,
+            commands: 0,
+            unanswered: 0,
+        };
+        Availability::of(&Vec::from_iter(spans.iter().map(span)), start_ms, 100)
+    }
+
+    #[test]
+    fn restart_of_one_node_is_no_outage() {
+        let spans = [(0, 100, Serving), (0, 20, Serving), (50, 60, Leaderless), (60, 100, Serving)];
+        assert_eq!(evaluate(0, &spans).share(), 1.0);
+    }
+
+    #[test]
+    fn outage_that_several_nodes_see_counts_once() {
+        let found = evaluate(0, &[(0, 100, Serving), (10, 30, Failing), (20, 35, Failing)]);
+        assert_eq!((found.share(), found.down_ms, found.outages_ms), (0.75, 0, vec![[10, 35]]));
+    }
+
+    #[test]
+    fn time_without_any_node_counts_from_the_first_record_on() {
+        let spans = [(20, 30, Serving), (70, 100, Serving)];
+        for (start_ms, expected) in [(0, (80, 40)), (50, (50, 20))] {
+            let found = evaluate(start_ms, &spans);
+            assert_eq!((found.recorded_ms, found.down_ms), expected);
+        }
+    }
+}

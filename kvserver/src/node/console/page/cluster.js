@@ -1,0 +1,307 @@
+// The views of the whole cluster: overview, requests and members.
+
+const STAGES = ["parse", "propose", "queue", "wal", "quorum", "apply", "reply"];
+
+/** Returns the status of the latest leader or, without one, of this node. @param {any} report */
+function bestStatus({ nodes }) {
+  const leaders = Object.values(nodes)
+    .map((node) => node.Ok?.status)
+    .filter((status) => status?.role === "leader");
+  return leaders.sort((a, b) => b.term - a.term)[0] ?? nodes[session.node_id].Ok.status;
+}
+
+/** @param {Record<string, number>} tally */
+const ranked = (tally) => Object.entries(tally).sort(([, a], [, b]) => b - a);
+
+/** @type {(title: string, format: (value: number) => string, name: string) => HTMLElement} */
+const nodeChart = (title, format, name) =>
+  chart(
+    title,
+    format,
+    [...timeline.nodes.keys()].map((id) => [
+      t("Node {0}", id),
+      points((sample) => sample[name], sum, [id]),
+    ]),
+  );
+
+const requestCharts = () => [
+  nodeChart(t("Commands per second"), count, "commands_per_second"),
+  chart(
+    t("Latency at the slowest node"),
+    duration,
+    ["p50", "p99", t("max")].map((name, at) => [
+      name,
+      points((sample) => sample.latency_us[at], Math.max),
+    ]),
+  ),
+  chart(
+    t("Stages of a write, mean"),
+    duration,
+    STAGES.map((name, at) => [name, points((sample) => sample.stages_us[at], Math.max)]),
+  ),
+];
+
+/** @param {any} finding */
+function advice({ severity, at_ms, problem, remedy }) {
+  const when =
+    at_ms &&
+    t(
+      "{0}, {1} min ago: ",
+      clock(at_ms),
+      Math.max(0, Math.round((timeline.nowMs - at_ms) / MINUTE_MS)),
+    );
+  return h(
+    "div",
+    { class: `finding ${severity}` },
+    h("p", {}, h("b", {}, when), isolated(problem)),
+    h("p", {}, h("b", {}, t("Advice: ")), remedy),
+  );
+}
+
+/** @param {any} report */
+function summary(report) {
+  const [{ findings, workload }, status] = [report, bestStatus(report)];
+  const worst = findings[0];
+  let verdict = t("The cluster is healthy");
+  if (worst?.kind === "no_leader") verdict = t("The cluster is unavailable");
+  else if (worst?.severity === "critical") verdict = t("The cluster needs action");
+  else if (worst) verdict = t("The cluster serves requests, with warnings");
+  const [client] = ranked(workload.by_client);
+  // The newest sample may lack some nodes.
+  const rate = points((sample) => sample.commands_per_second, sum).findLast(
+    ([atMs]) => atMs < timeline.nowMs - 1000,
+  );
+  const facts = [
+    [t("Leader"), status.role === "leader" ? t("Node {0}", status.node_id) : "–"],
+    [t("Commands per second"), count(rate?.[1] ?? 0)],
+    [t("Keys"), count(status.keys)],
+    [
+      t("Busiest client"),
+      client ? [isolated(client[0]), `, ${percent(client[1], workload)}`] : "–",
+    ],
+  ];
+  return [
+    h(
+      "div",
+      { role: "status" },
+      h("div", { class: `verdict ${worst?.severity ?? "good"}` }, verdict),
+    ),
+    h(
+      "dl",
+      {},
+      facts.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
+    ),
+    ...findings.map(advice),
+  ];
+}
+
+/** @type {(commands: number, workload: any) => string} */
+const percent = (commands, workload) =>
+  `${Math.round((100 * commands) / workload.commands)}\u00a0%`;
+
+/** @param {any} report */
+function nodeTable(report) {
+  const leader = bestStatus(report);
+  const rows = Object.entries(report.nodes).map(([id, { Ok: node }]) => {
+    if (!node) return [id, h("b", { class: "critical" }, t("unreachable"))];
+    const { status } = node;
+    return [
+      id,
+      status.role === "leader" ? h("b", { class: "good" }, t("leader")) : t(status.role),
+      status.term,
+      count(Math.max(0, leader.commit - status.applied) || 0),
+      status.addresses.redis,
+      count(status.clients),
+      size(status.store_bytes),
+      size(node.resident_bytes),
+      node.disk_free_bytes === null ? "–" : size(node.disk_free_bytes),
+      status.version,
+    ];
+  });
+  return table(
+    [
+      t("Node"),
+      t("Role"),
+      t("Term"),
+      t("Entries behind"),
+      t("Redis address"),
+      t("Connections"),
+      t("Data"),
+      t("Memory"),
+      t("Free disk"),
+      t("Version"),
+    ],
+    rows,
+  );
+}
+
+/** @returns {View} */
+function overviewView() {
+  const [top, nodes, charts] = [h("section"), h("div"), h("div", { class: "grid" })];
+  timeline.momentMs = null;
+  return {
+    element: h("div", {}, top, card(t("Nodes"), nodes), periodControls(false), charts),
+    update(report) {
+      patch(top, summary(report));
+      patch(nodes, nodeTable(report));
+      patch(
+        charts,
+        requestCharts(),
+        nodeChart(t("Connections"), count, "connections"),
+        nodeChart(t("Memory"), size, "resident_bytes"),
+        nodeChart(t("Log and snapshots"), size, "disk_bytes"),
+      );
+    },
+  };
+}
+
+/** @returns {View} */
+function requestsView() {
+  const [charts, tallies, slow] = [
+    h("div", { class: "grid" }),
+    h("div", { class: "grid" }),
+    h("div"),
+  ];
+  /** @type {Record<string, string>} */
+  const causes = {
+    keys: "KEYS",
+    large_value: t("large value"),
+    large_collection: t("large collection"),
+    script: t("script"),
+    leader_wait: t("wait for a leader"),
+    slow_disk: t("disk sync"),
+    slow_replication: t("replication"),
+    busy: t("other work"),
+  };
+  return {
+    element: h("div", {}, periodControls(true), charts, card(t("Slow requests"), slow), tallies),
+    update({ workload, findings }) {
+      patch(charts, requestCharts());
+      const lists = [
+        [t("Busiest clients"), workload.by_client],
+        [t("Busiest commands"), workload.by_command],
+        [t("Busiest keys"), workload.by_key],
+      ];
+      patch(
+        tallies,
+        lists.map(([title, tally]) => {
+          const rows = ranked(tally)
+            .slice(0, 10)
+            .map(([name, commands]) => [
+              isolated(name),
+              count(commands),
+              percent(commands, workload),
+            ]);
+          return card(title, table([t("Name"), t("Commands"), t("Share")], rows));
+        }),
+      );
+      const rows = [...workload.slow]
+        .sort((a, b) => b.took_us - a.took_us)
+        .map((kind) => [
+          kind.command.toUpperCase(),
+          causes[kind.cause],
+          count(kind.count),
+          duration(kind.took_us),
+          clock(kind.end_ms),
+          isolated(kind.key),
+          isolated(kind.client),
+        ]);
+      const heads = [
+        t("Command"),
+        t("Likely cause"),
+        t("Count"),
+        t("Slowest"),
+        t("Time"),
+        t("Key"),
+        t("Client"),
+      ];
+      patch(slow, table(heads, rows), [...findings].filter((finding) => finding.at_ms).map(advice));
+    },
+  };
+}
+
+/** @param {unknown} action */
+async function operate(action) {
+  announce(t("In progress…"), "warning");
+  const result = await call(action);
+  announce(t("Done."));
+  refresh();
+  return result;
+}
+
+async function addMember() {
+  const id = h("input", { type: "number", min: 1, required: true });
+  const address = h("input", { required: true, placeholder: "10.0.0.4:7001" });
+  const ports = [1000, 2000].map((above) =>
+    h("input", { type: "number", min: 1, max: 65535, placeholder: `PORT + ${above}` }),
+  );
+  const fields = [
+    field(t("Node id"), id),
+    field(t("Peer address (HOST:PORT)"), address),
+    field(t("Redis port"), ports[0]),
+    field(t("Admin port"), ports[1]),
+  ];
+  const hint = h(
+    "p",
+    {},
+    t("Start it with --join. It receives all data, and votes once you promote it."),
+  );
+  if (!(await ask(t("Add this node as a learner?"), hint, fields))) return;
+  const [redis_port, admin_port] = ports.map((port) => Number(port.value) || null);
+  await operate({
+    add: { node: Number(id.value), address: address.value.trim(), redis_port, admin_port },
+  });
+}
+
+async function saveBackup() {
+  if (
+    !(await ask(t("Download a backup?"), t("The leader takes a snapshot of all data and users.")))
+  )
+    return;
+  const href = URL.createObjectURL(await operate("backup"));
+  h("a", { href, download: `squall-${new Date().toISOString().slice(0, 10)}.snap` }).click();
+  setTimeout(() => URL.revokeObjectURL(href), MINUTE_MS);
+}
+
+/** @returns {View} */
+function membersView() {
+  const list = h("div");
+  const actions = {
+    transfer: [t("Make leader"), t("Writes pause briefly.")],
+    promote: [t("Promote"), t("The node then counts towards the majority.")],
+    remove: [t("Remove"), t("The node stops, and cannot return with its data.")],
+  };
+  /** @type {(name: keyof actions, id: number) => HTMLElement} */
+  const action = (name, id) => {
+    const [label, effect] = actions[name];
+    // The id in an attribute also keeps `patch` from reusing another node's button.
+    const title = t("{0}: node {1}", label, id);
+    return button(label, async () => (await ask(`${title}?`, effect)) && operate({ [name]: id }), {
+      "aria-label": title,
+    });
+  };
+  return {
+    element: h(
+      "div",
+      {},
+      card(t("Members"), list, h("p", {}, button(t("Add a node"), addMember))),
+      card(t("Backup"), button(t("Save a snapshot"), saveBackup)),
+    ),
+    update(report) {
+      const { members = [], leader } = bestStatus(report);
+      const rows = [...members].map(({ node_id: id, peer_role: role, rpc }) => [
+        id,
+        [
+          t(id === leader ? "leader" : role),
+          !report.nodes[id]?.Ok && h("b", { class: "critical" }, ` ${t("unreachable")}`),
+        ],
+        rpc,
+        [
+          id !== leader && action(role === "learner" ? "promote" : "transfer", id),
+          action("remove", id),
+        ],
+      ]);
+      patch(list, table([t("Node"), t("Role"), t("Peer address (HOST:PORT)"), t("Actions")], rows));
+    },
+  };
+}

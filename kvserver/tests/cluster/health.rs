@@ -1,0 +1,78 @@
+//! `kvctl doctor` and `kvctl status --since`. `tests/console/` has the same in a browser.
+
+use serde_json::Value;
+
+use crate::harness::{Cluster, eventually};
+
+/// Returns the exit code, and the problem and remedy of one kind.
+fn finding(cluster: &Cluster, kind: &str) -> Option<(i32, String)> {
+    let output = cluster.kvctl(&["doctor", "--json"]);
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let found = report["findings"].as_array()?.iter().find(|finding| finding["kind"] == kind)?;
+    Some((output.status.code()?, format!("{} {}", found["problem"], found["remedy"])))
+}
+
+fn availability(cluster: &Cluster) -> Value {
+    serde_json::from_slice(&cluster.kvctl(&["status", "--since", "30d", "--json"]).stdout)
+        .unwrap_or_default()
+}
+
+#[test]
+fn doctor_names_the_request_the_client_and_the_remedy() {
+    let cluster = Cluster::start(&["slowlog_threshold_us=0"]);
+    let mut redis = cluster.redis(2);
+    redis.run("CLIENT SETNAME shop");
+    for _ in 0..3 {
+        redis.run("KEYS cart:*");
+        redis.call(&["SET", "photo", &"x".repeat(600_000)]);
+    }
+    redis.pipeline(&vec![vec!["GET".into(), "热门".into()]; 12_000]).unwrap();
+    for (kind, parts) in [
+        ("keys", ["KEYS cart:* from shop (default@127.0.0.1)", "Use SCAN"]),
+        ("large_value", ["(3 ×)", "SET photo"]),
+        ("hot_key", ["The key 热门 gets", "CLIENT TRACKING"]),
+    ] {
+        let (_, text) = finding(&cluster, kind).expect(kind);
+        assert!(parts.iter().all(|part| text.contains(part)), "{text}");
+    }
+}
+
+#[test]
+fn exit_code_of_the_doctor_follows_the_loss_of_nodes() {
+    let mut cluster = Cluster::start(&[]);
+    eventually("it is healthy", || {
+        cluster.kvctl(&["doctor", "--since", "1s"]).status.success().then_some(())
+    });
+    cluster.kill_node(3);
+    let (_, text) =
+        eventually("it warns", || finding(&cluster, "unreachable").filter(|(code, _)| *code == 1));
+    assert!(text.contains("Node 3"), "{text}");
+    cluster.kill_node(2);
+    assert_eq!(eventually("it is critical", || finding(&cluster, "no_leader")).0, 2);
+}
+
+#[test]
+fn outage_stays_on_record_through_a_restart_of_all_nodes() {
+    let mut cluster = Cluster::start(&["leader_wait_timeout_ms=1500"]);
+    eventually("node 1 has a record", || {
+        availability(&cluster)["nodes"]["1"]["running_ms"].as_u64().filter(|ms| *ms > 1000)
+    });
+    cluster.stop_node(2);
+    cluster.stop_node(3);
+    let reply = cluster.redis(1).run("GET a");
+    assert!(reply.starts_with("CLUSTERDOWN"), "{reply}");
+    eventually("it is counted", || {
+        (availability(&cluster)["nodes"]["1"]["unanswered"] == 1).then_some(())
+    });
+    cluster.stop_node(1);
+    cluster.start_all();
+
+    let report = eventually("all nodes report", || {
+        Some(availability(&cluster)).filter(|report| {
+            report["down_ms"].as_u64() >= Some(1000) && report["nodes"]["1"].is_object()
+        })
+    });
+    assert_eq!(report["nodes"]["1"]["unanswered"], 1, "{report:#}");
+    assert!((0.001..1.0).contains(&report["availability"].as_f64().unwrap()), "{report:#}");
+    assert!(cluster.kvctl_ok(&["status", "--since", "1h"]).contains("the longest first"));
+}
