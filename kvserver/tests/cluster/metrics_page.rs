@@ -1,4 +1,5 @@
-//! docs/metrics.md lists exactly the metrics that a node exports, with their types.
+//! docs/metrics.md lists exactly the metrics that a node exports, with their types. The files in
+//! monitoring/ use no others.
 
 use std::collections::BTreeSet;
 
@@ -27,6 +28,18 @@ fn page_matches_the_metrics_of_a_node() {
     }
     let exported: BTreeSet<_> =
         metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
+
+    for file in ["alerts.yml", "dashboard.json"] {
+        let path = format!("{}/../monitoring/{file}", env!("CARGO_MANIFEST_DIR"));
+        let text = std::fs::read_to_string(path).unwrap();
+        let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+        let used = Vec::from_iter(words.filter(|word| word.starts_with("squall_")));
+        assert!(used.len() > 10, "{file}: {used:?}");
+        for name in used {
+            let is_sample = |line: &str| line.split([' ', '{']).next() == Some(name);
+            assert!(metrics.lines().any(is_sample), "{file} uses {name}, which no node exports");
+        }
+    }
 
     let (missing, stale) = (&exported - &documented, &documented - &exported);
     assert!(!exported.is_empty(), "{metrics}");

@@ -1,0 +1,84 @@
+# Prometheus alert rules. Scrape each cluster as one job, with "squall" in its name.
+groups:
+  - name: squall
+    rules:
+      - alert: SquallNodeDown
+        expr: up{job=~".*squall.*"} == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not respond"
+          description: "Check its process, its log and the network."
+      - alert: SquallNoLeader
+        expr: squall_raft_has_leader == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader"
+          description: "Start the stopped nodes, or repair the network."
+      - alert: SquallUnansweredCommands
+        expr: >-
+          rate(squall_unanswered_commands_total[5m]) > 0.01 * rate(squall_store_commands_total[5m])
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} fails or delays over 1 % of its commands"
+          description: "`kvctl doctor` names the cause."
+      - alert: SquallFrequentElections
+        expr: changes(squall_raft_term[15m]) > 3
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} sees frequent elections"
+          description: "Check the hosts for overload, or raise election_timeout_ms."
+      - alert: SquallNodeLags
+        expr: >-
+          max by (job) (squall_raft_commit_index offset 2m)
+          > on (job) group_right () squall_raft_applied_index
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is over 2 minutes behind"
+          description: "Check the node's disk and network."
+      - alert: SquallDiskFull
+        expr: squall_disk_full == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has a full disk"
+          description: "Free space, or delete keys and run `kvctl compact`."
+      - alert: SquallDiskLow
+        expr: squall_disk_free_bytes < squall_store_bytes + 2 ^ 30
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has little free disk space"
+          description: "A snapshot needs about as much as the data."
+      - alert: SquallSlowDisk
+        expr: histogram_quantile(0.99, rate(squall_write_seconds_bucket{stage="wal"}[5m])) > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} needs over 100 ms for 1 % of its syncs"
+          description: "Give the node an SSD of its own."
+      - alert: SquallDamagedFiles
+        expr: increase(squall_damaged_files_total[1h]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged files"
+          description: "The node repairs them. Replace the disk if this repeats."
+      - alert: SquallMemoryLimit
+        expr: squall_store_bytes > 0.9 * (squall_memory_limit_bytes > 0)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses over 90 % of its memory limit"
+          description: "Delete keys, raise the limit, or set maxmemory-policy."
+      - alert: SquallClockOff
+        expr: abs(squall_clock_offset_seconds) > 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a wrong clock"
+          description: "Check NTP on its host."

@@ -1,0 +1,73 @@
+# `promtool test rules`: every alert fires for the bad node, and none for the good one.
+rule_files: [alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - series: up{job="squall",instance="good"}
+        values: "1x30"
+      - series: up{job="squall",instance="bad"}
+        values: "0x30"
+      - series: squall_raft_has_leader{job="squall",instance="good"}
+        values: "1x30"
+      - series: squall_raft_has_leader{job="squall",instance="bad"}
+        values: "0x30"
+      - series: squall_store_commands_total{job="squall",instance="good"}
+        values: "0+1000x30"
+      - series: squall_store_commands_total{job="squall",instance="bad"}
+        values: "0+1000x30"
+      - series: squall_unanswered_commands_total{job="squall",instance="good"}
+        values: "0+1x30"
+      - series: squall_unanswered_commands_total{job="squall",instance="bad"}
+        values: "0+50x30"
+      - series: squall_raft_term{job="squall",instance="good"}
+        values: "2x30"
+      - series: squall_raft_term{job="squall",instance="bad"}
+        values: "2+1x30"
+      - series: squall_raft_commit_index{job="squall",instance="good"}
+        values: "0+900x30"
+      - series: squall_raft_commit_index{job="squall",instance="bad"}
+        values: "0x30"
+      - series: squall_raft_applied_index{job="squall",instance="good"}
+        values: "0+900x30"
+      - series: squall_raft_applied_index{job="squall",instance="bad"}
+        values: "0x30"
+      - series: squall_disk_full{job="squall",instance="good"}
+        values: "0x30"
+      - series: squall_disk_full{job="squall",instance="bad"}
+        values: "1x30"
+      - series: squall_disk_free_bytes{job="squall",instance="good"}
+        values: "9000000000x30"
+      - series: squall_disk_free_bytes{job="squall",instance="bad"}
+        values: "1000x30"
+      - series: squall_store_bytes{job="squall",instance="good"}
+        values: "95x30"
+      - series: squall_store_bytes{job="squall",instance="bad"}
+        values: "95x30"
+      - series: squall_memory_limit_bytes{job="squall",instance="good"}
+        values: "0x30"
+      - series: squall_memory_limit_bytes{job="squall",instance="bad"}
+        values: "100x30"
+      - series: squall_damaged_files_total{job="squall",instance="good"}
+        values: "0x30"
+      - series: squall_damaged_files_total{job="squall",instance="bad"}
+        values: "0+1x30"
+      - series: squall_clock_offset_seconds{job="squall",instance="good"}
+        values: "0x30"
+      - series: squall_clock_offset_seconds{job="squall",instance="bad"}
+        values: "-5x30"
+      - series: squall_write_seconds_bucket{job="squall",instance="good",stage="wal",le="0.01"}
+        values: "0+9x30"
+      - series: squall_write_seconds_bucket{job="squall",instance="bad",stage="wal",le="0.01"}
+        values: "0x30"
+      - series: squall_write_seconds_bucket{job="squall",instance="good",stage="wal",le="1"}
+        values: "0+9x30"
+      - series: squall_write_seconds_bucket{job="squall",instance="bad",stage="wal",le="1"}
+        values: "0+9x30"
+      - series: squall_write_seconds_bucket{job="squall",instance="good",stage="wal",le="+Inf"}
+        values: "0+9x30"
+      - series: squall_write_seconds_bucket{job="squall",instance="bad",stage="wal",le="+Inf"}
+        values: "0+9x30"
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{instance="bad"}', value: 11 }]
