@@ -1,0 +1,293 @@
+// The console in Chromium, against one real cluster. The scenarios run in order.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { readdirSync, readFileSync } from "node:fs";
+import { createServer, request } from "node:http";
+import { test } from "node:test";
+import axe from "axe-core";
+import { PASSWORD, signIn, startBrowser, startCluster } from "./cluster.js";
+
+const MARKUP = `<img src=x onerror="document.title='run'"></script>键 مفتاح 🔑 {0}`;
+const cluster = await startCluster(
+  "slowlog_threshold_us=3600000000",
+  "election_timeout_ms=1500",
+  "leader_wait_timeout_ms=30000",
+);
+const { redis, kvctl } = cluster;
+const browser = await startBrowser();
+let page;
+
+const see = (text) => page.getByText(text).first().waitFor();
+const press = (name) => page.getByRole("button", { name, exact: true }).first().press("Enter");
+const row = (text) => page.getByRole("row", { name: text }).first().waitFor();
+
+async function open(view) {
+  await page.locator(`nav [href="#${view}"]`).press("Enter");
+  await page.locator(`[href="#${view}"][aria-current]`).waitFor();
+}
+
+async function confirm(name, ...inputs) {
+  if (name) await press(name);
+  for (const [at, text] of inputs.entries())
+    await page.locator("dialog[open] :is(input, textarea)").nth(at).fill(String(text));
+  await press("Confirm");
+}
+
+const change = (...words) => confirm(...words).then(() => see("Done."));
+
+async function assertAccessible() {
+  const { violations } = await page.evaluate(`${axe.source}; axe.run()`);
+  assert.deepEqual(
+    violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}`),
+    [],
+  );
+  assert(await page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "too wide");
+}
+
+const scenario = (name, { user, password, ...options }, steps) =>
+  test(name, async () => {
+    const faults = [];
+    page = await browser.newPage({ locale: "en-US", ...options });
+    page.on("pageerror", (error) => faults.push(error.message));
+    page.on(
+      "console",
+      (line) => /Security Policy|attribute/.test(line.text()) && faults.push(line.text()),
+    );
+    try {
+      await signIn(page, cluster, user, password);
+      await steps();
+      assert.deepEqual(faults, []);
+      assert.equal(await page.locator("img").count(), 0);
+    } catch (error) {
+      console.error(faults, await page.innerText("body"));
+      throw error;
+    } finally {
+      await page.close();
+    }
+  });
+
+async function post(action, { user = "default", password = PASSWORD, ...headers } = {}) {
+  const options = { method: "POST", headers: { "Content-Type": "application/json", ...headers } };
+  const sent = request(`${cluster.url(1)}console`, options).end(
+    JSON.stringify({ user, password, action }),
+  );
+  return (await once(sent, "response"))[0].resume().statusCode;
+}
+
+await test("every text has its Chinese", () => {
+  const folder = new URL("../../src/node/console/page/", import.meta.url);
+  const read = (name) => readFileSync(new URL(name, folder), "utf8");
+  const chinese = new Function(`${read("chinese.js")} return CHINESE`)();
+  const texts = [
+    ...readdirSync(folder)
+      .map(read)
+      .join()
+      .matchAll(/\bt\(\s*"(.*?)"/g),
+  ].map(([, text]) => text);
+  assert(texts.length > 100);
+  assert.deepEqual(
+    texts.filter((text) => !chinese[text]),
+    [],
+  );
+});
+
+await scenario("a wrong password shows no view", { password: "wrong" }, async () => {
+  await see("The user or the password is wrong.");
+  assert.equal(await page.locator("nav a").count(), 0);
+  await assertAccessible();
+});
+
+await scenario(
+  "the overview names the health, the leader, the slow request and the client",
+  {},
+  async () => {
+    await see("The cluster is healthy");
+    await row(/^\d leader/);
+    redis("ACL", "SETUSER", "<b>店铺</b>", "on", `>${PASSWORD}`, "~shop:*", "+@read");
+    redis("CONFIG", "SET", "slowlog-log-slower-than", 0);
+    redis("--user", "<b>店铺</b>", "-r", 30, "KEYS", MARKUP);
+    redis("CONFIG", "SET", "slowlog-log-slower-than", -1);
+    await see(`KEYS ${MARKUP} from <b>店铺</b>@127.0.0.1`);
+    await see("Use SCAN");
+    await page.locator("dd", { hasText: "<b>店铺</b>" }).waitFor();
+    const chart = page.getByRole("img", { name: /Commands per second: the peak is [1-9]/ });
+    await chart.click({ position: { x: (await chart.boundingBox()).width - 2, y: 50 } });
+    await page.getByLabel("The minute around").selectOption({ index: 30 });
+    await see("None.");
+    await page.getByLabel("The minute around").selectOption("Whole period");
+    await row(/^KEYS KEYS 30/);
+  },
+);
+
+await scenario("keys with markup, any script and any bytes are edited unchanged", {}, async () => {
+  redis("SET", MARKUP, MARKUP, "EX", 9000);
+  redis("--quoted-input", "SET", '"raw\\xff"', '"\\x00\\r\\\\\\xfe"');
+  await open("keys");
+  await press(MARKUP);
+  await change("Edit", `${MARKUP}\n\\x41`);
+  assert.equal(redis("GET", MARKUP), `${MARKUP}\n\\x41`);
+  assert(redis("TTL", MARKUP) > 0);
+  await change("Set expiry", "");
+  assert.equal(redis("TTL", MARKUP), "-1");
+  redis("SET", MARKUP, "of another client");
+  await confirm("Edit", "mine");
+  await see("Not saved");
+  await press("raw\\xff");
+  await see("\\x00\\x0d\\x5c\\xfe");
+  await change("Edit");
+  assert.equal(redis("--quoted-input", "--no-raw", "GET", '"raw\\xff"'), '"\\x00\\r\\\\\\xfe"');
+  await change("Delete");
+  assert.equal(redis("DBSIZE"), "1");
+});
+
+await scenario("collections of every type are created, changed and paged", {}, async () => {
+  await open("keys");
+  await page.getByLabel("Database").selectOption("3");
+  const reads = {
+    hash: ["HGETALL"],
+    list: ["LRANGE", 0, -1],
+    set: ["SMEMBERS"],
+    zset: ["ZRANGE", 0, -1, "WITHSCORES"],
+    stream: ["XRANGE", "-", "+"],
+  };
+  for (const [type, [read, ...range]] of Object.entries(reads)) {
+    const values = (value) => (["list", "set"].includes(type) ? [value] : [value, value]);
+    await press("New key");
+    await page.getByLabel("Type").selectOption(type);
+    await confirm(null, type);
+    await confirm(null, ...values(1));
+    await page.getByRole("heading", { name: type, exact: true }).waitFor();
+    await change("Add", ...values(2));
+    await change("Remove");
+    if (!["set", "stream"].includes(type)) await change("Edit", 7);
+    const expected = {
+      hash: /^\d\n7$/,
+      list: /^7$/,
+      set: /^\d$/,
+      zset: /^2\n7$/,
+      stream: /^.*\n2\n2$/,
+    };
+    assert.match(redis("-n", 3, read, type, ...range), expected[type]);
+  }
+  redis("-n", 3, "RPUSH", "list", ...Array(120).fill("x"), "last");
+  await press("Search");
+  await press("list");
+  await press("Next page");
+  await row("121 last");
+});
+
+await scenario(
+  "a restricted user sees only keys, and cannot exceed its rules",
+  { user: "<b>店铺</b>" },
+  async () => {
+    await press(MARKUP);
+    await see("NOPERM");
+    assert.deepEqual(await page.locator("nav a").allInnerTexts(), ["Keys"]);
+    redis("ACL", "SETUSER", "watcher", "on", `>${PASSWORD}`, "+slowlog|get", "+client|list");
+    const fibers = { page: { node: 2, path: "/fibers" } };
+    assert.equal(await post(fibers, { user: "<b>店铺</b>" }), 403);
+    assert.equal(await post(fibers, { user: "watcher" }), 200);
+    for (const action of ["backup", { remove: 2 }])
+      assert.equal(await post(action, { user: "watcher" }), 403);
+    assert.equal(await post(fibers, { password: "" }), 401);
+    redis("ACL", "DELUSER", "<b>店铺</b>");
+    await press("Search");
+    await see("Sign in with a user");
+  },
+);
+
+await scenario("another site gets nothing in, even with the password", {}, async () => {
+  const action = { command: { database: 0, arguments: ["SET", "foreign", "1"] } };
+  const site = createServer((_, response) => response.end("another site"))
+    .listen(0, "127.0.0.1")
+    .unref();
+  await once(site, "listening");
+  await page.goto(`http://127.0.0.1:${site.address().port}/`);
+  const body = JSON.stringify({ user: "default", password: PASSWORD, action });
+  for (const mode of ["cors", "no-cors"]) {
+    const options = { method: "POST", mode, body, headers: { "Content-Type": "application/json" } };
+    await page.evaluate(
+      (words) => fetch(...words).catch(() => {}),
+      [`${cluster.url(1)}console`, options],
+    );
+  }
+  assert.equal(await post(action, { Origin: "http://site.example" }), 403);
+  assert.equal(await post(action, { Host: "site.example" }), 403);
+  assert.equal(await post(action, { "Content-Type": "text/plain" }), 405);
+  assert.equal(redis("EXISTS", "foreign"), "0");
+  assert.equal(await post(action), 200);
+});
+
+await scenario("another node shows its fibers and flame graphs", {}, async () => {
+  await open("fibers");
+  await row("monitor-1");
+  await page.locator("option").nth(2).waitFor({ state: "attached" });
+  assert.equal(await page.getByRole("combobox").inputValue(), "1");
+  await page.getByRole("combobox").selectOption("2");
+  await row("monitor-2");
+  await press("Flame graph of waiting");
+  await see("all, 100 %");
+  await page.locator(".frames button").nth(1).press("Enter");
+  assert.equal(await page.getByText("all, 100 %").count(), 0);
+  await press("Flame graph of computing");
+  await see("Flame graph of computing: node 2");
+});
+
+const phone = { locale: "zh-CN", colorScheme: "dark", viewport: { width: 340, height: 700 } };
+for (const [name, options, title] of [
+  ["desktop", {}, "Overview"],
+  ["dark Chinese phone", phone, "概览"],
+]) {
+  await scenario(`every view is accessible on a ${name}`, options, async () => {
+    await see(title);
+    for (const view of ["requests", "overview", "keys", "fibers", "members"]) {
+      await open(view);
+      if (view === "keys") await press(MARKUP);
+      await row(/./);
+      await assertAccessible();
+    }
+    await page.locator("td button").first().press("Enter");
+    await assertAccessible();
+  });
+}
+
+await scenario("members change and a backup is saved, each after a question", {}, async () => {
+  await open("members");
+  await press("Remove: node 3");
+  await page.keyboard.press("Enter");
+  cluster.start(4, "--join");
+  const [rpc, ...ports] = cluster.ports(4);
+  await change("Add a node", 4, `127.0.0.1:${rpc}`, ...ports);
+  await change("Promote: node 4");
+  await change("Make leader: node 4");
+  await row(/^4 leader/);
+  await change("Remove: node 4");
+  kvctl("status", "--wait");
+  assert.deepEqual(
+    JSON.parse(kvctl("member", "list", "--json")).members.map(({ node_id }) => node_id),
+    [1, 2, 3],
+  );
+  const [download] = await Promise.all([page.waitForEvent("download"), change("Save a snapshot")]);
+  assert.equal(JSON.parse(kvctl("snapshot", "status", await download.path(), "--json")).keys, 7);
+});
+
+await scenario(
+  "the page follows a failover, the loss of the majority and of its own node",
+  {},
+  async () => {
+    kvctl("transfer", 2);
+    await row(/^2 leader/);
+    cluster.kill(2);
+    await row(/^2 unreachable/);
+    await row(/^[13] leader/);
+    cluster.kill(3);
+    await see("The cluster is unavailable");
+    cluster.kill(1);
+    await page.getByRole("link", { name: "Node 3" }).waitFor();
+    [1, 2, 3].forEach((id) => cluster.start(id));
+    await see("The cluster is healthy");
+  },
+);
+
+await browser.close();
