@@ -29,17 +29,22 @@ impl<R: Read> Input<R> {
     }
 
     pub fn stream<E: From<Error>>(&mut self, code: u8, visit: Visit<E>) -> Result<(), E> {
-        let (mut count, mut highest) = (0, None);
+        let (mut count, mut lowest, mut highest) = (0, None, None);
         for _ in 0..self.length()? {
-            count += self.node(&mut highest, visit)?;
+            count += self.node(&mut lowest, &mut highest, visit)?;
         }
         let (length, last_id) = (self.length()?, self.id()?);
         self.ensure(length == count && highest <= Some(last_id), "stream counters")?;
         let (_first_id, max_deleted_id, entries_added) =
             if code >= STREAM_2 { (self.id()?, self.id()?, self.length()?) } else { (0, 0, count) };
         visit(Element::Counters { last_id, max_deleted_id, entries_added })?;
+        // The first format lacks how much a group has read. That is evident only at the ends.
+        let estimate = |read_id| match lowest {
+            Some(lowest) if read_id <= lowest => Some(u64::from(read_id == lowest)),
+            _ => (count == 0 || read_id == last_id).then_some(count),
+        };
         for _ in 0..self.length()? {
-            self.group(code, visit)?;
+            self.group(code, estimate, visit)?;
         }
         if code >= STREAM_4 {
             self.skip_producers()?;
@@ -50,6 +55,7 @@ impl<R: Read> Input<R> {
     /// Returns the number of entries that are not deleted.
     fn node<E: From<Error>>(
         &mut self,
+        lowest: &mut Option<StreamId>,
         highest: &mut Option<StreamId>,
         visit: Visit<E>,
     ) -> Result<u64, E> {
@@ -71,6 +77,7 @@ impl<R: Read> Input<R> {
                 continue;
             }
             self.ensure(highest.replace(id) < Some(id), "order of stream entries")?;
+            lowest.get_or_insert(id);
             let fields: Vec<&[u8]> = if shares_names {
                 names.iter().zip(&own).flat_map(|(name, value)| [&**name, value]).collect()
             } else {
@@ -88,9 +95,14 @@ impl<R: Read> Input<R> {
         self.require((0..count).map(|_| items.item()).collect(), NODE)
     }
 
-    fn group<E: From<Error>>(&mut self, code: u8, visit: Visit<E>) -> Result<(), E> {
+    fn group<E: From<Error>>(
+        &mut self,
+        code: u8,
+        estimate: impl Fn(StreamId) -> Option<u64>,
+        visit: Visit<E>,
+    ) -> Result<(), E> {
         let (name, last_id) = (&self.string()?, self.id()?);
-        let entries_read = if code >= STREAM_2 { Some(self.length()?) } else { None };
+        let entries_read = if code >= STREAM_2 { Some(self.length()?) } else { estimate(last_id) };
         let entries_read = entries_read.filter(|read| i64::try_from(*read).is_ok());
         visit(Element::Group { name, last_id, entries_read })?;
         let mut unowned = BTreeMap::new();

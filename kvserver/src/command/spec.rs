@@ -83,11 +83,15 @@ impl KeySpec {
             Search::Range { last, step } => {
                 (self.start, ranks(self.start as i64, last, args.len()).len(), step)
             }
-            Search::Counted => (
-                self.start + 1,
-                args.get(self.start).and_then(|keys| count(keys).ok()).unwrap_or(0),
-                1,
-            ),
+            Search::Counted => {
+                // A call that counts more keys than it has is invalid, and uses none.
+                let keys = args.get(self.start).and_then(|keys| count(keys).ok());
+                (
+                    self.start + 1,
+                    keys.filter(|keys| *keys < args.len() - self.start).unwrap_or(0),
+                    1,
+                )
+            }
             Search::After(word) => {
                 let at = (self.start + 1..args.len()).rfind(|at| is(&args[at - 1], word));
                 (at.unwrap_or(args.len()), 1, 1)
