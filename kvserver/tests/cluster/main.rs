@@ -42,6 +42,7 @@ mod pubsub;
 mod restart;
 mod rolling;
 mod scripts;
+mod service;
 mod stop;
 mod stored;
 mod tracking;
