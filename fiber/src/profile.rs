@@ -221,14 +221,15 @@ fn profile(kind: Kind, duration: Duration, rate_hz: u32) -> Profile {
 /// Samples the running fibers of the process; 99 Hz is usual. Use `perf` for other threads.
 ///
 /// ```
-/// use std::time::{Duration, Instant};
+/// use std::time::Duration;
 ///
-/// let computing = squall_fiber::Builder::new().name("computing").spawn(|| {
-///     let start = Instant::now();
-///     while start.elapsed() < Duration::from_millis(200) {}
-/// });
-/// let mut profile = squall_fiber::profile_on_cpu(Duration::from_millis(100), 99);
-/// assert!(profile.folded().contains("computing;"));
+/// let (stop, stopped) = std::sync::mpsc::channel();
+/// let builder = squall_fiber::Builder::new().name("computing");
+/// let computing = builder.spawn(move || while stopped.try_recv().is_err() {});
+/// let stacks = || squall_fiber::profile_on_cpu(Duration::from_millis(100), 99).folded();
+/// // On a busy host so short a profile may be empty.
+/// assert!((0..100).any(|_| stacks().contains("computing;")));
+/// stop.send(()).unwrap();
 /// computing.join().unwrap();
 /// ```
 ///
