@@ -63,10 +63,9 @@ Exit codes: 0 done; 1 no such key, condition not met, nodes differ, or file dama
 #[derive(Parser)]
 #[command(name = "kvctl", version, after_help = AFTER_HELP)]
 struct Arguments {
-    /// The cluster's configuration file.
+    /// The configuration file. By default cluster.conf in ./squall-data or /etc/squall.
     #[arg(short, long = "config", value_name = "FILE", global = true)]
-    #[arg(default_value = "squall-data/cluster.conf")]
-    file: PathBuf,
+    file: Option<PathBuf>,
     /// Give up after this many seconds.
     #[arg(long, default_value_t = 10, value_name = "SECONDS", global = true)]
     timeout: u64,
@@ -169,7 +168,7 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
     if let Action::Wal(wal) = &arguments.action {
         return wal.run(arguments.json);
     }
-    let mut config = load_config(&arguments.file)?;
+    let mut config = load_config(&arguments.file.unwrap_or_else(crate::config::default_file))?;
     // A restore makes a new cluster.
     if !matches!(arguments.action, Action::Snapshot(snapshot::Snapshot::Restore { .. })) {
         config.adopt_running_id();
