@@ -10,8 +10,12 @@ BENCHES = runtime_bench store_bench micro_bench bench_threads bench_epoll bench_
 .PHONY: all run check test compat differential million connections models arm64 allocators glibc \
 	soak sim planted bench bench-runtime bench-store instructions perf clean
 
+# Shared libraries need other flags for their dependencies. Built with the programs, they would make
+# cargo compile again all that `cargo run --release` has compiled.
+LIBRARIES = squall-preload squall-c
 all:
-	cargo build --release --workspace
+	cargo build --release --workspace $(addprefix --exclude ,$(LIBRARIES))
+	cargo build --release $(addprefix -p ,$(LIBRARIES))
 	mkdir -p bin && cp -f $(addprefix target/release/,$(PROGRAMS)) bin/
 	for name in $(TESTS); do ln -sf squall-test bin/$$name; done
 	for name in $(BENCHES); do ln -sf squall-bench bin/$$name; done
@@ -26,6 +30,15 @@ run:
 
 test:
 	cargo test --workspace
+
+# The console in Chromium. Needs Node.js and redis-cli.
+.PHONY: console install-c
+console: all
+	kvserver/tests/console/run
+
+# Installs libsquall.so for C and C++, after `make`. Takes PREFIX, LIBDIR and DESTDIR.
+install-c:
+	hook/c/install.sh
 
 # Real crates against real servers, in fibers. A server that is not installed is a SKIPPED line.
 compat:

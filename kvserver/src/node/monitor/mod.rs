@@ -126,8 +126,13 @@ impl Monitor {
         if within.contains(&now_ms) {
             whole = executor.hub.stats.lock().activity.workload.clone();
         }
-        for (_, workload) in history.iter().filter(|(sample, _)| within.contains(&sample.end_ms)) {
+        let samples = history.iter().filter(|(sample, _)| within.contains(&sample.end_ms));
+        for (count, (_, workload)) in samples.enumerate() {
             whole.merge(workload);
+            // A whole hour takes milliseconds, for which clients must not wait.
+            if count % 32 == 31 {
+                std::thread::yield_now();
+            }
         }
         whole.keep_largest(NAMES_MAX);
         let after_ms = window.samples_after_ms.unwrap_or(u64::MAX);
