@@ -2,10 +2,12 @@
 //!
 //! `squall-kvserver` builds the executable, and supplies what needs the store as a [`Server`].
 
+mod availability;
 mod bench;
 mod bench_ids;
 mod check;
 mod compact;
+mod doctor;
 mod export;
 mod import;
 mod keys;
@@ -50,6 +52,7 @@ Examples:
   kvctl member promote 4                 kvctl transfer 4
   kvctl latency                          kvctl trace SET greeting hello
   kvctl slowlog --count 20               kvctl status --wait
+  kvctl doctor                           kvctl status --since 30d
   kvctl snapshot save monday.snap        kvctl snapshot restore --help
 
 Writes are applied exactly once, even across failovers. Values go to standard output unchanged,
@@ -60,10 +63,9 @@ Exit codes: 0 done; 1 no such key, condition not met, nodes differ, or file dama
 #[derive(Parser)]
 #[command(name = "kvctl", version, after_help = AFTER_HELP)]
 struct Arguments {
-    /// The cluster's configuration file.
+    /// The configuration file. By default cluster.conf in ./squall-data or /etc/squall.
     #[arg(short, long = "config", value_name = "FILE", global = true)]
-    #[arg(default_value = "squall-data/cluster.conf")]
-    file: PathBuf,
+    file: Option<PathBuf>,
     /// Give up after this many seconds.
     #[arg(long, default_value_t = 10, value_name = "SECONDS", global = true)]
     timeout: u64,
@@ -96,6 +98,8 @@ enum Action {
     Bench(bench::Bench),
     /// Show every node: its role, term and progress.
     Status(status::Status),
+    /// Examine the cluster, and say what would help.
+    Doctor(doctor::Doctor),
     /// Show the latency of writes, stage by stage.
     Latency,
     /// Show recent slow requests, with the time of each stage.
@@ -164,7 +168,7 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
     if let Action::Wal(wal) = &arguments.action {
         return wal.run(arguments.json);
     }
-    let mut config = load_config(&arguments.file)?;
+    let mut config = load_config(&arguments.file.unwrap_or_else(crate::config::default_file))?;
     // A restore makes a new cluster.
     if !matches!(arguments.action, Action::Snapshot(snapshot::Snapshot::Restore { .. })) {
         config.adopt_running_id();
@@ -187,6 +191,7 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
         Action::Shell => shell::run(&cluster),
         Action::Bench(bench) => bench.run(&cluster),
         Action::Status(status) => status.run(&cluster),
+        Action::Doctor(doctor) => doctor.run(&cluster),
         Action::Latency => latency::run(&cluster),
         Action::Slowlog(slowlog) => slowlog.run(&cluster),
         Action::Trace(trace) => trace.run(&cluster),
