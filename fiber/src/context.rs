@@ -29,16 +29,19 @@ pub fn is_forked_child() -> bool {
     IS_FORKED_CHILD.load(Ordering::Relaxed)
 }
 
-pub(crate) fn install_fork_handler() {
-    unsafe extern "C" fn in_child() {
-        IS_FORKED_CHILD.store(true, Ordering::Relaxed);
-        if let Some(carrier) = with_current(|current| current.map(|current| current.carrier())) {
-            // SAFETY: this is the child's only thread.
-            unsafe { crate::tls::keep_carrier(carrier) };
-        }
-        set_current(ptr::null());
-        set_worker(ptr::null(), ptr::null());
+/// # Safety
+/// The caller is the only thread of a forked child.
+pub(crate) unsafe extern "C" fn in_child() {
+    IS_FORKED_CHILD.store(true, Ordering::Relaxed);
+    if let Some(carrier) = with_current(|current| current.map(|current| current.carrier())) {
+        // SAFETY: this is the child's only thread.
+        unsafe { crate::tls::keep_carrier(carrier) };
     }
+    set_current(ptr::null());
+    set_worker(ptr::null(), ptr::null());
+}
+
+pub(crate) fn install_fork_handler() {
     // SAFETY: the handler takes no lock. Without memory the call fails and forks go undetected.
     unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
 }

@@ -87,7 +87,7 @@ fn await_turn(fiber: &Inner, mut deadline: Option<Instant>) {
     }
 }
 
-fn carry(fiber: FiberRef) {
+pub(crate) fn carry(fiber: FiberRef) {
     let _signal_stack = AlternateStack::install();
     let own_pointer = arch::thread_pointer();
     arch::set_float_control(arch::FLOAT_CONTROL_DEFAULT);

@@ -51,6 +51,8 @@ mod dedicated;
 mod driver;
 mod dump;
 mod fiber;
+#[doc(hidden)]
+pub mod foreign;
 mod future;
 mod handle;
 pub mod heap;

@@ -21,9 +21,29 @@ impl Name {
         Self(bytes.into_boxed_slice())
     }
 
+    /// Makes an empty name with space for `bytes`.
+    pub(crate) fn blank(bytes: usize) -> Self {
+        Self(heap::collect(core::iter::repeat_n(0, bytes)).into_boxed_slice())
+    }
+
+    /// Stores only ASCII, so that a dump that reads meanwhile still gets a string.
+    ///
+    /// # Safety
+    /// The name came from [`Name::blank`], with at least the length of `text`.
+    pub(crate) unsafe fn overwrite(&self, text: &[u8]) {
+        for (index, byte) in text.iter().enumerate() {
+            let byte = if byte.is_ascii() { *byte } else { b'?' };
+            // SAFETY: by the contract.
+            unsafe { self.0.as_ptr().cast_mut().add(index).write_volatile(byte) };
+        }
+    }
+
     /// Names the caller for std. Called by a fiber with private thread-locals, before its task.
     #[cold]
     pub(crate) fn publish_to_std(&self) {
+        if crate::foreign::is_enabled() {
+            return;
+        }
         let (Some(index), Ok(name)) = (NAME_WORD.get(), CString::new(&**self)) else { return };
         let thread = thread::current();
         if let (Some(words), None) = (words_of(&thread), thread.name()) {
@@ -37,7 +57,7 @@ impl Deref for Name {
     type Target = str;
     fn deref(&self) -> &str {
         // SAFETY: `new` has copied a string.
-        unsafe { core::str::from_utf8_unchecked(&self.0) }
+        unsafe { core::str::from_utf8_unchecked(&self.0) }.trim_end_matches('\0')
     }
 }
 

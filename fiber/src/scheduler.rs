@@ -122,7 +122,7 @@ impl Shared {
         }
     }
 
-    fn inject(&self, fiber: Runnable) {
+    pub(crate) fn inject(&self, fiber: Runnable) {
         {
             let mut injected = self.injected.lock();
             injected.push_back(fiber);
@@ -332,7 +332,7 @@ pub fn abandon(extension: &'static (dyn Any + Send + Sync)) -> usize {
 /// scheduler.stop();
 /// ```
 pub struct Scheduler {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     use_caller: bool,
     threads: Lock<Vec<thread::JoinHandle<()>>>,
 }
@@ -356,7 +356,9 @@ impl Scheduler {
         static ANNOUNCE: Once = Once::new();
         ANNOUNCE.call_once(|| {
             crate::unwind::prepare();
-            overflow::install_handler();
+            if !crate::foreign::is_enabled() {
+                overflow::install_handler();
+            }
             context::install_fork_handler();
             if let Err(reason) = tls::support() {
                 log::warn!("fibers share their worker's thread-locals and stay on it: {reason}");

@@ -12,7 +12,7 @@ use crate::backtrace::Backtrace;
 use crate::probe::{self, SampleResult};
 use crate::scheduler::Shared;
 use crate::worker::Worker;
-use crate::{blocking, dump, metrics, overflow, profile, sys};
+use crate::{blocking, dump, foreign, metrics, overflow, profile, sys};
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Once, Weak};
 use std::thread;
@@ -92,7 +92,8 @@ pub(crate) fn request_dump() {
 
 fn run() {
     // Signals to the process are for the program's own threads.
-    sys::set_signal_mask(Some(u64::MAX));
+    // glibc's `setuid` waits until every thread has handled signal 33.
+    sys::set_signal_mask(Some(!(1 << (33 - 1))));
     let mut watches: Vec<SchedulerWatch> = Vec::new();
     let mut last = Instant::now();
     loop {
@@ -108,14 +109,15 @@ fn run() {
         blocking::grow_stalled(elapsed);
         adopt_new_schedulers(&mut watches);
         watches.retain_mut(|watch| watch.check(elapsed));
+        let monitor_tick = foreign::MONITOR.get().map(|monitor| monitor());
         if blocking::has_backlog() || watches.iter().any(SchedulerWatch::is_awake) {
-            sys::futex_wait(&WAKEUPS, wakeups, Some(TICK));
+            sys::futex_wait(&WAKEUPS, wakeups, monitor_tick.or(Some(TICK)));
             continue;
         }
         ASLEEP.store(true, Ordering::SeqCst);
         // A worker that woke before the store has missed it.
         if !watches.iter().any(SchedulerWatch::is_awake) && !blocking::has_backlog() {
-            sys::futex_wait(&WAKEUPS, wakeups, None);
+            sys::futex_wait(&WAKEUPS, wakeups, monitor_tick.and(Some(foreign::IDLE_TICK)));
         }
         ASLEEP.store(false, Ordering::SeqCst);
         last = Instant::now();

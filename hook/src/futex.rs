@@ -123,6 +123,7 @@ pub(crate) fn wait(
             Err(Errno::AGAIN)
         }
         Some(Wake::TimedOut) => Err(Errno::TIMEDOUT),
+        Some(wake) if is_interrupt(wake) => Err(Errno::CANCELED),
         Some(_) => Ok(0),
     }
 }
@@ -152,8 +153,8 @@ pub(crate) fn wait_unless(
             let waker = wait.waker();
             queue.push_back(Waiter { address, bits, waker: waker.clone() });
             drop(queue);
-            let wake = wait.block(deadline);
-            if wake == Wake::TimedOut {
+            let wake = block(wait, deadline);
+            if wake == Wake::TimedOut || is_interrupt(wake) {
                 bucket.queue.lock().remove_first(|waiter| waiter.waker.is_same(&waker));
             }
             Some(wake)
@@ -161,6 +162,17 @@ pub(crate) fn wait_unless(
     };
     bucket.announced.fetch_sub(1, Ordering::SeqCst);
     outcome
+}
+
+/// Blocks for a futex or a pthread object. Only fiberize interrupts such a wait.
+#[inline(always)]
+pub(crate) fn block(wait: squall_fiber::Wait<'_>, deadline: Option<Instant>) -> Wake {
+    if cfg!(fiberize) { wait.block_interruptible(deadline) } else { wait.block(deadline) }
+}
+
+#[inline(always)]
+pub(crate) fn is_interrupt(wake: Wake) -> bool {
+    cfg!(fiberize) && wake == Wake::Cancelled
 }
 
 /// Wakes up to `count` fibers that wait for one of `bits`, oldest first. Returns how many.

@@ -30,6 +30,8 @@ mod allocator;
 mod clock;
 pub mod doctor;
 mod errno;
+#[cfg(fiberize)]
+pub mod fiberize;
 mod futex;
 mod kernel;
 mod modules;

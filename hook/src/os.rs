@@ -307,7 +307,7 @@ impl core::fmt::Debug for OsExtension {
 /// argument. For the same reason the fiber path is out of line and needs `Copy` arguments.
 macro_rules! in_fiber_or {
     (|$current:tt, $os:tt| $fiber:expr, || $plain:expr $(,)?) => {
-        if squall_fiber::in_fiber() {
+        if $crate::os::takes_fiber_path() {
             $crate::os::in_fiber_or_bypass(move |$current, $os| $fiber, move || $plain)
         } else {
             $plain
@@ -315,6 +315,17 @@ macro_rules! in_fiber_or {
     };
 }
 pub(crate) use in_fiber_or;
+
+/// Under fiberize a fiber on a thread of its own takes the path of threads, whose frames own
+/// nothing: `pthread_cancel` unwinds through them.
+#[inline(always)]
+pub(crate) fn takes_fiber_path() -> bool {
+    if cfg!(fiberize) {
+        with_current(|current| current.is_some_and(Current::can_free_worker))
+    } else {
+        squall_fiber::in_fiber()
+    }
+}
 
 #[inline(never)]
 pub(crate) fn in_fiber_or_bypass<R: PartialOrd + Default>(

@@ -41,7 +41,7 @@ pub(crate) fn prepare(
     })
 }
 
-fn changes_caller(number: c_long, arguments: &mut [c_long; 6]) -> bool {
+pub(crate) fn changes_caller(number: c_long, arguments: &mut [c_long; 6]) -> bool {
     const IOPRIO_WHO_PROCESS: c_int = 1;
     let [first, second] = [arguments[0] as c_int, arguments[1] as c_int];
     match number {

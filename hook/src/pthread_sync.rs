@@ -127,10 +127,10 @@ pub(crate) fn spend_budget(current: Current<'_>) {
 }
 
 /// Counts the caller in `WAITING` until dropped.
-struct WaitCount;
+pub(crate) struct WaitCount;
 
 impl WaitCount {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         FIBERS_WAIT.store(true, Ordering::Relaxed);
         WAITING.fetch_add(1, Ordering::SeqCst);
         Self
@@ -174,6 +174,10 @@ fn acquire(
             Some(deadline.map_or(next_poll, |deadline| deadline.min(next_poll)))
         };
         let wake = futex::wait_unless(current, address, bits, is_over, until);
+        if wake.is_some_and(futex::is_interrupt) {
+            wake_waiters(address, Next::OneOrReaders);
+            return libc::ECANCELED;
+        }
         if wake == Some(Wake::Ready) {
             is_poller = true;
             continue;
@@ -253,7 +257,8 @@ pub(crate) unsafe fn mutex_lock(
     if (kind & KIND_MASK) == KIND_ERRORCHECK && current.has_private_tls() && owner == own_id() {
         return libc::EDEADLK;
     }
-    if (kind & KIND_MASK) == KIND_ADAPTIVE {
+    // Under fiberize the holder is often a fiber that waits for this worker.
+    if (kind & KIND_MASK) == KIND_ADAPTIVE && !cfg!(fiberize) {
         let end = Instant::now() + SPIN_ADAPTIVE;
         while Instant::now() < end {
             for _ in 0..SPINS {
@@ -545,8 +550,8 @@ pub(crate) unsafe fn condition_wait(
             Some(deadline.map_or(next_poll, |deadline| deadline.min(next_poll)))
         }
     };
-    let wake = wait.block(until);
-    if wake == Wake::TimedOut {
+    let wake = futex::block(wait, until);
+    if wake == Wake::TimedOut || futex::is_interrupt(wake) {
         leave();
     }
     // SAFETY: by the contract.
@@ -577,8 +582,12 @@ pub(crate) unsafe fn condition_wait_in_thread(
         Err(error) => return Some(error),
     };
     let _count = WaitCount::new();
-    let word = AtomicU32::new(0);
-    let here = &raw const word;
+    #[cfg(not(fiberize))]
+    let word = &AtomicU32::new(0);
+    #[cfg(fiberize)]
+    // SAFETY: a thread-local of the caller.
+    let word = unsafe { &*crate::fiberize::condition_word() };
+    let here = core::ptr::from_ref(word);
     let queue = queue(condition as usize);
     queue.lock().push_back(Entry { condition: condition as usize, sleeper: Sleeper::Thread(here) });
     let leave = || {
@@ -601,7 +610,12 @@ pub(crate) unsafe fn condition_wait_in_thread(
             timed_out = leave();
             break;
         }
-        futex::sleep_thread(&word, 0, left);
+        futex::sleep_thread(word, 0, left);
+    }
+    if cfg!(fiberize) {
+        // After `pthread_cancel` the entry is still there.
+        leave();
+        word.swap(0, Ordering::AcqRel);
     }
     // The signaller may use the word until it releases the lock.
     drop(queue.lock());

@@ -61,8 +61,13 @@ macro_rules! real_functions {
             #[allow(clippy::too_many_arguments, reason = "libc's own signatures")]
             pub(crate) unsafe fn $name($($argument: $type),*) $(-> $result)? {
                 let function = $name::FUNCTION.load(Ordering::Relaxed);
+                #[cfg(not(fiberize))]
+                type Function = $name::Function;
+                // `pthread_cancel` unwinds through the call.
+                #[cfg(fiberize)]
+                type Function = unsafe extern "C-unwind" fn($($type),*) $(-> $result)?;
                 // SAFETY: libc's function and the stub have this signature.
-                let function = unsafe { transmute::<*mut c_void, $name::Function>(function) };
+                let function = unsafe { transmute::<*mut c_void, Function>(function) };
                 // SAFETY: by the caller's contract.
                 unsafe { function($($argument),*) }
             }

@@ -89,7 +89,8 @@ class Fiber:
         for field, offset in zip(FIELDS, offsets):
             setattr(self, field, read(offset))
         length = read(table.name + WORD)
-        self.name = memory(self.name, length).decode(errors="replace") if self.name else None
+        name = memory(self.name, length) if self.name else b""
+        self.name = name.decode(errors="replace").rstrip("\0") or None
         kind = self.wait_kind & 0xFF
         self.wait_kind = table.wait_kinds[kind] if kind < len(table.wait_kinds) else "?"
 

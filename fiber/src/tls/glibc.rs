@@ -118,6 +118,11 @@ impl Glibc {
 }
 
 fn find_robust_list() -> Option<isize> {
+    Some(own_offset(robust_list_head())).filter(|offset| offset.unsigned_abs() < 4096)
+}
+
+/// The head that the kernel knows for the calling thread, whichever fiber it runs.
+pub(super) fn robust_list_head() -> *const c_void {
     let (mut head, mut bytes) = (ptr::null::<c_void>(), 0usize);
     // SAFETY: writes the calling thread's list head and its length through the two pointers.
     unsafe {
@@ -126,7 +131,7 @@ fn find_robust_list() -> Option<isize> {
             [0, &raw mut head as i64, &raw mut bytes as i64, 0, 0, 0],
         )
     };
-    Some(own_offset(head)).filter(|offset| offset.unsigned_abs() < 4096)
+    head
 }
 
 /// Asks a new thread: the main thread uses a global state.

@@ -21,9 +21,9 @@ pub(crate) struct MallocCache {
 }
 
 impl MallocCache {
-    /// `None` with another allocator.
+    /// `None` with another allocator, and if fibers may change threads inside malloc.
     pub(crate) fn of_this_thread() -> Option<Self> {
-        let offset = mechanism().ok()?.malloc_cache?;
+        let offset = mechanism().ok()?.malloc_cache.filter(|_| !crate::foreign::is_enabled())?;
         create_cache();
         // SAFETY: the offset is in the caller's block.
         Some(Self { offset, address: unsafe { own::<usize>(offset).read_volatile() } })

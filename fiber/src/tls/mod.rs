@@ -74,6 +74,12 @@ pub(crate) fn holds_loader_lock() -> bool {
     glibc.threads.is_loader_locked_by(unsafe { *glibc::own(glibc.thread_id) })
 }
 
+/// The thread pointer that the calling kernel thread was created with.
+pub(crate) fn original_thread_pointer() -> Option<usize> {
+    let head = NonZeroUsize::new(glibc::robust_list_head() as usize)?;
+    head.get().checked_add_signed(-mechanism().ok()?.glibc.robust_list)
+}
+
 /// Keeps the stack and the control block of the thread that carried a fiber into a forked child.
 /// glibc takes them for free, but the kernel still writes to the rseq area there.
 ///
@@ -113,11 +119,14 @@ const THREAD_IDS: i32 = 256;
 pub(crate) struct TlsCache {
     blocks: heap::Vec<TlsBlock>,
     thread_ids: Range<i32>,
+    blocks_max: usize,
 }
 
 impl TlsCache {
-    pub(crate) const fn new() -> Self {
-        Self { blocks: heap::vec(), thread_ids: 0..0 }
+    pub(crate) fn new() -> Self {
+        // `foreign::spawn` takes its blocks from the pool, never from a worker.
+        let blocks_max = if crate::foreign::is_enabled() { BATCH } else { CACHE_BLOCKS_MAX };
+        Self { blocks: heap::vec(), thread_ids: 0..0, blocks_max }
     }
 
     /// Takes a block in the state of a new thread. `None` without [`support`] or memory.
@@ -159,7 +168,7 @@ impl TlsCache {
     #[inline]
     pub(crate) fn release(&mut self, block: TlsBlock) {
         self.blocks.push(block);
-        if self.blocks.len() > CACHE_BLOCKS_MAX {
+        if self.blocks.len() > self.blocks_max {
             let keep = self.blocks.len() - BATCH;
             POOL.lock().extend(self.blocks.drain(keep..));
         }

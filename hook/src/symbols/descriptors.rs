@@ -11,7 +11,7 @@ use core::ffi::{c_char, c_int, c_uint, c_ulong, c_void};
 use libc::FILE;
 use squall_fiber::Current;
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn close(fd: c_int) -> c_int {
     in_fiber_or!(|current, os| return_int(os.close(current, fd).map(|()| 0)), || return_int(
         real_os::close(fd).map(|()| 0)
@@ -103,7 +103,7 @@ wrappers!(
     }
 );
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn closefrom(first: c_int) {
     let first = first.max(0);
     // SAFETY: no memory is involved.
@@ -128,7 +128,7 @@ fn forget_target(fd: c_int, target: c_int) {
     }
 }
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn pipe2(pair: *mut c_int, flags: c_int) -> c_int {
     in_world_or(
         |current, world| return_int(Err(world.refuse(current, "pipe"))),
@@ -145,7 +145,7 @@ pub(super) unsafe extern "C" fn pipe2(pair: *mut c_int, flags: c_int) -> c_int {
 }
 
 /// Variadic in C. The optional argument is passed in the same register as a fixed one.
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: c_ulong) -> c_int {
     in_fiber_or!(|current, os| return_int(os.control(current, fd, command, argument)), || {
         return_int(control(fd, command, argument))

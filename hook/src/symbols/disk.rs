@@ -273,7 +273,7 @@ fiber_hooks!(
 );
 
 /// The pipe's access mode decides the direction.
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn vmsplice(
     fd: c_int,
     vectors: *const iovec,

@@ -50,7 +50,7 @@ fn install(
     if old == dispatch { previous } else { old }
 }
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn sigaction(
     signal: c_int,
     new: *const libc::sigaction,
@@ -76,7 +76,7 @@ pub(super) unsafe extern "C" fn sigaction(
 
 macro_rules! setters {
     ($($name:ident = real::$real:ident;)*) => {$(
-        #[unsafe(no_mangle)]
+        #[cfg_attr(not(fiberize), unsafe(no_mangle))]
         pub(super) unsafe extern "C" fn $name(signal: c_int, new: sighandler_t) -> sighandler_t {
             // SAFETY: the caller's own arguments, or a handler that calls the caller's.
             install(signal, new, |handler| unsafe { real::$real(signal, handler) })
@@ -92,7 +92,7 @@ setters! {
     sigset = real::sigset;
 }
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn sigaltstack(new: *const stack_t, old: *mut stack_t) -> c_int {
     // SAFETY: the caller passes null or a stack for each.
     with_current(|current| unsafe {

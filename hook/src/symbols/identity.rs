@@ -37,7 +37,7 @@ fn query_clock(current: Current<'_>, _: &str) -> crate::Result<()> {
 
 macro_rules! on_carrier {
     ($($name:ident = $module:ident::$prepare:ident($($argument:ident: $type:ty),*);)*) => {$(
-        #[unsafe(no_mangle)]
+        #[cfg_attr(not(fiberize), unsafe(no_mangle))]
         pub(super) unsafe extern "C" fn $name(thread: pthread_t, $($argument: $type),*) -> c_int {
             // SAFETY: the caller's own arguments, for a live thread.
             let call = |thread| unsafe { real::$name(thread, $($argument),*) };
@@ -63,7 +63,7 @@ on_carrier! {
 /// Defines functions that are one system call in glibc too.
 macro_rules! system_calls {
     ($($name:ident = libc::$number:ident($($argument:ident: $type:ty),*);)*) => {$(
-        #[unsafe(no_mangle)]
+        #[cfg_attr(not(fiberize), unsafe(no_mangle))]
         pub(super) unsafe extern "C" fn $name($($argument: $type),*) -> c_int {
             let given = [$($argument as c_long),*];
             let arguments = core::array::from_fn(|index| given.get(index).copied().unwrap_or(0));
@@ -133,7 +133,7 @@ wrappers!(
     }
 );
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn pthread_getattr_np(
     thread: pthread_t,
     attributes: *mut pthread_attr_t,
@@ -197,7 +197,7 @@ unsafe fn get_name(name: *mut c_char) -> c_int {
     0
 }
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn pthread_setname_np(
     thread: pthread_t,
     name: *const c_char,
@@ -213,7 +213,7 @@ pub(super) unsafe extern "C" fn pthread_setname_np(
     }
 }
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn pthread_getname_np(
     thread: pthread_t,
     name: *mut c_char,

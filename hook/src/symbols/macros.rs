@@ -12,7 +12,7 @@ macro_rules! fiber_hooks {
         }
     )*) => {$(
         $(#[$attribute])*
-        #[unsafe(no_mangle)]
+        #[cfg_attr(not(fiberize), unsafe(no_mangle))]
         pub(super) unsafe extern "C" fn $name($($argument: $type),*) $(-> $result)? {
             crate::os::in_fiber_or!(
                 |$current, $os| $fiber,
@@ -29,7 +29,7 @@ macro_rules! hot_hooks {
     ($(fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty {
         |$current:tt, $os:tt| $fiber:expr
     })*) => {$(
-        #[unsafe(no_mangle)]
+        #[cfg_attr(not(fiberize), unsafe(no_mangle))]
         pub(super) unsafe extern "C" fn $name($($argument: $type),*) -> $result {
             #[inline(never)]
             unsafe extern "C" fn in_fiber($($argument: $type),*) -> $result {
@@ -37,7 +37,7 @@ macro_rules! hot_hooks {
                 let bypass = || unsafe { crate::real::$name($($argument),*) };
                 crate::os::in_fiber(|$current, $os| $fiber).unwrap_or_else(bypass)
             }
-            if squall_fiber::in_fiber() {
+            if crate::os::takes_fiber_path() {
                 // SAFETY: the caller's own arguments.
                 unsafe { in_fiber($($argument),*) }
             } else {
@@ -55,7 +55,7 @@ macro_rules! wrappers {
         fn $name:ident($($argument:ident: $type:ty),* $(,)?) $(-> $result:ty)? { $($body:tt)* }
     )*) => {$(
         $(#[$attribute])*
-        #[unsafe(no_mangle)]
+        #[cfg_attr(not(fiberize), unsafe(no_mangle))]
         pub(super) unsafe extern "C" fn $name($($argument: $type),*) $(-> $result)? {
             // SAFETY: the caller's own arguments go to a function with the same contract.
             unsafe { $($body)* }

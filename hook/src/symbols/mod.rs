@@ -89,7 +89,7 @@ mod tests {
                 continue;
             }
             let text = std::fs::read_to_string(path).expect("a source");
-            let definitions = text.split("#[unsafe(no_mangle)]").skip(1);
+            let definitions = text.split("#[cfg_attr(not(fiberize), unsafe(no_mangle))]").skip(1);
             names.extend(definitions.filter_map(|definition| {
                 let name = definition.split_once(" fn ")?.1.split('(').next()?;
                 (!name.starts_with('$')).then(|| name.to_owned())

@@ -141,7 +141,7 @@ fiber_hooks!(
     }
 );
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn epoll_pwait2(
     epoll: c_int,
     events: *mut epoll_event,

@@ -150,7 +150,7 @@ unsafe fn look_up(current: Current<'_>, call: impl Fn() -> *mut hostent) -> *mut
 macro_rules! lookups {
     ($($name:ident($($argument:ident: $type:ty),*) -> *mut hostent;)*) => {
         $(
-            #[unsafe(no_mangle)]
+            #[cfg_attr(not(fiberize), unsafe(no_mangle))]
             pub(super) unsafe extern "C" fn $name($($argument: $type),*) -> *mut hostent {
                 // SAFETY: the caller's own arguments, valid while it waits.
                 let call = || unsafe { real::$name($($argument),*) };
@@ -172,7 +172,7 @@ lookups! {
 }
 
 /// Uses the pool, because it waits until the shell has started.
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn popen(command: *const c_char, mode: *const c_char) -> *mut FILE {
     // SAFETY: the caller's own arguments, valid while it waits.
     let call = || unsafe { real::popen(command, mode) };
@@ -188,7 +188,7 @@ pub(super) unsafe extern "C" fn popen(command: *const c_char, mode: *const c_cha
 }
 
 /// Uses the pool, because it waits for the child.
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn pclose(stream: *mut FILE) -> c_int {
     super::descriptors::forget_stream(stream);
     // SAFETY: the caller's own argument.

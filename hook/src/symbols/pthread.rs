@@ -262,7 +262,7 @@ unsafe fn cond_wait(
     )
 }
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C-unwind" fn pthread_once(
     control: *mut pthread_once_t,
     initialise: extern "C-unwind" fn(),
@@ -292,7 +292,7 @@ pub(super) fn to_c11(error: c_int) -> c_int {
     }
 }
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn thrd_join(thread: pthread_t, result: *mut c_int) -> c_int {
     let mut value = core::ptr::null_mut();
     // SAFETY: the caller's own arguments.
@@ -304,7 +304,7 @@ pub(super) unsafe extern "C" fn thrd_join(thread: pthread_t, result: *mut c_int)
     to_c11(error)
 }
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C-unwind" fn call_once(
     control: *mut pthread_once_t,
     initialise: extern "C-unwind" fn(),

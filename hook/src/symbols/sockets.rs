@@ -54,7 +54,7 @@ wrappers!(
     }
 );
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn socketpair(
     domain: c_int,
     kind: c_int,
@@ -124,7 +124,7 @@ fiber_hooks!(
     }
 );
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn accept4(
     fd: c_int,
     address: *mut sockaddr,
@@ -179,7 +179,7 @@ unsafe fn passed_descriptors(message: &msghdr, note: impl Fn(c_int)) {
     }
 }
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn recvmsg(fd: c_int, message: *mut msghdr, flags: c_int) -> ssize_t {
     let result = in_fiber_or!(
         // SAFETY: the caller passes a message, or null.
@@ -203,7 +203,7 @@ fn descriptor_received(fd: c_int) {
     note_shared(fd);
 }
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn sendmsg(
     fd: c_int,
     message: *const msghdr,
@@ -225,7 +225,7 @@ pub(super) unsafe extern "C" fn sendmsg(
     )
 }
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn recvmmsg(
     fd: c_int,
     messages: *mut libc::mmsghdr,
@@ -270,7 +270,7 @@ pub(super) unsafe extern "C" fn recvmmsg(
     result
 }
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn sendmmsg(
     fd: c_int,
     messages: *mut libc::mmsghdr,
@@ -308,7 +308,7 @@ pub(super) unsafe extern "C" fn sendmmsg(
     )
 }
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn getsockopt(
     fd: c_int,
     level: c_int,
@@ -335,7 +335,7 @@ pub(super) unsafe extern "C" fn getsockopt(
     )
 }
 
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn setsockopt(
     fd: c_int,
     level: c_int,

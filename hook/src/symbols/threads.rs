@@ -13,7 +13,7 @@ use squall_fiber::Current;
 use std::ffi::CString;
 
 /// Variadic in C. The arguments are passed in the same registers as fixed ones.
-#[unsafe(no_mangle)]
+#[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn syscall(
     number: c_long,
     a1: c_long,

@@ -1,0 +1,195 @@
+//! Fibers that stand in for the threads of a program that was not written for them.
+//!
+//! Such a fiber has its identity before it starts, and can move between the workers and a thread
+//! at any instruction outside the runtime. Only `hook/fiberize` calls this file, and it makes all
+//! decisions. The interface is not stable.
+
+use crate::coroutine::Coroutine;
+use crate::fiber::{Current, Fiber, FiberMemory, Inner, NewFiber, Runnable, Suspend, Tls};
+use crate::lock::Lock;
+use crate::name::Name;
+use crate::reference::FiberRef;
+use crate::scheduler::{Scheduler, take_ids};
+use crate::stack::StackCache;
+use crate::task::Task;
+use crate::tls::{self, TlsCache};
+use crate::{arch, dedicated, heap, watchdog};
+use core::ops::Range;
+use core::sync::atomic::Ordering;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+/// The kernel's limit for a thread's name, with the final NUL.
+pub const NAME_BYTES: usize = 16;
+
+/// How often the monitor runs while all workers sleep.
+pub(crate) const IDLE_TICK: Duration = Duration::from_millis(100);
+pub(crate) static MONITOR: OnceLock<fn() -> Duration> = OnceLock::new();
+
+/// Call before the first scheduler. Each fiber then has its own malloc cache, and SIGSEGV stays
+/// with the program. The watchdog thread calls `monitor`, which returns the time to its next call.
+pub fn enable(monitor: fn() -> Duration) {
+    MONITOR.get_or_init(|| monitor);
+}
+
+pub(crate) fn is_enabled() -> bool {
+    MONITOR.get().is_some()
+}
+
+/// Makes the monitor run now. Async-signal-safe.
+pub fn wake_monitor() {
+    watchdog::wake_watchdog();
+}
+
+/// What a worker that is awake does. Two equal values belong to one turn of one fiber.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Turn {
+    /// The kernel's id of the worker's thread.
+    pub thread_id: i32,
+    switches: u64,
+}
+
+impl Turn {
+    /// Reads the CPU clock of the worker's thread.
+    pub fn cpu_time(self) -> Duration {
+        watchdog::thread_cpu_time(self.thread_id)
+    }
+}
+
+/// Lists the turn of each worker; `None` for one that sleeps.
+pub fn turns(scheduler: &Scheduler) -> impl Iterator<Item = Option<Turn>> {
+    scheduler.shared.workers.iter().map(|worker| {
+        worker.is_awake(&scheduler.shared).then(|| Turn {
+            thread_id: worker.thread_id(),
+            switches: worker.switches.load(Ordering::Relaxed),
+        })
+    })
+}
+
+fn allocate(stack_bytes: usize) -> Option<FiberMemory> {
+    // Used outside the lock, because a new block calls the program's allocator.
+    static CACHES: Lock<heap::Vec<(StackCache, TlsCache)>> = Lock::new(heap::vec());
+    let caches = CACHES.lock().pop();
+    let (mut stacks, mut blocks) = caches.unwrap_or_else(|| (StackCache::new(), TlsCache::new()));
+    let memory = stacks.acquire(stack_bytes).ok().and_then(|stack| match blocks.acquire() {
+        None => {
+            stacks.release(stack);
+            None
+        }
+        tls => Some(FiberMemory { stack: Some(stack), tls, coroutine: None }),
+    });
+    CACHES.lock().push((stacks, blocks));
+    memory
+}
+
+/// Starts a detached fiber that runs `body`. Before that, `prepare` gets the fiber, its
+/// `pthread_t` and its stack. Returns `None` without memory or private thread-locals.
+pub fn spawn(
+    scheduler: &Scheduler,
+    stack_bytes: usize,
+    body: fn(),
+    prepare: impl FnOnce(Fiber, libc::pthread_t, Range<usize>),
+) -> Option<()> {
+    let (shared, mut memory) = (&scheduler.shared, allocate(stack_bytes)?);
+    let (stack, block) = memory.stack.as_ref().zip(memory.tls.as_ref())?;
+    let slot = shared.registry.enter_from_outside().ok()?;
+    let new = NewFiber {
+        id: take_ids(1).start,
+        name: Some(Name::blank(NAME_BYTES)),
+        stack_bytes,
+        tls: Tls::Private,
+        pinned: false,
+        home: 0,
+        extension: None,
+        slot,
+        task: Task::new(body),
+    };
+    let fiber = FiberRef::new_pair(None, || Inner::new(shared, new));
+    fiber.detach();
+    let distance = block.thread_pointer().wrapping_sub(arch::thread_pointer());
+    // SAFETY: access to a new fiber is exclusive, and the slot and the memory are its own.
+    unsafe {
+        let id = libc::pthread_self().wrapping_add(distance as libc::pthread_t);
+        prepare(Fiber(fiber.clone()), id, stack.guard_range().end..stack.top());
+        memory.coroutine = Some(Coroutine::new(stack, &fiber));
+        fiber.set_memory(memory);
+        slot.as_ref().store(fiber.as_ptr().cast_mut(), Ordering::Release);
+        shared.inject(Runnable::new(&fiber));
+    }
+    Some(())
+}
+
+/// Changes the name that dumps, profiles and gdb show.
+///
+/// # Safety
+/// The fiber came from [`spawn`], and the caller keeps no result of [`Fiber::name`].
+pub unsafe fn rename(fiber: &Fiber, name: &[u8; NAME_BYTES]) {
+    if let Some(own) = &fiber.0.name {
+        // SAFETY: by the contract.
+        unsafe { own.overwrite(name) };
+    }
+}
+
+/// Runs the fiber on the calling thread from its [`leave_workers`] to its [`rejoin_workers`].
+///
+/// # Safety
+/// The fiber came from [`spawn`], and no other thread waits for it here.
+pub unsafe fn carry(fiber: &Fiber) {
+    dedicated::carry(fiber.0.clone());
+}
+
+/// Continues on the thread that calls [`carry`]. Async-signal-safe.
+///
+/// # Safety
+/// The fiber runs on a worker, not on a signal stack, and has interrupted no code of the runtime.
+pub unsafe fn leave_workers(current: Current<'_>) {
+    // SAFETY: by the contract.
+    unsafe { current.inner().suspend(Suspend::Dedicate) };
+}
+
+/// Continues on a worker.
+///
+/// # Safety
+/// The fiber runs inside [`carry`], and not in a signal handler.
+pub unsafe fn rejoin_workers(current: Current<'_>) {
+    // SAFETY: by the contract. `carry` passes a fiber that suspends this way to a worker.
+    unsafe { current.inner().suspend(Suspend::End) };
+}
+
+/// Runs the destructors of the caller's thread-locals and keys, and releases its robust mutexes.
+///
+/// # Safety
+/// The caller came from [`spawn`], and runs no code of the program afterwards.
+pub unsafe fn finish_thread() {
+    tls::finish_thread();
+}
+
+/// Runs the runtime's fork handler now, before those that the program has registered earlier.
+///
+/// # Safety
+/// The caller is the only thread of a forked child.
+pub unsafe fn after_fork() {
+    // SAFETY: by the contract.
+    unsafe { crate::context::in_child() };
+}
+
+/// Whether the caller runs inside `dlopen`, `dlclose` or `dl_iterate_phdr`.
+pub fn holds_loader_lock() -> bool {
+    tls::holds_loader_lock()
+}
+
+/// Calls `f` with the thread pointer that the kernel thread was created with. Async-signal-safe.
+///
+/// # Safety
+/// `f` does not unwind, and has captured no thread-local.
+#[inline(never)]
+pub unsafe fn as_kernel_thread(f: &mut dyn FnMut()) {
+    let Some(original) = tls::original_thread_pointer() else { return f() };
+    let own = arch::thread_pointer();
+    // SAFETY: both blocks belong to this thread, and this function uses no thread-local.
+    unsafe {
+        arch::set_thread_pointer(original);
+        core::hint::black_box(f)();
+        arch::set_thread_pointer(own);
+    }
+}

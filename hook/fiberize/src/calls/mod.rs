@@ -1,0 +1,185 @@
+//! The exported functions. Each passes its call to a handler, which serves a family of functions.
+//!
+//! Their arguments and results are all integers or pointers, so one signature fits all: a function
+//! ignores the words after its last argument. Only the low half of an `int` is defined.
+//!
+//! `pthread_cancel` unwinds through handlers, so they own nothing while they wait.
+
+/// Exports each name with the handler on its right.
+macro_rules! export {
+    ($($($name:ident)+ => $handler:expr;)*) => {$($(
+        symbol!($name);
+
+        #[unsafe(no_mangle)]
+        unsafe extern "C-unwind" fn $name(
+            a: Word, b: Word, c: Word, d: Word, e: Word, f: Word, g: Word, h: Word,
+        ) -> Word {
+            // SAFETY: the program calls the function as libc specifies it.
+            let call = unsafe { Call::new(&$name::SYMBOL, [a, b, c, d, e, f, g, h]) };
+            let handler: fn(Call) -> Word = $handler;
+            if super::processes::is_vfork_child() { call.libc() } else { handler(call) }
+        }
+    )+)*};
+}
+
+/// Defines `$name::SYMBOL`. It resolves at load time, because `dlsym` is not async-signal-safe.
+macro_rules! symbol {
+    ($name:ident) => {
+        pub(super) mod $name {
+            use crate::calls::Symbol;
+
+            pub(in crate::calls) static SYMBOL: Symbol =
+                Symbol::new(concat!(stringify!($name), "\0"));
+
+            #[used]
+            #[unsafe(link_section = ".init_array")]
+            static RESOLVE: extern "C" fn() = {
+                extern "C" fn resolve() {
+                    SYMBOL.resolve();
+                }
+                resolve
+            };
+        }
+    };
+}
+
+mod descriptors;
+mod identity;
+mod lifecycle;
+mod processes;
+mod signals;
+mod waits;
+
+pub(crate) use lifecycle::cancel_caller;
+pub(crate) use signals::catch_broken_pipes;
+
+use crate::sys;
+use crate::thread::Thread;
+use core::ffi::{c_int, c_long};
+use core::sync::atomic::{AtomicUsize, Ordering};
+
+type Word = c_long;
+type Function = unsafe extern "C-unwind" fn(Word, Word, Word, Word, Word, Word, Word, Word) -> Word;
+
+/// The two implementations of a function.
+struct Symbol {
+    /// Ends with NUL.
+    name: &'static str,
+    libc: AtomicUsize,
+    /// libc's function if there is no hook.
+    hook: AtomicUsize,
+}
+
+impl Symbol {
+    const fn new(name: &'static str) -> Self {
+        Self { name, libc: AtomicUsize::new(0), hook: AtomicUsize::new(0) }
+    }
+
+    #[cold]
+    fn resolve(&self) {
+        extern "C" fn missing() -> Word {
+            fail(libc::ENOSYS)
+        }
+        // SAFETY: the name is a C string.
+        let libc = match unsafe { libc::dlsym(libc::RTLD_NEXT, self.name.as_ptr().cast()) } as usize
+        {
+            0 => missing as *const () as usize,
+            address => address,
+        };
+        let name = self.name.trim_end_matches('\0');
+        let hook = squall_fiberize_hooks::hooked_symbols().find(|hook| hook.0 == name);
+        self.libc.store(libc, Ordering::Relaxed);
+        self.hook.store(hook.map_or(libc, |hook| hook.1), Ordering::Relaxed);
+    }
+
+    /// Another library's constructor may call before this library's have run.
+    #[inline(always)]
+    fn address(&self, which: &AtomicUsize) -> usize {
+        if which.load(Ordering::Relaxed) == 0 {
+            self.resolve();
+        }
+        which.load(Ordering::Relaxed)
+    }
+}
+
+/// A call whose arguments are valid for its function.
+#[derive(Clone, Copy)]
+struct Call {
+    symbol: &'static Symbol,
+    words: [Word; 8],
+}
+
+impl Call {
+    /// # Safety
+    /// The arguments are valid for the function while the value is used.
+    #[inline(always)]
+    unsafe fn new<const N: usize>(symbol: &'static Symbol, words: [Word; N]) -> Self {
+        Self { symbol, words: sys::padded(&words) }
+    }
+
+    /// Replaces an argument by one with the same meaning.
+    fn with(mut self, index: usize, word: impl Into<Word>) -> Self {
+        self.words[index] = word.into();
+        self
+    }
+
+    /// Passes the arguments to a function that takes the same.
+    fn to(self, symbol: &'static Symbol) -> Self {
+        Self { symbol, ..self }
+    }
+
+    fn int(self, index: usize) -> c_int {
+        self.words[index] as c_int
+    }
+
+    fn pointer<T>(self, index: usize) -> *mut T {
+        self.words[index] as *mut T
+    }
+
+    /// The fiber that the first argument names, for functions that take a `pthread_t` there.
+    fn fiber<'a>(self) -> Option<&'a Thread> {
+        // SAFETY: by the contract of `new`.
+        unsafe { Thread::of(self.words[0] as libc::pthread_t) }
+    }
+
+    #[inline(always)]
+    fn invoke(self, which: &AtomicUsize) -> Word {
+        let ([a, b, c, d, e, f, g, h], address) = (self.words, self.symbol.address(which));
+        // SAFETY: by the contract of `new`, and see the top of the file.
+        unsafe { core::mem::transmute::<usize, Function>(address)(a, b, c, d, e, f, g, h) }
+    }
+
+    /// Calls libc. If that blocks a worker, the monitor moves the fiber.
+    #[inline(always)]
+    fn libc(self) -> Word {
+        self.invoke(&self.symbol.libc)
+    }
+
+    /// Calls the hook. A forked child has no fibers, and the hooks' tables describe its parent.
+    #[inline(always)]
+    fn hook(self) -> Word {
+        let Symbol { libc, hook, .. } = self.symbol;
+        crate::place::in_runtime(|| {
+            self.invoke(if squall_fiber::is_forked_child() { libc } else { hook })
+        })
+    }
+}
+
+fn fail(errno: c_int) -> Word {
+    sys::set_errno(errno);
+    -1
+}
+
+/// Returns the errno of a call that has returned -1, and else 0.
+fn error_of(result: Word) -> c_int {
+    if result as c_int == -1 { sys::errno() } else { 0 }
+}
+
+/// Converts an error number to `thrd_success`, `thrd_timedout` or `thrd_error`.
+fn to_c11(error: Word) -> Word {
+    match error as c_int {
+        0 => 0,
+        libc::ETIMEDOUT => 4,
+        _ => 2,
+    }
+}

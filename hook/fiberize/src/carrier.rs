@@ -1,0 +1,121 @@
+//! The kernel threads that each run one fiber. For `moves.rs` and the monitor.
+//!
+//! Only the monitor starts them, one ahead of the demand. So taking one is async-signal-safe, and a
+//! carrier inherits nothing from a fiber. It blocks all signals until its fiber sets a mask.
+
+use crate::sys;
+use crate::thread::Thread;
+use core::ffi::{c_int, c_void};
+use core::ptr;
+use core::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use squall_fiber::lock::Lock;
+use squall_fiber::{foreign, heap};
+use std::sync::Arc;
+
+const SPARES_MAX: usize = 16;
+
+static SPARES: Lock<heap::Vec<Spare>> = Lock::new(heap::vec());
+/// Changes with each new spare and each failure.
+static CHANGES: AtomicU32 = AtomicU32::new(0);
+static FAILURES: AtomicU32 = AtomicU32::new(0);
+static IS_STARTING: AtomicBool = AtomicBool::new(false);
+
+/// The names of a carrier for the kernel and for glibc.
+#[derive(Clone, Copy)]
+pub(crate) struct Carrier {
+    pub(crate) thread_id: c_int,
+    pub(crate) pthread: libc::pthread_t,
+}
+
+impl Carrier {
+    pub(crate) fn of_this_thread() -> Self {
+        Self { thread_id: sys::thread_id(), pthread: sys::pthread_self() }
+    }
+}
+
+struct Mailbox {
+    thread: Lock<Option<Arc<Thread>>>,
+    changes: AtomicU32,
+}
+
+/// A carrier that waits for a fiber. Its mailbox is valid until it has one.
+pub(crate) struct Spare(Carrier, &'static Mailbox);
+
+impl Spare {
+    pub(crate) fn try_take() -> Option<Self> {
+        let spare = SPARES.lock().pop();
+        foreign::wake_monitor();
+        spare
+    }
+
+    /// Blocks the kernel thread until there is one. `None` if the system refuses another thread.
+    pub(crate) fn take() -> Option<Self> {
+        let failures = FAILURES.load(Ordering::SeqCst);
+        loop {
+            let changes = CHANGES.load(Ordering::SeqCst);
+            let spare = Self::try_take();
+            if spare.is_some() || FAILURES.load(Ordering::SeqCst) != failures {
+                return spare;
+            }
+            sys::futex_wait(&CHANGES, changes);
+        }
+    }
+
+    pub(crate) fn put_back(self) {
+        SPARES.lock().push(self);
+        sys::futex_notify(&CHANGES);
+    }
+
+    /// The carrier runs the fiber as soon as that leaves the workers.
+    pub(crate) fn assign(self, thread: Arc<Thread>) -> Carrier {
+        let mut place = self.1.thread.lock();
+        *place = Some(thread);
+        sys::futex_notify(&self.1.changes);
+        self.0
+    }
+}
+
+/// Starts a carrier if none is spare. Returns whether one is.
+pub(crate) fn replenish() -> bool {
+    let has_spare = !SPARES.lock().is_empty();
+    if !has_spare && !IS_STARTING.swap(true, Ordering::SeqCst) {
+        let mut id = 0;
+        // Not std's thread, which needs the dynamic linker's lock: a waiting fiber may hold it.
+        // SAFETY: `serve` ignores its argument.
+        if unsafe { libc::pthread_create(&mut id, ptr::null(), serve, ptr::null_mut()) } != 0 {
+            IS_STARTING.store(false, Ordering::SeqCst);
+            FAILURES.fetch_add(1, Ordering::SeqCst);
+            sys::futex_notify(&CHANGES);
+        }
+    }
+    has_spare
+}
+
+extern "C" fn serve(_: *mut c_void) -> *mut c_void {
+    sys::mask(libc::SIG_SETMASK, sys::BLOCKABLE);
+    let own = Carrier::of_this_thread();
+    let mailbox = Mailbox { thread: Lock::new(None), changes: AtomicU32::new(0) };
+    IS_STARTING.store(false, Ordering::SeqCst);
+    loop {
+        // SAFETY: the name is a C string. This frame lasts until the spare has been assigned.
+        unsafe {
+            sys::kernel!(SYS_prctl, libc::PR_SET_NAME, c"squall-spare".as_ptr());
+            Spare(own, &*ptr::from_ref(&mailbox)).put_back();
+        }
+        let thread = loop {
+            let changes = mailbox.changes.load(Ordering::SeqCst);
+            if let Some(thread) = mailbox.thread.lock().take() {
+                break thread;
+            }
+            sys::futex_wait(&mailbox.changes, changes);
+        };
+        // SAFETY: `moves.rs` assigns one carrier at a time.
+        unsafe { foreign::carry(&thread.fiber) };
+        // The next fiber must not find this one's kernel state or signals.
+        if thread.is_pinned() || sys::pending() != 0 || SPARES.lock().len() >= SPARES_MAX {
+            // SAFETY: no thread joins a carrier.
+            unsafe { libc::pthread_detach(own.pthread) };
+            return ptr::null_mut();
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! `libsquall_fiberize.so` runs the threads of an unmodified program as fibers.
+//!
+//! The main thread stays a thread, and the first `pthread_create` starts the workers. One rule
+//! covers what a fiber cannot do: *a fiber that needs a kernel thread moves to one*, its carrier.
+//! It borrows a carrier while it computes, blocks in the kernel or starts a process. It keeps one
+//! for life once it has to do with signals, cancellation or per-thread kernel state. The kernel and
+//! glibc then serve it as they serve any thread. docs/fiberize.md has the user's view.
+//!
+//! | file | job |
+//! |---|---|
+//! | `calls/` | the exported functions, in front of the hooks and libc |
+//! | `thread.rs` | the life of a program's thread as a fiber |
+//! | `place.rs` | where the caller runs, and whether a signal may move it |
+//! | `carrier.rs`, `moves.rs` | the carriers; how a fiber gets to one and back |
+//! | `monitor.rs` | finds and interrupts fibers that block their workers |
+//! | `runtime.rs`, `report.rs` | settings, start and fork; `--report` |
+//! | `sys.rs`, `arch.rs` | what the kernel, glibc and the processor provide |
+
+#[macro_use]
+mod arch;
+mod calls;
+mod carrier;
+mod monitor;
+mod moves;
+mod place;
+mod report;
+mod runtime;
+mod sys;
+mod thread;
+mod variables;

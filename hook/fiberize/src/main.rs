@@ -1,0 +1,124 @@
+//! `fiberize PROGRAM`: sets `LD_PRELOAD` and the library's variables, then becomes the program.
+
+// Rust's own start-up ignores SIGPIPE and reopens closed standard streams. The program must
+// inherit both as they were.
+#![no_main]
+
+mod variables;
+
+use anyhow::{Context, Result, ensure};
+use clap::Parser;
+use object::read::elf::{ElfFile64, ProgramHeader};
+use std::ffi::{OsString, c_char, c_int};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs, io};
+
+const LIBRARY: &str = "libsquall_fiberize.so";
+const LIBRARY_VARIABLE: &str = "FIBERIZE_LIBRARY";
+
+/// Runs the threads of an unmodified program as fibers.
+#[derive(Parser)]
+#[command(name = "fiberize", version)]
+struct Options {
+    /// Threads that run the fibers [default: one per CPU]
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(variables::WORKERS_MAX)))]
+    workers: Option<u16>,
+    /// Keep the threads that start in a file with this in its name; may be repeated
+    #[arg(long, value_name = "LIBRARY")]
+    keep_threads: Vec<String>,
+    /// Print to standard error which threads need a kernel thread, and why
+    #[arg(long)]
+    report: bool,
+    /// The program and its arguments
+    #[arg(value_name = "PROGRAM", required = true, trailing_var_arg = true)]
+    command: Vec<OsString>,
+}
+
+fn library() -> Result<PathBuf> {
+    let launcher = env::current_exe().context("cannot find the launcher's own path")?;
+    let near = |folder| launcher.with_file_name(folder).join(LIBRARY);
+    let candidates = match env::var_os(LIBRARY_VARIABLE) {
+        Some(path) => vec![path.into()],
+        None => [".", "../lib", "../lib/squall"].map(near).to_vec(),
+    };
+    let path = (candidates.iter().find_map(|path| path.canonicalize().ok()))
+        .with_context(|| format!("{LIBRARY} is not at {candidates:?}: set {LIBRARY_VARIABLE}"))?;
+    ensure!(
+        !path.to_string_lossy().contains([' ', ':']),
+        "LD_PRELOAD cannot hold a path with a space or colon: {path:?}"
+    );
+    Ok(path)
+}
+
+/// Returns why the dynamic linker will not preload anything into the program.
+fn obstacle(program: &Path) -> Option<&'static str> {
+    let file = if program.components().count() > 1 {
+        fs::File::open(program).ok()?
+    } else {
+        let open = |folder: PathBuf| fs::File::open(folder.join(program)).ok();
+        env::split_paths(&env::var_os("PATH")?).find_map(open)?
+    };
+    let status = file.metadata().ok()?;
+    // SAFETY: the calls take no arguments.
+    let (user, group) = unsafe { (libc::getuid(), libc::getgid()) };
+    let has = |bit| (status.mode() & bit) != 0;
+    if (has(libc::S_ISUID) && status.uid() != user) || (has(libc::S_ISGID) && status.gid() != group)
+    {
+        return Some("is setuid or setgid");
+    }
+    let data = object::ReadCache::new(file);
+    let elf = ElfFile64::<object::Endianness, _>::parse(&data).ok()?;
+    let mut kinds = elf.elf_program_headers().iter().map(|header| header.p_type(elf.endian()));
+    kinds.all(|kind| kind != object::elf::PT_INTERP).then_some("is statically linked")
+}
+
+fn command(options: &Options) -> Result<Command> {
+    let mut preload = library()?.into_os_string();
+    if let Some(others) = env::var_os("LD_PRELOAD") {
+        preload.extend([":".into(), others]);
+    }
+    let mut command = Command::new(&options.command[0]);
+    command.args(&options.command[1..]).env("LD_PRELOAD", preload);
+    if let Some(workers) = options.workers {
+        command.env(variables::WORKERS, workers.to_string());
+    }
+    if !options.keep_threads.is_empty() {
+        command.env(variables::KEEP_THREADS, options.keep_threads.join(","));
+    }
+    if options.report {
+        command.env(variables::REPORT, "1");
+    }
+    // SAFETY: restores the default or "ignore", which `exec` resets.
+    unsafe {
+        let inherited = libc::signal(libc::SIGPIPE, libc::SIG_IGN);
+        command.pre_exec(move || {
+            libc::signal(libc::SIGPIPE, inherited);
+            Ok(())
+        });
+    }
+    Ok(command)
+}
+
+/// The exit codes are those of `env`.
+#[unsafe(no_mangle)]
+extern "C" fn main(_: c_int, _: *const *const c_char) -> c_int {
+    let options = Options::parse();
+    let program = Path::new(&options.command[0]);
+    if let Some(obstacle) = obstacle(program) {
+        eprintln!("fiberize: {} {obstacle}, so its threads stay threads", program.display());
+    }
+    match command(&options).map(|mut command| command.exec()) {
+        Ok(error) => {
+            eprintln!("fiberize: cannot run {}: {error}", program.display());
+            if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 }
+        }
+        Err(error) => {
+            eprintln!("fiberize: {error:#}");
+            125
+        }
+    }
+}

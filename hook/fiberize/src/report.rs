@@ -1,0 +1,105 @@
+//! `--report`: says on standard error which threads need a kernel thread, and why.
+//!
+//! Signal handlers call this file, so it uses neither malloc nor stdio.
+
+use crate::runtime;
+use crate::sys::{self, Module};
+use crate::thread::Name;
+use core::ffi::CStr;
+use core::fmt;
+use core::sync::atomic::{AtomicUsize, Ordering};
+use std::io::{Cursor, Write};
+
+macro_rules! reasons {
+    ($($outcome:ident: $($reason:ident = $text:literal),*;)*) => {
+        /// Why a thread needs a kernel thread.
+        #[derive(Clone, Copy)]
+        pub(crate) enum Reason { $($($reason,)*)* }
+
+        impl Reason {
+            fn explain(self) -> (&'static Outcome, &'static str) {
+                match self { $($(Self::$reason => (&$outcome, $text),)*)* }
+            }
+        }
+    };
+}
+
+reasons! {
+    KEPT: Requested = "--keep-threads names its file",
+        OwnStack = "it has a stack of the program's, or one above 1 GiB",
+        Scheduling = "its attributes set affinity or scheduling",
+        Inherits = "it inherits kernel state that the workers lack",
+        Constructor = "a library's constructor creates it",
+        Allocator = "it belongs to the memory allocator",
+        Go = "Go schedules its own threads",
+        Forked = "the process was forked from one with fibers",
+        Unsupported = "private thread-locals do not work here (see squall-doctor)",
+        NoWorkers = "there are no threads or descriptors for the workers";
+    PINNED: Signals = "it receives or waits for signals",
+        Cancelled = "it is cancelled",
+        KernelState = "it uses state that the kernel keeps for each thread",
+        CpuClock = "its CPU time is measured";
+    BORROWED: Computes = "it computes for 10 ms without a wait",
+        Blocks = "it blocks in a call without a hook",
+        Starts = "it starts a process or a plain thread";
+}
+
+struct Outcome(&'static str, AtomicUsize);
+
+static KEPT: Outcome = Outcome("stays a thread", AtomicUsize::new(0));
+static PINNED: Outcome = Outcome("becomes a thread", AtomicUsize::new(0));
+static BORROWED: Outcome = Outcome("borrows a thread", AtomicUsize::new(0));
+static FIBERS: AtomicUsize = AtomicUsize::new(0);
+static FIBERS_PEAK: AtomicUsize = AtomicUsize::new(0);
+
+pub(crate) fn print(text: fmt::Arguments<'_>) {
+    let mut line = Cursor::new([0; 512]);
+    let _ = writeln!(line, "fiberize[{}]: {text}", std::process::id());
+    // SAFETY: the buffer has that many bytes.
+    unsafe { sys::kernel!(SYS_write, 2, line.get_ref().as_ptr(), line.position()) };
+}
+
+pub(crate) fn count_fiber(running: usize) {
+    FIBERS.fetch_add(1, Ordering::Relaxed);
+    FIBERS_PEAK.fetch_max(running, Ordering::Relaxed);
+}
+
+/// True once for each of the first 256 keys. It takes no lock, so a forked child can call it.
+fn is_new(key: usize) -> bool {
+    static SEEN: [AtomicUsize; 256] = [const { AtomicUsize::new(0) }; 256];
+    let claim =
+        |seen: &AtomicUsize| seen.compare_exchange(0, key, Ordering::Relaxed, Ordering::Relaxed);
+    SEEN.iter().map(claim).find(|old| old.is_ok() || *old == Err(key)) == Some(Ok(0))
+}
+
+/// Counts the event, and prints the first for each start routine and reason.
+pub(crate) fn note(routine: usize, name: &Name, reason: Reason) {
+    let (Outcome(outcome, count), text) = reason.explain();
+    count.fetch_add(1, Ordering::Relaxed);
+    if runtime::settings().reports && is_new((routine << 8) | reason as usize) {
+        let name = CStr::from_bytes_until_nul(name).unwrap_or_default();
+        let module = Module::at(routine);
+        let (file, base) =
+            module.as_ref().map_or(("?", 0), |module| (module.file_name(), module.addresses.start));
+        print(format_args!("{name:?} ({file}+{:#x}) {outcome}: {text}", routine - base));
+    }
+}
+
+fn counters() -> [&'static AtomicUsize; 5] {
+    [&FIBERS, &FIBERS_PEAK, &KEPT.1, &PINNED.1, &BORROWED.1]
+}
+
+pub(crate) fn reset() {
+    counters().iter().for_each(|counter| counter.store(0, Ordering::Relaxed));
+}
+
+pub(crate) extern "C" fn print_summary() {
+    let [fibers, peak, kept, pinned, borrowed] =
+        counters().map(|count| count.load(Ordering::Relaxed));
+    if fibers + kept != 0 {
+        print(format_args!(
+            "fibers: {fibers} (at most {peak} at a time), stayed threads: {kept}, \
+             became threads: {pinned}, borrowed a thread: {borrowed}"
+        ));
+    }
+}

@@ -1,0 +1,242 @@
+//! A thread of the program that runs as a fiber: its record, its start and its end. For `calls/`.
+//!
+//! Its `pthread_t` is the address of the fiber's control block. So the fiber lives until it is
+//! joined or detached, and a thread-local in that block leads to the record without a lock.
+
+use crate::moves::Seat;
+use crate::place::{self, Place};
+use crate::report;
+use crate::sys::{self, Glibc, Signals};
+use core::cell::UnsafeCell;
+use core::ffi::{c_int, c_void};
+use core::ops::Range;
+use core::ptr;
+use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use libc::pthread_t;
+use squall_fiber::foreign::{self, NAME_BYTES};
+use squall_fiber::lock::Lock;
+use squall_fiber::{Fiber, Scheduler, heap};
+use std::sync::Arc;
+
+/// Padded with NUL.
+pub(crate) type Name = [u8; NAME_BYTES];
+
+/// The kernel's ids are below `PID_MAX_LIMIT`.
+const THREAD_IDS: Range<c_int> = 1 << 22..1 << 29;
+const PTHREAD_CANCELED: usize = usize::MAX;
+
+pub(crate) struct Thread {
+    pub(crate) fiber: Fiber,
+    pub(crate) stack: Range<usize>,
+    pub(crate) routine: usize,
+    argument: usize,
+    pub(crate) result: AtomicUsize,
+    /// The signal mask, while the fiber is on a worker.
+    pub(crate) mask: AtomicU64,
+    pub(crate) seat: Lock<Seat>,
+    pub(crate) is_pinned: AtomicBool,
+    /// Its carrier has kernel state that the workers lack.
+    pub(crate) differs: AtomicBool,
+    /// Joined or detached.
+    pub(crate) is_released: AtomicBool,
+    /// Posted at the end. Fibers and threads can wait for it, with timeouts and cancellation.
+    pub(crate) end: UnsafeCell<libc::sem_t>,
+    name: [AtomicU8; NAME_BYTES],
+    /// In `RUNNING`, and under its lock.
+    index: AtomicUsize,
+}
+
+// SAFETY: only the `sem_` functions use the semaphore.
+unsafe impl Sync for Thread {}
+
+static RUNNING: Lock<heap::Vec<Arc<Thread>>> = Lock::new(heap::vec());
+
+/// In a forked child, the fiber that has called `fork`.
+static FORKER: AtomicPtr<Thread> = AtomicPtr::new(ptr::null_mut());
+
+thread_local! {
+    /// Owns a reference. Null in a plain thread.
+    static CURRENT: AtomicPtr<Thread> = const { AtomicPtr::new(ptr::null_mut()) };
+}
+
+/// The arguments and attributes of `pthread_create`.
+pub(crate) struct NewThread {
+    pub(crate) routine: usize,
+    pub(crate) argument: usize,
+    pub(crate) stack_bytes: usize,
+    pub(crate) is_detached: bool,
+    pub(crate) mask: Signals,
+}
+
+impl Thread {
+    /// Passes the id to `publish`, then starts the fiber. `None` without memory.
+    pub(crate) fn spawn(
+        scheduler: &Scheduler,
+        new: &NewThread,
+        publish: impl FnOnce(pthread_t),
+    ) -> Option<()> {
+        let glibc = Glibc::get()?;
+        foreign::spawn(scheduler, new.stack_bytes, run, |fiber, id, stack| {
+            let thread = Arc::new(Self {
+                fiber,
+                stack,
+                routine: new.routine,
+                argument: new.argument,
+                result: PTHREAD_CANCELED.into(),
+                mask: new.mask.into(),
+                seat: Lock::new(Seat::default()),
+                is_pinned: false.into(),
+                differs: false.into(),
+                is_released: new.is_detached.into(),
+                // SAFETY: a semaphore is plain bytes.
+                end: unsafe { core::mem::zeroed() },
+                name: Default::default(),
+                index: 0.into(),
+            });
+            thread.rename(&name_of_caller());
+            // SAFETY: the fiber has not started, so nothing uses its semaphore or thread-locals.
+            unsafe {
+                libc::sem_init(thread.end.get(), 0, 0);
+                slot(id).store(Arc::into_raw(Arc::clone(&thread)).cast_mut(), Ordering::Release);
+            }
+            glibc.threads.fetch_add(1, Ordering::SeqCst);
+            publish(id);
+            let mut running = RUNNING.lock();
+            thread.index.store(running.len(), Ordering::Relaxed);
+            running.push(thread);
+            report::count_fiber(running.len());
+        })
+    }
+
+    #[inline]
+    pub(crate) fn current<'a>() -> Option<&'a Self> {
+        // SAFETY: the record outlives the program's code on its fiber.
+        unsafe { CURRENT.with(|current| current.load(Ordering::Relaxed)).as_ref() }
+    }
+
+    /// Returns `None` for a plain thread.
+    ///
+    /// # Safety
+    /// `id` is 0, or stays valid while the result is used.
+    pub(crate) unsafe fn of<'a>(id: pthread_t) -> Option<&'a Self> {
+        // SAFETY: by the contract.
+        (id != 0).then(|| unsafe { slot(id).load(Ordering::Acquire).as_ref() })?
+    }
+
+    /// Searches the fibers that have not ended.
+    pub(crate) fn find(is_wanted: impl Fn(&Self) -> bool) -> Option<Arc<Self>> {
+        place::undisturbed(|| RUNNING.lock().iter().find(|thread| is_wanted(thread)).cloned())
+    }
+
+    pub(crate) fn with_thread_id(id: c_int) -> Option<Arc<Self>> {
+        let is_of_fiber = THREAD_IDS.contains(&id) && !squall_fiber::is_forked_child();
+        is_of_fiber.then(|| Self::find(|thread| thread.thread_id() == id))?
+    }
+
+    /// What `gettid` returns: the same on every worker and carrier, and unknown to the kernel.
+    pub(crate) fn thread_id(&self) -> c_int {
+        THREAD_IDS.start + (self.fiber.id() % THREAD_IDS.len() as u64) as c_int
+    }
+
+    pub(crate) fn share(&self) -> Arc<Self> {
+        // SAFETY: every record lies in an `Arc`.
+        unsafe {
+            Arc::increment_strong_count(self);
+            Arc::from_raw(self)
+        }
+    }
+
+    pub(crate) fn name(&self) -> Name {
+        self.name.each_ref().map(|byte| byte.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn rename(&self, name: &Name) {
+        self.name.iter().zip(name).for_each(|(own, byte)| own.store(*byte, Ordering::Relaxed));
+        // SAFETY: this crate never borrows a fiber's name.
+        unsafe { foreign::rename(&self.fiber, name) };
+    }
+
+    /// Lets the fiber free its id when it has ended. False if it was released before.
+    pub(crate) fn release(self: Arc<Self>) -> bool {
+        let is_first = !self.is_released.swap(true, Ordering::SeqCst);
+        if !squall_fiber::is_forked_child() {
+            self.fiber.unpark();
+        }
+        is_first
+    }
+
+    /// Whether this is a forked child, and the fiber stayed in the parent.
+    pub(crate) fn was_lost_in_fork(&self) -> bool {
+        squall_fiber::is_forked_child() && !ptr::eq(self, FORKER.load(Ordering::Relaxed))
+    }
+
+    fn unlist(&self) {
+        let mut running = RUNNING.lock();
+        let index = self.index.load(Ordering::Relaxed);
+        running.swap_remove(index);
+        running.get(index).inspect(|moved| moved.index.store(index, Ordering::Relaxed));
+    }
+}
+
+/// # Safety
+/// `id` stays valid while the result is used.
+unsafe fn slot<'a>(id: pthread_t) -> &'a AtomicPtr<Thread> {
+    // SAFETY: by the contract.
+    unsafe { &*place::of_thread(id, CURRENT.with(ptr::from_ref)) }
+}
+
+pub(crate) fn note_fork() {
+    FORKER.store(CURRENT.with(|current| current.load(Ordering::Relaxed)), Ordering::Relaxed);
+}
+
+pub(crate) fn name_of_caller() -> Name {
+    Thread::current().map(Thread::name).unwrap_or_else(|| {
+        let mut name = Name::default();
+        // SAFETY: the buffer has the kernel's size.
+        unsafe { sys::kernel!(SYS_prctl, libc::PR_GET_NAME, name.as_mut_ptr()) };
+        name
+    })
+}
+
+/// The body of every fiber.
+fn run() {
+    unsafe extern "C" {
+        fn fiberize_run_routine(routine: usize, argument: usize, result: *mut *mut c_void);
+        fn pthread_setcancelstate(state: c_int, old: *mut c_int) -> c_int;
+    }
+    const PTHREAD_CANCEL_DISABLE: c_int = 1;
+    let (thread, glibc) = Thread::current().zip(Glibc::get()).expect("`spawn` has found both");
+    // SAFETY: `start` takes no argument. The steps are those of glibc's `start_thread`.
+    unsafe {
+        fiberize_run_routine(start as *const () as usize, 0, thread.result.as_ptr().cast());
+        pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, ptr::null_mut());
+        foreign::finish_thread();
+        if glibc.threads.fetch_sub(1, Ordering::SeqCst) == 1 {
+            libc::exit(0);
+        }
+        if squall_fiber::is_forked_child() {
+            libc::sem_post(thread.end.get());
+            sys::kernel!(SYS_exit);
+        }
+        thread.vacate();
+        glibc.reset_cancel_state();
+        thread.unlist();
+        libc::sem_post(thread.end.get());
+    }
+    while !thread.is_released.load(Ordering::SeqCst) {
+        squall_fiber::shield(squall_fiber::park);
+    }
+    let own = CURRENT.with(|current| current.swap(ptr::null_mut(), Ordering::AcqRel));
+    // SAFETY: `spawn` has stored this reference.
+    drop(unsafe { Arc::from_raw(own) });
+}
+
+/// Runs inside the exit point, so a cancellation that came early has a frame to unwind to.
+extern "C-unwind" fn start(_: usize) -> usize {
+    type Routine = unsafe extern "C-unwind" fn(usize) -> usize;
+    let thread = Thread::current().expect("`run` has found it");
+    place::set(Place::Program);
+    crate::moves::follow_pin();
+    // SAFETY: the program has passed both to `pthread_create`.
+    unsafe { core::mem::transmute::<usize, Routine>(thread.routine)(thread.argument) }
+}
