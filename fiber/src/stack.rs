@@ -237,7 +237,10 @@ pub(crate) fn mapped() -> (usize, usize) {
 fn map_slab(class: usize, free: &mut heap::Vec<FiberStack>) -> io::Result<()> {
     let stack_bytes = STACK_BYTES_MIN << class;
     let slab_bytes = SLAB_BYTES.max(stack_bytes);
-    let slab = map(slab_bytes)?;
+    // The kernel aligns a multiple of 2 MiB. The top of a thread's 8 MiB stack and the guard above
+    // it would then each need a page table.
+    let padding = if crate::foreign::is_enabled() { page_bytes() } else { 0 };
+    let slab = map(slab_bytes + padding)?;
     MAPPED[0].fetch_add(slab_bytes / stack_bytes, Ordering::Relaxed);
     MAPPED[1].fetch_add(slab_bytes, Ordering::Relaxed);
     let bottoms = (slab..slab + slab_bytes).step_by(stack_bytes);

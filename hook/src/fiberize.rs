@@ -26,3 +26,28 @@ pub fn expect_fibers() {
 pub fn changes_caller(number: c_long, mut arguments: [c_long; 6]) -> bool {
     per_thread::changes_caller(number, &mut arguments)
 }
+
+/// Blocks signals until it is dropped. Waking a fiber takes locks, and a handler that calls
+/// `sem_post` may need the same.
+pub(crate) struct NoHandlers(u64);
+
+impl NoHandlers {
+    /// `None` in a fiber on a worker, which blocks signals anyway.
+    pub(crate) fn enter() -> Option<Self> {
+        (!crate::os::takes_fiber_path()).then(|| Self(set_mask(u64::MAX)))
+    }
+}
+
+impl Drop for NoHandlers {
+    fn drop(&mut self) {
+        set_mask(self.0);
+    }
+}
+
+fn set_mask(mask: u64) -> u64 {
+    let mut old = 0;
+    let arguments = [libc::SIG_SETMASK.into(), &raw const mask as _, &raw mut old as _, 8, 0, 0];
+    // SAFETY: both sets have the given size.
+    unsafe { squall_fiber::sys::raw_syscall(libc::SYS_rt_sigprocmask, arguments) };
+    old
+}

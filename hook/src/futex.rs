@@ -180,6 +180,8 @@ pub(crate) fn wake_fibers(address: usize, count: usize, bits: u32) -> usize {
     if !may_wake_fibers(address) {
         return 0;
     }
+    #[cfg(fiberize)]
+    let _signals = crate::fiberize::NoHandlers::enter();
     wake_from(&mut bucket(address).queue.lock(), address, count, bits)
 }
 
@@ -188,6 +190,8 @@ pub(crate) fn wake_first_or_group(address: usize, group: u32) {
     if !may_wake_fibers(address) {
         return;
     }
+    #[cfg(fiberize)]
+    let _signals = crate::fiberize::NoHandlers::enter();
     let mut queue = bucket(address).queue.lock();
     let first = queue.iter().find(|waiter| waiter.address == address);
     let count = if first.is_some_and(|waiter| waiter.bits == group) { usize::MAX } else { 1 };

@@ -494,7 +494,11 @@ fn signal_queue(condition: usize, count: usize) -> usize {
     {
         woken += match entry.sleeper {
             // A waiter that has timed out does not consume the signal.
-            Sleeper::Fiber(waker) => usize::from(waker.wake(Wake::Ready)),
+            Sleeper::Fiber(waker) => {
+                #[cfg(fiberize)]
+                let _signals = crate::fiberize::NoHandlers::enter();
+                usize::from(waker.wake(Wake::Ready))
+            }
             Sleeper::Thread(word) => {
                 // SAFETY: the thread waits at least until the queue is unlocked; see `Sleeper`.
                 let word = unsafe { &*word };

@@ -1,8 +1,8 @@
 //! How a fiber gets to a carrier and back. For `calls/`, `thread.rs` and the monitor.
 //!
 //! Any thread can *pin* a fiber: it assigns a carrier for life and interrupts the fiber's wait. It
-//! never waits for the fiber. It sends its signal, or applies its setting, to the carrier, where the
-//! kernel keeps it until the fiber arrives.
+//! never waits for the fiber. It sends its signal, or applies its setting, to the carrier, where
+//! the kernel keeps it until the fiber arrives.
 
 use crate::carrier::{Carrier, Spare};
 use crate::place::{self, Place};

@@ -36,6 +36,7 @@ reasons! {
         Unsupported = "private thread-locals do not work here (see squall-doctor)",
         NoWorkers = "there are no threads or descriptors for the workers";
     PINNED: Signals = "it receives or waits for signals",
+        SavesMask = "it saves its signal mask with sigsetjmp or getcontext",
         Cancelled = "it is cancelled",
         KernelState = "it uses state that the kernel keeps for each thread",
         CpuClock = "its CPU time is measured";

@@ -55,9 +55,17 @@ macro_rules! wrappers {
         fn $name:ident($($argument:ident: $type:ty),* $(,)?) $(-> $result:ty)? { $($body:tt)* }
     )*) => {$(
         $(#[$attribute])*
-        #[cfg_attr(not(fiberize), unsafe(no_mangle))]
+        #[cfg(not(fiberize))]
+        #[unsafe(no_mangle)]
         pub(super) unsafe extern "C" fn $name($($argument: $type),*) $(-> $result)? {
             // SAFETY: the caller's own arguments go to a function with the same contract.
+            unsafe { $($body)* }
+        }
+
+        /// `pthread_cancel` unwinds through this variant.
+        #[cfg(fiberize)]
+        pub(super) unsafe extern "C-unwind" fn $name($($argument: $type),*) $(-> $result)? {
+            // SAFETY: as above.
             unsafe { $($body)* }
         }
     )*};

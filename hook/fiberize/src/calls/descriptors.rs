@@ -6,14 +6,15 @@ use crate::{place, runtime, sys};
 use core::ffi::{c_int, c_uint};
 
 export! {
-    socket socketpair pipe pipe2 dup getsockopt setsockopt shutdown => Call::hook;
+    socket socketpair pipe pipe2 dup getsockopt setsockopt shutdown => uninterruptible;
     close __close => close_one;
     close_range => close_many;
     closefrom => |call| {
         let range = call.to(&close_range::SYMBOL).with(0, call.int(0).max(0));
         close_many(range.with(1, c_uint::MAX).with(2, 0))
     };
-    dup2 __dup2 dup3 => |call| if is_reserved(call.int(1)) { fail(libc::EBADF) } else { call.hook() };
+    dup2 __dup2 dup3
+        => |call| if is_reserved(call.int(1)) { fail(libc::EBADF) } else { call.hook() };
     ioctl => |call| if call.int(1) == libc::FIONBIO as c_int { call.hook() } else { call.libc() };
     fclose pclose => |call| close_inside_libc(call, 0, libc::fileno);
     freopen freopen64 => |call| close_inside_libc(call, 2, libc::fileno);

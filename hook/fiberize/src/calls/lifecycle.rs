@@ -16,7 +16,8 @@ export! {
     pthread_create => create;
     thrd_create => |call| {
         let [_, routine, argument, ..] = call.words;
-        to_c11(create(call.to(&pthread_create::SYMBOL).with(1, 0).with(2, routine).with(3, argument)))
+        let call = call.to(&pthread_create::SYMBOL);
+        to_c11(create(call.with(1, 0).with(2, routine).with(3, argument)))
     };
     pthread_join => |call| join(call, 0, 0);
     pthread_timedjoin_np => |call| join(call, libc::CLOCK_REALTIME, call.words[2]);

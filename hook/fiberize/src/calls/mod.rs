@@ -22,6 +22,25 @@ macro_rules! export {
     )+)*};
 }
 
+/// Exports functions that no frame may wrap: they return twice, or take any number of arguments.
+/// The closure runs first, and gets the second argument.
+macro_rules! export_frameless {
+    ($($($name:ident)+ => $prepare:expr;)*) => {$($(
+        symbol!($name);
+
+        #[unsafe(naked)]
+        #[unsafe(no_mangle)]
+        unsafe extern "C" fn $name() {
+            extern "C" fn prepare(_: Word, second: Word) -> usize {
+                let (prepare, symbol): (fn(Word), _) = ($prepare, &$name::SYMBOL);
+                prepare(second);
+                symbol.address(&symbol.libc)
+            }
+            prepare_and_jump!(prepare)
+        }
+    )+)*};
+}
+
 /// Defines `$name::SYMBOL`. It resolves at load time, because `dlsym` is not async-signal-safe.
 macro_rules! symbol {
     ($name:ident) => {

@@ -2,7 +2,7 @@
 //!
 //! A child inherits its signal mask from the kernel thread, so a fiber starts it from a carrier.
 
-use super::{Call, Symbol, Word};
+use super::{Call, Word};
 use crate::carrier::Spare;
 use crate::report::Reason;
 use crate::{moves, place, sys};
@@ -16,27 +16,9 @@ export! {
         => change_user;
 }
 
-/// Exports functions that no frame may wrap: they return twice, or take any number of arguments.
-macro_rules! export_frameless {
-    ($($($name:ident)+ => $prepare:path;)*) => {$($(
-        symbol!($name);
-
-        #[unsafe(naked)]
-        #[unsafe(no_mangle)]
-        unsafe extern "C" fn $name() {
-            extern "C" fn prepare() -> usize {
-                let symbol: &Symbol = &$name::SYMBOL;
-                $prepare();
-                symbol.address(&symbol.libc)
-            }
-            prepare_and_jump!(prepare)
-        }
-    )+)*};
-}
-
 export_frameless! {
-    execl execle execlp => leave_worker;
-    vfork => prepare_vfork;
+    execl execle execlp => |_| leave_worker();
+    vfork => |_| prepare_vfork();
 }
 
 #[derive(Clone, Copy)]

@@ -38,6 +38,12 @@ export! {
     sigaltstack => Call::hook;
 }
 
+// glibc saves and restores the kernel thread's mask in these, without passing an exported function.
+export_frameless! {
+    getcontext swapcontext setjmp => |_| _ = moves::pin_caller(Reason::SavesMask);
+    __sigsetjmp => |saves| _ = saves as c_int != 0 && moves::pin_caller(Reason::SavesMask);
+}
+
 pub(super) fn blockable(signals: Signals) -> Signals {
     signals & sys::BLOCKABLE & !(bit(libc::SIGKILL) | bit(libc::SIGSTOP) | bit(sys::SIGCANCEL))
 }

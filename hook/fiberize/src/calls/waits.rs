@@ -74,6 +74,10 @@ pub(super) fn uninterruptible(call: Call) -> Word {
     if matches!(place::get(), Place::Thread | Place::Borrowed) {
         return call.hook();
     }
+    if place::get() == Place::Program {
+        // The monitor cannot move a fiber that spends all its time in hooks.
+        place::in_runtime(|| squall_fiber::with_current(|own| own.map(|own| own.spend_budget())));
+    }
     squall_fiber::shield(|| call.hook())
 }
 

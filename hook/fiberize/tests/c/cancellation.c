@@ -87,6 +87,6 @@ SCENARIO(each_cancellation_point_unwinds) {
     for (char *name = strtok(names, " "); name; name = strtok(NULL, " ")) {
         pid_t child = fork();
         if (!child) exit(join(start(call_cancelled, (long)name)) != (long)PTHREAD_CANCELED);
-        if (status_of(child)) puts(name);
+        if (status_of(child)) dprintf(2, "%s is not cancelled\n", name);
     }
 }

@@ -1,5 +1,6 @@
 /* Signals, child processes and changes of user. */
 #include "scenario.h"
+#include <setjmp.h>
 #include <spawn.h>
 
 static _Atomic pthread_t handled_by;
@@ -66,6 +67,31 @@ SCENARIO(blocked_signals_stay_pending_for_sigwait) {
     if (!fork()) _exit(0);
     OK(pthread_kill(first, SIGTERM) || sem_post(&proceed) || sem_post(&proceed));
     assert(join(first) == SIGTERM && join(second) == SIGCHLD);
+}
+
+static sigjmp_buf landing;
+static void jump(int signal) { siglongjmp(landing, 1); }
+
+ROUTINE(leave_handler) {
+    if (!sigsetjmp(landing, 1)) sem_post(&ready), read_byte(0);
+    return (void *)(long)is_blocked(SIGUSR1);
+}
+
+SCENARIO(jump_from_a_handler_restores_the_mask) {
+    signal(SIGUSR1, jump);
+    pthread_t thread = start(leave_handler, 0);
+    OK(sem_wait(&ready) || pthread_kill(thread, SIGUSR1) || join(thread));
+}
+
+static void post(int signal) { sem_post(&proceed); }
+ROUTINE(consume) { for (;;) sem_wait(&proceed); }
+
+SCENARIO(handler_posts_while_its_thread_posts) {
+    signal(SIGALRM, post);
+    REPEAT(50) start(consume, 0);
+    settle();
+    ualarm(500, 500);
+    REPEAT(50000) post(0);
 }
 
 ROUTINE(break_pipe) {
