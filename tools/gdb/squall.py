@@ -176,8 +176,10 @@ class Fiber:
         return "fiber %d%s on worker %d: %s" % (self.id, name, self.home, self.status())
 
 
-LIBRARIES = re.compile(r"[<&*]*(squall_(fiber|hook|iomanager)|std|core|alloc|mio)\b")
-LIBRARY_FILES = re.compile(r"(^|/)(rustc/|library/(std|core|alloc)/|(fiber|hook|iomanager)/src/)")
+LIBRARIES = re.compile(r"[<&*]*(squall_(fiber\w*|hook|iomanager)|std|core|alloc|mio)\b")
+LIBRARY_FILES = re.compile(
+    r"(^|/)(rustc/|library/(std|core|alloc)/|(fiber|hook|iomanager)/src/|hook/fiberize/)"
+)
 FUNCTIONS = {}
 OWN_FUNCTIONS = {}
 

@@ -93,6 +93,7 @@ pub(crate) fn replenish() -> bool {
 
 extern "C" fn serve(_: *mut c_void) -> *mut c_void {
     sys::mask(libc::SIG_SETMASK, sys::BLOCKABLE);
+    sys::Glibc::get().inspect(|glibc| glibc.detach_caller());
     let own = Carrier::of_this_thread();
     let mailbox = Mailbox { thread: Lock::new(None), changes: AtomicU32::new(0) };
     IS_STARTING.store(false, Ordering::SeqCst);
@@ -113,8 +114,6 @@ extern "C" fn serve(_: *mut c_void) -> *mut c_void {
         unsafe { foreign::carry(&thread.fiber) };
         // The next fiber must not find this one's kernel state or signals.
         if thread.is_pinned() || sys::pending() != 0 || SPARES.lock().len() >= SPARES_MAX {
-            // SAFETY: no thread joins a carrier.
-            unsafe { libc::pthread_detach(own.pthread) };
             return ptr::null_mut();
         }
     }

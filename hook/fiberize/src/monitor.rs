@@ -188,7 +188,19 @@ unsafe extern "C-unwind" fn on_signal(
         // The return from the handler would give the carrier the worker's mask and signal stack.
         (&raw mut (*context).uc_sigmask).cast::<Signals>().write(sys::mask(libc::SIG_BLOCK, 0));
         sys::kernel!(SYS_sigaltstack, 0, &raw mut (*context).uc_stack);
+        cancel_after_return();
         HAS_MOVED.store(true, Ordering::Relaxed);
         foreign::wake_monitor();
+    }
+}
+
+/// From version 2.41, glibc cancels a system call only if its own signal interrupts that call.
+fn cancel_after_return() {
+    sys::mask(libc::SIG_BLOCK, sys::BLOCKABLE);
+    if Thread::current().is_some_and(|thread| thread.seat.lock().is_cancelled)
+        && sys::Glibc::get().is_some_and(sys::Glibc::is_cancel_enabled)
+        && Action::of(sys::SIGCANCEL).handler != libc::SIG_DFL
+    {
+        sys::kill(sys::thread_id(), sys::SIGCANCEL);
     }
 }

@@ -23,8 +23,8 @@ const LEASE_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct Seat {
     pub(crate) carrier: Option<Carrier>,
     pub(crate) has_arrived: bool,
-    /// `pthread_cancel` came before the arrival. glibc must not act on it inside the runtime.
-    pub(crate) cancels_on_arrival: bool,
+    /// glibc learns of it only after the arrival: it must not unwind from inside the runtime.
+    pub(crate) is_cancelled: bool,
     has_ended: bool,
 }
 
@@ -109,10 +109,11 @@ impl Thread {
             with_current(|current| current.map(|current| foreign::leave_workers(current)));
             sys::kernel!(SYS_prctl, libc::PR_SET_NAME, self.name().as_ptr());
         }
+        sys::Glibc::get().inspect(|glibc| glibc.mark_alive());
         let cancels = {
             let mut seat = self.seat.lock();
             seat.has_arrived = true;
-            seat.cancels_on_arrival
+            seat.is_cancelled
         };
         let handled = sys::each(sys::pending() & !mask).map(Handled::of).max();
         place::set(Place::Borrowed);

@@ -4,7 +4,7 @@
 
 use core::ffi::{CStr, c_char, c_int, c_long, c_void};
 use core::ops::Range;
-use core::sync::atomic::{AtomicU32, Ordering};
+use core::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use core::{mem, ptr};
 use std::sync::OnceLock;
 
@@ -146,11 +146,18 @@ struct FoundObject {
 
 type FindObject = unsafe extern "C" fn(usize, *mut FoundObject) -> c_int;
 
+/// Values of glibc's `joinstate`.
+const JOINABLE: u32 = 2;
+const DETACHED: u32 = 3;
+
 /// What glibc 2.35 and later export for debuggers and unwinders.
 pub(crate) struct Glibc {
     /// The thread that takes this count to 0 ends the process.
     pub(crate) threads: &'static AtomicU32,
+    pthread_bytes: usize,
     cancel_state_offset: usize,
+    /// 0 until [`Glibc::detach_caller`] has found it, and before glibc 2.43.
+    join_state_offset: AtomicUsize,
     find_object: FindObject,
 }
 
@@ -162,7 +169,9 @@ impl Glibc {
             let field = symbol(c"_thread_db_pthread_cancelhandling")?.cast::<[u32; 3]>();
             Some(Self {
                 threads: AtomicU32::from_ptr(symbol(c"__nptl_nthreads")?.cast()),
+                pthread_bytes: *symbol(c"_thread_db_sizeof_pthread")?.cast::<u32>() as usize,
                 cancel_state_offset: (*field)[2] as usize,
+                join_state_offset: 0.into(),
                 find_object: mem::transmute::<*mut c_void, FindObject>(symbol(c"_dl_find_object")?),
             })
         };
@@ -171,9 +180,35 @@ impl Glibc {
 
     /// Gives the calling fiber's control block the cancellation state of a new thread.
     pub(crate) fn reset_cancel_state(&self) {
-        let state = (pthread_self() as usize + self.cancel_state_offset) as *mut u32;
-        // SAFETY: glibc has described the field, and changes it atomically.
-        unsafe { AtomicU32::from_ptr(state) }.store(0, Ordering::SeqCst);
+        self.own_field(self.cancel_state_offset).store(0, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_cancel_enabled(&self) -> bool {
+        (self.own_field(self.cancel_state_offset).load(Ordering::SeqCst) & 1) == 0
+    }
+
+    /// Detaches the calling plain thread, and notes which field of its control block that changes.
+    pub(crate) fn detach_caller(&self) {
+        let read = |offset: &usize| self.own_field(*offset).load(Ordering::Relaxed);
+        let offsets = (0..self.pthread_bytes).step_by(size_of::<u32>());
+        let candidates = squall_fiber::heap::collect(offsets.filter(|at| read(at) == JOINABLE));
+        // SAFETY: the caller's own id.
+        unsafe { libc::pthread_detach(pthread_self()) };
+        if let Some(offset) = candidates.into_iter().find(|at| read(at) == DETACHED) {
+            self.join_state_offset.store(offset, Ordering::Relaxed);
+        }
+    }
+
+    /// Without this, glibc 2.43 takes the calling fiber for ended and does not cancel it.
+    pub(crate) fn mark_alive(&self) {
+        if let offset @ 1.. = self.join_state_offset.load(Ordering::Relaxed) {
+            self.own_field(offset).store(JOINABLE, Ordering::SeqCst);
+        }
+    }
+
+    fn own_field(&self, offset: usize) -> &AtomicU32 {
+        // SAFETY: all callers pass aligned offsets in the control block, and keep no reference.
+        unsafe { AtomicU32::from_ptr((pthread_self() as usize + offset) as *mut u32) }
     }
 }
 

@@ -257,7 +257,7 @@ fn cancel(call: Call) -> Word {
     // SAFETY: there is space for one address.
     unsafe { libc::backtrace(&mut ptr::null_mut(), 1) };
     let pinned = thread.pin(Reason::Cancelled, Spare::take, |carrier, seat| {
-        seat.cancels_on_arrival = !seat.has_arrived;
+        seat.is_cancelled = true;
         if seat.has_arrived {
             // ESRCH: glibc has sent its signal to the fiber's id, which the kernel does not know.
             if call.libc() as c_int == libc::ESRCH {

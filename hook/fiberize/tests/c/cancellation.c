@@ -37,10 +37,12 @@ static void cancel_each(pthread_attr_t *attributes, void (*prepare)(pthread_t)) 
     }
 }
 
+static void let_start(pthread_t thread) { usleep(1000); }
 static void let_wait(pthread_t thread) { settle(); }
 static void pin(pthread_t thread) { OK(pthread_getcpuclockid(thread, &(clockid_t){0})); settle(); }
 
 SCENARIO(new_threads_are_cancelled) { cancel_each(NULL, NULL); }
+SCENARIO(started_threads_are_cancelled) { cancel_each(NULL, let_start); }
 SCENARIO(waiting_threads_are_cancelled) { cancel_each(NULL, let_wait); }
 SCENARIO(pinned_threads_are_cancelled) { cancel_each(NULL, pin); }
 
