@@ -28,7 +28,9 @@ class Figures(NamedTuple):
 
 def nginx() -> Command:
     Path("index.html").write_text("ok")
-    folders = "".join(f"{use}_temp_path .;" for use in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    folders = "".join(
+        f"{use}_temp_path .;" for use in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    )
     Path("nginx.conf").write_text(f"""
         daemon off; master_process off; user root; pid pid;
         events {{ worker_connections 16000; multi_accept on; }}
@@ -51,8 +53,15 @@ SERVERS: dict[str, Callable[[], Command]] = {
 def load(server: str, connections: int, seconds: int) -> Command:
     if server != "mariadb":
         return [common.compiled("load"), PORT, connections, seconds]
-    options = [f"--threads={connections}", f"--time={seconds}", "--thread-init-timeout=120"]
-    return ["stdbuf", "-oL", *common.sysbench("oltp_point_select"), *options, "--percentile=99", "run"]
+    options = [f"--threads={connections}", f"--time={seconds}"]
+    return [
+        "stdbuf",
+        "-oL",
+        *common.sysbench("oltp_point_select"),
+        *options,
+        "--percentile=99",
+        "run",
+    ]
 
 
 def cpu_seconds(process: Path) -> float:
@@ -109,7 +118,10 @@ def main() -> None:
             server = SERVERS[name]()
             for connections in options.connections:
                 client = load(name, connections, options.seconds)
-                rounds = [[measure([*prefix, *server], client) for prefix in MODES.values()] for _ in range(options.rounds)]
+                rounds = [
+                    [measure([*prefix, *server], client) for prefix in MODES.values()]
+                    for _ in range(options.rounds)
+                ]
                 threads, fibers = map(medians, zip(*rounds, strict=True))
                 cells = map(" / ".join, zip(threads, fibers, strict=True))
                 print(f"| {name} | {connections:,} | {' | '.join(cells)} |", flush=True)

@@ -49,10 +49,19 @@ def isolated() -> Iterator[None]:
 
 
 @contextmanager
-def started(command: Command, log: str, cwd: Path | None = None) -> Iterator[subprocess.Popen[bytes]]:
+def started(
+    command: Command, log: str, cwd: Path | None = None
+) -> Iterator[subprocess.Popen[bytes]]:
     """Starts a process group, and kills what is left of it afterwards."""
     with Path(log).open("w") as output:
-        process = subprocess.Popen([str(word) for word in command], cwd=cwd, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True)
+        process = subprocess.Popen(
+            [str(word) for word in command],
+            cwd=cwd,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
     try:
         yield process
     finally:

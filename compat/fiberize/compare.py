@@ -49,7 +49,7 @@ def perl(prefix: list[str]) -> Results:
 
 
 def ruby(prefix: list[str]) -> Results:
-    results = {}
+    results: Results = {}
     for topic in ("thread", "thread_cv", "thread_queue", "threadgroup", "signal"):
         test = f"test/ruby/test_{topic}.rb"
         output = run([*prefix, "ruby", "test/runner.rb", "-v", "--seed=1", test], CACHE / "ruby")
@@ -104,7 +104,16 @@ def pgbench(prefix: list[str]) -> Results:
     # PostgreSQL refuses to run as root.
     user = ["unshare", "--map-user=65534"]
     run([*user, programs / "initdb", "-NU", "postgres", "postgres"])
-    client = [*prefix, programs / "pgbench", "-h", "127.0.0.1", "-p", PORT, "-Upostgres", "postgres"]
+    client = [
+        *prefix,
+        programs / "pgbench",
+        "-h",
+        "127.0.0.1",
+        "-p",
+        PORT,
+        "-Upostgres",
+        "postgres",
+    ]
     with serving([*user, *prefix, programs / "postgres", "-FD", "postgres", "-p", PORT, "-k", ""]):
         while "starting up" in run([*client, "-i"]):
             pass
@@ -131,7 +140,10 @@ def tools(prefix: list[str]) -> Results:
 SUITES = "threading thread queue threadsignals socket subprocess signal asyncio ssl sqlite3"
 # Each case with the program or folder that it needs.
 CASES: dict[str, tuple[object, Callable[[list[str]], Results]]] = {
-    **{f"test_{name}": (sys.executable, partial(cpython, f"test_{name}")) for name in SUITES.split()},
+    **{
+        f"test_{name}": (sys.executable, partial(cpython, f"test_{name}"))
+        for name in SUITES.split()
+    },
     "perl": (CACHE / "perl", perl),
     "ruby": (CACHE / "ruby", ruby),
     "java": ("javac", partial(http, ["java", "-Xmx64m", PROGRAMS / "Server.java"])),

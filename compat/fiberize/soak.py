@@ -28,7 +28,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=3600)
     seconds = parser.parse_args().seconds
     with isolated(), started([FIBERIZE, "--report", compiled("mixed")], "log") as load:
-        samples = []
+        samples: list[list[int]] = []
         while len(samples) < SAMPLES and load.poll() is None:
             samples.append(sample(Path(f"/proc/{load.pid}")))
             time.sleep(seconds / SAMPLES)

@@ -90,8 +90,10 @@ SCENARIO(handler_posts_while_its_thread_posts) {
     signal(SIGALRM, post);
     REPEAT(50) start(consume, 0);
     settle();
-    ualarm(500, 500);
-    REPEAT(50000) post(0);
+    REPEAT(300) {
+        ualarm(1 + i % 50, 0);
+        REPEAT(20) post(0);
+    }
 }
 
 ROUTINE(break_pipe) {
