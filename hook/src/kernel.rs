@@ -107,6 +107,15 @@ pub(crate) unsafe fn pwritev2(
 
 #[inline(always)]
 pub(crate) fn poll_now(entries: &mut [PollEntry]) -> Result<usize> {
+    match poll_once(entries) {
+        // The signal is that of fiberize's monitor. The kernel checks for one if nothing is ready.
+        Err(Errno::INTR) if cfg!(fiberize) => Ok(0),
+        result => result,
+    }
+}
+
+#[inline(always)]
+fn poll_once(entries: &mut [PollEntry]) -> Result<usize> {
     let (start, count) = (entries.as_mut_ptr() as c_long, entries.len() as c_long);
     // SAFETY: the entries are a live slice.
     #[cfg(target_arch = "x86_64")]

@@ -31,6 +31,7 @@ reasons! {
         Inherits = "it inherits kernel state that the workers lack",
         Constructor = "a library's constructor creates it",
         Allocator = "it belongs to the memory allocator",
+        Interposed = "the program replaces libc's calls itself",
         Go = "Go schedules its own threads",
         Forked = "the process was forked from one with fibers",
         Unsupported = "private thread-locals do not work here (see squall-doctor)",

@@ -109,6 +109,10 @@ fn start() -> Result<Runtime, Reason> {
     if sys::symbol(c"_cgo_topofstack").is_some() {
         return Err(Reason::Go);
     }
+    // Squall and the sanitizers replace this function, and hardly a program takes its address.
+    if !sys::symbol(c"recvmmsg").is_some_and(|function| sys::is_own_code(function as usize)) {
+        return Err(Reason::Interposed);
+    }
     squall_fiber::private_tls_support().map_err(|_| Reason::Unsupported)?;
     let mut config = SchedulerConfig::default();
     config.threads = settings().workers.map_or(config.threads, usize::from);
@@ -123,7 +127,7 @@ fn start() -> Result<Runtime, Reason> {
     sys::mask(libc::SIG_SETMASK, mask);
     let scheduler = scheduler.map_err(|_| Reason::NoWorkers)?;
     calls::catch_broken_pipes();
-    // The monitor needs the linker's lock to start, which a fiber may hold while it blocks a worker.
+    // The monitor needs the linker's lock to start, and a fiber that blocks a worker may hold it.
     monitor::kernel_thread();
     Ok(Runtime { scheduler, descriptors })
 }
