@@ -1,6 +1,6 @@
 # `make` builds all programs in release mode into bin/. It needs only Rust and a C compiler.
 PROGRAMS = kvserver kvctl sim squall-test squall-bench bench_squall squall-doctor squall-profile \
-	libsquall_preload.so
+	libsquall_preload.so fiberize libsquall_fiberize.so
 # Subcommands that also start under their own names.
 TESTS = test_hook test_iomanager test_scheduler simple_stress_test fiber_stress_test \
 	conn_pool_test io_speed_test kv_raft_performance_test
@@ -8,11 +8,12 @@ BENCHES = runtime_bench store_bench micro_bench bench_threads bench_epoll bench_
 	bench_store_load comprehensive_performance_test
 
 .PHONY: all run check test compat differential million connections models arm64 allocators glibc \
-	soak sim planted bench bench-runtime bench-store instructions perf clean
+	soak sim planted bench bench-runtime bench-store instructions perf clean \
+	console install-c deb release fiberize
 
 # Shared libraries need other flags for their dependencies. Built with the programs, they would make
 # cargo compile again all that `cargo run --release` has compiled.
-LIBRARIES = squall-preload squall-c
+LIBRARIES = squall-preload squall-c squall-fiberize squall-fiberize-hooks
 all:
 	cargo build --release --workspace $(addprefix --exclude ,$(LIBRARIES))
 	cargo build --release $(addprefix -p ,$(LIBRARIES))
@@ -32,13 +33,24 @@ test:
 	cargo test --workspace
 
 # The console in Chromium. Needs Node.js and redis-cli.
-.PHONY: console install-c
 console: all
 	kvserver/tests/console/run
 
 # Installs libsquall.so for C and C++, after `make`. Takes PREFIX, LIBDIR and DESTDIR.
 install-c:
 	hook/c/install.sh
+
+# Debian packages for amd64 and arm64, into target/dist. `make deb DEB=amd64` builds one.
+deb:
+	packaging/deb $(DEB)
+
+# Checks, builds and tags a release: `make release VERSION=1.2.3`.
+release:
+	tools/release $(VERSION)
+
+# Real programs on threads and under fiberize.
+fiberize: all
+	compat/fiberize/fetch && compat/fiberize/compare.py
 
 # Real crates against real servers, in fibers. A server that is not installed is a SKIPPED line.
 compat:
