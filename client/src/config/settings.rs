@@ -16,7 +16,7 @@ const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
 const TEXT_KEYS: [&str; 6] =
-    ["otlp_endpoint", "cluster_id", "password", "listen", "admin_hosts", "read_mode"];
+    ["cluster_id", "password", "listen", "admin_hosts", "read_mode", "otlp_endpoint"];
 pub(super) const TLS_KEYS: [&str; 3] = ["tls_certificate", "tls_key", "tls_ca_certificate"];
 
 /// Old keys that files may still use, each with its current name.
