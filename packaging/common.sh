@@ -29,19 +29,9 @@ need() {
     done
     [ ${#missing[@]} != 0 ] || return 0
     [ "$(id -u)" = 0 ] || apt=(sudo "${apt[@]}")
-    # Scripts may run in parallel, and `update` does not wait for its lock.
-    apt=(flock /var/lib/apt "${apt[@]}")
     echo "installing ${missing[*]}" >&2
     "${apt[@]}" update
     quietly "${apt[@]}" -o DPkg::Lock::Timeout=300 install --no-install-recommends "${missing[@]}"
-}
-
-# package_crates OPTION...: `cargo package --workspace`, without the crates that are not published.
-package_crates() {
-    need jq
-    cargo metadata --no-deps --format-version 1 |
-        jq -r '.packages[] | select(.publish == []) | "--exclude=\(.name)"' |
-        xargs cargo package --quiet --workspace "$@"
 }
 
 # quietly COMMAND...: prints the command's output only if it fails.
