@@ -321,6 +321,13 @@ impl Log {
         durable
     }
 
+    /// Marks committed entries durable that a snapshot has replaced on disk.
+    pub fn end_writes_by_snapshot(&mut self, index: Index) {
+        if (self.snapshot.index + 1..=self.committed.min(self.writing)).contains(&index) {
+            self.persisted = self.persisted.max(index);
+        }
+    }
+
     /// Takes the new entries that are both committed and locally durable.
     pub fn take_committed(&mut self) -> Vec<Entry> {
         let to = self.committed.min(self.persisted);
@@ -585,5 +592,21 @@ mod tests {
         let seq = log.begin_write(HardState::default());
         log.end_writes(seq);
         assert_eq!(log.persisted, 50);
+    }
+
+    #[test]
+    fn entries_that_a_durable_snapshot_replaces_are_applied_before_their_write_ends() {
+        let mut log = log(&[]);
+        log.replace_suffix((3..=8).map(|index| entry(index, 1)));
+        log.take_unwritten();
+        assert!(log.commit_to(7));
+        log.end_writes_by_snapshot(8);
+        assert_eq!(log.take_committed(), []);
+        log.end_writes_by_snapshot(4);
+        assert_eq!(log.take_committed(), [entry(3, 1), entry(4, 1)]);
+
+        log.restore(SnapshotMeta { index: 50, term: 1 }, Membership::of_voters([1]));
+        log.end_writes_by_snapshot(6);
+        assert_eq!(log.persisted, 0);
     }
 }

@@ -623,6 +623,13 @@ impl Raft {
         self.check_invariants();
     }
 
+    /// Reports that the log on disk starts from a durable snapshot at `index`, although the write
+    /// of those entries has not ended. They can then be applied. Ignores an uncommitted index.
+    pub fn persisted_by_snapshot(&mut self, index: Index) {
+        self.log.end_writes_by_snapshot(index);
+        self.check_invariants();
+    }
+
     /// Reports that entries up to `index` are applied. Ignores an index that no [`Ready`] had.
     pub fn applied(&mut self, index: Index) {
         self.log.set_applied(index);

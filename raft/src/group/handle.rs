@@ -58,6 +58,8 @@ pub(super) enum Event<M: StateMachine> {
     Status(Sender<GroupStatus>),
     /// From the log writer: everything up to this write is durable.
     Persisted(u64),
+    /// From the log writer: writes wait for space, but the log has a durable snapshot here.
+    PersistedBySnapshot(Index),
     TakeSnapshot(SnapshotReply),
     /// From the snapshot worker.
     SnapshotTaken(Result<SnapshotMeta, TakeSnapshotError>),

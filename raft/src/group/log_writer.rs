@@ -233,6 +233,11 @@ impl<M: StateMachine> LogWriter<M> {
         if compacted {
             // Until this sync, the log on disk still needed an older snapshot.
             let _ = self.snapshot_jobs.send(SnapshotJob::Purge(self.extent.snapshot));
+            if !self.waiting.writes.is_empty() {
+                // A snapshot may fit while the entries after it do not. `discard` can remove it
+                // only after its entries are applied.
+                let _ = self.events.send(Event::PersistedBySnapshot(self.extent.snapshot));
+            }
         }
         if !self.log.has_reserve() || !self.waiting.is_empty() {
             self.shared.disk_space.set_log(true);

@@ -271,6 +271,7 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::Unreachable(peer) => self.core.report_unreachable(peer),
             Event::Unquiesce => self.core.unquiesce(),
             Event::Persisted(seq) => self.core.persisted(seq),
+            Event::PersistedBySnapshot(index) => self.core.persisted_by_snapshot(index),
             Event::TakeSnapshot(reply) => self.take_snapshot(reply),
             Event::SnapshotTaken(result) => self.snapshot_taken(result)?,
             Event::SnapshotSent { ok: false, .. }
