@@ -313,6 +313,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(fiberize, ignore = "this build exports no hooks")]
     fn only_the_alternate_form_names_what_is_live() {
         let report = examine();
         assert!(report.is_healthy(), "{report}");

@@ -121,6 +121,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(fiberize, ignore = "this build exports no hooks")]
     fn every_hook_is_live_in_this_process() {
         for (name, address) in super::hooked() {
             let c_name = CString::new(name).expect("a name has no NUL");
