@@ -79,6 +79,10 @@ pub struct StageTimestamps {
     pub woken: Instant,
 }
 
+#[doc(hidden)]
+#[deprecated = "renamed to `StageTimestamps`"]
+pub type Moments = StageTimestamps;
+
 /// The duration of each stage of one write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StageTimes([Duration; Stage::ALL.len()]);

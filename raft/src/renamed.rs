@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::group::{GroupHandle, ReadCheck, ReadMode, RecoveredState, StateMachine};
+use crate::group::{GroupConfig, GroupHandle, ReadCheck, ReadMode, RecoveredState, StateMachine};
 use crate::wal::{Identity, Recovered, Wal, WalError, WalOptions};
 
 #[deprecated = "renamed to `ReadMode`"]
@@ -12,6 +12,19 @@ pub type Reads = ReadMode;
 pub type Found = RecoveredState;
 #[deprecated = "renamed to `ReadCheck`"]
 pub type Witness = ReadCheck;
+
+#[allow(deprecated)]
+impl GroupConfig {
+    /// Copies the deprecated fields that are set to their replacements.
+    pub(crate) fn with_aliases(mut self) -> GroupConfig {
+        if !self.founders.is_empty() {
+            self.initial_members = std::mem::take(&mut self.founders);
+        }
+        // The group decides this, whatever the caller has set.
+        self.raft.joins = false;
+        self
+    }
+}
 
 impl<M: StateMachine> GroupHandle<M> {
     #[deprecated = "renamed to `read_check`"]

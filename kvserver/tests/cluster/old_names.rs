@@ -10,6 +10,7 @@ use serde_json::Value;
 use squall_kvserver::admin_client::AdminClient;
 use squall_kvserver::clerk::{Clerk, ClerkError};
 use squall_kvserver::client::KvClient;
+use squall_kvserver::latency;
 use squall_kvserver::operator::{Operator, OperatorError};
 
 use crate::harness::{Cluster, KVCTL, KVSERVER, Reply, TIMEOUT, eventually, http_get};
@@ -26,6 +27,7 @@ fn rust_types() {
     let client: KvClient = Clerk::new(&cluster.config()).unwrap().with_timeout(TIMEOUT);
     let length: Result<_, ClerkError> = client.append("a", "12");
     assert_eq!(length.unwrap(), 2);
+    let _: Option<latency::StageTimestamps> = None::<latency::Moments>;
     let mut admin: AdminClient = Operator::new(&cluster.config(), TIMEOUT);
     assert_eq!(admin.members().unwrap()[0].part, "voter");
     assert!(matches!(admin.transfer(Some(9)), Err(OperatorError::Refused(_))));

@@ -31,6 +31,12 @@ pub struct Config {
     /// Unacknowledged bytes per follower; the last message may exceed the limit. At least 1. The
     /// default of 16 MiB allows 1.6 GB/s at a round trip of 10 ms.
     pub inflight_bytes_max: usize,
+    #[deprecated = "renamed to `quiesce_ticks`"]
+    pub rest_ticks: u32,
+    #[deprecated = "renamed to `joining`"]
+    pub joins: bool,
+    #[deprecated = "without effect: replication is always quorum-first"]
+    pub thrifty: bool,
 }
 
 /// An invalid [`Config`].
@@ -45,6 +51,7 @@ pub enum ConfigError {
 
 impl Config {
     /// Returns the defaults for member `id`.
+    #[allow(deprecated)]
     pub fn new(id: NodeId) -> Config {
         Config {
             id,
@@ -57,6 +64,9 @@ impl Config {
             append_bytes_max: 1 << 20,
             inflight_messages_max: 256,
             inflight_bytes_max: 16 << 20,
+            rest_ticks: 0,
+            joins: false,
+            thrifty: true,
         }
     }
 

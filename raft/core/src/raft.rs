@@ -247,6 +247,7 @@ impl Raft {
         membership: Membership,
         entries: Vec<Entry>,
     ) -> Result<Raft, NewError> {
+        let config = config.with_aliases();
         config.validate()?;
         let log = Log::new(snapshot, membership, entries, hard_state)?;
         let (membership_index, membership) = log.membership();
@@ -698,7 +699,7 @@ impl Raft {
         ready.committed = self.log.take_committed();
         ready.membership =
             mem::take(&mut self.membership_changed).then(|| Arc::clone(&self.membership));
-        ready.is_removed = mem::take(&mut self.is_removed);
+        ready.set_removed(mem::take(&mut self.is_removed));
         let soft_state = self.soft_state();
         if soft_state != self.reported {
             self.reported = soft_state;

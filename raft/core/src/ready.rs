@@ -49,6 +49,9 @@ pub struct Ready {
     pub membership: Option<Arc<Membership>>,
     /// This node was removed, or has the wrong incarnation. Finish this batch, then stop.
     pub is_removed: bool,
+    #[doc(hidden)]
+    #[deprecated = "renamed to `is_removed`"]
+    pub evicted: bool,
     /// Entries to write. They replace the log from their first index on.
     pub entries: Vec<Entry>,
     /// To be sent immediately.

@@ -4,10 +4,29 @@
 use bytes::Bytes;
 
 use crate::types::{NodeId, SnapshotMeta};
-use crate::{Membership, PeerRole, Raft};
+use crate::{Config, Membership, PeerRole, Raft, Ready};
 
 #[deprecated = "renamed to `PeerRole`"]
 pub type Part = PeerRole;
+
+#[allow(deprecated)]
+impl Config {
+    /// Copies the deprecated fields that are set to their replacements.
+    pub(crate) fn with_aliases(mut self) -> Config {
+        if self.rest_ticks != 0 {
+            self.quiesce_ticks = self.rest_ticks;
+        }
+        self.joining |= self.joins;
+        self
+    }
+}
+
+#[allow(deprecated)]
+impl Ready {
+    pub(crate) fn set_removed(&mut self, is_removed: bool) {
+        (self.is_removed, self.evicted) = (is_removed, is_removed);
+    }
+}
 
 impl Membership {
     #[deprecated = "renamed to `bootstrap`"]
@@ -60,5 +79,18 @@ impl Raft {
     #[deprecated = "renamed to `broadcast`"]
     pub fn tell_all(&mut self) {
         self.broadcast();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[allow(deprecated)]
+    fn old_field_sets_the_quiesced_interval() {
+        let old = Config { rest_ticks: 40, ..Config::new(1) };
+        let new = Config { quiesce_ticks: 30, ..Config::new(1) };
+        assert_eq!([old, new].map(|config| config.with_aliases().quiesce_ticks), [40, 30]);
     }
 }

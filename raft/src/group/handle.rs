@@ -177,11 +177,12 @@ impl Group {
     /// # Errors
     /// `config` is invalid, the data on disk are unusable, or a system call fails.
     pub fn start<M: StateMachine>(
-        mut config: GroupConfig,
+        config: GroupConfig,
         storage: Storage,
         transport: Arc<dyn Transport>,
         mut machine: M,
     ) -> Result<GroupHandle<M>, RaftError> {
+        let mut config = config.with_aliases();
         config.validate()?;
         let Storage { mut log, recovered, snapshots } = storage;
         config.raft.incarnation = recovered.incarnation;

@@ -99,10 +99,14 @@ pub struct GroupConfig {
     pub disk_space: Arc<DiskSpace>,
     /// For simulations and tests. Default `None`.
     pub observer: Option<Arc<dyn Observer>>,
+    #[doc(hidden)]
+    #[deprecated = "renamed to `initial_members`"]
+    pub founders: Membership,
 }
 
 impl GroupConfig {
     /// Returns the defaults.
+    #[allow(deprecated)]
     pub fn new(raft: core::Config) -> GroupConfig {
         GroupConfig {
             raft,
@@ -120,6 +124,7 @@ impl GroupConfig {
             timeline: Arc::default(),
             disk_space: Arc::default(),
             observer: None,
+            founders: Membership::default(),
         }
     }
 

@@ -140,7 +140,14 @@ pub struct RecoveredState {
 #[allow(unused_variables, reason = "the defaults ignore their arguments")]
 pub trait Observer: std::fmt::Debug + Send + Sync {
     /// Reports a new role, leader or term.
-    fn role_changed(&self, node: NodeId, state: SoftState);
+    fn role_changed(&self, node: NodeId, state: SoftState) {
+        #[allow(deprecated)]
+        self.part(node, state);
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to `role_changed`"]
+    fn part(&self, node: NodeId, state: SoftState) {}
 
     /// Reports a member's start.
     fn recovers(&self, node: NodeId, found: RecoveredState) {}
@@ -149,7 +156,14 @@ pub trait Observer: std::fmt::Debug + Send + Sync {
     fn votes(&self, node: NodeId, candidate: NodeId, term: Term) {}
 
     /// Reports after each batch of events whether the member refuses votes.
-    fn in_leader_lease(&self, node: NodeId, withholds: bool) {}
+    fn in_leader_lease(&self, node: NodeId, withholds: bool) {
+        #[allow(deprecated)]
+        self.withholds_votes(node, withholds);
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to `in_leader_lease`"]
+    fn withholds_votes(&self, node: NodeId, withholds: bool) {}
 
     /// Reports that the leader of `term` sends `TimeoutNow`.
     fn hands_over(&self, node: NodeId, term: Term) {}

@@ -355,6 +355,9 @@ impl Network {
             node.reads_done += 1;
         }
         let is_removed = ready.is_removed;
+        #[allow(deprecated)]
+        let alias = ready.evicted;
+        assert_eq!(alias, is_removed);
         if ready.seq != 0 {
             self.node_mut(id).writes.push_back(ready);
         }
