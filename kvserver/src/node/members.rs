@@ -46,7 +46,13 @@ pub(super) fn serve(executor: &Executor, request: &MembersRequest) -> MembersRes
         Ok(Action::Remove) => change(MemberChange::Remove { id }).map_err(error_to_wire),
         Ok(Action::Transfer) => {
             let to = Some(id).filter(|id| *id != 0);
-            group.transfer_leadership(to).map(drop).map_err(error_to_wire)
+            match group.transfer_leadership(to) {
+                // Only a leader reports this. The request may be a retry of one that has succeeded.
+                Err(MemberError::Transfer(TransferError::NotAVoter { to })) if to == group.id() => {
+                    Ok(())
+                }
+                result => result.map(drop).map_err(error_to_wire),
+            }
         }
         Err(_) => Err((Kind::Refused, "this release does not know the request".into())),
     };

@@ -136,11 +136,10 @@ fn leadership_transfers_leave_no_write_uncertain() {
         &cluster.ids().iter().map(|id| cluster.redis_address(*id)).collect::<Vec<_>>(),
     );
     clients.wait_for_operations(50);
-    for to in [1, 2, 3, 1, 2, 3] {
-        if cluster.wait_for_leader() != to {
-            kvctl(&cluster, &["transfer", &to.to_string()]);
-            eventually("it leads", || (cluster.leader() == Some(to)).then_some(()));
-        }
+    // A transfer to the leader succeeds too.
+    for to in [1, 2, 2, 3, 1, 2, 3] {
+        kvctl(&cluster, &["transfer", &to.to_string()]);
+        eventually("it leads", || (cluster.leader() == Some(to)).then_some(()));
         clients.wait_for_operations(50);
     }
     let unknown = cluster.kvctl(&["transfer", "9"]);
