@@ -3,6 +3,7 @@
 use crate::backtrace::{Backtrace, Names};
 use crate::blocking::run_blocking;
 use crate::fiber::{Inner, Tls, WaitKind};
+use crate::name::Name;
 use crate::probe::{self, SampleResult};
 use crate::scheduler::Shared;
 use crate::signal::set_handler;
@@ -82,7 +83,7 @@ impl FiberInfo {
         };
         Self {
             id: fiber.id,
-            name: fiber.name.as_deref().map(str::to_owned),
+            name: fiber.name.as_ref().map(Name::to_text),
             worker: fiber.home.load(Ordering::Relaxed),
             state,
             waits_for: if state == FiberState::Waiting { waits_for } else { WaitKind::None },

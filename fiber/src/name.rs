@@ -6,36 +6,51 @@
 
 use crate::heap;
 use core::ops::Deref;
+use core::sync::atomic::{AtomicU8, Ordering};
 use std::ffi::CString;
 use std::sync::OnceLock;
 use std::thread::{self, Thread};
 
 /// On the runtime's heap, because a worker may drop it. gdb reads it as address and length.
-#[derive(Clone)]
-pub(crate) struct Name(heap::Box<[u8]>);
+///
+/// A [foreign](crate::foreign) fiber can be renamed at any time. Code that inspects arbitrary
+/// fibers therefore copies the name, and does not borrow it.
+pub(crate) struct Name(heap::Box<[AtomicU8]>);
 
 impl Name {
     pub(crate) fn new(text: &str) -> Self {
-        let mut bytes = heap::Vec::with_capacity_in(text.len(), heap::Heap);
-        bytes.extend_from_slice(text.as_bytes());
-        Self(bytes.into_boxed_slice())
+        Self(heap::collect(text.bytes().map(AtomicU8::new)).into_boxed_slice())
     }
 
     /// Makes an empty name with space for `bytes`.
     pub(crate) fn blank(bytes: usize) -> Self {
-        Self(heap::collect(core::iter::repeat_n(0, bytes)).into_boxed_slice())
+        Self(heap::collect((0..bytes).map(|_| AtomicU8::new(0))).into_boxed_slice())
     }
 
     /// Stores only ASCII, so that a dump that reads meanwhile still gets a string.
     ///
     /// # Safety
-    /// The name came from [`Name::blank`], with at least the length of `text`.
+    /// The name came from [`Name::blank`], and no `&str` borrows it.
     pub(crate) unsafe fn overwrite(&self, text: &[u8]) {
-        for (index, byte) in text.iter().enumerate() {
-            let byte = if byte.is_ascii() { *byte } else { b'?' };
-            // SAFETY: by the contract.
-            unsafe { self.0.as_ptr().cast_mut().add(index).write_volatile(byte) };
+        for (own, byte) in self.0.iter().zip(text) {
+            own.store(if byte.is_ascii() { *byte } else { b'?' }, Ordering::Relaxed);
         }
+    }
+
+    /// Copies as much as fits, and returns its length. Async-signal-safe.
+    pub(crate) fn copy_to(&self, buffer: &mut [u8]) -> usize {
+        let mut length = 0;
+        for (index, (place, byte)) in buffer.iter_mut().zip(self.0.iter()).enumerate() {
+            *place = byte.load(Ordering::Relaxed);
+            length = if *place == 0 { length } else { index + 1 };
+        }
+        length
+    }
+
+    pub(crate) fn to_text(&self) -> String {
+        let mut bytes = vec![0; self.0.len()];
+        let length = self.copy_to(&mut bytes);
+        String::from_utf8_lossy(&bytes[..length]).into_owned()
     }
 
     /// Names the caller for std. Called by a fiber with private thread-locals, before its task.
@@ -53,11 +68,20 @@ impl Name {
     }
 }
 
+impl Clone for Name {
+    fn clone(&self) -> Self {
+        Self::new(self)
+    }
+}
+
 impl Deref for Name {
     type Target = str;
     fn deref(&self) -> &str {
-        // SAFETY: `new` has copied a string.
-        unsafe { core::str::from_utf8_unchecked(&self.0) }.trim_end_matches('\0')
+        // SAFETY: the bytes are a string, and by the contract of `overwrite` they do not change.
+        unsafe {
+            let bytes = core::slice::from_raw_parts(self.0.as_ptr().cast(), self.0.len());
+            core::str::from_utf8_unchecked(bytes).trim_end_matches('\0')
+        }
     }
 }
 

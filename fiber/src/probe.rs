@@ -149,11 +149,7 @@ extern "C" fn on_signal(_signal: c_int, _info: *mut libc::siginfo_t, context: *m
             return;
         }
         result.fiber = fiber.id;
-        result.name_length = fiber.name.as_deref().map(|name| {
-            let length = name.len().min(NAME_BYTES);
-            result.name[..length].copy_from_slice(&name.as_bytes()[..length]);
-            length
-        });
+        result.name_length = fiber.name.as_ref().map(|name| name.copy_to(&mut result.name));
         result.stack_depth = top - at.sp;
         result.chain.clear();
         if fiber.thread_state.has_signal_stack() {

@@ -7,6 +7,7 @@
 use crate::backtrace::{Backtrace, Frame, Names};
 use crate::blocking::run_blocking;
 use crate::fiber::WaitKind;
+use crate::name::Name;
 use crate::probe::{self, SampleResult};
 use crate::scheduler::Shared;
 use crate::watchdog::thread_cpu_time;
@@ -197,7 +198,7 @@ impl Sampler {
                 continue;
             };
             let place = Place {
-                fiber: group(fiber.name.as_deref()),
+                fiber: group(fiber.name.as_ref().map(Name::to_text).as_deref()),
                 calls: Some(Backtrace::new(&chain, false)),
                 waits_for: Some(waits_for),
             };
