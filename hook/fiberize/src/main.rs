@@ -33,6 +33,9 @@ struct Options {
     /// Print to standard error which threads need a kernel thread, and why
     #[arg(long)]
     report: bool,
+    /// Name each worker after the fiber that it runs, for perf; slows the program
+    #[arg(long)]
+    name_workers: bool,
     /// The program and its arguments
     #[arg(value_name = "PROGRAM", required = true, trailing_var_arg = true)]
     command: Vec<OsString>,
@@ -91,6 +94,9 @@ fn command(options: &Options) -> Result<Command> {
     }
     if options.report {
         command.env(variables::REPORT, "1");
+    }
+    if options.name_workers {
+        command.env(variables::NAME_WORKERS, "1");
     }
     // SAFETY: restores the default or "ignore", which `exec` resets.
     unsafe {

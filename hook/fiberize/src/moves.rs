@@ -105,10 +105,8 @@ impl Thread {
         let errno = sys::errno();
         let mask = self.mask.load(Ordering::Relaxed);
         // SAFETY: the callers come from `Place::Program`, outside the program's handlers.
-        unsafe {
-            with_current(|current| current.map(|current| foreign::leave_workers(current)));
-            sys::kernel!(SYS_prctl, libc::PR_SET_NAME, self.name().as_ptr());
-        }
+        with_current(|current| current.map(|current| unsafe { foreign::leave_workers(current) }));
+        self.name_kernel_thread();
         sys::Glibc::get().inspect(|glibc| glibc.mark_alive());
         let cancels = {
             let mut seat = self.seat.lock();
@@ -215,5 +213,5 @@ fn rejoin(thread: &Thread) {
     place::set(Place::Runtime);
     // SAFETY: `give_back` has checked the place.
     with_current(|current| current.map(|current| unsafe { foreign::rejoin_workers(current) }));
-    place::set(Place::Program);
+    place::enter_program();
 }

@@ -4,8 +4,12 @@
 //! So the place cannot change between two statements here, unless they call libc.
 
 use crate::sys;
+use crate::thread::Thread;
 use core::cell::Cell;
-use core::sync::atomic::{Ordering, compiler_fence};
+use core::sync::atomic::{AtomicBool, Ordering, compiler_fence};
+
+/// `--name-workers`. Not the default, because it adds a system call to every hooked call.
+pub(crate) static NAMES_WORKERS: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place {
@@ -36,6 +40,15 @@ pub(crate) fn set(place: Place) {
     compiler_fence(Ordering::SeqCst);
 }
 
+/// Returns to the program's code on a worker, which may have run other fibers meanwhile.
+#[inline(always)]
+pub(crate) fn enter_program() {
+    if NAMES_WORKERS.load(Ordering::Relaxed) {
+        Thread::current().inspect(|thread| thread.name_kernel_thread());
+    }
+    set(Place::Program);
+}
+
 /// Whether the caller is a fiber on a worker that may leave it now.
 #[inline]
 pub(crate) fn can_move() -> bool {
@@ -56,7 +69,7 @@ pub(crate) fn in_runtime<R>(f: impl FnOnce() -> R) -> R {
     }
     set(Place::Runtime);
     let result = f();
-    set(Place::Program);
+    enter_program();
     result
 }
 

@@ -5,7 +5,7 @@
 use crate::place::{self, Place};
 use crate::report::{self, Reason};
 use crate::sys::{self, Glibc, Signals, bit, kernel};
-use crate::{calls, monitor, variables};
+use crate::{calls, limits, monitor, variables};
 use core::sync::atomic::{AtomicBool, Ordering};
 use squall_fiber::{Scheduler, SchedulerConfig, foreign};
 use std::env;
@@ -36,6 +36,8 @@ pub(crate) struct Runtime {
     pub(crate) scheduler: Scheduler,
     /// In ascending order.
     descriptors: Vec<RawFd>,
+    /// As of the start.
+    pub(crate) cgroup_threads_max: Option<u64>,
 }
 
 static RUNTIME: OnceLock<Result<Runtime, Reason>> = OnceLock::new();
@@ -54,10 +56,15 @@ static CONSTRUCTOR: extern "C" fn() = {
             }
             libc::pthread_atfork(None, None, Some(in_forked_child));
         }
+        place::NAMES_WORKERS.store(is_on(variables::NAME_WORKERS), Ordering::Relaxed);
         IS_CONSTRUCTED.store(true, Ordering::Release);
     }
     construct
 };
+
+fn is_on(variable: &str) -> bool {
+    env::var_os(variable).is_some_and(|value| value == "1")
+}
 
 pub(crate) fn settings() -> &'static Settings {
     static SETTINGS: OnceLock<Settings> = OnceLock::new();
@@ -78,7 +85,7 @@ pub(crate) fn settings() -> &'static Settings {
                 .filter(|name| !name.is_empty())
                 .map(Into::into)
                 .collect(),
-            reports: env::var_os(REPORT).is_some_and(|value| value == "1"),
+            reports: is_on(REPORT),
         }
     })
 }
@@ -129,7 +136,7 @@ fn start() -> Result<Runtime, Reason> {
     calls::catch_broken_pipes();
     // The monitor needs the linker's lock to start, and a fiber that blocks a worker may hold it.
     monitor::kernel_thread();
-    Ok(Runtime { scheduler, descriptors })
+    Ok(Runtime { scheduler, descriptors, cgroup_threads_max: limits::cgroup_threads_max() })
 }
 
 /// Makes the `count` descriptors that `open` creates the last below 1,024, and lists them. Programs

@@ -4,9 +4,10 @@
 //! joined or detached, and a thread-local in that block leads to the record without a lock.
 
 use crate::moves::Seat;
-use crate::place::{self, Place};
-use crate::report;
+use crate::place;
+use crate::runtime::Runtime;
 use crate::sys::{self, Glibc, Signals};
+use crate::{limits, report};
 use core::cell::UnsafeCell;
 use core::ffi::{c_int, c_void};
 use core::ops::Range;
@@ -15,7 +16,7 @@ use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, AtomicU64, AtomicUsize
 use libc::pthread_t;
 use squall_fiber::foreign::{self, NAME_BYTES};
 use squall_fiber::lock::Lock;
-use squall_fiber::{Fiber, Scheduler, heap};
+use squall_fiber::{Fiber, heap};
 use std::sync::Arc;
 
 /// Padded with NUL.
@@ -69,14 +70,18 @@ pub(crate) struct NewThread {
 }
 
 impl Thread {
-    /// Passes the id to `publish`, then starts the fiber. `None` without memory.
+    /// Passes the id to `publish`, then starts the fiber. `None` at a limit or without memory.
     pub(crate) fn spawn(
-        scheduler: &Scheduler,
+        runtime: &Runtime,
         new: &NewThread,
         publish: impl FnOnce(pthread_t),
     ) -> Option<()> {
         let glibc = Glibc::get()?;
-        foreign::spawn(scheduler, new.stack_bytes, run, |fiber, id, stack| {
+        let threads = glibc.threads.load(Ordering::SeqCst);
+        if limits::are_reached(threads.into(), runtime.cgroup_threads_max) {
+            return None;
+        }
+        foreign::spawn(&runtime.scheduler, new.stack_bytes, run, |fiber, id, stack| {
             let thread = Arc::new(Self {
                 fiber,
                 stack,
@@ -148,6 +153,13 @@ impl Thread {
 
     pub(crate) fn name(&self) -> Name {
         self.name.each_ref().map(|byte| byte.load(Ordering::Relaxed))
+    }
+
+    /// Gives the calling kernel thread the fiber's name, which perf and top show.
+    #[cold]
+    pub(crate) fn name_kernel_thread(&self) {
+        // SAFETY: the name ends with NUL.
+        unsafe { sys::kernel!(SYS_prctl, libc::PR_SET_NAME, self.name().as_ptr()) };
     }
 
     pub(crate) fn rename(&self, name: &Name) {
@@ -235,7 +247,7 @@ fn run() {
 extern "C-unwind" fn start(_: usize) -> usize {
     type Routine = unsafe extern "C-unwind" fn(usize) -> usize;
     let thread = Thread::current().expect("`run` has found it");
-    place::set(Place::Program);
+    place::enter_program();
     crate::moves::follow_pin();
     // SAFETY: the program has passed both to `pthread_create`.
     unsafe { core::mem::transmute::<usize, Routine>(thread.routine)(thread.argument) }

@@ -7,3 +7,5 @@ pub(crate) const WORKERS_MAX: u16 = 1024;
 pub(crate) const KEEP_THREADS: &str = "FIBERIZE_KEEP_THREADS";
 /// `1` turns the report on.
 pub(crate) const REPORT: &str = "FIBERIZE_REPORT";
+/// `1` names each worker after the fiber that it runs.
+pub(crate) const NAME_WORKERS: &str = "FIBERIZE_NAME_WORKERS";

@@ -83,6 +83,30 @@ fn report_gives_reasons_and_counts() {
 }
 
 #[test]
+fn workers_take_the_names_of_their_fibers() {
+    let (_folder, program) = compile("threads", &[]);
+    let scenario = "kernel_knows_the_name_of_the_running_thread";
+    let result = fiberize(&["--workers=1", "--name-workers", &program, scenario]);
+    assert_eq!(result, (Some(0), String::new()));
+}
+
+#[test]
+fn fibers_count_against_the_limit_of_the_cgroup() {
+    if run(&["unshare", "-rm", "true"]).0 != Some(0) {
+        return squall_test_support::skip!("mount namespaces are not permitted");
+    }
+    let (_folder, program) = compile("threads", &[]);
+    // The root of either version's hierarchy is an ancestor of every cgroup.
+    let script = r#"cd /sys/fs; mount -t tmpfs none cgroup; mkdir cgroup/pids
+        echo $PIDS_MAX | tee cgroup/pids.max >cgroup/pids/pids.max
+        exec "$0" "$1" cgroup_limit_fails_creation"#;
+    let (sandbox, launcher) =
+        (["env", "PIDS_MAX=50", "unshare", "-rm"], env!("CARGO_BIN_EXE_fiberize"));
+    let result = run(&[&sandbox[..], &["sh", "-ec", script, launcher, &program]].concat());
+    assert_eq!(result, (Some(0), String::new()));
+}
+
+#[test]
 fn launcher_passes_arguments_and_reports_failures() {
     let script = ["sh", "-c", "echo $0; exit 3", "--report"];
     assert_eq!(fiberize(&script), (Some(3), "--report\n".into()));

@@ -5,9 +5,10 @@
 
 use super::{Call, Word, descriptors, error_of, fail, signals, waits};
 use crate::carrier::{Carrier, Spare};
+use crate::place::{self, Place};
 use crate::report::Reason;
 use crate::thread::{Name, Thread};
-use crate::{monitor, moves, place, runtime, sys};
+use crate::{monitor, moves, runtime, sys};
 use core::ffi::{c_char, c_int};
 use core::sync::atomic::{AtomicBool, Ordering};
 use squall_fiber::is_forked_child;
@@ -244,6 +245,12 @@ fn write_name(thread: &Thread, text: *const c_char) -> Word {
     // SAFETY: the program passes a C string, or 16 bytes.
     unsafe { libc::strncpy(name.as_mut_ptr().cast(), text, name.len() - 1) };
     thread.rename(&name);
+    match place::get() {
+        _ if !Thread::current().is_some_and(|own| core::ptr::eq(own, thread)) => {}
+        Place::Thread | Place::Borrowed => thread.name_kernel_thread(),
+        Place::Program => place::enter_program(),
+        Place::Runtime => {}
+    }
     0
 }
 

@@ -62,7 +62,7 @@ fn create(call: Call) -> Word {
         let new = describe(call, mask)?;
         // SAFETY: the caller passes space for the id.
         let publish = |id| unsafe { call.pointer::<pthread_t>(0).write(id) };
-        Ok(Thread::spawn(&runtime::get_or_start()?.scheduler, &new, publish))
+        Ok(Thread::spawn(runtime::get_or_start()?, &new, publish))
     });
     sys::set_errno(errno);
     match spawned {

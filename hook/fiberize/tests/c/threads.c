@@ -100,6 +100,25 @@ SCENARIO(threads_have_names_ids_and_stacks) {
     assert((pthread_t)join(thread) == thread);
 }
 
+ROUTINE(check_kernel_name) {
+    OK(pthread_setname_np(pthread_self(), argument));
+    REPEAT(20) {
+        char name[17] = "";
+        FILE *file = fopen("/proc/thread-self/comm", "r");
+        assert(fscanf(file, "%16s", name) == 1 && !fclose(file));
+        count += !strcmp(name, argument);
+        usleep(100);
+    }
+    return NULL;
+}
+
+SCENARIO(kernel_knows_the_name_of_the_running_thread) {
+    pthread_t one = start(check_kernel_name, (long)"one");
+    pthread_t two = start(check_kernel_name, (long)"two");
+    OK(join(one) || join(two));
+    assert(count == 40 || (is_fiberized && !getenv("FIBERIZE_NAME_WORKERS")));
+}
+
 ROUTINE(count_cpus) {
     cpu_set_t cpus;
     if (argument) return sem_wait(&proceed), (void *)join(start(count_cpus, 0));
@@ -142,6 +161,31 @@ SCENARIO(address_space_limit_fails_creation) {
     OK(pthread_attr_init(&attributes) || pthread_attr_setstacksize(&attributes, 1 << 30));
     while (!(error = pthread_create(&thread, &attributes, await_proceed, NULL))) {}
     assert(error == EAGAIN);
+}
+
+SCENARIO(process_limit_fails_creation_until_a_thread_ends) {
+    pthread_t threads[300];
+    int created = 0, error = 0;
+    /* The limit does not apply to root. No other process has this user. */
+    int is_alone = getuid() == 0 && setuid(2000000 + getpid()) == 0;
+    if (!getuid()) return;
+    OK(setrlimit(RLIMIT_NPROC, &(struct rlimit){200, 200}));
+    while (created < 300 && !(error = pthread_create(&threads[created], NULL, await_proceed, NULL)))
+        created++;
+    assert(error == EAGAIN && created < 200);
+    if (!is_alone) return;
+    assert(created == 199);
+    REPEAT(created) OK(sem_post(&proceed));
+    REPEAT(created) join(threads[i]);
+    join(start(echo, 0));
+}
+
+/* The test passes the limit of a cgroup that only fiberize sees. */
+SCENARIO(cgroup_limit_fails_creation) {
+    pthread_t thread;
+    int most = atoi(getenv("PIDS_MAX") ?: "0");
+    REPEAT(most - 1) start(await_proceed, 0);
+    assert(!most || pthread_create(&thread, NULL, echo, NULL) == EAGAIN);
 }
 
 SCENARIO(descriptors_stay_the_programs_own) {
