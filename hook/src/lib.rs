@@ -34,6 +34,7 @@ mod errno;
 pub mod fiberize;
 mod futex;
 mod kernel;
+mod memory;
 mod modules;
 mod os;
 mod per_thread;
@@ -46,6 +47,7 @@ mod world;
 pub use clock::uptime;
 pub use doctor::doctor;
 pub use errno::{Errno, Result};
+pub use memory::release_free_memory;
 pub use os::{AddressMut, Buffer, BufferMut, Os, OsExtension, PollEntry};
 pub use real_os::RealOs;
 pub use squall_fiber::{

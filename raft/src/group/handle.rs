@@ -90,6 +90,8 @@ pub(super) struct Shared {
     pub applied: AtomicU64,
     pub lease: Lease,
     pub log_disk_bytes: AtomicU64,
+    /// The size of the last snapshot that this process has written.
+    pub snapshot_bytes: AtomicU64,
     pub scrubs: AtomicU64,
     pub damaged_files: AtomicU64,
     /// The log writer has discarded the data, and appends nothing until a snapshot is durable.
@@ -215,6 +217,7 @@ impl Group {
             in_flight: Arc::default(),
             applied: AtomicU64::new(snapshot.index),
             lease: Lease::default(),
+            snapshot_bytes: AtomicU64::new(0),
             scrubs: AtomicU64::new(0),
             damaged_files: AtomicU64::new(0),
             lacks_snapshot: AtomicBool::new(false),

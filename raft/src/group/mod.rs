@@ -81,7 +81,8 @@ pub struct GroupConfig {
     pub proposal_bytes_max: usize,
     /// A larger command is refused as [`ProposeError::TooLarge`]. Default 64 MiB.
     pub command_bytes_max: usize,
-    /// Committed bytes that trigger a snapshot. Default 64 MiB.
+    /// Committed bytes that trigger a snapshot. An idle group takes one after an eighth of this,
+    /// if that exceeds an eighth of the last snapshot and twice `log_keep_bytes`. Default 64 MiB.
     pub snapshot_log_bytes: u64,
     /// Committed entries that trigger a snapshot. Default 1,000,000.
     pub snapshot_log_entries: u64,

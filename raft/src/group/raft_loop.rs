@@ -118,6 +118,8 @@ pub(super) struct RaftLoop<M: StateMachine> {
     refused_snapshot: Option<Index>,
     /// A snapshot that arrived in this batch of events.
     received: Option<SnapshotMeta>,
+    /// Entries were dropped since the allocator last returned free memory to the system.
+    has_compacted: bool,
     messages_refused: u64,
     soft_state: SoftState,
 }
@@ -153,6 +155,7 @@ impl<M: StateMachine> RaftLoop<M> {
             damaged_to: None,
             refused_snapshot: None,
             received: None,
+            has_compacted: false,
             messages_refused: 0,
         }
     }
@@ -230,6 +233,7 @@ impl<M: StateMachine> RaftLoop<M> {
             {
                 self.schedule.retry_at(now + DISCARD_GRACE);
             }
+            self.use_idle_time(now);
             if self.schedule.begin(now) {
                 self.apply(ApplyJob::Snapshot)?;
             }
@@ -501,11 +505,21 @@ impl<M: StateMachine> RaftLoop<M> {
 
     // Local snapshots.
 
+    /// Frees the log's memory while that delays no client.
+    fn use_idle_time(&mut self, now: Instant) {
+        let snapshot_bytes = self.shared.snapshot_bytes.load(Ordering::Relaxed);
+        if self.schedule.check_idle(now, snapshot_bytes) && mem::take(&mut self.has_compacted) {
+            let _ = self.channels.snapshot_jobs.send(SnapshotJob::ReleaseMemory);
+        }
+    }
+
     fn take_snapshot(&mut self, reply: SnapshotReply) {
         let (applied, latest) = (self.shared.applied.load(Ordering::Acquire), self.core.snapshot());
         if applied == 0 {
             let _ = reply.send(Err(TakeSnapshotError::Nothing));
-        } else if applied == latest.index && self.log_snapshot == applied && self.schedule.is_idle()
+        } else if applied == latest.index
+            && self.log_snapshot == applied
+            && self.schedule.is_settled()
         {
             let _ = reply.send(Ok(latest));
         } else {
@@ -529,6 +543,7 @@ impl<M: StateMachine> RaftLoop<M> {
                 .keep_from_on_full_disks(snapshot.index)
                 .map_or(keep_from, |from| from.max(keep_from));
             self.core.compacted(snapshot, keep_from);
+            self.has_compacted = true;
             for peer in self.core.status().peers {
                 // The peer may have all entries in memory, and would never be offered the snapshot.
                 if peer.matched + 1 < keep_from && self.transport.is_disk_full(peer.id) {

@@ -14,6 +14,13 @@ const ENTRY_OVERHEAD_BYTES: u64 = 64;
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(2);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
+/// The group is idle after an interval in which the log grew by less than [`IDLE_BYTES_MAX`].
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+const IDLE_BYTES_MAX: u64 = 16 << 10;
+/// An idle group takes a snapshot once the log has reached this fraction of both its limit and the
+/// last snapshot. That frees the log's memory, and bounds the additional writes.
+const IDLE_FRACTION: u64 = 8;
+
 pub(super) type SnapshotReply = Sender<Result<SnapshotMeta, TakeSnapshotError>>;
 
 /// Invariant: at most one snapshot is taken at a time.
@@ -21,9 +28,14 @@ pub(super) type SnapshotReply = Sender<Result<SnapshotMeta, TakeSnapshotError>>;
 pub(super) struct SnapshotSchedule {
     log_bytes_max: u64,
     log_entries_max: u64,
+    /// What a compaction may keep.
+    log_keep_bytes: u64,
     /// Committed since the last snapshot started.
     bytes: u64,
     entries: u64,
+    /// The start of the current idle interval, and the bytes committed since.
+    interval_start: Option<Instant>,
+    interval_bytes: u64,
     running: bool,
     /// A file must be replaced, however short the log is.
     forced: bool,
@@ -38,6 +50,7 @@ impl SnapshotSchedule {
         SnapshotSchedule {
             log_bytes_max: config.snapshot_log_bytes,
             log_entries_max: config.snapshot_log_entries,
+            log_keep_bytes: config.log_keep_bytes,
             ..SnapshotSchedule::default()
         }
     }
@@ -48,9 +61,25 @@ impl SnapshotSchedule {
 
     /// Counts committed entries.
     pub fn count(&mut self, entries: &[Entry]) {
+        let bytes: u64 = entries.iter().map(|e| e.data.len() as u64 + ENTRY_OVERHEAD_BYTES).sum();
         self.entries += entries.len() as u64;
-        self.bytes +=
-            entries.iter().map(|e| e.data.len() as u64 + ENTRY_OVERHEAD_BYTES).sum::<u64>();
+        self.bytes += bytes;
+        self.interval_bytes += bytes;
+    }
+
+    /// Returns whether an idle interval has just ended, and makes a snapshot due if it is worth its
+    /// cost then. `snapshot_bytes` is the size of the last one.
+    pub fn check_idle(&mut self, now: Instant, snapshot_bytes: u64) -> bool {
+        if now < *self.interval_start.get_or_insert(now) + IDLE_INTERVAL {
+            return false;
+        }
+        self.interval_start = Some(now);
+        let is_idle = std::mem::take(&mut self.interval_bytes) < IDLE_BYTES_MAX;
+        let worthwhile_bytes = self.log_bytes_max.max(snapshot_bytes) / IDLE_FRACTION;
+        self.forced |= is_idle
+            && !self.running
+            && self.bytes > worthwhile_bytes.max(self.log_keep_bytes.saturating_mul(2));
+        is_idle
     }
 
     /// Records that the leader's snapshot has replaced the log.
@@ -69,7 +98,7 @@ impl SnapshotSchedule {
     }
 
     /// Whether no snapshot is in progress, forced or to be retried.
-    pub fn is_idle(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         !self.running && !self.forced && self.retry.is_none()
     }
 
@@ -153,6 +182,28 @@ mod tests {
         }
         schedule.ended(&Ok(SnapshotMeta { index: 9, term: 1 }), at);
         assert!(!schedule.begin(at + RETRY_AFTER_MAX));
+    }
+
+    #[test]
+    fn idle_group_takes_a_snapshot_of_a_log_that_is_long_enough() {
+        const MIB: u64 = 1 << 20;
+        let config =
+            GroupConfig { snapshot_log_bytes: 512 * MIB, ..GroupConfig::new(core::Config::new(1)) };
+        let large = Entry { data: vec![0; MIB as usize].into(), ..entry() };
+        for (log_mib, snapshot_mib, is_due) in
+            [(60, 0, false), (70, 0, true), (70, 800, false), (110, 800, true)]
+        {
+            let (mut schedule, mut now) = (SnapshotSchedule::new(&config), Instant::now());
+            assert!(!schedule.check_idle(now, 0));
+            for _ in 0..log_mib {
+                schedule.count(std::slice::from_ref(&large));
+                now += IDLE_INTERVAL;
+                assert!(!schedule.check_idle(now, 0) && !schedule.begin(now), "under load");
+            }
+            schedule.count(&[entry()]);
+            assert!(schedule.check_idle(now + IDLE_INTERVAL, snapshot_mib * MIB));
+            assert_eq!(schedule.begin(now), is_due, "{log_mib} MiB after {snapshot_mib} MiB");
+        }
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub(super) enum SnapshotJob {
     },
     /// Remove the snapshots before this index.
     Purge(Index),
+    /// Return the memory of compacted entries to the system.
+    ReleaseMemory,
 }
 
 pub(super) struct SnapshotWorker<M: StateMachine> {
@@ -59,6 +61,7 @@ impl<M: StateMachine> SnapshotWorker<M> {
                 SnapshotJob::Send { from, to, term, snapshot } => {
                     self.send(from, to, term, snapshot)
                 }
+                SnapshotJob::ReleaseMemory => squall_hook::release_free_memory(),
                 SnapshotJob::Purge(index) => {
                     // The applier may still have to restore one that it has not reached.
                     let unapplied = self.shared.applied.load(Ordering::Acquire) + 1;
@@ -87,9 +90,10 @@ impl<M: StateMachine> SnapshotWorker<M> {
         view: Box<dyn SnapshotView>,
     ) -> io::Result<()> {
         let file = self.snapshots.create(snapshot, members)?.in_background();
-        let mut out = Stoppable { out: file, shared: &self.shared };
+        let mut out = Stoppable { out: file, bytes: 0, shared: &self.shared };
         view.write_to(&mut out)?;
         out.out.finish()?;
+        self.shared.snapshot_bytes.store(out.bytes, Ordering::Relaxed);
         Ok(())
     }
 
@@ -128,9 +132,10 @@ impl<M: StateMachine> SnapshotWorker<M> {
     }
 }
 
-/// Ends a long write when the group stops.
+/// Counts the bytes of a long write, and ends it when the group stops.
 struct Stoppable<'a, W> {
     out: W,
+    bytes: u64,
     shared: &'a Shared,
 }
 
@@ -139,7 +144,7 @@ impl<W: Write> Write for Stoppable<'_, W> {
         if self.shared.stopping.load(Ordering::Relaxed) {
             return Err(io::Error::other("the raft group stops"));
         }
-        self.out.write(bytes)
+        self.out.write(bytes).inspect(|written| self.bytes += *written as u64)
     }
 
     fn flush(&mut self) -> io::Result<()> {
