@@ -16,10 +16,11 @@ import dataclasses
 import itertools
 import json
 import os
+import re
 import statistics
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -133,24 +134,36 @@ def compare(
             yield row | {f"{setup.server}, CPU µs": ours.cpu_us, f"{label}, CPU µs": theirs.cpu_us}
 
 
-def memory_mib(setup: Setup, hashes: int) -> float:
-    """Returns the resident memory of the largest node, 3 s after the last write."""
+def hash_of_five(key: int) -> Command:
+    fields = (word for i in range(5) for word in (f"field{i}", f"value{key + i}"))
+    return ["HSET", f"hash:{key}", *fields]
 
-    def hset(key: int) -> Command:
-        fields = (word for i in range(5) for word in (f"field{i}", f"value{key + i}"))
-        return ["HSET", f"hash:{key}", *fields]
 
+def short_string(key: int) -> Command:
+    return ["SET", f"key:{key:012}", f"val:{key:012}"]
+
+
+def memory_mib(setup: Setup, write: Callable[[int], Command], keys: int) -> list[float]:
+    """Returns the resident memory of the largest node after the writes and at rest, and the memory
+    that the server counts."""
     with setup.start() as server, Connection(server.port()) as connection:
-        for first in range(0, hashes, 1000):
-            execute(connection, [hset(key) for key in range(first, min(first + 1000, hashes))])
-        time.sleep(3)
-        return max(map(resident_mib, server.processes.values()))
+        for first in range(0, keys, 1000):
+            execute(connection, [write(key) for key in range(first, min(first + 1000, keys))])
+        loaded = max(map(resident_mib, server.processes.values()))
+        # Time for the snapshot of an idle node.
+        time.sleep(10 + keys / 10**6)
+        counted = re.findall(r"used_memory:(\d+)", str(connection("INFO", "memory")))[0]
+        return [loaded, max(map(resident_mib, server.processes.values())), int(counted) / 2**20]
 
 
-def compare_memory(setup: Setup, redis: Setup, hashes: int) -> Row:
-    ours, theirs = memory_mib(setup, hashes), memory_mib(redis, hashes)
-    sizes = {f"{setup.server}, MiB": ours, "redis-server, MiB": theirs}
-    return {"hashes": hashes, **sizes, "ratio": ours / theirs}
+def compare_memory(setup: Setup, redis: Setup, hashes: int, strings: int) -> Iterator[Row]:
+    for name, write, keys in (("hashes", hash_of_five, hashes), ("strings", short_string, strings)):
+        if keys > 0:
+            loaded, at_rest, counted = memory_mib(setup, write, keys)
+            theirs = memory_mib(redis, write, keys)[1]
+            sizes = {"after the writes, MiB": loaded, "at rest": at_rest, "counted": counted}
+            row: Row = {"type": name, "keys": keys, **sizes, "redis-server": theirs}
+            yield row | {"ratio": at_rest / theirs}
 
 
 def markdown(rows: list[Row]) -> str:
@@ -167,8 +180,9 @@ def main() -> bool:
     add("--seconds", type=float, default=2, help="per row and round (default: 2)")
     add("--rounds", type=int, help="rounds per row (default: 1; 5 for --against)")
     add("--against", type=Path, metavar="DIR", help="also compare strings with DIR/kvserver")
-    add("--memory", action="store_true", help="measure only the memory of hashes of five fields")
+    add("--memory", action="store_true", help="measure only the memory of small hashes and strings")
     add("--hashes", type=int, default=10**6, metavar="N", help="for --memory (default: 1000000)")
+    add("--strings", type=int, default=10**7, metavar="N", help="for --memory (default: 10000000)")
     add("--json", action="store_true", help="print JSON instead of Markdown")
     Setup.add_options(parser, nodes=3)
     options = parser.parse_args()
@@ -179,7 +193,7 @@ def main() -> bool:
         raise SetupError(f"--against: {options.against} has no kvserver")
     tables: dict[str, list[Row]] = {}
     if options.memory:
-        tables["memory"] = [compare_memory(setup, redis, options.hashes)]
+        tables["memory"] = list(compare_memory(setup, redis, options.hashes, options.strings))
     else:
         rows = compare(setup, redis, "redis-server", tests, options.seconds, options.rounds or 1)
         tables["redis"] = list(rows)
