@@ -60,6 +60,35 @@ def ruby(prefix: list[str]) -> Results:
     return results
 
 
+def crate(name: str, prefix: list[str]) -> Results:
+    runner = f"--config=target.'cfg(unix)'.runner={['env', *prefix]}"
+    output = run(["cargo", "test", "--offline", "--tests", "--no-fail-fast", runner], CACHE / name)
+    pattern = r"^test (\S+)(?: - should panic)? \.\.\. (\w+)"
+    results = {
+        f"{program.split()[1]} {test}": outcome
+        for program in output.split("Running")[1:]
+        for test, outcome in re.findall(pattern, program, re.M)
+    }
+    return results | {"exit": verdict(output.endswith("exit 0"))}
+
+
+def curl(prefix: list[str]) -> Results:
+    # curl resolves each name on a thread. It answers for `localhost` without one.
+    urls = f"http://{socket.gethostname()}:{PORT}/[1-200]"
+    with serving([*prefix, "node", PROGRAMS / "server.js", PORT]):
+        output = run([*prefix, "curl", "-fsSZ", "--no-progress-meter", "--noproxy", "*", urls])
+    replies = sorted(map(int, re.findall(r"/(\d+)", output)))
+    return {"exit": expect(output), "replies": verdict(replies == list(range(1, 201)))}
+
+
+def cpp(prefix: list[str]) -> Results:
+    compiler = ["g++", "-std=c++20", "-O2", "-flto=2", "-pthread", PROGRAMS / "threads.cpp"]
+    return {
+        "compile": expect(run([*prefix, *compiler, "-o", "threads"])),
+        "run": expect(run([*prefix, "./threads"]), "^4950 4950 100\n"),
+    }
+
+
 def http(command: list[object], prefix: list[str]) -> Results:
     opener = build_opener(ProxyHandler({}))
 
@@ -146,6 +175,9 @@ CASES: dict[str, tuple[object, Callable[[list[str]], Results]]] = {
     },
     "perl": (CACHE / "perl", perl),
     "ruby": (CACHE / "ruby", ruby),
+    **{name: (CACHE / name, partial(crate, name)) for name in ("parking_lot", "r2d2", "rayon")},
+    "curl": ("node", curl),
+    "g++": ("g++", cpp),
     "java": ("javac", partial(http, ["java", "-Xmx64m", PROGRAMS / "Server.java"])),
     "node": ("node", partial(http, ["node", PROGRAMS / "server.js"])),
     "redis": ("redis-server", redis),
