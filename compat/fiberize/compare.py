@@ -84,8 +84,8 @@ def curl(prefix: list[str]) -> Results:
 def cpp(prefix: list[str]) -> Results:
     compiler = ["g++", "-std=c++20", "-O2", "-flto=2", "-pthread", PROGRAMS / "threads.cpp"]
     return {
-        "compile": expect(run([*prefix, *compiler, "-o", "threads"])),
-        "run": expect(run([*prefix, "./threads"]), "^4950 4950 100\n"),
+        "compile": expect(run([*prefix, *compiler, "-o", "in-cpp"])),
+        "run": expect(run([*prefix, "./in-cpp"]), "^4950 4950 100\n"),
     }
 
 
