@@ -42,6 +42,8 @@ struct Seen {
     memberships: BTreeMap<(Index, Term), Membership>,
     /// The highest entry committed on any node.
     committed: (Index, Term),
+    /// All values that `committed` has had. Earlier entries are committed in the same term.
+    commit_terms: BTreeMap<Index, Term>,
     /// The highest feature level in an applied entry.
     level: u32,
     /// Nodes that have discarded their data, and synced nothing since.
@@ -187,13 +189,17 @@ impl Seen {
         }
     }
 
-    /// Returns the applied entries of earlier terms that a node's log lacks.
+    /// Returns the applied entries that were committed before `term`, and that a node's log lacks.
     fn missing_in(&self, node: NodeId, term: Term) -> Vec<Index> {
         let Some(log) = self.members.get(&node).map(|member| &member.log) else {
             return Vec::new();
         };
         let Some((first, _)) = log.first_key_value() else { return Vec::new() };
-        let applied = self.log.range(first..).filter(|(_, (of, _))| *of < term);
+        // A paused candidate can win after the next leader has committed entries of older terms.
+        let applied = self.log.range(first..).filter(|(index, (of, _))| {
+            *self.commit_terms.range(*index..).next().map_or(of, |(_, commit_term)| commit_term)
+                < term
+        });
         applied
             .filter(|(index, (of, _))| log.get(index) != Some(of))
             .map(|(index, _)| *index)
@@ -451,12 +457,13 @@ impl Observer for Checker {
         member.committed = index;
         if let Some(term) = member.log.get(&index).copied().filter(|_| index > seen.committed.0) {
             seen.committed = (index, term);
+            seen.commit_terms.insert(index, term);
             seen.check_electable_logs();
         }
     }
 
     /// Election safety: at most one leader per term. Leader completeness: its log has all entries
-    /// applied in earlier terms. Terms never decrease.
+    /// committed in earlier terms. Terms never decrease.
     fn role_changed(&self, node: NodeId, state: SoftState) {
         let seen = &mut *self.seen();
         let member = seen.members.entry(node).or_default();
@@ -578,6 +585,23 @@ mod tests {
         let checker = Checker::default();
         what(&checker);
         checker.violations()
+    }
+
+    #[test]
+    fn late_leader_needs_only_entries_committed_before_its_term() {
+        for (term, violations) in [(3, 0), (5, 1)] {
+            let found = broken(|checker| {
+                bootstrap_group(checker);
+                for node in [1, 2] {
+                    checker.writes(node, 1, None, &[entry(2, 2, "a"), entry(3, 4, "b")]);
+                    checker.synced(node, 1);
+                }
+                checker.commits(1, 3);
+                checker.applies(1, &entry(2, 2, "a"));
+                checker.role_changed(3, SoftState { role: Role::Leader, leader: None, term });
+            });
+            assert_eq!(found.len(), violations, "{found:?}");
+        }
     }
 
     #[test]
