@@ -1,4 +1,4 @@
-//! The snapshot worker: writes snapshots, opens them for sending, and removes old ones.
+//! The snapshot worker: writes, sends and removes snapshots, and releases the log's free memory.
 
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
