@@ -2,7 +2,7 @@
 """Runs redis-py's own synchronous tests against Squall, with RESP2 and RESP3.
 
 The baseline is every test that connects to the given server, to no other address, and passes on
-redis-server; the first run measures and caches it. Tests listed in docs/commands.md under
+redis-server; the first run measures and caches it. Tests listed in exceptions.md under
 "Exceptions in redis-py's suite" are skipped and count as not passed. Any other failure fails the
 run.
 

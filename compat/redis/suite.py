@@ -56,8 +56,8 @@ def parser(description: str | None) -> argparse.ArgumentParser:
     add("--stall", type=int, default=20, metavar="S", help="limit without progress (default: 20)")
     add("--timeout", type=int, default=180, metavar="S", help="limit per test (default: 180)")
     add("--limit", type=int, default=900, metavar="S", help="limit per unit (default: 900)")
-    add("--exceptions", type=Path, default=ROOT / "docs/commands.md", metavar="PAGE",
-        help="default: docs/commands.md; /dev/null runs the listed tests, too")  # fmt: skip
+    add("--exceptions", type=Path, default=ROOT / "compat/redis/exceptions.md", metavar="PAGE",
+        help="default: exceptions.md; /dev/null runs the listed tests, too")  # fmt: skip
     add("--new-baseline", action="store_true", help="measure the cached baseline again")
     Setup.add_options(result, nodes=1)
     return result
@@ -66,7 +66,7 @@ def parser(description: str | None) -> argparse.ArgumentParser:
 def read_exceptions(page: Path, heading: str) -> list[str]:
     if not page.exists():
         raise SetupError(f"{page} is missing")
-    section = f"\n{page.read_text()}".partition(f"\n### {heading}\n")[2].partition("\n#")[0]
+    section = f"\n{page.read_text()}".partition(f"\n## {heading}\n")[2].partition("\n#")[0]
     return [name for _, name in re.findall(r"^ +- (`+)(.+)\1 *$", section, re.MULTILINE)]
 
 

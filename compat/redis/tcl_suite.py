@@ -2,7 +2,7 @@
 """Runs Redis's own Tcl suite against Squall as an external server.
 
 Each unit gets a new server. The baseline is every test that passes on an external redis-server;
-the first run measures and caches it. Tests listed in docs/commands.md under "Exceptions in Redis's
+the first run measures and caches it. Tests listed in exceptions.md under "Exceptions in Redis's
 suite" are skipped and count as not passed. Any other failure fails the run.
 
 Examples:
