@@ -22,10 +22,12 @@
 //!
 //! let listener = TcpListener::bind("127.0.0.1:0").unwrap();
 //! let address = listener.local_addr().unwrap();
-//! squall::spawn(move || {
-//!     for connection in listener.incoming().flatten() {
+//! squall::spawn(move || -> std::io::Result<()> {
+//!     for connection in listener.incoming() {
+//!         let connection = connection?;
 //!         squall::spawn(move || echo(connection)); // was: std::thread::spawn
 //!     }
+//!     Ok(())
 //! });
 //!
 //! let mut client = TcpStream::connect(address).unwrap();
@@ -41,7 +43,8 @@
 //!
 //! # Cancellation
 //! [`JoinHandle::cancel`] and [`with_deadline`] make a fiber's blocking calls fail with `ECANCELED`
-//! or `ETIMEDOUT`. Inside [`shield`], cleanup code can still wait.
+//! or `ETIMEDOUT`. Inside [`shield`], cleanup code can still wait. Neither reaches the fibers
+//! that this one has spawned, and a deadline has no effect outside a fiber.
 //!
 //! ```
 //! use std::io::{ErrorKind, Read};
@@ -63,7 +66,7 @@
 //! ```
 //!
 //! # Limits
-//! - Private thread-locals need x86_64 or aarch64 Linux with glibc; see [`features`].
+//! - The crate needs x86_64 or aarch64 Linux with a dynamically linked glibc; see [`features`].
 //! - [`doctor()`] or `SQUALL_DOCTOR=1` reports which hooks are active in this process.
 //! - A fiber that computes without waiting blocks its worker: call [`yield_now`] regularly.
 //! - Calls that libc makes inside itself (stdio on `FILE *`, for one) are not hooked.
@@ -71,6 +74,11 @@
 #![forbid(unsafe_code)]
 
 pub mod thread;
+
+/// Compiles the tutorial's programs.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/tutorial.md")]
+struct Tutorial;
 
 pub use squall_fiber::{
     Backtrace, BlockingMetrics, Builder, Dump, Fiber, FiberInfo, FiberLocal, FiberState, Frame,

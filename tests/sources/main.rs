@@ -2,3 +2,5 @@
 
 mod invariants;
 mod language;
+mod links;
+mod messages;
