@@ -239,14 +239,22 @@ impl Backtrace {
         if index == 0 && self.interrupted { address } else { address.saturating_sub(1) }
     }
 
+    /// Returns the address of each call. `None` marks omitted calls.
+    pub(crate) fn call_sites(&self) -> impl Iterator<Item = Option<usize>> + '_ {
+        self.addresses().enumerate().flat_map(|(index, address)| {
+            let gap = (index == self.innermost.len() && self.omitted > 0).then_some(None);
+            gap.into_iter().chain([Some(self.call_site(index, address))])
+        })
+    }
+
     /// Returns the frames without the runtime's at both ends. `None` marks omitted calls.
     pub(crate) fn own_lines(&self, names: &mut Names) -> Vec<Option<Frame>> {
         let mut lines: Vec<Option<Frame>> = Vec::new();
-        for (index, address) in self.addresses().enumerate() {
-            if index == self.innermost.len() && self.omitted > 0 {
-                lines.push(None);
+        for site in self.call_sites() {
+            match site {
+                Some(address) => lines.extend(names.of(address).iter().cloned().map(Some)),
+                None => lines.push(None),
             }
-            lines.extend(names.of(self.call_site(index, address)).iter().cloned().map(Some));
         }
         let is = |line: &Option<Frame>, test: fn(&Frame) -> bool| line.as_ref().is_some_and(test);
         let is_ours = |line| is(line, |frame| frame.is_of_runtime() || frame.is_of_hooks());
@@ -339,7 +347,7 @@ pub(crate) struct Names(HashMap<usize, Vec<Frame>>);
 
 impl Names {
     /// Returns the function at an address, then those it was inlined into.
-    fn of(&mut self, address: usize) -> &[Frame] {
+    pub(crate) fn of(&mut self, address: usize) -> &[Frame] {
         self.0.entry(address).or_insert_with(|| {
             let mut frames = Vec::new();
             // `resolve` expects a return address.

@@ -12,6 +12,7 @@ use crate::probe::{self, SampleResult};
 use crate::scheduler::Shared;
 use crate::watchdog::thread_cpu_time;
 use crate::{metrics, sys};
+use core::ffi::CStr;
 use core::sync::atomic::{AtomicU32, Ordering};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -69,17 +70,44 @@ impl Profile {
     /// # Blocking
     /// The first call blocks the thread while it reads the executable.
     pub fn folded(&mut self) -> String {
+        self.fold(|calls, names| {
+            let frames = calls.own_lines(names);
+            frames.iter().map(|frame| frame.as_ref().map_or(OMITTED.into(), element)).collect()
+        })
+    }
+
+    /// Formats folded stacks for `squall-profile`, which derives `Type::function` from the source.
+    ///
+    /// Unlike [`Profile::folded`], it keeps the runtime's frames. A frame is `name (FILE:LINE)`, or
+    /// `name (LIBRARY)` without line tables. An inlined frame ends with `_[i]`.
+    ///
+    /// # Blocking
+    /// The first call blocks the thread while it reads the executable.
+    pub fn folded_with_sources(&mut self) -> String {
+        self.fold(|calls, names| {
+            let mut elements = Vec::new();
+            for site in calls.call_sites() {
+                let Some((symbol, inlined)) = site.and_then(|site| names.of(site).split_last())
+                else {
+                    elements.push(OMITTED.into());
+                    continue;
+                };
+                elements.extend(inlined.iter().map(|frame| with_source(frame) + "_[i]"));
+                elements.push(with_source(symbol));
+            }
+            elements
+        })
+    }
+
+    /// `elements` names the frames of a backtrace, innermost first.
+    fn fold(&mut self, elements: fn(&Backtrace, &mut Names) -> Vec<String>) -> String {
         let mut lines: HashMap<String, u128> = HashMap::new();
         for (place, time) in &self.places {
             let mut line = place.fiber.clone();
-            let frames = place
-                .calls
-                .as_ref()
-                .map(|calls| calls.own_lines(&mut self.names))
-                .unwrap_or_default();
-            for frame in frames.iter().rev() {
+            let frames = place.calls.as_ref().map(|calls| elements(calls, &mut self.names));
+            for frame in frames.iter().flatten().rev() {
                 line += ";";
-                line += &frame.as_ref().map_or("...".into(), element).replace(';', ",");
+                line += &frame.replace(';', ",");
             }
             if let Some(reason) = place.waits_for {
                 line += &format!(";[{reason}]");
@@ -92,12 +120,37 @@ impl Profile {
     }
 }
 
+/// Stands for the middle of a very deep stack.
+const OMITTED: &str = "...";
+
 /// Names a frame. An inlined closure is recognisable only with its file.
 fn element(frame: &Frame) -> String {
     let Some(name) = &frame.function else { return format!("{:#x}", frame.address) };
     match frame.file.as_ref().and_then(|file| file.file_name()) {
         Some(file) if name.starts_with("{closure") => format!("{name} ({})", file.display()),
         _ => name.clone(),
+    }
+}
+
+fn with_source(frame: &Frame) -> String {
+    let name = frame.function.as_deref().unwrap_or("[unknown]");
+    let line = frame.line.unwrap_or(0);
+    let source = frame.file.as_ref().map(|file| format!("{}:{line}", file.display()));
+    match source.or_else(|| library_of(frame.address)) {
+        Some(source) => format!("{name} ({source})"),
+        None => name.to_owned(),
+    }
+}
+
+/// Returns the path of the executable or shared library that contains `address`.
+fn library_of(address: usize) -> Option<String> {
+    // SAFETY: the structure consists of pointers, which may be null. `dladdr` accepts any address.
+    // Its result is a C string, which is copied at once.
+    unsafe {
+        let mut info: libc::Dl_info = core::mem::zeroed();
+        let is_found = libc::dladdr(address as *const _, &mut info) != 0;
+        (is_found && !info.dli_fname.is_null())
+            .then(|| CStr::from_ptr(info.dli_fname).to_string_lossy().into_owned())
     }
 }
 
@@ -262,6 +315,8 @@ pub fn profile_off_cpu(duration: Duration, rate_hz: u32) -> Profile {
 }
 
 const VARIABLE: &str = "SQUALL_PROFILE";
+/// Selects [`Profile::folded_with_sources`]. A separate variable, which older programs ignore.
+const SOURCES_VARIABLE: &str = "SQUALL_PROFILE_SOURCES";
 /// The file is rewritten often at first, so that a program killed early leaves a profile.
 const WRITE_PERIOD_FIRST: Duration = Duration::from_millis(250);
 const WRITE_PERIOD_LAST: Duration = Duration::from_secs(2);
@@ -304,35 +359,38 @@ pub(crate) fn start_from_env() {
         log::warn!("{VARIABLE}={value}: neither on-cpu:RATE:FILE nor off-cpu:RATE:FILE");
         return;
     };
-    match thread::Builder::new().name("squall-profiler".into()).spawn(move || follow(&request)) {
+    let with_sources = std::env::var_os(SOURCES_VARIABLE).is_some_and(|value| value == "1");
+    let format = if with_sources { Profile::folded_with_sources } else { Profile::folded };
+    let builder = thread::Builder::new().name("squall-profiler".into());
+    match builder.spawn(move || follow(&request, format)) {
         // SAFETY: the handler stays loaded until the process exits.
         Ok(_) => drop(unsafe { libc::atexit(await_last_write) }),
         Err(error) => log::warn!("no thread for {VARIABLE}: {error}"),
     }
 }
 
-fn follow(request: &Request) {
+fn follow(request: &Request, format: fn(&mut Profile) -> String) {
     let mut sampler = Sampler::new(request.kind, request.rate_hz);
     let (mut written, mut period) = (Instant::now(), WRITE_PERIOD_FIRST);
     while STATE.load(Ordering::Acquire) == RUNNING {
         sampler.step();
         if written.elapsed() >= period {
-            write(&mut sampler.profile, &request.path);
+            write(&format(&mut sampler.profile), &request.path);
             written = Instant::now();
             period = (2 * period).min(WRITE_PERIOD_LAST);
         }
     }
-    write(&mut sampler.profile, &request.path);
+    write(&format(&mut sampler.profile), &request.path);
     STATE.store(WRITTEN, Ordering::Release);
     sys::futex_wake(&STATE, u32::MAX >> 1);
 }
 
 /// Replaces the file atomically.
-fn write(profile: &mut Profile, path: &Path) {
+fn write(folded: &str, path: &Path) {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
     let new = PathBuf::from(name);
-    let result = std::fs::write(&new, profile.folded()).and_then(|()| std::fs::rename(&new, path));
+    let result = std::fs::write(&new, folded).and_then(|()| std::fs::rename(&new, path));
     if let Err(error) = result {
         log::warn!("{VARIABLE}: {}: {error}", path.display());
     }
