@@ -1,11 +1,10 @@
-//! Draws flame graphs with the `inferno` crate.
+//! Draws flame graphs. `stacks.rs` prepares the stacks, and `svg.rs` lays out the picture.
 
-use inferno::differential;
-use inferno::flamegraph::color::{BasicPalette, Palette};
-use inferno::flamegraph::{self, Options};
+use crate::stacks::{Expand, Stacks};
+use crate::svg;
 use std::io;
 
-/// The kind of profile, which selects the unit and the colours.
+/// The kind of profile, which selects the unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Subject {
     /// CPU time in microseconds.
@@ -19,21 +18,12 @@ pub enum Subject {
 }
 
 impl Subject {
-    fn options(self, title: &str) -> Options<'static> {
-        let mut options = Options::default();
-        options.title = title.to_owned();
-        options.count_name = match self {
-            Subject::OnCpu | Subject::OffCpu => "microseconds".into(),
-            Subject::OnCpuSamples => "samples".into(),
-            Subject::Unknown => "counts".into(),
-        };
-        // Off-CPU graphs are blue by convention.
-        options.colors = Palette::Basic(match self {
-            Subject::OffCpu => BasicPalette::Io,
-            Subject::OnCpu | Subject::OnCpuSamples | Subject::Unknown => BasicPalette::Hot,
-        });
-        options.deterministic = true;
-        options
+    pub(crate) fn unit(self) -> &'static str {
+        match self {
+            Subject::OnCpu | Subject::OffCpu => "microseconds",
+            Subject::OnCpuSamples => "samples",
+            Subject::Unknown => "counts",
+        }
     }
 }
 
@@ -51,12 +41,13 @@ pub enum Error {
         /// The text of the line.
         line: String,
     },
-    /// `inferno` returned an error.
+    /// The output cannot be written.
     #[error("cannot draw the flame graph: {0}")]
     Drawing(#[from] io::Error),
 }
 
-/// Draws folded stacks as an SVG, which a browser makes searchable and zoomable.
+/// Draws folded stacks as an SVG, which a browser makes searchable and zoomable. Folds the frames
+/// of the runtime and the kernel; [`Stacks::graph`] can show them.
 ///
 /// ```
 /// use squall_profile::flame::{Subject, graph};
@@ -68,14 +59,10 @@ pub enum Error {
 /// # Errors
 /// The text has no samples or is not in the folded format.
 pub fn graph(folded: &str, subject: Subject, title: &str) -> Result<String, Error> {
-    check(folded)?;
-    let mut svg = Vec::new();
-    flamegraph::from_lines(&mut subject.options(title), folded.lines(), &mut svg)?;
-    Ok(String::from_utf8_lossy(&svg).into_owned())
+    Ok(Stacks::parse(folded, Expand::default())?.graph(subject, title))
 }
 
-/// Draws `after`, with growth in red and shrinkage in blue. Scales `before` to the same total, so
-/// that the length of the runs does not matter.
+/// Draws the change from `before` to `after`, as [`Stacks::graph_since`] does.
 ///
 /// # Errors
 /// As for [`graph`], for either.
@@ -85,29 +72,23 @@ pub fn difference(
     subject: Subject,
     title: &str,
 ) -> Result<String, Error> {
-    check(before)?;
-    check(after)?;
-    let mut lines = Vec::new();
-    let options = differential::Options { normalize: true, ..Default::default() };
-    differential::from_readers(options, before.as_bytes(), after.as_bytes(), &mut lines)?;
-    let lines = String::from_utf8_lossy(&lines);
-    let mut svg = Vec::new();
-    flamegraph::from_lines(&mut subject.options(title), lines.lines(), &mut svg)?;
-    Ok(String::from_utf8_lossy(&svg).into_owned())
+    let parse = |folded| Stacks::parse(folded, Expand::default());
+    let before = parse(before)?;
+    Ok(parse(after)?.graph_since(&before, subject, title))
 }
 
-fn check(folded: &str) -> Result<(), Error> {
-    let mut total = 0.0;
-    for (index, line) in folded.lines().enumerate() {
-        let count = line.rsplit_once(' ').and_then(|(stack, count)| {
-            let count =
-                count.parse::<f64>().ok().filter(|count| count.is_finite() && *count >= 0.0)?;
-            (!stack.is_empty()).then_some(count)
-        });
-        total +=
-            count.ok_or_else(|| Error::NotFolded { number: index + 1, line: line.to_owned() })?;
+impl Stacks {
+    /// Draws an SVG: the most expensive functions, then each fiber above the functions it calls.
+    pub fn graph(&self, subject: Subject, title: &str) -> String {
+        svg::draw(self, None, subject, title)
     }
-    if total > 0.0 { Ok(()) } else { Err(Error::Empty) }
+
+    /// Draws an SVG with growth in red and shrinkage in blue. It compares shares, so the length of
+    /// the runs does not matter. A frame's width is the mean of its two shares, so a function that
+    /// has vanished stays visible.
+    pub fn graph_since(&self, before: &Self, subject: Subject, title: &str) -> String {
+        svg::draw(self, Some(before), subject, title)
+    }
 }
 
 #[cfg(test)]
@@ -131,6 +112,12 @@ mod tests {
             .expect("stacks");
         assert!(svg.contains("b (150 microseconds, 75.00%; +25.00%)"), "{svg}");
         assert!(svg.contains("c (50 microseconds, 25.00%; -25.00%)"), "{svg}");
+    }
+
+    #[test]
+    fn a_difference_shows_what_has_vanished() {
+        let svg = difference("a;b 1\na;c 1\n", "a;b 1\n", Subject::OnCpu, "").expect("stacks");
+        assert!(svg.contains("c (0 microseconds, 0.00%; -50.00%)"), "{svg}");
     }
 
     #[test]

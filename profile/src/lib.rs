@@ -1,6 +1,8 @@
 //! Flame graphs of programs on fibers: where they compute, and where they wait.
 //!
-//! - [`flame`] draws folded stacks: one `outer;inner WEIGHT` line per stack.
+//! - [`stacks`] reads folded stacks, one `outer;inner WEIGHT` line per stack, and makes them
+//!   readable: it names the functions and folds the frames of the runtime and the kernel.
+//! - [`flame`] draws them.
 //! - [`perf`] samples a program with Linux `perf` and folds the samples.
 //! - [`node`] requests a profile from a running kvserver.
 //!
@@ -10,6 +12,10 @@
 #![forbid(unsafe_code)]
 
 pub mod flame;
-mod inlined;
+mod frame;
 pub mod node;
 pub mod perf;
+mod source;
+mod speedscope;
+pub mod stacks;
+mod svg;

@@ -203,14 +203,12 @@ fn perf_sees_the_function_that_was_spawned() {
         let how = if arguments.len() == 2 { "ends" } else { "loops" };
         let profiled = run(arguments, how);
         assert_eq!(profiled.status, Some(0), "{}", profiled.said);
-        let computes = line(
-            &profiled.folded,
-            &["squall_fiber_root;", "inlined_caller;", "function_that_computes"],
-        );
+        let computes =
+            line(&profiled.folded, &["computer;", "::inlined_caller;", "function_that_computes"]);
         let position =
             |name| computes.find(name).unwrap_or_else(|| panic!("no {name}: {computes}"));
         assert!(
-            position("squall_fiber_root") < position("child_that_is_profiled::{{closure}}"),
+            position("computer;") < position("child_that_is_profiled::{{closure}}"),
             "{computes}"
         );
         assert!(

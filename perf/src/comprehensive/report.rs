@@ -169,7 +169,7 @@ fn checks(session: &Session) -> Vec<Vec<String>> {
     session.entries.iter().map(row).collect()
 }
 
-const FLAMES: &str = "Each box is a function, on top of the one that called it; its width is its \
+const FLAMES: &str = "Each box is a function, below the one that called it; its width is its \
     share of the time. On the CPU, time is what processors worked; where fibers wait, it is what \
     they spent waiting, which no profile of threads shows.";
 
