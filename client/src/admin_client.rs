@@ -6,6 +6,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use squall_hook::Rounded;
 use squall_rpc::proto::kv::members_error::Kind;
 use squall_rpc::proto::kv::members_request::Action;
 use squall_rpc::proto::kv::{BackupRequest, BackupResponse, CompactRequest, CompactResponse};
@@ -32,7 +33,7 @@ const CHUNK_ATTEMPTS: u32 = 5;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum AdminError {
-    #[error("no leader was found within {waited:.1?}; last error: {last}")]
+    #[error("no leader was found within {}; last error: {last}", Rounded(*.waited))]
     NoLeader { waited: Duration, last: String },
     /// The request is invalid.
     #[error("{0}")]

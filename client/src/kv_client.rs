@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use squall_hook::Rounded;
 use squall_raft::planted::{PlantedBug, planted};
 use squall_rpc::proto::kv::{MembersRequest, MembersResponse};
 use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, RpcError, proto};
@@ -27,7 +28,7 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 #[allow(missing_docs, reason = "the messages describe the variants and fields")]
 pub enum KvClientError {
     /// Not executed: no leader was reached within the timeout.
-    #[error("no leader was found within {waited:.1?}; last error: {last}")]
+    #[error("no leader was found within {}; last error: {last}", Rounded(*.waited))]
     NoLeader { waited: Duration, last: ExecuteFailure },
     /// The operation may have been executed, or may be executed later.
     #[error("the outcome is not known: {0}")]
@@ -44,7 +45,7 @@ pub enum KvClientError {
     #[error("no random numbers: {0}")]
     Random(String),
     /// The reply has the wrong type for the operation.
-    #[error("the cluster answered {0:?}")]
+    #[error("the cluster answered {}", crate::reply::reply_text(.0))]
     UnexpectedReply(Reply),
 }
 

@@ -54,7 +54,7 @@ pub fn examine(
     match text.find(if form == Form::Json { "{\"healthy\":" } else { "squall doctor: " }) {
         Some(start) => Ok((text[start..].to_owned(), is_healthy)),
         None => {
-            let reason = format!("it did not report; it wrote {:?}", text.trim());
+            let reason = format!("it did not report; it wrote \"{}\"", text.trim().escape_debug());
             Ok((
                 dead(&path, &reason, "see whether it clears its environment as it starts", form),
                 false,

@@ -2,6 +2,7 @@
 
 use crate::backtrace::{Backtrace, Names};
 use crate::blocking::run_blocking;
+use crate::duration::Rounded;
 use crate::fiber::{Inner, Tls, WaitKind};
 use crate::name::Name;
 use crate::probe::{self, SampleResult};
@@ -150,10 +151,10 @@ impl fmt::Display for FiberInfo {
             FiberState::Waiting => write_wait(f, self.waits_for, self.wait_detail)?,
         }
         if let Some(time) = self.waiting_for {
-            write!(f, " for {}", seconds(time))?;
+            write!(f, " for {}", Rounded(time))?;
         }
         if let Some(time) = self.deadline_in {
-            write!(f, ", at most {} more", seconds(time))?;
+            write!(f, ", at most {} more", Rounded(time))?;
         }
         if self.stack_depth_bytes != 0 {
             write!(
@@ -167,13 +168,6 @@ impl fmt::Display for FiberInfo {
             write!(f, "; shared TLS")?;
         }
         Ok(())
-    }
-}
-
-fn seconds(time: Duration) -> String {
-    match time.as_millis() {
-        milliseconds @ ..1000 => format!("{milliseconds} ms"),
-        _ => format!("{:.1} s", time.as_secs_f64()),
     }
 }
 

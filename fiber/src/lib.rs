@@ -50,6 +50,7 @@ mod debugger;
 mod dedicated;
 mod driver;
 mod dump;
+mod duration;
 mod fiber;
 #[doc(hidden)]
 pub mod foreign;
@@ -89,6 +90,8 @@ pub use context::{in_fiber, is_forked_child, with_current};
 pub use dedicated::DedicateError;
 pub use driver::{Driver, Unpark};
 pub use dump::{Dump, FiberInfo, FiberState, dump, dump_on_signal, fibers};
+#[doc(hidden)]
+pub use duration::Rounded;
 pub use fiber::{Current, Fiber, Tls, Wait, WaitKind, Wake, Waker};
 pub use future::block_on;
 pub use handle::{

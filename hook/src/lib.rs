@@ -50,6 +50,8 @@ pub use errno::{Errno, Result};
 pub use memory::release_free_memory;
 pub use os::{AddressMut, Buffer, BufferMut, Os, OsExtension, PollEntry};
 pub use real_os::RealOs;
+#[doc(hidden)]
+pub use squall_fiber::Rounded;
 pub use squall_fiber::{
     Builder, Fiber, FiberLocal, Interrupt, JoinHandle, block_on, current, fiber_local,
     is_cancelled, park, park_timeout, scope, shield, sleep, spawn, spawn_local, with_deadline,

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use squall_hook::Rounded;
 
 use crate::config::ClusterConfig;
 
@@ -109,7 +110,8 @@ pub fn supervise(
                     log::warn!("node {id} does not belong to the cluster; it is not started again");
                     node.restart_at = None;
                 } else {
-                    log::warn!("node {id} ended ({status}); starting it again in {pause:?}");
+                    let pause = Rounded(pause);
+                    log::warn!("node {id} ended ({status}); starting it again in {pause}");
                 }
             }
         }

@@ -365,16 +365,17 @@ impl Shared {
         }
         let failures = state.failures;
         drop(state);
-        Self::log_end(&endpoint, reason, &end.detail, failures);
+        self.log_end(&endpoint, reason, &end.detail, failures);
         connection.end(reason);
 
         slot.lock().running.retain(|running| !Arc::ptr_eq(running, connection));
         slot.changed.notify_all();
     }
 
-    fn log_end(endpoint: &Endpoint, reason: CloseReason, detail: &str, failures: u32) {
+    fn log_end(&self, endpoint: &Endpoint, reason: CloseReason, detail: &str, failures: u32) {
         let level = match reason {
             CloseReason::Local => log::Level::Debug,
+            GOING_AWAY if failures <= 1 => log::Level::Info,
             _ if reason.is_misbehaviour() => log::Level::Warn,
             CloseReason::Refused(_) | CloseReason::PeerRefused(_) if failures <= 1 => {
                 log::Level::Warn
@@ -385,7 +386,13 @@ impl Shared {
         };
         // Escape the peer's text, so that it cannot forge log lines.
         let (colon, detail) = (if detail.is_empty() { "" } else { ": " }, detail.escape_debug());
-        log::log!(level, "rpc: connection to {endpoint} ended: {reason}{colon}{detail}");
+        let node = self.config.expected_node_id.map(|id| format!("node {id} at "));
+        let node = node.unwrap_or_default();
+        let reason: &dyn std::fmt::Display = match &reason {
+            CloseReason::Io(kind) => kind,
+            reason => reason,
+        };
+        log::log!(level, "rpc: no connection to {node}{endpoint}: {reason}{colon}{detail}");
     }
 
     /// The pause after the `failures`-th failure in a row.

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use squall_hook::Rounded;
+
 use crate::error::RpcError;
 use crate::metrics::RpcMetrics;
 use crate::tls::Tls;
@@ -136,8 +138,8 @@ impl ClientConfig {
         check_timeout("backoff_min", self.backoff_min)?;
         check_timeout("backoff_max", self.backoff_max)?;
         if self.backoff_min > self.backoff_max {
-            let problem =
-                format!("{:?} is more than backoff_max, {:?}", self.backoff_min, self.backoff_max);
+            let (min, max) = (Rounded(self.backoff_min), Rounded(self.backoff_max));
+            let problem = format!("{min} is more than backoff_max, {max}");
             return Err(RpcError::BadConfig { setting: "backoff_min", problem });
         }
         Ok(())
@@ -161,7 +163,8 @@ fn check_body_limit(bytes: usize) -> Result<(), RpcError> {
 
 fn check_timeout(setting: &'static str, timeout: Duration) -> Result<(), RpcError> {
     if timeout < Duration::from_millis(1) || timeout > TIMEOUT_CEILING {
-        let problem = format!("{timeout:?} is not between 1 ms and {TIMEOUT_CEILING:?}");
+        let problem =
+            format!("{} is not between 1 ms and {}", Rounded(timeout), Rounded(TIMEOUT_CEILING));
         return Err(RpcError::BadConfig { setting, problem });
     }
     Ok(())

@@ -5,6 +5,8 @@
 use std::io;
 use std::time::Duration;
 
+use squall_hook::Rounded;
+
 use crate::frame::Kind;
 use crate::proto::rpc::{goaway, status};
 use crate::write_half::OUTGOING_BYTES;
@@ -30,9 +32,9 @@ pub enum CloseReason {
     #[error("no encrypted connection: the peer speaks no TLS, or a certificate is not trusted")]
     Tls,
     /// The log has the peer's explanation.
-    #[error("refused by the peer: {}", .0.as_str_name())]
+    #[error("refused by the peer: {}", in_words(.0.as_str_name()))]
     Refused(goaway::Code),
-    #[error("peer refused: {}", .0.as_str_name())]
+    #[error("peer refused: {}", in_words(.0.as_str_name()))]
     PeerRefused(goaway::Code),
     #[error("the connection ended {got} bytes into a frame part of {expected}")]
     Truncated { got: usize, expected: usize },
@@ -50,10 +52,15 @@ pub enum CloseReason {
     #[error("frame body of {announced} bytes, the limit is {limit} (body_bytes_max)")]
     BodyTooLong { announced: usize, limit: usize },
     /// A well-formed frame at the wrong moment or in the wrong direction.
-    #[error("unexpected {0:?} frame")]
+    #[error("unexpected {} frame", .0.name())]
     UnexpectedFrame(Kind),
-    #[error("undecodable {0:?} frame")]
+    #[error("undecodable {} frame", .0.name())]
     BadMessage(Kind),
+}
+
+/// Turns a name of the wire format, such as `WRONG_CLUSTER`, into words.
+fn in_words(name: &str) -> String {
+    name.to_lowercase().replace('_', " ")
 }
 
 impl CloseReason {
@@ -155,7 +162,7 @@ const STATUS_MESSAGE_CHARS_MAX: usize = 1_000;
 
 /// A peer's error response. The handler guarantees what the code says about execution.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{code:?}: {message}")]
+#[error("{}: {message}", in_words(.code.to_wire().as_str_name()))]
 pub struct Status {
     /// Says whether anything was executed.
     pub code: StatusCode,
@@ -196,7 +203,7 @@ pub enum RpcError {
     #[error("{queued} of {limit} bytes are queued for the peer (queue_bytes_max)")]
     Full { queued: usize, limit: usize },
     /// There is no connection, and the next attempt is not due yet. Not sent.
-    #[error("peer unavailable ({cause}), next attempt in {retry_after:?}")]
+    #[error("peer unavailable ({cause}), next attempt in {}", Rounded(*.retry_after))]
     Unavailable { retry_after: Duration, cause: CloseReason },
     /// The connection ended before the request was handed to the network. Not executed.
     #[error("not sent: {0}")]

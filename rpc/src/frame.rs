@@ -82,6 +82,18 @@ pub enum Kind {
 }
 
 impl Kind {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Kind::Hello => "hello",
+            Kind::Goaway => "goaway",
+            Kind::Heartbeat => "heartbeat",
+            Kind::Request => "request",
+            Kind::Response => "response",
+            Kind::Error => "error",
+            Kind::OneWay => "one-way",
+        }
+    }
+
     fn from_wire(kind: u8) -> Result<Kind, CloseReason> {
         Ok(match kind {
             1 => Kind::Hello,

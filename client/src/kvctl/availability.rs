@@ -62,10 +62,7 @@ pub fn run(cluster: &Cluster, period: Duration) -> anyhow::Result<ExitCode> {
 }
 
 fn length(ms: u64) -> String {
-    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min")];
-    let (unit_ms, unit) =
-        units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms).unwrap_or((1000, "s"));
-    format!("{:.1} {unit}", ms as f64 / unit_ms as f64)
+    squall_hook::Rounded(Duration::from_millis(ms)).to_string()
 }
 
 pub fn utc(at_ms: u64) -> String {

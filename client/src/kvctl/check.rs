@@ -51,7 +51,11 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
                     sum["checksum"].as_str().unwrap_or_default(),
                     sum["bytes"].as_u64().unwrap_or_default()
                 ),
-                None => say!("{:<5} no answer within {:?}", node.id, cluster.timeout),
+                None => say!(
+                    "{:<5} no answer within {}",
+                    node.id,
+                    squall_hook::Rounded(cluster.timeout)
+                ),
             }
         }
     }

@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use serde_json::{Value, json};
 
 use crate::Reply;
+pub(crate) use crate::reply::{quoted, reply_text};
 
 /// Prints a line like `println!`, but exits quietly if a reader such as `head` closes the pipe.
 macro_rules! say {
@@ -35,10 +36,6 @@ pub fn bytes_json(bytes: &[u8]) -> Value {
     }
 }
 
-pub fn quoted(bytes: &[u8]) -> String {
-    format!("\"{}\"", bytes.escape_ascii())
-}
-
 /// Returns printable text unchanged, and anything else quoted.
 pub fn plain(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
@@ -63,30 +60,4 @@ pub fn reply_json(reply: &Reply) -> Value {
             pairs.iter().map(|(key, value)| json!([reply_json(key), reply_json(value)])).collect()
         }
     }
-}
-
-/// Formats a reply as `redis-cli` does.
-pub fn reply_text(reply: &Reply) -> String {
-    match reply {
-        Reply::Status(text) => text.to_string(),
-        Reply::Error(text) => format!("(error) {text}"),
-        Reply::Integer(number) => format!("(integer) {number}"),
-        Reply::Bulk(bytes) => quoted(bytes),
-        Reply::Nil => "(nil)".into(),
-        Reply::Array(items) if items.is_empty() => "(empty array)".into(),
-        Reply::Array(items) => numbered(items.iter().map(reply_text)),
-        Reply::Map(pairs) => numbered(
-            pairs
-                .iter()
-                .map(|(key, value)| format!("{} => {}", reply_text(key), reply_text(value))),
-        ),
-    }
-}
-
-fn numbered(items: impl Iterator<Item = String>) -> String {
-    let line = |(index, item): (usize, String)| {
-        let label = format!("{}) ", index + 1);
-        format!("{label}{}", item.replace('\n', &format!("\n{}", " ".repeat(label.len()))))
-    };
-    items.enumerate().map(line).collect::<Vec<_>>().join("\n")
 }

@@ -120,7 +120,7 @@ fn save(cluster: &Cluster, output: &Path, node: Option<u64>) -> anyhow::Result<E
         say!("{:#}", to_json(&info));
     } else {
         print(&info);
-        say!("saved to {} in {:.1} s", output.display(), started.elapsed().as_secs_f64());
+        say!("saved to {} in {}", output.display(), squall_hook::Rounded(started.elapsed()));
     }
     Ok(ExitCode::SUCCESS)
 }

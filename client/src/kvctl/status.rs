@@ -52,8 +52,8 @@ impl Status {
         }
         if self.wait && !is_healthy {
             eprintln!(
-                "kvctl: not every member has caught up with a leader within {:?}",
-                cluster.timeout
+                "kvctl: not every member has caught up with a leader within {}",
+                squall_hook::Rounded(cluster.timeout)
             );
         }
         Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(FAILED) })

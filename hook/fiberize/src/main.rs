@@ -48,11 +48,15 @@ fn library() -> Result<PathBuf> {
         Some(path) => vec![path.into()],
         None => [".", "../lib", "../lib/squall"].map(near).to_vec(),
     };
-    let path = (candidates.iter().find_map(|path| path.canonicalize().ok()))
-        .with_context(|| format!("{LIBRARY} is not at {candidates:?}: set {LIBRARY_VARIABLE}"))?;
+    let path =
+        (candidates.iter().find_map(|path| path.canonicalize().ok())).with_context(|| {
+            let places: Vec<_> = candidates.iter().map(|path| path.to_string_lossy()).collect();
+            format!("{LIBRARY} is not at {}: set {LIBRARY_VARIABLE}", places.join(" or "))
+        })?;
     ensure!(
         !path.to_string_lossy().contains([' ', ':']),
-        "LD_PRELOAD cannot hold a path with a space or colon: {path:?}"
+        "LD_PRELOAD cannot hold a path with a space or colon: {}",
+        path.display()
     );
     Ok(path)
 }

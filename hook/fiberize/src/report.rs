@@ -79,11 +79,11 @@ pub(crate) fn note(routine: usize, name: &Name, reason: Reason) {
     let (Outcome(outcome, count), text) = reason.explain();
     count.fetch_add(1, Ordering::Relaxed);
     if runtime::settings().reports && is_new((routine << 8) | reason as usize) {
-        let name = CStr::from_bytes_until_nul(name).unwrap_or_default();
+        let name = CStr::from_bytes_until_nul(name).unwrap_or_default().to_bytes().escape_ascii();
         let module = Module::at(routine);
         let (file, base) =
             module.as_ref().map_or(("?", 0), |module| (module.file_name(), module.addresses.start));
-        print(format_args!("{name:?} ({file}+{:#x}) {outcome}: {text}", routine - base));
+        print(format_args!("\"{name}\" ({file}+{:#x}) {outcome}: {text}", routine - base));
     }
 }
 

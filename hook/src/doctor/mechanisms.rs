@@ -111,7 +111,10 @@ fn stack_guard() -> Finding {
         ),
         method => Finding::notice(
             "stack guards",
-            format!("{method:?}: vm.max_map_count is {limit}, and every fiber counts for two"),
+            format!(
+                "{}: vm.max_map_count is {limit}, and every fiber counts for two",
+                if method == GuardMethod::Canary { "canaries" } else { "mprotect" }
+            ),
             "beyond that an overflow is noticed late: raise the limit, or use Linux 6.13 or later",
         ),
     }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use squall_hook::spawn_named;
 use squall_profile::flame::{self, Subject};
+use squall_raft::core::ProgressState;
 use squall_rpc::RpcMetrics;
 use squall_rpc::tls::{Admission, Stream};
 
@@ -268,7 +269,7 @@ impl Admin {
                     "node_id": peer.id,
                     "matched": peer.matched,
                     "next": peer.next,
-                    "state": format!("{:?}", peer.state).to_lowercase(),
+                    "state": progress_name(peer.state),
                     "recently_active": peer.recent_active,
                 })
             });
@@ -343,11 +344,22 @@ fn query_has(path: &str, key: &str) -> bool {
     query_value(path, key).is_some_and(|value| value != "0")
 }
 
+/// Returns a peer's `state` in `/status`. Scripts depend on the text.
+fn progress_name(state: ProgressState) -> String {
+    match state {
+        ProgressState::Probe => "probe".into(),
+        ProgressState::Replicate => "replicate".into(),
+        ProgressState::Snapshot { index } => format!("snapshot {{ index: {index} }}"),
+    }
+}
+
 /// Parses a query parameter from 1 to `max`. The error is the response body.
 fn query_number(path: &str, key: &str, default: u64, max: u64) -> Result<u64, String> {
     let Some(text) = query_value(path, key) else { return Ok(default) };
     let number = text.parse().ok().filter(|number| (1..=max).contains(number));
-    number.ok_or_else(|| format!("{key} is a number from 1 to {max}, not {text:?}\n"))
+    number.ok_or_else(|| {
+        format!("{key} is a number from 1 to {max}, not \"{}\"\n", text.escape_debug())
+    })
 }
 
 fn fibers(with_backtraces: bool) -> String {

@@ -288,7 +288,10 @@ impl StateMachine for ReplicatedMachine {
         self.machine.restore(&mut content).map_err(io::Error::other)?;
         let (keys, mib, took) =
             (self.machine.stats(0).keys, content.bytes >> 20, content.started.elapsed());
-        log::info!("loaded {keys} keys from a snapshot of {mib} MiB in {took:.1?}");
+        log::info!(
+            "loaded {keys} keys from a snapshot of {mib} MiB in {}",
+            squall_hook::Rounded(took)
+        );
         self.check_level()?;
         self.gauges.publish(&self.machine, [0; 2]);
         self.hub.restored();

@@ -191,7 +191,7 @@ impl Group {
         config.raft.joining = config.initial_members.is_empty();
         let id = config.raft.id;
         let initial = &config.initial_members;
-        let Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor } =
+        let Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor, is_new } =
             recovery::restart(&mut *log, recovered, &snapshots, &mut machine, initial, id)?;
         if let Some(observer) = &config.observer {
             let (incarnation, joining) = (config.raft.incarnation, config.raft.joining);
@@ -206,6 +206,7 @@ impl Group {
         if core.is_below_vote_floor() && core.membership().has_quorum(|voter| voter == id) {
             return Err(RaftError::EntriesLost { last_index, vote_floor: vote_floor.index });
         }
+        log_start(&core, is_new);
         let seed = getrandom::u64().map_err(RaftError::Random)?;
         let observer = config.observer.clone().map(|observer| (id, observer));
 
@@ -312,6 +313,17 @@ impl Group {
             end.cause = result.err();
         });
         Ok(handle)
+    }
+}
+
+fn log_start(core: &Raft, is_new: bool) {
+    let Status { id, term, last_index, membership, .. } = core.status();
+    match (is_new, membership.is_empty()) {
+        (true, false) => log::info!("node {id} has no data, and creates a cluster: {membership}"),
+        (true, true) => log::info!("node {id} has no data, and joins an existing cluster"),
+        (false, _) => {
+            log::info!("node {id} restarts from its data: term {term}, last entry {last_index}");
+        }
     }
 }
 
@@ -660,8 +672,12 @@ impl<M: StateMachine> GroupHandle<M> {
     pub fn receive(&self, from: NodeId, message: Message) {
         // Only `finish_snapshot` may install a snapshot.
         if message.from != from || matches!(message.body, Body::InstallSnapshot { .. }) {
-            let Message { from: claimed, body, .. } = message;
-            log::warn!("node {from} sent a message it must not send: from {claimed}, {body:?}");
+            match message.from {
+                claimed if claimed != from => {
+                    log::warn!("node {from} sent a message as node {claimed}; it is dropped");
+                }
+                _ => log::warn!("node {from} sent a snapshot without its data; it is dropped"),
+            }
             return;
         }
         let _ = self.events.send(Event::Receive(message));

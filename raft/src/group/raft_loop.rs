@@ -121,6 +121,7 @@ pub(super) struct RaftLoop<M: StateMachine> {
     /// Entries were dropped since the allocator last returned free memory to the system.
     has_compacted: bool,
     messages_refused: u64,
+    logged_members: String,
     soft_state: SoftState,
 }
 
@@ -157,6 +158,7 @@ impl<M: StateMachine> RaftLoop<M> {
             received: None,
             has_compacted: false,
             messages_refused: 0,
+            logged_members: String::new(),
         }
     }
 
@@ -261,13 +263,13 @@ impl<M: StateMachine> RaftLoop<M> {
                 }
                 if let Err(error) = self.core.step(message) {
                     self.messages_refused += 1;
-                    log::warn!("node {}: refused a message: {error}", self.core.id());
+                    log::warn!("node {} refuses a message: {error}", self.core.id());
                 }
             }
             Event::ChangeMembers { changes, reply } => self.change_members(&changes, reply),
             Event::Transfer { to, reply } => match self.core.transfer_leadership(to) {
                 Ok(to) => {
-                    log::info!("node {}: hands leadership over to node {to}", self.core.id());
+                    log::info!("node {} hands leadership over to node {to}", self.core.id());
                     self.transfers.push((to, reply));
                 }
                 Err(error) => drop(reply.send(Err(error.into()))),
@@ -291,10 +293,15 @@ impl<M: StateMachine> RaftLoop<M> {
     fn change_members(&mut self, changes: &[MemberChange], reply: MemberReply<Arc<Membership>>) {
         match self.core.change_members(changes) {
             Ok(index) => {
-                log::info!(
-                    "node {}: changes members with entry {index}: {changes:?}",
-                    self.core.id()
-                );
+                for change in changes {
+                    let verb = match change {
+                        MemberChange::AddLearner { .. } => "adds",
+                        MemberChange::Promote { .. } => "promotes",
+                        MemberChange::Remove { .. } => "removes",
+                    };
+                    let (id, member) = (self.core.id(), change.id());
+                    log::info!("node {id} {verb} node {member} with entry {index}");
+                }
                 self.change = Some((self.core.soft_state().term, reply));
             }
             Err(error) => drop(reply.send(Err(error.into()))),
@@ -406,7 +413,12 @@ impl<M: StateMachine> RaftLoop<M> {
             observer.commits(self.core.id(), self.core.committed());
         }
         if let Some(members) = ready.membership {
-            log::info!("node {}: the members are {members}", self.core.id());
+            // Binding an incarnation changes the configuration, but not its text.
+            let text = members.to_string();
+            if text != self.logged_members {
+                log::info!("node {}: the members are {text}", self.core.id());
+                self.logged_members = text;
+            }
             self.transport.members_changed(&members);
         }
         // Send first, so that the peers write in parallel with this node.
@@ -420,7 +432,7 @@ impl<M: StateMachine> RaftLoop<M> {
             self.write(LogJob::Write(Write { seq, hard_state, snapshot, entries, messages }))?;
         }
         if let Some(snapshot) = snapshot {
-            log::info!("node {}: installs the snapshot at {}", self.core.id(), snapshot.index);
+            log::info!("node {} installs the snapshot at {}", self.core.id(), snapshot.index);
             self.schedule.installed();
             self.shared.disk_space.set_snapshots(false);
             self.apply(ApplyJob::Restore(snapshot))?;
@@ -457,10 +469,7 @@ impl<M: StateMachine> RaftLoop<M> {
             match message.body {
                 Body::InstallSnapshot { snapshot, .. } => {
                     let Message { from, to, term, .. } = message;
-                    log::info!(
-                        "node {from}: sends the snapshot at {} to node {to}",
-                        snapshot.index
-                    );
+                    log::info!("node {from} sends the snapshot at {} to node {to}", snapshot.index);
                     let job = SnapshotJob::Send { from, to, term, snapshot };
                     self.channels
                         .snapshot_jobs
@@ -480,7 +489,13 @@ impl<M: StateMachine> RaftLoop<M> {
     fn enter(&mut self, soft_state: SoftState) {
         let SoftState { role, leader, term } = soft_state;
         if (self.soft_state.leader, self.soft_state.term) != (leader, term) {
-            log::info!("node {}: {role:?} in term {term}, leader {leader:?}", self.core.id());
+            let id = self.core.id();
+            match (role, leader) {
+                (Role::Leader, _) => log::info!("node {id} leads in term {term}"),
+                (Role::Candidate, _) => log::info!("node {id} campaigns in term {term}"),
+                (_, Some(leader)) => log::info!("node {id} follows node {leader} in term {term}"),
+                (_, None) => log::info!("node {id} has no leader in term {term}"),
+            }
         }
         if let Some(observer) = &self.config.observer {
             observer.role_changed(self.core.id(), soft_state);

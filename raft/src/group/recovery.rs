@@ -71,6 +71,8 @@ pub(super) struct Restart {
     /// The snapshot index of the log on disk, which never decreases.
     pub log_snapshot: Index,
     pub vote_floor: SnapshotMeta,
+    /// The disk was empty.
+    pub is_new: bool,
 }
 
 /// Restores the newest valid snapshot that fits the log.
@@ -118,8 +120,16 @@ pub(super) fn restart(
             log.reset(meta, hard_state)?;
             Vec::new()
         };
-        let snapshot = meta;
-        return Ok(Restart { hard_state, snapshot, members, entries, log_snapshot, vote_floor });
+        let (snapshot, is_new) = (meta, false);
+        return Ok(Restart {
+            hard_state,
+            snapshot,
+            members,
+            entries,
+            log_snapshot,
+            vote_floor,
+            is_new,
+        });
     }
     if recovered.entries_after(0).is_none() {
         let first_index = recovered.entries.first().map_or(log_snapshot + 1, |entry| entry.index);
@@ -138,14 +148,14 @@ pub(super) fn restart(
         (vote_floor, hard_state.commit) = (vote_floor.later(last), 0);
         return Ok(Restart { hard_state, vote_floor, ..Restart::default() });
     }
-    let is_empty = recovered.hard_state == HardState::default() && recovered.entries.is_empty();
-    if is_empty && !damaged.is_empty() {
+    let is_new = recovered.hard_state == HardState::default() && recovered.entries.is_empty();
+    if is_new && !damaged.is_empty() {
         // The snapshot is the only data, as after a restore. Bootstrapping would silently lose it.
         return Err(RaftError::Snapshot(damaged.remove(0).1));
     }
     damaged.iter().try_for_each(|(meta, _)| snapshots.remove(*meta))?;
     let mut entries = recovered.entries;
-    if is_empty && !initial_members.is_empty() {
+    if is_new && !initial_members.is_empty() {
         let entry =
             Entry { index: 1, term: 1, kind: EntryKind::Members, data: initial_members.encode() };
         hard_state = HardState { term: 1, vote: None, commit: 1 };
@@ -153,7 +163,7 @@ pub(super) fn restart(
         log.append(Some(&hard_state), &entries)?;
         log.sync()?;
     }
-    Ok(Restart { hard_state, entries, log_snapshot, vote_floor, ..Restart::default() })
+    Ok(Restart { hard_state, entries, log_snapshot, vote_floor, is_new, ..Restart::default() })
 }
 
 /// Restores a snapshot, verifying it in the same pass.

@@ -1,5 +1,7 @@
 //! Encodes and decodes the format that the parent module specifies. No I/O; checks every length.
 
+use std::fmt;
+
 use bytes::Bytes;
 
 use super::Identity;
@@ -54,6 +56,20 @@ impl LogState {
         self.first_index >= 1
             && after_snapshot
                 .is_some_and(|after| self.first_index <= after && after <= self.next_index)
+    }
+}
+
+impl fmt::Display for LogState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let LogState { hard_state, snapshot, first_index, next_index, vote_floor } = self;
+        let HardState { term, vote, commit } = hard_state;
+        let vote = vote.map_or("no vote".into(), |id| format!("vote for node {id}"));
+        write!(
+            f,
+            "(first entry {first_index}, next entry {next_index}, commit {commit}, term {term}, \
+             {vote}, snapshot at {} of term {}, vote floor at {} of term {})",
+            snapshot.index, snapshot.term, vote_floor.index, vote_floor.term
+        )
     }
 }
 

@@ -198,7 +198,7 @@ impl Replay {
             self.restart(header.state);
         } else if self.state != header.state {
             let reason = format!(
-                "its header continues {:?}, but the log has {:?}",
+                "its header continues the state {}, but the log has {}",
                 header.state, self.state
             );
             return Err(self.corrupt(&path, 0, reason));
@@ -289,7 +289,8 @@ impl Replay {
             Ok(Decoded::Entries(entries)) => {
                 let (first, last) = (entries[0].index, entries[0].index + entries.len() as u64 - 1);
                 if first <= self.state.snapshot.index || first > self.state.next_index {
-                    let reason = format!("entry {first} does not continue {:?}", self.state);
+                    let reason =
+                        format!("entry {first} does not continue the state {}", self.state);
                     return Err(self.corrupt(path, offset, reason));
                 }
                 match self.entries.first() {
@@ -308,7 +309,8 @@ impl Replay {
             Ok(Decoded::Compaction(snapshot, first_index)) => {
                 let state = LogState { snapshot, first_index, ..self.state };
                 if !state.is_sound() {
-                    let reason = format!("a compaction to {state:?} contradicts {:?}", self.state);
+                    let reason =
+                        format!("a compaction to {state} contradicts the state {}", self.state);
                     return Err(self.corrupt(path, offset, reason));
                 }
                 self.state = state;

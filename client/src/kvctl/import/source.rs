@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use squall_rdb::Cause;
 
+use super::super::output::quoted;
 use super::{Command, Progress};
 use crate::{Reply, RespClient};
 
@@ -242,7 +243,7 @@ impl<'a> Replica<'a> {
             ["+FULLRESYNC", id, offset] => {
                 return Ok(Some(Position { id: id.into(), offset: offset.parse()?, database: 0 }));
             }
-            _ => bail!("the source's reply to PSYNC is unknown: {reply:?}"),
+            _ => bail!("the source's reply to PSYNC is unknown: {}", quoted(reply.as_bytes())),
         }
         Ok(None)
     }
@@ -258,7 +259,9 @@ impl<'a> Replica<'a> {
             self.bytes(mark.len() as u64)? == mark.as_bytes()
         } else {
             let size = header.strip_prefix('$').and_then(|size| size.parse().ok());
-            let size = size.with_context(|| format!("the source sent no snapshot: {header:?}"))?;
+            let size = size.with_context(|| {
+                format!("the source sent no snapshot: {}", quoted(header.as_bytes()))
+            })?;
             let mut input = self.input.by_ref().take(size);
             load(&mut input, Some(size))?;
             input.limit() == 0

@@ -104,7 +104,7 @@ pub(super) fn serve(
         return Err(Response::text("403 Forbidden", "NOPERM this user may not do that"));
     }
     let operator = |what: String| {
-        log::info!("user {user:?} at {peer} requests in the console: {what}");
+        log::info!("user \"{}\" at {peer} requests in the console: {what}", user.escape_debug());
         AdminClient::new(&admin.config, TIMEOUT)
     };
     let done = |result: Result<_, AdminError>| result.map(|_| Value::Null).map_err(failed);

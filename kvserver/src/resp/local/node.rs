@@ -133,7 +133,7 @@ pub fn error(_: &mut Connection, args: &[Bytes]) -> Outcome {
 }
 
 pub fn log(_: &mut Connection, args: &[Bytes]) -> Outcome {
-    log::info!("DEBUG LOG: {:?}", text(&args[2]));
+    log::info!("DEBUG LOG: \"{}\"", text(&args[2]).escape_debug());
     Ok(Frame::OK)
 }
 
