@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use squall_raft::core::Membership;
 use squall_raft::core::types::{NodeId, Term};
@@ -135,6 +135,12 @@ impl Clock {
     pub fn offset_ms(&self, skew_ms: i64) -> i64 {
         let (state, _) = self.read_wall();
         state.log.map_or(0, |log| (state.wall - log).saturating_add(skew_ms))
+    }
+
+    /// Returns whether a peer's clock reading is at most `age` old. Its messages carry one.
+    pub fn has_sample_within(&self, peer: NodeId, age: Duration) -> bool {
+        let oldest = monotonic_ms() - age.as_millis() as i64;
+        lock(&self.state).peers.get(&peer).is_some_and(|(_, at)| *at >= oldest)
     }
 
     /// Returns how often this host's wall clock has jumped.

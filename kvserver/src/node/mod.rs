@@ -16,6 +16,7 @@ mod feature_levels;
 mod follower_reads;
 pub(crate) mod http;
 mod inspect;
+mod leader_wait;
 mod members;
 mod metrics;
 mod monitor;
@@ -82,10 +83,7 @@ const PROPOSED_COMMANDS_MAX: usize = 4;
 pub enum NodeError {
     #[error(transparent)]
     Config(#[from] ConfigError),
-    #[error(
-        "node {id}: cannot listen on {address} for {purpose}: {source}; is another process using \
-         the port?"
-    )]
+    #[error("node {id}: cannot listen on {address} for {purpose}: {source}; {}", remedy(source))]
     Listen { id: NodeId, address: SocketAddr, purpose: &'static str, source: io::Error },
     /// The data directory is unusable or damaged.
     #[error("node {id}: data in {}: {source}", dir.display())]
@@ -99,6 +97,17 @@ pub enum NodeError {
     /// The group stopped because of the disk, a bug or the node's removal.
     #[error("node {id} had to stop: {source}")]
     Stopped { id: NodeId, source: Arc<RaftError> },
+}
+
+/// Returns what to do about a port that cannot be bound.
+fn remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::AddrNotAvailable => {
+            "run the node on the host that has this address, or set `listen`"
+        }
+        io::ErrorKind::PermissionDenied => "choose a port from 1024 up",
+        _ => "is another process using the port?",
+    }
 }
 
 impl NodeError {

@@ -1,10 +1,11 @@
 //! A node's background tasks: they expire and evict keys, raise the feature level, monitor the
-//! clocks, announce the node's address and free disk space.
+//! clocks, announce the node's address, report a missing majority and free disk space.
 
 use std::time::Duration;
 
 use super::clock;
 use super::executor::Executor;
+use super::leader_wait::LeaderWait;
 use super::presence::Presence;
 use crate::features;
 use crate::state_machine::Proposal;
@@ -19,9 +20,11 @@ pub(super) fn run(executor: &Executor) {
     let (group, gauges) = (&executor.group, &executor.gauges);
     let (id, mut was_off) = (group.id(), false);
     let mut presence = Presence::default();
+    let mut leader_wait = LeaderWait::default();
     loop {
         std::thread::sleep(INTERVAL);
         let Some(status) = group.status() else { return };
+        leader_wait.check(executor, &status.raft);
         if status.raft.leader.is_none() {
             executor.hub.doubt_users();
         }

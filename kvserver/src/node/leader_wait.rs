@@ -1,0 +1,102 @@
+//! Explains in the log why a node has no leader, and when it has one again. The upkeep runs it.
+//!
+//! Nodes without a leader announce their addresses to each other in every round of the upkeep. A
+//! voter that sends nothing is therefore down or cut off. This file only logs.
+
+use std::time::{Duration, Instant};
+
+use squall_hook::Rounded;
+use squall_raft::core::Status;
+use squall_raft::core::types::NodeId;
+
+use super::executor::Executor;
+
+/// A shorter wait is an ordinary election. A voter counts as missing after the same time.
+const GRACE: Duration = Duration::from_secs(2);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub(super) struct LeaderWait {
+    since: Option<Instant>,
+    /// The latest line of this wait.
+    logged: Option<(Instant, Cause)>,
+}
+
+#[derive(PartialEq)]
+enum Cause {
+    NotAdded,
+    /// No majority is left without these voters.
+    Missing(Vec<NodeId>),
+    NotElected,
+}
+
+impl LeaderWait {
+    /// Logs a new cause at once, and a lasting one every `REPEAT_INTERVAL`.
+    pub fn check(&mut self, executor: &Executor, raft: &Status) {
+        let id = raft.id;
+        if let Some(leader) = raft.leader {
+            if let LeaderWait { since: Some(since), logged: Some(_) } = std::mem::take(self) {
+                let waited = Rounded(since.elapsed());
+                log::info!("node {id} can serve after a wait of {waited}: node {leader} leads");
+            }
+            return;
+        }
+        let waited = self.since.get_or_insert_with(Instant::now).elapsed();
+        if waited < GRACE {
+            return;
+        }
+        let cause = Cause::find(executor, raft);
+        let is_due = match &self.logged {
+            // A majority that has just returned needs time for its election.
+            _ if cause == Cause::NotElected => {
+                self.logged.as_ref().map_or(waited, |(at, _)| at.elapsed()) >= REPEAT_INTERVAL
+            }
+            Some((at, logged)) => *logged != cause || at.elapsed() >= REPEAT_INTERVAL,
+            None => true,
+        };
+        if is_due {
+            cause.log(executor, raft, Rounded(waited));
+            self.logged = Some((Instant::now(), cause));
+        }
+    }
+}
+
+impl Cause {
+    fn find(executor: &Executor, raft: &Status) -> Cause {
+        let members = &raft.membership;
+        let is_present = |id| id == raft.id || executor.clock.has_sample_within(id, GRACE);
+        if !members.contains(raft.id) {
+            Cause::NotAdded
+        } else if members.has_quorum(is_present) {
+            Cause::NotElected
+        } else {
+            let is_missing = |id: &NodeId| members.is_voter(*id) && !is_present(*id);
+            Cause::Missing(members.ids().filter(is_missing).collect())
+        }
+    }
+
+    fn log(&self, executor: &Executor, raft: &Status, waited: Rounded) {
+        let (id, members) = (raft.id, &raft.membership);
+        match self {
+            Cause::NotAdded => {
+                log::info!("node {id} is not a member, and waits for `kvctl member add {id}`");
+            }
+            Cause::Missing(missing) => {
+                let with_address = |id: &NodeId| match executor.peers.address(*id) {
+                    Some(address) => format!("node {id} at {}", address.rpc_endpoint()),
+                    None => format!("node {id}"),
+                };
+                let voters = members.ids().filter(|id| members.is_voter(*id)).count();
+                log::warn!(
+                    "node {id} waits for a majority of the {voters} voters: no message from {}; \
+                     no leader for {waited}",
+                    missing.iter().map(with_address).collect::<Vec<_>>().join(", ")
+                );
+            }
+            Cause::NotElected => log::warn!(
+                "node {id} has had no leader for {waited}, although a majority sends messages; \
+                 see the logs of the other nodes"
+            ),
+        }
+    }
+}
