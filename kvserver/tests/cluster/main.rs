@@ -25,6 +25,7 @@ mod fibers;
 mod full_disk;
 mod health;
 mod kvctl;
+mod launch;
 mod limits;
 mod linearizable;
 mod long_commands;

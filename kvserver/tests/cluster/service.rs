@@ -34,7 +34,7 @@ fn node_is_healthy_only_with_a_majority() {
 fn several_nodes_on_one_host_need_an_id() {
     let (code, message) = health(&Cluster::prepare(&[]), &[]);
     assert_eq!(code, Some(2));
-    assert!(message.contains("nodes [1, 2, 3] have addresses of this host"), "{message}");
+    assert!(message.contains("nodes 1, 2, 3 have addresses of this host"), "{message}");
 }
 
 #[test]

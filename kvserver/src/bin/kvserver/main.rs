@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use anyhow::Context;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
 use signal_hook::iterator::Signals;
 use squall_kvserver::config::{ClusterConfig, ConfigError};
@@ -23,13 +24,16 @@ use squall_kvserver::supervisor::{self, EXIT_PERMANENT, EXIT_REMOVED};
 
 /// Signals within this time count as one: wrappers and process groups repeat them.
 const SIGNAL_REPEAT: Duration = Duration::from_secs(1);
+/// The number of nodes in a new configuration file.
+const NODES_DEFAULT: usize = 3;
 
 const AFTER_HELP: &str = "\
 Examples:
   kvserver                                   three nodes on this machine, data in ./squall-data
-  kvserver cluster -n 5 -f test.conf         five nodes; test.conf is written if it is missing
-  kvserver node --id 1 -f test.conf          node 1 (node0 in the file) in the foreground
-  kvserver node --id 4 -f test.conf --join   a new node; then run `kvctl member add 4`
+  kvserver -f test.conf                      the nodes of test.conf that are on this machine
+  kvserver -f test.conf -n 5                 the same; a missing file is written, with five nodes
+  kvserver -f test.conf --id 1               only node 1 (node0 in the file)
+  kvserver -f test.conf --id 4 --join        a new node; then run `kvctl member add 4`
   kvserver health --id 1 -f test.conf        exit code 0 if node 1 is ready for clients
 
   redis-cli -p 7379 set greeting hello       any Redis client, any node
@@ -47,53 +51,59 @@ member of the cluster (removed, or its data were lost).";
 struct Arguments {
     #[command(subcommand)]
     command: Option<Action>,
+    /// The configuration file, the same for every node; TOML if the name ends in .toml. By default
+    /// cluster.conf in the data directory.
+    #[arg(short, long = "config", global = true, value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// The data directory; each node uses a subdirectory. By default ./squall-data.
+    #[arg(long, alias = "data", global = true, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// The same as -f FILE.
+    #[arg(conflicts_with = "file", value_name = "FILE")]
+    bare_file: Option<PathBuf>,
+    /// Write the configuration file with this many nodes if it is missing.
+    #[arg(short, value_name = "NODES")]
+    n: Option<usize>,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+/// Each of these selects a single node.
+#[derive(Args, Default, PartialEq)]
+struct NodeArguments {
+    /// Run only this node. Ids count from 1: node 1 is node0 in the file. By default the node that
+    /// has an address of this host.
+    #[arg(long)]
+    id: Option<u64>,
+    /// Join an existing cluster: a node without data waits for `kvctl member add` instead of
+    /// bootstrapping a new one. The cluster's id comes from the file or a running node.
+    #[arg(long)]
+    join: bool,
+    /// Worker threads that run the node's fibers. By default 1.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    workers: Option<u16>,
+    /// Stop when standard input closes, so that the node cannot outlive its supervisor.
+    #[arg(long, hide = true)]
+    supervised: bool,
 }
 
 #[derive(Subcommand)]
 enum Action {
     /// Run a cluster on this machine: one process per node, restarted if it fails.
     Cluster {
-        /// The number of nodes in a new configuration file; ignored if the file exists.
-        #[arg(short, default_value_t = 3, value_name = "NODES")]
-        n: usize,
-        /// The configuration file; written if it is missing. TOML if the name ends in .toml.
-        #[arg(short, long = "config", value_name = "FILE")]
-        file: PathBuf,
-        /// The data directory; each node uses a subdirectory.
-        #[arg(long, alias = "data", default_value = "squall-data", value_name = "DIR")]
-        data_dir: PathBuf,
+        /// Write the configuration file with this many nodes if it is missing. By default 3.
+        #[arg(short, value_name = "NODES")]
+        n: Option<usize>,
     },
     /// Run one node in the foreground.
-    Node {
-        /// The node's id, from 1: node 1 is node0 in the file. By default the node that has an
-        /// address of this host.
-        #[arg(long)]
-        id: Option<u64>,
-        /// The cluster's configuration file, the same for every node.
-        #[arg(short, long = "config", value_name = "FILE")]
-        file: PathBuf,
-        /// The data directory; the node uses a subdirectory.
-        #[arg(long, alias = "data", default_value = "squall-data", value_name = "DIR")]
-        data_dir: PathBuf,
-        /// Join an existing cluster: a node without data waits for `kvctl member add` instead of
-        /// bootstrapping a new one. The cluster's id comes from the file or a running node.
-        #[arg(long)]
-        join: bool,
-        /// Worker threads that run the node's fibers.
-        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1024))]
-        workers: u16,
-        /// Stop when standard input closes, so that the node cannot outlive its supervisor.
-        #[arg(long, hide = true)]
-        supervised: bool,
-    },
+    Node(NodeArguments),
     /// Check that a node has caught up with a leader; exit code 1 if not.
+    ///
+    /// Without -f, reads cluster.conf in the data directory or in /etc/squall.
     Health {
         /// The node's id. By default the node that has an address of this host.
         #[arg(long)]
         id: Option<u64>,
-        /// The configuration file. By default cluster.conf in ./squall-data or /etc/squall.
-        #[arg(short, long = "config", value_name = "FILE")]
-        file: Option<PathBuf>,
     },
     /// Print a completion script for a shell.
     Completions {
@@ -104,9 +114,15 @@ enum Action {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let origin = match arguments.command {
-        Some(Action::Node { id: Some(id), .. }) => format!("node-{id}"),
-        Some(Action::Node { .. } | Action::Health { .. }) => "node".into(),
+    let Arguments { command, bare_file, n, node, .. } = &arguments;
+    if command.is_some() && (bare_file.is_some() || n.is_some() || *node != Default::default()) {
+        let problem = "only -f and --data-dir may come before a subcommand";
+        Arguments::command().error(ErrorKind::ArgumentConflict, problem).exit();
+    }
+    let origin = match (command, node) {
+        (Some(Action::Node(NodeArguments { id: Some(id), .. })), _)
+        | (_, NodeArguments { id: Some(id), .. }) => format!("node-{id}"),
+        (Some(Action::Node(_) | Action::Health { .. }), _) => "node".into(),
         _ => "cluster".into(),
     };
     let logger = match logger::Logger::start(origin) {
@@ -116,25 +132,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let result = match arguments.command {
-        None => run_default(),
-        Some(Action::Cluster { n, file, data_dir }) => run_cluster(n, &file, &data_dir),
-        Some(Action::Node { id, file, data_dir, join, workers, supervised }) => {
-            run_node(id, &file, &data_dir, join, workers, supervised, &logger)
-        }
-        Some(Action::Health { id, file }) => {
-            health::check(id, &file.unwrap_or_else(squall_client::config::default_file))
-        }
-        Some(Action::Completions { shell }) => {
-            clap_complete::generate(
-                shell,
-                &mut Arguments::command(),
-                "kvserver",
-                &mut io::stdout(),
-            );
-            Ok(())
-        }
-    };
+    let result = run(arguments, &logger);
     let failure =
         result.as_ref().err().map(|error| format!("kvserver: {}\n", explain(error.as_ref())));
     logger.finish(failure.unwrap_or_default());
@@ -150,28 +148,84 @@ fn main() -> ExitCode {
     ExitCode::from(code as u8)
 }
 
-fn run_default() -> anyhow::Result<()> {
-    let data = supervisor::default_data_dir();
-    std::fs::create_dir_all(&data).with_context(|| format!("cannot create {}", data.display()))?;
-    run_cluster(3, &data.join("cluster.conf"), &data)
+fn run(arguments: Arguments, logger: &logger::Logger) -> anyhow::Result<()> {
+    let Arguments { command, file, data_dir, bare_file, n, node } = arguments;
+    let named_file = file.or(bare_file);
+    let (has_file, has_data_dir) = (named_file.is_some(), data_dir.is_some());
+    let data = &data_dir.unwrap_or_else(supervisor::default_data_dir);
+    let file = &named_file.unwrap_or_else(|| data.join("cluster.conf"));
+    let run_all = |n| {
+        let config = load(file, n, true)?;
+        run_cluster(&config, &Vec::from_iter(config.nodes.iter().map(|node| node.id)), file, data)
+    };
+    match command {
+        // A mistyped name must not create a second cluster, so only -n writes a named file.
+        None if node != NodeArguments::default() => {
+            let writes = n.is_some() || !(has_file || node.join);
+            run_node(load(file, n, writes)?, &node, file, data, logger)
+        }
+        None if has_file => {
+            let config = load(file, n, n.is_some())?;
+            match own_id::local_ids(&config).as_slice() {
+                [] | [_] => run_node(config, &node, file, data, logger),
+                ids => run_cluster(&config, ids, file, data),
+            }
+        }
+        None => run_all(n),
+        Some(Action::Cluster { n }) => run_all(n),
+        Some(Action::Node(node)) => run_node(load(file, None, false)?, &node, file, data, logger),
+        Some(Action::Health { id }) if has_file || has_data_dir => health::check(id, file),
+        Some(Action::Health { id }) => health::check(id, &squall_client::config::default_file()),
+        Some(Action::Completions { shell }) => {
+            let mut command = Arguments::command();
+            clap_complete::generate(shell, &mut command, "kvserver", &mut io::stdout());
+            Ok(())
+        }
+    }
 }
 
-fn run_cluster(nodes: usize, file: &Path, data: &Path) -> anyhow::Result<()> {
-    if !file.exists() {
-        ClusterConfig::write_default(file, nodes)?;
-        log::info!("wrote {}", file.display());
+/// Reads the configuration. If `writes`, a missing file is first written with `nodes` nodes.
+fn load(file: &Path, nodes: Option<usize>, writes: bool) -> anyhow::Result<ClusterConfig> {
+    let name = file.display();
+    if file.try_exists().is_ok_and(|exists| !exists) {
+        if !writes {
+            let problem = format!(
+                "cannot read the configuration: no such file; correct the name, or create a local \
+                 cluster with `kvserver -f {name} -n {NODES_DEFAULT}`"
+            );
+            let path = file.to_owned();
+            return Err(ConfigError::Invalid { path, line: None, key: None, problem }.into());
+        }
+        let failed = |source| ConfigError::Write { path: file.to_owned(), source };
+        file.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(failed)?;
+        ClusterConfig::write_default(file, nodes.unwrap_or(NODES_DEFAULT))?;
+        log::info!("wrote {name}");
     }
     let config = ClusterConfig::load(file)?;
+    let count = config.nodes.len();
+    if let Some(nodes) = nodes.filter(|nodes| *nodes != count) {
+        log::warn!("-n {nodes} has no effect: {name} exists, and its number of nodes is {count}");
+    }
+    Ok(config)
+}
+
+/// Supervises the nodes `ids`.
+fn run_cluster(
+    config: &ClusterConfig,
+    ids: &[u64],
+    file: &Path,
+    data: &Path,
+) -> anyhow::Result<()> {
     std::fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
     let (sender, events) = mpsc::channel();
     let stop = sender.clone();
     on_stop_signal(move || stop.send(supervisor::Event::Stop).is_ok())?;
     for node in &config.nodes {
-        println!("{}", node::describe(&config, node));
+        let remark = if ids.contains(&node.id) { "" } else { " (start it on its own host)" };
+        println!("{}{remark}", node::describe(config, node));
     }
     println!("data in {}, configuration in {}; Ctrl-C stops", data.display(), file.display());
-    let ids: Vec<u64> = config.nodes.iter().map(|node| node.id).collect();
-    Ok(supervisor::supervise(&ids, file, data, &sender, &events)?)
+    Ok(supervisor::supervise(ids, file, data, &sender, &events)?)
 }
 
 enum NodeEvent {
@@ -180,20 +234,26 @@ enum NodeEvent {
 }
 
 fn run_node(
-    id: Option<u64>,
+    mut config: ClusterConfig,
+    &NodeArguments { id, join, workers, supervised }: &NodeArguments,
     file: &Path,
     data: &Path,
-    join: bool,
-    workers: u16,
-    supervised: bool,
     logger: &logger::Logger,
 ) -> anyhow::Result<()> {
     squall_fiber::dump_on_signal(SIGUSR1).context("SIGUSR1 cannot be handled")?;
-    let mut config = ClusterConfig::load(file)?;
     let id = id.map_or_else(|| own_id::find(&config, file), Ok)?;
+    config.node(id)?;
     logger.set_node(id);
+    let dir = node::data_dir(data, id);
+    log::info!(
+        "kvserver {} starts node {id} of {} as process {}, with data in {}",
+        env!("CARGO_PKG_VERSION"),
+        file.display(),
+        std::process::id(),
+        std::path::absolute(&dir).unwrap_or(dir).display()
+    );
     let join = find_cluster(&mut config, id, file, data, join)?;
-    squall_hook::set_workers(workers.into());
+    squall_hook::set_workers(workers.unwrap_or(1).into());
     let (sender, events) = mpsc::channel();
     let stop = sender.clone();
     on_stop_signal(move || stop.send(NodeEvent::Stop).is_ok())?;
@@ -245,8 +305,7 @@ fn find_cluster(
     join: bool,
 ) -> Result<bool, ConfigError> {
     let of_addresses = config.settings.cluster_id;
-    let has_data = config.adopt_stored_id(data, id);
-    let is_found = has_data
+    let is_found = config.adopt_stored_id(data, id)
         || (1..=config.nodes.len() as u64).any(|other| config.adopt_stored_id(data, other))
         || config.adopt_running_id();
     if join && config.settings.cluster_id_is_derived && !is_found {
@@ -264,9 +323,6 @@ fn find_cluster(
          cluster_id={cluster_id:032x}",
         file.display()
     );
-    if !has_data {
-        log::info!("node {id} is new, and waits for `kvctl member add {id}`");
-    }
     // These are not the initial members: bootstrapping with them would create a second cluster.
     Ok(true)
 }
