@@ -1,26 +1,47 @@
-# `make` builds all programs in release mode into bin/. It needs only Rust and a C compiler.
-PROGRAMS = kvserver kvctl sim squall-test squall-bench bench_squall squall-doctor squall-profile \
-	libsquall_preload.so fiberize libsquall_fiberize.so
-# Subcommands that also start under their own names.
-TESTS = test_hook test_iomanager test_scheduler simple_stress_test fiber_stress_test \
-	conn_pool_test io_speed_test kv_raft_performance_test
+# `make` builds all programs in release mode into bin/, and `make bin/test_hook` only that one.
+# Both need only Rust and a C compiler.
+PROGRAMS = test_hook test_iomanager test_scheduler simple_stress_test fiber_stress_test \
+	conn_pool_test io_speed_test kv_raft_performance_test squall-test kvserver kvctl \
+	squall-profile squall-doctor sim squall-bench bench_squall fiberize
+# Subcommands of squall-bench that also start under their own names.
 BENCHES = runtime_bench store_bench micro_bench bench_threads bench_epoll bench_load \
 	bench_store_load comprehensive_performance_test
 
-.PHONY: all run check test compat differential million connections models arm64 allocators glibc \
-	soak sim planted bench bench-runtime bench-store instructions perf clean \
-	console install-c deb release fiberize
+.PHONY: all run check test test-long compat differential million connections models arm64 \
+	allocators glibc soak sim scenarios planted bench bench-runtime bench-store instructions perf \
+	clean console install-c deb release fiberize FORCE
 
-# Shared libraries need other flags for their dependencies. Built with the programs, they would make
-# cargo compile again all that `cargo run --release` has compiled.
-LIBRARIES = squall-preload squall-c squall-fiberize squall-fiberize-hooks
+# With --workspace a dependency has the same features for every program, so it is compiled once.
+BUILD = tools/build --workspace
+
 all:
-	cargo build --release --workspace $(addprefix --exclude ,$(LIBRARIES))
-	cargo build --release $(addprefix -p ,$(LIBRARIES))
-	mkdir -p bin && cp -f $(addprefix target/release/,$(PROGRAMS)) bin/
-	for name in $(TESTS); do ln -sf squall-test bin/$$name; done
-	for name in $(BENCHES); do ln -sf squall-bench bin/$$name; done
-	ln -sf sim bin/planted
+	@$(BUILD) --bin test_hook --bin test_iomanager
+	@$(BUILD) --bin kvserver --bin kvctl --bin squall-profile
+	@$(BUILD)
+	@for name in $(BENCHES); do ln -sf squall-bench bin/$$name; done
+	@ln -sf sim bin/planted
+
+# Cargo decides what is out of date.
+$(addprefix bin/,$(PROGRAMS)): FORCE
+	@$(BUILD) --bin $(@F)
+
+bin/libsquall_preload.so: FORCE
+	@tools/build --package squall-preload
+
+bin/libsquall_fiberize.so: bin/fiberize
+
+$(addprefix bin/,$(BENCHES)): bin/squall-bench
+	@ln -sf squall-bench $@
+
+bin/planted: bin/sim
+	@ln -sf sim $@
+
+# What a program starts or loads.
+bin/kv_raft_performance_test: bin/kvserver bin/kvctl bin/squall-profile
+bin/store_bench: bin/kvserver
+bin/runtime_bench bin/micro_bench: bin/bench_squall
+bin/squall-doctor: bin/libsquall_preload.so
+bin/comprehensive_performance_test: all
 
 # Format, lint and unit tests of the crates that differ from HEAD, or from BASE=COMMIT.
 check:
@@ -32,8 +53,12 @@ run:
 test:
 	cargo test --workspace
 
+# What `make test` ignores because it takes long: the scenarios, with debug assertions.
+test-long:
+	cargo test --workspace --test scenarios -- --ignored
+
 # The console in Chromium. Needs Node.js and redis-cli.
-console: all
+console: bin/kvserver bin/kvctl
 	kvserver/tests/console/run
 
 # Installs libsquall.so for C and C++, after `make`. Takes PREFIX, LIBDIR and DESTDIR.
@@ -78,7 +103,7 @@ differential:
 	cargo test -p squall-hook --test differential
 
 # A million sleeping fibers, with private and with shared thread-locals. Takes about 10 GB.
-million: all
+million: bin/bench_squall
 	bin/bench_squall sleep --variant=private --count=1000000 --workers=2
 	bin/bench_squall sleep --variant=shared --count=1000000 --workers=2
 
@@ -109,9 +134,18 @@ soak:
 
 # Simulated clusters with faults: fixed seeds, then new ones. `make sim SIM="--time 3600s"`.
 SIM = --time 120s
-sim: all
+sim: bin/sim
 	bin/sim --seeds 1..300 --profile all --jobs 2
 	bin/sim --seeds fresh --profile all --jobs 2 $(SIM)
+
+# Each scenario of the simulation, with the first seeds. `make scenarios SEEDS=1..50` runs more.
+SEEDS = 1..2
+scenarios: bin/sim
+	for file in sim/cluster/scenarios/*.txt; do \
+		echo "$$file"; \
+		report=$$(bin/sim --scenario $$file --seeds $(SEEDS) --length 22s --jobs 2) || \
+			{ echo "$$report"; exit 1; }; \
+	done
 
 # Finds the planted bugs: the table in sim/README.md. `make planted PLANTED=early-read` for one.
 planted:
@@ -124,7 +158,7 @@ bench: bench-runtime bench-store
 
 # The target folder is named because bin/runtime_bench looks for the peers' programs there.
 PEERS = cargo build --release --manifest-path perf/peers/Cargo.toml --target-dir perf/peers/target
-bench-runtime: all
+bench-runtime: bin/runtime_bench
 	$(PEERS)
 	$(PEERS) -p bench_open_coroutine || echo "SKIPPED: open-coroutine does not build here"
 	if command -v go >/dev/null; then cd perf/peers/go && go build -o ../target/release/bench_go .; \
@@ -132,14 +166,14 @@ bench-runtime: all
 	bin/runtime_bench --out perf/results $(BENCH)
 
 # etcd and redis-server are Debian's packages of these names.
-bench-store: all
+bench-store: bin/store_bench
 	bin/store_bench --out perf/results $(BENCH)
 
 # Compares instruction counts with the recorded ones. Needs valgrind; takes half a minute.
-instructions: all
+instructions: bin/micro_bench
 	bin/micro_bench --instructions
 
-perf: all
+perf: bin/runtime_bench
 	perf record -F 499 --call-graph fp -o target/perf.data \
 		bin/runtime_bench --quick --runtimes squall
 	perf report -i target/perf.data --no-children --stdio | head -60

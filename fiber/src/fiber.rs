@@ -833,6 +833,7 @@ impl Waker {
     ///
     /// # Blocking
     /// Never.
+    #[inline]
     pub fn wake(&self, reason: Wake) -> bool {
         self.fiber.wake(self.generation, reason)
     }

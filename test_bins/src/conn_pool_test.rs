@@ -82,7 +82,7 @@ impl ManageConnection for Connector {
 }
 
 fn serve(listener: &TcpListener, break_after: u32) {
-    for stream in listener.incoming().flatten() {
+    for stream in listener.incoming().map_while(Result::ok) {
         squall::spawn(move || {
             // A response is two writes. Nagle's algorithm would delay the second by 40 ms.
             stream.set_nodelay(true)?;

@@ -101,6 +101,7 @@ unsafe impl Send for Waiter {}
 
 impl Waiter {
     /// Called after unlocking, so that the woken waiter finds the lock free.
+    #[inline]
     pub(super) fn wake(self) {
         match self {
             Waiter::Fiber(waker, ticket) => {
@@ -193,6 +194,7 @@ impl Ticket {
     }
 
     /// Tries to win the ticket for node `index`. Called under the lock of that node's queue.
+    #[inline]
     fn claim(&self, index: u32) -> bool {
         !self.is_contested
             || self
@@ -202,6 +204,7 @@ impl Ticket {
     }
 
     /// Completes a claim. It is the last access to the waiter's frame under the lock.
+    #[inline]
     fn settle(&self, index: u32) -> Waiter {
         // SAFETY: rule 4: the claim was ours, and happens once.
         let waiter =

@@ -4,19 +4,37 @@ mod milestones;
 mod stress;
 
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 
 const SQUALL_TEST: &str = env!("CARGO_BIN_EXE_squall-test");
 
-/// Returns a command that starts `program` as its link in `bin/` does.
 fn command(program: &str) -> Command {
-    let mut command = Command::new(SQUALL_TEST);
-    command.arg0(format!("bin/{program}"));
-    command
+    Command::new(Path::new(SQUALL_TEST).with_file_name(program))
 }
 
 #[test]
-fn programs_are_also_subcommands() {
-    let output = Command::new(SQUALL_TEST).arg("test_iomanager").output().unwrap();
-    assert!(output.status.success() && output.stdout.ends_with(b"connect success\n"), "{output:?}");
+fn programs_are_also_subcommands_and_links() {
+    let (mut subcommand, mut link) = (command("squall-test"), command("squall-test"));
+    for command in [subcommand.arg("test_iomanager"), link.arg0("bin/test_iomanager")] {
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert!(output.stdout.ends_with(b"connect success\n"), "{output:?}");
+    }
+}
+
+/// Cargo builds all dependencies of a package for each of its programs.
+#[test]
+fn package_depends_on_nothing_of_the_store() {
+    let mut tree = Command::new(env!("CARGO"));
+    tree.args(["tree", "--offline", "--edges=normal", "--prefix=none", "-p", "squall-test-bins"]);
+    let output = tree.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let names = text.lines().filter_map(|line| line.split(' ').next());
+    let mut own: Vec<&str> = names.filter(|name| name.starts_with("squall")).collect();
+    own.sort_unstable();
+    own.dedup();
+    let runtime = ["squall", "squall-fiber", "squall-hook", "squall-iomanager", "squall-test-bins"];
+    assert_eq!(own, runtime);
 }

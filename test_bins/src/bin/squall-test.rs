@@ -1,17 +1,15 @@
-//! `squall-test`: all test programs in one executable. `make` links their names to it in `bin/`.
+//! `squall-test`: all test programs in one executable, as subcommands.
 
 #![forbid(unsafe_code)]
 
-mod conn_pool_test;
-mod fiber_stress_test;
-mod io_speed_test;
-mod kv_raft_performance_test;
-mod milestones;
-mod simple_stress_test;
-mod test_hook;
-mod test_iomanager;
-mod test_scheduler;
+// Included by path, because `squall-perf` depends on Raft.
+#[path = "../../../perf/src/multicall.rs"]
+mod multicall;
 
+use squall_test_bins::{
+    conn_pool_test, fiber_stress_test, io_speed_test, kv_raft_performance_test, simple_stress_test,
+    test_hook, test_iomanager, test_scheduler,
+};
 use std::process::{ExitCode, Termination};
 
 /// Demonstrates and stresses Squall. A link named after a command runs that command.
@@ -29,7 +27,7 @@ enum Program {
 }
 
 fn main() -> ExitCode {
-    match squall_perf::parse_multicall() {
+    match multicall::parse_multicall() {
         Program::TestHook(args) => test_hook::main(args).report(),
         Program::TestIomanager(args) => test_iomanager::main(args).report(),
         Program::TestScheduler(args) => test_scheduler::main(args).report(),

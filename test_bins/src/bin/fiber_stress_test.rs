@@ -1,0 +1,7 @@
+//! Starts [`squall_test_bins::fiber_stress_test`].
+
+#![forbid(unsafe_code)]
+
+fn main() -> impl std::process::Termination {
+    squall_test_bins::fiber_stress_test::main(clap::Parser::parse())
+}
