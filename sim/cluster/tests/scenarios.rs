@@ -1,4 +1,6 @@
-//! Runs each file in `scenarios/`, and a few random seeds as a smoke test. `bin/sim` runs many.
+//! Runs a few random seeds as a smoke test; `bin/sim` runs many. Also runs each file in
+//! `scenarios/`, which takes minutes in a debug build: `make test-long` does that, with the debug
+//! assertions, and `make scenarios` runs them quickly without.
 
 use squall_sim_cluster::plan::{Profile, Scenario};
 use squall_sim_cluster::run::{Options, Report, run};
@@ -87,6 +89,7 @@ macro_rules! scenarios {
     ($($name:ident;)*) => {
         $(
             #[test]
+            #[cfg_attr(debug_assertions, ignore = "long: `make scenarios` or `make test-long`")]
             fn $name() {
                 scenario_passes(stringify!($name));
             }
