@@ -39,7 +39,7 @@ struct Run {
     figures: Vec<Judged>,
 }
 
-/// Writes `README.md` and one plot per subject into `folder`, from the records there.
+/// Writes `history.md` and one plot per subject into `folder`, from the records there.
 pub fn renew(folder: &Path) -> anyhow::Result<()> {
     let mut files: Vec<String> = fs::read_dir(folder)
         .with_context(|| format!("reading {}", folder.display()))?
@@ -71,7 +71,7 @@ pub fn renew(folder: &Path) -> anyhow::Result<()> {
             .with_context(|| format!("writing {plot}"))?;
         page += &format!("\n## {title}\n\n![{title}]({plot})\n\n{}", history(&runs, &trends));
     }
-    fs::write(folder.join("README.md"), page).context("writing README.md")
+    fs::write(folder.join("history.md"), page).context("writing history.md")
 }
 
 fn read(folder: &Path, file: &str) -> anyhow::Result<Run> {
@@ -189,7 +189,7 @@ mod tests {
         let read =
             |name: &str| fs::read_to_string(folder.path().join(name)).expect("it was written");
         // Without the spaces that align the columns.
-        let page = read("README.md").split_whitespace().collect::<Vec<_>>().join(" ");
+        let page = read("history.md").split_whitespace().collect::<Vec<_>>().join(" ");
         for wanted in [
             "| yield: Squall | ",
             "| writes | ≥ 5 x etcd |",
