@@ -51,7 +51,7 @@ fn main() -> io::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let port = listener.local_addr()?.port();
     spawn(move || {
-        for stream in listener.incoming().flatten() {
+        for stream in listener.incoming().map_while(Result::ok) {
             spawn(move || io::copy(&mut &stream, &mut &stream));
         }
     });

@@ -202,7 +202,7 @@ impl Service {
         }
     }
 
-    /// Validates a command as the Redis front end does, so that no invalid one enters the log.
+    /// Validates a command as the Redis front end does, before it enters the log.
     fn admit_call(
         &self,
         args: Vec<Bytes>,
