@@ -240,6 +240,18 @@ fn top_folder(member: &str) -> &str {
     member.split('/').next().unwrap_or(member)
 }
 
+/// Whether the keyword occurs, also inside macros. Strings and comments do not count.
+fn has_unsafe(source: &str) -> bool {
+    fn is_in(stream: TokenStream) -> bool {
+        stream.into_iter().any(|tree| match tree {
+            TokenTree::Ident(word) => word == "unsafe",
+            TokenTree::Group(group) => is_in(group.stream()),
+            TokenTree::Punct(_) | TokenTree::Literal(_) => false,
+        })
+    }
+    is_in(source.parse().expect("the sources are Rust"))
+}
+
 #[test]
 fn unsafe_is_written_in_the_runtime_only() {
     let members = members();
@@ -252,8 +264,8 @@ fn unsafe_is_written_in_the_runtime_only() {
         let scanned = sources(&format!("{member}/src"));
         println!("{member}: {} files", scanned.len());
         assert!(!scanned.is_empty(), "{member} has no sources");
-        for (path, code) in &scanned {
-            assert!(!words(code).contains("unsafe"), "{}: `unsafe`", path.display());
+        for (path, _) in &scanned {
+            assert!(!has_unsafe(&read(path)), "{}: `unsafe`", path.display());
         }
         // The compiler holds them to it, whatever macros may expand to.
         let library = root().join(member).join("src/lib.rs");
@@ -353,9 +365,9 @@ fn the_checks_would_notice() {
     assert_eq!(mutable_statics("thread_local! { static A: u8 = 0 }"), ["A:u8"]);
     let notices = |text: &str, word| words(&code(text)).contains(word);
     assert!(notices("use mio::Poll;", "mio"));
-    assert!(notices("let x = unsafe { y };", "unsafe"));
+    assert!(has_unsafe("fn f() { g(\"//\", '\"', m![unsafe { y }]) }"));
     assert!(!notices("// tokio would do\nlet minor = 1;", "tokio"));
-    assert!(!notices("#![forbid(unsafe_code)]", "unsafe"));
+    assert!(!has_unsafe("#![forbid(unsafe_code)] const WORD: &str = \"unsafe\"; // unsafe"));
     assert!(notices("let url = \"http://x\"; polling::Poller::new();", "polling"));
     assert!(ASYNC.iter().any(|form| "pub async fn serve() {".contains(form)));
     assert!(dependencies("[dev-dependencies]\nasync-std.workspace = true").contains("async_std"));
