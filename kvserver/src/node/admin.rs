@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use squall_hook::spawn_named;
 use squall_profile::flame::{self, Subject};
+use squall_profile::stacks::{Expand, Stacks};
 use squall_raft::core::ProgressState;
 use squall_rpc::RpcMetrics;
 use squall_rpc::tls::{Admission, Stream};
@@ -96,7 +97,7 @@ const HELP: &str = "\
 /trace?id=HEX   what this node did with a traced request (`kvctl trace`), as JSON
 /fibers   the live fibers, what each waits for, and its worker; ?backtraces=1 adds their stacks
 
-Flame graphs, taken while you wait; &folded=1 gives the stacks as text:
+Flame graphs, taken while you wait; &folded=1 gives text, &expand=runtime the runtime's frames:
 /debug/profile?seconds=10   what fibers compute
 /debug/offcpu?seconds=10    where fibers wait, for what, and for how long
 ";
@@ -206,6 +207,9 @@ impl Admin {
                 return Response::text("400 Bad Request", problem);
             }
         };
+        // The node's sampler does not see the kernel.
+        let parts = query_value(path, "expand").unwrap_or("");
+        let runtime = parts.split(',').any(|part| part == "runtime");
         let duration = Duration::from_secs(seconds);
         let mut profile = match subject {
             Subject::OffCpu => squall_fiber::profile_off_cpu(duration, rate_hz),
@@ -216,12 +220,14 @@ impl Admin {
             _ => format!("node {}: on the CPU, {seconds} s", self.node.id),
         };
         let as_text = query_has(path, "folded");
-        // Symbolization needs too much time and stack for a fiber.
+        // Symbolization needs too much time and stack for a fiber, and parsing reads source files.
         let drawn = squall_fiber::run_blocking(move || {
-            let folded = profile.folded();
-            if as_text { Ok(folded) } else { flame::graph(&folded, subject, &title) }
+            let expand = Expand { runtime, kernel: false };
+            let stacks = Stacks::parse(&profile.folded_with_sources(), expand)?;
+            Ok(if as_text { stacks.to_string() } else { stacks.graph(subject, &title) })
         });
         match drawn {
+            Err(flame::Error::Empty) if as_text => Response::text("200 OK", ""),
             Ok(body) if as_text => Response::text("200 OK", body),
             Ok(body) => Response { status: "200 OK", content_type: "image/svg+xml", body },
             Err(error) => Response::text("503 Service Unavailable", format!("{error}\n")),

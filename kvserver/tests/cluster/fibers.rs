@@ -72,6 +72,14 @@ fn a_node_draws_flame_graphs_of_itself() {
     let owner = folded.lines().find(|line| line.starts_with("raft-#-owner;")).unwrap();
     let (_, waited_us) = owner.rsplit_once(' ').unwrap();
     assert!(waited_us.parse::<u64>().unwrap() > 0, "{owner}");
+    assert!(owner.contains("::RaftLoop::run;"), "{owner}");
+    let runtime_frames = |folded: &str| {
+        let owner = folded.lines().filter(|line| line.starts_with("raft-#-owner;"));
+        owner.map(|line| line.matches("_[r]").count()).max()
+    };
+    assert_eq!(runtime_frames(&folded), Some(1), "{folded}");
+    let expanded = get("/debug/offcpu?seconds=1&folded=1&expand=runtime").unwrap();
+    assert!(runtime_frames(&expanded) > Some(1), "{expanded}");
 
     // Load for the CPU profile.
     let is_over = Arc::new(AtomicBool::new(false));

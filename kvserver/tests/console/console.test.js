@@ -228,6 +228,10 @@ await scenario("another node shows its fibers and flame graphs", {}, async () =>
   await row("monitor-2");
   await press("Flame graph of waiting");
   await see("all, 100 %");
+  const texts = (selector) => page.locator(selector).allTextContents();
+  assert.deepEqual(await texts(".legend small"), ["fiber", "program", "runtime", "wait"]);
+  assert.match((await texts("button.kind-program")).join("\n"), /^Applier::run, /m);
+  assert.doesNotMatch((await texts("button.kind-runtime")).join(), /_\[r\]/);
   await page.locator(".frames button").nth(1).press("Enter");
   assert.equal(await page.getByText("all, 100 %").count(), 0);
   await press("Flame graph of computing");

@@ -3,18 +3,44 @@
 const PROFILE_SECONDS = 5;
 const FIBERS_SHOWN = 500;
 
-/** @typedef {{ name: string, weight: number, callees: Map<string, StackFrame> }} StackFrame */
+/**
+ * @typedef {object} StackFrame
+ * @property {string} name
+ * @property {string} label
+ * @property {string} kind
+ * @property {number} weight
+ * @property {Map<string, StackFrame>} callees
+ */
+
+/**
+ * Returns the name, label and kind of an element of a folded stack, as squall-profile draws them.
+ * @param {string} element
+ * @param {number} depth 0 for the whole profile, 1 for a fiber
+ */
+function describeFrame(element, depth) {
+  if (depth <= 1) return { name: element, label: element, kind: "fiber" };
+  const name = element.replace(/_\[r\]$/, "");
+  const label = name.split("::").slice(-2).join("::").replace("{{closure}}", "{closure}");
+  if (name !== element) return { name, label, kind: "runtime" };
+  return { name, label, kind: /^\[(?!unknown)[a-z-]+\]$/.test(name) ? "wait" : "program" };
+}
 
 /** @param {string} folded */
 function flameGraph(folded) {
   /** @type {StackFrame} */
-  const root = { name: t("all"), weight: 0, callees: new Map() };
+  const root = { ...describeFrame(t("all"), 0), weight: 0, callees: new Map() };
+  const kinds = new Set();
   for (const [, stack, weight] of folded.matchAll(/^(.*) (\d+)$/gm)) {
     root.weight += Number(weight);
-    stack.split(";").reduce(({ callees }, name) => {
-      const frame = callees.get(name) ?? { name, weight: 0, callees: new Map() };
+    stack.split(";").reduce(({ callees }, element, index) => {
+      const frame = callees.get(element) ?? {
+        ...describeFrame(element, index + 1),
+        weight: 0,
+        callees: new Map(),
+      };
       frame.weight += Number(weight);
-      callees.set(name, frame);
+      callees.set(element, frame);
+      kinds.add(frame.kind);
       return frame;
     }, root);
   }
@@ -22,8 +48,8 @@ function flameGraph(folded) {
   const graph = h("div", { class: "frames" });
   /** @type {(frame: StackFrame, caller: StackFrame, top: StackFrame) => HTMLElement} */
   function draw(frame, caller, top) {
-    const title = `${frame.name}, ${count((100 * frame.weight) / root.weight)} %`;
-    const style = { background: `hsl(${10 + ((frame.name.length * 7) % 45)} 90% 70%)` };
+    const share = `${count((100 * frame.weight) / root.weight)} %`;
+    const attributes = { title: `${frame.name}, ${share}`, class: `kind-${frame.kind}` };
     const zoom = () => {
       const next = frame === top ? root : frame;
       graph.replaceChildren(draw(next, next, next));
@@ -36,15 +62,25 @@ function flameGraph(folded) {
     return h(
       "div",
       { style: { width: `${(100 * frame.weight) / caller.weight}%` } },
-      button(title, zoom, { title, style }),
+      button(`${frame.label}, ${share}`, zoom, attributes),
       h("div", { class: "frames" }, callees),
     );
   }
   graph.append(draw(root, root, root));
+  const names = {
+    fiber: t("fiber"),
+    program: t("program"),
+    runtime: t("runtime"),
+    wait: t("wait"),
+  };
+  const legend = Object.entries(names)
+    .filter(([kind]) => kinds.has(kind))
+    .map(([kind, name]) => h("small", {}, h("i", { class: `kind-${kind}` }), name));
   return h(
     "div",
     {},
     h("p", {}, t("Click a frame to zoom in, and the top frame to zoom out.")),
+    h("div", { class: "legend" }, legend),
     graph,
   );
 }
