@@ -52,9 +52,15 @@ const RUNTIME_CRATES: &str = "std core alloc hashbrown __rustc \
     squall_fiberize squall_fiberize_hooks allocator_api2 corosensei io_uring libc mio rustix";
 const RUNTIME_LIBRARIES: &str = "libc.so libc- libm.so libpthread libgcc_s libstdc++ ld-linux \
     [vdso] linux-vdso libsquall libfiberize";
+/// With its debug information installed, glibc's frames have a source file instead of a library.
+const LIBC_FOLDERS: &str = "/glibc /sysdeps/ ./csu/ ./elf/ ./libio/ ./malloc/ ./nptl/ \
+    ./stdio-common/ ./stdlib/ ./string/";
 /// Functions that stacks without sources name without a crate.
 const RUNTIME_SYMBOLS: &str = "squall_fiber_root __rust_ __rdl_ __libc_ _start start_thread \
-    stack_init_trampoline";
+    stack_init_trampoline __GI_";
+/// What fibers wait for. Brackets alone do not show a wait: `[app]` is unknown code in that file.
+const WAITS: &str = "ready sleeps parked join read write poll futex blocking-pool lock condvar \
+    semaphore barrier wait-group once send receive select";
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Frame {
@@ -121,7 +127,8 @@ impl Call {
 
     /// Names and classifies a function in user space.
     pub(crate) fn new(name: &str, origin: Origin, is_inlined: bool, sources: &mut Sources) -> Self {
-        let mut name = plain(name);
+        // The module is private, and would give the label `functions::sleep`.
+        let mut name = plain(name).replace("std::thread::functions::", "std::thread::");
         let mut is_runtime = is_runtime_name(&name);
         match origin {
             Origin::Source { file, line } if file.ends_with(".rs") => {
@@ -139,7 +146,10 @@ impl Call {
                     name = format!("[{}]", file.trim_matches(['[', ']']));
                 }
             }
-            Origin::Source { .. } | Origin::Unknown => {}
+            Origin::Source { file, .. } => {
+                is_runtime |= LIBC_FOLDERS.split(' ').any(|folder| file.contains(folder));
+            }
+            Origin::Unknown => {}
         }
         let kind = if is_runtime { Kind::Runtime } else { Kind::Program };
         Self { frame: Frame::new(name, kind), is_inlined }
@@ -153,9 +163,8 @@ impl Call {
         if let Some(name) = text.strip_suffix(RUNTIME_MARK) {
             return Self::of_kind(name, Kind::Runtime);
         }
-        let is_word = |word: &str| word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
         let bracketed = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
-        if bracketed.is_some_and(is_word) && text != UNKNOWN {
+        if WAITS.split(' ').any(|wait| Some(wait) == bracketed) {
             return Self::of_kind(text, Kind::Wait);
         }
         let inlined = text.strip_suffix(INLINED_MARK);
@@ -228,12 +237,13 @@ fn self_type(text: &str, keyword: &str) -> String {
     if keyword == " for " {
         sides.reverse();
     }
-    let mut names = sides.iter().map(|side| {
+    let names = sides.iter().map(|side| {
         let side = side.trim_start_matches(['&', '*', '[', '(']);
         let side = ["mut ", "const ", "dyn "].iter().fold(side, |s, k| s.trim_start_matches(k));
         plain(side.trim_end_matches([']', ')']))
     });
-    names.clone().find(|name| name.contains("::")).or_else(|| names.next()).unwrap_or_default()
+    // One pass: a second would double the time with each level of nesting.
+    names.min_by_key(|name| !name.contains("::")).unwrap_or_default()
 }
 
 /// Returns `None` if the angle brackets are not paired.
@@ -282,6 +292,11 @@ mod tests {
     }
 
     #[test]
+    fn deeply_nested_type_is_named() {
+        assert_eq!(plain(&format!("{}T{}::f", "<".repeat(90), ">".repeat(90))), "T::f");
+    }
+
+    #[test]
     fn elements_are_named_and_classified_without_sources() {
         for (element, label, kind) in [
             ("app::store::Tree::get", "Tree::get", Kind::Program),
@@ -291,11 +306,15 @@ mod tests {
             ("recv (/gone/hook/src/symbols/io.rs:9)", "io::recv", Kind::Runtime),
             ("push (/rustc/1a/library/alloc/src/vec/mod.rs:1)", "vec::push", Kind::Runtime),
             ("malloc (/lib/libc.so.6)", "malloc", Kind::Runtime),
+            ("_int_malloc (./malloc/malloc.c:4)", "_int_malloc", Kind::Runtime),
+            ("luaH_get (/gone/lua/ltable.c:4)", "luaH_get", Kind::Program),
+            ("std::thread::functions::sleep", "thread::sleep", Kind::Runtime),
             ("[unknown] (/lib/libc.so.6)", "[libc.so.6]", Kind::Runtime),
             ("luaV_execute (/opt/a (copy)/kvserver)", "luaV_execute", Kind::Program),
             ("squall_client::Client::get", "Client::get", Kind::Program),
             ("tcp_sendmsg_[k]", "tcp_sendmsg", Kind::Kernel),
             ("[blocking-pool]", "[blocking-pool]", Kind::Wait),
+            ("[kvserver]", "[kvserver]", Kind::Program),
         ] {
             let frame = Call::parse(element, &mut Sources::default()).frame;
             assert_eq!((frame.label().as_str(), frame.kind), (label, kind), "{element}");

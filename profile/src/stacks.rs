@@ -127,7 +127,9 @@ impl Stacks {
         let mut functions: BTreeMap<&Frame, BTreeMap<Option<&Frame>, f64>> = BTreeMap::new();
         for (stack, weight) in &self.0 {
             let mut outwards = stack.iter().rev().peekable();
-            let is_own = |frame: &&Frame| matches!(frame.kind, Kind::Program | Kind::Fiber);
+            let is_own = |frame: &&Frame| {
+                frame.kind == Kind::Fiber || (frame.kind == Kind::Program && frame.name != UNKNOWN)
+            };
             let waits = outwards.next_if(|frame| frame.kind == Kind::Wait).is_some();
             let function = if waits { outwards.find(is_own) } else { outwards.next() };
             let Some(function) = function else { continue };
@@ -207,7 +209,7 @@ fn kernel_entry(run: &[Call]) -> &Call {
 /// a hundred bogus addresses, which would make the graph tall and nearly empty.
 fn is_part_of(frame: &Frame, caller: &Frame) -> bool {
     (frame.name.ends_with(CLOSURE) && frame.function() == caller.function())
-        || (frame.name == UNKNOWN && caller.name == UNKNOWN)
+        || (frame.name.starts_with('[') && frame == caller)
 }
 
 fn ranked(times: impl Iterator<Item = SelfTime>) -> Vec<SelfTime> {
@@ -234,7 +236,8 @@ mod tests {
         let folded = parse(SEND).to_string();
         assert_eq!(
             folded,
-            "client;app::serve;app::reply;std::net::TcpStream::write_[r];__arm64_sys_sendto_[k] 3\n"
+            "client;app::serve;app::reply;std::net::TcpStream::write_[r];\
+             __arm64_sys_sendto_[k] 3\n"
         );
         assert_eq!(parse(&folded).to_string(), folded);
         assert_eq!(
@@ -243,6 +246,7 @@ mod tests {
         );
         assert_eq!(parse("a;app::sum;core::ops::add_[i] 1").to_string(), "a;app::sum 1\n");
         assert_eq!(parse("a;[unknown];[unknown];sort 1").to_string(), "a;[unknown];sort 1\n");
+        assert_eq!(parse("a;[app];[app];sort 1").to_string(), "a;[app];sort 1\n");
     }
 
     #[test]
@@ -257,7 +261,8 @@ mod tests {
 
     #[test]
     fn self_time_adds_up_over_stacks_and_names_the_main_caller() {
-        let stacks = parse("a;x;std::copy 10\nb;y;std::copy 35\nb;y 15\nb;z;std::recv;[read] 40");
+        let stacks =
+            parse("a;x;std::copy 10\nb;y;[unknown];std::copy 35\nb;y 15\nb;z;std::recv;[read] 40");
         let times = stacks.by_self_time();
         let times: Vec<_> =
             times.iter().map(|time| (&*time.label, time.percent, time.caller.as_deref())).collect();

@@ -140,7 +140,7 @@ impl Picture {
         };
         let mut x = WIDTH - MARGIN;
         for (colour, text) in entries.iter().rev() {
-            x -= 26.0 + CHARACTER_WIDTH * text.len() as f64;
+            x -= 32.0 + CHARACTER_WIDTH * text.len() as f64;
             self.swatch(x, 48.0, colour);
             self.text(x + 18.0, 48.0, "", text);
         }
@@ -156,11 +156,11 @@ impl Picture {
                 }
                 None => (colour(time.kind).into(), format!("{:.1}", time.percent)),
             };
-            self.text(MARGIN + 48.0, y, "strong end", &format!("{share} %"));
-            self.swatch(MARGIN + 58.0, y, &colour);
-            self.text(MARGIN + 78.0, y, "strong", &time.label);
+            self.text(MARGIN + 62.0, y, "strong end", &format!("{share} %"));
+            self.swatch(MARGIN + 72.0, y, &colour);
+            self.text(MARGIN + 92.0, y, "strong", &time.label);
             if let Some(caller) = &time.caller {
-                let end = MARGIN + 100.0 + CHARACTER_WIDTH * time.label.len() as f64;
+                let end = MARGIN + 114.0 + CHARACTER_WIDTH * time.label.len() as f64;
                 self.text(end.max(340.0), y, "note", &format!("mostly from {caller}"));
             }
         }

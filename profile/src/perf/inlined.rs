@@ -85,7 +85,9 @@ fn look_up<'a>(path: &str, sites: &HashSet<Site<'a>>, sources: &mut Sources) -> 
         let (name, origin) = found.pop()?;
         let symbol = Call::new(site.symbol, origin, false, sources);
         let own = Call::new(&name, Origin::Unknown, false, sources).frame.name;
-        if !symbol.frame.name.contains(own.rsplit("::").next()?) {
+        let own = own.rsplit("::").next()?;
+        // The compiler merges equal functions, such as the hooks `pwrite64` and `__pwrite64`.
+        if !symbol.frame.name.contains(own) && !own.contains(site.symbol) {
             return None;
         }
         let inlined = found.iter().map(|(name, origin)| Call::new(name, *origin, true, sources));
