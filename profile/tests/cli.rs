@@ -1,5 +1,7 @@
 //! Runs `squall-profile` on programs that spawn fibers.
 
+use serde_json::{Value, json};
+use squall_profile::stacks::{Expand, Stacks};
 use std::fs;
 use std::hint::black_box;
 use std::path::{Path, PathBuf};
@@ -186,7 +188,7 @@ fn seconds_option_stops_the_program() {
     assert_eq!(profiled.status, Some(0), "{}", profiled.said);
     line(&profiled.folded, &["function_that_waits", "[sleeps]"]);
     let last = profiled.said.lines().rfind(|line| line.starts_with('{')).expect("a line of JSON");
-    let result: serde_json::Value = serde_json::from_str(last).expect("JSON");
+    let result: Value = serde_json::from_str(last).expect("JSON");
     assert_eq!(
         (&result["subject"], &result["sampler"]),
         (&"off-cpu".into(), &"the runtime".into())
@@ -234,6 +236,95 @@ fn two_runs_are_compared() {
 
     let drawn = profile(&["svg", &text(&before), "-o", &text(&svg)]).output().expect("it runs");
     assert!(drawn.status.success() && fs::read_to_string(&svg).expect("written").contains("parse"));
+}
+
+const STACKS: &str = "\
+client;app::Store::get;std::io::Write::write_all;squall_hook::send;sendto_[k];tcp_push_[k] 3
+client;app::Store::get 1
+";
+
+/// Runs in a folder that has [`STACKS`] in `in.folded`. Returns standard output.
+fn with_stacks(folder: &Path, arguments: &[&str]) -> String {
+    fs::write(folder.join("in.folded"), STACKS).expect("a temporary file");
+    let input = fs::File::open(folder.join("in.folded")).expect("it was written");
+    let output = profile(arguments).current_dir(folder).stdin(input).output().expect("it runs");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+#[test]
+fn fold_prints_labels_and_expands_the_requested_parts() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    for (arguments, calls) in [
+        (&["fold"][..], "sendto_[k]"),
+        (&["fold", "in.folded", "--expand", "runtime"], "squall_hook::send;sendto_[k]"),
+        (&["--expand", "kernel", "fold"], "sendto_[k];tcp_push_[k]"),
+        (&["fold", "--expand", "runtime,kernel"], "squall_hook::send;sendto_[k];tcp_push_[k]"),
+    ] {
+        assert_eq!(
+            with_stacks(folder.path(), arguments),
+            format!("client;Store::get 1\nclient;Store::get;Write::write_all;{calls} 3\n")
+        );
+    }
+}
+
+#[test]
+fn speedscope_file_has_every_stack_with_its_weight() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    with_stacks(folder.path(), &["svg", "in.folded", "--speedscope", "out.json"]);
+    let file = fs::read(folder.path().join("out.json")).expect("it was written");
+    let file: Value = serde_json::from_slice(&file).expect("JSON");
+    let sampled = &file["profiles"][0];
+    assert_eq!((&sampled["weights"], &sampled["endValue"]), (&json!([1.0, 3.0]), &json!(4.0)));
+    let stack = sampled["samples"][1].as_array().expect("a stack").iter();
+    let indices = stack.map(|index| index.as_u64().expect("an index") as usize);
+    let names: Vec<_> = indices.map(|index| &file["shared"]["frames"][index]["name"]).collect();
+    assert_eq!(names, ["client", "Store::get", "Write::write_all", "sendto"]);
+}
+
+#[test]
+fn json_ranks_functions_and_changes() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let result = |arguments| -> Value {
+        serde_json::from_str(&with_stacks(folder.path(), arguments)).expect("JSON")
+    };
+    let drawn = result(&["svg", "-", "--json", "--speedscope", "out.json"]);
+    let top = json!([
+        { "function": "sendto", "label": "sendto", "kind": "kernel", "self_percent": 75.0,
+          "caller": "Store::get" },
+        { "function": "app::Store::get", "label": "Store::get", "kind": "program",
+          "self_percent": 25.0, "caller": "client" },
+    ]);
+    assert_eq!(drawn, json!({ "svg": "squall-profile.svg", "speedscope": "out.json", "top": top }));
+
+    fs::write(folder.path().join("new.folded"), "client;app::Store::get 9\n").expect("a file");
+    let changes = &result(&["diff", "in.folded", "new.folded", "--json"])["changes"];
+    let change = |at: usize| (changes[at]["label"].as_str(), changes[at]["self_percent"].as_f64());
+    assert_eq!(change(0), (Some("Store::get"), Some(75.0)));
+    assert_eq!(change(1), (Some("sendto"), Some(-75.0)));
+}
+
+#[test]
+fn standard_output_is_only_the_path_of_the_graph() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    for arguments in [&["svg", "in.folded"][..], &["diff", "in.folded", "in.folded"]] {
+        assert_eq!(with_stacks(folder.path(), arguments), "squall-profile.svg\n");
+    }
+}
+
+#[test]
+fn every_wait_of_the_runtime_is_recognized() {
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../fiber/src/fiber.rs");
+    let source = fs::read_to_string(source).expect("the runtime's sources");
+    let (_, kinds) = source.split_once("\nwait_kinds! {").expect("the list of waits");
+    let lines = kinds.lines().take_while(|line| *line != "}");
+    let names = lines.filter_map(|line| line.split_once(" = \"")?.1.strip_suffix("\","));
+    let waits: Vec<_> = names.map(|name| if name == "runs" { "ready" } else { name }).collect();
+    assert!(waits.len() > 5, "{waits:?}");
+    for wait in waits {
+        let stacks = Stacks::parse(&format!("a;f;[{wait}] 1"), Expand::default()).expect("a stack");
+        assert_eq!(stacks.by_self_time()[0].label, "f", "add {wait} to WAITS in src/frame.rs");
+    }
 }
 
 #[test]

@@ -54,7 +54,7 @@ impl Output {
         let times = stacks.by_self_time();
         result["top"] = to_json(&times);
         let table = table("self", &times, |percent| format!("{percent:.1} %"));
-        print(&if self.json { format!("{result}\n") } else { format!("{table}{text}\n") })
+        self.report(&result, &table, &text)
     }
 
     pub fn compare(&self, before: &Profile, after: &Profile) -> Result<()> {
@@ -67,12 +67,27 @@ impl Output {
         let mut result = json!({ "svg": path, "changes": to_json(&changes) });
         self.export(after, &after.title, &mut result)?;
         let table = table("change", &changes, |percent| format!("{percent:+.1} %"));
-        print(&if self.json { format!("{result}\n") } else { format!("{table}{path}\n") })
+        self.report(&result, &table, &path)
+    }
+
+    /// Prints one line, which scripts read. The table therefore goes to standard error.
+    fn report(&self, result: &Value, table: &str, line: &str) -> Result<()> {
+        if self.json {
+            return print(&format!("{result}\n"));
+        }
+        // The graph is written, so a closed terminal is not an error.
+        let _ = io::stderr().write_all(table.as_bytes());
+        print(&format!("{line}\n"))
     }
 
     fn export(&self, profile: &Profile, title: &str, result: &mut Value) -> Result<()> {
         let Some(path) = &self.speedscope else { return Ok(()) };
         ensure!(*path != self.output, "--speedscope and --output both name {}", path.display());
+        ensure!(
+            profile.sampler.is_none() || *path != self.output.with_extension("folded"),
+            "--speedscope cannot name {}: the stacks go there",
+            path.display()
+        );
         result["speedscope"] = path.to_string_lossy().into();
         write(path, &profile.stacks.to_speedscope(profile.subject, title))
     }
