@@ -7,9 +7,9 @@ PROGRAMS = test_hook test_iomanager test_scheduler simple_stress_test fiber_stre
 BENCHES = runtime_bench store_bench micro_bench bench_threads bench_epoll bench_load \
 	bench_store_load comprehensive_performance_test
 
-.PHONY: all run check test test-long compat differential million connections models arm64 \
-	allocators glibc soak sim scenarios planted bench bench-runtime bench-store instructions perf \
-	clean console install-c deb release fiberize FORCE
+.PHONY: all run check test test-long test-scenarios compat differential million connections \
+	models arm64 allocators glibc soak sim scenarios planted bench bench-runtime bench-store \
+	instructions perf clean console install-c deb release fiberize FORCE
 
 # With --workspace a dependency has the same features for every program, so it is compiled once.
 BUILD = tools/build --workspace
@@ -53,9 +53,13 @@ run:
 test:
 	cargo test --workspace
 
-# What `make test` ignores because it takes long: the scenarios, with debug assertions.
+# The tests that `make test` ignores because they take long, except the next target's.
 test-long:
-	cargo test --workspace --test scenarios -- --ignored
+	cargo test --workspace --tests -- --ignored --skip scenario::
+
+# The simulation's scenarios with debug assertions. `make scenarios` is faster, without them.
+test-scenarios:
+	cargo test --workspace --test scenarios -- --ignored scenario::
 
 # The console in Chromium. Needs Node.js and redis-cli.
 console: bin/kvserver bin/kvctl

@@ -29,8 +29,9 @@ fn every_program_starts_under_its_own_name() {
 
 #[test]
 fn only_bench_squall_links_the_hooks() {
+    // The start of a mangled symbol. The flame graph library has the plain name.
     let has_runtime =
-        |path| String::from_utf8_lossy(&fs::read(path).unwrap()).contains("squall_hook");
+        |path| String::from_utf8_lossy(&fs::read(path).unwrap()).contains("11squall_hook");
     assert!(has_runtime(env!("CARGO_BIN_EXE_bench_squall")));
     assert!(!has_runtime(SQUALL_BENCH));
 }

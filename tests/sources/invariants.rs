@@ -94,8 +94,9 @@ fn the_server_is_plain_blocking_rust() {
         let scanned = sources(folder);
         report(folder, &scanned, 3);
         for (path, code) in &scanned {
+            let words = words(code);
             for banned in EVENT_LOOPS {
-                assert!(!words(code).contains(banned), "{}: `{banned}`", path.display());
+                assert!(!words.contains(banned), "{}: `{banned}`", path.display());
             }
             for banned in ASYNC {
                 assert!(!code.contains(banned), "{}: `{banned}`", path.display());

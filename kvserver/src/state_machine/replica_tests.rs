@@ -278,6 +278,7 @@ fn random_command(random: &mut Rng, spec: &Spec, edges: &[Bytes]) -> Vec<Bytes> 
 
 /// `SQUALL_FUZZ_SECONDS` makes it run that long, from a fresh seed.
 #[test]
+#[ignore = "long: `make test-long`"]
 fn fuzzed_commands_leave_equal_replicas_and_a_stopped_script_leaves_nothing() {
     let seconds =
         std::env::var("SQUALL_FUZZ_SECONDS").ok().map(|seconds| seconds.parse::<u64>().unwrap());

@@ -142,6 +142,7 @@ fn backup_under_load_is_consistent_and_restores() {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn log_is_compacted_on_request() {
     let cluster = Cluster::start(&[LONG_LEADER_WAIT]);
     let leader = cluster.wait_for_leader();

@@ -84,6 +84,7 @@ fn threads_read_their_own_writes_within_the_byte_limit() {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn cache_leaves_a_frozen_node_and_a_dead_one() {
     let mut cluster = Cluster::start_with_all_features();
     let (staleness_max, node_timeout) = (Duration::from_millis(500), Duration::from_secs(5));

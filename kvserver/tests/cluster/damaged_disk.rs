@@ -76,6 +76,7 @@ fn damaged_log_is_repaired_from_other_members() {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn damaged_snapshot_is_repaired_from_other_members() {
     let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
     let leader = cluster.wait_for_leader();

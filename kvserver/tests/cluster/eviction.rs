@@ -20,6 +20,7 @@ fn reset(redis: &mut Redis, policy: &str) {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn keys_that_a_follower_reads_survive() {
     let cluster = Cluster::start_with_all_features();
     cluster.make_leader(1);

@@ -33,6 +33,7 @@ fn start_failing(cluster: &mut Cluster, id: u64, file: &Path, calls: &str, first
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn history_is_linearizable_while_writes_and_reads_of_a_disk_fail() {
     if !Command::new("strace")
         .args(["-D", "true"])

@@ -199,6 +199,7 @@ fn follower_recovers_when_the_data_shrink(settings: &[&str], values: usize, rest
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn follower_full_of_snapshots_recovers_when_the_data_shrink() {
     follower_recovers_when_the_data_shrink(SETTINGS, 700, true);
 }
@@ -214,6 +215,7 @@ fn follower_with_the_rest_of_the_log_in_memory_recovers_when_the_data_shrink() {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn follower_on_its_reserve_recovers_when_the_data_shrink() {
     follower_recovers_when_the_data_shrink(&["leader_wait_timeout_ms=30000"], 370, false);
 }

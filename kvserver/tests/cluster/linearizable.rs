@@ -50,11 +50,13 @@ fn while_leaders_are_killed_and_reads_use_leases() {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn while_leaders_are_frozen_and_reads_ask_a_majority() {
     while_leaders_are_frozen("read_mode=quorum");
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn while_leaders_are_frozen_and_reads_use_leases() {
     while_leaders_are_frozen("read_mode=lease");
 }

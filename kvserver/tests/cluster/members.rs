@@ -38,6 +38,7 @@ fn grow(cluster: &mut Cluster, id: u64) {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn a_cluster_grows_from_one_to_three_to_five_and_shrinks_to_three_while_clients_write() {
     let mut cluster = Cluster::prepare_to_grow(5, 1, &[LONG_LEADER_WAIT, CLUSTER_ID]);
     cluster.start_node(1);

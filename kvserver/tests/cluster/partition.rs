@@ -59,11 +59,13 @@ fn a_leader_that_is_cut_off_is_replaced() {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn leader_that_cannot_send_is_replaced() {
     replaces_a_leader_that(Network::cut);
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn leader_that_cannot_receive_is_replaced() {
     replaces_a_leader_that(|network, leader, other| network.cut(other, leader));
 }
@@ -71,6 +73,7 @@ fn leader_that_cannot_receive_is_replaced() {
 /// OmniPaxos's "chained" scenario: one link of three is cut. Leadership must not alternate between
 /// the two nodes.
 #[test]
+#[ignore = "long: `make test-long`"]
 fn leadership_is_stable_with_one_link_cut() {
     let Some((cluster, clients)) = start(3, QUORUM) else { return };
     let leader = cluster.wait_for_leader();
@@ -100,6 +103,7 @@ fn the_only_node_that_sees_a_majority_comes_to_lead() {
 /// "Constrained election": the hub lacks entries and the old leader is gone, so Raft elects no
 /// leader. The cluster must lose nothing, and recover when the network heals.
 #[test]
+#[ignore = "long: `make test-long`"]
 fn a_node_that_lacks_entries_does_not_lead_though_only_it_sees_a_majority() {
     let Some((cluster, clients)) = start(5, QUORUM) else { return };
     let old = cluster.wait_for_leader();

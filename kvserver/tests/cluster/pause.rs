@@ -40,6 +40,7 @@ fn a_leader_that_was_frozen_loses_nothing_and_answers_no_read_from_the_past() {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn a_leader_that_was_frozen_finds_its_lease_over() {
     freeze_leader("read_mode=lease");
 }

@@ -25,6 +25,7 @@ fn start_all(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn a_cluster_that_is_killed_under_load_again_and_again_loses_nothing() {
     let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
     let load = Load::start(&cluster);
@@ -39,6 +40,7 @@ fn a_cluster_that_is_killed_under_load_again_and_again_loses_nothing() {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn a_cluster_that_is_stopped_under_load_loses_nothing() {
     let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
     let load = Load::start(&cluster);
@@ -53,6 +55,7 @@ fn a_cluster_that_is_stopped_under_load_loses_nothing() {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn snapshots_compact_the_log_and_catch_up_a_lagging_node() {
     const LOG_BYTES: u64 = 1 << 20;
     let mut cluster = Cluster::start(&[LONG_LEADER_WAIT, "snapshot_log_bytes=1048576"]);

@@ -66,6 +66,7 @@ fn check_users(mut redis: Redis, number: u8) {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn data_directories_open_and_migrate() {
     for level in 2..=5 {
         let mut cluster = Cluster::prepare(&[CLUSTER_ID]);

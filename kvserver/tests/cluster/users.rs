@@ -158,6 +158,7 @@ fn memory_limit_counts_the_keys_of_its_user() {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn lower_feature_level_refuses_the_new_commands() {
     let cluster = Cluster::start(&["feature_level_max=4"]);
     let mut redis = cluster.redis(cluster.wait_for_leader() % 3 + 1);

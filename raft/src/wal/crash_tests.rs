@@ -181,6 +181,7 @@ impl Tested {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn every_synced_record_survives_random_losses_of_power() {
     for seed in 0..150 {
         let context = SeedOnPanic(seed);
@@ -244,6 +245,7 @@ fn an_interrupted_repair_keeps_the_entries_or_a_vote_floor() {
 /// Each call to the disk fails once, with each error; then the process dies, or the power is lost,
 /// and both again. Nothing synced may be lost, and a poisoned log takes no call.
 #[test]
+#[ignore = "long: `make test-long`"]
 fn every_single_failed_call_is_final_and_loses_nothing() {
     for code in [EIO, ENOSPC] {
         let mut poisoned = 0;

@@ -85,6 +85,7 @@ fn refused(dir: &Path) -> WalError {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn a_log_cut_at_any_byte_keeps_every_whole_record_before() {
     let dir = tempfile::tempdir().unwrap();
     log_of(dir.path(), 4, 4);
@@ -350,6 +351,7 @@ fn segments_before_a_reset_are_ignored() {
 /// After damage to any byte, the log keeps its last vote, a committed prefix and a vote floor. It
 /// is refused only if the last vote may be lost.
 #[test]
+#[ignore = "long: `make test-long`"]
 fn a_damaged_log_is_repaired_unless_its_last_vote_may_be_lost() {
     const LAST: Index = 120;
     let dir = tempfile::tempdir().unwrap();

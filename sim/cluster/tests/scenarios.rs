@@ -1,6 +1,6 @@
 //! Runs a few random seeds as a smoke test; `bin/sim` runs many. Also runs each file in
-//! `scenarios/`, which takes minutes in a debug build: `make test-long` does that, with the debug
-//! assertions, and `make scenarios` runs them quickly without.
+//! `scenarios/`, which takes minutes in a debug build: `make test-scenarios` does that, with the
+//! debug assertions, and `make scenarios` runs them quickly without.
 
 use squall_sim_cluster::plan::{Profile, Scenario};
 use squall_sim_cluster::run::{Options, Report, run};
@@ -48,6 +48,7 @@ fn passes(seed: u64, options: &Options) -> u64 {
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn every_profile_passes_and_makes_its_faults() {
     for profile in Profile::FAULTY.into_iter().chain([Profile::None]) {
         passes(1, &options(profile));
@@ -87,13 +88,15 @@ fn five_nodes_run_as_well_as_three() {
 
 macro_rules! scenarios {
     ($($name:ident;)*) => {
-        $(
-            #[test]
-            #[cfg_attr(debug_assertions, ignore = "long: `make scenarios` or `make test-long`")]
-            fn $name() {
-                scenario_passes(stringify!($name));
-            }
-        )*
+        mod scenario {
+            $(
+                #[test]
+                #[cfg_attr(debug_assertions, ignore = "long: `make test-scenarios`")]
+                fn $name() {
+                    super::scenario_passes(stringify!($name));
+                }
+            )*
+        }
 
         #[test]
         fn every_script_is_run() {
