@@ -8,7 +8,6 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use tempfile::TempDir;
 
 const NODES: usize = 3;
 /// A cluster starts slowly on a busy machine.
@@ -23,7 +22,7 @@ pub struct Cluster {
 /// Nodes that this program has started. Dropping them kills them, and then deletes their data.
 struct OwnNodes {
     processes: Vec<Child>,
-    folder: TempDir,
+    folder: PathBuf,
 }
 
 impl Cluster {
@@ -35,13 +34,16 @@ impl Cluster {
     /// Starts local nodes on free ports, and waits for a leader.
     pub fn start() -> Result<Self> {
         let kvserver = programs::find("kvserver", "squall-kvserver")?;
-        let mut own = OwnNodes { processes: Vec::new(), folder: tempfile::tempdir()? };
-        let file = own.folder.path().join("cluster.conf");
+        // Not by the tempfile crate, which would add a tenth to the build of `test_hook`.
+        let folder = std::env::temp_dir().join(format!("squall-test-{:x}", fastrand::u64(..)));
+        fs::create_dir(&folder).with_context(|| format!("creating {}", folder.display()))?;
+        let mut own = OwnNodes { processes: Vec::new(), folder };
+        let file = own.folder.join("cluster.conf");
         fs::write(&file, local_configuration()?)?;
         for id in 1..=NODES {
             let mut node = Command::new(&kvserver);
             node.args(["node", "--supervised", "--id", &id.to_string(), "-f"]).arg(&file);
-            node.arg("--data-dir").arg(own.folder.path()).env("RUST_LOG", "error");
+            node.arg("--data-dir").arg(&own.folder).env("RUST_LOG", "error");
             // A supervised node exits when this pipe closes, even if this program is killed.
             node.stdin(Stdio::piped()).stdout(Stdio::null());
             // Ctrl-C must not stop the nodes before the load.
@@ -95,6 +97,9 @@ impl Drop for OwnNodes {
             // The process may have exited already.
             let _ = process.kill();
             let _ = process.wait();
+        }
+        if let Err(error) = fs::remove_dir_all(&self.folder) {
+            eprintln!("cannot remove {}: {error}", self.folder.display());
         }
     }
 }

@@ -7,9 +7,12 @@ mod programs;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use cluster::Cluster;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::{Value, json};
-use signal_hook::consts::SIGINT;
+use signal_hook::consts::{SIGINT, SIGTERM};
 use std::io::IsTerminal;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
@@ -114,6 +117,8 @@ const PERCENTILES: [(&str, &str); 5] = [
 ];
 /// Requests per second of `paced` without a result of `mixed`. Any machine sustains them.
 const PACED_RATE_DEFAULT: f64 = 500.0;
+/// The exit code after Ctrl-C.
+const INTERRUPTED: u8 = 130;
 
 pub fn main(arguments: Arguments) -> Result<ExitCode> {
     if let Some(unknown) =
@@ -126,12 +131,18 @@ pub fn main(arguments: Arguments) -> Result<ExitCode> {
     }
     // The first Ctrl-C ends the measurement cleanly; the second kills the program.
     let interrupted = Arc::new(AtomicBool::new(false));
-    signal_hook::flag::register_conditional_default(SIGINT, Arc::clone(&interrupted))?;
-    signal_hook::flag::register(SIGINT, Arc::clone(&interrupted))?;
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register_conditional_default(signal, Arc::clone(&interrupted))?;
+        signal_hook::flag::register(signal, Arc::clone(&interrupted))?;
+    }
     let cluster = match &arguments.file {
-        Some(file) => Cluster::running(file)?,
-        None => Cluster::start()?,
+        Some(file) => Cluster::running(file),
+        None => Cluster::start(),
     };
+    if interrupted.load(Ordering::Relaxed) {
+        return Ok(ExitCode::from(INTERRUPTED));
+    }
+    let cluster = cluster?;
     let nodes = cluster.status()?.len();
     let seconds = if arguments.quick { 1.0 } else { arguments.seconds };
     let mut rate = arguments.rate;
@@ -149,7 +160,7 @@ pub fn main(arguments: Arguments) -> Result<ExitCode> {
         arguments.only.is_empty() || arguments.only.iter().any(|name| name == part.name)
     }) {
         let command = part.command(&arguments, &cluster, seconds, rate);
-        let report = match measure(part, command, &arguments) {
+        let report = match measure(part, command, &arguments, &interrupted) {
             // Ctrl-C can reach kvctl before it has anything to report.
             Err(_) if interrupted.load(Ordering::Relaxed) => break,
             report => report.with_context(|| format!("part {}", part.name))?,
@@ -168,14 +179,18 @@ pub fn main(arguments: Arguments) -> Result<ExitCode> {
     if let Some(folder) =
         arguments.profile.as_ref().filter(|_| !interrupted.load(Ordering::Relaxed))
     {
-        profile(&arguments, &cluster, folder)?;
+        match profile(&arguments, &cluster, folder) {
+            // Ctrl-C has ended the profiler too.
+            Err(_) if interrupted.load(Ordering::Relaxed) => {}
+            drawn => drawn?,
+        }
     }
     if arguments.json {
         let loads: Value = reports.iter().map(|(part, report)| to_json(part, report)).collect();
         println!("{:#}", json!({ "loads": loads }));
     }
     if interrupted.load(Ordering::Relaxed) {
-        return Ok(ExitCode::from(130));
+        return Ok(ExitCode::from(INTERRUPTED));
     }
     let errors: u64 = reports.iter().map(|(_, report)| report.errors()).sum();
     if let Some(error) = reports.iter().find_map(|(_, report)| report.first_error()) {
@@ -246,18 +261,35 @@ impl Report {
     }
 }
 
-fn measure(part: &Part, mut command: Command, arguments: &Arguments) -> Result<Report> {
+/// Runs a load until its end or an interruption.
+fn measure(
+    part: &Part,
+    mut command: Command,
+    arguments: &Arguments,
+    interrupted: &AtomicBool,
+) -> Result<Report> {
     let shows_progress = std::io::stderr().is_terminal() && !arguments.json;
+    // In its own group, kvctl gets one SIGINT, from this program. A second would lose its report.
+    command.process_group(0).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let kvctl = command.spawn().context("starting kvctl")?;
+    let mut to_interrupt = Some(Pid::from_raw(kvctl.id().cast_signed()));
+    let running = std::thread::spawn(move || kvctl.wait_with_output());
     let started = Instant::now();
-    let running = std::thread::spawn(move || programs::json_of(&mut command));
-    while shows_progress && !running.is_finished() {
-        eprint!("\r{:<8} {:6.1} s ", part.name, started.elapsed().as_secs_f64());
-        std::thread::sleep(Duration::from_millis(100));
+    while !running.is_finished() {
+        if let Some(kvctl) = to_interrupt.take_if(|_| interrupted.load(Ordering::Relaxed)) {
+            // It may have exited already.
+            let _ = kill(kvctl, Signal::SIGINT);
+        }
+        if shows_progress {
+            eprint!("\r{:<8} {:6.1} s ", part.name, started.elapsed().as_secs_f64());
+        }
+        std::thread::sleep(Duration::from_millis(50));
     }
     if shows_progress {
         eprint!("\r{:20}\r", "");
     }
-    running.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map(Report)
+    let output = running.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+    programs::json_in(&output).map(Report)
 }
 
 fn print_row(part: &Part, report: &Report) {

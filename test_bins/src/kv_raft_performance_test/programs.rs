@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::env;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Output};
 
 /// Returns the path of a program of `package`, which must be in this program's folder.
 /// `cargo run` builds only the program that it starts, so this builds a missing one.
@@ -23,11 +23,15 @@ pub fn find(name: &str, package: &str) -> Result<PathBuf> {
 
 /// Runs a command and returns the JSON that it prints, whatever its exit code.
 pub fn json_of(command: &mut Command) -> Result<Value> {
-    let program = PathBuf::from(command.get_program());
-    let output = command.output().with_context(|| format!("starting {}", program.display()))?;
+    let output = command.output();
+    json_in(&output.with_context(|| format!("starting {}", command.get_program().display()))?)
+}
+
+/// Returns the JSON that a program has printed, or else its message as the error.
+pub fn json_in(output: &Output) -> Result<Value> {
     serde_json::from_slice(&output.stdout).ok().with_context(|| {
         match String::from_utf8_lossy(&output.stderr).trim() {
-            "" => format!("{} has ended without a result ({})", program.display(), output.status),
+            "" => format!("the program has ended without a result ({})", output.status),
             message => message.to_owned(),
         }
     })
