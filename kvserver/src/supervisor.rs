@@ -96,8 +96,12 @@ pub fn supervise(
                     node.restart_at = None;
                     let is_first_start = node.starts == 1;
                     failed += 1;
+                    // The file's other nodes run on other hosts, and count towards the majority.
+                    let nodes_in_file = ClusterConfig::load(config_file)
+                        .map_or(ids.len(), |config| config.nodes.len());
                     // A taken port means that the command is wrong, not that one node has failed.
-                    if 2 * failed >= ids.len()
+                    if failed == ids.len()
+                        || 2 * failed >= nodes_in_file
                         || (is_first_start && !has_free_ports(config_file, id))
                     {
                         result = Err(SupervisorError::Permanent { id, status });

@@ -1,7 +1,8 @@
 //! Explains in the log why a node has no leader, and when it has one again. The upkeep runs it.
 //!
 //! Nodes without a leader announce their addresses to each other in every round of the upkeep. A
-//! voter that sends nothing is therefore down or cut off. This file only logs.
+//! voter that sends nothing is therefore down or cut off, or follows a leader that this node
+//! cannot reach. This file only logs.
 
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,8 @@ pub(super) struct LeaderWait {
 #[derive(PartialEq)]
 enum Cause {
     NotAdded,
+    /// The node has taken part in a term, but has lost the members with its snapshot.
+    MembersUnknown,
     /// No majority is left without these voters.
     Missing(Vec<NodeId>),
     NotElected,
@@ -66,7 +69,7 @@ impl Cause {
         let members = &raft.membership;
         let is_present = |id| id == raft.id || executor.clock.has_sample_within(id, GRACE);
         if !members.contains(raft.id) {
-            Cause::NotAdded
+            if raft.term == 0 { Cause::NotAdded } else { Cause::MembersUnknown }
         } else if members.has_quorum(is_present) {
             Cause::NotElected
         } else {
@@ -80,6 +83,11 @@ impl Cause {
         match self {
             Cause::NotAdded => {
                 log::info!("node {id} is not a member, and waits for `kvctl member add {id}`");
+            }
+            Cause::MembersUnknown => {
+                log::info!(
+                    "node {id} does not know the members, and waits for a leader to send them"
+                );
             }
             Cause::Missing(missing) => {
                 let with_address = |id: &NodeId| match executor.peers.address(*id) {

@@ -159,3 +159,16 @@ fn wrong_command_line_gets_a_remedy_and_creates_nothing() {
         assert!(!cluster.config_file().with_file_name(name).exists(), "{name}");
     }
 }
+
+#[test]
+fn data_of_a_node_is_not_opened_without_its_file() {
+    let data = tempfile::tempdir().unwrap();
+    fs::create_dir(data.path().join("node-1")).unwrap();
+    // A node that starts by mistake stops at the end of its standard input.
+    let mut command = Command::new(KVSERVER);
+    command.args(["--id", "1", "--supervised", "--data-dir"]).arg(data.path());
+    let output = command.stdin(Stdio::null()).output().unwrap();
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("with -f"), "{output:?}");
+    assert!(!data.path().join("cluster.conf").exists());
+}

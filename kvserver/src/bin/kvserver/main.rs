@@ -154,6 +154,9 @@ fn run(arguments: Arguments, logger: &logger::Logger) -> anyhow::Result<()> {
     let (has_file, has_data_dir) = (named_file.is_some(), data_dir.is_some());
     let data = &data_dir.unwrap_or_else(supervisor::default_data_dir);
     let file = &named_file.unwrap_or_else(|| data.join("cluster.conf"));
+    if !has_file && (has_data_dir || node != NodeArguments::default()) {
+        refuse_data_without_file(data, file)?;
+    }
     let run_all = |n| {
         let config = load(file, n, true)?;
         run_cluster(&config, &Vec::from_iter(config.nodes.iter().map(|node| node.id)), file, data)
@@ -182,6 +185,21 @@ fn run(arguments: Arguments, logger: &logger::Logger) -> anyhow::Result<()> {
             Ok(())
         }
     }
+}
+
+/// Keeps a forgotten `-f` from opening a node's data with a new file: other addresses, no password.
+fn refuse_data_without_file(data: &Path, file: &Path) -> Result<(), ConfigError> {
+    let is_node =
+        |entry: std::fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(b"node-");
+    let has_nodes = data.read_dir().is_ok_and(|entries| entries.flatten().any(is_node));
+    if file.exists() || !has_nodes {
+        return Ok(());
+    }
+    let problem = format!(
+        "no such file, although {} has the data of nodes; name their configuration with -f",
+        data.display()
+    );
+    Err(ConfigError::Invalid { path: file.to_owned(), line: None, key: None, problem })
 }
 
 /// Reads the configuration. If `writes`, a missing file is first written with `nodes` nodes.
