@@ -1,15 +1,22 @@
 //! `squall-test`: all test programs in one executable, as subcommands.
 
 #![forbid(unsafe_code)]
+#![allow(dead_code, reason = "each program also has its own `main`")]
+
+mod conn_pool_test;
+mod fiber_stress_test;
+mod io_speed_test;
+#[path = "kv_raft_performance_test/main.rs"]
+mod kv_raft_performance_test;
+mod simple_stress_test;
+mod test_hook;
+mod test_iomanager;
+mod test_scheduler;
 
 // Included by path, because `squall-perf` depends on Raft.
 #[path = "../../../perf/src/multicall.rs"]
 mod multicall;
 
-use squall_test_bins::{
-    conn_pool_test, fiber_stress_test, io_speed_test, kv_raft_performance_test, simple_stress_test,
-    test_hook, test_iomanager, test_scheduler,
-};
 use std::process::{ExitCode, Termination};
 
 /// Demonstrates and stresses Squall. A link named after a command runs that command.
@@ -28,13 +35,13 @@ enum Program {
 
 fn main() -> ExitCode {
     match multicall::parse_multicall() {
-        Program::TestHook(args) => test_hook::main(args).report(),
-        Program::TestIomanager(args) => test_iomanager::main(args).report(),
-        Program::TestScheduler(args) => test_scheduler::main(args).report(),
-        Program::SimpleStressTest(args) => simple_stress_test::main(args).report(),
-        Program::FiberStressTest(args) => fiber_stress_test::main(args).report(),
-        Program::ConnPoolTest(args) => conn_pool_test::main(args).report(),
-        Program::IoSpeedTest(args) => io_speed_test::main(args).report(),
-        Program::KvRaftPerformanceTest(args) => kv_raft_performance_test::main(args).report(),
+        Program::TestHook(args) => test_hook::start(args).report(),
+        Program::TestIomanager(args) => test_iomanager::start(args).report(),
+        Program::TestScheduler(args) => test_scheduler::start(args).report(),
+        Program::SimpleStressTest(args) => simple_stress_test::start(args).report(),
+        Program::FiberStressTest(args) => fiber_stress_test::start(args).report(),
+        Program::ConnPoolTest(args) => conn_pool_test::start(args).report(),
+        Program::IoSpeedTest(args) => io_speed_test::start(args).report(),
+        Program::KvRaftPerformanceTest(args) => kv_raft_performance_test::start(args).report(),
     }
 }

@@ -1,6 +1,8 @@
 //! Measures the store under mixes of reads and writes, many clients, large values and a fixed rate.
 //! Each load is one run of `kvctl bench`.
 
+#![forbid(unsafe_code)]
+
 mod cluster;
 mod programs;
 
@@ -25,7 +27,7 @@ use std::time::{Duration, Instant};
 /// requests failed, 2 if nothing could be measured, 130 after Ctrl-C.
 #[derive(Parser)]
 #[command(version)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The configuration file of a running cluster.
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
@@ -120,7 +122,11 @@ const PACED_RATE_DEFAULT: f64 = 500.0;
 /// The exit code after Ctrl-C.
 const INTERRUPTED: u8 = 130;
 
-pub fn main(arguments: Arguments) -> Result<ExitCode> {
+fn main() -> Result<ExitCode> {
+    start(Arguments::parse())
+}
+
+pub(crate) fn start(arguments: Arguments) -> Result<ExitCode> {
     if let Some(unknown) =
         arguments.only.iter().find(|name| PARTS.iter().all(|part| part.name != name.as_str()))
     {
