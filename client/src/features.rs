@@ -7,7 +7,7 @@
 //! To extend a replicated format, raise [`LEVEL`], add a constant here, and check it before use.
 
 /// The highest level that this release supports.
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = 6;
 
 /// The level of releases without levels, and of a new cluster until all members have connected.
 pub const LEVEL_FIRST: u32 = 1;
@@ -31,3 +31,7 @@ pub const TYPES: u32 = 4;
 /// From this level on the store has users, eviction, unique numbers and `RESTORE`, and a log entry
 /// may name its client. The state has format 6.
 pub const USERS: u32 = 5;
+
+/// From this level on unsent elements return to their keys, replicas are compared, and limits and
+/// scripts follow stricter rules. Entries below it replay by the earlier rules.
+pub const SAFEGUARDS: u32 = 6;

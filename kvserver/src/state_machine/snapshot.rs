@@ -17,7 +17,7 @@ use std::io::{self, BufRead, BufWriter, Read, Write};
 
 use super::{KvStateMachine, MachineOptions, Waiters};
 use crate::codec;
-use crate::features::{LEVEL_FIRST, REMOVED_VERSIONS, TYPES, USERS};
+use crate::features::{LEVEL_FIRST, REMOVED_VERSIONS, SAFEGUARDS, TYPES, USERS};
 use crate::session::{Sessions, SessionsView};
 use crate::store::{SnapshotError, Store, StoreView};
 use squall_raft::planted::{PlantedBug, planted};
@@ -92,6 +92,7 @@ impl KvStateMachine {
         let (level, log_time_ms) = read_header(&mut input)?;
         let mut store = Store::read_records(options.hash_key, level >= TYPES, &mut input)?;
         store.has_users = level >= USERS;
+        store.has_safeguards = level >= SAFEGUARDS;
         if level >= REMOVED_VERSIONS {
             store.read_trailer(&mut input)?;
         }

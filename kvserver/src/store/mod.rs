@@ -84,6 +84,8 @@ pub struct Store {
     pub(crate) scripts: Catalog,
     /// Whether the store is at [`USERS`](crate::features::USERS).
     pub(crate) has_users: bool,
+    /// Whether the store is at [`SAFEGUARDS`](crate::features::SAFEGUARDS).
+    pub(crate) has_safeguards: bool,
     pub(crate) users: Users,
     pub(crate) ids: ids::Ids,
     revision: u64,
@@ -114,6 +116,7 @@ impl Store {
     pub fn new(hash_key: u128) -> Self {
         let mut store = Self { packs: false, ..Self::packed(hash_key, true) };
         store.enable_users();
+        store.enable_safeguards();
         store
     }
 
@@ -128,6 +131,7 @@ impl Store {
             settings: Settings::default(),
             scripts: Catalog::default(),
             has_users: false,
+            has_safeguards: false,
             users: Users::default(),
             ids: ids::Ids::default(),
             evicted_keys: 0,
@@ -162,6 +166,11 @@ impl Store {
     pub(crate) fn enable_users(&mut self) {
         self.has_users = true;
         self.ids.start_generation(self.databases[0].order.hash_key);
+    }
+
+    /// Migrates to [`SAFEGUARDS`](crate::features::SAFEGUARDS).
+    pub(crate) fn enable_safeguards(&mut self) {
+        self.has_safeguards = true;
     }
 
     /// Starts to remember the versions of removed keys, if it does not yet.
