@@ -17,6 +17,7 @@ use std::sync::Arc;
 use super::prelude::*;
 use super::{Call, Spec};
 use crate::codec::{put_bytes, put_varint, take_slice, take_varint};
+use crate::features::{LEVEL_FIRST, TYPES, USERS};
 use crate::store::DATABASES;
 
 /// One run of a node's process: its id and a random number. Blocked clients end with it.
@@ -77,17 +78,16 @@ impl Batch {
         self.calls.iter().flat_map(Call::all).any(|call| call.spec.has(flags))
     }
 
-    /// Whether a release below feature level 4 would not understand it.
-    pub fn needs_types(&self) -> bool {
-        self.caller.is_some()
-            || self.database != 0
-            || self.waiting != Waiting::Never
-            || self.calls.iter().any(Call::needs_types)
-    }
-
-    /// Whether a release below feature level 5 would not understand it.
-    pub fn needs_users(&self) -> bool {
-        self.caller.is_some() || self.calls.iter().any(Call::needs_users)
+    /// Returns the lowest feature level at which all members understand it.
+    pub fn level(&self) -> u32 {
+        let of_head = if self.caller.is_some() {
+            USERS
+        } else if self.database != 0 || self.waiting != Waiting::Never {
+            TYPES
+        } else {
+            LEVEL_FIRST
+        };
+        self.calls.iter().map(Call::level).fold(of_head, u32::max)
     }
 
     pub fn cost(&self) -> usize {

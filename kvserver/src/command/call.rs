@@ -4,6 +4,7 @@ use super::prelude::*;
 use super::spec::{Action, Search, Spec, flag, unknown_command};
 use super::table::INTERNAL;
 use super::{collection, key_too_long, stream, transaction, value_too_long};
+use crate::features::{LEVEL_FIRST, TYPES, USERS};
 use crate::resp::Limits;
 use squall_client::execute::size_cost;
 
@@ -13,6 +14,7 @@ const SLOW_COST: usize = 4;
 /// What an entry of format 1 holds when its name, arity or nesting is wrong.
 static INVALID: Spec = Spec {
     number: 0,
+    level: LEVEL_FIRST,
     name: "",
     word: "",
     arity: 0,
@@ -130,15 +132,15 @@ impl Call {
         self.spec.action.query.is_some()
     }
 
-    pub fn needs_users(&self) -> bool {
-        self.all().any(|call| call.spec.needs_users())
-            || (self.spec.name == "config|set"
-                && self.args.iter().any(|name| name == "maxmemory-policy"))
-    }
-
-    pub fn needs_types(&self) -> bool {
-        self.all().any(|call| call.spec.needs_types())
-            || (self.is_transaction() && transaction::names_database(self))
+    /// Returns the lowest feature level at which an entry may have this call.
+    pub fn level(&self) -> u32 {
+        let names_policy = || self.args.iter().any(|name| name == "maxmemory-policy");
+        let of_arguments = match self.spec.name {
+            "config|set" if names_policy() => USERS,
+            "transaction" if transaction::names_database(self) => TYPES,
+            _ => LEVEL_FIRST,
+        };
+        self.all().map(|call| call.spec.level).fold(of_arguments, u32::max)
     }
 
     /// Estimates the time that it takes without a pause; see [`size_cost`].
@@ -165,8 +167,7 @@ impl Call {
             db.note_reads(self.keys());
         }
         match self.spec.action.update {
-            _ if self.spec.needs_types() && !db.store.has_types() => unknown_command(&self.args),
-            _ if self.spec.needs_users() && !db.store.has_users => unknown_command(&self.args),
+            _ if self.spec.level > db.store.level => unknown_command(&self.args),
             _ if self.is_transaction() => transaction::run(db, self).unwrap_or_else(|error| error),
             Some(update) => {
                 // Lua needs the stack of the applier, and pauses by itself.

@@ -28,7 +28,7 @@ struct StoreHost<'a, 'b> {
 impl StoreHost<'_, '_> {
     /// Replicas of an earlier release do not know the commands of a later feature level.
     fn knows(&self, spec: &Spec) -> bool {
-        !spec.needs_users() || self.db.store.has_users
+        spec.level <= self.db.store.level
     }
 
     fn out_of_memory(&self) -> Frame {

@@ -48,10 +48,6 @@ flags! {
     AT_LEADER = 20;
 }
 
-/// Releases below feature level 4 execute the commands up to this number.
-const RELEASED_NUMBER_MAX: u16 = 63;
-/// The same for level 5.
-const TYPES_NUMBER_MAX: u16 = 375;
 pub(crate) const NUMBERS: usize = 512;
 
 /// Where a group of keys is, from the argument `start` on.
@@ -139,6 +135,8 @@ impl Action {
 pub struct Spec {
     /// Identifies the command in the log, so it never changes.
     pub(crate) number: u16,
+    /// The feature level from which on all members know the number.
+    pub(crate) level: u32,
     /// `parent|child` for a subcommand.
     pub(crate) name: &'static str,
     /// The first argument.
@@ -285,14 +283,6 @@ impl Spec {
         self.flags & flags != 0
     }
 
-    pub(crate) fn needs_users(&self) -> bool {
-        self.number > TYPES_NUMBER_MAX
-    }
-
-    pub(crate) fn needs_types(&self) -> bool {
-        self.number > RELEASED_NUMBER_MAX
-    }
-
     /// Returns the ACL categories, without their `@`.
     pub(crate) fn categories(&self) -> impl Iterator<Item = &'static str> {
         let group = match self.group {
@@ -329,4 +319,33 @@ pub(super) fn unknown_command(args: &[Bytes]) -> Frame {
         "ERR unknown command '{}', with args beginning with: {quoted}",
         text(args.first().map_or(&[], |name| name))
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::features::LEVEL;
+
+    /// For each feature level: how many commands it added, and a checksum of their numbers and
+    /// names. A node of that level stops at an entry with any other number.
+    const ADDED_AT_LEVEL: [(u32, (usize, u32)); 3] =
+        [(1, (48, 2416209474)), (4, (312, 861940160)), (5, (28, 56820433))];
+
+    #[test]
+    fn commands_of_a_feature_level_never_change() {
+        let mut added = BTreeMap::<u32, (usize, u32)>::new();
+        for spec in INDEX.by_number.iter().flatten() {
+            assert!(spec.level <= LEVEL, "'{}' needs a higher features::LEVEL", spec.name);
+            let (count, checksum) = added.entry(spec.level).or_default();
+            let row = format!("{} {}\n", spec.number, spec.name);
+            (*count, *checksum) = (*count + 1, crc32c::crc32c_append(*checksum, row.as_bytes()));
+        }
+        assert_eq!(
+            added,
+            BTreeMap::from(ADDED_AT_LEVEL),
+            "a new command needs a level that no release has; see CONTRIBUTING.md"
+        );
+    }
 }

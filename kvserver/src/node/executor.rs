@@ -171,8 +171,29 @@ impl Executor {
         self.group.read(self.query(request, now_ms)).map_err(from_read_error)
     }
 
-    fn next_level(&self) -> u32 {
-        self.level_to_raise().unwrap_or(self.gauges.level())
+    /// Refuses a write that some member could not apply. Returns the level that its entry raises
+    /// the cluster to: the first writes of a new cluster come before the first round of upkeep.
+    fn await_level(&self, request: &Request<Batch>) -> Result<Option<u32>, ExecuteFailure> {
+        if self.gauges.level() >= features::LEVEL {
+            return Ok(None);
+        }
+        let batch = &*request.commands;
+        let mut needed = batch.level();
+        if self.value_bytes_max == Limits::DEFAULT.value_bytes_max
+            && batch.bytes() > RELEASED_ENTRY_BYTES_MAX
+        {
+            needed = needed.max(features::TYPES);
+        }
+        loop {
+            let raised = self.level_to_raise();
+            if raised.unwrap_or(self.gauges.level()) >= needed {
+                return Ok(raised);
+            }
+            if request.received.elapsed() >= LEVEL_WAIT {
+                return Err(ExecuteFailure::Refused(needs_upgrade(needed)));
+            }
+            std::thread::sleep(RETRY_PAUSE);
+        }
     }
 
     /// Admits a write, and encodes it in the format that all members read.
@@ -190,37 +211,21 @@ impl Executor {
             return Err(ExecuteFailure::OutOfMemory(reason));
         }
         self.check_disk_space(request)?;
-        let needs_types = || {
-            batch.needs_types()
-                || (self.value_bytes_max == Limits::DEFAULT.value_bytes_max
-                    && batch.bytes() > RELEASED_ENTRY_BYTES_MAX)
-        };
-        let lacks = |level| {
-            (level < features::TYPES && needs_types())
-                || (level < features::USERS && batch.needs_users())
-        };
-        while lacks(self.next_level()) && request.received.elapsed() < LEVEL_WAIT {
-            std::thread::sleep(RETRY_PAUSE);
-        }
+        let level = self.await_level(request)?;
         let proposal = Proposal {
             session: request.session,
             trace: request.trace.filter(|_| self.gauges.level() >= features::TRACED_ENTRIES),
-            // The first writes of a new cluster come before the first round of upkeep.
-            level: self.level_to_raise(),
+            level,
             now_ms,
             value_bytes_max: self.value_bytes_max,
             commands: batch,
         };
-        offload_if(batch.cost() >= LONG_COST, || {
+        Ok(offload_if(batch.cost() >= LONG_COST, || {
             match proposal.level.unwrap_or(self.gauges.level()) {
-                level if level < features::USERS && batch.needs_users() => {
-                    Err(ExecuteFailure::Refused(needs_upgrade(features::USERS)))
-                }
-                features::TYPES.. => Ok(proposal.encode_batch(is_full)),
-                _ if needs_types() => Err(ExecuteFailure::Refused(needs_upgrade(features::TYPES))),
-                _ => Ok(proposal.map(Batch::flatten).encode()),
+                features::TYPES.. => proposal.encode_batch(is_full),
+                _ => proposal.map(Batch::flatten).encode(),
             }
-        })
+        }))
     }
 
     /// Executes a request as the leader. Blocks until it is applied, rejected or in doubt.
@@ -383,7 +388,7 @@ impl Executor {
         };
         let (batch, read_only) = (&*request.commands, request.read_only);
         let message = offload_if(batch.cost() >= LONG_COST, || {
-            if self.gauges.level() < features::TYPES && !batch.needs_types() {
+            if self.gauges.level() < features::TYPES && batch.level() < features::TYPES {
                 return by_names(request, batch.flatten(), true);
             }
             let ((client_id, seq), mut encoded) =
@@ -394,7 +399,15 @@ impl Executor {
                 proto::encode(&BatchRequest { client_id, seq, batch: encoded.into(), read_only }),
             )
         });
-        send(&client, message, request.trace, REQUEST_TIMEOUT, &leads(&self.group, leader))
+        match send(&client, message, request.trace, REQUEST_TIMEOUT, &leads(&self.group, leader)) {
+            // A leader of an earlier release calls an unknown command malformed.
+            Err(ExecuteFailure::Refused(_))
+                if self.levels.common([leader]).is_some_and(|level| level < batch.level()) =>
+            {
+                Err(ExecuteFailure::Refused(needs_upgrade(batch.level())))
+            }
+            result => result,
+        }
     }
 }
 

@@ -248,6 +248,7 @@ impl KvStateMachine {
         if self.level >= features::SAFEGUARDS && !self.store.has_safeguards {
             self.store.enable_safeguards();
         }
+        self.store.level = self.level;
         self.store.reads.clear();
         if let Some(skew_ms) = entry.skew_ms().filter(|_| self.level >= features::CLOCK_SKEW) {
             self.store.set_skew_ms(skew_ms);

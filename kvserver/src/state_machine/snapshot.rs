@@ -91,6 +91,7 @@ impl KvStateMachine {
         let mut input = ChecksumReader { input, buffer, start: 0, end: 0, summed: 0, checksum: 0 };
         let (level, log_time_ms) = read_header(&mut input)?;
         let mut store = Store::read_records(options.hash_key, level >= TYPES, &mut input)?;
+        store.level = level;
         store.has_users = level >= USERS;
         store.has_safeguards = level >= SAFEGUARDS;
         if level >= REMOVED_VERSIONS {

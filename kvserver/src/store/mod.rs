@@ -43,6 +43,7 @@ use bytes::Bytes;
 use squall_script::Catalog;
 
 use crate::acl::Users;
+use crate::features;
 use bucket::Bucket;
 pub use change::{Change, ChangeKind};
 pub(crate) use change_log::{ChangeLog, Mark, Noted};
@@ -82,6 +83,8 @@ pub struct Store {
     used: usize,
     pub(crate) settings: Settings,
     pub(crate) scripts: Catalog,
+    /// The cluster's [feature level](crate::features). Commands above it are unknown.
+    pub(crate) level: u32,
     /// Whether the store is at [`USERS`](crate::features::USERS).
     pub(crate) has_users: bool,
     /// Whether the store is at [`SAFEGUARDS`](crate::features::SAFEGUARDS).
@@ -114,7 +117,8 @@ pub struct Store {
 impl Store {
     /// Creates an empty store. All replicas must use the same `hash_key`; keep it from clients.
     pub fn new(hash_key: u128) -> Self {
-        let mut store = Self { packs: false, ..Self::packed(hash_key, true) };
+        let mut store =
+            Self { packs: false, level: features::LEVEL, ..Self::packed(hash_key, true) };
         store.enable_users();
         store.enable_safeguards();
         store
@@ -130,6 +134,7 @@ impl Store {
             used: 1,
             settings: Settings::default(),
             scripts: Catalog::default(),
+            level: if has_types { features::TYPES } else { features::LEVEL_FIRST },
             has_users: false,
             has_safeguards: false,
             users: Users::default(),
