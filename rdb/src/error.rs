@@ -38,6 +38,8 @@ pub enum Cause {
         key.escape_ascii()
     )]
     Module { key: Vec<u8>, module: String },
+    #[error("the payload has a record that is no library; create it with FUNCTION DUMP")]
+    NotFunction,
     #[error("an item has {bytes} bytes, the limit is {bytes_max}; split the value")]
     TooLarge { bytes: u64, bytes_max: u64 },
 }

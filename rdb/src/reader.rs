@@ -196,6 +196,11 @@ impl<'a> Payload<'a> {
         Input::new(self.body, self.version, self.string_bytes_max)
     }
 
+    /// Returns the RDB version of the server that wrote it.
+    pub fn version(&self) -> u16 {
+        self.version
+    }
+
     /// Returns the type of the value.
     pub fn kind(&self) -> Result<Kind, Error> {
         let mut input = self.input();
@@ -213,13 +218,19 @@ impl<'a> Payload<'a> {
         Ok(input.ensure(input.offset == self.body.len() as u64, "end of the payload")?)
     }
 
-    /// Returns the sources of the libraries in a reply of `FUNCTION DUMP`.
+    /// Returns the sources of the libraries in a reply of `FUNCTION DUMP`. The limit on a string
+    /// applies to all of them together.
     pub fn functions(&self) -> Result<Vec<Vec<u8>>, Error> {
         let (mut input, mut sources) = (self.input(), Vec::new());
         while input.offset < self.body.len() as u64 {
-            let code = input.byte()?;
-            input.ensure(code == FUNCTION, "library")?;
-            sources.push(input.string()?);
+            if input.byte()? != FUNCTION {
+                return Err(input.error(Cause::NotFunction));
+            }
+            let is_integer = matches!(self.body.get(input.offset as usize), Some(0xc0..=0xc2));
+            input.ensure(!is_integer, "library")?;
+            let source = input.string()?;
+            input.string_bytes_max -= source.len() as u64;
+            sources.push(source);
         }
         Ok(sources)
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use squall_resp::{Frame, error};
 
-use crate::dump::{put_length, put_string, take_length, take_string};
+use crate::codec::{put_length, put_string, take_length, take_string};
 use crate::shebang::{self, FlagSet};
 use crate::{Flags, one_line};
 

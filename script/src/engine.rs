@@ -42,6 +42,7 @@ impl Engine {
         run: Run,
         arguments: &[Bytes],
     ) -> Frame {
+        self.warm.take_if(|warm| warm.has_safeguards != host.has_safeguards());
         let mut command = Command { warm: &mut self.warm, host, run, ran_out_of_steps: false };
         let reply = command.dispatch(catalog, arguments);
         self.ran_out_of_steps = command.ran_out_of_steps;
@@ -185,7 +186,7 @@ impl Command<'_> {
                 ));
             }
         };
-        let texts = dump::decode(payload)?;
+        let texts = dump::decode(payload, self.host.has_safeguards())?;
         let mut restored = Vec::new();
         for text in &texts {
             let library = self.new_library(text, self.run.limits.steps_max / texts.len() as u64)?;
@@ -200,16 +201,22 @@ impl Command<'_> {
 
     fn new_script(&mut self, text: &[u8]) -> Outcome<Script> {
         let script = Script::new(text)?;
-        compile(self.warm, Kind::Script, &script.source).map(|_| script)
+        compile(self.warm, self.host.has_safeguards(), Kind::Script, &script.source).map(|_| script)
     }
 
     fn new_library(&mut self, text: &[u8], steps_max: u64) -> Outcome<Arc<Library>> {
         let (name, source) = (shebang::library_name(text)?, Source::new(text));
         let limits = Limits { steps_max: steps_max.min(LOAD_STEPS_MAX), ..self.run.limits };
         let run = Run { limits, ..self.run };
-        let outcome = attempt(self.warm, limits, Kind::Library, &source, |interpreter, chunk| {
-            interpreter.metered(run, || interpreter.register(chunk))
-        })?;
+        let has_safeguards = self.host.has_safeguards();
+        let outcome = attempt(
+            self.warm,
+            has_safeguards,
+            limits,
+            Kind::Library,
+            &source,
+            |interpreter, chunk| interpreter.metered(run, || interpreter.register(chunk)),
+        )?;
         let functions = outcome.map_err(|stop| match stop {
             Stop::Steps => {
                 Frame::error("ERR Error registering functions: ERR FUNCTION LOAD timeout")
@@ -229,16 +236,22 @@ impl Command<'_> {
             ));
         }
         invocation.read_only |= flags.no_writes;
-        let (host, run) = (&mut *self.host, self.run);
+        let (has_safeguards, host, run) = (self.host.has_safeguards(), &mut *self.host, self.run);
         host.admit(flags)?;
-        let outcome =
-            attempt(self.warm, run.limits, invocation.kind, source, |interpreter, chunk| {
+        let outcome = attempt(
+            self.warm,
+            has_safeguards,
+            run.limits,
+            invocation.kind,
+            source,
+            |interpreter, chunk| {
                 // An attempt must not pay for what came before it, such as a rollback.
                 host.take_steps();
                 interpreter
                     .metered(run, || interpreter.invoke(chunk, host, &invocation))
                     .inspect_err(|_| host.roll_back())
-            })?;
+            },
+        )?;
         self.ran_out_of_steps = matches!(outcome, Err(Stop::Steps));
         outcome.map_err(|stop| stop.reply(run.limits))
     }
@@ -247,14 +260,15 @@ impl Command<'_> {
 /// Does `work` in the warm interpreter, and again in a fresh one if the result may depend on which.
 fn attempt<T>(
     warm: &mut Option<Interpreter>,
+    has_safeguards: bool,
     limits: Limits,
     kind: Kind,
     source: &Source,
     mut work: impl FnMut(&Interpreter, &Function) -> Result<T, Stop>,
 ) -> Outcome<Result<T, Stop>> {
     if warm_bytes_max(limits) >= WARM_BYTES_MIN {
-        let outcome =
-            compile(warm, kind, source).map(|(interpreter, chunk)| work(interpreter, &chunk))?;
+        let outcome = compile(warm, has_safeguards, kind, source)
+            .map(|(interpreter, chunk)| work(interpreter, &chunk))?;
         if outcome.is_err() {
             *warm = None;
         }
@@ -263,19 +277,20 @@ fn attempt<T>(
         }
     }
     let mut fresh = None;
-    let (interpreter, chunk) = compile(&mut fresh, kind, source)?;
+    let (interpreter, chunk) = compile(&mut fresh, has_safeguards, kind, source)?;
     interpreter.dedicate().map_err(broken)?;
     Ok(work(interpreter, &chunk))
 }
 
 fn compile<'a>(
     slot: &'a mut Option<Interpreter>,
+    has_safeguards: bool,
     kind: Kind,
     source: &Source,
 ) -> Outcome<(&'a mut Interpreter, Function)> {
     let interpreter = match slot {
         Some(interpreter) => interpreter,
-        None => slot.insert(Interpreter::new().map_err(broken)?),
+        None => slot.insert(Interpreter::new(has_safeguards).map_err(broken)?),
     };
     let chunk = interpreter.compile(kind, source).map_err(broken)??;
     Ok((interpreter, chunk))

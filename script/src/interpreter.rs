@@ -47,11 +47,13 @@ pub(crate) struct Interpreter {
     /// The heap size after the latest collection between runs.
     live: usize,
     is_warm: bool,
+    /// See [`Host::has_safeguards`].
+    pub has_safeguards: bool,
     lua: Lua,
 }
 
 impl Interpreter {
-    pub fn new() -> Result<Self> {
+    pub fn new(has_safeguards: bool) -> Result<Self> {
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
         lua.gc_stop();
         let shared = Arc::new(Shared {
@@ -59,7 +61,7 @@ impl Interpreter {
             environment: lua.create_table()?,
             unordered: lua.create_table()?,
         });
-        let internal = library::install(Context { lua: &lua, shared: &shared })?;
+        let internal = library::install(Context { lua: &lua, shared: &shared }, has_safeguards)?;
         let hooked = shared.clone();
         lua.set_global_hook(
             HookTriggers::new().every_nth_instruction(HOOK_STEPS),
@@ -72,7 +74,17 @@ impl Interpreter {
         let (run, register) = (internal.raw_get("run")?, internal.raw_get("register")?);
         let live = meter::collect(&lua)?;
         let chunks = BTreeMap::new();
-        Ok(Self { chunks, run, register, shared, baseline: live, live, is_warm: true, lua })
+        Ok(Self {
+            chunks,
+            run,
+            register,
+            shared,
+            baseline: live,
+            live,
+            is_warm: true,
+            has_safeguards,
+            lua,
+        })
     }
 
     fn context(&self) -> Context<'_> {

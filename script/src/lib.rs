@@ -29,6 +29,7 @@
 
 mod bytecode;
 mod catalog;
+mod codec;
 mod convert;
 mod dump;
 mod engine;
@@ -75,6 +76,12 @@ pub trait Host {
     /// Whether the script's user may run this command, for `redis.acl_check_cmd`.
     fn permits(&self, _command: Vec<Bytes>) -> bool {
         true
+    }
+
+    /// Whether all replicas follow the rules of feature level 6. Among other things, scripts then
+    /// have Valkey's names, and `FUNCTION RESTORE` reads the payloads of later servers.
+    fn has_safeguards(&self) -> bool {
+        false
     }
 
     /// Undoes everything since [`Host::admit`], also `SELECT` and the use of random numbers.

@@ -144,6 +144,10 @@ impl Host for StoreHost<'_, '_> {
             .is_none_or(|(_, user)| Call::find(args).is_ok_and(|call| user.permit(&call).is_ok()))
     }
 
+    fn has_safeguards(&self) -> bool {
+        self.db.store.has_safeguards
+    }
+
     fn roll_back(&mut self) {
         if !planted(PlantedBug::StoppedScriptKeepsWrites) {
             self.db.store.roll_back();

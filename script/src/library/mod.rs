@@ -27,7 +27,7 @@ const NESTING_MAX: i64 = 1000;
 const RESULTS_MAX: usize = 8000;
 
 /// Returns the table that the files in `lua/` share, with their entry points.
-pub(crate) fn install(context: Context) -> Result<Table> {
+pub(crate) fn install(context: Context, has_safeguards: bool) -> Result<Table> {
     let (lua, globals) = (context.lua, context.lua.globals());
     let library =
         |name| lua.create_table().and_then(|table| globals.raw_set(name, &table).map(|()| table));
@@ -38,6 +38,7 @@ pub(crate) fn install(context: Context) -> Result<Table> {
     structs::install(context, &library("struct")?)?;
     math::install(context, &globals.raw_get("math")?)?;
     let internal = lua.create_table()?;
+    internal.raw_set("has_safeguards", has_safeguards)?;
     internal::install(context, &internal)?;
     string::install(context, &internal)?;
     for text in [

@@ -4,6 +4,7 @@ mod catalog;
 mod determinism;
 mod limits;
 mod replies;
+mod valkey;
 
 use bytes::Bytes;
 use squall_resp::{Frame, Protocol};
@@ -15,6 +16,7 @@ struct Recorder {
     rollbacks: usize,
     steps: u64,
     is_full: bool,
+    has_safeguards: bool,
 }
 
 impl Host for Recorder {
@@ -43,6 +45,10 @@ impl Host for Recorder {
 
     fn is_command(&self, name: &[u8]) -> bool {
         name == b"set"
+    }
+
+    fn has_safeguards(&self) -> bool {
+        self.has_safeguards
     }
 
     fn roll_back(&mut self) {
