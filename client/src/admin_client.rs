@@ -12,7 +12,7 @@ use squall_rpc::proto::kv::members_request::Action;
 use squall_rpc::proto::kv::{BackupRequest, BackupResponse, CompactRequest, CompactResponse};
 use squall_rpc::proto::kv::{MembersRequest, MembersResponse};
 use squall_rpc::tls::Tls;
-use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, RpcError, proto};
+use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, RpcError, StatusCode, proto};
 
 use crate::config::{
     ADMIN_PORT_OFFSET, ClusterConfig, MemberAddress, NodeConfig, REDIS_PORT_OFFSET,
@@ -112,6 +112,7 @@ pub struct AdminClient {
     local: LocalIdentity,
     tls: Option<Tls>,
     timeout: Duration,
+    is_forced: bool,
 }
 
 impl AdminClient {
@@ -121,7 +122,16 @@ impl AdminClient {
         let cluster_id = config.settings.handshake_id();
         let local = LocalIdentity { cluster_id, node_id: 0, feature_level: 0 };
         let nodes = config.nodes.iter().map(|node| (node.id, config.address(node))).collect();
-        Self { nodes, clients: BTreeMap::new(), local, tls: config.settings.tls.clone(), timeout }
+        let tls = config.settings.tls.clone();
+        Self { nodes, clients: BTreeMap::new(), local, tls, timeout, is_forced: false }
+    }
+
+    /// Makes [`promote`](Self::promote) and [`remove`](Self::remove) proceed even if no majority of
+    /// the new voters responds. The cluster then stops until one does.
+    #[must_use]
+    pub fn with_force(mut self, is_forced: bool) -> Self {
+        self.is_forced = is_forced;
+        self
     }
 
     /// Returns the members as the leader knows them or, without a leader, as any node does.
@@ -226,7 +236,8 @@ impl AdminClient {
         self.change(&request(Action::Promote, id))
     }
 
-    /// Removes a member. A leader that is removed transfers leadership.
+    /// Removes a member, unless no majority of the other voters responds. A leader that is removed
+    /// transfers leadership.
     pub fn remove(&mut self, id: u64) -> Result<Vec<MemberInfo>, AdminError> {
         self.change(&request(Action::Remove, id))
     }
@@ -318,7 +329,7 @@ impl AdminClient {
         let mut not_now = None;
         loop {
             let result = match self.find_leader() {
-                Ok(leader) => self.send(leader, request, self.timeout),
+                Ok(leader) => self.send_change(leader, request),
                 Err(error) => {
                     last = error;
                     Err(RpcError::Closed)
@@ -378,6 +389,21 @@ impl AdminClient {
         Err(last)
     }
 
+    fn send_change(
+        &mut self,
+        id: u64,
+        request: &MembersRequest,
+    ) -> Result<MembersResponse, RpcError> {
+        if self.is_forced {
+            match self.call(id, Method::KV_MEMBERS_FORCED, request, self.timeout) {
+                // A release without the method has no check either.
+                Err(RpcError::Remote(status)) if status.code == StatusCode::Unimplemented => {}
+                result => return result,
+            }
+        }
+        self.send(id, request, self.timeout)
+    }
+
     fn send(
         &mut self,
         id: u64,
@@ -396,6 +422,12 @@ impl AdminClient {
     ) -> Result<Response, RpcError> {
         let response = self.client(id)?.call(method, proto::encode(request), timeout, 0)?;
         proto::decode(response).map_err(RpcError::Remote)
+    }
+
+    /// Names a node for an operator, by its last known address.
+    #[doc(hidden)]
+    pub fn describe(&self, id: u64) -> String {
+        self.nodes.get(&id).map_or_else(|| format!("node {id}"), MemberAddress::describe)
     }
 
     /// Sends an inquiry to every member, or to the configured nodes if none responds.

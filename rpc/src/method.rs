@@ -34,6 +34,8 @@ impl Method {
     pub const KV_PRESENCE: Method = Method(23);
     /// An inquiry about the node → its report, as JSON; see `client/src/health/mod.rs`.
     pub const KV_INSPECT: Method = Method(24);
+    /// As [`Method::KV_MEMBERS`], without the check that a majority of the new voters responds.
+    pub const KV_MEMBERS_FORCED: Method = Method(28);
 
     /// Returns the name for logs and metrics, or `unknown`.
     pub const fn name(self) -> &'static str {
@@ -49,6 +51,7 @@ impl Method {
             Method::KV_BROADCAST => "kv_broadcast",
             Method::KV_PRESENCE => "kv_presence",
             Method::KV_INSPECT => "kv_inspect",
+            Method::KV_MEMBERS_FORCED => "kv_members_forced",
             _ => "unknown",
         }
     }

@@ -27,6 +27,12 @@ impl MemberAddress {
         }
     }
 
+    /// Names the node for an operator. The file counts from 0, which invites a wrong id.
+    pub fn describe(&self) -> String {
+        let (id, index) = (self.node.id, self.node.id.saturating_sub(1));
+        format!("node {id} at {} (lines node{index}… in the file)", self.rpc_endpoint())
+    }
+
     /// Encodes `IP RPC-PORT REDIS-PORT ADMIN-PORT [NAME]`. Releases without names ignore the last.
     pub fn encode(&self) -> Bytes {
         let NodeConfig { ip, rpc_port, redis_port, admin_port, .. } = self.node;

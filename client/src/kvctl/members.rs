@@ -31,11 +31,20 @@ pub enum Member {
     Promote {
         /// The learner's id.
         id: u64,
+        /// Even if no majority of the new voters responds; the cluster stops until one does.
+        #[arg(long)]
+        force: bool,
     },
     /// Remove a member, which then stops. A leader transfers leadership first.
+    ///
+    /// The cluster refuses if no majority of the remaining voters responds. If the majority is
+    /// lost already, see `kvserver recover --help`.
     Remove {
-        /// The member's id.
+        /// The member's id, as in `kvctl member list`. Node 2 has the lines node1… in the file.
         id: u64,
+        /// Even if no majority of the other voters responds; the cluster stops until one does.
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -48,8 +57,15 @@ impl Member {
             Member::Add { id, address: Some(address), redis_port, admin_port } => {
                 admin.add_at(id, &address, redis_port, admin_port)?
             }
-            Member::Promote { id } => admin.promote(id)?,
-            Member::Remove { id } => admin.remove(id)?,
+            Member::Promote { id, force } => admin.with_force(force).promote(id)?,
+            Member::Remove { id, force } => {
+                let mut admin = admin.with_force(force);
+                let members = admin.remove(id)?;
+                if !cluster.json {
+                    eprintln!("removed {}", admin.describe(id));
+                }
+                members
+            }
         };
         print(cluster, &members);
         Ok(ExitCode::SUCCESS)

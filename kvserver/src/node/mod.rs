@@ -17,6 +17,7 @@ mod follower_reads;
 pub(crate) mod http;
 mod inspect;
 mod leader_wait;
+mod member_checks;
 mod members;
 mod metrics;
 mod monitor;
@@ -337,6 +338,7 @@ impl Node {
             admin: admin.clone(),
             limits,
             backups: Backups::default(),
+            members: members::Members::default(),
             response_bytes_max: body_bytes_max,
             has_password: settings.password.is_some(),
         };

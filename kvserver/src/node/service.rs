@@ -26,6 +26,7 @@ pub(super) struct Service {
     pub admin: Arc<Admin>,
     pub limits: Limits,
     pub backups: Backups,
+    pub members: members::Members,
     /// The RPC layer's limit on a response.
     pub response_bytes_max: usize,
     /// Set if the cluster has a password: local clients must then know the handshake id too.
@@ -58,8 +59,10 @@ impl Handler for Service {
             Method::KV_EXECUTE_BATCH if is_node => self.execute(context, body),
             Method::KV_BROADCAST if is_node => Ok(broadcast::encode(&self.receive_broadcast(body))),
             Method::KV_PRESENCE if is_node => Ok(presence::respond(&self.executor, &body)),
-            Method::KV_MEMBERS => {
-                Ok(proto::encode(&members::serve(&self.executor, &proto::decode(body)?)))
+            Method::KV_MEMBERS | Method::KV_MEMBERS_FORCED => {
+                let is_forced = context.method == Method::KV_MEMBERS_FORCED;
+                let request = proto::decode(body)?;
+                Ok(proto::encode(&self.members.serve(&self.executor, &request, is_forced)))
             }
             Method::KV_READ_INDEX => Ok(proto::encode(&follower_reads::respond(&self.executor))),
             Method::KV_COMPACT => Ok(proto::encode(&backup::compact(&self.executor.group)?)),

@@ -100,6 +100,11 @@ impl Peers {
         self.with(id, |known| known.addresses.values().next().cloned())?
     }
 
+    /// Names a node for an operator; see [`MemberAddress::describe`].
+    pub fn describe(&self, id: NodeId) -> String {
+        self.address(id).map_or_else(|| format!("node {id}"), |address| address.describe())
+    }
+
     /// Sends this node's address to the members.
     pub fn announce(&self, members: &Membership) {
         members.ids().for_each(|id| _ = self.send(id, Vec::new()));

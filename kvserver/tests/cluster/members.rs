@@ -2,10 +2,11 @@
 
 use std::fs;
 
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::harness::history::Clients;
-use crate::harness::{Cluster, eventually};
+use crate::harness::{Cluster, eventually, free_ports};
 
 /// Longer than an election on a busy machine, so clients of surviving nodes see only a pause.
 const LONG_LEADER_WAIT: &str = "leader_wait_timeout_ms=30000";
@@ -173,4 +174,73 @@ fn a_node_joins_by_the_cluster_s_id_only() {
     assert_eq!(list.status.code(), Some(2), "no node runs");
     cluster.start_node(1);
     drop(cluster);
+}
+
+/// Runs kvctl, which must fail, and returns its message.
+#[track_caller]
+fn refusal(cluster: &Cluster, arguments: &[&str]) -> String {
+    let output = cluster.kvctl(arguments);
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn removal_that_leaves_no_responding_majority_is_refused() {
+    let cluster = Cluster::start(&[LONG_LEADER_WAIT]);
+    cluster.make_leader(1);
+    cluster.wait_until_replicas_agree();
+    // Its connections stay open, and the leader has just received its messages.
+    cluster.signal(3, Signal::SIGSTOP);
+    let named = |id| {
+        format!("node {id} at {} (lines node{}… in the file)", cluster.rpc_address(id), id - 1)
+    };
+    for wrong in [2, 1] {
+        let message = refusal(&cluster, &["member", "remove", &wrong.to_string()]);
+        assert!(message.contains(&format!("removing {}", named(wrong))), "{message}");
+        assert!(message.contains(&named(3)), "{message}");
+    }
+    let removed = cluster.kvctl_ok(&["member", "remove", "3"]);
+    assert!(removed.contains(&format!("removed {}", named(3))), "{removed}");
+    assert_eq!(members(&cluster), "1 voter, 2 voter");
+}
+
+#[test]
+fn forced_removal_completes_when_the_majority_returns() {
+    let mut cluster = Cluster::start(&[LONG_LEADER_WAIT]);
+    cluster.make_leader(1);
+    cluster.kill_node(3);
+    let message = refusal(&cluster, &["member", "remove", "2", "--force"]);
+    assert!(message.contains("the outcome is not known"), "{message}");
+    cluster.start_node(3);
+    eventually("node 2 is removed", || (members(&cluster) == "1 voter, 3 voter").then_some(()));
+}
+
+#[test]
+fn stopped_learner_does_not_become_the_second_voter() {
+    let mut cluster = Cluster::prepare_to_grow(2, 1, &[CLUSTER_ID]);
+    cluster.start_all();
+    cluster.write_config_of(2, &[CLUSTER_ID]);
+    cluster.start_node_to_join(2);
+    kvctl(&cluster, &["member", "add", "2"]);
+    cluster.wait_until_replicas_agree();
+    cluster.kill_node(2);
+    let message = refusal(&cluster, &["--timeout", "3", "member", "promote", "2"]);
+    assert!(message.contains("promoting node 2 at"), "{message}");
+    cluster.kvctl_ok(&["put", "still", "serves"]);
+}
+
+#[test]
+fn address_of_a_member_is_refused_for_another() {
+    let cluster = Cluster::start(&[]);
+    let (taken, free) = (cluster.ports[1], free_ports(1)[0]);
+    for address in [
+        format!("127.0.0.1:{}", taken.rpc),
+        format!("localhost:{}", taken.rpc),
+        format!("127.0.0.1:{free} --redis-port {}", taken.redis),
+    ] {
+        let line = format!("member add 4 {address}");
+        let message = refusal(&cluster, &line.split(' ').collect::<Vec<_>>());
+        assert!(message.contains("node 4 cannot have port"), "{message}");
+    }
+    assert_eq!(members(&cluster), "1 voter, 2 voter, 3 voter");
 }

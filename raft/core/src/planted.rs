@@ -80,6 +80,8 @@ bugs! {
     LearnerCounts = "learner-counts",
     /// A member whose disk was lost still counts in quorums.
     WipedMemberCounts = "wiped-member-counts",
+    /// A leader removes a voter although no majority of the others responds.
+    RemovalUnchecked = "removal-unchecked",
     /// Fewer voters than a majority form a quorum.
     SmallQuorum = "small-quorum",
     /// A follower keeps its own entries where the leader's differ.

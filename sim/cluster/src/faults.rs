@@ -131,6 +131,7 @@ pub fn inject(cluster: &Arc<Cluster>, fault: Fault) {
         Fault::Add(node) => members::add(cluster, cluster.find(node), true),
         Fault::AddLearner(node) => members::add(cluster, cluster.find(node), false),
         Fault::Remove(node) => members::remove(cluster, cluster.find(node)),
+        Fault::RemoveWrong(node) => members::remove_wrong(cluster, cluster.find(node)),
         Fault::Wipe(node) => members::wipe(cluster, node),
         Fault::Clock(node, ahead_ms, drift_ppm) => {
             let member = cluster.find(node);

@@ -1,6 +1,7 @@
 //! The simulated operator: changes members and transfers leadership with `kvctl`'s requests.
 //!
-//! Changes run one at a time in the background, and must leave a healthy majority of voters.
+//! Changes run one at a time in the background, and must leave a healthy majority of voters. The
+//! exception is [`remove_wrong`], which the cluster must refuse.
 
 use crate::cluster::{Cluster, Member, Start};
 use crate::lock;
@@ -26,7 +27,9 @@ fn later(cluster: &Arc<Cluster>, act: impl FnOnce(&mut Work<'_>) + Send + 'stati
     squall_hook::spawn(move || {
         let mut in_doubt = lock(&cluster.operator);
         if !cluster.faults_ended() {
-            let operator = AdminClient::new(&cluster.traffic.config, TIMEOUT);
+            // Only forced changes reach the log of a leader that is cut off, and test Raft there.
+            let is_forced = cluster.world.random("operator").chance(0.75);
+            let operator = AdminClient::new(&cluster.traffic.config, TIMEOUT).with_force(is_forced);
             act(&mut Work { cluster: &cluster, operator, in_doubt: &mut in_doubt });
         }
     });
@@ -120,6 +123,27 @@ pub(crate) fn remove(cluster: &Arc<Cluster>, member: &Arc<Member>) {
         if left.len() >= 2 && sound > left.len() / 2 && !*work.in_doubt {
             work.remove(&member);
         }
+    });
+}
+
+/// Requests the removal of a voter without which no majority is left, because others are wiped.
+pub(crate) fn remove_wrong(cluster: &Arc<Cluster>, member: &Arc<Member>) {
+    let member = Arc::clone(member);
+    later(cluster, move |work| {
+        let (cluster, id) = (work.cluster, member.id);
+        let (named, left): (Vec<_>, Vec<_>) =
+            cluster.voters().into_iter().partition(|voter| voter.id == id);
+        let with_data = left.iter().filter(|voter| !voter.wiped.load(Relaxed)).count();
+        if named.is_empty() || left.is_empty() || with_data > left.len() / 2 || *work.in_doubt {
+            return;
+        }
+        cluster.world.count_fault("wrong removal");
+        work.operator = AdminClient::new(&cluster.traffic.config, TIMEOUT);
+        if work.change("wrongly remove", id, |operator| operator.remove(id)) {
+            cluster.fail(format!("node {id} was removed, and no majority is left"));
+        }
+        // A late request may arrive after the wiped node is replaced, and is then valid.
+        member.leaves.fetch_or(*work.in_doubt, Relaxed);
     });
 }
 

@@ -82,6 +82,9 @@ pub enum Fault {
     AddLearner(Target),
     /// `remove NODE`: skipped if too few healthy voters would remain.
     Remove(Target),
+    /// `remove-wrong NODE`: the operator names it instead of a wiped voter. Skipped unless that
+    /// would leave no majority.
+    RemoveWrong(Target),
     /// `wipe NODE`: replaces its disk with an empty one, without a membership change.
     Wipe(Target),
     /// `expect deletes within TIME`: a delete must succeed, even on full disks.
@@ -102,7 +105,8 @@ const RENAMED: [(&str, &str); 5] = [
 impl Fault {
     /// Returns whether the run needs spare hosts.
     pub fn changes_members(&self) -> bool {
-        matches!(self, Fault::Add(_) | Fault::AddLearner(_) | Fault::Remove(_) | Fault::Wipe(_))
+        use Fault::*;
+        matches!(self, Add(_) | AddLearner(_) | Remove(_) | RemoveWrong(_) | Wipe(_))
     }
 }
 
@@ -274,6 +278,11 @@ pub fn draw(profile: Profile, nodes: u64, length: Duration, random: &mut Random)
             _ => {}
         }
         steps.push(Step { at, fault });
+        // Draws nothing more, so that the mistake leaves the other steps of a seed as they are.
+        if let Fault::Wipe(wiped) = fault {
+            let wrong = if wiped == Target::Leader { Target::Follower } else { Target::Leader };
+            steps.push(Step { at, fault: Fault::RemoveWrong(wrong) });
+        }
         at += random.duration(Duration::from_millis(50)..pause * 2);
     }
     steps.retain(|step| step.at < length);
@@ -373,6 +382,7 @@ impl fmt::Display for Fault {
             Add(node) => write!(f, "add {node}"),
             AddLearner(node) => write!(f, "add-learner {node}"),
             Remove(node) => write!(f, "remove {node}"),
+            RemoveWrong(node) => write!(f, "remove-wrong {node}"),
             Wipe(node) => write!(f, "wipe {node}"),
             ExpectDeletes(limit) => write!(f, "expect deletes within {}", time(limit)),
             ExpectProgress(limit) => write!(f, "expect progress within {}", time(limit)),
@@ -452,6 +462,7 @@ fn parse_step(line: &str) -> Option<Step> {
         ["add", node] => Add(parse_target(node)?),
         ["add-learner", node] => AddLearner(parse_target(node)?),
         ["remove", node] => Remove(parse_target(node)?),
+        ["remove-wrong", node] => RemoveWrong(parse_target(node)?),
         ["wipe", node] => Wipe(parse_target(node)?),
         ["expect", "deletes", "within", time] => ExpectDeletes(parse_time(time)?),
         ["expect", "progress", "within", time] => ExpectProgress(parse_time(time)?),
@@ -553,7 +564,7 @@ mod tests {
                 }
             }
         }
-        assert_eq!(kinds.len(), 26, "{kinds:?}");
+        assert_eq!(kinds.len(), 27, "{kinds:?}");
         assert!(draw(Profile::None, 3, Duration::from_secs(60), &mut random).is_empty());
     }
 

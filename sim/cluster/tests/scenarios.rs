@@ -158,4 +158,5 @@ scenarios! {
     stale_suffix;
     stop_while_cut_off;
     total_power_loss;
+    wrong_removal;
 }
