@@ -9,7 +9,7 @@
 /// The highest level that this release supports.
 pub const LEVEL: u32 = 6;
 
-/// The level of releases without levels, and of a new cluster until all members have connected.
+/// The level of releases without levels, and of a new cluster until its leader raises it.
 pub const LEVEL_FIRST: u32 = 1;
 
 /// From this level on a log entry may carry a trace id.

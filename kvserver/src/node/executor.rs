@@ -130,8 +130,16 @@ impl Executor {
         if level >= self.levels.own() {
             return None;
         }
+        self.levels.usable(&self.disk_admission.members()).filter(|usable| *usable > level)
+    }
+
+    /// Refuses a request that needs `level`, and names the members that keep the cluster below it.
+    fn level_refusal(&self, level: u32) -> ExecuteFailure {
         let members = self.disk_admission.members();
-        self.levels.common(members.ids()).filter(|common| *common > level && !members.is_empty())
+        let lacks = |id: &NodeId| self.levels.of_member(&members, *id) < Some(level);
+        let waits = |id| format!("; it waits for {}", self.peers.describe(id));
+        let waits: String = members.ids().filter(lacks).map(waits).collect();
+        ExecuteFailure::Refused(needs_upgrade(level) + &waits)
     }
 
     /// Refuses a write that needs disk space if this node leads and too few disks have any.
@@ -190,7 +198,7 @@ impl Executor {
                 return Ok(raised);
             }
             if request.received.elapsed() >= LEVEL_WAIT {
-                return Err(ExecuteFailure::Refused(needs_upgrade(needed)));
+                return Err(self.level_refusal(needed));
             }
             std::thread::sleep(RETRY_PAUSE);
         }

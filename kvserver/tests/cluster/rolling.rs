@@ -113,3 +113,36 @@ fn new_commands_and_databases_are_refused_below_their_feature_level() {
         "OK, 0, OK, QUEUED, QUEUED, [OK 1]"
     );
 }
+
+#[test]
+fn new_cluster_serves_all_types_without_a_node_that_has_the_previous_release() {
+    const WAIT: &str = "leader_wait_timeout_ms=30000";
+    let mut cluster = Cluster::prepare(&[WAIT]);
+    cluster.start_node(1);
+    cluster.start_node(2);
+    let mut redis = cluster.redis(cluster.wait_for_leader() % 2 + 1);
+    assert_eq!(redis.run("HSET user name Ada; EVAL return(7) 0; ACL SETUSER ada"), "1, 7, OK");
+
+    cluster.write_config("127.0.0.1", &[WAIT, &format!("feature_level_max={}", LEVEL - 1)]);
+    cluster.start_node(3);
+    assert_eq!(cluster.redis(3).run("HLEN user"), "1");
+    cluster.write_config("127.0.0.1", &[WAIT]);
+    restart(&mut cluster, 3);
+    cluster.wait_for_all_features();
+}
+
+#[test]
+fn member_that_is_down_keeps_the_level_and_is_named() {
+    let mut cluster = Cluster::start(&["feature_level_max=3"]);
+    eventually("every member's disk is known", || {
+        let members = cluster.status(cluster.leader()?)?["members"].to_string();
+        (!members.contains("0000000000000000")).then_some(())
+    });
+    cluster.wait_until_replicas_agree();
+    cluster.kill_all();
+    cluster.write_config("127.0.0.1", &["leader_wait_timeout_ms=30000"]);
+    cluster.start_node(1);
+    cluster.start_node(2);
+    let reply = cluster.redis(cluster.wait_for_leader()).run("HSET user name Ada");
+    assert!(reply.contains("needs feature level 4") && reply.contains("for node 3 at"), "{reply}");
+}
