@@ -58,9 +58,11 @@ impl Watch {
                 }
                 let page = match client.call(&command) {
                     Ok(Reply::Array(page)) => page,
-                    Ok(other) => bail!("{}", reply_text(&other)),
-                    Err(error) => {
-                        log::info!("connection lost, trying the next node: {error}");
+                    Ok(other) if !lacks_leader(&other) => bail!("{}", reply_text(&other)),
+                    failure => {
+                        let cause = failure
+                            .map_or_else(|error| error.to_string(), |reply| reply_text(&reply));
+                        log::info!("trying the next node: {cause}");
                         node += 1;
                         std::thread::sleep(RETRY_PAUSE);
                         break;
@@ -78,6 +80,10 @@ impl Watch {
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+fn lacks_leader(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text.starts_with("CLUSTERDOWN"))
 }
 
 fn print(cluster: &Cluster, change: &Reply) -> anyhow::Result<()> {

@@ -234,6 +234,14 @@ impl Cluster for NodeBackend {
         self.broadcast.send(&self.executor, request, waits)
     }
 
+    fn publish(&self, request: &Frame) -> Vec<Frame> {
+        self.broadcast.send_in_order(&self.executor, request)
+    }
+
+    fn catch_up(&self) {
+        self.executor.catch_up();
+    }
+
     fn committed_index(&self) -> Option<u64> {
         let Executor { group, peers, .. } = &self.executor;
         let of_leader = || {

@@ -1,7 +1,7 @@
 //! Carries published messages and other requests of the front end to all other members, outside
 //! the log. Delivery is at most once.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use squall_resp::Frame;
 use squall_rpc::{Client, Method, RpcError};
 
 use super::executor::Executor;
+use super::inbox::Stamp;
 use crate::lock;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -19,8 +20,15 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct Broadcast {
-    /// Members that have missed a response. They still receive, but no client waits for them.
-    silent: Arc<Mutex<BTreeSet<NodeId>>>,
+    links: Arc<Mutex<BTreeMap<NodeId, Link>>>,
+}
+
+#[derive(Default)]
+struct Link {
+    /// The member has missed a response. It still receives, but no client waits for it.
+    is_silent: bool,
+    /// The number of the latest [`Stamp`].
+    stamp: u64,
 }
 
 fn call(client: &Client, body: Bytes) -> Result<Bytes, RpcError> {
@@ -38,14 +46,39 @@ pub(super) fn encode(frame: &Frame) -> Bytes {
 impl Broadcast {
     /// Sends `request`, and returns the responses if `waits`.
     pub fn send(&self, executor: &Executor, request: &Frame, waits: bool) -> Vec<Frame> {
-        let (body, members, mut responses) =
+        self.send_to_all(executor, request, waits, None)
+    }
+
+    /// Sends `request`, and returns the responses. It overtakes no earlier one; see `inbox.rs`.
+    pub fn send_in_order(&self, executor: &Executor, request: &Frame) -> Vec<Frame> {
+        self.send_to_all(executor, request, true, Some(executor.hub.owner.1))
+    }
+
+    /// `run` is that of the stamp, if the request gets one.
+    fn send_to_all(
+        &self,
+        executor: &Executor,
+        request: &Frame,
+        waits: bool,
+        run: Option<u64>,
+    ) -> Vec<Frame> {
+        let (encoded, members, mut responses) =
             (encode(request), executor.disk_admission.members(), Vec::new());
+        let body = |number| {
+            run.map_or_else(|| encoded.clone(), |run| Stamp { run, number }.append_to(&encoded))
+        };
         for (id, client) in members.ids().filter_map(|id| Some((id, executor.peers.get(id)?))) {
-            if !waits || lock(&self.silent).contains(&id) {
-                let _ = client.notify(Method::KV_BROADCAST, body.clone());
+            let mut links = lock(&self.links);
+            let link = links.entry(id).or_default();
+            if !waits || link.is_silent {
+                // Under the lock, so that the stamps ascend on the connection.
+                let sent = client.notify(Method::KV_BROADCAST, body(link.stamp + 1));
+                link.stamp += u64::from(sent.is_ok() && run.is_some());
                 continue;
             }
-            match call(&client, body.clone()) {
+            let stamp = link.stamp;
+            drop(links);
+            match call(&client, body(stamp)) {
                 Ok(mut response) => responses.extend(Frame::decode(&mut response)),
                 // A member of an earlier release has no subscribers.
                 Err(RpcError::Remote(_)) => {}
@@ -57,10 +90,10 @@ impl Broadcast {
 
     /// Counts a member as silent until it responds.
     fn probe(&self, executor: &Executor, id: NodeId) {
-        if !lock(&self.silent).insert(id) {
+        if std::mem::replace(&mut lock(&self.links).entry(id).or_default().is_silent, true) {
             return;
         }
-        let (peers, silent) = (executor.peers.clone(), self.silent.clone());
+        let (peers, links) = (executor.peers.clone(), self.links.clone());
         spawn_named(format!("broadcast-probe-{id}"), move || {
             while let Some(client) = peers.get(id)
                 && !matches!(
@@ -70,7 +103,9 @@ impl Broadcast {
             {
                 std::thread::sleep(PROBE_INTERVAL);
             }
-            lock(&silent).remove(&id);
+            lock(&links).entry(id).and_modify(|link| {
+                *link = Link { is_silent: false, stamp: link.stamp + 1 };
+            });
         });
     }
 }

@@ -14,7 +14,7 @@ use squall_raft::core::Membership;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::DiskSpace;
 
-use crate::command::{Batch, Waiting, flag};
+use crate::command::{Batch, Shortage, Waiting};
 use crate::lock;
 
 /// A peer that is silent for this long no longer counts as having free space.
@@ -94,7 +94,7 @@ impl DiskAdmission {
     /// Refuses commands that may need space, unless a quorum has some.
     pub fn check(&self, batch: &Batch) -> Result<(), ExecuteFailure> {
         let Some(short) = self.blocking_nodes() else { return Ok(()) };
-        if !batch.has(flag::DENYOOM | flag::LUA) || batch.waiting == Waiting::Cancel {
+        if !batch.has(Shortage::Disk.refused_flags()) || batch.waiting == Waiting::Cancel {
             return Ok(());
         }
         Err(ExecuteFailure::DiskFull(format!(

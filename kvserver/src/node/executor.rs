@@ -19,6 +19,7 @@ use squall_resp::Frame;
 use squall_rpc::proto::kv::BatchRequest;
 use squall_rpc::{Method, proto};
 
+use super::catch_up::ForwardedWrites;
 use super::clock::Clock;
 use super::disk_admission::DiskAdmission;
 use super::eviction::Evictor;
@@ -29,7 +30,7 @@ use super::otlp::Exporter;
 use super::state_machine::{Gauges, Output, Query, ReplicatedMachine};
 use super::traces::Traces;
 use super::transport::Peers;
-use crate::command::{Batch, LONG_COST, Waiting, flag};
+use crate::command::{Batch, LONG_COST, Shortage, Waiting, flag};
 use crate::features;
 use crate::latency::{Latencies, Stage, StageTimes, StageTimestamps};
 use crate::resp::{Hub, Limits, StoreFigures};
@@ -70,6 +71,7 @@ pub(super) struct Executor {
     pub exporter: Option<Arc<Exporter>>,
     pub hub: Arc<Hub>,
     pub evictor: Arc<Evictor>,
+    pub forwarded: Arc<ForwardedWrites>,
 }
 
 impl Executor {
@@ -213,9 +215,9 @@ impl Executor {
         }
         let is_full = full.is_some();
         // A waiter that repeats its request must get through. A blocking move needs no memory.
-        if let Some(reason) =
-            full.filter(|_| batch.has(flag::DENYOOM) && batch.waiting == Waiting::Never)
-        {
+        if let Some(reason) = full.filter(|_| {
+            batch.has(Shortage::Memory.refused_flags()) && batch.waiting == Waiting::Never
+        }) {
             return Err(ExecuteFailure::OutOfMemory(reason));
         }
         self.check_disk_space(request)?;
@@ -407,7 +409,12 @@ impl Executor {
                 proto::encode(&BatchRequest { client_id, seq, batch: encoded.into(), read_only }),
             )
         });
-        match send(&client, message, request.trace, REQUEST_TIMEOUT, &leads(&self.group, leader)) {
+        let result =
+            send(&client, message, request.trace, REQUEST_TIMEOUT, &leads(&self.group, leader));
+        if result.is_ok() && !read_only {
+            self.forwarded.count();
+        }
+        match result {
             // A leader of an earlier release calls an unknown command malformed.
             Err(ExecuteFailure::Refused(_))
                 if self.levels.common([leader]).is_some_and(|level| level < batch.level()) =>

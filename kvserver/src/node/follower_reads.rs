@@ -5,7 +5,7 @@
 use std::iter;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use squall_client::execute::{ExecuteFailure, failure_from_wire, failure_to_wire, from_rpc_error};
 use squall_hook::spawn_named;
@@ -34,10 +34,13 @@ pub(super) struct ReadPoint {
 /// `None` means that the read must be forwarded.
 type Outcome = Result<Option<ReadPoint>, ExecuteFailure>;
 
+/// The outcome, and the leader's index even if this node has not applied it.
+type Response = (Outcome, Option<Index>);
+
 /// A handle of the task that requests read indexes. The task ends with the last handle.
 #[derive(Clone)]
 pub(super) struct FollowerReads {
-    requests: Sender<oneshot::Sender<Outcome>>,
+    requests: Sender<oneshot::Sender<Response>>,
 }
 
 impl FollowerReads {
@@ -53,25 +56,33 @@ impl FollowerReads {
     pub fn next_read_point(&self) -> Outcome {
         let (reader, outcome) = oneshot::pair();
         let _ = self.requests.send(reader);
-        outcome.wait().unwrap_or(Err(ExecuteFailure::Stopped))
+        outcome.wait().map_or(Err(ExecuteFailure::Stopped), |(outcome, _)| outcome)
+    }
+
+    /// Waits until `deadline` for a read index that is newer than this call.
+    pub fn next_index(&self, deadline: Instant) -> Option<Index> {
+        let (reader, response) = oneshot::pair();
+        let _ = self.requests.send(reader);
+        response.wait_until(deadline)?.1
     }
 }
 
 fn serve(
-    requests: &Receiver<oneshot::Sender<Outcome>>,
+    requests: &Receiver<oneshot::Sender<Response>>,
     group: &GroupHandle<ReplicatedMachine>,
     peers: &Peers,
 ) {
     while let Ok(first) = requests.recv() {
         // Later readers need the next request: this one may miss writes that precede them.
         let mut readers: Vec<_> = iter::once(first).chain(requests.try_iter()).collect();
-        let outcome = fetch_read_point(group, peers)
-            .map(|point| point.filter(|point| catches_up(group, point.index)));
+        let fetched = fetch_read_point(group, peers);
+        let index = fetched.iter().flatten().next().map(|point| point.index);
+        let outcome = fetched.map(|point| point.filter(|point| catches_up(group, point.index)));
         if planted(PlantedBug::ReadJoinsOldQuestion) {
             readers.extend(requests.try_iter());
         }
         for reader in readers {
-            reader.send(outcome.clone());
+            reader.send((outcome.clone(), index));
         }
     }
 }

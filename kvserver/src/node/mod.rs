@@ -6,6 +6,7 @@ mod admin;
 mod backend;
 mod backup;
 mod broadcast;
+mod catch_up;
 mod check;
 mod clock;
 mod console;
@@ -15,6 +16,7 @@ mod executor;
 mod feature_levels;
 mod follower_reads;
 pub(crate) mod http;
+mod inbox;
 mod inspect;
 mod leader_wait;
 mod member_checks;
@@ -25,6 +27,7 @@ mod oneshot;
 mod otlp;
 mod peer;
 mod presence;
+mod refusals;
 mod service;
 mod state_machine;
 mod traces;
@@ -283,6 +286,7 @@ impl Node {
         let follower_reads = FollowerReads::start(group.clone(), peers.clone());
         let executor = Executor {
             evictor: Arc::default(),
+            forwarded: Arc::default(),
             group: group.clone(),
             peers: peers.clone(),
             follower_reads,
@@ -339,6 +343,7 @@ impl Node {
             limits,
             backups: Backups::default(),
             members: members::Members::default(),
+            inbox: inbox::Inbox::default(),
             response_bytes_max: body_bytes_max,
             has_password: settings.password.is_some(),
         };

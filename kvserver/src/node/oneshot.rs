@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 use std::thread::{self, Thread};
+use std::time::Instant;
 
 use crate::lock;
 
@@ -63,6 +64,15 @@ impl<T> Receiver<T> {
                 State::Empty => thread::park(),
             }
         }
+    }
+
+    /// As [`Self::wait`], but returns `None` at `deadline`.
+    pub fn wait_until(self, deadline: Instant) -> Option<T> {
+        while matches!(*lock(&self.0.state), State::Empty) {
+            let left = deadline.saturating_duration_since(Instant::now());
+            thread::park_timeout(Some(left).filter(|left| !left.is_zero())?);
+        }
+        self.wait()
     }
 }
 

@@ -16,8 +16,10 @@ use squall_rpc::{CallContext, Handler, Method, PeerIdentity, Status, StatusCode,
 use super::admin::Admin;
 use super::backup::{self, Backups};
 use super::executor::Executor;
+use super::inbox::{Carrier, Inbox};
 use super::{broadcast, follower_reads, members, presence, wire};
 use crate::command::{self, Batch, Call, Kind, flag};
+use crate::features;
 use crate::resp::{BackendError, Completed, Limits};
 use crate::trace_parent::TraceParent;
 
@@ -27,6 +29,7 @@ pub(super) struct Service {
     pub limits: Limits,
     pub backups: Backups,
     pub members: members::Members,
+    pub inbox: Inbox,
     /// The RPC layer's limit on a response.
     pub response_bytes_max: usize,
     /// Set if the cluster has a password: local clients must then know the handshake id too.
@@ -57,7 +60,10 @@ impl Handler for Service {
         match context.method {
             Method::KV_EXECUTE => self.execute(context, body),
             Method::KV_EXECUTE_BATCH if is_node => self.execute(context, body),
-            Method::KV_BROADCAST if is_node => Ok(broadcast::encode(&self.receive_broadcast(body))),
+            Method::KV_BROADCAST if is_node => {
+                let (hub, from) = (&self.executor.hub, context.peer.node_id);
+                Ok(broadcast::encode(&self.inbox.receive(hub, from, Carrier::Call, body)))
+            }
             Method::KV_PRESENCE if is_node => Ok(presence::respond(&self.executor, &body)),
             Method::KV_MEMBERS | Method::KV_MEMBERS_FORCED => {
                 let is_forced = context.method == Method::KV_MEMBERS_FORCED;
@@ -87,7 +93,7 @@ impl Handler for Service {
     fn notify(&self, context: &CallContext, body: Bytes) {
         let from = context.peer.node_id;
         if context.method == Method::KV_BROADCAST && from != 0 {
-            return drop(self.receive_broadcast(body));
+            return drop(self.inbox.receive(&self.executor.hub, from, Carrier::OneWay, body));
         }
         if context.method != Method::RAFT_MESSAGES || from == 0 {
             log::warn!("{} sent {}, which it may not", context.peer.addr, context.method);
@@ -117,12 +123,6 @@ impl Handler for Service {
 }
 
 impl Service {
-    fn receive_broadcast(&self, mut body: Bytes) -> Frame {
-        let request =
-            offload_if(command::is_large_message(body.len()), || Frame::decode(&mut body));
-        request.map_or(Frame::EMPTY, |request| self.executor.hub.respond(&request))
-    }
-
     fn execute(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
         let (received, method, trace) =
             (Instant::now(), context.method, NonZeroU64::new(context.trace_id));
@@ -147,7 +147,11 @@ impl Service {
             Ok(Request { session, commands: batch?.into(), read_only, received, trace })
         });
         let result = request.map_err(ExecuteFailure::Refused).and_then(|request| {
-            let result = self.executor.execute_here(&request);
+            // A node of this level divides a refused batch itself; a client has no level.
+            let result = match context.peer.feature_level {
+                features::SAFEGUARDS.. => self.executor.execute_here(&request),
+                _ => self.executor.execute_admitted(&request),
+            };
             // A forwarding node counts its own clients, and a redirected client tries elsewhere.
             if context.peer.node_id == 0 && !matches!(result, Err(ExecuteFailure::NotLeader { .. }))
             {

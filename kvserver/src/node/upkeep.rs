@@ -1,7 +1,7 @@
 //! A node's background tasks: they expire and evict keys, raise the feature level, monitor the
 //! clocks, announce the node's address, report a missing majority and free disk space.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::clock;
 use super::executor::Executor;
@@ -13,6 +13,8 @@ use crate::state_machine::Proposal;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Ticks in one round while expired keys wait. Each removes 64.
 const TICKS_MAX: usize = 256;
+/// An ordinary election must not disconnect subscribers, even if requests do not wait for it.
+const ELECTION_GRACE: Duration = Duration::from_secs(2);
 const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the group stops.
@@ -21,12 +23,18 @@ pub(super) fn run(executor: &Executor) {
     let (id, mut was_off) = (group.id(), false);
     let mut presence = Presence::default();
     let mut leader_wait = LeaderWait::default();
+    let mut led_at = Instant::now();
     loop {
         std::thread::sleep(INTERVAL);
         let Some(status) = group.status() else { return };
         leader_wait.check(executor, &status.raft);
         if status.raft.leader.is_none() {
             executor.hub.doubt_users();
+            if led_at.elapsed() >= executor.leader_wait_timeout.max(ELECTION_GRACE) {
+                executor.hub.expel_unconfirmed_listeners();
+            }
+        } else {
+            led_at = Instant::now();
         }
         match status.raft.leader {
             // A refusal means that another node leads, and does the same.

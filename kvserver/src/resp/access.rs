@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use super::clients::Client;
 use super::local::acl::DenialLog;
 use super::meter::Meter;
 use super::{Connection, Hub};
@@ -90,6 +91,12 @@ impl Access {
         until_ms == u64::MAX || self.to_ms(time) < until_ms
     }
 
+    /// Whether no leader has confirmed the users since the start.
+    #[inline]
+    fn is_loading(&self) -> bool {
+        self.confirmed_until_ms.load(Acquire) == 0
+    }
+
     /// Counts only for known users: a client chooses the name in `AUTH`.
     pub fn count_refusal(&self, name: &[u8], reason: &'static str) {
         if let Some(user) = self.users().get(name) {
@@ -135,15 +142,17 @@ impl Hub {
                 }
             }
         }
-        for client in expelled {
-            // A client that deletes its own user still receives the reply.
-            self.clients.leave(&client);
-            client.shut_down(Shutdown::Read);
-        }
+        expelled.iter().for_each(|client| self.expel(client));
         lock(&access.meters).retain(|name, _| new.get(name).is_some());
         self.doubt_users();
         access.version.store(new.version, Release);
         *users = new;
+    }
+
+    pub(super) fn expel(&self, client: &Client) {
+        // A client that deletes its own user still receives the reply.
+        self.clients.leave(client);
+        client.shut_down(Shutdown::Read);
     }
 
     pub fn usage(&self) -> Vec<UserUsage> {
@@ -196,6 +205,13 @@ impl Connection<'_> {
         self.users_version != self.front.hub.access.version.load(Acquire) && self.reload_user()
     }
 
+    /// Whether a change of the users that this connection has not followed yet ends its login.
+    #[inline]
+    pub(super) fn has_lost_login(&self) -> bool {
+        self.users_version != self.front.hub.access.version.load(Acquire)
+            && self.client.state().login.is_none()
+    }
+
     #[cold]
     fn reload_user(&mut self) -> bool {
         let users = self.front.hub.access.users();
@@ -239,6 +255,12 @@ impl Connection<'_> {
         {
             self.try_fetch_users();
         }
+        if self.front.hub.access.is_loading()
+            && self.is_authenticated()
+            && self.user.permit(call).is_err()
+        {
+            self.load_users()?;
+        }
         if self.users_version != self.front.hub.access.version.load(Acquire) {
             // The collected calls were checked against the former users.
             self.run_batch();
@@ -279,11 +301,17 @@ impl Connection<'_> {
     /// Confirms the users before calls go to the store.
     #[inline]
     pub(super) fn confirm_access(&mut self, calls: &[Call]) -> Parsed<()> {
+        self.confirm_users()?;
+        self.recheck(calls)
+    }
+
+    #[inline]
+    pub(super) fn confirm_users(&mut self) -> Parsed<()> {
         let access = &self.front.hub.access;
         if !access.is_confirmed(self.session.received) {
             self.fetch_users(access.version.load(Acquire))?;
         }
-        self.recheck(calls)
+        Ok(())
     }
 
     /// Checks calls again if the user has changed since they arrived.

@@ -143,6 +143,14 @@ pub(crate) trait Cluster: Send + Sync {
         Vec::new()
     }
 
+    /// As a [`Self::broadcast`] that waits, for messages: they arrive in order, or not at all.
+    fn publish(&self, _request: &Frame) -> Vec<Frame> {
+        Vec::new()
+    }
+
+    /// Waits, for a limited time, until this node has applied the writes of its clients.
+    fn catch_up(&self) {}
+
     /// Returns the last committed index, or `None` without a leader.
     fn committed_index(&self) -> Option<u64> {
         Some(0)

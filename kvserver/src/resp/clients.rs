@@ -11,6 +11,8 @@ use squall_resp::{Frame, Protocol};
 use squall_rpc::tls::Stream;
 
 use super::access::Login;
+use super::client_memory::{Account, ClientMemory};
+use super::read_ahead::ReadAhead;
 use super::waiting::Mailbox;
 use crate::lock;
 
@@ -24,6 +26,7 @@ pub struct Clients {
     total: AtomicU64,
     /// Differs by node, so that an id from another node names no client here.
     id_base: u64,
+    pub(super) memory: Arc<ClientMemory>,
 }
 
 #[derive(Debug)]
@@ -34,6 +37,8 @@ pub(super) struct Client {
     /// `None` if the connection is served over a plain reader and writer.
     pub stream: Option<Arc<Stream>>,
     pub mailbox: Mailbox,
+    pub account: Arc<Account>,
+    pub ahead: Mutex<ReadAhead>,
     message_bytes_max: usize,
     connected_at: Instant,
     state: Mutex<ClientState>,
@@ -98,10 +103,18 @@ impl Clients {
         let (id, connected_at) =
             (self.id_base + self.total.fetch_add(1, Ordering::Relaxed) + 1, Instant::now());
         let state = Mutex::new(ClientState { command: "NULL", ..ClientState::default() });
-        let mailbox = Mailbox::default();
-        let client =
-            Client { id, peer, local, stream, mailbox, message_bytes_max, connected_at, state };
-        let client = Arc::new(client);
+        let client = Arc::new(Client {
+            id,
+            peer,
+            local,
+            stream,
+            mailbox: Mailbox::default(),
+            account: Account::new(Arc::clone(&self.memory)),
+            ahead: Mutex::default(),
+            message_bytes_max,
+            connected_at,
+            state,
+        });
         lock(&self.connected).insert(id, client.clone());
         client
     }
@@ -130,6 +143,11 @@ impl Client {
         if state.name.is_empty() { origin } else { format!("{:.48} ({origin})", state.name) }
     }
 
+    /// Names this connection in the log.
+    pub fn identity(&self) -> String {
+        format!("Redis client {} (id {}, {})", self.peer, self.id, self.label().escape_debug())
+    }
+
     pub fn shut_down(&self, how: Shutdown) {
         // An error means that the connection is gone already.
         self.stream.iter().for_each(|stream| _ = stream.socket().shutdown(how));
@@ -147,8 +165,9 @@ impl Client {
         });
         if is_behind {
             log::warn!(
-                "subscriber {} has over {} unread bytes (output_bytes_max); disconnected",
-                self.peer,
+                "{} is disconnected: as a subscriber it has over {} unread bytes \
+                 (output_bytes_max)",
+                self.identity(),
                 self.message_bytes_max
             );
             self.shut_down(Shutdown::Both);
@@ -176,7 +195,8 @@ impl Client {
         let (multi, multi_bytes) =
             state.queued.map_or((-1, 0), |(count, bytes)| (count as i64, bytes));
         let mail = lock(&self.mailbox.mail);
-        let (messages, message_bytes) = (mail.messages.len(), mail.message_bytes);
+        let (messages, message_bytes) =
+            (mail.messages.len(), mail.message_bytes + self.account.bytes());
         let total_bytes = buffer_bytes + multi_bytes + message_bytes;
         let user = String::from_utf8_lossy(state.user());
         let redirect = state.redirect.map_or(-1, |id| id as i64);

@@ -51,6 +51,8 @@ pub(crate) struct Connection<'a> {
     pub(super) replies: client::Replies,
     pub(super) transaction: multi::Transaction,
     pub(super) subscriptions: pubsub::Subscriptions,
+    /// An entry of this client may have published messages; see `own_writes.rs`.
+    pub(super) has_logged_messages: bool,
     /// Further replies of the current command.
     pub(super) trailing: Vec<Frame>,
     /// Another fiber waits for the next input; see `waiting.rs`.
@@ -74,6 +76,7 @@ impl Drop for Connection<'_> {
 }
 
 impl<'a> Connection<'a> {
+    #[inline(never)] // Its frame would deepen the stack of every connection.
     pub(super) fn new(
         front: &'a FrontEnd,
         writer: &'a mut dyn Write,
@@ -99,6 +102,7 @@ impl<'a> Connection<'a> {
             replies: client::Replies::On,
             transaction: multi::Transaction::default(),
             subscriptions: pubsub::Subscriptions::default(),
+            has_logged_messages: false,
             trailing: Vec::new(),
             is_read_delegated: false,
             is_closing: false,
@@ -131,6 +135,10 @@ impl<'a> Connection<'a> {
             }
             while !self.is_closing && self.take_next() {}
             self.run_batch();
+            if self.caching.is_on() && self.receives_invalidations() {
+                // As in Redis, those of the client's own writes arrive together with the replies.
+                self.deliver_messages();
+            }
             self.publish_state();
             self.flush();
             if std::mem::take(&mut self.is_throttled) {
@@ -241,7 +249,7 @@ impl<'a> Connection<'a> {
         self.protocol == Protocol::Resp3 && (self.caching.is_on() || self.caching.may_be_target)
     }
 
-    fn receives_pushes(&self) -> bool {
+    pub(super) fn receives_pushes(&self) -> bool {
         self.subscriptions.is_listening() || self.receives_invalidations()
     }
 
@@ -278,8 +286,13 @@ impl<'a> Connection<'a> {
         } else {
             BATCH_BYTES_MAX
         };
+        // Monitors must see the commands of a script before the client's next one.
+        let is_shown_late = call.spec.has(flag::LUA) && self.front.hub.is_monitored();
         self.calls.push(call);
-        if self.calls.len() >= BATCH_COMMANDS_MAX || self.calls_bytes >= BATCH_BYTES_MAX {
+        if self.calls.len() >= BATCH_COMMANDS_MAX
+            || self.calls_bytes >= BATCH_BYTES_MAX
+            || is_shown_late
+        {
             self.run_batch();
         }
     }
@@ -308,6 +321,7 @@ impl<'a> Connection<'a> {
         let script_steps = if may_postpone { scripts::FIRST_STEPS } else { 0 };
         let batch = Arc::new(Batch { script_steps, ..self.batch(calls) });
         let mut replies = if batch.calls[0].spec.has(flag::PUBSUB) {
+            self.await_logged_messages(&batch.calls);
             pubsub::publish(self.front, &batch.calls)
         } else {
             self.execute(&batch)
@@ -345,15 +359,30 @@ impl<'a> Connection<'a> {
 
     /// Returns as many replies as there are calls.
     pub(super) fn execute(&mut self, batch: &Arc<Batch>) -> Vec<Frame> {
-        self.try_execute(batch).unwrap_or_else(|error| vec![error; batch.calls.len()])
+        match self.attempt(batch) {
+            Ok(replies) => replies.unwrap_or_else(|error| vec![error; batch.calls.len()]),
+            Err(error) => self.execute_rest(batch, error),
+        }
     }
 
+    /// Executes all calls, or none.
     pub(super) fn try_execute(&mut self, batch: &Arc<Batch>) -> Parsed<Vec<Frame>> {
+        self.attempt(batch)?
+    }
+
+    /// The inner error replaces the replies of a batch that has run.
+    #[inline]
+    fn attempt(&mut self, batch: &Arc<Batch>) -> Result<Parsed<Vec<Frame>>, BackendError> {
         let read_only = batch.calls.iter().all(Call::is_query);
         let replies = self.submit(batch.clone(), read_only)?;
+        if !read_only {
+            self.settle(batch);
+        } else if self.has_lost_login() {
+            // The read has waited for a leader, and shows a state from after the deletion.
+            return Ok(Err(NO_AUTH));
+        }
         // Else every later request would get another one's reply.
-        ensure!(replies.len() == batch.calls.len(), REPLIES_MISSING);
-        Ok(replies)
+        Ok(if replies.len() == batch.calls.len() { Ok(replies) } else { Err(REPLIES_MISSING) })
     }
 
     #[inline]
@@ -382,6 +411,10 @@ impl<'a> Connection<'a> {
     }
 
     pub(super) fn run_local(&mut self, local: Local, call: &Call) -> Frame {
+        if let Err(error) = self.confirm_local(call) {
+            return self.recorded(call, error);
+        }
+        self.await_own_writes(call);
         self.publish_state();
         // Messages precede the confirmation that ends their subscription, and invalidations a PONG.
         if (self.subscriptions.counts() != [0; 3] || self.receives_invalidations())

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use squall_resp::Frame;
-use squall_rpc::tls::{Stream, Tls};
+use squall_rpc::tls::Tls;
 
 use super::local::config::{Config, Tunable};
 use super::local::scripts::LongScripts;
@@ -82,20 +82,28 @@ impl FrontEnd {
         node: NodeLimits,
     ) -> Self {
         let (slow_log, long_scripts, replicas) = Default::default();
+        hub.clients.memory.set_default_limit(options.output_bytes_max);
         let config = Config::new(&options, node);
         Self { config, options, cluster, hub, slow_log, long_scripts, replicas }
     }
 
     /// Runs requests on all hubs. Returns the results that arrive for each, this node's first.
     pub(super) fn everywhere(&self, requests: impl IntoIterator<Item = Frame>) -> Vec<Vec<Frame>> {
+        self.everywhere_by(|requests| self.cluster.broadcast(requests, true), requests)
+    }
+
+    /// As [`Self::everywhere`], with `send` for the other nodes.
+    pub(super) fn everywhere_by(
+        &self,
+        send: impl FnOnce(&Frame) -> Vec<Frame>,
+        requests: impl IntoIterator<Item = Frame>,
+    ) -> Vec<Vec<Frame>> {
         let requests: Vec<Frame> = requests.into_iter().collect();
         let (mut results, requests) = (vec![Vec::new(); requests.len()], Frame::Array(requests));
         if results.is_empty() {
             return results;
         }
-        for response in
-            [self.hub.respond(&requests)].into_iter().chain(self.cluster.broadcast(&requests, true))
-        {
+        for response in [self.hub.respond(&requests)].into_iter().chain(send(&requests)) {
             if let Frame::Array(response) = response {
                 results.iter_mut().zip(response).for_each(|(results, result)| results.push(result));
             }
@@ -141,7 +149,7 @@ impl FrontEnd {
         peer: SocketAddr,
         local: SocketAddr,
     ) -> io::Result<()> {
-        self.connect(&mut writer, [peer, local], None).run(reader)
+        self.connect(&mut writer, [peer, local]).run(reader)
     }
 
     #[inline(never)] // Its frame would deepen the stack of every connection.
@@ -149,9 +157,8 @@ impl FrontEnd {
         &'a self,
         writer: &'a mut dyn Write,
         addresses: [SocketAddr; 2],
-        stream: Option<Arc<Stream>>,
     ) -> Box<Connection<'a>> {
-        let client = self.hub.clients.enter(addresses, stream, self.options.output_bytes_max);
+        let client = self.hub.clients.enter(addresses, None, self.options.output_bytes_max);
         Connection::new(self, writer, client)
     }
 }

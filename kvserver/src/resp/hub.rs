@@ -170,6 +170,7 @@ impl Hub {
             }
             (b"users", [Bulk(users)]) => self.offer_users(&Users::decode(users)?),
             (b"applied", []) => return Some(self.applied_index.load(Relaxed).into()),
+            (b"monitors", []) => return Some(subscribers().monitors.len().into()),
             (b"monitor", [Integer(duration_ms)]) => self.extend(&self.monitored, *duration_ms),
             (b"show", [line]) => subscribers().show(line.clone()),
             (b"pause", [Integer(of), Integer(duration_ms)]) => {

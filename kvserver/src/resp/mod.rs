@@ -6,6 +6,7 @@
 mod access;
 mod activity;
 mod backend;
+mod client_memory;
 mod clients;
 mod connection;
 mod front_end;
@@ -15,12 +16,16 @@ pub(crate) mod local;
 mod meter;
 mod output;
 mod output_buffer;
+mod own_writes;
 mod parser;
+mod read_ahead;
+mod refusals;
 mod server;
 mod subscribers;
 #[cfg(test)]
 mod tests;
 mod tracking;
+mod unconfirmed;
 mod visit;
 mod waiting;
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use squall_rpc::tls::{Admission, Stream};
 
 use super::local::config::Tunable;
-use super::{FrontEnd, OutputBuffer, protected_mode_refusal};
+use super::{Connection, FrontEnd, OutputBuffer, protected_mode_refusal};
 use crate::lock;
 
 /// The pause after a failed accept. The usual cause, too many open files, persists for a while.
@@ -193,13 +193,16 @@ fn serve(stream: &Arc<Stream>, peer: SocketAddr, front_end: &FrontEnd) -> io::Re
             socket2::TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(3);
         socket2::SockRef::from(stream.socket()).set_tcp_keepalive(&keepalive)?;
     }
-    if let Some(timeout) = seconds(Tunable::IdleTimeoutSeconds) {
-        stream.socket().set_read_timeout(Some(timeout))?;
+    let idle_timeout = seconds(Tunable::IdleTimeoutSeconds);
+    if idle_timeout.is_some() {
+        stream.socket().set_read_timeout(idle_timeout)?;
     }
     let local = stream.socket().local_addr()?;
-    let mut writer = OutputBuffer::new(stream.clone(), front_end.options().output_bytes_max)?;
-    let result =
-        front_end.connect(&mut writer, [peer, local], Some(stream.clone())).run(&mut &**stream);
+    let (clients, bytes_max) = (front_end.clients(), front_end.options().output_bytes_max);
+    let client = clients.enter([peer, local], Some(stream.clone()), bytes_max);
+    let mut writer = OutputBuffer::of_client(stream.clone(), &client, bytes_max, idle_timeout)
+        .inspect_err(|_| clients.leave(&client))?;
+    let result = Connection::new(front_end, &mut writer, client.clone()).run(&mut &*client);
     writer.finish();
     result
 }

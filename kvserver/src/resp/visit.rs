@@ -30,7 +30,7 @@ impl Visit<'_> {
     /// Signs in. An operator's request `confirms` the users with the leader first.
     pub fn right(&self, confirms: bool) -> Parsed<Right> {
         let mut replies = std::io::sink();
-        let mut connection = self.front.connect(&mut replies, self.addresses, None);
+        let mut connection = self.front.connect(&mut replies, self.addresses);
         if confirms {
             connection.fetch_users(connection.users_version)?;
         }
@@ -47,12 +47,17 @@ impl Visit<'_> {
         })
     }
 
+    /// Whether the user may have been deleted without this node knowing.
+    pub fn is_user_in_doubt(&self) -> bool {
+        self.front.hub.is_in_doubt(self.user.as_bytes(), std::time::Instant::now())
+    }
+
     /// Runs one command, which must not block.
     pub fn run(&self, database: u8, command: &[Vec<u8>]) -> Outcome {
         let (mut request, mut reply) = (Vec::new(), vec![0; REPLY_BYTES_MAX]);
         Frame::bulks(command).encode(Protocol::Resp2, &mut request);
         let mut output = &mut reply[..];
-        let mut connection = self.front.connect(&mut output, self.addresses, None);
+        let mut connection = self.front.connect(&mut output, self.addresses);
         self.sign_in(&mut connection)?;
         if database != 0 {
             let select = Call::of("select", &[database.to_string().into()]);

@@ -66,12 +66,12 @@ impl Mailbox {
 }
 
 fn read_on_demand(client: &Client) {
-    let (Some(stream), mailbox) = (&client.stream, &client.mailbox) else { return };
+    let mailbox = &client.mailbox;
     let is_idle = |mail: &mut Mail| !mail.wants_input && !mail.is_closed;
     let wait = || mailbox.input_wanted.wait_while(lock(&mailbox.mail), is_idle);
     while !wait().unwrap_or_else(PoisonError::into_inner).is_closed {
         let mut bytes = vec![0; READ_BYTES];
-        let input = (&**stream)
+        let input = { client }
             .read(&mut bytes)
             .map(|count| bytes.truncate(count))
             .map_err(|error| error.kind());

@@ -19,6 +19,9 @@ impl Watcher {
         else {
             return false;
         };
+        if matches!(&reply, Reply::Error(text) if text.starts_with("CLUSTERDOWN")) {
+            return false;
+        }
         let Reply::Array(page) = reply else { panic!("{reply:?}") };
         let [Reply::Integer(seen), Reply::Array(changes)] = &page[..] else { panic!("{page:?}") };
         assert!(*seen >= self.seen, "a node that is behind does not turn a watcher back");

@@ -112,7 +112,11 @@ pub(super) fn serve(
         Action::SignIn => json!({ "right": right, "node_id": admin.node.id }),
         Action::Command { database, arguments } => run(&visit, *database, arguments)?,
         Action::Report { window, language } => {
-            let nodes: Reports = admin.inspect_all(&Inquiry::Report(*window));
+            let is_in_doubt = visit.is_user_in_doubt();
+            let mut nodes: Reports = admin.inspect_all(&Inquiry::Report(*window));
+            if is_in_doubt {
+                nodes.values_mut().flatten().for_each(|report| hide_keys(&mut report.workload));
+            }
             let mut workload = Workload::default();
             nodes.values().flatten().for_each(|report| workload.merge(&report.workload));
             json!({ "nodes": nodes, "workload": workload, "findings": examine(&nodes, *language) })
@@ -136,6 +140,11 @@ pub(super) fn serve(
         content_type: "application/json",
         body: value.to_string(),
     }))
+}
+
+fn hide_keys(workload: &mut Workload) {
+    workload.by_key = Default::default();
+    workload.slow.iter_mut().for_each(|slow| slow.key.clear());
 }
 
 fn run(visit: &Visit, database: u8, arguments: &[String]) -> Result<Value, Response> {

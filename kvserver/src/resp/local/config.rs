@@ -36,6 +36,8 @@ enum Parameter {
     Inert(&'static str),
     /// The default user's password. Only its hash is stored, so it cannot be read.
     Password,
+    /// The limit of `resp/client_memory.rs`.
+    ClientMemory,
 }
 
 const TUNABLES: [(&str, Tunable, i64); 11] = [
@@ -120,7 +122,6 @@ fn parameters(connection: &Connection) -> BTreeMap<&'static str, Parameter> {
         ("cluster-enabled", "no"),
         ("daemonize", "no"),
         ("databases", "16"),
-        ("maxmemory-clients", "0"),
         ("acl-pubsub-default", "resetchannels"),
         ("replicaof", ""),
         ("slaveof", ""),
@@ -134,6 +135,7 @@ fn parameters(connection: &Connection) -> BTreeMap<&'static str, Parameter> {
     ];
     let mut all = BTreeMap::from(fixed);
     all.insert("requirepass", Parameter::Password);
+    all.insert("maxmemory-clients", Parameter::ClientMemory);
     all.extend(overruled.map(|(name, value)| (name, Parameter::Overruled(value))));
     all.extend(Setting::ALL.iter().map(|(setting, name)| (*name, Parameter::Replicated(*setting))));
     all.extend(TUNABLES.map(|(name, tunable, min)| (name, Parameter::Tunable(tunable, min))));
@@ -174,6 +176,7 @@ pub fn get(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         Parameter::Tunable(tunable, _) => front.config.get(*tunable).to_string(),
         Parameter::Fixed(value) | Parameter::Overruled(value) => value.clone(),
         Parameter::Password => String::new(),
+        Parameter::ClientMemory => front.clients().memory.bytes_max.load(Relaxed).to_string(),
         Parameter::Inert(default) => {
             lock(&front.config.inert).get(name).map_or(*default, String::as_str).to_owned()
         }
@@ -196,6 +199,9 @@ fn check(parameter: &Parameter, value: &[u8]) -> Result<(), String> {
         }
         Parameter::Fixed(present) if !is(value, present) => {
             return Err("can't set immutable config".into());
+        }
+        Parameter::ClientMemory => {
+            _ = parse_amount(value).ok_or("argument must be a memory value")?
         }
         Parameter::Overruled(present) if present.parse::<u64>().is_ok() => {
             _ = parse_amount(value).ok_or("argument must be a memory value")?
@@ -245,6 +251,10 @@ pub fn set(connection: &mut Connection, args: &[Bytes]) -> Outcome {
                     [b">", &value[..]].concat().into()
                 };
                 super::acl::set_user(connection, DEFAULT_USER, &["resetpass".into(), rule])?;
+            }
+            Parameter::ClientMemory => {
+                let bytes_max = parse_amount(value).ok_or(SYNTAX_ERROR)? as usize;
+                connection.front.clients().memory.bytes_max.store(bytes_max, Relaxed);
             }
             Parameter::Inert(_) => _ = lock(&config.inert).insert(name.into(), text(value).into()),
             _ => {}

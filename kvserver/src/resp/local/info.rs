@@ -177,6 +177,7 @@ fn memory(report: &mut Report) {
         ("number_of_libraries", &figures.scripts.libraries),
         ("maxmemory_policy", &figures.settings.format(Setting::EvictionPolicy)),
         ("mem_not_counted_for_evict", &0),
+        ("mem_clients_normal", &report.front.clients().memory.bytes()),
         ("mem_fragmentation_ratio", &format_args!("{fragmentation:.2}")),
         ("mem_allocator", &"libc"),
         ("lazyfree_pending_objects", &u8::from(figures.has_cleared)),

@@ -72,11 +72,13 @@ fn aborted(cause: Frame) -> Frame {
 }
 
 fn check_memory(front: &FrontEnd, calls: &[Call]) -> Parsed<()> {
-    let refusal = calls
-        .iter()
-        .any(|call| call.spec.has(flag::DENYOOM))
-        .then(|| front.cluster.memory_refusal());
-    refusal.flatten().map_or(Ok(()), |reason| Err(BackendError::OutOfMemory(reason).into()))
+    let refusal = || front.cluster.memory_refusal();
+    if !calls.iter().any(|call| call.spec.has(flag::DENYOOM)) || refusal().is_none() {
+        return Ok(());
+    }
+    // The client may just have deleted keys.
+    front.cluster.catch_up();
+    refusal().map_or(Ok(()), |reason| Err(BackendError::OutOfMemory(reason).into()))
 }
 
 pub fn queue(connection: &mut Connection, call: Call) -> Parsed<()> {

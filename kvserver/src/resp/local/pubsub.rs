@@ -109,7 +109,10 @@ pub fn leave_all(connection: &mut Connection) {
 
 /// Returns the sum of all nodes' results for each request.
 fn totals(front: &FrontEnd, requests: impl Iterator<Item = Frame>) -> Vec<Frame> {
-    let results = front.everywhere(requests);
+    sums(&front.everywhere(requests))
+}
+
+fn sums(results: &[Vec<Frame>]) -> Vec<Frame> {
     results.iter().map(|results| numbers(results).fold(0, i64::saturating_add).into()).collect()
 }
 
@@ -119,7 +122,7 @@ pub fn numbers(results: &[Frame]) -> impl Iterator<Item = i64> {
         .filter_map(|result| if let Frame::Integer(number) = result { Some(*number) } else { None })
 }
 
-fn request(call: &Call, sends: bool) -> Frame {
+pub fn request(call: &Call, sends: bool) -> Frame {
     let topic = if call.spec.name == "spublish" { Topic::Shard } else { Topic::Channel };
     array!["publish", topic as i64, call.args[1].clone(), sends.then(|| call.args[2].clone())]
 }
@@ -127,7 +130,8 @@ fn request(call: &Call, sends: bool) -> Frame {
 /// Executes `PUBLISH` and `SPUBLISH` outside the log.
 #[inline(never)]
 pub fn publish(front: &FrontEnd, calls: &[Call]) -> Vec<Frame> {
-    totals(front, calls.iter().map(|call| request(call, true)))
+    let requests = calls.iter().map(|call| request(call, true));
+    sums(&front.everywhere_by(|requests| front.cluster.publish(requests), requests))
 }
 
 /// Counts the receivers of messages that an entry of the log will publish.

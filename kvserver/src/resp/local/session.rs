@@ -42,7 +42,7 @@ pub fn reset(connection: &mut Connection, _: &[Bytes]) -> Outcome {
 
 pub fn auth(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     match args {
-        [_, _] if !needs_password(connection) => Err(Frame::error(
+        [_, _] if !needs_password(connection)? => Err(Frame::error(
             "ERR AUTH <password> called without any password configured for the default user. Are \
              you sure your configuration is correct?",
         )),
@@ -52,12 +52,15 @@ pub fn auth(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     }
 }
 
-fn needs_password(connection: &mut Connection) -> bool {
+fn needs_password(connection: &mut Connection) -> Parsed<bool> {
     let access = &connection.front.hub.access;
     if !access.default_user().needs_password() {
         connection.try_fetch_users();
     }
-    access.default_user().needs_password()
+    if !access.default_user().needs_password() {
+        connection.load_users()?;
+    }
+    Ok(access.default_user().needs_password())
 }
 
 pub fn log_in(connection: &mut Connection, user: &[u8], password: &[u8]) -> Outcome {
@@ -66,7 +69,9 @@ pub fn log_in(connection: &mut Connection, user: &[u8], password: &[u8]) -> Outc
     let users = hub.access.users();
     let is_known = users.get(user).is_some_and(|user| user.accepts(hash.as_ref()));
     // This node may not have the latest passwords yet.
-    if !hub.access.is_confirmed(Instant::now()) && (!is_known || users.version > 0) {
+    if !is_known {
+        connection.load_users()?;
+    } else if users.version > 0 && !hub.access.is_confirmed(Instant::now()) {
         connection.try_fetch_users();
     }
     let result = connection.log_in(user, hash);
