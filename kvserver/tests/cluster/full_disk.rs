@@ -93,6 +93,14 @@ fn full_disks_allow_reads_and_deletes_that_free_space() {
         }
     };
     check(&mut redis, 0..written);
+    for id in cluster.ids() {
+        let replies = cluster.redis(id).run("SET 0 x;STRLEN 0;DEL absent");
+        let length = value(0).len();
+        assert!(
+            replies.starts_with("DISKFULL") && replies.ends_with(&format!(", {length}, 0")),
+            "{replies}"
+        );
+    }
     let kept = written / 5;
     for key in kept..written {
         assert_eq!(redis.call(&["DEL", &key.to_string()]), Reply::Integer(1), "key {key}");

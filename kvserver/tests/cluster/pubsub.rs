@@ -1,5 +1,7 @@
 //! Messages, keyspace events and monitors across nodes.
 
+use nix::sys::signal::Signal;
+
 use crate::harness::{Cluster, eventually};
 
 #[test]
@@ -66,4 +68,27 @@ fn a_subscriber_that_reads_nothing_is_disconnected() {
     eventually("it is gone", || {
         (redis.call(&["PUBLISH", "news", &message]).integer() == 0).then_some(())
     });
+}
+
+#[test]
+fn messages_stay_in_order_when_the_subscribers_node_pauses() {
+    let cluster = Cluster::start(&["leader_wait_timeout_ms=30000"]);
+    let leader = cluster.wait_for_leader();
+    let (mut publisher, mut subscriber) = (cluster.redis(leader), cluster.redis(leader % 3 + 1));
+    subscriber.run("SUBSCRIBE news");
+    let mut numbers = 0..;
+    // Returns whether the subscriber's node has responded.
+    let mut publish = || {
+        let command = |number| ["PUBLISH", "news", &format!("{number:0500}")].map(String::from);
+        let batch = Vec::from_iter(numbers.by_ref().take(5).map(command).map(Vec::from));
+        publisher.pipeline(&batch).unwrap()[0].integer() == 1
+    };
+    cluster.signal(leader % 3 + 1, Signal::SIGSTOP);
+    (0..1000).for_each(|_| _ = publish());
+    cluster.signal(leader % 3 + 1, Signal::SIGCONT);
+    while !publish() {}
+    eventually("the end is delivered", || (publisher.run("PUBLISH news end") == "1").then_some(()));
+    let messages = std::iter::repeat_with(|| subscriber.next());
+    let messages = Vec::from_iter(messages.take_while(|message| !message.contains("end")));
+    assert!(messages.len() > 5 && messages.is_sorted(), "{} messages", messages.len());
 }

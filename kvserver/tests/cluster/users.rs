@@ -169,3 +169,48 @@ fn lower_feature_level_refuses_the_new_commands() {
     }
     assert_refused(&mut redis, r#"EVAL "redis.call('NEXTID')" 0"#, "ERR Unknown Redis command");
 }
+
+#[test]
+fn node_without_a_leader_shows_no_data_to_a_user_that_may_be_deleted() {
+    let mut cluster = Cluster::start(&["leader_wait_timeout_ms=300"]);
+    cluster.wait_for_all_features();
+    let rules = "ACL SETUSER app on >sesame +@all ~* &*";
+    eventually("the user exists", || (cluster.redis(1).run(rules) == "OK").then_some(()));
+    let [mut app, mut subscriber, mut monitor] =
+        [1; 3].map(|node| log_in(&cluster, node, "app sesame"));
+    let mut owner = cluster.redis(1);
+    assert_eq!(subscriber.run("SUBSCRIBE news"), owner.run("SUBSCRIBE news"));
+    assert_eq!(monitor.run("MONITOR"), "OK");
+    [2, 3].into_iter().for_each(|node| cluster.kill_node(node));
+    for mut listener in [subscriber, monitor] {
+        assert_eq!(listener.receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    }
+    for command in ["CHANGES 0", "SLOWLOG GET", "MONITOR", "PSUBSCRIBE *", "ACL LIST"] {
+        assert_refused(&mut app, command, "CLUSTERDOWN");
+    }
+    assert!(app.run("MULTI;SLOWLOG GET;EXEC").contains("CLUSTERDOWN"));
+    assert!(app.run("INFO raft").contains("raft_leader:none"));
+    // The default user cannot be deleted.
+    assert_eq!(cluster.redis(1).run("PUBLISH news still"), "1");
+    assert_eq!(owner.next(), "[message news still]");
+}
+
+#[test]
+fn restarted_node_refuses_no_login_before_it_has_the_users() {
+    let mut cluster = Cluster::start_with_all_features();
+    let changes = "ACL SETUSER app on >sesame +@all;CONFIG SET requirepass new";
+    assert_eq!(cluster.redis(1).run(changes), "OK, OK");
+    cluster.kill_all();
+    cluster.write_config("127.0.0.1", &["leader_wait_timeout_ms=100"]);
+    cluster.start_node(1);
+    for login in ["AUTH app sesame", "HELLO 2 AUTH app sesame", "AUTH new"] {
+        assert_refused(&mut cluster.redis(1), login, "LOADING");
+    }
+    cluster.start_node(2);
+    let decided = |login| {
+        let reply = || Some(cluster.redis(1).run(login));
+        eventually("there is a leader", || reply().filter(|reply| !reply.starts_with("LOADING")))
+    };
+    assert_eq!(decided("AUTH app sesame"), "OK");
+    assert!(decided("AUTH app wrong").starts_with("WRONGPASS"));
+}
