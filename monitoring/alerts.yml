@@ -68,6 +68,26 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found damaged files"
           description: "The node repairs them. Replace the disk if this repeats."
+      - alert: SquallNodesRefused
+        expr: squall_refused_nodes > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses nodes that started from another state"
+          description: "Restore the same backup for every node. `kvctl doctor` shows the origins."
+      - alert: SquallReplicasDiffer
+        expr: squall_replicas_differ == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} finds replicas that differ and are not repaired"
+          description: "`kvctl doctor` gives the remedy."
+      - alert: SquallReplicaRepaired
+        expr: squall_replica_repaired == 1 and squall_uptime_seconds < 3600
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} differed from the majority, and replaced its data"
+          description: "Test the host's memory, and report this with the logs."
       - alert: SquallMemoryLimit
         expr: squall_store_bytes > 0.9 * (squall_memory_limit_bytes > 0)
         for: 5m

@@ -51,6 +51,22 @@ tests:
         values: "0x30"
       - series: squall_damaged_files_total{job="squall",instance="bad"}
         values: "0+1x30"
+      - series: squall_refused_nodes{job="squall",instance="good"}
+        values: "0x30"
+      - series: squall_refused_nodes{job="squall",instance="bad"}
+        values: "1x30"
+      - series: squall_replicas_differ{job="squall",instance="good"}
+        values: "0x30"
+      - series: squall_replicas_differ{job="squall",instance="bad"}
+        values: "1x30"
+      - series: squall_replica_repaired{job="squall",instance="good"}
+        values: "1x30"
+      - series: squall_replica_repaired{job="squall",instance="bad"}
+        values: "1x30"
+      - series: squall_uptime_seconds{job="squall",instance="good"}
+        values: "3600+60x30"
+      - series: squall_uptime_seconds{job="squall",instance="bad"}
+        values: "0+60x30"
       - series: squall_clock_offset_seconds{job="squall",instance="good"}
         values: "0x30"
       - series: squall_clock_offset_seconds{job="squall",instance="bad"}
@@ -70,4 +86,4 @@ tests:
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 30m
-        exp_samples: [{ labels: '{instance="bad"}', value: 11 }]
+        exp_samples: [{ labels: '{instance="bad"}', value: 14 }]

@@ -51,6 +51,10 @@ pub enum RaftError {
          it, and start it to join"
     )]
     Evicted,
+    /// The group's user has compared the replicas; see
+    /// [`Storage::forget`](crate::group::Storage::forget).
+    #[error("at entry {index} the state differs from the majority's; the next start replaces it")]
+    Diverged { index: u64 },
     /// A bug in this crate or in the state machine.
     #[error("the {task} ended unexpectedly")]
     TaskPanicked { task: &'static str },

@@ -125,6 +125,10 @@ settings! {
     "tcp_keepalive" => tcp_keepalive_seconds = 300, 0..=32_767;
     /// The pause between two passes that verify a node's files at 16 MiB/s; 0 disables them.
     "scrub_interval_ms" => scrub_interval_ms = 3_600_000, 0..=31_536_000_000;
+    /// The pause between two comparisons of the replicas; 0 disables them, and the repair.
+    "compare_interval_ms" => compare_interval_ms = 300_000, 0..=31_536_000_000;
+    /// The highest rate at which a node reads its state for such a comparison.
+    "compare_bytes_per_second" => compare_bytes_per_second = 128 * MIB, MIB..=1024 * GIB;
     /// The limit on buffered replies for a Redis client that does not read them.
     "output_bytes_max" => output_bytes_max = 64 * MIB, 64 * KIB..=16 * GIB;
     /// The size of the change feed (CHANGES). A watcher that lags further must reread its keys.

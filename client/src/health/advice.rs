@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Report, Reports, Workload};
+use super::{Report, Reports, Workload, replicas};
 
 const LAG_ENTRIES_MAX: u64 = 10_000;
 const DISK_FREE_BYTES_MIN: u64 = 1 << 30;
@@ -96,7 +96,8 @@ pub fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
         examination.add(Kind::Elections, None, &[&changes]);
     }
     examination.workload(workload);
-    examination.findings.sort_by_key(|finding| finding.kind);
+    examination.findings.extend(replicas::examine(reports, language));
+    examination.findings.sort_by_key(|finding| (Reverse(finding.severity), finding.kind));
     examination.findings
 }
 
@@ -123,6 +124,8 @@ impl Examination {
         let memory_percent =
             (100 * number("store_bytes")).checked_div(report.memory_bytes_max).unwrap_or(0);
         let offset_ms = status["clock_offset_ms"].as_i64().unwrap_or(0).unsigned_abs();
+        let is_isolated =
+            leader_commit.is_some() && status["leader"].is_null() && !replicas::refuses(status);
         for (kind, applies, value) in [
             (Kind::DiskFull, is_full, 0),
             (
@@ -130,7 +133,7 @@ impl Examination {
                 !is_full && free < DISK_FREE_BYTES_MIN + number("store_bytes"),
                 free >> 20,
             ),
-            (Kind::Isolated, leader_commit.is_some() && status["leader"].is_null(), 0),
+            (Kind::Isolated, is_isolated, 0),
             (Kind::Lag, lag > LAG_ENTRIES_MAX, lag),
             (Kind::DamagedFiles, number("damaged_files") > 0, number("damaged_files")),
             (Kind::Memory, memory_percent >= 90, memory_percent),

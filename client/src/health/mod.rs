@@ -5,6 +5,7 @@
 
 mod advice;
 mod availability;
+mod replicas;
 mod workload;
 
 use std::collections::BTreeMap;

@@ -61,8 +61,8 @@ pub fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     }
     if !agree {
         eprintln!(
-            "kvctl: the nodes do NOT hold the same state; keep their data, stop the node that \
-             differs, and report this"
+            "kvctl: the nodes do NOT hold the same state; a node that differs from a majority \
+             repairs itself, and `kvctl doctor` shows the result"
         );
         return Ok(ExitCode::from(NOT_DONE));
     }

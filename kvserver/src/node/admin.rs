@@ -17,11 +17,13 @@ use squall_rpc::RpcMetrics;
 use squall_rpc::tls::{Admission, Stream};
 
 use super::check::Check;
+use super::comparison::Comparisons;
 use super::executor::Executor;
 use super::http::{self, Request, Response};
 use super::members::peer_role_name;
 use super::metrics::to_text_format;
 use super::monitor::Monitor;
+use super::repair::Repair;
 use super::role_name;
 use super::{clock, console};
 use crate::config::{ClusterConfig, NodeConfig, Password};
@@ -42,6 +44,8 @@ pub(super) struct Admin {
     pub front_end: Arc<FrontEnd>,
     pub rpc_metrics: Arc<RpcMetrics>,
     pub monitor: Arc<Monitor>,
+    pub comparisons: Comparisons,
+    pub repair: Arc<Repair>,
     pub dir: PathBuf,
     pub started: Instant,
 }
@@ -93,6 +97,7 @@ const HELP: &str = "\
 /         the console, for a browser
 /status   this node and its view of the cluster, as JSON
 /metrics  counters and gauges, in Prometheus' text format or, if accepted, OpenMetrics
+/checks   the latest checksums of the state, which the nodes compare, as JSON
 /latency  the duration of each stage of the writes that this node led, as JSON
 /trace?id=HEX   what this node did with a traced request (`kvctl trace`), as JSON
 /fibers   the live fibers, what each waits for, and its worker; ?backtraces=1 adds their stacks
@@ -177,6 +182,10 @@ impl Admin {
                 },
                 Err(error) => Response::text("500 Internal Server Error", format!("{error}\n")),
             },
+            "/checks" => {
+                let checks = self.executor.gauges.checks.recent();
+                Response::json(&checks.into_iter().map(Check::to_json).collect())
+            }
             "/latency" => Response::json(&latencies(&self.executor.latencies)),
             "/trace" => {
                 let id = query_value(path, "id").and_then(|id| u64::from_str_radix(id, 16).ok());
@@ -266,8 +275,12 @@ impl Admin {
             "scrubs": group.scrubs(),
             "damaged_files": group.damaged_files(),
             "role": "stopped",
-            "check": gauges.check().map(Check::to_json),
+            "check": gauges.checks.requested().map(Check::to_json),
         });
+        status["comparison"] = self.comparisons.to_json();
+        status["repaired"] = self.repair.has_discarded.into();
+        status["origin"] = peers.origins.own().map(|origin| origin.to_string()).into();
+        status["refused_nodes"] = peers.origins.refused().into();
         if let Some(state) = group.status() {
             let raft = state.raft;
             let progress = raft.peers.iter().map(|peer| {

@@ -41,6 +41,18 @@ impl Admin {
             "Store size from which writes fail",
             self.executor.memory_limit_bytes(),
         );
+        let refused = self.executor.peers.origins.refused().len() as u64;
+        gauge("refused_nodes", "Nodes that started from another state", refused);
+        gauge(
+            "replicas_differ",
+            "1 if the last comparison failed",
+            self.comparisons.differ().into(),
+        );
+        gauge(
+            "replica_repaired",
+            "1 if the start discarded a wrong state",
+            self.repair.has_discarded.into(),
+        );
         if let Some(bytes) = self.disk_free_bytes() {
             gauge("disk_free_bytes", "Free space for the data directory", bytes);
         }
@@ -92,6 +104,7 @@ impl Admin {
             ("evicted_keys", "Keys that were evicted", gauges.figures().evicted_keys),
             ("scrubs", "Passes that verified all files", group.scrubs()),
             ("damaged_files", "Damaged files found while running", group.damaged_files()),
+            ("replica_comparisons", "Comparisons with the other nodes", self.comparisons.count()),
             ("redis_commands", "Redis commands received", self.front_end.commands_total()),
             ("redis_connections", "Redis connections ever made", self.front_end.clients().total()),
             ("fiber_switches", "Switches into a fiber", fibers.switches),

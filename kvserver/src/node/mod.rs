@@ -9,6 +9,7 @@ mod broadcast;
 mod catch_up;
 mod check;
 mod clock;
+mod comparison;
 mod console;
 mod disk_admission;
 mod eviction;
@@ -19,15 +20,18 @@ pub(crate) mod http;
 mod inbox;
 mod inspect;
 mod leader_wait;
+mod marker;
 mod member_checks;
 mod members;
 mod metrics;
 mod monitor;
 mod oneshot;
+mod origin;
 mod otlp;
 mod peer;
 mod presence;
 mod refusals;
+pub(crate) mod repair;
 mod service;
 mod state_machine;
 mod traces;
@@ -68,6 +72,7 @@ use disk_admission::DiskAdmission;
 use executor::Executor;
 use feature_levels::FeatureLevels;
 use follower_reads::FollowerReads;
+use repair::Repair;
 use service::Service;
 use state_machine::{Gauges, ReplicatedMachine};
 use traces::Traces;
@@ -144,6 +149,13 @@ impl NodeError {
     pub fn is_removed(&self) -> bool {
         matches!(self, NodeError::Stopped { source, .. } if matches!(**source, RaftError::Evicted))
     }
+
+    /// Returns whether the node stopped because its state differs from the majority's. Its next
+    /// start repairs it.
+    pub fn is_diverged(&self) -> bool {
+        let NodeError::Stopped { source, .. } = self else { return false };
+        matches!(**source, RaftError::Diverged { .. })
+    }
 }
 
 /// How a node is started.
@@ -169,6 +181,7 @@ pub struct Node {
     redis: RedisServer,
     admin: AdminServer,
     monitor: Arc<monitor::Monitor>,
+    repair: Arc<Repair>,
     change_feed: Arc<ChangeFeed>,
     hub: Arc<Hub>,
 }
@@ -248,13 +261,15 @@ impl Node {
         let dir = self::data_dir(data_dir, id);
         let data_error = |source| NodeError::Data { id, dir: dir.clone(), source };
         let identity = Identity { cluster_id, node_id: id };
-        let storage = Storage::open_replica(
+        let mut storage = Storage::open_replica(
             &dir,
             identity,
             wal_options(settings.snapshot_log_bytes),
             config.nodes.len() > 2,
         )
         .map_err(data_error)?;
+        peers.origins.load(&dir, &storage, join).map_err(system)?;
+        let repair = Arc::new(Repair::start(id, &dir, &mut storage)?);
         let gauges = Arc::new(Gauges::default());
         let options = MachineOptions { hash_key: settings.cluster_id, sessions: settings.sessions };
         let feed_bytes_max = usize::try_from(settings.watch_history_bytes).unwrap_or(usize::MAX);
@@ -334,6 +349,8 @@ impl Node {
             front_end: front_end.clone(),
             rpc_metrics: metrics.clone(),
             monitor: monitor.clone(),
+            comparisons: Default::default(),
+            repair: repair.clone(),
             dir,
             started,
         });
@@ -370,6 +387,7 @@ impl Node {
         };
         start_task("upkeep", |admin| upkeep::run(&admin.executor));
         start_task("free-space", |admin| upkeep::free_space(&admin.executor));
+        start_task("comparison", comparison::run);
         start_task("monitor", |admin| admin.monitor.run(admin));
         start_task("journal", |admin| admin.monitor.keep_saved(&admin.executor));
         start_task("otlp", |admin| admin.executor.exporter.iter().for_each(|otlp| otlp.run(admin)));
@@ -381,15 +399,18 @@ impl Node {
             rpc.local_addr(),
             admin.address()
         );
-        Ok(Self { id, group, peers, rpc, redis, admin, monitor, change_feed, hub })
+        Ok(Self { id, group, peers, rpc, redis, admin, monitor, repair, change_feed, hub })
     }
 
     /// Blocks until the node has stopped, by [`Node::stop`] or by a failure.
     ///
     /// # Errors
-    /// [`NodeError::Stopped`]: the process should exit with it.
+    /// [`NodeError::Stopped`]: the process should exit with it, and start again if the node
+    /// [has diverged](NodeError::is_diverged).
     pub fn wait(&self) -> Result<(), NodeError> {
-        self.group.wait().map_err(|source| NodeError::Stopped { id: self.id, source })
+        let ended = self.group.wait();
+        let ended = self.repair.outcome().map_err(Arc::new).and(ended);
+        ended.map_err(|source| NodeError::Stopped { id: self.id, source })
     }
 
     /// Stops gracefully: transfers leadership, drains requests and closes the files.

@@ -10,6 +10,7 @@ use squall_raft::group::{IncomingError, SnapshotHeader};
 use squall_raft::offload_if;
 use squall_resp::Frame;
 use squall_rpc::proto::kv::{BatchRequest, ExecuteRequest};
+use squall_rpc::proto::raft::message::Body;
 use squall_rpc::proto::raft::{MessageBatch, SnapshotChunkRequest, SnapshotChunkResponse};
 use squall_rpc::{CallContext, Handler, Method, PeerIdentity, Status, StatusCode, proto};
 
@@ -17,6 +18,7 @@ use super::admin::Admin;
 use super::backup::{self, Backups};
 use super::executor::Executor;
 use super::inbox::{Carrier, Inbox};
+use super::origin::Origin;
 use super::{broadcast, follower_reads, members, presence, wire};
 use crate::command::{self, Batch, Call, Kind, flag};
 use crate::features;
@@ -57,6 +59,9 @@ impl Handler for Service {
 
     fn call(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
         let is_node = context.peer.node_id != 0;
+        if is_node && context.method != Method::KV_INSPECT && self.refuses(context.peer.node_id) {
+            return Err(Status::new(StatusCode::Failed, "the nodes started from different states"));
+        }
         match context.method {
             Method::KV_EXECUTE => self.execute(context, body),
             Method::KV_EXECUTE_BATCH if is_node => self.execute(context, body),
@@ -93,7 +98,10 @@ impl Handler for Service {
     fn notify(&self, context: &CallContext, body: Bytes) {
         let from = context.peer.node_id;
         if context.method == Method::KV_BROADCAST && from != 0 {
-            return drop(self.inbox.receive(&self.executor.hub, from, Carrier::OneWay, body));
+            if !self.refuses(from) {
+                self.inbox.receive(&self.executor.hub, from, Carrier::OneWay, body);
+            }
+            return;
         }
         if context.method != Method::RAFT_MESSAGES || from == 0 {
             log::warn!("{} sent {}, which it may not", context.peer.addr, context.method);
@@ -106,6 +114,9 @@ impl Handler for Service {
                 return;
             }
         };
+        if !self.admits(from, &batch) {
+            return;
+        }
         self.executor.peers.introduce(from, &batch.sender_address);
         self.executor.disk_admission.note(from, batch.disk_full);
         let state = self.executor.group.soft_state();
@@ -123,6 +134,21 @@ impl Handler for Service {
 }
 
 impl Service {
+    /// Returns whether the sender of `batch` has started from the same state as this node.
+    fn admits(&self, from: u64, batch: &MessageBatch) -> bool {
+        let (group, origins) = (&self.executor.group, &self.executor.peers.origins);
+        let origin = Origin::from_wire(batch.group);
+        let mut bodies = batch.messages.iter().filter_map(|message| message.body.as_ref());
+        if bodies.any(|body| matches!(body, Body::Append(_) | Body::Heartbeat(_))) {
+            origins.follow(&self.admin.dir, group, origin);
+        }
+        origins.admit(group.id(), from, origin)
+    }
+
+    fn refuses(&self, node: u64) -> bool {
+        self.executor.peers.origins.refused().contains(&node)
+    }
+
     fn execute(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
         let (received, method, trace) =
             (Instant::now(), context.method, NonZeroU64::new(context.trace_id));

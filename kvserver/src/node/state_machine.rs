@@ -7,13 +7,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_hook::spawn_named;
 use squall_raft::core::types::{Index, Term};
 use squall_raft::group::{SnapshotView, StateMachine};
 use squall_raft::offload_if;
 use squall_resp::Frame;
 
-use super::check::Check;
+use super::check::Checks;
 use super::traces::Traces;
 use crate::change_feed::ChangeFeed;
 use crate::command::{self, Batch, LONG_COST, Owner, Random, flag};
@@ -62,8 +61,7 @@ pub(super) struct Gauges {
     /// The setting `maxmemory`.
     memory_bytes_max: AtomicU64,
     details: Mutex<Details>,
-    /// The latest completed check.
-    check: Mutex<Option<Check>>,
+    pub checks: Arc<Checks>,
 }
 
 #[derive(Debug, Default)]
@@ -109,10 +107,6 @@ impl Gauges {
 
     pub fn store_bytes(&self) -> u64 {
         self.store_bytes.load(Ordering::Relaxed)
-    }
-
-    pub fn check(&self) -> Option<Check> {
-        *lock(&self.check)
     }
 
     /// Whether expired or cleared keys wait to be removed by an entry.
@@ -200,15 +194,6 @@ impl ReplicatedMachine {
             self.level_max
         )))
     }
-
-    /// Computes the checksum of the current state in the background.
-    fn start_check(&self, number: u64, index: Index) {
-        let (view, gauges) = (self.machine.view(), Arc::clone(&self.gauges));
-        spawn_named("check", move || {
-            let check = Check::of(number, index, view);
-            *lock(&gauges.check) = Some(check);
-        });
-    }
 }
 
 impl StateMachine for ReplicatedMachine {
@@ -254,7 +239,7 @@ impl StateMachine for ReplicatedMachine {
             );
         }
         if let Some(number) = self.machine.take_check() {
-            self.start_check(number, index);
+            self.gauges.checks.start(number, index, self.machine.level(), self.machine.view());
         }
         self.gauges.publish(&self.machine, removed_keys);
         if let Some(trace) = self.machine.trace() {

@@ -16,6 +16,7 @@ use squall_rpc::{Client, ClientConfig, Endpoint, LocalIdentity, Method, RpcError
 
 use super::clock::Clock;
 use super::disk_admission::DiskAdmission;
+use super::origin::{Origin, Origins};
 use super::peer::Peer;
 use super::wire;
 use crate::config::{ClusterConfig, MemberAddress};
@@ -35,6 +36,7 @@ const REFUSALS_MAX: u32 = 5;
 
 /// All peers: the nodes of the configuration file, and the cluster's members.
 pub(super) struct Peers {
+    pub origins: Origins,
     own: MemberAddress,
     /// `own`, as messages carry it.
     own_encoded: Bytes,
@@ -78,8 +80,18 @@ impl Peers {
         let chunk_bytes =
             (config.settings.snapshot_log_bytes / 4).clamp(1, CHUNK_BYTES_MAX) as usize;
         let (own_encoded, rpc, known) = (own.encode(), rpc.clone(), RwLock::default());
-        let peers =
-            Self { own, own_encoded, rpc, local, disk_admission, clock, chunk_bytes, known };
+        let origins = Origins::default();
+        let peers = Self {
+            origins,
+            own,
+            own_encoded,
+            rpc,
+            local,
+            disk_admission,
+            clock,
+            chunk_bytes,
+            known,
+        };
         config.nodes.iter().try_for_each(|node| peers.learn(Source::File, config.address(node)))?;
         Ok(peers)
     }
@@ -192,6 +204,7 @@ impl Transport for Peers {
         let (wall_ms, log_time_ms) = self.clock.readings();
         peer.send(
             MessageBatch {
+                group: Origin::to_wire(self.origins.own()),
                 disk_full,
                 sender_address,
                 wall_ms,

@@ -43,6 +43,7 @@ mod partition;
 mod pause;
 mod pubsub;
 mod refused_writes;
+mod replicas;
 mod restart;
 mod rolling;
 mod scripts;

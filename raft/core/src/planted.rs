@@ -170,6 +170,10 @@ bugs! {
     CacheIgnoresLease = "cache-ignores-lease",
     /// Unique numbers restart from the clock, even if it is behind the last number.
     IdsFollowClock = "ids-follow-clock",
+    /// A node accepts the messages of a node that started from another state.
+    OriginIgnored = "origin-ignored",
+    /// A node that differs from the majority restarts with its wrong state.
+    DivergedStateKept = "diverged-state-kept",
 }
 
 #[doc(hidden)]

@@ -57,6 +57,27 @@ impl Storage {
             SnapshotStore::open(&dir.join("snapshots"), identity, SnapshotOptions::default())?;
         Ok(Storage { log: Box::new(log), recovered, snapshots: Arc::new(snapshots) })
     }
+
+    /// Removes the snapshots and all entries, so that the leader sends its state. Term, vote and
+    /// incarnation stay, and the last entry becomes the vote floor. The other voters must form a
+    /// quorum. After an error or a crash, call it again before the group starts.
+    ///
+    /// # Blocking
+    /// For the disk.
+    ///
+    /// # Errors
+    /// [`RaftError::Log`], [`RaftError::Snapshot`].
+    pub fn forget(&mut self) -> Result<(), RaftError> {
+        // First, because that makes space on a full disk.
+        self.snapshots.remove_before(Index::MAX)?;
+        let recovered = &mut self.recovered;
+        let last = recovered.entries.last().map_or(recovered.snapshot, Entry::position);
+        self.log.forget(last)?;
+        recovered.vote_floor = recovered.vote_floor.later(last);
+        recovered.hard_state.commit = 0;
+        (recovered.snapshot, recovered.entries) = Default::default();
+        Ok(())
+    }
 }
 
 /// The state from which a member continues.

@@ -6,8 +6,9 @@ mod health;
 mod logger;
 mod own_id;
 
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -138,6 +139,11 @@ fn main() -> ExitCode {
     logger.finish(failure.unwrap_or_default());
     let Err(error) = result else { return ExitCode::SUCCESS };
     let code = match error.downcast_ref::<NodeError>() {
+        Some(error) if error.is_diverged() => {
+            let Err(error) = start_again();
+            eprintln!("kvserver: cannot start again: {error}; start the node to repair it");
+            1
+        }
         Some(error) if error.is_removed() => EXIT_REMOVED,
         Some(error) if error.is_permanent() => EXIT_PERMANENT,
         _ if error.is::<ConfigError>() || error.is::<supervisor::SupervisorError>() => {
@@ -146,6 +152,11 @@ fn main() -> ExitCode {
         _ => 1,
     };
     ExitCode::from(code as u8)
+}
+
+/// Replaces this process by a new run with the same id, so that a repair needs no service manager.
+fn start_again() -> io::Result<std::convert::Infallible> {
+    Err(Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec())
 }
 
 fn run(arguments: Arguments, logger: &logger::Logger) -> anyhow::Result<()> {
@@ -299,6 +310,11 @@ fn run_node(
     let stop = || squall_hook::spawn(move || node.stop()).join().expect("stop does not panic");
     drop(squall_hook::spawn(move || sender.send(NodeEvent::Ended(waiting.wait()))));
     match events.recv().context("nothing is left that could stop the node")? {
+        NodeEvent::Ended(Err(error)) if error.is_diverged() => {
+            stop();
+            // A request to stop must not be lost in the restart.
+            if events.try_recv().is_ok() { Ok(()) } else { Err(error.into()) }
+        }
         NodeEvent::Ended(result) => {
             if result.as_ref().is_err_and(NodeError::is_removed) {
                 // A client may still wait for the response to the removal.

@@ -1,0 +1,29 @@
+//! Empty files in a node's directory, whose names record facts that must survive a restart.
+//!
+//! A name appears atomically, needs no data block on a full disk, and has no content to damage.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+/// Returns the names in `dir` that start with `prefix`.
+pub(super) fn list(dir: &Path, prefix: &str) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        names.extend(entry?.file_name().into_string().ok().filter(|name| name.starts_with(prefix)));
+    }
+    Ok(names)
+}
+
+/// Creates a marker durably.
+pub(super) fn create(dir: &Path, name: &str) -> io::Result<()> {
+    OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(dir.join(name))?;
+    File::open(dir)?.sync_all()
+}
+
+/// Removes a marker durably.
+pub(super) fn remove(dir: &Path, name: &str) -> io::Result<()> {
+    fs::remove_file(dir.join(name))?;
+    File::open(dir)?.sync_all()
+}
