@@ -48,6 +48,8 @@ struct Seen {
     level: u32,
     /// Nodes that have discarded their data, and synced nothing since.
     discarded: BTreeSet<NodeId>,
+    /// Nodes whose state was changed, and has not been replaced since.
+    diverged: BTreeSet<NodeId>,
     violations: Vec<String>,
 }
 
@@ -115,10 +117,21 @@ impl Checker {
         member.is_damaged = true;
     }
 
+    /// Exempts a node from the comparison of states until it has replaced its own.
+    pub fn diverges(&self, node: NodeId) {
+        self.seen().diverged.insert(node);
+    }
+
+    /// Returns a node that still has a changed state.
+    pub fn diverged(&self) -> Option<NodeId> {
+        self.seen().diverged.first().copied()
+    }
+
     /// Returns whether a node has yet to recover from disk damage.
     pub fn is_recovering(&self, node: NodeId) -> bool {
         let seen = self.seen();
         seen.discarded.contains(&node)
+            || seen.diverged.contains(&node)
             || seen.members.get(&node).is_some_and(|member| member.kept < member.owes)
     }
 
@@ -524,6 +537,10 @@ impl Observer for Checker {
         if member.applied.is_some_and(|before| before > snapshot.index) {
             fail!(seen, "node {node} went back to the snapshot at {}", snapshot.index);
         }
+        // The node starts from nothing, or installs the leader's snapshot.
+        if snapshot.index == 0 || member.applied.is_some() {
+            seen.diverged.remove(&node);
+        }
         member.applied = Some(snapshot.index);
         member.kept = member.kept.max(snapshot.index);
         let known = seen.log.get(&snapshot.index).map(|(term, _)| *term);
@@ -537,8 +554,8 @@ impl Observer for Checker {
         }
     }
 
-    fn wants_state(&self, _: NodeId, index: Index) -> bool {
-        index.is_multiple_of(STATE_INTERVAL)
+    fn wants_state(&self, node: NodeId, index: Index) -> bool {
+        index.is_multiple_of(STATE_INTERVAL) && !self.seen().diverged.contains(&node)
     }
 
     /// Replicas are equal at the same index, byte for byte.

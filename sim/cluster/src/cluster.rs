@@ -5,6 +5,7 @@ use crate::checker::Checker;
 use crate::clients::Traffic;
 use crate::lock;
 use crate::plan::Target;
+use crate::replicas::Foreign;
 use crate::workloads::Kind;
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::node::{Node, NodeError, NodeOptions};
@@ -43,6 +44,8 @@ pub struct Member {
     pub leaves: AtomicBool,
     /// Its disk was replaced by an empty one while it was a member.
     pub wiped: AtomicBool,
+    /// Its data are from a backup that the other nodes did not get.
+    pub is_foreign: AtomicBool,
     /// Its disk has a flipped bit or an unreadable sector.
     pub rotten: AtomicBool,
     /// It lost power and has not recovered its log since.
@@ -54,6 +57,8 @@ pub struct Member {
     /// It rejected its corrupt data, or the cluster rejected it. It stays down until replaced.
     pub retired: AtomicBool,
     pub must_stop: AtomicBool,
+    /// Its state was changed once, so it may discard it.
+    pub has_diverged: AtomicBool,
 }
 
 impl Member {
@@ -67,12 +72,14 @@ impl Member {
             start,
             leaves: no(),
             wiped: no(),
+            is_foreign: no(),
             rotten: no(),
             has_lost_power: no(),
             misreads: no(),
             has_misread: no(),
             retired: no(),
             must_stop: no(),
+            has_diverged: no(),
         }
     }
 
@@ -83,7 +90,7 @@ impl Member {
 
     /// Returns whether the node is exempt from liveness checks.
     pub fn is_lost(&self) -> bool {
-        self.rotten.load(Relaxed) || self.wiped.load(Relaxed)
+        self.rotten.load(Relaxed) || self.wiped.load(Relaxed) || self.is_foreign.load(Relaxed)
     }
 
     pub fn start(&self) -> Start {
@@ -142,6 +149,7 @@ pub struct Tuning {
     pub lease_reads: bool,
     pub has_tiny_limits: bool,
     pub scrub_interval_ms: u64,
+    pub compare_interval_ms: u64,
     pub workload: Kind,
 }
 
@@ -255,14 +263,22 @@ pub fn supervise(cluster: &Arc<Cluster>, member: &Arc<Member>) {
             continue;
         }
         cluster.checker.starts(member.id);
-        if member.is_damaged() {
+        let is_marked = member.host.files("/data").iter().any(|file| file.ends_with("/diverged"));
+        if is_marked && !member.has_diverged.load(Relaxed) {
+            cluster.fail(format!("node {} took its right state for a wrong one", member.id));
+        }
+        if member.is_damaged() || is_marked {
             cluster.checker.may_lack_entries(member.id);
         }
         let (inner, own) = (Arc::clone(cluster), Arc::clone(member));
         let process = member.host.start("node", move || {
+            let observer: Arc<dyn Observer> = match own.is_foreign.load(Relaxed) {
+                true => Arc::new(Foreign(Arc::downgrade(&inner))),
+                false => inner.checker.clone(),
+            };
             let options = NodeOptions {
                 join: start == Start::Joining,
-                observer: Some(Arc::clone(&inner.checker) as Arc<dyn Observer>),
+                observer: Some(observer),
                 append_bytes_max: inner.tuning.append_bytes_max,
                 log_keep_bytes: inner.tuning.log_keep_bytes,
             };

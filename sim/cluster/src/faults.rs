@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, Member};
 use crate::plan::{Fault, Target};
-use crate::{lock, members};
+use crate::{lock, members, replicas};
 use squall_kvserver::client::KvClient;
 use squall_sim::{Counted, DiskFaults, Host};
 use std::ops::RangeInclusive;
@@ -133,6 +133,8 @@ pub fn inject(cluster: &Arc<Cluster>, fault: Fault) {
         Fault::Remove(node) => members::remove(cluster, cluster.find(node)),
         Fault::RemoveWrong(node) => members::remove_wrong(cluster, cluster.find(node)),
         Fault::Wipe(node) => members::wipe(cluster, node),
+        Fault::Restore(node) => replicas::restore(cluster, node),
+        Fault::Diverge(node) => replicas::diverge(cluster, node),
         Fault::Clock(node, ahead_ms, drift_ppm) => {
             let member = cluster.find(node);
             if !CLOCK_NEAR_MS.contains(&ahead_ms) {

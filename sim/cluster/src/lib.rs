@@ -15,6 +15,7 @@ mod history;
 mod members;
 pub mod plan;
 mod probes;
+mod replicas;
 pub mod run;
 pub mod shrink;
 mod workloads;

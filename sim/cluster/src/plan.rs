@@ -91,6 +91,10 @@ pub enum Fault {
     ExpectDeletes(Duration),
     /// `expect progress within TIME`: a write must succeed despite the current faults.
     ExpectProgress(Duration),
+    /// `restore NODE`: restores a backup on this node only. Never drawn.
+    Restore(Target),
+    /// `diverge NODE`: restarts it with a state that differs from its peers'. Never drawn.
+    Diverge(Target),
 }
 
 /// The released words that scenarios may still use, each with its replacement.
@@ -376,6 +380,8 @@ impl fmt::Display for Fault {
             MisdirectedReads(node, span) => {
                 write!(f, "misdirected-reads {node} for {}", time(span))
             }
+            Restore(node) => write!(f, "restore {node}"),
+            Diverge(node) => write!(f, "diverge {node}"),
             Rot(node) => write!(f, "rot {node}"),
             Clock(node, ahead, drift) => write!(f, "clock {node} {ahead} ms {drift} ppm"),
             Transfer(node) => write!(f, "transfer to {node}"),
@@ -457,6 +463,8 @@ fn parse_step(line: &str) -> Option<Step> {
         ["slow-disk", node, times, "times", "for", time] => {
             SlowDisk(parse_target(node)?, times.parse().ok()?, parse_time(time)?)
         }
+        ["restore", node] => Restore(parse_target(node)?),
+        ["diverge", node] => Diverge(parse_target(node)?),
         ["rot", node] => Rot(parse_target(node)?),
         ["transfer", "to", node] => Transfer(parse_target(node)?),
         ["add", node] => Add(parse_target(node)?),

@@ -6,7 +6,7 @@ use crate::cluster::{Cluster, Member, Start, Tuning, supervise};
 use crate::faults::{inject, write_within};
 use crate::plan::{Fault, NODES, Profile, SPARES, Step, draw};
 use crate::workloads::{Kind, Running};
-use crate::{lock, members, probes};
+use crate::{lock, members, probes, replicas};
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::session::SessionLimits;
 use squall_raft::core::types::NodeId;
@@ -102,6 +102,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
         sync_latency: random.duration(Duration::from_micros(100)..Duration::from_millis(4)),
         preemption: if random.chance(0.5) { 0.0 } else { 0.1 },
     };
+    let diverges = steps.iter().any(|step| matches!(step.fault, Fault::Diverge(_)));
     let tuning = Tuning {
         snapshot_log_bytes: *random.choice(&[3 << 10, 12 << 10, 50 << 10, 300 << 10]),
         append_bytes_max: *random.choice(&[None, None, Some(0), Some(200)]),
@@ -109,6 +110,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
         lease_reads: random.chance(0.5),
         has_tiny_limits: random.chance(0.4),
         scrub_interval_ms: *random.choice(&[0, 3_000]),
+        compare_interval_ms: if diverges || random.chance(0.5) { 2_000 } else { 0 },
         workload: Kind::of(seed),
     };
     let simulation = Simulation::new(seed).conditions(conditions);
@@ -144,6 +146,7 @@ fn make_config(hosts: &[Host], tuning: Tuning) -> ClusterConfig {
     config.settings.snapshot_log_bytes = tuning.snapshot_log_bytes;
     config.settings.lease_reads = tuning.lease_reads;
     config.settings.scrub_interval_ms = tuning.scrub_interval_ms;
+    config.settings.compare_interval_ms = tuning.compare_interval_ms;
     if tuning.has_tiny_limits {
         config.settings.sessions = TINY_SESSIONS;
         config.settings.watch_history_bytes = 2_000;
@@ -286,6 +289,9 @@ fn require_recovery(cluster: &Arc<Cluster>) -> Vec<String> {
     cluster.traffic.stop.store(true, Relaxed);
     world.note(format!("a majority writes again after {took:?}; now all nodes"));
     world.heal_all();
+    if let Some(failure) = replicas::require_repairs(cluster) {
+        return vec![failure];
+    }
     let until = world.now() + CATCH_UP_MAX;
     loop {
         let known = cluster.checker.applied();
@@ -293,6 +299,7 @@ fn require_recovery(cluster: &Arc<Cluster>) -> Vec<String> {
         let belongs = |member: &&Arc<Member>| {
             membership.as_ref().is_none_or(|known| known.contains(member.id))
                 && !member.is_retired()
+                && !member.is_foreign.load(Relaxed)
         };
         let working = cluster.members.iter().filter(belongs);
         let applied: Vec<(NodeId, Option<u64>)> =

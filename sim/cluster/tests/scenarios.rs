@@ -124,6 +124,7 @@ scenarios! {
     cut_configuration;
     damaged_log;
     deposed_leaders;
+    diverged_replica;
     failing_reads;
     failing_syncs;
     full_disk_behind_the_log;
@@ -145,6 +146,7 @@ scenarios! {
     misdirected_reads;
     one_way_links;
     orderly_stops;
+    partial_restore;
     paused_leader;
     quorum_loss;
     removed_leader;
