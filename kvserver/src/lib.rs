@@ -22,6 +22,8 @@ pub mod export;
 #[cfg(test)]
 mod fuzz;
 pub mod node;
+#[doc(hidden)]
+pub mod recover;
 mod renamed;
 pub mod resp;
 pub mod session;

@@ -135,6 +135,9 @@ enum Action {
 const NOT_DONE: u8 = 1;
 const FAILED: u8 = 2;
 
+const NO_LEADER_HINT: &str = "kvctl: start a majority of the nodes; if it is lost for good, see \
+    `kvserver recover --help`";
+
 /// Runs `kvctl` with the arguments of this process.
 pub fn main(server: &'static dyn Server) -> ExitCode {
     env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("error")).init();
@@ -143,6 +146,11 @@ pub fn main(server: &'static dyn Server) -> ExitCode {
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("kvctl: {}", explain(error.as_ref()));
+            if matches!(error.downcast_ref(), Some(crate::AdminError::NoLeader { .. }))
+                || matches!(error.downcast_ref(), Some(crate::KvClientError::NoLeader { .. }))
+            {
+                eprintln!("{NO_LEADER_HINT}");
+            }
             ExitCode::from(if server.is_damage(&error) { NOT_DONE } else { FAILED })
         }
     }

@@ -50,6 +50,9 @@ impl Status {
         } else {
             print_table(&members, &nodes);
         }
+        if !cluster.json && nodes.iter().all(|status| status["role"] != "leader") {
+            eprintln!("{}", super::NO_LEADER_HINT);
+        }
         if self.wait && !is_healthy {
             eprintln!(
                 "kvctl: not every member has caught up with a leader within {}",

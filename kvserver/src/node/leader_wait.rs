@@ -97,7 +97,8 @@ impl Cause {
                 let voters = members.ids().filter(|id| members.is_voter(*id)).count();
                 log::warn!(
                     "node {id} waits for a majority of the {voters} voters: no message from {}; \
-                     no leader for {waited}",
+                     no leader for {waited}; if they are lost for good, see `kvserver recover \
+                     --help`",
                     missing.iter().map(with_address).collect::<Vec<_>>().join(", ")
                 );
             }

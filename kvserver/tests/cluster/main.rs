@@ -42,6 +42,7 @@ mod own_writes;
 mod partition;
 mod pause;
 mod pubsub;
+mod recover;
 mod refused_writes;
 mod replicas;
 mod restart;

@@ -32,6 +32,7 @@ mod reply;
 mod schedule;
 mod scrubber;
 mod snapshot_worker;
+mod stopped;
 mod timeline;
 mod traits;
 
@@ -47,6 +48,7 @@ pub use handle::{Group, GroupHandle, GroupStatus};
 pub use incoming::{IncomingError, SnapshotHeader};
 pub use recovery::Storage;
 pub use reply::{MemberError, ProposeError, ReadError, TakeSnapshotError};
+pub use stopped::{Replay, StoppedMember};
 pub use timeline::{Stage, Timeline};
 pub use traits::{
     LogStore, Observer, ReadCheck, RecoveredState, Sent, SnapshotTransfer, SnapshotView,

@@ -224,7 +224,7 @@ fn has_other_voter(
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fit {
+pub(super) enum Fit {
     /// The log continues from the snapshot.
     InLog,
     /// The snapshot supersedes the log.
@@ -233,7 +233,7 @@ enum Fit {
     Unrelated,
 }
 
-fn fit(recovered: &Recovered, meta: SnapshotMeta) -> Fit {
+pub(super) fn fit(recovered: &Recovered, meta: SnapshotMeta) -> Fit {
     let in_entries =
         recovered.entries.iter().find(|entry| entry.index == meta.index).map(|entry| entry.term);
     let noted = (recovered.snapshot.index == meta.index).then_some(recovered.snapshot.term);

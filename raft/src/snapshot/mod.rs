@@ -302,6 +302,11 @@ fn list(dir: &Path) -> Result<Vec<SnapshotMeta>, DiskFault> {
     Ok(metas)
 }
 
+/// Lists the snapshots with their paths, newest first, without the lock.
+pub(crate) fn files(dir: &Path) -> Result<Vec<(SnapshotMeta, PathBuf)>, DiskFault> {
+    Ok(list(dir)?.into_iter().map(|meta| (meta, dir.join(file_name(meta)))).collect())
+}
+
 fn open_decoder(path: &Path, access: Access) -> Result<Decoder<Reader>> {
     let file = Reader::open(path, access).map_err(DiskFault::of("open", path))?;
     Decoder::new(file).map_err(|bad| bad_file(bad, path))

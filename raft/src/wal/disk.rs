@@ -156,6 +156,15 @@ impl DirLock {
             .truncate(false)
             .open(path)
             .map_err(DiskFault::of("open the lock file", path))?;
+        DirLock::of(file, path)
+    }
+
+    /// Like [`DirLock::acquire`] for an existing file, and works on a read-only file system.
+    pub(crate) fn acquire_existing(path: &Path) -> Result<Option<DirLock>, DiskFault> {
+        DirLock::of(File::open(path).map_err(DiskFault::of("open the lock file", path))?, path)
+    }
+
+    fn of(file: File, path: &Path) -> Result<Option<DirLock>, DiskFault> {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(file) => Ok(Some(DirLock { _file: file })),
             Err((_, Errno::EWOULDBLOCK)) => Ok(None),

@@ -7,7 +7,7 @@ use super::codec::{
 };
 use super::disk::{DirLock, DiskFault};
 use super::recovery::{self, Found, FoundSegment, Window, read_segment_header};
-use super::{Identity, LOCK_NAME, Result, TornTail, WalError, repair};
+use super::{Identity, LOCK_NAME, Recovered, Result, TornTail, WalError, repair};
 use crate::core::types::{HardState, Index, SnapshotMeta, Term};
 
 /// The result of [`inspect`].
@@ -106,17 +106,9 @@ pub fn inspect(
     running: bool,
     each: &mut dyn FnMut(&Path, RecordInfo),
 ) -> Result<Inspection> {
-    let lock_path = dir.join(LOCK_NAME);
-    let _lock = match lock_path.exists() && !running {
-        true => Some(DirLock::acquire(&lock_path)?.ok_or(WalError::Locked { path: lock_path })?),
-        false => None,
-    };
+    let _lock = if running { None } else { lock(dir)? };
     let files = repair::segment_files(dir)?;
-    let Some((identity, incarnation)) = files.iter().rev().find_map(|(_, path)| identity_of(path))
-    else {
-        let reason = "there is no segment with a whole header; is it a node's log?".into();
-        return Err(WalError::Corrupt { file: dir.to_path_buf(), offset: 0, index: 0, reason });
-    };
+    let (identity, incarnation) = owner(dir, &files)?;
     let mut headers = Vec::new();
     for (sequence, path) in &files {
         headers.push(match read_segment_header(path.clone(), *sequence, &identity) {
@@ -160,6 +152,50 @@ pub fn inspect(
         Err(error) => return Err(error),
     };
     Ok(Inspection { identity, incarnation, segments, state, verdict })
+}
+
+/// The content of a log that no node can open meanwhile.
+pub(crate) struct ReadOnlyLog {
+    pub identity: Identity,
+    pub recovered: Recovered,
+    /// What a node would repair at its start.
+    pub damage: Option<WalError>,
+    _lock: Option<DirLock>,
+}
+
+/// Returns what [`Wal::open_or_repair`](super::Wal::open_or_repair) would, but changes nothing.
+pub(crate) fn read_only(dir: &Path) -> Result<ReadOnlyLog> {
+    let _lock = lock(dir)?;
+    let (identity, incarnation) = owner(dir, &repair::segment_files(dir)?)?;
+    let (state, entries, damage) = match recovery::read(dir, &identity) {
+        Ok((_, found)) => (found.state, found.entries, None),
+        Err(damage) if damage.is_damage() => match repair::plan_repair(dir, &identity)? {
+            Some(left) => (left.state, left.entries, Some(damage)),
+            None => return Err(damage),
+        },
+        Err(error) => return Err(error),
+    };
+    let LogState { hard_state, snapshot, vote_floor, .. } = state;
+    let recovered =
+        Recovered { hard_state, snapshot, entries, vote_floor, incarnation, torn_tail: None };
+    Ok(ReadOnlyLog { identity, recovered, damage, _lock })
+}
+
+/// A copied directory may have no lock file, and gets none.
+fn lock(dir: &Path) -> Result<Option<DirLock>> {
+    let path = dir.join(LOCK_NAME);
+    if !path.exists() {
+        return Ok(None);
+    }
+    DirLock::acquire_existing(&path)?.map(Some).ok_or(WalError::Locked { path })
+}
+
+/// Returns the identity and incarnation in the newest readable header.
+fn owner(dir: &Path, files: &[(u64, PathBuf)]) -> Result<(Identity, u64)> {
+    files.iter().rev().find_map(|(_, path)| identity_of(path)).ok_or_else(|| {
+        let reason = "there is no segment with a whole header; is it a node's log?".into();
+        WalError::Corrupt { file: dir.to_path_buf(), offset: 0, index: 0, reason }
+    })
 }
 
 fn identity_of(path: &Path) -> Option<(Identity, u64)> {

@@ -5,6 +5,7 @@
 mod health;
 mod logger;
 mod own_id;
+mod recover;
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -36,6 +37,7 @@ Examples:
   kvserver -f test.conf --id 1               only node 1 (node0 in the file)
   kvserver -f test.conf --id 4 --join        a new node; then run `kvctl member add 4`
   kvserver health --id 1 -f test.conf        exit code 0 if node 1 is ready for clients
+  kvserver recover --help                    what to do if a majority of the nodes is lost
 
   redis-cli -p 7379 set greeting hello       any Redis client, any node
   kvctl status                               each node's role and progress
@@ -106,6 +108,8 @@ enum Action {
         #[arg(long)]
         id: Option<u64>,
     },
+    /// Make a new cluster from the data of one stopped node, if the old one cannot run again.
+    Recover(recover::Recover),
     /// Print a completion script for a shell.
     Completions {
         /// The shell to complete for.
@@ -133,6 +137,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    let is_recovery = matches!(command, Some(Action::Recover(_)));
     let result = run(arguments, &logger);
     let failure =
         result.as_ref().err().map(|error| format!("kvserver: {}\n", explain(error.as_ref())));
@@ -146,6 +151,7 @@ fn main() -> ExitCode {
         }
         Some(error) if error.is_removed() => EXIT_REMOVED,
         Some(error) if error.is_permanent() => EXIT_PERMANENT,
+        _ if is_recovery => EXIT_PERMANENT,
         _ if error.is::<ConfigError>() || error.is::<supervisor::SupervisorError>() => {
             EXIT_PERMANENT
         }
@@ -165,7 +171,8 @@ fn run(arguments: Arguments, logger: &logger::Logger) -> anyhow::Result<()> {
     let (has_file, has_data_dir) = (named_file.is_some(), data_dir.is_some());
     let data = &data_dir.unwrap_or_else(supervisor::default_data_dir);
     let file = &named_file.unwrap_or_else(|| data.join("cluster.conf"));
-    if !has_file && (has_data_dir || node != NodeArguments::default()) {
+    let opens_nodes = !matches!(command, Some(Action::Recover(_)));
+    if opens_nodes && !has_file && (has_data_dir || node != NodeArguments::default()) {
         refuse_data_without_file(data, file)?;
     }
     let run_all = |n| {
@@ -190,6 +197,9 @@ fn run(arguments: Arguments, logger: &logger::Logger) -> anyhow::Result<()> {
         Some(Action::Node(node)) => run_node(load(file, None, false)?, &node, file, data, logger),
         Some(Action::Health { id }) if has_file || has_data_dir => health::check(id, file),
         Some(Action::Health { id }) => health::check(id, &squall_client::config::default_file()),
+        Some(Action::Recover(recover)) => {
+            recover.run(has_file.then_some(file), has_data_dir.then_some(data))
+        }
         Some(Action::Completions { shell }) => {
             let mut command = Arguments::command();
             clap_complete::generate(shell, &mut command, "kvserver", &mut io::stdout());

@@ -1,0 +1,142 @@
+//! `kvserver recover`: its arguments, and its report of what was recovered and what may be lost.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use squall_kvserver::config::ClusterConfig;
+use squall_kvserver::recover::{BACKUP_NAME, Omissions, Recovered, Survivor, Target};
+
+/// The end of the year 9999, after which RFC 3339 has no form.
+const TIME_MS_MAX: u64 = 253_402_300_799_999;
+
+const AFTER_HELP: &str = "\
+Use it if a majority of the nodes is lost for good, or if a log entry stops every node that applies
+it. If the nodes can return, start them instead: that loses nothing.
+
+The old directory is only read. The new cluster lacks the acknowledged writes that this node had not
+received, and may have writes whose clients got an error.
+
+  1. Stop all old nodes, and keep them stopped: an old majority would serve beside the new cluster.
+  2. If several nodes survive, choose the one with the highest term, then the highest entry:
+       kvserver recover /var/lib/squall/node-1 --dry-run
+  3. Write new.conf with the new cluster's nodes and a new cluster_id. Without one, step 4 proposes
+     an id. The new nodes may have the old addresses.
+  4. Create the new node of this host; without --id, all nodes of new.conf:
+       kvserver recover /var/lib/squall/node-1 -f new.conf --data-dir /srv/new --id 1
+  5. Copy /srv/new/recovered.snap to each other host, and restore it there:
+       kvctl -f new.conf snapshot restore recovered.snap --data-dir /srv/new --id 2
+  6. Start the nodes: kvserver -f new.conf --data-dir /srv/new
+
+To find an entry that exhausts memory or aborts, replay under the nodes' memory limit. The last line
+names it. Then add --skip with its index to step 4:
+  prlimit --data=8000000000 kvserver recover /var/lib/squall/node-1 --dry-run --list";
+
+#[derive(clap::Args)]
+#[command(after_help = AFTER_HELP)]
+pub struct Recover {
+    /// The directory of a stopped node, such as squall-data/node-1.
+    node_dir: PathBuf,
+    /// Create only this node of the new cluster; by default all nodes of the file.
+    #[arg(long)]
+    id: Option<u64>,
+    /// Replay the log and report the result, but write nothing. Needs no configuration.
+    #[arg(long)]
+    dry_run: bool,
+    /// Print each entry's index and commands before it is applied.
+    #[arg(long)]
+    list: bool,
+    /// Leave out this log entry, and retries of its request. May be repeated.
+    #[arg(long, value_name = "INDEX", value_delimiter = ',', value_parser = index())]
+    skip: Vec<u64>,
+    /// Leave out this log entry and all later ones.
+    #[arg(long, value_name = "INDEX", value_parser = index())]
+    stop_before: Option<u64>,
+}
+
+/// Entry 1 creates the cluster.
+fn index() -> clap::builder::RangedU64ValueParser {
+    clap::value_parser!(u64).range(2..)
+}
+
+/// Prints a line at once. A closed output must not interrupt a recovery.
+macro_rules! say {
+    ($($text:tt)*) => { drop(writeln!(io::stdout(), $($text)*)) };
+}
+
+impl Recover {
+    /// `file` and `data` are those of the new cluster, if the operator has named them.
+    pub fn run(&self, file: Option<&Path>, data: Option<&Path>) -> anyhow::Result<()> {
+        let thread = std::thread::Builder::new().stack_size(2 * squall_script::STACK_BYTES_MIN);
+        std::thread::scope(|scope| {
+            let result = thread.spawn_scoped(scope, || self.recover(file, data))?.join();
+            result.map_err(|_| anyhow::anyhow!("the replay panicked; --list names the entry"))?
+        })
+    }
+
+    fn recover(&self, file: Option<&Path>, data: Option<&Path>) -> anyhow::Result<()> {
+        let survivor = Survivor::open(&self.node_dir)?;
+        if self.dry_run {
+            self.replay(&survivor)?;
+            say!("Nothing was written.");
+            return Ok(());
+        }
+        let Some((file, data)) = file.zip(data) else {
+            anyhow::bail!("name the new cluster's file with -f and its directory with --data-dir");
+        };
+        let config = &ClusterConfig::load(file)?;
+        let nodes = match self.id {
+            Some(id) => vec![config.node(id)?.id],
+            None => config.nodes.iter().map(|node| node.id).collect(),
+        };
+        let target = Target { config, nodes: &nodes, data };
+        survivor.check(&target)?;
+        self.replay(&survivor)?.install(&target)?;
+
+        let (backup, file, data) = (data.join(BACKUP_NAME), file.display(), data.display());
+        let ids: Vec<_> = nodes.iter().map(u64::to_string).collect();
+        say!("Created node {} in {data}. The old directory is unchanged.", ids.join(" "));
+        if nodes.len() < config.nodes.len() {
+            say!("Copy {} to the host of each other node, and run there:", backup.display());
+            say!("  kvctl -f {file} snapshot restore {BACKUP_NAME} --data-dir {data} --id ID");
+        }
+        say!("Keep the old nodes stopped, and start the new ones:");
+        say!("  kvserver -f {file} --data-dir {data}");
+        Ok(())
+    }
+
+    fn replay(&self, survivor: &Survivor) -> anyhow::Result<Recovered> {
+        let end = survivor.last()?;
+        say!(
+            "The log of {} ends in term {} at entry {}.",
+            survivor.identity(),
+            end.term,
+            end.index
+        );
+        let skip = self.skip.iter().copied().collect();
+        let omissions = Omissions { skip, from: self.stop_before };
+        let mut announce = |index: u64, commands: &str| say!("entry {index}: {commands}");
+        let state =
+            survivor.replay(&omissions, if self.list { Some(&mut announce) } else { None })?;
+
+        let last = state.last.index;
+        let time = UNIX_EPOCH + Duration::from_millis(state.time_ms().min(TIME_MS_MAX));
+        let time = humantime::format_rfc3339_millis(time);
+        say!("Recovered {} keys as of entry {last}, written at {time}.", state.keys());
+        for damage in &state.damage {
+            say!("Damage: {damage}.");
+        }
+        for (index, commands) in &state.skipped {
+            say!("Left out: entry {index}: {commands}.");
+        }
+        if last < end.index {
+            say!("Left out: entries {} to {}.", last + 1, end.index);
+        }
+        say!("May be lost: every write that the old cluster acknowledged after {time}.");
+        if survivor.committed() < last {
+            let first = survivor.committed() + 1;
+            say!("Included, but perhaps never acknowledged: entries {first} to {last}.");
+        }
+        Ok(state)
+    }
+}

@@ -1,0 +1,76 @@
+//! Reads a stopped member's directory without changing it, for tools that recover its state.
+
+use std::path::{Path, PathBuf};
+
+use super::recovery::{Fit, fit};
+use crate::core::types::{Entry, Index, SnapshotMeta};
+use crate::error::RaftError;
+use crate::snapshot::{self, SnapshotError};
+use crate::wal::inspect::{ReadOnlyLog, read_only};
+use crate::wal::{Identity, WalError};
+
+/// The log and snapshots of a member. It cannot start while this value exists.
+pub struct StoppedMember {
+    log: ReadOnlyLog,
+    /// Newest first.
+    snapshots: Vec<(SnapshotMeta, PathBuf)>,
+}
+
+/// A way to rebuild a member's state: restore the snapshot, then apply the entries.
+pub struct Replay<'a> {
+    /// The position of the snapshot; zero without one.
+    pub start: SnapshotMeta,
+    /// The unverified snapshot file; `None` for the empty state.
+    pub snapshot: Option<&'a Path>,
+    /// The rest of the log, including entries that may not be committed.
+    pub entries: &'a [Entry],
+}
+
+impl StoppedMember {
+    /// Reads the directory that [`Storage::open`](super::Storage::open) would open.
+    ///
+    /// # Blocking
+    /// Reads the whole log.
+    ///
+    /// # Errors
+    /// The member runs, or its log is missing or beyond repair.
+    pub fn read(dir: &Path) -> Result<StoppedMember, RaftError> {
+        let log = read_only(&dir.join("wal"))?;
+        let snapshots = snapshot::files(&dir.join("snapshots")).map_err(SnapshotError::from)?;
+        Ok(StoppedMember { log, snapshots })
+    }
+
+    /// Returns the cluster and node that wrote the log.
+    #[must_use]
+    pub fn identity(&self) -> Identity {
+        self.log.identity
+    }
+
+    /// Returns the last entry that the member has recorded as committed. Later ones may be too.
+    #[must_use]
+    pub fn committed(&self) -> Index {
+        self.log.recovered.hard_state.commit
+    }
+
+    /// Returns the damage that has cut the log short or may have, if there is any.
+    #[must_use]
+    pub fn damage(&self) -> Option<&WalError> {
+        self.log.damage.as_ref()
+    }
+
+    /// Lists the ways to rebuild the state, from the newest snapshot to none.
+    pub fn replays(&self) -> impl Iterator<Item = Replay<'_>> {
+        let log = &self.log.recovered;
+        let from_snapshots = self.snapshots.iter().filter_map(move |(start, file)| {
+            let entries = match fit(log, *start) {
+                Fit::InLog => log.entries_after(start.index)?,
+                Fit::Ahead => &[],
+                Fit::Unrelated => return None,
+            };
+            Some(Replay { start: *start, snapshot: Some(file), entries })
+        });
+        let whole_log = log.entries_after(0).filter(|entries| !entries.is_empty());
+        let start = SnapshotMeta::default();
+        from_snapshots.chain(whole_log.map(|entries| Replay { start, snapshot: None, entries }))
+    }
+}
