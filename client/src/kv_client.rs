@@ -21,6 +21,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// a large write on a slow disk may take longer.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
+/// Without time for its response, the last attempt would make "no leader" an unknown outcome.
+const LAST_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
+
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why an operation has no result.
@@ -253,7 +256,8 @@ impl KvClient {
         loop {
             let (_, client) = &session.clients[session.leader];
             let sent_at = Instant::now();
-            let timeout = attempt_timeout.min(self.timeout.saturating_sub(started.elapsed()));
+            let left = self.timeout.saturating_sub(started.elapsed());
+            let timeout = attempt_timeout.min(left.max(LAST_ATTEMPT_TIMEOUT.min(self.timeout)));
             let failure = match call(client, request, timeout) {
                 Ok(replies) => return Ok(replies),
                 Err(failure) => failure,
