@@ -60,7 +60,7 @@ pub enum RecoverError {
          cluster_id={0:032x} into the configuration file of every new node"
     )]
     NeedsId(u128),
-    #[error("{} exists, and is never overwritten; move it, or use another --data-dir", .0.display())]
+    #[error("{} is never overwritten; move it, or use another --data-dir", .0.display())]
     Occupied(PathBuf),
     #[error("cannot draw a cluster id: {0}")]
     Random(getrandom::Error),

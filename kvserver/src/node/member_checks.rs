@@ -21,8 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(super) enum Refusal {
     #[error(
         "{change} would leave no majority that responds, so nothing was changed: of the voters \
-         {voters}, no acknowledgement came from {missing}. Start or remove what does not respond \
-         first; `--force` in kvctl skips this check, and the cluster then stops until they respond"
+         {voters}, no acknowledgement came from {missing}. Start or remove such nodes first; \
+         `--force` in kvctl skips this check, and the cluster stops until a majority responds"
     )]
     NoMajority {
         change: String,
