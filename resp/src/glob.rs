@@ -1,63 +1,82 @@
 //! The patterns of `KEYS`, `SCAN` and `CONFIG GET`: `*`, `?`, `[abc]`, `[^a-z]`, and `\` to escape.
 
-/// Whether all of `text` matches `pattern`. The time is at most proportional to the product of
-/// their lengths, because a mismatch backtracks only to the last `*`.
+mod segments;
+
+/// Backtracking may repeat this much work for each byte of pattern and text.
+const REPEATED_PER_BYTE: usize = 8;
+
+/// Whether all of `text` matches `pattern`.
+///
+/// The time is linear in their lengths, with one exception: a part between two stars that has `?`,
+/// `[` or `\` can take one pass over the text for each 64 of its elements.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
+    backtrack(pattern, text).unwrap_or_else(|| segments::matches(pattern, text))
+}
+
+/// Needs no preparation, so it is fastest for usual input. Returns `None` if it takes too long.
+fn backtrack(pattern: &[u8], text: &[u8]) -> Option<bool> {
+    let mut work_left = REPEATED_PER_BYTE.saturating_mul(pattern.len() + text.len());
     let (mut pattern_at, mut text_at) = (0, 0);
     // The positions in the pattern and the text after the last star.
     let mut star: Option<(usize, usize)> = None;
     while text_at < text.len() {
-        if pattern.get(pattern_at) == Some(&b'*') {
-            pattern_at += 1;
-            star = Some((pattern_at, text_at));
-        } else if let Some(next) = match_one(pattern, pattern_at, text[text_at]) {
-            pattern_at = next;
-            text_at += 1;
+        let (is_match, next) = match pattern.get(pattern_at) {
+            Some(b'*') => {
+                pattern_at += 1;
+                star = Some((pattern_at, text_at));
+                continue;
+            }
+            Some(_) => match_one(pattern, pattern_at, text[text_at]),
+            None => (false, pattern_at),
+        };
+        if is_match {
+            (pattern_at, text_at) = (next, text_at + 1);
         } else if let Some((after_star, tried)) = star {
+            work_left = work_left.checked_sub(next - after_star)?;
             star = Some((after_star, tried + 1));
             (pattern_at, text_at) = (after_star, tried + 1);
         } else {
-            return false;
+            return Some(false);
         }
     }
-    pattern[pattern_at..].iter().all(|byte| *byte == b'*')
+    Some(pattern[pattern_at..].iter().all(|byte| *byte == b'*'))
 }
 
-/// Matches one byte against the element at `at`, and returns the start of the next element.
-fn match_one(pattern: &[u8], at: usize, byte: u8) -> Option<usize> {
-    match *pattern.get(at)? {
-        b'?' => Some(at + 1),
-        b'[' => {
-            let (matched, next) = match_class(pattern, at + 1, byte);
-            matched.then_some(next)
-        }
-        b'\\' if at + 1 < pattern.len() => (pattern[at + 1] == byte).then_some(at + 2),
-        literal => (literal == byte).then_some(at + 1),
-    }
-}
-
-/// Matches one byte against the class after `[`. An unclosed class ends with the pattern.
-fn match_class(pattern: &[u8], mut at: usize, byte: u8) -> (bool, usize) {
-    let negated = pattern.get(at) == Some(&b'^');
-    at += usize::from(negated);
+/// Matches one byte against the element at `at`, and returns the start of the next element, too.
+#[inline]
+fn match_one(pattern: &[u8], at: usize, byte: u8) -> (bool, usize) {
     let mut found = false;
+    let (is_negated, next) = parse(pattern, at, |from, to| found |= (from..=to).contains(&byte));
+    (found != is_negated, next)
+}
+
+/// Passes the inclusive ranges of the element at `at` to `range`. Returns whether the element
+/// matches the other bytes instead, and the start of the next one.
+#[inline]
+fn parse(pattern: &[u8], mut at: usize, mut range: impl FnMut(u8, u8)) -> (bool, usize) {
+    let (literal, next) = match pattern[at..] {
+        [b'?', ..] => return (true, at + 1),
+        [b'[', ..] => (None, at + 1),
+        [b'\\', literal, ..] => (Some(literal), at + 2),
+        _ => (Some(pattern[at]), at + 1),
+    };
+    if let Some(literal) = literal {
+        range(literal, literal);
+        return (false, next);
+    }
+    let is_negated = pattern.get(next) == Some(&b'^');
+    at = next + usize::from(is_negated);
     loop {
-        match pattern[at..] {
-            [] => return (found != negated, at),
-            [b']', ..] => return (found != negated, at + 1),
-            [b'\\', literal, ..] => {
-                found |= literal == byte;
-                at += 2;
-            }
-            [from, b'-', to, ..] => {
-                found |= (from.min(to)..=from.max(to)).contains(&byte);
-                at += 3;
-            }
-            [literal, ..] => {
-                found |= literal == byte;
-                at += 1;
-            }
-        }
+        let (from, to, bytes) = match pattern[at..] {
+            // An unclosed class ends with the pattern.
+            [] => return (is_negated, at),
+            [b']', ..] => return (is_negated, at + 1),
+            [b'\\', literal, ..] => (literal, literal, 2),
+            [from, b'-', to, ..] => (from.min(to), from.max(to), 3),
+            [literal, ..] => (literal, literal, 1),
+        };
+        range(from, to);
+        at += bytes;
     }
 }
 
@@ -106,6 +125,22 @@ mod tests {
         assert!(!matches(pattern.as_bytes(), "a".repeat(20_000).as_bytes()));
     }
 
+    /// Backtracking would take over 100 million steps for each.
+    #[test]
+    fn long_parts_take_no_quadratic_time() {
+        let text = "a".repeat(40_000);
+        for element in ["a", "?", "[a-c]", "[^b]", "\\a"] {
+            let half = element.repeat(10_000);
+            let with_b = format!("{text}b{}", &text[..10_000]);
+            for end in ["", "*"] {
+                let pattern = format!("*{half}b{half}{end}");
+                assert!(!matches(pattern.as_bytes(), text.as_bytes()), "{element} {end}");
+                assert!(matches(pattern.as_bytes(), with_b.as_bytes()), "{element} {end}");
+            }
+        }
+        assert!(!matches(format!("*[{}]*", "b".repeat(10_000)).as_bytes(), text.as_bytes()));
+    }
+
     /// The plain recursive definition.
     fn naive(pattern: &[u8], text: &[u8]) -> bool {
         match (pattern, text) {
@@ -113,7 +148,8 @@ mod tests {
             ([b'*', rest @ ..], _) => (0..=text.len()).any(|skipped| naive(rest, &text[skipped..])),
             (_, []) => false,
             (_, [byte, text @ ..]) => {
-                match_one(pattern, 0, *byte).is_some_and(|next| naive(&pattern[next..], text))
+                let (is_match, next) = match_one(pattern, 0, *byte);
+                is_match && naive(&pattern[next..], text)
             }
         }
     }
@@ -124,10 +160,18 @@ mod tests {
             pattern in "[ab*?\\[\\]^\\\\-]{0,8}",
             text in "[ab\\[\\]-]{0,8}",
         ) {
-            prop_assert_eq!(
-                matches(pattern.as_bytes(), text.as_bytes()),
-                naive(pattern.as_bytes(), text.as_bytes())
-            );
+            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
+            prop_assert_eq!(matches(pattern, text), naive(pattern, text));
+            prop_assert_eq!(segments::matches(pattern, text), naive(pattern, text));
+        }
+
+        #[test]
+        fn segments_of_several_blocks_agree_with_the_recursive_definition(
+            pattern in "a?(\\*(a{1,40}(\\?|b|\\[ab\\]|\\[\\^a\\])){1,4}){1,2}\\*?",
+            text in "(a{0,90}b){0,30}",
+        ) {
+            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
+            prop_assert_eq!(segments::matches(pattern, text), naive(pattern, text));
         }
     }
 }

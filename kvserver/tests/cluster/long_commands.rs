@@ -6,15 +6,15 @@ use crate::harness::{Cluster, Reply, eventually};
 
 #[test]
 fn nodes_commit_and_elect_while_a_command_computes_on_all_of_them() {
-    let cluster = Cluster::start(&["key_bytes_max=1000000", "leader_wait_timeout_ms=30000"]);
+    let cluster = Cluster::start(&["leader_wait_timeout_ms=30000"]);
     cluster.wait_for_all_features();
     let leader = cluster.wait_for_leader();
     let mut redis = cluster.redis(leader);
-    assert_eq!(redis.call(&["SET", &"a".repeat(1_000_000), "x"]), Reply::ok());
+    assert_eq!(redis.call(&["SET", "text", &"a".repeat(3000)]), Reply::ok());
     let before = cluster.number(leader, "last_index").unwrap();
-    // 60 billion comparisons for each KEYS: the test ends long before.
-    let keys = format!("KEYS *{}b\r\n", "a".repeat(60_000)).repeat(5);
-    redis.send(format!("MULTI\r\nSET done 1\r\n{keys}EXEC\r\n").as_bytes()).unwrap();
+    // 180 billion comparisons: the test ends long before.
+    let reads = "LCS text text LEN\r\n".repeat(20_000);
+    redis.send(format!("MULTI\r\nSET done 1\r\n{reads}EXEC\r\n").as_bytes()).unwrap();
     let all_commit = |index| {
         eventually("all nodes commit", || {
             cluster
