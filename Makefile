@@ -77,6 +77,12 @@ deb:
 release:
 	tools/release $(VERSION)
 
+# Coverage-guided fuzzing of the parsers: the seconds for each, then optionally their names.
+.PHONY: fuzz
+FUZZ = 600
+fuzz:
+	fuzz/build --features server && fuzz/run $(FUZZ)
+
 # Real programs on threads and under fiberize.
 fiberize: all
 	compat/fiberize/fetch && compat/fiberize/compare.py
@@ -183,4 +189,4 @@ perf: bin/runtime_bench
 	perf report -i target/perf.data --no-children --stdio | head -60
 
 clean:
-	cargo clean && rm -rf bin compat/target perf/peers/target
+	cargo clean && rm -rf bin compat/target fuzz/target perf/peers/target
