@@ -17,6 +17,9 @@ const EVICTABLE_BYTES_MAX: usize = 64 << 20;
 /// The use of one of this many latest scripts changes nothing, so it copies no shared state.
 const RECENT: u64 = 128;
 
+/// The memory accounted to a script, a library or a function, in addition to its texts.
+const ITEM_BYTES: usize = 256;
+
 /// A SHA-1 digest in lower-case hexadecimal digits.
 pub(crate) type Sha = [u8; 40];
 
@@ -125,12 +128,23 @@ pub(crate) struct Library {
     pub functions: Vec<FunctionInfo>,
 }
 
+impl Library {
+    /// Returns its memory apart from the source. Code can compute names and descriptions.
+    fn index_bytes(&self) -> usize {
+        let bytes = |function: &FunctionInfo| {
+            ITEM_BYTES + 2 * function.name.len() + function.description.as_ref().map_or(0, Vec::len)
+        };
+        ITEM_BYTES + self.functions.iter().map(bytes).sum::<usize>()
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Libraries {
     pub by_name: BTreeMap<String, Arc<Library>>,
     /// By name in lower case: the library and the index in it.
     functions: BTreeMap<Vec<u8>, (Arc<Library>, usize)>,
     bytes: usize,
+    index_bytes: usize,
 }
 
 impl Libraries {
@@ -154,6 +168,7 @@ impl Libraries {
             }
         }
         self.bytes += library.source.text.len();
+        self.index_bytes += library.index_bytes();
         Ok(self)
     }
 
@@ -163,6 +178,7 @@ impl Libraries {
             self.functions.remove(&function.name.to_ascii_lowercase());
         }
         self.bytes -= library.source.text.len();
+        self.index_bytes -= library.index_bytes();
         true
     }
 }
@@ -239,6 +255,15 @@ impl Catalog {
             libraries = libraries.with(Arc::new(Library { name, source, functions })).ok()?;
         }
         input.is_empty().then(|| Catalog { scripts: scripts.into(), libraries: libraries.into() })
+    }
+
+    /// Estimates the memory of what stays until it is deleted: all but the scripts that only `EVAL`
+    /// has loaded, which have a bound of their own. Equal states give equal results.
+    #[inline]
+    pub fn retained_bytes(&self) -> u64 {
+        let Scripts { by_sha, evictable, evictable_bytes, bytes } = &*self.scripts;
+        let pinned = bytes - evictable_bytes + ITEM_BYTES * (by_sha.len() - evictable.len());
+        (pinned + self.libraries.bytes + self.libraries.index_bytes) as u64
     }
 
     /// Returns its size, in constant time.

@@ -57,8 +57,10 @@ pub(crate) struct Batch {
     pub waiting: Waiting,
     /// A script that needs more steps is undone, and is [`PENDING`] with all calls after it.
     /// 0 for no such bound.
-    /// Any limit also lets a batch of reads leave the calls after large replies [`PENDING`].
+    /// Any limit also lets a batch leave the calls after large replies or writes [`PENDING`].
     pub script_steps: u64,
+    /// `CLIENT NO-TOUCH`. It is not encoded, so it holds only for reads at the client's node.
+    pub is_untouching: bool,
     pub calls: Vec<Call>,
 }
 
@@ -144,7 +146,7 @@ impl Batch {
             caller = Some(Arc::new(Caller { run, client, tracks_reads, user }));
         }
         let script_steps = take_varint(rest)?;
-        let head = Self { caller, database, protocol, waiting, script_steps, calls: Vec::new() };
+        let head = Self { caller, database, protocol, waiting, script_steps, ..Self::default() };
         (usize::from(database) < DATABASES).then_some(head)
     }
 

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::collection::TOO_LARGE;
 use super::prelude::*;
 use super::string::substring;
 
@@ -249,6 +250,8 @@ pub fn bitfield(args: &[Bytes]) -> Parsed<impl Update> {
     let (key, operations) = (&args[1], operations(args)?);
     Ok(move |db: &mut Writer| {
         db.read().string(key)?;
+        // Each operation looks up the key, and enters the change log with a copy of it.
+        ensure!(!db.read().is_excessive(key.len() * operations.len()), TOO_LARGE);
         let mut written = operations.iter().filter(|(_, assignment)| assignment.is_some());
         written.try_for_each(|(field, _)| db.check_length(field.bytes().end))?;
         let (mut replies, mut is_changed) = (Vec::new(), false);

@@ -136,6 +136,8 @@ pub fn random<T: Typed>(
     );
     Ok(move |db: Reader| {
         let collection = db.get::<T>(&args[1])?;
+        let count_min = -((REPEATED_BYTES_MAX / ITEM_BYTES) as i64);
+        ensure!(collection.len() == 0 || count.is_none_or(|count| count >= count_min), TOO_LARGE);
         let (mut drawn, mut bytes) = (Vec::new(), 0);
         for (member, value) in sample(db.random, collection.len(), count.unwrap_or(1))
             .filter_map(|rank| at(&collection, rank))

@@ -8,6 +8,7 @@ use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use squall_script::Engine;
 
 use super::Caller;
+use super::budget::Budget;
 use super::prelude::*;
 use crate::acl::{Denial, Limit, User};
 use crate::store::types::Typed;
@@ -75,6 +76,12 @@ impl<'a> Reader<'a> {
         T::new(self.store.seed())
     }
 
+    /// Whether a command would produce too much by repeating what is stored. The bounds that use
+    /// this came with [`SAFEGUARDS`](crate::features::SAFEGUARDS).
+    pub fn is_excessive(&self, bytes: usize) -> bool {
+        bytes > super::collection::REPEATED_BYTES_MAX && self.store.has_safeguards
+    }
+
     pub fn setting(&self, setting: Setting) -> usize {
         self.store.settings.get(setting) as usize
     }
@@ -113,9 +120,11 @@ pub(crate) struct Writer<'a> {
     pub random: Random,
     /// The leader found the store beyond its memory limit.
     pub is_full: bool,
+    /// `None` outside the log, and below [`SAFEGUARDS`](crate::features::SAFEGUARDS).
+    pub budget: Option<Budget>,
     /// See [`Batch::script_steps`](super::Batch::script_steps).
     pub script_steps: u64,
-    /// The script has used up `script_steps`, and was undone.
+    /// The rest of the batch does not run; see `script_steps`.
     pub is_postponed: bool,
     pub blocking: Blocking,
     /// `None`: the commands of scripts need no check, and memory has no limit by user.
@@ -140,6 +149,7 @@ impl<'a> Writer<'a> {
             protocol: Protocol::Resp2,
             random,
             is_full: false,
+            budget: None,
             script_steps: 0,
             is_postponed: false,
             blocking: Blocking::Never,
@@ -242,7 +252,7 @@ impl<'a> Writer<'a> {
 
 /// Sees the commands that scripts run. It must not influence the state.
 pub(crate) trait ScriptObserver: Sync {
-    fn ran(&self, database: usize, call: &super::Call, reply: &Frame);
+    fn ran(&self, store: &Store, call: &super::Call, reply: &Frame);
     /// `None` is the limit on memory, which also refuses commands outside scripts.
     fn denied(&self, caller: &Caller, denial: Option<&Denial>);
     fn refused(&self, spec: Option<&super::Spec>, error: &Frame);

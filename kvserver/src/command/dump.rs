@@ -32,7 +32,7 @@ impl From<LoadError> for Frame {
 pub fn dump(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
         let record = db.record(&args[1]).ok_or(Frame::Nil)?;
-        ensure!(record.bytes() <= REPEATED_BYTES_MAX as u64, TOO_LARGE);
+        ensure!(db.database.bytes_of(record) <= REPEATED_BYTES_MAX as u64, TOO_LARGE);
         offload_if(record.bytes() >= LONG_VALUE_BYTES, || {
             Ok(Frame::Bulk(db.store.dump(record, db.now_ms)?.take_payload().into()))
         })

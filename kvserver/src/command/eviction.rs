@@ -38,7 +38,7 @@ pub fn sample(args: &[Bytes]) -> Parsed<impl Query> {
             }
             candidates.extend(found.into_iter().map(|(key, record)| {
                 let expiry_ms = record.expires_at_ms().unwrap_or(0);
-                array![index, key, record.version(), record.bytes(), expiry_ms]
+                array![index, key, record.version(), database.bytes_of(record), expiry_ms]
             }));
         }
         Ok(Frame::Array(candidates))

@@ -78,6 +78,9 @@ pub fn rename(args: &[Bytes], if_absent: bool) -> Parsed<impl Update> {
         let record = db.read().record(from).cloned().ok_or(NO_SUCH_KEY)?;
         let moves = from != to && !(if_absent && db.read().record(to).is_some());
         if moves {
+            if to.len() > from.len() {
+                db.check_new_key(to)?;
+            }
             db.store.delete(from, db.now_ms, Event::generic("rename_from"));
             db.store.set_copy(to, &record, Event::generic("rename_to"));
         }

@@ -56,6 +56,7 @@ pub fn lmove(args: &[Bytes]) -> Parsed<impl Update> {
             db.wait(args, &args[1..2], Type::List, timeout_ms);
             return Ok(Frame::Nil);
         };
+        db.check_new_key(to)?;
         // The push comes first: it checks the type, and a list that rotates keeps its expiry.
         db.edit(to, PUSH_EVENTS[to_end as usize], |list: &mut List| {
             list.push_at(to_end, &element)

@@ -10,8 +10,9 @@
 
 mod batch;
 mod bitmap;
+pub(crate) mod budget;
 mod call;
-mod collection;
+pub(crate) mod collection;
 mod context;
 mod dump;
 mod eviction;

@@ -69,7 +69,7 @@ pub fn memory_usage(args: &[Bytes]) -> Parsed<impl Query> {
         ensure!(options.integer()? >= 0, SYNTAX_ERROR);
     }
     options.end()?;
-    Ok(move |db: Reader| Ok(db.record(&args[2]).map(Record::bytes).into()))
+    Ok(move |db: Reader| Ok(db.record(&args[2]).map(|record| db.database.bytes_of(record)).into()))
 }
 
 /// Returns the length and the checksum of a value's encoding.

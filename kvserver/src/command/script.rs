@@ -66,6 +66,9 @@ impl StoreHost<'_, '_> {
         {
             return Err(self.db.refused_for_quota(error));
         }
+        if spec.has(flag::DENYOOM) {
+            self.db.check_written(true)?;
+        }
         ensure!(
             spec.group != "stream" || !call.may_block(),
             error!(
@@ -117,7 +120,7 @@ impl Host for StoreHost<'_, '_> {
         let written: usize = if writes { call.args.iter().map(Bytes::len).sum() } else { 0 };
         self.steps += written.max(self.db.store.bytes().saturating_sub(bytes) as usize);
         if let Some(observer) = self.db.observer {
-            observer.ran(self.db.store.selected_index(), &call, &reply);
+            observer.ran(self.db.store, &call, &reply);
         }
         reply
     }
@@ -190,6 +193,25 @@ pub fn execute(args: &[Bytes]) -> Parsed<impl Update> {
         }
         (db.store.scripts, db.engine, db.protocol) = (scripts, Some(engine), run.protocol);
         Ok(reply)
+    })
+}
+
+/// `SCRIPT LOAD`, `FUNCTION LOAD` and `FUNCTION RESTORE`.
+pub fn load(args: &[Bytes]) -> Parsed<impl Update> {
+    let run = execute(args)?;
+    Ok(move |db: &mut Writer| {
+        let Some(bytes_max) = db.loaded_bytes_max() else { return run(db) };
+        // Only running a library shows its size.
+        let before = db.store.scripts.clone();
+        let (reply, bytes) = (run(db)?, db.store.scripts.retained_bytes());
+        if bytes <= bytes_max.max(before.retained_bytes()) {
+            return Ok(reply);
+        }
+        db.store.scripts = before;
+        Err(error!(
+            "OOM scripts and functions would have {bytes} bytes, the limit on memory allows \
+             {bytes_max}"
+        ))
     })
 }
 

@@ -49,6 +49,7 @@ pub fn smove(args: &[Bytes]) -> Parsed<impl Update> {
         };
         db.read().find::<Set>(to)?;
         if is_member && from != to {
+            db.check_new_key(to)?;
             db.edit(from, "srem", |set: &mut Set| set.remove(member))?;
             db.edit(to, "sadd", |set: &mut Set| set.add(member))?;
         }

@@ -2,6 +2,8 @@
 
 use std::ops::RangeInclusive;
 
+use super::budget::reply_bytes;
+use super::collection::TOO_LARGE;
 use super::context::Blocking;
 use super::list::or_all;
 use super::prelude::*;
@@ -332,25 +334,47 @@ impl<'a> Read<'a> {
     }
 }
 
-/// Replies with the entries of each stream.
-pub fn by_stream(protocol: Protocol, found: Vec<(Frame, Frame)>) -> Frame {
-    match protocol {
-        _ if found.is_empty() => Frame::NilArray,
-        Protocol::Resp2 => {
-            Frame::array(found.into_iter().map(|(key, entries)| array![key, entries]))
+/// The keys and entries that a read has found. It can name one stream many times.
+#[derive(Default)]
+pub struct Found {
+    streams: Vec<(Frame, Frame)>,
+    bytes: usize,
+}
+
+impl Found {
+    pub fn add(&mut self, stream: Option<(Frame, Frame)>) {
+        self.bytes += stream.as_ref().map_or(0, |(_, entries)| reply_bytes(entries));
+        self.streams.extend(stream);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.streams.is_empty()
+    }
+
+    pub fn is_excessive(&self, db: Reader) -> bool {
+        db.is_excessive(self.bytes)
+    }
+
+    pub fn reply(self, protocol: Protocol) -> Frame {
+        match protocol {
+            _ if self.is_empty() => Frame::NilArray,
+            Protocol::Resp2 => {
+                Frame::array(self.streams.into_iter().map(|(key, entries)| array![key, entries]))
+            }
+            Protocol::Resp3 => Frame::Map(self.streams),
         }
-        Protocol::Resp3 => Frame::Map(found),
     }
 }
 
 pub fn xread(args: &[Bytes]) -> Parsed<impl Query> {
     let read = Read::parse(args)?;
     Ok(move |db: Reader| {
-        let mut found = Vec::new();
+        let mut found = Found::default();
         for (key, after) in read.keys.iter().zip(read.ids) {
-            found.extend(read.entries(db, key, after)?.1);
+            ensure!(!found.is_excessive(db), TOO_LARGE);
+            found.add(read.entries(db, key, after)?.1);
         }
-        Ok(by_stream(db.protocol, found))
+        Ok(found.reply(db.protocol))
     })
 }
 
@@ -358,19 +382,21 @@ pub fn xread(args: &[Bytes]) -> Parsed<impl Query> {
 pub fn xread_blocking(args: &[Bytes]) -> Parsed<impl Update> {
     let read = Read::parse(args)?;
     Ok(move |db: &mut Writer| {
-        let (mut found, mut resolved) = (Vec::new(), args[..args.len() - read.ids.len()].to_vec());
+        let (mut found, mut resolved) =
+            (Found::default(), args[..args.len() - read.ids.len()].to_vec());
         for (key, after) in read.keys.iter().zip(read.ids).filter(|(key, _)| db.tries(key)) {
+            ensure!(!found.is_excessive(db.read()), TOO_LARGE);
             let (after, entries) = match read.entries(db.read(), key, after) {
                 // The client keeps waiting while the key has another type.
                 Err(_) if matches!(db.blocking, Blocking::Woken(_)) => continue,
                 result => result?,
             };
-            found.extend(entries);
+            found.add(entries);
             resolved.push(after.to_string().into());
         }
         if found.is_empty() {
             db.wait(&resolved, read.keys, Type::Stream, read.timeout_ms);
         }
-        Ok(by_stream(db.protocol, found))
+        Ok(found.reply(db.protocol))
     })
 }

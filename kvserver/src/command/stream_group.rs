@@ -2,10 +2,11 @@
 
 use squall_raft::planted::{PlantedBug, planted};
 
+use super::collection::TOO_LARGE;
 use super::context::Blocking;
 use super::list::or_all;
 use super::prelude::*;
-use super::stream::{Read, bound, by_stream, id, interval};
+use super::stream::{Found, Read, bound, id, interval};
 use crate::store::types::Stream;
 use crate::store::types::stream::{Group, Id, Pending};
 
@@ -159,12 +160,25 @@ fn deliver_pending(stream: &mut Stream, read: &Read, after: Id, now_ms: u64) -> 
     }))
 }
 
+/// Estimates by how much a read lets its group grow.
+fn read_growth_bytes(stream: &Stream, group: &Group, read: &Read, wants_new: bool) -> usize {
+    let consumer = &read.names[1];
+    if !wants_new {
+        return group.growth_bytes(consumer, 0);
+    }
+    match group.last_id.next().map_or(0, |next| stream.len() - stream.count_below(next)) {
+        0 => 0,
+        _ if read.is_unacknowledged => group.growth_bytes(consumer, 0),
+        unread => group.growth_bytes(consumer, unread.min(read.count)),
+    }
+}
+
 pub fn xreadgroup(args: &[Bytes]) -> Parsed<impl Update> {
     let read = Read::parse(args)?;
     let name = &read.names[0];
     Ok(move |db: &mut Writer| {
         let (is_woken, now_ms) = (matches!(db.blocking, Blocking::Woken(_)), db.now_ms);
-        let mut wanted = Vec::new();
+        let (mut wanted, mut added_bytes) = (Vec::new(), 0_usize);
         for (key, after) in read.keys.iter().zip(read.ids).filter(|(key, _)| db.tries(key)) {
             if is_woken {
                 let stream = db.read().find::<Stream>(key).ok().flatten();
@@ -175,22 +189,30 @@ pub fn xreadgroup(args: &[Bytes]) -> Parsed<impl Update> {
                     "NOGROUP the consumer group this client was blocked on no longer exists"
                 );
             }
-            group(&*db.read().get(key)?, key, name, " in XREADGROUP with GROUP option")?;
+            let stream = db.read().get(key)?;
+            let group = group(&stream, key, name, " in XREADGROUP with GROUP option")?;
+            let bytes = read_growth_bytes(&stream, group, &read, after == ">");
+            added_bytes = added_bytes.saturating_add(bytes);
             ensure!(after != "$", DOLLAR_IN_GROUP);
             wanted.push((key, (after != ">").then(|| id(after)).transpose()?));
         }
-        let mut found = Vec::new();
+        db.check_reserve(added_bytes)?;
+        let mut found = Found::default();
         for (key, after) in wanted {
+            // An error would lose what is delivered already.
+            if found.is_excessive(db.read()) {
+                break;
+            }
             let entries = consume(db, key, name, "xreadgroup", |stream| match after {
                 Some(after) => Some(deliver_pending(stream, &read, after, now_ms)),
                 None => deliver_new(stream, &read, now_ms),
             })?;
-            found.extend(entries.map(|entries| (key.into(), entries)));
+            found.add(entries.map(|entries| (key.into(), entries)));
         }
         if found.is_empty() {
             db.wait(args, read.keys, Type::Stream, read.timeout_ms);
         }
-        Ok(by_stream(db.protocol, found))
+        Ok(found.reply(db.protocol))
     })
 }
 
@@ -255,6 +277,22 @@ impl<'a> Claim<'a> {
         Ok(Self { args, idle_ms_min: idle_ms.max(0) as u64, ..Self::default() })
     }
 
+    /// Refuses to claim these entries if that takes too much memory. They may repeat.
+    fn check(&self, db: &Writer, ids: &[Id]) -> Parsed<()> {
+        let (key, name, consumer) = (&self.args[1], &self.args[2], &self.args[3]);
+        let Ok(stream) = db.read().get::<Stream>(key) else { return Ok(()) };
+        let Some(group) = stream.group(name) else { return Ok(()) };
+        let (mut grown, mut reply_bytes) = (0, 0);
+        for entry in paced(ids).filter_map(|id| stream.get(*id)) {
+            let owner = group.pending(entry.id).map(|pending| pending.consumer);
+            grown +=
+                usize::from(owner.map_or(self.is_forced, |owner| owner.len() < consumer.len()));
+            reply_bytes += if self.just_id { 0 } else { entry.bytes() };
+        }
+        ensure!(!db.read().is_excessive(reply_bytes.saturating_sub(stream.bytes())), TOO_LARGE);
+        db.check_reserve(if ids.is_empty() { 0 } else { group.growth_bytes(consumer, grown) })
+    }
+
     fn take(&mut self, stream: &mut Stream, id: Id) {
         let (name, consumer) = (&self.args[2], &self.args[3]);
         let Some(entry) = stream.get(id) else {
@@ -299,6 +337,7 @@ pub fn xclaim(args: &[Bytes]) -> Parsed<impl Update> {
                 _ => return Err(error!("ERR Unrecognized XCLAIM option '{}'", text(option))),
             }
         }
+        claim.check(db, &ids)?;
         consume(db, &args[1], &args[2], "xclaim", |stream| {
             if last_id > group_id {
                 stream.group_mut(&args[2]).last_id = last_id;
@@ -324,11 +363,16 @@ pub fn xautoclaim(args: &[Bytes]) -> Parsed<impl Update> {
     }
     Ok(move |db: &mut Writer| {
         claim.now_ms = db.now_ms;
+        let count = count as usize;
+        let candidates = |stream: &Stream| {
+            let pending = stream.group(&args[2])?.pending_in(start..=Id::MAX, None);
+            Some(Vec::from_iter(pending.take(count * ATTEMPTS + 1).map(|pending| pending.id)))
+        };
+        let ids = db.read().get::<Stream>(&args[1]).ok().and_then(|stream| candidates(&stream));
+        let ids = ids.unwrap_or_default();
+        claim.check(db, &ids)?;
         consume(db, &args[1], &args[2], "xclaim", |stream| {
-            let count = count as usize;
-            let pending = group(stream, &args[1], &args[2], "")?.pending_in(start..=Id::MAX, None);
-            let ids: Vec<Id> =
-                pending.take(count * ATTEMPTS + 1).map(|pending| pending.id).collect();
+            group(stream, &args[1], &args[2], "")?;
             let mut next = Id::MIN;
             for (inspected, id) in paced(ids).enumerate() {
                 if inspected == count * ATTEMPTS

@@ -1,5 +1,6 @@
 //! The commands of strings.
 
+use super::collection::TOO_LARGE;
 use super::expiry::{self, Deadline, Unit};
 use super::long_double::LongDouble;
 use super::prelude::*;
@@ -10,7 +11,12 @@ pub fn get(args: &[Bytes]) -> Parsed<impl Query> {
 
 pub fn mget(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
-        Ok(Frame::array(args[1..].iter().map(|key| db.string(key).ok()?.map(Record::to_value))))
+        let values =
+            Frame::array(args[1..].iter().map(|key| db.string(key).ok()?.map(Record::to_value)));
+        // Only a repeated key makes it larger than the database.
+        let bytes = values.encoded_bytes_min();
+        ensure!(!db.is_excessive(bytes) || bytes as u64 <= db.database.bytes(), TOO_LARGE);
+        Ok(values)
     })
 }
 

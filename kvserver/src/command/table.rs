@@ -374,10 +374,10 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "" "Stops the oldest long function of this node's clients.";
         154 @4 "function|list" -2 "scripting" [NOSCRIPT] [] read(script::query)
             => "[LIBRARYNAME library-name-pattern] [WITHCODE]" "Describes libraries.";
-        155 @4 "function|load" -3 "scripting" [WRITE DENYOOM NOSCRIPT LUA] [] write(script::execute)
+        155 @4 "function|load" -3 "scripting" [WRITE DENYOOM NOSCRIPT LUA] [] write(script::load)
             => "[REPLACE] function-code" "Loads a library on all nodes.";
         156 @4 "function|restore" -3 "scripting" [WRITE DENYOOM NOSCRIPT LUA] []
-            write(script::execute)
+            write(script::load)
             => "serialized-value [FLUSH|APPEND|REPLACE]" "Loads what FUNCTION DUMP wrote.";
         157 @4 "function|stats" 2 "scripting" [NOSCRIPT ALLOW_BUSY] []
             read(script::query) local(scripts::stats)
@@ -559,7 +559,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         225 @4 "memory|help" 2 "server" [] [] local(describe::help) => "" "Lists the subcommands.";
         226 @4 "memory|malloc-stats" 2 "server" [] [] local(memory::doctor)
             => "" "Compares the data with resident memory.";
-        227 @4 "memory|purge" 2 "server" [] [] read(object::ignore) => "" "Has no effect.";
+        227 @4 "memory|purge" 2 "server" [] [] read(object::ignore)
+            => "" "Has no effect: a node returns freed memory by itself.";
         228 @4 "memory|stats" 2 "server" [] [] local(memory::stats)
             => "" "Gives figures about this node.";
         229 @4 "memory|usage" -3 "server" [READONLY NO_TOUCH] [one(2, PEEK)]
@@ -705,7 +706,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "" "Lists the subcommands.";
         277 @4 "script|kill" 2 "scripting" [NOSCRIPT ALLOW_BUSY] [] local(scripts::kill)
             => "" "Stops the oldest long script of this node's clients.";
-        278 @4 "script|load" 3 "scripting" [NOSCRIPT LUA] [] write(script::execute)
+        278 @4 "script|load" 3 "scripting" [NOSCRIPT LUA] [] write(script::load)
             => "script" "Loads a script on all nodes.";
         279 @4 "script|writes" 4 "scripting" [NOSCRIPT] [] read(script::writes)
             => "<EVAL|EVALSHA|FCALL> script" "Tests whether a script or function may write.";

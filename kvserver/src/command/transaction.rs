@@ -117,12 +117,20 @@ pub(super) fn guards(args: &[Bytes]) -> Parsed<impl Update> {
 
 pub(super) fn run(db: &mut Writer, call: &Call) -> Outcome {
     guards(&call.args)?(db)?;
+    // A refusal halfway would tear the transaction, so its own size counts in advance.
+    let grows = |inner: &Call| inner.spec.has(flag::DENYOOM);
+    if db.caller.is_some() && call.inner.iter().any(grows) {
+        let arguments =
+            call.inner.iter().filter(|inner| grows(inner)).flat_map(|inner| &inner.args);
+        db.check_quota(arguments.map(Bytes::len).sum())?;
+    }
     // A script in here cannot be postponed.
     let selected = db.store.selected_index();
     let script_steps = std::mem::take(&mut db.script_steps);
     let mut replies = Vec::with_capacity(call.inner.len());
     for inner in paced(&call.inner) {
-        replies.push(inner.run(db));
+        let admitted = if grows(inner) { db.check_quota(0) } else { Ok(()) };
+        replies.push(admitted.map_or_else(|error| error, |()| db.run_counted(inner)));
         if planted(PlantedBug::TransactionEndsAtError)
             && replies.last().is_some_and(Frame::is_error)
         {

@@ -77,7 +77,7 @@ pub(super) struct Executor {
 impl Executor {
     /// Returns why the store is full, if it is.
     pub fn memory_refusal(&self) -> Option<String> {
-        let (bytes, bytes_max) = (self.gauges.store_bytes(), self.memory_bytes_max);
+        let (bytes, bytes_max) = (self.gauges.counted_bytes(), self.memory_bytes_max);
         if (1..bytes).contains(&bytes_max) {
             return Some(format!(
                 "the store has {bytes} bytes, the limit is {bytes_max} (memory_bytes_max): delete \
@@ -99,7 +99,7 @@ impl Executor {
     /// Returns by how much the store exceeds the lower of its limits.
     pub fn excess_bytes(&self) -> u64 {
         let excess = |bytes: u64, limit| if limit == 0 { 0 } else { bytes.saturating_sub(limit) };
-        let bytes = self.gauges.store_bytes();
+        let bytes = self.gauges.counted_bytes();
         excess(bytes, self.memory_bytes_max)
             .max(excess(bytes + StoreFigures::OVERHEAD_BYTES, self.gauges.memory_bytes_max()))
     }
@@ -232,6 +232,7 @@ impl Executor {
         };
         Ok(offload_if(batch.cost() >= LONG_COST, || {
             match proposal.level.unwrap_or(self.gauges.level()) {
+                features::SAFEGUARDS.. => proposal.encode_limited(is_full, self.memory_bytes_max),
                 features::TYPES.. => proposal.encode_batch(is_full),
                 _ => proposal.map(Batch::flatten).encode(),
             }

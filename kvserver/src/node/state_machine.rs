@@ -26,6 +26,9 @@ use crate::store::Setting;
 /// The interval of log lines while a snapshot loads.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Returning less memory is not worth the pause of the allocator.
+const RETURNED_BYTES_MIN: u64 = 4 << 20;
+
 /// A script pauses by itself if it takes much longer than this.
 const SCRIPT_COST: usize = 64;
 
@@ -52,6 +55,10 @@ pub(super) struct Gauges {
     keys: AtomicU64,
     expiring_keys: AtomicU64,
     store_bytes: AtomicU64,
+    /// With scripts and functions.
+    counted_bytes: AtomicU64,
+    /// The highest `counted_bytes` since memory was last returned to the system.
+    unreturned_bytes: AtomicU64,
     sessions: AtomicU64,
     log_time_ms: AtomicU64,
     level: AtomicU32,
@@ -109,6 +116,22 @@ impl Gauges {
         self.store_bytes.load(Ordering::Relaxed)
     }
 
+    /// Returns the size that the limits on memory apply to.
+    pub fn counted_bytes(&self) -> u64 {
+        self.counted_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether the store has freed enough to return memory to the system, which the caller does.
+    pub fn take_shrinkage(&self) -> bool {
+        let (bytes, peak) = (self.counted_bytes(), self.unreturned_bytes.load(Ordering::Relaxed));
+        let has_shrunk = peak.saturating_sub(bytes) >= RETURNED_BYTES_MIN.max(peak / 8)
+            && !self.figures().has_cleared;
+        if has_shrunk {
+            self.unreturned_bytes.store(bytes, Ordering::Relaxed);
+        }
+        has_shrunk
+    }
+
     /// Whether expired or cleared keys wait to be removed by an entry.
     pub fn is_tick_due(&self, now_ms: u64) -> bool {
         self.tick_due_ms.load(Ordering::Relaxed) <= now_ms
@@ -127,6 +150,11 @@ impl Gauges {
         self.keys.store(stats.keys, Ordering::Relaxed);
         self.expiring_keys.store(stats.expiring_keys, Ordering::Relaxed);
         self.store_bytes.store(stats.store_bytes, Ordering::Relaxed);
+        let counted_bytes = store.counted_bytes();
+        self.counted_bytes.store(counted_bytes, Ordering::Relaxed);
+        if counted_bytes > self.unreturned_bytes.load(Ordering::Relaxed) {
+            self.unreturned_bytes.store(counted_bytes, Ordering::Relaxed);
+        }
         self.sessions.store(stats.sessions, Ordering::Relaxed);
         self.log_time_ms.store(stats.log_time_ms, Ordering::Relaxed);
         self.level.store(stats.level, Ordering::Relaxed);
@@ -222,7 +250,9 @@ impl StateMachine for ReplicatedMachine {
         }
         let caller = entry.proposal.commands.caller.clone();
         let result = self.run(cost, move |this| {
-            this.machine.apply_entry(&entry, (index, term), Some(&*this.hub))
+            let result = this.machine.apply_entry(&entry, (index, term), Some(&*this.hub));
+            this.hub.key_use.note_executed(&entry.proposal.commands.calls, this.machine.store());
+            result
         });
 
         let (messages, wakeups) = self.machine.take_news();
@@ -259,6 +289,9 @@ impl StateMachine for ReplicatedMachine {
             } else {
                 this.machine.query_batch(now_ms, &commands, &mut this.random)
             };
+            if !commands.is_untouching {
+                this.hub.key_use.note_executed(&commands.calls, this.machine.store());
+            }
             Output { index: 0, needs_tick, result: Ok(replies) }
         })
     }

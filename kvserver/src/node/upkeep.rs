@@ -1,5 +1,5 @@
 //! A node's background tasks: they expire and evict keys, raise the feature level, monitor the
-//! clocks, announce the node's address, report a missing majority and free disk space.
+//! clocks, announce the node's address, report a missing majority and free memory and disks.
 
 use std::time::{Duration, Instant};
 
@@ -93,12 +93,15 @@ fn lead(executor: &Executor) -> Option<()> {
 }
 
 /// Takes a snapshot when a disk is full and the data have shrunk: the log may never grow enough to
-/// cause one. Runs until the group stops.
+/// cause one. Also returns the memory of deleted data to the system. Runs until the group stops.
 pub(super) fn free_space(executor: &Executor) {
     let group = &executor.group;
     loop {
         std::thread::sleep(SPACE_INTERVAL);
         let Some(status) = group.status() else { return };
+        if executor.gauges.take_shrinkage() {
+            squall_hook::release_free_memory();
+        }
         let has_shrunk = || {
             2 * executor.gauges.store_bytes() < status.log_disk_bytes + group.snapshot_disk_bytes()
         };

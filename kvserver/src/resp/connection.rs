@@ -306,7 +306,7 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Returns the reads that the store has postponed.
+    /// Returns the calls that the store has postponed.
     fn run_calls(&mut self, calls: Vec<Call>) -> Vec<Call> {
         if !calls[0].spec.has(flag::PUBSUB)
             && let Err(error) = self.confirm_access(&calls)
@@ -317,7 +317,7 @@ impl<'a> Connection<'a> {
             return Vec::new();
         }
         let has_scripts = calls.iter().any(|call| call.spec.has(flag::LUA));
-        let may_postpone = has_scripts || calls.iter().all(Call::is_query);
+        let may_postpone = has_scripts || calls.len() > 1;
         let script_steps = if may_postpone { scripts::FIRST_STEPS } else { 0 };
         let batch = Arc::new(Batch { script_steps, ..self.batch(calls) });
         let mut replies = if batch.calls[0].spec.has(flag::PUBSUB) {
@@ -352,6 +352,7 @@ impl<'a> Connection<'a> {
             caller,
             database: self.database,
             protocol: self.protocol,
+            is_untouching: !self.touches_keys,
             calls,
             ..Batch::default()
         }

@@ -201,12 +201,16 @@ impl ScriptObserver for Hub {
         self.stats.count_refusal(spec, error);
     }
 
-    fn ran(&self, database: usize, call: &Call, reply: &Frame) {
+    fn ran(&self, store: &Store, call: &Call, reply: &Frame) {
         self.stats.count_scripted(call.spec, reply);
         self.key_use.note(call, Instant::now());
+        self.key_use.note_executed(std::slice::from_ref(call), store);
         if self.is_monitored() {
-            lock(&self.subscribers)
-                .show(super::local::pubsub::monitor_line(database, &"lua", call));
+            lock(&self.subscribers).show(super::local::pubsub::monitor_line(
+                store.selected_index(),
+                &"lua",
+                call,
+            ));
         }
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Keys share the cells of a hash table, so a key may seem warmer than it is, but not colder. A
 //! cell has 24 bits of time, which wrap after 24 days, and a logarithmic counter as in Redis's LFU.
+//!
+//! A request for an absent key would warm another one. So while eviction goes by use, the applier
+//! records the keys that exist. Otherwise connections record all keys, which saves a lookup.
 
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -25,6 +28,7 @@ pub(crate) struct KeyUse {
     /// Outgrown tables stay, so that readers need no lock.
     tables: [OnceLock<Box<[AtomicU32]>>; 9],
     current: AtomicUsize,
+    decides_eviction: AtomicBool,
     counts: AtomicBool,
     draws: AtomicU64,
     started: Instant,
@@ -40,8 +44,8 @@ fn decode(cell: u32, now: u32) -> (u64, u64) {
 
 impl KeyUse {
     pub fn new() -> Self {
-        let (tables, current, counts, draws) = Default::default();
-        Self { tables, current, counts, draws, started: Instant::now() }
+        let (tables, current, decides_eviction, counts, draws) = Default::default();
+        Self { tables, current, decides_eviction, counts, draws, started: Instant::now() }
     }
 
     fn table(&self) -> &[AtomicU32] {
@@ -54,7 +58,9 @@ impl KeyUse {
     pub fn adapt(&self, store: &Store) {
         let rank = store.settings.eviction().map(|policy| policy.rank);
         self.counts.store(rank == Some(Rank::Lfu), Relaxed);
-        if matches!(rank, Some(Rank::Lru | Rank::Lfu))
+        let decides_eviction = matches!(rank, Some(Rank::Lru | Rank::Lfu));
+        self.decides_eviction.store(decides_eviction, Relaxed);
+        if decides_eviction
             && let (old, next) = (self.table(), self.current.load(Relaxed) + 1)
             && old.len() < store.stored_len()
             && let Some(new) = self.tables.get(next)
@@ -80,9 +86,30 @@ impl KeyUse {
         ((now.saturating_duration_since(self.started).as_millis() as u64 / TICK_MS) as u32) << 8
     }
 
+    /// Records a call that a client has sent.
+    #[inline]
     pub fn note(&self, call: &Call, now: Instant) {
-        let now = self.stamp(now);
+        if !self.decides_eviction.load(Relaxed) {
+            self.touch(call, self.stamp(now), |_| true);
+        }
+    }
+
+    /// Records calls that the applier has run.
+    #[inline]
+    pub fn note_executed(&self, calls: &[Call], store: &Store) {
+        if self.decides_eviction.load(Relaxed) {
+            let (now, databases) = (self.stamp(Instant::now()), store.used_databases());
+            let exists =
+                |key: &[u8]| databases.iter().any(|database| database.get(key, 0).is_some());
+            calls.iter().for_each(|call| self.touch(call, now, exists));
+        }
+    }
+
+    fn touch(&self, call: &Call, now: u32, exists: impl Fn(&[u8]) -> bool) {
         let touch = |key: &Bytes| {
+            if !exists(key) {
+                return;
+            }
             let (cell, mut count) = (self.cell(key), 0);
             if self.counts.load(Relaxed) {
                 count = decode(cell.load(Relaxed), now).1 as u8;

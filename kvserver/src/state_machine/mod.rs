@@ -7,6 +7,8 @@
 //! Each entry purges a bounded number of expired keys. On an idle cluster the leader should propose
 //! [`Proposal::tick`] while [`KvStateMachine::is_tick_due`] is true.
 
+#[cfg(test)]
+mod memory_tests;
 mod proposal;
 #[cfg(test)]
 mod replica_tests;
@@ -18,6 +20,8 @@ use std::num::NonZeroU64;
 
 use squall_script::Engine;
 
+use crate::command::budget::{Budget, PIPELINE_BYTES_MAX, REPLIES_TOO_LARGE, reply_bytes};
+use crate::command::collection::REPEATED_BYTES_MAX;
 use crate::command::prelude::*;
 use crate::command::{
     Batch, Blocking, Call, Context, PENDING, Random, ScriptObserver, Waiting, flag,
@@ -27,9 +31,6 @@ use crate::resp::Reply;
 use crate::session::{NOT_KEPT, SessionError, SessionLimits, Sessions};
 use crate::store::{Change, Mark, Message, SnapshotError, Store};
 use squall_raft::planted::{PlantedBug, planted};
-
-/// Beyond this size of replies, the rest of a pipeline of reads waits until the client takes them.
-const QUERY_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) use proposal::Entry;
 pub use proposal::{Proposal, ProposalError};
@@ -270,7 +271,9 @@ impl KvStateMachine {
         let user = caller.map(|caller| self.store.users.resolve(&caller.user));
         let tracks_reads = caller.is_some_and(|caller| caller.tracks_reads);
         let (caller, is_full) = (caller.zip(user.as_deref()), entry.is_full);
-        let db = Writer::new(&mut self.store, &mut self.engine, &context, index);
+        let budget = Budget::new(&self.store, entry.memory_bytes_max, || batch.bytes());
+        let db =
+            Writer { budget, ..Writer::new(&mut self.store, &mut self.engine, &context, index) };
         let db = Writer { protocol, script_steps, is_full, observer, caller, tracks_reads, ..db };
         let replies =
             Execution { db, sessions: &mut self.sessions, waiters: &mut self.waiters, term }
@@ -294,14 +297,16 @@ impl KvStateMachine {
         let database = store.database(batch.database.into());
         let mut copied_bytes = 0;
         let query = |call: &Call| {
-            if batch.script_steps > 0 && copied_bytes > QUERY_BYTES_MAX {
+            if batch.script_steps > 0 && copied_bytes > PIPELINE_BYTES_MAX {
                 return PENDING;
+            } else if copied_bytes > REPEATED_BYTES_MAX {
+                return REPLIES_TOO_LARGE;
             }
             let random = Random(random.next());
             let reply = call.query(Reader { store, database, now_ms, protocol, random });
-            // A string shares the store's memory.
-            if !matches!(reply, Frame::Bulk(_)) {
-                copied_bytes += reply.encoded_bytes_min();
+            // A whole string shares the store's memory.
+            if !matches!(&reply, Frame::Bulk(string) if !string.is_unique()) {
+                copied_bytes += reply_bytes(&reply);
             }
             reply
         };
@@ -412,7 +417,7 @@ impl Execution<'_> {
             return db.refused_for_quota(error);
         }
         let seen = db.store.changes.end();
-        let reply = call.run(db);
+        let reply = db.run_counted(call);
         if let (Blocking::Waits(wait), Some(session)) =
             (std::mem::replace(&mut db.blocking, Blocking::Never), proposal.session)
         {
@@ -420,7 +425,11 @@ impl Execution<'_> {
             return PENDING;
         }
         self.waiters.serve(db, seen, self.sessions, self.term);
-        if db.is_postponed { PENDING } else { reply }
+        if db.is_postponed {
+            return PENDING;
+        }
+        db.is_postponed = batch.script_steps > 0 && db.has_filled_pipeline();
+        reply
     }
 }
 

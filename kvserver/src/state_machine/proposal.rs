@@ -3,13 +3,15 @@
 //! ```text
 //! version           u8       1, and 2 from feature level 4 on
 //! flags             u8       bit 0: a session follows; bit 1: a trace; bit 2: a level;
-//!                            bit 3, in format 2: the store is beyond its memory limit
+//!                            bit 3, in format 2: the store is beyond its memory limit;
+//!                            bit 4, from feature level 6 on: a memory limit follows
 //! client id         16 bytes, little-endian; only with a session
 //! seq               varint, at least 1; only with a session
 //! trace             u64, little-endian, not 0; only with a trace
 //! level             varint   the cluster's from now on, at least 2; only with a level
 //! now_ms            varint   the leader's time, below 2^62
 //! value_bytes_max   varint   the leader's limit on what appending may make
+//! memory_bytes_max  varint   the leader's; only with a memory limit
 //! commands          varint   their number, then for each:
 //!   arguments       varint   their number, then for each: varint length, bytes
 //! ```
@@ -34,6 +36,7 @@ const HAS_SESSION: u8 = 1;
 const HAS_TRACE: u8 = 2;
 const HAS_LEVEL: u8 = 4;
 const IS_FULL: u8 = 8;
+const HAS_MEMORY_LIMIT: u8 = 16;
 
 /// The command that sets the skew of log time. It is not in the table, so no client can send it.
 const SET_SKEW: &[u8] = b"\0skew";
@@ -106,7 +109,16 @@ impl<Commands: Borrow<Vec<Vec<Bytes>>>> Proposal<Commands> {
 impl Proposal<&Batch> {
     /// Encodes an entry of format 2.
     pub(crate) fn encode_batch(&self, is_full: bool) -> Bytes {
+        self.encode_limited(is_full, 0)
+    }
+
+    /// The same with the leader's `memory_bytes_max`; 0 for none.
+    pub(crate) fn encode_limited(&self, is_full: bool, memory_bytes_max: u64) -> Bytes {
         let mut out = self.encode_head(VERSION, is_full, 64 + self.commands.bytes());
+        if memory_bytes_max > 0 {
+            out[1] |= HAS_MEMORY_LIMIT;
+            codec::put_varint(&mut out, memory_bytes_max);
+        }
         self.commands.encode(&mut out);
         out.into()
     }
@@ -116,18 +128,25 @@ impl Proposal<&Batch> {
 pub(crate) struct Entry {
     pub proposal: Proposal<Batch>,
     pub is_full: bool,
+    /// The leader's; 0 for none.
+    pub memory_bytes_max: u64,
 }
 
 impl Entry {
     pub fn decode(entry: &Bytes) -> Result<Self, ProposalError> {
         if entry.first() != Some(&VERSION) {
-            return Proposal::decode(entry)
-                .map(|proposal| Self { proposal: proposal.map(Batch::from), is_full: false });
+            let proposal = Proposal::decode(entry)?.map(Batch::from);
+            return Ok(Self { proposal, is_full: false, memory_bytes_max: 0 });
         }
         let mut rest = &entry[..];
         let head = Proposal::take_head(&mut rest)?;
+        let memory_bytes_max = take_memory_limit(entry[1], &mut rest)?;
         let batch = Batch::decode(entry, rest).ok_or(Malformed("a malformed batch"))?;
-        Ok(Self { proposal: head.map(|_| batch), is_full: entry[1] & IS_FULL != 0 })
+        Ok(Self {
+            proposal: head.map(|_| batch),
+            is_full: entry[1] & IS_FULL != 0,
+            memory_bytes_max,
+        })
     }
 
     pub(super) fn skew_ms(&self) -> Option<i64> {
@@ -141,6 +160,7 @@ impl Entry {
     pub(super) fn peek(entry: &[u8]) -> Option<(u8, &[u8])> {
         let mut rest = entry;
         Proposal::take_head(&mut rest).ok()?;
+        take_memory_limit(entry[1], &mut rest).ok()?;
         Some((if entry[0] == VERSION { Batch::take_head(&mut rest)?.database } else { 0 }, rest))
     }
 }
@@ -235,8 +255,8 @@ impl Proposal {
             return Err(ProposalError::UnknownVersion { found });
         }
         let flags = rest.get_u8();
-        let known =
-            HAS_SESSION | HAS_TRACE | HAS_LEVEL | if found == VERSION { IS_FULL } else { 0 };
+        let of_version = if found == VERSION { IS_FULL | HAS_MEMORY_LIMIT } else { 0 };
+        let known = HAS_SESSION | HAS_TRACE | HAS_LEVEL | of_version;
         if flags & !known != 0 {
             return Err(Malformed("unknown flags"));
         }
@@ -267,6 +287,10 @@ impl Proposal {
         let value_bytes_max = number(rest)?;
         Ok(Self { session, trace, level, now_ms, value_bytes_max, commands: Vec::new() })
     }
+}
+
+fn take_memory_limit(flags: u8, rest: &mut impl Buf) -> Result<u64, ProposalError> {
+    if flags & HAS_MEMORY_LIMIT == 0 { Ok(0) } else { number(rest) }
 }
 
 fn number(rest: &mut impl Buf) -> Result<u64, ProposalError> {

@@ -95,9 +95,9 @@ impl<'a> From<&'a ChangeKind> for Noted<'a> {
     }
 }
 
-/// A place in a log: the changes, the encoded bytes and the shared values before it.
+/// A place in a log: the changes, the encoded bytes, the shared values and their bytes before it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Mark(usize, usize, usize);
+pub(crate) struct Mark(usize, usize, usize, usize);
 
 #[derive(Debug, Default)]
 pub(crate) struct ChangeLog {
@@ -105,6 +105,7 @@ pub(crate) struct ChangeLog {
     /// For each: a byte with database, "is shared" and kind; the key; the expiry; the value.
     encoded: Vec<u8>,
     shared: Vec<Bytes>,
+    shared_bytes: usize,
 }
 
 const IS_SHARED: u8 = 8;
@@ -118,12 +119,16 @@ impl ChangeLog {
         self.len
     }
 
-    pub fn end(&self) -> Mark {
-        Mark(self.len, self.encoded.len(), self.shared.len())
+    pub fn bytes(&self) -> u64 {
+        (self.encoded.len() + self.shared_bytes) as u64
     }
 
-    pub fn truncate(&mut self, Mark(len, bytes, shared): Mark) {
-        self.len = len;
+    pub fn end(&self) -> Mark {
+        Mark(self.len, self.encoded.len(), self.shared.len(), self.shared_bytes)
+    }
+
+    pub fn truncate(&mut self, Mark(len, bytes, shared, shared_bytes): Mark) {
+        (self.len, self.shared_bytes) = (len, shared_bytes);
         self.encoded.truncate(bytes);
         self.encoded.shrink_to(1 << 20);
         self.shared.truncate(shared);
@@ -138,6 +143,7 @@ impl ChangeLog {
         put_bytes(&mut self.encoded, change.key);
         put_varint(&mut self.encoded, optional(change.expires_at_ms));
         if is_shared {
+            self.shared_bytes += change.value.len();
             self.shared.push(
                 change.shared.cloned().unwrap_or_else(|| Bytes::copy_from_slice(change.value)),
             );
@@ -151,7 +157,7 @@ impl ChangeLog {
         self.after(Mark::default())
     }
 
-    pub fn after(&self, Mark(_, bytes, shared): Mark) -> impl Iterator<Item = Noted<'_>> {
+    pub fn after(&self, Mark(_, bytes, shared, _): Mark) -> impl Iterator<Item = Noted<'_>> {
         use Kind::*;
         let (mut rest, mut shared) = (&self.encoded[bytes..], self.shared[shared..].iter());
         std::iter::from_fn(move || {

@@ -26,8 +26,10 @@ pub(crate) struct Database {
     /// One for each slot, or none before the first record.
     pub(super) buckets: Vec<Bucket>,
     pub(super) len: usize,
-    /// Invariant: the sum of [`Record::bytes`].
+    /// Invariant: the sum of [`Database::bytes_of`].
     pub(super) bytes: u64,
+    /// From [`SAFEGUARDS`](crate::features::SAFEGUARDS) on.
+    pub(super) counts_names: bool,
     /// Invariant: exactly the records with an expiry.
     pub(super) expiries: Deadlines,
     /// Invariant: exactly the hashes with a field that expires, by the first such field.
@@ -47,10 +49,10 @@ struct Indexed {
     field_expiry_ms: Option<u64>,
 }
 
-impl From<&Record> for Indexed {
-    fn from(record: &Record) -> Self {
+impl Indexed {
+    fn of(record: &Record, counts_names: bool) -> Self {
         Self {
-            bytes: record.bytes(),
+            bytes: record.bytes() + if counts_names { record.name_bytes() } else { 0 },
             expiry_ms: record.expires_at_ms(),
             field_expiry_ms: record.field_expiry_ms(),
         }
@@ -64,7 +66,18 @@ pub(super) fn due(deadlines: &Deadlines, now_ms: u64) -> impl Iterator<Item = &A
 impl Database {
     pub(super) fn new(order: Order, removed: Option<RemovedVersions>) -> Self {
         let (buckets, expiries, field_expiries, keys, accounts) = Default::default();
-        Self { order, buckets, len: 0, bytes: 0, expiries, field_expiries, keys, accounts, removed }
+        Self {
+            order,
+            buckets,
+            len: 0,
+            bytes: 0,
+            counts_names: false,
+            expiries,
+            field_expiries,
+            keys,
+            accounts,
+            removed,
+        }
     }
 
     /// Counts the visible records, in time proportional to those that wait to be purged.
@@ -84,6 +97,22 @@ impl Database {
 
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Returns the memory accounted to a record.
+    pub fn bytes_of(&self, record: &Record) -> u64 {
+        Indexed::of(record, self.counts_names).bytes
+    }
+
+    /// Starts to count the names of groups and consumers. Takes one pass over all records.
+    pub(super) fn count_names(&mut self) {
+        if std::mem::replace(&mut self.counts_names, true) {
+            return;
+        }
+        let streams = self.records_from(0).filter(|record| record.name_bytes() > 0);
+        for record in Vec::from_iter(streams.cloned()) {
+            self.reindex(record.key(), Indexed::of(&record, false), Indexed::of(&record, true));
+        }
     }
 
     /// Returns when the first key or field in memory expires.
@@ -226,7 +255,7 @@ impl Database {
         if self.buckets.is_empty() {
             self.buckets.resize(SLOTS, Bucket::Empty);
         }
-        let (position, new) = (record.position(), Indexed::from(&record));
+        let (position, new) = (record.position(), Indexed::of(&record, self.counts_names));
         let replaced = match self.buckets[slot_of(position)].entry(position, key, HASH_BITS) {
             (records, Ok(index)) => Some(std::mem::replace(&mut records[index], record)),
             (records, Err(index)) => {
@@ -240,7 +269,8 @@ impl Database {
                 None
             }
         };
-        self.reindex(key, replaced.as_ref().map(Indexed::from).unwrap_or_default(), new);
+        let old = replaced.as_ref().map(|old| Indexed::of(old, self.counts_names));
+        self.reindex(key, old.unwrap_or_default(), new);
         replaced
     }
 
@@ -254,7 +284,8 @@ impl Database {
         let (records, found) =
             self.buckets.get_mut(slot_of(position))?.entry(position, key, HASH_BITS);
         let record = &mut records[found.ok()?];
-        let (old, result, new) = (Indexed::from(&*record), change(record), Indexed::from(&*record));
+        let old = Indexed::of(record, self.counts_names);
+        let (result, new) = (change(record), Indexed::of(record, self.counts_names));
         self.reindex(key, old, new);
         Some(result)
     }
@@ -265,7 +296,7 @@ impl Database {
         let record = records.remove(found.ok()?);
         self.len -= 1;
         self.keys.remove(key);
-        self.reindex(key, Indexed::from(&record), Indexed::default());
+        self.reindex(key, Indexed::of(&record, self.counts_names), Indexed::default());
         Some(record)
     }
 

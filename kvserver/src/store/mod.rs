@@ -176,6 +176,7 @@ impl Store {
     /// Migrates to [`SAFEGUARDS`](crate::features::SAFEGUARDS).
     pub(crate) fn enable_safeguards(&mut self) {
         self.has_safeguards = true;
+        self.count_names();
     }
 
     /// Starts to remember the versions of removed keys, if it does not yet.

@@ -31,6 +31,19 @@ impl Store {
         accounts.filter(|account| account.user == user).map(|account| account.bytes).sum()
     }
 
+    /// Returns the memory that the limits on the whole store count.
+    #[inline]
+    pub(crate) fn counted_bytes(&self) -> u64 {
+        self.bytes() + self.scripts.retained_bytes()
+    }
+
+    /// Starts to count the names of groups and consumers. Takes one pass over all keys.
+    pub(crate) fn count_names(&mut self) {
+        for database in self.databases.iter_mut() {
+            offload_if(database.len >= LONG_COST, || database.count_names());
+        }
+    }
+
     /// Adapts the accounts to the users. New patterns take one pass over all keys.
     pub(crate) fn update_accounts(&mut self) {
         for database in self.databases.iter_mut() {
@@ -41,7 +54,8 @@ impl Store {
                 let account = Account { user: user.name.clone(), patterns, bytes: 0 };
                 let count = || {
                     let own = |record: &&Record| account.covers(record.key());
-                    database.records_from(0).filter(own).map(Record::bytes).sum()
+                    let records = database.records_from(0).filter(own);
+                    records.map(|record| database.bytes_of(record)).sum()
                 };
                 let bytes = known.unwrap_or_else(|| offload_if(database.len >= LONG_COST, count));
                 database.accounts.push(Account { bytes, ..account });

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
 use super::WrongType;
-use super::types::{Collection, Contents, Hash, Type, Typed};
+use super::types::{Collection, Contents, Hash, Stream, Type, Typed};
 use crate::codec::{self, Sink};
 
 /// A longer value has an allocation of its own, which replies share and `APPEND` grows in place.
@@ -270,6 +270,11 @@ impl Record {
         // With the unused space of leaves, and the inner nodes.
         let large = self.large().map_or(0, |large| LARGE_BYTES + large.bytes() * 5 / 4);
         (PLACE_BYTES + own + large + index + expiry) as u64
+    }
+
+    /// Returns the size of the names of a stream's groups and consumers, which `bytes` omits.
+    pub(super) fn name_bytes(&self) -> u64 {
+        self.large().and_then(Stream::of).map_or(0, Stream::name_bytes) as u64
     }
 
     fn fields(&self) -> (&[u8], Type, Vec<u8>, Option<u64>, u64) {

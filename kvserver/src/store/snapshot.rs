@@ -121,6 +121,9 @@ impl Store {
     }
 
     pub(crate) fn read_trailer(&mut self, input: &mut impl BufRead) -> Result<(), SnapshotError> {
+        if self.has_safeguards {
+            self.count_names();
+        }
         self.skew_ms = i64::from_le_bytes(codec::read_array(input)?);
         for index in 0..self.stored_databases() {
             let mut removed = RemovedVersions::read(input)?;
@@ -152,7 +155,7 @@ impl Store {
         let input = &mut &bytes[..];
         let mut copy =
             Self::read_records(self.databases[0].order.hash_key, self.has_types(), input)?;
-        copy.has_users = self.has_users;
+        (copy.has_users, copy.has_safeguards) = (self.has_users, self.has_safeguards);
         copy.read_trailer(input)?;
         if self.packs {
             (self.databases, self.settings, self.scripts) =

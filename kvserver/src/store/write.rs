@@ -269,6 +269,7 @@ impl Store {
         let database = &mut self.databases[self.selected];
         let removed = database.removed.as_ref().map(|_| RemovedVersions::new(revision));
         let old = std::mem::replace(database, Database::new(database.order, removed));
+        database.counts_names = old.counts_names;
         database.accounts.clone_from(&old.accounts);
         database.accounts.iter_mut().for_each(|account| account.bytes = 0);
         match &mut self.undo {

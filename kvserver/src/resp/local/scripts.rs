@@ -71,9 +71,12 @@ pub fn check_busy(front: &FrontEnd, spec: &Spec) -> Parsed<()> {
 }
 
 /// Replaces the replies of a postponed script, and of the calls after it, by their real ones.
+/// Calls that are postponed for another reason stay so.
 #[inline(never)]
 pub fn finish_postponed(connection: &mut Connection, batch: &Batch, replies: &mut Vec<Frame>) {
-    while let Some(at) = replies.iter().position(|reply| *reply == PENDING) {
+    while let Some(at) = replies.iter().position(|reply| *reply == PENDING)
+        && batch.calls[at].spec.has(flag::LUA)
+    {
         replies.truncate(at);
         replies.push(run_long(connection, &batch.calls[at]));
         if let rest @ [_, ..] = &batch.calls[at + 1..] {

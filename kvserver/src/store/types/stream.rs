@@ -10,8 +10,10 @@ use bytes::Bytes;
 use super::{Contents, Sink, Tree, split_u64};
 use crate::codec::{self, Varint};
 
-/// The memory accounted to a group or a consumer.
+/// The memory accounted to a group or a consumer, without its name.
 const NAMED_BYTES: usize = 128;
+/// The id, the time and the count of a pending entry.
+const PENDING_BYTES: usize = 32;
 
 /// Milliseconds in the upper half, a sequence number in the lower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,6 +69,10 @@ pub(crate) struct Entry<'a> {
 impl<'a> Entry<'a> {
     fn new(mut entry: &'a [u8]) -> Self {
         Self { id: Id::take(&mut entry).unwrap_or_default(), fields: entry }
+    }
+
+    pub fn bytes(self) -> usize {
+        self.fields.len()
     }
 
     /// Returns names and values in turn.
@@ -160,6 +166,11 @@ impl Stream {
         self.groups.get(name).map(Arc::as_ref)
     }
 
+    /// Returns the size of the names of groups and consumers, which [`Contents::bytes`] omits.
+    pub fn name_bytes(&self) -> usize {
+        self.groups.iter().map(|(name, group)| name.len() + group.name_bytes).sum()
+    }
+
     /// Returns a group for a change; creates it if it is absent.
     pub fn group_mut(&mut self, name: &[u8]) -> &mut Group {
         self.edits += 1;
@@ -241,6 +252,8 @@ pub(crate) struct Group {
     pub entries_read: Option<u64>,
     pending: Tree,
     consumers: BTreeMap<Arc<[u8]>, Consumer>,
+    /// Invariant: the size of the names in `consumers`.
+    name_bytes: usize,
 }
 
 impl Group {
@@ -252,12 +265,23 @@ impl Group {
     pub fn touch(&mut self, consumer: &[u8], now_ms: u64) -> bool {
         let known = self.consumers.len();
         self.consumers.entry(consumer.into()).or_default().seen_ms = now_ms;
-        self.consumers.len() > known
+        let is_new = self.consumers.len() > known;
+        self.name_bytes += if is_new { consumer.len() } else { 0 };
+        is_new
+    }
+
+    /// Estimates by how much the group grows if a consumer gets `entries` more pending entries.
+    pub fn growth_bytes(&self, consumer: &[u8], entries: usize) -> usize {
+        let is_known = self.consumers.contains_key(consumer);
+        let own = if is_known { 0 } else { NAMED_BYTES + consumer.len() };
+        // Each pending entry has a copy of the name.
+        entries.saturating_mul((PENDING_BYTES + consumer.len()) * 3 / 2).saturating_add(own)
     }
 
     /// Removes a consumer with its pending entries, and counts those.
     pub fn remove_consumer(&mut self, name: &[u8]) -> usize {
-        let consumer = self.consumers.remove(name).unwrap_or_default();
+        let Some(consumer) = self.consumers.remove(name) else { return 0 };
+        self.name_bytes -= name.len();
         consumer.pending.iter().filter(|id| self.pending.remove_sorted(id)).count()
     }
 
@@ -375,15 +399,15 @@ impl Contents for Stream {
         let counters =
             Counters { last_id, max_deleted_id, entries_added: codec::take_varint(input)? };
         let groups = decode_named(input, |input| {
-            Some(Arc::new(Group {
-                last_id: Id::take(input)?,
-                entries_read: codec::take_varint(input)?.checked_sub(1),
-                pending: Tree::decode(input)?,
-                consumers: decode_named(input, |input| {
-                    let seen_ms = codec::take_varint(input)?;
-                    Some(Consumer { seen_ms, pending: Tree::decode(input)? })
-                })?,
-            }))
+            let last_id = Id::take(input)?;
+            let entries_read = codec::take_varint(input)?.checked_sub(1);
+            let pending = Tree::decode(input)?;
+            let consumers = decode_named(input, |input| {
+                let seen_ms = codec::take_varint(input)?;
+                Some(Consumer { seen_ms, pending: Tree::decode(input)? })
+            })?;
+            let name_bytes = consumers.keys().map(|name| name.len()).sum();
+            Some(Arc::new(Group { last_id, entries_read, pending, consumers, name_bytes }))
         })?;
         Some(Self { entries, counters, groups, edits: 0 })
     }
