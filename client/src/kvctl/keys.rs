@@ -7,13 +7,20 @@ use anyhow::bail;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::output::{bytes_json, plain, print_reply, reply_text, say};
+use super::output::{bytes_json, plain, print_reply, quoted, reply_text, say};
 use super::{Cluster, CommandKind, NOT_DONE};
-use crate::Reply;
-use crate::prefix_end;
+use crate::{KvClient, Reply, prefix_end};
 
 /// Keys per `RANGE` request.
 const PAGE: usize = 1000;
+/// The types other than strings, each with the words before and after the key that read it.
+const COLLECTIONS: [(&str, &str, &str); 5] = [
+    ("hash", "HGETALL", ""),
+    ("list", "LRANGE", " 0 -1"),
+    ("set", "SMEMBERS", ""),
+    ("zset", "ZRANGE", " 0 -1 WITHSCORES"),
+    ("stream", "XRANGE", " - +"),
+];
 
 #[derive(clap::Args)]
 pub struct Put {
@@ -78,7 +85,7 @@ pub struct List {
     /// Print at most this many keys.
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
-    /// Print the values, too, after a tab.
+    /// Print the values of strings, too, after a tab; for other keys the type, such as (hash).
     #[arg(long)]
     values: bool,
 }
@@ -108,6 +115,21 @@ pub fn execute(cluster: &Cluster, command: Vec<Bytes>) -> anyhow::Result<Reply> 
     Ok(replies.remove(0))
 }
 
+/// Executes a command on one key, its first argument. An error reply is a failure.
+fn execute_on_key(cluster: &Cluster, command: Vec<Bytes>) -> anyhow::Result<Reply> {
+    let key = command[1].clone();
+    let reply = execute(cluster, command)?;
+    let Reply::Error(text) = &reply else { return Ok(reply) };
+    if text.starts_with("WRONGTYPE")
+        && let Reply::Status(name) = execute(cluster, vec!["TYPE".into(), key.clone()])?
+        && let Some((_, read, range)) = COLLECTIONS.iter().find(|(known, ..)| *known == name)
+    {
+        let key = plain(&key);
+        bail!("'{key}' is a {name}, not a string; read it with `kvctl exec {read} '{key}'{range}`");
+    }
+    bail!("{}", reply_text(&reply))
+}
+
 fn words(words: &[&str]) -> Vec<Bytes> {
     words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }
@@ -132,7 +154,8 @@ impl Put {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let Put { key, value, .. } = &self;
         if let Some(version) = self.if_version {
-            let reply = execute(cluster, words(&["EXCAS", key, value, &version.to_string()]))?;
+            let reply =
+                execute_on_key(cluster, words(&["EXCAS", key, value, &version.to_string()]))?;
             return Ok(match &reply {
                 Reply::Array(items) if items.first() == Some(&Reply::OK) => done(cluster),
                 Reply::Array(items) => {
@@ -153,7 +176,7 @@ impl Put {
         if let Some(seconds) = self.ttl {
             command.extend(words(&["EX", &seconds.to_string()]));
         }
-        Ok(match execute(cluster, command)? {
+        Ok(match execute_on_key(cluster, command)? {
             Reply::Status(_) => done(cluster),
             Reply::Nil if self.if_absent => {
                 refuse(cluster, &format!("there is a key '{key}' already"))
@@ -167,7 +190,7 @@ impl Put {
 impl Get {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let key = &self.key;
-        let Reply::Array(found) = execute(cluster, words(&["EXGET", key]))? else {
+        let Reply::Array(found) = execute_on_key(cluster, words(&["EXGET", key]))? else {
             return Ok(refuse(cluster, &format!("there is no key '{key}'")));
         };
         let [Reply::Bulk(value), Reply::Integer(version)] = &found[..] else {
@@ -189,7 +212,7 @@ impl Get {
 
 impl Append {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        match execute(cluster, words(&["APPEND", &self.key, &self.value]))? {
+        match execute_on_key(cluster, words(&["APPEND", &self.key, &self.value]))? {
             Reply::Integer(bytes) if cluster.json => {
                 say!("{}", json!({ "done": true, "bytes": bytes }))
             }
@@ -210,7 +233,7 @@ impl Del {
             (None, None) => words(&["DEL", key]),
         };
         let is_conditional = self.if_value.is_some() || self.if_version.is_some();
-        Ok(match execute(cluster, command)? {
+        Ok(match execute_on_key(cluster, command)? {
             Reply::Integer(1) => done(cluster),
             Reply::Integer(0) if is_conditional => {
                 refuse(cluster, &format!("'{key}' is not what it should be"))
@@ -247,23 +270,12 @@ impl List {
                 bail!("unexpected reply: {}", reply.as_ref().map(reply_text).unwrap_or_default());
             };
             let [next, Reply::Array(found)] = &page[..] else { bail!("the reply is not a range") };
-            for item in found.chunks(if self.values { 2 } else { 1 }) {
-                let bytes = |index: usize| match item.get(index) {
-                    Some(Reply::Bulk(bytes)) => bytes.clone(),
-                    _ => Bytes::new(),
-                };
-                let (key, value) = (bytes(0), bytes(1));
-                let line = match (cluster.json, self.values) {
-                    (true, true) => {
-                        json!({ "key": bytes_json(&key), "value": bytes_json(&value) }).to_string()
-                    }
-                    (true, false) => json!({ "key": bytes_json(&key) }).to_string(),
-                    (false, true) => format!("{}\t{}", plain(&key), plain(&value)),
-                    (false, false) => plain(&key),
-                };
-                writeln!(out, "{line}")?;
-                left -= 1;
-            }
+            let lines = match self.values {
+                true => lines_with_values(kv_client, found, cluster.json)?,
+                false => found.iter().map(|key| key_line(bulk(key), cluster.json)).collect(),
+            };
+            left = left.saturating_sub(lines.len());
+            lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
             match next {
                 Reply::Bulk(next) => from = next.clone(),
                 _ => break,
@@ -272,6 +284,54 @@ impl List {
         out.flush()?;
         Ok(ExitCode::SUCCESS)
     }
+}
+
+fn bulk(reply: &Reply) -> &[u8] {
+    if let Reply::Bulk(bytes) = reply { bytes } else { &[] }
+}
+
+fn key_line(key: &[u8], as_json: bool) -> String {
+    if as_json { json!({ "key": bytes_json(key) }).to_string() } else { plain(key) }
+}
+
+/// Formats a page of `RANGE`, in which the value of a collection is nil.
+fn lines_with_values(
+    kv_client: &KvClient,
+    found: &[Reply],
+    as_json: bool,
+) -> anyhow::Result<Vec<String>> {
+    let pairs = || found.chunks_exact(2).map(|pair| (bulk(&pair[0]), &pair[1]));
+    let collections = pairs().filter(|(_, value)| **value == Reply::Nil);
+    let requests =
+        Vec::from_iter(collections.map(|(key, _)| vec!["TYPE".into(), key.to_vec().into()]));
+    let types = if requests.is_empty() { Vec::new() } else { kv_client.execute(requests, true)? };
+    let (mut types, mut lines) = (types.into_iter(), Vec::new());
+    for (key, value) in pairs() {
+        lines.extend(match value {
+            Reply::Bulk(value) => Some(string_line(key, value, as_json)),
+            _ => match types.next() {
+                // The key has changed since the page was read.
+                Some(Reply::Status(name)) if name == "none" || name == "string" => {
+                    kv_client.get(key)?.map(|value| string_line(key, &value, as_json))
+                }
+                Some(Reply::Status(name)) if as_json => {
+                    Some(json!({ "key": bytes_json(key), "type": name, "value": null }).to_string())
+                }
+                Some(Reply::Status(name)) => Some(format!("{}\t({name})", plain(key))),
+                _ => bail!("the reply is not a type"),
+            },
+        });
+    }
+    Ok(lines)
+}
+
+fn string_line(key: &[u8], value: &[u8], as_json: bool) -> String {
+    if as_json {
+        return json!({ "key": bytes_json(key), "value": bytes_json(value) }).to_string();
+    }
+    let in_brackets = value.strip_prefix(b"(").and_then(|rest| rest.strip_suffix(b")"));
+    let looks_like_type = COLLECTIONS.iter().any(|(name, ..)| in_brackets == Some(name.as_bytes()));
+    format!("{}\t{}", plain(key), if looks_like_type { quoted(value) } else { plain(value) })
 }
 
 impl Exec {
