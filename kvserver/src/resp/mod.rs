@@ -8,6 +8,7 @@ mod activity;
 mod backend;
 mod client_memory;
 mod clients;
+mod clip;
 mod connection;
 mod front_end;
 mod hub;

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use super::FrontEnd;
+use super::clip::Clip;
 use super::local::session;
 use crate::command::Call;
 use crate::command::prelude::*;
@@ -52,11 +53,16 @@ impl Visit<'_> {
         self.front.hub.is_in_doubt(self.user.as_bytes(), std::time::Instant::now())
     }
 
-    /// Runs one command, which must not block.
-    pub fn run(&self, database: u8, command: &[Vec<u8>]) -> Outcome {
+    /// Runs one command, which must not block. Longer strings in the reply are cut to the limit.
+    pub fn run(
+        &self,
+        database: u8,
+        command: &[Vec<u8>],
+        string_bytes_max: Option<usize>,
+    ) -> Outcome {
         let (mut request, mut reply) = (Vec::new(), vec![0; REPLY_BYTES_MAX]);
         Frame::bulks(command).encode(Protocol::Resp2, &mut request);
-        let mut output = &mut reply[..];
+        let mut output = Clip::new(&mut reply[..], string_bytes_max.unwrap_or(usize::MAX));
         let mut connection = self.front.connect(&mut output, self.addresses);
         self.sign_in(&mut connection)?;
         if database != 0 {

@@ -177,6 +177,62 @@ await scenario("collections of every type are created, changed and paged", {}, a
   await row("121 last");
 });
 
+await scenario("text with Windows line ends is readable, and keeps them", {}, async () => {
+  const text = "\ufeff第一行\r\nC:\\第二行";
+  redis("-n", 4, "SET", "note", text);
+  await open("keys");
+  await page.getByLabel("Database").selectOption("4");
+  await press("note");
+  await see("第一行\\x0d C:\\x5c第二行");
+  await change("Edit");
+  assert.equal(redis("-n", 4, "STRLEN", "note"), String(Buffer.byteLength(text)));
+  redis("-n", 4, "FLUSHDB");
+});
+
+await scenario("a search finds a name or a rare pattern among many keys", {}, async () => {
+  const fill = "for n = 1, 1000 do redis.call('SET', ARGV[1] .. ':' .. n, 1) end";
+  for (let part = 0; part < 20; part++) redis("-n", 4, "EVAL", fill, 0, part);
+  redis("-n", 4, "MSET", "rare", 1, "a[1]", 1);
+  await open("keys");
+  await page.getByLabel("Database").selectOption("4");
+  await see("Next page");
+  for (const [pattern, key] of [
+    ["rare", "rare"],
+    ["a[1]", "a[1]"],
+    ["*are", "rare"],
+  ]) {
+    await page.getByLabel("Pattern").fill(pattern);
+    await press("Search");
+    await page.getByRole("button", { name: key, exact: true }).waitFor();
+    assert.deepEqual(await page.locator("button.link").allInnerTexts(), [key]);
+  }
+  redis("-n", 4, "FLUSHDB");
+});
+
+await scenario("collections beyond the size of a reply are shown in part", {}, async () => {
+  const adds = {
+    hash: "'HSET', KEYS[1], n, long",
+    list: "'RPUSH', KEYS[1], long",
+    set: "'SADD', KEYS[1], long",
+    zset: "'ZADD', KEYS[1], n, long",
+    stream: "'XADD', KEYS[1], '*', n, long",
+  };
+  await open("keys");
+  for (const [type, add] of Object.entries(adds)) {
+    const script = `local n = 1 local long = string.rep('y', 4300000) redis.call(${add})`;
+    redis("-n", 4, "EVAL", script, 1, type);
+  }
+  await page.getByLabel("Database").selectOption("4");
+  for (const type of Object.keys(adds)) {
+    await press(type);
+    await see("Only the start of long elements is shown.");
+    const buttons = await page.locator("td button").allInnerTexts();
+    assert.deepEqual(buttons, ["hash", "stream"].includes(type) ? ["Remove"] : []);
+    await change("Delete");
+  }
+  assert.equal(redis("-n", 4, "DBSIZE"), "0");
+});
+
 await scenario(
   "a restricted user sees only keys, and cannot exceed its rules",
   { user: "<b>店铺</b>" },
@@ -290,7 +346,8 @@ await scenario(
     cluster.kill(1);
     await page.getByRole("link", { name: "Node 3" }).waitFor();
     [1, 2, 3].forEach((id) => cluster.start(id));
-    await see("The cluster is healthy");
+    await row(/^\d leader/);
+    await see("The cluster was unavailable for");
   },
 );
 

@@ -47,6 +47,7 @@ enum Action {
     Command {
         database: u8,
         arguments: Vec<String>,
+        string_bytes_max: Option<usize>,
     },
     Report {
         window: Window,
@@ -110,7 +111,9 @@ pub(super) fn serve(
     let done = |result: Result<_, AdminError>| result.map(|_| Value::Null).map_err(failed);
     let value = match action {
         Action::SignIn => json!({ "right": right, "node_id": admin.node.id }),
-        Action::Command { database, arguments } => run(&visit, *database, arguments)?,
+        Action::Command { database, arguments, string_bytes_max } => {
+            run(&visit, *database, arguments, *string_bytes_max)?
+        }
         Action::Report { window, language } => {
             let is_in_doubt = visit.is_user_in_doubt();
             let mut nodes: Reports = admin.inspect_all(&Inquiry::Report(*window));
@@ -147,13 +150,18 @@ fn hide_keys(workload: &mut Workload) {
     workload.slow.iter_mut().for_each(|slow| slow.key.clear());
 }
 
-fn run(visit: &Visit, database: u8, arguments: &[String]) -> Result<Value, Response> {
+fn run(
+    visit: &Visit,
+    database: u8,
+    arguments: &[String],
+    string_bytes_max: Option<usize>,
+) -> Result<Value, Response> {
     if !arguments.first().is_some_and(|name| COMMANDS.split(' ').any(|known| known == name)) {
         return Err(failed(format!("the console runs only {COMMANDS}")));
     }
     let bytes = |text: &String| text.chars().map(u8::try_from).collect();
     let command: Vec<_> = arguments.iter().map(bytes).collect::<Result<_, _>>().map_err(failed)?;
-    visit.run(database, &command).map(to_json).map_err(refused)
+    visit.run(database, &command, string_bytes_max).map(to_json).map_err(refused)
 }
 
 fn to_json(reply: Frame) -> Value {

@@ -2,21 +2,42 @@
 
 const PAGE = 100;
 const STRING_BYTES_MAX = 65_536;
+const CUT_BYTES = 1024;
+/** The ways to read a page of a collection. The first whose reply is small enough wins. */
+const PAGE_SIZES = [
+  { count: PAGE },
+  { count: PAGE / 10 },
+  { count: PAGE, bytesMax: CUT_BYTES },
+  { count: 1, bytesMax: CUT_BYTES },
+];
+const SCAN_COUNT_MAX = 5000;
+/** A search then shows what it has, and offers to continue. */
+const SEARCH_MS = 10_000;
+
+const [encoder, decoder] = [new TextEncoder(), new TextDecoder()];
 
 /** @param {string} text */
 const toBinary = (text) =>
-  Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
+  Array.from(encoder.encode(text), (byte) => String.fromCharCode(byte)).join("");
 
 /** Returns null for bytes that a text field would change. @param {string} binary */
 function toText(binary) {
-  const text = new TextDecoder().decode(Uint8Array.from(binary, (byte) => byte.charCodeAt(0)));
+  const text = decoder.decode(Uint8Array.from(binary, (byte) => byte.charCodeAt(0)));
   return toBinary(text) === binary && !/[^\P{Cc}\t\n]/u.test(text) ? text : null;
 }
 
+/** One character of UTF-8 beyond ASCII, or a byte that is not plain text. */
+const SPECIAL =
+  /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[^\t\n -[\]-~]/g;
+
 /** @param {string} binary */
+const toEscapes = (binary) =>
+  binary.replace(/[^]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
+
+/** Writes as \xNN only what is not text, and then backslashes too. @param {string} binary */
 const readable = (binary) =>
   toText(binary) ??
-  binary.replace(/[^ -~]|\\/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
+  binary.replace(SPECIAL, (part) => (part.length > 1 && toText(part)) || toEscapes(part));
 
 /** Asks for a binary under each label, and returns null if the user cancels.
  * @type {(question: string, labels: string[], old?: string[]) => Promise<string[] | null>} */
@@ -47,7 +68,8 @@ const pairs = (flat) => flat.flatMap((item, at) => (at % 2 ? [] : [[item, flat[a
 /** @typedef {object} Type
  * @property {string[]} columns
  * @property {string[]} [inputs] What `add` takes, if not the columns.
- * @property {(from?: any) => Promise<[string[][], any]>} read The rows, and where more begin.
+ * @property {(count: number, from?: any) => Promise<[string[][], any]>} read The rows, and where
+ *   more begin.
  * @property {(values: string[]) => Promise<unknown>} add
  * @property {(row: string[], value: string) => Promise<unknown>} [edit] Sets the last column.
  * @property {(row: string[]) => Promise<unknown>} [remove] */
@@ -70,8 +92,8 @@ const types = (run) => ({
   },
   hash: {
     columns: [t("Field"), t("Value")],
-    async read(from = 0) {
-      const [next, flat] = await run("HSCAN", from, "COUNT", PAGE);
+    async read(count, from = 0) {
+      const [next, flat] = await run("HSCAN", from, "COUNT", count);
       return [pairs(flat), next !== "0" && next];
     },
     add: (pair) => run("HSET", ...pair),
@@ -81,11 +103,11 @@ const types = (run) => ({
   list: {
     columns: [t("Index"), t("Value")],
     inputs: [t("Value")],
-    async read(from = 0) {
-      const items = [...(await run("LRANGE", from, from + PAGE - 1))];
+    async read(count, from = 0) {
+      const items = [...(await run("LRANGE", from, from + count - 1))];
       return [
         items.map((item, at) => [String(from + at), item]),
-        items.length === PAGE && from + PAGE,
+        items.length === count && from + count,
       ];
     },
     add: ([value]) => run("RPUSH", value),
@@ -99,8 +121,8 @@ const types = (run) => ({
   },
   set: {
     columns: [t("Value")],
-    async read(from = 0) {
-      const [next, members] = await run("SSCAN", from, "COUNT", PAGE);
+    async read(count, from = 0) {
+      const [next, members] = await run("SSCAN", from, "COUNT", count);
       return [[...members].map((member) => [member]), next !== "0" && next];
     },
     add: ([member]) => run("SADD", member),
@@ -108,9 +130,9 @@ const types = (run) => ({
   },
   zset: {
     columns: [t("Value"), t("Score")],
-    async read(from = 0) {
-      const rows = pairs(await run("ZRANGE", from, from + PAGE - 1, "WITHSCORES"));
-      return [rows, rows.length === PAGE && from + PAGE];
+    async read(count, from = 0) {
+      const rows = pairs(await run("ZRANGE", from, from + count - 1, "WITHSCORES"));
+      return [rows, rows.length === count && from + count];
     },
     add: ([member, score]) => run("ZADD", score, member),
     edit: ([member], score) => run("ZADD", score, member),
@@ -119,64 +141,98 @@ const types = (run) => ({
   stream: {
     columns: ["ID", t("Value")],
     inputs: [t("Field"), t("Value")],
-    async read(from = "-") {
-      const entries = [...(await run("XRANGE", from, "+", "COUNT", PAGE))];
+    async read(count, from = "-") {
+      const entries = [...(await run("XRANGE", from, "+", "COUNT", count))];
       const rows = entries.map(([id, flat]) => [
         id,
         pairs(flat)
           .map((pair) => pair.join(": "))
           .join("\n"),
       ]);
-      return [rows, rows.length === PAGE && `(${rows[PAGE - 1][0]}`];
+      return [rows, rows.length === count && `(${rows[count - 1][0]}`];
     },
     add: (pair) => run("XADD", "*", ...pair),
     remove: ([id]) => run("XDEL", id),
   },
 });
 
-/** @type {(database: number, first: string) => Run} */
+/** @type {(database: number, first: string, string_bytes_max?: number) => Run} */
 const commandsOn =
-  (database, first) =>
+  (database, first, string_bytes_max) =>
   (name, ...rest) =>
-    call({ command: { database, arguments: [name, first, ...rest].map(String) } });
+    call({
+      command: { database, arguments: [name, first, ...rest].map(String), string_bytes_max },
+    });
 
-/** @type {(panel: HTMLElement, key: string, run: Run, from?: unknown) => Promise<void>} */
-async function showKey(panel, key, run, from) {
+/** @param {unknown} error */
+const isTooLarge = (error) => String(error).includes("exceeds the console's");
+
+/** Reads as much of a key as a reply can hold. Cells of `bytesMax` are incomplete.
+ * @param {number} database @param {string} key @param {string} name @param {unknown} from
+ * @returns {Promise<{ rows: string[][], next?: any, bytesMax?: number, problem?: string }>} */
+async function readPage(database, key, name, from) {
+  let problem;
+  for (const { count, bytesMax } of PAGE_SIZES) {
+    try {
+      const [rows, next] = await types(commandsOn(database, key, bytesMax))[name].read(count, from);
+      return { rows, next, bytesMax };
+    } catch (error) {
+      problem = /** @type {Error} */ (error).message;
+      if (!isTooLarge(error)) break;
+    }
+  }
+  return { rows: [], problem };
+}
+
+/** @type {(panel: HTMLElement, database: number, key: string, from?: unknown) => Promise<void>} */
+async function showKey(panel, database, key, from) {
+  const run = commandsOn(database, key);
+  const title = h("h2", { tabindex: -1 }, isolated(readable(key)));
+  // The buttons of the previous key must not stay if this one is slow or cannot be read.
+  panel.replaceChildren(title);
   const [name, seconds] = [await run("TYPE"), await run("TTL")];
-  const [type, title] = [types(run)[name], h("h2", { tabindex: -1 }, isolated(readable(key)))];
-  if (!type) return panel.replaceChildren(title, t("The key does not exist."));
-  const { columns, inputs = columns, read, add, edit, remove } = type;
-  const [rows, next] = await read(from);
+  const type = types(run)[name];
+  if (!type) return title.after(t("The key does not exist."));
+  const { columns, inputs = columns, add, edit, remove } = type;
+  const { rows, next, bytesMax = Infinity, problem } = await readPage(database, key, name, from);
+  // The user has chosen another key meanwhile.
+  if (!title.isConnected) return;
+  /** @param {string} cell */
+  const isCut = (cell) => cell.length >= bytesMax;
+  /** @param {string} cell */
+  const shown = (cell) => readable(cell) + (isCut(cell) ? "…" : "");
   /** @type {(label: string, prompt: () => Promise<any>, apply: (input: any) => any) => Node} */
   const change = (label, prompt, apply) =>
     button(label, async () => {
       const input = await prompt();
       if (!input) return;
       await apply(input);
-      await showKey(panel, key, run, from);
+      await showKey(panel, database, key, from);
       announce(t("Done."));
     });
   const removal =
     name === "list" ? t("Remove the first element with this value?") : t("Remove this element?");
   const cells = rows.map((row) => [
-    ...row.map((cell) => isolated(readable(cell))),
+    ...row.map((cell) => isolated(shown(cell))),
     [
       edit &&
+        !row.some(isCut) &&
         change(
           t("Edit"),
           () => askFor(t("Edit"), columns.slice(-1), row.slice(-1)),
           ([value]) => edit(row, value),
         ),
       remove &&
+        !isCut(row[name === "list" ? 1 : 0]) &&
         change(
           t("Remove"),
-          () => ask(removal, isolated(row.map(readable).join(": "))),
+          () => ask(removal, isolated(row.map(shown).join(": "))),
           () => remove(row),
         ),
     ],
   ]);
   const buttons = [
-    next && button(t("Next page"), () => showKey(panel, key, run, next)),
+    next && button(t("Next page"), () => showKey(panel, database, key, next)),
     remove && change(t("Add"), () => askFor(t("Add"), inputs), add),
     change(
       t("Set expiry"),
@@ -193,7 +249,8 @@ async function showKey(panel, key, run, from) {
   panel.replaceChildren(
     title,
     facts,
-    table([...columns, t("Actions")], cells),
+    problem ? h("p", { class: "critical" }, problem) : table([...columns, t("Actions")], cells),
+    rows.flat().some(isCut) ? h("p", {}, t("Only the start of long elements is shown.")) : "",
     h("div", { class: "row" }, buttons),
   );
   title.focus();
@@ -207,32 +264,54 @@ function keysView() {
     h("div"),
     h("section", {}, t("Choose a key.")),
   ];
-  /** @type {(number: number, match: string, cursor: string) => Promise<void>} */
-  async function scan(number, match, cursor) {
-    const keys = [];
+  const query = () => ({ number: Number(database.value), match: toBinary(pattern.value || "*") });
+  async function search() {
+    const { number, match } = query();
+    list.replaceChildren(t("Searching…"));
+    // A name needs no scan, and may contain the characters of a pattern.
+    const type = match !== "*" && (await commandsOn(number, match)("TYPE").catch(() => false));
+    const named = type && type !== "none" ? [match] : [];
+    if (type && !/[*?[\\]/.test(match)) showKeys(number, named);
+    else await scan(number, match, "0", named);
+    // The form ignores a change while it searches.
+    if (number !== query().number) await search();
+  }
+  /** @type {(number: number, match: string, cursor: string, keys: string[]) => Promise<void>} */
+  async function scan(number, match, cursor, keys) {
+    const endMs = performance.now() + SEARCH_MS;
+    const isFull = () => keys.length >= PAGE / 2;
     // A rare pattern needs many calls, which grow so that the first page comes quickly.
-    for (let round = 1; round <= 50 && keys.length < PAGE / 2; round++) {
-      const page = await commandsOn(number, cursor)("SCAN", "MATCH", match, "COUNT", round * PAGE);
-      keys.push(...page[1]);
-      if ((cursor = page[0]) === "0") break;
+    for (let count = PAGE; !isFull() && performance.now() < endMs && list.isConnected;) {
+      try {
+        const page = await commandsOn(number, cursor)("SCAN", "MATCH", match, "COUNT", count);
+        keys.push(...page[1]);
+        if ((cursor = page[0]) === "0") return showKeys(number, keys);
+        count = Math.min(2 * count, SCAN_COUNT_MAX);
+      } catch (error) {
+        if (isTooLarge(error) && count > 1) count = Math.ceil(count / 10);
+        else throw (list.replaceChildren(), error);
+      }
     }
-    const links = keys
+    const more = isFull()
+      ? [button(t("Next page"), () => scan(number, match, cursor, []))]
+      : [
+          t("The search is not finished."),
+          " ",
+          button(t("Continue"), () => scan(number, match, cursor, keys)),
+        ];
+    showKeys(number, keys, h("p", {}, more));
+  }
+  /** @type {(number: number, keys: string[], more?: Node) => void} */
+  function showKeys(number, keys, more) {
+    if (number !== query().number) return;
+    const links = [...new Set(keys)]
       .sort()
       .map((key) =>
-        button(
-          isolated(readable(key) || '""'),
-          () => showKey(panel, key, commandsOn(number, key)),
-          { class: "link" },
-        ),
+        button(isolated(readable(key) || '""'), () => showKey(panel, number, key), {
+          class: "link",
+        }),
       );
-    const more =
-      cursor !== "0" &&
-      h(
-        "p",
-        {},
-        button(t("Next page"), () => scan(number, match, cursor)),
-      );
-    list.replaceChildren(h("div", {}, links, more || (keys.length === 0 && t("None."))));
+    list.replaceChildren(h("div", {}, links, more ?? (keys.length === 0 && t("None."))));
   }
   async function create() {
     const [name, kind] = [
@@ -240,14 +319,14 @@ function keysView() {
       select(Object.keys(types(commandsOn(0, ""))).map((kind) => [kind])),
     ];
     if (!(await ask(t("New key"), field(t("Name"), name), field(t("Type"), kind)))) return;
-    const key = toBinary(name.value);
-    const run = commandsOn(Number(database.value), key);
+    const [number, key] = [Number(database.value), toBinary(name.value)];
+    const run = commandsOn(number, key);
     if ((await run("TYPE")) !== "none") throw new Error(t("The key exists already."));
     const { columns, inputs = columns, add } = types(run)[kind.value];
     const values = await askFor(t("Add"), inputs);
-    if (values) await add(values).then(() => showKey(panel, key, run));
+    if (values) await add(values).then(() => showKey(panel, number, key));
   }
-  const onsubmit = handler(() => scan(Number(database.value), toBinary(pattern.value || "*"), "0"));
+  const onsubmit = handler(search);
   const form = h(
     "form",
     { class: "row", onsubmit },
@@ -256,7 +335,10 @@ function keysView() {
     h("button", {}, t("Search")),
     button(t("New key"), create),
   );
-  database.onchange = () => form.requestSubmit();
+  database.onchange = () => {
+    panel.replaceChildren(t("Choose a key."));
+    form.requestSubmit();
+  };
   queueMicrotask(() => form.requestSubmit());
   return { element: h("div", {}, form, h("div", { class: "grid" }, card(t("Keys"), list), panel)) };
 }
