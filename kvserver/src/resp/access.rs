@@ -189,6 +189,7 @@ impl Connection<'_> {
         let login = Login { user: user.name.clone(), password, at: Instant::now() };
         self.client.state().login = Some(login);
         self.parser.set_authenticated(true);
+        self.anonymous_reply_bytes = 0;
         Ok(())
     }
 

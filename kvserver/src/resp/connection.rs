@@ -27,6 +27,8 @@ const YIELD_AFTER_BYTES: usize = 32 * 1024;
 
 /// A client that retries a refused request immediately must not take the others' processor time.
 const THROTTLE_PAUSE: Duration = Duration::from_millis(10);
+/// A client that has not logged in must not fill an output buffer with errors that it never reads.
+const ANONYMOUS_REPLY_BYTES_MAX: usize = 128 * 1024;
 const REPLIES_MISSING: Frame =
     Frame::error("ERR internal error: the command may or may not have been executed");
 
@@ -43,6 +45,8 @@ pub(crate) struct Connection<'a> {
     pub(super) users_version: u64,
     /// `None` until the client has authenticated.
     pub(super) meter: Option<Arc<Meter>>,
+    /// The replies since the connection last had a user.
+    pub(super) anonymous_reply_bytes: usize,
     pub(super) is_throttled: bool,
     pub(super) caching: tracking::Caching,
     pub(super) touches_keys: bool,
@@ -95,6 +99,7 @@ impl<'a> Connection<'a> {
             user: front.hub.access.default_user(),
             users_version: 0,
             meter: None,
+            anonymous_reply_bytes: 0,
             is_throttled: false,
             caching: tracking::Caching::default(),
             touches_keys: true,
@@ -446,6 +451,10 @@ impl<'a> Connection<'a> {
     fn write(&mut self, frame: Frame) {
         if let Some(meter) = self.meter.as_ref().filter(|_| self.user.limit(Limit::Bytes) > 0) {
             meter.charge_reply(frame.encoded_bytes_min());
+        }
+        if self.meter.is_none() {
+            self.anonymous_reply_bytes += frame.encoded_bytes_min();
+            self.is_closing |= self.anonymous_reply_bytes > ANONYMOUS_REPLY_BYTES_MAX;
         }
         let written = frame.write_to(self.protocol, &mut self.out);
         self.check(written);

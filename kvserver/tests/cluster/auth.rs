@@ -86,3 +86,12 @@ fn without_a_password_another_machine_is_refused_with_a_message() {
     assert_eq!(redis.call(&["AUTH", "correct horse"]), Reply::ok());
     assert_eq!(redis.call(&["GET", "a"]), Reply::bulk("1"));
 }
+
+#[test]
+fn client_without_a_login_gets_a_bounded_amount_of_errors() {
+    let cluster = Cluster::start(&["password=secret"]);
+    let mut redis = cluster.redis(1);
+    redis.send(&b"PING\r\n".repeat(10_000)).unwrap();
+    let replies = (0..10_000).take_while(|_| redis.receive().is_ok()).count();
+    assert!((1000..5000).contains(&replies), "{replies}");
+}
