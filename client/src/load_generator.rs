@@ -20,6 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause after an error reply or a lost connection.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const ZIPF_EXPONENT: f64 = 0.99;
+pub(crate) const KEY_PREFIX: &str = "key:";
 
 /// The command that a request sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -153,6 +154,7 @@ pub struct Progress {
 /// The state that all clients share.
 struct Run {
     load: Load,
+    prefix: String,
     keys: Keys,
     started: Instant,
     requests: AtomicU64,
@@ -162,13 +164,23 @@ struct Run {
 }
 
 /// Generates load until the time is up or `proceed` returns false. Calls it every 250 ms.
+/// It overwrites the keys from `key:0000000000` on, and leaves them in the store.
 ///
 /// # Errors
 /// If the first connection to any of the addresses fails.
 ///
 /// # Blocking
 /// For the duration of the run.
-pub fn run(load: Load, mut proceed: impl FnMut(Progress) -> bool) -> io::Result<Report> {
+pub fn run(load: Load, proceed: impl FnMut(Progress) -> bool) -> io::Result<Report> {
+    run_with_prefix(load, KEY_PREFIX, proceed)
+}
+
+/// Works like [`run`], on keys that begin with `prefix`.
+pub(crate) fn run_with_prefix(
+    load: Load,
+    prefix: &str,
+    mut proceed: impl FnMut(Progress) -> bool,
+) -> io::Result<Report> {
     // Fail early with the system's error, instead of once per client.
     for address in &load.addresses {
         RespClient::connect(*address, load.tls.as_ref(), load.password.as_deref(), TIMEOUT)
@@ -179,6 +191,7 @@ pub fn run(load: Load, mut proceed: impl FnMut(Progress) -> bool) -> io::Result<
     let run = Arc::new(Run {
         keys: Keys::new(load.keys, load.distribution),
         load,
+        prefix: prefix.into(),
         started: Instant::now(),
         requests: AtomicU64::new(0),
         errors: AtomicU64::new(0),
@@ -329,7 +342,7 @@ impl<'a> Client<'a> {
     }
 
     fn push(&mut self, client: &mut RespClient, operation: Operation) {
-        let key = format!("key:{:010}", self.run.keys.choose(&mut self.random));
+        let key = key(&self.run.prefix, self.run.keys.choose(&mut self.random));
         let key = key.as_bytes();
         match operation {
             Operation::Get => client.push(&[b"GET", key]),
@@ -356,6 +369,10 @@ impl<'a> Client<'a> {
         second.requests += 1;
         second.latency_us_max = second.latency_us_max.max(latency_us);
     }
+}
+
+pub(crate) fn key(prefix: &str, number: u64) -> String {
+    format!("{prefix}{number:010}")
 }
 
 enum Keys {

@@ -1,6 +1,6 @@
 //! Runs the load generator and prints its report.
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
-use signal_hook::consts::SIGINT;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use super::bench_ids::Comparison;
+use super::bench_keys::{self, MemoryGuard};
 use super::output::say;
 use super::{Cluster, FAILED};
 use crate::load_generator::{self, Distribution, Load, OPERATIONS, Progress, Report};
@@ -27,6 +29,10 @@ const BAR_WIDTH: usize = 50;
 const AFTER_HELP: &str = "\
 Without --rate each client sends its next request as soon as it has a reply. With --rate requests
 are due at fixed times, and latency counts from when a request was due, as users experience it.
+
+A run has its own keys, which begin with `kvctl-bench:`, and deletes them at its end, also after
+Ctrl-C or SIGTERM. A run that only reads creates them first. A run is refused if its keys may not
+fit below the memory limit, and ends early if appends reach that limit.
 
 Examples:
   kvctl bench                                  kvctl bench --mix get=1,put=0 --keys 1000000
@@ -67,6 +73,12 @@ pub struct Bench {
     /// Compare sources of unique numbers instead: INCR, NEXTID, and a supply in each client.
     #[arg(long, conflicts_with_all = ["pipeline", "mix", "keys", "zipfian", "value_bytes", "rate"])]
     ids: bool,
+    /// Overwrite the keys from key:0000000000 on, and leave them. Only for a cluster without data.
+    #[arg(long, conflicts_with = "ids")]
+    keep_keys: bool,
+    /// Only delete the keys of runs that were killed.
+    #[arg(long, conflicts_with_all = ["ids", "keep_keys"])]
+    clean: bool,
 }
 
 fn parse_mix(text: &str) -> Result<[u32; 3], String> {
@@ -93,9 +105,24 @@ fn parse_rate(text: &str) -> Result<f64, String> {
 impl Bench {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let seconds = |seconds: f64| Duration::try_from_secs_f64(seconds);
+        if self.clean {
+            let deleted = bench_keys::delete(cluster, bench_keys::PREFIX)?;
+            match cluster.json {
+                true => say!("{}", json!({ "deleted": deleted })),
+                false => say!("deleted {deleted} keys of earlier runs"),
+            }
+            return Ok(ExitCode::SUCCESS);
+        }
+        // A signal ends the run, which then deletes its keys. A second SIGINT ends the program.
+        let interrupted = Arc::new(AtomicBool::new(false));
+        signal_hook::flag::register_conditional_default(SIGINT, Arc::clone(&interrupted))?;
+        for signal in [SIGINT, SIGTERM, SIGHUP] {
+            signal_hook::flag::register(signal, Arc::clone(&interrupted))?;
+        }
         if self.ids {
             let (warm_up, duration) = (seconds(self.warm_up)?, seconds(self.seconds)?);
-            return super::bench_ids::run(cluster, self.clients as usize, warm_up, duration);
+            let clients = self.clients as usize;
+            return Comparison { clients, warm_up, duration, interrupted }.run(cluster);
         }
         let load = Load {
             addresses: cluster.redis_addresses()?,
@@ -111,28 +138,18 @@ impl Bench {
             duration: seconds(self.seconds)?,
             warm_up: seconds(self.warm_up)?,
         };
-        let shows_progress = std::io::stderr().is_terminal() && !cluster.json;
-        let mut last = Progress { elapsed: Duration::ZERO, requests: 0, errors: 0 };
-        // The first SIGINT ends the run and prints the report; the second ends the program.
-        let interrupted = Arc::new(AtomicBool::new(false));
-        signal_hook::flag::register_conditional_default(SIGINT, Arc::clone(&interrupted))?;
-        signal_hook::flag::register(SIGINT, Arc::clone(&interrupted))?;
-        let report = load_generator::run(load, |now| {
-            if shows_progress && now.elapsed > last.elapsed {
-                let rate = (now.requests - last.requests) as f64
-                    / (now.elapsed - last.elapsed).as_secs_f64();
-                eprint!(
-                    "\r{:6.1} s {rate:10.0} requests/s {:8} errors ",
-                    now.elapsed.as_secs_f64(),
-                    now.errors
-                );
-                last = now;
-            }
-            !interrupted.load(Ordering::Relaxed)
-        })?;
-        if shows_progress {
-            eprintln!();
-        }
+        let proceed = || !interrupted.load(Ordering::Relaxed);
+        let report = if self.keep_keys {
+            measure(cluster, load, load_generator::KEY_PREFIX, proceed)?
+        } else {
+            let mut memory = MemoryGuard::new(cluster, &load)?;
+            bench_keys::scoped(cluster, |prefix| {
+                if let [_, 0, 0] = load.mix {
+                    bench_keys::fill(cluster, prefix, &load, proceed)?;
+                }
+                measure(cluster, load, prefix, || proceed() && memory.has_room())
+            })?
+        };
         if cluster.json {
             say!("{:#}", to_json(&report));
         } else {
@@ -143,6 +160,33 @@ impl Bench {
         }
         Ok(if report.requests() == 0 { ExitCode::from(FAILED) } else { ExitCode::SUCCESS })
     }
+}
+
+/// Runs the load, and shows its progress on a terminal.
+fn measure(
+    cluster: &Cluster,
+    load: Load,
+    prefix: &str,
+    mut proceed: impl FnMut() -> bool,
+) -> anyhow::Result<Report> {
+    let shows_progress = std::io::stderr().is_terminal() && !cluster.json;
+    // Unlike `eprint!`, this survives a closed terminal, after which the keys must be deleted.
+    let show = |text: &str| _ = std::io::stderr().write_all(text.as_bytes());
+    let mut last = Progress { elapsed: Duration::ZERO, requests: 0, errors: 0 };
+    let report = load_generator::run_with_prefix(load, prefix, |now| {
+        if shows_progress && now.elapsed > last.elapsed {
+            let rate =
+                (now.requests - last.requests) as f64 / (now.elapsed - last.elapsed).as_secs_f64();
+            let (seconds, errors) = (now.elapsed.as_secs_f64(), now.errors);
+            show(&format!("\r{seconds:6.1} s {rate:10.0} requests/s {errors:8} errors "));
+            last = now;
+        }
+        proceed()
+    })?;
+    if shows_progress {
+        show("\n");
+    }
+    Ok(report)
 }
 
 fn to_json(report: &Report) -> Value {

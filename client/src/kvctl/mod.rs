@@ -5,6 +5,7 @@
 mod availability;
 mod bench;
 mod bench_ids;
+mod bench_keys;
 mod check;
 mod compact;
 mod doctor;

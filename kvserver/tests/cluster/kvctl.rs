@@ -1,11 +1,11 @@
 //! The output and exit codes of kvctl, on which scripts rely.
 
-use std::io::Write;
-use std::process::Stdio;
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, Reply};
+use crate::harness::{Cluster, KVCTL, Reply};
 
 #[test]
 fn conditions_lists_and_watching_from_the_command_line() {
@@ -45,7 +45,7 @@ fn conditions_lists_and_watching_from_the_command_line() {
         "5\tset\tuser:1\tv\t-\n6\tset\tuser:2\tv\t-\n7\tset\tusers\tv\t-\n",
     );
 
-    let mut shell = std::process::Command::new(env!("CARGO_BIN_EXE_kvctl"));
+    let mut shell = Command::new(env!("CARGO_BIN_EXE_kvctl"));
     shell.arg("-f").arg(cluster.config_file()).arg("shell");
     let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     shell
@@ -58,6 +58,74 @@ fn conditions_lists_and_watching_from_the_command_line() {
     assert_eq!(output.status.code(), Some(2), "the first error ends a script");
     assert!(String::from_utf8_lossy(&output.stdout).starts_with("OK\n\"x\\ny\"\n(error)"));
     assert_eq!(cluster.redis(1).call(&["EXISTS", "never"]), Reply::Integer(0));
+}
+
+#[test]
+fn pasted_lines_are_commands_up_to_the_first_error() {
+    let cluster = Cluster::start(&[]);
+    cluster.kvctl_ok(&["put", "kept", "1"]);
+    // `script` gives the shell a terminal.
+    let line = format!("{KVCTL} -f {} --timeout 50 shell", cluster.config_file().display());
+    let mut command = Command::new("script");
+    command.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let Ok(mut shell) =
+        command.env("TERM", "xterm").env("XDG_STATE_HOME", cluster.data_dir()).spawn()
+    else {
+        squall_test_support::skip!("script is not installed");
+        return;
+    };
+    let (mut input, mut screen) =
+        (shell.stdin.take().unwrap(), BufReader::new(shell.stdout.take().unwrap()));
+    for paste in [
+        "del none\rexists kept\r\rset poem 'a\rb'",
+        "del kept\rset open 'a",
+        "incr poem\rdel kept",
+        "incr count\rexit\rdel kept",
+    ] {
+        // With this sequence the shell requests marks around a paste, before each prompt.
+        let mut shown = Vec::new();
+        while !shown.ends_with(b"\x1b[?2004h") {
+            assert!(screen.read_until(b'h', &mut shown).unwrap() > 0, "the shell has ended");
+        }
+        write!(input, "\x1b[200~{paste}\x1b[201~\r").unwrap();
+    }
+    assert!(shell.wait().unwrap().success());
+    let keys = cluster.kvctl_ok(&["list", "--values"]);
+    assert_eq!(keys, "count\t1\nkept\t1\npoem\t\"a\\nb\"\n");
+}
+
+#[test]
+fn key_commands_name_the_type_of_a_collection() {
+    let cluster = Cluster::start_with_all_features();
+    cluster
+        .redis(1)
+        .run("HSET hash f v; RPUSH list v; SADD set v; XADD stream * f v; ZADD zset 1 v");
+    for key in ["hash", "list", "set", "stream", "zset"] {
+        let output = cluster.kvctl(&["get", key]);
+        let text = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            output.status.code() == Some(2) && text.contains(&format!("is a {key},")),
+            "{text}"
+        );
+        let advice = text.split('`').nth(1).unwrap().replace('\'', "");
+        let output = cluster.kvctl(&Vec::from_iter(advice.split(' ').skip(1)));
+        assert!(String::from_utf8_lossy(&output.stdout).contains("\"v\""), "{output:?}");
+    }
+    for line in [
+        "append set v",
+        "put set v --if-value v",
+        "put set v --if-version 1",
+        "del set --if-value v",
+    ] {
+        let output = cluster.kvctl(&Vec::from_iter(line.split(' ')));
+        assert_eq!(output.status.code(), Some(2), "{line}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("'set' is a set"), "{output:?}");
+    }
+    cluster.kvctl_ok(&["put", "sf", "(set)"]);
+    let listed = cluster.kvctl_ok(&["list", "s", "--values"]);
+    assert_eq!(listed, "set\t(set)\nsf\t\"(set)\"\nstream\t(stream)\n");
+    let listed = cluster.kvctl_ok(&["list", "--values", "--json", "--limit", "1"]);
+    assert_eq!(listed, "{\"key\":\"hash\",\"type\":\"hash\",\"value\":null}\n");
 }
 
 #[test]
@@ -112,6 +180,7 @@ fn load_is_made_and_measured() {
         "2",
         "--keys",
         "10",
+        "--keep-keys",
     ]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();

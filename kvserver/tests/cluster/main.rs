@@ -11,6 +11,7 @@ mod auth;
 mod backup;
 mod bad_input;
 mod basics;
+mod bench;
 mod blocking;
 mod client_cache;
 mod clocks;

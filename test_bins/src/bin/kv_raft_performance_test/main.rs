@@ -227,6 +227,10 @@ impl Part {
             format!("--seconds={seconds}"),
             format!("--warm-up={}", seconds / 5.0),
         ]);
+        if arguments.file.is_none() {
+            // The cluster has no other data, and each part reads what the earlier ones wrote.
+            command.arg("--keep-keys");
+        }
         if self.zipfian {
             command.arg("--zipfian");
         }
