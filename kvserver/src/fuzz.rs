@@ -275,5 +275,5 @@ fn configuration() {
 fn admin_requests() {
     let request = b"GET /metrics?a=1 HTTP/1.1\r\nHost: [::1]:80\r\nAuthorization: Bearer a\r\n\
         Accept: text/plain;q=0.5,*/*\r\n\r\n";
-    fuzz(20_000, &[request], |input| drop(http::read_request(input)));
+    fuzz(20_000, &[request], |input| drop(http::read_request(input, |_| true)));
 }

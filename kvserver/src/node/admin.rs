@@ -16,6 +16,7 @@ use squall_raft::core::ProgressState;
 use squall_rpc::RpcMetrics;
 use squall_rpc::tls::{Admission, Stream};
 
+use super::admin_slots::{Slot, Slots};
 use super::check::Check;
 use super::comparison::Comparisons;
 use super::executor::Executor;
@@ -61,7 +62,8 @@ impl AdminServer {
         let stopping = Arc::new(AtomicBool::new(false));
         let stop = stopping.clone();
         spawn_named("admin-accept", move || {
-            loop {
+            let slots = Arc::<Slots>::default();
+            for id in 0..u64::MAX {
                 let accepted = listener.accept();
                 if stop.load(Ordering::Relaxed) {
                     return;
@@ -70,12 +72,15 @@ impl AdminServer {
                     std::thread::sleep(ACCEPT_RETRY);
                     continue;
                 };
-                let admin = admin.clone();
+                let (admin, stream) = (admin.clone(), Arc::new(Stream::new(stream)));
+                let slot = slots.admit(id, stream.clone(), peer.ip());
                 spawn_named("admin-request", move || {
-                    if let Err(error) = admin.serve(stream, peer) {
+                    if let Err(error) = admin.serve(&stream, peer, &slot) {
                         log::debug!("admin client {peer}: {error}");
                     }
                 });
+                // A request that has arrived is read before later connections can displace it.
+                std::thread::yield_now();
             }
         });
         Ok(Self { address, stopping })
@@ -108,26 +113,28 @@ Flame graphs, taken while you wait; &folded=1 gives text, &expand=runtime the ru
 ";
 
 impl Admin {
-    fn serve(&self, socket: TcpStream, peer: SocketAddr) -> io::Result<()> {
-        let stream = Arc::new(Stream::new(socket));
-        let request = http::within(CLIENT_TIMEOUT, &stream, |stream| {
+    fn serve(&self, stream: &Arc<Stream>, peer: SocketAddr, slot: &Slot) -> io::Result<()> {
+        let request = http::within(CLIENT_TIMEOUT, stream, |stream| {
             if let Some(tls) = &self.config.settings.tls {
                 stream.accept(tls, Admission::Anybody, Instant::now() + CLIENT_TIMEOUT)?;
             }
-            http::read_request(stream)
+            http::read_request(stream, |bytes| slot.reserve(bytes))
         })?;
-        let response = match request {
-            Ok(request) => match (self.refusal(peer.ip(), &request), &request.body) {
-                (Some(refusal), _) => refusal,
-                (None, None) => self.page(&request.path, request.wants_open_metrics),
-                (None, Some(body)) => match console::serve(self, &stream, peer, body) {
-                    Ok(Some(response)) | Err(response) => response,
-                    Ok(None) => return stream.end(),
-                },
-            },
-            Err(problem) => problem,
+        let respond = |request: &Request| match &request.body {
+            None => Some(self.page(&request.path, request.wants_open_metrics)),
+            Some(body) => console::serve(self, stream, peer, body).unwrap_or_else(Some),
         };
-        http::within(CLIENT_TIMEOUT, &stream, |stream| response.write_to(stream))
+        let response = match request {
+            Ok(request) => match self.refusal(peer.ip(), &request) {
+                Some(refusal) => Some(refusal),
+                None if is_probe(&request.path) => respond(&request),
+                None => slot.busy(|| respond(&request)).unwrap_or_else(|| Some(Response::busy())),
+            },
+            Err(problem) => Some(problem),
+        };
+        // A backup has been written already.
+        let Some(response) = response else { return stream.end() };
+        http::within(CLIENT_TIMEOUT, stream, |stream| response.write_to(stream))
     }
 
     fn refusal(&self, peer: IpAddr, request: &Request) -> Option<Response> {
@@ -330,6 +337,11 @@ impl Admin {
         }
         status
     }
+}
+
+/// Whether health checks and scrapes request this page, which takes no time.
+fn is_probe(path: &str) -> bool {
+    matches!(path.split('?').next(), Some("/status" | "/metrics"))
 }
 
 fn latencies(latencies: &Latencies) -> Value {

@@ -36,6 +36,10 @@ impl Response {
         Self { status, content_type: "text/plain; charset=utf-8", body: body.into() }
     }
 
+    pub fn busy() -> Self {
+        Self::text("503 Service Unavailable", "too many requests are in progress; try again\n")
+    }
+
     pub fn json(value: &Value) -> Self {
         Self { status: "200 OK", content_type: "application/json", body: format!("{value:#}\n") }
     }
@@ -73,8 +77,12 @@ pub(super) fn within<R>(
     exchange(stream)
 }
 
-/// Reads a request. The inner error is the response to a bad one.
-pub(crate) fn read_request(mut stream: impl Read) -> io::Result<Result<Request, Response>> {
+/// Reads a request, and its body if `reserve` grants the bytes. The inner error is the response to
+/// a bad request.
+pub(crate) fn read_request(
+    mut stream: impl Read,
+    reserve: impl Fn(usize) -> bool,
+) -> io::Result<Result<Request, Response>> {
     let mut head = Vec::new();
     let mut buffer = [0; 1024];
     loop {
@@ -87,7 +95,7 @@ pub(crate) fn read_request(mut stream: impl Read) -> io::Result<Result<Request, 
         let mut request = httparse::Request::new(&mut headers);
         return Ok(match request.parse(&head) {
             Ok(httparse::Status::Complete(end)) => {
-                let mut request = interpret(&request);
+                let mut request = interpret(&request, reserve);
                 if let Ok(Request { body: Some(body), .. }) = &mut request {
                     head[end..].chain(stream).read_exact(body)?;
                 }
@@ -105,7 +113,10 @@ pub(crate) fn read_request(mut stream: impl Read) -> io::Result<Result<Request, 
     }
 }
 
-fn interpret(request: &httparse::Request<'_, '_>) -> Result<Request, Response> {
+fn interpret(
+    request: &httparse::Request<'_, '_>,
+    reserve: impl Fn(usize) -> bool,
+) -> Result<Request, Response> {
     let header = |name| {
         Some(request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?.value)
     };
@@ -128,7 +139,7 @@ fn interpret(request: &httparse::Request<'_, '_>) -> Result<Request, Response> {
     let body = match (request.method, length) {
         (Some("GET"), _) => None,
         (Some("POST"), Some(length @ ..=BODY_BYTES_MAX)) if is_json && path == "/console" => {
-            Some(vec![0; length])
+            Some(reserve(length).then(|| vec![0; length]).ok_or_else(Response::busy)?)
         }
         (Some("POST"), Some(length)) if length > BODY_BYTES_MAX => {
             return Err(Response::text("413 Content Too Large", "a request has up to 1 MiB\n"));

@@ -3,6 +3,7 @@
 //! A node uses no global state, so several can run in one process.
 
 mod admin;
+mod admin_slots;
 mod backend;
 mod backup;
 mod broadcast;

@@ -7,6 +7,7 @@
 mod harness;
 
 mod addresses;
+mod admin_port;
 mod auth;
 mod backup;
 mod bad_input;
