@@ -10,6 +10,7 @@ mod broadcast;
 mod catch_up;
 mod check;
 mod clock;
+mod collector;
 mod comparison;
 mod console;
 mod disk_admission;

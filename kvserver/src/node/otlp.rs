@@ -3,8 +3,6 @@
 //! A log entry carries only a short id. The node that received the request collects the other
 //! nodes' steps under that id (`traces.rs`), and exports them within the client's trace.
 
-use std::io;
-use std::net::ToSocketAddrs;
 use std::num::NonZeroU64;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
@@ -17,6 +15,7 @@ use squall_client::health::Inquiry;
 use squall_resp::Frame;
 
 use super::admin::Admin;
+use super::collector::{Collector, ExportError};
 use crate::command::Batch;
 use crate::config::Settings;
 use crate::latency::Stage;
@@ -26,7 +25,6 @@ use crate::trace_parent::TraceParent;
 const INTERVAL: Duration = Duration::from_millis(400);
 /// The time that followers get to sync and apply an entry after the client has its reply.
 const SETTLING: Duration = Duration::from_millis(100);
-const TIMEOUT: Duration = Duration::from_secs(2);
 /// Requests in one export. All nodes' together must fit in `traces.rs`.
 const QUEUE_MAX: usize = 100;
 /// Each stage's span, and the step at which it starts.
@@ -43,7 +41,7 @@ const KIND_SERVER: u8 = 2;
 const STATUS_ERROR: u8 = 2;
 
 pub(super) struct Exporter {
-    endpoint: (String, String),
+    collector: Collector,
     one_in: u64,
     requests: AtomicU64,
     /// The span of each request, by its id in the log.
@@ -55,7 +53,7 @@ impl Exporter {
     pub fn new(settings: &Settings) -> Option<Self> {
         let (requests, queue, dropped) = Default::default();
         Some(Self {
-            endpoint: settings.otlp_endpoint.clone()?,
+            collector: Collector::new(settings.otlp_endpoint.as_ref()?),
             one_in: settings.trace_one_in,
             requests,
             queue,
@@ -112,7 +110,8 @@ impl Exporter {
     /// Runs until the group stops.
     pub fn run(&self, admin: &Admin) {
         let mut was_failing = false;
-        while admin.executor.group.status().is_some() {
+        let is_running = || admin.executor.group.status().is_some();
+        while is_running() {
             std::thread::sleep(INTERVAL);
             let (ids, requests): (Vec<_>, Vec<_>) = lock(&self.queue).drain(..).unzip();
             if ids.is_empty() {
@@ -125,29 +124,19 @@ impl Exporter {
                 resources.push(resource(admin, node, &Vec::from_iter(spans)));
                 std::thread::yield_now();
             }
-            let result = self.post(&json!({ "resourceSpans": resources }).to_string());
+            let body = json!({ "resourceSpans": resources }).to_string();
+            let result = self.collector.export(&body, is_running);
             if let Err(error) = &result {
-                self.dropped.fetch_add(requests.len() as u64, Relaxed);
+                if !matches!(error, ExportError::Partial(_)) {
+                    self.dropped.fetch_add(requests.len() as u64, Relaxed);
+                }
                 if !was_failing {
-                    log::warn!(
-                        "traces for {} (otlp_endpoint) are dropped: {error}",
-                        self.endpoint.0
-                    );
+                    let url = &self.collector.url;
+                    log::warn!("traces for {url} (otlp_endpoint) are dropped: {error}");
                 }
             }
             was_failing = result.is_err();
         }
-    }
-
-    fn post(&self, body: &str) -> io::Result<String> {
-        let (host, path) = &self.endpoint;
-        let mut result = Err(io::ErrorKind::NotFound.into());
-        for address in host.to_socket_addrs()? {
-            result = result.or_else(|_| {
-                squall_client::http::request(address, &format!("POST {path}"), body, TIMEOUT)
-            });
-        }
-        result
     }
 }
 
