@@ -88,6 +88,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} differed from the majority, and replaced its data"
           description: "Test the host's memory, and report this with the logs."
+      - alert: SquallCertificateExpires
+        expr: (squall_certificate_expiry_seconds > 0) - time() < 30 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a certificate that is valid for less than 30 days"
+          description: "Renew tls_certificate, and restart the node."
+      - alert: SquallCaCertificateExpires
+        expr: (squall_ca_certificate_expiry_seconds > 0) - time() < 30 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a CA certificate that is valid for less than 30 days"
+          description: "Renew tls_ca_certificate, and restart the node."
       - alert: SquallMemoryLimit
         expr: squall_store_bytes > 0.9 * (squall_memory_limit_bytes > 0)
         for: 5m

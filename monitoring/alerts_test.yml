@@ -43,6 +43,14 @@ tests:
         values: "95x30"
       - series: squall_store_bytes{job="squall",instance="bad"}
         values: "95x30"
+      - series: squall_certificate_expiry_seconds{job="squall",instance="good"}
+        values: "0x30"
+      - series: squall_certificate_expiry_seconds{job="squall",instance="bad"}
+        values: "86400x30"
+      - series: squall_ca_certificate_expiry_seconds{job="squall",instance="good"}
+        values: "9000000x30"
+      - series: squall_ca_certificate_expiry_seconds{job="squall",instance="bad"}
+        values: "60x30"
       - series: squall_memory_limit_bytes{job="squall",instance="good"}
         values: "0x30"
       - series: squall_memory_limit_bytes{job="squall",instance="bad"}
@@ -86,4 +94,4 @@ tests:
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 30m
-        exp_samples: [{ labels: '{instance="bad"}', value: 14 }]
+        exp_samples: [{ labels: '{instance="bad"}', value: 16 }]

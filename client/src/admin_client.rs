@@ -18,6 +18,7 @@ use crate::config::{
     ADMIN_PORT_OFFSET, ClusterConfig, MemberAddress, NodeConfig, REDIS_PORT_OFFSET,
 };
 use crate::health::Inquiry;
+use crate::refusal::is_refusal;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The timeout for one node's list of members.
@@ -159,6 +160,7 @@ impl AdminClient {
                     }
                     known = Some(response);
                 }
+                Err(_) if is_refusal(&last) => {}
                 Err(error) => last = error.to_string(),
             }
         }
@@ -383,6 +385,7 @@ impl AdminClient {
                     }
                     last = format!("node {id} knows no leader");
                 }
+                Err(_) if is_refusal(&last) => {}
                 Err(error) => last = error.to_string(),
             }
         }

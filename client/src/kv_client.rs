@@ -14,6 +14,7 @@ use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, RpcError, proto};
 use crate::Reply;
 use crate::config::{ClusterConfig, MemberAddress, NodeConfig};
 use crate::execute::{ExecuteFailure, Request, SessionError, call};
+use crate::refusal::is_refusal;
 
 /// The pause before all nodes are tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -249,7 +250,7 @@ impl KvClient {
         request: &mut Request,
     ) -> Result<Vec<Reply>, KvClientError> {
         let started = Instant::now();
-        let mut in_doubt = None;
+        let (mut in_doubt, mut refusal) = (None, None);
         // Try the nodes round-robin between hints: stale hints can form a cycle.
         let (mut turn, mut follows_hint, mut failures) = (session.leader, false, 0);
         let mut attempt_timeout = ATTEMPT_TIMEOUT_MIN;
@@ -275,6 +276,11 @@ impl KvClient {
                     in_doubt = Some(reason.clone());
                     None
                 }
+                // This explains more than a later failure at a node that is down.
+                ExecuteFailure::Unreachable(error) if is_refusal(error) => {
+                    refusal = Some(failure.clone());
+                    None
+                }
                 ExecuteFailure::Unreachable(_)
                 | ExecuteFailure::Overloaded(_)
                 | ExecuteFailure::Stopped => None,
@@ -290,8 +296,8 @@ impl KvClient {
                 }
             };
             if started.elapsed() >= self.timeout {
-                let no_leader =
-                    KvClientError::NoLeader { waited: started.elapsed(), last: failure };
+                let last = refusal.unwrap_or(failure);
+                let no_leader = KvClientError::NoLeader { waited: started.elapsed(), last };
                 return Err(in_doubt.map_or(no_leader, KvClientError::Uncertain));
             }
             let position =

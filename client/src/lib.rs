@@ -26,6 +26,7 @@ pub mod kvctl;
 pub mod latency;
 pub mod limits;
 pub mod load_generator;
+mod refusal;
 mod reply;
 mod resp_client;
 #[doc(hidden)]

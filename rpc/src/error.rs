@@ -32,9 +32,9 @@ pub enum CloseReason {
     #[error("no encrypted connection: the peer speaks no TLS, or a certificate is not trusted")]
     Tls,
     /// The log has the peer's explanation.
-    #[error("refused by the peer: {}", in_words(.0.as_str_name()))]
+    #[error("refused by the peer: {}", refusal(*.0))]
     Refused(goaway::Code),
-    #[error("peer refused: {}", in_words(.0.as_str_name()))]
+    #[error("peer refused: {}", refusal(*.0))]
     PeerRefused(goaway::Code),
     #[error("the connection ended {got} bytes into a frame part of {expected}")]
     Truncated { got: usize, expected: usize },
@@ -61,6 +61,14 @@ pub enum CloseReason {
 /// Turns a name of the wire format, such as `WRONG_CLUSTER`, into words.
 fn in_words(name: &str) -> String {
     name.to_lowercase().replace('_', " ")
+}
+
+fn refusal(code: goaway::Code) -> String {
+    match code {
+        // The id in the handshake depends on both.
+        goaway::Code::WrongCluster => "wrong cluster id or password".into(),
+        code => in_words(code.as_str_name()),
+    }
 }
 
 impl CloseReason {

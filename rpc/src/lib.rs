@@ -45,6 +45,7 @@ mod client;
 mod config;
 mod endpoint;
 mod error;
+mod expiry;
 pub mod frame;
 mod handshake;
 mod method;

@@ -17,6 +17,8 @@ use rustls::{
     ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection,
 };
 
+pub use crate::expiry::Expiry;
+
 const INPUT_BYTES: usize = 16 * 1024;
 
 /// Why the operator's certificate files cannot be used.
@@ -45,6 +47,7 @@ pub struct Tls {
     without_client_auth: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     names: BTreeMap<IpAddr, String>,
+    expiry: Option<Expiry>,
 }
 
 impl std::fmt::Debug for Tls {
@@ -77,8 +80,10 @@ impl Tls {
             what: "private key",
             source,
         })?;
+        let authorities = read_certificates(authority)?;
+        let expiry = Expiry::of(&certificates, &authorities);
         let mut roots = RootCertStore::empty();
-        for root in read_certificates(authority)? {
+        for root in authorities {
             roots.add(root).map_err(|error| unusable(authority, &error))?;
         }
         let roots = Arc::new(roots);
@@ -112,7 +117,13 @@ impl Tls {
             without_client_auth: Arc::new(without_client_auth),
             client: Arc::new(client),
             names: BTreeMap::new(),
+            expiry,
         })
+    }
+
+    /// Returns when the loaded certificates expire; `None` if their dates cannot be read.
+    pub fn expiry(&self) -> Option<Expiry> {
+        self.expiry
     }
 
     /// Expects the server at `ip` to have a certificate for `name`, not for its address.

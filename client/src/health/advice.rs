@@ -5,11 +5,16 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Report, Reports, Workload, replicas};
+use super::certificates::{Certificate, days, wall_ms};
+use super::{Availability, Report, Reports, Workload, replicas};
+use crate::config::Settings;
+use crate::refusal::is_refusal;
 
 const LAG_ENTRIES_MAX: u64 = 10_000;
 const DISK_FREE_BYTES_MIN: u64 = 1 << 30;
 const LEADER_CHANGES_MAX: u64 = 2;
+/// A handover of leadership stays below this.
+const UNAVAILABLE_MS_MIN: u64 = 1000;
 /// A key is hot with this many commands, if they are also a third of all.
 const HOT_KEY_COMMANDS_MIN: u64 = 10_000;
 
@@ -17,7 +22,9 @@ const HOT_KEY_COMMANDS_MIN: u64 = 10_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
+    Refused,
     NoLeader,
+    CertificateExpired,
     DiskFull,
     Unreachable,
     Isolated,
@@ -26,6 +33,8 @@ pub enum Kind {
     DamagedFiles,
     Memory,
     Clock,
+    CertificateExpires,
+    Outage,
     Elections,
     HotKey,
     Keys,
@@ -60,7 +69,7 @@ pub struct Finding {
     pub kind: Kind,
     pub severity: Severity,
     pub node_id: Option<u64>,
-    /// When the slowest request ended.
+    /// When the slowest request ended, or the longest outage began.
     pub at_ms: Option<u64>,
     pub problem: String,
     pub remedy: String,
@@ -74,8 +83,15 @@ struct Examination {
 
 /// Returns the findings, the most urgent first.
 pub fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
-    let texts = toml::from_str(include_str!("advice.toml")).expect("a test reads the file");
-    let mut examination = Examination { texts, language, findings: Vec::new() };
+    let mut examination = Examination::new(language);
+    let mut errors = reports.values().filter_map(|report| report.as_ref().err());
+    if let Some(error) = errors.find(|error| is_refusal(error))
+        && reports.values().all(Result::is_err)
+    {
+        // The cluster may be well, so advice to start or replace nodes could do harm.
+        examination.add(Kind::Refused, None, &[error]);
+        return examination.findings;
+    }
     let statuses = || reports.values().flatten().map(|report| &report.status);
     let leader = statuses().find(|status| status["role"] == "leader");
     if leader.is_none() {
@@ -95,13 +111,33 @@ pub fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
     if let Some(changes) = changes.filter(|changes| *changes > LEADER_CHANGES_MAX) {
         examination.add(Kind::Elections, None, &[&changes]);
     }
+    if leader.is_some() {
+        examination.outages(reports);
+    }
     examination.workload(workload);
     examination.findings.extend(replicas::examine(reports, language));
     examination.findings.sort_by_key(|finding| (Reverse(finding.severity), finding.kind));
     examination.findings
 }
 
+/// Returns the findings about the certificates that kvctl has loaded, except those in `reports`.
+/// Once they have expired, no node reports.
+pub fn examine_own_certificates(settings: &Settings, reports: &Reports) -> Vec<Finding> {
+    let mut examination = Examination::new(Language::English);
+    for own in Certificate::both(settings).iter().flatten() {
+        if !reports.values().flatten().any(|report| report.certificates.contains(own)) {
+            examination.certificate(None, own, wall_ms());
+        }
+    }
+    examination.findings
+}
+
 impl Examination {
+    fn new(language: Language) -> Self {
+        let texts = toml::from_str(include_str!("advice.toml")).expect("a test reads the file");
+        Self { texts, language, findings: Vec::new() }
+    }
+
     fn add(&mut self, kind: Kind, node_id: Option<u64>, values: &[&dyn ToString]) -> &mut Finding {
         // One pass, because a key may contain a placeholder.
         let fill = |text: &String| {
@@ -116,6 +152,9 @@ impl Examination {
     }
 
     fn node(&mut self, id: u64, report: &Report, leader_commit: Option<u64>) {
+        for certificate in &report.certificates {
+            self.certificate(Some(id), certificate, report.now_ms);
+        }
         let status = &report.status;
         let number = |name: &str| status[name].as_u64().unwrap_or(0);
         let lag = leader_commit.unwrap_or(0).saturating_sub(number("applied"));
@@ -142,6 +181,33 @@ impl Examination {
             if applies {
                 self.add(kind, Some(id), &[&id, &value]);
             }
+        }
+    }
+
+    fn certificate(&mut self, node_id: Option<u64>, certificate: &Certificate, now_ms: u64) {
+        let Some(left) = certificate.expires_soon(now_ms) else { return };
+        let owner = match (node_id, self.language) {
+            (Some(id), Language::English) => format!("node {id}"),
+            (Some(id), Language::Chinese) => format!("节点 {id}"),
+            (None, _) => "kvctl".into(),
+        };
+        let kind = if left.is_zero() { Kind::CertificateExpired } else { Kind::CertificateExpires };
+        self.add(kind, node_id, &[&owner, &certificate.key, &days(left)]);
+    }
+
+    fn outages(&mut self, reports: &Reports) {
+        let records = reports.values().flatten().filter_map(|report| report.record.as_ref());
+        let records = Vec::from_iter(records);
+        // In the records of a minority, a restart of these nodes looks like an outage.
+        if 2 * records.len() > reports.len()
+            && let Some(whole) = Availability::of_records(&records)
+            && whole.unavailable_ms >= UNAVAILABLE_MS_MIN
+        {
+            let seconds = format!("{:.1}", whole.unavailable_ms as f64 / 1000.0);
+            let longest =
+                whole.outages_ms.iter().max_by_key(|[start_ms, end_ms]| end_ms - start_ms);
+            self.add(Kind::Outage, None, &[&seconds, &whole.outages_ms.len()]).at_ms =
+                longest.map(|[start_ms, _]| *start_ms);
         }
     }
 
@@ -178,7 +244,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::health::SlowRequests;
+    use crate::health::{Record, Service, SlowRequests, Span};
 
     fn slow(cause: Kind, count: u64) -> SlowRequests {
         let [command, key, client] = ["set", "{3}", "shop"].map(String::from);
@@ -188,6 +254,27 @@ mod tests {
     fn leader(workload: Workload) -> Report {
         let status = json!({ "role": "leader", "leader": 1, "commit": 50_000, "applied": 50_000 });
         Report { status, workload, ..Report::default() }
+    }
+
+    /// A node that did not run for 2 s.
+    fn restarted() -> Option<Record> {
+        let span = |(start_ms, end_ms)| Span {
+            start_ms,
+            end_ms,
+            service: Service::Serving,
+            commands: 0,
+            unanswered: 0,
+        };
+        Some(Record { start_ms: 0, end_ms: 9000, spans: [(0, 10), (2010, 9000)].map(span).into() })
+    }
+
+    #[test]
+    fn gap_in_the_records_of_a_minority_is_no_outage() {
+        let report = |record| Ok(Report { record, ..leader(Workload::default()) });
+        for (second, expected) in [(None, 0), (restarted(), 1)] {
+            let reports = [(1, report(restarted())), (2, report(second)), (3, report(None))];
+            assert_eq!(examine(&reports.into(), Language::English).len(), expected);
+        }
     }
 
     #[test]
@@ -222,13 +309,18 @@ mod tests {
         let status = json!({
             "disk_full": true, "damaged_files": 1, "store_bytes": 95, "clock_is_off": true,
         });
+        let certificate = |expires_at_ms| Certificate { key: "tls_key".into(), expires_at_ms };
+        let certificates = [0, 1, u64::MAX].map(certificate).into();
+        let recorded = Report { record: restarted(), ..Report::default() };
+        let refused = Reports::from([(1, Err(squall_rpc::CloseReason::Tls.to_string()))]);
         let reports = Reports::from([
-            (1, Ok(Report { disk_free_bytes: Some(5), ..busy })),
-            (2, Ok(Report { status, memory_bytes_max: 100, ..Report::default() })),
+            (1, Ok(Report { disk_free_bytes: Some(5), record: restarted(), certificates, ..busy })),
+            (2, Ok(Report { status, memory_bytes_max: 100, ..recorded })),
             (3, Err("refused".into())),
         ]);
         for language in [Language::English, Language::Chinese] {
-            let found = [examine(&Reports::new(), language), examine(&reports, language)].concat();
+            let found =
+                [&refused, &Reports::new(), &reports].map(|all| examine(all, language)).concat();
             assert!(
                 found.iter().map(|finding| finding.kind as u8).eq(0..=Busy as u8),
                 "{found:#?}"

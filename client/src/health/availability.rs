@@ -38,6 +38,14 @@ impl Span {
     }
 }
 
+/// One node's spans that reach into a period.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Record {
+    pub start_ms: u64,
+    pub end_ms: u64,
+    pub spans: Vec<Span>,
+}
+
 /// The sums of one node's spans.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Totals {
@@ -93,6 +101,14 @@ impl Availability {
             }
         }
         result
+    }
+
+    /// Evaluates the period that all records cover; `None` without a record.
+    pub fn of_records(records: &[&Record]) -> Option<Self> {
+        let start_ms = records.iter().map(|record| record.start_ms).max()?;
+        let end_ms = records.iter().map(|record| record.end_ms).min()?;
+        let spans = Vec::from_iter(records.iter().flat_map(|record| &record.spans).copied());
+        Some(Self::of(&spans, start_ms, end_ms))
     }
 
     /// Returns the available share of the recorded time, from 0 to 1.

@@ -5,6 +5,7 @@
 
 mod advice;
 mod availability;
+pub mod certificates;
 mod replicas;
 mod workload;
 
@@ -17,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use squall_rpc::{Client, Method};
 
-pub use advice::{Finding, Kind, Language, Severity, examine};
-pub use availability::{Availability, Service, Span, Totals};
+pub use advice::{Finding, Kind, Language, Severity, examine, examine_own_certificates};
+pub use availability::{Availability, Record, Service, Span, Totals};
 pub use workload::{SlowRequests, Tally, Workload};
 
 /// How far back a node's history reaches.
@@ -85,6 +86,9 @@ pub struct Report {
     pub disk_free_bytes: Option<u64>,
     pub workload: Workload,
     pub samples: Vec<Sample>,
+    /// `None` from an earlier release.
+    pub record: Option<Record>,
+    pub certificates: Vec<certificates::Certificate>,
 }
 
 /// The report of each member by id, or why there is none.

@@ -1,5 +1,6 @@
 //! Prints the findings about a cluster, and reports the worst as the exit code.
 
+use std::cmp::Reverse;
 use std::process::ExitCode;
 
 use serde_json::json;
@@ -7,7 +8,9 @@ use serde_json::json;
 use super::Cluster;
 use super::availability::utc;
 use super::output::say;
-use crate::health::{HISTORY_MS, Inquiry, Language, Severity, Window, examine};
+use crate::health::{
+    HISTORY_MS, Inquiry, Language, Severity, Window, examine, examine_own_certificates,
+};
 
 #[derive(clap::Args)]
 #[command(after_help = "Exit codes: 0 no findings; 1 warnings; 2 critical findings, or failed.")]
@@ -26,7 +29,9 @@ impl Doctor {
         );
         let window = Window { length_ms: since.as_millis() as u64, ..Window::default() };
         let reports = cluster.admin().inspect(&Inquiry::Report(window));
-        let findings = examine(&reports, Language::English);
+        let mut findings = examine(&reports, Language::English);
+        findings.extend(examine_own_certificates(&cluster.config.settings, &reports));
+        findings.sort_by_key(|finding| (Reverse(finding.severity), finding.kind));
         if cluster.json {
             say!("{:#}", json!({ "findings": findings }));
         } else if findings.is_empty() {

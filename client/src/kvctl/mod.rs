@@ -30,6 +30,7 @@ use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Once;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -38,7 +39,8 @@ use serde_json::Value;
 
 use crate::config::{ClusterConfig, ConfigError, NodeConfig};
 use crate::http::{self, StatusError};
-use crate::{AdminClient, KvClient, RespClient, explain};
+use crate::refusal::is_refusal;
+use crate::{AdminClient, AdminError, KvClient, RespClient, explain};
 pub use server::{Backup, CommandKind, Server};
 
 const AFTER_HELP: &str = "\
@@ -188,6 +190,7 @@ fn run(arguments: Arguments, server: &'static dyn Server) -> anyhow::Result<Exit
         timeout: Duration::from_secs(arguments.timeout),
         json: arguments.json,
         kv_client: OnceCell::new(),
+        warned: Once::new(),
     };
     match arguments.action {
         Action::Put(put) => put.run(&cluster),
@@ -231,6 +234,8 @@ struct Cluster {
     timeout: Duration,
     json: bool,
     kv_client: OnceCell<KvClient>,
+    /// About a refused password or certificate.
+    warned: Once,
 }
 
 impl Cluster {
@@ -256,7 +261,15 @@ impl Cluster {
 
     /// Returns the current members or, if no node responds, the nodes in the file.
     fn members(&self) -> Vec<NodeConfig> {
-        let members = self.admin().members().unwrap_or_default();
+        let members = self.admin().members().unwrap_or_else(|error| {
+            // Local admin ports need no password, so the caller may not notice.
+            if let AdminError::NoLeader { last, .. } = error
+                && is_refusal(&last)
+            {
+                self.warned.call_once(|| eprintln!("kvctl: the nodes refuse this file: {last}"));
+            }
+            Vec::new()
+        });
         // A name may resolve to another address here than on the node.
         let resolved = |node: NodeConfig| match self.config.node(node.id) {
             Ok(own) if self.config.settings.host_names.contains_key(&node.id) => {

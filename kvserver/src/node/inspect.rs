@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde_json::to_vec;
-use squall_client::health::{Inquiry, Report};
+use squall_client::health::certificates::Certificate;
+use squall_client::health::{Inquiry, Record, Report};
 use squall_raft::core::types::NodeId;
 
 use super::admin::Admin;
@@ -21,6 +22,10 @@ impl Admin {
         let json = match inquiry {
             Inquiry::Report(window) => {
                 let (workload, samples) = self.monitor.report(executor, window);
+                let end_ms = window.end_ms.unwrap_or(now_ms);
+                let start_ms = end_ms.saturating_sub(window.length_ms);
+                let spans = lock(&self.monitor.journal).spans(start_ms);
+                let certificates = Certificate::both(&self.config.settings);
                 to_vec(&Report {
                     status: self.status(),
                     now_ms,
@@ -29,6 +34,8 @@ impl Admin {
                     disk_free_bytes: self.disk_free_bytes(),
                     workload,
                     samples,
+                    record: Some(Record { start_ms, end_ms, spans }),
+                    certificates: certificates.map(Vec::from).unwrap_or_default(),
                 })
             }
             Inquiry::Availability(period_ms) => {

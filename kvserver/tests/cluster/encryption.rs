@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 use squall_client::{CacheOptions, CachingClient};
 use squall_kvserver::resp::{Reply as Answer, RespClient};
 
-use crate::harness::{Cluster, Redis, TIMEOUT};
+use crate::harness::{Cluster, Redis, TIMEOUT, eventually};
 
 /// The commands from docs/operations.md.
 const COMMANDS: [&str; 3] = [
@@ -19,8 +19,13 @@ const COMMANDS: [&str; 3] = [
 ];
 
 fn make_certificates(folder: &Path) {
+    make_certificates_for(folder, [3650; 2]);
+}
+
+fn make_certificates_for(folder: &Path, [ca_days, node_days]: [u32; 2]) {
     std::fs::create_dir(folder).unwrap();
-    for command in COMMANDS {
+    for (command, days) in COMMANDS.into_iter().zip([ca_days, 0, node_days]) {
+        let command = command.replace("3650", &days.to_string());
         let output =
             Command::new("openssl").args(command.split(' ')).current_dir(folder).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -52,6 +57,50 @@ fn caching_client_uses_the_configured_certificates() {
     let (cache, value) = (CachingClient::new(&cluster.config(), options), vec![7; 100_000]);
     cache.put("key", &value).unwrap();
     assert_eq!(cache.get("key").unwrap().unwrap(), value);
+}
+
+#[test]
+fn log_and_doctor_warn_before_a_certificate_expires() {
+    if Command::new("openssl").arg("version").output().is_err() {
+        squall_test_support::skip!("openssl is not installed");
+        return;
+    }
+    // From 2050 on, a date has another encoding.
+    for (days, [key, other]) in [
+        ([36_500, 3], ["tls_certificate", "tls_ca_certificate"]),
+        ([3, 36_500], ["tls_ca_certificate", "tls_certificate"]),
+    ] {
+        let mut cluster = Cluster::prepare(&[]);
+        let [ours, retired] =
+            ["ours", "retired"].map(|name| cluster.config_file().with_file_name(name));
+        make_certificates_for(&ours, days);
+        // A CA that has signed nothing does not count.
+        std::fs::create_dir(&retired).unwrap();
+        let command = COMMANDS[0].replace("3650", "1").replace("authority", "retired");
+        done(
+            &Command::new("openssl")
+                .args(command.split(' '))
+                .current_dir(&retired)
+                .output()
+                .unwrap(),
+        );
+        let both = [&retired, &ours].map(|folder| std::fs::read(folder.join("ca.pem")).unwrap());
+        std::fs::write(ours.join("ca.pem"), both.concat()).unwrap();
+        cluster.write_config_of(1, &settings("ours").each_ref().map(String::as_str));
+        let doctor =
+            |cluster: &Cluster| String::from_utf8(cluster.kvctl(&["doctor"]).stdout).unwrap();
+        assert!(doctor(&cluster).contains(&format!("`{key}` of kvctl expires in 2.9 days")));
+
+        cluster.start_node(1);
+        cluster.kvctl_ok(&["status", "--wait"]);
+        let text = doctor(&cluster);
+        assert!(text.contains(&format!("`{key}` of node 1 expires in 2.9 days")), "{text}");
+        assert!(!text.contains(other) && !text.contains("of kvctl"), "{text}");
+        let log = eventually("it logs", || {
+            Some(cluster.log("node-1")).filter(|log| log.contains(&format!("{key} expires in 2.9")))
+        });
+        assert!(!log.contains(other), "{log}");
+    }
 }
 
 #[test]

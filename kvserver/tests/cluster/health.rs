@@ -52,6 +52,23 @@ fn exit_code_of_the_doctor_follows_the_loss_of_nodes() {
 }
 
 #[test]
+fn wrong_password_is_named_though_another_node_is_down() {
+    let mut cluster = Cluster::start(&["password=new"]);
+    cluster.kill_node(1);
+    cluster.write_config("127.0.0.1", &["password=old"]);
+    for line in ["get a", "member list", "transfer", "status"] {
+        let words = Vec::from_iter(line.split(' ').chain(["--timeout", "1"]));
+        eventually(line, || {
+            let text = String::from_utf8(cluster.kvctl(&words).stderr).unwrap();
+            text.contains("wrong cluster id or password").then_some(())
+        });
+    }
+    let (code, text) = eventually("the doctor names it", || finding(&cluster, "refused"));
+    assert!(code == 2 && text.contains("`password`"), "{text}");
+    assert_eq!([finding(&cluster, "no_leader"), finding(&cluster, "unreachable")], [None, None]);
+}
+
+#[test]
 fn outage_stays_on_record_through_a_restart_of_all_nodes() {
     let mut cluster = Cluster::start(&["leader_wait_timeout_ms=1500"]);
     eventually("node 1 has a record", || {
@@ -75,4 +92,6 @@ fn outage_stays_on_record_through_a_restart_of_all_nodes() {
     assert_eq!(report["nodes"]["1"]["unanswered"], 1, "{report:#}");
     assert!((0.001..1.0).contains(&report["availability"].as_f64().unwrap()), "{report:#}");
     assert!(cluster.kvctl_ok(&["status", "--since", "1h"]).contains("the longest first"));
+    let (_, text) = eventually("the doctor names it", || finding(&cluster, "outage"));
+    assert!(text.contains("was unavailable for"), "{text}");
 }

@@ -3,12 +3,14 @@
 //! One task writes both. `inspect.rs` and the metrics read them.
 
 mod journal;
+mod reminder;
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use squall_client::health::certificates::Certificate;
 use squall_client::health::{HISTORY_MS, Sample, Window, Workload};
 use squall_raft::core::types::NodeId;
 
@@ -17,6 +19,7 @@ use super::executor::Executor;
 use crate::latency::{Counted, Stage};
 use crate::lock;
 use journal::Journal;
+use reminder::Reminder;
 
 const TICK: Duration = Duration::from_millis(250);
 /// Samples end at multiples of this, so those of different nodes can be added.
@@ -74,7 +77,10 @@ impl Monitor {
         let executor = &admin.executor;
         let (mut last, mut ticked) = (Reading::take(executor), Instant::now());
         let mut last_leader: Option<NodeId> = None;
+        let mut reminders =
+            Certificate::both(&admin.config.settings).map(|both| both.map(Reminder::new));
         while let Some(status) = executor.group.status() {
+            reminders.iter_mut().flatten().for_each(|reminder| reminder.check(admin.node.id));
             let (now_ms, leader) = (now_ms(executor), status.raft.leader);
             let earlier_leader = leader.and_then(|leader| last_leader.replace(leader));
             let mut stats = executor.hub.stats.lock();

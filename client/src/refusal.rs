@@ -1,0 +1,12 @@
+//! Recognizes a node that runs, but does not accept the client's configuration.
+//!
+//! The clients' public errors carry their cause only as text.
+
+use squall_rpc::CloseReason;
+use squall_rpc::proto::rpc::goaway::Code;
+
+/// Returns whether `error` reports a wrong password, cluster id or certificate.
+pub(crate) fn is_refusal(error: &str) -> bool {
+    let reasons = [CloseReason::Refused(Code::WrongCluster), CloseReason::Tls];
+    reasons.iter().any(|reason| error.contains(&reason.to_string()))
+}

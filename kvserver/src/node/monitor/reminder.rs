@@ -1,0 +1,36 @@
+//! Logs that a certificate expires: at the start, once a day, and when it has happened.
+
+use std::time::{Duration, Instant};
+
+use squall_client::health::certificates::{Certificate, days, wall_ms};
+use squall_raft::core::types::NodeId;
+
+const INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
+pub(super) struct Reminder {
+    certificate: Certificate,
+    due: Instant,
+}
+
+impl Reminder {
+    pub fn new(certificate: Certificate) -> Self {
+        Self { certificate, due: Instant::now() }
+    }
+
+    pub fn check(&mut self, id: NodeId) {
+        let (key, now) = (&self.certificate.key, Instant::now());
+        let Some(left) = self.certificate.expires_soon(wall_ms()).filter(|_| now >= self.due)
+        else {
+            return;
+        };
+        let remedy = "renew it, and restart the node";
+        if left.is_zero() {
+            log::error!("node {id}: the certificate in {key} has expired; {remedy}");
+            self.due = now + INTERVAL;
+        } else {
+            let days = days(left);
+            log::warn!("node {id}: the certificate in {key} expires in {days} days; {remedy}");
+            self.due = now + INTERVAL.min(left);
+        }
+    }
+}
