@@ -27,6 +27,8 @@ const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// Also applies to a peer without an idle timeout.
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(10);
 const HEARTBEATS_PER_IDLE_TIMEOUT: u32 = 3;
+/// The start of a TLS server's response to plain text.
+const TLS_ALERT: [u8; 2] = [21, 3];
 
 /// The identity that this side sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,6 +123,11 @@ pub(crate) fn receive_opening(
     reader.source_mut().read_until(deadline);
     let opening = receive(reader).map_err(|reason| match reason {
         CloseReason::IdleTimeout => CloseReason::HandshakeTimeout,
+        // In TLS 1.3 a server rejects a certificate after the client has ended its handshake.
+        CloseReason::Io(std::io::ErrorKind::InvalidData) => CloseReason::Tls,
+        CloseReason::BadMagic(magic) if magic.to_le_bytes().starts_with(&TLS_ALERT) => {
+            CloseReason::Tls
+        }
         other => other,
     })?;
     reader.source_mut().end_read_deadline()?;

@@ -104,6 +104,30 @@ fn log_and_doctor_warn_before_a_certificate_expires() {
 }
 
 #[test]
+fn doctor_does_not_take_a_refused_certificate_for_an_outage() {
+    if Command::new("openssl").arg("version").output().is_err() {
+        squall_test_support::skip!("openssl is not installed");
+        return;
+    }
+    let mut cluster = Cluster::prepare(&[]);
+    for name in ["ours", "theirs"] {
+        make_certificates(&cluster.config_file().with_file_name(name));
+    }
+    let [ours, theirs] = ["ours", "theirs"].map(settings);
+    let [ours, theirs] = [&ours, &theirs].map(|lines| lines.each_ref().map(String::as_str));
+    cluster.write_config_of(1, &ours);
+    cluster.start_node(1);
+    cluster.redis(1);
+    for lines in [&theirs[..], &[theirs[0], theirs[1], ours[2]], &[]] {
+        cluster.write_config_of(1, lines);
+        eventually(&format!("the doctor names the cause with {lines:?}"), || {
+            let text = String::from_utf8(cluster.kvctl(&["doctor"]).stdout).unwrap();
+            (text.contains("`tls_` keys") && !text.contains("No leader")).then_some(())
+        });
+    }
+}
+
+#[test]
 fn all_connections_use_tls_and_reject_other_authorities() {
     if Command::new("openssl").arg("version").output().is_err() {
         squall_test_support::skip!("openssl is not installed");
