@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::context::Random;
 use super::prelude::*;
+use super::put_back::Place;
 use crate::store::types::{End, Typed};
 
 /// The most that one command may produce by repeating what is stored.
@@ -199,16 +200,19 @@ fn pop_first<T: Queue>(
 ) -> impl Update {
     move |db: &mut Writer| {
         for key in keys {
-            let popped = if db.tries(key) {
-                pop::<T>(db, key, end, count.unwrap_or(1))?
-            } else {
-                Vec::new()
-            };
-            match count {
-                _ if popped.is_empty() => {}
-                Some(_) => return Ok(array![key, Frame::Array(popped)]),
-                None => return Ok(flatten([key.into()].into_iter().chain(popped))),
+            if !db.tries(key) {
+                continue;
             }
+            let place = Place::before_pop(db, key, end);
+            let popped = pop::<T>(db, key, end, count.unwrap_or(1))?;
+            if popped.is_empty() {
+                continue;
+            }
+            db.receipt = place.map(|place| place.receipt_of_pop(T::TYPE));
+            return Ok(match count {
+                Some(_) => array![key, Frame::Array(popped)],
+                None => flatten([key.into()].into_iter().chain(popped)),
+            });
         }
         db.wait(args, keys, T::TYPE, timeout_ms);
         Ok(Frame::NilArray)

@@ -127,6 +127,8 @@ pub(crate) struct Writer<'a> {
     /// The rest of the batch does not run; see `script_steps`.
     pub is_postponed: bool,
     pub blocking: Blocking,
+    /// Set by a blocking command that has taken something; see `put_back.rs`.
+    pub receipt: Option<super::Call>,
     /// `None`: the commands of scripts need no check, and memory has no limit by user.
     pub caller: Option<(&'a Caller, &'a User)>,
     pub tracks_reads: bool,
@@ -153,6 +155,7 @@ impl<'a> Writer<'a> {
             script_steps: 0,
             is_postponed: false,
             blocking: Blocking::Never,
+            receipt: None,
             observer: None,
             caller: None,
             tracks_reads: false,

@@ -5,9 +5,10 @@ use squall_raft::planted::{PlantedBug, planted};
 use super::collection::{self, Queue, edit};
 use super::context::Blocking;
 use super::prelude::*;
+use super::put_back::Place;
 use crate::store::types::{End, List};
 
-const PUSH_EVENTS: [&str; 2] = ["lpush", "rpush"];
+pub(super) const PUSH_EVENTS: [&str; 2] = ["lpush", "rpush"];
 
 impl Queue for List {
     const ENDS: [&'static str; 2] = ["LEFT", "RIGHT"];
@@ -57,6 +58,7 @@ pub fn lmove(args: &[Bytes]) -> Parsed<impl Update> {
             return Ok(Frame::Nil);
         };
         db.check_new_key(to)?;
+        let place = Place::before_pop(db, from, from_end);
         // The push comes first: it checks the type, and a list that rotates keeps its expiry.
         db.edit(to, PUSH_EVENTS[to_end as usize], |list: &mut List| {
             list.push_at(to_end, &element)
@@ -64,6 +66,7 @@ pub fn lmove(args: &[Bytes]) -> Parsed<impl Update> {
         if !(planted(PlantedBug::WokenMoveCopies) && matches!(db.blocking, Blocking::Woken(_))) {
             collection::pop::<List>(db, from, from_end, 1)?;
         }
+        db.receipt = place.map(|place| place.receipt_of_move(to, to_end));
         Ok(element.into())
     })
 }
@@ -119,7 +122,7 @@ pub fn ltrim(args: &[Bytes]) -> Parsed<impl Update> {
 }
 
 /// Returns the ranks of `element` among the first or last `inspected` ones.
-fn positions(
+pub(super) fn positions(
     list: &List,
     element: &[u8],
     is_reverse: bool,

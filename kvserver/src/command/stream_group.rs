@@ -6,6 +6,7 @@ use super::collection::TOO_LARGE;
 use super::context::Blocking;
 use super::list::or_all;
 use super::prelude::*;
+use super::put_back;
 use super::stream::{Found, Read, bound, id, interval};
 use crate::store::types::Stream;
 use crate::store::types::stream::{Group, Id, Pending};
@@ -203,10 +204,18 @@ pub fn xreadgroup(args: &[Bytes]) -> Parsed<impl Update> {
             if found.is_excessive(db.read()) {
                 break;
             }
-            let entries = consume(db, key, name, "xreadgroup", |stream| match after {
-                Some(after) => Some(deliver_pending(stream, &read, after, now_ms)),
-                None => deliver_new(stream, &read, now_ms),
+            let last_id = |stream: &Stream| stream.group(name).map(|group| group.last_id);
+            let (before, entries, last) = consume(db, key, name, "xreadgroup", |stream| {
+                let before = last_id(stream);
+                let entries = match after {
+                    Some(after) => Some(deliver_pending(stream, &read, after, now_ms)),
+                    None => deliver_new(stream, &read, now_ms),
+                };
+                (before, entries, last_id(stream))
             })?;
+            if let Some((before, last)) = before.zip(last).filter(|(before, last)| before < last) {
+                put_back::note_read(db, &read, key, [before, last]);
+            }
             found.add(entries.map(|entries| (key.into(), entries)));
         }
         if found.is_empty() {

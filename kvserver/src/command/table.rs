@@ -16,9 +16,9 @@ use super::set::Operation::{Diff, Inter, Union};
 use super::sorted_set::By::{Lex, Rank, Score};
 use super::spec::{Action, KeySpec, Search, Spec, first_word, flag};
 use super::{
-    bitmap, collection, dump, eviction, expiry, geo, hash, hyperloglog, key, list, object, range,
-    script, server, set, sort, sorted_set, stream, stream_group, string, transaction, users,
-    version,
+    bitmap, collection, dump, eviction, expiry, geo, hash, hyperloglog, key, list, object,
+    put_back, range, script, server, set, sort, sorted_set, stream, stream_group, string,
+    transaction, users, version,
 };
 use crate::resp::Topic::{Channel, Pattern, Shard};
 use crate::resp::local::{
@@ -962,5 +962,9 @@ pub(super) static COMMANDS: &[Spec] = table! {
 pub(super) static INTERNAL: &[Spec] = table! {
     392 @5 "evict" -1 "server" [] [] write(eviction::evict) => "" "";
     393 @5 "sample" 2 "server" [] [] read(eviction::sample) => "" "";
+    450 @6 "unmove" 8 "server" [] [] write(put_back::unmove) => "" "";
+    451 @6 "unpop" -6 "server" [] [] write(put_back::unpop) => "" "";
+    452 @6 "unread" -7 "server" [] [] write(put_back::unread) => "" "";
+    453 @6 "unzpop" -7 "server" [] [] write(put_back::unzpop) => "" "";
     394 @5 "users" 2 "server" [AT_LEADER] [] read(users::newer) => "" "";
 };

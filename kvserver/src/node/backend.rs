@@ -19,7 +19,7 @@ use crate::change_feed::{ChangeFeed, Compacted, Filter, Page};
 use crate::command::{Batch, Call, PENDING, Waiting};
 use crate::config::{NodeConfig, Settings};
 use crate::lock;
-use crate::resp::{BackendError, ClientSession, Cluster, ServerInfo, StoreFigures};
+use crate::resp::{BackendError, ClientSession, Cluster, IsWanted, ServerInfo, StoreFigures};
 use crate::trace_parent::TraceParent;
 
 pub(super) struct NodeBackend {
@@ -63,11 +63,12 @@ impl NodeBackend {
         &self,
         session: &mut ClientSession,
         request: &mut Request<Batch>,
+        is_wanted: IsWanted,
     ) -> Result<Executed<Frame>, ExecuteFailure> {
         let executed = if request.read_only {
-            self.executor.execute(request)
+            self.executor.execute_while(request, is_wanted)
         } else {
-            self.write(session, request)
+            self.write(session, request, is_wanted)
         }?;
         session.times = executed.times;
         Ok(executed)
@@ -79,6 +80,7 @@ impl NodeBackend {
         &self,
         session: &mut ClientSession,
         request: &mut Request<Batch>,
+        is_wanted: IsWanted,
     ) -> Result<Executed<Frame>, ExecuteFailure> {
         if session.client_id == 0 {
             (session.client_id, session.seq) = lock(&self.sessions).pop().unwrap_or_default();
@@ -86,12 +88,12 @@ impl NodeBackend {
         loop {
             let is_new = session.client_id == 0;
             if is_new {
-                (session.client_id, session.seq) = self.open_session_for(request)?;
+                (session.client_id, session.seq) = self.open_session_for(request, is_wanted)?;
                 request.received = Instant::now();
             }
             session.seq += 1;
             request.session = Some((session.client_id, session.seq));
-            match self.executor.execute(request) {
+            match self.executor.execute_while(request, is_wanted) {
                 Ok(executed) => {
                     // A waiter keeps its session until it has its reply.
                     if request.commands.waiting == Waiting::Never || executed.replies != [PENDING] {
@@ -111,14 +113,18 @@ impl NodeBackend {
     }
 
     #[cold]
-    fn open_session_for(&self, request: &Request<Batch>) -> Result<(u128, u64), ExecuteFailure> {
+    fn open_session_for(
+        &self,
+        request: &Request<Batch>,
+        is_wanted: IsWanted,
+    ) -> Result<(u128, u64), ExecuteFailure> {
         // On full disks the session may never open, and the refusal must not wait for that.
         self.executor.check_disk_space(request)?;
         let (bytes, limit) = (request.commands.bytes(), self.proposal_bytes_max);
         let in_flight_bytes = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed)
             + self.executor.group.proposal_bytes();
         let opened = match in_flight_bytes + bytes <= limit {
-            true => self.open_session(),
+            true => self.open_session(is_wanted),
             false => Err(ExecuteFailure::Overloaded(
                 ProposeError::Overloaded { in_flight_bytes, limit }.to_string(),
             )),
@@ -129,16 +135,17 @@ impl NodeBackend {
 
     /// Opens a session with an empty request. The cluster cannot tell the first request of a
     /// forgotten session from that of a new one, so it must not carry a client's commands.
-    fn open_session(&self) -> Result<(u128, u64), ExecuteFailure> {
+    fn open_session(&self, is_wanted: IsWanted) -> Result<(u128, u64), ExecuteFailure> {
         let mut request = Request::of(None, Batch::default());
         loop {
             let mut id = [0; 16];
             getrandom::fill(&mut id)
                 .map_err(|error| ExecuteFailure::Refused(format!("no random numbers: {error}")))?;
             let session = *request.session.insert((u128::from_be_bytes(id).max(1), 1));
-            match self.executor.execute(&request) {
+            match self.executor.execute_while(&request, is_wanted) {
                 Err(ExecuteFailure::Indefinite(_))
-                    if request.received.elapsed() < self.executor.leader_wait_timeout => {}
+                    if request.received.elapsed() < self.executor.leader_wait_timeout
+                        && is_wanted() => {}
                 Err(ExecuteFailure::Indefinite(_)) => {
                     return Err(ExecuteFailure::NotLeader { leader: None });
                 }
@@ -174,13 +181,20 @@ impl Cluster for NodeBackend {
         session: &mut ClientSession,
         commands: Arc<Batch>,
         read_only: bool,
+        is_wanted: IsWanted,
     ) -> Result<Vec<Frame>, BackendError> {
         if self.executor.exporter.as_ref().is_some_and(|exporter| exporter.samples()) {
-            return self.execute_traced(session, commands, read_only, &TraceParent::default());
+            return self.execute_traced(
+                session,
+                commands,
+                read_only,
+                is_wanted,
+                &TraceParent::default(),
+            );
         }
         let mut request =
             Request { session: None, commands, read_only, received: session.received, trace: None };
-        Ok(self.run(session, &mut request)?.replies)
+        Ok(self.run(session, &mut request, is_wanted)?.replies)
     }
 
     #[cold]
@@ -190,12 +204,13 @@ impl Cluster for NodeBackend {
         session: &mut ClientSession,
         commands: Arc<Batch>,
         read_only: bool,
+        is_wanted: IsWanted,
         parent: &TraceParent,
     ) -> Result<Vec<Frame>, BackendError> {
         let (exporter, received) = (self.executor.exporter.as_ref(), session.received);
         let trace = exporter.and_then(|exporter| exporter.admit());
         let mut request = Request { session: None, commands, read_only, received, trace };
-        let result = self.run(session, &mut request);
+        let result = self.run(session, &mut request, is_wanted);
         if let Some(exporter) = exporter {
             exporter.record(&request, parent, received.elapsed(), &result);
         }
@@ -271,12 +286,16 @@ impl Cluster for NodeBackend {
         self.executor.memory_refusal().filter(|_| self.figures().settings.eviction().is_none())
     }
 
-    fn users_after(&self, version: u64) -> Result<Option<bytes::Bytes>, BackendError> {
+    fn users_after(
+        &self,
+        version: u64,
+        is_wanted: IsWanted,
+    ) -> Result<Option<bytes::Bytes>, BackendError> {
         let calls = vec![Call::internal("users", [version.to_string().into()])];
         let request = Request::of(None, Batch { calls, ..Batch::default() });
         match self
             .executor
-            .execute(&Request { read_only: true, ..request })
+            .execute_while(&Request { read_only: true, ..request }, is_wanted)
             .map(|mut done| done.replies.pop())
         {
             Ok(Some(Frame::Bulk(users))) => Ok(Some(users)),

@@ -33,7 +33,7 @@ use super::transport::Peers;
 use crate::command::{Batch, LONG_COST, Shortage, Waiting, flag};
 use crate::features;
 use crate::latency::{Latencies, Stage, StageTimes, StageTimestamps};
-use crate::resp::{Hub, Limits, StoreFigures};
+use crate::resp::{Hub, IsWanted, Limits, StoreFigures};
 use crate::state_machine::{ApplyError, Proposal};
 
 /// The timeout of a forwarded request; long enough for a write of 64 MiB on a slow disk.
@@ -343,6 +343,15 @@ impl Executor {
     /// `NotLeader` or `Unreachable` after `leader_wait_timeout` without a leader. Refusals are
     /// final.
     pub fn execute(&self, request: &Request<Batch>) -> Result<Executed<Frame>, ExecuteFailure> {
+        self.execute_while(request, &|| true)
+    }
+
+    /// As [`Self::execute`], but stops waiting for a leader when the request is no longer wanted.
+    pub fn execute_while(
+        &self,
+        request: &Request<Batch>,
+        is_wanted: IsWanted,
+    ) -> Result<Executed<Frame>, ExecuteFailure> {
         let may_repeat =
             request.read_only || (request.session.is_some() && !opens_session(request));
         let received = request.received;
@@ -382,6 +391,9 @@ impl Executor {
                 // A quiesced group would not notice that its leader has failed.
                 self.group.unquiesce();
                 std::thread::sleep(RETRY_PAUSE);
+            }
+            if !is_wanted() {
+                return Err(in_doubt.unwrap_or(failure));
             }
             // The wait for a leader belongs to no stage of the write.
             request.to_mut().received = Instant::now();

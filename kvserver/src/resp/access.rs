@@ -230,7 +230,8 @@ impl Connection<'_> {
     /// Fetches the leader's users, and returns their encoding if they are newer than `known`.
     pub(super) fn fetch_users(&mut self, known: u64) -> Parsed<Option<Bytes>> {
         let (hub, started) = (&self.front.hub, Instant::now());
-        let newer = self.front.cluster.users_after(known)?;
+        let newer =
+            self.while_connected(|cluster, _, is_wanted| cluster.users_after(known, is_wanted))?;
         if let Some(encoded) = &newer {
             hub.offer_users(&Users::decode(encoded).ok_or(Frame::error("ERR unreadable users"))?);
         }

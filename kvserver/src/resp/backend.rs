@@ -92,6 +92,9 @@ pub struct ClientSession {
     pub times: Option<StageTimes>,
 }
 
+/// Tells a request that finds no leader whether to try again.
+pub(crate) type IsWanted<'a> = &'a dyn Fn() -> bool;
+
 /// A node of a cluster. The defaults serve a standalone [`Backend`].
 pub(crate) trait Cluster: Send + Sync {
     /// As [`Backend::execute`]. While a request waits, `session` names it.
@@ -100,6 +103,7 @@ pub(crate) trait Cluster: Send + Sync {
         session: &mut ClientSession,
         batch: Arc<Batch>,
         read_only: bool,
+        is_wanted: IsWanted,
     ) -> Result<Vec<Frame>, BackendError>;
 
     fn changes(
@@ -121,9 +125,10 @@ pub(crate) trait Cluster: Send + Sync {
         session: &mut ClientSession,
         batch: Arc<Batch>,
         read_only: bool,
+        is_wanted: IsWanted,
         _parent: &TraceParent,
     ) -> Result<Vec<Frame>, BackendError> {
-        self.execute(session, batch, read_only)
+        self.execute(session, batch, read_only, is_wanted)
     }
 
     /// Repeats or cancels a request that waits. `None`: the cluster has forgotten it.
@@ -162,7 +167,7 @@ pub(crate) trait Cluster: Send + Sync {
     }
 
     /// Returns the leader's encoded users, if they are newer than `version`.
-    fn users_after(&self, _version: u64) -> Result<Option<Bytes>, BackendError> {
+    fn users_after(&self, _version: u64, _: IsWanted) -> Result<Option<Bytes>, BackendError> {
         Ok(None)
     }
 
@@ -182,6 +187,7 @@ impl Cluster for Arc<dyn Backend> {
         session: &mut ClientSession,
         batch: Arc<Batch>,
         read_only: bool,
+        _: IsWanted,
     ) -> Result<Vec<Frame>, BackendError> {
         let selects = |call: &Call| call.spec.name == "select";
         if batch.database != 0 || batch.calls.iter().flat_map(Call::all).any(selects) {

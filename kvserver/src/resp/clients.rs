@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::{Shutdown, SocketAddr};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use squall_resp::{Frame, Protocol};
 use squall_rpc::tls::Stream;
 
@@ -132,6 +133,22 @@ impl Clients {
 }
 
 impl Client {
+    /// Whether the client has closed at least its direction, even if input is still unread.
+    pub fn has_stopped_sending(&self) -> bool {
+        self.polls(PollFlags::from_bits_retain(libc::POLLRDHUP), Duration::ZERO)
+    }
+
+    pub fn is_reset_within(&self, timeout: Duration) -> bool {
+        self.polls(PollFlags::empty(), timeout)
+    }
+
+    /// Whether the socket has one of `events` in time, or has failed.
+    fn polls(&self, events: PollFlags, timeout: Duration) -> bool {
+        let Some(stream) = &self.stream else { return false };
+        let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
+        poll(&mut [PollFd::new(stream.socket().as_fd(), events)], timeout) == Ok(1)
+    }
+
     pub fn state(&self) -> MutexGuard<'_, ClientState> {
         lock(&self.state)
     }

@@ -4,8 +4,10 @@
 //! the cluster as one batch, and writes the replies in order, once per burst. Memory is bounded:
 //! the parser limits a request, the batch is limited here, and replies go out as they are made.
 
+use std::cell::Cell;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::access::NO_AUTH;
@@ -13,7 +15,7 @@ use super::clients::Client;
 use super::local::{client, multi, node, pubsub, scripts, stats, tracking};
 use super::meter::Meter;
 use super::output::Output;
-use super::{BackendError, ClientSession, FrontEnd, Request, RequestParser};
+use super::{BackendError, ClientSession, Cluster, FrontEnd, IsWanted, Request, RequestParser};
 use crate::acl::{Limit, User};
 use crate::command::prelude::*;
 use crate::command::{self, Batch, Call, Caller, Local, PENDING, Spec, flag};
@@ -29,6 +31,8 @@ const YIELD_AFTER_BYTES: usize = 32 * 1024;
 const THROTTLE_PAUSE: Duration = Duration::from_millis(10);
 /// A client that has not logged in must not fill an output buffer with errors that it never reads.
 const ANONYMOUS_REPLY_BYTES_MAX: usize = 128 * 1024;
+/// A client that sends a command and closes at once must not lose it to a leadership transfer.
+const TRANSFER_WAIT: Duration = Duration::from_millis(100);
 const REPLIES_MISSING: Frame =
     Frame::error("ERR internal error: the command may or may not have been executed");
 
@@ -63,6 +67,8 @@ pub(crate) struct Connection<'a> {
     pub(super) is_read_delegated: bool,
     /// The connection ends after what was written.
     pub(super) is_closing: bool,
+    /// The client has stopped sending, and is known to read.
+    pub(super) is_half_closed: bool,
     /// Checked calls that are not submitted yet. All publish, or none does.
     calls: Vec<Call>,
     calls_bytes: usize,
@@ -111,6 +117,7 @@ impl<'a> Connection<'a> {
             trailing: Vec::new(),
             is_read_delegated: false,
             is_closing: false,
+            is_half_closed: false,
             calls: Vec::new(),
             calls_bytes: 0,
             last_command: "NULL",
@@ -222,7 +229,7 @@ impl<'a> Connection<'a> {
         let reply = match (checked, spec.action.local) {
             (_, Some(local)) => self.run_local(local, &call),
             (Ok(()), None) => match self.confirm_access(std::slice::from_ref(&call)) {
-                Ok(()) => self.run_blocking(call),
+                Ok(()) => return self.run_blocking(call),
                 Err(error) => self.recorded(&call, error),
             },
             (Err(error), None) => self.recorded(&call, error),
@@ -397,11 +404,32 @@ impl<'a> Connection<'a> {
         batch: Arc<Batch>,
         read_only: bool,
     ) -> Result<Vec<Frame>, BackendError> {
-        let (cluster, session) = (&self.front.cluster, &mut self.session);
-        match self.trace_parent.take() {
-            None => cluster.execute(session, batch, read_only),
-            Some(parent) => cluster.execute_traced(session, batch, read_only, &parent),
-        }
+        let parent = self.trace_parent.take();
+        self.while_connected(|cluster, session, is_wanted| match parent {
+            None => cluster.execute(session, batch, read_only, is_wanted),
+            Some(parent) => cluster.execute_traced(session, batch, read_only, is_wanted, &parent),
+        })
+    }
+
+    /// Runs a request that stops waiting for a leader when the client leaves. The connection then
+    /// ends: its commands must not run after the election, when the client may have repeated them.
+    #[inline]
+    pub(super) fn while_connected<R>(
+        &mut self,
+        request: impl FnOnce(&dyn Cluster, &mut ClientSession, IsWanted) -> R,
+    ) -> R {
+        let (received, has_left) = (self.session.received, Cell::new(false));
+        let is_wanted = || {
+            has_left.set(
+                received.elapsed() >= TRANSFER_WAIT
+                    && !self.front.hub.is_stopping.load(Relaxed)
+                    && self.client.has_stopped_sending(),
+            );
+            !has_left.get()
+        };
+        let result = request(&*self.front.cluster, &mut self.session, &is_wanted);
+        self.is_closing |= has_left.get();
+        result
     }
 
     /// Executes a call of the connection's own in the store.
@@ -442,7 +470,7 @@ impl<'a> Connection<'a> {
     }
 
     /// Writes a reply, unless the client has turned replies off.
-    fn send(&mut self, reply: Frame) {
+    pub(super) fn send(&mut self, reply: Frame) {
         if self.replies.admits_next() || matches!(reply, Frame::Push(_)) {
             self.write(reply);
         }
@@ -467,6 +495,10 @@ impl<'a> Connection<'a> {
     pub(super) fn flush(&mut self) {
         let flushed = self.out.flush();
         self.check(flushed);
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.failure.is_some()
     }
 
     /// Ends the connection if a write has failed.

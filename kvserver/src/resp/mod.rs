@@ -7,6 +7,7 @@ mod access;
 mod activity;
 mod backend;
 mod client_memory;
+mod blocking;
 mod clients;
 mod clip;
 mod connection;
@@ -31,8 +32,8 @@ mod visit;
 mod waiting;
 
 pub(crate) use activity::{Completed, Outcomes};
-pub(crate) use backend::Cluster;
 pub use backend::{Backend, BackendError, ClientSession};
+pub(crate) use backend::{Cluster, IsWanted};
 pub use clients::Clients;
 pub(crate) use connection::Connection;
 pub(crate) use front_end::NodeLimits;

@@ -244,7 +244,7 @@ impl Hub {
                     (cluster.clone(), read.clone(), current_at.clone());
                 let mut session = ClientSession { received: Instant::now(), ..session.clone() };
                 spawn_named("tracking-probe", move || {
-                    if cluster.execute(&mut session, read, true).is_ok() {
+                    if cluster.execute(&mut session, read, true, &|| true).is_ok() {
                         *lock(&current_at) = session.received;
                     }
                 });

@@ -4,22 +4,19 @@
 //! connection waits in one place and notices a client that leaves. Only the connection writes.
 
 use std::io::{ErrorKind, Read};
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::Connection;
 use super::clients::Client;
 use super::local::pubsub;
 use super::tracking::for_resp2;
-use super::{BackendError, Connection};
 use crate::command::prelude::*;
-use crate::command::{Batch, Call, PENDING, Waiting};
 use crate::lock;
 
 const READ_BYTES: usize = 4096;
-/// A waiter repeats its request this often: its node may be missing entries of the log.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// How long a subscriber waits for input if it has nothing to renew.
+const IDLE_WAIT: Duration = Duration::from_secs(60);
 
 /// Events from other fibers for a connection.
 #[derive(Debug, Default)]
@@ -52,6 +49,13 @@ impl Mailbox {
         let result = change(&mut lock(&self.mail));
         self.changed.notify_one();
         result
+    }
+
+    /// Takes the reply to the blocking command, also after the connection has closed.
+    pub fn await_reply(&self, timeout: Duration) -> Option<Frame> {
+        let is_absent = |mail: &mut Mail| mail.reply.is_none();
+        let waited = self.changed.wait_timeout_while(lock(&self.mail), timeout, is_absent);
+        waited.unwrap_or_else(PoisonError::into_inner).0.reply.take()
     }
 
     /// Returns whether the reading fiber may be in a read.
@@ -141,8 +145,7 @@ impl Connection<'_> {
     /// is idle for too long.
     #[inline(never)]
     pub(super) fn wait_for_input(&mut self) {
-        let timeout =
-            pubsub::join_log(self).or(pubsub::renew_monitor(self)).unwrap_or(REPEAT_INTERVAL);
+        let timeout = pubsub::join_log(self).or(pubsub::renew_monitor(self)).unwrap_or(IDLE_WAIT);
         self.wait_once(timeout, &|_| false);
     }
 
@@ -162,81 +165,5 @@ impl Connection<'_> {
         self.client.state().is_blocked = false;
         // The wait does not make a request slow.
         self.session.received = Instant::now();
-    }
-
-    /// Executes a command that may wait for an element.
-    #[inline(never)]
-    pub(super) fn run_blocking(&mut self, call: Call) -> Frame {
-        let hub = &self.front.hub;
-        let token = hub.expect_wakeup(&self.client);
-        let waiting = Waiting::Allowed { owner: hub.owner, token };
-        let batch = Arc::new(Batch { waiting, ..self.batch(vec![call]) });
-        let reply = match self.submit(Arc::clone(&batch), false) {
-            Ok(mut replies) if replies != [PENDING] => replies.pop().unwrap_or(Frame::NilArray),
-            Ok(_) => self.wait_for_reply(&batch, REPEAT_INTERVAL),
-            Err(BackendError::Uncertain(_)) => self.wait_for_reply(&batch, RETRY_PAUSE),
-            Err(error) => error.into(),
-        };
-        hub.forget_wakeup(token);
-        self.client
-            .mailbox
-            .post(|mail| (mail.reply, mail.must_repeat, mail.unblocked) = (None, false, None));
-        self.recorded(&batch.calls[0], reply)
-    }
-
-    /// Returns only when the cluster has decided: giving up earlier could lose an element.
-    fn wait_for_reply(&mut self, batch: &Arc<Batch>, mut repeat_after: Duration) -> Frame {
-        let timeout =
-            Some(batch.calls[0].timeout_ms()).filter(|ms| *ms > 0).map(Duration::from_millis);
-        let deadline = timeout.and_then(|timeout| self.session.received.checked_add(timeout));
-        let (session, cluster) = ((self.session.client_id, self.session.seq), &self.front.cluster);
-        let reply = loop {
-            let repeat_at = Instant::now() + repeat_after;
-            self.wait_until(
-                deadline.map_or(repeat_at, |deadline| deadline.min(repeat_at)),
-                |mail| mail.reply.is_some() || mail.must_repeat || mail.unblocked.is_some(),
-            );
-            let (reply, unblocked, _) = self.client.mailbox.post(|mail| {
-                (mail.reply.take(), mail.unblocked.clone(), std::mem::take(&mut mail.must_repeat))
-            });
-            if let Some(reply) = reply {
-                break reply;
-            }
-            let ends = self.is_closing
-                || unblocked.is_some()
-                || deadline.is_some_and(|deadline| deadline <= Instant::now());
-            let request = if ends {
-                Arc::new(Batch { waiting: Waiting::Cancel, ..Batch::clone(batch) })
-            } else {
-                Arc::clone(batch)
-            };
-            match cluster.repeat(session, request) {
-                Ok(Some(reply)) if reply == PENDING => repeat_after = REPEAT_INTERVAL,
-                Ok(Some(Frame::NilArray)) => break unblocked.unwrap_or(Frame::NilArray),
-                // The session does not keep a very long reply.
-                Ok(Some(reply)) => {
-                    break self.client.mailbox.post(|mail| mail.reply.take()).unwrap_or(reply);
-                }
-                Err(error)
-                    if error != BackendError::Stopping
-                        && !self.front.hub.is_stopping.load(Relaxed) =>
-                {
-                    repeat_after = RETRY_PAUSE;
-                    std::thread::sleep(RETRY_PAUSE);
-                }
-                _ => {
-                    self.session.client_id = 0;
-                    let lost = BackendError::Uncertain("the end of the wait is not known".into());
-                    let reply = self.client.mailbox.post(|mail| mail.reply.take());
-                    return reply.unwrap_or_else(|| lost.into());
-                }
-            }
-        };
-        cluster.release(&mut self.session);
-        if reply == Frame::NilArray && self.is_closing {
-            // It has not timed out. If the node stops, the client sees the connection end.
-            self.replies = super::local::client::Replies::Off;
-        }
-        reply
     }
 }

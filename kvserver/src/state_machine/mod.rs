@@ -24,7 +24,7 @@ use crate::command::budget::{Budget, PIPELINE_BYTES_MAX, REPLIES_TOO_LARGE, repl
 use crate::command::collection::REPEATED_BYTES_MAX;
 use crate::command::prelude::*;
 use crate::command::{
-    Batch, Blocking, Call, Context, PENDING, Random, ScriptObserver, Waiting, flag,
+    Batch, Blocking, Call, Context, PENDING, Random, ScriptObserver, Waiting, attach_receipt, flag,
 };
 use crate::features::{self, LEVEL_FIRST};
 use crate::resp::Reply;
@@ -417,7 +417,7 @@ impl Execution<'_> {
             return db.refused_for_quota(error);
         }
         let seen = db.store.changes.end();
-        let reply = db.run_counted(call);
+        let reply = attach_receipt(db.run_counted(call), db.receipt.take());
         if let (Blocking::Waits(wait), Some(session)) =
             (std::mem::replace(&mut db.blocking, Blocking::Never), proposal.session)
         {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! magic      "SQUALLKV"
-//! version    u32, little-endian: the feature level plus 1, up to 6
+//! version    u32, little-endian: the feature level plus 1, up to 7
 //! level      varint; not in version 2
 //! log time   varint, milliseconds since the Unix epoch
 //! records    see store/snapshot.rs
@@ -24,7 +24,7 @@ use squall_raft::planted::{PlantedBug, planted};
 
 const MAGIC: [u8; 8] = *b"SQUALLKV";
 const VERSION_FIRST_LEVEL: u32 = 2;
-const VERSION: u32 = 6;
+const VERSION: u32 = 7;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// A point-in-time view of the state; see [`KvStateMachine::view`].

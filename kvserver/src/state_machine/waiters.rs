@@ -14,7 +14,7 @@ use squall_raft::planted::{PlantedBug, planted};
 
 use crate::codec::{put_bytes, put_varint, take_slice, take_varint};
 use crate::command::prelude::*;
-use crate::command::{Batch, Blocking, Call, Owner, Wait, Waiting};
+use crate::command::{Batch, Blocking, Call, Owner, Wait, Waiting, attach_receipt};
 use crate::session::Sessions;
 use crate::store::{Mark, Noted};
 
@@ -236,7 +236,7 @@ impl Waiters {
             let batch = &self.all[&ticket].batch;
             (db.protocol, db.blocking, from) =
                 (batch.protocol, Blocking::Woken(place.1.clone()), ticket + 1);
-            let reply = batch.calls[0].run(db);
+            let reply = attach_receipt(batch.calls[0].run(db), db.receipt.take());
             if !matches!(std::mem::replace(&mut db.blocking, Blocking::Never), Blocking::Waits(_)) {
                 self.finish(ticket, reply, sessions, db.now_ms);
             }

@@ -30,6 +30,7 @@ pub(crate) mod rdb;
 mod record;
 mod removed;
 mod restore;
+mod returns;
 mod settings;
 mod snapshot;
 mod tree;
@@ -54,6 +55,7 @@ pub(crate) use ids::ID_RANGE_MAX;
 use index::KeyIndex;
 pub use record::Record;
 use removed::RemovedVersions;
+pub(crate) use returns::Fingerprint;
 pub(crate) use settings::{Rank, Setting, Settings, parse_amount};
 pub use snapshot::SnapshotError;
 pub use squall_client::prefix_end;
@@ -91,6 +93,7 @@ pub struct Store {
     pub(crate) has_safeguards: bool,
     pub(crate) users: Users,
     pub(crate) ids: ids::Ids,
+    pub(crate) returns: returns::Returns,
     revision: u64,
     /// Log time minus Unix time, in milliseconds.
     skew_ms: i64,
@@ -139,6 +142,7 @@ impl Store {
             has_safeguards: false,
             users: Users::default(),
             ids: ids::Ids::default(),
+            returns: returns::Returns::default(),
             evicted_keys: 0,
             reads: Vec::new(),
             revision: 0,

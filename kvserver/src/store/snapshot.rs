@@ -19,6 +19,7 @@
 //! revision of its last swap, then the settings, and the scripts after their length.
 //!
 //! Format 6 adds, after the settings, the users (`acl/`) after their length, and `ids.rs`.
+//! Format 7 adds `returns.rs` after these.
 
 use std::io::{self, BufRead, Write};
 
@@ -26,6 +27,7 @@ use squall_script::Catalog;
 
 use super::hash::HASH_BITS;
 use super::ids::Ids;
+use super::returns::Returns;
 use super::{Record, RemovedVersions, Settings, Store, StoreView, restore};
 use crate::acl::Users;
 use crate::codec;
@@ -117,6 +119,9 @@ impl Store {
             codec::put_bytes(&mut trailer, &self.users.encode());
             self.ids.encode(&mut trailer);
         }
+        if self.has_safeguards {
+            self.returns.encode(&mut trailer);
+        }
         trailer
     }
 
@@ -140,6 +145,9 @@ impl Store {
                     users.ok_or(SnapshotError::Damaged("the users cannot be understood"))?;
                 self.ids = Ids::read(input)?;
                 self.update_accounts();
+            }
+            if self.has_safeguards {
+                self.returns = Returns::read(input)?;
             }
             let scripts = Catalog::decode(&codec::read_bytes(input, u64::MAX)?);
             self.scripts =

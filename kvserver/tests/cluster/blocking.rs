@@ -6,7 +6,7 @@ use std::thread;
 use crate::harness::{Cluster, Redis, eventually};
 
 /// Sends a blocking command, and returns when it waits.
-fn block(cluster: &Cluster, node: u64, line: &str) -> Redis {
+pub fn block(cluster: &Cluster, node: u64, line: &str) -> Redis {
     let mut redis = cluster.redis(node);
     let list = format!("CLIENT LIST ID {}", redis.run("CLIENT ID"));
     redis.send(format!("{line}\r\n").as_bytes()).unwrap();

@@ -29,6 +29,7 @@ mod health;
 mod kvctl;
 mod late_readers;
 mod launch;
+mod leaving;
 mod limits;
 mod linearizable;
 mod long_commands;

@@ -156,6 +156,8 @@ bugs! {
     WaiterReplyNotKept = "waiter-reply-not-kept",
     /// A node that loads a snapshot forgets the blocked clients in it.
     WaitersLostInSnapshot = "waiters-lost-in-snapshot",
+    /// What a blocking command took for a client that has left is not put back.
+    UnsentElementDropped = "unsent-element-dropped",
     /// A script that a limit stops keeps what it has written.
     StoppedScriptKeepsWrites = "stopped-script-keeps-writes",
     /// A consumer group advances only past the first entry of a delivery.

@@ -17,6 +17,7 @@ mod caches;
 mod client;
 mod floor;
 mod ids;
+mod leavers;
 mod locks;
 mod messages;
 mod queues;
@@ -30,13 +31,18 @@ use crate::cluster::Cluster;
 use crate::lock;
 use squall_kvserver::features;
 use squall_sim::Process;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 /// Prefix of keys that watchers must not see: those of other databases and of stopped scripts.
 const UNSEEN: &str = "unseen";
 /// Makes an endless script cheap.
 const LIMIT_STEPS: &[&str] = &["CONFIG", "SET", "script-steps-max", "20000"];
+/// Any client sometimes disconnects while its next request is in progress.
+const LEAVING_CHANCE: f64 = 0.02;
+const LEAVING_AFTER: Range<Duration> = Duration::from_micros(1)..Duration::from_millis(10);
 
 /// The error describes a violation.
 type Verdict<T = ()> = Result<T, String>;
@@ -112,7 +118,7 @@ pub(crate) struct Running {
 impl Running {
     pub(crate) fn start(kind: Kind, cluster: &Arc<Cluster>) -> Self {
         let workload: Arc<dyn Workload> = match kind {
-            Kind::Queues => Arc::new(queues::Queues::default()),
+            Kind::Queues => Arc::new(Both(queues::Queues::default(), leavers::Leavers::default())),
             Kind::Locks => Arc::new(locks::Locks::default()),
             Kind::Streams => Arc::new(streams::Streams::default()),
             Kind::Messages => Arc::new(messages::Messages::default()),
@@ -171,6 +177,9 @@ fn work(workload: &dyn Workload, cluster: &Arc<Cluster>, number: usize) -> Verdi
                 setup = rest;
             }
         } else {
+            if client.random.chance(LEAVING_CHANCE) {
+                client.next_timeout = Some(client.random.duration(LEAVING_AFTER));
+            }
             workload.step(number, client)?;
         }
     }
