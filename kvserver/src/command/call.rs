@@ -3,9 +3,10 @@
 use super::prelude::*;
 use super::spec::{Action, Search, Spec, flag, unknown_command};
 use super::table::INTERNAL;
-use super::{collection, key_too_long, stream, transaction, value_too_long};
+use super::{collection, key_too_long, panics, stream, transaction, value_too_long};
 use crate::features::{LEVEL_FIRST, TYPES, USERS};
 use crate::resp::Limits;
+use crate::store::Store;
 use squall_client::execute::size_cost;
 
 /// The extra cost of a command without `FAST`, in units of `size_cost`. A longer one yields.
@@ -153,7 +154,7 @@ impl Call {
     pub fn query(&self, db: Reader) -> Frame {
         match self.spec.action {
             Action { query: Some(query), .. } => {
-                query(db, &self.args).unwrap_or_else(|error| error)
+                self.reply(panics::catch(|| query(db, &self.args)), db.store)
             }
             Action { update: Some(_), .. } => error!("ERR '{}' is not a read", self.spec.name),
             _ => error!("ERR '{}' is not a command of the store", self.spec.name),
@@ -172,9 +173,18 @@ impl Call {
             Some(update) => {
                 // Lua needs the stack of the applier, and pauses by itself.
                 let is_long = size_cost(&self.args) >= LONG_COST && !self.spec.has(flag::LUA);
-                offload_if(is_long, || update(db, &self.args)).unwrap_or_else(|error| error)
+                let outcome = offload_if(is_long, || panics::catch(|| update(db, &self.args)));
+                self.reply(outcome, db.store)
             }
             None => self.query(db.read()),
+        }
+    }
+
+    #[inline]
+    fn reply(&self, outcome: Option<Outcome>, store: &Store) -> Frame {
+        match outcome {
+            Some(Ok(reply) | Err(reply)) => reply,
+            None => store.panics.reply(self.spec.name),
         }
     }
 }

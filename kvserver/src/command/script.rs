@@ -1,11 +1,11 @@
 //! The commands of scripts and functions: the store as the host of `squall_script`.
 
 use squall_raft::planted::{PlantedBug, planted};
-use squall_script::{Flags, Host, Limits, Run};
+use squall_script::{Engine, Flags, Host, Limits, Run};
 
 use super::context::Random;
 use super::prelude::*;
-use super::{Call, Spec, flag, size_cost};
+use super::{Call, Spec, flag, panics, size_cost};
 
 /// The steps that a script is charged for a call, and for each element that the call may visit.
 /// They decide where replicas stop a script, so they change only with a feature level.
@@ -184,7 +184,12 @@ pub fn execute(args: &[Bytes]) -> Parsed<impl Update> {
             has_written: false,
             steps: 0,
         };
-        let reply = engine.execute(&mut scripts, &mut host, run, args);
+        let reply = panics::catch(|| engine.execute(&mut scripts, &mut host, run, args));
+        let reply = reply.unwrap_or_else(|| {
+            *engine = Engine::default();
+            host.roll_back();
+            host.db.store.panics.reply(&name(args))
+        });
         db.is_postponed = is_trial && engine.ran_out_of_steps();
         db.store.commit();
         if db.store.reads.len() > reads {

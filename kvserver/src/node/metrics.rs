@@ -107,6 +107,7 @@ impl Admin {
             ("dropped_traces", "Traces that were not exported", dropped),
             ("clock_jumps", "Jumps of the wall clock by more than a second", clock.jumps()),
             ("evicted_keys", "Keys that were evicted", gauges.figures().evicted_keys),
+            ("command_panics", "Commands that panicked", gauges.panics()),
             ("scrubs", "Passes that verified all files", group.scrubs()),
             ("damaged_files", "Damaged files found while running", group.damaged_files()),
             ("replica_comparisons", "Comparisons with the other nodes", self.comparisons.count()),

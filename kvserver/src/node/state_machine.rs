@@ -67,6 +67,8 @@ pub(super) struct Gauges {
     tick_due_ms: AtomicU64,
     /// The setting `maxmemory`.
     memory_bytes_max: AtomicU64,
+    /// Commands that have panicked since the start.
+    panics: AtomicU64,
     details: Mutex<Details>,
     pub checks: Arc<Checks>,
 }
@@ -110,6 +112,10 @@ impl Gauges {
     /// Returns log time minus Unix time.
     pub fn skew_ms(&self) -> i64 {
         self.skew_ms.load(Ordering::Relaxed)
+    }
+
+    pub fn panics(&self) -> u64 {
+        self.panics.load(Ordering::Relaxed)
     }
 
     pub fn store_bytes(&self) -> u64 {
@@ -207,7 +213,11 @@ impl ReplicatedMachine {
             self.spent = 0;
             std::thread::yield_now();
         }
-        offload_if(cost >= LONG_COST, || commands(self))
+        let result = offload_if(cost >= LONG_COST, || commands(self));
+        if let panics @ 1.. = self.machine.store().panics.take() {
+            self.gauges.panics.fetch_add(panics, Ordering::Relaxed);
+        }
+        result
     }
 
     /// Fails if the cluster's feature level is above this node's.

@@ -6,8 +6,8 @@
 mod access;
 mod activity;
 mod backend;
-mod client_memory;
 mod blocking;
+mod client_memory;
 mod clients;
 mod clip;
 mod connection;

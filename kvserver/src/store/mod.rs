@@ -44,6 +44,7 @@ use bytes::Bytes;
 use squall_script::Catalog;
 
 use crate::acl::Users;
+use crate::command::Panics;
 use crate::features;
 use bucket::Bucket;
 pub use change::{Change, ChangeKind};
@@ -102,6 +103,7 @@ pub struct Store {
     pub(crate) changes: ChangeLog,
     pub(crate) expired_keys: u64,
     pub(crate) evicted_keys: u64,
+    pub(crate) panics: Panics,
     /// The keys that a tracking client has read, each with the number of changes before.
     pub(crate) reads: Vec<(usize, Bytes)>,
     pub(crate) messages: Vec<Message>,
@@ -144,6 +146,7 @@ impl Store {
             ids: ids::Ids::default(),
             returns: returns::Returns::default(),
             evicted_keys: 0,
+            panics: Panics::default(),
             reads: Vec::new(),
             revision: 0,
             skew_ms: 0,
