@@ -10,6 +10,9 @@ pub const APPEND_BYTES_MAX: usize = 1 << 20;
 /// `IMPORT RELEASE` subtracts it again.
 pub const HELD_EXPIRIES_MS: std::ops::Range<u64> = 2 << 46..3 << 46;
 
+/// What counts towards `maxmemory` in an empty store.
+pub const MAXMEMORY_OVERHEAD_BYTES: u64 = 256 << 10;
+
 /// Size limits of a request. A larger request is refused, and the connection stays open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {

@@ -43,7 +43,7 @@ pub fn write_rdb(
         .map_err(|source| BackupError::Io { action: "convert", path: file.to_owned(), source })
 }
 
-fn write_store(
+pub(crate) fn write_store(
     store: &Store,
     now_ms: u64,
     newer: Format,

@@ -26,6 +26,7 @@ pub mod node;
 pub mod recover;
 mod renamed;
 pub mod resp;
+mod scratch;
 pub mod session;
 pub mod state_machine;
 pub mod store;
@@ -34,6 +35,8 @@ mod trace_parent;
 
 #[doc(hidden)]
 pub use renamed::*;
+#[doc(hidden)]
+pub use scratch::scratch_store;
 pub use squall_client::{
     admin_client, config, explain, features, http as status, kv_client as client, latency,
     load_generator,

@@ -41,7 +41,7 @@ use crate::config::{ClusterConfig, ConfigError, NodeConfig};
 use crate::http::{self, StatusError};
 use crate::refusal::is_refusal;
 use crate::{AdminClient, AdminError, KvClient, RespClient, explain};
-pub use server::{Backup, CommandKind, Server};
+pub use server::{Backup, CommandKind, ScratchStore, Server};
 
 const AFTER_HELP: &str = "\
 Examples:

@@ -1,6 +1,7 @@
-//! What `kvctl` needs of the server's crate: the command table, and the store for backups.
+//! What `kvctl` needs of the server's crate: the command table, and the store for backups and
+//! imports.
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
 
 use anyhow::{Error, Result};
@@ -8,6 +9,7 @@ use bytes::Bytes;
 use squall_rdb::Format;
 
 use crate::admin_client::BackupProgress;
+use crate::limits::Limits;
 use crate::{AdminClient, ClusterConfig, Reply};
 
 /// The functions of `squall-kvserver` that `kvctl` calls.
@@ -34,6 +36,20 @@ pub trait Server {
     fn is_damage(&self, error: &Error) -> bool;
     /// Converts a backup to RDB, in `newer` if fields expire. Returns format and number of keys.
     fn export(&self, backup: &Path, newer: Format, out: &mut dyn Write) -> Result<(Format, u64)>;
+    /// Returns an empty store at a feature level, whose time stays at a Unix time.
+    fn scratch_store(&self, _level: u32, _: Limits, _now_ms: u64) -> Result<Box<dyn ScratchStore>> {
+        anyhow::bail!("this program has no store to verify an import in")
+    }
+}
+
+/// A store in this process, which no node shares.
+pub trait ScratchStore {
+    /// Runs a command in a database, and returns the text of an error reply.
+    fn execute(&mut self, database: u64, command: &[Bytes]) -> Result<(), String>;
+    /// Returns the memory that counts towards the limits of a cluster.
+    fn bytes(&self) -> u64;
+    /// Releases the expiries that are held back, and writes keys and functions as an RDB file.
+    fn export(&mut self, out: &mut dyn Write) -> io::Result<()>;
 }
 
 /// Whether a command reads the store, writes it, or concerns only a Redis connection.

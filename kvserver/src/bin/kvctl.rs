@@ -8,7 +8,8 @@ use std::path::Path;
 use anyhow::{Error, Result};
 use bytes::Bytes;
 use squall_client::admin_client::BackupProgress;
-use squall_client::kvctl::{self, Backup, CommandKind};
+use squall_client::kvctl::{self, Backup, CommandKind, ScratchStore};
+use squall_client::limits::Limits;
 use squall_client::{AdminClient, ClusterConfig, Reply};
 use squall_kvserver::backup::{self, BackupError, BackupInfo};
 use squall_kvserver::command::{self, Kind};
@@ -59,6 +60,15 @@ impl kvctl::Server for Server {
 
     fn export(&self, backup: &Path, newer: Format, out: &mut dyn Write) -> Result<(Format, u64)> {
         Ok(squall_kvserver::export::write_rdb(backup, newer, out)?)
+    }
+
+    fn scratch_store(
+        &self,
+        level: u32,
+        limits: Limits,
+        now_ms: u64,
+    ) -> Result<Box<dyn ScratchStore>> {
+        Ok(squall_kvserver::scratch_store(level, limits, now_ms))
     }
 
     fn is_damage(&self, error: &Error) -> bool {

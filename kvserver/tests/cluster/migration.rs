@@ -1,5 +1,8 @@
 //! Moves data between a cluster and a real redis-server, whose `DEBUG DIGEST` compares the results.
 
+mod append_only;
+mod refusals;
+
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -143,6 +146,17 @@ impl Import {
     }
 }
 
+/// Checks that an import with `--flush` names the problem, and leaves the keys.
+#[track_caller]
+fn assert_refused(cluster: &Cluster, arguments: &[&str], problem: &str) {
+    let mut redis = cluster.redis(1);
+    assert_eq!(redis.run("SET own 1"), "OK");
+    let output = cluster.kvctl(&[&["import", "--flush"], arguments].concat());
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && message.contains(problem), "{message}");
+    assert_eq!(redis.run("GET own"), "1");
+}
+
 #[test]
 fn file_with_every_encoding_moves_in_and_out_unchanged() {
     let (cluster, mut source) = (Cluster::start(SMALL_LIMITS), RedisServer::filled());
@@ -251,6 +265,24 @@ fn lagging_import_keeps_extended_keys_and_survives_interruption() {
     import.signal(Signal::SIGUSR1);
     assert_eq!(import.expect("switched")["undo"][0], "CLIENT UNPAUSE");
     assert_eq!(import.exit_code(), Some(0));
+}
+
+#[test]
+fn live_import_keeps_the_lag_of_groups_and_replaces_libraries() {
+    let (cluster, mut source) = (Cluster::start_with_all_features(), RedisServer::start());
+    let (mut redis, load) = (cluster.redis(1), ["FUNCTION", "LOAD", LIBRARY]);
+    redis.call(&load);
+    let import = Import::start(&cluster, &mut source, "+config", &[]);
+    source.client.call(&load);
+    source.client.run(&["XADD s 1-* a 1"; 9].join(";"));
+    source.client.run(
+        "XGROUP CREATE s g 0;XREADGROUP GROUP g c COUNT 1 NOACK STREAMS s >;\
+         XREADGROUP GROUP g c COUNT 4 STREAMS s >;XCLAIM s g other 0 1-4",
+    );
+    import.signal(Signal::SIGUSR1);
+    assert_eq!(import.exit_code(), Some(0));
+    assert_eq!(redis.run("XINFO GROUPS s"), source.client.run("XINFO GROUPS s"));
+    assert!(redis.run("XINFO GROUPS s").contains("lag 4"));
 }
 
 #[test]

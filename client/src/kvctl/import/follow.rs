@@ -11,11 +11,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::Progress;
+use super::input::{Input, expect_end};
 use super::load::Loader;
+use super::rehearsal::Rehearsal;
 use super::source::{Control, Endpoint, Position, Replica, is_disconnection};
-use super::target::{Target, describe};
-use super::translate::{number, translate, word};
+use super::target::Target;
+use super::translate::translate;
+use super::{Cluster, Progress, Unusable};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The import fails if the source is unusable for this long.
@@ -25,6 +27,7 @@ const COPIES_MAX: u32 = 3;
 /// A switch-over begins below this lag, plus a hundredth of the time since it was requested.
 const LAG_MAX: Duration = Duration::from_millis(200);
 const LAG_INTERVAL: Duration = Duration::from_millis(100);
+const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
 /// After this much of the pause, expiries that are not due within the horizon are released later.
 const RELEASE_TIME: Duration = Duration::from_millis(300);
 const RELEASE_HORIZON: Duration = Duration::from_secs(10);
@@ -36,28 +39,38 @@ const ENDLESS_PAUSE_MS: &str = "315360000000";
 
 struct Follower<'a> {
     endpoint: &'a Endpoint<'a>,
+    cluster: &'a Cluster,
     loader: &'a Loader<'a>,
     progress: &'a Progress,
     target: Target,
     position: Position,
     must_switch: Arc<AtomicBool>,
-    /// When the source last worked; `None` before the cluster is changed.
+    /// When the source last worked; `None` before it has begun a snapshot.
     worked_at: Option<Instant>,
+    has_written: bool,
     copies: u32,
     writes: u64,
     /// The commands that make the source accept writes again.
     undo: Vec<String>,
 }
 
-pub fn run(endpoint: &Endpoint, loader: &Loader, target: Target, switches: bool) -> Result<()> {
+pub fn run(
+    endpoint: &Endpoint,
+    cluster: &Cluster,
+    loader: &Loader,
+    target: Target,
+    switches: bool,
+) -> Result<()> {
     let mut follower = Follower {
         endpoint,
+        cluster,
         loader,
         progress: loader.progress,
         target,
         position: Position::default(),
         must_switch: listen_for_switch(switches)?,
         worked_at: None,
+        has_written: false,
         copies: 0,
         writes: 0,
         undo: Vec::new(),
@@ -66,7 +79,7 @@ pub fn run(endpoint: &Endpoint, loader: &Loader, target: Target, switches: bool)
         Ok(paused_at) => return follower.finish(paused_at),
         Err(error) => error,
     };
-    if follower.worked_at.is_none() {
+    if !follower.has_written {
         return Err(error.context(format!("cannot import from {}", endpoint.address)));
     }
     if let Err(error) = follower.target.release_all_expiries() {
@@ -122,11 +135,15 @@ impl Follower<'_> {
         self.copies = 0;
         let pid = std::process::id();
         self.progress.report(
-            json!({ "event": "following", "offset": self.position.offset, "pid": pid }),
+            json!({ "event": "following", "offset": self.position.cursor.offset, "pid": pid }),
             format_args!("following; to switch over, type `switch` or run `kill -USR1 {pid}`"),
         );
-        let mut requested_at = None;
+        let (mut requested_at, mut checked_at) = (None, Instant::now());
         loop {
+            if checked_at.elapsed() >= EVICTION_INTERVAL {
+                self.target.check_nothing_evicted()?;
+                checked_at = Instant::now();
+            }
             let lag = self.catch_up(control, replica)?;
             if self.must_switch.load(Relaxed)
                 && lag < LAG_MAX + requested_at.get_or_insert_with(Instant::now).elapsed() / 100
@@ -166,17 +183,32 @@ impl Follower<'_> {
             "the source dropped {COPIES_MAX} copies in a row; raise its repl-backlog-size, and its \
              client-output-buffer-limit for replicas"
         );
-        if self.worked_at.is_some() {
+        if self.has_written {
             self.progress.warn(format_args!("the source cannot resume; copying everything again"));
         }
-        self.position = Position::default();
-        replica.read_snapshot(|input, size| {
-            self.target.push(0, command!["FLUSHALL"])?;
-            let imported = self.loader.import(input, size, &mut self.target, Instant::now());
-            self.worked_at = Some(Instant::now());
-            imported
-        })?;
-        self.position = start;
+        let started = Instant::now();
+        let snapshot = Input::temporary(|out| replica.receive_snapshot(out));
+        self.worked_at = Some(Instant::now());
+        let snapshot = snapshot?;
+        replica.keep_alive(|| self.replace_keys(&snapshot, started))?;
+        (self.position, self.worked_at) = (start, Some(Instant::now()));
+        Ok(())
+    }
+
+    fn replace_keys(&mut self, snapshot: &Input, started: Instant) -> Result<()> {
+        let rehearsal = Rehearsal::new(self.cluster, &self.target)?;
+        let verify = || {
+            let (content, size) = &mut snapshot.read()?;
+            let (_, bytes) = rehearsal.run(self.loader, content, *size)?;
+            expect_end(content)?;
+            rehearsal.memory.check(bytes)
+        };
+        let verified = verify().context("the source's snapshot");
+        if self.has_written { verified } else { verified.context(Unusable) }?;
+        self.has_written = true;
+        self.target.begin(true)?;
+        let totals = self.loader.import(snapshot, &mut self.target)?;
+        self.loader.report(totals, started);
         Ok(())
     }
 
@@ -185,9 +217,9 @@ impl Follower<'_> {
         let (started, goal) = (Instant::now(), control.offset()?);
         // A lost connection may have left commands in the batch.
         self.target.flush()?;
-        while self.position.offset < goal {
+        while self.position.cursor.offset < goal {
             if started.elapsed() > LAG_MAX {
-                let kib = (goal - self.position.offset) >> 10;
+                let kib = (goal - self.position.cursor.offset) >> 10;
                 self.progress.show(format_args!("catching up: {kib} KiB behind"))?;
             }
             self.apply_arrived(replica)?;
@@ -197,9 +229,9 @@ impl Follower<'_> {
 
     fn apply_arrived(&mut self, replica: &mut Replica) -> Result<()> {
         // After a diskless snapshot, the source sends nothing before an acknowledgement.
-        replica.acknowledge(self.position.offset)?;
-        let end = self.position.offset + replica.wait()?;
-        while self.position.offset < end {
+        replica.acknowledge(self.position.cursor.offset)?;
+        let end = self.position.cursor.offset + replica.wait()?;
+        while self.position.cursor.offset < end {
             self.take_transaction(replica)?;
         }
         self.target.flush()?;
@@ -209,30 +241,18 @@ impl Follower<'_> {
 
     /// Adds one command, or all from `MULTI` to `EXEC`, to the batch.
     fn take_transaction(&mut self, replica: &mut Replica) -> Result<()> {
-        let Position { mut offset, mut database, .. } = self.position;
-        let (mut commands, mut is_open) = (Vec::new(), false);
-        while is_open || offset == self.position.offset {
-            let command = replica.read_command(&mut offset)?;
-            match (&*word(&command[0]), &command[1..]) {
-                ("MULTI", _) => is_open = true,
-                ("EXEC", _) => is_open = false,
-                ("SELECT", [index]) => database = number(index)?,
-                _ => {
-                    // As text, because a truncated payload must not count as a disconnection.
-                    let translated = translate(self.loader, &command).map_err(|error| {
-                        anyhow::anyhow!("cannot apply {}: {error:#}", describe(&command))
-                    })?;
-                    commands.extend(translated.into_iter().map(|command| (database, command)));
-                }
-            }
+        let mut commands = Vec::new();
+        for (database, command) in replica.read_transaction(&mut self.position.cursor)? {
+            let translated = translate(self.loader, &command)?;
+            commands.extend(translated.into_iter().map(|command| (database, command)));
         }
         self.writes += commands.len() as u64;
         if !self.target.push_together(commands)? {
             self.progress.warn(format_args!(
-                "the write before offset {offset} exceeds request_bytes_max; applied it in parts"
+                "the write before offset {} exceeds request_bytes_max; applied it in parts",
+                self.position.cursor.offset
             ));
         }
-        (self.position.offset, self.position.database) = (offset, database);
         Ok(())
     }
 
@@ -251,6 +271,7 @@ impl Follower<'_> {
             control.call(&["CLIENT", "KILL", "TYPE", "normal"])?;
         }
         self.catch_up(control, replica)?;
+        self.target.check_nothing_evicted()?;
         if is_fenced && is_paused && control.try_call(&["CLIENT", "UNPAUSE"])?.is_some() {
             self.undo.remove(0);
         }
@@ -298,7 +319,7 @@ impl Follower<'_> {
         self.progress.report(
             json!({
                 "event": "switched", "pause_ms": pause_ms, "writes": self.writes,
-                "offset": self.position.offset, "undo": self.undo,
+                "offset": self.position.cursor.offset, "undo": self.undo,
             }),
             format_args!(
                 "switched over with a pause of {pause_ms} ms: point the applications at the \

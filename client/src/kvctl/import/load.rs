@@ -1,6 +1,7 @@
 //! Turns RDB data into commands. A large value becomes several, so that log entries stay small.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::time::{Instant, UNIX_EPOCH};
 
@@ -9,6 +10,7 @@ use serde_json::json;
 use squall_rdb::{Cause, Element, Encoder, Item, Key, Kind, Reader};
 
 use super::super::output::quoted;
+use super::input::Input;
 use super::target::{Target, check_database};
 use super::{Command, Progress};
 use crate::limits::{HELD_EXPIRIES_MS, Limits};
@@ -30,35 +32,52 @@ pub fn hold(at_ms: u64) -> u64 {
     if at_ms >= end { at_ms } else { (start + at_ms.max(HELD_MS_MIN)).min(end - 1) }
 }
 
+/// The number of omitted keys by module.
+pub type Skipped = BTreeMap<String, u64>;
+
 #[derive(Default)]
 pub struct Totals {
     keys: u64,
     expired: u64,
     functions: u64,
     scripts: u64,
-    /// The number of keys by module.
-    skipped: BTreeMap<String, u64>,
+    pub skipped: Skipped,
+    /// The size of the RDB data.
+    pub bytes: u64,
+    /// Whether it is the first file of an `appendonlydir`.
+    pub is_base: bool,
 }
 
 pub struct Loader<'a> {
     pub limits: Limits,
-    pub holds_expiries: bool,
+    holds_expiries: bool,
     pub skips_modules: bool,
     pub progress: &'a Progress,
+    omitted_commands: RefCell<BTreeSet<String>>,
 }
 
-impl Loader<'_> {
-    /// Writes RDB data to the cluster, and reports the totals.
-    pub fn import(
-        &self,
-        input: &mut dyn Read,
-        size: Option<u64>,
-        target: &mut Target,
-        started: Instant,
-    ) -> Result<()> {
-        let Totals { keys, expired, functions, scripts, skipped } =
-            self.load(input, size, "importing", &mut |index, command| target.push(index, command))?;
+impl<'a> Loader<'a> {
+    pub fn new(
+        limits: Limits,
+        holds_expiries: bool,
+        skips_modules: bool,
+        progress: &'a Progress,
+    ) -> Self {
+        let omitted_commands = RefCell::default();
+        Self { limits, holds_expiries, skips_modules, progress, omitted_commands }
+    }
+
+    /// Writes RDB data to the cluster.
+    pub fn import(&self, input: &Input, target: &mut Target) -> Result<Totals> {
+        let (content, size) = &mut input.read()?;
+        let totals = self
+            .load(content, *size, "importing", &mut |index, command| target.push(index, command))?;
         target.flush()?;
+        target.check_nothing_evicted().map(|()| totals)
+    }
+
+    pub fn report(&self, totals: Totals, started: Instant) {
+        let Totals { keys, expired, functions, scripts, skipped, .. } = totals;
         for (module, keys) in &skipped {
             self.progress.warn(format_args!("omitted the data of module {module}: {keys} keys"));
         }
@@ -73,7 +92,14 @@ impl Loader<'_> {
                  {seconds:.1} s; omitted {expired} expired keys"
             ),
         );
-        Ok(())
+    }
+
+    /// Warns once for each command of a module.
+    pub fn note_omitted(&self, name: &str) {
+        if self.omitted_commands.borrow_mut().insert(name.to_owned()) {
+            let name = name.escape_default();
+            self.progress.warn(format_args!("omitting each {name} that belongs to a module"));
+        }
     }
 
     pub fn load(
@@ -107,7 +133,10 @@ impl Loader<'_> {
                     totals.keys += u64::from(exists);
                 }
                 Item::Function(source) => {
-                    emit(0, command!["FUNCTION", "LOAD", "REPLACE", source])?;
+                    let line = source.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                    emit(0, command!["FUNCTION", "LOAD", "REPLACE", source]).with_context(
+                        || format!("at library {}", quoted(&line[..line.len().min(128)])),
+                    )?;
                     totals.functions += 1;
                 }
                 Item::Script(source) => {
@@ -117,10 +146,10 @@ impl Loader<'_> {
                 Item::Skipped { module, key } => {
                     *totals.skipped.entry(module).or_default() += u64::from(key.is_some());
                 }
-                Item::Aux { .. } => {}
+                Item::Aux { name, value } => totals.is_base |= name == b"aof-base" && value == b"1",
             }
         }
-        Ok(totals)
+        Ok(Totals { bytes: reader.offset(), ..totals })
     }
 
     fn expiry(&self, at_ms: Option<u64>) -> Option<u64> {

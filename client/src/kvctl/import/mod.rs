@@ -1,27 +1,34 @@
-//! `kvctl import`: its options, and the import of a file.
+//! `kvctl import`: its options and exit codes.
 //!
-//! `load.rs` turns RDB data into commands, and `target.rs` sends them. For a running server,
-//! `source.rs` speaks the replication protocol, `translate.rs` adapts the commands, and `follow.rs`
-//! directs both and switches over.
+//! `file.rs` directs the import of files, and `follow.rs` that of a running server, whose
+//! replication protocol `source.rs` speaks. Both obtain RDB data, and try it in `rehearsal.rs`
+//! before they change the cluster. `load.rs` turns it into commands, and `target.rs` sends them.
+//! `commands.rs` reads the commands that follow RDB data, and `translate.rs` adapts them.
 
 /// Builds a [`Command`] from strings and bytes.
 macro_rules! command {
     ($($word:expr),*) => { Vec::from([$(bytes::Bytes::copy_from_slice($word.as_ref())),*]) };
 }
 
+mod append_only;
+mod commands;
+mod file;
 mod follow;
+mod gauges;
+mod input;
 mod load;
+mod manifest;
+mod memory;
+mod rehearsal;
+mod scripts;
 mod source;
 mod target;
 mod translate;
 
-use std::fs::File;
-use std::io::{BufReader, Seek};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::json;
 
 use super::progress::Progress;
@@ -31,8 +38,14 @@ use target::Target;
 
 type Command = Vec<bytes::Bytes>;
 
+/// The context of an error in the input that showed before the cluster was changed.
+#[derive(Debug, thiserror::Error)]
+#[error("nothing was written")]
+struct Unusable;
+
 const HELP: &str = "\
-A file may be from Redis 2.8 to 8 or from Valkey. kvctl verifies all of it before it writes.
+FILE is an RDB file, an append-only file or an appendonlydir, from Redis 2.8 to 8 or from Valkey,
+with or without gzip. kvctl verifies all of it before it writes.
 
 With --from, kvctl copies the data as a replica does, and then applies each write. To switch over,
 type `switch` and Enter, or send SIGUSR1. kvctl pauses the source's writes, applies the last ones,
@@ -41,16 +54,17 @@ must not write to it earlier. Ctrl-C before the switch-over leaves the source as
 
 Examples:
   kvctl import dump.rdb
+  kvctl import /var/lib/redis/appendonlydir
   kvctl import --from redis.example:6379 --user mover --password-file secret.txt
   kvctl import --from redis.example:6379 --switch-over && ./repoint-applications
 
-Exit codes: 0 done; 1 nothing was written, because the cluster has keys or the file is unusable;
+Exit codes: 0 done; 1 nothing was written, because the cluster has keys or the data is unusable;
 2 failed or interrupted.";
 
 #[derive(clap::Args)]
 #[command(after_help = HELP, group = clap::ArgGroup::new("source").required(true))]
 pub struct Import {
-    /// The RDB file to read.
+    /// The file or directory to read.
     #[arg(value_name = "FILE", group = "source")]
     input: Option<PathBuf>,
     /// Follow this running Redis or Valkey primary.
@@ -81,7 +95,7 @@ pub struct Import {
 
 impl Import {
     pub fn run(self, cluster: &Cluster) -> Result<ExitCode> {
-        let mut target = Target::new(cluster)?;
+        let target = Target::new(cluster)?;
         let keys = Target::count_keys(cluster)?;
         let progress = &Progress::start(cluster.json)?;
         if keys > 0 && !(self.flush || self.merge || self.release_expiries) {
@@ -92,14 +106,21 @@ impl Import {
             ));
             return Ok(NOT_DONE.into());
         }
-        let loader = Loader {
-            limits: cluster.config.settings.limits(),
-            holds_expiries: self.from.is_some(),
-            skips_modules: self.skip_modules,
-            progress,
-        };
+        match self.import(cluster, target, progress) {
+            Err(error) if error.is::<Unusable>() => {
+                progress.check().context(Unusable)?;
+                progress.warn(format_args!("{error:#}"));
+                Ok(NOT_DONE.into())
+            }
+            result => result.map(|()| ExitCode::SUCCESS),
+        }
+    }
+
+    fn import(&self, cluster: &Cluster, mut target: Target, progress: &Progress) -> Result<()> {
+        let limits = cluster.config.settings.limits();
+        let loader = &Loader::new(limits, self.from.is_some(), self.skip_modules, progress);
         if let Some(path) = &self.input {
-            return self.import_file(path, &loader, target);
+            return file::run(path, cluster, loader, target, self.flush);
         }
         if let Some(address) = &self.from {
             let endpoint = source::Endpoint {
@@ -108,12 +129,11 @@ impl Import {
                 password: self.password()?,
                 timeout: cluster.timeout,
             };
-            follow::run(&endpoint, &loader, target, self.switch_over)?;
-        } else {
-            target.release_all_expiries()?;
-            progress.report(json!({ "event": "done" }), format_args!("no expiry is held back"));
+            return follow::run(&endpoint, cluster, loader, target, self.switch_over);
         }
-        Ok(ExitCode::SUCCESS)
+        target.release_all_expiries()?;
+        progress.report(json!({ "event": "done" }), format_args!("no expiry is held back"));
+        Ok(())
     }
 
     fn password(&self) -> Result<Option<String>> {
@@ -123,36 +143,5 @@ impl Import {
         let text = std::fs::read_to_string(path)
             .with_context(|| format!("cannot read the password from {}", path.display()))?;
         Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
-    }
-
-    fn import_file(&self, path: &Path, loader: &Loader, mut target: Target) -> Result<ExitCode> {
-        let (started, name, progress) = (Instant::now(), path.display(), loader.progress);
-        let file = File::open(path).with_context(|| format!("cannot open {name}"))?;
-        let (metadata, mut file) = (file.metadata()?, BufReader::new(file));
-        ensure!(metadata.is_file(), "{name} is not a regular file, and kvctl must read it twice");
-        let size = Some(metadata.len());
-        let verified = loader.load(&mut file, size, "verifying", &mut |_, _| Ok(()));
-        progress.check().context("nothing was written")?;
-        if let Err(error) = verified {
-            progress.warn(format_args!("nothing was written: {name}: {error:#}"));
-            return Ok(NOT_DONE.into());
-        }
-        // Commands after the checksum would be lost unnoticed.
-        let end = file.stream_position()?;
-        if end < metadata.len() {
-            progress.warn(format_args!(
-                "nothing was written: {name} continues after its RDB data, at byte {end}; if it is \
-                 an append-only file, start Redis with it and use --from"
-            ));
-            return Ok(NOT_DONE.into());
-        }
-        file.rewind()?;
-        if self.flush {
-            target.push(0, command!["FLUSHALL"])?;
-        }
-        loader
-            .import(&mut file, size, &mut target, started)
-            .context("the import is incomplete; repeat it with --flush or --merge")?;
-        Ok(ExitCode::SUCCESS)
     }
 }

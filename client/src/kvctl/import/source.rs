@@ -2,12 +2,13 @@
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use squall_rdb::Cause;
 
 use super::super::output::quoted;
+use super::commands::{Cursor, ReadError, read_transaction};
 use super::{Command, Progress};
 use crate::{Reply, RespClient};
 
@@ -15,6 +16,7 @@ use crate::{Reply, RespClient};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Redis's default `repl-timeout`. A primary sends `PING` every 10 s.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const LINE_BYTES_MAX: u64 = 4096;
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -24,8 +26,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 pub struct Disconnected(io::Error);
 
 pub fn is_disconnection(error: &anyhow::Error) -> bool {
-    let cause = error.downcast_ref().map(|error: &squall_rdb::Error| &error.cause);
-    error.is::<Disconnected>() || matches!(cause, Some(Cause::Io(_) | Cause::Truncated))
+    error.is::<Disconnected>()
 }
 
 fn refusal(name: &str, text: &str) -> anyhow::Error {
@@ -120,8 +121,7 @@ impl Control {
 pub struct Position {
     /// Empty while the cluster has no complete copy.
     pub id: String,
-    pub offset: u64,
-    pub database: u64,
+    pub cursor: Cursor,
 }
 
 struct Socket<'a> {
@@ -164,6 +164,11 @@ impl Read for Socket<'_> {
     }
 }
 
+fn send(mut stream: &TcpStream, command: &[&str]) -> io::Result<()> {
+    let words = command.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
+    stream.write_all(format!("*{}\r\n{}", command.len(), String::from_iter(words)).as_bytes())
+}
+
 /// The connection as a replica.
 pub struct Replica<'a> {
     input: BufReader<Socket<'a>>,
@@ -192,9 +197,7 @@ impl<'a> Replica<'a> {
     }
 
     fn send(&mut self, command: &[&str]) -> Result<()> {
-        let words = command.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
-        let request = format!("*{}\r\n{}", command.len(), String::from_iter(words));
-        Ok(self.input.get_mut().stream.write_all(request.as_bytes()).map_err(Disconnected)?)
+        Ok(send(&self.input.get_ref().stream, command).map_err(Disconnected)?)
     }
 
     fn line(&mut self) -> Result<Vec<u8>> {
@@ -203,13 +206,6 @@ impl<'a> Replica<'a> {
         ensure!(input.limit() > 0, "the source sent a line of over {LINE_BYTES_MAX} bytes");
         ensure!(line.ends_with(b"\n"), Disconnected(ErrorKind::UnexpectedEof.into()));
         Ok(line)
-    }
-
-    fn bytes(&mut self, count: u64) -> Result<Vec<u8>> {
-        let mut bytes = Vec::with_capacity(count.min(BUFFER_BYTES as u64) as usize);
-        self.input.by_ref().take(count).read_to_end(&mut bytes).map_err(Disconnected)?;
-        ensure!(bytes.len() as u64 == count, Disconnected(ErrorKind::UnexpectedEof.into()));
-        Ok(bytes)
     }
 
     /// Skips the empty lines that a primary sends while it prepares a snapshot.
@@ -235,39 +231,66 @@ impl<'a> Replica<'a> {
     pub fn resume(&mut self, position: &mut Position) -> Result<Option<Position>> {
         let reply = match &*position.id {
             "" => self.call(&["PSYNC", "?", "-1"])?,
-            id => self.call(&["PSYNC", id, &(position.offset + 1).to_string()])?,
+            id => self.call(&["PSYNC", id, &(position.cursor.offset + 1).to_string()])?,
         };
         match Vec::from_iter(reply.split(' '))[..] {
             ["+CONTINUE"] => {}
             ["+CONTINUE", id] => position.id = id.into(),
             ["+FULLRESYNC", id, offset] => {
-                return Ok(Some(Position { id: id.into(), offset: offset.parse()?, database: 0 }));
+                let cursor = Cursor { offset: offset.parse()?, database: 0 };
+                return Ok(Some(Position { id: id.into(), cursor }));
             }
             _ => bail!("the source's reply to PSYNC is unknown: {}", quoted(reply.as_bytes())),
         }
         Ok(None)
     }
 
-    /// Passes the snapshot to `load`, with its size if it comes from the source's disk.
-    pub fn read_snapshot(
-        &mut self,
-        load: impl FnOnce(&mut dyn Read, Option<u64>) -> Result<()>,
-    ) -> Result<()> {
+    /// Copies the snapshot to `out`. One from the source's disk has a size, and another a mark.
+    pub fn receive_snapshot(&mut self, out: &mut dyn Write) -> Result<()> {
         let header = self.reply()?;
-        let is_whole = if let Some(mark) = header.strip_prefix("$EOF:") {
-            load(&mut self.input, None)?;
-            self.bytes(mark.len() as u64)? == mark.as_bytes()
-        } else {
-            let size = header.strip_prefix('$').and_then(|size| size.parse().ok());
-            let size = size.with_context(|| {
-                format!("the source sent no snapshot: {}", quoted(header.as_bytes()))
-            })?;
-            let mut input = self.input.by_ref().take(size);
-            load(&mut input, Some(size))?;
-            input.limit() == 0
-        };
-        ensure!(is_whole, "the source's snapshot continues after its checksum");
+        let mark = header.strip_prefix("$EOF:").unwrap_or_default().as_bytes();
+        let size = header.strip_prefix('$').and_then(|size| size.parse::<u64>().ok());
+        ensure!(
+            size.is_some() || !mark.is_empty(),
+            "the source sent no snapshot: {}",
+            quoted(header.as_bytes())
+        );
+        // It ends with what may be the mark.
+        let (mut unwritten, mut received) = (Vec::new(), 0);
+        while !size.map_or_else(|| unwritten.ends_with(mark), |size| received == size) {
+            let progress = self.input.get_ref().progress;
+            progress
+                .show(format_args!("receiving: {} MiB", received >> 20))
+                .map_err(Disconnected)?;
+            let wanted = size.map_or(u64::MAX, |size| size - received).min(BUFFER_BYTES as u64);
+            let mut input = self.input.by_ref().take(wanted);
+            let count = match mark.last() {
+                Some(last) => input.read_until(*last, &mut unwritten),
+                None => input.read_to_end(&mut unwritten),
+            };
+            let count = count.map_err(Disconnected)?;
+            ensure!(count > 0, Disconnected(ErrorKind::UnexpectedEof.into()));
+            received += count as u64;
+            out.write_all(
+                unwritten.drain(..unwritten.len().saturating_sub(mark.len())).as_slice(),
+            )?;
+        }
         Ok(())
+    }
+
+    /// Runs `work`. The source would drop a replica that is silent for `repl-timeout`.
+    pub fn keep_alive<T>(&self, work: impl FnOnce() -> T) -> T {
+        let (stream, (working, done)) = (&self.input.get_ref().stream, mpsc::channel::<()>());
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                while done.recv_timeout(KEEP_ALIVE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    // The next read reports a broken connection.
+                    let _ = send(stream, &["REPLCONF", "ACK", "0"]);
+                }
+            });
+            let _working = working;
+            work()
+        })
     }
 
     pub fn acknowledge(&mut self, offset: u64) -> Result<()> {
@@ -287,23 +310,12 @@ impl<'a> Replica<'a> {
         Ok(bytes as u64)
     }
 
-    fn header(&mut self, prefix: u8, offset: &mut u64) -> Result<u64> {
-        let line = self.line()?;
-        *offset += line.len() as u64;
-        let digits = line.trim_ascii_end().strip_prefix(&[prefix]);
-        let count = digits.and_then(|digits| squall_resp::parse_integer(digits)?.try_into().ok());
-        count.with_context(|| format!("the source sent no command at offset {offset}"))
-    }
-
-    /// Reads a command, and advances `offset` by its size.
-    pub fn read_command(&mut self, offset: &mut u64) -> Result<Command> {
-        let mut command = Vec::new();
-        for _ in 0..self.header(b'*', offset)? {
-            let length = self.header(b'$', offset)?;
-            command.push(bytes::Bytes::from(self.bytes(length + 2)?).slice(..length as usize));
-            *offset += length + 2;
-        }
-        ensure!(!command.is_empty(), "the source sent an empty command at offset {offset}");
-        Ok(command)
+    /// See [`read_transaction`].
+    pub fn read_transaction(&mut self, cursor: &mut Cursor) -> Result<Vec<(u64, Command)>> {
+        read_transaction(&mut self.input, cursor).map_err(|error| match error {
+            ReadError::Ended => Disconnected(ErrorKind::UnexpectedEof.into()).into(),
+            ReadError::Io(error) => Disconnected(error).into(),
+            ReadError::Malformed(_) => anyhow::anyhow!("the source sent {error}"),
+        })
     }
 }

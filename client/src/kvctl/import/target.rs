@@ -6,13 +6,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::super::output::quoted;
+use super::gauges::EvictionWatch;
+use super::memory::Memory;
 use super::{Cluster, Command};
 use crate::{KvClient, Reply};
 
 const DATABASES: u64 = 16;
 const BATCH_BYTES: usize = 512 << 10;
 /// An import must outlast elections and restarts: after a timeout, a batch's outcome is unknown.
-const TIMEOUT_MIN: Duration = Duration::from_secs(120);
+pub const TIMEOUT_MIN: Duration = Duration::from_secs(120);
 
 pub struct Target {
     client: KvClient,
@@ -21,6 +23,8 @@ pub struct Target {
     request_bytes_max: usize,
     /// The database at the end of the batch.
     database: u64,
+    pub memory_bytes_max: u64,
+    evictions: EvictionWatch,
 }
 
 pub fn check_database(index: u64) -> Result<()> {
@@ -57,13 +61,44 @@ impl Target {
     pub fn new(cluster: &Cluster) -> Result<Self> {
         let client = KvClient::new(&cluster.config)?.with_timeout(cluster.timeout.max(TIMEOUT_MIN));
         let request_bytes_max = cluster.config.settings.limits().request_bytes_max as usize;
-        Ok(Self { client, batch: Vec::new(), bytes: 0, request_bytes_max, database: 0 })
+        let memory_bytes_max = cluster.config.settings.memory_bytes_max;
+        let evictions = EvictionWatch::new(cluster);
+        Ok(Self {
+            client,
+            memory_bytes_max,
+            evictions,
+            batch: Vec::new(),
+            bytes: 0,
+            request_bytes_max,
+            database: 0,
+        })
     }
 
     pub fn count_keys(cluster: &Cluster) -> Result<i64> {
         let batch = (0..DATABASES).flat_map(|index| [select(index), command!["DBSIZE"]]);
         let replies = execute(cluster.kv_client()?, &Vec::from_iter(batch))?;
         Ok(replies.iter().map(|reply| if let Reply::Integer(n) = reply { *n } else { 0 }).sum())
+    }
+
+    /// Runs commands outside the batch.
+    pub fn execute(&self, commands: &[Command]) -> Result<Vec<Reply>> {
+        execute(&self.client, commands)
+    }
+
+    /// Prepares the cluster for a copy. A full one would refuse a batch that also adds keys.
+    pub fn begin(&mut self, deletes_keys: bool) -> Result<()> {
+        self.flush()?;
+        if deletes_keys {
+            self.execute(&[command!["FLUSHALL"]])?;
+        }
+        self.evictions.reset()
+    }
+
+    /// Also fails if the cluster exceeds its limit, since an eviction may be about to follow.
+    pub fn check_nothing_evicted(&mut self) -> Result<()> {
+        let memory = Memory::of(self)?;
+        memory.check(memory.used_bytes)?;
+        self.evictions.check()
     }
 
     fn add(&mut self, database: u64, command: Command) {

@@ -2,34 +2,19 @@
 //! the cluster's commands. A primary sends only commands that changed something, so their
 //! conditions on a whole key hold.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use squall_rdb::{Key, Payload};
 
 use super::Command;
 use super::load::{Loader, hold, unix_ms};
+use super::scripts::*;
+use super::target::describe;
 
-const SET_FIELD_KEEPING_TTL: &str = "\
-local at = redis.call('HPEXPIRETIME', KEYS[1], 'FIELDS', 1, ARGV[1])[1]
-redis.call('HSET', KEYS[1], ARGV[1], ARGV[2])
-if at > 0 then
-  redis.call('HPEXPIREAT', KEYS[1], string.format('%.0f', at), 'FIELDS', 1, ARGV[1])
-end";
-
-/// The arguments are an id, the policy for references, and for `XACKDEL` a group.
-const DELETE_ENTRY: &str = "\
-local key, id, policy = KEYS[1], ARGV[1], ARGV[2]
-if ARGV[3] and redis.call('XACK', key, ARGV[3], id) == 0 then return end
-for _, group in ipairs(policy ~= 'KEEPREF' and redis.call('XINFO', 'GROUPS', key) or {}) do
-  local name, delivered = group[2], group[8]
-  if policy == 'DELREF' then
-    redis.call('XACK', key, name, id)
-  elseif #redis.call('XPENDING', key, name, id, id, 1) > 0
-      or #redis.call('XRANGE', key, id, delivered, 'COUNT', 1) == 0 then
-    return
-  end
-end
-redis.call('XDEL', key, id)";
+/// The module that is built into Redis 8. Other modules have a dot in their commands.
+const VECTOR_SET_WRITES: [&str; 3] = ["VADD", "VREM", "VSETATTR"];
+/// The first byte of a module's value in a payload.
+const MODULE_VALUE: u8 = 7;
 
 const MALFORMED: &str = "its arguments have an unknown form";
 
@@ -88,13 +73,30 @@ fn set(key: &Bytes, value: &Bytes, options: &[Bytes]) -> Command {
 }
 
 /// Returns the commands that have the same effect on the cluster.
-pub fn translate(loader: &Loader, command: &[Bytes]) -> Result<Vec<Command>> {
+pub fn translate(loader: &Loader, command: &Command) -> Result<Vec<Command>> {
+    equivalent(loader, command).with_context(|| format!("cannot apply {}", describe(command)))
+}
+
+fn equivalent(loader: &Loader, command: &[Bytes]) -> Result<Vec<Command>> {
     let (name, args) = command.split_first().context(MALFORMED)?;
     let name = &*word(name);
     Ok(match (name, args) {
         ("PING" | "REPLCONF" | "XCFGSET" | "XIDMPRECORD", _) => Vec::new(),
         ("PUBLISH", [channel, _]) if channel == "__sentinel__:hello" => Vec::new(),
-        _ if loader.skips_modules && name.contains('.') => Vec::new(),
+        _ if name.contains('.') || VECTOR_SET_WRITES.contains(&name) => {
+            omit(loader, name)?;
+            Vec::new()
+        }
+        ("RESTORE" | "RESTORE-ASKING", [key, _, payload, ..])
+            if payload.starts_with(&[MODULE_VALUE]) =>
+        {
+            omit(loader, "RESTORE of a key")?;
+            vec![command!["DEL", key]]
+        }
+        ("RENAME" | "RENAMENX" | "COPY", [from, to, options @ ..]) if loader.skips_modules => {
+            vec![[&command!["EVAL", MOVE_UNLESS_OMITTED, "2", from, to, name], options].concat()]
+        }
+        ("DELEX" | "DELIFEQ", [key, ..]) => vec![command!["DEL", key]],
         ("SET", [key, value, options @ ..]) => vec![set(key, value, &expiry_options(options)?)],
         ("SETEX" | "PSETEX", [key, amount, value]) => {
             vec![set(key, value, &command!["PXAT", held(name, amount)?])]
@@ -125,10 +127,35 @@ pub fn translate(loader: &Loader, command: &[Bytes]) -> Result<Vec<Command>> {
         ("XADD" | "XTRIM", [key, rest @ ..]) => {
             vec![[command![name, key], without_stream_options(rest)?].concat()]
         }
+        ("XCLAIM", [_, _, _, _, id, .., option, last_id])
+            if word(option) == "LASTID" && id == last_id =>
+        {
+            vec![[&command!["EVAL", DELIVER_ENTRY, "1"], args].concat()]
+        }
+        ("XNACK", [key, group, mode, rest @ ..]) => release_entries(key, group, mode, rest)?,
+        ("BITOP", [operation, key, sources @ ..]) => {
+            combine_bits(&word(operation), key, sources).unwrap_or_else(|| vec![command.to_vec()])
+        }
+        // The cluster may have the library from an earlier attempt.
+        ("FUNCTION", [action, source]) if word(action) == "LOAD" => {
+            vec![command!["FUNCTION", "LOAD", "REPLACE", source]]
+        }
+        ("FUNCTION", [action, payload, policy @ ..])
+            if word(action) == "RESTORE"
+                && policy.iter().all(|policy| word(policy) == "APPEND") =>
+        {
+            vec![command!["FUNCTION", "RESTORE", payload, "REPLACE"]]
+        }
         ("XDELEX", [key, rest @ ..]) => delete_entries(key, None, rest)?,
         ("XACKDEL", [key, group, rest @ ..]) => delete_entries(key, Some(group), rest)?,
         _ => vec![command.to_vec()],
     })
+}
+
+fn omit(loader: &Loader, name: &str) -> Result<()> {
+    ensure!(loader.skips_modules, "it belongs to a module; --skip-modules omits it");
+    loader.note_omitted(name);
+    Ok(())
 }
 
 fn set_fields(key: &Bytes, args: &[Bytes]) -> Result<Vec<Command>> {
@@ -184,11 +211,65 @@ fn delete_entries(key: &Bytes, group: Option<&Bytes>, args: &[Bytes]) -> Result<
     let (ids, options) = counted(args, "IDS", 1)?;
     let policy = options.first().map_or("KEEPREF".into(), |policy| word(policy));
     let delete = |id: &Bytes| {
-        let id = [&id[..], if id.contains(&b'-') { &b""[..] } else { b"-0" }].concat();
-        let command = command!["EVAL", DELETE_ENTRY, "1", key, id, policy];
+        let command = command!["EVAL", DELETE_ENTRY, "1", key, whole_id(id), policy];
         command.into_iter().chain(group.cloned()).collect()
     };
     Ok(ids.iter().map(delete).collect())
+}
+
+fn release_entries(
+    key: &Bytes,
+    group: &Bytes,
+    mode: &Bytes,
+    args: &[Bytes],
+) -> Result<Vec<Command>> {
+    let (ids, options) = counted(args, "IDS", 1)?;
+    let (mut options, mut force, mut count) = (options.iter(), "", None);
+    while let Some(option) = options.next() {
+        match &*word(option) {
+            "FORCE" => force = "FORCE",
+            "RETRYCOUNT" => count = Some(options.next().context(MALFORMED)?),
+            _ => bail!(MALFORMED),
+        }
+    }
+    let release = |id: &Bytes| {
+        let command =
+            command!["EVAL", RELEASE_ENTRY, "1", key, group, whole_id(id), word(mode), force];
+        command.into_iter().chain(count.cloned()).collect()
+    };
+    Ok(ids.iter().map(release).collect())
+}
+
+/// At the end of a range, an id without a sequence number would mean all of its millisecond.
+fn whole_id(id: &[u8]) -> Vec<u8> {
+    [id, if id.contains(&b'-') { b"" } else { b"-0" }].concat()
+}
+
+/// Expresses the operations that Redis 8.2 has added, with temporary keys.
+fn combine_bits(operation: &str, key: &Bytes, sources: &[Bytes]) -> Option<Vec<Command>> {
+    let [any, both, many] =
+        &["any", "both", "many"].map(|name| Bytes::from(format!("\0kvctl import {name}")));
+    let bitop = |name: &str, to: &Bytes, a: &Bytes, b: &Bytes| command!["BITOP", name, to, a, b];
+    let (first, others) = sources.split_first()?;
+    let union = [&command!["BITOP", "OR", any], others].concat();
+    let mut commands = match operation {
+        "ANDOR" => vec![union, bitop("AND", key, first, any)],
+        "DIFF" => vec![union, bitop("AND", both, first, any), bitop("XOR", key, first, both)],
+        "DIFF1" => vec![union, bitop("AND", both, first, any), bitop("XOR", key, any, both)],
+        "ONE" => {
+            let add = |one| {
+                [
+                    bitop("AND", both, any, one),
+                    bitop("OR", many, many, both),
+                    bitop("OR", any, any, one),
+                ]
+            };
+            sources.iter().flat_map(add).chain([bitop("XOR", key, any, many)]).collect()
+        }
+        _ => return None,
+    };
+    commands.push(command!["DEL", any, both, many]);
+    Some(commands)
 }
 
 #[cfg(test)]
@@ -199,12 +280,7 @@ mod tests {
     /// `T` is a time in the input, and that time held back in the output.
     fn translated(line: &str) -> Result<String> {
         let (progress, at_ms) = (&Progress::start(false)?, 4_000_000_000_000_u64);
-        let loader = Loader {
-            limits: Default::default(),
-            holds_expiries: true,
-            skips_modules: true,
-            progress,
-        };
+        let loader = Loader::new(Default::default(), true, true, progress);
         let argument =
             |word: &str| if word == "T" { at_ms.to_string() } else { word.into() }.into();
         let commands = translate(&loader, &Vec::from_iter(line.split(' ').map(argument)))?;
@@ -223,6 +299,9 @@ mod tests {
             ("HGETDEL h FIELDS 2 a b", "HDEL h a b"),
             ("XADD s IDMP p i MAXLEN = 2 LIMIT 9 1-1 LIMIT v", "XADD s MAXLEN = 2 1-1 LIMIT v"),
             ("JSON.SET k $ 1", ""),
+            ("vadd k VALUES 1 0 a", ""),
+            ("RESTORE k 0 \x07module REPLACE", "DEL k"),
+            ("delex k", "DEL k"),
         ] {
             assert_eq!(translated(sent).unwrap(), applied);
         }

@@ -57,7 +57,7 @@ pub(crate) struct StoreFigures {
 
 impl StoreFigures {
     /// The memory accounted to the table of slots.
-    pub const OVERHEAD_BYTES: u64 = 256 * 1024;
+    pub const OVERHEAD_BYTES: u64 = squall_client::limits::MAXMEMORY_OVERHEAD_BYTES;
 
     pub fn used_bytes(&self) -> u64 {
         self.bytes + Self::OVERHEAD_BYTES + self.scripts.bytes

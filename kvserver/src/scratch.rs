@@ -1,0 +1,77 @@
+//! A store outside any cluster, in which `kvctl import` tries its input and replays append-only
+//! files.
+
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use squall_client::kvctl::ScratchStore;
+use squall_rdb::Format;
+use squall_resp::Frame;
+use squall_script::{Engine, STACK_BYTES_MIN};
+
+use crate::command::prelude::{Writer, database_index};
+use crate::command::{Call, Context, flag};
+use crate::features;
+use crate::resp::Limits;
+use crate::store::Store;
+
+/// Returns an empty store that follows the rules of a feature level from 5 on. Its time stays at
+/// `now_ms`, a Unix time.
+pub fn scratch_store(level: u32, limits: Limits, now_ms: u64) -> Box<dyn ScratchStore> {
+    let mut store = Store::packed(0, true);
+    store.level = level;
+    store.enable_users();
+    if level >= features::SAFEGUARDS {
+        store.enable_safeguards();
+    }
+    Box::new(Scratch { store, engine: Engine::default(), limits, now_ms })
+}
+
+struct Scratch {
+    store: Store,
+    engine: Engine,
+    limits: Limits,
+    now_ms: u64,
+}
+
+impl Scratch {
+    fn run(&mut self, database: u64, command: &[Bytes]) -> Result<Frame, Frame> {
+        let call = Call::find(command.to_vec())?;
+        call.check_limits(&self.limits)?;
+        self.store.select(database_index(database.to_string().as_bytes())?);
+        let context = Context { now_ms: self.now_ms, value_bytes_max: self.limits.value_bytes_max };
+        let db = &mut Writer::new(&mut self.store, &mut self.engine, &context, 0);
+        if !call.spec.has(flag::LUA) {
+            return Ok(call.run(db));
+        }
+        // The caller's stack may be too small for Lua.
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().stack_size(2 * STACK_BYTES_MIN);
+            let thread = thread.spawn_scoped(scope, || call.run(db));
+            let reply = thread.ok().and_then(|thread| thread.join().ok());
+            reply.ok_or(Frame::error("ERR the thread for scripts failed"))
+        })
+    }
+}
+
+impl ScratchStore for Scratch {
+    fn execute(&mut self, database: u64, command: &[Bytes]) -> Result<(), String> {
+        let reply = self.run(database, command).unwrap_or_else(|error| error);
+        self.store.take_changes();
+        self.store.messages.clear();
+        self.store.free_cleared();
+        if let Frame::Error(text) = reply { Err(text.to_string()) } else { Ok(()) }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.store.bytes()
+    }
+
+    fn export(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        const STEP_KEYS: usize = 4096;
+        while self.store.release_expiries(STEP_KEYS, self.now_ms).is_some() {
+            self.store.take_changes();
+        }
+        crate::export::write_store(&self.store, self.now_ms, Format::Redis74, out).map(drop)
+    }
+}
