@@ -199,7 +199,9 @@ fn node_without_a_leader_shows_no_data_to_a_user_that_may_be_deleted() {
 fn restarted_node_refuses_no_login_before_it_has_the_users() {
     let mut cluster = Cluster::start_with_all_features();
     let changes = "ACL SETUSER app on >sesame +@all;CONFIG SET requirepass new";
-    assert_eq!(cluster.redis(1).run(changes), "OK, OK");
+    cluster.make_leader(2);
+    cluster.kill_node(1);
+    assert_eq!(cluster.redis(2).run(changes), "OK, OK");
     cluster.kill_all();
     cluster.write_config("127.0.0.1", &["leader_wait_timeout_ms=100"]);
     cluster.start_node(1);
