@@ -1,5 +1,5 @@
 //! Publishers and subscribers: a subscription receives a message at most once, and none from an
-//! entry that was committed before it began.
+//! entry that was committed before it began. The plain messages of one connection arrive in order.
 //!
 //! A plain `PUBLISH` is not in the log, and a slow link may carry it to a later subscription.
 
@@ -12,6 +12,8 @@ use std::time::Duration;
 
 const PUBLISHERS: usize = 2;
 const SUBSCRIBERS: usize = 3;
+/// The plain messages of a series are named `NAME.0`, `NAME.1` and so on.
+const SERIES_LENGTH: usize = 3;
 /// Keyspace events use this channel, with the key as the message. So do all publishers.
 const CHANNEL: &str = "__keyevent@5__:sadd";
 const DATABASE: u8 = 5;
@@ -61,6 +63,11 @@ impl Record {
             subscription.received.insert(message.into()),
             "a subscriber received {message} twice"
         );
+        if let Some((series, _)) = message.split_once('.') {
+            let later =
+                subscription.received.range(message.to_owned()..format!("{series}.~")).nth(1);
+            require!(later.is_none(), "a subscriber received {message} after {later:?}");
+        }
         self.received.insert(message.into());
         Ok(())
     }
@@ -90,7 +97,26 @@ fn next_message(client: &mut Client) -> Option<String> {
 
 impl Messages {
     fn publish(&self, source: Source, client: &mut Client) -> Verdict<Outcome<String>> {
-        let message = format!("{UNSEEN}-{}", client.token());
+        self.send(source, format!("{UNSEEN}-{}", client.token()), client)
+    }
+
+    /// Stops at a failure, because the client then changes its connection.
+    fn publish_series(&self, client: &mut Client) -> Verdict {
+        let series = format!("{UNSEEN}-{}", client.token());
+        for number in 0..SERIES_LENGTH {
+            if self.send(Source::Plain, format!("{series}.{number}"), client)?.is_err() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn send(
+        &self,
+        source: Source,
+        message: String,
+        client: &mut Client,
+    ) -> Verdict<Outcome<String>> {
         client.database = DATABASE;
         let outcome = match source {
             Source::Plain => {
@@ -146,7 +172,10 @@ impl Workload for Messages {
         } else {
             *client.random.choice(&DELIVERED)
         };
-        self.publish(source, client).map(drop)
+        match source {
+            Source::Plain => self.publish_series(client),
+            source => self.publish(source, client).map(drop),
+        }
     }
 
     fn check(&self, client: &mut Client) -> Verdict {
@@ -191,5 +220,14 @@ mod tests {
             .map(|message| record.receive(&mut subscription, message).is_ok());
         assert_eq!(passes, [false, false, true, false, true]);
         assert!(record.check().is_err());
+    }
+
+    #[test]
+    fn record_accepts_gaps_in_a_series_but_no_other_order() {
+        let mut record = Record::default();
+        let mut subscription = record.subscription();
+        let passes = ["t10.1", "t1.0", "t1.2", "t1.1"]
+            .map(|message| record.receive(&mut subscription, message).is_ok());
+        assert_eq!(passes, [true, true, true, false]);
     }
 }
