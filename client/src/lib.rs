@@ -29,6 +29,9 @@ pub mod load_generator;
 mod refusal;
 mod reply;
 mod resp_client;
+#[cfg(feature = "kvctl")]
+#[doc(hidden)]
+pub mod signals;
 #[doc(hidden)]
 pub mod siphash;
 

@@ -13,7 +13,7 @@
 //! - **Sessions** are kept, so a request that is retried across the restore still runs once.
 //! - **Expiry times** are kept, so a lock or lease that has expired since the backup stays expired.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
@@ -121,7 +121,8 @@ pub fn verify(file: &Path) -> Result<BackupInfo, BackupError> {
     Ok(BackupInfo { cluster_id, node_id: writer.node_id, index, term, bytes, content })
 }
 
-/// Saves a running cluster's state with [`AdminClient::backup`]. Replaces `file` atomically.
+/// Saves a running cluster's state with [`AdminClient::backup`]. Replaces `file` atomically, by a
+/// file that only its owner can read.
 ///
 /// # Errors
 /// [`BackupError`]; an existing `file` is unchanged.
@@ -134,28 +135,18 @@ pub fn save(
     file: &Path,
     progress: impl FnMut(BackupProgress) -> bool,
 ) -> Result<BackupInfo, BackupError> {
-    let mut name = file.file_name().unwrap_or_default().to_owned();
-    name.push(".part");
-    let part = file.with_file_name(name);
-    let write = || {
-        let create = OpenOptions::new().write(true).create(true).truncate(true).open(&part);
-        let mut out = BufWriter::new(create.map_err(at("create", &part))?);
-        admin.backup(node, &mut out, progress)?;
-        out.flush().and_then(|()| out.get_ref().sync_all()).map_err(at("write", &part))?;
-        let info = verify(&part)?;
-        fs::rename(&part, file).map_err(at("rename", &part))?;
-        let parent =
-            file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(parent)
-            .and_then(|dir| dir.sync_all())
-            .map_err(at("sync the directory", parent))?;
-        Ok(info)
-    };
-    let saved = write();
-    if saved.is_err() {
-        let _ = fs::remove_file(&part);
-    }
-    saved
+    let parent = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // The name is unique, so that calls for the same file cannot write into each other's.
+    let part = tempfile::Builder::new().suffix(".part").tempfile_in(parent);
+    let part = part.map_err(at("create a file in", parent))?;
+    let mut out = BufWriter::new(part.as_file());
+    admin.backup(node, &mut out, progress)?;
+    out.flush().and_then(|()| part.as_file().sync_all()).map_err(at("write", part.path()))?;
+    drop(out);
+    let info = verify(part.path())?;
+    part.persist(file).map_err(|failed| at("replace", file)(failed.error))?;
+    File::open(parent).and_then(|dir| dir.sync_all()).map_err(at("sync the directory", parent))?;
+    Ok(info)
 }
 
 /// Creates the data directories of `nodes` below `data` from a backup. All nodes of the new cluster

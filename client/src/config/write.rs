@@ -2,6 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use super::{ALIASES, ClusterConfig, ConfigError, NUMBERS, NodeConfig, Number, is_toml};
@@ -84,7 +85,9 @@ fn write_new(path: &Path, text: &str, unique: u64) -> io::Result<()> {
     temporary.push(format!(".{unique:016x}.tmp"));
     let temporary = Path::new(&temporary);
     let result = (|| {
-        let mut file = OpenOptions::new().write(true).create_new(true).open(temporary)?;
+        // The file is where a password goes.
+        let mut file =
+            OpenOptions::new().write(true).create_new(true).mode(0o600).open(temporary)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         // Unlike a rename, a link cannot replace a file that another process just wrote.

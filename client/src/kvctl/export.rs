@@ -1,8 +1,9 @@
 //! Writes the cluster's data as an RDB file, by way of a backup.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
@@ -11,6 +12,7 @@ use squall_rdb::Format;
 
 use super::Cluster;
 use super::progress::Progress;
+use super::scratch::Scratch;
 
 const HELP: &str = "\
 The file has the keys and functions of one moment, with every write that was acknowledged before.
@@ -41,26 +43,22 @@ impl Export {
     }
 
     fn write(&self, cluster: &Cluster) -> Result<()> {
-        let is_replaceable = fs::metadata(&self.output).ok().is_none_or(|old| old.is_file());
-        anyhow::ensure!(is_replaceable, "it is not a regular file");
+        let scratch = Scratch::beside(&self.output)?;
         let progress = &Progress::start(cluster.json)?;
-        let parent = self.output.parent().filter(|dir| !dir.as_os_str().is_empty());
-        let parent = parent.unwrap_or(Path::new("."));
-        let scratch = tempfile::TempDir::with_prefix_in(".kvctl-export-", parent)?;
-        let [backup, part] = ["backup", "rdb"].map(|name| scratch.path().join(name));
+        let [backup, part] = ["backup", "rdb"].map(|name| scratch.path(name));
         let info = cluster.server.save(&mut cluster.admin(), None, &backup, &mut |now| {
             let percent = 100 * now.bytes / now.total_bytes.max(1);
             progress.show(format_args!("copying the state: {percent} %")).is_ok()
         })?;
 
-        let mut out = BufWriter::new(Metered { file: File::create(&part)?, bytes: 0, progress });
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&part)?;
+        let mut out = BufWriter::new(Metered { file, bytes: 0, progress });
         let newer = if self.valkey { Format::Valkey9 } else { Format::Redis74 };
         let (format, keys) = cluster.server.export(&backup, newer, &mut out)?;
         out.flush()?;
         let Metered { file, bytes, .. } = out.get_ref();
         file.sync_all()?;
-        fs::rename(&part, &self.output)?;
-        File::open(parent)?.sync_all()?;
+        scratch.publish(&part)?;
 
         let servers = match format {
             Format::Redis70 => "Redis 7.0 or later, and Valkey",

@@ -1,18 +1,20 @@
 //! Saves, verifies and restores backups.
 
+use std::fs;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use anyhow::Context;
 use clap::Subcommand;
 use serde_json::{Value, json};
-use signal_hook::consts::SIGINT;
 
+use super::interrupt::Interrupts;
 use super::output::say;
+use super::scratch::Scratch;
 use super::{Backup, Cluster, Server};
+use crate::config;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -65,13 +67,15 @@ pub enum Snapshot {
 impl Snapshot {
     pub fn run(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         match self {
-            Snapshot::Save { output, node } => save(cluster, &output, node),
+            Snapshot::Save { output, node } => save(cluster, &output, node)
+                .with_context(|| format!("cannot save to {}", output.display())),
             Snapshot::Status { input } => status(cluster.server, &input, cluster.json),
             Snapshot::Restore { input, data_dir, id } => {
                 let nodes = match id {
                     Some(id) => vec![cluster.config.node(id)?.id],
                     None => cluster.config.nodes.iter().map(|node| node.id).collect(),
                 };
+                remove_if_interrupted(&data_dir, &nodes)?;
                 let info = cluster.server.restore(&input, &cluster.config, &nodes, &data_dir)?;
                 if cluster.json {
                     say!("{:#}", json!({ "backup": to_json(&info), "nodes": nodes }));
@@ -86,6 +90,16 @@ impl Snapshot {
     }
 }
 
+/// A node would take the remains of a restore for an empty directory, and start without the data.
+fn remove_if_interrupted(data_dir: &Path, nodes: &[u64]) -> std::io::Result<()> {
+    let is_unused = |dir: &PathBuf| match fs::read_dir(dir) {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    };
+    let dirs = nodes.iter().map(|id| config::data_dir(data_dir, *id));
+    Interrupts::catch()?.remove_and_exit(dirs.filter(is_unused).collect())
+}
+
 /// Verifies a file; needs no cluster.
 pub fn status(server: &dyn Server, input: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
     let info = server.verify(input)?;
@@ -98,24 +112,35 @@ pub fn status(server: &dyn Server, input: &Path, as_json: bool) -> anyhow::Resul
 }
 
 fn save(cluster: &Cluster, output: &Path, node: Option<u64>) -> anyhow::Result<ExitCode> {
-    let interrupted = Arc::new(AtomicBool::new(false));
-    signal_hook::flag::register(SIGINT, Arc::clone(&interrupted))?;
+    let scratch = Scratch::beside(output)?;
+    let part = scratch.path("backup");
+    let modified = || fs::metadata(output).and_then(|file| file.modified()).ok();
+    let modified_at_start = modified();
     let shows_progress = std::io::stderr().is_terminal() && !cluster.json;
     let (started, mut shown) = (Instant::now(), None::<Instant>);
     let mut admin = cluster.admin();
-    let info = cluster.server.save(&mut admin, node, output, &mut |now| {
+    let info = cluster.server.save(&mut admin, node, &part, &mut |now| {
         let is_due = shown.is_none_or(|shown| shown.elapsed() >= PROGRESS_INTERVAL);
         if shows_progress && (is_due || now.bytes == now.total_bytes) {
             let (percent, mib) = (100 * now.bytes / now.total_bytes.max(1), now.total_bytes >> 20);
             eprint!("\rnode {}, entry {}: {percent:3} % of {mib} MiB ", now.node, now.index);
             shown = Some(Instant::now());
         }
-        !interrupted.load(Ordering::Relaxed)
+        true
     });
     if shown.is_some() {
         eprintln!();
     }
-    let info = info?;
+    let mut info = info?;
+    // A job that began later may have finished first, and has reported writes as saved.
+    let other = (modified() != modified_at_start).then(|| cluster.server.verify(output).ok());
+    match other.flatten() {
+        Some(other) if other.cluster_id == info.cluster_id && other.index > info.index => {
+            eprintln!("kvctl: another job has saved a newer backup meanwhile, which is kept");
+            info = other;
+        }
+        _ => scratch.publish(&part)?,
+    }
     if cluster.json {
         say!("{:#}", to_json(&info));
     } else {

@@ -24,6 +24,7 @@ mod expiry;
 mod failing_disk;
 mod failover;
 mod fibers;
+mod files;
 mod full_disk;
 mod health;
 mod kvctl;

@@ -2,15 +2,19 @@
 //!
 //! Knows no file format. Tests implement [`Disk`] to inject failed syncs and full disks.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
 use crate::planted::{PlantedBug, planted};
+
+/// Only the owner has access to the data, whatever the umask.
+const FILE_MODE: u32 = 0o600;
+const DIR_MODE: u32 = 0o700;
 
 /// The calls that affect what a crash leaves. Tests inject read faults by damaging files.
 pub(crate) trait Disk: Send + Sync {
@@ -38,7 +42,13 @@ pub(crate) struct OsDisk;
 
 impl Disk for OsDisk {
     fn create(&self, path: &Path) -> io::Result<File> {
-        OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)
+        OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(FILE_MODE)
+            .open(path)
     }
 
     fn write_at(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -154,6 +164,7 @@ impl DirLock {
             .write(true)
             .create(true)
             .truncate(false)
+            .mode(FILE_MODE)
             .open(path)
             .map_err(DiskFault::of("open the lock file", path))?;
         DirLock::of(file, path)
@@ -183,7 +194,7 @@ pub(crate) fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), Disk
         _ => Path::new("."),
     };
     create_dir_durably(disk, parent)?;
-    match fs::create_dir(dir) {
+    match DirBuilder::new().mode(DIR_MODE).create(dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
             return Err(DiskFault::of("create the directory", dir)(error));
         }

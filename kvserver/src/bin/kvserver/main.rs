@@ -7,6 +7,7 @@ mod logger;
 mod own_id;
 mod recover;
 
+use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -17,8 +18,7 @@ use std::{io, thread};
 use anyhow::Context;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
-use signal_hook::iterator::Signals;
+use signal_hook::consts::SIGUSR1;
 use squall_kvserver::config::{ClusterConfig, ConfigError};
 use squall_kvserver::explain;
 use squall_kvserver::node::{self, Node, NodeError, NodeOptions};
@@ -236,7 +236,7 @@ fn load(file: &Path, nodes: Option<usize>, writes: bool) -> anyhow::Result<Clust
             return Err(ConfigError::Invalid { path, line: None, key: None, problem }.into());
         }
         let failed = |source| ConfigError::Write { path: file.to_owned(), source };
-        file.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(failed)?;
+        file.parent().map_or(Ok(()), create_private_dir).map_err(failed)?;
         ClusterConfig::write_default(file, nodes.unwrap_or(NODES_DEFAULT))?;
         log::info!("wrote {name}");
     }
@@ -248,6 +248,10 @@ fn load(file: &Path, nodes: Option<usize>, writes: bool) -> anyhow::Result<Clust
     Ok(config)
 }
 
+fn create_private_dir(dir: &Path) -> io::Result<()> {
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
+
 /// Supervises the nodes `ids`.
 fn run_cluster(
     config: &ClusterConfig,
@@ -255,7 +259,7 @@ fn run_cluster(
     file: &Path,
     data: &Path,
 ) -> anyhow::Result<()> {
-    std::fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
+    create_private_dir(data).with_context(|| format!("cannot create {}", data.display()))?;
     let (sender, events) = mpsc::channel();
     let stop = sender.clone();
     on_stop_signal(move || stop.send(supervisor::Event::Stop).is_ok())?;
@@ -371,20 +375,10 @@ fn find_cluster(
     Ok(true)
 }
 
-/// Whether the process was started by `nohup`.
-fn ignores_hangup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status
-        .lines()
-        .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & 1 << (SIGHUP - 1) != 0)
-}
-
 /// Calls `stop` for each request by SIGINT, SIGTERM or SIGHUP. The third request, or one for which
 /// `stop` returns false, ends the process immediately.
 fn on_stop_signal(stop: impl Fn() -> bool + Send + 'static) -> anyhow::Result<()> {
-    let mut signals =
-        Signals::new([SIGINT, SIGTERM].into_iter().chain((!ignores_hangup()).then_some(SIGHUP)))?;
+    let mut signals = squall_client::signals::to_stop()?;
     thread::Builder::new().name("signals".into()).spawn(move || {
         let mut requests: Vec<Instant> = Vec::new();
         for _ in signals.forever() {

@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -110,7 +111,8 @@ pub(super) fn save(file: &Path, spans: &[Span]) -> io::Result<()> {
         serde_json::to_writer(&mut text, span)?;
         text.push(b'\n');
     }
-    let mut out = File::create(&temporary)?;
+    let mut out =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
     out.write_all(&text)?;
     out.sync_all()?;
     fs::rename(temporary, file)

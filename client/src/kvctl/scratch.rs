@@ -1,0 +1,78 @@
+//! A private directory in which one job prepares a file that then replaces another atomically.
+//!
+//! Backups and exports use it. Jobs for the same file share nothing, and none leaves data behind.
+
+use std::fs::{self, File, Permissions};
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use rustix::fs::{FlockOperation, flock};
+use tempfile::TempDir;
+
+use super::interrupt::Interrupts;
+
+const PREFIX: &str = ".kvctl-";
+/// A job locks this file while it runs.
+const LOCK_NAME: &str = "lock";
+
+pub struct Scratch {
+    // Closed first: NFS cannot remove a directory that has an open file.
+    _lock: File,
+    dir: TempDir,
+    parent: PathBuf,
+    target: PathBuf,
+}
+
+impl Scratch {
+    /// Creates the directory next to `target`. From now on a stop signal removes it and ends the
+    /// process.
+    pub fn beside(target: &Path) -> Result<Self> {
+        let is_replaceable = fs::metadata(target).ok().is_none_or(|old| old.is_file());
+        anyhow::ensure!(is_replaceable, "it is not a regular file");
+        let parent = target.parent().filter(|dir| !dir.as_os_str().is_empty());
+        let parent = parent.unwrap_or(Path::new(".")).to_owned();
+        remove_abandoned(&parent);
+
+        let interrupts = Interrupts::catch()?;
+        let dir = tempfile::Builder::new()
+            .prefix(PREFIX)
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(&parent)
+            .with_context(|| format!("cannot write in {}", parent.display()))?;
+        interrupts.remove_and_exit(vec![dir.path().to_owned()])?;
+        let mut lock = File::create(dir.path().join(LOCK_NAME))?;
+        // An empty file is not locked yet, or is on a file system without locks.
+        if flock(&lock, FlockOperation::LockExclusive).is_ok() {
+            writeln!(lock, "{}", std::process::id())?;
+        }
+        Ok(Self { _lock: lock, dir, parent, target: target.to_owned() })
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// Durably replaces the target by `file`, which must be synced.
+    pub fn publish(self, file: &Path) -> Result<()> {
+        fs::rename(file, &self.target)?;
+        Ok(File::open(&self.parent)?.sync_all()?)
+    }
+}
+
+/// Removes the directories of jobs that SIGKILL or a power failure has ended.
+fn remove_abandoned(parent: &Path) {
+    let is_abandoned = |dir: &Path| {
+        File::options().read(true).write(true).open(dir.join(LOCK_NAME)).is_ok_and(|lock| {
+            lock.metadata().is_ok_and(|lock| lock.len() > 0)
+                && flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok()
+        })
+    };
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+        let is_scratch = entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes());
+        if is_scratch && is_abandoned(&entry.path()) {
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
+}
