@@ -257,6 +257,7 @@ impl Admin {
         let derived_id =
             settings.cluster_id_is_derived.then(|| format!("{:032x}", settings.cluster_id));
         let clock_offset_ms = clock.offset_ms(gauges.skew_ms());
+        let own = peers.address(self.node.id).map_or_else(|| self.node.clone(), |own| own.node);
         let mut status = json!({
             "cluster_id": self.config.settings.cluster_id_short(),
             "node_id": self.node.id,
@@ -264,9 +265,9 @@ impl Admin {
             "process_id": std::process::id(),
             "uptime_seconds": self.started.elapsed().as_secs(),
             "addresses": {
-                "rpc": self.node.rpc_address(),
-                "redis": self.node.redis_address(),
-                "admin": self.node.admin_address(),
+                "rpc": own.rpc_address(),
+                "redis": own.redis_address(),
+                "admin": own.admin_address(),
             },
             "clients": self.front_end.clients().connected(),
             "keys": machine.keys,
@@ -300,12 +301,13 @@ impl Admin {
                 })
             });
             let members = raft.membership.iter().map(|(id, member, role)| {
-                let node = peers.address(id).map(|address| address.node);
+                let (node, host) = peers.address(id).map(|known| (known.node, known.name)).unzip();
                 json!({
                     "node_id": id,
                     "peer_role": peer_role_name(role),
                     "part": peer_role_name(role), // The old name.
                     "incarnation": format!("{:016x}", member.incarnation),
+                    "host": host,
                     "rpc": node.as_ref().map(NodeConfig::rpc_address),
                     "redis": node.as_ref().map(NodeConfig::redis_address),
                     "admin": node.as_ref().map(NodeConfig::admin_address),

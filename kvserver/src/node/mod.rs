@@ -27,6 +27,7 @@ mod member_checks;
 mod members;
 mod metrics;
 mod monitor;
+mod names;
 mod oneshot;
 mod origin;
 mod otlp;
@@ -126,7 +127,11 @@ impl NodeError {
     pub fn is_permanent(&self) -> bool {
         let error = match self {
             NodeError::System { .. } => return false,
-            NodeError::Listen { .. } | NodeError::Config(_) | NodeError::Rpc { .. } => return true,
+            // The host may get the address later, as during its boot.
+            NodeError::Listen { source, .. } => {
+                return source.kind() != io::ErrorKind::AddrNotAvailable;
+            }
+            NodeError::Config(_) | NodeError::Rpc { .. } => return true,
             // The next start repairs what it can, and reports the rest.
             NodeError::Stopped { source, .. } => {
                 return matches!(**source, RaftError::Evicted | RaftError::Apply { .. });
@@ -390,6 +395,7 @@ impl Node {
         start_task("upkeep", |admin| upkeep::run(&admin.executor));
         start_task("free-space", |admin| upkeep::free_space(&admin.executor));
         start_task("comparison", comparison::run);
+        start_task("names", |admin| names::run(&admin.executor));
         start_task("monitor", |admin| admin.monitor.run(admin));
         start_task("journal", |admin| admin.monitor.keep_saved(&admin.executor));
         start_task("otlp", |admin| admin.executor.exporter.iter().for_each(|otlp| otlp.run(admin)));

@@ -16,6 +16,7 @@ use squall_rpc::{Client, ClientConfig, Endpoint, LocalIdentity, Method, RpcError
 
 use super::clock::Clock;
 use super::disk_admission::DiskAdmission;
+use super::names::Names;
 use super::origin::{Origin, Origins};
 use super::peer::Peer;
 use super::wire;
@@ -47,6 +48,7 @@ pub(super) struct Peers {
     chunk_bytes: usize,
     /// Removed members stay: an unused client costs nothing.
     known: RwLock<BTreeMap<NodeId, Known>>,
+    pub names: Names,
 }
 
 /// Where an address was learned. Connections try the addresses in this order, and the handshake
@@ -83,6 +85,7 @@ impl Peers {
         let origins = Origins::default();
         let peers = Self {
             origins,
+            names: Names::default(),
             own,
             own_encoded,
             rpc,
@@ -106,10 +109,11 @@ impl Peers {
 
     /// Returns where a node is most likely reached.
     pub fn address(&self, id: NodeId) -> Option<MemberAddress> {
-        if id == self.own.node.id {
-            return Some(self.own.clone());
-        }
-        self.with(id, |known| known.addresses.values().next().cloned())?
+        let address = match id == self.own.node.id {
+            true => self.own.clone(),
+            false => self.with(id, |known| known.addresses.values().next().cloned())??,
+        };
+        Some(self.names.update(address))
     }
 
     /// Names a node for an operator; see [`MemberAddress::describe`].

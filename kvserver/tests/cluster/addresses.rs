@@ -1,6 +1,9 @@
 //! Clusters whose files name no id move to other addresses, use names, and grow.
 
-use crate::harness::{Cluster, Ports, Reply, free_ports};
+use std::fs;
+use std::process::Command;
+
+use crate::harness::{Cluster, Ports, Reply, eventually, free_ports};
 
 const SETTINGS: &[&str] = &["password=secret", "leader_wait_timeout_ms=30000"];
 
@@ -44,4 +47,33 @@ fn nodes_added_to_the_file_join_and_found_no_second_cluster() {
         assert_eq!(cluster.redis(id).call(&["GET", "key"]), Reply::bulk("value"));
     }
     cluster.kvctl_ok(&["status", "--wait"]);
+}
+
+#[test]
+fn status_follows_names_that_resolve_only_after_the_start() {
+    if !Command::new("unshare").args(["--mount", "true"]).status().is_ok_and(|end| end.success()) {
+        return squall_test_support::skip!("cannot create a mount namespace");
+    }
+    let mut cluster = Cluster::prepare_at("localhost", &["listen=127.0.0.1"]);
+    let [hosts, sources] =
+        ["hosts", "nsswitch"].map(|name| cluster.data_dir().with_file_name(name));
+    fs::write(&hosts, "").unwrap();
+    fs::write(&sources, "hosts: files\n").unwrap();
+    let mounts = format!(
+        "mount --bind {} /etc/hosts && mount --bind {} /etc/nsswitch.conf && exec \"$@\"",
+        hosts.display(),
+        sources.display()
+    );
+    for id in [1, 2] {
+        cluster.start_node_under(id, &["unshare", "--mount", "sh", "-c", &mounts, "-"]);
+        eventually("it runs", || cluster.status(id));
+    }
+
+    fs::write(&hosts, "127.0.0.1 localhost\n").unwrap();
+    eventually("node 1 shows all addresses", || {
+        let status = cluster.status(1)?;
+        let address = |id| cluster.admin_address(id).to_string();
+        let is_listed = |id: u64| status["members"][id as usize - 1]["admin"] == address(id);
+        (status["addresses"]["admin"] == address(1) && (1..=3).all(is_listed)).then_some(())
+    });
 }

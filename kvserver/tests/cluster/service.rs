@@ -31,6 +31,56 @@ fn node_is_healthy_only_with_a_majority() {
 }
 
 #[test]
+fn node_may_be_restarted_while_its_network_is_missing() {
+    // The address is reserved for documentation, and is only bound.
+    let (code, message) = Cluster::prepare(&["listen=192.0.2.1"]).run_node_to_exit(1);
+    assert!(code == Some(1) && message.contains("cannot listen on"), "{code:?}: {message}");
+    let (code, message) = Cluster::prepare(&[]).run_node_to_exit_with(1, &["--join"]);
+    assert!(code == Some(1) && message.contains("no node of the file"), "{code:?}: {message}");
+}
+
+#[test]
+fn replaced_node_joins_without_an_option_and_is_ready_once_it_votes() {
+    let mut cluster = Cluster::start(&[]);
+    cluster.kvctl_ok(&["put", "key", "value"]);
+    cluster.stop_node(3);
+    cluster.kvctl_ok(&["member", "remove", "3"]);
+    std::fs::remove_dir_all(cluster.node_dir(3)).unwrap();
+    cluster.start_node(3);
+    let status = eventually("node 3 runs", || cluster.status(3));
+    assert_eq!(status["members"], serde_json::json!([]), "it has bootstrapped");
+
+    cluster.kvctl_ok(&["member", "add", "3"]);
+    let is_ready = |options: &[&str]| (health(&cluster, options).0 == Some(0)).then_some(());
+    eventually("the learner serves", || is_ready(&["--id", "3"]));
+    assert_eq!(is_ready(&["--id", "3", "--voter"]), None);
+    cluster.kvctl_ok(&["member", "promote", "3"]);
+    eventually("it votes", || is_ready(&["--id", "3", "--voter"]));
+}
+
+#[test]
+fn two_nodes_that_lost_their_disks_found_no_second_cluster() {
+    let mut cluster = Cluster::start(&[]);
+    eventually("every member's disk is known", || {
+        let status = cluster.status(1)?;
+        let is_bound = |member: &serde_json::Value| member["incarnation"] != "0000000000000000";
+        status["members"].as_array()?.iter().all(is_bound).then_some(())
+    });
+    cluster.make_leader(2);
+    for id in [3, 2] {
+        cluster.kill_node(id);
+        std::fs::remove_dir_all(cluster.node_dir(id)).unwrap();
+    }
+    // At the second start they have a log, which is empty.
+    for id in [2, 3, 2, 3] {
+        cluster.start_node(id);
+        let status = eventually("it runs", || cluster.status(id));
+        assert_eq!(status["last_index"], 0, "node {id} has bootstrapped");
+        cluster.kill_node(id);
+    }
+}
+
+#[test]
 fn several_nodes_on_one_host_need_an_id() {
     let (code, message) = health(&Cluster::prepare(&[]), &[]);
     assert_eq!(code, Some(2));

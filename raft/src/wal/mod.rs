@@ -312,6 +312,15 @@ impl Wal {
         })
     }
 
+    /// Reads the incarnation of the log in `dir`. Returns `None` if no segment header with this
+    /// identity is readable.
+    #[must_use]
+    pub fn stored_incarnation(dir: &Path, identity: Identity) -> Option<u64> {
+        repair::segment_files(dir).ok()?.into_iter().find_map(|(sequence, path)| {
+            Some(recovery::read_segment_header(path, sequence, &identity).ok()?.header.incarnation)
+        })
+    }
+
     pub(crate) fn open_on(
         disk: Arc<dyn Disk>,
         dir: &Path,

@@ -4,6 +4,7 @@
 
 mod health;
 mod logger;
+mod newcomer;
 mod own_id;
 mod recover;
 
@@ -107,6 +108,9 @@ enum Action {
         /// The node's id. By default the node that has an address of this host.
         #[arg(long)]
         id: Option<u64>,
+        /// Also fail for a learner, which does not count towards the majority.
+        #[arg(long)]
+        voter: bool,
     },
     /// Make a new cluster from the data of one stopped node, if the old one cannot run again.
     Recover(recover::Recover),
@@ -195,10 +199,14 @@ fn run(arguments: Arguments, logger: &logger::Logger) -> anyhow::Result<()> {
         None => run_all(n),
         Some(Action::Cluster { n }) => run_all(n),
         Some(Action::Node(node)) => run_node(load(file, None, false)?, &node, file, data, logger),
-        Some(Action::Health { id }) if has_file || has_data_dir => health::check(id, file),
-        Some(Action::Health { id }) => health::check(id, &squall_client::config::default_file()),
         Some(Action::Recover(recover)) => {
             recover.run(has_file.then_some(file), has_data_dir.then_some(data))
+        }
+        Some(Action::Health { id, voter }) if has_file || has_data_dir => {
+            health::check(id, voter, file)
+        }
+        Some(Action::Health { id, voter }) => {
+            health::check(id, voter, &squall_client::config::default_file())
         }
         Some(Action::Completions { shell }) => {
             let mut command = Arguments::command();
@@ -295,7 +303,8 @@ fn run_node(
         std::process::id(),
         std::path::absolute(&dir).unwrap_or(dir).display()
     );
-    let join = find_cluster(&mut config, id, file, data, join)?;
+    let join =
+        find_cluster(&mut config, id, file, data, join)? || newcomer::must_join(&config, id, data);
     squall_hook::set_workers(workers.unwrap_or(1).into());
     let (sender, events) = mpsc::channel();
     let stop = sender.clone();
@@ -351,16 +360,18 @@ fn find_cluster(
     file: &Path,
     data: &Path,
     join: bool,
-) -> Result<bool, ConfigError> {
+) -> anyhow::Result<bool> {
     let of_addresses = config.settings.cluster_id;
     let is_found = config.adopt_stored_id(data, id)
         || (1..=config.nodes.len() as u64).any(|other| config.adopt_stored_id(data, other))
         || config.adopt_running_id();
     if join && config.settings.cluster_id_is_derived && !is_found {
-        let problem = "no node of the file answers with the cluster's id; add cluster_id=… as \
-            `kvctl member list` shows it";
-        let (path, key) = (file.to_owned(), Some("cluster_id".into()));
-        return Err(ConfigError::Invalid { path, line: None, key, problem: problem.into() });
+        // Not a `ConfigError`, which prevents restarts: the network may still be starting.
+        anyhow::bail!(
+            "{}: no node of the file answers with the cluster's id; add cluster_id=… as \
+             `kvctl member list` shows it",
+            file.display()
+        );
     }
     let cluster_id = config.settings.cluster_id;
     if cluster_id == of_addresses {

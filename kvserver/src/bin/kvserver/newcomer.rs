@@ -1,0 +1,53 @@
+//! Finds out whether a node's cluster already runs without it. `kvserver` calls it at each start.
+//!
+//! Such a node must join, also without `--join`: pods share one command line, and two nodes that
+//! bootstrap again after losing their disks would form a second cluster.
+
+use std::path::Path;
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use serde_json::Value;
+use squall_client::config::data_dir;
+use squall_client::{ClusterConfig, http};
+use squall_raft::wal::{Identity, Wal};
+
+/// A node with a log is nearly always a voter, so frozen peers must not delay its restart.
+const RESTART_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Returns whether the first peer that lists members has no voter with this node's id and disk.
+pub fn must_join(config: &ClusterConfig, id: u64, data: &Path) -> bool {
+    let identity = Identity { cluster_id: config.settings.cluster_id.to_be_bytes(), node_id: id };
+    let incarnation = Wal::stored_incarnation(&data_dir(data, id).join("wal"), identity);
+    let lists = request_members(config, id);
+    let members = match incarnation {
+        Some(_) => lists.recv_timeout(RESTART_TIMEOUT).ok(),
+        None => lists.recv().ok(),
+    };
+    let is_own_vote = |member: &Value| {
+        let bound =
+            member["incarnation"].as_str().and_then(|hex| u64::from_str_radix(hex, 16).ok());
+        // Releases without `peer_role` have `part`. Incarnation 0 is not bound yet.
+        member["node_id"] == id
+            && member["part"] != "learner"
+            && (bound == Some(0) || bound == incarnation)
+    };
+    members.is_some_and(|members| !members.iter().any(is_own_vote))
+}
+
+/// Requests the members from the other nodes of the file, in parallel.
+fn request_members(config: &ClusterConfig, id: u64) -> mpsc::Receiver<Vec<Value>> {
+    let (sender, lists) = mpsc::channel();
+    for peer in config.nodes.iter().filter(|peer| peer.id != id) {
+        let (settings, address, sender) =
+            (config.settings.clone(), peer.admin_address(), sender.clone());
+        let _ = thread::Builder::new().spawn(move || {
+            let status = http::get_json(&settings, address, "/status").ok()?;
+            let is_same_cluster = status["cluster_id"] == settings.cluster_id_short();
+            let members = status["members"].as_array()?;
+            (is_same_cluster && !members.is_empty()).then(|| sender.send(members.clone()))
+        });
+    }
+    lists
+}
