@@ -39,9 +39,11 @@ spec:
   replicas: 3
   # Pod squall-1 is node 1.
   ordinals: {start: 1}
-  # No node is ready before a majority runs. Updates still replace one pod at a time.
+  # No node is ready before a majority runs.
   podManagementPolicy: Parallel
-  updateStrategy: {type: RollingUpdate}
+  # RollingUpdate would delete a pod while one with a lower number is down, and ignores the
+  # disruption budget. The script `rollout` replaces the pods instead.
+  updateStrategy: {type: OnDelete}
   # Longer than the cluster's DNS caches the previous address of a pod.
   minReadySeconds: 35
   selector:
@@ -98,8 +100,9 @@ spec:
             exec: {command: [entrypoint, alive]}
             timeoutSeconds: 10
             failureThreshold: 6
+          # The disruption budget counts ready pods, so a learner must not be ready.
           readinessProbe:
-            exec: {command: [entrypoint, health]}
+            exec: {command: [entrypoint, health, --voter]}
             periodSeconds: 5
             timeoutSeconds: 10
           # The service needs some seconds to stop sending new connections.
