@@ -20,7 +20,7 @@ use super::names::Names;
 use super::origin::{Origin, Origins};
 use super::peer::Peer;
 use super::wire;
-use crate::config::{ClusterConfig, MemberAddress};
+use crate::config::{ClusterConfig, MemberAddress, NodeConfig};
 
 /// Bytes of a snapshot in one request, at most.
 const CHUNK_BYTES_MAX: u64 = 1 << 20;
@@ -111,7 +111,7 @@ impl Peers {
     pub fn address(&self, id: NodeId) -> Option<MemberAddress> {
         let address = match id == self.own.node.id {
             true => self.own.clone(),
-            false => self.with(id, |known| known.addresses.values().next().cloned())??,
+            false => self.with(id, Known::best_address)??,
         };
         Some(self.names.update(address))
     }
@@ -181,6 +181,18 @@ impl Peers {
 }
 
 impl Known {
+    fn best_address(&self) -> Option<MemberAddress> {
+        let best = self.addresses.values().next()?;
+        // A peer that started before its name resolved announces only the name.
+        let is_resolved =
+            |other: &&MemberAddress| other.name == best.name && !other.node.ip.is_unspecified();
+        let ip = self.addresses.values().find(is_resolved).unwrap_or(best).node.ip;
+        Some(MemberAddress {
+            node: NodeConfig { ip, ..best.node.clone() },
+            name: best.name.clone(),
+        })
+    }
+
     fn endpoints(&self) -> Vec<Endpoint> {
         let mut endpoints: Vec<_> =
             self.addresses.values().map(MemberAddress::rpc_endpoint).collect();
