@@ -50,6 +50,8 @@ class ControlPlane:
         self.start(
             "kube-apiserver",
             "--etcd-servers=http://127.0.0.1:2379",
+            # The cache needs progress notifications, which conda-forge's etcd 3.4 lacks.
+            "--watch-cache=false",
             "--bind-address=127.0.0.1",
             "--advertise-address=127.0.0.1",
             "--endpoint-reconciler-type=none",

@@ -80,7 +80,9 @@ class Installation:
         return dict(state["status"]) if is_current else {}
 
     def wait_until_available(self, count: int) -> None:
-        eventually(f"{count} are available", lambda: self.status().get("availableReplicas") == count)
+        eventually(
+            f"{count} are available", lambda: self.status().get("availableReplicas") == count
+        )
 
     def wait_for_writes(self) -> None:
         goal = self.client.acknowledged + 20
