@@ -168,7 +168,7 @@ fn stopping_leader_transfers_leadership() {
 fn a_node_joins_by_the_cluster_s_id_only() {
     let mut cluster = Cluster::prepare(&[]);
     let (code, message) = cluster.run_node_to_exit_with(1, &["--join"]);
-    assert_eq!(code, Some(2), "{message}");
+    assert_eq!(code, Some(1), "{message}");
     assert!(message.contains("cluster_id"), "{message}");
     let list = cluster.kvctl(&["--timeout", "1", "member", "list"]);
     assert_eq!(list.status.code(), Some(2), "no node runs");
