@@ -23,6 +23,7 @@ use crate::backup::{self, BackupError};
 use crate::command::{Batch, Call};
 use crate::config::{ClusterConfig, data_dir};
 use crate::features::LEVEL;
+use crate::node::repair;
 use crate::session::SessionLimits;
 use crate::state_machine::{Entry, KvStateMachine, MachineOptions, ProposalError};
 
@@ -40,6 +41,8 @@ pub enum RecoverError {
     NotANode(PathBuf),
     #[error("the node of {} is running; stop it first", .0.display())]
     Running(PathBuf),
+    #[error("the data in {} differ from those of the majority; use another node", .0.display())]
+    Diverged(PathBuf),
     #[error(
         "{0}; use another node, or give a file in its snapshots/ to `kvctl snapshot restore`, \
          which loses the writes after that snapshot"
@@ -104,6 +107,9 @@ impl Survivor {
     pub fn open(dir: &Path) -> Result<Self, RecoverError> {
         if !dir.join("wal").try_exists().unwrap_or(true) {
             return Err(RecoverError::NotANode(dir.to_owned()));
+        }
+        if repair::is_diverged(dir).map_err(at("list", dir.to_owned()))? {
+            return Err(RecoverError::Diverged(dir.to_owned()));
         }
         StoppedMember::read(dir).map(Self).map_err(|error| match error {
             RaftError::Log(WalError::Locked { .. }) => RecoverError::Running(dir.to_owned()),

@@ -176,6 +176,9 @@ fn node_that_is_killed_before_its_repair_does_not_start_from_its_wrong_state() {
     falsify(&mut cluster, 1, "wrong");
     cluster.kill_all();
     fs::write(cluster.node_dir(1).join("diverged"), "").unwrap();
+    let mut recover = cluster.kvserver(&["recover", "--dry-run"]);
+    let refusal = String::from_utf8(recover.arg(cluster.node_dir(1)).output().unwrap().stderr);
+    assert!(refusal.unwrap().contains("differ from those of the majority"));
     cluster.start_node(1);
     wait_for_status(&cluster, 1, "/keys", json!(0));
     cluster.start_node(2);

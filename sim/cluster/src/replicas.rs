@@ -26,10 +26,9 @@ const REPAIR_MAX: Duration = Duration::from_secs(60);
 pub struct Foreign(pub Weak<Cluster>);
 
 impl Observer for Foreign {
-    fn applies(&self, node: NodeId, entry: &Entry) {
+    fn applies(&self, node: NodeId, _: &Entry) {
         if let Some(cluster) = self.0.upgrade() {
-            let index = entry.index;
-            cluster.fail(format!("node {node} started from another state, but applies {index}"));
+            cluster.fail(format!("node {node} started from another state, but applies entries"));
         }
     }
 

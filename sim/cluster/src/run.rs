@@ -102,17 +102,21 @@ pub fn run(seed: u64, options: &Options) -> Report {
         sync_latency: random.duration(Duration::from_micros(100)..Duration::from_millis(4)),
         preemption: if random.chance(0.5) { 0.0 } else { 0.1 },
     };
-    let diverges = steps.iter().any(|step| matches!(step.fault, Fault::Diverge(_)));
-    let tuning = Tuning {
+    let mut tuning = Tuning {
         snapshot_log_bytes: *random.choice(&[3 << 10, 12 << 10, 50 << 10, 300 << 10]),
         append_bytes_max: *random.choice(&[None, None, Some(0), Some(200)]),
         log_keep_bytes: *random.choice(&[None, Some(0)]),
         lease_reads: random.chance(0.5),
         has_tiny_limits: random.chance(0.4),
         scrub_interval_ms: *random.choice(&[0, 3_000]),
-        compare_interval_ms: if diverges || random.chance(0.5) { 2_000 } else { 0 },
+        compare_interval_ms: *random.choice(&[0, 2_000]),
         workload: Kind::of(seed),
     };
+    if steps.iter().any(|step| matches!(step.fault, Fault::Diverge(_))) {
+        // With a short log, the leader's snapshot would replace the state before a comparison.
+        (tuning.snapshot_log_bytes, tuning.log_keep_bytes) = (300 << 10, None);
+        tuning.compare_interval_ms = 2_000;
+    }
     let simulation = Simulation::new(seed).conditions(conditions);
     let simulation = if options.detailed { simulation.detailed() } else { simulation };
     let (planned, nodes, length) = (steps.clone(), options.nodes, options.length);
