@@ -24,7 +24,7 @@ pub(crate) enum Constant<'a> {
     String(&'a [u8]),
 }
 
-type Change = fn(&mut Prototype) -> Option<()>;
+type Change<'a> = &'a dyn Fn(&mut Prototype) -> Option<()>;
 
 /// Applies `change` to each function of a chunk.
 pub(crate) fn rewrite(mut chunk: &[u8], change: Change) -> Option<Vec<u8>> {

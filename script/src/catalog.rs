@@ -80,18 +80,25 @@ impl Scripts {
 
     /// Records a use of the script, and evicts the least recently used ones.
     pub fn touch(self: &mut Arc<Self>, script: &Script) {
-        let now = self.evictable.last_key_value().map_or(1, |(latest, _)| latest + 1);
-        let known = self.by_sha.get(&script.source.sha);
-        if known.is_some_and(|known| known.last_use.is_none_or(|then| now - then <= RECENT)) {
+        if self.by_sha.get(&script.source.sha).is_some_and(|known| self.is_settled(known)) {
             return;
         }
-        let this = Arc::make_mut(self);
+        let (now, this) = (self.now(), Arc::make_mut(self));
         this.insert(Script { last_use: Some(now), ..script.clone() });
         while (this.evictable.len() > EVICTABLE_MAX || this.evictable_bytes > EVICTABLE_BYTES_MAX)
             && let Some((_, oldest)) = this.evictable.pop_first()
         {
             this.remove(&oldest);
         }
+    }
+
+    fn now(&self) -> u64 {
+        self.evictable.last_key_value().map_or(1, |(latest, _)| latest + 1)
+    }
+
+    /// Whether a use of this loaded script needs no record.
+    fn is_settled(&self, script: &Script) -> bool {
+        script.last_use.is_none_or(|then| self.now() - then <= RECENT)
     }
 
     fn insert(&mut self, script: Script) {
@@ -213,6 +220,17 @@ impl Catalog {
             _ => self.libraries.function(first).map(|(_, function)| function.flags.flags()),
         };
         flags.is_none_or(|flags| !flags.no_writes)
+    }
+
+    /// Whether running a script or function may change the catalog: by loading the script, or by
+    /// recording its use. `command` is a form of `EVAL`, `EVALSHA` or `FCALL`.
+    pub fn is_changed_by(&self, command: &[u8], first: &[u8]) -> bool {
+        let is_unsettled = |script| !self.scripts.is_settled(script);
+        match &command.to_ascii_lowercase()[..] {
+            b"eval" | b"eval_ro" => self.scripts.get(&sha(first)).is_none_or(is_unsettled),
+            b"evalsha" | b"evalsha_ro" => self.scripts.get(first).is_some_and(is_unsettled),
+            _ => false,
+        }
     }
 
     /// Appends the state to `out`. Equal states are equal bytes.

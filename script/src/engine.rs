@@ -7,6 +7,7 @@ use mlua::Function;
 use squall_resp::{Frame, error, parse_integer};
 
 use crate::catalog::{Libraries, Library, Script, Source, sha};
+use crate::dialect::Dialect;
 use crate::interpreter::{Interpreter, Invocation, Kind};
 use crate::meter::{Stop, warm_bytes_max};
 use crate::{Catalog, Flags, Host, Limits, Outcome, Run, dump, is, one_line, shebang};
@@ -42,8 +43,9 @@ impl Engine {
         run: Run,
         arguments: &[Bytes],
     ) -> Frame {
-        self.warm.take_if(|warm| warm.has_safeguards != host.has_safeguards());
-        let mut command = Command { warm: &mut self.warm, host, run, ran_out_of_steps: false };
+        let dialect = Dialect::of(host);
+        let mut command =
+            Command { warm: &mut self.warm, dialect, host, run, ran_out_of_steps: false };
         let reply = command.dispatch(catalog, arguments);
         self.ran_out_of_steps = command.ran_out_of_steps;
         self.warm.take_if(|warm| !warm.tidy(warm_bytes_max(run.limits) / 3));
@@ -58,6 +60,7 @@ impl Engine {
 
 struct Command<'a> {
     warm: &'a mut Option<Interpreter>,
+    dialect: Dialect,
     host: &'a mut dyn Host,
     run: Run,
     ran_out_of_steps: bool,
@@ -201,17 +204,16 @@ impl Command<'_> {
 
     fn new_script(&mut self, text: &[u8]) -> Outcome<Script> {
         let script = Script::new(text)?;
-        compile(self.warm, self.host.has_safeguards(), Kind::Script, &script.source).map(|_| script)
+        compile(self.warm, self.dialect, Kind::Script, &script.source).map(|_| script)
     }
 
     fn new_library(&mut self, text: &[u8], steps_max: u64) -> Outcome<Arc<Library>> {
         let (name, source) = (shebang::library_name(text)?, Source::new(text));
         let limits = Limits { steps_max: steps_max.min(LOAD_STEPS_MAX), ..self.run.limits };
         let run = Run { limits, ..self.run };
-        let has_safeguards = self.host.has_safeguards();
         let outcome = attempt(
             self.warm,
-            has_safeguards,
+            self.dialect,
             limits,
             Kind::Library,
             &source,
@@ -236,11 +238,11 @@ impl Command<'_> {
             ));
         }
         invocation.read_only |= flags.no_writes;
-        let (has_safeguards, host, run) = (self.host.has_safeguards(), &mut *self.host, self.run);
+        let (host, run) = (&mut *self.host, self.run);
         host.admit(flags)?;
         let outcome = attempt(
             self.warm,
-            has_safeguards,
+            self.dialect,
             run.limits,
             invocation.kind,
             source,
@@ -257,40 +259,50 @@ impl Command<'_> {
     }
 }
 
-/// Does `work` in the warm interpreter, and again in a fresh one if the result may depend on which.
+/// Does `work` in the warm interpreter, and again in a fresh one if the result may depend on which,
+/// or if the work needs another dialect.
 fn attempt<T>(
     warm: &mut Option<Interpreter>,
-    has_safeguards: bool,
+    mut dialect: Dialect,
     limits: Limits,
     kind: Kind,
     source: &Source,
     mut work: impl FnMut(&Interpreter, &Function) -> Result<T, Stop>,
 ) -> Outcome<Result<T, Stop>> {
     if warm_bytes_max(limits) >= WARM_BYTES_MIN {
-        let outcome = compile(warm, has_safeguards, kind, source)
+        let outcome = compile(warm, dialect, kind, source)
             .map(|(interpreter, chunk)| work(interpreter, &chunk))?;
         if outcome.is_err() {
             *warm = None;
         }
-        if matches!(outcome, Ok(_) | Err(Stop::Steps)) {
-            return Ok(outcome);
+        match outcome {
+            Ok(_) | Err(Stop::Steps) => return Ok(outcome),
+            Err(Stop::ObjectKey) => dialect = Dialect::ObjectKeys,
+            Err(Stop::Memory | Stop::Stack) => {}
         }
     }
-    let mut fresh = None;
-    let (interpreter, chunk) = compile(&mut fresh, has_safeguards, kind, source)?;
-    interpreter.dedicate().map_err(broken)?;
-    Ok(work(interpreter, &chunk))
+    let mut in_fresh = |dialect| {
+        let mut fresh = None;
+        let (interpreter, chunk) = compile(&mut fresh, dialect, kind, source)?;
+        interpreter.dedicate().map_err(broken)?;
+        Ok(work(interpreter, &chunk))
+    };
+    match in_fresh(dialect) {
+        Ok(Err(Stop::ObjectKey)) => in_fresh(Dialect::ObjectKeys),
+        outcome => outcome,
+    }
 }
 
 fn compile<'a>(
     slot: &'a mut Option<Interpreter>,
-    has_safeguards: bool,
+    dialect: Dialect,
     kind: Kind,
     source: &Source,
 ) -> Outcome<(&'a mut Interpreter, Function)> {
+    slot.take_if(|interpreter| interpreter.dialect() != dialect);
     let interpreter = match slot {
         Some(interpreter) => interpreter,
-        None => slot.insert(Interpreter::new(has_safeguards).map_err(broken)?),
+        None => slot.insert(Interpreter::new(dialect).map_err(broken)?),
     };
     let chunk = interpreter.compile(kind, source).map_err(broken)??;
     Ok((interpreter, chunk))

@@ -5,16 +5,19 @@
 //! | `..`, `<`, `<=`, `...` | takes time in proportion to its operands | charges steps |
 //! | `^`, `%` | C's `pow` and fused multiply-add differ between hosts | computes the result |
 //! | arithmetic | the sign of a new NaN differs between x86 and ARM | replaces NaN |
-//! | `t[k] = v` | a key that hashes by address disturbs the order of `t` | marks `t` |
+//! | `t[k] = v` | a key that hashes by address disturbs `t` | depends on the dialect |
+//! | `t[k]` | `t` may have a surrogate instead of `k` | only for object keys: looks for it |
 //! | tail call | drops the line that errors of `return redis.call()` name | makes a plain call |
 //!
-//! The guard functions are in `lua/sandbox.lua`. They are globals whose names are not identifiers.
+//! The guard functions are in `lua/`. They are globals whose names are not identifiers.
 
 use mlua::chunk::ChunkMode;
-use mlua::{Error, Function, Lua, Result, Table};
+use mlua::{Error, Function, Result};
 
 use crate::bytecode::{self, Constant, Prototype};
-use crate::native::NAN;
+use crate::dialect::Dialect;
+use crate::native::{Context, NAN};
+use crate::numerals;
 
 /// Bounds the compiler's memory, and keeps the lexer's 32-bit counters from overflowing.
 const SOURCE_BYTES_MAX: usize = 16 << 20;
@@ -22,6 +25,7 @@ const SOURCE_BYTES_MAX: usize = 16 << 20;
 const MOVE: u32 = 0;
 const LOADK: u32 = 1;
 const GETGLOBAL: u32 = 5;
+const GETTABLE: u32 = 6;
 const SETTABLE: u32 = 9;
 const ADD: u32 = 12;
 const MOD: u32 = 16;
@@ -54,9 +58,11 @@ enum Added {
     Key,
     Modulo,
     Power,
+    Get,
+    Set,
 }
 
-const ADDED: [Constant; 7] = [
+const ADDED: [Constant; 9] = [
     Constant::Number(NAN),
     Constant::String(b"#compare\0"),
     Constant::String(b"#concat\0"),
@@ -64,14 +70,15 @@ const ADDED: [Constant; 7] = [
     Constant::String(b"#key\0"),
     Constant::String(b"#modulo\0"),
     Constant::String(b"#power\0"),
+    Constant::String(b"#get\0"),
+    Constant::String(b"#set\0"),
 ];
 
 /// Returns the function, or the message of a syntax error.
 pub(crate) fn compile(
-    lua: &Lua,
+    Context { lua, shared }: Context,
     text: &[u8],
     name: &str,
-    environment: &Table,
 ) -> Result<std::result::Result<Function, String>> {
     let too_large = || Error::SyntaxError {
         message: "script is too large or too complex".into(),
@@ -81,13 +88,22 @@ pub(crate) fn compile(
         if text.len() > SOURCE_BYTES_MAX {
             return Err(too_large());
         }
-        let plain = lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function()?;
-        let guarded =
-            bytecode::rewrite(&plain.dump(false), guard_function).ok_or_else(too_large)?;
-        lua.load(guarded)
+        let parse =
+            |text: &[u8]| lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function();
+        let plain = parse(text)?;
+        let hidden =
+            if shared.dialect == Dialect::First { None } else { numerals::hide(lua, text)? };
+        let plain = hidden.as_deref().map_or(Ok(plain), parse)?;
+        let guarded = bytecode::rewrite(&plain.dump(false), &|function| {
+            if hidden.is_some() {
+                function.constants.iter_mut().for_each(numerals::reveal);
+            }
+            guard_function(function, shared.dialect)
+        });
+        lua.load(guarded.ok_or_else(too_large)?)
             .set_name(name)
             .set_mode(ChunkMode::Binary)
-            .set_environment(environment.clone())
+            .set_environment(shared.environment.clone())
             .into_function()
     };
     match compile() {
@@ -96,8 +112,10 @@ pub(crate) fn compile(
     }
 }
 
-fn guard_function(function: &mut Prototype) -> Option<()> {
+fn guard_function(function: &mut Prototype, dialect: Dialect) -> Option<()> {
+    let has_object_keys = dialect == Dialect::ObjectKeys;
     let mut writer = Writer {
+        has_object_keys,
         code: Vec::new(),
         spare: function.registers.into(),
         constants: &function.constants,
@@ -132,15 +150,18 @@ fn guard_function(function: &mut Prototype) -> Option<()> {
         *position = *new_positions.get(*position as usize)?;
     }
     (function.code, function.lines) = (code, lines);
-    function.registers += 3;
-    function.constants.extend(ADDED);
+    let (registers, added) =
+        if has_object_keys { (4, ADDED.len()) } else { (3, Added::Get as usize) };
+    function.registers += registers;
+    function.constants.extend(&ADDED[..added]);
     (function.registers <= REGISTERS_MAX && function.constants.len() <= WIDE_MAX as usize)
         .then_some(())
 }
 
 struct Writer<'a> {
     code: Vec<u32>,
-    /// The first of three registers that the original code does not use.
+    has_object_keys: bool,
+    /// The first of the registers that the original code does not use.
     spare: u32,
     constants: &'a [Constant<'a>],
 }
@@ -176,6 +197,19 @@ impl Writer<'_> {
             [LT | LE, _, b, c] if !self.is_number(b) && !self.is_number(c) => {
                 self.call(Added::Compare, &[b.max(c)])
             }
+            [GETTABLE, a, b, c @ ..FIRST_CONSTANT] if self.has_object_keys => {
+                self.call_for(2, Added::Get, &[b, c]);
+                self.code.extend([
+                    narrow(TEST, spare, 0, 0),
+                    skip(2),
+                    narrow(MOVE, a, spare + 1, 0),
+                    skip(1),
+                ]);
+            }
+            [SETTABLE, a, b @ ..FIRST_CONSTANT, c] if self.has_object_keys => {
+                self.call(Added::Set, &[a, b, c]);
+                self.code.extend([narrow(TEST, spare, 0, 1), skip(1)]);
+            }
             [SETTABLE, a, b @ ..FIRST_CONSTANT, _] => self.call(Added::Key, &[a, b]),
             [VARARG, _, 0, _] => self.code.extend([
                 self.load(GETGLOBAL, spare, Added::Values),
@@ -189,6 +223,10 @@ impl Writer<'_> {
 
     /// Leaves the guard's result in the first spare register.
     fn call(&mut self, guard: Added, operands: &[u32]) {
+        self.call_for(1, guard, operands);
+    }
+
+    fn call_for(&mut self, results: u32, guard: Added, operands: &[u32]) {
         self.code.push(self.load(GETGLOBAL, self.spare, guard));
         for (register, &operand) in (self.spare + 1..).zip(operands) {
             self.code.push(match operand.checked_sub(FIRST_CONSTANT) {
@@ -196,7 +234,7 @@ impl Writer<'_> {
                 None => narrow(MOVE, register, operand, 0),
             });
         }
-        self.code.push(narrow(CALL, self.spare, operands.len() as u32 + 1, 2));
+        self.code.push(narrow(CALL, self.spare, operands.len() as u32 + 1, results + 1));
     }
 
     fn load(&self, operation: u32, register: u32, constant: Added) -> u32 {

@@ -11,6 +11,7 @@ use mlua::{
 use squall_resp::{Frame, error};
 
 use crate::catalog::{FunctionInfo, Sha, Source};
+use crate::dialect::Dialect;
 use crate::library::{self, Random};
 use crate::meter::{self, HOOK_STEPS, Meter, Stop};
 use crate::native::{Context, Raised, RunState, Shared, VALUE_STEPS};
@@ -47,21 +48,20 @@ pub(crate) struct Interpreter {
     /// The heap size after the latest collection between runs.
     live: usize,
     is_warm: bool,
-    /// See [`Host::has_safeguards`].
-    pub has_safeguards: bool,
     lua: Lua,
 }
 
 impl Interpreter {
-    pub fn new(has_safeguards: bool) -> Result<Self> {
+    pub fn new(dialect: Dialect) -> Result<Self> {
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
         lua.gc_stop();
         let shared = Arc::new(Shared {
+            dialect,
             state: Default::default(),
             environment: lua.create_table()?,
             unordered: lua.create_table()?,
         });
-        let internal = library::install(Context { lua: &lua, shared: &shared }, has_safeguards)?;
+        let internal = library::install(Context { lua: &lua, shared: &shared })?;
         let hooked = shared.clone();
         lua.set_global_hook(
             HookTriggers::new().every_nth_instruction(HOOK_STEPS),
@@ -74,17 +74,11 @@ impl Interpreter {
         let (run, register) = (internal.raw_get("run")?, internal.raw_get("register")?);
         let live = meter::collect(&lua)?;
         let chunks = BTreeMap::new();
-        Ok(Self {
-            chunks,
-            run,
-            register,
-            shared,
-            baseline: live,
-            live,
-            is_warm: true,
-            has_safeguards,
-            lua,
-        })
+        Ok(Self { chunks, run, register, shared, baseline: live, live, is_warm: true, lua })
+    }
+
+    pub fn dialect(&self) -> Dialect {
+        self.shared.dialect
     }
 
     fn context(&self) -> Context<'_> {
@@ -100,8 +94,7 @@ impl Interpreter {
             Kind::Script => ("@user_script", "script (new function)"),
             Kind::Library => ("@user_function", "function"),
         };
-        let compiled =
-            guard::compile(&self.lua, shebang::body(&source.text), name, &self.shared.environment)?;
+        let compiled = guard::compile(self.context(), shebang::body(&source.text), name)?;
         if let Ok(chunk) = &compiled {
             self.chunks.insert((kind, source.sha), self.lua.create_registry_value(chunk)?);
         }

@@ -31,6 +31,7 @@ mod bytecode;
 mod catalog;
 mod codec;
 mod convert;
+mod dialect;
 mod dump;
 mod engine;
 mod guard;
@@ -38,6 +39,7 @@ mod interpreter;
 mod library;
 mod meter;
 mod native;
+mod numerals;
 mod query;
 mod shebang;
 
@@ -80,13 +82,14 @@ pub trait Host {
 
     /// Whether all replicas follow the rules of feature level 6. Among other things, scripts then
     /// have Valkey's names, and `FUNCTION RESTORE` reads the payloads of later servers.
+    /// Without them, a result can depend on the addresses of keys and on the C library.
     fn has_safeguards(&self) -> bool {
         false
     }
 
     /// Undoes everything since [`Host::admit`], also `SELECT` and the use of random numbers.
     ///
-    /// The run may start again afterwards, on some replicas only, and may roll back a second time.
+    /// The run may start again afterwards, on some replicas only, and may roll back again.
     fn roll_back(&mut self);
 }
 

@@ -30,6 +30,8 @@ pub(crate) enum Stop {
     Steps,
     Memory,
     Stack,
+    /// The run needs [`Dialect::ObjectKeys`](crate::dialect::Dialect::ObjectKeys).
+    ObjectKey,
 }
 
 impl Stop {
@@ -46,7 +48,7 @@ impl Stop {
         let limit = match self {
             Stop::Steps => format!("script-steps-max ({} steps)", limits.steps_max),
             Stop::Memory => format!("script-memory-max ({} bytes)", limits.memory_bytes_max),
-            Stop::Stack => "the Lua stack limit".into(),
+            Stop::Stack | Stop::ObjectKey => "the Lua stack limit".into(),
         };
         error!("ERR Script exceeded {limit} and was stopped: nothing was written")
     }
@@ -82,7 +84,8 @@ impl Meter {
 
     /// Returns the first reason to stop.
     pub fn record(&mut self, stop: Stop) -> Stop {
-        let is_out_of_steps = !self.is_warm && self.steps > self.steps_max;
+        let is_out_of_steps =
+            !self.is_warm && stop != Stop::ObjectKey && self.steps > self.steps_max;
         *self.stop.get_or_insert(if is_out_of_steps { Stop::Steps } else { stop })
     }
 

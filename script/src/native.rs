@@ -10,6 +10,7 @@ use mlua::{BorrowedBytes, Error, IntoLuaMulti, Lua, MultiValue, Result, Table, V
 use parking_lot::Mutex;
 use squall_resp::Protocol;
 
+use crate::dialect::Dialect;
 use crate::library::{JsonSettings, Random};
 use crate::meter::{Meter, STEP_BYTES, Stop};
 
@@ -32,10 +33,11 @@ pub(crate) struct RunState {
 
 #[derive(Debug)]
 pub(crate) struct Shared {
+    pub dialect: Dialect,
     pub state: Mutex<RunState>,
     /// The environment of all of the users' code.
     pub environment: Table,
-    /// Its keys are the tables whose own order depends on addresses.
+    /// Its keys are the tables that have had a table, function or coroutine as a key.
     pub unordered: Table,
 }
 

@@ -1,9 +1,10 @@
 //! The functions that only the files in `lua/` can call.
 
-use mlua::{Lua, Result, Table, Value};
+use mlua::{LightUserData, Lua, Result, Table, Value};
 
 use super::BUILTIN;
 use crate::convert::tagged;
+use crate::dialect::Dialect;
 use crate::meter::{HOOK_STEPS, STEP_BYTES, Stop};
 use crate::native::{Call, Context, Raised, refuse};
 use crate::shebang::{self, FlagSet};
@@ -36,6 +37,15 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     context.define(table, "check_name", |call| {
         if shebang::is_valid_name(&call.bytes(1)?) { Ok(()) } else { refuse(shebang::INVALID_NAME) }
     })?;
+    match context.shared.dialect {
+        Dialect::First => {}
+        Dialect::PlainKeys => context.define(table, "stop_at_object_key", |call| {
+            Err::<(), _>(call.state().meter.stop(Stop::ObjectKey))
+        })?,
+        Dialect::ObjectKeys => context.define(table, "surrogate", |call| {
+            Ok(LightUserData(std::ptr::without_provenance_mut(call.integer(1)? as usize)))
+        })?,
+    }
     let shared = context.shared.clone();
     // It runs in error handlers, so it reports a stop instead of raising it.
     let explain = context.lua.create_function(move |lua, error| {
@@ -55,7 +65,7 @@ fn load(call: &Call) -> Result<(Value, Option<String>)> {
     call.charge(1000 + 20 * text.len())?;
     let name = call.bytes(if call.value(2).is_nil() { 1 } else { 2 })?;
     let name = one_line(&name[..name.len().min(256)]).replace('\0', " ");
-    Ok(match guard::compile(call.lua, &text, &name, &call.shared.environment)? {
+    Ok(match guard::compile(**call, &text, &name)? {
         Ok(function) => (Value::Function(function), None),
         Err(message) => (Value::Nil, Some(message)),
     })

@@ -14,6 +14,7 @@ mod structs;
 
 use mlua::{Result, Table};
 
+use crate::dialect::Dialect;
 use crate::native::Context;
 
 pub(crate) use json::JsonSettings;
@@ -27,7 +28,7 @@ const NESTING_MAX: i64 = 1000;
 const RESULTS_MAX: usize = 8000;
 
 /// Returns the table that the files in `lua/` share, with their entry points.
-pub(crate) fn install(context: Context, has_safeguards: bool) -> Result<Table> {
+pub(crate) fn install(context: Context) -> Result<Table> {
     let (lua, globals) = (context.lua, context.lua.globals());
     let library =
         |name| lua.create_table().and_then(|table| globals.raw_set(name, &table).map(|()| table));
@@ -38,17 +39,21 @@ pub(crate) fn install(context: Context, has_safeguards: bool) -> Result<Table> {
     structs::install(context, &library("struct")?)?;
     math::install(context, &globals.raw_get("math")?)?;
     let internal = lua.create_table()?;
-    internal.raw_set("has_safeguards", has_safeguards)?;
     internal::install(context, &internal)?;
     string::install(context, &internal)?;
-    for text in [
-        include_str!("../lua/sandbox.lua"),
+    let keys = match context.shared.dialect {
+        Dialect::First => None,
+        Dialect::PlainKeys => Some(include_str!("../lua/plain_keys.lua")),
+        Dialect::ObjectKeys => Some(include_str!("../lua/object_keys.lua")),
+    };
+    let rest = [
         include_str!("../lua/errors.lua"),
         include_str!("../lua/standard.lua"),
         include_str!("../lua/register.lua"),
         include_str!("../lua/run.lua"),
-    ] {
-        lua.load(text).set_name(BUILTIN).call::<()>(&internal)?;
+    ];
+    for text in [include_str!("../lua/sandbox.lua")].into_iter().chain(keys).chain(rest) {
+        lua.load(context.shared.dialect.source(text)).set_name(BUILTIN).call::<()>(&internal)?;
     }
     Ok(internal)
 }

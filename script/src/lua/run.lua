@@ -36,11 +36,10 @@ for _, name in ipairs({ "bit", "cjson", "cmsgpack", "math", "redis", "struct" })
   base[name] = freeze(_G[name])
 end
 
--- Valkey's names. Its first release has the API of Redis 7.0.
-if internal.has_safeguards then
-  base.server = base.redis
-  redis.SERVER_NAME, redis.VALKEY_VERSION, redis.VALKEY_VERSION_NUM = "squall", "7.2.4", 0x070204
-end
+-- Valkey's names. Its first release has the API of Redis 7.0. See dialect.rs for the marks.
+local valkey = { VALKEY_VERSION = "7.2.4", VALKEY_VERSION_NUM = 0x070204 } -- safeguards
+valkey.SERVER_NAME, base.server = "squall", base.redis -- safeguards
+with(redis, valkey) -- safeguards
 
 local STRICT = {
   __index = function(_, name)
@@ -55,8 +54,7 @@ end
 
 local loading_redis = {}
 for name, value in pairs(redis) do
-  local is_constant = string.find(name, "^LOG_") or string.find(name, "_VERSION")
-  if is_constant or name == "log" or name == "SERVER_NAME" then
+  if name == "log" or string.find(name, "^LOG_") or string.find(name, "^REDIS_") then
     loading_redis[name] = value
   end
 end
@@ -70,7 +68,8 @@ end
 -- KEYS and ARGV are never nil, because that could change the order of the globals.
 local for_scripts, for_functions = globals({ KEYS = false, ARGV = false }), globals({})
 local for_loading = setmetatable({ redis = freeze(setmetatable(loading_redis, STRICT)) }, STRICT)
-if internal.has_safeguards then for_loading.server = for_loading.redis end
+with(loading_redis, valkey) -- safeguards
+for_loading.server = for_loading.redis -- safeguards
 
 local scope = { __index = for_scripts, __newindex = internal.refuse_write }
 setmetatable(internal.environment, scope)

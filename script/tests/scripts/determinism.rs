@@ -84,3 +84,108 @@ fn arithmetic_produces_one_nan() {
     let script = "local n = tonumber('nan') return {n + 1 .. '', 0 / 0 .. '', math.acos(2) .. ''}";
     assert_eq!(Replica::new().eval(script), array!["-nan", "-nan", "-nan"]);
 }
+
+/// Returns the distinct replies of engines that are alive together, so their addresses differ.
+fn distinct_replies(has_safeguards: bool, limits: Limits, script: &str) -> Vec<Frame> {
+    let mut replicas = [(); 4].map(|()| Replica::with_limits(limits));
+    let mut replies = Vec::from_iter(replicas.iter_mut().map(|replica| {
+        replica.host.has_safeguards = has_safeguards;
+        replica.eval(script)
+    }));
+    replies.dedup();
+    replies
+}
+
+#[test]
+fn addresses_of_keys_decide_neither_sizes_nor_collections() {
+    let length_after_deletions = "local lengths = {}
+        for round = 1, 200 do
+          local t, keys = {1, 2, 3, 4, 5, 6, 7, 8}, {}
+          for i = 1, 5 do keys[i] = {} t[keys[i]] = i end
+          for i = 1, 5 do t[keys[i]] = nil end
+          for i = 2, 7 do t[i] = nil end
+          for i = 1, 5 do rawset(t, function() end, i) end
+          lengths[round] = #t
+        end
+        return lengths";
+    let moments_of_collections = "local weak, moments = setmetatable({}, {__mode = 'v'}), {}
+        for round = 1, 300 do
+          local t = {}
+          for i = 1, 40 do local key = {} t[key] = i t[key] = i % 3 == 0 or nil end
+          if not weak[1] then weak[1], moments[#moments + 1] = {}, round end
+          local garbage = ('a'):rep(9000 + round)
+        end
+        assert(#moments > 2) return moments";
+    let small = Limits { memory_bytes_max: 4 << 20, ..Limits::DEFAULT };
+    assert!(distinct_replies(false, small, length_after_deletions).len() > 1);
+    for limits in [small, Limits { memory_bytes_max: 8 << 20, ..small }] {
+        for script in [length_after_deletions, moments_of_collections] {
+            let replies = distinct_replies(true, limits, script);
+            assert!(matches!(replies[..], [Frame::Array(_)]), "{script}: {replies:?}");
+        }
+    }
+}
+
+#[test]
+fn objects_as_keys_behave_as_in_lua_and_the_script_writes_once() {
+    let script = "redis.call('set')
+        local a, b, c, seen = {}, type, coroutine.create(function() end), {}
+        local t = {[a] = 1, [b] = false, x = 3}
+        assert(t[a] == 1 and t[b] == false and t[c] == nil and rawget(t, a) == 1)
+        assert(rawset(t, c, 4) == t and loadstring('local t, k = ... return t[k]')(t, c) == 4)
+        for key, value in pairs(t) do assert(t[key] == value) t[key], seen[key] = nil, true end
+        assert(next(t) == nil and seen[a] and seen[b] and seen[c] and seen.x)
+
+        local heir = setmetatable({}, {__index = seen, __newindex = t})
+        heir[a] = 5
+        assert(heir[a] == true and t[a] == 5 and next(heir) == nil and next(t) == a)
+        local echo = setmetatable({}, {
+          __index = function(_, key) return key end,
+          __newindex = function(self, key, value) rawset(self, value, key) end,
+        })
+        echo[a] = b
+        assert(echo[a] == a and echo[b] == a)
+        echo[b] = 6
+        assert(echo[b] == 6)
+
+        assert(not pcall(function() math[a] = 1 end) and not pcall(function() t.y[a] = 1 end))
+        assert(not pcall(cmsgpack.pack, t))
+        return 1";
+    let mut replica = Replica::new();
+    assert_eq!(replica.eval(script), Frame::Integer(1));
+    assert_eq!(replica.host.calls.len(), 1);
+
+    let library = "#!lua name=l\nlocal key = {} local t = {[key] = 7}
+        redis.register_function('f', function() return t[key] end)";
+    replica.execute(&["FUNCTION", "LOAD", library]);
+    assert_eq!(replica.execute(&["FCALL", "f", "0"]), Frame::Integer(7));
+}
+
+#[test]
+fn literals_have_the_same_powers_and_remainders_as_variables() {
+    // glibc and the crate libm round about one power in ten differently.
+    let script = "local differences = 0
+        for i = 1, 99 do
+          local a, b = i + 0.37, 1.5 + i / 64
+          for form, wanted in pairs({
+            ['%.17g ^ %.17g'] = a ^ b,
+            ['(%.17g) --[[ 1 ]] ^ - -%.17g'] = a ^ b,
+            ['(nil or %.17g) ^ (1 and %.17g)'] = a ^ b,
+            ['%.17g %% %.17g'] = a % b,
+          }) do
+            if loadstring('return ' .. form:format(a, b))() ~= wanted then
+              differences = differences + 1
+            end
+          end
+        end
+        return differences";
+    assert_eq!(Replica::new().eval(script), Frame::Integer(0));
+
+    let tricky = r#"local a1 = 2^3
+        (type)(a1) -- it's 1
+        return {a1, 0x10, 1e+2, .5e1, '\'1' ..2, "2^3", [==[]]4]==], --[[ " ]] -2^2, 2^53 % 10}"#;
+    assert_eq!(
+        Replica::new().eval(tricky),
+        array![8_i64, 16_i64, 100_i64, 5_i64, "'12", "2^3", "]]4", -4_i64, 2_i64]
+    );
+}

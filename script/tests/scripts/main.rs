@@ -4,6 +4,7 @@ mod catalog;
 mod determinism;
 mod limits;
 mod replies;
+mod rules;
 mod valkey;
 
 use bytes::Bytes;
@@ -14,6 +15,8 @@ use squall_script::{Catalog, Engine, Flags, Host, Limits, Run};
 struct Recorder {
     calls: Vec<Vec<Bytes>>,
     rollbacks: usize,
+    /// The calls that the last rollback has undone.
+    rolled_back: Vec<Vec<Bytes>>,
     steps: u64,
     is_full: bool,
     has_safeguards: bool,
@@ -52,7 +55,7 @@ impl Host for Recorder {
     }
 
     fn roll_back(&mut self) {
-        self.calls.clear();
+        self.rolled_back = std::mem::take(&mut self.calls);
         self.rollbacks += 1;
     }
 }
@@ -74,7 +77,7 @@ impl Replica {
         Self {
             engine: Engine::default(),
             catalog: Catalog::default(),
-            host: Recorder::default(),
+            host: Recorder { has_safeguards: true, ..Recorder::default() },
             run,
         }
     }

@@ -21,6 +21,7 @@ fn restore(replica: &mut Replica, body: &[u8], version: u16) -> Frame {
 fn names_and_payloads_of_valkey_need_safeguards() {
     let body = [&[245, 0x40, LIBRARY.len() as u8], LIBRARY.as_bytes()].concat();
     let mut replica = Replica::new();
+    replica.host.has_safeguards = false;
     replica.fails("return server", "nonexistent global variable 'server'");
     assert_eq!(replica.eval("return redis.SERVER_NAME"), Frame::Nil);
     assert!(restore(&mut replica, &body, 12).is_error());
@@ -45,6 +46,8 @@ fn damaged_payloads_keep_their_replies() {
         (b"\xf5\xc3\x02\x02\x00a", unreadable),
         (b"\xf5\xc3\x02\x01\x00a", "ERR Missing library metadata"),
     ] {
-        assert_eq!(restore(&mut Replica::new(), body, 10), Frame::error(reply));
+        let mut replica = Replica::new();
+        replica.host.has_safeguards = false;
+        assert_eq!(restore(&mut replica, body, 10), Frame::error(reply));
     }
 }
