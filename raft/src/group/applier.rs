@@ -4,9 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender};
+use std::time::Instant;
 
 use super::handle::{Event, Shared};
 use super::raft_loop::{PendingProposal, PendingRead};
+use super::replay_time::ReplayTime;
 use super::reply::ProposeError;
 use super::snapshot_worker::SnapshotJob;
 use super::traits::{Observer, StateMachine};
@@ -46,6 +48,7 @@ pub(super) struct Applier<M: StateMachine> {
     pub members: Membership,
     /// Reads that wait for their index, roughly in ascending order.
     pub reads: VecDeque<(Index, Vec<PendingRead<M>>)>,
+    pub replay_time: ReplayTime,
     pub jobs: Receiver<ApplyJob<M>>,
     pub events: Sender<Event<M>>,
     pub snapshot_jobs: Sender<SnapshotJob>,
@@ -61,11 +64,19 @@ impl<M: StateMachine> Applier<M> {
         }
         while let Ok(job) = self.jobs.recv() {
             match job {
-                ApplyJob::Apply { entries, proposals } => self.apply(entries, proposals)?,
+                ApplyJob::Apply { entries, proposals } => {
+                    let started = Instant::now();
+                    self.apply(entries, proposals)?;
+                    let snapshot_bytes = self.shared.snapshot_bytes.load(Ordering::Relaxed);
+                    if self.replay_time.add(started.elapsed(), snapshot_bytes) {
+                        let _ = self.events.send(Event::ReplayIsLong);
+                    }
+                }
                 ApplyJob::Read { index, reads } => self.reads.push_back((index, reads)),
                 ApplyJob::LeaseRead(read) => self.read_by_lease(read),
                 ApplyJob::Restore(snapshot) => self.restore(snapshot)?,
                 ApplyJob::Snapshot => {
+                    self.replay_time = ReplayTime::default();
                     let view = self.machine.snapshot();
                     let mut snapshot = self.applied;
                     if planted(PlantedBug::SnapshotIndexOffByOne) {
@@ -158,6 +169,7 @@ impl<M: StateMachine> Applier<M> {
         }
         content.finish()?;
         self.applied = snapshot;
+        self.replay_time = ReplayTime::default();
         if let Some((node, observer)) = &self.observer {
             observer.restored(*node, snapshot);
         }

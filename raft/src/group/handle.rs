@@ -61,6 +61,8 @@ pub(super) enum Event<M: StateMachine> {
     /// From the log writer: writes wait for space, but the log has a durable snapshot here.
     PersistedBySnapshot(Index),
     TakeSnapshot(SnapshotReply),
+    /// From the applier: a restart would replay the log for too long.
+    ReplayIsLong,
     /// From the snapshot worker.
     SnapshotTaken(Result<SnapshotMeta, TakeSnapshotError>),
     /// From the transport.
@@ -271,6 +273,7 @@ impl Group {
             applied: snapshot,
             members,
             reads: VecDeque::new(),
+            replay_time: Default::default(),
             jobs: apply_queue,
             events: events.clone(),
             snapshot_jobs: snapshot_jobs.clone(),

@@ -28,6 +28,7 @@ mod lease;
 mod log_writer;
 mod raft_loop;
 mod recovery;
+mod replay_time;
 mod reply;
 mod schedule;
 mod scrubber;
@@ -85,6 +86,9 @@ pub struct GroupConfig {
     pub command_bytes_max: usize,
     /// Committed bytes that trigger a snapshot. An idle group takes one after an eighth of this,
     /// if that exceeds an eighth of the last snapshot and twice `log_keep_bytes`. Default 64 MiB.
+    ///
+    /// Entries also trigger one once they have taken 2 s to apply, and 1 s for every 16 MiB of the
+    /// last snapshot.
     pub snapshot_log_bytes: u64,
     /// Committed entries that trigger a snapshot. Default 1,000,000.
     pub snapshot_log_entries: u64,

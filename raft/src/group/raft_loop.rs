@@ -279,6 +279,7 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::Persisted(seq) => self.core.persisted(seq),
             Event::PersistedBySnapshot(index) => self.core.persisted_by_snapshot(index),
             Event::TakeSnapshot(reply) => self.take_snapshot(reply),
+            Event::ReplayIsLong => self.schedule.force(),
             Event::SnapshotTaken(result) => self.snapshot_taken(result)?,
             Event::SnapshotSent { ok: false, .. }
                 if planted(PlantedBug::FailedSnapshotUnreported) => {}

@@ -37,7 +37,7 @@ pub(super) struct SnapshotSchedule {
     interval_start: Option<Instant>,
     interval_bytes: u64,
     running: bool,
-    /// A file must be replaced, however short the log is.
+    /// A snapshot is due, however short the log is.
     forced: bool,
     /// Requests, with the index that their snapshot must include.
     waiting: Vec<(Index, SnapshotReply)>,

@@ -33,6 +33,9 @@ impl StateMachine for List {
     type Output = Vec<String>;
 
     fn apply(&mut self, _: Index, _: Term, command: &Bytes) -> io::Result<Vec<String>> {
+        if command == "slow" {
+            std::thread::sleep(Duration::from_millis(700));
+        }
         self.0.push(String::from_utf8_lossy(command).into_owned());
         Ok(Vec::new())
     }

@@ -47,6 +47,17 @@ fn the_log_is_compacted_as_it_grows_and_a_restart_needs_no_more_than_what_is_lef
 }
 
 #[test]
+fn few_slow_commands_cause_a_snapshot_on_every_member() {
+    let cluster = Cluster::tuned(3, |_| ());
+    for _ in 0..3 {
+        cluster.propose("slow");
+    }
+    for id in cluster.ids() {
+        wait_for("a snapshot", || (snapshot_index(&cluster, id) > 0).then_some(()));
+    }
+}
+
+#[test]
 fn idle_members_compact_a_log_below_its_limit() {
     let cluster = Cluster::tuned(3, |config| {
         (config.snapshot_log_bytes, config.log_keep_bytes) = (800_000, 1000);
