@@ -161,8 +161,13 @@ impl Call {
         }
     }
 
-    /// Executes it within an entry of the log.
+    /// Executes it within an entry of the log, or within a read that has scripts.
     pub fn run(&self, db: &mut Writer) -> Frame {
+        if db.unlogged.is_some()
+            && let Err(refusal) = super::unlogged::admit(db, self)
+        {
+            return refusal;
+        }
         db.random.next();
         if db.tracks_reads && self.spec.has(flag::READONLY) && !self.spec.has(flag::LUA) {
             db.note_reads(self.keys());

@@ -95,7 +95,9 @@ pub fn scan<T: Typed>(args: &[Bytes], page: fn(&T, &Scan) -> (u64, Frame)) -> Pa
         let Some(collection) = db.find::<T>(&args[1])? else {
             return Ok(array!["0", Frame::EMPTY]);
         };
-        let (cursor, items) = page(&collection, &Scan::parse(&args[2..], Some(T::TYPE))?);
+        let scan = Scan::parse(&args[2..], Some(T::TYPE))?;
+        db.store.visits.add(scan.count.min(collection.len()));
+        let (cursor, items) = page(&collection, &scan);
         Ok(array![cursor.to_string(), items])
     })
 }

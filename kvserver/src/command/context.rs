@@ -133,6 +133,8 @@ pub(crate) struct Writer<'a> {
     pub caller: Option<(&'a Caller, &'a User)>,
     pub tracks_reads: bool,
     pub observer: Option<&'a dyn ScriptObserver>,
+    /// `Some` outside the log, where nothing may change.
+    pub unlogged: Option<super::Unlogged>,
 }
 
 impl<'a> Writer<'a> {
@@ -157,6 +159,7 @@ impl<'a> Writer<'a> {
             blocking: Blocking::Never,
             receipt: None,
             observer: None,
+            unlogged: None,
             caller: None,
             tracks_reads: false,
         }
@@ -166,6 +169,11 @@ impl<'a> Writer<'a> {
         let Self { now_ms, protocol, mut random, .. } = *self;
         let random = Random(random.next());
         Reader { store: self.store, database: self.store.selected(), now_ms, protocol, random }
+    }
+
+    /// Returns why a batch cannot continue outside the log.
+    pub fn refusal(&self) -> Option<&Frame> {
+        self.unlogged.as_ref()?.refusal.as_ref()
     }
 
     /// Records reads for `CLIENT TRACKING`.

@@ -191,7 +191,7 @@ impl<'a> Search<'a> {
         self.with_distance || self.with_hash || self.with_coordinates
     }
 
-    fn find<'s>(&self, set: &'s SortedSet) -> Vec<Found<'s>> {
+    fn find<'s>(&self, db: Reader, set: &'s SortedSet) -> Vec<Found<'s>> {
         let Some(((centre, _), (shape, unit))) = self.centre.zip(self.shape) else {
             return Vec::new();
         };
@@ -201,11 +201,14 @@ impl<'a> Search<'a> {
             .cover(centre)
             .into_iter()
             .flat_map(|cell| set.range(rank(cell.start)..rank(cell.end), false));
+        let mut visited = 0;
         let found = candidates.filter_map(|(member, score)| {
+            visited += 1;
             Some((member, score, shape.distance_m(centre, Point::of_score(score))? / unit))
         });
         let mut found: Vec<Found> =
             found.take(if self.takes_any { count } else { usize::MAX }).collect();
+        db.store.visits.add(visited);
         if self.is_descending.is_some() || (self.count.is_some() && !self.takes_any) {
             let sign = if self.is_descending == Some(true) { -1.0 } else { 1.0 };
             offload_if(found.len() >= LONG_COST, || {
@@ -217,7 +220,7 @@ impl<'a> Search<'a> {
     }
 
     fn reply(&self, db: Reader, set: &SortedSet) -> Frame {
-        Frame::array(paced(self.find(set)).map(|(member, score, distance)| {
+        Frame::array(paced(self.find(db, set)).map(|(member, score, distance)| {
             let details = [
                 Some(member.into()),
                 self.with_distance.then(|| format!("{distance:.4}").into()),
@@ -255,7 +258,8 @@ pub fn store(args: &[Bytes], form: Form) -> Parsed<impl Update> {
         let scored = |(member, score, distance)| {
             (member, if search.stores_distance { distance } else { score })
         };
-        let result = sorted_set::collect(db.read(), search.find(&set).into_iter().map(scored));
+        let result =
+            sorted_set::collect(db.read(), search.find(db.read(), &set).into_iter().map(scored));
         db.replace(destination, event, result)
     })
 }

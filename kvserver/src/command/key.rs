@@ -47,6 +47,7 @@ fn page(db: Reader, scan: &Scan) -> (u64, Frame) {
 pub fn scan(args: &[Bytes]) -> Parsed<impl Query> {
     let scan = Scan::parse(&args[1..], None)?;
     Ok(move |db: Reader| {
+        db.store.visits.add(scan.count.min(db.database.counts().0));
         let (cursor, keys) = page(db, &scan);
         Ok(array![cursor.to_string(), keys])
     })

@@ -1,5 +1,7 @@
 //! The commands of lists.
 
+use std::cell::Cell;
+
 use squall_raft::planted::{PlantedBug, planted};
 
 use super::collection::{self, Queue, edit};
@@ -101,8 +103,9 @@ pub fn lset(args: &[Bytes]) -> Parsed<impl Update> {
 
 pub fn linsert(args: &[Bytes]) -> Parsed<impl Update> {
     let side = collection::end(&args[2], ["BEFORE", "AFTER"])?;
-    edit(&args[1], "linsert", move |list: &mut List| {
-        match list.iter().position(|element| element == args[3]) {
+    search(&args[1], "linsert", move |list, visited| {
+        let pivot = positions(list, &args[3], false, usize::MAX, visited).next();
+        match pivot {
             Some(pivot) => list.insert(pivot + side as usize, &[&args[4]]),
             None if list.len() > 0 => return Ok(Frame::Integer(-1)),
             None => {}
@@ -121,14 +124,30 @@ pub fn ltrim(args: &[Bytes]) -> Parsed<impl Update> {
     })
 }
 
+/// Makes a command that changes a list, and counts the elements that it visits.
+fn search(
+    key: &[u8],
+    event: &'static str,
+    change: impl FnOnce(&mut List, &Cell<usize>) -> Outcome,
+) -> Parsed<impl Update> {
+    Ok(move |db: &mut Writer| {
+        let visited = Cell::new(0);
+        let reply = db.edit(key, event, |list| change(list, &visited));
+        db.store.visits.add(visited.get());
+        reply?
+    })
+}
+
 /// Returns the ranks of `element` among the first or last `inspected` ones.
 pub(super) fn positions(
     list: &List,
     element: &[u8],
     is_reverse: bool,
     inspected: usize,
+    visited: &Cell<usize>,
 ) -> impl Iterator<Item = usize> {
     let elements = list.range(0..list.len(), is_reverse).take(inspected).enumerate();
+    let elements = elements.inspect(move |(index, _)| visited.set(index + 1));
     let found = elements.filter(move |(_, other)| *other == element);
     found.map(move |(index, _)| if is_reverse { list.len() - 1 - index } else { index })
 }
@@ -140,8 +159,8 @@ pub fn or_all(limit: usize) -> usize {
 
 pub fn lrem(args: &[Bytes]) -> Parsed<impl Update> {
     let count = integer(&args[2])?;
-    edit(&args[1], "lrem", move |list: &mut List| {
-        let found = positions(list, &args[3], count < 0, usize::MAX)
+    search(&args[1], "lrem", move |list, visited| {
+        let found = positions(list, &args[3], count < 0, usize::MAX, visited)
             .take(or_all(count.unsigned_abs() as usize));
         let mut found: Vec<usize> = found.collect();
         found.sort_unstable();
@@ -167,9 +186,14 @@ pub fn lpos(args: &[Bytes]) -> Parsed<impl Query> {
     }
     Ok(move |db: Reader| {
         let list = db.get::<List>(&args[1])?;
-        let mut found = positions(&list, &args[2], rank < 0, or_all(inspected))
+        let visited = Cell::new(0);
+        let mut found = positions(&list, &args[2], rank < 0, or_all(inspected), &visited)
             .skip(rank.unsigned_abs() as usize - 1);
-        let Some(count) = count else { return Ok(found.next().into()) };
-        Ok(Frame::array(found.take(or_all(count))))
+        let reply = match count {
+            None => found.next().into(),
+            Some(count) => Frame::array(found.take(or_all(count))),
+        };
+        db.store.visits.add(visited.get());
+        Ok(reply)
     })
 }

@@ -44,6 +44,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod unlogged;
 mod users;
 mod version;
 
@@ -66,6 +67,7 @@ pub(crate) use spec::{KeySpec, Local, NUMBERS, Search, flag};
 pub(crate) use squall_client::execute::{LONG_COST, is_large_message, size_cost};
 pub use transaction::transaction;
 pub(crate) use transaction::{Guard, guarded};
+pub(crate) use unlogged::{LOADS, Unlogged, WRITES};
 
 /// The inputs of a command that the leader stamps into the log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

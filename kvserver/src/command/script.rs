@@ -6,6 +6,7 @@ use squall_script::{Engine, Flags, Host, Limits, Run};
 use super::context::Random;
 use super::prelude::*;
 use super::{Call, Spec, flag, panics, size_cost};
+use crate::store::visits::ELEMENT_BYTES;
 
 /// The steps that a script is charged for a call, and for each element that the call may visit.
 /// They decide where replicas stop a script, so they change only with a feature level.
@@ -80,11 +81,12 @@ impl StoreHost<'_, '_> {
         Ok(call)
     }
 
-    /// Returns how many elements a call may visit beyond those in its arguments and its reply.
+    /// Returns how many elements a call may visit beyond those in its arguments and its reply, and
+    /// beyond those that it counts itself.
     fn visits(&self, call: &Call) -> usize {
         let db = self.db.read();
         let size = |record: &Record| {
-            record.large().map_or(record.value_slice().len() / 16, |large| large.len())
+            record.large().map_or(record.value_slice().len() / ELEMENT_BYTES, |large| large.len())
         };
         let sizes = || call.keys().filter_map(|key| db.record(key)).map(size);
         match call.spec.name {
@@ -93,7 +95,8 @@ impl StoreHost<'_, '_> {
             "restore" => 8 * call.args[3].len(),
             "debug|sleep" => 1 << 18,
             "lcs" => sizes().fold(16, |product, size| product.saturating_mul(size + 1)),
-            _ if call.spec.has(flag::LINEAR) => sizes().sum(),
+            "dump" | "pfcount" | "pfmerge" => sizes().sum(),
+            _ if call.spec.has(flag::LINEAR) && !db.store.has_safeguards => sizes().sum(),
             _ => 0,
         }
     }
@@ -114,7 +117,16 @@ impl Host for StoreHost<'_, '_> {
         self.has_written |= call.spec.has(flag::WRITE);
         self.db.protocol = protocol;
         let bytes = self.db.store.bytes();
+        self.db.store.visits.take();
         let reply = call.run(self.db);
+        if self.db.refusal().is_some() {
+            // Unlike an error, the end of the steps cannot be caught.
+            self.steps = usize::MAX;
+            return reply;
+        }
+        if self.db.store.has_safeguards {
+            self.steps += ELEMENT_STEPS * self.db.store.visits.take();
+        }
         // So the limit on steps also bounds what the store and its undo log grow by.
         let writes = call.spec.has(flag::WRITE | flag::MAY_REPLICATE);
         let written: usize = if writes { call.args.iter().map(Bytes::len).sum() } else { 0 };

@@ -98,12 +98,16 @@ fn combined(db: Reader, keys: &[Bytes], operation: Operation, limit: usize) -> P
         sets.split_at(if operation == Operation::Union { sets.len() } else { 1 });
     let cost = sources.iter().map(|set| set.len()).sum::<usize>().saturating_mul(1 + filters.len());
     Ok(offload_if(cost >= LONG_COST, || {
+        let mut visited = 0;
         let passes = |member: &&[u8]| {
-            filters.iter().all(|set| set.contains(member) == (operation == Operation::Inter))
+            visited += 1;
+            let mut filters = filters.iter().inspect(|_| visited += 1);
+            filters.all(|set| set.contains(member) == (operation == Operation::Inter))
         };
         let mut result = db.empty::<Set>();
         let members = sources.iter().flat_map(|set| set.members()).filter(passes).take(limit);
         members.for_each(|member| _ = result.add(member));
+        db.store.visits.add(visited);
         result
     }))
 }

@@ -281,6 +281,7 @@ pub fn zrangestore(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
         let set = db.read().get::<SortedSet>(&args[2])?;
         let result = collect(db.read(), set.range(selection.ranks(&set), false));
+        db.store.visits.add(result.len());
         db.replace(&args[1], "zrangestore", result)
     })
 }
@@ -383,8 +384,11 @@ fn combined(
         operands.split_at(if operation == Operation::Union { operands.len() } else { 1 });
     let members: usize = sources.iter().map(|(operand, _)| operand.len()).sum();
     let cost = members.saturating_mul(1 + filters.len());
-    let filtered = |member, score| {
+    let mut visited = 0;
+    let mut filtered = |member, score| {
+        visited += 1;
         filters.iter().try_fold(score, |score, (operand, weight)| {
+            visited += 1;
             match (operation, operand.score(member)) {
                 (Operation::Diff, other) => other.is_none().then_some(score),
                 (_, other) => Some(aggregate(score, other? * weight)),
@@ -404,6 +408,7 @@ fn combined(
             result.set(member, old, old.map_or(score, |old| aggregate(old, score)));
         }
     });
+    db.store.visits.add(visited);
     Ok((result, with_scores))
 }
 

@@ -42,7 +42,8 @@ flags! {
     LOOPBACK = 17;
     /// Leaves the idle time of its keys alone.
     NO_TOUCH = 18;
-    /// May visit every element of its keys, however short its reply is.
+    /// May visit every element of its keys, however short its reply is. Below feature level 6 a
+    /// script is charged for all of them; from then on, for the store's `visits`.
     LINEAR = 19;
     /// A read that a follower forwards, so that its own lag does not delay it.
     AT_LEADER = 20;

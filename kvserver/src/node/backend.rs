@@ -309,6 +309,11 @@ impl Cluster for NodeBackend {
         }
     }
 
+    fn runs_scripts_as_reads(&self) -> bool {
+        // The read may be forwarded, so the leader must support it, too.
+        self.executor.gauges.level() >= crate::features::SAFEGUARDS
+    }
+
     fn has_leader(&self) -> bool {
         self.executor.group.soft_state().leader.is_some()
     }

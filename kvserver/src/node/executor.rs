@@ -161,6 +161,7 @@ impl Executor {
         Query {
             is_strict: self.disk_admission.has_quorum(),
             now_ms,
+            value_bytes_max: self.value_bytes_max,
             commands: Arc::clone(&request.commands),
         }
     }
@@ -314,7 +315,9 @@ impl Executor {
     ) -> Result<Executed<Frame>, ExecuteFailure> {
         let read_check = self.group.read_check();
         let Some(ReadPoint { index, now_ms }) = self.follower_reads.next_read_point()? else {
-            if request.commands.caller.is_some() {
+            // Scripts also have a caller for their permissions, which the leader can check.
+            let (batch, caller) = (&request.commands, request.commands.caller.as_ref());
+            if caller.is_some_and(|caller| caller.tracks_reads || !batch.has(flag::LUA)) {
                 // The read of a tracking client must pass this node's applier; see
                 // `resp/tracking.rs`.
                 return Err(ExecuteFailure::Unreachable("this node lags behind".into()));
@@ -325,7 +328,7 @@ impl Executor {
         let (sender, receiver) = oneshot::pair();
         self.group.read_at(
             index,
-            Query { is_strict: true, now_ms, commands: Arc::clone(&request.commands) },
+            Query { is_strict: true, ..self.query(request, now_ms) },
             move |result| {
                 sender.send(result.map_err(from_read_error));
             },

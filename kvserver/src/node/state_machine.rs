@@ -38,6 +38,8 @@ pub(super) struct Query {
     /// An expiry that is not in the log must not be shown; see [`Output::needs_tick`].
     pub is_strict: bool,
     pub now_ms: u64,
+    /// Bounds the arguments of the commands of scripts.
+    pub value_bytes_max: u64,
     pub commands: Arc<Batch>,
 }
 
@@ -220,6 +222,21 @@ impl ReplicatedMachine {
         result
     }
 
+    fn query_scripts(&mut self, query: Query) -> Output {
+        let Query { is_strict, now_ms, value_bytes_max, commands } = query;
+        // Lua needs this fiber's stack.
+        self.run((commands.cost() + SCRIPT_COST).min(LONG_COST - 1), |this| {
+            let (context, seed) =
+                (command::Context { now_ms, value_bytes_max }, this.random.next());
+            let ran = this.machine.query_scripts(context, &commands, seed, Some(&*this.hub));
+            if !ran.needs_log {
+                this.hub.track_entry(this.machine.store(), commands.caller.as_deref(), true);
+            }
+            let needs_tick = is_strict && ran.shows_unlogged_expiry;
+            Output { index: 0, needs_tick, result: Ok(ran.replies) }
+        })
+    }
+
     /// Fails if the cluster's feature level is above this node's.
     fn check_level(&self) -> io::Result<()> {
         let level = self.machine.level();
@@ -289,7 +306,10 @@ impl StateMachine for ReplicatedMachine {
     }
 
     fn query(&mut self, query: Query) -> Output {
-        let Query { is_strict, now_ms, commands } = query;
+        if query.commands.has(flag::LUA) {
+            return self.query_scripts(query);
+        }
+        let Query { is_strict, now_ms, commands, .. } = query;
         self.run(1 + commands.cost(), |this| {
             // Also for a read that the leader then serves, from a state that is no older.
             this.hub.track_queries(&commands);

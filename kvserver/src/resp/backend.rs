@@ -171,6 +171,11 @@ pub(crate) trait Cluster: Send + Sync {
         Ok(None)
     }
 
+    /// Whether [`Self::execute`] accepts scripts in a batch of reads.
+    fn runs_scripts_as_reads(&self) -> bool {
+        false
+    }
+
     fn has_leader(&self) -> bool {
         false
     }

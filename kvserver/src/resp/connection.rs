@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::access::NO_AUTH;
 use super::clients::Client;
-use super::local::{client, multi, node, pubsub, scripts, stats, tracking};
+use super::local::{client, multi, node, pubsub, script_reads, scripts, stats, tracking};
 use super::meter::Meter;
 use super::output::Output;
 use super::{BackendError, ClientSession, Cluster, FrontEnd, IsWanted, Request, RequestParser};
@@ -386,8 +386,13 @@ impl<'a> Connection<'a> {
     /// The inner error replaces the replies of a batch that has run.
     #[inline]
     fn attempt(&mut self, batch: &Arc<Batch>) -> Result<Parsed<Vec<Frame>>, BackendError> {
-        let read_only = batch.calls.iter().all(Call::is_query);
-        let replies = self.submit(batch.clone(), read_only)?;
+        let read =
+            if batch.has(flag::LUA) { script_reads::try_as_read(self, batch)? } else { None };
+        let read_only = read.is_some() || batch.calls.iter().all(Call::is_query);
+        let replies = match read {
+            Some(replies) => replies,
+            None => self.submit(batch.clone(), read_only)?,
+        };
         if !read_only {
             self.settle(batch);
         } else if self.has_lost_login() {

@@ -9,6 +9,7 @@ use squall_resp::Frame;
 use squall_rpc::tls::Tls;
 
 use super::local::config::{Config, Tunable};
+use super::local::script_reads::ScriptHistory;
 use super::local::scripts::LongScripts;
 use super::local::slowlog::SlowLog;
 use super::{Backend, Clients, Cluster, Completed, Connection, Hub, Limits};
@@ -64,6 +65,7 @@ pub struct FrontEnd {
     pub(super) config: Config,
     pub(super) slow_log: Mutex<SlowLog>,
     pub(super) long_scripts: LongScripts,
+    pub(super) script_history: ScriptHistory,
     /// When the other nodes were last counted, and how many responded.
     pub(super) replicas: Mutex<Option<(Instant, usize)>>,
 }
@@ -81,10 +83,10 @@ impl FrontEnd {
         options: FrontEndOptions,
         node: NodeLimits,
     ) -> Self {
-        let (slow_log, long_scripts, replicas) = Default::default();
+        let (slow_log, long_scripts, script_history, replicas) = Default::default();
         hub.clients.memory.set_default_limit(options.output_bytes_max);
         let config = Config::new(&options, node);
-        Self { config, options, cluster, hub, slow_log, long_scripts, replicas }
+        Self { config, options, cluster, hub, slow_log, long_scripts, script_history, replicas }
     }
 
     /// Runs requests on all hubs. Returns the results that arrive for each, this node's first.

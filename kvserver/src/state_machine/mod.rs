@@ -12,6 +12,7 @@ mod memory_tests;
 mod proposal;
 #[cfg(test)]
 mod replica_tests;
+mod script_reads;
 mod snapshot;
 mod waiters;
 
@@ -201,14 +202,7 @@ impl KvStateMachine {
     /// an earlier stamp, or the next leader, could still find that key.
     pub(crate) fn shows_unlogged_expiry(&self, now_ms: u64, batch: &Batch) -> bool {
         let database = self.store.database(batch.database.into());
-        let expires = |record: &Record| {
-            let mut expiries = record.expires_at_ms().into_iter().chain(record.field_expiry_ms());
-            expiries.any(|at_ms| at_ms <= now_ms)
-        };
-        let shows = |call: &Call| {
-            call.spec.has(flag::ALL_KEYS)
-                || call.keys().filter_map(|key| database.get(key, self.log_time_ms)).any(expires)
-        };
+        let shows = |call: &Call| call.shows_expiry(database, self.log_time_ms, now_ms);
         database.has_expiry_between(self.log_time_ms, now_ms)
             && batch.calls.iter().any(shows)
             && !planted(PlantedBug::UnloggedExpiryShown)

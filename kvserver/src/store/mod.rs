@@ -36,6 +36,7 @@ mod snapshot;
 mod tree;
 pub(crate) mod types;
 mod undo;
+pub(crate) mod visits;
 mod write;
 
 use std::ops::Bound;
@@ -108,6 +109,7 @@ pub struct Store {
     pub(crate) reads: Vec<(usize, Bytes)>,
     pub(crate) messages: Vec<Message>,
     check: Option<u64>,
+    pub(crate) visits: visits::Visits,
 
     /// `Some` while a script runs.
     undo: Option<undo::UndoLog>,
@@ -155,6 +157,7 @@ impl Store {
             taken: Vec::new(),
             messages: Vec::new(),
             check: None,
+            visits: visits::Visits::default(),
             undo: None,
             cleared: Vec::new(),
             packs: true,

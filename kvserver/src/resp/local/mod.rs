@@ -11,6 +11,7 @@ pub(crate) mod migrate;
 pub(crate) mod multi;
 pub(crate) mod node;
 pub(crate) mod pubsub;
+pub(crate) mod script_reads;
 pub(crate) mod scripts;
 pub(crate) mod session;
 pub(crate) mod slowlog;

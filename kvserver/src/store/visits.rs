@@ -1,0 +1,29 @@
+//! Counts the work of commands that neither their arguments nor their replies show.
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// This many bytes of a string count as one element.
+pub(crate) const ELEMENT_BYTES: usize = 16;
+
+/// The elements that commands have visited. Not part of the state.
+///
+/// Scripts are charged for them, so a command's count must be equal on all replicas, and changes
+/// only with a feature level.
+#[derive(Debug, Default)]
+pub(crate) struct Visits(AtomicUsize);
+
+impl Visits {
+    pub fn add(&self, elements: usize) {
+        self.0.fetch_add(elements, Relaxed);
+    }
+
+    pub fn add_bytes(&self, bytes: usize) {
+        self.add(bytes / ELEMENT_BYTES);
+    }
+
+    /// Returns the count since the last time.
+    pub fn take(&self) -> usize {
+        self.0.swap(0, Relaxed)
+    }
+}
