@@ -35,6 +35,10 @@ const COMMANDS: &str = "SET a 1 PX 100 GET\nMSET b 2 c 3\nINCRBY b 7\nAPPEND c \
     ZREVRANK z a\nXADD x * f v\nXGROUP CREATE x g 0\nXREADGROUP GROUP g c STREAMS x >\nXINFO \
     STREAM x FULL\nSORT z ALPHA\n";
 
+const SCRIPT: &str = "local t, k = {1, 2, x = 0x10}, {} t[k], t[type] = 2.5 ^ 1e-1, (7) % .3 --[[c]]\n\
+    t[k], t[1] = nil for key, v in pairs(t) do t.x = t.x .. tostring(key) .. v end -- 'd\n\
+    return redis.call('SET', [=[a]=], t.x .. #t .. \"\\\"\" .. math.random(9))";
+
 /// Values at the edges of numbers, lengths and syntax.
 const TOKENS: [&[u8]; 12] = [
     b"\r\n",
@@ -160,6 +164,24 @@ fn log_entries() {
             assert!(input[0] == 2 || proposal.encode() == input);
             let _ = (machine.apply(&input), machine.apply(&next));
         }
+    });
+}
+
+#[test]
+fn scripts_on_two_replicas() {
+    let mut machines = [OPTIONS; 2].map(KvStateMachine::new);
+    fuzz(300, &[SCRIPT.as_bytes()], |input| {
+        let limit = split_inline(b"CONFIG SET script-steps-max 200000").unwrap();
+        let script = vec!["EVAL".into(), Bytes::copy_from_slice(input), "0".into()];
+        let commands = vec![limit, script, vec!["GET".into(), "a".into()]];
+        let proposal =
+            Proposal { commands, value_bytes_max: 1000, ..Proposal::raise(features::LEVEL, 10) };
+        let [first, second] = machines.each_mut().map(|machine| {
+            let replies = machine.apply(&proposal.encode()).unwrap();
+            (replies, Vec::from_iter(machine.take_changes()))
+        });
+        assert!(input != SCRIPT.as_bytes() || first.0[1] == Reply::OK, "{first:?}");
+        assert_eq!(first, second);
     });
 }
 

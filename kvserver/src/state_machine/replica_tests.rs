@@ -1,5 +1,7 @@
 //! Two replicas that apply the same entries, one of them restored from snapshots in between.
 
+mod scripts;
+
 use fastrand::Rng;
 
 use super::*;
@@ -303,6 +305,13 @@ fn fuzzed_commands_leave_equal_replicas_and_a_stopped_script_leaves_nothing() {
             && args.iter().any(|argument| argument.len() > 9 && argument[0] == b'-');
         let Some(call) = Call::find(args.clone()).ok().filter(|_| !is_huge) else { continue };
         replicas.now_ms += random.u64(..3);
+        if round > 5000 && spec.group != "server" && random.u8(..30) == 0 {
+            // Below this level, such scripts can diverge.
+            replicas.raise(features::LEVEL);
+            let script = scripts::random_script(&mut random, args.clone());
+            replicas.apply(0, &script);
+            replicas.read(0, &script);
+        }
         if spec.has(flag::WRITE) && random.u8(..40) == 0 {
             replicas.run(stopped);
             let records = |replicas: &Replicas| {

@@ -13,7 +13,7 @@ const WORK: [&str; 9] = [
     "{i, i .. 'a', i % 7, i ^ 0.5, 2 ^ 0.5, big < big, select('#', unpack(list))}",
     "{tostring({}), tonumber('12'), math.floor(math.random() * 9), bit.tohex(bit.bxor(i, 5))}",
     "{big:upper(), big:sub(9), big:rep(2), ('%5d %s'):format(i, big), big:byte(1, 40)}",
-    "{big:find('a-b'), (big:gsub('a', 'bc', 9)), big:gmatch('a')(), redis.sha1hex(big)}",
+    "{big:find('^a-b'), (big:gsub('a', 'bc', 9)), big:gmatch('a')(), redis.sha1hex(big)}",
     "{table.concat(list, ','), table.sort(list), table.insert(list, 1, table.remove(list))}",
     "{cjson.decode(cjson.encode({a = list})), cmsgpack.unpack(cmsgpack.pack(list, big))}",
     "{struct.unpack('>I2s', struct.pack('>I2s', 7, big)), redis.call('echo', big, i)}",
@@ -28,7 +28,7 @@ fn rounds(has_safeguards: bool, limits: Limits, limit: &str) -> [usize; 9] {
         replica.host.has_safeguards = has_safeguards;
         let script = format!(
             "local big, list, kept = ('a'):rep(200), {{}}, {{}} for i = 1, 40 do list[i] = i end
-             for i = 1, 1e9 do kept[i] = {work} redis.call('round') end"
+             for i = 1, 1e9 do kept = {{kept, {work}}} redis.call('round') end"
         );
         replica.fails(&script, limit);
         replica.host.rolled_back.iter().filter(|call| call[0] == "round").count()
@@ -46,7 +46,7 @@ fn steps_of_released_rules_do_not_change() {
 
 #[test]
 fn memory_of_released_rules_does_not_change() {
-    let limits = Limits { memory_bytes_max: 256 << 10, ..Limits::DEFAULT };
+    let limits = Limits { memory_bytes_max: 96 << 10, ..Limits::DEFAULT };
     assert_eq!(
         [false, true].map(|safeguards| rounds(safeguards, limits, "script-memory-max")),
         [[0; 9], [0; 9]]

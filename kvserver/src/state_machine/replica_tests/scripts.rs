@@ -1,0 +1,183 @@
+//! Scripts on two replicas: random ones, those that run as reads, and what their commands cost.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::*;
+use crate::acl::Denial;
+use crate::command::{Caller, WRITES};
+
+/// `N` stands for a small number. Most depend on the layout of tables or on the collector.
+const STATEMENTS: [&str; 16] = [
+    "for i = 1, N do keys[i] = {} t[keys[i]] = i end",
+    "for i = 1, N do keys[i] = function() end rawset(t, keys[i], i) end",
+    "keys[N] = coroutine.create(note) t[keys[1] or 1] = N",
+    "for i = 1, N do t[keys[i] or i] = nil end",
+    "for i = 1, N do t[i] = i end",
+    "for i = 2, N do t[i] = nil end table.remove(t)",
+    "for i = 1, N do t['k' .. i] = i % 3 == 0 or nil end",
+    "for key, value in pairs(t) do note(key) note(value) end",
+    "t = setmetatable({}, {__index = t, __newindex = t})",
+    "note(#t) note(t[keys[N] or t])",
+    "for i = 1, N do local _ = ('g'):rep(9000 + i) end note(weak[1]) weak[1] = {}",
+    "note(N.37 ^ 1.N) note(N.1 % 0.N) note(math.random(N))",
+    "note(pcall(cjson.encode, t)) note(pcall(cmsgpack.pack, t))",
+    "note(cjson.encode(redis.pcall(unpack(ARGV))))",
+    "redis.pcall('select', N)",
+    "for i = 1, N * 20 do t[{}] = i end",
+];
+
+/// Returns an `EVAL` that may run `command`, and whose reply shows what it has observed.
+pub(super) fn random_script(random: &mut Rng, command: Vec<Bytes>) -> Batch {
+    let mut script = "local t, keys, weak, notes = {}, {}, setmetatable({}, {__mode = 'v'}), {}
+        local function note(value) notes[#notes + 1] = tostring(value) end\n"
+        .to_owned();
+    for _ in 0..random.u8(1..20) {
+        let statement = random.choice(STATEMENTS).unwrap();
+        script += &statement.replace('N', &random.u8(1..30).to_string());
+        script.push('\n');
+    }
+    script += "return notes";
+    vec![[vec!["EVAL".into(), script.into(), "0".into()], command].concat()].into()
+}
+
+impl Replicas {
+    pub(super) fn raise(&mut self, level: u32) {
+        let entry = Proposal::raise(level, self.now_ms).encode();
+        self.machines.iter_mut().for_each(|machine| drop(machine.apply(&entry).unwrap()));
+    }
+
+    fn at_level(level: u32) -> Self {
+        let mut replicas = Self::new();
+        replicas.raise(level);
+        replicas
+    }
+
+    /// Runs a batch outside the log, on the first replica only.
+    pub(super) fn read(&mut self, later_ms: u64, batch: &Batch) -> script_reads::ScriptReplies {
+        let context = Context { now_ms: self.now_ms + later_ms, value_bytes_max: 1 << 16 };
+        self.machines[0].query_scripts(context, batch, 7, None)
+    }
+}
+
+#[test]
+fn random_scripts_leave_equal_replicas_also_if_one_runs_them_as_reads() {
+    let (mut random, edges) = (Rng::with_seed(1), words(EDGES));
+    let specs = Vec::from_iter(Spec::all().filter(|spec| {
+        ["list", "hash", "generic"].contains(&spec.group) && !spec.name.contains("rand")
+    }));
+    let mut replicas = Replicas::at_level(features::LEVEL);
+    for round in 0..120 {
+        // The smallest heap is collected often, and the others have a warm interpreter.
+        let memory = ["1mb", "8mb", "1gb"][round % 3];
+        let set = format!("CONFIG SET script-steps-max 300000 script-memory-max {memory}");
+        assert_eq!(replicas.run(&set), "OK");
+        let spec = *random.choice(&specs).unwrap();
+        let command = random_command(&mut random, spec, &edges);
+        let script = random_script(&mut random, command);
+        assert!(!replicas.apply(0, &script).contains("Error compiling"), "{script:?}");
+        replicas.read(0, &script);
+    }
+    replicas.restore_one();
+}
+
+#[test]
+fn script_as_a_read_stops_at_its_first_write_and_reports_an_early_expiry() {
+    let mut replicas = Replicas::at_level(features::LEVEL);
+    let load = r#"SCRIPT LOAD "redis.call('select', 1) return redis.pcall(unpack(ARGV))""#;
+    let sha = replicas.run(load);
+    replicas.run(&format!("EVALSHA {sha} 0 SET brief 1 PX 10; EVALSHA {sha} 0 SET lasting 2"));
+    let mut read = |later_ms, command: &str| {
+        let ran =
+            replicas.read(later_ms, &vec![words(&format!("EVALSHA {sha} 0 {command}"))].into());
+        (show(&ran.replies[0]), ran.shows_unlogged_expiry)
+    };
+    assert_eq!(read(9, "GET brief"), ("1".into(), false));
+    assert_eq!(read(10, "GET lasting"), ("2".into(), false));
+    assert!(read(10, "GET brief").1 && read(10, "DBSIZE").1);
+    for command in ["DEL lasting", "PUBLISH channel message", "FLUSHALL"] {
+        assert_eq!(read(0, command).0, show(&WRITES));
+    }
+    assert!(replicas.read(0, &vec![words("SCRIPT LOAD return")].into()).needs_log);
+    assert!(replicas.read(0, &vec![words("EVAL_RO return 0")].into()).needs_log);
+    replicas.restore_one();
+}
+
+#[derive(Default)]
+struct CallCounter(AtomicUsize);
+
+impl ScriptObserver for CallCounter {
+    fn ran(&self, _: usize, call: &Call, reply: &Frame) {
+        assert!(!reply.is_error(), "{call:?}: {reply:?}");
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn denied(&self, _: &Caller, _: Option<&Denial>) {}
+
+    fn refused(&self, _: Option<&Spec>, error: &Frame) {
+        panic!("{error:?}");
+    }
+}
+
+/// How often a script can run a command in 300,000 steps, at feature levels 5 and 6. The
+/// collections have 2,000 elements. These numbers decide how stored entries replay: to change one,
+/// add a feature level.
+const CALLS_WITHIN_THE_LIMIT: [(&str, [usize; 2]); 27] = [
+    ("GET missing", [0, 0]),
+    ("LREM list 1 x", [0, 0]),
+    ("LREM list 1 missing", [0, 0]),
+    ("LINSERT list BEFORE x y", [0, 0]),
+    ("LPOS list x", [0, 0]),
+    ("LPOS list missing", [0, 0]),
+    ("SORT list ALPHA LIMIT 0 1", [0, 0]),
+    ("SINTER set one", [0, 0]),
+    ("SDIFF one set", [0, 0]),
+    ("SDIFF set set", [0, 0]),
+    ("SINTERCARD 2 set set LIMIT 1", [0, 0]),
+    ("SSCAN set 0 MATCH missing COUNT 9999", [0, 0]),
+    ("SCAN 0 MATCH missing COUNT 9999", [0, 0]),
+    ("ZINTERSTORE out 2 places one", [0, 0]),
+    ("ZDIFF 2 places places", [0, 0]),
+    ("ZRANGESTORE out places 0 0", [0, 0]),
+    ("GEOSEARCH places FROMLONLAT 1 1 BYRADIUS 1 km", [0, 0]),
+    ("GEOSEARCH places FROMLONLAT 1 1 BYRADIUS 9999 km COUNT 1", [0, 0]),
+    ("BITCOUNT bits 0 9", [0, 0]),
+    ("BITCOUNT bits", [0, 0]),
+    ("BITPOS bits 0", [0, 0]),
+    ("BITPOS bits 1", [0, 0]),
+    ("BITOP NOT out bits", [0, 0]),
+    ("PFADD sketch 1", [0, 0]),
+    ("PFCOUNT sketch", [0, 0]),
+    ("DUMP set", [0, 0]),
+    ("KEYS missing", [0, 0]),
+];
+
+#[test]
+fn commands_of_scripts_cost_what_their_feature_level_says() {
+    let fill = r#"EVAL "for i = 1, 2000 do
+        redis.call('rpush', 'list', 'x') redis.call('sadd', 'set', i)
+        redis.call('geoadd', 'places', i / 50, 1, i) end
+        redis.call('pfadd', 'sketch', unpack(redis.call('smembers', 'set')))" 0"#;
+    let mut machines = [features::USERS, features::SAFEGUARDS].map(|level| {
+        let mut replicas = Replicas::at_level(level);
+        replicas.run(&format!(
+            "{}; SADD one 1; SETBIT bits 255999 1; PFDEBUG TODENSE sketch; \
+             CONFIG SET script-steps-max 300000",
+            fill.replace('\n', " ")
+        ));
+        let [machine, _] = replicas.machines;
+        machine
+    });
+    let found = CALLS_WITHIN_THE_LIMIT.map(|(command, _)| {
+        let script = format!(r#"EVAL "while true do redis.call(unpack(ARGV)) end" 0 {command}"#);
+        let batch = Batch::from(vec![words(&script)]);
+        let proposal = Proposal { value_bytes_max: 1 << 16, ..Proposal::tick(0) };
+        let entry = Entry::decode(&proposal.map(|_| &batch).encode_batch(false)).unwrap();
+        let calls = machines.each_mut().map(|machine| {
+            let counter = CallCounter::default();
+            machine.apply_entry(&entry, (1, 1), Some(&counter)).unwrap();
+            counter.0.into_inner()
+        });
+        (command, calls)
+    });
+    assert_eq!(found, CALLS_WITHIN_THE_LIMIT);
+}
