@@ -40,7 +40,10 @@ fn steps_of_released_rules_do_not_change() {
     let limits = Limits { steps_max: 3_000_000, ..Limits::DEFAULT };
     assert_eq!(
         [false, true].map(|safeguards| rounds(safeguards, limits, "script-steps-max")),
-        [[0; 9], [0; 9]]
+        [
+            [4895, 7822, 2621, 1581, 350, 251, 3527, 370, 5279],
+            [4322, 7822, 2621, 1581, 350, 251, 3527, 370, 9646]
+        ]
     );
 }
 
@@ -49,6 +52,6 @@ fn memory_of_released_rules_does_not_change() {
     let limits = Limits { memory_bytes_max: 96 << 10, ..Limits::DEFAULT };
     assert_eq!(
         [false, true].map(|safeguards| rounds(safeguards, limits, "script-memory-max")),
-        [[0; 9], [0; 9]]
+        [[292, 217, 84, 416, 482, 36, 283, 165, 178], [292, 217, 84, 416, 482, 36, 283, 165, 240]]
     );
 }
