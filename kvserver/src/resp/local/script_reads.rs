@@ -52,6 +52,7 @@ pub fn try_as_read(
     // Only the leader's entry says that the store is full, which refuses some scripts at once.
     let may_be_refused =
         || batch.has(flag::MAY_REPLICATE) && front.cluster.memory_refusal().is_some();
+    // Counting visits every script, so the history learns all new texts of a pipeline at once.
     let is_read = front.cluster.runs_scripts_as_reads()
         && calls().all(Call::may_run_unlogged)
         && calls().filter(|call| call.runs_script() && !history.is_worth_a_try(call)).count() == 0
