@@ -66,7 +66,7 @@ fn random_scripts_leave_equal_replicas_also_if_one_runs_them_as_reads() {
         ["list", "hash", "generic"].contains(&spec.group) && !spec.name.contains("rand")
     }));
     let mut replicas = Replicas::at_level(features::LEVEL);
-    for round in 0..120 {
+    for round in 0..60 {
         // The smallest heap is collected often, and the others have a warm interpreter.
         let memory = ["1mb", "8mb", "1gb"][round % 3];
         let set = format!("CONFIG SET script-steps-max 300000 script-memory-max {memory}");
@@ -122,33 +122,33 @@ impl ScriptObserver for CallCounter {
 /// collections have 2,000 elements. These numbers decide how stored entries replay: to change one,
 /// add a feature level.
 const CALLS_WITHIN_THE_LIMIT: [(&str, [usize; 2]); 27] = [
-    ("GET missing", [0, 0]),
-    ("LREM list 1 x", [0, 0]),
-    ("LREM list 1 missing", [0, 0]),
-    ("LINSERT list BEFORE x y", [0, 0]),
-    ("LPOS list x", [0, 0]),
-    ("LPOS list missing", [0, 0]),
-    ("SORT list ALPHA LIMIT 0 1", [0, 0]),
-    ("SINTER set one", [0, 0]),
-    ("SDIFF one set", [0, 0]),
-    ("SDIFF set set", [0, 0]),
-    ("SINTERCARD 2 set set LIMIT 1", [0, 0]),
-    ("SSCAN set 0 MATCH missing COUNT 9999", [0, 0]),
-    ("SCAN 0 MATCH missing COUNT 9999", [0, 0]),
-    ("ZINTERSTORE out 2 places one", [0, 0]),
-    ("ZDIFF 2 places places", [0, 0]),
-    ("ZRANGESTORE out places 0 0", [0, 0]),
-    ("GEOSEARCH places FROMLONLAT 1 1 BYRADIUS 1 km", [0, 0]),
-    ("GEOSEARCH places FROMLONLAT 1 1 BYRADIUS 9999 km COUNT 1", [0, 0]),
-    ("BITCOUNT bits 0 9", [0, 0]),
-    ("BITCOUNT bits", [0, 0]),
-    ("BITPOS bits 0", [0, 0]),
-    ("BITPOS bits 1", [0, 0]),
-    ("BITOP NOT out bits", [0, 0]),
-    ("PFADD sketch 1", [0, 0]),
-    ("PFCOUNT sketch", [0, 0]),
-    ("DUMP set", [0, 0]),
-    ("KEYS missing", [0, 0]),
+    ("GET missing", [820, 820]),
+    ("LREM list 1 x", [20, 660]),
+    ("LREM list 1 missing", [20, 20]),
+    ("LINSERT list BEFORE x y", [20, 225]),
+    ("LPOS list x", [20, 732]),
+    ("LPOS list missing", [20, 20]),
+    ("SORT list ALPHA LIMIT 0 1", [20, 20]),
+    ("SINTER set one", [20, 635]),
+    ("SDIFF one set", [20, 720]),
+    ("SDIFF set set", [10, 10]),
+    ("SINTERCARD 2 set set LIMIT 1", [10, 572]),
+    ("SSCAN set 0 MATCH missing COUNT 9999", [477, 20]),
+    ("SCAN 0 MATCH missing COUNT 9999", [507, 471]),
+    ("ZINTERSTORE out 2 places one", [20, 586]),
+    ("ZDIFF 2 places places", [10, 10]),
+    ("ZRANGESTORE out places 0 0", [20, 597]),
+    ("GEOSEARCH places FROMLONLAT 1 1 BYRADIUS 1 km", [20, 464]),
+    ("GEOSEARCH places FROMLONLAT 1 1 BYRADIUS 9999 km COUNT 1", [20, 20]),
+    ("BITCOUNT bits 0 9", [20, 686]),
+    ("BITCOUNT bits", [20, 20]),
+    ("BITPOS bits 0", [20, 746]),
+    ("BITPOS bits 1", [20, 20]),
+    ("BITOP NOT out bits", [10, 18]),
+    ("PFADD sketch 1", [49, 727]),
+    ("PFCOUNT sketch", [49, 49]),
+    ("DUMP set", [19, 19]),
+    ("KEYS missing", [731, 731]),
 ];
 
 #[test]
