@@ -175,7 +175,8 @@ pub fn unmove(args: &[Bytes]) -> Parsed<impl Update> {
         // Check the source's type before the element leaves the destination.
         db.read().find::<List>(&place.key)?;
         let was_there = db.edit(&args[5], "lrem", |list: &mut List| {
-            let rank = positions(list, &args[7], end == End::Right, usize::MAX).next();
+            let visited = Default::default();
+            let rank = positions(list, &args[7], end == End::Right, usize::MAX, &visited).next();
             rank.inspect(|rank| list.remove(*rank..rank + 1)).is_some()
         })?;
         if was_there { place.restore_list(db, &args[7..]) } else { Ok(Frame::OK) }

@@ -232,6 +232,9 @@ impl ReplicatedMachine {
             if !ran.needs_log {
                 this.hub.track_entry(this.machine.store(), commands.caller.as_deref(), true);
             }
+            if !commands.is_untouching {
+                this.hub.key_use.note_executed(&commands.calls, this.machine.store());
+            }
             let needs_tick = is_strict && ran.shows_unlogged_expiry;
             Output { index: 0, needs_tick, result: Ok(ran.replies) }
         })
