@@ -35,7 +35,8 @@ const COMMANDS: &str = "SET a 1 PX 100 GET\nMSET b 2 c 3\nINCRBY b 7\nAPPEND c \
     ZREVRANK z a\nXADD x * f v\nXGROUP CREATE x g 0\nXREADGROUP GROUP g c STREAMS x >\nXINFO \
     STREAM x FULL\nSORT z ALPHA\n";
 
-const SCRIPT: &str = "local t, k = {1, 2, x = 0x10}, {} t[k], t[type] = 2.5 ^ 1e-1, (7) % .3 --[[c]]\n\
+const SCRIPT: &str = "local t, k = {1, 2, x = 0x10}, {} t[k], t[type] = 2.5 ^ 1e-1, (7) % .3 \
+    --[[c]]\n\
     t[k], t[1] = nil for key, v in pairs(t) do t.x = t.x .. tostring(key) .. v end -- 'd\n\
     return redis.call('SET', [=[a]=], t.x .. #t .. \"\\\"\" .. math.random(9))";
 

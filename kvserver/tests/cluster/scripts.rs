@@ -74,15 +74,15 @@ fn scripts_that_only_read_need_no_entry_and_see_the_latest_write() {
         [0, 1, 2].map(|offset| cluster.redis((leader + offset - 1) % 3 + 1));
     let script = "return redis.call('get', 'key')";
     let library = "#!lua name=l\nredis.register_function{function_name = 'f', \
-                   flags = {'no-writes'}, callback = function() return redis.call('get', 'key') end}";
+                   flags = {'no-writes'}, \
+                   callback = function() return redis.call('get', 'key') end}";
     writer.call(&["FUNCTION", "LOAD", library]);
     reader.run(&format!(r#"EVAL_RO "{script}" 0"#));
     let sha = writer.call(&["EVAL", "return redis.sha1hex(ARGV[1])", "0", script]).text();
     assert_eq!(other.run(&format!("EVALSHA {sha} 0")), "nil", "every node has loaded it");
 
-    let reads = format!(
-        r#"EVAL_RO "{script}" 0;EVAL "{script}" 0;EVALSHA {sha} 0;FCALL f 0;MULTI;FCALL_RO f 0;EXEC"#
-    );
+    let reads = format!(r#"EVAL_RO "{script}" 0;EVAL "{script}" 0;EVALSHA {sha} 0;FCALL f 0;"#)
+        + "MULTI;FCALL_RO f 0;EXEC";
     let entries = entries_of(&cluster, || {
         let n = writer.run("INCR key");
         for node in [&mut reader, &mut writer] {

@@ -106,7 +106,7 @@ fn script_as_a_read_stops_at_its_first_write_and_reports_an_early_expiry() {
 struct CallCounter(AtomicUsize);
 
 impl ScriptObserver for CallCounter {
-    fn ran(&self, _: usize, call: &Call, reply: &Frame) {
+    fn ran(&self, _: &Store, call: &Call, reply: &Frame) {
         assert!(!reply.is_error(), "{call:?}: {reply:?}");
         self.0.fetch_add(1, Ordering::Relaxed);
     }
