@@ -3,6 +3,7 @@
 use squall_raft::planted::{PlantedBug, planted};
 
 use super::KvStateMachine;
+use crate::command::budget::Budget;
 use crate::command::prelude::*;
 use crate::command::{Batch, Call, Context, PENDING, ScriptObserver, Unlogged};
 
@@ -34,15 +35,20 @@ impl KvStateMachine {
         let tracks_reads = caller.is_some_and(|caller| caller.tracks_reads);
         let caller = caller.zip(user.as_deref());
         let unlogged = Some(Unlogged { log_time_ms, refusal: None, shows_expiry: false });
-        let db = Writer::new(&mut self.store, &mut self.engine, &context, seed);
+        let budget = Budget::new(&self.store, 0, || 0);
+        let db =
+            Writer { budget, ..Writer::new(&mut self.store, &mut self.engine, &context, seed) };
         let mut db =
             Writer { protocol, script_steps, observer, caller, tracks_reads, unlogged, ..db };
         let run = |call: &Call| {
             if db.is_postponed || db.refusal().is_some() {
                 return PENDING;
             }
-            let reply = call.run(&mut db);
-            db.refusal().cloned().unwrap_or(if db.is_postponed { PENDING } else { reply })
+            let reply = db.run_counted(call);
+            let reply =
+                db.refusal().cloned().unwrap_or(if db.is_postponed { PENDING } else { reply });
+            db.is_postponed |= script_steps > 0 && db.has_filled_pipeline();
+            reply
         };
         let replies = batch.calls.iter().map(run).collect();
         let needs_log = db.refusal().is_some();
