@@ -111,7 +111,7 @@ fn script_outside_the_log_is_checked_tracked_and_killed() {
     let (mut redis, mut admin) = (cluster.redis(follower), cluster.redis(follower));
     let get = admin.call(&["SCRIPT", "LOAD", "return redis.call('get', ARGV[1])"]).text();
     let spin = admin.call(&["SCRIPT", "LOAD", "while true do end"]).text();
-    admin.run("ACL SETUSER app on >secret +@all ~app:*;CONFIG SET script-steps-max 1000g");
+    admin.run("ACL SETUSER app on >secret +@all &* ~app:*;CONFIG SET script-steps-max 1000g");
     redis.run("AUTH app secret");
     assert!(redis.run(&format!("EVALSHA_RO {get} 0 other")).contains("can't access"));
 
@@ -120,7 +120,7 @@ fn script_outside_the_log_is_checked_tracked_and_killed() {
     assert!(redis.next().contains("Script killed"));
 
     let id = admin.run("CLIENT ID");
-    admin.run("SUBSCRIBE __redis__:invalidate");
+    admin.run("AUTH app secret;SUBSCRIBE __redis__:invalidate");
     let read = format!("CLIENT TRACKING ON REDIRECT {id};EVALSHA_RO {get} 0 app:1");
     assert_eq!(redis.run(&read), "OK, nil");
     cluster.redis(follower % 3 + 1).run("SET app:1 new");
