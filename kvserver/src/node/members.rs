@@ -66,7 +66,7 @@ impl Members {
             Ok(Action::Transfer) => {
                 let to = Some(id).filter(|id| *id != 0);
                 match group.transfer_leadership(to) {
-                    // Only a leader reports this. The request may be a retry of one that has succeeded.
+                    // Only a leader reports this. The request may repeat one that has succeeded.
                     Err(MemberError::Transfer(TransferError::NotAVoter { to }))
                         if to == group.id() =>
                     {
