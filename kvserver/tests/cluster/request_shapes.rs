@@ -100,6 +100,7 @@ fn repeating_commands() -> Vec<Shape> {
 
 fn many_commands() -> Vec<Shape> {
     let many = |line| pipeline(line, TIMES);
+    let replacing = [command("SETRANGE string 0 x"), command("COPY string new REPLACE")].concat();
     let refilling = [command("SETRANGE new 16000000 x"), command("FLUSHALL")].concat();
     let publishing = script("redis.call('PUBLISH', 'channel', redis.call('GET', 'string'))");
     vec![
@@ -114,7 +115,7 @@ fn many_commands() -> Vec<Shape> {
         ("writes that reply", transaction(many("XCLAIM stream group consumer 0 1")), REPLIES),
         ("padded strings", transaction(many("SETRANGE new:# 1048576 x")), WRITES),
         ("copies", transaction(many("SUNIONSTORE new:# set")), WRITES),
-        ("replaced values", transaction(many("BITOP NOT new string")), WRITES),
+        ("replaced values", transaction(replacing.repeat(TIMES)), WRITES),
         ("flushed values", transaction(refilling.repeat(TIMES / 16)), WRITES),
         ("messages", transaction(publishing.repeat(TIMES)), WRITES),
     ]
@@ -131,7 +132,7 @@ fn scripts() -> Vec<Shape> {
         ("Lua string", script("return ('x'):rep(2^30):rep(10)"), "script-"),
         ("Lua heap", [lower, script(kept)].concat(), "script-memory-max"),
         ("Lua reply", script(shared), "script-memory-max"),
-        ("Lua writes", looping("'SETRANGE', i, 2^20, 'x'"), WRITES),
+        ("Lua writes", looping("'SETRANGE', i, 2^20, 'x'"), "script-steps-max"),
         ("Lua sample", looping("'SRANDMEMBER', 'set', -2^40"), TOO_LARGE),
         ("Lua nesting", script("return cjson.decode(('['):rep(10000))"), "nested"),
     ]
