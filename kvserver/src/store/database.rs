@@ -294,6 +294,11 @@ impl Database {
         let position = self.stored(key)?.position();
         let (records, found) = self.buckets[slot_of(position)].entry(position, key, HASH_BITS);
         let record = records.remove(found.ok()?);
+        // Its small allocations lie between values, and each would keep a page from the system.
+        let bucket = &mut self.buckets[slot_of(position)];
+        if matches!(bucket, Bucket::Whole(records) if records.is_empty()) {
+            *bucket = Bucket::Empty;
+        }
         self.len -= 1;
         self.keys.remove(key);
         self.reindex(key, Indexed::of(&record, self.counts_names), Indexed::default());

@@ -133,7 +133,7 @@ fn absent_keys_do_not_count_as_uses() {
 #[test]
 #[ignore = "long: `make test-long`"]
 fn memory_of_deleted_keys_returns_without_a_snapshot() {
-    let (cluster, mut redis) = start_one(&[]);
+    let (_cluster, mut redis) = start_one(&["watch_history_bytes=65536"]);
     let resident_mib = |redis: &mut Redis| {
         let info = redis.run("INFO memory");
         let bytes = info.lines().find_map(|line| line.strip_prefix("used_memory_rss:"));
@@ -143,7 +143,10 @@ fn memory_of_deleted_keys_returns_without_a_snapshot() {
     // The last key keeps the end of the heap in use.
     redis.run("DEBUG POPULATE 20000 key 4000;SELECT 1;DEBUG POPULATE 100 other 4000;SELECT 0");
     assert!(resident_mib(&mut redis) > empty + 70);
-    assert_eq!(redis.run("FLUSHDB"), "OK");
-    eventually("the memory returns", || (resident_mib(&mut redis) < empty + 40).then_some(()));
-    drop(cluster);
+    let keys = (0..20_000).map(|number| format!("key:{number}"));
+    assert_eq!(
+        redis.call(&Vec::from_iter(["DEL".to_owned()].into_iter().chain(keys))).integer(),
+        20_000
+    );
+    eventually("the memory returns", || (resident_mib(&mut redis) < empty + 25).then_some(()));
 }
