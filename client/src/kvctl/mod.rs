@@ -45,6 +45,9 @@ use crate::refusal::is_refusal;
 use crate::{AdminClient, AdminError, KvClient, RespClient, explain};
 pub use server::{Backup, CommandKind, ScratchStore, Server};
 
+#[cfg(fuzzing)]
+pub use import::fuzzing::follow_stream;
+
 const AFTER_HELP: &str = "\
 Examples:
   kvctl put greeting hello               kvctl get greeting

@@ -2,6 +2,8 @@
 
 #![no_main]
 
+use std::cell::RefCell;
+
 use squall_fuzz::store::{Store, payload};
 use squall_kvserver::resp::Reply;
 use squall_rdb::{Encoder, Error, Item, Reader};
@@ -23,19 +25,19 @@ const USES: [&str; 12] = [
 ];
 
 /// Passes each value on, as an import does.
-fn import(file: &[u8]) -> Result<(), Error> {
+fn import(store: &mut Store, file: &[u8]) -> Result<(), Error> {
     let mut reader = Reader::new(file)?.skip_module_keys(true);
     while let Some(item) = reader.next_item()? {
         let Item::Key(key) = item else { continue };
         let mut encoder = Encoder::new(key.kind);
         reader.read_value(|element| Ok::<_, Error>(encoder.push(element)))?;
-        restore(&encoder.take_payload());
+        restore(store, &encoder.take_payload());
     }
     Ok(())
 }
 
-fn restore(payload: &[u8]) {
-    let mut store = Store::default();
+fn restore(store: &mut Store, payload: &[u8]) {
+    store.run("DEL key copy", []);
     if store.run("RESTORE key 0", [payload]).is_error() {
         return;
     }
@@ -43,14 +45,22 @@ fn restore(payload: &[u8]) {
         assert_eq!(store.run("RESTORE copy 0", [&dump[..]]), Reply::OK);
     }
     USES.iter().for_each(|line| drop(store.run(line, [])));
-    store.check_snapshot();
+    // A snapshot takes longer than all the rest, so the payload's checksum selects a sample.
+    if payload.last().is_some_and(|byte| byte % 32 == 0) {
+        store.check_snapshot();
+    }
 }
 
+// The first key of a new store allocates its table of slots.
+thread_local!(static STORE: RefCell<Store> = RefCell::default());
+
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
-    if input.starts_with(b"REDIS") || input.starts_with(b"VALKEY") {
-        return drop(import(input));
-    }
-    let payload = payload(input);
-    Store::default().run("FUNCTION RESTORE", [&payload[..]]);
-    restore(&payload);
+    STORE.with_borrow_mut(|store| {
+        if input.starts_with(b"REDIS") || input.starts_with(b"VALKEY") {
+            return drop(import(store, input));
+        }
+        let payload = payload(input);
+        store.run("FUNCTION RESTORE", [&payload[..], b"FLUSH"]);
+        restore(store, &payload);
+    });
 });

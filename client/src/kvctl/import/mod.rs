@@ -14,6 +14,8 @@ mod append_only;
 mod commands;
 mod file;
 mod follow;
+#[cfg(fuzzing)]
+pub(super) mod fuzzing;
 mod gauges;
 mod input;
 mod load;
