@@ -119,7 +119,7 @@ impl Writer<'_> {
         reply
     }
 
-    /// Refuses to go on if the entry has written too much. A script may call this: it changes
+    /// Refuses to continue if the entry has written too much. A script may call this: it changes
     /// nothing, so a rollback need not restore anything.
     pub fn check_written(&self, grows: bool) -> Parsed<()> {
         let Some(budget) = &self.budget else { return Ok(()) };

@@ -236,7 +236,10 @@ impl Waiters {
             let batch = &self.all[&ticket].batch;
             (db.protocol, db.blocking, from) =
                 (batch.protocol, Blocking::Woken(place.1.clone()), ticket + 1);
-            let reply = attach_receipt(batch.calls[0].run(db), db.receipt.take());
+            // Each reader of a stream gets a copy. What a pop takes must never be dropped.
+            let (call, copies) = (&batch.calls[0], place.2 == Type::Stream as u8);
+            let reply = if copies { db.run_counted(call) } else { call.run(db) };
+            let reply = attach_receipt(reply, db.receipt.take());
             if !matches!(std::mem::replace(&mut db.blocking, Blocking::Never), Blocking::Waits(_)) {
                 self.finish(ticket, reply, sessions, db.now_ms);
             }

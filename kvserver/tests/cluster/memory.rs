@@ -39,7 +39,7 @@ fn names_scripts_and_functions_count_against_the_limit() {
         (&["XGROUP", "CREATE", "jobs", "%", "0"][..], 7),
         (&["XGROUP", "CREATECONSUMER", "jobs", "group", "%"], 7),
         (&["SCRIPT", "LOAD", "return '%'"], 7),
-        // These go on to twice the limit and 1 MiB.
+        // These continue to twice the limit and 1 MiB.
         (&["XREADGROUP", "GROUP", "group", "%", "STREAMS", "jobs", "0"], 16),
         (&["XAUTOCLAIM", "jobs", "group", "%", "0", "0"], 14),
     ] {

@@ -113,6 +113,11 @@ fn many_commands() -> Vec<Shape> {
         ("transaction of reads", transaction(many("HGET hash field")), REPLIES),
         ("reads in the log", logged(many("SMEMBERS set")), REPLIES),
         ("writes that reply", transaction(many("XCLAIM stream group consumer 0 1")), REPLIES),
+        (
+            "replies of the connection",
+            [command("CLIENT SETNAME LONG"), transaction(many("CLIENT GETNAME"))].concat(),
+            REPLIES,
+        ),
         ("padded strings", transaction(many("SETRANGE new:# 1048576 x")), WRITES),
         ("copies", transaction(many("SUNIONSTORE new:# set")), WRITES),
         ("replaced values", transaction(replacing.repeat(TIMES)), WRITES),
@@ -212,4 +217,26 @@ fn pipelines_and_transactions_are_bounded() {
 #[ignore = "long: `make test-long`"]
 fn scripts_and_long_arguments_are_bounded() {
     try_shapes(scripts().into_iter().chain(long_requests()).collect());
+}
+
+#[test]
+#[ignore = "long: `make test-long`"]
+fn copies_for_blocked_readers_are_bounded() {
+    const READERS: usize = 320;
+    let mut cluster = Cluster::prepare_to_grow(1, 1, &["leader_wait_timeout_ms=60000"]);
+    start_capped(&mut cluster);
+    let (mut writer, mut readers) = (cluster.redis(1), Vec::new());
+    for count in 1..=READERS {
+        readers.push(cluster.redis(1));
+        readers[count - 1].send(&command("XREAD BLOCK 0 STREAMS stream 0")).unwrap();
+    }
+    let blocked = format!("blocked_clients:{READERS}\r");
+    eventually("all wait", || writer.run("INFO clients").contains(&blocked).then_some(()));
+    // Their requests precede this one in the log.
+    assert_eq!(writer.run("INCR count"), "1");
+    assert_eq!(writer.call(&["XADD", "stream", "1", "field", &"a".repeat(16 * MIB)]).text(), "1-0");
+    assert!(readers.iter_mut().rev().any(|reader| reader.next().contains(REPLIES)));
+    cluster.kill_node(1);
+    start_capped(&mut cluster);
+    assert_eq!(cluster.redis(1).run("XLEN stream"), "1");
 }

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use super::prelude::*;
 use super::{pubsub, stats};
+use crate::command::budget::{REPLIES_TOO_LARGE, reply_bytes};
+use crate::command::collection::REPEATED_BYTES_MAX;
 use crate::command::{Guard, Local, guarded};
 use crate::resp::BackendError;
 
@@ -173,10 +175,16 @@ pub fn exec(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let guard = |((database, key), (version, revision))| Guard { database, key, version, revision };
     let mut replies = run_stored(connection, watched.into_iter().map(guard), stored)?.into_iter();
     connection.transaction.is_running = true;
+    let mut local_bytes = 0;
     let replies = Frame::array(paced(steps).filter_map(|step| match step {
         Step::Stored => replies.next(),
         Step::Known(reply) => Some(reply),
-        Step::Local(local, call) => Some(connection.run_local(local, &call)),
+        Step::Local(..) if local_bytes > REPEATED_BYTES_MAX => Some(REPLIES_TOO_LARGE),
+        Step::Local(local, call) => {
+            let reply = connection.run_local(local, &call);
+            local_bytes += reply_bytes(&reply);
+            Some(reply)
+        }
     }));
     (connection.transaction.is_running, connection.database) = (false, database);
     Ok(replies)
