@@ -63,7 +63,8 @@ mod tests {
         let mut transaction = Call::of("transaction", &["0".into()]);
         transaction.inner = vec![write.clone(), increment.clone()];
         let batch = Batch { calls: vec![write, increment, transaction], ..Batch::default() };
-        let entry = Entry { proposal: Proposal::raise(LEVEL, 1).map(|_| batch), is_full: false };
+        let proposal = Proposal::raise(LEVEL, 1).map(|_| batch);
+        let entry = Entry { proposal, is_full: false, memory_bytes_max: 0 };
 
         let failure = Panics::default().reply("faulty");
         assert_eq!(

@@ -28,8 +28,8 @@ fn accepted(redis: &mut Redis, words: &[&str]) -> usize {
 #[test]
 fn names_scripts_and_functions_count_against_the_limit() {
     let (_cluster, mut redis) = start_one(&[LIMIT]);
-    let library = "#!lua name=a\nredis.register_function{function_name = 'f', callback = type, \
-                   description = ('x'):rep(3e6)}";
+    let library = "#!lua name=a\nredis.register_function{function_name = 'f', \
+                   callback = function() end, description = ('x'):rep(3e6)}";
     let reset = |redis: &mut Redis| {
         redis.run("FLUSHALL;SCRIPT FLUSH");
         redis.run("XADD jobs 1 a b;XGROUP CREATE jobs group 0");
