@@ -133,7 +133,11 @@ fn absent_keys_do_not_count_as_uses() {
 #[test]
 #[ignore = "long: `make test-long`"]
 fn memory_of_deleted_keys_returns_without_a_snapshot() {
-    let (_cluster, mut redis) = start_one(&["watch_history_bytes=65536"]);
+    let mut cluster = Cluster::prepare_to_grow(1, 1, &["watch_history_bytes=65536"]);
+    // On a busy machine the watchdog would load the debug symbols, which take as much as the data.
+    cluster.start_node_under(1, &["env", "SQUALL_WATCHDOG_MS=0"]);
+    cluster.wait_for_leader();
+    let mut redis = cluster.redis(1);
     let resident_mib = |redis: &mut Redis| {
         let info = redis.run("INFO memory");
         let bytes = info.lines().find_map(|line| line.strip_prefix("used_memory_rss:"));
