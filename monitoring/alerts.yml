@@ -102,6 +102,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a CA certificate that is valid for less than 30 days"
           description: "Renew tls_ca_certificate, and restart the node."
+      - alert: SquallCommandPanics
+        expr: increase(squall_command_panics_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A command has panicked on {{ $labels.instance }}"
+          description: "The node's log names it. Check its keys, and report the bug."
       - alert: SquallMemoryLimit
         expr: squall_store_bytes > 0.9 * (squall_memory_limit_bytes > 0)
         for: 5m

@@ -75,6 +75,10 @@ tests:
         values: "3600+60x30"
       - series: squall_uptime_seconds{job="squall",instance="bad"}
         values: "0+60x30"
+      - series: squall_command_panics_total{job="squall",instance="good"}
+        values: "0x30"
+      - series: squall_command_panics_total{job="squall",instance="bad"}
+        values: "0+1x30"
       - series: squall_clock_offset_seconds{job="squall",instance="good"}
         values: "0x30"
       - series: squall_clock_offset_seconds{job="squall",instance="bad"}
@@ -94,4 +98,4 @@ tests:
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 30m
-        exp_samples: [{ labels: '{instance="bad"}', value: 16 }]
+        exp_samples: [{ labels: '{instance="bad"}', value: 17 }]

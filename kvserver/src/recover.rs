@@ -100,6 +100,9 @@ pub struct Recovered {
     pub skipped: Vec<(Index, String)>,
     /// The files that could not be read in full.
     pub damage: Vec<String>,
+    /// As [`Recovered::time_ms`], of the last entry that is known to be committed. The time of a
+    /// later one proves nothing: a deposed leader may have written it.
+    pub committed_time_ms: u64,
 }
 
 impl Survivor {
@@ -164,6 +167,7 @@ impl Survivor {
         let (mut state, entries) = self.load(omitted().min())?;
         let is_wanted = |entry: &&types::Entry| omissions.from.is_none_or(|end| entry.index < end);
         let mut skipped_requests = BTreeSet::new();
+        state.committed_time_ms = state.time_ms();
         for stored in entries.iter().take_while(is_wanted) {
             let index = stored.index;
             state.last = stored.position();
@@ -188,6 +192,9 @@ impl Survivor {
                 announce(index, &describe(&request.commands));
             }
             state.apply(&entry)?;
+            if index <= self.committed() {
+                state.committed_time_ms = state.time_ms();
+            }
         }
         Ok(state)
     }
@@ -212,8 +219,14 @@ impl Survivor {
             }
             match snapshot.map_or(Ok(KvStateMachine::new(options)), |file| read(file, options)) {
                 Ok(machine) => {
-                    let skipped = Vec::new();
-                    let state = Recovered { machine, identity, last: start, skipped, damage };
+                    let state = Recovered {
+                        machine,
+                        identity,
+                        last: start,
+                        skipped: Vec::new(),
+                        damage,
+                        committed_time_ms: 0,
+                    };
                     return state.check_level().map(|()| (state, entries));
                 }
                 Err(error) if error.is_damage() => {

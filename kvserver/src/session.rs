@@ -51,6 +51,17 @@ pub(crate) const NOT_KEPT: Frame = Frame::error(
      kept",
 );
 
+/// Replaces the dropped replies of a batch that the store may have executed only in part.
+pub(crate) const PROGRESS_NOT_KEPT: Frame = Frame::error(
+    "UNCERTAIN the command may or may not have been executed: the replies of its pipeline were \
+     lost on the way and are too long to have been kept",
+);
+
+/// Whether the table keeps this reply for as long as its session.
+pub(crate) fn is_always_kept(reply: &Frame) -> bool {
+    reply_bytes(reply) <= SHORT_REPLY_BYTES_MAX
+}
+
 /// The limit for the encoded replies of one request in a snapshot.
 const REPLIES_BYTES_MAX: u64 = 16 << 30;
 

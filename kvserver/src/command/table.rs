@@ -962,9 +962,9 @@ pub(super) static COMMANDS: &[Spec] = table! {
 pub(super) static INTERNAL: &[Spec] = table! {
     392 @5 "evict" -1 "server" [] [] write(eviction::evict) => "" "";
     393 @5 "sample" 2 "server" [] [] read(eviction::sample) => "" "";
-    450 @6 "unmove" 8 "server" [] [] write(put_back::unmove) => "" "";
-    451 @6 "unpop" -6 "server" [] [] write(put_back::unpop) => "" "";
-    452 @6 "unread" -7 "server" [] [] write(put_back::unread) => "" "";
-    453 @6 "unzpop" -7 "server" [] [] write(put_back::unzpop) => "" "";
     394 @5 "users" 2 "server" [AT_LEADER] [] read(users::newer) => "" "";
+    428 @6 "unmove" 8 "server" [] [] write(put_back::unmove) => "" "";
+    429 @6 "unpop" -6 "server" [] [] write(put_back::unpop) => "" "";
+    430 @6 "unread" -7 "server" [] [] write(put_back::unread) => "" "";
+    431 @6 "unzpop" -7 "server" [] [] write(put_back::unzpop) => "" "";
 };

@@ -37,6 +37,7 @@ impl Connection<'_> {
             Err(BackendError::Uncertain(_)) => (self.wait_for_reply(&batch, RETRY_PAUSE), true),
             Err(error) => (error.into(), false),
         };
+        let reply = if reply == NOT_KEPT { self.await_long_reply() } else { reply };
         hub.forget_wakeup(token);
         self.client
             .mailbox
@@ -48,6 +49,19 @@ impl Connection<'_> {
             self.is_closing = true;
             self.put_back(undo);
         }
+    }
+
+    /// The session does not keep a very long reply, but this node applies its entry, too.
+    #[cold]
+    fn await_long_reply(&self) -> Frame {
+        self.client.mailbox.await_reply(APPLY_WAIT).unwrap_or_else(|| {
+            log::warn!(
+                "the reply to a blocking command of client {} is lost with its elements: it was \
+                 too long to keep, and this node lags behind the leader",
+                self.session.peer
+            );
+            NOT_KEPT
+        })
     }
 
     /// Writes a reply that has elements, and returns whether a client was there to receive it.
@@ -141,10 +155,6 @@ impl Connection<'_> {
             match cluster.repeat(session, request) {
                 Ok(Some(reply)) if reply == PENDING => repeat_after = REPEAT_INTERVAL,
                 Ok(Some(Frame::NilArray)) => break unblocked.unwrap_or(Frame::NilArray),
-                // The session does not keep a very long reply, but this node applies the entry too.
-                Ok(Some(reply)) if reply == NOT_KEPT => {
-                    break self.client.mailbox.await_reply(APPLY_WAIT).unwrap_or(reply);
-                }
                 Ok(Some(reply)) => break reply,
                 Err(error) if self.may_retry(&error) => {
                     repeat_after = RETRY_PAUSE;

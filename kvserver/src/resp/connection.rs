@@ -67,6 +67,8 @@ pub(crate) struct Connection<'a> {
     pub(super) is_read_delegated: bool,
     /// The connection ends after what was written.
     pub(super) is_closing: bool,
+    /// The client left while a request waited for a leader. Its later requests do not run.
+    has_left: bool,
     /// The client has stopped sending, and is known to read.
     pub(super) is_half_closed: bool,
     /// Checked calls that are not submitted yet. All publish, or none does.
@@ -117,6 +119,7 @@ impl<'a> Connection<'a> {
             trailing: Vec::new(),
             is_read_delegated: false,
             is_closing: false,
+            has_left: false,
             is_half_closed: false,
             calls: Vec::new(),
             calls_bytes: 0,
@@ -226,6 +229,9 @@ impl<'a> Connection<'a> {
             return self.add_to_batch(call);
         }
         self.run_batch();
+        if self.has_left {
+            return;
+        }
         let reply = match (checked, spec.action.local) {
             (_, Some(local)) => self.run_local(local, &call),
             (Ok(()), None) => match self.confirm_access(std::slice::from_ref(&call)) {
@@ -313,7 +319,7 @@ impl<'a> Connection<'a> {
     pub(super) fn run_batch(&mut self) {
         let mut calls = std::mem::take(&mut self.calls);
         self.calls_bytes = 0;
-        while !calls.is_empty() {
+        while !calls.is_empty() && !self.has_left {
             calls = self.run_calls(calls);
         }
     }
@@ -409,6 +415,9 @@ impl<'a> Connection<'a> {
         batch: Arc<Batch>,
         read_only: bool,
     ) -> Result<Vec<Frame>, BackendError> {
+        if self.has_left {
+            return Err(BackendError::NoLeader);
+        }
         let parent = self.trace_parent.take();
         self.while_connected(|cluster, session, is_wanted| match parent {
             None => cluster.execute(session, batch, read_only, is_wanted),
@@ -433,7 +442,8 @@ impl<'a> Connection<'a> {
             !has_left.get()
         };
         let result = request(&*self.front.cluster, &mut self.session, &is_wanted);
-        self.is_closing |= has_left.get();
+        self.has_left |= has_left.get();
+        self.is_closing |= self.has_left;
         result
     }
 

@@ -25,8 +25,8 @@ const TIMEOUT: Duration = Duration::from_millis(20);
 const STALL_INTERVAL: Duration = Duration::from_secs(1);
 /// A client that reads nothing for this long may be blocked in a write.
 const READ_AHEAD_DELAY: Duration = Duration::from_millis(250);
-/// Without a node, nothing else would end a client that never reads.
-const STANDALONE_STALL_MAX: Duration = Duration::from_secs(60);
+/// Ends a client that never reads if no operator can: without a node, or after its last request.
+const UNLISTED_STALL_MAX: Duration = Duration::from_secs(60);
 
 /// Writes to a socket, or to a backlog while the client does not keep up.
 ///
@@ -67,7 +67,7 @@ impl OutputBuffer {
     /// If the timeout cannot be set.
     pub fn new(stream: Arc<Stream>, bytes_max: usize) -> io::Result<Self> {
         let shared = Shared::new(stream, Account::new(Arc::default()))?;
-        Ok(Self { shared, bytes_max, client: None, stall_max: Some(STANDALONE_STALL_MAX) })
+        Ok(Self { shared, bytes_max, client: None, stall_max: Some(UNLISTED_STALL_MAX) })
     }
 
     /// Creates the writer of a node's client, which may pause for as long as it may be idle.
@@ -86,7 +86,8 @@ impl OutputBuffer {
     ///
     /// # Blocking
     /// As long as the client keeps reading, and a minute longer.
-    pub fn finish(self) {
+    pub fn finish(mut self) {
+        self.stall_max = self.stall_max.or(Some(UNLISTED_STALL_MAX));
         // The connection ends either way.
         drop(self.wait_while(|backlog| backlog.active));
     }

@@ -29,7 +29,9 @@ use crate::command::{
 };
 use crate::features::{self, LEVEL_FIRST};
 use crate::resp::Reply;
-use crate::session::{NOT_KEPT, SessionError, SessionLimits, Sessions};
+use crate::session::{
+    NOT_KEPT, PROGRESS_NOT_KEPT, SessionError, SessionLimits, Sessions, is_always_kept,
+};
 use crate::store::{Change, Mark, Message, SnapshotError, Store};
 use squall_raft::planted::{PlantedBug, planted};
 
@@ -381,7 +383,9 @@ impl Execution<'_> {
             && let Some(mut replies) = self.sessions.kept(client_id, seq, now_ms)?
         {
             if replies.is_empty() {
-                replies.resize(batch.calls.len(), NOT_KEPT);
+                let may_be_partial = batch.script_steps > 0;
+                let lost = if may_be_partial { PROGRESS_NOT_KEPT } else { NOT_KEPT };
+                replies.resize(batch.calls.len(), lost);
             }
             return Ok(replies);
         }
@@ -417,6 +421,12 @@ impl Execution<'_> {
         {
             self.waiters.add(session, batch, wait, db.now_ms, self.term);
             return PENDING;
+        }
+        // If the leader's response is lost, the client's node has no other copy of the elements.
+        if let Waiting::Allowed { owner, token } = batch.waiting
+            && !is_always_kept(&reply)
+        {
+            self.waiters.wakeups.push(Wakeup { owner, token, reply: Some(reply.clone()) });
         }
         self.waiters.serve(db, seen, self.sessions, self.term);
         if db.is_postponed {
@@ -505,6 +515,37 @@ mod tests {
         assert_eq!(machine.apply(&requests[1]), Ok(vec![NOT_KEPT.into(); 2]));
         machine.apply(&entry(Some((100, 1)), 500, &[])).unwrap();
         assert_eq!(machine.stats(0).sessions, 4);
+    }
+
+    fn apply(machine: &mut KvStateMachine, client: u128, batch: Batch) -> Vec<Frame> {
+        let proposal =
+            Proposal { session: Some((client, 1)), value_bytes_max: 1 << 20, ..Proposal::tick(0) };
+        let entry =
+            Entry { proposal: proposal.map(|_| batch), is_full: false, memory_bytes_max: 0 };
+        machine.apply_entry(&entry, (1, 1), None).unwrap()
+    }
+
+    #[test]
+    fn retry_of_a_pipeline_without_its_replies_is_uncertain() {
+        let mut machine = at_level(features::LEVEL);
+        let set = Call::of("set", &["long".into(), "x".repeat(2000).into()]);
+        let calls = vec![set, Call::of("get", &["long".into()])];
+        let pipeline = Batch { calls, script_steps: 1, ..Batch::default() };
+        apply(&mut machine, 1, pipeline.clone());
+        apply(&mut machine, 2, Batch::default());
+        assert_eq!(apply(&mut machine, 1, pipeline), [PROGRESS_NOT_KEPT; 2]);
+    }
+
+    #[test]
+    fn long_element_of_an_immediate_pop_also_reaches_its_node_by_the_log() {
+        let mut machine = at_level(features::LEVEL);
+        let push = Call::of("rpush", &["jobs".into(), "x".repeat(2000).into()]);
+        apply(&mut machine, 1, Batch { calls: vec![push], ..Batch::default() });
+        let calls = vec![Call::of("blpop", &["jobs".into(), "0".into()])];
+        let waiting = Waiting::Allowed { owner: (2, 7), token: 9 };
+        let mut replies = apply(&mut machine, 2, Batch { calls, waiting, ..Batch::default() });
+        let wakeup = machine.take_news().1.pop().unwrap();
+        assert_eq!((wakeup.owner, wakeup.token, wakeup.reply), ((2, 7), 9, replies.pop()));
     }
 
     #[test]

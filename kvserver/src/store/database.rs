@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Bound;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -285,9 +286,11 @@ impl Database {
             self.buckets.get_mut(slot_of(position))?.entry(position, key, HASH_BITS);
         let record = &mut records[found.ok()?];
         let old = Indexed::of(record, self.counts_names);
-        let (result, new) = (change(record), Indexed::of(record, self.counts_names));
+        // The node survives a command's panic, so the totals must match what it has left.
+        let result = catch_unwind(AssertUnwindSafe(|| change(record)));
+        let new = Indexed::of(record, self.counts_names);
         self.reindex(key, old, new);
-        Some(result)
+        Some(result.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Record> {

@@ -18,14 +18,15 @@ fn abandon(cluster: &Cluster, commands: &[&str], push: &str) -> Redis {
     drop(workers);
     redis.run(push);
     cluster.signal(follower, Signal::SIGCONT);
-    wait_until_alone(cluster, follower);
+    wait_for_clients(cluster, follower, 0);
     redis
 }
 
-fn wait_until_alone(cluster: &Cluster, node: u64) {
-    let mut redis = cluster.redis(node);
+/// Waits until a node has this many `others` than the client that counts them.
+fn wait_for_clients(cluster: &Cluster, node: u64, others: usize) {
+    let (mut redis, line) = (cluster.redis(node), format!("connected_clients:{}\r", others + 1));
     eventually("the workers' connections have ended", || {
-        redis.run("INFO clients").contains("connected_clients:1\r").then_some(())
+        redis.run("INFO clients").contains(&line).then_some(())
     });
 }
 
@@ -100,7 +101,7 @@ fn a_client_that_only_stops_sending_gets_its_element_and_one_that_closes_does_no
     cluster.signal(node, Signal::SIGSTOP);
     drop(pop());
     cluster.signal(node, Signal::SIGCONT);
-    wait_until_alone(&cluster, node);
+    wait_for_clients(&cluster, node, 0);
     assert_eq!(cluster.redis(node).run("SELECT 2; LRANGE jobs 0 -1"), "OK, [b]");
 }
 
@@ -111,15 +112,23 @@ fn commands_of_closed_connections_do_not_run_after_an_election() {
     let leader = cluster.wait_for_leader();
     let (survivor, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.redis(survivor).run("RPUSH jobs a b c d");
-    let mut workers = ["BLPOP jobs 0", "LPOP jobs", "MULTI\r\nRPOP jobs\r\nEXEC", "DEL jobs"]
-        .map(|lines| (cluster.redis(survivor), lines));
+    let mut workers = [
+        "BLPOP jobs 0",
+        "LPOP jobs",
+        "MULTI\r\nRPOP jobs\r\nEXEC",
+        "DEL jobs\r\nPUBLISH news gone",
+    ]
+    .map(|lines| (cluster.redis(survivor), lines));
+    let mut subscriber = cluster.redis(survivor);
+    subscriber.run("SUBSCRIBE news");
     cluster.kill_node(other);
     cluster.kill_node(leader);
     for (worker, lines) in &mut workers {
         worker.send(format!("{lines}\r\n").as_bytes()).unwrap();
     }
     drop(workers);
-    wait_until_alone(&cluster, survivor);
+    wait_for_clients(&cluster, survivor, 1);
     cluster.start_node(other);
+    assert_eq!(subscriber.run("PING"), "[pong ]");
     assert_eq!(cluster.redis(survivor).run("LRANGE jobs 0 -1"), "[a b c d]");
 }

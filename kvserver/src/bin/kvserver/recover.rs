@@ -120,8 +120,11 @@ impl Recover {
             survivor.replay(&omissions, if self.list { Some(&mut announce) } else { None })?;
 
         let last = state.last.index;
-        let time = UNIX_EPOCH + Duration::from_millis(state.time_ms().min(TIME_MS_MAX));
-        let time = humantime::format_rfc3339_millis(time);
+        let [time, committed_time] = [state.time_ms(), state.committed_time_ms].map(|ms| {
+            humantime::format_rfc3339_millis(
+                UNIX_EPOCH + Duration::from_millis(ms.min(TIME_MS_MAX)),
+            )
+        });
         say!("Recovered {} keys as of entry {last}, written at {time}.", state.keys());
         for damage in &state.damage {
             say!("Damage: {damage}.");
@@ -132,7 +135,7 @@ impl Recover {
         if last < end.index {
             say!("Left out: entries {} to {}.", last + 1, end.index);
         }
-        say!("May be lost: every write that the old cluster acknowledged after {time}.");
+        say!("May be lost: every write that the old cluster acknowledged after {committed_time}.");
         if survivor.committed() < last {
             let first = survivor.committed() + 1;
             say!("Included, but perhaps never acknowledged: entries {first} to {last}.");
