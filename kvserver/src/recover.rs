@@ -90,6 +90,9 @@ pub struct Target<'a> {
 /// A stopped node.
 pub struct Survivor(StoppedMember);
 
+/// Receives the index and a description of an entry.
+pub type Announce<'a> = &'a mut dyn FnMut(Index, &str);
+
 /// The rebuilt state, and what it lacks.
 pub struct Recovered {
     machine: KvStateMachine,
@@ -157,7 +160,7 @@ impl Survivor {
     pub fn replay(
         &self,
         omissions: &Omissions,
-        mut announce: Option<&mut dyn FnMut(Index, &str)>,
+        mut announce: Option<Announce>,
     ) -> Result<Recovered, RecoverError> {
         let last = self.last()?.index;
         let omitted = || omissions.skip.iter().copied().chain(omissions.from);
