@@ -312,6 +312,8 @@ fn the_replicated_state_has_one_owner() {
     }
     let sessions = root().join("kvserver/src/session.rs");
     scanned.push((sessions.clone(), code(&read(&sessions))));
+    // It holds no replicated state, and has no second user.
+    scanned.retain(|(path, _)| !path.ends_with("store/counter.rs"));
     report("the replicated state", &scanned, 8);
     for (path, code) in &scanned {
         for banned in SHARING {

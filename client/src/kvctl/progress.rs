@@ -23,15 +23,23 @@ pub struct Progress {
 }
 
 impl Progress {
+    /// Creates one that no signal interrupts.
+    pub fn new(as_json: bool) -> Self {
+        let (is_terminal, shown_at) = (io::stderr().is_terminal(), Instant::now().into());
+        Self { as_json, is_terminal, shown_at, is_interrupted: Arc::default() }
+    }
+
     /// The first SIGINT or SIGTERM makes [`Progress::check`] fail, and the second ends the process.
     pub fn start(as_json: bool) -> io::Result<Self> {
-        let is_interrupted = Arc::<AtomicBool>::default();
+        let progress = Self::new(as_json);
         for signal in [SIGINT, SIGTERM] {
-            signal_hook::flag::register_conditional_default(signal, is_interrupted.clone())?;
-            signal_hook::flag::register(signal, is_interrupted.clone())?;
+            signal_hook::flag::register_conditional_default(
+                signal,
+                progress.is_interrupted.clone(),
+            )?;
+            signal_hook::flag::register(signal, progress.is_interrupted.clone())?;
         }
-        let is_terminal = io::stderr().is_terminal();
-        Ok(Self { as_json, is_terminal, shown_at: Instant::now().into(), is_interrupted })
+        Ok(progress)
     }
 
     pub fn check(&self) -> io::Result<()> {

@@ -5,26 +5,25 @@
 //! result. The leader's comparison of the replicas finds an exception.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 
 use super::prelude::*;
+use crate::store::Counter;
 
 /// Counts the panics on this node. Not part of the state.
 #[derive(Debug, Default)]
-pub(crate) struct Panics(AtomicU64);
+pub(crate) struct Panics(Counter);
 
 impl Panics {
     /// Returns how many there were since the last call.
     #[inline]
     pub fn take(&self) -> u64 {
-        if self.0.load(Relaxed) == 0 { 0 } else { self.0.swap(0, Relaxed) }
+        self.0.take() as u64
     }
 
     /// Reports a panic of [`catch`], and returns the reply. The panic hook has logged the cause.
     #[cold]
     pub(super) fn reply(&self, command: &str) -> Frame {
-        self.0.fetch_add(1, Relaxed);
+        self.0.add(1);
         log::error!(
             "command '{command}' panicked and got an error reply; the node continues. Please \
              report this bug with the lines above, and run `kvctl check`"
@@ -42,7 +41,7 @@ pub(super) fn catch<R>(command: impl FnOnce() -> R) -> Option<R> {
 #[cfg(test)]
 mod tests {
     use super::super::spec::Action;
-    use super::super::{Batch, Call, Random, Spec};
+    use super::super::{Batch, Call, Random, Spec, guarded};
     use super::*;
     use crate::features::LEVEL;
     use crate::state_machine::{Entry, KvStateMachine, MachineOptions, Proposal};
@@ -60,8 +59,8 @@ mod tests {
         let write = faulty(Action { update: Some(|_, _| panic!("a bug")), ..Action::NONE });
         let read = faulty(Action { query: Some(|_, _| panic!("a bug")), ..Action::NONE });
         let increment = Call::of("incr", &["count".into()]);
-        let mut transaction = Call::of("transaction", &["0".into()]);
-        transaction.inner = vec![write.clone(), increment.clone()];
+        let inner = vec![write.clone(), increment.clone()];
+        let transaction = guarded(0, std::iter::empty(), inner).unwrap();
         let batch = Batch { calls: vec![write, increment, transaction], ..Batch::default() };
         let proposal = Proposal::raise(LEVEL, 1).map(|_| batch);
         let entry = Entry { proposal, is_full: false, memory_bytes_max: 0 };

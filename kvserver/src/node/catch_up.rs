@@ -18,7 +18,7 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 pub(super) struct ForwardedWrites {
     completed: AtomicU64,
     /// How many of them this node has waited for.
-    awaited: AtomicU64,
+    caught_up: AtomicU64,
 }
 
 impl ForwardedWrites {
@@ -32,7 +32,7 @@ impl Executor {
     /// up without a leader, and after [`WAIT_MAX`].
     pub fn catch_up(&self) {
         let completed = self.forwarded.completed.load(Relaxed);
-        if self.forwarded.awaited.load(Relaxed) >= completed {
+        if self.forwarded.caught_up.load(Relaxed) >= completed {
             return;
         }
         let (deadline, (sender, applied)) = (Instant::now() + WAIT_MAX, mpsc::sync_channel(1));
@@ -46,6 +46,6 @@ impl Executor {
             },
         }
         _ = applied.recv_timeout(deadline.saturating_duration_since(Instant::now()));
-        self.forwarded.awaited.fetch_max(completed, Relaxed);
+        self.forwarded.caught_up.fetch_max(completed, Relaxed);
     }
 }

@@ -20,6 +20,7 @@
 mod bucket;
 mod change;
 mod change_log;
+mod counter;
 mod database;
 mod events;
 pub(crate) mod hash;
@@ -50,6 +51,7 @@ use crate::features;
 use bucket::Bucket;
 pub use change::{Change, ChangeKind};
 pub(crate) use change_log::{ChangeLog, Mark, Noted};
+pub(crate) use counter::Counter;
 pub(crate) use database::Database;
 pub(crate) use events::{Event, Message};
 use hash::Order;

@@ -1,7 +1,6 @@
 //! Counts the work of commands that neither their arguments nor their replies show.
 
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
+use super::Counter;
 
 /// This many bytes of a string count as one element.
 pub(crate) const ELEMENT_BYTES: usize = 16;
@@ -11,11 +10,11 @@ pub(crate) const ELEMENT_BYTES: usize = 16;
 /// Scripts are charged for them, so a command's count must be equal on all replicas, and changes
 /// only with a feature level.
 #[derive(Debug, Default)]
-pub(crate) struct Visits(AtomicUsize);
+pub(crate) struct Visits(Counter);
 
 impl Visits {
     pub fn add(&self, elements: usize) {
-        self.0.fetch_add(elements, Relaxed);
+        self.0.add(elements);
     }
 
     pub fn add_bytes(&self, bytes: usize) {
@@ -24,6 +23,6 @@ impl Visits {
 
     /// Returns the count since the last time.
     pub fn take(&self) -> usize {
-        self.0.swap(0, Relaxed)
+        self.0.take()
     }
 }

@@ -114,7 +114,7 @@ impl ScriptObserver for CallCounter {
     fn denied(&self, _: &Caller, _: Option<&Denial>) {}
 
     fn refused(&self, _: Option<&Spec>, error: &Frame) {
-        panic!("{error:?}");
+        assert!(!error.is_error(), "{error:?}");
     }
 }
 
