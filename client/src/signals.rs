@@ -1,13 +1,45 @@
-//! The signals that stop `kvserver` and `kvctl`.
+//! The signals that stop `kvserver` and `kvctl`, and the removal of a stopped job's files.
+//!
+//! A thread removes them, because the job itself may wait for a node for up to an hour.
 
-use std::{fs, io};
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::{fs, process, thread};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+/// The job may create another file while its directory is being removed.
+const REMOVE_ATTEMPTS: usize = 3;
+const EXIT_INTERRUPTED: i32 = 2;
+
 /// Catches SIGINT, SIGTERM and, unless the process was started by `nohup`, SIGHUP.
 pub fn to_stop() -> io::Result<Signals> {
     Signals::new([SIGINT, SIGTERM].into_iter().chain((!ignores_hangup()).then_some(SIGHUP)))
+}
+
+/// Makes a stop signal end the process, and remove those of `dirs` that are missing or empty now.
+/// A node would take the remains of a restore for an empty directory, and start without the data.
+pub fn remove_new_on_stop(dirs: impl Iterator<Item = PathBuf>) -> io::Result<()> {
+    let is_unused = |dir: &PathBuf| match fs::read_dir(dir) {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    };
+    remove_on(to_stop()?, dirs.filter(is_unused).collect())
+}
+
+/// Makes the first of `signals`, which may have arrived already, remove `dirs` and end the process.
+pub(crate) fn remove_on(mut signals: Signals, dirs: Vec<PathBuf>) -> io::Result<()> {
+    let wait = move || {
+        signals.forever().next();
+        for dir in dirs {
+            let _ = (0..REMOVE_ATTEMPTS).find(|_| fs::remove_dir_all(&dir).is_ok());
+        }
+        // After SIGHUP there may be no terminal.
+        let _ = writeln!(io::stderr(), "interrupted; unfinished files are removed");
+        process::exit(EXIT_INTERRUPTED);
+    };
+    thread::Builder::new().name("signals".into()).spawn(wait).map(drop)
 }
 
 fn ignores_hangup() -> bool {

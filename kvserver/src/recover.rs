@@ -87,6 +87,17 @@ pub struct Target<'a> {
     pub data: &'a Path,
 }
 
+impl Target<'_> {
+    /// Lists the directories that [`Recovered::install`] writes.
+    pub fn dirs(&self) -> impl Iterator<Item = PathBuf> {
+        self.nodes.iter().map(|id| data_dir(self.data, *id)).chain([self.work_dir()])
+    }
+
+    fn work_dir(&self) -> PathBuf {
+        self.data.join(format!("recover-{}.tmp", std::process::id()))
+    }
+}
+
 /// A stopped node.
 pub struct Survivor(StoppedMember);
 
@@ -272,7 +283,7 @@ impl Recovered {
     /// Creates the nodes' directories and [`BACKUP_NAME`]. Call [`Survivor::check`] first.
     pub fn install(self, target: &Target) -> Result<(), RecoverError> {
         let Target { config, nodes, data } = *target;
-        let work = data.join(format!("recover-{}.tmp", std::process::id()));
+        let work = target.work_dir();
         let installed = self.write_backup(config, &work).and_then(|file| {
             backup::restore(&file, config, nodes, data)?;
             let path = data.join(BACKUP_NAME);

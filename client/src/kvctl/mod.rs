@@ -11,7 +11,6 @@ mod compact;
 mod doctor;
 mod export;
 mod import;
-mod interrupt;
 mod keys;
 mod latency;
 mod members;

@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use rustix::fs::{FlockOperation, flock};
 use tempfile::TempDir;
 
-use super::interrupt::Interrupts;
+use crate::signals;
 
 const PREFIX: &str = ".kvctl-";
 /// A job locks this file while it runs.
@@ -35,13 +35,13 @@ impl Scratch {
         let parent = parent.unwrap_or(Path::new(".")).to_owned();
         remove_abandoned(&parent);
 
-        let interrupts = Interrupts::catch()?;
+        let stop = signals::to_stop()?;
         let dir = tempfile::Builder::new()
             .prefix(PREFIX)
             .permissions(Permissions::from_mode(0o700))
             .tempdir_in(&parent)
             .with_context(|| format!("cannot write in {}", parent.display()))?;
-        interrupts.remove_and_exit(vec![dir.path().to_owned()])?;
+        signals::remove_on(stop, vec![dir.path().to_owned()])?;
         let mut lock = File::create(dir.path().join(LOCK_NAME))?;
         // An empty file is not locked yet, or is on a file system without locks.
         if flock(&lock, FlockOperation::LockExclusive).is_ok() {

@@ -10,11 +10,10 @@ use anyhow::Context;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use super::interrupt::Interrupts;
 use super::output::say;
 use super::scratch::Scratch;
 use super::{Backup, Cluster, Server};
-use crate::config;
+use crate::{config, signals};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -75,7 +74,8 @@ impl Snapshot {
                     Some(id) => vec![cluster.config.node(id)?.id],
                     None => cluster.config.nodes.iter().map(|node| node.id).collect(),
                 };
-                remove_if_interrupted(&data_dir, &nodes)?;
+                let dirs = nodes.iter().map(|id| config::data_dir(&data_dir, *id));
+                signals::remove_new_on_stop(dirs)?;
                 let info = cluster.server.restore(&input, &cluster.config, &nodes, &data_dir)?;
                 if cluster.json {
                     say!("{:#}", json!({ "backup": to_json(&info), "nodes": nodes }));
@@ -88,16 +88,6 @@ impl Snapshot {
             }
         }
     }
-}
-
-/// A node would take the remains of a restore for an empty directory, and start without the data.
-fn remove_if_interrupted(data_dir: &Path, nodes: &[u64]) -> std::io::Result<()> {
-    let is_unused = |dir: &PathBuf| match fs::read_dir(dir) {
-        Ok(mut entries) => entries.next().is_none(),
-        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
-    };
-    let dirs = nodes.iter().map(|id| config::data_dir(data_dir, *id));
-    Interrupts::catch()?.remove_and_exit(dirs.filter(is_unused).collect())
 }
 
 /// Verifies a file; needs no cluster.

@@ -91,7 +91,9 @@ impl Recover {
         };
         let target = Target { config, nodes: &nodes, data };
         survivor.check(&target)?;
-        self.replay(&survivor)?.install(&target)?;
+        let recovered = self.replay(&survivor)?;
+        squall_client::signals::remove_new_on_stop(target.dirs())?;
+        recovered.install(&target)?;
 
         let (backup, file, data) = (data.join(BACKUP_NAME), file.display(), data.display());
         let ids: Vec<_> = nodes.iter().map(u64::to_string).collect();
