@@ -9,6 +9,7 @@ use squall_kvserver::session::SessionLimits;
 use squall_kvserver::state_machine::{KvStateMachine, MachineOptions, Proposal};
 use squall_raft::snapshot::{SnapshotOptions, SnapshotStore};
 use squall_raft::wal::Identity;
+use tempfile::TempDir;
 
 use crate::harness::{Cluster, Reply, eventually, http_get};
 
@@ -17,18 +18,18 @@ const NEW_ID: &str = "cluster_id=aa0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
 const OFTEN: &str = "compare_interval_ms=100";
 const NEVER: &str = "compare_interval_ms=0";
 
-/// Returns a stopped cluster, and a backup of it after each value of `key`.
-fn backups<const N: usize>(values: [&str; N]) -> (Cluster, [PathBuf; N]) {
+/// Returns a directory with a backup of one cluster after each value of `key`.
+fn backups<const N: usize>(values: [&str; N]) -> (TempDir, [PathBuf; N]) {
+    let dir = tempfile::tempdir().unwrap();
     let mut old = Cluster::prepare_to_grow(1, 1, &[LONG_LEADER_WAIT]);
     old.start_all();
     let files = values.map(|value| {
         assert_eq!(old.redis(1).call(&["SET", "key", value]), Reply::ok());
-        let file = old.data_dir().with_file_name(value);
+        let file = dir.path().join(value);
         old.kvctl_ok(&["snapshot", "save", file.to_str().unwrap()]);
         file
     });
-    old.kill_all();
-    (old, files)
+    (dir, files)
 }
 
 fn restore(cluster: &Cluster, id: u64, backup: &Path) {
@@ -86,7 +87,7 @@ fn assert_reported(cluster: &Cluster, id: u64, metric: &str, finding: &str) {
 
 #[test]
 fn restored_node_and_empty_nodes_refuse_each_other() {
-    let (_old, [backup]) = backups(["restored"]);
+    let (_dir, [backup]) = backups(["restored"]);
     let mut cluster = Cluster::prepare(&["leader_wait_timeout_ms=0"]);
     restore(&cluster, 2, &backup);
     let leader = cluster.start_all();
@@ -100,7 +101,7 @@ fn restored_node_and_empty_nodes_refuse_each_other() {
 
 #[test]
 fn node_with_another_backup_is_refused_also_after_a_compaction_until_it_is_emptied() {
-    let (_old, [monday, tuesday]) = backups(["monday", "tuesday"]);
+    let (_dir, [monday, tuesday]) = backups(["monday", "tuesday"]);
     let mut cluster = Cluster::prepare(&[LONG_LEADER_WAIT]);
     for (id, backup) in [(1, &monday), (2, &monday), (3, &tuesday)] {
         restore(&cluster, id, backup);
@@ -130,7 +131,7 @@ fn node_with_another_backup_is_refused_also_after_a_compaction_until_it_is_empti
 
 #[test]
 fn new_member_joins_a_restored_cluster() {
-    let (_old, [backup]) = backups(["restored"]);
+    let (_dir, [backup]) = backups(["restored"]);
     let mut cluster = Cluster::prepare_to_grow(2, 1, &[LONG_LEADER_WAIT, NEW_ID]);
     restore(&cluster, 1, &backup);
     cluster.start_all();
