@@ -135,10 +135,13 @@ impl Workload for Leavers {
     fn check(&self, client: &mut Client) -> Verdict {
         client.database = 0;
         for Abandoned { queue, key, member, node } in std::mem::take(&mut *lock(&self.0)) {
-            let has_survived = node.exit().is_none() && client.cluster.must_serve(&member);
+            // A node does not repeat a request that the cluster has forgotten, as it may have run.
+            let must_be_whole = node.exit().is_none()
+                && client.cluster.must_serve(&member)
+                && !client.cluster.tuning.has_tiny_limits;
             let mut ready = queue.ready(&key, client)?;
             for _ in 0..CHECKS_MAX {
-                if ready == JOBS || !has_survived {
+                if ready == JOBS || !must_be_whole {
                     break;
                 }
                 client.pause(1_000);
@@ -146,7 +149,7 @@ impl Workload for Leavers {
             }
             let is_in_order = ready.is_sorted_by(|first, second| first < second);
             require!(
-                if has_survived { ready == JOBS } else { is_in_order },
+                if must_be_whole { ready == JOBS } else { is_in_order },
                 "workers of node {} left {queue:?} {key} without a job, and it has {ready:?}",
                 member.id
             );
