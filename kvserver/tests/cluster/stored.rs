@@ -65,10 +65,18 @@ fn check_users(mut redis: Redis, number: u8) {
     assert_eq!(redis.run("AUTH default x;EXISTS other"), "OK, 0");
 }
 
+/// Checks level 6: what was put back, and a script with tables as keys. Databases as for level 4.
+fn check_safeguards(mut redis: Redis, database: u8) {
+    assert_eq!(redis.run(&format!("SELECT {database};GET order")), "OK, 12456789");
+    assert_eq!(redis.run("LRANGE returned:list 0 -1;EXISTS moved"), "[a b c], 0");
+    assert_eq!(redis.run("ZSCORE returned:zset a"), "1.5");
+    assert!(redis.run("XINFO GROUPS returned:stream").contains("pending 0 last-delivered-id 0-0"));
+}
+
 #[test]
 #[ignore = "long: `make test-long`"]
 fn data_directories_open_and_migrate() {
-    for level in 2..=5 {
+    for level in 2..=6 {
         let mut cluster = Cluster::prepare(&[CLUSTER_ID]);
         unpack(&cluster, level, "data");
         // The second round reads the snapshots that the first has written.
@@ -83,6 +91,9 @@ fn data_directories_open_and_migrate() {
             if level >= 5 {
                 (1..=2).for_each(|number| check_users(cluster.redis(3), number));
             }
+            if level >= 6 {
+                (1..=2).for_each(|database| check_safeguards(cluster.redis(3), database));
+            }
             cluster.kvctl_ok(&["check"]);
             cluster.kvctl_ok(&["compact"]);
             cluster.kill_all();
@@ -92,7 +103,7 @@ fn data_directories_open_and_migrate() {
 
 #[test]
 fn backup_restores() {
-    for level in 2..=5 {
+    for level in 2..=6 {
         let mut cluster = Cluster::prepare(&[]);
         unpack(&cluster, level, "backup");
         let (backup, data) = (cluster.data_dir().with_file_name("backup"), cluster.data_dir());
@@ -110,6 +121,9 @@ fn backup_restores() {
         }
         if level >= 5 {
             check_users(cluster.redis(1), 1);
+        }
+        if level >= 6 {
+            check_safeguards(cluster.redis(1), 1);
         }
     }
 }
