@@ -312,8 +312,9 @@ fn the_replicated_state_has_one_owner() {
     }
     let sessions = root().join("kvserver/src/session.rs");
     scanned.push((sessions.clone(), code(&read(&sessions))));
-    // It holds no replicated state, and has no second user.
-    scanned.retain(|(path, _)| !path.ends_with("store/counter.rs"));
+    // Neither holds replicated state: a counter with one user, and a test's observer.
+    let exceptions = ["store/counter.rs", "replica_tests/scripts.rs"];
+    scanned.retain(|(path, _)| !exceptions.iter().any(|file| path.ends_with(file)));
     report("the replicated state", &scanned, 8);
     for (path, code) in &scanned {
         for banned in SHARING {

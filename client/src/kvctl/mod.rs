@@ -152,10 +152,13 @@ pub fn main(server: &'static dyn Server) -> ExitCode {
         Ok(code) => code,
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("kvctl: {}", explain(error.as_ref()));
-            if matches!(error.downcast_ref(), Some(crate::AdminError::NoLeader { .. }))
-                || matches!(error.downcast_ref(), Some(crate::KvClientError::NoLeader { .. }))
-            {
+            let text = explain(error.as_ref());
+            eprintln!("kvctl: {text}");
+            let has_no_leader =
+                matches!(error.downcast_ref(), Some(crate::AdminError::NoLeader { .. }))
+                    || matches!(error.downcast_ref(), Some(crate::KvClientError::NoLeader { .. }));
+            // A cluster that refuses this client may be well.
+            if has_no_leader && !crate::refusal::is_refusal(&text) {
                 eprintln!("{NO_LEADER_HINT}");
             }
             ExitCode::from(if server.is_damage(&error) { NOT_DONE } else { FAILED })

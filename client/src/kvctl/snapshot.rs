@@ -83,6 +83,9 @@ impl Snapshot {
                     let names: Vec<String> = nodes.iter().map(u64::to_string).collect();
                     let (keys, names) = (info.keys, names.join(" "));
                     say!("{keys} keys for node {names} in {}: start them", data_dir.display());
+                    if nodes.len() < cluster.config.nodes.len() {
+                        say!("restore the same backup for every other node before it starts");
+                    }
                 }
                 Ok(ExitCode::SUCCESS)
             }

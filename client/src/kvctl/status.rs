@@ -9,6 +9,7 @@ use super::output::say;
 use super::{Cluster, FAILED};
 use crate::config::NodeConfig;
 use crate::explain;
+use crate::refusal::is_refusal;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -37,8 +38,9 @@ impl Status {
             let leader = nodes.iter().find(|status| status["role"] == "leader");
             // Keep the first commit index: under load, followers never reach the latest one.
             goal = goal.or(leader.and_then(|status| status["commit"].as_u64()));
-            let has_caught_up =
-                |status: &Value| status["applied"].as_u64() >= goal.or(Some(u64::MAX));
+            let has_caught_up = |status: &Value| {
+                !status["leader"].is_null() && status["applied"].as_u64() >= goal.or(Some(u64::MAX))
+            };
             let is_healthy = leader.is_some() && (!self.wait || nodes.iter().all(has_caught_up));
             if is_healthy || !self.wait || started.elapsed() >= cluster.timeout {
                 break (members, nodes, is_healthy);
@@ -50,7 +52,9 @@ impl Status {
         } else {
             print_table(&members, &nodes);
         }
-        if !cluster.json && nodes.iter().all(|status| status["role"] != "leader") {
+        let is_refused = |status: &Value| status["error"].as_str().is_some_and(is_refusal);
+        let has_leader = nodes.iter().any(|status| status["role"] == "leader");
+        if !cluster.json && !has_leader && !nodes.iter().any(is_refused) {
             eprintln!("{}", super::NO_LEADER_HINT);
         }
         if self.wait && !is_healthy {

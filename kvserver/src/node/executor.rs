@@ -184,7 +184,7 @@ impl Executor {
 
     /// Refuses a write that some member could not apply. Returns the level that its entry raises
     /// the cluster to: the first writes of a new cluster come before the first round of upkeep.
-    fn await_level(&self, request: &Request<Batch>) -> Result<Option<u32>, ExecuteFailure> {
+    fn wait_for_level(&self, request: &Request<Batch>) -> Result<Option<u32>, ExecuteFailure> {
         if self.gauges.level() >= features::LEVEL {
             return Ok(None);
         }
@@ -222,7 +222,7 @@ impl Executor {
             return Err(ExecuteFailure::OutOfMemory(reason));
         }
         self.check_disk_space(request)?;
-        let level = self.await_level(request)?;
+        let level = self.wait_for_level(request)?;
         let proposal = Proposal {
             session: request.session,
             trace: request.trace.filter(|_| self.gauges.level() >= features::TRACED_ENTRIES),

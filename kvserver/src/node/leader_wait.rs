@@ -30,6 +30,8 @@ enum Cause {
     MembersUnknown,
     /// No majority is left without these voters.
     Missing(Vec<NodeId>),
+    /// Nodes run, but started from another state; `origin.rs` logs them with the remedy.
+    Refused,
     NotElected,
 }
 
@@ -72,6 +74,8 @@ impl Cause {
             if raft.term == 0 { Cause::NotAdded } else { Cause::MembersUnknown }
         } else if members.has_quorum(is_present) {
             Cause::NotElected
+        } else if !executor.peers.origins.refused().is_empty() {
+            Cause::Refused
         } else {
             let is_missing = |id: &NodeId| members.is_voter(*id) && !is_present(*id);
             Cause::Missing(members.ids().filter(is_missing).collect())
@@ -102,6 +106,10 @@ impl Cause {
                     missing.iter().map(with_address).collect::<Vec<_>>().join(", ")
                 );
             }
+            Cause::Refused => log::warn!(
+                "node {id} has had no leader for {waited}, because it refuses nodes that started \
+                 from another state; see `kvctl doctor`"
+            ),
             Cause::NotElected => log::warn!(
                 "node {id} has had no leader for {waited}, although a majority sends messages; \
                  see the logs of the other nodes"

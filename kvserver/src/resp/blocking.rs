@@ -37,7 +37,7 @@ impl Connection<'_> {
             Err(BackendError::Uncertain(_)) => (self.wait_for_reply(&batch, RETRY_PAUSE), true),
             Err(error) => (error.into(), false),
         };
-        let reply = if reply == NOT_KEPT { self.await_long_reply() } else { reply };
+        let reply = if reply == NOT_KEPT { self.wait_for_long_reply() } else { reply };
         hub.forget_wakeup(token);
         self.client
             .mailbox
@@ -53,8 +53,8 @@ impl Connection<'_> {
 
     /// The session does not keep a very long reply, but this node applies its entry, too.
     #[cold]
-    fn await_long_reply(&self) -> Frame {
-        self.client.mailbox.await_reply(APPLY_WAIT).unwrap_or_else(|| {
+    fn wait_for_long_reply(&self) -> Frame {
+        self.client.mailbox.take_reply_within(APPLY_WAIT).unwrap_or_else(|| {
             log::warn!(
                 "the reply to a blocking command of client {} is lost with its elements: it was \
                  too long to keep, and this node lags behind the leader",

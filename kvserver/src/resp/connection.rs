@@ -339,7 +339,7 @@ impl<'a> Connection<'a> {
         let script_steps = if may_postpone { scripts::FIRST_STEPS } else { 0 };
         let batch = Arc::new(Batch { script_steps, ..self.batch(calls) });
         let mut replies = if batch.calls[0].spec.has(flag::PUBSUB) {
-            self.await_logged_messages(&batch.calls);
+            self.wait_for_logged_messages(&batch.calls);
             pubsub::publish(self.front, &batch.calls)
         } else {
             self.execute(&batch)
@@ -463,7 +463,7 @@ impl<'a> Connection<'a> {
         if let Err(error) = self.confirm_local(call) {
             return self.recorded(call, error);
         }
-        self.await_own_writes(call);
+        self.wait_for_own_writes(call);
         self.publish_state();
         // Messages precede the confirmation that ends their subscription, and invalidations a PONG.
         if (self.subscriptions.counts() != [0; 3] || self.receives_invalidations())

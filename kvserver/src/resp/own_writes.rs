@@ -25,7 +25,7 @@ fn depends_on_applier(call: &Call) -> bool {
 
 impl Connection<'_> {
     /// Precedes a command of the connection.
-    pub(super) fn await_own_writes(&self, call: &Call) {
+    pub(super) fn wait_for_own_writes(&self, call: &Call) {
         // A client that waits for a PONG expects all earlier pushes before it.
         if depends_on_applier(call) || (call.spec.name == "ping" && self.receives_pushes()) {
             self.front.cluster.catch_up();
@@ -41,23 +41,25 @@ impl Connection<'_> {
             self.has_logged_messages = true;
             if self.front.hub.is_monitored() {
                 // Each node shows the commands of a script when it applies them.
-                self.await_nodes(vec![array!["monitors"]]);
+                self.wait_for_nodes(vec![array!["monitors"]]);
             }
         }
     }
 
     /// Precedes a plain `PUBLISH`, which must not overtake the messages of this client's scripts
     /// and transactions.
-    pub(super) fn await_logged_messages(&mut self, publishes: &[Call]) {
+    pub(super) fn wait_for_logged_messages(&mut self, publishes: &[Call]) {
         if std::mem::take(&mut self.has_logged_messages) {
-            self.await_nodes(publishes.iter().map(|call| pubsub::request(call, false)).collect());
+            self.wait_for_nodes(
+                publishes.iter().map(|call| pubsub::request(call, false)).collect(),
+            );
         }
     }
 
     /// Waits until the nodes have applied what the furthest has now. `audience` are requests that
     /// count receivers: a node without any is not awaited.
     #[cold]
-    fn await_nodes(&self, audience: Vec<Frame>) {
+    fn wait_for_nodes(&self, audience: Vec<Frame>) {
         let request = Frame::array([array!["applied"]].into_iter().chain(audience));
         let (started, mut target) = (Instant::now(), None);
         while started.elapsed() < LAG_MAX {

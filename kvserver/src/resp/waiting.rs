@@ -52,7 +52,7 @@ impl Mailbox {
     }
 
     /// Takes the reply to the blocking command, also after the connection has closed.
-    pub fn await_reply(&self, timeout: Duration) -> Option<Frame> {
+    pub fn take_reply_within(&self, timeout: Duration) -> Option<Frame> {
         let is_absent = |mail: &mut Mail| mail.reply.is_none();
         let waited = self.changed.wait_timeout_while(lock(&self.mail), timeout, is_absent);
         waited.unwrap_or_else(PoisonError::into_inner).0.reply.take()

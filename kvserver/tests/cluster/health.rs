@@ -58,10 +58,11 @@ fn wrong_password_is_named_though_another_node_is_down() {
     cluster.write_config("127.0.0.1", &["password=old"]);
     for line in ["get a", "member list", "transfer", "status"] {
         let words = Vec::from_iter(line.split(' ').chain(["--timeout", "1"]));
-        eventually(line, || {
+        let text = eventually(line, || {
             let text = String::from_utf8(cluster.kvctl(&words).stderr).unwrap();
-            text.contains("wrong cluster id or password").then_some(())
+            text.contains("wrong cluster id or password").then_some(text)
         });
+        assert!(!text.contains("kvserver recover"), "{text}");
     }
     let (code, text) = eventually("the doctor names it", || finding(&cluster, "refused"));
     assert!(code == 2 && text.contains("`password`"), "{text}");

@@ -58,7 +58,10 @@ fn node_continues_when_its_log_is_not_read() {
     let mut command = cluster.kvserver(&["node", "--supervised", "--id", "1"]);
     let mut node = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     // Each is a line of the log: more than the pipe and the queue hold.
-    cluster.redis(1).pipeline(&vec![vec!["AUTH".to_owned(), "wrong".to_owned()]; 10_000]).unwrap();
+    let failures = vec![vec!["AUTH".to_owned(), "wrong".to_owned()]; 1000];
+    for _ in 0..10 {
+        cluster.redis(1).pipeline(&failures).unwrap();
+    }
     cluster.kvctl_ok(&["put", "key", "value"]);
     assert!(node.wait().unwrap().success());
 }

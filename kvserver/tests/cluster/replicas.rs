@@ -96,6 +96,7 @@ fn restored_node_and_empty_nodes_refuse_each_other() {
         cluster.log("node-2").contains("did not start from the same state").then_some(())
     });
     assert!(matches!(get(&cluster, 2), Reply::Error(_)));
+    assert!(!cluster.kvctl(&["status", "--wait", "--timeout", "1"]).status.success());
     assert_reported(&cluster, leader, "squall_refused_nodes 1", "node 2: backup");
 }
 

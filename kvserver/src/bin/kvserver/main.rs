@@ -143,9 +143,7 @@ fn main() -> ExitCode {
     };
     let is_recovery = matches!(command, Some(Action::Recover(_)));
     let result = run(arguments, &logger);
-    let failure =
-        result.as_ref().err().map(|error| format!("kvserver: {}\n", explain(error.as_ref())));
-    logger.finish(failure.unwrap_or_default());
+    logger.finish(result.as_ref().err().map(describe_failure).unwrap_or_default());
     let Err(error) = result else { return ExitCode::SUCCESS };
     let code = match error.downcast_ref::<NodeError>() {
         Some(error) if error.is_diverged() => {
@@ -162,6 +160,19 @@ fn main() -> ExitCode {
         _ => 1,
     };
     ExitCode::from(code as u8)
+}
+
+fn describe_failure(error: &anyhow::Error) -> String {
+    let mut text = format!("kvserver: {}\n", explain(error.as_ref()));
+    if let Some(error @ NodeError::Stopped { id, .. }) = error.downcast_ref()
+        && error.is_removed()
+    {
+        text += &format!(
+            "kvserver: to replace it: `kvctl member remove {id}`, start it with an empty \
+             directory and --join, `kvctl member add {id}`, `kvctl member promote {id}`\n"
+        );
+    }
+    text
 }
 
 /// Replaces this process by a new run with the same id, so that a repair needs no service manager.
