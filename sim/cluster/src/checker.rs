@@ -2,6 +2,7 @@
 
 use crate::lock;
 use bytes::Bytes;
+use squall_raft::core::PeerRole;
 use squall_raft::core::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use squall_raft::core::{Membership, Role, SoftState};
 use squall_raft::group::{Observer, RecoveredState};
@@ -278,6 +279,32 @@ impl Seen {
             .map(|(_, known)| known)
     }
 
+    /// A joint configuration commits only with a majority of the old voters, too (Raft paper,
+    /// section 6). This counts them itself: the core's quorum is what it checks.
+    fn check_outgoing_majority(&mut self, leader: NodeId, committed: Index) {
+        let newly_committed = (self.committed.0 + 1, 0)..=(committed, Term::MAX);
+        for (&(index, term), membership) in self.memberships.range(newly_committed) {
+            if !membership.is_joint() || self.members[&leader].log.get(&index) != Some(&term) {
+                continue;
+            }
+            let lacks = |id: &NodeId| {
+                self.members.get(id).is_some_and(|member| {
+                    !member.is_damaged
+                        && member.log.first_key_value().is_some_and(|(first, _)| *first <= index)
+                        && member.log.get(&index) != Some(&term)
+                })
+            };
+            let was_voter = |id: &NodeId| {
+                matches!(membership.peer_role(*id), Some(PeerRole::Voter | PeerRole::Outgoing))
+            };
+            let old_voters = Vec::from_iter(membership.ids().filter(was_voter));
+            if 2 * old_voters.iter().copied().filter(lacks).count() >= old_voters.len() {
+                fail!(self, "entry {index} changes the members without a majority of the old ones");
+                return;
+            }
+        }
+    }
+
     /// Every node that can win an election must have all committed entries (Raft paper, section
     /// 5.4.3). A real bad election is rare. So this holds a hypothetical one for each node that
     /// lacks the entry, with votes based on the logs now on disk.
@@ -469,6 +496,7 @@ impl Observer for Checker {
         }
         member.committed = index;
         if let Some(term) = member.log.get(&index).copied().filter(|_| index > seen.committed.0) {
+            seen.check_outgoing_majority(node, index);
             seen.committed = (index, term);
             seen.commit_terms.insert(index, term);
             seen.check_electable_logs();

@@ -139,7 +139,7 @@ fn find(
             {
                 let Line { failure, .. } = serde_json::from_str(&line?)?;
                 (tried, first) = (tried + 1, first + 1);
-                if !failure.is_empty() {
+                if !failure.is_empty() && !fails_without_bug(&sim, &source, first - 1)? {
                     child.kill()?;
                     child.wait()?;
                     return Ok(found(tried, &failure));
@@ -154,4 +154,20 @@ fn find(
         }
     }
     Ok(None)
+}
+
+/// Whether a seed fails anyway. Its failure would count for every bug that was not found before.
+fn fails_without_bug(sim: &Path, source: &Source, seed: u64) -> anyhow::Result<bool> {
+    let output = Command::new(sim)
+        .arg0("sim")
+        .args(["--child", "--seeds", &format!("{seed}..{seed}")])
+        .args(source.arguments())
+        .env_remove(VARIABLE)
+        .output()
+        .with_context(|| format!("cannot start {}", sim.display()))?;
+    let Line { failure, .. } = serde_json::from_slice(&output.stdout)?;
+    if !failure.is_empty() {
+        eprintln!("seed {seed} of {} fails without a planted bug: {failure}", source.name());
+    }
+    Ok(!failure.is_empty())
 }
