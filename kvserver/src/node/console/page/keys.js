@@ -304,13 +304,11 @@ function keysView() {
   /** @type {(number: number, keys: string[], more?: Node) => void} */
   function showKeys(number, keys, more) {
     if (number !== query().number) return;
-    const links = [...new Set(keys)]
-      .sort()
-      .map((key) =>
-        button(isolated(readable(key) || '""'), () => showKey(panel, number, key), {
-          class: "link",
-        }),
-      );
+    const links = [...new Set(keys)].sort().map((key) =>
+      button(isolated(readable(key) || '""'), () => showKey(panel, number, key), {
+        class: "link",
+      }),
+    );
     list.replaceChildren(h("div", {}, links, more ?? (keys.length === 0 && t("None."))));
   }
   async function create() {
