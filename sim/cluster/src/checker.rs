@@ -2,9 +2,8 @@
 
 use crate::lock;
 use bytes::Bytes;
-use squall_raft::core::PeerRole;
 use squall_raft::core::types::{Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
-use squall_raft::core::{Membership, Role, SoftState};
+use squall_raft::core::{Membership, PeerRole, Role, SoftState};
 use squall_raft::group::{Observer, RecoveredState};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};

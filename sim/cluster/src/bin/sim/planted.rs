@@ -18,6 +18,10 @@ use std::time::Instant;
 const SEEDS_OF_PROFILE: u64 = 20;
 const SEEDS_OF_SCRIPT: u64 = 4;
 
+const SEEDS_OF_HINT: u64 = 40;
+/// Its table names a source after a bug: `` `bug` (profile) `` or `` `bug` (`scenario`) ``.
+const README: &str = include_str!("../../../../README.md");
+
 /// Finds planted bugs.
 #[derive(Parser, Debug)]
 struct Arguments {
@@ -110,12 +114,17 @@ pub fn main(words: impl Iterator<Item = OsString>) -> anyhow::Result<ExitCode> {
 fn find(
     bug: PlantedBug,
     seeds: u64,
-    sources: impl Iterator<Item = (Source, u64, u64)>,
+    sources: impl Iterator<Item = (Source, u64, u64)> + Clone,
 ) -> anyhow::Result<Option<String>> {
     let started = Instant::now();
     let sim = std::env::current_exe()?;
     let mut tried = 0;
-    for (source, mut first, last) in sources {
+    let is_hinted = |(source, ..): &(Source, u64, u64)| {
+        README.contains(&format!("`{}` ({})", bug.name(), source.name()))
+    };
+    let hinted = sources.clone().take_while(|(_, first, _)| *first == 1).find(is_hinted);
+    let hinted = hinted.map(|(source, ..)| (source, 1, SEEDS_OF_HINT));
+    for (source, mut first, last) in hinted.into_iter().chain(sources) {
         if tried >= seeds {
             return Ok(None);
         }
