@@ -316,10 +316,10 @@ pub(crate) fn install_from_env() {
     let Ok(value) = std::env::var(SIGNAL_VARIABLE) else { return };
     let installed = match signal_number(&value) {
         Some(signal) => install_handler(signal).map_err(|error| error.to_string()),
-        None => Err("no such signal".into()),
+        None => Err("not USR1, USR2, QUIT, HUP or a number".into()),
     };
     if let Err(error) = installed {
-        log::warn!("{SIGNAL_VARIABLE}={value}: {error}");
+        crate::warning!("ignoring {SIGNAL_VARIABLE}={value}: {error}");
     }
 }
 

@@ -57,8 +57,14 @@ impl Builder {
     }
 
     /// Sets the stack size, rounded up to a power of two from 16 KiB to 1 GiB. Only touched pages
-    /// take memory.
+    /// take memory. A larger size logs a warning.
     pub fn stack_bytes(mut self, bytes: usize) -> Self {
+        if bytes > 1 << 30 {
+            crate::warning!(
+                "a stack of {bytes} bytes is above the limit, so the fiber gets 1 GiB: check the \
+                 unit, or use a thread"
+            );
+        }
         self.stack_bytes = bytes;
         self
     }

@@ -81,6 +81,7 @@ mod thread_state;
 mod timer;
 mod tls;
 mod unwind;
+mod warning;
 mod watchdog;
 mod worker;
 
@@ -111,4 +112,6 @@ pub use scheduler::{
 pub use scope::{Scope, ScopedJoinHandle, scope};
 pub use stack::{GuardMethod, STACK_BYTES_DEFAULT, guard_method, stack_high_water_bytes};
 pub use tls::{forget_pthread_key, note_pthread_key, support as private_tls_support};
+#[doc(hidden)]
+pub use warning::WarningSite;
 pub use watchdog::set_watchdog;

@@ -356,7 +356,7 @@ impl Request {
 pub(crate) fn start_from_env() {
     let Ok(value) = std::env::var(VARIABLE) else { return };
     let Some(request) = Request::parse(&value) else {
-        log::warn!("{VARIABLE}={value}: neither on-cpu:RATE:FILE nor off-cpu:RATE:FILE");
+        crate::warning!("{VARIABLE}={value}: neither on-cpu:RATE:FILE nor off-cpu:RATE:FILE");
         return;
     };
     let with_sources = std::env::var_os(SOURCES_VARIABLE).is_some_and(|value| value == "1");
@@ -365,7 +365,7 @@ pub(crate) fn start_from_env() {
     match builder.spawn(move || follow(&request, format)) {
         // SAFETY: the handler stays loaded until the process exits.
         Ok(_) => drop(unsafe { libc::atexit(await_last_write) }),
-        Err(error) => log::warn!("no thread for {VARIABLE}: {error}"),
+        Err(error) => crate::warning!("no thread for {VARIABLE}: {error}"),
     }
 }
 
@@ -392,7 +392,7 @@ fn write(folded: &str, path: &Path) {
     let new = PathBuf::from(name);
     let result = std::fs::write(&new, folded).and_then(|()| std::fs::rename(&new, path));
     if let Err(error) = result {
-        log::warn!("{VARIABLE}: {}: {error}", path.display());
+        crate::warning!("{VARIABLE}: {}: {error}", path.display());
     }
 }
 

@@ -65,6 +65,8 @@ pub(crate) struct Shared {
     stopped: Completion,
 }
 
+/// The kernel's default limit for all threads. More would only exhaust the memory first.
+const WORKERS_MAX: usize = 1 << 15;
 /// The most fibers that a worker takes from the injection queue at a time.
 const INJECTED_BATCH: usize = 32;
 
@@ -343,13 +345,16 @@ impl Scheduler {
     /// Builds the workers and starts their threads.
     ///
     /// # Errors
-    /// If a driver or thread cannot be created, or if the process was forked from one with a
-    /// scheduler.
-    ///
-    /// # Panics
-    /// When `threads` is 0.
+    /// `InvalidInput` unless `threads` is from 1 to 32,768. Also if a driver or thread cannot be
+    /// created, or if the process was forked from one with a scheduler.
     pub fn new(config: SchedulerConfig) -> io::Result<Self> {
-        assert!(config.threads > 0, "a scheduler needs at least one worker");
+        if !(1..=WORKERS_MAX).contains(&config.threads) {
+            let message = format!(
+                "a scheduler needs 1 to {WORKERS_MAX} workers, not {}: one per processor is usual",
+                config.threads
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+        }
         if context::is_forked_child() {
             return Err(io::Error::new(io::ErrorKind::Unsupported, NO_FIBERS_IN_CHILD));
         }
@@ -361,7 +366,9 @@ impl Scheduler {
             }
             context::install_fork_handler();
             if let Err(reason) = tls::support() {
-                log::warn!("fibers share their worker's thread-locals and stay on it: {reason}");
+                crate::warning!(
+                    "fibers share their worker's thread-locals and stay on it: {reason}"
+                );
             }
         });
         let workers: Box<[Worker]> = (0..config.threads)
@@ -534,15 +541,21 @@ pub(crate) fn spawn_here(builder: Builder, task: Task) -> FiberRef {
 
 type Factory = fn() -> io::Result<Scheduler>;
 static FACTORY: Lock<Factory> = Lock::new(|| Scheduler::new(SchedulerConfig::default()));
+static DEFAULT: std::sync::OnceLock<Scheduler> = std::sync::OnceLock::new();
 
 /// Sets the factory of the scheduler that `spawn` uses outside a fiber. Call it before the first
 /// such spawn; otherwise that scheduler has no I/O.
 pub fn set_default_scheduler(factory: Factory) {
+    if DEFAULT.get().is_some() {
+        crate::warning!(
+            "set_default_scheduler has no effect, because the default scheduler has started: \
+             call it before the first spawn"
+        );
+    }
     *FACTORY.lock() = factory;
 }
 
 fn default_scheduler() -> &'static Scheduler {
-    static DEFAULT: std::sync::OnceLock<Scheduler> = std::sync::OnceLock::new();
     DEFAULT.get_or_init(|| {
         let factory = *FACTORY.lock();
         factory().unwrap_or_else(|error| panic!("the default scheduler cannot be started: {error}"))

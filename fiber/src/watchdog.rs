@@ -28,12 +28,19 @@ static WAKEUPS: AtomicU32 = AtomicU32::new(0);
 static ASLEEP: AtomicBool = AtomicBool::new(false);
 static DUMP_WANTED: AtomicBool = AtomicBool::new(false);
 static THRESHOLD_MS: AtomicU64 = AtomicU64::new(THRESHOLD_MS_DEFAULT);
+/// The program has chosen the threshold, so the environment does not.
+static IS_THRESHOLD_SET: AtomicBool = AtomicBool::new(false);
 static INCIDENTS: AtomicU64 = AtomicU64::new(0);
 
 /// Sets how long a fiber may run without a switch before it is reported. Zero disables the reports.
 /// The default is `SQUALL_WATCHDOG_MS`, or 100 ms.
+///
+/// Reports go to the logger of the `log` crate, or to standard error if there is none.
 pub fn set_watchdog(threshold: Duration) {
-    THRESHOLD_MS.store(threshold.as_millis().min(u64::MAX as u128) as u64, Ordering::Relaxed);
+    // Rounded up, because 0 ms would disable them.
+    let milliseconds = threshold.as_nanos().div_ceil(1_000_000);
+    IS_THRESHOLD_SET.store(true, Ordering::Relaxed);
+    THRESHOLD_MS.store(milliseconds.try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
     wake_watchdog();
 }
 
@@ -47,9 +54,12 @@ pub(crate) fn start() {
     START.call_once(|| {
         if let Ok(value) = std::env::var(THRESHOLD_VARIABLE) {
             match value.parse() {
+                Ok(_) if IS_THRESHOLD_SET.load(Ordering::Relaxed) => {}
                 Ok(milliseconds) => THRESHOLD_MS.store(milliseconds, Ordering::Relaxed),
                 Err(_) => {
-                    log::warn!("{THRESHOLD_VARIABLE}={value} is not a number of milliseconds")
+                    crate::warning!(
+                        "ignoring {THRESHOLD_VARIABLE}={value}: not a number of milliseconds"
+                    )
                 }
             }
         }
@@ -58,7 +68,7 @@ pub(crate) fn start() {
         probe::signal();
         match thread::Builder::new().name("squall-observer".into()).spawn(run) {
             Ok(watchdog) => crate::name::measure(watchdog.thread()),
-            Err(error) => log::warn!("no thread for the watchdog: {error}"),
+            Err(error) => crate::warning!("no thread for the watchdog: {error}"),
         }
     });
     wake_watchdog();
@@ -175,7 +185,7 @@ impl WorkerWatch {
         let switches = worker.switches.load(Ordering::Relaxed);
         if switches != self.switches || !worker.is_awake(shared) {
             if let Some(incident) = self.incident.take() {
-                log::warn!(
+                crate::warning!(
                     "fiber {}{} released worker {} after {} ms",
                     incident.fiber,
                     incident.name,
@@ -208,7 +218,7 @@ impl WorkerWatch {
             {
                 let name = running.name().map_or_else(String::new, |name| format!(" '{name}'"));
                 let cpu = thread_cpu_time(worker.thread_id()).saturating_sub(self.cpu_at_start);
-                log::warn!(
+                crate::warning!(
                     "fiber {}{name} blocks worker {}: {} ms without a switch, \
                      {} ms of CPU time\n{}",
                     running.fiber,

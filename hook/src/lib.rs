@@ -80,11 +80,21 @@ static CONSTRUCTOR: extern "C" fn() = {
 
 /// Workers of the default scheduler; 0 means one per processor.
 static WORKERS: AtomicUsize = AtomicUsize::new(0);
+/// The workers that it has started with; 0 before that.
+static WORKERS_STARTED: AtomicUsize = AtomicUsize::new(0);
 
 /// Sets the number of workers of the default scheduler, which runs the fibers that plain threads
-/// spawn. The default is one per processor. Has no effect after the first such spawn.
+/// spawn. The default, and 0, is one per processor. After the first such spawn the number cannot
+/// change, and a call with another one only logs a warning.
 pub fn set_workers(workers: usize) {
     WORKERS.store(workers, Ordering::Relaxed);
+    let started = WORKERS_STARTED.load(Ordering::Relaxed);
+    if started != 0 && started != default_config().threads {
+        squall_fiber::warning!(
+            "set_workers({workers}) has no effect, because the default scheduler has already \
+             started with {started}: call it before the first spawn, or create an IoManager"
+        );
+    }
 }
 
 /// Lists the name and address of every hook. `dlsym` returns that address if the hook is live.
@@ -115,10 +125,15 @@ pub fn spawn_named<T: Send + 'static>(
 }
 
 fn default_scheduler() -> std::io::Result<Scheduler> {
+    squall_iomanager::scheduler(default_config())
+        .inspect(|scheduler| WORKERS_STARTED.store(scheduler.workers(), Ordering::Relaxed))
+}
+
+fn default_config() -> SchedulerConfig {
     let mut config = SchedulerConfig::default();
     match WORKERS.load(Ordering::Relaxed) {
         0 => {}
         workers => config.threads = workers,
     }
-    squall_iomanager::scheduler(config)
+    config
 }

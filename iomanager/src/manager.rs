@@ -59,11 +59,8 @@ impl IoManager {
     /// them: it runs fibers during [`IoManager::stop`] or the drop.
     ///
     /// # Errors
-    /// Creating a thread or an epoll descriptor failed, or this is the fork of a process that had a
-    /// manager.
-    ///
-    /// # Panics
-    /// When `threads` is 0.
+    /// `InvalidInput` unless `threads` is from 1 to 32,768. Also if a thread or an epoll descriptor
+    /// cannot be created, or if this is the fork of a process that had a manager.
     pub fn new(threads: usize, use_caller: bool) -> io::Result<Self> {
         Self::with_extension(threads, use_caller, None)
     }
