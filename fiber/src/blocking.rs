@@ -180,7 +180,7 @@ impl Lane {
         let signal_mask = self.pool().signal_mask;
         sys::set_signal_mask(Some(signal_mask));
         // The thread has inherited the mode of one fiber, and serves all.
-        arch::set_float_control(arch::FLOAT_CONTROL_DEFAULT);
+        arch::FloatState::DEFAULT.install();
         while let Some(job) = self.next_job() {
             // SAFETY: `run` has made the job, and its fiber waits for the waker.
             unsafe { (job.run)(job.data) };

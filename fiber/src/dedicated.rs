@@ -7,6 +7,7 @@
 use crate::fiber::{Current, Inner, Runnable, Suspend, Wake};
 use crate::overflow::AlternateStack;
 use crate::reference::FiberRef;
+use crate::thread_state::CarrierState;
 use crate::tls::MallocCache;
 use crate::{arch, context, sys};
 use core::cell::Cell;
@@ -90,7 +91,8 @@ fn await_turn(fiber: &Inner, mut deadline: Option<Instant>) {
 pub(crate) fn carry(fiber: FiberRef) {
     let _signal_stack = AlternateStack::install();
     let own_pointer = arch::thread_pointer();
-    arch::set_float_control(arch::FLOAT_CONTROL_DEFAULT);
+    arch::FloatState::DEFAULT.install();
+    let carrier = CarrierState::default();
     await_turn(&fiber, None);
     fiber.dedicated.is_active.set(true);
     // SAFETY: this thread has exclusive access after each `await_turn`. It touches no thread-local
@@ -103,11 +105,11 @@ pub(crate) fn carry(fiber: FiberRef) {
         MallocCache::of_this_thread().inspect(|cache| cache.lend_to(tls));
         loop {
             fiber.trace.resumed();
-            fiber.thread_state.install();
+            fiber.thread_state.install(&carrier);
             arch::set_thread_pointer(tls.thread_pointer());
             coroutine.resume();
             arch::set_thread_pointer(own_pointer);
-            fiber.thread_state.remove();
+            fiber.thread_state.remove(&carrier);
             fiber.trace.waits(crate::metrics::coarse_now_ms());
             match fiber.switch.suspend.get() {
                 Suspend::End => break,

@@ -1,10 +1,12 @@
-//! The state of a thread that follows a fiber: its floating-point mode, its signal stack, and
-//! whether it runs a signal handler.
+//! The state of a thread that follows a fiber: its floating-point mode and exception flags, its
+//! signal stack, and whether it runs a signal handler.
 //!
-//! Between two fibers a thread has the default mode and its own signal stack. Only a fiber that
-//! differs pays for an exchange. Carriers call `install` and `remove`; the hooks call the rest.
+//! Between two fibers a thread has the default mode and its own signal stack. It keeps the last
+//! fiber's flags, because most programs raise "inexact" early and all their fibers inherit it. Only
+//! a fiber that differs pays for an exchange. Carriers call `install` and `remove`; the hooks call
+//! the rest.
 
-use crate::arch::{self, FLOAT_CONTROL_DEFAULT};
+use crate::arch::{self, FloatState};
 use crate::fiber::Current;
 use crate::sys;
 use core::cell::Cell;
@@ -19,11 +21,29 @@ const NO_STACK: stack_t =
 /// Lies in the frame of a running signal handler.
 const HANDLER_MARK: u64 = 0x5167_4E41_4C21_F00D;
 
+/// A carrier's floating-point state between two fibers. Reading the processor's would take longer.
+pub(crate) struct CarrierState(Cell<FloatState>);
+
+impl Default for CarrierState {
+    fn default() -> Self {
+        Self(Cell::new(FloatState::DEFAULT))
+    }
+}
+
+impl CarrierState {
+    /// Called after code that may have raised flags, such as a driver's.
+    #[inline(always)]
+    pub(crate) fn refresh(&self) {
+        self.0.set(FloatState::current());
+    }
+}
+
 #[repr(C)]
 pub(crate) struct ThreadState {
-    /// The fiber has another mode or a signal stack.
-    differs: Cell<bool>,
-    float_control: Cell<u32>,
+    /// With this state in the processor, a switch has nothing to do. It is `float`, or `NONE` if
+    /// the fiber has another mode or a signal stack.
+    needs_no_exchange: Cell<FloatState>,
+    float: Cell<FloatState>,
     /// The mark of the innermost signal handler; null outside.
     handler: Cell<*const u64>,
     /// The signal stack that is not installed: the carrier's while the fiber runs, else the
@@ -47,40 +67,48 @@ unsafe fn exchange_stack(new: Option<&stack_t>) -> io::Result<stack_t> {
 }
 
 impl ThreadState {
-    /// As a new thread does, the fiber inherits the caller's mode but no signal stack.
+    /// As a new thread does, the fiber inherits the caller's mode and flags but no signal stack.
     #[inline]
     pub(crate) fn inherit() -> Self {
-        let control = arch::float_control();
-        Self {
-            differs: Cell::new(control != FLOAT_CONTROL_DEFAULT),
-            float_control: Cell::new(control),
+        let state = Self {
+            needs_no_exchange: Cell::new(FloatState::NONE),
+            float: Cell::new(FloatState::NONE),
             handler: Cell::new(ptr::null()),
             spare_stack: Cell::new(None),
-        }
+        };
+        state.save(FloatState::current());
+        state
+    }
+
+    #[inline(always)]
+    fn save(&self, float: FloatState) {
+        let is_ordinary = float == float.with_default_mode() && !self.has_signal_stack();
+        self.float.set(float);
+        self.needs_no_exchange.set(if is_ordinary { float } else { FloatState::NONE });
     }
 
     /// Called before the fiber is resumed.
     #[inline(always)]
-    pub(crate) fn install(&self) {
-        if self.differs.get() {
-            self.exchange(self.float_control.get());
+    pub(crate) fn install(&self, carrier: &CarrierState) {
+        if self.needs_no_exchange.get() != carrier.0.get() {
+            self.exchange(carrier, self.float.get());
         }
     }
 
     /// Called after the fiber has suspended or ended.
     #[inline(always)]
-    pub(crate) fn remove(&self) {
-        let control = arch::float_control();
-        if control != FLOAT_CONTROL_DEFAULT || self.differs.get() {
-            self.float_control.set(control);
-            self.differs.set(control != FLOAT_CONTROL_DEFAULT || self.has_signal_stack());
-            self.exchange(FLOAT_CONTROL_DEFAULT);
+    pub(crate) fn remove(&self, carrier: &CarrierState) {
+        let float = FloatState::current();
+        if float != self.needs_no_exchange.get() {
+            self.save(float);
+            carrier.0.set(float);
+            self.exchange(carrier, float.with_default_mode());
         }
     }
 
     #[cold]
-    fn exchange(&self, float_control: u32) {
-        arch::set_float_control(float_control);
+    fn exchange(&self, carrier: &CarrierState, float: FloatState) {
+        float.replace(carrier.0.replace(float));
         if let Some(stack) = self.spare_stack.get() {
             // SAFETY: its owner keeps the stack mapped.
             self.spare_stack.set(unsafe { exchange_stack(Some(&stack)) }.ok());
@@ -124,7 +152,7 @@ impl Current<'_> {
         let old = unsafe { exchange_stack(new) }?;
         if new.is_some() && !had_stack {
             state.spare_stack.set(Some(old));
-            state.differs.set(true);
+            state.needs_no_exchange.set(FloatState::NONE);
         }
         if new.is_some_and(|new| (new.ss_flags & libc::SS_DISABLE) != 0) {
             state.disable_signal_stack();

@@ -14,6 +14,9 @@ use std::time::Duration;
 unsafe extern "C" {
     safe fn fegetround() -> i32;
     safe fn fesetround(mode: i32) -> i32;
+    safe fn feclearexcept(flags: i32) -> i32;
+    safe fn feraiseexcept(flags: i32) -> i32;
+    safe fn fetestexcept(flags: i32) -> i32;
     safe fn __res_state() -> *mut [u64; 2];
 }
 
@@ -46,6 +49,36 @@ fn rounding_mode_is_kept_and_inherited_but_not_shared() {
     let (ends, other) = (|| assert_eq!(fesetround(UPWARD), 0), || assert_eq!(fegetround(), 0));
     for tls in [Tls::Private, Tls::Shared] {
         on_one_worker(tls, [keeps, other, ends, other]);
+    }
+}
+
+/// On x86_64, glibc raises the first two flags in MXCSR and the others in the x87 unit.
+#[test]
+fn exception_flags_are_kept_and_inherited_but_not_shared() {
+    const FLAGS: [i32; 5] =
+        if cfg!(target_arch = "aarch64") { [1, 2, 4, 8, 16] } else { [1, 4, 8, 16, 32] };
+    const ALL: i32 = FLAGS[0] | FLAGS[1] | FLAGS[2] | FLAGS[3] | FLAGS[4];
+    let raises = || {
+        for flag in FLAGS {
+            feclearexcept(ALL);
+            feraiseexcept(flag);
+            let raised = fetestexcept(ALL);
+            assert_eq!(spawn(|| fetestexcept(ALL)).join().unwrap(), raised);
+            yield_now();
+            assert_eq!((fetestexcept(ALL), raised & flag), (raised, flag));
+        }
+    };
+    let clears = || {
+        for _ in 0..20 {
+            assert_eq!(fetestexcept(ALL), 0);
+            feclearexcept(ALL);
+            yield_now();
+        }
+    };
+    let ends = || assert_eq!(feraiseexcept(ALL), 0);
+    for tls in [Tls::Private, Tls::Shared] {
+        feclearexcept(ALL);
+        on_one_worker(tls, [raises, clears, ends, clears]);
     }
 }
 

@@ -92,19 +92,42 @@ pub(crate) fn strip_signature(mut return_address: usize) -> usize {
     return_address
 }
 
-/// Round to nearest with all exceptions masked.
-pub(crate) const FLOAT_CONTROL_DEFAULT: u32 = 0;
+/// The floating-point environment: the flags of FPSR above the mode of FPCR.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FloatState(u64);
 
-/// Reads rounding, flush-to-zero and exception masks.
-#[inline(always)]
-pub(crate) fn float_control() -> u32 {
-    let control: u64;
-    // SAFETY: only reads the register.
-    unsafe { asm!("mrs {}, fpcr", out(reg) control, options(nomem, nostack, preserves_flags)) };
-    control as u32
-}
+impl FloatState {
+    /// Round to nearest, with all exceptions masked and none raised.
+    pub(crate) const DEFAULT: Self = Self(0);
+    /// Differs from every state of the processor.
+    pub(crate) const NONE: Self = Self(u64::MAX);
+    const MODE: u64 = 0xFFFF_FFFF;
 
-pub(crate) fn set_float_control(control: u32) {
-    // SAFETY: the register has had this value.
-    unsafe { asm!("msr fpcr, {}", in(reg) u64::from(control), options(nomem, nostack)) };
+    #[inline(always)]
+    pub(crate) fn current() -> Self {
+        let (mode, flags): (u64, u64);
+        // SAFETY: only reads the registers.
+        unsafe {
+            asm!("mrs {}, fpcr", "mrs {}, fpsr", out(reg) mode, out(reg) flags,
+                options(nomem, nostack, preserves_flags));
+        }
+        Self((flags << 32) | mode)
+    }
+
+    /// Keeps only the exception flags.
+    #[inline(always)]
+    pub(crate) fn with_default_mode(self) -> Self {
+        Self(self.0 & !Self::MODE)
+    }
+
+    /// Makes this the processor's state instead of `current`.
+    pub(crate) fn replace(self, current: Self) {
+        // SAFETY: the register has had this value.
+        unsafe { asm!("msr fpsr, {}", in(reg) self.0 >> 32, options(nomem, nostack)) };
+        // A write of the mode drains the pipeline.
+        if self.0 & Self::MODE != current.0 & Self::MODE {
+            // SAFETY: as above.
+            unsafe { asm!("msr fpcr, {}", in(reg) self.0 & Self::MODE, options(nomem, nostack)) };
+        }
+    }
 }

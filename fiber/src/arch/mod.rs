@@ -1,5 +1,5 @@
 //! What differs between processors: the thread pointer, the system-call instruction, the
-//! floating-point mode, and the registers that a backtrace starts from. No policy, no stack switch.
+//! floating-point state, and the registers that a backtrace starts from. No policy, no stack switch.
 //!
 //! Every target file supplies the same items.
 
@@ -12,3 +12,12 @@ pub(crate) use aarch64::*;
 mod x86_64;
 #[cfg(target_arch = "x86_64")]
 pub(crate) use x86_64::*;
+
+impl FloatState {
+    /// Makes this the processor's state, and returns the previous one.
+    pub(crate) fn install(self) -> Self {
+        let previous = Self::current();
+        self.replace(previous);
+        previous
+    }
+}

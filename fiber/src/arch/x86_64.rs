@@ -94,25 +94,48 @@ pub(crate) fn strip_signature(return_address: usize) -> usize {
     return_address
 }
 
-/// Round to nearest with all exceptions masked: the x87 control word above MXCSR.
-pub(crate) const FLOAT_CONTROL_DEFAULT: u32 = 0x037F_1F80;
+/// The floating-point environment. From bit 0: MXCSR, and the x87 control word and exception flags.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FloatState(u64);
 
-/// Reads rounding, precision, flush-to-zero and exception masks, without the status flags.
-#[inline(always)]
-pub(crate) fn float_control() -> u32 {
-    let (mut sse, mut x87) = (MaybeUninit::<u32>::uninit(), MaybeUninit::<u16>::uninit());
-    // SAFETY: the instructions fill the two variables.
-    unsafe {
-        asm!("stmxcsr [{}]", "fnstcw [{}]", in(reg) sse.as_mut_ptr(), in(reg) x87.as_mut_ptr(),
-            options(nostack, preserves_flags));
-        (u32::from(x87.assume_init()) << 16) | (sse.assume_init() & 0xFFC0)
+impl FloatState {
+    /// Round to nearest, with all exceptions masked and none raised.
+    pub(crate) const DEFAULT: Self = Self(0x0000_037F_1F80);
+    /// Differs from every state of the processor.
+    pub(crate) const NONE: Self = Self(u64::MAX);
+    const FLAGS: u64 = 0x00FF_0000_003F;
+
+    #[inline(always)]
+    pub(crate) fn current() -> Self {
+        let (mut sse, mut control) = (MaybeUninit::<u32>::uninit(), MaybeUninit::<u16>::uninit());
+        let status: u16;
+        // SAFETY: the instructions fill the three variables.
+        unsafe {
+            asm!("stmxcsr [{}]", "fnstcw [{}]", "fnstsw ax", in(reg) sse.as_mut_ptr(),
+                in(reg) control.as_mut_ptr(), out("ax") status, options(nostack, preserves_flags));
+            let x87 = (u64::from(status as u8) << 16) | u64::from(control.assume_init());
+            Self((x87 << 16) | u64::from(sse.assume_init()))
+        }
     }
-}
 
-pub(crate) fn set_float_control(control: u32) {
-    let (sse, x87) = (control & 0xFFFF, (control >> 16) as u16);
-    // SAFETY: reads the two variables. `fnclex` keeps another fiber's x87 flag from trapping here.
-    unsafe {
-        asm!("ldmxcsr [{}]", "fnclex", "fldcw [{}]", in(reg) &sse, in(reg) &x87, options(nostack))
-    };
+    /// Keeps only the exception flags.
+    #[inline(always)]
+    pub(crate) fn with_default_mode(self) -> Self {
+        // Set while a raised x87 exception is not masked.
+        const PENDING: u64 = 0x80 << 32;
+        Self(Self::DEFAULT.0 | (self.0 & Self::FLAGS & !PENDING))
+    }
+
+    /// Makes this the processor's state instead of `current`.
+    pub(crate) fn replace(self, current: Self) {
+        let [sse, control, status] = [0, 16, 32].map(|shift| u32::from((self.0 >> shift) as u16));
+        // SAFETY: the register has had this value.
+        unsafe { asm!("ldmxcsr [{}]", in(reg) &sse, options(nostack)) };
+        if self.0 >> 16 != current.0 >> 16 {
+            // Only the whole environment can set x87 flags. Its registers are empty in a call.
+            let environment: [u32; 7] = [control, status, 0xFFFF, 0, 0, 0, 0];
+            // SAFETY: reads the array. `fnclex` keeps another fiber's flag from trapping here.
+            unsafe { asm!("fnclex", "fldenv [{}]", in(reg) &environment, options(nostack)) };
+        }
+    }
 }

@@ -164,8 +164,7 @@ impl Worker {
         let _alternate_stack = AlternateStack::install();
         probe::unblock_signal();
         self.thread_id.store(sys::thread_id(), Ordering::SeqCst);
-        let float_control = arch::float_control();
-        arch::set_float_control(arch::FLOAT_CONTROL_DEFAULT);
+        let float_state = arch::FloatState::DEFAULT.install();
         watchdog::worker_woke();
         context::set_worker(Arc::as_ptr(shared), self);
         self.switch.begin();
@@ -215,7 +214,7 @@ impl Worker {
             });
         }
         context::set_worker(core::ptr::null(), core::ptr::null());
-        arch::set_float_control(float_control);
+        float_state.install();
         self.thread_id.store(0, Ordering::SeqCst);
     }
 

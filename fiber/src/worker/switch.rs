@@ -7,6 +7,7 @@
 use super::Worker;
 use super::chain::{self, Carrier};
 use crate::fiber::{FiberMemory, Inner, Runnable, Suspend, Tls};
+use crate::thread_state::CarrierState;
 use crate::tls::MallocCache;
 use crate::{arch, context};
 use core::cell::Cell;
@@ -20,6 +21,7 @@ pub(super) struct SwitchState {
     pub(super) deferred: Cell<Option<Runnable>>,
     /// Turns until the next poll.
     pub(super) runs_left: Cell<u32>,
+    carrier: CarrierState,
     thread: Cell<Thread>,
     malloc_cache: Cell<Option<MallocCache>>,
 }
@@ -73,7 +75,7 @@ impl Carrier for Worker {
         self.switches.store(self.switches.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         self.budget.refill();
         fiber.trace.resumed();
-        fiber.thread_state.install();
+        fiber.thread_state.install(&self.switch.carrier);
         // SAFETY: access to the fiber is exclusive, and the two words are this thread's.
         unsafe {
             if let Some(tls) = &(*fiber.memory.get()).tls {
@@ -95,7 +97,7 @@ impl Carrier for Worker {
             if last.tls == Tls::Shared {
                 last.switch.errno.set(*self.switch.thread.get().errno);
             }
-            last.thread_state.remove();
+            last.thread_state.remove(&self.switch.carrier);
             last
         }
     }
@@ -151,6 +153,7 @@ impl Worker {
         if unsafe { (*fiber.memory.get()).coroutine.is_none() } {
             self.start(&fiber);
         }
+        self.switch.carrier.refresh();
         chain::run(self, fiber);
     }
 
@@ -219,7 +222,7 @@ impl Worker {
                 memory.stack.iter().for_each(|stack| owned.stacks.note_use(stack));
                 memory.tls.iter().for_each(|tls| owned.blocks.renew(tls));
             });
-            ended.thread_state.remove();
+            ended.thread_state.remove(&worker.switch.carrier);
             next.set_memory(memory);
             worker.enter(&next);
             next.begin_thread();
