@@ -3,7 +3,7 @@
 //! A hook in a fiber calls the [`Os`] of the fiber's scheduler: [`RealOs`], unless the scheduler
 //! has an [`OsExtension`]. Each implementation defines its own descriptors.
 //!
-//! Futexes involve only memory, so every implementation shares `futex.rs`.
+//! Futexes involve only memory, so every implementation shares `futex/`.
 
 use crate::errno::Result;
 use crate::real;

@@ -65,6 +65,11 @@ fn signals_and_children_match_glibc() {
 }
 
 #[test]
+fn futex_operations_match_the_kernel() {
+    check_scenarios("futexes", &[]);
+}
+
+#[test]
 fn blocked_workers_are_freed() {
     check_scenarios("blocking", &[]);
 }

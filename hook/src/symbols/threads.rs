@@ -35,7 +35,7 @@ pub(super) unsafe extern "C" fn syscall(
 /// As for the system call.
 #[inline(never)]
 unsafe fn hooked_syscall(number: c_long, arguments: [c_long; 6]) -> c_long {
-    if number != libc::SYS_futex {
+    if !futex::is_futex_call(number) {
         return in_world_or(
             // SAFETY: by the contract.
             |current, world| unsafe { syscall_in_world(current, world, number, arguments) },
@@ -45,9 +45,9 @@ unsafe fn hooked_syscall(number: c_long, arguments: [c_long; 6]) -> c_long {
     }
     in_fiber_or!(
         // SAFETY: by the contract.
-        |current, os| return_long(unsafe { futex::futex(Some((current, os)), arguments) }),
+        |current, os| return_long(unsafe { futex::futex(Some((current, os)), number, arguments) }),
         // SAFETY: as above.
-        || return_long(unsafe { futex::futex(None, arguments) }),
+        || return_long(unsafe { futex::futex(None, number, arguments) }),
     )
 }
 

@@ -235,11 +235,47 @@ fn requeueing_says_how_many_it_reached() {
             raw(notes, "none there", requeue(&to, operation, 1, 9, &from, 0));
             raw(notes, "one woken, two moved", requeue(&from, operation, 1, 2, &to, 0));
             raw(notes, "one left", wake(&from, 9));
-            // Requeued threads wait here. Fibers got a spurious wake-up instead.
-            let moved = wake(&to, 9);
-            notes.push(format!("{}", moved == 2 || moved == 0));
+            raw(notes, "two moved", wake(&to, 9));
             waiting.into_iter().for_each(|waiter| waiter());
         }
+    });
+}
+
+#[test]
+fn waking_with_an_operation_reaches_both_words() {
+    differ(true, |notes| {
+        let words = [(); 2].map(|()| Arc::new(AtomicU32::new(0)));
+        let waiting = words.each_ref().map(|word| waiters(word, &[u32::MAX; 2]));
+        thread::sleep(pause());
+        for comparison in [libc::FUTEX_OP_CMP_NE, libc::FUTEX_OP_CMP_GT] {
+            let change = libc::FUTEX_OP(libc::FUTEX_OP_ADD, 3, comparison, 0) as u32;
+            raw(notes, "woken", requeue(&words[0], libc::FUTEX_WAKE_OP, 1, 9, &words[1], change));
+            notes.push(format!("{words:?}"));
+        }
+        waiting.into_iter().flatten().for_each(|waiter| waiter());
+    });
+}
+
+#[test]
+fn priority_inheritance_futex_excludes() {
+    differ(true, |notes| {
+        let shared = Arc::new([0, 0].map(AtomicU32::new));
+        let count = |shared: Arc<[AtomicU32; 2]>| {
+            let [lock, counter] = &*shared;
+            let call = |command| futex(lock, command | FUTEX_PRIVATE_FLAG, 0, NO_TIME, 0);
+            for _ in 0..5 {
+                assert_eq!(call(libc::FUTEX_LOCK_PI), 0);
+                let seen = counter.load(Ordering::Relaxed);
+                thread::sleep(pause() / 10);
+                counter.store(seen + 1, Ordering::Relaxed);
+                assert_eq!(call(libc::FUTEX_UNLOCK_PI), 0);
+            }
+        };
+        let [one, two, three] = [(); 3].map(|()| Arc::clone(&shared));
+        let others = [companion(move || count(one)), companion(move || count(two))];
+        thread::spawn(move || count(three)).join().unwrap();
+        others.into_iter().for_each(|other| other());
+        notes.push(format!("{shared:?}"));
     });
 }
 

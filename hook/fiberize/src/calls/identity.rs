@@ -3,7 +3,7 @@
 //! A query about a fiber goes to its carrier, or else to a thread with the workers' state. A change
 //! pins the fiber first.
 
-use super::{Call, Word, descriptors, error_of, fail, signals, waits};
+use super::{Call, Word, descriptors, error_of, fail, signals};
 use crate::carrier::{Carrier, Spare};
 use crate::place::{self, Place};
 use crate::report::Reason;
@@ -146,8 +146,8 @@ fn create_timer(call: Call) -> Word {
 
 /// Serves a function that is one system call, whose arguments begin at index `first`.
 fn system_call(call: Call, number: Word, first: usize) -> Word {
-    if number == libc::SYS_futex {
-        return futex(call);
+    if let Some(result) = super::futex::serve(call, number) {
+        return result;
     }
     let own = Thread::current().filter(|_| !is_forked_child());
     let inner = Call { words: sys::padded(&call.words[first..]), ..call };
@@ -192,17 +192,8 @@ fn system_call(call: Call, number: Word, first: usize) -> Word {
     }
 }
 
-fn futex(call: Call) -> Word {
-    let command = call.int(2) & !(libc::FUTEX_PRIVATE_FLAG | libc::FUTEX_CLOCK_REALTIME);
-    match command {
-        _ if (call.int(2) & libc::FUTEX_PRIVATE_FLAG) == 0 => unhooked(call),
-        libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET => waits::restartable(call),
-        _ => call.hook(),
-    }
-}
-
 /// Repeats a call that the monitor's signal has ended.
-fn unhooked(call: Call) -> Word {
+pub(super) fn unhooked(call: Call) -> Word {
     loop {
         let interruptions = monitor::interruptions();
         let result = call.libc();

@@ -63,6 +63,7 @@ macro_rules! symbol {
 }
 
 mod descriptors;
+mod futex;
 mod identity;
 mod lifecycle;
 mod processes;
