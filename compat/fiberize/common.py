@@ -95,8 +95,9 @@ def serving(command: Command) -> Iterator[subprocess.Popen[bytes]]:
             process.wait(60)
 
 
-def compiled(name: str) -> str:
-    subprocess.run(["cc", "-O2", "-pthread", PROGRAMS / f"{name}.c", "-o", name], check=True)
+def compiled(name: str, *libraries: str) -> str:
+    source = PROGRAMS / f"{name}.c"
+    subprocess.run(["cc", "-O2", "-pthread", source, *libraries, "-o", name], check=True)
     return f"./{name}"
 
 

@@ -12,10 +12,26 @@ from functools import partial
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
-from common import CACHE, MODES, PORT, PROGRAMS, URL, isolated, mariadb, run, serving, sysbench
+from common import (
+    CACHE,
+    MODES,
+    PORT,
+    PROGRAMS,
+    URL,
+    Command,
+    compiled,
+    isolated,
+    mariadb,
+    run,
+    serving,
+    sysbench,
+)
 
 # By the name of a check: "ok", or what else has happened.
 Results = dict[str, str]
+RUNS = 20
+ERLANG: Command = ["escript", "-c", PROGRAMS / "messages.erl"]
+GUILE: Command = ["guile", "--no-auto-compile", PROGRAMS / "collector.scm"]
 
 
 def expect(output: str, pattern: str = "") -> str:
@@ -166,6 +182,34 @@ def tools(prefix: list[str]) -> Results:
     return {name: expect(run([*prefix, "sh", "-c", text])) for name, text in scripts.items()}
 
 
+def repeated(command: Command, expected: str, prefix: list[str]) -> Results:
+    """For programs whose faults depend on the order of their threads."""
+    return {
+        f"run {number}": expect(run([*prefix, *command], seconds=30), expected)
+        for number in range(RUNS)
+    }
+
+
+def qt(prefix: list[str]) -> Results:
+    flags = run(["pkg-config", "--cflags", "--libs", "Qt5Core"]).splitlines()[0].split()
+    run(["g++", "-std=c++17", "-fPIC", PROGRAMS / "qt.cpp", *flags, "-o", "qt"])
+    return repeated(["./qt"], "4000 4 4 100\n", prefix)
+
+
+def fastcgi(prefix: list[str]) -> Results:
+    address = f"127.0.0.1:{PORT}"
+
+    def get(number: int) -> bool:
+        client = ["env", f"QUERY_STRING={number}", "cgi-fcgi", "-bind", "-connect", address]
+        return run(client, seconds=10).endswith(f"\n{number}\nexit 0")
+
+    program, results = compiled("fastcgi", "-lfcgi"), {}
+    for number in range(RUNS):
+        with serving([*prefix, program, address]), ThreadPoolExecutor(8) as pool:
+            results[f"run {number}"] = verdict(all(pool.map(get, range(32))))
+    return results
+
+
 SUITES = "threading thread queue threadsignals socket subprocess signal asyncio ssl sqlite3"
 # Each case with the program or folder that it needs.
 CASES: dict[str, tuple[object, Callable[[list[str]], Results]]] = {
@@ -185,6 +229,10 @@ CASES: dict[str, tuple[object, Callable[[list[str]], Results]]] = {
     "pgbench": ("/usr/lib/postgresql", pgbench),
     "mariadb": ("sysbench", mysql),
     "tools": ("git", tools),
+    "erlang": ("escript", partial(repeated, ERLANG, "^2515505000\n")),
+    "guile": ("guile", partial(repeated, GUILE, "^31360000\n")),
+    "qt": ("qmake", qt),
+    "fastcgi": ("cgi-fcgi", fastcgi),
 }
 
 
