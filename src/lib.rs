@@ -81,12 +81,13 @@ pub mod thread;
 struct Tutorial;
 
 pub use squall_fiber::{
-    Backtrace, BlockingMetrics, Builder, Dump, Fiber, FiberInfo, FiberLocal, FiberState, Frame,
-    GuardMethod, Interrupt, JoinHandle, Metrics, Profile, SchedulerMetrics, Scope,
-    ScopedJoinHandle, Tls, WaitKind, WorkerMetrics, block_on, current, dump, dump_on_signal,
-    fiber_local, fibers, is_cancelled, metrics, park, park_timeout, profile_off_cpu,
-    profile_on_cpu, scope, set_watchdog, shield, sleep, spawn, spawn_local, sync, with_deadline,
-    yield_now,
+    AllFailed, Backtrace, BlockingMetrics, Builder, CancellationToken, Dump, Fiber, FiberInfo,
+    FiberLocal, FiberState, Frame, Group, GroupBuilder, GuardMethod, Interrupt, JoinHandle,
+    JoinSet, Member, Metrics, Profile, SchedulerMetrics, Scope, ScopedJoinHandle, Tls, WaitKind,
+    WorkerMetrics, block_on, check_interrupt, current, deadline, dump, dump_on_signal, fiber_local,
+    fibers, first_ok, group, is_cancelled, metrics, park, park_timeout, profile_off_cpu,
+    profile_on_cpu, scope, set_watchdog, shield, sleep, spawn, spawn_local, sync, try_sleep,
+    try_sleep_until, with_deadline, with_deadline_at, yield_now,
 };
 pub use squall_hook::{Os, OsExtension, doctor, set_workers};
 pub use squall_iomanager::{Event, IoManager};

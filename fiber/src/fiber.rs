@@ -7,7 +7,7 @@
 //!    queued it. [`Runnable`] represents this right, which covers the fiber's memory and timer. The
 //!    two sides of a switch, which never run together, share [`SwitchData`].
 //! 3. The worker that runs the fiber writes `home`, so it is stable while the fiber is parked.
-//! 4. `limits` and `locals` belong to the fiber itself.
+//! 4. `limits`, `locals` and the innermost of `regions` belong to the fiber itself.
 //! 5. `scheduler` is valid until the fiber has ended.
 
 use crate::backtrace::UnwindInfo;
@@ -19,10 +19,11 @@ use crate::local::Locals;
 use crate::metrics::HookCounts;
 use crate::name::Name;
 use crate::reference::FiberRef;
+use crate::region::Regions;
 use crate::registry::Slot;
 use crate::scheduler::Shared;
 use crate::stack::FiberStack;
-use crate::state::{State, WakeResult};
+use crate::state::{Causes, State, WakeResult};
 use crate::task::Task;
 use crate::thread_state::ThreadState;
 use crate::timer::TimerId;
@@ -205,6 +206,7 @@ pub(crate) struct Inner {
     /// The generation of the wait inside `park`, 0 when there is none.
     park_generation: AtomicU64,
     pub(crate) locals: OnceCell<heap::Box<Locals>>,
+    pub(crate) regions: Regions,
 }
 
 // SAFETY: the rules at the top of this file order all accesses to non-atomic fields. Their values
@@ -260,6 +262,7 @@ impl Inner {
             wait_detail: AtomicU64::new(0),
             limits: Cell::default(),
             locals: OnceCell::new(),
+            regions: Regions::new(),
         }
     }
 
@@ -305,6 +308,14 @@ impl Inner {
 
     pub(crate) fn cancel(&self) {
         self.after(self.state.cancel());
+        self.regions.cancel();
+    }
+
+    /// Ends the current wait if a cancellation applies to it. Returns whether it did.
+    pub(crate) fn end_cancelled_wait(&self) -> bool {
+        let woken = self.state.cancel_current_wait();
+        self.after(woken);
+        woken != WakeResult::Stale
     }
 
     /// # Safety
@@ -575,6 +586,8 @@ impl Fiber {
     /// `ECANCELED`) or return early (sleeps, [`crate::park`]). This excludes [`crate::shield`] and
     /// waits that cannot fail: std and parking_lot locks, joins, started blocking-pool calls.
     ///
+    /// It reaches the members of the fiber's [groups](crate::group()), but no other fiber.
+    ///
     /// # Blocking
     /// Never.
     pub fn cancel(&self) {
@@ -668,14 +681,11 @@ impl<'a> Current<'a> {
     #[inline]
     pub fn begin_interruptible_wait(self, kind: WaitKind, detail: u64) -> Wait<'a> {
         let inner = self.inner;
-        if inner.limits.get().shielded {
-            return self.begin_wait(kind, detail);
-        }
         inner.wait_kind.store(kind as u8, Ordering::Relaxed);
         inner.wait_detail.store(detail, Ordering::Relaxed);
         Wait {
             current: self,
-            generation: inner.state.begin_interruptible(),
+            generation: inner.state.begin_interruptible(inner.limits.get().causes),
             is_interruptible: true,
         }
     }
@@ -752,12 +762,12 @@ impl Wait<'_> {
         let limits = self.current.inner.limits.get();
         let state = &self.current.inner.state;
         if self.is_interruptible {
-            if state.is_cancel_pending() {
+            if state.is_cancel_pending(limits.causes) {
                 let wake = state.end(self.generation, Wake::Cancelled);
                 return self.end_without_wait(wake);
             }
-        } else if !limits.shielded
-            && let Some(wake) = state.enable_cancel(self.generation)
+        } else if limits.causes != Causes::NONE
+            && let Some(wake) = state.enable_cancel(self.generation, limits.causes)
         {
             return self.end_without_wait(wake);
         }

@@ -1,7 +1,8 @@
 //! The API that mirrors `std::thread`: `spawn`, `Builder`, `JoinHandle`, `sleep` and `park`.
 
 use crate::context::with_current;
-use crate::fiber::{Current, Fiber, Tls, WaitKind};
+use crate::fiber::{Current, Fiber, Tls, WaitKind, Wake};
+use crate::interrupt::{Interrupt, check_interrupt};
 use crate::name::Name;
 use crate::reference::FiberRef;
 use crate::scheduler;
@@ -302,6 +303,39 @@ pub fn sleep(duration: Duration) {
         }
         _ => thread::sleep(duration),
     });
+}
+
+/// As [`sleep`], but reports an early end, so that `?` leaves a retry loop.
+///
+/// # Errors
+/// What interrupted the sleep, or was pending when it began.
+///
+/// # Blocking
+/// Suspends the fiber or blocks the thread.
+pub fn try_sleep(duration: Duration) -> Result<(), Interrupt> {
+    with_current(|current| match current {
+        Some(current) if current.may_suspend() => {
+            let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+            let end = Instant::now().checked_add(duration);
+            match current.begin_wait(WaitKind::Sleep, nanoseconds).block_interruptible(end) {
+                Wake::Cancelled => Err(Interrupt::Cancelled),
+                Wake::Expired => Err(Interrupt::DeadlineExceeded),
+                Wake::Ready | Wake::TimedOut | Wake::Closed => Ok(()),
+            }
+        }
+        _ => check_interrupt().map(|()| thread::sleep(duration)),
+    })
+}
+
+/// As [`try_sleep`], until a point in time.
+///
+/// # Errors
+/// As [`try_sleep`].
+///
+/// # Blocking
+/// As [`try_sleep`].
+pub fn try_sleep_until(end: Instant) -> Result<(), Interrupt> {
+    try_sleep(end.saturating_duration_since(Instant::now()))
 }
 
 /// Waits for [`Fiber::unpark`], unless that was called since the last `park`. Outside a fiber,

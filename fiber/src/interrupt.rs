@@ -6,12 +6,15 @@
 
 use crate::context::with_current;
 use crate::fiber::{Current, Inner, Wake};
+use crate::state::Causes;
+use core::panic::Location;
+use core::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Why a fiber's waits end early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Interrupt {
-    /// [`crate::JoinHandle::cancel`] or [`crate::Fiber::cancel`] was called.
+    /// The fiber, its [group](crate::group()) or a [token](crate::CancellationToken) was cancelled.
     Cancelled,
     /// The deadline of an enclosing [`with_deadline`] has passed.
     DeadlineExceeded,
@@ -27,11 +30,19 @@ impl From<Interrupt> for Wake {
 }
 
 /// The current effect of [`with_deadline`] and [`shield`].
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     /// The earliest deadline of the enclosing [`with_deadline`]s, up to the innermost shield.
     pub(crate) deadline: Option<Instant>,
-    pub(crate) shielded: bool,
+    /// The cancellations that apply. A shield removes all, and a region inside it adds its own.
+    pub(crate) causes: Causes,
+}
+
+impl Default for Limits {
+    #[inline]
+    fn default() -> Self {
+        Self { deadline: None, causes: Causes::ALL }
+    }
 }
 
 /// Restores a fiber's limits when dropped, also by a panic.
@@ -50,7 +61,9 @@ impl Drop for Restore<'_> {
 /// `ETIMEDOUT` and sleeps return early. The earliest of nested deadlines applies.
 ///
 /// It interrupts neither computation nor waits that cannot fail: std and parking_lot locks, joins,
-/// started blocking-pool calls. Outside a fiber it only calls `f`.
+/// started blocking-pool calls. It reaches the members of [groups](crate::group()) inside `f`.
+///
+/// Nothing interrupts a plain thread. There it prints a warning, once, and only calls `f`.
 ///
 /// ```
 /// use std::time::{Duration, Instant};
@@ -67,15 +80,66 @@ impl Drop for Restore<'_> {
 ///
 /// # Blocking
 /// As `f` does.
+#[track_caller]
 pub fn with_deadline<T>(duration: Duration, f: impl FnOnce() -> T) -> T {
+    warn_outside_fiber("with_deadline");
     // A deadline past the end of the clock never comes.
-    let deadline = Instant::now().checked_add(duration);
-    let earliest = |outer: Limits| outer.deadline.into_iter().chain(deadline).min();
-    with_limits(|outer| Limits { deadline: earliest(outer), ..outer }, f)
+    with_deadline_if_any(Instant::now().checked_add(duration), f)
+}
+
+/// As [`with_deadline`], with a point in time. Several calls and fibers can share it.
+///
+/// # Blocking
+/// As `f` does.
+#[track_caller]
+pub fn with_deadline_at<T>(deadline: Instant, f: impl FnOnce() -> T) -> T {
+    warn_outside_fiber("with_deadline_at");
+    with_deadline_if_any(Some(deadline), f)
+}
+
+pub(crate) fn with_deadline_if_any<T>(deadline: Option<Instant>, f: impl FnOnce() -> T) -> T {
+    with_limits(|outer| Limits { deadline: earliest(outer.deadline, deadline), ..outer }, f)
+}
+
+/// `None` is a deadline that never comes.
+pub(crate) fn earliest(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
+    one.into_iter().chain(other).min()
+}
+
+/// Reports the process's first attempt to interrupt a plain thread.
+#[track_caller]
+pub(crate) fn warn_outside_fiber(function: &str) {
+    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+    if !crate::in_fiber() && !HAS_WARNED.swap(true, Ordering::Relaxed) {
+        crate::warning!(
+            "{function} at {} has no effect, because nothing interrupts a plain thread: call it in \
+             a fiber, such as the one that `squall::main(|| ...)` starts",
+            Location::caller()
+        );
+    }
+}
+
+/// Returns the deadline that applies to the caller's waits, for example to send it to a server.
+///
+/// # Blocking
+/// Never.
+pub fn deadline() -> Option<Instant> {
+    with_current(|current| current?.inner().limits.get().deadline)
+}
+
+/// Fails if a wait would be interrupted now. Code that computes for long calls it regularly.
+///
+/// # Errors
+/// The cancellation or the deadline that applies to the caller. A [`shield`] hides both.
+///
+/// # Blocking
+/// Never.
+pub fn check_interrupt() -> Result<(), Interrupt> {
+    with_current(|current| current?.interruption()).map_or(Ok(()), Err)
 }
 
 /// Calls `f` with cancellation and outer deadlines disabled, so that cleanup code can still wait. A
-/// [`with_deadline`] inside `f` applies. Outside a fiber it only calls `f`.
+/// [`with_deadline`], group or token inside `f` applies. Outside a fiber it only calls `f`.
 ///
 /// ```
 /// let fiber = squall_fiber::spawn(|| {
@@ -92,7 +156,7 @@ pub fn with_deadline<T>(duration: Duration, f: impl FnOnce() -> T) -> T {
 /// # Blocking
 /// As `f` does.
 pub fn shield<T>(f: impl FnOnce() -> T) -> T {
-    with_limits(|_| Limits { deadline: None, shielded: true }, f)
+    with_limits(|_| Limits { deadline: None, causes: Causes::NONE }, f)
 }
 
 fn with_limits<T>(change: impl FnOnce(Limits) -> Limits, f: impl FnOnce() -> T) -> T {
@@ -105,19 +169,21 @@ fn with_limits<T>(change: impl FnOnce(Limits) -> Limits, f: impl FnOnce() -> T) 
     })
 }
 
-/// Whether the caller is a cancelled fiber, also inside a [`shield`]. For code that never waits.
+/// Whether the calling fiber, or its group or token, is cancelled, also inside a [`shield`].
 ///
 /// # Blocking
 /// Never.
 pub fn is_cancelled() -> bool {
-    with_current(|current| current.is_some_and(|current| current.inner().state.is_cancelled()))
+    with_current(|current| {
+        current.is_some_and(|current| current.inner().state.is_cancelled(Causes::ALL))
+    })
 }
 
 impl Current<'_> {
     /// Returns what would end an interruptible wait now. For calls that cannot stop once started.
     pub fn interruption(self) -> Option<Interrupt> {
         let limits = self.inner().limits.get();
-        if !limits.shielded && self.inner().state.is_cancelled() {
+        if self.inner().state.is_cancelled(limits.causes) {
             return Some(Interrupt::Cancelled);
         }
         let deadline = limits.deadline?;

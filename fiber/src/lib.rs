@@ -25,9 +25,9 @@
 
 /// Implements `Debug` with the given fields. Unlike the derive, it needs no `T: Debug`.
 macro_rules! impl_debug {
-    ($(<$param:ident>)? $name:ident $(<$($argument:tt),+>)?
+    ($(<$($param:ident),+>)? $name:ident $(<$($argument:tt),+>)?
         $(, |$this:ident| $($field:ident: $value:expr),+)?) => {
-        impl<$($param)?> core::fmt::Debug for $name $(<$($argument),+>)? {
+        impl<$($($param),+)?> core::fmt::Debug for $name $(<$($argument),+>)? {
             fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
                 $(let $this = self;)?
                 f.debug_struct(stringify!($name))
@@ -51,10 +51,12 @@ mod dedicated;
 mod driver;
 mod dump;
 mod duration;
+mod entry;
 mod fiber;
 #[doc(hidden)]
 pub mod foreign;
 mod future;
+mod group;
 mod handle;
 pub mod heap;
 mod interrupt;
@@ -67,6 +69,7 @@ mod probe;
 mod profile;
 mod queue;
 mod reference;
+mod region;
 mod registry;
 mod renamed;
 mod scheduler;
@@ -80,6 +83,7 @@ mod task;
 mod thread_state;
 mod timer;
 mod tls;
+mod token;
 mod unwind;
 mod warning;
 mod watchdog;
@@ -95,10 +99,16 @@ pub use dump::{Dump, FiberInfo, FiberState, dump, dump_on_signal, fibers};
 pub use duration::Rounded;
 pub use fiber::{Current, Fiber, Tls, Wait, WaitKind, Wake, Waker};
 pub use future::block_on;
+#[doc(hidden)]
+pub use group::OpenGroup;
+pub use group::{AllFailed, Group, GroupBuilder, JoinSet, Member, first_ok, group};
 pub use handle::{
-    Builder, JoinHandle, current, park, park_timeout, sleep, spawn, spawn_local, yield_now,
+    Builder, JoinHandle, current, park, park_timeout, sleep, spawn, spawn_local, try_sleep,
+    try_sleep_until, yield_now,
 };
-pub use interrupt::{Interrupt, is_cancelled, shield, with_deadline};
+pub use interrupt::{
+    Interrupt, check_interrupt, deadline, is_cancelled, shield, with_deadline, with_deadline_at,
+};
 pub use local::FiberLocal;
 pub use metrics::{
     BlockingMetrics, Metrics, SchedulerMetrics, WorkerMetrics, current_metrics, metrics,
@@ -112,6 +122,7 @@ pub use scheduler::{
 pub use scope::{Scope, ScopedJoinHandle, scope};
 pub use stack::{GuardMethod, STACK_BYTES_DEFAULT, guard_method, stack_high_water_bytes};
 pub use tls::{forget_pthread_key, note_pthread_key, support as private_tls_support};
+pub use token::CancellationToken;
 #[doc(hidden)]
 pub use warning::WarningSite;
 pub use watchdog::set_watchdog;

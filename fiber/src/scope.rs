@@ -3,6 +3,7 @@
 use crate::completion::Completion;
 use crate::fiber::{Fiber, WaitKind};
 use crate::handle::Builder;
+use crate::region::{Inheritance, Region};
 use crate::scheduler;
 use crate::task::Task;
 use core::marker::PhantomData;
@@ -18,6 +19,8 @@ struct Data {
     /// Fibers that panicked and were not joined.
     panicked: AtomicUsize,
     all_ended: Completion,
+    /// Only for a scope inside a region.
+    inheritance: Option<Inheritance>,
 }
 
 impl Data {
@@ -40,6 +43,10 @@ impl_debug!(Scope<'_, '_>);
 
 /// Calls `f` with a scope, and waits for every fiber spawned in it.
 ///
+/// The fibers are independent, as threads are; those of a [`group`](crate::group()) end as one.
+/// Only inside a group or [`CancellationToken::run`](crate::CancellationToken::run) do they inherit
+/// the caller's cancellation and deadline.
+///
 /// ```
 /// let mut numbers = [1, 2, 3];
 /// squall_fiber::scope(|scope| {
@@ -59,10 +66,12 @@ pub fn scope<'env, F, T>(f: F) -> T
 where
     F: for<'scope> FnOnce(&'scope Scope<'scope, 'env>) -> T,
 {
+    let region = Region::open_nested();
     let data = Arc::new(Data {
         running: AtomicUsize::new(1),
         panicked: AtomicUsize::new(0),
         all_ended: Completion::new(),
+        inheritance: region.as_ref().map(Region::inheritance),
     });
     let scope = Scope { data: Arc::clone(&data), scope: PhantomData, env: PhantomData };
     let result = catch_unwind(AssertUnwindSafe(|| f(&scope)));
@@ -116,7 +125,10 @@ impl Builder {
         let result = Arc::new(crate::lock::Lock::new(None));
         let (data, writer) = (Arc::clone(&scope.data), Arc::clone(&result));
         let entry: Box<dyn FnOnce() + Send + 'scope> = Box::new(move || {
-            let outcome = catch_unwind(AssertUnwindSafe(f));
+            let outcome = catch_unwind(AssertUnwindSafe(|| match &data.inheritance {
+                Some(inheritance) => inheritance.apply(f),
+                None => f(),
+            }));
             if outcome.is_err() {
                 data.panicked.fetch_add(1, Ordering::Relaxed);
             }

@@ -1,4 +1,4 @@
-//! A fiber's wait state: one atomic word and a cancellation flag.
+//! A fiber's wait state: one atomic word and two cancellation flags.
 //!
 //! The word packs a generation, the reason of the last wake-up, and a phase:
 //!
@@ -12,16 +12,16 @@
 //!    that knows the generation may end the wait.
 //! 2. Each wait has its own generation, so a late timer or event cannot end a later wait.
 //! 3. The thread that turns `Parked` into `Running` gains exclusive access and queues the fiber.
-//! 4. During a wait, the reason's bits say whether cancellation may end it.
+//! 4. During a wait, the reason's bits are the [`Causes`] of cancellation that may end it.
 //!
 //! Nothing here allocates or blocks. Loom models are at the end of the file.
 
 use crate::asymmetric_fence;
 use crate::fiber::Wake;
 #[cfg(not(loom))]
-use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use core::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 #[cfg(loom)]
-use loom::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use loom::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 const PHASE_MASK: u64 = 0b11;
 const RUNNING: u64 = 0;
@@ -29,9 +29,36 @@ const WAITING: u64 = 1;
 const PARKED: u64 = 2;
 const REASON_SHIFT: u32 = 2;
 const REASON_MASK: u64 = 0b11 << REASON_SHIFT;
-/// See rule 4.
-const INTERRUPTIBLE: u64 = 1 << REASON_SHIFT;
 const GENERATION_SHIFT: u32 = 4;
+
+/// A set of the two ways to be cancelled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Causes(u8);
+
+impl Causes {
+    pub(crate) const NONE: Self = Self(0);
+    /// `Fiber::cancel`. Its flag is never cleared.
+    pub(crate) const FIBER: Self = Self(1);
+    /// The token of the innermost region. The fiber clears the flag when it changes regions.
+    pub(crate) const REGION: Self = Self(2);
+    pub(crate) const ALL: Self = Self::FIBER.with(Self::REGION);
+
+    pub(crate) const fn with(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    /// Whether it has at least one of `others`.
+    #[inline]
+    pub(crate) fn includes(self, others: Self) -> bool {
+        (self.0 & others.0) != 0
+    }
+
+    /// See rule 4.
+    #[inline]
+    fn bits(self) -> u64 {
+        u64::from(self.0) << REASON_SHIFT
+    }
+}
 
 fn reason_bits(reason: Wake) -> u64 {
     match reason {
@@ -72,15 +99,15 @@ pub(crate) enum WakeResult {
 
 pub(crate) struct State {
     word: AtomicU64,
-    /// Never cleared.
-    cancelled: AtomicBool,
+    /// The [`Causes`] that have happened.
+    cancelled: AtomicU8,
 }
 
 impl State {
     pub(crate) const WORD_OFFSET: usize = core::mem::offset_of!(State, word);
 
     pub(crate) fn new() -> Self {
-        Self { word: AtomicU64::new(1 << GENERATION_SHIFT), cancelled: AtomicBool::new(false) }
+        Self { word: AtomicU64::new(1 << GENERATION_SHIFT), cancelled: AtomicU8::new(0) }
     }
 
     /// Returns the generation of the current or last wait.
@@ -93,8 +120,9 @@ impl State {
         (self.word.load(Ordering::Relaxed) & PHASE_MASK) == RUNNING
     }
 
-    pub(crate) fn is_cancelled(&self) -> bool {
-        self.cancelled.load(Ordering::Acquire)
+    #[inline]
+    pub(crate) fn is_cancelled(&self, causes: Causes) -> bool {
+        Causes(self.cancelled.load(Ordering::Acquire)).includes(causes)
     }
 
     /// Begins a wait and returns its generation. Called by the fiber.
@@ -109,19 +137,19 @@ impl State {
 
     /// Begins a wait with cancellation enabled. The fiber then checks [`State::is_cancel_pending`].
     #[inline]
-    pub(crate) fn begin_interruptible(&self) -> u64 {
+    pub(crate) fn begin_interruptible(&self, causes: Causes) -> u64 {
         let generation = self.generation() + 1;
         self.word
-            .store((generation << GENERATION_SHIFT) | INTERRUPTIBLE | WAITING, Ordering::Release);
+            .store((generation << GENERATION_SHIFT) | causes.bits() | WAITING, Ordering::Release);
         generation
     }
 
     /// No cancellation is lost: the fiber writes the word and reads the flag, `cancel` does the
     /// reverse, and an asymmetric fence separates both pairs. So one side sees the other's write.
     #[inline]
-    pub(crate) fn is_cancel_pending(&self) -> bool {
+    pub(crate) fn is_cancel_pending(&self, causes: Causes) -> bool {
         asymmetric_fence::light();
-        self.cancelled.load(Ordering::Acquire)
+        self.is_cancelled(causes)
     }
 
     /// Lets cancellation end the current wait. Returns the reason if it is over. Called by the
@@ -131,18 +159,18 @@ impl State {
     /// the fiber misses the flag, `cancel` sees this wait or a later state, and the argument
     /// repeats for the next wait. If both see each other, the compare-exchange picks one.
     #[inline]
-    pub(crate) fn enable_cancel(&self, generation: u64) -> Option<Wake> {
+    pub(crate) fn enable_cancel(&self, generation: u64, causes: Causes) -> Option<Wake> {
         let waiting = (generation << GENERATION_SHIFT) | WAITING;
         let enabled = self.word.compare_exchange(
             waiting,
-            waiting | INTERRUPTIBLE,
+            waiting | causes.bits(),
             Ordering::SeqCst,
             Ordering::Acquire,
         );
         sequentially_consistent_for_loom();
         match enabled {
             Err(word) => Some(reason_of(word)),
-            Ok(_) if !self.cancelled.load(Ordering::SeqCst) => None,
+            Ok(_) if !Causes(self.cancelled.load(Ordering::SeqCst)).includes(causes) => None,
             Ok(_) => Some(self.end(generation, Wake::Cancelled)),
         }
     }
@@ -155,11 +183,21 @@ impl State {
         }
     }
 
-    /// Sets the flag and ends an interruptible wait.
-    pub(crate) fn cancel(&self) -> WakeResult {
-        self.cancelled.store(true, Ordering::SeqCst);
+    /// Sets a flag. Unless the caller is the fiber, it continues as [`State::cancel`] does.
+    pub(crate) fn mark(&self, cause: Causes) {
+        self.cancelled.fetch_or(cause.0, Ordering::SeqCst);
         // See `enable_cancel`.
         sequentially_consistent_for_loom();
+    }
+
+    /// Called by the fiber, between two waits.
+    pub(crate) fn unmark_region(&self) {
+        self.cancelled.fetch_and(!Causes::REGION.0, Ordering::SeqCst);
+    }
+
+    /// Sets the fiber's flag and ends an interruptible wait.
+    pub(crate) fn cancel(&self) -> WakeResult {
+        self.mark(Causes::FIBER);
         // Ending a visible wait needs no heavy fence.
         match self.cancel_current_wait() {
             WakeResult::Stale => {}
@@ -170,9 +208,12 @@ impl State {
         self.cancel_current_wait()
     }
 
-    fn cancel_current_wait(&self) -> WakeResult {
+    /// Ends the current wait if one of its causes has happened. The flags are read after the word,
+    /// so a late call cannot end a wait that began after the fiber left the cancelled region.
+    pub(crate) fn cancel_current_wait(&self) -> WakeResult {
         let word = self.word.load(Ordering::SeqCst);
-        if (word & PHASE_MASK) != RUNNING && (word & INTERRUPTIBLE) != 0 {
+        let happened = Causes(self.cancelled.load(Ordering::SeqCst));
+        if (word & PHASE_MASK) != RUNNING && (word & happened.bits()) != 0 {
             self.wake(word >> GENERATION_SHIFT, Wake::Cancelled)
         } else {
             WakeResult::Stale
@@ -262,7 +303,7 @@ mod loom_tests {
         /// Waits as `Wait::block_interruptible` and the worker do. True if the fiber is left
         /// parked.
         fn wait(&self, generation: u64) -> bool {
-            self.state.enable_cancel(generation).is_none()
+            self.state.enable_cancel(generation, Causes::ALL).is_none()
                 && self.state.outcome().is_none()
                 && self.state.park()
         }
@@ -292,11 +333,11 @@ mod loom_tests {
                 thread::spawn(move || model.note(model.state.cancel()))
             };
             // One wait ends immediately; only the canceller can end the second.
-            let first = model.state.begin_interruptible();
-            let _ = model.state.is_cancel_pending();
+            let first = model.state.begin_interruptible(Causes::ALL);
+            let _ = model.state.is_cancel_pending(Causes::ALL);
             model.state.abandon(first);
-            model.state.begin_interruptible();
-            let parked = !model.state.is_cancel_pending()
+            model.state.begin_interruptible(Causes::ALL);
+            let parked = !model.state.is_cancel_pending(Causes::ALL)
                 && model.state.outcome().is_none()
                 && model.state.park();
             canceller.join().unwrap();
@@ -323,6 +364,22 @@ mod loom_tests {
             // The next interruptible wait is cancelled.
             assert!(!model.wait(model.state.begin()));
             assert_eq!(model.state.outcome(), Some(Wake::Cancelled));
+        });
+    }
+
+    #[test]
+    fn loom_a_region_does_not_cancel_a_wait_after_its_end() {
+        loom::model(|| {
+            let model = Model::new();
+            model.state.mark(Causes::REGION);
+            let canceller = {
+                let model = Arc::clone(&model);
+                thread::spawn(move || model.note(model.state.cancel_current_wait()))
+            };
+            model.state.unmark_region();
+            assert!(model.wait(model.state.begin()));
+            canceller.join().unwrap();
+            assert_eq!(model.state.outcome(), None);
         });
     }
 

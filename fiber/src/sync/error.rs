@@ -3,6 +3,7 @@
 use crate::fiber::Wake;
 use crate::interrupt::Interrupt;
 use core::fmt;
+use std::io;
 
 /// Why a wait with a timeout has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +41,7 @@ impl From<Interrupt> for WaitError {
 
 impl WaitError {
     /// For a wait that had no time limit of its own.
-    pub(super) fn into_interrupt(self) -> Interrupt {
+    pub(crate) fn into_interrupt(self) -> Interrupt {
         match self {
             WaitError::Cancelled => Interrupt::Cancelled,
             WaitError::DeadlineExceeded => Interrupt::DeadlineExceeded,
@@ -56,6 +57,24 @@ impl fmt::Display for Interrupt {
 }
 
 impl std::error::Error for Interrupt {}
+
+/// Gives the error of an interrupted hooked call: `ECANCELED` or `ETIMEDOUT`. Its kind is never
+/// `Interrupted`, which std's loops would retry.
+impl From<Interrupt> for io::Error {
+    fn from(interrupt: Interrupt) -> Self {
+        WaitError::from(interrupt).into()
+    }
+}
+
+/// Gives `ECANCELED` or `ETIMEDOUT`.
+impl From<WaitError> for io::Error {
+    fn from(error: WaitError) -> Self {
+        Self::from_raw_os_error(match error {
+            WaitError::Cancelled => libc::ECANCELED,
+            WaitError::TimedOut | WaitError::DeadlineExceeded => libc::ETIMEDOUT,
+        })
+    }
+}
 
 /// Why [`Receiver::recv`](super::Receiver::recv) returned no value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

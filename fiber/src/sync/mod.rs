@@ -44,6 +44,7 @@ mod rwlock;
 mod select;
 mod semaphore;
 mod shim;
+mod signal;
 #[cfg(not(loom))]
 mod spin_lock;
 mod wait;
@@ -63,3 +64,6 @@ pub use rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 pub use select::{Operation, Receiving, Sending, select, select_timeout, try_select};
 pub use semaphore::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 pub use wait_group::{Task, WaitGroup};
+
+pub(crate) use signal::Signal;
+pub(crate) use wait::{Reason, WaitLimit};

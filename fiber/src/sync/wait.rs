@@ -59,16 +59,16 @@ use std::time::{Duration, Instant};
 
 /// What may end a wait besides a grant.
 #[derive(Clone, Copy)]
-pub(super) struct WaitLimit {
+pub(crate) struct WaitLimit {
     deadline: Option<Instant>,
     is_interruptible: bool,
 }
 
 impl WaitLimit {
-    pub(super) const ENDLESS: Self = Self { deadline: None, is_interruptible: false };
-    pub(super) const INTERRUPTIBLE: Self = Self { deadline: None, is_interruptible: true };
+    pub(crate) const ENDLESS: Self = Self { deadline: None, is_interruptible: false };
+    pub(crate) const INTERRUPTIBLE: Self = Self { deadline: None, is_interruptible: true };
 
-    pub(super) fn at_most(timeout: Duration) -> Self {
+    pub(crate) fn at_most(timeout: Duration) -> Self {
         // A deadline past the end of the clock never comes.
         Self { deadline: Instant::now().checked_add(timeout), is_interruptible: true }
     }
@@ -76,13 +76,13 @@ impl WaitLimit {
 
 /// How a dump shows the wait.
 #[derive(Clone, Copy)]
-pub(super) struct Reason {
+pub(crate) struct Reason {
     kind: WaitKind,
     detail: u64,
 }
 
 impl Reason {
-    pub(super) fn new<T>(kind: WaitKind, on: &T) -> Self {
+    pub(crate) fn new<T>(kind: WaitKind, on: &T) -> Self {
         Self { kind, detail: ptr::from_ref(on) as u64 }
     }
 

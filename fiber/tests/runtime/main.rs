@@ -4,6 +4,7 @@ mod abandon;
 mod cancellation;
 mod fiber_locals;
 mod futures;
+mod groups;
 mod lifecycle;
 mod scope;
 mod spawn_local;
