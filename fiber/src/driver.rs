@@ -92,3 +92,16 @@ impl Unpark for Word {
         sys::futex_wake(&self.0, 1);
     }
 }
+
+impl crate::Current<'_> {
+    /// Whether a simulation may make the fiber wait here, between any two instructions. The result
+    /// covers the runtime's locks only with debug assertions.
+    #[doc(hidden)]
+    pub fn is_preemptible(self) -> bool {
+        self.has_private_tls()
+            && self.inner().state.is_running()
+            && !crate::lock::is_held()
+            && !std::thread::panicking()
+            && self.may_suspend()
+    }
+}

@@ -73,6 +73,20 @@ fn deadlines(shared: &Shared) -> HashMap<u64, Instant> {
 }
 
 impl FiberInfo {
+    /// Lists the fibers of the caller's scheduler that have this extension, with backtraces. For a
+    /// simulation, where none of them runs.
+    #[doc(hidden)]
+    pub fn of_extension(extension: &(dyn core::any::Any + Send + Sync)) -> Vec<Self> {
+        context::with_scheduler(|shared| {
+            let Some(shared) = shared else { return Vec::new() };
+            let mut all = shared.registry.all();
+            all.retain(|fiber| {
+                fiber.extension.is_some_and(|own| core::ptr::addr_eq(own, extension))
+            });
+            all.iter().map(|fiber| Self::with_backtrace(shared, fiber)).collect()
+        })
+    }
+
     fn of(fiber: &Inner) -> Self {
         let trace = &fiber.trace;
         let (waits_for, wait_detail) = fiber.waits_for();

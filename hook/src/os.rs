@@ -355,10 +355,7 @@ where
         let before = unsafe { *errno };
         let result = match current.extension() {
             None => f(current, &RealOs),
-            Some(extension) => match extension.downcast_ref::<OsExtension>() {
-                Some(OsExtension(os)) => f(current, *os),
-                None => f(current, &RealOs),
-            },
+            Some(extension) => f(current, enter_extension(current, extension)),
         };
         if result >= R::default() {
             // SAFETY: as above.
@@ -366,4 +363,18 @@ where
         }
         Some(result)
     })
+}
+
+/// Returns the `Os` of a fiber that has an extension. A simulation may run other fibers first.
+#[cold]
+#[inline(never)]
+fn enter_extension(
+    current: Current<'_>,
+    extension: &'static (dyn core::any::Any + Send + Sync),
+) -> &'static dyn Os {
+    let Some(&OsExtension(os)) = extension.downcast_ref() else { return &RealOs };
+    if let Some(world) = os.world() {
+        world.preempt(current);
+    }
+    os
 }

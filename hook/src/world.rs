@@ -6,7 +6,7 @@
 
 use crate::errno::{Errno, Result};
 use crate::os::{AddressMut, Buffer, BufferMut, Os, OsExtension};
-use core::ffi::{CStr, c_int};
+use core::ffi::{CStr, c_int, c_void};
 use core::mem::MaybeUninit;
 use squall_fiber::{Current, with_current};
 use std::ffi::CString;
@@ -168,6 +168,84 @@ pub trait World: Os {
     fn log(&self, current: Current<'_>, line: &str, is_panic: bool);
     /// Records an unsupported call and returns its error.
     fn refuse(&self, current: Current<'_>, call: &'static str) -> Errno;
+
+    /// Runs before a call that may wait, and before an atomic operation of the program. The world
+    /// may run other fibers first, as a kernel may run other threads.
+    fn preempt(&self, _: Current<'_>) {}
+    /// Runs in each round of a loop that spins until another fiber has made progress.
+    fn spin(&self, _: Current<'_>) {}
+
+    /// `pthread_create`. `main` returns the thread's exit value.
+    fn spawn_thread(
+        &self,
+        current: Current<'_>,
+        stack_bytes: usize,
+        main: Box<dyn FnOnce() -> usize + Send>,
+    ) -> Result<libc::pthread_t> {
+        let _ = (stack_bytes, main);
+        Err(self.refuse(current, "pthread_create"))
+    }
+    /// `pthread_join`: the thread's exit value.
+    fn join_thread(&self, current: Current<'_>, _: libc::pthread_t) -> Result<usize> {
+        Err(self.refuse(current, "pthread_join"))
+    }
+    /// `pthread_detach`. Returns false if the thread is not the world's.
+    fn detach_thread(&self, _: Current<'_>, _: libc::pthread_t) -> bool {
+        false
+    }
+    /// Notes the name that the calling thread has given itself.
+    fn name_thread(&self, _: Current<'_>, _: &[u8]) {}
+
+    /// Returns the absolute path of an open directory, or for AT_FDCWD of the working directory.
+    fn path_of(&self, current: Current<'_>, _: RawFd) -> Result<CString> {
+        Err(self.refuse(current, "a path below a directory"))
+    }
+    /// `chdir`.
+    fn change_directory(&self, current: Current<'_>, _: &CStr) -> Result<()> {
+        Err(self.refuse(current, "chdir"))
+    }
+    /// `chmod`, `fchmod`.
+    fn set_mode(&self, current: Current<'_>, _: FileName<'_>, _: u32) -> Result<()> {
+        Err(self.refuse(current, "chmod"))
+    }
+    /// `renameat2` with RENAME_NOREPLACE.
+    fn rename_to_new(&self, current: Current<'_>, _from: &CStr, _to: &CStr) -> Result<()> {
+        Err(self.refuse(current, "renameat2"))
+    }
+}
+
+impl dyn World + '_ {
+    /// Combines the two arguments that name a file in `openat` and its relatives.
+    ///
+    /// # Errors
+    /// If `name` is relative and `directory` is no open directory.
+    pub fn path_below(
+        &self,
+        current: Current<'_>,
+        directory: RawFd,
+        name: &CStr,
+    ) -> Result<CString> {
+        if directory == libc::AT_FDCWD || matches!(name.to_bytes(), [] | [b'/', ..]) {
+            return Ok(name.to_owned());
+        }
+        let path = [self.path_of(current, directory)?.as_bytes(), b"/", name.to_bytes()].concat();
+        CString::new(path).map_err(|_| Errno::INVAL)
+    }
+}
+
+/// Implements `pthread_join`, and returns its error number.
+pub(crate) fn join(
+    current: Current<'_>,
+    world: &dyn World,
+    thread: libc::pthread_t,
+    value: Option<&mut *mut c_void>,
+) -> c_int {
+    match (world.join_thread(current, thread), value) {
+        (Err(errno), _) => return errno.0,
+        (Ok(result), Some(value)) => *value = result as *mut c_void,
+        (Ok(_), None) => {}
+    }
+    0
 }
 
 /// Calls `world` in a fiber that has a [`World`], else `plain`. Threads pay a load and a branch.

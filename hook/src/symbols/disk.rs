@@ -29,10 +29,9 @@ unsafe fn open_in_fiber(
     let name = unsafe { CStr::from_ptr(name) };
     return_int(match os.world() {
         None => disk::open(current, directory, name, flags, mode),
-        Some(world) if directory == libc::AT_FDCWD || name.to_bytes().starts_with(b"/") => {
-            world.open(current, name, flags, mode)
-        }
-        Some(world) => Err(world.refuse(current, "openat below a directory")),
+        Some(world) => world
+            .path_below(current, directory, name)
+            .and_then(|path| world.open(current, &path, flags, mode)),
     })
 }
 

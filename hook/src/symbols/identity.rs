@@ -125,6 +125,9 @@ wrappers!(
 
     /// The runtime owns a fiber's control block: glibc must not free it.
     fn pthread_detach(thread: pthread_t) -> c_int {
+        if crate::in_world_or(|current, world| world.detach_thread(current, thread), || false) {
+            return 0;
+        }
         if_own(thread, |_| 0, || real::pthread_detach(thread))
     }
 
@@ -183,9 +186,9 @@ fn truncated(name: &[u8]) -> [u8; NAME_BYTES] {
 /// `name` is a C string or has 16 bytes.
 unsafe fn set_name(name: *const c_char) -> c_int {
     // SAFETY: by the contract.
-    NAME.set(truncated(unsafe {
-        core::slice::from_raw_parts(name.cast(), libc::strnlen(name, NAME_BYTES))
-    }));
+    let name = unsafe { core::slice::from_raw_parts(name.cast(), libc::strnlen(name, NAME_BYTES)) };
+    NAME.set(truncated(name));
+    crate::in_world_or(|current, world| world.name_thread(current, name), || ());
     0
 }
 

@@ -193,9 +193,12 @@ fiber_hooks!(
     /// glibc must not see a fiber join itself: version 2.43 takes the fiber for ended and frees it.
     fn pthread_join(thread: pthread_t, value: *mut *mut c_void) -> c_int {
         // SAFETY: the caller's own arguments, valid while it waits.
-        |_, _| unsafe {
+        |current, os| unsafe {
             if is_caller(thread) {
                 return libc::EDEADLK;
+            }
+            if let Some(world) = os.world() {
+                return crate::world::join(current, world, thread, value.as_mut());
             }
             // Save a pool thread if the target has already ended.
             match real::pthread_tryjoin_np(thread, value) {
