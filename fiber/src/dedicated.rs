@@ -5,8 +5,8 @@
 //! When it has ended, a worker frees its memory, and the thread ends with all that was changed.
 
 use crate::fiber::{Current, Inner, Runnable, Suspend, Wake};
-use crate::overflow::AlternateStack;
 use crate::reference::FiberRef;
+use crate::signal_stack::{AlternateStack, StackMemory};
 use crate::thread_state::CarrierState;
 use crate::tls::MallocCache;
 use crate::{arch, context, sys};
@@ -42,6 +42,8 @@ pub(crate) struct Dedicated {
     pub(crate) is_inherited: Cell<bool>,
     /// The fiber shares values that are not `Send` with others on its worker.
     pub(crate) is_forbidden: Cell<bool>,
+    /// Holds the frame of the signal handler in which the fiber has left its worker.
+    pub(crate) handler_stack: Cell<Option<StackMemory>>,
 }
 
 /// A new thread that waits for its fiber. It has inherited the kernel's state from its creator.
@@ -106,6 +108,7 @@ pub(crate) fn carry(fiber: FiberRef) {
         loop {
             fiber.trace.resumed();
             fiber.thread_state.install(&carrier);
+            fiber.install_signal_stack();
             arch::set_thread_pointer(tls.thread_pointer());
             coroutine.resume();
             arch::set_thread_pointer(own_pointer);
@@ -118,6 +121,7 @@ pub(crate) fn carry(fiber: FiberRef) {
             }
         }
         fiber.dedicated.is_active.set(false);
+        fiber.dedicated.handler_stack.take();
         // The worker must adopt it again, because this thread's malloc cache ends here.
         fiber.switch.worker.set(core::ptr::null());
         fiber.scheduler().workers[fiber.home.load(Ordering::Relaxed)]

@@ -442,7 +442,7 @@ impl Inner {
             std::process::exit(0);
         }
         // A destructor may unmap the signal stack and leave it installed.
-        self.thread_state.disable_signal_stack();
+        self.thread_state.signal_stack.disable();
         if let Some(locals) = self.locals.get() {
             or_abort("a fiber-local panicked while it was dropped", || locals.drop_all());
         }

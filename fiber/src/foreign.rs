@@ -13,11 +13,13 @@ use crate::scheduler::{Scheduler, take_ids};
 use crate::stack::StackCache;
 use crate::task::Task;
 use crate::tls::{self, TlsCache};
-use crate::{arch, dedicated, heap, watchdog};
+use crate::{arch, dedicated, heap, signal_stack, sys, watchdog};
 use core::ops::Range;
 use core::sync::atomic::Ordering;
 use std::sync::OnceLock;
 use std::time::Duration;
+
+pub use crate::signal_stack::StackMemory;
 
 /// The kernel's limit for a thread's name, with the final NUL.
 pub const NAME_BYTES: usize = 16;
@@ -147,6 +149,30 @@ pub unsafe fn leave_workers(current: Current<'_>) {
     unsafe { current.inner().suspend(Suspend::Dedicate) };
 }
 
+/// As [`leave_workers`], in a signal handler. The fiber keeps the signal stack with the handler's
+/// frame until it rejoins the workers. The worker continues with `signal_stack` and `mask`.
+///
+/// # Safety
+/// The fiber runs on a worker, blocks all signals, and has interrupted no code of the runtime.
+pub unsafe fn leave_workers_in_handler(current: Current<'_>, signal_stack: StackMemory, mask: u64) {
+    let fiber = current.inner();
+    // SAFETY: by the contract. From the exchange on, the frame is on no thread's signal stack.
+    unsafe {
+        fiber.dedicated.handler_stack.set(signal_stack::take_from_worker(fiber, signal_stack));
+        sys::set_signal_mask(Some(mask));
+        leave_workers(current);
+    }
+}
+
+/// Lets the fiber suspend again if the interrupted code has left a handler by `longjmp`.
+///
+/// # Safety
+/// The kernel has passed the context to the caller, which is that fiber.
+pub unsafe fn forget_left_handler(current: Current<'_>, context: *const libc::ucontext_t) {
+    // SAFETY: by the contract.
+    current.is_handler_above(Some(unsafe { arch::interrupted_registers(context.cast()) }.sp));
+}
+
 /// Continues on a worker.
 ///
 /// # Safety
@@ -184,8 +210,15 @@ pub fn holds_loader_lock() -> bool {
 /// `f` does not unwind, and has captured no thread-local.
 #[inline(never)]
 pub unsafe fn as_kernel_thread(f: &mut dyn FnMut()) {
-    let Some(original) = tls::original_thread_pointer() else { return f() };
     let own = arch::thread_pointer();
+    // On its own thread the fiber may have replaced the list by which `tls` finds the pointer.
+    let of_carrier = crate::with_current(|current| {
+        let current = current.filter(|current| current.inner().dedicated.is_active.get())?;
+        // SAFETY: only reads the thread pointer.
+        let distance = current.carrier().wrapping_sub(unsafe { libc::pthread_self() });
+        Some(own.wrapping_add(distance as usize))
+    });
+    let Some(original) = of_carrier.or_else(tls::original_thread_pointer) else { return f() };
     // SAFETY: both blocks belong to this thread, and this function uses no thread-local.
     unsafe {
         arch::set_thread_pointer(original);

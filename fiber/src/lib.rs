@@ -75,6 +75,7 @@ mod renamed;
 mod scheduler;
 mod scope;
 mod signal;
+mod signal_stack;
 mod stack;
 mod state;
 pub mod sync;

@@ -10,7 +10,6 @@ use core::cell::UnsafeCell;
 use core::ffi::{c_int, c_void};
 use core::fmt::{self, Write as _};
 use core::mem::MaybeUninit;
-use core::ptr::NonNull;
 use core::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::io::Write;
 use std::sync::OnceLock;
@@ -154,41 +153,5 @@ impl fmt::Write for RawStderr {
         // SAFETY: the buffer is live.
         unsafe { sys::raw_syscall(libc::SYS_write, args) };
         Ok(())
-    }
-}
-
-/// A signal stack for the overflow handler. std's is too small, and foreign threads have none.
-pub(crate) struct AlternateStack {
-    previous: libc::stack_t,
-    memory: NonNull<u8>,
-}
-
-const ALTERNATE_STACK_BYTES: usize = 256 * 1024;
-
-impl AlternateStack {
-    /// Installs one on this thread until it is dropped. On failure the current one stays.
-    pub(crate) fn install() -> Option<Self> {
-        // SAFETY: a new mapping aliases nothing, and it lives until `drop`.
-        unsafe {
-            let memory = sys::map(ALTERNATE_STACK_BYTES)?;
-            let ss_sp = memory.as_ptr().cast();
-            let stack = libc::stack_t { ss_sp, ss_flags: 0, ss_size: ALTERNATE_STACK_BYTES };
-            let mut previous: libc::stack_t = MaybeUninit::zeroed().assume_init();
-            if libc::sigaltstack(&stack, &mut previous) != 0 {
-                sys::unmap(memory, ALTERNATE_STACK_BYTES);
-                return None;
-            }
-            Some(Self { previous, memory })
-        }
-    }
-}
-
-impl Drop for AlternateStack {
-    fn drop(&mut self) {
-        // SAFETY: the thread still owns the previous stack, and no handler runs on this one.
-        unsafe {
-            libc::sigaltstack(&self.previous, core::ptr::null_mut());
-            sys::unmap(self.memory, ALTERNATE_STACK_BYTES);
-        }
     }
 }

@@ -152,7 +152,7 @@ extern "C" fn on_signal(_signal: c_int, _info: *mut libc::siginfo_t, context: *m
         result.name_length = fiber.name.as_ref().map(|name| name.copy_to(&mut result.name));
         result.stack_depth = top - at.sp;
         result.chain.clear();
-        if fiber.thread_state.has_signal_stack() {
+        if fiber.thread_state.signal_stack.is_installed() {
             // The program's signal stack may be too small for the unwinder.
             return result.chain.push(at.pc);
         }

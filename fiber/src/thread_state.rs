@@ -8,16 +8,12 @@
 
 use crate::arch::{self, FloatState};
 use crate::fiber::Current;
-use crate::sys;
+use crate::signal_stack::SignalStack;
 use core::cell::Cell;
 use core::ops::Range;
 use core::ptr;
 use core::sync::atomic::Ordering;
-use libc::stack_t;
-use std::io;
 
-const NO_STACK: stack_t =
-    stack_t { ss_sp: ptr::null_mut(), ss_flags: libc::SS_DISABLE, ss_size: 0 };
 /// Lies in the frame of a running signal handler.
 const HANDLER_MARK: u64 = 0x5167_4E41_4C21_F00D;
 
@@ -41,29 +37,12 @@ impl CarrierState {
 #[repr(C)]
 pub(crate) struct ThreadState {
     /// With this state in the processor, a switch has nothing to do. It is `float`, or `NONE` if
-    /// the fiber has another mode or a signal stack.
+    /// the fiber has another mode or has installed its signal stack.
     needs_no_exchange: Cell<FloatState>,
     float: Cell<FloatState>,
     /// The mark of the innermost signal handler; null outside.
     handler: Cell<*const u64>,
-    /// The signal stack that is not installed: the carrier's while the fiber runs, else the
-    /// fiber's.
-    spare_stack: Cell<Option<stack_t>>,
-}
-
-/// `sigaltstack` past the hooks. Returns the previous stack.
-///
-/// # Safety
-/// `new` stays mapped while it is installed.
-unsafe fn exchange_stack(new: Option<&stack_t>) -> io::Result<stack_t> {
-    let (new, mut old) = (new.map_or(ptr::null(), ptr::from_ref), NO_STACK);
-    // SAFETY: both pointers are live or null.
-    match unsafe {
-        sys::raw_syscall(libc::SYS_sigaltstack, [new as i64, &raw mut old as i64, 0, 0, 0, 0])
-    } {
-        0 => Ok(old),
-        error => Err(io::Error::from_raw_os_error(-error as i32)),
-    }
+    pub(crate) signal_stack: SignalStack,
 }
 
 impl ThreadState {
@@ -74,7 +53,7 @@ impl ThreadState {
             needs_no_exchange: Cell::new(FloatState::NONE),
             float: Cell::new(FloatState::NONE),
             handler: Cell::new(ptr::null()),
-            spare_stack: Cell::new(None),
+            signal_stack: SignalStack::none(),
         };
         state.save(FloatState::current());
         state
@@ -82,7 +61,7 @@ impl ThreadState {
 
     #[inline(always)]
     fn save(&self, float: FloatState) {
-        let is_ordinary = float == float.with_default_mode() && !self.has_signal_stack();
+        let is_ordinary = float == float.with_default_mode();
         self.float.set(float);
         self.needs_no_exchange.set(if is_ordinary { float } else { FloatState::NONE });
     }
@@ -109,23 +88,12 @@ impl ThreadState {
     #[cold]
     fn exchange(&self, carrier: &CarrierState, float: FloatState) {
         float.replace(carrier.0.replace(float));
-        if let Some(stack) = self.spare_stack.get() {
-            // SAFETY: its owner keeps the stack mapped.
-            self.spare_stack.set(unsafe { exchange_stack(Some(&stack)) }.ok());
-        }
+        self.signal_stack.remove();
     }
 
-    pub(crate) fn has_signal_stack(&self) -> bool {
-        self.spare_stack.get().is_some()
-    }
-
-    /// Returns to the carrier's signal stack. Called by the fiber.
-    #[inline]
-    pub(crate) fn disable_signal_stack(&self) {
-        if let Some(stack) = self.spare_stack.take() {
-            // SAFETY: the carrier keeps its stack mapped.
-            let _ = unsafe { exchange_stack(Some(&stack)) };
-        }
+    /// Called by the fiber when it has installed its signal stack.
+    pub(crate) fn exchange_at_next_switch(&self) {
+        self.needs_no_exchange.set(FloatState::NONE);
     }
 }
 
@@ -133,31 +101,6 @@ impl Current<'_> {
     /// Returns the addresses of the fiber's stack, without its guard page.
     pub fn stack(self) -> Range<usize> {
         self.inner().guard_end.load(Ordering::Relaxed)..self.inner().trace.stack_top()
-    }
-
-    /// Serves `sigaltstack` for this fiber alone. Returns the previous stack.
-    ///
-    /// # Safety
-    /// As for `sigaltstack`.
-    ///
-    /// # Errors
-    /// Those of `sigaltstack`.
-    ///
-    /// # Blocking
-    /// Never.
-    pub unsafe fn exchange_signal_stack(self, new: Option<&stack_t>) -> io::Result<stack_t> {
-        let state = &self.inner().thread_state;
-        let had_stack = state.has_signal_stack();
-        // SAFETY: by the contract.
-        let old = unsafe { exchange_stack(new) }?;
-        if new.is_some() && !had_stack {
-            state.spare_stack.set(Some(old));
-            state.needs_no_exchange.set(FloatState::NONE);
-        }
-        if new.is_some_and(|new| (new.ss_flags & libc::SS_DISABLE) != 0) {
-            state.disable_signal_stack();
-        }
-        Ok(if had_stack || (old.ss_flags & libc::SS_ONSTACK) != 0 { old } else { NO_STACK })
     }
 
     /// Runs a signal handler. The fiber cannot suspend meanwhile: the handler may have interrupted
@@ -168,20 +111,22 @@ impl Current<'_> {
     pub fn run_signal_handler(self, handler: impl FnOnce()) {
         let (state, mark) = (&self.inner().thread_state, HANDLER_MARK);
         let outer = state.handler.replace(core::hint::black_box(&raw const mark));
-        handler();
+        let mut handler = Some(handler);
+        self.inner().on_signal_stack(&mut || handler.take().map_or((), |handler| handler()));
         state.handler.set(outer);
     }
 
     #[inline(always)]
     pub(crate) fn is_in_signal_handler(self) -> bool {
-        !self.inner().thread_state.handler.get().is_null() && self.is_handler_on_stack()
+        !self.inner().thread_state.handler.get().is_null() && self.is_handler_above(None)
     }
 
-    /// A handler that leaves by `siglongjmp` does not remove its mark.
+    /// A handler that leaves by `siglongjmp` does not remove its mark. `sp` is the stack pointer
+    /// of interrupted code, or `None` for the caller's.
     #[cold]
-    fn is_handler_on_stack(self) -> bool {
-        let (handler, stack, sp) =
-            (&self.inner().thread_state.handler, self.stack(), arch::own_registers().sp);
+    pub(crate) fn is_handler_above(self, sp: Option<usize>) -> bool {
+        let (handler, stack) = (&self.inner().thread_state.handler, self.stack());
+        let sp = sp.unwrap_or(arch::own_registers().sp);
         let is_above = (sp..stack.end).contains(&(handler.get() as usize));
         // SAFETY: the mark lies in the live part of the fiber's stack.
         let is_running = !stack.contains(&sp)

@@ -131,3 +131,26 @@ impl FloatState {
         }
     }
 }
+
+/// Calls `f(argument)` with the stack pointer at `top`. Unwinders find the caller.
+///
+/// # Safety
+/// `top` is the 16-byte aligned end of an unused stack.
+#[unsafe(naked)]
+pub(crate) unsafe extern "C-unwind" fn call_on_stack(
+    argument: *mut (),
+    f: unsafe extern "C-unwind" fn(*mut ()),
+    top: usize,
+) {
+    core::arch::naked_asm!(
+        ".cfi_startproc",
+        "stp x29, x30, [sp, #-16]!; .cfi_def_cfa_offset 16",
+        ".cfi_offset x29, -16; .cfi_offset x30, -8",
+        "mov x29, sp; .cfi_def_cfa_register x29",
+        "mov sp, x2; blr x1",
+        "mov sp, x29; ldp x29, x30, [sp], #16",
+        ".cfi_def_cfa sp, 0; .cfi_restore x29; .cfi_restore x30",
+        "ret",
+        ".cfi_endproc",
+    )
+}

@@ -139,3 +139,24 @@ impl FloatState {
         }
     }
 }
+
+/// Calls `f(argument)` with the stack pointer at `top`. Unwinders find the caller.
+///
+/// # Safety
+/// `top` is the 16-byte aligned end of an unused stack.
+#[unsafe(naked)]
+pub(crate) unsafe extern "C-unwind" fn call_on_stack(
+    argument: *mut (),
+    f: unsafe extern "C-unwind" fn(*mut ()),
+    top: usize,
+) {
+    core::arch::naked_asm!(
+        ".cfi_startproc",
+        "push rbp; .cfi_def_cfa_offset 16; .cfi_offset rbp, -16",
+        "mov rbp, rsp; .cfi_def_cfa_register rbp",
+        "mov rsp, rdx; call rsi",
+        "leave; .cfi_def_cfa rsp, 8",
+        "ret",
+        ".cfi_endproc",
+    )
+}

@@ -1,7 +1,8 @@
 //! Frees workers from fibers that compute or block, and finds fibers for undelivered signals.
 //!
 //! The runtime's watchdog thread calls [`tick`]. It sends a signal to a blocked worker, and the
-//! handler moves the fiber to a carrier. The signal's frame lies on the fiber's stack, so the
+//! handler moves the fiber to a carrier. The signal's frame lies on the worker's signal stack,
+//! because the program may run on a stack of any size. The fiber takes that stack along, so the
 //! handler returns on the carrier, where the computation continues or the system call restarts.
 
 use crate::carrier::{self, Carrier, Spare};
@@ -73,8 +74,8 @@ pub(crate) fn install_handler() {
     let mut action = Action::of(SIGSETXID);
     GLIBC_HANDLER.store(action.handler, Ordering::SeqCst);
     action.handler = on_signal as Handler as usize;
-    // The handler may never return on the worker, so it must not use its stack or change its mask.
-    action.flags = (action.flags & !(libc::SA_ONSTACK as u64)) | libc::SA_NODEFER as u64;
+    action.flags |= libc::SA_ONSTACK as u64;
+    action.mask = Signals::MAX;
     // SAFETY: glibc's flags include SA_SIGINFO and SA_RESTART.
     unsafe { action.install(SIGSETXID) };
 }
@@ -182,25 +183,9 @@ unsafe extern "C-unwind" fn on_signal(
         };
         INTERRUPTIONS.set(INTERRUPTIONS.get().wrapping_add(1));
         let pc = arch::program_counter(&*context);
-        if place::in_runtime(|| sys::is_own_code(pc)) || !moves::borrow(reason, Spare::try_take) {
-            return;
+        if !place::in_runtime(|| sys::is_own_code(pc)) && moves::evict(reason, context) {
+            HAS_MOVED.store(true, Ordering::Relaxed);
+            foreign::wake_monitor();
         }
-        // The return from the handler would give the carrier the worker's mask and signal stack.
-        (&raw mut (*context).uc_sigmask).cast::<Signals>().write(sys::mask(libc::SIG_BLOCK, 0));
-        sys::kernel!(SYS_sigaltstack, 0, &raw mut (*context).uc_stack);
-        cancel_after_return();
-        HAS_MOVED.store(true, Ordering::Relaxed);
-        foreign::wake_monitor();
-    }
-}
-
-/// From version 2.41, glibc cancels a system call only if its own signal interrupts that call.
-fn cancel_after_return() {
-    sys::mask(libc::SIG_BLOCK, sys::BLOCKABLE);
-    if Thread::current().is_some_and(|thread| thread.seat.lock().is_cancelled)
-        && sys::Glibc::get().is_some_and(sys::Glibc::is_cancel_enabled)
-        && Action::of(sys::SIGCANCEL).handler != libc::SIG_DFL
-    {
-        sys::kill(sys::thread_id(), sys::SIGCANCEL);
     }
 }

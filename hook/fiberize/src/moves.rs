@@ -100,19 +100,22 @@ impl Thread {
         })
     }
 
+    /// Completes the calling fiber's move to its carrier. Returns whether it has been cancelled.
+    fn sit_down(&self) -> bool {
+        self.name_kernel_thread();
+        sys::Glibc::get().inspect(|glibc| glibc.mark_alive());
+        let mut seat = self.seat.lock();
+        seat.has_arrived = true;
+        seat.is_cancelled
+    }
+
     /// Moves the calling fiber to its assigned carrier, where the pending handlers run.
     fn arrive(&self) -> Handled {
         let errno = sys::errno();
         let mask = self.mask.load(Ordering::Relaxed);
         // SAFETY: the callers come from `Place::Program`, outside the program's handlers.
         with_current(|current| current.map(|current| unsafe { foreign::leave_workers(current) }));
-        self.name_kernel_thread();
-        sys::Glibc::get().inspect(|glibc| glibc.mark_alive());
-        let cancels = {
-            let mut seat = self.seat.lock();
-            seat.has_arrived = true;
-            seat.is_cancelled
-        };
+        let cancels = self.sit_down();
         let handled = sys::each(sys::pending() & !mask).map(Handled::of).max();
         place::set(Place::Borrowed);
         sys::mask(libc::SIG_SETMASK, mask);
@@ -164,18 +167,50 @@ pub(crate) fn pin_caller(reason: Reason) -> bool {
 
 /// Moves a fiber from its worker to a carrier until its next wait. Returns whether it has moved.
 pub(crate) fn borrow(reason: Reason, take: fn() -> Option<Spare>) -> bool {
-    let Some(thread) = Thread::current().filter(|_| place::can_move()) else { return false };
+    reserve(reason, take).map(Thread::arrive).is_some()
+}
+
+/// Assigns a carrier to the caller if it can move. It must then do so.
+fn reserve<'a>(reason: Reason, take: fn() -> Option<Spare>) -> Option<&'a Thread> {
+    let thread = Thread::current().filter(|_| place::can_move())?;
     place::set(Place::Runtime);
     if thread.with_carrier(take, |_, _| ()).is_err() {
         place::set(Place::Program);
-        return false;
+        return None;
     }
     if matches!(reason, Reason::Computes | Reason::Blocks) {
         extend_lease();
     }
     report::note(thread.routine, &thread.name(), reason);
-    thread.arrive();
-    true
+    Some(thread)
+}
+
+/// As [`borrow`], from the monitor's handler. Signals and cancellation wait for the handler's
+/// return, so they find the fiber on the stack that the program has chosen.
+///
+/// # Safety
+/// The kernel has passed the context to the caller, which blocks all signals.
+pub(crate) unsafe fn evict(reason: Reason, context: *mut libc::ucontext_t) -> bool {
+    let errno = sys::errno();
+    // SAFETY: by the contract. The C library's signal set begins with the kernel's.
+    with_current(|current| unsafe {
+        let current = current.filter(|_| place::get() == Place::Program)?;
+        foreign::forget_left_handler(current, context);
+        let signal_stack = foreign::StackMemory::map()?;
+        let thread = reserve(reason, Spare::try_take)?;
+        let mask = (&raw mut (*context).uc_sigmask).cast::<sys::Signals>();
+        foreign::leave_workers_in_handler(current, signal_stack, *mask);
+        if thread.sit_down() {
+            crate::calls::cancel_caller_later();
+        }
+        // The return from the handler would give the carrier the worker's mask and signal stack.
+        *mask = thread.mask.load(Ordering::Relaxed);
+        sys::kernel!(SYS_sigaltstack, 0, &raw mut (*context).uc_stack);
+        place::set(Place::Borrowed);
+        sys::set_errno(errno);
+        Some(())
+    })
+    .is_some()
 }
 
 /// Each move has delayed the worker's other fibers, so a fiber that repeats it stays away longer.

@@ -90,7 +90,7 @@ pub(crate) struct Action {
     pub(crate) handler: usize,
     pub(crate) flags: u64,
     restorer: usize,
-    mask: Signals,
+    pub(crate) mask: Signals,
 }
 
 impl Action {
@@ -181,10 +181,6 @@ impl Glibc {
     /// Gives the calling fiber's control block the cancellation state of a new thread.
     pub(crate) fn reset_cancel_state(&self) {
         self.own_field(self.cancel_state_offset).store(0, Ordering::SeqCst);
-    }
-
-    pub(crate) fn is_cancel_enabled(&self) -> bool {
-        (self.own_field(self.cancel_state_offset).load(Ordering::SeqCst) & 1) == 0
     }
 
     /// Detaches the calling plain thread, and notes which field of its control block that changes.

@@ -74,6 +74,12 @@ fn blocked_workers_are_freed() {
     check_scenarios("blocking", &[]);
 }
 
+/// With this flag, a cancellation that starts on the wrong stack would skip the cleanup.
+#[test]
+fn stacks_of_the_program_are_untouched() {
+    check_scenarios("stacks", &["-fexceptions"]);
+}
+
 #[test]
 fn report_gives_reasons_and_counts() {
     let (_folder, program) = compile("threads", &[]);

@@ -41,7 +41,7 @@ export! {
 
 /// The runtime's largest stack.
 const STACK_BYTES_MAX: usize = 1 << 30;
-/// Small stacks grow to this size, for the frames of the hooks and of the monitor's signal.
+/// Small stacks grow to this size, for the frames of the hooks.
 const STACK_BYTES_MIN: usize = 256 << 10;
 
 unsafe extern "C" {
@@ -215,6 +215,24 @@ pub(crate) fn cancel_caller() {
     unsafe { Call::new(&pthread_cancel::SYMBOL, [sys::pthread_self() as Word]) }.libc();
 }
 
+/// As [`cancel_caller`], as if another thread had called: nothing unwinds while signals are
+/// blocked.
+pub(crate) fn cancel_caller_later() {
+    // SAFETY: the caller's own id. The closure uses no thread-local of the fiber.
+    unsafe {
+        let call = Call::new(&pthread_cancel::SYMBOL, [sys::pthread_self() as Word]);
+        squall_fiber::foreign::as_kernel_thread(&mut || cancel_on(call, sys::thread_id()));
+    }
+}
+
+/// Calls glibc's `pthread_cancel` for a fiber that runs on the carrier with this id.
+fn cancel_on(call: Call, carrier: c_int) {
+    // ESRCH: glibc has sent its signal to the fiber's id, which the kernel does not know.
+    if call.libc() as c_int == libc::ESRCH {
+        sys::kill(carrier, sys::SIGCANCEL);
+    }
+}
+
 /// Counts the threads that have ended a condition wait and are about to cancel the waiter.
 static CANCELLING: AtomicU32 = AtomicU32::new(0);
 
@@ -259,10 +277,7 @@ fn cancel(call: Call) -> Word {
     let pinned = thread.pin(Reason::Cancelled, Spare::take, |carrier, seat| {
         seat.is_cancelled = true;
         if seat.has_arrived {
-            // ESRCH: glibc has sent its signal to the fiber's id, which the kernel does not know.
-            if call.libc() as c_int == libc::ESRCH {
-                sys::kill(carrier.thread_id, sys::SIGCANCEL);
-            }
+            cancel_on(call, carrier.thread_id);
             end_condition_wait();
         }
     });

@@ -70,7 +70,7 @@ mod processes;
 mod signals;
 mod waits;
 
-pub(crate) use lifecycle::cancel_caller;
+pub(crate) use lifecycle::{cancel_caller, cancel_caller_later};
 pub(crate) use signals::catch_broken_pipes;
 
 use crate::sys;

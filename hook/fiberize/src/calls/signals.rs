@@ -147,6 +147,17 @@ pub(crate) fn catch_broken_pipes() {
     }
 }
 
+/// Keeps the stand-in off the program's stacks, which the default action would not touch.
+fn shelter_stand_in(handler: usize) {
+    if handler == stand_in() {
+        let mut action = Action::of(SIGPIPE);
+        (action.handler, action.mask) = (handler, Signals::MAX);
+        action.flags |= libc::SA_ONSTACK as u64;
+        // SAFETY: the handler is async-signal-safe, and ignores further arguments.
+        unsafe { action.install(SIGPIPE) };
+    }
+}
+
 fn for_kernel(signal: c_int, handler: usize) -> usize {
     if (signal, handler) == (SIGPIPE, SIG_DFL) && runtime::get().is_some() {
         stand_in()
@@ -166,7 +177,9 @@ fn install(call: Call) -> Word {
 
 fn set_handler(call: Call) -> Word {
     let handler = for_kernel(call.int(0), call.words[1] as usize);
-    for_program(install(call.with(1, handler as Word)) as usize) as Word
+    let old = install(call.with(1, handler as Word));
+    shelter_stand_in(handler);
+    for_program(old as usize) as Word
 }
 
 fn set_action(call: Call) -> Word {
@@ -177,6 +190,7 @@ fn set_action(call: Call) -> Word {
             ..*new
         });
         let result = install(call.with(1, new.as_ref().map_or(0, |new| &raw const *new as Word)));
+        new.inspect(|new| shelter_stand_in(new.sa_sigaction));
         if let (0, Some(old)) = (result as c_int, call.pointer::<libc::sigaction>(2).as_mut()) {
             old.sa_sigaction = for_program(old.sa_sigaction);
         }
