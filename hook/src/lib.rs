@@ -70,6 +70,7 @@ static CONSTRUCTOR: extern "C" fn() = {
         real::resolve_all();
         allocator::unhook();
         futex::prepare();
+        real_os::disk::prepare();
         real_os::accept::watch_forks();
         pthread_sync::find_attributes();
         squall_fiber::set_default_scheduler(default_scheduler);

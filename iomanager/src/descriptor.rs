@@ -206,8 +206,10 @@ pub fn known_slot(fd: RawFd) -> Option<&'static Slot> {
 /// Lists the numbers in `first..=last` whose slots exist.
 pub fn known(first: u32, last: u32) -> impl Iterator<Item = RawFd> {
     let last = (last as usize).min(CHUNK * CHUNKS - 1);
-    (first as usize..=last)
-        .filter(|index| !TABLE[index / CHUNK].load(Ordering::Acquire).is_null())
+    let first = first as usize;
+    (first / CHUNK..=last / CHUNK)
+        .filter(|chunk| !TABLE[*chunk].load(Ordering::Acquire).is_null())
+        .flat_map(move |chunk| first.max(chunk * CHUNK)..=last.min((chunk + 1) * CHUNK - 1))
         .map(|index| index as RawFd)
 }
 

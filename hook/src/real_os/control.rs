@@ -18,6 +18,7 @@ pub(crate) fn control(fd: RawFd, command: c_int, argument: c_ulong) -> Result<c_
         libc::F_SETFL => {
             let result = nonblock::change(fd, || call(argument));
             settings_changed(fd);
+            super::kind::flags_changed(fd);
             result
         }
         _ => call(argument),

@@ -20,7 +20,7 @@ const SIZE_MAX: usize = isize::MAX as usize;
 
 pub(super) fn read(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> Result<usize> {
     match read_as_known(current, fd, buffers) {
-        Err(Errno::NOTSOCK) => {
+        Err(kind::STALE) => {
             forget_reused(fd);
             read_as_known(current, fd, buffers)
         }
@@ -28,7 +28,7 @@ pub(super) fn read(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -
     }
 }
 
-/// The socket was closed and its number reused, both without passing a hook.
+/// The descriptor was closed and its number reused, both without passing a hook.
 #[cold]
 fn forget_reused(fd: RawFd) {
     super::forget(fd);
@@ -119,7 +119,7 @@ fn read_standard_input(mut direct: impl FnMut() -> Result<usize>) -> Result<usiz
 
 pub(super) fn write(current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result<usize> {
     match write_as_known(current, fd, buffers) {
-        Err(Errno::NOTSOCK) => {
+        Err(kind::STALE) => {
             forget_reused(fd);
             write_as_known(current, fd, buffers)
         }

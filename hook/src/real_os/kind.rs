@@ -39,6 +39,18 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    fn of_file(flags: c_int) -> Self {
+        match flags {
+            _ if (flags & libc::O_DIRECT) != 0 => Kind::UncachedFile,
+            _ if (flags & (libc::O_SYNC | libc::O_DSYNC)) != 0 => Kind::SyncedFile,
+            _ => Kind::File,
+        }
+    }
+
+    fn is_file(self) -> bool {
+        matches!(self, Kind::File | Kind::SyncedFile | Kind::UncachedFile)
+    }
+
     pub(crate) fn is_socket(self) -> bool {
         matches!(
             self,
@@ -51,15 +63,36 @@ impl Kind {
 #[inline]
 pub(crate) fn pollable(fd: RawFd) -> Option<(Kind, &'static Slot)> {
     let (kind, slot) = look_up(fd)?;
-    let is_waited_for =
-        !matches!(kind, Kind::Direct | Kind::File | Kind::SyncedFile | Kind::UncachedFile);
-    is_waited_for.then_some((kind, slot))
+    (kind != Kind::Direct && !kind.is_file()).then_some((kind, slot))
 }
 
-/// Returns the kind of a regular file or block device.
-pub(crate) fn file(fd: RawFd) -> Option<Kind> {
-    let (kind, _) = look_up(fd)?;
-    matches!(kind, Kind::File | Kind::SyncedFile | Kind::UncachedFile).then_some(kind)
+/// Returns the kind and slot of a regular file or block device.
+#[inline]
+pub(crate) fn file(fd: RawFd) -> Option<(Kind, &'static Slot)> {
+    look_up(fd).filter(|(kind, _)| kind.is_file())
+}
+
+/// The error of a call that was made for the wrong kind: the descriptor was closed and its number
+/// reused, both without passing a hook. The kernel gives it for a former socket.
+pub(super) const STALE: Errno = Errno::NOTSOCK;
+
+/// Asks the kernel, before a call waits as for a file.
+pub(super) fn is_still_file(fd: RawFd) -> bool {
+    status(fd).is_some_and(|it| matches!(it.st_mode & libc::S_IFMT, libc::S_IFREG | libc::S_IFBLK))
+}
+
+/// Records a regular file that was just opened, which saves classifying it.
+pub(super) fn set_file(fd: RawFd, flags: c_int) {
+    if let Some(slot) = descriptor::slot(fd).filter(|_| fd > libc::STDERR_FILENO) {
+        slot.set_note(Kind::of_file(flags) as u8);
+    }
+}
+
+/// Call after `F_SETFL`, which can change O_DIRECT.
+pub(super) fn flags_changed(fd: RawFd) {
+    if descriptor::known_slot(fd).and_then(of).is_some_and(Kind::is_file) {
+        changed(fd);
+    }
 }
 
 #[inline(always)]
@@ -154,13 +187,9 @@ fn classify(fd: RawFd) -> Option<Kind> {
     Some(match status(fd)?.st_mode & libc::S_IFMT {
         libc::S_IFDIR => Kind::Direct,
         libc::S_IFREG | libc::S_IFBLK => {
+            super::disk::position::judge_origin(fd);
             // SAFETY: F_GETFL takes no argument.
-            match unsafe { real::fcntl(fd, libc::F_GETFL, 0) } {
-                -1 => Kind::File,
-                flags if (flags & libc::O_DIRECT) != 0 => Kind::UncachedFile,
-                flags if (flags & (libc::O_SYNC | libc::O_DSYNC)) != 0 => Kind::SyncedFile,
-                _ => Kind::File,
-            }
+            Kind::of_file(unsafe { real::fcntl(fd, libc::F_GETFL, 0) }.max(0))
         }
         0 => Kind::Anonymous,
         _ => Kind::NoWait,

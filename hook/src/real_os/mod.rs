@@ -15,6 +15,7 @@ pub(crate) mod disk;
 mod file;
 pub(crate) mod kind;
 pub(crate) mod linger;
+pub(crate) mod names;
 pub(crate) mod nonblock;
 mod poll;
 pub(crate) mod pool;

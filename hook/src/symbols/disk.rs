@@ -38,6 +38,7 @@ unsafe fn open_in_fiber(
 pub(super) fn opened(fd: c_int) -> c_int {
     if fd >= 0 {
         forget(fd);
+        disk::position::note_opened(fd);
     }
     fd
 }

@@ -4,6 +4,7 @@ use super::time;
 use crate::errno::{Errno, return_int, return_size};
 use crate::os::{Buffer, BufferMut};
 use crate::real;
+use crate::real_os::disk::position;
 use crate::real_os::sigmask::{self, Mask};
 use core::ffi::{c_int, c_void};
 use core::slice;
@@ -19,7 +20,8 @@ hot_hooks!(
             // SAFETY: the caller passes a buffer of that length.
             let buffer = unsafe { BufferMut::new(buffer, length) };
             return_size(os.read(current, fd, &mut [buffer]))
-        }
+        };
+        || position::note_thread(fd)
     }
 
     fn write(fd: c_int, buffer: *const c_void, length: size_t) -> ssize_t {
@@ -41,7 +43,8 @@ hot_hooks!(
             let buffers =
                 unsafe { slice::from_raw_parts_mut(vectors.cast_mut().cast(), count as usize) };
             return_size(os.read(current, fd, buffers))
-        }
+        };
+        || position::note_thread(fd)
     }
 
     fn writev(fd: c_int, vectors: *const iovec, count: c_int) -> ssize_t {

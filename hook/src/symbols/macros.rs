@@ -24,10 +24,10 @@ macro_rules! fiber_hooks {
 }
 
 /// As `fiber_hooks!`, for the hottest calls. The fiber path has the hook's own signature, so the
-/// arguments stay in their registers.
+/// arguments stay in their registers. A second closure runs on a thread, before libc's function.
 macro_rules! hot_hooks {
     ($(fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty {
-        |$current:tt, $os:tt| $fiber:expr
+        |$current:tt, $os:tt| $fiber:expr $(; || $thread:expr)?
     })*) => {$(
         #[cfg_attr(not(fiberize), unsafe(no_mangle))]
         pub(super) unsafe extern "C" fn $name($($argument: $type),*) -> $result {
@@ -41,6 +41,7 @@ macro_rules! hot_hooks {
                 // SAFETY: the caller's own arguments.
                 unsafe { in_fiber($($argument),*) }
             } else {
+                $($thread;)?
                 // SAFETY: as above.
                 unsafe { crate::real::$name($($argument),*) }
             }

@@ -2,9 +2,10 @@
 
 use crate::errno::{Errno, Result, check, check_int, return_int, return_size};
 use crate::real;
+use crate::real_os::names;
 use crate::real_os::pool::{offload, on_pool};
 use crate::real_os::wait::refuse_if_interrupted;
-use core::ffi::{c_char, c_int, c_long, c_uint, c_void};
+use core::ffi::{CStr, c_char, c_int, c_long, c_uint, c_void};
 use libc::{FILE, hostent, off_t, pid_t, size_t, sockaddr, socklen_t, ssize_t, timespec};
 use squall_fiber::{Current, Lane};
 
@@ -60,10 +61,6 @@ pooled! {
     posix_spawnp = Lane::Spawn(pid: *mut pid_t, file: *const c_char, actions: *const c_void,
         attributes: *const c_void, arguments: *const *mut c_char,
         environment: *const *mut c_char) -> c_int;
-    gethostbyname_r = Lane::Names(name: *const c_char, host: *mut hostent, buffer: *mut c_char,
-        length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
-    gethostbyname2_r = Lane::Names(name: *const c_char, family: c_int, host: *mut hostent,
-        buffer: *mut c_char, length: size_t, result: *mut *mut hostent, error: *mut c_int) -> c_int;
     gethostbyaddr_r = Lane::Names(address: *const c_void, address_length: socklen_t, family: c_int,
         host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent,
         error: *mut c_int) -> c_int;
@@ -74,6 +71,37 @@ fiber_hooks!(
     fn sync() {
         // SAFETY: no arguments.
         |_, _| Lane::Disk.run(|| unsafe { real::sync() })
+    }
+
+    fn gethostbyname_r(
+        name: *const c_char,
+        host: *mut hostent,
+        buffer: *mut c_char,
+        length: size_t,
+        result: *mut *mut hostent,
+        error: *mut c_int,
+    ) -> c_int {
+        // SAFETY: the caller's own arguments, valid while it waits.
+        |current, os| unsafe {
+            let call = || real::gethostbyname_r(name, host, buffer, length, result, error);
+            look_up_into(current, os, optional(name), libc::AF_INET, call)
+        }
+    }
+
+    fn gethostbyname2_r(
+        name: *const c_char,
+        family: c_int,
+        host: *mut hostent,
+        buffer: *mut c_char,
+        length: size_t,
+        result: *mut *mut hostent,
+        error: *mut c_int,
+    ) -> c_int {
+        // SAFETY: the caller's own arguments, valid while it waits.
+        |current, os| unsafe {
+            let call = || real::gethostbyname2_r(name, family, host, buffer, length, result, error);
+            look_up_into(current, os, optional(name), family, call)
+        }
     }
 
     fn getnameinfo(
@@ -93,14 +121,46 @@ fiber_hooks!(
                 return system_error(errno);
             }
             // SAFETY: the caller's own arguments, valid while it waits.
-            unsafe {
-                resolve(|| {
-                    real::getnameinfo(address, length, host, host_len, service, service_len, flags)
-                })
+            let call = || unsafe {
+                real::getnameinfo(address, length, host, host_len, service, service_len, flags)
+            };
+            let is_numeric = |text: *mut c_char, flag| text.is_null() || (flags & flag) != 0;
+            if is_numeric(host, libc::NI_NUMERICHOST) && is_numeric(service, libc::NI_NUMERICSERV) {
+                return call();
             }
+            // SAFETY: as above.
+            unsafe { resolve(call) }
         }
     }
 );
+
+/// # Safety
+/// `text` is null, or a C string for `'a`.
+pub(super) unsafe fn optional<'a>(text: *const c_char) -> Option<&'a CStr> {
+    // SAFETY: by the contract.
+    (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) })
+}
+
+/// Runs a reentrant lookup of `name`, which returns an error number.
+///
+/// # Safety
+/// As for [`offload`].
+unsafe fn look_up_into(
+    current: Current<'_>,
+    os: &dyn crate::Os,
+    name: Option<&CStr>,
+    family: c_int,
+    call: impl Fn() -> c_int,
+) -> c_int {
+    return_error_number(match os.world() {
+        Some(world) => Err(world.refuse(current, "gethostbyname_r")),
+        None if name.is_some_and(|name| names::is_local_host(current, name, family)) => {
+            refuse_if_interrupted(current).map(|()| call())
+        }
+        // SAFETY: by the contract.
+        None => unsafe { on_pool(current, Lane::Names, || Ok(call())) },
+    })
+}
 
 /// Reports `errno` as `getaddrinfo` and `getnameinfo` do.
 pub(super) fn system_error(errno: Errno) -> c_int {

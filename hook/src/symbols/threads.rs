@@ -1,10 +1,10 @@
 //! Calls that wait without a descriptor: futexes, child processes and name resolution.
 
-use super::pooled::{resolve, system_error};
+use super::pooled::{optional, resolve, system_error};
 use crate::errno::{check_int, return_int, return_long};
 use crate::os::{BufferMut, in_fiber_or};
-use crate::real_os::child;
 use crate::real_os::wait::refuse_if_interrupted;
+use crate::real_os::{child, names};
 use crate::world::{World, in_world_or};
 use crate::{futex, real};
 use core::ffi::{CStr, c_char, c_int, c_long, c_void};
@@ -94,7 +94,12 @@ fiber_hooks!(
                 };
             }
             // SAFETY: the caller's own arguments, valid while it waits.
-            unsafe { resolve(|| real::getaddrinfo(node, service, hints, result)) }
+            unsafe {
+                let call = || real::getaddrinfo(node, service, hints, result);
+                let [node, service] = [node, service].map(|text| optional(text));
+                let is_local = names::is_local_address(current, node, service, hints.as_ref());
+                if is_local { call() } else { resolve(call) }
+            }
         }
     }
 

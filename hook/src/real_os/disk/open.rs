@@ -1,0 +1,102 @@
+//! `open`. A FIFO is opened on the blocking pool, because that waits for the other end.
+//!
+//! Linux 7.2 can refuse all but regular files, so those cost one system call, as on a thread. An
+//! older kernel needs a `stat` first. Either tells the descriptor's kind.
+
+use crate::errno::{Errno, Result, check_int};
+use crate::real_os::pool::on_pool;
+use crate::real_os::{forget, kind};
+use crate::{kernel, modules, real};
+use core::ffi::{CStr, c_int, c_long};
+use core::mem::MaybeUninit;
+use core::sync::atomic::{AtomicU8, Ordering};
+use libc::mode_t;
+use squall_fiber::{Current, Lane};
+use std::os::fd::RawFd;
+
+const OPENAT2_REGULAR: u64 = 1 << 32;
+/// `EFTYPE`.
+const NOT_REGULAR: Errno = Errno(134);
+
+/// Whether [`OPENAT2_REGULAR`] can be used: [`UNTRIED`], [`YES`], [`NO`].
+static HAS_FLAG: AtomicU8 = AtomicU8::new(UNTRIED);
+const UNTRIED: u8 = 0;
+const YES: u8 = 1;
+const NO: u8 = 2;
+
+/// A library that redirects paths, such as fakechroot, must see each call.
+pub(super) fn find_interposer() {
+    let next = real::next_symbol(c"openat") as usize;
+    modules::each(|module| {
+        if module.contains(next) && !module.contains(libc::gnu_get_libc_version as *const () as _) {
+            HAS_FLAG.store(NO, Ordering::Relaxed);
+        }
+    });
+}
+
+pub(crate) fn open(
+    current: Current<'_>,
+    directory: RawFd,
+    path: &CStr,
+    flags: c_int,
+    mode: mode_t,
+) -> Result<RawFd> {
+    current.spend_budget();
+    let names_any_file = (flags & (libc::O_PATH | libc::O_DIRECTORY)) == 0;
+    if names_any_file && has_flag() {
+        match open_regular(directory, path, flags, mode) {
+            Ok(fd) => return Ok(opened(fd, flags, true)),
+            // `openat` ignores unknown flags, and a later seccomp filter may allow only that.
+            Err(NOT_REGULAR | Errno(libc::EINVAL | libc::ENOSYS | libc::EPERM)) => {}
+            Err(errno) => return Err(errno),
+        }
+    }
+    // SAFETY: the path is a C string.
+    let open = || check_int(unsafe { real::openat(directory, path.as_ptr(), flags, mode) });
+    let may_wait = names_any_file
+        && (flags & libc::O_NONBLOCK) == 0
+        && (flags & libc::O_ACCMODE) != libc::O_RDWR;
+    let format = may_wait.then(|| format_of(directory, path)).flatten();
+    let fd = match format {
+        // SAFETY: the fiber waits meanwhile.
+        Some(libc::S_IFIFO) => unsafe { on_pool(current, Lane::Other, open)? },
+        _ => open()?,
+    };
+    Ok(opened(fd, flags, format == Some(libc::S_IFREG)))
+}
+
+fn opened(fd: RawFd, flags: c_int, is_regular: bool) -> RawFd {
+    forget(fd);
+    if is_regular {
+        kind::set_file(fd, flags);
+    }
+    fd
+}
+
+fn has_flag() -> bool {
+    if HAS_FLAG.load(Ordering::Relaxed) == UNTRIED {
+        // Other kernels reject the flag or the call.
+        let is_known = open_regular(libc::AT_FDCWD, c"/", libc::O_RDONLY, 0) == Err(NOT_REGULAR);
+        HAS_FLAG.store(if is_known { YES } else { NO }, Ordering::Relaxed);
+    }
+    HAS_FLAG.load(Ordering::Relaxed) == YES
+}
+
+fn open_regular(directory: RawFd, path: &CStr, flags: c_int, mode: mode_t) -> Result<RawFd> {
+    let mode = if (flags & libc::O_CREAT) != 0 { mode & 0o7777 } else { 0 };
+    // The kernel's `struct open_how`.
+    let how = [u64::from(flags as u32) | OPENAT2_REGULAR, mode.into(), 0];
+    let (path, bytes) = (path.as_ptr() as c_long, size_of_val(&how) as c_long);
+    let arguments = [directory.into(), path, how.as_ptr() as c_long, bytes, 0, 0];
+    // SAFETY: the path is a C string, and the struct has that size.
+    unsafe { kernel::call(libc::SYS_openat2, arguments) }.map(|fd| fd as RawFd)
+}
+
+fn format_of(directory: RawFd, path: &CStr) -> Option<mode_t> {
+    let mut stat = MaybeUninit::<libc::stat>::uninit();
+    // SAFETY: fstatat fills the struct it is given, or fails.
+    unsafe {
+        (libc::fstatat(directory, path.as_ptr(), stat.as_mut_ptr(), 0) == 0)
+            .then(|| stat.assume_init().st_mode & libc::S_IFMT)
+    }
+}
