@@ -6,7 +6,7 @@
 
 use crate::coroutine::Coroutine;
 use crate::fiber::{Current, Fiber, FiberMemory, Inner, NewFiber, Runnable, Suspend, Tls};
-use crate::lock::Lock;
+use crate::lock::{Lock, NoHandlers};
 use crate::name::Name;
 use crate::reference::FiberRef;
 use crate::scheduler::{Scheduler, take_ids};
@@ -32,6 +32,7 @@ pub(crate) static MONITOR: OnceLock<fn() -> Duration> = OnceLock::new();
 /// with the program. The watchdog thread calls `monitor`, which returns the time to its next call.
 pub fn enable(monitor: fn() -> Duration) {
     MONITOR.get_or_init(|| monitor);
+    NoHandlers::enable();
 }
 
 pub(crate) fn is_enabled() -> bool {
