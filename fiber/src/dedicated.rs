@@ -5,6 +5,7 @@
 //! When it has ended, a worker frees its memory, and the thread ends with all that was changed.
 
 use crate::fiber::{Current, Inner, Runnable, Suspend, Wake};
+use crate::loan::{self, Afterwards, Loan};
 use crate::reference::FiberRef;
 use crate::signal_stack::{AlternateStack, StackMemory};
 use crate::thread_state::CarrierState;
@@ -44,6 +45,7 @@ pub(crate) struct Dedicated {
     pub(crate) is_forbidden: Cell<bool>,
     /// Holds the frame of the signal handler in which the fiber has left its worker.
     pub(crate) handler_stack: Cell<Option<StackMemory>>,
+    pub(crate) loan: Loan,
 }
 
 /// A new thread that waits for its fiber. It has inherited the kernel's state from its creator.
@@ -92,10 +94,15 @@ fn await_turn(fiber: &Inner, mut deadline: Option<Instant>) {
 
 pub(crate) fn carry(fiber: FiberRef) {
     let _signal_stack = AlternateStack::install();
+    run(&fiber);
+}
+
+/// Runs the fiber from its [`Suspend::Dedicate`] until it returns to the workers.
+pub(crate) fn run(fiber: &Inner) -> Afterwards {
     let own_pointer = arch::thread_pointer();
     arch::FloatState::DEFAULT.install();
     let carrier = CarrierState::default();
-    await_turn(&fiber, None);
+    await_turn(fiber, None);
     fiber.dedicated.is_active.set(true);
     // SAFETY: this thread has exclusive access after each `await_turn`. It touches no thread-local
     // under the fiber's thread pointer.
@@ -116,16 +123,20 @@ pub(crate) fn carry(fiber: FiberRef) {
             fiber.trace.waits(crate::metrics::coarse_now_ms());
             match fiber.switch.suspend.get() {
                 Suspend::End => break,
-                Suspend::Wait { deadline } if fiber.state.park() => await_turn(&fiber, deadline),
+                // The worker resumes the fiber, which suspends again if it is in a wait.
+                _ if fiber.dedicated.loan.is_open.get() => break,
+                Suspend::Wait { deadline } if fiber.state.park() => await_turn(fiber, deadline),
                 _ => sys::yield_thread(),
             }
         }
         fiber.dedicated.is_active.set(false);
         fiber.dedicated.handler_stack.take();
+        let afterwards = fiber.dedicated.loan.settle();
         // The worker must adopt it again, because this thread's malloc cache ends here.
         fiber.switch.worker.set(core::ptr::null());
         fiber.scheduler().workers[fiber.home.load(Ordering::Relaxed)]
-            .push_remote(Runnable::new(&fiber));
+            .push_remote(Runnable::new(fiber));
+        afterwards
     }
 }
 
@@ -147,6 +158,7 @@ impl Current<'_> {
     pub fn dedicate_thread(self) -> Result<(), DedicateError> {
         let dedicated = &self.inner().dedicated;
         if dedicated.is_active.get() {
+            dedicated.loan.is_open.set(false);
             return Ok(());
         }
         if !self.has_private_tls() || dedicated.is_forbidden.get() {
@@ -155,9 +167,13 @@ impl Current<'_> {
         if !self.may_suspend() {
             return Err(DedicateError::InSignalHandler);
         }
-        DedicatedThread::start()?.assign(self.handle().0);
         // SAFETY: `Current` exists only inside the fiber that it names.
-        unsafe { self.inner().suspend(Suspend::Dedicate) };
+        unsafe {
+            if !loan::keep(self.inner()) {
+                DedicatedThread::start()?.assign(self.handle().0);
+                self.inner().suspend(Suspend::Dedicate);
+            }
+        }
         Ok(())
     }
 

@@ -338,6 +338,7 @@ impl Inner {
 
     #[inline]
     pub(crate) fn wake(&self, generation: u64, reason: Wake) -> bool {
+        let _handlers = crate::lock::NoHandlers::enter();
         let woken = self.state.wake(generation, reason);
         self.after(woken);
         woken != WakeResult::Stale
@@ -449,9 +450,9 @@ impl Inner {
         if self.tls == Tls::Private {
             tls::finish_thread();
         }
-        if self.dedicated.is_active.get() {
+        if self.dedicated.is_active.get() || self.dedicated.loan.is_open.get() {
             // SAFETY: this is the fiber. Its thread returns it to a worker.
-            unsafe { self.suspend(Suspend::End) };
+            unsafe { crate::loan::end(self) };
         }
     }
 }
@@ -618,6 +619,7 @@ impl<'a> Current<'a> {
 
     /// Pins the fiber to its current worker and returns that worker's index.
     pub(crate) fn pin_here(self) -> usize {
+        crate::loan::give_back(self);
         assert!(
             !self.inner.dedicated.is_active.get(),
             "a fiber with a dedicated thread has no worker to share"
@@ -803,12 +805,14 @@ impl Wait<'_> {
     #[inline(always)]
     fn suspend(self, deadline: Option<Instant>) -> Wake {
         let inner = self.current.inner;
-        if let Some(wake) = inner.state.outcome() {
-            return wake;
+        // A fiber that leaves a borrowed thread is resumed before its wait has ended.
+        loop {
+            if let Some(wake) = inner.state.outcome() {
+                return wake;
+            }
+            // SAFETY: `Current` exists only inside the fiber that it names.
+            unsafe { inner.suspend(Suspend::Wait { deadline }) };
         }
-        // SAFETY: `Current` exists only inside the fiber that it names.
-        unsafe { inner.suspend(Suspend::Wait { deadline }) };
-        inner.state.outcome().expect("a worker runs a fiber again when its wait has ended")
     }
 
     /// Ends the wait without suspending. Returns whether a waker had fired.

@@ -60,6 +60,8 @@ mod group;
 mod handle;
 pub mod heap;
 mod interrupt;
+#[doc(hidden)]
+pub mod loan;
 mod local;
 pub mod lock;
 mod metrics;

@@ -3,6 +3,11 @@
 //! In that build the hooks are not exported: fiberize's own functions call them. Cancellation also
 //! ends waits for locks and futexes, with `ECANCELED`, so that fiberize can move the fiber.
 
+pub use crate::pthread_sync::NEEDS_THREAD;
+
+use crate::pthread_sync::mutex::Mutex;
+use crate::pthread_sync::rwlock::{Mode, RwLock};
+use crate::pthread_sync::{Request, Scope};
 use crate::{per_thread, pthread_sync};
 use core::ffi::c_long;
 use core::sync::atomic::AtomicU32;
@@ -19,35 +24,30 @@ pub fn condition_word() -> *const AtomicU32 {
 
 /// Makes threads release mutexes through the hooks from now on, also in condition waits.
 pub fn expect_fibers() {
-    drop(pthread_sync::WaitCount::new());
+    pthread_sync::table::expect_fibers();
+}
+
+/// Whether the kernel or another process reads the id of the mutex's owner.
+///
+/// # Safety
+/// The mutex is valid.
+#[inline]
+pub unsafe fn mutex_needs_kernel_id(mutex: *mut libc::pthread_mutex_t) -> bool {
+    // SAFETY: by the contract.
+    unsafe { Mutex::new(mutex) }.scope() == Scope::Owned
+}
+
+/// Whether another process reads the id of the lock's writer.
+///
+/// # Safety
+/// The lock is valid.
+#[inline]
+pub unsafe fn writer_needs_kernel_id(rwlock: *mut libc::pthread_rwlock_t) -> bool {
+    // SAFETY: by the contract.
+    unsafe { RwLock::new(rwlock, Mode::Write) }.scope() == Scope::Owned
 }
 
 /// Whether the system call changes state that the kernel keeps for the calling thread.
 pub fn changes_caller(number: c_long, mut arguments: [c_long; 6]) -> bool {
     per_thread::changes_caller(number, &mut arguments)
-}
-
-/// Blocks signals until it is dropped. Waking a fiber takes locks, and a handler that calls
-/// `sem_post` may need the same.
-pub(crate) struct NoHandlers(u64);
-
-impl NoHandlers {
-    /// `None` in a fiber on a worker, which blocks signals anyway.
-    pub(crate) fn enter() -> Option<Self> {
-        (!crate::os::takes_fiber_path()).then(|| Self(set_mask(u64::MAX)))
-    }
-}
-
-impl Drop for NoHandlers {
-    fn drop(&mut self) {
-        set_mask(self.0);
-    }
-}
-
-fn set_mask(mask: u64) -> u64 {
-    let mut old = 0;
-    let arguments = [libc::SIG_SETMASK.into(), &raw const mask as _, &raw mut old as _, 8, 0, 0];
-    // SAFETY: both sets have the given size.
-    unsafe { squall_fiber::sys::raw_syscall(libc::SYS_rt_sigprocmask, arguments) };
-    old
 }

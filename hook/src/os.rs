@@ -343,7 +343,7 @@ where
 {
     with_current(|current| {
         let current = current?;
-        if !current.can_free_worker() {
+        if !current.can_free_worker() && !squall_fiber::loan::give_back(current) {
             current.count_hook_bypass();
             return None;
         }

@@ -23,10 +23,12 @@ mod glibc;
 mod keys;
 mod lifecycle;
 mod malloc_cache;
+mod owner;
 mod thread_list;
 
 pub(crate) use lifecycle::{finish_thread, start_thread};
 pub(crate) use malloc_cache::MallocCache;
+pub(crate) use owner::{original_thread_pointer, register_robust_list, with_id_of};
 
 use crate::lock::Lock;
 use crate::{arch, arena, heap};
@@ -72,12 +74,6 @@ pub(crate) fn holds_loader_lock() -> bool {
     let Ok(Mechanism { glibc, .. }) = mechanism() else { return false };
     // SAFETY: every block has the field.
     glibc.threads.is_loader_locked_by(unsafe { *glibc::own(glibc.thread_id) })
-}
-
-/// The thread pointer that the calling kernel thread was created with.
-pub(crate) fn original_thread_pointer() -> Option<usize> {
-    let head = NonZeroUsize::new(glibc::robust_list_head() as usize)?;
-    head.get().checked_add_signed(-mechanism().ok()?.glibc.robust_list)
 }
 
 /// Keeps the stack and the control block of the thread that carried a fiber into a forked child.

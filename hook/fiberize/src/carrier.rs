@@ -66,6 +66,11 @@ impl Spare {
         sys::futex_notify(&CHANGES);
     }
 
+    /// Leaves the carrier waiting for good, and returns its id.
+    pub(crate) fn retire(self) -> c_int {
+        self.0.thread_id
+    }
+
     /// The carrier runs the fiber as soon as that leaves the workers.
     pub(crate) fn assign(self, thread: Arc<Thread>) -> Carrier {
         let mut place = self.1.thread.lock();

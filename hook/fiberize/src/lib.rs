@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `calls/` | the exported functions, in front of the hooks and libc |
 //! | `thread.rs` | the life of a program's thread as a fiber |
+//! | `thread_id.rs` | a fiber's `gettid`, which no thread of any process has |
 //! | `place.rs` | where the caller runs, and whether a signal may move it |
 //! | `carrier.rs`, `moves.rs` | the carriers; how a fiber gets to one and back |
 //! | `monitor.rs` | finds and interrupts fibers that block their workers |
@@ -29,4 +30,5 @@ mod report;
 mod runtime;
 mod sys;
 mod thread;
+mod thread_id;
 mod variables;

@@ -39,6 +39,7 @@ reasons! {
     PINNED: Signals = "it receives or waits for signals",
         SavesMask = "it saves its signal mask with sigsetjmp or getcontext",
         Cancelled = "it is cancelled",
+        OwnsLock = "it takes a lock whose owner the kernel or other processes must know",
         KernelState = "it uses state that the kernel keeps for each thread",
         CpuClock = "its CPU time is measured";
     BORROWED: Computes = "it computes for 10 ms without a wait",

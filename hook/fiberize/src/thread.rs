@@ -7,6 +7,7 @@ use crate::moves::Seat;
 use crate::place;
 use crate::runtime::Runtime;
 use crate::sys::{self, Glibc, Signals};
+use crate::thread_id::{self, ThreadId};
 use crate::{limits, report};
 use core::cell::UnsafeCell;
 use core::ffi::{c_int, c_void};
@@ -22,8 +23,6 @@ use std::sync::Arc;
 /// Padded with NUL.
 pub(crate) type Name = [u8; NAME_BYTES];
 
-/// The kernel's ids are below `PID_MAX_LIMIT`.
-const THREAD_IDS: Range<c_int> = 1 << 22..1 << 29;
 const PTHREAD_CANCELED: usize = usize::MAX;
 
 pub(crate) struct Thread {
@@ -42,6 +41,8 @@ pub(crate) struct Thread {
     pub(crate) is_released: AtomicBool,
     /// Posted at the end. Fibers and threads can wait for it, with timeouts and cancellation.
     pub(crate) end: UnsafeCell<libc::sem_t>,
+    /// What `gettid` returns: the same on every worker and carrier.
+    pub(crate) id: ThreadId,
     name: [AtomicU8; NAME_BYTES],
     /// In `RUNNING`, and under its lock.
     index: AtomicUsize,
@@ -95,6 +96,7 @@ impl Thread {
                 is_released: new.is_detached.into(),
                 // SAFETY: a semaphore is plain bytes.
                 end: unsafe { core::mem::zeroed() },
+                id: ThreadId::default(),
                 name: Default::default(),
                 index: 0.into(),
             });
@@ -134,13 +136,8 @@ impl Thread {
     }
 
     pub(crate) fn with_thread_id(id: c_int) -> Option<Arc<Self>> {
-        let is_of_fiber = THREAD_IDS.contains(&id) && !squall_fiber::is_forked_child();
-        is_of_fiber.then(|| Self::find(|thread| thread.thread_id() == id))?
-    }
-
-    /// What `gettid` returns: the same on every worker and carrier, and unknown to the kernel.
-    pub(crate) fn thread_id(&self) -> c_int {
-        THREAD_IDS.start + (self.fiber.id() % THREAD_IDS.len() as u64) as c_int
+        let is_of_fiber = thread_id::is_of_fiber(id) && !squall_fiber::is_forked_child();
+        is_of_fiber.then(|| Self::find(|thread| thread.id.is(id)))?
     }
 
     pub(crate) fn share(&self) -> Arc<Self> {
@@ -233,6 +230,7 @@ fn run() {
         thread.vacate();
         glibc.reset_cancel_state();
         thread.unlist();
+        thread.id.release();
         libc::sem_post(thread.end.get());
     }
     while !thread.is_released.load(Ordering::SeqCst) {

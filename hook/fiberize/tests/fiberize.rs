@@ -70,6 +70,16 @@ fn futex_operations_match_the_kernel() {
 }
 
 #[test]
+fn locks_of_processes_and_kernel_match_glibc() {
+    check_scenarios("locks", &[]);
+}
+
+#[test]
+fn collector_stops_threads_anywhere() {
+    check_scenarios("collector", &[]);
+}
+
+#[test]
 fn blocked_workers_are_freed() {
     check_scenarios("blocking", &[]);
 }

@@ -20,7 +20,7 @@ use crate::os::Os;
 use core::ffi::{c_int, c_long};
 use core::sync::atomic::{AtomicU32, Ordering};
 use request::{Change, Request};
-use squall_fiber::{Current, Wake, is_forked_child};
+use squall_fiber::{Current, Wake, is_forked_child, loan, with_current};
 use std::time::{Duration, Instant};
 
 /// The calling fiber and its `Os`; `None` on a thread.
@@ -34,7 +34,9 @@ pub(crate) fn is_for_kernel(address: usize, operation: c_int) -> bool {
         libc::FUTEX_WAKE | libc::FUTEX_WAKE_BITSET => {
             !is_private || !table::may_wake_fibers(address)
         }
-        libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET => !squall_fiber::in_fiber(),
+        libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET => with_current(|current| {
+            current.is_none_or(|current| !is_private && loan::is_on_borrowed_thread(current))
+        }),
         _ => false,
     }
 }
@@ -112,8 +114,9 @@ fn wait(
 }
 
 /// Makes a call that waits in the kernel, without blocking a worker.
-fn on_thread(call: impl FnOnce() -> Result<usize> + Send) -> Result<usize> {
-    squall_fiber::run_blocking(call)
+fn on_thread(call: impl Fn() -> Result<usize> + Send) -> Result<usize> {
+    let result = with_current(|current| loan::on_thread(current?, &call).ok());
+    result.unwrap_or_else(|| squall_fiber::run_blocking(call))
 }
 
 /// Wakes up to `count` waiters of a private futex, which is at least 1.
@@ -197,9 +200,9 @@ pub(crate) fn sleep_thread(word: &AtomicU32, expected: u32, time: Option<Duratio
 }
 
 /// Wakes the thread that sleeps in [`sleep_thread`].
-pub(crate) fn wake_thread(word: &AtomicU32) {
+pub(crate) fn wake_thread(word: *const AtomicU32) {
     // SAFETY: the address is only a key.
-    let _ = unsafe { in_kernel(word.as_ptr() as usize, libc::FUTEX_WAKE, [1, 0, 0, 0]) };
+    let _ = unsafe { in_kernel(word as usize, libc::FUTEX_WAKE, [1, 0, 0, 0]) };
 }
 
 fn duration(time: &libc::timespec) -> Duration {

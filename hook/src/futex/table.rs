@@ -1,4 +1,4 @@
-//! The table of fibers that wait for an address. For `futex/` and `pthread_sync.rs`.
+//! The table of fibers that wait for an address. For `futex/` and `pthread_sync/`.
 //!
 //! No wake-up is lost. The waiter increments its bucket's counter, then compares the word and
 //! enqueues under the bucket's lock. The waker changes the word before it reads the counter. Both
@@ -185,8 +185,6 @@ pub(crate) fn wake_fibers(address: usize, count: usize, bits: u32) -> usize {
     if !may_wake_fibers(address) {
         return 0;
     }
-    #[cfg(fiberize)]
-    let _signals = crate::fiberize::NoHandlers::enter();
     bucket(address).lock().wake(address, count, bits)
 }
 
@@ -195,8 +193,6 @@ pub(crate) fn wake_first_or_group(address: usize, group: u32) {
     if !may_wake_fibers(address) {
         return;
     }
-    #[cfg(fiberize)]
-    let _signals = crate::fiberize::NoHandlers::enter();
     let mut locked = bucket(address).lock();
     let first = locked.queue.iter().find(|waiter| waiter.address == address);
     let count = if first.is_some_and(|waiter| waiter.bits == group) { usize::MAX } else { 1 };
@@ -211,8 +207,6 @@ pub(super) fn requeue(
     [to_wake, to_move]: [usize; 2],
     is_expected: impl FnOnce() -> bool,
 ) -> Option<[usize; 2]> {
-    #[cfg(fiberize)]
-    let _signals = crate::fiberize::NoHandlers::enter();
     let (source, target) = (bucket(from), bucket(to));
     // As a waiter does: a waker of `to` either takes the lock, or has written before the check.
     target.announced.fetch_add(1, Ordering::SeqCst);

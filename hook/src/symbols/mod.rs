@@ -60,10 +60,11 @@ pub(crate) fn hooked() -> impl Iterator<Item = Symbol> {
             mtx_unlock pthread_barrier_wait pthread_clockjoin_np pthread_cond_broadcast
             pthread_cond_clockwait pthread_cond_signal pthread_cond_timedwait pthread_cond_wait
             pthread_join pthread_mutex_clocklock pthread_mutex_lock pthread_mutex_timedlock
-            pthread_mutex_unlock pthread_once pthread_rwlock_clockrdlock pthread_rwlock_clockwrlock
-            pthread_rwlock_rdlock pthread_rwlock_timedrdlock pthread_rwlock_timedwrlock
-            pthread_rwlock_unlock pthread_rwlock_wrlock pthread_spin_lock pthread_timedjoin_np
-            sem_clockwait sem_post sem_timedwait sem_wait thrd_join thrd_sleep thrd_yield;
+            pthread_mutex_trylock pthread_mutex_unlock pthread_once pthread_rwlock_clockrdlock
+            pthread_rwlock_clockwrlock pthread_rwlock_rdlock pthread_rwlock_timedrdlock
+            pthread_rwlock_timedwrlock pthread_rwlock_trywrlock pthread_rwlock_unlock
+            pthread_rwlock_wrlock pthread_spin_lock pthread_timedjoin_np sem_clockwait sem_post
+            sem_timedwait sem_wait thrd_join thrd_sleep thrd_yield;
         queues: mq_receive mq_send mq_timedreceive mq_timedsend;
         signals: sigsuspend sigtimedwait sigwait sigwaitinfo;
         threads: getaddrinfo syscall wait wait3 wait4 waitid waitpid;

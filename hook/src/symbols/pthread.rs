@@ -2,9 +2,13 @@
 
 use super::identity::is_caller;
 use super::time;
-use crate::errno::return_int;
 use crate::os::in_fiber_or;
-use crate::pthread_sync::{self, AbsTimeout, LockMode, Next};
+use crate::pthread_sync::condition::Condition;
+use crate::pthread_sync::mutex::{self, Mutex};
+use crate::pthread_sync::rwlock::{self, Mode, RwLock};
+use crate::pthread_sync::semaphore::{self, Semaphore};
+use crate::pthread_sync::table::{self, Next};
+use crate::pthread_sync::{AbsTimeout, acquire, once, thread};
 use crate::real;
 use crate::real_os::pool::offload;
 use core::ffi::{c_int, c_void};
@@ -25,76 +29,72 @@ fn knows_clock(clock: clockid_t) -> bool {
 macro_rules! waits {
     ($(
         $plain:ident $timed:ident $clocked:ident
-        ($object:ident: $type:ty) = |$current:ident, $limit:ident| $wait:expr;
-    )*) => {$(fiber_hooks!(
+        ($object:ident: $type:ty) = |$limit:ident| $wait:expr;
+    )*) => {$(wrappers!(
         fn $plain($object: *mut $type) -> c_int {
-            // SAFETY: the caller's own arguments.
-            |$current, _| unsafe {
+            // Out of line, so that a thread needs no stack frame.
+            #[inline(never)]
+            unsafe fn in_fiber($object: *mut $type) -> c_int {
                 let $limit = AbsTimeout::NONE;
-                pthread_sync::spend_budget($current);
-                $wait
+                // SAFETY: the caller's own argument.
+                unsafe { $wait }
             }
+            if squall_fiber::in_fiber() { in_fiber($object) } else { real::$plain($object) }
         }
 
         fn $timed($object: *mut $type, time: *const timespec) -> c_int {
-            // SAFETY: the caller's own arguments.
-            |$current, _| unsafe {
-                let $limit = AbsTimeout::at(REALTIME, time);
-                pthread_sync::spend_budget($current);
-                $wait
-            }
+            $clocked($object, REALTIME, time)
         }
 
         fn $clocked($object: *mut $type, clock: clockid_t, time: *const timespec) -> c_int {
-            // SAFETY: the caller's own arguments.
-            |$current, _| unsafe {
-                if !knows_clock(clock) {
-                    // glibc rejects the call.
-                    return real::$clocked($object, clock, time);
-                }
-                let $limit = AbsTimeout::at(clock, time);
-                pthread_sync::spend_budget($current);
-                $wait
+            if !knows_clock(clock) {
+                // glibc rejects the call.
+                return real::$clocked($object, clock, time);
             }
+            let $limit = AbsTimeout::at(clock, time);
+            $wait
         }
     );)*};
 }
 
 waits! {
     pthread_mutex_lock pthread_mutex_timedlock pthread_mutex_clocklock
-        (mutex: pthread_mutex_t) = |current, limit|
-            pthread_sync::mutex_lock(current, mutex, limit);
+        (mutex: pthread_mutex_t) = |limit| acquire(Mutex::new(mutex), limit);
     pthread_rwlock_rdlock pthread_rwlock_timedrdlock pthread_rwlock_clockrdlock
-        (rwlock: pthread_rwlock_t) = |current, limit|
-            pthread_sync::rwlock_lock(current, rwlock, LockMode::Read, limit);
+        (rwlock: pthread_rwlock_t) = |limit| acquire(RwLock::new(rwlock, Mode::Read), limit);
     pthread_rwlock_wrlock pthread_rwlock_timedwrlock pthread_rwlock_clockwrlock
-        (rwlock: pthread_rwlock_t) = |current, limit|
-            pthread_sync::rwlock_lock(current, rwlock, LockMode::Write, limit);
+        (rwlock: pthread_rwlock_t) = |limit| acquire(RwLock::new(rwlock, Mode::Write), limit);
     sem_wait sem_timedwait sem_clockwait
-        (semaphore: sem_t) = |current, limit|
-            return_int(pthread_sync::semaphore_wait(current, semaphore, limit));
+        (semaphore: sem_t) = |limit|
+            semaphore::to_result(acquire(Semaphore::new(semaphore), limit));
 }
 
 wrappers!(
+    fn pthread_mutex_trylock(mutex: *mut pthread_mutex_t) -> c_int {
+        Mutex::new(mutex).try_lock()
+    }
+
     fn pthread_mutex_unlock(mutex: *mut pthread_mutex_t) -> c_int {
-        pthread_sync::mutex_unlock(mutex)
+        Mutex::new(mutex).unlock()
+    }
+
+    fn pthread_rwlock_trywrlock(rwlock: *mut pthread_rwlock_t) -> c_int {
+        RwLock::new(rwlock, Mode::Write).try_lock()
     }
 
     fn pthread_rwlock_unlock(rwlock: *mut pthread_rwlock_t) -> c_int {
-        let result = real::pthread_rwlock_unlock(rwlock);
-        pthread_sync::released(rwlock as usize, Next::OneOrReaders);
-        result
+        rwlock::unlock(rwlock)
     }
 
     fn sem_post(semaphore: *mut sem_t) -> c_int {
         let result = real::sem_post(semaphore);
-        pthread_sync::released(semaphore as usize, Next::One);
+        table::released(semaphore as usize, Next::One);
         result
     }
 
     fn pthread_cond_wait(condition: *mut pthread_cond_t, mutex: *mut pthread_mutex_t) -> c_int {
         let in_glibc = move || real::pthread_cond_wait(condition, mutex);
-        cond_wait(condition, mutex, || AbsTimeout::NONE, in_glibc)
+        Condition::new(condition).wait(Mutex::new(mutex), AbsTimeout::NONE, &in_glibc)
     }
 
     fn pthread_cond_timedwait(
@@ -102,9 +102,9 @@ wrappers!(
         mutex: *mut pthread_mutex_t,
         time: *const timespec,
     ) -> c_int {
-        let limit = move || AbsTimeout::at(pthread_sync::clock_of(condition), time);
         let in_glibc = move || real::pthread_cond_timedwait(condition, mutex, time);
-        cond_wait(condition, mutex, limit, in_glibc)
+        let condition = Condition::new(condition);
+        condition.wait(Mutex::new(mutex), AbsTimeout::at(condition.clock(), time), &in_glibc)
     }
 
     fn pthread_cond_clockwait(
@@ -117,19 +117,24 @@ wrappers!(
         if !knows_clock(clock) {
             return in_glibc();
         }
-        cond_wait(condition, mutex, move || AbsTimeout::at(clock, time), in_glibc)
+        Condition::new(condition).wait(Mutex::new(mutex), AbsTimeout::at(clock, time), &in_glibc)
     }
 
     fn pthread_cond_signal(condition: *mut pthread_cond_t) -> c_int {
-        if pthread_sync::signal(condition, 1) == 1 {
+        if Condition::new(condition).signal(1) == 1 {
             return 0;
         }
         real::pthread_cond_signal(condition)
     }
 
     fn pthread_cond_broadcast(condition: *mut pthread_cond_t) -> c_int {
-        pthread_sync::signal(condition, usize::MAX);
+        Condition::new(condition).signal(usize::MAX);
         real::pthread_cond_broadcast(condition)
+    }
+
+    fn pthread_barrier_wait(barrier: *mut pthread_barrier_t) -> c_int {
+        let wait = || real::pthread_barrier_wait(barrier);
+        thread::wait(&wait).unwrap_or_else(|| offload(Lane::Other, wait))
     }
 
     /// glibc's C11 types are the pthread types, but its C11 functions bypass the pthread hooks.
@@ -181,13 +186,7 @@ wrappers!(
 fiber_hooks!(
     fn pthread_spin_lock(lock: *mut pthread_spinlock_t) -> c_int {
         // SAFETY: the caller's own arguments.
-        |current, _| unsafe { pthread_sync::spin_lock(current, lock) }
-    }
-
-    /// On the blocking pool, which grows until the barrier opens.
-    fn pthread_barrier_wait(barrier: *mut pthread_barrier_t) -> c_int {
-        // SAFETY: the barrier stays valid while the caller waits, and any thread may wait at it.
-        |_, _| unsafe { offload(Lane::Other, || real::pthread_barrier_wait(barrier)) }
+        |current, _| unsafe { mutex::spin_lock(current, lock) }
     }
 
     /// glibc must not see a fiber join itself: version 2.43 takes the fiber for ended and frees it.
@@ -238,33 +237,6 @@ fiber_hooks!(
     }
 );
 
-/// Waits as a fiber, as a thread in the fibers' queue, or else with `in_glibc`.
-///
-/// # Safety
-/// As for `pthread_cond_wait`.
-#[inline(always)]
-unsafe fn cond_wait(
-    condition: *mut pthread_cond_t,
-    mutex: *mut pthread_mutex_t,
-    limit: impl Fn() -> AbsTimeout + Copy,
-    in_glibc: impl FnOnce() -> c_int,
-) -> c_int {
-    in_fiber_or!(
-        // SAFETY: by the contract.
-        |current, _| unsafe { pthread_sync::condition_wait(current, condition, mutex, limit()) },
-        // SAFETY: as above.
-        || unsafe {
-            if pthread_sync::fibers_wait()
-                && let Some(result) =
-                    pthread_sync::condition_wait_in_thread(condition, mutex, limit())
-            {
-                return result;
-            }
-            in_glibc()
-        }
-    )
-}
-
 #[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C-unwind" fn pthread_once(
     control: *mut pthread_once_t,
@@ -272,7 +244,7 @@ pub(super) unsafe extern "C-unwind" fn pthread_once(
 ) -> c_int {
     in_fiber_or!(
         // SAFETY: the caller's own arguments.
-        |current, _| unsafe { pthread_sync::once(current, control, initialise) },
+        |current, _| unsafe { once::run(current, control, initialise) },
         // SAFETY: as above.
         || unsafe { real::pthread_once(control, initialise) }
     )

@@ -49,11 +49,6 @@ export! {
         Some(thread) => read_name(thread, call.pointer(1)),
         None => call.libc(),
     };
-    // The kernel cannot find the owner of a priority-inheritance mutex if that is a fiber.
-    pthread_mutexattr_setprotocol => |call| match call.int(1) {
-        libc::PTHREAD_PRIO_INHERIT => call.with(1, libc::PTHREAD_PRIO_NONE).libc(),
-        _ => call.libc(),
-    };
 }
 
 /// Some plain thread has kernel state, such as a sandbox, that the workers have not inherited.
@@ -156,7 +151,7 @@ fn system_call(call: Call, number: Word, first: usize) -> Word {
     };
     let signal = |index| (inner.int(index) != 0).then_some(Reason::Signals);
     match (number, own) {
-        (libc::SYS_gettid, Some(own)) => own.thread_id().into(),
+        (libc::SYS_gettid, Some(own)) => own.id.get().into(),
         (libc::SYS_prctl, Some(own)) if inner.int(0) == libc::PR_SET_NAME => {
             write_name(own, inner.pointer(1))
         }

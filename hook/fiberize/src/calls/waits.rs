@@ -10,14 +10,15 @@ use crate::report::Reason;
 use crate::{monitor, sys};
 use core::ffi::c_int;
 use libc::timespec;
+use squall_fiberize_hooks::fiberize as hooks;
 use std::time::{Duration, Instant};
 
 export! {
     accept accept4 connect __connect read __read __read_chk readv recv __recv_chk recvfrom
     __recvfrom_chk recvmmsg recvmsg send __send sendmmsg sendmsg sendto sendfile sendfile64 splice
     tee vmsplice preadv2 preadv64v2 pwritev2 pwritev64v2 flock lockf lockf64 fcntl fcntl64 __fcntl
-    mq_receive mq_send mq_timedreceive mq_timedsend sem_wait => restartable;
-    poll __poll __poll_chk select __select epoll_wait sem_timedwait sem_clockwait => interruptible;
+    mq_receive mq_send mq_timedreceive mq_timedsend => restartable;
+    poll __poll __poll_chk select __select epoll_wait => interruptible;
     write __write => |call| output(call, &[buffer(call)]);
     writev => output_vectors;
 
@@ -27,9 +28,14 @@ export! {
     wait3 => |call| child(call, false, call.int(1));
     msgrcv msgsnd semop semtimedop => on_carrier;
 
-    pthread_mutex_lock pthread_mutex_timedlock pthread_mutex_clocklock pthread_rwlock_rdlock
-    pthread_rwlock_timedrdlock pthread_rwlock_clockrdlock pthread_rwlock_wrlock
-    pthread_rwlock_timedwrlock pthread_rwlock_clockwrlock => lock;
+    sem_wait sem_timedwait sem_clockwait => semaphore;
+    pthread_mutex_lock pthread_mutex_timedlock pthread_mutex_clocklock pthread_mutex_trylock
+        => mutex;
+    pthread_rwlock_wrlock pthread_rwlock_timedwrlock pthread_rwlock_clockwrlock
+    pthread_rwlock_trywrlock => writer;
+    pthread_rwlock_rdlock pthread_rwlock_timedrdlock pthread_rwlock_clockrdlock pthread_spin_lock
+        => lock;
+    pthread_barrier_wait => on_carrier;
     pthread_cond_wait pthread_cond_timedwait pthread_cond_clockwait => condition;
     mtx_lock => |call| to_c11(lock(call.to(&pthread_mutex_lock::SYMBOL)));
     mtx_timedlock => |call| to_c11(lock(call.to(&pthread_mutex_timedlock::SYMBOL)));
@@ -54,7 +60,7 @@ export! {
         if sleep_for(&raw const time, &raw mut time) == 0 { 0 } else { time.tv_sec }
     };
 
-    sched_yield __sched_yield thrd_yield pthread_spin_lock pthread_barrier_wait
+    sched_yield __sched_yield thrd_yield
     open open64 __open __open64 __open_2 __open64_2 openat openat64 __openat_2 __openat64_2 creat
     creat64 pread pread64 __pread64 __pread_chk __pread64_chk preadv preadv64 pwrite pwrite64
     __pwrite64 pwritev pwritev64 fsync fdatasync sync syncfs sync_file_range msync fallocate
@@ -115,18 +121,50 @@ fn child(call: Call, is_one: bool, options: c_int) -> Word {
     if has_event || (options & libc::WNOHANG) != 0 { restartable(call) } else { on_carrier(call) }
 }
 
+/// Repeats a call on a carrier if the hook has asked for that.
+#[inline(always)]
+fn or_on_carrier(call: Call, result: Word) -> Word {
+    if result as c_int != hooks::NEEDS_THREAD {
+        return result;
+    }
+    moves::borrow(Reason::Blocks, crate::carrier::Spare::take);
+    if matches!(place::get(), Place::Thread | Place::Borrowed) { call.hook() } else { call.libc() }
+}
+
+fn semaphore(call: Call) -> Word {
+    let has_timeout = !core::ptr::eq(call.symbol, &sem_wait::SYMBOL);
+    or_on_carrier(call, if has_timeout { interruptible(call) } else { restartable(call) })
+}
+
+fn mutex(call: Call) -> Word {
+    // SAFETY: the caller passes a mutex.
+    if unsafe { hooks::mutex_needs_kernel_id(call.pointer(0)) } {
+        moves::pin_caller(Reason::OwnsLock);
+    }
+    lock(call)
+}
+
+fn writer(call: Call) -> Word {
+    // SAFETY: the caller passes a read-write lock.
+    if unsafe { hooks::writer_needs_kernel_id(call.pointer(0)) } {
+        moves::pin_caller(Reason::OwnsLock);
+    }
+    lock(call)
+}
+
+#[inline(always)]
 fn lock(call: Call) -> Word {
     let result = attempt(call);
     moves::follow_pin();
-    if result as c_int == libc::ECANCELED { call.hook() } else { result }
+    or_on_carrier(call, if result as c_int == libc::ECANCELED { call.hook() } else { result })
 }
 
 fn condition(call: Call) -> Word {
     moves::give_back();
     super::lifecycle::test_cancel();
-    let mut result = attempt(call);
+    let mut result = or_on_carrier(call, attempt(call));
     if result as c_int == libc::ECANCELED {
-        // The wait for the mutex was interrupted.
+        // The fiber cannot get the mutex on its worker.
         result = lock(call.to(&pthread_mutex_lock::SYMBOL).with(0, call.words[1]));
     }
     super::lifecycle::test_cancel();
