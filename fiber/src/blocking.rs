@@ -39,10 +39,10 @@ pub enum Lane {
 
 const LANES: [Lane; 4] = [Lane::Disk, Lane::Names, Lane::Spawn, Lane::Other];
 
-struct Job {
-    run: unsafe fn(*mut ()),
-    data: *mut (),
-    waker: Waker,
+pub(crate) struct Job {
+    pub(crate) run: unsafe fn(*mut ()),
+    pub(crate) data: *mut (),
+    pub(crate) waker: Waker,
 }
 
 // SAFETY: `data` is a `Call` whose parts are `Send`. One thread uses it, once.
@@ -144,7 +144,7 @@ impl Lane {
     }
 
     /// Counts a call, and starts a thread for it if needed. False if the lane has no thread.
-    fn admit(self) -> bool {
+    pub(crate) fn admit(self) -> bool {
         let mut pool = self.pool();
         pool.calls += 1;
         pool.pending += 1;
@@ -170,7 +170,7 @@ impl Lane {
         }
     }
 
-    fn submit(self, job: Job) {
+    pub(crate) fn submit(self, job: Job) {
         self.pool().jobs.push_back(job);
         WAKEUPS[self as usize].fetch_add(1, Ordering::Release);
         sys::futex_wake(&WAKEUPS[self as usize], 1);

@@ -629,6 +629,13 @@ impl<'a> Current<'a> {
         self.inner.home.load(Ordering::Relaxed)
     }
 
+    /// Keeps the fiber on its present worker, for state that the kernel ties to that thread.
+    #[doc(hidden)]
+    pub fn stay_on_worker(self) {
+        crate::loan::give_back(self);
+        self.inner.pinned.set(true);
+    }
+
     /// Counts a call that the hooks serve.
     #[inline(always)]
     pub fn count_hook_hit(self) {

@@ -38,6 +38,8 @@ macro_rules! impl_debug {
     };
 }
 
+#[doc(hidden)]
+pub mod abortable;
 mod arch;
 mod arena;
 mod asymmetric_fence;

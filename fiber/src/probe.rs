@@ -73,6 +73,12 @@ pub fn signal() -> Option<c_int> {
         .get_or_init(|| (libc::SIGRTMIN()..libc::SIGRTMAX()).rev().find(|signal| install(*signal)))
 }
 
+/// Returns [`signal`] unless the program has replaced its handler.
+pub(crate) fn handled_signal() -> Option<c_int> {
+    let handler = on_signal as *const () as usize;
+    signal().filter(|signal| current_action(*signal).is_some_and(|it| it.sa_sigaction == handler))
+}
+
 fn install(signal: c_int) -> bool {
     let flags = libc::SA_SIGINFO | libc::SA_RESTART;
     let is_free = current_action(signal).is_some_and(|old| old.sa_sigaction == libc::SIG_DFL);
@@ -127,6 +133,8 @@ pub(crate) fn sample(thread_id: i32) -> SampleResult {
 
 /// Must not allocate, lock or change errno.
 extern "C" fn on_signal(_signal: c_int, _info: *mut libc::siginfo_t, context: *mut c_void) {
+    // SAFETY: the kernel has passed the context.
+    unsafe { crate::abortable::on_signal(context) };
     // Ignore the late signal of a withdrawn request.
     if REQUEST.thread_id.load(Ordering::Relaxed) != sys::thread_id()
         || REQUEST

@@ -71,7 +71,7 @@ static CONSTRUCTOR: extern "C" fn() = {
         allocator::unhook();
         futex::prepare();
         real_os::disk::prepare();
-        real_os::accept::watch_forks();
+        real_os::child::watch_forks();
         pthread_sync::find_attributes();
         squall_fiber::set_default_scheduler(default_scheduler);
         doctor::report_if_asked();

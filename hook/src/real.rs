@@ -196,6 +196,16 @@ real_functions! {
     fn setsockopt(fd: c_int, level: c_int, option: c_int, value: *const c_void,
         length: socklen_t) -> c_int;
     fn pipe2(pair: *mut c_int, flags: c_int) -> c_int;
+    fn eventfd(initial: c_uint, flags: c_int) -> c_int;
+    fn epoll_create1(flags: c_int) -> c_int;
+    fn timerfd_create(clock: c_int, flags: c_int) -> c_int;
+    fn signalfd(fd: c_int, signals: *const sigset_t, flags: c_int) -> c_int;
+    fn inotify_init1(flags: c_int) -> c_int;
+    fn mq_open(name: *const c_char, flags: c_int, mode: mode_t, attributes: *mut c_void) -> mqd_t;
+    fn mq_close(queue: mqd_t) -> c_int;
+    fn endmntent(stream: *mut FILE) -> c_int;
+    fn login_tty(fd: c_int) -> c_int;
+    fn ptrace(request: c_uint, pid: pid_t, address: *mut c_void, data: *mut c_void) -> c_long;
     fn fsync(fd: c_int) -> c_int;
     fn fdatasync(fd: c_int) -> c_int;
     fn getaddrinfo(node: *const c_char, service: *const c_char, hints: *const addrinfo,

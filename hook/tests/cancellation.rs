@@ -12,7 +12,7 @@ use std::fs::File;
 use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
-use std::os::unix::net::{UnixDatagram, UnixStream};
+use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -326,6 +326,45 @@ fn queues() {
                     }
                 }
             });
+        }
+    });
+}
+
+#[test]
+fn waits_that_only_a_signal_ends() {
+    in_fiber(|| {
+        is_interrupted_in_every_way(|| {
+            let directory = tempfile::tempdir().unwrap();
+            let path = CString::new(format!("{}/fifo", directory.path().display())).unwrap();
+            // SAFETY: a C string.
+            assert_eq!(unsafe { libc::mkfifo(path.as_ptr(), 0o600) }, 0);
+            move || File::open(directory.path().join("fifo")).map(|_| 0)
+        });
+        is_interrupted_in_every_way(|| {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("socket");
+            let listener = UnixListener::bind(&path).unwrap();
+            // SAFETY: no memory is involved.
+            assert_eq!(unsafe { libc::listen(listener.as_raw_fd(), 0) }, 0);
+            let filling = UnixStream::connect(&path).unwrap();
+            move || {
+                let _open = (listener, filling, &directory);
+                UnixStream::connect(path).map(|_| 0)
+            }
+        });
+        // SAFETY: live buffers, and objects that only this test knows.
+        unsafe {
+            let queue = libc::msgget(libc::IPC_PRIVATE, 0o600);
+            is_interrupted_in_every_way(|| {
+                move || check(libc::msgrcv(queue, [0u64; 2].as_mut_ptr().cast(), 8, 0, 0))
+            });
+            assert_eq!(libc::msgctl(queue, libc::IPC_RMID, core::ptr::null_mut()), 0);
+            let set = libc::semget(libc::IPC_PRIVATE, 1, 0o600);
+            is_interrupted_in_every_way(|| {
+                let mut take = libc::sembuf { sem_num: 0, sem_op: -1, sem_flg: 0 };
+                move || check(libc::semop(set, &mut take, 1) as isize)
+            });
+            assert_eq!(libc::semctl(set, 0, libc::IPC_RMID), 0);
         }
     });
 }

@@ -19,10 +19,14 @@
 //! The hooks decide which sockets and calls qualify. A stale record could match only after 2^32
 //! edges between two reads.
 //!
+//! Readers take turns. An edge wakes one of the fibers in [`Slot::wait_in_turn`], however many
+//! there are. If its call leaves the descriptor readable, it wakes the next ([`Slot::pass_turn`]).
+//! A fiber that joins the queue later has found the descriptor empty, so it needs a later edge.
+//!
 //! Stale events are dropped. The kernel reuses descriptor numbers immediately, so the epoll token
-//! includes the slot's generation.
+//! includes the slot's generation. `audit.rs` finds the closes that did not call [`forget`].
 
-use crate::reactor::Reactor;
+use crate::reactor::{Reactor, ReactorDriver};
 use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, AtomicU32, Ordering};
 use squall_fiber::lock::Lock;
 use squall_fiber::{Builder, WaitKind, Wake, Waker, WorkGuard, heap, with_current};
@@ -104,6 +108,10 @@ impl Waiters {
         core::mem::take(self)
     }
 
+    fn is_empty(&self) -> bool {
+        self.first.is_none() && self.more.as_ref().is_none_or(|more| more.is_empty())
+    }
+
     fn fire(self, reason: Wake) {
         if let Some(waker) = self.first {
             waker.wake(reason);
@@ -145,6 +153,27 @@ struct State {
     /// `Some` while there are waiters. May be a closed reactor until `leave_reactor` has run.
     registered_with: Option<Arc<Reactor>>,
     waiters: [Waiters; 2],
+    /// Readers of which an edge wakes only the first. A single reader is in `waiters` instead.
+    queue: Option<heap::Box<heap::Queue<Waker>>>,
+    /// The audit of a worker lists the slot.
+    is_audited: bool,
+}
+
+impl State {
+    fn queue_len(&self) -> usize {
+        self.queue.as_ref().map_or(0, |queue| queue.len())
+    }
+
+    /// Takes the waiters of a direction, including the queue.
+    fn take_all(&mut self, direction: Direction) -> Waiters {
+        let mut all = self.waiters[direction as usize].take();
+        if let Some(mut queue) = self.queue.take_if(|_| direction == Direction::Read) {
+            while let Some(waker) = queue.pop_front() {
+                all.push(Waiter::Fiber(waker));
+            }
+        }
+        all
+    }
 }
 
 /// The state of one descriptor number.
@@ -161,6 +190,8 @@ pub struct Slot {
     drained_at: AtomicU32,
     /// Set by an event after which short reads prove nothing.
     has_end: AtomicBool,
+    /// Set with each addition to the state's queue, and cleared when that is found empty.
+    has_queue: AtomicBool,
     /// The hooks' kind of descriptor; 0 if unknown.
     note: AtomicU8,
     is_shared: AtomicBool,
@@ -221,6 +252,7 @@ fn allocate_chunk(chunk: &AtomicPtr<Slot>, first_fd: usize) -> *mut Slot {
         edges: [AtomicU32::new(0), AtomicU32::new(0)],
         drained_at: AtomicU32::new(0),
         has_end: AtomicBool::new(false),
+        has_queue: AtomicBool::new(false),
         note: AtomicU8::new(0),
         is_shared: AtomicBool::new(false),
         settings: AtomicU32::new(1),
@@ -262,9 +294,13 @@ impl Slot {
     #[inline]
     pub fn is_drained(&self, seen_edges: u32) -> bool {
         // The load of the edges orders this: `on_edge` sets `has_end` before it counts the edge.
-        self.drained_at.load(Ordering::Relaxed) == seen_edges
-            && seen_edges != 0
-            && !self.has_end.load(Ordering::Relaxed)
+        self.drained_at.load(Ordering::Relaxed) == seen_edges && seen_edges != 0 && !self.has_end()
+    }
+
+    /// Returns whether an edge has reported a hang-up, an error or urgent data.
+    #[inline]
+    pub fn has_end(&self) -> bool {
+        self.has_end.load(Ordering::Relaxed)
     }
 
     /// Returns the byte that the hooks store for the descriptor; 0 after [`forget`].
@@ -326,10 +362,73 @@ impl Slot {
         seen_edges: u32,
         deadline: Option<Instant>,
     ) -> io::Result<Wake> {
+        self.wait_as(direction, seen_edges, deadline, |state, waker| {
+            state.waiters[direction as usize].push(Waiter::Fiber(waker));
+        })
+    }
+
+    /// Waits as [`Slot::wait`] does for reading, but an edge wakes only the longest waiter. After
+    /// [`Wake::Ready`] the caller must wait again after EAGAIN, or see [`Slot::has_queue`].
+    ///
+    /// # Errors
+    /// As [`Slot::wait`].
+    ///
+    /// # Panics
+    /// Outside a fiber.
+    ///
+    /// # Blocking
+    /// Suspends the fiber.
+    pub fn wait_in_turn(&self, seen_edges: u32, deadline: Option<Instant>) -> io::Result<Wake> {
+        self.wait_as(Direction::Read, seen_edges, deadline, |state, waker| {
+            let has_queue = state.queue_len() > 0;
+            match &mut state.waiters[Direction::Read as usize].first {
+                first @ None if !has_queue => *first = Some(waker),
+                _ => {
+                    let queue = state.queue.get_or_insert_with(|| heap::boxed(heap::Queue::new()));
+                    queue.push_back(waker);
+                    self.has_queue.store(true, Ordering::Relaxed);
+                }
+            }
+        })
+    }
+
+    /// Returns whether readers may wait for their turn. Then a reader that has had its turn must
+    /// call [`Slot::pass_turn`], unless the descriptor is empty.
+    #[inline]
+    pub fn has_queue(&self) -> bool {
+        // The state's lock orders this: the caller was woken after the others had joined.
+        self.has_queue.load(Ordering::Relaxed)
+    }
+
+    /// Wakes the reader that has been in [`Slot::wait_in_turn`] for the longest.
+    ///
+    /// # Blocking
+    /// Never.
+    pub fn pass_turn(&self) {
+        loop {
+            let mut state = self.state.lock();
+            let next = state.queue.as_mut().and_then(|queue| queue.pop_front());
+            self.has_queue.store(state.queue_len() > 0, Ordering::Relaxed);
+            drop(state);
+            // A wait that has just timed out or been cancelled cannot take the turn.
+            if next.is_none_or(|waker| waker.wake(Wake::Ready)) {
+                return;
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn wait_as(
+        &self,
+        direction: Direction,
+        seen_edges: u32,
+        deadline: Option<Instant>,
+        add: impl FnOnce(&mut State, Waker),
+    ) -> io::Result<Wake> {
         with_current(|current| {
             let current = current.expect("a descriptor is waited for in a fiber");
             let wait = current.begin_interruptible_wait(direction.wait_kind(), self.fd as u64);
-            match self.add_fiber(direction, Some(seen_edges), || wait.waker()) {
+            match self.add_fiber(direction, Some(seen_edges), |state| add(state, wait.waker())) {
                 Ok(true) => {}
                 Ok(false) => {
                     wait.abandon();
@@ -344,6 +443,9 @@ impl Slot {
             if matches!(wake, Wake::TimedOut | Wake::Cancelled | Wake::Expired) {
                 let mut state = self.state.lock();
                 state.waiters[direction as usize].remove_fiber(|waker| waker.is_of(current));
+                if let Some(queue) = &mut state.queue {
+                    queue.remove_first(|waker| waker.is_of(current));
+                }
             }
             Ok(wake)
         })
@@ -355,7 +457,8 @@ impl Slot {
     /// # Errors
     /// As [`Slot::wait`].
     pub fn add_waker(&self, direction: Direction, waker: Waker) -> io::Result<()> {
-        self.add_fiber(direction, None, || waker).map(|_| ())
+        let add = |state: &mut State| state.waiters[direction as usize].push(Waiter::Fiber(waker));
+        self.add_fiber(direction, None, add).map(|_| ())
     }
 
     /// Removes a waker that [`Slot::add_waker`] added.
@@ -369,15 +472,63 @@ impl Slot {
         &self,
         direction: Direction,
         seen_edges: Option<u32>,
-        waker: impl FnOnce() -> Waker,
+        add: impl FnOnce(&mut State),
     ) -> io::Result<bool> {
         let mut state = self.state.lock();
         self.register(&mut state, Reactor::current)?;
         if seen_edges.is_some_and(|seen| seen != self.edges(direction)) {
             return Ok(false);
         }
-        state.waiters[direction as usize].push(Waiter::Fiber(waker()));
+        add(&mut state);
+        if !state.is_audited {
+            state.is_audited = self.join_audit();
+        }
         Ok(true)
+    }
+
+    /// Returns false if the caller's worker has no reactor.
+    #[cold]
+    fn join_audit(&self) -> bool {
+        let this = known_slot(self.fd).expect("every slot is in the table");
+        ReactorDriver::with_current(|driver| driver.audit().borrow_mut().add(this)).is_some()
+    }
+
+    pub(crate) fn leave_audit(&self) {
+        self.state.lock().is_audited = false;
+    }
+
+    pub(crate) fn all_edges(&self) -> [u32; 2] {
+        Direction::BOTH.map(|direction| self.edges(direction))
+    }
+
+    /// Confirms the registration if there are waiters, and there was no edge after `seen_edges`.
+    /// Returns whether the slot stays in the audit.
+    pub(crate) fn audit(&self, seen_edges: &mut [u32; 2]) -> bool {
+        let mut state = self.state.lock();
+        let has_waiters = state.queue_len() > 0 || !state.waiters.iter().all(Waiters::is_empty);
+        let is_busy = core::mem::replace(seen_edges, self.all_edges()) != *seen_edges;
+        state.is_audited = has_waiters && is_busy;
+        let Some(reactor) = state.registered_with.as_ref().filter(|_| has_waiters && !is_busy)
+        else {
+            return state.is_audited;
+        };
+        if !reactor.is_alive() || reactor.confirm(self.fd, self.generation()) {
+            return false;
+        }
+        // The waiters probably mean the number's new file, so they try again instead of failing.
+        self.clear_notes();
+        drop(state);
+        self.nudge();
+        false
+    }
+
+    /// Clears what the hooks have recorded about the file.
+    fn clear_notes(&self) {
+        self.note.store(0, Ordering::Relaxed);
+        self.drained_at.store(0, Ordering::Relaxed);
+        self.has_end.store(false, Ordering::Relaxed);
+        self.is_shared.store(false, Ordering::Relaxed);
+        self.unconditional_since.iter().for_each(|since| since.store(0, Ordering::Relaxed));
     }
 
     /// Adds a callback for each of the directions, or none at all.
@@ -436,10 +587,9 @@ impl Slot {
                 return;
             }
             for direction in Direction::BOTH {
-                let waiters = &mut state.waiters[direction as usize];
-                let callback = waiters.take_callback();
+                let callback = state.waiters[direction as usize].take_callback();
                 // Fibers retry their call and then register with their own reactor.
-                fibers[direction as usize] = waiters.take();
+                fibers[direction as usize] = state.take_all(direction);
                 self.count_edge(direction);
                 let Some(callback) = callback else { continue };
                 match self.register(&mut state, || Some(Arc::clone(&callback.reactor))) {
@@ -477,6 +627,9 @@ impl Slot {
         for waiters in fired {
             waiters.fire(Wake::Ready);
         }
+        if directions[Direction::Read as usize] && self.has_queue() {
+            self.pass_turn();
+        }
     }
 
     /// Ends every wait with [`Wake::Closed`] and resets the slot.
@@ -484,11 +637,7 @@ impl Slot {
         let waiters = {
             let mut state = self.state.lock();
             self.generation.store(self.generation().wrapping_add(1), Ordering::Release);
-            self.note.store(0, Ordering::Relaxed);
-            self.drained_at.store(0, Ordering::Relaxed);
-            self.has_end.store(false, Ordering::Relaxed);
-            self.is_shared.store(false, Ordering::Relaxed);
-            self.unconditional_since.iter().for_each(|since| since.store(0, Ordering::Relaxed));
+            self.clear_notes();
             if state.registered_with.is_none() {
                 return;
             }
@@ -497,7 +646,7 @@ impl Slot {
                 reactor.deregister(self.fd);
             }
             Direction::BOTH.into_iter().for_each(|direction| self.count_edge(direction));
-            [state.waiters[0].take(), state.waiters[1].take()]
+            Direction::BOTH.map(|direction| state.take_all(direction))
         };
         for waiters in waiters {
             waiters.fire(Wake::Closed);
@@ -509,11 +658,10 @@ impl Slot {
         {
             let mut state = self.state.lock();
             for direction in Direction::BOTH {
-                let waiters = &mut state.waiters[direction as usize];
-                let callback = waiters.take_callback();
-                fibers[direction as usize] = waiters.take();
+                let callback = state.waiters[direction as usize].take_callback();
+                fibers[direction as usize] = state.take_all(direction);
                 if let Some(callback) = callback {
-                    waiters.push(Waiter::Callback(callback));
+                    state.waiters[direction as usize].push(Waiter::Callback(callback));
                 }
                 self.count_edge(direction);
             }

@@ -4,7 +4,10 @@
 //! worker, and [`IoManager`], a scheduler with reactors. `squall-hook` turns libc's blocking calls
 //! into waits on them.
 
+#[doc(hidden)]
+pub mod acceptor;
 mod alarm;
+mod audit;
 pub mod descriptor;
 mod manager;
 mod reactor;

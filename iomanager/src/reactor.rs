@@ -1,11 +1,13 @@
 //! One worker's mio `Poll`. The worker waits in `ReactorDriver`, and the descriptor table registers
 //! through `Reactor`.
 
+use crate::acceptor::Acceptor;
 use crate::alarm::{Alarm, Unparker};
+use crate::audit::Audit;
 use crate::descriptor;
 use crate::ring::Ring;
 use core::any::Any;
-use core::cell::RefCell;
+use core::cell::{OnceCell, RefCell};
 use core::sync::atomic::{AtomicBool, Ordering};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Registry, Token};
@@ -18,6 +20,8 @@ use std::time::Duration;
 const EVENTS_PER_POLL: usize = 1024;
 const WAKE_TOKEN: Token = Token(usize::MAX);
 const RING_TOKEN: Token = Token(usize::MAX - 1);
+/// `poll` may wait for urgent data, and it makes short reads inconclusive.
+const INTEREST: Interest = Interest::READABLE.add(Interest::WRITABLE).add(Interest::PRIORITY);
 
 /// The shared half: registrations.
 #[derive(Debug)]
@@ -31,12 +35,7 @@ pub(crate) struct Reactor {
 impl Reactor {
     /// The reactor of the worker that the calling fiber runs on.
     pub(crate) fn current() -> Option<Arc<Self>> {
-        with_driver(|driver| {
-            driver
-                .as_any()
-                .downcast_ref::<ReactorDriver>()
-                .map(|driver| Arc::clone(&driver.reactor))
-        })?
+        ReactorDriver::with_current(|driver| Arc::clone(&driver.reactor))
     }
 
     /// False once the worker has ended, which ends every registration.
@@ -47,15 +46,19 @@ impl Reactor {
     pub(crate) fn register(&self, fd: RawFd, generation: u32) -> io::Result<()> {
         self.in_use.store(true, Ordering::Relaxed);
         let token = token(fd, generation);
-        // `poll` may wait for urgent data, and it makes short reads inconclusive.
-        let interest = Interest::READABLE | Interest::WRITABLE | Interest::PRIORITY;
-        match self.registry.register(&mut SourceFd(&fd), token, interest) {
+        match self.registry.register(&mut SourceFd(&fd), token, INTEREST) {
             // An unhooked close left the registration, because a duplicate exists. Replace it.
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
-                self.registry.reregister(&mut SourceFd(&fd), token, interest)
+                self.registry.reregister(&mut SourceFd(&fd), token, INTEREST)
             }
             result => result,
         }
+    }
+
+    /// Returns whether the number's present file was registered. It is afterwards, if it can be.
+    pub(crate) fn confirm(&self, fd: RawFd, generation: u32) -> bool {
+        let result = self.registry.register(&mut SourceFd(&fd), token(fd, generation), INTEREST);
+        result.is_err_and(|error| error.raw_os_error() == Some(libc::EEXIST))
     }
 
     pub(crate) fn deregister(&self, fd: RawFd) {
@@ -80,9 +83,25 @@ pub(crate) struct ReactorDriver {
     reactor: Arc<Reactor>,
     /// Never borrowed across a fiber switch.
     ring: RefCell<Ring>,
+    audit: RefCell<Audit>,
+    /// Opened and dropped on the worker's thread.
+    acceptor: OnceCell<Option<Acceptor>>,
 }
 
 impl ReactorDriver {
+    /// Calls `f` with the driver of the worker that the calling fiber runs on.
+    pub(crate) fn with_current<R>(f: impl FnOnce(&Self) -> R) -> Option<R> {
+        with_driver(|driver| driver.as_any().downcast_ref().map(f))?
+    }
+
+    pub(crate) fn audit(&self) -> &RefCell<Audit> {
+        &self.audit
+    }
+
+    pub(crate) fn acceptor(&self) -> Option<&Acceptor> {
+        self.acceptor.get_or_init(Acceptor::open).as_ref()
+    }
+
     pub(crate) fn reactor(&self) -> &Arc<Reactor> {
         &self.reactor
     }
@@ -113,12 +132,14 @@ impl ReactorDriver {
             in_use: AtomicBool::new(false),
         });
         let (events, ring) = (Events::with_capacity(EVENTS_PER_POLL), RefCell::default());
-        Ok(Self { poll, events, waker, alarm, reactor, ring })
+        let (audit, acceptor) = (RefCell::new(Audit::new()), OnceCell::new());
+        Ok(Self { poll, events, waker, alarm, reactor, ring, audit, acceptor })
     }
 }
 
 impl Driver for ReactorDriver {
     fn poll(&mut self, timeout: Option<Duration>) {
+        let timeout = self.audit.get_mut().before_poll(timeout);
         let ring = self.ring.get_mut();
         let timeout = match (ring.collect(), timeout) {
             (Some(least), Some(timeout)) => Some(least.min(timeout)),
@@ -171,5 +192,6 @@ impl Driver for ReactorDriver {
     fn close(&mut self) {
         self.reactor.alive.store(false, Ordering::Release);
         descriptor::leave_reactor(&self.reactor);
+        (*self.audit.get_mut(), self.acceptor) = (Audit::new(), OnceCell::new());
     }
 }

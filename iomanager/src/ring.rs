@@ -8,7 +8,7 @@
 use crate::reactor::ReactorDriver;
 use core::ffi::c_int;
 use io_uring::{IoUring, opcode, types};
-use squall_fiber::{Current, WaitKind, Wake, Waker, heap, with_driver};
+use squall_fiber::{Current, WaitKind, Wake, Waker, heap};
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
@@ -149,8 +149,5 @@ pub unsafe fn write(
 }
 
 fn with_ring<R>(f: impl FnOnce(&ReactorDriver, &mut Ring) -> R) -> Option<R> {
-    with_driver(|driver| {
-        let driver = driver.as_any().downcast_ref::<ReactorDriver>()?;
-        Some(f(driver, &mut driver.ring().borrow_mut()))
-    })?
+    ReactorDriver::with_current(|driver| f(driver, &mut driver.ring().borrow_mut()))
 }

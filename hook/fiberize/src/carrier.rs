@@ -96,6 +96,14 @@ pub(crate) fn replenish() -> bool {
     has_spare
 }
 
+/// Whether the calling kernel thread is the parent of a process. It is then the tracer after
+/// PTRACE_TRACEME, the only caller for which __WNOTHREAD finds it, and the one whose end it notices.
+pub(crate) fn has_children() -> bool {
+    let options = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT | libc::__WALL | libc::__WNOTHREAD;
+    // SAFETY: no memory is involved, and the call changes nothing.
+    unsafe { sys::kernel!(SYS_waitid, libc::P_ALL, 0, 0, options) == 0 }
+}
+
 extern "C" fn serve(_: *mut c_void) -> *mut c_void {
     sys::mask(libc::SIG_SETMASK, sys::BLOCKABLE);
     sys::Glibc::get().inspect(|glibc| glibc.detach_caller());
@@ -117,8 +125,12 @@ extern "C" fn serve(_: *mut c_void) -> *mut c_void {
         };
         // SAFETY: `moves.rs` assigns one carrier at a time.
         unsafe { foreign::carry(&thread.fiber) };
-        // The next fiber must not find this one's kernel state or signals.
-        if thread.is_pinned() || sys::pending() != 0 || SPARES.lock().len() >= SPARES_MAX {
+        // The next fiber must not find this one's kernel state, signals or children.
+        if thread.is_pinned()
+            || sys::pending() != 0
+            || has_children()
+            || SPARES.lock().len() >= SPARES_MAX
+        {
             return ptr::null_mut();
         }
     }

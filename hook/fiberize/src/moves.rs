@@ -221,13 +221,15 @@ fn extend_lease() {
     LEASE.set(Some((now, length.min(LEASE_MAX))));
 }
 
-/// Returns the caller from a borrowed carrier to the workers, if its lease is over.
+/// Returns the caller from a borrowed carrier to the workers, if its lease is over and it has no
+/// children.
 #[inline]
 pub(crate) fn give_back() {
     if place::get() == Place::Borrowed
         && let Some(thread) = Thread::current().filter(|thread| !thread.is_pinned())
         && LEASE.get().is_none_or(|(since, length)| since.elapsed() >= length)
         && !place::is_in_handler()
+        && !crate::carrier::has_children()
     {
         rejoin(thread);
     }

@@ -80,6 +80,11 @@ fn collector_stops_threads_anywhere() {
 }
 
 #[test]
+fn descriptor_waits_match_glibc() {
+    check_scenarios("descriptors", &[]);
+}
+
+#[test]
 fn blocked_workers_are_freed() {
     check_scenarios("blocking", &[]);
 }

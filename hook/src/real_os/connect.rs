@@ -3,11 +3,12 @@
 use super::kind;
 use super::nonblock::without_blocking;
 use super::poll::is_ready;
-use super::wait::{is_nonblocking, refuse_if_interrupted, timeout, wait_for_edge};
+use super::pool::interruptibly;
+use super::wait::{is_nonblocking, timeout, wait_for_edge};
 use crate::errno::{Errno, Result, check_int};
 use crate::real;
 use core::ffi::c_int;
-use squall_fiber::{Current, run_blocking};
+use squall_fiber::Current;
 use squall_iomanager::descriptor::Direction;
 use std::os::fd::RawFd;
 use std::time::Instant;
@@ -22,10 +23,8 @@ pub(super) fn connect(current: Current<'_>, fd: RawFd, address: &[u8]) -> Result
         // EALREADY: an earlier call was non-blocking or timed out.
         Err(errno @ (Errno::INPROGRESS | Errno::ALREADY)) => errno,
         // The backlog of a Unix listener is full. No edge reports free space there.
-        Err(Errno::AGAIN) => {
-            refuse_if_interrupted(current)?;
-            return run_blocking(|| call(fd, address));
-        }
+        // SAFETY: one system call. The address is the caller's, which waits.
+        Err(Errno::AGAIN) => return unsafe { interruptibly(current, || call(fd, address)) },
         result => return result,
     };
     let deadline = timeout(fd, Direction::Write).map(|timeout| Instant::now() + timeout);

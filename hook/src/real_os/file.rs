@@ -12,7 +12,7 @@ use crate::os::{Buffer, BufferMut};
 use crate::{kernel, real};
 use core::ffi::c_int;
 use squall_fiber::Current;
-use squall_iomanager::descriptor::{self, Direction, Slot};
+use squall_iomanager::descriptor::{Direction, Slot};
 use std::os::fd::RawFd;
 
 /// The kernel rejects larger reads and writes.
@@ -101,20 +101,9 @@ fn read_as_known(current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> 
                 }
             })
         }
-        None if fd == libc::STDIN_FILENO => read_standard_input(|| direct(fd)),
         // SAFETY: as above.
         None => unsafe { disk::read(current, fd, vectors, count, size, disk::CURRENT_POSITION) },
     }
-}
-
-/// Waits for input, then makes a blocking read, because the shell and children share O_NONBLOCK. If
-/// one of them takes the input first, the worker blocks.
-fn read_standard_input(mut direct: impl FnMut() -> Result<usize>) -> Result<usize> {
-    let fd = libc::STDIN_FILENO;
-    let Some(slot) = descriptor::slot(fd) else { return direct() };
-    retry(fd, slot, Direction::Read, || {
-        if is_ready(fd, Direction::Read) { direct() } else { Err(Errno::AGAIN) }
-    })
 }
 
 pub(super) fn write(current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result<usize> {
@@ -172,7 +161,7 @@ fn write_as_known(current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result
                 false => without_blocking(fd, || direct(fd))?,
             })
         }
-        Some((kind, slot)) if size > 0 && !is_nonblocking(fd)? => {
+        Some((kind, slot)) if size > 0 && (kind == Kind::NoWait || !is_nonblocking(fd)?) => {
             write_waitable(current, fd, kind, slot, buffers, size)
         }
         // SAFETY: the vectors are the caller's.
@@ -218,7 +207,7 @@ fn write_waitable(
                 result => return result,
             }
         }
-        if !is_ready(fd, Direction::Write) {
+        if !is_ready(fd, Direction::Write) && !is_nonblocking(fd)? {
             return Err(Errno::AGAIN);
         }
         // A writable terminal may take only a part and block for the rest.

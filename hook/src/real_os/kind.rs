@@ -21,8 +21,7 @@ pub(crate) enum Kind {
     NoWait = 3,
     /// A pollable file without `RWF_NOWAIT`, such as a terminal: polled, then called.
     PollFirst = 4,
-    /// Called unchanged: directories and the standard streams. Those are shared with other
-    /// processes and must work during a panic, so a write to them never suspends.
+    /// Called unchanged: a file without a disk, as in /proc.
     Direct = 5,
     Datagram = 6,
     /// A datagram socket after SHUT_RD: a blocking receive returns 0, a non-blocking one EAGAIN.
@@ -83,7 +82,7 @@ pub(super) fn is_still_file(fd: RawFd) -> bool {
 
 /// Records a regular file that was just opened, which saves classifying it.
 pub(super) fn set_file(fd: RawFd, flags: c_int) {
-    if let Some(slot) = descriptor::slot(fd).filter(|_| fd > libc::STDERR_FILENO) {
+    if let Some(slot) = descriptor::slot(fd) {
         slot.set_note(Kind::of_file(flags) as u8);
     }
 }
@@ -127,7 +126,12 @@ pub(crate) fn of(slot: &Slot) -> Option<Kind> {
 
 #[inline]
 pub(crate) fn socket(fd: RawFd) -> Option<(Kind, &'static Slot)> {
-    pollable(fd).filter(|(kind, _)| kind.is_socket())
+    let look = || pollable(fd).filter(|(kind, _)| kind.is_socket());
+    // The cached kind may be that of a file that was closed without a hook.
+    look().or_else(|| {
+        changed(fd);
+        look()
+    })
 }
 
 pub(crate) fn set_direct(fd: RawFd) {
@@ -167,9 +171,6 @@ static DISTRUST_SHORT_COUNTS: AtomicBool = AtomicBool::new(false);
 /// Returns `None` for a closed descriptor. That is not cached: an unhooked call may open it.
 #[cold]
 fn classify(fd: RawFd) -> Option<Kind> {
-    if fd <= 2 {
-        return Some(Kind::Direct);
-    }
     match option(fd, libc::SO_TYPE) {
         Ok(libc::SOCK_STREAM) => {
             // Data below the low-water mark causes no edge. Some families lack the option.
@@ -185,7 +186,8 @@ fn classify(fd: RawFd) -> Option<Kind> {
         Ok(_) | Err(_) => return Some(Kind::Socket),
     }
     Some(match status(fd)?.st_mode & libc::S_IFMT {
-        libc::S_IFDIR => Kind::Direct,
+        // Not cached, because `closedir` has no hook.
+        libc::S_IFDIR => return None,
         libc::S_IFREG | libc::S_IFBLK => {
             super::disk::position::judge_origin(fd);
             // SAFETY: F_GETFL takes no argument.

@@ -23,6 +23,7 @@ mod reopen;
 pub(crate) mod sigmask;
 mod socket;
 pub(crate) mod splice;
+mod standard;
 pub(crate) mod wait;
 
 use crate::errno::{Result, check_int};
@@ -129,10 +130,10 @@ impl Os for RealOs {
     }
 
     fn write(&self, current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result<usize> {
-        // A write to a standard stream never suspends: see `Kind::Direct`.
-        if fd > libc::STDERR_FILENO {
-            current.spend_budget();
+        if matches!(fd, libc::STDOUT_FILENO | libc::STDERR_FILENO) {
+            return standard::write(current, fd, buffers);
         }
+        current.spend_budget();
         file::write(current, fd, buffers)
     }
 

@@ -16,11 +16,10 @@ use std::os::fd::RawFd;
 static OPENED: AtomicUsize = AtomicUsize::new(0);
 static CLOSED: AtomicUsize = AtomicUsize::new(0);
 
-/// Duplicates share O_NONBLOCK: without these locks one thread could undo another's change. The
-/// value counts the plain threads in a blocking `accept`.
-static INODE_LOCKS: [Lock<usize>; 64] = [const { Lock::new(0) }; 64];
+/// Duplicates share O_NONBLOCK: without these locks one thread could undo another's change.
+static INODE_LOCKS: [Lock<()>; 64] = [const { Lock::new(()) }; 64];
 
-pub(super) fn inode_lock(fd: RawFd) -> &'static Lock<usize> {
+fn inode_lock(fd: RawFd) -> &'static Lock<()> {
     // The call itself reports a closed descriptor.
     let inode = super::kind::status(fd).map_or(0, |status| status.st_ino);
     &INODE_LOCKS[inode as usize % INODE_LOCKS.len()]
@@ -29,12 +28,14 @@ pub(super) fn inode_lock(fd: RawFd) -> &'static Lock<usize> {
 /// Makes a call with O_NONBLOCK set. It does not suspend, so no fiber of this worker sees the flag.
 pub(super) fn without_blocking<T>(fd: RawFd, call: impl FnOnce() -> T) -> Result<T> {
     let _changing = inode_lock(fd).lock();
-    let flags = get(fd)?;
+    // Before the flags are read: `change` must see every window that may restore old ones.
     OPENED.fetch_add(1, Ordering::SeqCst);
-    let result = set(fd, flags | libc::O_NONBLOCK).map(|()| call());
-    let restored = set(fd, flags);
+    let result = get(fd).and_then(|flags| {
+        let result = set(fd, flags | libc::O_NONBLOCK).map(|()| call());
+        set(fd, flags).and(result)
+    });
     CLOSED.fetch_add(1, Ordering::SeqCst);
-    restored.and(result)
+    result
 }
 
 /// Returns the file's flags as the user set them.
@@ -52,8 +53,16 @@ pub(crate) fn flags(fd: RawFd) -> Result<c_int> {
     get(fd)
 }
 
-/// Changes the flags outside any window, whose end would undo the change.
-pub(crate) fn change<T>(fd: RawFd, change: impl FnOnce() -> T) -> T {
+/// Changes the flags outside any window, whose end would undo the change. May call twice.
+pub(crate) fn change<T>(fd: RawFd, change: impl Fn() -> T) -> T {
+    // The lock costs an `fstat`, and servers switch the flag twice for each request.
+    let closed = CLOSED.load(Ordering::SeqCst);
+    if OPENED.load(Ordering::SeqCst) == closed {
+        let result = change();
+        if OPENED.load(Ordering::SeqCst) == closed {
+            return result;
+        }
+    }
     let _changing = (!is_forked_child()).then(|| inode_lock(fd).lock());
     change()
 }

@@ -1,6 +1,6 @@
 //! Waiting for several descriptors at once.
 
-use super::wait::wait_for_edge;
+use super::wait::{end_turn, wait_for_turn};
 use crate::errno::{Errno, Result};
 use crate::kernel::{self, poll_now};
 use crate::os::PollEntry;
@@ -78,14 +78,18 @@ pub(super) fn wait_events(
     };
     let Some(slot) = descriptor::slot(epoll) else { return attempt() };
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-    let generation = slot.generation();
+    let (generation, mut has_turn) = (slot.generation(), false);
     loop {
         let seen_edges = slot.edges(Direction::Read);
-        let ready = attempt()?;
-        if ready > 0 || timeout == Some(Duration::ZERO) {
-            return Ok(ready);
+        let ready = attempt();
+        if ready != Ok(0) || timeout == Some(Duration::ZERO) {
+            if has_turn {
+                end_turn(epoll, slot);
+            }
+            return ready;
         }
-        match wait_for_edge(slot, Direction::Read, seen_edges, generation, deadline, Errno::AGAIN) {
+        has_turn = true;
+        match wait_for_turn(slot, seen_edges, generation, deadline, Errno::AGAIN) {
             Err(Errno::AGAIN) => return attempt(),
             result => result?,
         }

@@ -2,7 +2,7 @@
 
 use super::wait::refuse_if_interrupted;
 use crate::errno::{Errno, Result};
-use squall_fiber::{Current, Lane};
+use squall_fiber::{Current, Lane, abortable};
 
 /// Runs a call that uses raw pointers on the pool. Ignores interrupts.
 ///
@@ -40,4 +40,38 @@ pub(crate) unsafe fn on_pool<R: Send>(
     };
     // SAFETY: by the contract.
     unsafe { offload(lane, retrying) }
+}
+
+/// Runs a call that may wait for ever on the pool, until it returns or the fiber is interrupted.
+///
+/// # Safety
+/// As for [`offload`], and `call` makes one system call.
+pub(crate) unsafe fn interruptibly<R>(
+    current: Current<'_>,
+    call: impl Fn() -> Result<R>,
+) -> Result<R> {
+    loop {
+        refuse_if_interrupted(current)?;
+        let mut result = Err(Errno::INTR);
+        // SAFETY: by the contract.
+        unsafe { abortable::on_pool(current, &mut || result = call()) };
+        if !matches!(result, Err(Errno::INTR)) {
+            return result;
+        }
+    }
+}
+
+/// Runs a blocking call on a descriptor that has polled ready. Fails with `EINTR` if another
+/// process or thread may have been faster.
+///
+/// # Safety
+/// As for [`interruptibly`].
+pub(super) unsafe fn briefly<R>(current: Current<'_>, call: impl Fn() -> Result<R>) -> Result<R> {
+    let mut result = Err(Errno::INTR);
+    // SAFETY: by the contract.
+    if !unsafe { abortable::briefly(&mut || result = call()) } {
+        // SAFETY: by the contract.
+        return unsafe { interruptibly(current, call) };
+    }
+    result
 }

@@ -4,11 +4,11 @@
 //! So the call goes to a second open file for the same pipe or terminal. For `file.rs`.
 
 use super::nonblock;
-use super::pool::on_pool;
+use super::pool::interruptibly;
 use crate::errno::{Errno, Result};
 use crate::kernel;
 use core::ffi::{c_int, c_long};
-use squall_fiber::{Current, Lane};
+use squall_fiber::Current;
 use std::io::Write;
 use std::os::fd::RawFd;
 
@@ -16,7 +16,7 @@ use std::os::fd::RawFd;
 /// the file's flags.
 ///
 /// # Safety
-/// Another thread may make the call while the fiber waits.
+/// `call` makes one system call. Another thread may make it while the fiber waits.
 ///
 /// # Errors
 /// `EAGAIN` if the file is not ready any more; those of the call.
@@ -39,7 +39,7 @@ pub(super) unsafe fn attempt(
         // A FIFO without a reader: the call fails immediately, and SIGPIPE is for this thread.
         Err(Errno(libc::ENXIO)) => call(fd),
         // SAFETY: by the contract.
-        Err(_) => unsafe { on_pool(current, Lane::Other, || call(fd)) },
+        Err(_) => unsafe { interruptibly(current, || call(fd)) },
     }
 }
 

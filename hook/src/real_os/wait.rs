@@ -6,10 +6,12 @@
 
 use super::kind::{self, Kind};
 use super::nonblock;
+use super::poll::is_ready;
 use crate::errno::{Errno, Result};
 use core::sync::atomic::{AtomicU32, Ordering};
 use squall_fiber::{Current, WaitKind, Wake};
 use squall_iomanager::descriptor::{self, Direction, Slot};
+use std::io;
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
@@ -24,9 +26,26 @@ pub(crate) fn retry<T>(
     loop {
         let seen_edges = slot.edges(direction);
         match attempt() {
+            Err(Errno::AGAIN) if direction == Direction::Read => {
+                waiting.wait_in_turn(slot, seen_edges)?;
+            }
             Err(Errno::AGAIN) => waiting.wait(slot, seen_edges)?,
-            result => return result,
+            result => {
+                // Only a wait sets the deadline.
+                if direction == Direction::Read && waiting.deadline.is_some() {
+                    end_turn(fd, slot);
+                }
+                return result;
+            }
         }
+    }
+}
+
+/// Wakes the next reader if something is left for it: one edge may stand for many messages.
+#[inline]
+pub(crate) fn end_turn(fd: RawFd, slot: &Slot) {
+    if slot.has_queue() && is_ready(fd, Direction::Read) {
+        slot.pass_turn();
     }
 }
 
@@ -77,9 +96,8 @@ impl Waiting {
 
     /// Returns the deadline that the descriptor's settings give, or `EAGAIN` if non-blocking.
     fn read_deadline(&self, slot: &Slot) -> Result<Option<Instant>> {
-        // Read the epoch first, so that a concurrent change invalidates the cache. Both counters
-        // only grow, so their sum changes whenever one does.
-        let epoch = SETTINGS_EPOCH.load(Ordering::Acquire).wrapping_add(slot.settings());
+        // Read the epoch first, so that a concurrent change invalidates the cache.
+        let epoch = epoch(slot);
         if slot.unconditional_since(self.direction) == epoch {
             return Ok(None);
         }
@@ -104,14 +122,26 @@ impl Waiting {
     /// Calls [`wait_for_edge`]. Fails with `EAGAIN` if the descriptor is non-blocking or times out.
     #[inline(never)]
     pub(crate) fn wait(&mut self, slot: &Slot, seen_edges: u32) -> Result<()> {
-        let deadline = match self.deadline {
+        let deadline = self.next_deadline(slot)?;
+        wait_for_edge(slot, self.direction, seen_edges, self.generation, deadline, Errno::AGAIN)
+    }
+
+    /// As [`Waiting::wait`], but calls [`wait_for_turn`].
+    #[inline(never)]
+    fn wait_in_turn(&mut self, slot: &Slot, seen_edges: u32) -> Result<()> {
+        let deadline = self.next_deadline(slot)?;
+        wait_for_turn(slot, seen_edges, self.generation, deadline, Errno::AGAIN)
+    }
+
+    #[inline(always)]
+    fn next_deadline(&mut self, slot: &Slot) -> Result<Option<Instant>> {
+        Ok(match self.deadline {
             // The kernel checks a pipe's O_NONBLOCK before every wait, and others once per call.
             Some(deadline) if !matches!(kind::of(slot), Some(Kind::NoWait | Kind::PollFirst)) => {
                 deadline
             }
             _ => *self.deadline.insert(self.read_deadline(slot)?),
-        };
-        wait_for_edge(slot, self.direction, seen_edges, self.generation, deadline, Errno::AGAIN)
+        })
     }
 }
 
@@ -126,7 +156,24 @@ pub(crate) fn wait_for_edge(
     deadline: Option<Instant>,
     on_timeout: Errno,
 ) -> Result<()> {
-    match slot.wait(direction, seen_edges, deadline) {
+    outcome(slot.wait(direction, seen_edges, deadline), slot, generation, on_timeout)
+}
+
+/// As [`wait_for_edge`], but an edge wakes one reader. That must wait again or call [`end_turn`].
+#[inline(always)]
+pub(crate) fn wait_for_turn(
+    slot: &Slot,
+    seen_edges: u32,
+    generation: u32,
+    deadline: Option<Instant>,
+    on_timeout: Errno,
+) -> Result<()> {
+    outcome(slot.wait_in_turn(seen_edges, deadline), slot, generation, on_timeout)
+}
+
+#[inline(always)]
+fn outcome(wake: io::Result<Wake>, slot: &Slot, generation: u32, on_timeout: Errno) -> Result<()> {
+    match wake {
         // The number may have been reused since the wake-up.
         Ok(Wake::Ready) if slot.generation() == generation => Ok(()),
         Ok(Wake::Ready | Wake::Closed) => Err(Errno::BADF),
@@ -165,13 +212,27 @@ impl Backoff {
     }
 }
 
-/// A call on the blocking pool cannot be interrupted, so an interrupted fiber must not start one.
+/// Most calls on the blocking pool cannot be interrupted, so an interrupted fiber starts none.
 pub(crate) fn refuse_if_interrupted(current: Current<'_>) -> Result<()> {
     current.interruption().map_or(Ok(()), |interrupt| Err(Errno::of_interrupt(interrupt)))
 }
 
 /// Counts the changes of O_NONBLOCK or a timeout that may affect any descriptor.
 static SETTINGS_EPOCH: AtomicU32 = AtomicU32::new(1);
+
+/// Both counters only grow, so their sum changes whenever one does.
+#[inline]
+fn epoch(slot: &Slot) -> u32 {
+    SETTINGS_EPOCH.load(Ordering::Acquire).wrapping_add(slot.settings())
+}
+
+/// Call for a new blocking connection, which has the receive timeout of its listener.
+pub(super) fn inherit_settings(listener: &Slot, connection: &Slot) {
+    let since = epoch(connection);
+    if listener.unconditional_since(Direction::Read) == epoch(listener) {
+        connection.set_unconditional_since(Direction::Read, since);
+    }
+}
 
 /// Call after O_NONBLOCK or a timeout has changed.
 pub(crate) fn settings_changed(fd: RawFd) {

@@ -14,6 +14,7 @@ mod files;
 mod handlers;
 mod identity;
 mod multiplex;
+mod numbers;
 mod pooled;
 mod pthread;
 mod queues;
@@ -50,11 +51,13 @@ pub(crate) fn hooked() -> impl Iterator<Item = Symbol> {
             pthread_sigqueue sched_setaffinity sched_setparam sched_setscheduler setfsgid setfsuid
             setns setpriority thrd_detach unshare;
         multiplex: epoll_pwait epoll_pwait2 epoll_wait pselect select;
+        numbers: endmntent epoll_create epoll_create1 eventfd inotify_init inotify_init1 login_tty
+            mq_close mq_open signalfd timerfd_create;
         sockets: accept accept4 connect getsockopt recv recvfrom recvmmsg recvmsg send sendmmsg
             sendmsg sendto setsockopt shutdown socket socketpair;
         pooled: copy_file_range fallocate fallocate64 gethostbyaddr gethostbyaddr_r gethostbyname
-            gethostbyname2 gethostbyname2_r gethostbyname_r getnameinfo msgrcv msgsnd msync pclose
-            popen posix_fallocate posix_fallocate64 posix_spawn posix_spawnp semop semtimedop sync
+            gethostbyname2 gethostbyname2_r gethostbyname_r getnameinfo msync pclose
+            popen posix_fallocate posix_fallocate64 posix_spawn posix_spawnp sync
             sync_file_range syncfs system;
         pthread: call_once cnd_broadcast cnd_signal cnd_timedwait cnd_wait mtx_lock mtx_timedlock
             mtx_unlock pthread_barrier_wait pthread_clockjoin_np pthread_cond_broadcast
@@ -65,9 +68,9 @@ pub(crate) fn hooked() -> impl Iterator<Item = Symbol> {
             pthread_rwlock_timedwrlock pthread_rwlock_trywrlock pthread_rwlock_unlock
             pthread_rwlock_wrlock pthread_spin_lock pthread_timedjoin_np sem_clockwait sem_post
             sem_timedwait sem_wait thrd_join thrd_sleep thrd_yield;
-        queues: mq_receive mq_send mq_timedreceive mq_timedsend;
+        queues: mq_receive mq_send mq_timedreceive mq_timedsend msgrcv msgsnd semop semtimedop;
         signals: sigsuspend sigtimedwait sigwait sigwaitinfo;
-        threads: getaddrinfo syscall wait wait3 wait4 waitid waitpid;
+        threads: getaddrinfo ptrace syscall wait wait3 wait4 waitid waitpid;
         time: clock_nanosleep nanosleep sched_yield sleep usleep;
     };
     // On aarch64 glibc has `__send` only for old programs, so no new one exports it.

@@ -5,8 +5,8 @@ use crate::real;
 use crate::real_os::names;
 use crate::real_os::pool::{offload, on_pool};
 use crate::real_os::wait::refuse_if_interrupted;
-use core::ffi::{CStr, c_char, c_int, c_long, c_uint, c_void};
-use libc::{FILE, hostent, off_t, pid_t, size_t, sockaddr, socklen_t, ssize_t, timespec};
+use core::ffi::{CStr, c_char, c_int, c_uint, c_void};
+use libc::{FILE, hostent, off_t, pid_t, size_t, sockaddr, socklen_t, ssize_t};
 use squall_fiber::{Current, Lane};
 
 /// Defines hooks that run on a lane of the pool. `$check` converts libc's return value to a
@@ -35,8 +35,6 @@ pooled! {
     (check, return_size)
     copy_file_range = Lane::Disk(input: c_int, input_offset: *mut off_t, output: c_int,
         output_offset: *mut off_t, length: size_t, flags: c_uint) -> ssize_t;
-    msgrcv = Lane::Other(queue: c_int, message: *mut c_void, size: size_t, kind: c_long,
-        flags: c_int) -> ssize_t;
 }
 
 pooled! {
@@ -45,10 +43,6 @@ pooled! {
     sync_file_range = Lane::Disk(fd: c_int, offset: off_t, length: off_t, flags: c_uint) -> c_int;
     fallocate = Lane::Disk(fd: c_int, mode: c_int, offset: off_t, length: off_t) -> c_int;
     msync = Lane::Disk(address: *mut c_void, length: size_t, flags: c_int) -> c_int;
-    msgsnd = Lane::Other(queue: c_int, message: *const c_void, size: size_t, flags: c_int) -> c_int;
-    semop = Lane::Other(set: c_int, operations: *mut c_void, count: size_t) -> c_int;
-    semtimedop = Lane::Other(set: c_int, operations: *mut c_void, count: size_t,
-        timeout: *const timespec) -> c_int;
     system = Lane::Other(command: *const c_char) -> c_int;
 }
 
@@ -244,6 +238,7 @@ pub(super) unsafe extern "C" fn popen(command: *const c_char, mode: *const c_cha
     if stream.is_null() {
         real::set_errno(errno);
     }
+    super::descriptors::forget_stream(stream);
     stream
 }
 

@@ -1,12 +1,14 @@
-//! POSIX message queues. On Linux they are pollable descriptors, so a fiber waits in the reactor.
+//! Message queues and System V semaphores. POSIX queues are pollable descriptors, so a fiber waits
+//! in the reactor. System V objects have no event, so it waits on the blocking pool.
 
 use super::time;
-use crate::errno::{Errno, Result, return_int, return_size};
+use crate::errno::{Errno, Result, check, check_int, return_int, return_size};
 use crate::futex::deadline_on;
 use crate::kernel;
 use crate::real;
-use crate::real_os::wait::wait_for_edge;
-use core::ffi::{c_char, c_int, c_long, c_uint};
+use crate::real_os::pool::interruptibly;
+use crate::real_os::wait::{end_turn, wait_for_edge, wait_for_turn};
+use core::ffi::{c_char, c_int, c_long, c_uint, c_void};
 use core::ptr::null;
 use libc::{mqd_t, size_t, ssize_t, timespec};
 use squall_fiber::Current;
@@ -42,9 +44,117 @@ unsafe fn transfer(
         let seen_edges = slot.edges(direction);
         match attempt(&timespec { tv_sec: 0, tv_nsec: 0 }) {
             Err(Errno::TIMEDOUT) => {}
-            result => return result,
+            result => {
+                end_turn(queue, slot);
+                return result;
+            }
         }
-        wait_for_edge(slot, direction, seen_edges, generation, deadline, Errno::TIMEDOUT)?;
+        match direction {
+            Direction::Read => {
+                wait_for_turn(slot, seen_edges, generation, deadline, Errno::TIMEDOUT)
+            }
+            Direction::Write => {
+                wait_for_edge(slot, direction, seen_edges, generation, deadline, Errno::TIMEDOUT)
+            }
+        }?;
+    }
+}
+
+/// Makes a System V call. `now` tries it without a wait, which saves the trip to the pool.
+///
+/// # Safety
+/// `call` makes one system call, with arguments that stay valid while the fiber waits.
+unsafe fn system_v<R>(
+    current: Current<'_>,
+    os: &dyn crate::Os,
+    name: &'static str,
+    now: impl FnOnce() -> Option<Result<R>>,
+    call: impl Fn() -> Result<R>,
+) -> Result<R> {
+    if let Some(world) = os.world() {
+        return Err(world.refuse(current, name));
+    }
+    current.spend_budget();
+    // SAFETY: by the contract.
+    now().unwrap_or_else(|| unsafe { interruptibly(current, call) })
+}
+
+fiber_hooks!(
+    fn msgrcv(
+        queue: c_int,
+        message: *mut c_void,
+        size: size_t,
+        kind: c_long,
+        flags: c_int,
+    ) -> ssize_t {
+        // SAFETY: the caller's own arguments.
+        |current, os| unsafe {
+            let call = |flags| check(real::msgrcv(queue, message, size, kind, flags));
+            let now = || unless_busy(flags, Errno(libc::ENOMSG), call);
+            return_size(system_v(current, os, "msgrcv", now, || call(flags)))
+        }
+    }
+
+    fn msgsnd(queue: c_int, message: *const c_void, size: size_t, flags: c_int) -> c_int {
+        // SAFETY: the caller's own arguments.
+        |current, os| unsafe {
+            let call = |flags| check_int(real::msgsnd(queue, message, size, flags));
+            let now = || unless_busy(flags, Errno::AGAIN, call);
+            return_int(system_v(current, os, "msgsnd", now, || call(flags)))
+        }
+    }
+
+    fn semop(set: c_int, operations: *mut c_void, count: size_t) -> c_int {
+        // SAFETY: the caller's own arguments.
+        |current, os| unsafe {
+            change_semaphores(current, os, "semop", set, operations, count, null())
+        }
+    }
+
+    fn semtimedop(
+        set: c_int,
+        operations: *mut c_void,
+        count: size_t,
+        time: *const timespec,
+    ) -> c_int {
+        // SAFETY: the caller's own arguments.
+        |current, os| unsafe {
+            change_semaphores(current, os, "semtimedop", set, operations, count, time)
+        }
+    }
+);
+
+/// Tries `call` with IPC_NOWAIT. `None` if it fails with `busy` and the caller's flags say to wait.
+fn unless_busy<R>(
+    flags: c_int,
+    busy: Errno,
+    call: impl Fn(c_int) -> Result<R>,
+) -> Option<Result<R>> {
+    let waits = (flags & libc::IPC_NOWAIT) == 0;
+    Some(call(flags | libc::IPC_NOWAIT)).filter(|it| !(waits && it.as_ref().err() == Some(&busy)))
+}
+
+/// # Safety
+/// As for `semtimedop`.
+unsafe fn change_semaphores(
+    current: Current<'_>,
+    os: &dyn crate::Os,
+    name: &'static str,
+    set: c_int,
+    operations: *mut c_void,
+    count: size_t,
+    time: *const timespec,
+) -> c_int {
+    // SAFETY: by the contract.
+    unsafe {
+        let call = |time| check_int(real::semtimedop(set, operations, count, time));
+        // The flag that prevents a wait is in the caller's operations, so this uses a timeout.
+        let now = || match time::timeout(time) {
+            Ok(_) => Some(call(&timespec { tv_sec: 0, tv_nsec: 0 }))
+                .filter(|it| *it != Err(Errno::AGAIN)),
+            Err(errno) => Some(Err(errno)),
+        };
+        return_int(system_v(current, os, name, now, || call(time)))
     }
 }
 

@@ -7,7 +7,7 @@ use crate::real_os::wait::refuse_if_interrupted;
 use crate::real_os::{child, names};
 use crate::world::{World, in_world_or};
 use crate::{futex, real};
-use core::ffi::{CStr, c_char, c_int, c_long, c_void};
+use core::ffi::{CStr, c_char, c_int, c_long, c_uint, c_void};
 use libc::{addrinfo, id_t, idtype_t, pid_t, rusage, siginfo_t};
 use squall_fiber::Current;
 use std::ffi::CString;
@@ -40,7 +40,10 @@ unsafe fn hooked_syscall(number: c_long, arguments: [c_long; 6]) -> c_long {
             // SAFETY: by the contract.
             |current, world| unsafe { syscall_in_world(current, world, number, arguments) },
             // SAFETY: as above.
-            || unsafe { super::identity::system_call("syscall", number, arguments) },
+            || unsafe {
+                super::numbers::system_call(number, arguments)
+                    .unwrap_or_else(|| super::identity::system_call("syscall", number, arguments))
+            },
         );
     }
     in_fiber_or!(
@@ -168,6 +171,12 @@ unsafe fn getaddrinfo_in_world(
 }
 
 wrappers!(
+    /// Variadic in C. The arguments are passed in the same registers as fixed ones.
+    fn ptrace(request: c_uint, pid: pid_t, address: *mut c_void, data: *mut c_void) -> c_long {
+        squall_fiber::with_current(|current| current.map(child::note_tracer));
+        real::ptrace(request, pid, address, data)
+    }
+
     fn wait(status: *mut c_int) -> pid_t {
         waitpid(-1, status, 0)
     }

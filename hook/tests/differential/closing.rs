@@ -282,7 +282,8 @@ fn number_reused_without_hooks_is_classified_again() {
             raw(notes, "fclose", libc::fclose(stream));
             let event = owned(libc::eventfd(0, 0));
             // Reuses the number without passing a hook.
-            let reused = libc::syscall(libc::SYS_dup3, event.as_raw_fd(), number, 0);
+            let arguments = [event.as_raw_fd().into(), number.into(), 0, 0, 0, 0];
+            let reused = squall_fiber::sys::raw_syscall(libc::SYS_dup3, arguments);
             raw(notes, "reused", i32::from(reused == i64::from(number)));
             let waker = companion(move || {
                 thread::sleep(pause());
@@ -356,6 +357,8 @@ fn every_call_that_closes_ends_the_waits() {
             wait_is_ended_by(|fd| assert_eq!(close_range(fd as u32, fd as u32, 0), 0)),
             badf
         );
+        assert_eq!(wait_is_ended_by(|fd| assert_eq!(libc::mq_close(fd), 0)), badf);
+        assert_eq!(wait_is_ended_by(|fd| assert_eq!(libc::syscall(libc::SYS_close, fd), 0)), badf);
         assert_eq!(wait_is_ended_by(|fd| closefrom(fd)), badf);
     }
 }

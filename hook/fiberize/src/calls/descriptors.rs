@@ -7,6 +7,9 @@ use core::ffi::{c_int, c_uint};
 
 export! {
     socket socketpair pipe pipe2 dup getsockopt setsockopt shutdown => uninterruptible;
+    eventfd epoll_create epoll_create1 timerfd_create signalfd inotify_init inotify_init1 mq_open
+    login_tty => Call::hook;
+    mq_close => |call| if is_reserved(call.int(0)) { fail(libc::EBADF) } else { call.hook() };
     close __close => close_one;
     close_range => close_many;
     closefrom => |call| {
@@ -16,9 +19,8 @@ export! {
     dup2 __dup2 dup3
         => |call| if is_reserved(call.int(1)) { fail(libc::EBADF) } else { call.hook() };
     ioctl => |call| if call.int(1) == libc::FIONBIO as c_int { call.hook() } else { call.libc() };
-    fclose pclose => |call| close_inside_libc(call, 0, libc::fileno);
-    freopen freopen64 => |call| close_inside_libc(call, 2, libc::fileno);
-    closedir => |call| close_inside_libc(call, 0, libc::dirfd);
+    fclose pclose endmntent => |call| close_inside_libc(call, 0);
+    freopen freopen64 => |call| close_inside_libc(call, 2);
 }
 
 fn is_reserved(fd: c_int) -> bool {
@@ -36,6 +38,18 @@ pub(super) fn close_raw(call: Call) -> Word {
     }
     forget(call.int(1));
     call.libc()
+}
+
+/// The system calls that close their second argument.
+pub(super) const REPLACERS: &[Word] = &[
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_dup2,
+    libc::SYS_dup3,
+];
+
+/// `syscall` with one of the [`REPLACERS`].
+pub(super) fn replace_raw(call: Call) -> Word {
+    if is_reserved(call.int(2)) { fail(libc::EBADF) } else { call.hook() }
 }
 
 pub(super) fn close_many(call: Call) -> Word {
@@ -59,15 +73,11 @@ fn forget(fd: c_int) {
 }
 
 /// Not by the hook: the call may block, or run the program's own stream functions.
-fn close_inside_libc<T>(
-    call: Call,
-    index: usize,
-    fd_of: unsafe extern "C" fn(*mut T) -> c_int,
-) -> Word {
+fn close_inside_libc(call: Call, index: usize) -> Word {
     if call.words[index] != 0 {
         let errno = sys::errno();
-        // SAFETY: the caller passes an open stream or directory.
-        forget(unsafe { fd_of(call.pointer(index)) });
+        // SAFETY: the caller passes an open stream.
+        forget(unsafe { libc::fileno(call.pointer(index)) });
         sys::set_errno(errno);
     }
     call.libc()

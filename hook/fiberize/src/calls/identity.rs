@@ -159,6 +159,7 @@ fn system_call(call: Call, number: Word, first: usize) -> Word {
             read_name(own, inner.pointer(1))
         }
         (libc::SYS_close, _) => descriptors::close_raw(call),
+        _ if descriptors::REPLACERS.contains(&number) => descriptors::replace_raw(call),
         (libc::SYS_close_range, _) => {
             descriptors::close_many(inner.to(&descriptors::close_range::SYMBOL))
         }

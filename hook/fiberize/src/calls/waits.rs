@@ -19,6 +19,8 @@ export! {
     tee vmsplice preadv2 preadv64v2 pwritev2 pwritev64v2 flock lockf lockf64 fcntl fcntl64 __fcntl
     mq_receive mq_send mq_timedreceive mq_timedsend => restartable;
     poll __poll __poll_chk select __select epoll_wait => interruptible;
+    open open64 __open __open64 __open_2 __open64_2 openat openat64 __openat_2 __openat64_2 creat
+    creat64 => restartable;
     write __write => |call| output(call, &[buffer(call)]);
     writev => output_vectors;
 
@@ -61,8 +63,7 @@ export! {
     };
 
     sched_yield __sched_yield thrd_yield
-    open open64 __open __open64 __open_2 __open64_2 openat openat64 __openat_2 __openat64_2 creat
-    creat64 pread pread64 __pread64 __pread_chk __pread64_chk preadv preadv64 pwrite pwrite64
+    pread pread64 __pread64 __pread_chk __pread64_chk preadv preadv64 pwrite pwrite64
     __pwrite64 pwritev pwritev64 fsync fdatasync sync syncfs sync_file_range msync fallocate
     fallocate64 posix_fallocate posix_fallocate64 copy_file_range getaddrinfo getnameinfo
     gethostbyaddr gethostbyaddr_r gethostbyname gethostbyname_r gethostbyname2 gethostbyname2_r

@@ -4,14 +4,14 @@
 //! older kernel needs a `stat` first. Either tells the descriptor's kind.
 
 use crate::errno::{Errno, Result, check_int};
-use crate::real_os::pool::on_pool;
+use crate::real_os::pool::interruptibly;
 use crate::real_os::{forget, kind};
 use crate::{kernel, modules, real};
 use core::ffi::{CStr, c_int, c_long};
 use core::mem::MaybeUninit;
 use core::sync::atomic::{AtomicU8, Ordering};
 use libc::mode_t;
-use squall_fiber::{Current, Lane};
+use squall_fiber::Current;
 use std::os::fd::RawFd;
 
 const OPENAT2_REGULAR: u64 = 1 << 32;
@@ -58,8 +58,8 @@ pub(crate) fn open(
         && (flags & libc::O_ACCMODE) != libc::O_RDWR;
     let format = may_wait.then(|| format_of(directory, path)).flatten();
     let fd = match format {
-        // SAFETY: the fiber waits meanwhile.
-        Some(libc::S_IFIFO) => unsafe { on_pool(current, Lane::Other, open)? },
+        // SAFETY: one system call. The fiber waits meanwhile.
+        Some(libc::S_IFIFO) => unsafe { interruptibly(current, open)? },
         _ => open()?,
     };
     Ok(opened(fd, flags, format == Some(libc::S_IFREG)))
