@@ -22,10 +22,13 @@ GLIBC, POSIX, BUILT = CACHE / "glibc", CACHE / "posixtestsuite", CACHE / "confor
 GLIBC_HEADERS = ("", "include", "support", "nptl", "sysdeps/pthread", "sysdeps/generic")
 GLIBC_FLAGS: Command = [
     *(f"-idirafter{GLIBC / folder}" for folder in GLIBC_HEADERS),
-    *("-D_GNU_SOURCE", "-I", BUILT / "include", "-include", "errno.h", "-include", "internal.h"),
+    *("-D_GNU_SOURCE", "-I", BUILT / "include", "-include", "internal.h"),
 ]
 # What glibc's own build defines for each file.
 INTERNAL = """
+#include <errno.h>
+#include <limits.h>
+#define TIMEOUTFACTOR 1
 #define attribute_hidden
 #define __set_errno(number) (errno = (number))
 #define IS_IN(module) 0
@@ -80,7 +83,10 @@ def build_libraries() -> None:
     if (BUILT / "libsupport.a").exists():
         return
     (BUILT / "include").mkdir(parents=True, exist_ok=True)
-    (BUILT / "include/internal.h").write_text(INTERNAL)
+    # The folders of a glibc build, which only tests in containers use.
+    paths = re.findall(r"ifdef (\w+)", (GLIBC / "support/support_paths.c").read_text())
+    definitions = "".join(f'#define {name} "/nonexistent"\n' for name in paths)
+    (BUILT / "include/internal.h").write_text(INTERNAL + definitions)
     (BUILT / "include/config.h").touch()
     subprocess.run(["cc", "-c", PROGRAMS / "in_thread.c", "-o", BUILT / "in_thread.o"], check=True)
     routines = (GLIBC / "support/Makefile").read_text().split("libsupport-routines")[1]
