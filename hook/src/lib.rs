@@ -57,6 +57,8 @@ pub use squall_fiber::{
     is_cancelled, park, park_timeout, scope, shield, sleep, spawn, spawn_local, with_deadline,
     yield_now,
 };
+#[doc(hidden)]
+pub use symbols::exit::allow_exit;
 pub use world::{DirectoryEntry, FileName, FileStatus, World, in_world_or};
 
 use core::sync::atomic::{AtomicUsize, Ordering};

@@ -10,6 +10,7 @@ mod macros;
 mod aliases;
 mod descriptors;
 mod disk;
+pub(crate) mod exit;
 mod files;
 mod handlers;
 mod identity;
@@ -43,6 +44,7 @@ pub(crate) fn hooked() -> impl Iterator<Item = Symbol> {
             __pread_chk __pwrite64 creat creat64 flock lockf lockf64 open open64 openat openat64
             pread pread64 preadv preadv2 preadv64 preadv64v2 pwrite pwrite64 pwritev pwritev2
             pwritev64 pwritev64v2 splice tee vmsplice;
+        exit: pthread_cancel pthread_exit pthread_testcancel thrd_exit;
         files: fdatasync fsync poll ppoll read readv sendfile sendfile64 write writev;
         handlers: __sysv_signal bsd_signal sigaction sigaltstack signal sigset sysv_signal;
         identity: capset nice personality prctl pthread_detach pthread_getaffinity_np

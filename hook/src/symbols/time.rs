@@ -1,5 +1,6 @@
 //! Sleeping.
 
+use super::exit::cancellation_point;
 use crate::errno::{Errno, Result};
 use crate::futex::deadline_on;
 use crate::real;
@@ -38,6 +39,8 @@ fn sleep_in_fiber(
     os: &dyn crate::Os,
     duration: Duration,
 ) -> Duration {
+    // SAFETY: the hooks that sleep have nothing to drop.
+    unsafe { cancellation_point() };
     let deadline = Instant::now().checked_add(duration);
     os.sleep_until(current, deadline);
     deadline.map_or(duration, |deadline| deadline.saturating_duration_since(Instant::now()))
@@ -94,6 +97,8 @@ fiber_hooks!(
                 return if request.is_null() { libc::EFAULT } else { libc::EINVAL };
             };
             if (flags & libc::TIMER_ABSTIME) != 0 {
+                // SAFETY: this hook has nothing to drop.
+                unsafe { cancellation_point() };
                 // SAFETY: not null, since it had a duration.
                 os.sleep_until(current, deadline_on(clock, unsafe { &*request }));
             } else {
