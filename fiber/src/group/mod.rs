@@ -15,6 +15,7 @@ use crate::handle::Builder;
 use crate::interrupt::{earliest, with_deadline_if_any};
 use crate::lock::Lock;
 use crate::region::Region;
+use crate::scheduler::Scheduler;
 use crate::token::CancellationToken;
 use core::marker::PhantomData;
 use results::Results;
@@ -102,6 +103,7 @@ pub struct GroupBuilder {
     token: Option<CancellationToken>,
     timeout: Option<Duration>,
     deadline: Option<Instant>,
+    for_threads: Option<&'static Scheduler>,
 }
 
 impl GroupBuilder {
@@ -176,8 +178,16 @@ impl GroupBuilder {
         let mut inheritance = region.inheritance();
         let timeout = self.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         inheritance.deadline = earliest(inheritance.deadline, earliest(timeout, self.deadline));
-        let roster = Roster::new(inheritance, self.running_max.unwrap_or(usize::MAX));
+        let running_max = self.running_max.unwrap_or(usize::MAX);
+        let roster = Roster::new(inheritance, running_max, self.for_threads);
         OpenGroup { shared: Arc::new(Shared { roster, first_error: Lock::new(None) }), region }
+    }
+
+    /// Replaces the default scheduler for members that plain threads spawn. `hook/c` has its own.
+    #[doc(hidden)]
+    pub fn scheduler_for_threads(mut self, scheduler: &'static Scheduler) -> Self {
+        self.for_threads = Some(scheduler);
+        self
     }
 }
 

@@ -134,9 +134,17 @@ impl<'scope, T: Send + 'scope, E: Send + 'scope> JoinSet<'scope, T, E> {
     /// # Blocking
     /// As [`Group::spawn`](super::Group::spawn).
     pub fn spawn(&self, f: impl FnOnce() -> Result<T, E> + Send + 'scope) {
+        self.spawn_with(Builder::new(), f);
+    }
+
+    /// As [`JoinSet::spawn`], with the builder's settings.
+    ///
+    /// # Blocking
+    /// As [`Group::spawn`](super::Group::spawn).
+    pub fn spawn_with(&self, builder: Builder, f: impl FnOnce() -> Result<T, E> + Send + 'scope) {
         // SAFETY: by the contract of `new`.
         let job = unsafe { self.group.job(&self.results, f) };
-        self.group.roster.admit(Builder::new(), job);
+        self.group.roster.admit(builder, job);
     }
 
     /// Waits for the next value. Returns `None` if no member is unfinished and no value is left.

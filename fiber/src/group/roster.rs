@@ -8,6 +8,7 @@ use crate::handle::Builder;
 use crate::heap;
 use crate::lock::Lock;
 use crate::region::Inheritance;
+use crate::scheduler::Scheduler;
 use crate::sync::{Reason, Signal, WaitLimit};
 use crate::token::CancellationToken;
 use core::any::Any;
@@ -24,6 +25,8 @@ pub(super) type Panic = Box<dyn Any + Send>;
 pub(super) struct Roster {
     inheritance: Inheritance,
     running_max: usize,
+    /// Where a plain thread starts members, if not in the default scheduler.
+    for_threads: Option<&'static Scheduler>,
     /// The fiber that runs the group's body; `None` for a plain thread.
     owner: Option<u64>,
     /// The group has failed or has cancelled itself, so its outcome does not depend on more work.
@@ -43,10 +46,15 @@ fn caller() -> Option<u64> {
 }
 
 impl Roster {
-    pub(super) fn new(inheritance: Inheritance, running_max: usize) -> Arc<Self> {
+    pub(super) fn new(
+        inheritance: Inheritance,
+        running_max: usize,
+        for_threads: Option<&'static Scheduler>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             inheritance,
             running_max,
+            for_threads,
             owner: caller(),
             is_stopped: AtomicBool::new(false),
             state: Lock::new(State { running: 0, queued: heap::Queue::new(), first_panic: None }),
@@ -155,9 +163,13 @@ impl Seat {
     /// Runs the job in a new fiber, or drops it if the group has stopped.
     pub(super) fn start(self, builder: Builder, job: Job) {
         let seated = Seated { job, seat: self };
-        if !seated.seat.0.is_stopped() {
-            builder.spawn(move || seated.run());
+        if seated.seat.0.is_stopped() {
+            return;
         }
+        match seated.seat.0.for_threads.filter(|_| !crate::in_fiber()) {
+            Some(scheduler) => scheduler.spawn(builder, move || seated.run()),
+            None => builder.spawn(move || seated.run()),
+        };
     }
 }
 
