@@ -11,7 +11,7 @@ use crate::signal::set_handler;
 use crate::{context, metrics, watchdog};
 use core::ffi::c_int;
 use core::fmt;
-use core::sync::atomic::Ordering;
+use core::sync::atomic::{AtomicU64, Ordering};
 use std::collections::HashMap;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
@@ -63,7 +63,7 @@ pub struct FiberInfo {
 }
 
 /// Returns the deadlines of waits by fiber id.
-fn deadlines(shared: &Shared) -> HashMap<u64, Instant> {
+pub(crate) fn deadlines(shared: &Shared) -> HashMap<u64, Instant> {
     let of_worker = |worker: &crate::worker::Worker| {
         crate::heap::collect(
             worker.timers.lock().iter().map(|(deadline, waker)| (waker.fiber_id(), deadline)),
@@ -306,6 +306,12 @@ pub fn fibers() -> Vec<FiberInfo> {
 }
 
 const SIGNAL_VARIABLE: &str = "SQUALL_DUMP_SIGNAL";
+/// The signals that write a dump, as the kernel's set.
+static SIGNALS: AtomicU64 = AtomicU64::new(0);
+
+pub(crate) fn signals() -> u64 {
+    SIGNALS.load(Ordering::Relaxed)
+}
 
 /// Makes a signal, such as `SIGUSR1`, write a [`dump`] to standard error from the watchdog thread.
 /// `SQUALL_DUMP_SIGNAL` (a name such as `USR1`, or a number) does the same.
@@ -323,7 +329,11 @@ fn install_handler(signal: c_int) -> io::Result<()> {
     }
     // SAFETY: the handler is async-signal-safe and takes only the signal's number.
     let is_set = unsafe { set_handler(signal, on_signal as *const (), libc::SA_RESTART) };
-    if is_set { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if !is_set {
+        return Err(io::Error::last_os_error());
+    }
+    SIGNALS.fetch_or(1 << (signal - 1), Ordering::Relaxed);
+    Ok(())
 }
 
 pub(crate) fn install_from_env() {

@@ -21,6 +21,7 @@ use crate::name::Name;
 use crate::reference::FiberRef;
 use crate::region::Regions;
 use crate::registry::Slot;
+use crate::retries::{self, Retries};
 use crate::scheduler::Shared;
 use crate::stack::FiberStack;
 use crate::state::{Causes, State, WakeResult};
@@ -207,6 +208,10 @@ pub(crate) struct Inner {
     park_generation: AtomicU64,
     pub(crate) locals: OnceCell<heap::Box<Locals>>,
     pub(crate) regions: Regions,
+    /// Belongs to the fiber itself.
+    pub(crate) retries: Retries,
+    /// The run in which it called [`Current::begin_polling`]; 0 if it does not poll.
+    pub(crate) polling_since_run: AtomicU64,
 }
 
 // SAFETY: the rules at the top of this file order all accesses to non-atomic fields. Their values
@@ -263,6 +268,8 @@ impl Inner {
             limits: Cell::default(),
             locals: OnceCell::new(),
             regions: Regions::new(),
+            retries: Retries::default(),
+            polling_since_run: AtomicU64::new(0),
         }
     }
 
@@ -773,16 +780,16 @@ impl Wait<'_> {
         if self.is_interruptible {
             if state.is_cancel_pending(limits.causes) {
                 let wake = state.end(self.generation, Wake::Cancelled);
-                return self.end_without_wait(wake);
+                return self.end_without_wait(wake, deadline);
             }
         } else if limits.causes != Causes::NONE
             && let Some(wake) = state.enable_cancel(self.generation, limits.causes)
         {
-            return self.end_without_wait(wake);
+            return self.end_without_wait(wake, deadline);
         }
         match limits.deadline {
             Some(end) if deadline.is_none_or(|deadline| end < deadline) => {
-                self.block_until_expiry(end)
+                self.block_until_expiry(end, deadline)
             }
             _ => self.suspend(deadline),
         }
@@ -790,10 +797,10 @@ impl Wait<'_> {
 
     /// Not inlined, to keep what is inlined small.
     #[inline(never)]
-    fn block_until_expiry(self, end: Instant) -> Wake {
+    fn block_until_expiry(self, end: Instant, deadline: Option<Instant>) -> Wake {
         if Instant::now() >= end {
             let wake = self.current.inner.state.end(self.generation, Wake::Expired);
-            return self.end_without_wait(wake);
+            return self.end_without_wait(wake, deadline);
         }
         match self.suspend(Some(end)) {
             Wake::TimedOut => Wake::Expired,
@@ -802,9 +809,9 @@ impl Wait<'_> {
     }
 
     #[cold]
-    fn end_without_wait(self, wake: Wake) -> Wake {
+    fn end_without_wait(self, wake: Wake, deadline: Option<Instant>) -> Wake {
         if matches!(wake, Wake::Cancelled | Wake::Expired) {
-            self.current.yield_now();
+            retries::give_way(self.current, wake, deadline);
         }
         wake
     }
@@ -845,6 +852,10 @@ impl fmt::Debug for Waker {
 }
 
 impl Waker {
+    pub(crate) fn fiber(&self) -> &Inner {
+        &self.fiber
+    }
+
     pub(crate) fn fiber_id(&self) -> u64 {
         self.fiber.id
     }

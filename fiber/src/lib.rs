@@ -40,6 +40,7 @@ macro_rules! impl_debug {
 
 #[doc(hidden)]
 pub mod abortable;
+mod advice;
 mod arch;
 mod arena;
 mod asymmetric_fence;
@@ -48,6 +49,7 @@ mod blocking;
 mod completion;
 mod context;
 mod coroutine;
+mod deadlock;
 mod debugger;
 mod dedicated;
 mod driver;
@@ -76,6 +78,7 @@ mod reference;
 mod region;
 mod registry;
 mod renamed;
+mod retries;
 mod scheduler;
 mod scope;
 mod signal;
@@ -94,6 +97,8 @@ mod warning;
 mod watchdog;
 mod worker;
 
+#[doc(hidden)]
+pub use advice::Advice;
 pub use backtrace::{Backtrace, Frame};
 pub use blocking::{Lane, run_blocking};
 pub use context::{in_fiber, is_forked_child, with_current};

@@ -87,8 +87,9 @@ extern "C" fn on_fault(_signal: c_int, info: *mut libc::siginfo_t, context: *mut
         let (size, calls, used) = (fiber.stack_bytes, chain.count(), top - address.max(guard.end));
         let _ = writeln!(
             RawStderr,
-            "\nfiber '{name}' has overflowed its stack of {size} bytes (see Builder::stack_bytes): \
-             {calls} calls deep, {used} bytes in use"
+            "\nfiber '{name}' has overflowed its stack of {size} bytes (see {}): \
+             {calls} calls deep, {used} bytes in use",
+            crate::advice::get().stack_bytes
         );
         REPORT.state.store(WALKED, Ordering::Release);
         if !wait_for_names() {

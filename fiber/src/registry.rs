@@ -155,6 +155,10 @@ impl Registry {
         self.outside.lock().guards -= 1;
     }
 
+    pub(crate) fn has_guards(&self) -> bool {
+        self.outside.lock().guards != 0
+    }
+
     /// Returns whether the registry is closed.
     pub(crate) fn close_if_empty(&self) -> bool {
         let mut outside = self.outside.lock();
@@ -190,19 +194,26 @@ impl Registry {
 
     /// Lists the live fibers. Workers that retire a fiber block meanwhile.
     pub(crate) fn all(&self) -> heap::Vec<FiberRef> {
-        let outside = self.outside.lock();
         let mut all = heap::vec();
+        self.any(|fiber| {
+            // SAFETY: the registry's reference keeps it during the call.
+            all.push(unsafe { FiberRef::from_borrowed(fiber) });
+            false
+        });
+        all
+    }
+
+    /// Calls `f`, under a lock, with each live fiber until it returns true.
+    pub(crate) fn any(&self, mut f: impl FnMut(&Inner) -> bool) -> bool {
+        let outside = self.outside.lock();
         self.listers.store(1, Ordering::SeqCst);
         asymmetric_fence::heavy();
-        for slot in outside.chunks.iter().flat_map(|chunk| &chunk.slots) {
-            let fiber = slot.load(Ordering::Acquire);
-            if !fiber.is_null() {
-                // SAFETY: found after the fence, so its reference stays until `listers` is 0.
-                all.push(unsafe { FiberRef::from_borrowed(fiber) });
-            }
-        }
+        let is_found = outside.chunks.iter().flat_map(|chunk| &chunk.slots).any(|slot| {
+            // SAFETY: found after the fence, so its reference stays until `listers` is 0.
+            unsafe { slot.load(Ordering::Acquire).as_ref() }.is_some_and(&mut f)
+        });
         self.listers.store(0, Ordering::SeqCst);
-        all
+        is_found
     }
 }
 

@@ -1,6 +1,7 @@
 //! The watchdog thread, one per process.
 //!
 //! - It reports a fiber that blocks its worker: once with a backtrace, and again at the end.
+//! - It reports a deadlock of the whole process.
 //! - It wakes other workers to steal the fibers queued behind it.
 //! - It adds threads to a lane of the blocking pool in which no call returns.
 //! - It prints dumps and overflow backtraces for signal handlers, which cannot lock or allocate.
@@ -12,7 +13,7 @@ use crate::backtrace::Backtrace;
 use crate::probe::{self, SampleResult};
 use crate::scheduler::Shared;
 use crate::worker::Worker;
-use crate::{blocking, dump, foreign, metrics, overflow, profile, sys};
+use crate::{blocking, deadlock, dump, foreign, metrics, overflow, profile, sys};
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Once, Weak};
 use std::thread;
@@ -105,6 +106,7 @@ fn run() {
     // glibc's `setuid` waits until every thread has handled signal 33.
     sys::set_signal_mask(Some(!(1 << (33 - 1))));
     let mut watches: Vec<SchedulerWatch> = Vec::new();
+    let mut deadlocks = deadlock::Detector::new();
     let mut last = Instant::now();
     loop {
         let wakeups = WAKEUPS.load(Ordering::SeqCst);
@@ -124,10 +126,15 @@ fn run() {
             sys::futex_wait(&WAKEUPS, wakeups, monitor_tick.or(Some(TICK)));
             continue;
         }
+        let timeout = match monitor_tick {
+            Some(_) => Some(foreign::IDLE_TICK),
+            None if THRESHOLD_MS.load(Ordering::Relaxed) == 0 => None,
+            None => deadlocks.check(),
+        };
         ASLEEP.store(true, Ordering::SeqCst);
         // A worker that woke before the store has missed it.
         if !watches.iter().any(SchedulerWatch::is_awake) && !blocking::has_backlog() {
-            sys::futex_wait(&WAKEUPS, wakeups, monitor_tick.and(Some(foreign::IDLE_TICK)));
+            sys::futex_wait(&WAKEUPS, wakeups, timeout);
         }
         ASLEEP.store(false, Ordering::SeqCst);
         last = Instant::now();
@@ -212,12 +219,16 @@ impl WorkerWatch {
         {
             return;
         }
+        let cpu = thread_cpu_time(worker.thread_id()).saturating_sub(self.cpu_at_start);
+        // Do not blame the fiber if other processes have the CPUs.
+        if cpu < Duration::from_millis(threshold) / 2 && deadlock::is_runnable(worker.thread_id()) {
+            return;
+        }
         match probe::sample(worker.thread_id()) {
             SampleResult::Fiber(running)
                 if worker.switches.load(Ordering::Relaxed) == self.switches =>
             {
                 let name = running.name().map_or_else(String::new, |name| format!(" '{name}'"));
-                let cpu = thread_cpu_time(worker.thread_id()).saturating_sub(self.cpu_at_start);
                 crate::warning!(
                     "fiber {}{name} blocks worker {}: {} ms without a switch, \
                      {} ms of CPU time\n{}",

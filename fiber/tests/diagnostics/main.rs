@@ -8,6 +8,7 @@ mod gdb;
 mod memory;
 mod perf;
 mod profile;
+mod warnings;
 mod watchdog;
 
 use squall_fiber::{Scheduler, SchedulerConfig};

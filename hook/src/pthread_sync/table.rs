@@ -99,6 +99,7 @@ pub(super) fn wait(
     };
     let _count = WaitCount::new();
     let mut interval = if is_shared { POLL_INTERVAL_SHARED } else { POLL_INTERVAL };
+    let _polling = (deadline.is_none() && !is_shared).then(|| current.begin_polling());
     let mut is_poller = false;
     loop {
         let mut result = libc::EBUSY;
