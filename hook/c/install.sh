@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs libsquall.so, its headers, its pkg-config file and its manual pages.
+# Installs libsquall.so, its headers, its pkg-config and CMake files, and its manual pages.
 #
 #   hook/c/install.sh [LIBRARY]     default: the result of `cargo build --release -p squall-c`
 #   hook/c/install.sh --uninstall
@@ -40,9 +40,9 @@ symlink "libsquall.so.$version" "$libdir/$soname"
 symlink $soname "$libdir/libsquall.so"
 for header in "$here"/include/*; do put "$header" "$prefix/include/${header##*/}"; done
 
-pc=$(mktemp)
-trap 'rm -f "$pc"' EXIT
-cat >"$pc" <<END
+scratch=$(mktemp)
+trap 'rm -f "$scratch"' EXIT
+cat >"$scratch" <<END
 prefix=$prefix
 libdir=$libdir
 includedir=\${prefix}/include
@@ -53,7 +53,16 @@ Version: $version
 Cflags: -I"\${includedir}" -fstack-clash-protection
 Libs: -L"\${libdir}" -lsquall
 END
-put "$pc" "$libdir/pkgconfig/squall.pc"
+put "$scratch" "$libdir/pkgconfig/squall.pc"
+
+# The CMake package has only relative paths, so the installed tree can move.
+includedir=$(realpath -m --relative-to="${DESTDIR:-}$libdir" "${DESTDIR:-}$prefix/include" |
+    sed 's/[|&\\]/\\&/g')
+for template in "$here"/cmake/*.in; do
+    sed "s|@VERSION@|$version|; s|@SONAME@|$soname|; s|@INCLUDEDIR@|$includedir|" \
+        "$template" >"$scratch"
+    put "$scratch" "$libdir/cmake/Squall/$(basename "$template" .in)"
+done
 
 for page in "$here"/man/*; do
     file=${page##*/}

@@ -75,6 +75,30 @@ fn staged_install_names_final_paths_and_uninstalls() {
 }
 
 #[test]
+fn cmake_finds_a_moved_tree_and_checks_the_version() {
+    let Some(prefix) = Prefix::install(&["cmake", "make"]) else { return };
+    let project = r#"cmake_minimum_required(VERSION 3.16)
+        project(probe NONE)
+        find_package(Squall ${WANTED} QUIET)
+        if(Squall_FOUND)
+          get_target_property(library Squall::squall IMPORTED_LOCATION)
+          get_target_property(headers Squall::squall INTERFACE_INCLUDE_DIRECTORIES)
+          if(EXISTS "${library}" AND EXISTS "${headers}/squall.h")
+            message("complete ${Squall_VERSION}")
+          endif()
+        endif()"#;
+    std::fs::write(prefix.path().join("CMakeLists.txt"), project).unwrap();
+    prefix.run("mkdir 'a move'; mv lib include 'a move'");
+    let version = env!("CARGO_PKG_VERSION");
+    for (wanted, is_found) in [("", true), (version, true), ("99", false), ("0.0", false)] {
+        let output = prefix.run(&format!(
+            r#"cmake -S . -B b{wanted} -DWANTED={wanted} -DCMAKE_PREFIX_PATH="$PWD/a move" 2>&1"#
+        ));
+        assert_eq!(output.contains(&format!("complete {version}")), is_found, "{wanted}: {output}");
+    }
+}
+
+#[test]
 fn install_refuses_bad_arguments() {
     let Some(prefix) = Prefix::install(&[]) else { return };
     for (script, message) in [
