@@ -24,6 +24,7 @@ const char *squall_version(void);
 #define SQUALL_FOREVER INT64_MAX
 
 typedef struct squall_fiber squall_fiber;
+typedef struct squall_group squall_group;
 typedef struct squall_channel squall_channel;
 typedef struct squall_scheduler squall_scheduler;
 typedef struct squall_timer squall_timer;
@@ -58,6 +59,23 @@ int squall_cancel(squall_fiber *fiber);
 int squall_interrupted(void);
 int squall_with_deadline(int64_t timeout_ns, int (*function)(void *), void *argument);
 int squall_shield(int (*function)(void *), void *argument);
+
+/* Fibers that end as one: squall_group_open(3). The first error cancels the others. */
+
+typedef struct squall_group_options {
+    size_t limit;       /* of members that run at a time; 0: none */
+    int64_t timeout_ns; /* for all members together; 0: none */
+    bool collect;       /* keeps the members that succeed for squall_group_next */
+} squall_group_options;
+
+int squall_group_open(squall_group **group, const squall_group_options *options);
+int squall_group_spawn(squall_group *group, const squall_options *options, int (*function)(void *),
+                       void *argument, void (*release)(void *));
+int squall_group_next(squall_group *group, void **argument, int64_t timeout_ns);
+int squall_group_cancel(squall_group *group);
+int squall_group_close(squall_group *group);
+int squall_first_ok(const squall_group_options *options, int (*function)(void *),
+                    void *const *arguments, size_t count, size_t *winner);
 
 /* Channels of pointers: squall_channel_new(3). EPIPE means closed. */
 

@@ -4,15 +4,25 @@
 #ifndef SQUALL_HPP
 #define SQUALL_HPP
 
+#if !defined(__cplusplus)
+#error "squall.hpp is for C++: include <squall.h> in C"
+#elif __cplusplus < 201703L
+#error "squall.hpp needs C++17 or later: compile with -std=c++17, or include <squall.h> instead"
+#else
+
 #include <squall.h>
 
 #include <cerrno>
 #include <chrono>
 #include <exception>
+#include <functional>
 #include <memory>
+#include <mutex>
 #include <optional>
 #include <system_error>
+#include <type_traits>
 #include <utility>
+#include <vector>
 
 namespace squall {
 
@@ -31,20 +41,26 @@ inline void check(int error, const char *call) {
     if (error != 0) throw std::system_error(error, std::generic_category(), call);
 }
 
-template <class F> void call(void *function) noexcept {
+// In a catch (...), lets pthread_exit continue. It unwinds with an exception that is not of C++.
+inline void pass_exit() {
+    if (!std::current_exception()) throw;
+}
+
+template <class F> void call(void *function) {
     try {
         (*static_cast<F *>(function))();
     } catch (const Cancelled &) {
     } catch (...) {
+        pass_exit();
         std::terminate(); // As in a std::thread. Inside a handler it prints the exception.
     }
 }
 
 template <class F> void release(void *function) noexcept { delete static_cast<F *>(function); }
 
-template <class F> void *call_and_release(void *function) noexcept {
+template <class F> void *call_and_release(void *function) {
+    std::unique_ptr<F> owned(static_cast<F *>(function));
     call<F>(function);
-    release<F>(function);
     return nullptr;
 }
 
@@ -57,6 +73,59 @@ struct Immovable {
     Immovable() = default;
     Immovable(const Immovable &) = delete;
     Immovable &operator=(const Immovable &) = delete;
+};
+
+// Carries exceptions through squall.h as error numbers.
+class Exceptions {
+public:
+    template <class F> int capture(F &&function) {
+        try {
+            function();
+            return 0;
+        } catch (...) {
+            pass_exit();
+            std::lock_guard lock(mutex_);
+            caught_.push_back(std::current_exception());
+            return first_number + static_cast<int>(caught_.size() - 1);
+        }
+    }
+
+    // Call it when no function runs any more.
+    void rethrow(int error, const char *call) const {
+        if (error >= first_number && size_t(error - first_number) < caught_.size())
+            std::rethrow_exception(caught_[error - first_number]);
+        check(error, call);
+    }
+
+private:
+    static constexpr int first_number = 1 << 20;
+    std::mutex mutex_;
+    std::vector<std::exception_ptr> caught_;
+};
+
+// A function and its result.
+template <class T> struct Task {
+    explicit Task(Exceptions &exceptions) : exceptions(exceptions) {}
+    virtual ~Task() = default;
+    virtual T compute() = 0;
+
+    static int run(void *pointer) {
+        Task &task = *static_cast<Task *>(pointer);
+        return task.exceptions.capture([&] {
+            if constexpr (std::is_void_v<T>) task.compute();
+            else task.result.emplace(task.compute());
+        });
+    }
+
+    Exceptions &exceptions;
+    std::optional<std::conditional_t<std::is_void_v<T>, char, T>> result;
+};
+
+template <class T, class F> struct TaskOf final : Task<T> {
+    TaskOf(Exceptions &exceptions, F function)
+        : Task<T>(exceptions), function(std::move(function)) {}
+    T compute() override { return static_cast<T>(function()); }
+    F function;
 };
 
 } // namespace detail
@@ -107,6 +176,80 @@ template <class F> void with_deadline(Duration timeout, F function) {
                   "squall_with_deadline");
 }
 template <class F> void shield(F function) { squall_shield(detail::call_in_scope<F>, &function); }
+
+// Fibers that end as one, each with a result of type T; see squall_group_open(3). The first
+// exception cancels the other members and the owner's waits, and `close` throws it. Without `close`
+// the destructor cancels the members and waits. Declare a group after the variables that they use.
+template <class T = void> class Group : detail::Immovable {
+public:
+    explicit Group(size_t limit = 0, Duration timeout = forever) {
+        // In C, 0 means no timeout.
+        squall_group_options options{limit, timeout.count() ? timeout.count() : -1,
+                                     !std::is_void_v<T>};
+        detail::check(squall_group_open(&handle_, &options), "squall_group_open");
+    }
+    ~Group() {
+        cancel();
+        if (handle_ && squall_group_close(handle_) == EPERM) std::terminate(); // not the owner
+    }
+
+    // Returns false if the group is cancelled, so that the function does not run.
+    template <class F> bool spawn(F function, const squall_options &options = {}) {
+        std::unique_ptr<Task> task(new detail::TaskOf<T, F>(exceptions_, std::move(function)));
+        int error =
+            squall_group_spawn(handle_, &options, Task::run, task.get(), detail::release<Task>);
+        if (error == ECANCELED) return false;
+        detail::check(error, "squall_group_spawn");
+        task.release();
+        return true;
+    }
+
+    // Returns the results as they finish. Returns none at the end and after a cancellation, whose
+    // cause `close` throws.
+    auto next(Duration timeout = forever) {
+        static_assert(!std::is_void_v<T>, "only a Group<T> has results");
+        for (void *pointer;;) {
+            int error = squall_group_next(handle_, &pointer, timeout.count());
+            if (error == ENOENT || error == ECANCELED) return std::optional<T>();
+            detail::check(error, "squall_group_next");
+            std::unique_ptr<Task> task(static_cast<Task *>(pointer));
+            if (task->result) return std::move(task->result); // else it has called pthread_exit
+        }
+    }
+
+    void cancel() noexcept { squall_group_cancel(handle_); }
+
+    // Waits for all members.
+    void close() {
+        int error = squall_group_close(handle_);
+        if (error != EPERM) handle_ = nullptr;
+        exceptions_.rethrow(error, "squall_group_close");
+    }
+
+private:
+    using Task = detail::Task<T>;
+    detail::Exceptions exceptions_;
+    squall_group *handle_ = nullptr;
+};
+
+// Runs the attempts at the same time, returns the first result, and cancels the others. If all of
+// them throw, it throws the first exception.
+template <class T>
+T first_ok(std::vector<std::function<T()>> attempts, const squall_group_options &options = {}) {
+    detail::Exceptions exceptions;
+    std::vector<std::unique_ptr<detail::Task<T>>> tasks;
+    std::vector<void *> pointers;
+    for (auto &attempt : attempts) {
+        using Attempt = detail::TaskOf<T, std::function<T()>>;
+        tasks.push_back(std::make_unique<Attempt>(exceptions, std::move(attempt)));
+        pointers.push_back(tasks.back().get());
+    }
+    size_t winner = 0;
+    exceptions.rethrow(
+        squall_first_ok(&options, detail::Task<T>::run, pointers.data(), pointers.size(), &winner),
+        "squall_first_ok");
+    if constexpr (!std::is_void_v<T>) return std::move(tasks[winner]->result.value());
+}
 
 // The destructor waits for all fibers, events and timers.
 class Scheduler : detail::Immovable {
@@ -191,4 +334,5 @@ private:
 };
 
 } // namespace squall
+#endif
 #endif

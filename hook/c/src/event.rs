@@ -1,6 +1,7 @@
 //! squall_add_event(3): the callbacks of an `IoManager`, and the release of their arguments.
 
-use crate::ffi::{Function, Pointer, call_outermost, io_errno, status};
+use crate::call::call_outermost;
+use crate::ffi::{Function, Pointer, io_errno, status};
 use crate::scheduler::{Scheduler, with_running};
 use core::ffi::{c_int, c_uint};
 use squall_fiber::{Builder, WorkGuard};

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The program's `void *`, which the library only passes on.
 #[derive(Clone, Copy)]
 #[repr(transparent)]
-pub struct Pointer(*mut c_void);
+pub struct Pointer(pub *mut c_void);
 
 // SAFETY: the library never dereferences it.
 unsafe impl Send for Pointer {}
@@ -75,19 +75,4 @@ pub unsafe fn retain<T>(handle: *const T) -> Result<Arc<T>> {
 pub unsafe fn consume<T>(handle: *const T) -> Result<Arc<T>> {
     // SAFETY: by the contract.
     (!handle.is_null()).then(|| unsafe { Arc::from_raw(handle) }).ok_or(Errno::INVAL)
-}
-
-/// Calls a function that has no frame of the program below it to catch an exception.
-pub fn call_outermost<T>(function: Function<T>, argument: Pointer) -> T {
-    struct AbortOnUnwind;
-    impl Drop for AbortOnUnwind {
-        fn drop(&mut self) {
-            log::error!("uncaught exception in a fiber or callback, aborting");
-            std::process::abort();
-        }
-    }
-    let guard = AbortOnUnwind;
-    let result = function(argument);
-    mem::forget(guard);
-    result
 }

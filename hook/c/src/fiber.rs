@@ -1,8 +1,7 @@
 //! squall_spawn(3) and squall_yield(3): the life of a fiber.
 
-use crate::ffi::{
-    Function, Out, Pointer, call_outermost, consume, duration, retain, status, store, wait_errno,
-};
+use crate::call::call_outermost;
+use crate::ffi::{Function, Out, Pointer, consume, duration, retain, status, store, wait_errno};
 use crate::interrupt::squall_interrupted;
 use crate::scheduler::{Scheduler, with_running};
 use core::ffi::{CStr, c_char, c_int};
@@ -31,8 +30,8 @@ impl Fiber {
 
 /// `squall_options`.
 #[repr(C)]
-struct Options {
-    scheduler: *const Scheduler,
+pub struct Options {
+    pub scheduler: *const Scheduler,
     name: *const c_char,
     stack_bytes: usize,
     worker: usize,
@@ -40,7 +39,7 @@ struct Options {
 }
 
 impl Options {
-    fn builder(&self) -> Result<Builder> {
+    pub fn builder(&self) -> Result<Builder> {
         let mut builder = match self.stack_bytes {
             0 => Builder::new(),
             bytes @ 1..=STACK_BYTES_MAX => Builder::new().stack_bytes(bytes),
@@ -123,7 +122,7 @@ extern "C" fn squall_id(fiber: Option<&Fiber>) -> u64 {
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn squall_current_id() -> u64 {
+pub extern "C" fn squall_current_id() -> u64 {
     with_current(|current| current.map_or(0, |current| current.id()))
 }
 

@@ -8,10 +8,12 @@
 //! - A pointer is null, or valid for its type. A handle comes from this library and is not freed.
 //! - A function may be called with its argument on any thread, for as long as its page says.
 
+mod call;
 mod channel;
 mod event;
 mod ffi;
 mod fiber;
+mod group;
 mod interrupt;
 mod process;
 mod scheduler;

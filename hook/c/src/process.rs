@@ -1,8 +1,8 @@
-//! What concerns the whole process: the version, the log, and whether fibers can run in it.
+//! What concerns the whole process: the version, the messages, and whether fibers can run in it.
 
 use core::ffi::c_char;
+use squall_fiber::Advice;
 use squall_hook::{Errno, Result};
-use std::io::Write;
 use std::sync::LazyLock;
 
 #[unsafe(no_mangle)]
@@ -13,12 +13,11 @@ extern "C" fn squall_version() -> *const c_char {
 /// Fails in a process that cannot run fibers. Called before each use of a scheduler.
 pub fn prepare() -> Result<()> {
     static IS_HOOKED: LazyLock<bool> = LazyLock::new(|| {
-        if log::set_logger(&StandardError).is_ok() {
-            log::set_max_level(log::LevelFilter::Warn);
-        }
+        let is_interrupted = "squall_interrupted() is not 0";
+        Advice { stack_bytes: "stack_bytes in squall_options", is_interrupted }.install();
         let is_hooked = !libc_comes_first();
         if !is_hooked {
-            log::error!(
+            squall_fiber::warning!(
                 "libc takes precedence over the hooks: link the program itself with \
                  -Wl,--no-as-needed -lsquall, or preload libsquall.so"
             );
@@ -36,19 +35,4 @@ fn libc_comes_first() -> bool {
         let glibc = libc::dlopen(c"libc.so.6".as_ptr(), libc::RTLD_LAZY | libc::RTLD_NOLOAD);
         libc::dlsym(libc::RTLD_DEFAULT, name) == libc::dlsym(glibc, name)
     }
-}
-
-/// A C program cannot install a logger, and would miss the watchdog's warnings.
-struct StandardError;
-
-impl log::Log for StandardError {
-    fn enabled(&self, _: &log::Metadata<'_>) -> bool {
-        true
-    }
-
-    fn log(&self, record: &log::Record<'_>) {
-        let _ = std::io::stderr().write_all(format!("squall: {}\n", record.args()).as_bytes());
-    }
-
-    fn flush(&self) {}
 }

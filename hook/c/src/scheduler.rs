@@ -31,12 +31,12 @@ impl Scheduler {
         Ok(())
     }
 
-    fn manager(&self) -> &IoManager {
+    pub fn manager(&self) -> &IoManager {
         self.0.get().expect("the program sees only schedulers that have started")
     }
 }
 
-fn default_scheduler() -> Result<&'static Scheduler> {
+pub fn default_scheduler() -> Result<&'static Scheduler> {
     let workers = DEFAULT_WORKERS.lock();
     if DEFAULT.0.get().is_none() {
         DEFAULT.start(*workers, false)?;

@@ -2,7 +2,8 @@
 //!
 //! So its callbacks never overlap, dumps show it, and it keeps its scheduler running.
 
-use crate::ffi::{Function, Pointer, call_outermost, consume, duration, retain, status};
+use crate::call::call_outermost;
+use crate::ffi::{Function, Pointer, consume, duration, retain, status};
 use crate::scheduler::{Scheduler, with_running};
 use core::ffi::c_int;
 use squall_fiber::sync::{Condvar, Mutex};

@@ -1,5 +1,6 @@
 // Ends the process from a fiber, in the way that the argument names.
 #include "check.h"
+#include <pthread.h>
 #include <squall.hpp>
 #include <sys/resource.h>
 
@@ -18,4 +19,8 @@ int main(int, char **argv) {
     if (way == "function") join(spawn(throws, nullptr));
     if (way == "closure") squall::Fiber([] { throws(nullptr); }).join();
     if (way == "overflow") join(spawn(overflows, nullptr));
+    if (way == "pool")
+        squall::Fiber([] {
+            squall_run_blocking([](void *) -> int { pthread_exit(nullptr); }, nullptr);
+        }).join();
 }
