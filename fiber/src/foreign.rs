@@ -14,8 +14,12 @@ use crate::stack::StackCache;
 use crate::task::Task;
 use crate::tls::{self, TlsCache};
 use crate::{arch, dedicated, heap, signal_stack, sys, watchdog};
+use allocator_api2::alloc::Allocator as _;
+use core::alloc::{GlobalAlloc, Layout};
 use core::ops::Range;
+use core::ptr::{self, NonNull};
 use core::sync::atomic::Ordering;
+use std::alloc::System;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -225,5 +229,30 @@ pub unsafe fn as_kernel_thread(f: &mut dyn FnMut()) {
         arch::set_thread_pointer(original);
         core::hint::black_box(f)();
         arch::set_thread_pointer(own);
+    }
+}
+
+/// A global allocator that takes no lock of the program's malloc.
+///
+/// A thread of the parent may have held a lock of the heap, so a forked child uses malloc and frees
+/// nothing.
+#[derive(Debug)]
+pub struct Allocator;
+
+// SAFETY: both allocators keep the contract, and only the heap's own pieces return to it.
+unsafe impl GlobalAlloc for Allocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if crate::is_forked_child() {
+            // SAFETY: by the caller's contract.
+            return unsafe { System.alloc(layout) };
+        }
+        heap::Heap.allocate(layout).map_or(ptr::null_mut(), |piece| piece.as_ptr().cast())
+    }
+
+    unsafe fn dealloc(&self, piece: *mut u8, layout: Layout) {
+        if !crate::is_forked_child() {
+            // SAFETY: by the caller's contract the piece came from `alloc`.
+            unsafe { heap::Heap.deallocate(NonNull::new_unchecked(piece), layout) };
+        }
     }
 }

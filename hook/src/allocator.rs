@@ -19,24 +19,12 @@ pub(crate) fn is_allocator(module: &Module<'_>) -> bool {
 pub(crate) fn unhook() {
     modules::each(|module| {
         if is_allocator(&module) {
-            bind_to_libc(&module);
+            module.unprotected(|| bind_to_libc(&module));
         }
     });
 }
 
 fn bind_to_libc(module: &Module<'_>) {
-    // SAFETY: only reads.
-    let page_mask = !(unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize - 1);
-    let protect = |access| {
-        module.segments(libc::PT_GNU_RELRO).all(|segment| {
-            let (start, end) = (segment.start & page_mask, segment.end & page_mask);
-            // SAFETY: these are the pages that the linker has made read-only after relocation.
-            unsafe { libc::mprotect(start as *mut _, end - start, access) == 0 }
-        })
-    };
-    if !protect(libc::PROT_READ | libc::PROT_WRITE) {
-        return;
-    }
     for (name, place) in module.imports() {
         if symbols::hooked().any(|(hook, _)| hook.as_bytes() == name.to_bytes())
             && let function @ 1.. = real::next_symbol(name) as usize
@@ -46,5 +34,4 @@ fn bind_to_libc(module: &Module<'_>) {
             unsafe { place.write_unaligned(function) };
         }
     }
-    protect(libc::PROT_READ);
 }

@@ -8,9 +8,9 @@ pub use crate::pthread_sync::NEEDS_THREAD;
 use crate::pthread_sync::mutex::Mutex;
 use crate::pthread_sync::rwlock::{Mode, RwLock};
 use crate::pthread_sync::{Request, Scope};
-use crate::{per_thread, pthread_sync};
-use core::ffi::c_long;
-use core::sync::atomic::AtomicU32;
+use crate::{modules, per_thread, pthread_sync};
+use core::ffi::{c_long, c_void};
+use core::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 thread_local! {
     static CONDITION_WORD: AtomicU32 = const { AtomicU32::new(0) };
@@ -50,4 +50,26 @@ pub unsafe fn writer_needs_kernel_id(rwlock: *mut libc::pthread_rwlock_t) -> boo
 /// Whether the system call changes state that the kernel keeps for the calling thread.
 pub fn changes_caller(number: c_long, mut arguments: [c_long; 6]) -> bool {
     per_thread::changes_caller(number, &mut arguments)
+}
+
+/// Makes the dynamic linker call `new` for `calloc`, which it has a pointer to from glibc 2.32 on.
+///
+/// # Safety
+/// `new` behaves as `calloc`, and returns memory of the same allocator.
+pub unsafe fn replace_calloc_of_linker(new: unsafe extern "C" fn(usize, usize) -> *mut c_void) {
+    let in_linker = crate::real::next_symbol(c"_rtld_global_ro") as usize;
+    let old = libc::calloc as *const () as usize;
+    modules::each(|module| {
+        if !module.contains(in_linker) {
+            return;
+        }
+        let places = module.segments(libc::PT_GNU_RELRO).flat_map(|data| {
+            (data.start.next_multiple_of(size_of::<usize>())..data.end).step_by(size_of::<usize>())
+        });
+        // SAFETY: the places are aligned words of the linker, which no longer writes them.
+        let mut words = places.map(|place| unsafe { AtomicUsize::from_ptr(place as *mut usize) });
+        if let Some(word) = words.find(|word| word.load(Ordering::Relaxed) == old) {
+            module.unprotected(|| word.store(new as usize, Ordering::Release));
+        }
+    });
 }

@@ -56,6 +56,23 @@ impl Module<'_> {
         self.segments(libc::PT_LOAD).any(|segment| segment.contains(&address))
     }
 
+    /// Calls `write`, if the data that the linker has made read-only can be writable meanwhile.
+    pub(crate) fn unprotected(&self, write: impl FnOnce()) {
+        // SAFETY: only reads.
+        let page_mask = !(unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize - 1);
+        let protect = |access| {
+            self.segments(libc::PT_GNU_RELRO).all(|segment| {
+                let (start, end) = (segment.start & page_mask, segment.end & page_mask);
+                // SAFETY: these are the pages that the linker has protected after relocation.
+                unsafe { libc::mprotect(start as *mut _, end - start, access) == 0 }
+            })
+        };
+        if protect(libc::PROT_READ | libc::PROT_WRITE) {
+            write();
+            protect(libc::PROT_READ);
+        }
+    }
+
     fn dynamic_value(&self, tag: usize) -> Option<usize> {
         let entries = self.segments(libc::PT_DYNAMIC).next()?.step_by(size_of::<[usize; 2]>());
         // SAFETY: the segment is an array of tags and values.

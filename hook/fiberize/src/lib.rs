@@ -14,6 +14,7 @@
 //! | `place.rs` | where the caller runs, and whether a signal may move it |
 //! | `carrier.rs`, `moves.rs` | the carriers; how a fiber gets to one and back |
 //! | `monitor.rs` | finds and interrupts fibers that block their workers |
+//! | `memory.rs` | keeps the runtime away from the program's malloc |
 //! | `limits.rs` | counts fibers against `ulimit -u` and `pids.max` |
 //! | `runtime.rs`, `report.rs` | settings, start and fork; `--report` |
 //! | `sys.rs`, `arch.rs` | what the kernel, glibc and the processor provide |
@@ -23,6 +24,7 @@ mod arch;
 mod calls;
 mod carrier;
 mod limits;
+mod memory;
 mod monitor;
 mod moves;
 mod place;

@@ -5,7 +5,7 @@
 use crate::place::{self, Place};
 use crate::report::{self, Reason};
 use crate::sys::{self, Glibc, Signals, bit, kernel};
-use crate::{calls, limits, monitor, variables};
+use crate::{calls, limits, memory, monitor, variables};
 use core::sync::atomic::{AtomicBool, Ordering};
 use squall_fiber::{Scheduler, SchedulerConfig, foreign};
 use std::env;
@@ -124,6 +124,7 @@ fn start() -> Result<Runtime, Reason> {
     let mut config = SchedulerConfig::default();
     config.threads = settings().workers.map_or(config.threads, usize::from);
     foreign::enable(monitor::tick);
+    memory::supply_linker();
     squall_fiber::set_watchdog(Duration::ZERO);
     squall_fiberize_hooks::fiberize::expect_fibers();
     monitor::install_handler();

@@ -6,11 +6,12 @@ use crate::carrier::Spare;
 use crate::report::{self, Reason};
 use crate::sys::{self, Glibc, Module, Signals};
 use crate::thread::{self, NewThread, Thread};
-use crate::{moves, place, runtime};
+use crate::{memory, moves, place, runtime};
 use core::ffi::c_int;
 use core::sync::atomic::{AtomicU32, Ordering};
 use core::{mem, ptr};
 use libc::{pthread_attr_t, pthread_t};
+use squall_fiber::lock::NoHandlers;
 
 export! {
     pthread_create => create;
@@ -57,6 +58,7 @@ fn create(call: Call) -> Word {
     }
     moves::follow_pin();
     let (errno, mask) = (sys::errno(), signals::mask_of_caller());
+    memory::restock();
     let spawned = place::undisturbed(|| {
         check_origin(routine)?;
         let new = describe(call, mask)?;
@@ -133,6 +135,8 @@ fn describe(call: Call, inherited_mask: Signals) -> Result<NewThread, Reason> {
 fn create_for_runtime(call: Call) -> Word {
     type Routine = unsafe extern "C" fn(Word) -> Word;
     unsafe extern "C" fn run(start: *mut [Word; 2]) -> Word {
+        // Each thread of the runtime blocks signals, and so does a carrier without a fiber.
+        NoHandlers::exempt_thread();
         // SAFETY: the box from below, with a routine and its argument.
         unsafe {
             let [routine, argument] = *Box::from_raw(start);
@@ -264,6 +268,8 @@ fn cancel(call: Call) -> Word {
     // SAFETY: the id is valid, and so are its thread-locals.
     let end_condition_wait = || sys::futex_notify(unsafe { &*word });
     let Some(thread) = call.fiber() else {
+        // Other threads spin until the count is 0 again.
+        let _handlers = NoHandlers::enter();
         // In this order, because a detached thread may be gone right after its cancellation.
         CANCELLING.fetch_add(1, Ordering::SeqCst);
         end_condition_wait();

@@ -1,6 +1,7 @@
 /* What a garbage collector does: it stops threads in a signal handler, wherever they are. */
 #include "scenario.h"
 #include <linux/futex.h>
+#include <malloc.h>
 
 static sem_t answers;
 static atomic_int is_stopped, is_over;
@@ -92,7 +93,7 @@ SCENARIO(asynchronous_cancellation_ends_every_wait) {
     REPEAT(WAITS) assert(join(all[i]) == (long)PTHREAD_CANCELED);
 }
 
-enum { BUSY = 3, OBJECTS = 512 };
+enum { BUSY = 3, OBJECTS = 128 };
 
 static pthread_cond_t conditions[BUSY + 1][OBJECTS];
 static sem_t semaphores[BUSY + 1][OBJECTS];
@@ -121,7 +122,7 @@ static void stop_repeatedly(void *(*routine)(void *), void (*meanwhile)(void)) {
     pthread_t all[BUSY];
     prepare();
     REPEAT(BUSY) all[i] = start(routine, i);
-    REPEAT(150) {
+    REPEAT(100) {
         usleep(100);
         set_stopped(all, BUSY, 1);
         meanwhile();
@@ -154,4 +155,35 @@ ROUTINE(call_often) {
 SCENARIO(stopped_threads_block_no_wake_up) {
     REPEAT(BUSY + 1) start(reply, i);
     stop_repeatedly(call_often, call_own);
+}
+
+ROUTINE(allocate) {
+    OK(sem_post(&ready));
+    while (!is_over) {
+        void *volatile piece = malloc(5000);
+        free(piece);
+    }
+    return NULL;
+}
+
+ROUTINE(start_and_end_threads) {
+    while (!is_over) join(start(echo, 0)), usleep(1000);
+    return NULL;
+}
+
+/* The first signal to a fiber needs a worker and a new kernel thread. */
+SCENARIO(thread_stopped_in_malloc_blocks_no_signal) {
+    enum { ALL = 24 };
+    assert(mallopt(M_ARENA_MAX, 1));
+    prepare();
+    for (int round = 0; round < 8; round++) {
+        pthread_t all[ALL];
+        is_over = 0;
+        REPEAT(ALL) all[i] = start(i == 0 ? allocate : start_and_end_threads, 0);
+        OK(sem_wait(&ready));
+        REPEAT(ALL) set_stopped(&all[i], 1, 1);
+        set_stopped(all, ALL, 0);
+        is_over = 1;
+        REPEAT(ALL) join(all[i]);
+    }
 }

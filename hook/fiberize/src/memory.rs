@@ -1,0 +1,77 @@
+//! Keeps the runtime away from the program's malloc. For `runtime.rs` and `calls/`.
+//!
+//! A collector may stop a thread that holds a lock of malloc, and then signal the next one. If that
+//! is a fiber, it needs a worker and a new carrier first, so neither may wait for that lock.
+//!
+//! This library therefore has its own heap. That leaves one allocation: the dynamic linker calls
+//! `calloc` for the table of each new thread's thread-locals. It gets a piece from a stock, which
+//! `pthread_create` fills while the caller still accepts signals.
+
+use crate::sys::Glibc;
+use core::ffi::c_void;
+use core::sync::atomic::{AtomicUsize, Ordering};
+use squall_fiber::lock::Lock;
+use squall_fiber::{foreign, heap, is_forked_child};
+
+#[global_allocator]
+static ALLOCATOR: foreign::Allocator = foreign::Allocator;
+
+/// An entry of the linker's table.
+const ENTRY_BYTES: usize = 2 * size_of::<usize>();
+/// Entries for libraries that the program loads later.
+const ENTRIES_SPARE: usize = 4;
+/// Pieces for the runtime's own threads.
+const PIECES_SPARE: usize = 8;
+
+/// Zeroed memory from `calloc`.
+struct Piece {
+    address: usize,
+    entries: usize,
+}
+
+static STOCK: Lock<heap::Vec<Piece>> = Lock::new(heap::vec());
+/// The size of a new piece; 0 before the first table.
+static ENTRIES: AtomicUsize = AtomicUsize::new(0);
+
+/// Call once, before the workers start.
+pub(crate) fn supply_linker() {
+    // SAFETY: the function behaves as `calloc`.
+    unsafe { squall_fiberize_hooks::fiberize::replace_calloc_of_linker(take) };
+}
+
+unsafe extern "C" fn take(count: usize, bytes: usize) -> *mut c_void {
+    if bytes == ENTRY_BYTES && !is_forked_child() {
+        if count > ENTRIES.load(Ordering::Relaxed) {
+            ENTRIES.store(count + ENTRIES_SPARE, Ordering::Relaxed);
+        }
+        if let Some(address) = take_last_if(|piece| piece.entries >= count) {
+            return address;
+        }
+    }
+    // SAFETY: the linker's own arguments.
+    unsafe { libc::calloc(count, bytes) }
+}
+
+/// Stocks a piece for each thread's carrier, and for the fiber that the caller is about to create.
+pub(crate) fn restock() {
+    let entries = ENTRIES.load(Ordering::Relaxed);
+    let Some(glibc) = Glibc::get().filter(|_| entries != 0 && !is_forked_child()) else { return };
+    // The tables grow with the number of libraries.
+    while let Some(outgrown) = take_last_if(|piece| piece.entries < entries) {
+        // SAFETY: the piece came from `calloc`, and only the stock had it.
+        unsafe { libc::free(outgrown) };
+    }
+    let wanted = glibc.threads.load(Ordering::Relaxed) as usize + PIECES_SPARE;
+    let missing = wanted.saturating_sub(STOCK.lock().len());
+    for _ in 0..missing {
+        // SAFETY: only allocates.
+        if let address @ 1.. = unsafe { libc::calloc(entries, ENTRY_BYTES) } as usize {
+            STOCK.lock().push(Piece { address, entries });
+        }
+    }
+}
+
+fn take_last_if(is_wanted: impl Fn(&Piece) -> bool) -> Option<*mut c_void> {
+    let mut stock = STOCK.lock();
+    stock.last().is_some_and(is_wanted).then(|| stock.pop())?.map(|piece| piece.address as _)
+}
