@@ -16,13 +16,24 @@ use std::time::{Duration, Instant};
 export! {
     accept accept4 connect __connect read __read __read_chk readv recv __recv_chk recvfrom
     __recvfrom_chk recvmmsg recvmsg send __send sendmmsg sendmsg sendto sendfile sendfile64 splice
-    tee vmsplice preadv2 preadv64v2 pwritev2 pwritev64v2 flock lockf lockf64 fcntl fcntl64 __fcntl
+    tee vmsplice preadv2 preadv64v2 pwritev2 pwritev64v2
     mq_receive mq_send mq_timedreceive mq_timedsend => restartable;
     poll __poll __poll_chk select __select epoll_wait => interruptible;
     open open64 __open __open64 __open_2 __open64_2 openat openat64 __openat_2 __openat64_2 creat
     creat64 => restartable;
     write __write => |call| output(call, &[buffer(call)]);
     writev => output_vectors;
+
+    flock => |call| lock_file(call, call.int(1) | libc::LOCK_NB);
+    lockf lockf64 => |call| match call.int(1) {
+        libc::F_LOCK => lock_file(call, libc::F_TLOCK),
+        _ => call.libc(),
+    };
+    fcntl fcntl64 __fcntl => |call| match call.int(1) {
+        libc::F_SETLKW => lock_file(call, libc::F_SETLK),
+        libc::F_OFD_SETLKW => lock_file(call, libc::F_OFD_SETLK),
+        _ => restartable(call),
+    };
 
     waitpid __waitpid wait4 => |call| child(call, call.int(0) > 0, call.int(2));
     waitid => |call| child(call, call.int(0) == libc::P_PID as c_int, call.int(3));
@@ -31,10 +42,10 @@ export! {
     msgrcv msgsnd semop semtimedop => on_carrier;
 
     sem_wait sem_timedwait sem_clockwait => semaphore;
-    pthread_mutex_lock pthread_mutex_timedlock pthread_mutex_clocklock pthread_mutex_trylock
-        => mutex;
-    pthread_rwlock_wrlock pthread_rwlock_timedwrlock pthread_rwlock_clockwrlock
-    pthread_rwlock_trywrlock => writer;
+    pthread_mutex_lock pthread_mutex_timedlock pthread_mutex_clocklock => mutex;
+    pthread_mutex_trylock => |call| yield_if_busy(mutex(call));
+    pthread_rwlock_trywrlock => |call| yield_if_busy(writer(call));
+    pthread_rwlock_wrlock pthread_rwlock_timedwrlock pthread_rwlock_clockwrlock => writer;
     pthread_rwlock_rdlock pthread_rwlock_timedrdlock pthread_rwlock_clockrdlock pthread_spin_lock
         => lock;
     pthread_barrier_wait => on_carrier;
@@ -81,11 +92,15 @@ pub(super) fn uninterruptible(call: Call) -> Word {
     if matches!(place::get(), Place::Thread | Place::Borrowed) {
         return call.hook();
     }
+    spend_budget();
+    squall_fiber::shield(|| call.hook())
+}
+
+/// The monitor cannot move a fiber that spends all its time in this library.
+fn spend_budget() {
     if place::get() == Place::Program {
-        // The monitor cannot move a fiber that spends all its time in hooks.
         place::in_runtime(|| squall_fiber::with_current(|own| own.map(|own| own.spend_budget())));
     }
-    squall_fiber::shield(|| call.hook())
 }
 
 /// `ends_call`: the weakest kind of handler that makes the call fail with EINTR.
@@ -122,6 +137,22 @@ fn child(call: Call, is_one: bool, options: c_int) -> Word {
     if has_event || (options & libc::WNOHANG) != 0 { restartable(call) } else { on_carrier(call) }
 }
 
+/// The hook would poll. `command` is the variant of the second argument that does not wait.
+fn lock_file(call: Call, command: c_int) -> Word {
+    moves::give_back();
+    moves::follow_pin();
+    if place::get() == Place::Program {
+        spend_budget();
+        let errno = sys::errno();
+        let result = call.with(1, command).libc();
+        if command == call.int(1) || !matches!(error_of(result), libc::EAGAIN | libc::EACCES) {
+            return result;
+        }
+        sys::set_errno(errno);
+    }
+    on_carrier(call)
+}
+
 /// Repeats a call on a carrier if the hook has asked for that.
 #[inline(always)]
 fn or_on_carrier(call: Call, result: Word) -> Word {
@@ -151,6 +182,14 @@ fn writer(call: Call) -> Word {
         moves::pin_caller(Reason::OwnsLock);
     }
     lock(call)
+}
+
+/// The caller may spin, while the holder waits for its worker.
+fn yield_if_busy(result: Word) -> Word {
+    if result as c_int == libc::EBUSY {
+        spend_budget();
+    }
+    result
 }
 
 #[inline(always)]

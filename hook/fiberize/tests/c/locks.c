@@ -169,23 +169,20 @@ SCENARIO(user_changes_while_a_robust_mutex_is_held) {
     join(thread);
 }
 
-/* A waiter that polls would wake in vain, and leave the CPU hundreds of times. */
+/* A waiter that polls would wake in vain. */
 ROUTINE(take_turns) {
+    if (!argument) usleep(100000);
     REPEAT(100) {
         OK(pthread_mutex_lock(&shared->mutex));
-        while (shared->turn % 2 != (long)argument) {
-            OK(pthread_cond_wait(&shared->condition, &shared->mutex));
-            count++;
+        for (int wakes = 0; shared->turn % 2 != (long)argument; wakes++) {
+            assert(wakes < 10 && !pthread_cond_wait(&shared->condition, &shared->mutex));
         }
-        if (i == 0) usleep(100000);
         shared->turn++;
         OK(pthread_cond_signal(&shared->condition) || pthread_mutex_unlock(&shared->mutex));
         OK(sem_post(argument ? &shared->held : &shared->done));
-        if (argument) usleep(i == 0 ? 200000 : 0);
         OK(sem_wait(argument ? &shared->done : &shared->held));
         pthread_barrier_wait(&shared->barrier);
     }
-    assert(count <= 110);
     return NULL;
 }
 
@@ -195,6 +192,25 @@ SCENARIO(processes_take_turns_without_polling) {
         in_two_children(take_turns, take_turns);
         assert(shared->turn == 200);
     }
+}
+
+/* Only the kernel finds this deadlock, and only between two that wait inside it. */
+ROUTINE(lock_crosswise) {
+    struct flock own = {F_WRLCK, SEEK_SET, (long)argument, 1}, other = own;
+    other.l_start = !argument;
+    OK(fcntl(shared->turn, F_SETLKW, &own));
+    pthread_barrier_wait(&shared->barrier);
+    /* A wait gives a borrowed thread back. */
+    settle();
+    if (fcntl(shared->turn, F_SETLKW, &other)) assert(errno == EDEADLK), shared->id_count++;
+    return NULL;
+}
+
+SCENARIO(file_locks_report_a_deadlock) {
+    share(0, 0, 0);
+    shared->turn = fileno(tmpfile());
+    in_two_children(lock_crosswise, lock_crosswise);
+    assert(shared->id_count == 1);
 }
 
 ROUTINE(note_id) {
