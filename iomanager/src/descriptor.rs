@@ -474,6 +474,8 @@ impl Slot {
         seen_edges: Option<u32>,
         add: impl FnOnce(&mut State),
     ) -> io::Result<bool> {
+        // A borrowed thread has no reactor.
+        with_current(|current| current.map(squall_fiber::loan::give_back));
         let mut state = self.state.lock();
         self.register(&mut state, Reactor::current)?;
         if seen_edges.is_some_and(|seen| seen != self.edges(direction)) {
