@@ -4,7 +4,8 @@
 //! - It reports a deadlock of the whole process.
 //! - It wakes other workers to steal the fibers queued behind it.
 //! - It adds threads to a lane of the blocking pool in which no call returns.
-//! - It prints dumps and overflow backtraces for signal handlers, which cannot lock or allocate.
+//! - It prints dumps and overflow backtraces, and wakes fibers, for signal handlers. These cannot
+//!   lock or allocate.
 //!
 //! It runs every [`TICK`] while a worker is awake and sleeps otherwise. A worker pays one load per
 //! sleep for it.
@@ -14,7 +15,7 @@ use crate::probe::{self, SampleResult};
 use crate::scheduler::Shared;
 use crate::worker::Worker;
 use crate::{blocking, deadlock, dump, foreign, metrics, overflow, profile, sys};
-use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Once, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -27,6 +28,7 @@ const THRESHOLD_VARIABLE: &str = "SQUALL_WATCHDOG_MS";
 static WAKEUPS: AtomicU32 = AtomicU32::new(0);
 /// The watchdog sleeps until a worker wakes.
 static ASLEEP: AtomicBool = AtomicBool::new(false);
+static ERRAND: AtomicPtr<()> = AtomicPtr::new(core::ptr::null_mut());
 static DUMP_WANTED: AtomicBool = AtomicBool::new(false);
 static THRESHOLD_MS: AtomicU64 = AtomicU64::new(THRESHOLD_MS_DEFAULT);
 /// The program has chosen the threshold, so the environment does not.
@@ -101,6 +103,18 @@ pub(crate) fn request_dump() {
     wake_watchdog();
 }
 
+/// Makes the watchdog call `errand`, which is the same function each time. Async-signal-safe.
+pub fn run_soon(errand: fn()) {
+    ERRAND.store(errand as *mut (), Ordering::SeqCst);
+    wake_watchdog();
+}
+
+fn run_errand() {
+    let errand = ERRAND.swap(core::ptr::null_mut(), Ordering::SeqCst);
+    // SAFETY: only `run_soon` stores a value other than null.
+    unsafe { core::mem::transmute::<*mut (), Option<fn()>>(errand) }.inspect(|errand| errand());
+}
+
 fn run() {
     // Signals to the process are for the program's own threads.
     // glibc's `setuid` waits until every thread has handled signal 33.
@@ -110,6 +124,7 @@ fn run() {
     let mut last = Instant::now();
     loop {
         let wakeups = WAKEUPS.load(Ordering::SeqCst);
+        run_errand();
         overflow::name_functions();
         if DUMP_WANTED.swap(false, Ordering::SeqCst) {
             dump::write_to_stderr();

@@ -6,7 +6,7 @@ use squall_iomanager::IoManager;
 use std::cell::UnsafeCell;
 use std::mem::MaybeUninit;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicPtr, AtomicU32, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -594,4 +594,44 @@ fn another_process_may_hold_and_signal() {
         let mut status = 0;
         assert_eq!(libc::waitpid(child, &mut status, 0), child);
     }
+}
+
+#[test]
+fn a_signal_handler_may_post_a_semaphore() {
+    static POSTED: AtomicPtr<libc::sem_t> = AtomicPtr::new(std::ptr::null_mut());
+    static POSTS: AtomicU32 = AtomicU32::new(0);
+    extern "C" fn post(_: libc::c_int) {
+        // SAFETY: the semaphore outlives the signals.
+        unsafe { libc::sem_post(POSTED.load(Ordering::SeqCst)) };
+        POSTS.fetch_add(1, Ordering::SeqCst);
+    }
+    const SIGNALS: u32 = 300;
+    let shared = Shared::new(semaphore(0));
+    POSTED.store(shared.object(), Ordering::SeqCst);
+    let manager = IoManager::new(1, false).unwrap();
+    // SAFETY: takes no arguments.
+    let worker = manager.spawn(|| unsafe { libc::gettid() }).join().unwrap();
+    // The waiter's worker is often inside the semaphore's queue when the handler interrupts it.
+    let waiter = manager.spawn(move || {
+        let (past, mut taken) = (libc::timespec { tv_sec: 0, tv_nsec: 0 }, 0);
+        // SAFETY: the semaphore is live.
+        unsafe {
+            while taken < SIGNALS - 1 {
+                taken += u32::from(libc::sem_timedwait(shared.object(), &past) == 0);
+            }
+            assert_eq!(libc::sem_wait(shared.object()), 0);
+        }
+        shared
+    });
+    // SAFETY: the handler is async-signal-safe, and the worker lives until `stop`.
+    unsafe {
+        libc::signal(libc::SIGUSR1, post as *const () as usize);
+        for sent in 0..SIGNALS {
+            libc::syscall(libc::SYS_tgkill, libc::getpid(), worker, libc::SIGUSR1);
+            while POSTS.load(Ordering::SeqCst) == sent {
+                thread::sleep(Duration::from_micros(50));
+            }
+        }
+    }
+    waiter.join().unwrap();
 }

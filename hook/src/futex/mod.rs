@@ -11,7 +11,8 @@ mod table;
 
 pub(crate) use request::is_futex_call;
 pub(crate) use table::{
-    ANY_BIT, block, is_interrupt, prepare, wait_unless, wake_fibers, wake_first_or_group,
+    ANY_BIT, block, is_interrupt, prepare, run_handler, wait_unless, wake_fibers,
+    wake_first_or_group,
 };
 
 use crate::errno::{Errno, Result};

@@ -5,11 +5,16 @@
 //! use an atomic read-modify-write on the counter. If the waiter's comes first, the waker sees the
 //! count. Otherwise the waiter sees the new word.
 //!
+//! A signal handler may have interrupted the holder of a bucket's lock, or a worker's access to its
+//! run queue. So it only marks the bucket, and the watchdog thread wakes all waiters there: each
+//! must expect a spurious wake-up. fiberize does not need this, because it blocks signals instead.
+//!
 //! Wakers skip the counter until the first fiber waits: see [`FIBERS_WAIT`].
 
 use crate::kernel;
+use core::cell::Cell;
 use core::ffi::c_long;
-use core::sync::atomic::{AtomicU8, AtomicUsize, Ordering, compiler_fence};
+use core::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering, compiler_fence};
 use squall_fiber::heap::Queue;
 use squall_fiber::lock::{Guard, Lock};
 use squall_fiber::{Current, WaitKind, Wake, Waker};
@@ -34,11 +39,22 @@ unsafe impl Send for Waiter {}
 struct Bucket {
     /// Fibers that are in the queue or about to enter it. Whoever removes an entry decrements it.
     announced: AtomicUsize,
+    is_marked: AtomicBool,
     queue: Lock<Queue<Waiter>>,
 }
 
-static TABLE: [Bucket; BUCKETS] =
-    [const { Bucket { announced: AtomicUsize::new(0), queue: Lock::new(Queue::new()) } }; BUCKETS];
+thread_local! {
+    /// Stays set after a `siglongjmp` out of the handler, which only makes wake-ups slower.
+    static IS_IN_HANDLER: Cell<bool> = const { Cell::new(false) };
+}
+
+static TABLE: [Bucket; BUCKETS] = [const {
+    Bucket {
+        announced: AtomicUsize::new(0),
+        is_marked: AtomicBool::new(false),
+        queue: Lock::new(Queue::new()),
+    }
+}; BUCKETS];
 
 fn bucket(address: usize) -> &'static Bucket {
     // Fibonacci hashing of the word's number; futex words are aligned to 4 bytes.
@@ -185,7 +201,28 @@ pub(crate) fn wake_fibers(address: usize, count: usize, bits: u32) -> usize {
     if !may_wake_fibers(address) {
         return 0;
     }
+    if !cfg!(fiberize) && IS_IN_HANDLER.get() {
+        bucket(address).is_marked.store(true, Ordering::SeqCst);
+        squall_fiber::run_soon(wake_marked);
+        return 0;
+    }
     bucket(address).lock().wake(address, count, bits)
+}
+
+/// Runs one of the program's signal handlers.
+pub(crate) fn run_handler(handler: impl FnOnce()) {
+    let outer = IS_IN_HANDLER.replace(true);
+    handler();
+    IS_IN_HANDLER.set(outer);
+}
+
+fn wake_marked() {
+    for bucket in TABLE.iter().filter(|bucket| bucket.is_marked.swap(false, Ordering::SeqCst)) {
+        let mut locked = bucket.lock();
+        while let Some(waiter) = locked.remove(|_| true) {
+            waiter.waker.wake(Wake::Ready);
+        }
+    }
 }
 
 /// Wakes the oldest waiter. If its bits equal `group`, wakes all waiters with these bits.

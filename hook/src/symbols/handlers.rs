@@ -27,6 +27,7 @@ unsafe extern "C-unwind" fn dispatch(
     let handler = HANDLERS[signal as usize].load(Ordering::Acquire);
     // SAFETY: `install` has stored a handler before the kernel got this function.
     let call = || unsafe { core::mem::transmute::<usize, Handler>(handler)(signal, info, context) };
+    let call = || crate::futex::run_handler(call);
     with_current(|current| match current {
         Some(current) => current.run_signal_handler(call),
         None => call(),
