@@ -4,9 +4,11 @@ use crate::context::with_current;
 use crate::fiber::{WaitKind, Wake, Waker};
 use crate::future::wake_task;
 use crate::lock::Lock;
+use crate::sync::{Awaiting, Reason, Signal, WaitLimit};
 use crate::{heap, sys};
 use core::sync::atomic::{AtomicU32, Ordering};
 use core::task;
+use std::time::Duration;
 
 enum Waiter {
     Fiber(Waker),
@@ -33,6 +35,8 @@ pub(crate) struct Completion {
 struct Waiters {
     first: Option<Waiter>,
     others: heap::Vec<Waiter>,
+    /// For waits that can give up. Once made, it lives as long as the completion.
+    signal: Option<heap::Box<Signal>>,
 }
 
 impl Waiters {
@@ -53,7 +57,7 @@ impl Completion {
     pub(crate) const fn new() -> Self {
         Self {
             state: AtomicU32::new(0),
-            waiters: Lock::new(Waiters { first: None, others: heap::vec() }),
+            waiters: Lock::new(Waiters { first: None, others: heap::vec(), signal: None }),
         }
     }
 
@@ -81,10 +85,14 @@ impl Completion {
 
     #[cold]
     fn wake_all(&self) {
-        let (first, others) = {
-            let mut waiters = self.waiters.lock();
-            (waiters.first.take(), core::mem::replace(&mut waiters.others, heap::vec()))
-        };
+        let mut waiters = self.waiters.lock();
+        let first = waiters.first.take();
+        let others = core::mem::replace(&mut waiters.others, heap::vec());
+        let has_signal = waiters.signal.is_some();
+        drop(waiters);
+        if has_signal {
+            self.signal().notify();
+        }
         for waiter in first.into_iter().chain(others) {
             match waiter {
                 Waiter::Fiber(waker) => {
@@ -117,6 +125,26 @@ impl Completion {
                 }
             });
         }
+    }
+
+    /// Waits for at most `timeout`, or until the caller is interrupted. True if it has happened.
+    pub(crate) fn wait_timeout(&self, fiber_id: u64, timeout: Duration) -> bool {
+        let (reason, limit) = (Reason::join(fiber_id), WaitLimit::at_most(timeout));
+        self.signal().until(reason, limit, || self.is_done().then_some(())).is_ok()
+    }
+
+    pub(crate) fn awaiting(&self) -> Awaiting<'_, ()> {
+        Awaiting::until(self.signal(), || self.is_done().then_some(()))
+    }
+
+    /// Returns a signal that is notified at the event, unless that has happened.
+    fn signal(&self) -> &Signal {
+        let mut waiters = self.waiters.lock();
+        self.announce();
+        let signal: *const Signal =
+            &**waiters.signal.get_or_insert_with(|| heap::boxed(Signal::new()));
+        // SAFETY: the box is neither replaced nor dropped before `self` is.
+        unsafe { &*signal }
     }
 
     /// Sets or replaces the task to wake. Returns false if the event has happened.

@@ -7,6 +7,7 @@ use crate::name::Name;
 use crate::reference::FiberRef;
 use crate::scheduler;
 use crate::stack::STACK_BYTES_DEFAULT;
+use crate::sync::Awaiting;
 use crate::task::Task;
 use core::any::Any;
 use core::marker::PhantomData;
@@ -243,6 +244,23 @@ impl<T> JoinHandle<T> {
     pub(crate) unsafe fn take_result(&self) -> Option<thread::Result<T>> {
         // SAFETY: by the contract, and `T` is the fiber's result by the contract of `new`.
         unsafe { self.fiber.0.task.take_result() }
+    }
+
+    /// As [`JoinHandle::join`], for at most `timeout`. Unlike that, it can be interrupted.
+    ///
+    /// # Errors
+    /// Returns the handle if the fiber has not ended: on timeout, or if the caller is interrupted.
+    ///
+    /// # Blocking
+    /// Suspends the calling fiber; outside a fiber, blocks the thread.
+    pub fn join_timeout(self, timeout: Duration) -> Result<thread::Result<T>, Self> {
+        let has_ended = self.fiber.0.completion.wait_timeout(self.fiber.0.id, timeout);
+        if has_ended { Ok(self.join()) } else { Err(self) }
+    }
+
+    /// Prepares the wait for the fiber's end for [`select`](crate::sync::select()).
+    pub fn finishing(&self) -> Awaiting<'_, ()> {
+        self.fiber.0.completion.awaiting()
     }
 
     /// Whether the fiber has ended, so that [`JoinHandle::join`] would not wait.

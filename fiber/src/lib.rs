@@ -107,6 +107,7 @@ pub use driver::{Driver, Unpark};
 pub use dump::{Dump, FiberInfo, FiberState, dump, dump_on_signal, fibers};
 #[doc(hidden)]
 pub use duration::Rounded;
+pub use entry::{run_main as main, run_test as test};
 pub use fiber::{Current, Fiber, Tls, Wait, WaitKind, Wake, Waker};
 pub use future::block_on;
 #[doc(hidden)]

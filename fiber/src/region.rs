@@ -5,8 +5,8 @@
 //! `state.rs`) mirrors that token. The members of a group are bound to the token of its region.
 
 use crate::context::with_current;
-use crate::fiber::Fiber;
-use crate::interrupt::{Limits, with_deadline_if_any};
+use crate::fiber::{Current, Fiber};
+use crate::interrupt::{Interrupt, Limits, with_deadline_if_any};
 use crate::lock::Lock;
 use crate::state::Causes;
 use crate::token::{CancellationToken, Link};
@@ -48,10 +48,32 @@ impl Regions {
     }
 
     fn token(&self) -> Option<CancellationToken> {
+        self.with_token(|token| token.cloned())
+    }
+
+    fn with_token<T>(&self, f: impl FnOnce(Option<&CancellationToken>) -> T) -> T {
         let bound = self.innermost.take();
-        let token = bound.as_ref().map(|bound| bound.token.clone());
+        let result = f(bound.as_ref().map(|bound| &bound.token));
         self.innermost.set(bound);
-        token
+        result
+    }
+}
+
+impl Current<'_> {
+    /// Returns what interrupts the caller, if it is in a region. The hooks then refuse input that
+    /// is ready, too: otherwise a peer that keeps sending could keep a group from ending.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn region_interruption(self) -> Option<Interrupt> {
+        let inner = self.inner();
+        let is_possible =
+            inner.state.is_cancelled(Causes::REGION) || inner.limits.get().deadline.is_some();
+        if is_possible { self.interruption_if_bound() } else { None }
+    }
+
+    #[cold]
+    fn interruption_if_bound(self) -> Option<Interrupt> {
+        self.inner().regions.with_token(|token| token.and_then(|_| self.interruption()))
     }
 }
 

@@ -5,6 +5,7 @@ use crate::fiber::{Fiber, WaitKind};
 use crate::handle::Builder;
 use crate::region::{Inheritance, Region};
 use crate::scheduler;
+use crate::sync::Awaiting;
 use crate::task::Task;
 use core::marker::PhantomData;
 use core::panic::AssertUnwindSafe;
@@ -12,6 +13,7 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 use std::panic::{catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 struct Data {
     /// The running fibers, and one for the scope's own body.
@@ -156,6 +158,23 @@ pub struct ScopedJoinHandle<'scope, T> {
 impl_debug!(<T> ScopedJoinHandle<'_, T>, |this| fiber: this.fiber);
 
 impl<T> ScopedJoinHandle<'_, T> {
+    /// As [`ScopedJoinHandle::join`], for at most `timeout`. Unlike that, it can be interrupted.
+    ///
+    /// # Errors
+    /// Returns the handle if the fiber has not ended: on timeout, or if the caller is interrupted.
+    ///
+    /// # Blocking
+    /// Suspends the calling fiber; outside a fiber, blocks the thread.
+    pub fn join_timeout(self, timeout: Duration) -> Result<thread::Result<T>, Self> {
+        let has_ended = self.fiber.0.completion.wait_timeout(self.fiber.0.id, timeout);
+        if has_ended { Ok(self.join()) } else { Err(self) }
+    }
+
+    /// Prepares the wait for the fiber's end for [`select`](crate::sync::select()).
+    pub fn finishing(&self) -> Awaiting<'_, ()> {
+        self.fiber.0.completion.awaiting()
+    }
+
     /// Whether the fiber has ended, so that [`ScopedJoinHandle::join`] would not wait.
     pub fn is_finished(&self) -> bool {
         self.fiber.0.completion.is_done()

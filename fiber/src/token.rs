@@ -14,7 +14,7 @@ use crate::lock::Lock;
 use crate::reference::FiberRef;
 use crate::region::Region;
 use crate::state::Causes;
-use crate::sync::{Reason, Signal, WaitError, WaitLimit};
+use crate::sync::{Awaiting, Reason, Signal, WaitError, WaitLimit};
 use crate::{asymmetric_fence, heap};
 use core::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -190,6 +190,11 @@ impl CancellationToken {
     /// As [`wait`](Self::wait).
     pub fn wait_timeout(&self, timeout: Duration) -> Result<(), WaitError> {
         self.wait_within(WaitLimit::at_most(timeout))
+    }
+
+    /// Prepares [`wait`](Self::wait) for [`select`](crate::sync::select()).
+    pub fn waiting(&self) -> Awaiting<'_, ()> {
+        Awaiting::until(&self.0.signal, || self.is_cancelled().then_some(()))
     }
 
     fn wait_within(&self, limit: WaitLimit) -> Result<(), WaitError> {

@@ -10,12 +10,13 @@ mod roster;
 pub use first_ok::{AllFailed, first_ok};
 pub use results::{JoinSet, Member};
 
-use crate::entry::in_a_fiber;
+use crate::entry::run_main;
 use crate::handle::Builder;
 use crate::interrupt::{earliest, with_deadline_if_any};
 use crate::lock::Lock;
 use crate::region::Region;
 use crate::scheduler::Scheduler;
+use crate::sync::{WaitError, WaitLimit};
 use crate::token::CancellationToken;
 use core::marker::PhantomData;
 use results::Results;
@@ -157,7 +158,7 @@ impl GroupBuilder {
         T: Send,
         E: Send + 'env,
     {
-        in_a_fiber(|| {
+        run_main(|| {
             let OpenGroup { shared, region } = self.open();
             let group = Group::new(Arc::clone(&shared));
             let roster = &shared.roster;
@@ -272,6 +273,17 @@ impl<E> Group<'_, '_, E> {
     /// and detached fibers stop with the group, or cancel it. A deadline does not cancel it.
     pub fn token(&self) -> &CancellationToken {
         self.shared.roster.token()
+    }
+
+    /// Waits until no member runs, for at most `timeout`: a grace period before [`Group::cancel`].
+    ///
+    /// # Errors
+    /// Why the wait ended while members ran.
+    ///
+    /// # Blocking
+    /// Suspends the fiber or blocks the thread. A member that calls it waits for itself.
+    pub fn wait_timeout(&self, timeout: Duration) -> Result<(), WaitError> {
+        self.shared.roster.wait(WaitLimit::at_most(timeout), || (self.running() == 0).then_some(()))
     }
 
     /// Counts the members that have started and not ended.

@@ -6,7 +6,7 @@ use crate::handle::Builder;
 use crate::heap;
 use crate::interrupt::Interrupt;
 use crate::lock::Lock;
-use crate::sync::{Reason, Signal, WaitError, WaitLimit};
+use crate::sync::{Awaiting, Reason, Signal, WaitError, WaitLimit};
 use core::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,9 +107,28 @@ impl<T> Member<'_, T> {
         Ok(next.map_err(WaitError::into_interrupt)?.expect("only `join` takes the value"))
     }
 
+    /// As [`Member::join`], for at most `timeout`.
+    ///
+    /// # Errors
+    /// Returns the handle if the member has not ended: on timeout, or if the caller is interrupted.
+    ///
+    /// # Blocking
+    /// As [`Member::join`].
+    pub fn join_timeout(self, timeout: Duration) -> Result<Result<T, Interrupt>, Self> {
+        let reason = Reason::new(WaitKind::Receive, &*self.results);
+        let is_finished = || self.is_finished().then_some(());
+        let waited = self.results.changed.until(reason, WaitLimit::at_most(timeout), is_finished);
+        if waited.is_ok() { Ok(self.join()) } else { Err(self) }
+    }
+
     /// Whether the member has ended, so that [`Member::join`] would not wait.
     pub fn is_finished(&self) -> bool {
         self.results.state.lock().unfinished == 0
+    }
+
+    /// Prepares the wait for the member's end for [`select`](crate::sync::select()).
+    pub fn finishing(&self) -> Awaiting<'_, ()> {
+        Awaiting::until(&self.results.changed, || self.is_finished().then_some(()))
     }
 }
 
@@ -168,6 +187,11 @@ impl<'scope, T: Send + 'scope, E: Send + 'scope> JoinSet<'scope, T, E> {
     /// As [`JoinSet::join_next`].
     pub fn join_next_timeout(&self, timeout: Duration) -> Result<Option<T>, WaitError> {
         self.results.next(WaitLimit::at_most(timeout))
+    }
+
+    /// Prepares [`JoinSet::join_next`] for [`select`](crate::sync::select()).
+    pub fn joining_next(&self) -> Awaiting<'_, Result<Option<T>, Interrupt>> {
+        Awaiting::until(&self.results.changed, || self.results.try_next())
     }
 
     /// Waits for all remaining values, and returns them in the order in which they have finished.

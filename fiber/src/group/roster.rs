@@ -9,7 +9,7 @@ use crate::heap;
 use crate::lock::Lock;
 use crate::region::Inheritance;
 use crate::scheduler::Scheduler;
-use crate::sync::{Reason, Signal, WaitLimit};
+use crate::sync::{Reason, Signal, WaitError, WaitLimit};
 use crate::token::CancellationToken;
 use core::any::Any;
 use core::panic::AssertUnwindSafe;
@@ -112,13 +112,20 @@ impl Roster {
     }
 
     /// Starts a member. At the limit the owner waits, which slows down its source of work. Other
-    /// callers queue the member, because they may hold the seats.
+    /// callers queue the member, because they may hold the seats. An interrupted owner may queue
+    /// one, so that it gets to a call that reports the interruption.
     pub(super) fn admit(self: &Arc<Self>, builder: Builder, job: Job) {
         if self.is_stopped() {
             return;
         }
         if caller() == self.owner {
-            return self.wait_until(|| self.try_seat()).start(builder, job);
+            let seat = self.wait(WaitLimit::INTERRUPTIBLE, || self.try_seat()).ok().or_else(|| {
+                let has_queue = !self.state.lock().queued.is_empty();
+                has_queue.then(|| self.wait_without_limit(|| self.try_seat()))
+            });
+            if let Some(seat) = seat {
+                return seat.start(builder, job);
+            }
         }
         let mut state = self.state.lock();
         match self.seat_in(&mut state) {
@@ -132,14 +139,21 @@ impl Roster {
 
     /// Waits until every job has been dropped. Returns the first panic.
     pub(super) fn wait_for_all(&self) -> Option<Panic> {
-        self.wait_until(|| (self.running() == 0).then_some(()));
+        self.wait_without_limit(|| (self.running() == 0).then_some(()));
         self.state.lock().first_panic.take()
     }
 
-    /// Nothing interrupts this wait: what interrupts the owner also ends the members.
-    fn wait_until<T>(&self, attempt: impl FnMut() -> Option<T>) -> T {
-        let reason = Reason::new(WaitKind::WaitGroup, self);
-        self.seat_freed.until(reason, WaitLimit::ENDLESS, attempt).expect("the wait has no limit")
+    /// Repeats `attempt` when the last member ends, and when one ends at the limit.
+    pub(super) fn wait<T>(
+        &self,
+        limit: WaitLimit,
+        attempt: impl FnMut() -> Option<T>,
+    ) -> Result<T, WaitError> {
+        self.seat_freed.until(Reason::new(WaitKind::WaitGroup, self), limit, attempt)
+    }
+
+    fn wait_without_limit<T>(&self, attempt: impl FnMut() -> Option<T>) -> T {
+        self.wait(WaitLimit::ENDLESS, attempt).expect("a wait without a limit does not fail")
     }
 }
 

@@ -137,6 +137,30 @@ impl From<Interrupt> for RecvError {
     }
 }
 
+/// Gives the error of an [`Interrupt`], or one of the kind `BrokenPipe`.
+impl From<RecvError> for io::Error {
+    fn from(error: RecvError) -> Self {
+        match error {
+            RecvError::Disconnected => Self::new(io::ErrorKind::BrokenPipe, error),
+            RecvError::Cancelled => Interrupt::Cancelled.into(),
+            RecvError::DeadlineExceeded => Interrupt::DeadlineExceeded.into(),
+        }
+    }
+}
+
+/// Drops the value, and gives the error of an [`Interrupt`] or one of the kind `BrokenPipe`.
+impl<T> From<SendError<T>> for io::Error {
+    fn from(error: SendError<T>) -> Self {
+        match error {
+            SendError::Disconnected(_) => {
+                Self::new(io::ErrorKind::BrokenPipe, SendError::Disconnected(()))
+            }
+            SendError::Cancelled(_) => Interrupt::Cancelled.into(),
+            SendError::DeadlineExceeded(_) => Interrupt::DeadlineExceeded.into(),
+        }
+    }
+}
+
 impl RecvTimeoutError {
     /// For a wait that had no time limit of its own.
     pub(super) fn without_timeout(self) -> RecvError {

@@ -9,7 +9,9 @@
 //! | [`Once`], [`OnceCell`] | initialisation |
 //! | [`unbounded`], [`bounded`] | MPMC channels; `bounded(0)` is a rendezvous |
 //! | [`oneshot`] | a channel for one value |
-//! | [`select!`] | one of several channel operations |
+//! | [`broadcast`], [`watch`] | every value, or the latest one, to every receiver |
+//! | [`Ticker`] | periodic work |
+//! | [`select!`] | the first of several channels, joins, tokens, ticks and descriptors |
 //!
 //! # These or std's?
 //! The primitives of std and other crates work in fibers too. These have three advantages:
@@ -29,7 +31,9 @@
 //! blocks its worker instead, and deadlocks if it waits for a fiber of that worker. Unlocking,
 //! notifying and dropping never wait.
 
+mod awaiting;
 mod barrier;
+pub mod broadcast;
 mod buffer;
 mod channel;
 mod condvar;
@@ -40,6 +44,7 @@ mod mutex;
 mod once;
 mod oneshot;
 mod poison;
+mod readiness;
 mod rwlock;
 mod select;
 mod semaphore;
@@ -47,10 +52,13 @@ mod shim;
 mod signal;
 #[cfg(not(loom))]
 mod spin_lock;
+mod ticker;
 mod wait;
 mod wait_group;
+pub mod watch;
 
 pub use crate::select;
+pub use awaiting::Awaiting;
 pub use barrier::{Barrier, BarrierWaitResult};
 pub use channel::{IntoIter, Iter, Receiver, Sender, TryIter, bounded, unbounded};
 pub use condvar::Condvar;
@@ -60,9 +68,11 @@ pub use error::{
 pub use mutex::{Mutex, MutexGuard};
 pub use once::{Once, OnceCell};
 pub use oneshot::{OneshotReceiver, OneshotSender, oneshot};
+pub use readiness::{readable, writable};
 pub use rwlock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 pub use select::{Operation, Receiving, Sending, select, select_timeout, try_select};
 pub use semaphore::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+pub use ticker::Ticker;
 pub use wait_group::{Task, WaitGroup};
 
 pub(crate) use signal::Signal;

@@ -1,4 +1,4 @@
-//! Waits for the first of several channel operations.
+//! Waits for the first of several operations. Those that are not on channels are in `awaiting.rs`.
 //!
 //! A `select` tries each operation, then queues one node per channel, all with one ticket. The
 //! first peer to claim the ticket invalidates the other nodes (see `wait.rs`).
@@ -10,21 +10,32 @@ use super::channel::{Channel, Receiver, Sender};
 use super::error::{RecvError, SendError, TryRecvError, TrySendError, WaitError};
 use super::oneshot::{OneshotReceiver, OneshotSlot};
 use super::wait::{Node, Reason, Ticket, WaitLimit};
-use crate::context::with_current;
+use crate::context::with_worker;
 use crate::fiber::Wake;
 use crate::interrupt::Interrupt;
 use core::cell::Cell;
-use std::time::Duration;
+use core::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
-/// A channel operation for [`select`](select()): a [`Receiving`] or a [`Sending`]. Sealed.
+/// What [`select`](select()) waits for: [`Receiving`], [`Sending`] or [`super::Awaiting`]. Sealed.
 pub trait Operation: private::Operation {}
 
-mod private {
-    use super::Ticket;
+pub(super) mod private {
+    use super::{Instant, Ticket};
 
     pub trait Operation {
         /// Does the operation if that needs no waiting. False if it would.
         fn attempt(&mut self) -> bool;
+
+        /// Called before each wait. Returns when to attempt again without a grant.
+        fn prepare(&mut self) -> Option<Instant> {
+            None
+        }
+
+        /// Whether a grant completes the operation. Otherwise it calls for another attempt.
+        fn is_hand_over(&self) -> bool {
+            true
+        }
 
         /// Queues a node. Returns false instead if the operation is ready.
         ///
@@ -112,15 +123,18 @@ fn wait_for_one(
     }
     let limit = limit();
     loop {
+        let due = operations.iter_mut().filter_map(|operation| operation.prepare()).min();
+        let shortened = due.and_then(|due| limit.shortened_to(due));
         let ticket = Ticket::contested();
         let mut enqueued = 0;
-        let wake = ticket.wait(Reason::one_of(operations.len()), limit, || {
-            operations.iter().enumerate().all(|(index, operation)| {
-                enqueued = index + 1;
-                // SAFETY: operations and ticket stay in place until the withdrawal below.
-                unsafe { operation.enqueue(&ticket, index) }
-            })
-        });
+        let wake =
+            ticket.wait(Reason::one_of(operations.len()), shortened.unwrap_or(limit), || {
+                operations.iter().enumerate().all(|(index, operation)| {
+                    enqueued = index + 1;
+                    // SAFETY: operations and ticket stay in place until the withdrawal below.
+                    unsafe { operation.enqueue(&ticket, index) }
+                })
+            });
         let done = ticket.abandon();
         // Also the completed one: its peer may still use the node under the channel's lock.
         for (index, operation) in operations[..enqueued].iter().enumerate() {
@@ -129,10 +143,19 @@ fn wait_for_one(
         match (done, wake) {
             (Some(index), _) => {
                 ticket.await_release();
-                return Ok(index);
+                if operations[index].is_hand_over() {
+                    return Ok(index);
+                }
             }
             (None, Wake::Ready) => {}
-            (None, wake) => return Err(WaitError::of(wake)),
+            (None, Wake::TimedOut) if shortened.is_some() => {}
+            // A token that interrupts the caller may be one of the operations, too.
+            (None, wake) => {
+                return operations
+                    .iter_mut()
+                    .position(|operation| !operation.is_hand_over() && operation.attempt())
+                    .ok_or(WaitError::of(wake));
+            }
         }
         if let Some(index) = attempt_one(operations, start) {
             return Ok(index);
@@ -150,8 +173,8 @@ fn rotation(count: usize) -> usize {
     if cfg!(loom) {
         return 0;
     }
-    // The counter starts at 0 in every fiber.
-    let offset = with_current(|current| current.map_or(0, |current| current.id()));
+    // The counter starts at 0 in every fiber. Fiber ids would differ between two runs of a seed.
+    let offset = with_worker(|here| here.map_or(0, |(_, worker)| worker.switches.load(Relaxed)));
     let turn = TURNS.with(|turns| turns.replace(turns.get() + 1)) + offset;
     // Fibonacci hashing avoids lockstep with a program that alternates too.
     (turn.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 33) as usize % count
@@ -346,11 +369,22 @@ impl<T> Sender<T> {
     }
 }
 
-/// Waits for one of several channel operations and runs its arm.
+/// Waits for one of several operations and runs its arm. The other operations have no effect.
 ///
-/// An arm is `recv(receiver) -> result => code` or `send(sender, value) -> result => code`. The
-/// pattern `result` matches what `recv` or `send` returns; its only error is `Disconnected`.
-/// Oneshot receivers work too. The choice among ready operations varies fairly.
+/// | arm | waits for | `result` matches |
+/// |---|---|---|
+/// | `recv(receiver) -> result => code` | any channel | what `recv` or `changed` returns |
+/// | `send(sender, value) -> result => code` | space in a channel | what `send` returns |
+/// | `join(handle) -> result => code` | a fiber or a member | what `join` returns |
+/// | `finished(handle) => code` | the same, but keeps the handle | |
+/// | `join_next(set) -> result => code` | [a set](crate::JoinSet) | what `join_next` returns |
+/// | `cancelled(token) => code` | a [`CancellationToken`](crate::CancellationToken) | |
+/// | `tick(ticker) -> result => code` | a [`Ticker`](crate::sync::Ticker) | the tick's time |
+/// | `readable(socket) -> result => code` | [input](crate::sync::readable) | `io::Result<()>` |
+/// | `writable(socket) -> result => code` | [space](crate::sync::writable) | `io::Result<()>` |
+///
+/// `join` takes a variable, and consumes it only if its arm runs. An interruption of the caller is
+/// the macro's error, never an arm's. The choice among ready operations varies fairly.
 ///
 /// The last arm may be
 /// - `timeout(duration) => code`, run if none becomes ready in time;
@@ -419,8 +453,21 @@ macro_rules! __select {
     (@parse [$($arms:tt)*] default => $code:expr $(,)?) => {
         $crate::__select!(@make { default $code } [0] [] $($arms)*)
     };
+    (@parse [$($arms:tt)*] cancelled $args:tt => $($rest:tt)+) => {
+        $crate::__select!(@parse [$($arms)*] cancelled $args -> () => $($rest)+)
+    };
+    (@parse [$($arms:tt)*] finished $args:tt => $($rest:tt)+) => {
+        $crate::__select!(@parse [$($arms)*] finished $args -> () => $($rest)+)
+    };
     (@parse [$($arms:tt)*]) => {
         $crate::__select!(@make { wait } [0] [] $($arms)*)
+    };
+
+    // A join waits with a borrow, so that the other arms keep the handle.
+    (@make $last:tt $number:tt $made:tt
+        { join ($handle:ident) ; $result:pat => $code:expr } $($rest:tt)*) => {
+        $crate::__select!(@make $last $number $made
+            { finished ($handle) ; () => match $handle.join() { $result => $code } } $($rest)*)
     };
 
     // Bind and number each operation. Hygiene keeps the names apart.
@@ -432,6 +479,12 @@ macro_rules! __select {
     }};
     (@operation recv($receiver:expr)) => { ($receiver).receiving() };
     (@operation send($sender:expr, $value:expr)) => { ($sender).sending($value) };
+    (@operation finished($handle:expr)) => { ($handle).finishing() };
+    (@operation join_next($set:expr)) => { ($set).joining_next() };
+    (@operation cancelled($token:expr)) => { ($token).waiting() };
+    (@operation tick($ticker:expr)) => { ($ticker).ticking() };
+    (@operation readable($descriptor:expr)) => { $crate::sync::readable(&$descriptor) };
+    (@operation writable($descriptor:expr)) => { $crate::sync::writable(&$descriptor) };
 
     // Wait, then run the selected arm.
     (@make { wait } $_count:tt [$($made:tt)*]) => {{

@@ -5,7 +5,7 @@
 
 use super::error::WaitError;
 use super::shim::SpinLock;
-use super::wait::{End, Queue, Reason, WaitLimit, wait, wake_all};
+use super::wait::{End, Node, Queue, Reason, Ticket, WaitLimit, wait, wake_all};
 
 pub(crate) struct Signal {
     state: SpinLock<State>,
@@ -13,7 +13,7 @@ pub(crate) struct Signal {
 
 struct State {
     version: u64,
-    /// The version that each waiter has seen, so that one that returns is not woken twice.
+    /// The version that each waiter has seen, so that waiters that return cannot prolong `notify`.
     queue: Queue<u64>,
 }
 
@@ -48,6 +48,33 @@ impl Signal {
 
     pub(super) fn version(&self) -> u64 {
         self.state.lock().version
+    }
+
+    /// Queues a `select`'s node, whose payload is `seen`. Returns false instead after a change.
+    ///
+    /// # Safety
+    /// As [`Queue::push`]; withdraw by [`Signal::withdraw`].
+    pub(super) unsafe fn enqueue(
+        &self,
+        seen: u64,
+        node: &Node<u64>,
+        ticket: &Ticket,
+        index: usize,
+    ) -> bool {
+        let mut state = self.state.lock();
+        let must_wait = state.version == seen;
+        if must_wait {
+            // SAFETY: by the contract.
+            unsafe { state.queue.push(End::Back, node, ticket, index) };
+        }
+        must_wait
+    }
+
+    /// # Safety
+    /// The node has been in no other queue since it was pushed.
+    pub(super) unsafe fn withdraw(&self, node: &Node<u64>) {
+        // SAFETY: by the contract.
+        unsafe { self.state.lock().queue.remove(node) };
     }
 
     fn wait_past(&self, seen: u64, reason: Reason, limit: WaitLimit) -> Result<(), WaitError> {

@@ -72,6 +72,12 @@ impl WaitLimit {
         // A deadline past the end of the clock never comes.
         Self { deadline: Instant::now().checked_add(timeout), is_interruptible: true }
     }
+
+    /// Returns the limit that ends at `time`, if that is earlier.
+    pub(super) fn shortened_to(self, time: Instant) -> Option<Self> {
+        let is_earlier = self.deadline.is_none_or(|deadline| time < deadline);
+        is_earlier.then_some(Self { deadline: Some(time), ..self })
+    }
 }
 
 /// How a dump shows the wait.
@@ -84,6 +90,10 @@ pub(crate) struct Reason {
 impl Reason {
     pub(crate) fn new<T>(kind: WaitKind, on: &T) -> Self {
         Self { kind, detail: ptr::from_ref(on) as u64 }
+    }
+
+    pub(crate) fn join(fiber_id: u64) -> Self {
+        Self { kind: WaitKind::Join, detail: fiber_id }
     }
 
     pub(super) fn one_of(operations: usize) -> Self {

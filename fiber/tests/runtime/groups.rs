@@ -242,6 +242,21 @@ fn failure_at_the_limit_drops_queued_members_and_frees_the_body() {
 }
 
 #[test]
+fn token_ends_the_wait_at_the_limit_and_leaves_the_members() {
+    everywhere(|| {
+        let outcome = GroupBuilder::new().limit(1).run(|group| {
+            let stop = CancellationToken::new();
+            stop.cancel();
+            stop.run(|| (0..2).for_each(|_| _ = group.spawn(forever)));
+            assert_eq!(group.wait_timeout(SHORT), Err(WaitError::TimedOut));
+            group.cancel();
+            Ok(shield(|| group.wait_timeout(Duration::MAX)))
+        });
+        assert_eq!(outcome, Ok(Ok(())));
+    });
+}
+
+#[test]
 fn values_without_a_handle_are_dropped_while_the_group_runs() {
     let value = Arc::new(());
     let outcome = group(|group| {

@@ -32,7 +32,7 @@ use crate::real;
 use core::ffi::{c_int, c_ulong};
 use core::mem::MaybeUninit;
 use core::sync::atomic::{AtomicBool, Ordering};
-use squall_fiber::{Current, Lane, WaitKind, run_blocking};
+use squall_fiber::{Current, Interrupt, Lane, WaitKind, run_blocking};
 use squall_iomanager::descriptor;
 pub(crate) use squall_iomanager::descriptor::forget;
 use std::os::fd::RawFd;
@@ -41,6 +41,23 @@ use std::time::{Duration, Instant};
 /// The operating system that the process runs on.
 #[derive(Debug, Clone, Copy)]
 pub struct RealOs;
+
+/// Refuses input in an interrupted group, also if the call would not wait.
+#[inline(always)]
+fn admit_input(current: Current<'_>) -> Result<()> {
+    current.region_interruption().map_or(Ok(()), |interrupt| Err(refuse(current, interrupt)))
+}
+
+/// Fails as a wait does, which ends at once: it yields, so a retry loop starves no other fiber.
+#[cold]
+fn refuse(current: Current<'_>, interrupt: Interrupt) -> crate::Errno {
+    current.begin_wait(WaitKind::Poll, 1).block_interruptible(None);
+    crate::Errno::of_interrupt(interrupt)
+}
+
+fn concatenate(buffers: &[Buffer]) -> Vec<u8> {
+    buffers.iter().flat_map(Buffer::as_slice).copied().collect()
+}
 
 impl Os for RealOs {
     fn sleep_until(&self, current: Current<'_>, deadline: Option<Instant>) {
@@ -60,6 +77,7 @@ impl Os for RealOs {
         flags: i32,
     ) -> Result<RawFd> {
         current.spend_budget();
+        admit_input(current)?;
         accept::accept(current, fd, peer, flags)
     }
 
@@ -74,6 +92,7 @@ impl Os for RealOs {
         from: Option<AddressMut>,
     ) -> Result<usize> {
         current.spend_budget();
+        admit_input(current)?;
         socket::receive(fd, buffer, flags, from)
     }
 
@@ -98,6 +117,7 @@ impl Os for RealOs {
         flags: i32,
     ) -> Result<usize> {
         current.spend_budget();
+        admit_input(current)?;
         socket::receive_message(fd, message, flags)
     }
 
@@ -110,6 +130,7 @@ impl Os for RealOs {
         timeout: Option<Duration>,
     ) -> Result<usize> {
         current.spend_budget();
+        admit_input(current)?;
         socket::receive_messages(fd, messages, flags, timeout)
     }
 
@@ -126,12 +147,19 @@ impl Os for RealOs {
 
     fn read(&self, current: Current<'_>, fd: RawFd, buffers: &mut [BufferMut]) -> Result<usize> {
         current.spend_budget();
+        // A file ends by itself.
+        if let Some(interrupt) = current.region_interruption()
+            && kind::pollable(fd).is_some()
+        {
+            return Err(refuse(current, interrupt));
+        }
         file::read(current, fd, buffers)
     }
 
     fn write(&self, current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result<usize> {
         if matches!(fd, libc::STDOUT_FILENO | libc::STDERR_FILENO) {
-            return standard::write(current, fd, buffers);
+            let captured = current.capture_output(fd, &mut || concatenate(buffers));
+            return captured.map_or_else(|| standard::write(current, fd, buffers), Ok);
         }
         current.spend_budget();
         file::write(current, fd, buffers)
@@ -167,6 +195,7 @@ impl Os for RealOs {
         count: usize,
     ) -> Result<usize> {
         current.spend_budget();
+        admit_input(current)?;
         file::send_file(current, out, input, offset, count)
     }
 

@@ -52,6 +52,7 @@ pub(crate) fn transfer(
 ) -> Result<usize> {
     let transfer = |flags| check(call(flags));
     current.spend_budget();
+    super::admit_input(current)?;
     let mut ends = [
         input.and_then(|fd| End::new(fd, Direction::Read)),
         output.and_then(|fd| End::new(fd, Direction::Write)),
