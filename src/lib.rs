@@ -43,8 +43,8 @@
 //!
 //! # Cancellation
 //! [`JoinHandle::cancel`] and [`with_deadline`] make a fiber's blocking calls fail with `ECANCELED`
-//! or `ETIMEDOUT`. Inside [`shield`], cleanup code can still wait. Neither reaches the fibers
-//! that this one has spawned, and a deadline has no effect outside a fiber.
+//! or `ETIMEDOUT`. Inside [`shield`], cleanup code can still wait. Nothing interrupts a plain
+//! thread, so [`main`] and [`test`](test()) run a program's or a test's body in a fiber.
 //!
 //! ```
 //! use std::io::{ErrorKind, Read};
@@ -53,7 +53,7 @@
 //!
 //! let listener = TcpListener::bind("127.0.0.1:0").unwrap();
 //! let address = listener.local_addr().unwrap();
-//! let fetching = squall::spawn(move || {
+//! let answer = squall::main(|| {
 //!     // One limit for all of it: connecting, and however many reads it takes.
 //!     squall::with_deadline(Duration::from_millis(20), || {
 //!         let mut answer = String::new();
@@ -62,7 +62,26 @@
 //!     })
 //! });
 //! // The listener never replies.
-//! assert_eq!(fetching.join().unwrap().unwrap_err().kind(), ErrorKind::TimedOut);
+//! assert_eq!(answer.unwrap_err().kind(), ErrorKind::TimedOut);
+//! ```
+//!
+//! # Groups
+//! The fibers of a [`group`] end as one: the first error or panic cancels the others, and the
+//! caller's cancellation and deadline reach them all. A [`CancellationToken`] stops a group from
+//! outside. The fibers of [`spawn`] and [`scope`] are independent, as threads are.
+//!
+//! ```
+//! use std::net::TcpListener;
+//!
+//! let listener = TcpListener::bind("127.0.0.1:0")?;
+//! let outcome = squall::group(|group| {
+//!     group.spawn(|| listener.accept());
+//!     group.spawn(|| std::fs::read("/no/such/file"));
+//!     Ok(())
+//! });
+//! // The failed read has cancelled the `accept`.
+//! assert_eq!(outcome.unwrap_err().kind(), std::io::ErrorKind::NotFound);
+//! # Ok::<(), std::io::Error>(())
 //! ```
 //!
 //! # Limits
@@ -80,13 +99,21 @@ pub mod thread;
 #[doc = include_str!("../docs/tutorial.md")]
 struct Tutorial;
 
+#[cfg(doctest)]
+#[doc = include_str!("../docs/groups.md")]
+struct Groups;
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/cancellation.md")]
+struct Cancellation;
+
 pub use squall_fiber::{
     AllFailed, Backtrace, BlockingMetrics, Builder, CancellationToken, Dump, Fiber, FiberInfo,
     FiberLocal, FiberState, Frame, Group, GroupBuilder, GuardMethod, Interrupt, JoinHandle,
     JoinSet, Member, Metrics, Profile, SchedulerMetrics, Scope, ScopedJoinHandle, Tls, WaitKind,
     WorkerMetrics, block_on, check_interrupt, current, deadline, dump, dump_on_signal, fiber_local,
-    fibers, first_ok, group, is_cancelled, metrics, park, park_timeout, profile_off_cpu,
-    profile_on_cpu, scope, set_watchdog, shield, sleep, spawn, spawn_local, sync, try_sleep,
+    fibers, first_ok, group, is_cancelled, main, metrics, park, park_timeout, profile_off_cpu,
+    profile_on_cpu, scope, set_watchdog, shield, sleep, spawn, spawn_local, sync, test, try_sleep,
     try_sleep_until, with_deadline, with_deadline_at, yield_now,
 };
 pub use squall_hook::{Os, OsExtension, doctor, set_workers};

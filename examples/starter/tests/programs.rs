@@ -75,6 +75,20 @@ fn proxy_forwards_replies_after_a_half_close() {
 }
 
 #[test]
+fn proxy_closes_its_connections_and_succeeds_after_a_signal() {
+    let upstream = listen(|mut connection| {
+        writeln!(connection, "hello").unwrap();
+        drop(read_to_string(&connection));
+    });
+    let (mut proxy, address) =
+        Server::start(env!("CARGO_BIN_EXE_proxy"), &["127.0.0.1:0", &upstream], "listening on ");
+    let clients = connect_all(&address);
+    let kill = Command::new("sh").arg("-c").arg(format!("kill {}", proxy.0.id())).status();
+    assert!(kill.unwrap().success() && proxy.0.wait().unwrap().success());
+    clients.iter().for_each(|client| assert_eq!(read_to_string(client).unwrap(), ""));
+}
+
+#[test]
 fn chat_sends_a_line_to_every_client() {
     let (chat, address) =
         Server::start(env!("CARGO_BIN_EXE_chat"), &["127.0.0.1:0"], "listening on ");

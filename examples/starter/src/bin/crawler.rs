@@ -3,11 +3,11 @@
 //!
 //! `cargo run --bin crawler -- http://127.0.0.1:8000/`
 
-use std::collections::{HashSet, VecDeque};
-use std::sync::mpsc;
+use std::collections::HashSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use squall::GroupBuilder;
 use ureq::Agent;
 use url::Url;
 
@@ -36,32 +36,33 @@ fn main() -> Result<()> {
     let start: Url = std::env::args().nth(1).context("usage: crawler URL")?.parse()?;
     // A redirect may leave the site, so it counts as a link.
     let agent: Agent = Agent::config_builder().max_redirects(0).build().into();
-    let (mut seen, mut queue) = (HashSet::from([start.clone()]), VecDeque::from([start.clone()]));
-    let (sender, results) = mpsc::channel();
-    let (mut running, mut broken) = (0, 0);
-    while running > 0 || !queue.is_empty() {
-        for page in queue.drain(..queue.len().min(REQUESTS_MAX - running)) {
-            let (agent, sender) = (agent.clone(), sender.clone());
-            squall::spawn(move || {
+    let (mut seen, mut broken) = (HashSet::from([start.clone()]), 0);
+    GroupBuilder::new().limit(REQUESTS_MAX).run(|group| {
+        let (pages, agent) = (group.join_set(), &agent);
+        let visit = |page: Url| {
+            pages.spawn(move || {
                 // One deadline for all the blocking calls inside the library.
-                let links = squall::with_deadline(PAGE_TIMEOUT, || fetch(&agent, &page));
-                let _ = sender.send((page, links));
-            });
-            running += 1;
-        }
-        match results.recv()? {
-            (page, Ok(mut links)) => {
-                println!("ok {page}");
-                links.retain(|link| link.origin() == start.origin() && seen.insert(link.clone()));
-                queue.extend(links);
+                let links = squall::with_deadline(PAGE_TIMEOUT, || fetch(agent, &page));
+                // A broken page is a value. As an error it would cancel the other requests.
+                Ok((page, links))
+            })
+        };
+        visit(start.clone());
+        while let Some((page, links)) = pages.join_next()? {
+            match links {
+                Ok(mut links) => {
+                    println!("ok {page}");
+                    links.retain(|to| to.origin() == start.origin() && seen.insert(to.clone()));
+                    links.into_iter().for_each(visit);
+                }
+                Err(error) => {
+                    println!("broken {page}: {error}");
+                    broken += 1;
+                }
             }
-            (page, Err(error)) => {
-                println!("broken {page}: {error}");
-                broken += 1;
-            }
         }
-        running -= 1;
-    }
+        anyhow::Ok(())
+    })?;
     ensure!(broken == 0, "{broken} of {} pages are broken", seen.len());
     Ok(())
 }

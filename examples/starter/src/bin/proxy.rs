@@ -1,4 +1,5 @@
 //! A thread-per-connection server: a TCP proxy with a fiber for each direction of each connection.
+//! SIGINT or SIGTERM closes all connections and ends it.
 //!
 //! `cargo run --bin proxy -- 127.0.0.1:6379 127.0.0.1:7379`
 
@@ -6,43 +7,66 @@ use std::io;
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
 
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use squall::{CancellationToken, GroupBuilder};
+
+const CONNECTIONS_MAX: usize = 10_000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-fn forward(mut from: &TcpStream, mut to: &TcpStream) {
-    // After a clean end the other direction continues. After an error it must end too.
-    let how = if io::copy(&mut from, &mut to).is_ok() { Shutdown::Write } else { Shutdown::Both };
-    let _ = to.shutdown(how);
+fn forward(mut from: &TcpStream, mut to: &TcpStream) -> io::Result<()> {
+    io::copy(&mut from, &mut to)?;
+    to.shutdown(Shutdown::Write)
 }
 
 fn serve(client: &TcpStream, upstream: &str) -> io::Result<()> {
     let server = squall::with_deadline(CONNECT_TIMEOUT, || TcpStream::connect(upstream))?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    squall::scope(|scope| {
-        scope.spawn(|| forward(client, &server));
-        forward(&server, client);
-    });
-    Ok(())
+    // After a clean end of one direction the other continues. An error cancels it.
+    squall::group(|directions| {
+        directions.spawn(|| forward(client, &server));
+        forward(&server, client)
+    })
+}
+
+/// Returns when `stop` has been cancelled and all connections are closed.
+fn proxy(listener: &TcpListener, upstream: &str, stop: &CancellationToken) -> io::Result<()> {
+    GroupBuilder::new().token(stop).limit(CONNECTIONS_MAX).run(|connections| {
+        loop {
+            match listener.accept() {
+                Ok((client, peer)) => {
+                    connections.spawn(move || {
+                        // The error of one connection must not reach the group: it would end all.
+                        match serve(&client, upstream) {
+                            Err(error) if !stop.is_cancelled() => eprintln!("{peer}: {error}"),
+                            _ => {}
+                        }
+                        Ok(())
+                    });
+                }
+                Err(_) if squall::is_cancelled() => return Ok(()),
+                Err(error) => {
+                    // Probably out of descriptors, until a connection ends.
+                    eprintln!("accept: {error}");
+                    squall::sleep(Duration::from_millis(100));
+                }
+            }
+        }
+    })
 }
 
 fn main() -> anyhow::Result<()> {
     let [_, address, upstream] = &std::env::args().collect::<Vec<_>>()[..] else {
         anyhow::bail!("usage: proxy ADDRESS UPSTREAM_ADDRESS");
     };
+    let stop = CancellationToken::new();
+    let (mut signals, on_signal) = (Signals::new([SIGINT, SIGTERM])?, stop.clone());
+    squall::spawn(move || {
+        signals.forever().next();
+        on_signal.cancel();
+    });
     let listener = TcpListener::bind(address)?;
     println!("listening on {}", listener.local_addr()?);
-    loop {
-        let accepted = listener.accept().inspect_err(|error| eprintln!("accept: {error}"));
-        let Ok((client, peer)) = accepted else {
-            // Probably out of descriptors, until a connection ends.
-            std::thread::sleep(Duration::from_millis(100));
-            continue;
-        };
-        let upstream = upstream.clone();
-        squall::spawn(move || {
-            if let Err(error) = serve(&client, &upstream) {
-                eprintln!("{peer}: {upstream}: {error}");
-            }
-        });
-    }
+    Ok(proxy(&listener, upstream, &stop)?)
 }

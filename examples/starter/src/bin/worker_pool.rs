@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result, ensure};
 use redis::Commands;
+use squall::GroupBuilder;
 
 const WORKERS: usize = 200;
 const CONNECTIONS: u32 = 16;
@@ -34,21 +35,20 @@ fn main() -> Result<()> {
     let url = std::env::args().nth(1).context("usage: worker_pool URL <LIST_OF_FILES")?;
     let pool = r2d2::Pool::builder().max_size(CONNECTIONS).build(redis::Client::open(url)?)?;
     let failed = AtomicUsize::new(0);
-    // Bounded, so that the input is read no faster than the database accepts it.
-    let (sender, jobs) = squall::sync::bounded::<String>(WORKERS);
-    squall::scope(|scope| {
-        for _ in 0..WORKERS {
-            scope.spawn(|| {
-                while let Ok(path) = jobs.recv() {
-                    if let Err(error) = count_words(&path, &pool) {
-                        eprintln!("{path}: {error}");
-                        failed.fetch_add(1, Ordering::Relaxed);
-                    }
+    GroupBuilder::new().limit(WORKERS).run(|workers| {
+        let (pool, failed) = (&pool, &failed);
+        for path in std::io::stdin().lines() {
+            let path = path?;
+            // Waits at the limit, so the input is read no faster than the database accepts it.
+            workers.spawn(move || {
+                if let Err(error) = count_words(&path, pool) {
+                    eprintln!("{path}: {error}");
+                    failed.fetch_add(1, Ordering::Relaxed);
                 }
+                Ok(())
             });
         }
-        // The workers end when this drops the sender.
-        std::io::stdin().lines().try_for_each(move |path| anyhow::Ok(sender.send(path?)?))
+        anyhow::Ok(())
     })?;
     let top: Vec<(String, u64)> = pool.get()?.zrevrange_withscores("words", 0, 9)?;
     top.iter().for_each(|(word, count)| println!("{count} {word}"));
