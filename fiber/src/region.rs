@@ -107,6 +107,9 @@ impl Drop for Binding {
     fn drop(&mut self) {
         let outer = self.outer.take();
         self.bind(outer, self.outer_causes);
+        if !self.fiber.0.state.is_cancelled(self.outer_causes) {
+            self.fiber.0.retries.forget();
+        }
     }
 }
 

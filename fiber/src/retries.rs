@@ -33,6 +33,11 @@ pub(crate) struct Retries {
 }
 
 impl Retries {
+    /// Starts again at the end of a region: a fiber may run any number of cancelled groups.
+    pub(crate) fn forget(&self) {
+        self.count.set(0);
+    }
+
     /// Counts a wait, and returns whether the loop spins.
     fn count(&self, deadline: Option<Instant>, now_ms: u64) -> bool {
         if self.deadline.replace(deadline) != deadline || self.count.get() == 0 {

@@ -64,6 +64,24 @@ fn failure_is_reported_once_with_its_test() {
 }
 
 #[test]
+fn many_cancelled_regions_are_no_retry_loop() {
+    if is_child() {
+        return squall::main(|| {
+            let token = squall::CancellationToken::new();
+            token.cancel();
+            for turn in 0..1100 {
+                token.run(|| squall::sleep(Duration::MAX));
+                if turn == 0 {
+                    squall::sleep(Duration::from_millis(250));
+                }
+            }
+        });
+    }
+    let (code, _, stderr) = run("entry::many_cancelled_regions_are_no_retry_loop", &[]);
+    assert!(code == Some(0) && !stderr.contains("spins"), "{stderr}");
+}
+
+#[test]
 fn deadline_in_a_plain_thread_warns_once() {
     if is_child() {
         return (0..3).for_each(|_| squall::with_deadline(Duration::ZERO, || ()));
