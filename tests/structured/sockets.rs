@@ -120,7 +120,7 @@ fn select_waits_for_a_descriptor_or_a_channel() {
                     if turn % 2 == 0 { far.write_all(b"x") } else { Ok(sender.send("word")?) }
                 });
                 select! {
-                    readable(near) -> ready => ready.and_then(|()| near.read(&mut [0])).map(|_| "byte"),
+                    readable(near) -> _ => near.read(&mut [0]).map(|_| "byte"),
                     recv(words) -> word => word.map_err(io::Error::from),
                 }
             });
