@@ -10,7 +10,7 @@ use super::identity::is_caller;
 use core::cell::Cell;
 use core::ffi::{c_int, c_void};
 use core::mem::transmute;
-use core::sync::atomic::{AtomicPtr, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
 use squall_fiber::{in_fiber, with_current};
 use std::io::Write;
 
@@ -35,14 +35,37 @@ enum Exit {
 
 thread_local! {
     static EXIT: Cell<Exit> = const { Cell::new(Exit::Impossible) };
+    /// This block belongs to a fiber that has had an exit point. Other threads read it.
+    static IS_FIBER_OF_C: AtomicBool = const { AtomicBool::new(false) };
+}
+
+/// `hook/c` runs fibers. It has checked that the program has loaded it at the start.
+static HAS_FIBERS_OF_C: AtomicBool = AtomicBool::new(false);
+
+/// # Safety
+/// The thread or fiber has not ended.
+unsafe fn is_fiber_of_c(thread: libc::pthread_t) -> bool {
+    // SAFETY: the thread-locals of a library that is loaded at the start lie at the same distance
+    // from each control block.
+    HAS_FIBERS_OF_C.load(Ordering::Relaxed)
+        && unsafe {
+            let distance = thread.wrapping_sub(libc::pthread_self()) as usize;
+            let own = IS_FIBER_OF_C.with(|flag| core::ptr::from_ref(flag) as usize);
+            (*(own.wrapping_add(distance) as *const AtomicBool)).load(Ordering::Relaxed)
+        }
 }
 
 /// Calls `f`, in which the fiber may exit. Returns the exit's value if it did.
 ///
 /// # Safety
 /// The fiber has private thread-locals. All code of the program in `f` runs inside an exit point.
+/// This library was not loaded by `dlopen`.
 #[doc(hidden)]
 pub unsafe fn allow_exit(f: impl FnOnce()) -> Option<*mut c_void> {
+    if !HAS_FIBERS_OF_C.load(Ordering::Relaxed) {
+        HAS_FIBERS_OF_C.store(true, Ordering::Relaxed);
+    }
+    IS_FIBER_OF_C.with(|flag| flag.store(true, Ordering::Relaxed));
     let outer = EXIT.replace(Exit::Possible);
     f();
     // The next fiber with this control block starts as a new thread does.
@@ -134,6 +157,11 @@ pub(super) unsafe extern "C-unwind" fn thrd_exit(result: c_int) -> ! {
 
 #[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C-unwind" fn pthread_cancel(thread: libc::pthread_t) -> c_int {
+    // SAFETY: the caller passes a live thread.
+    if !is_caller(thread) && unsafe { is_fiber_of_c(thread) } {
+        squall_fiber::warning!("pthread_cancel cannot cancel another fiber: use squall_cancel");
+        return libc::ENOTSUP;
+    }
     if !in_fiber() || !is_caller(thread) {
         // SAFETY: the function's signature, and the caller's own argument.
         return unsafe {

@@ -84,6 +84,28 @@ static void threads_still_exit(void) {
     }
 }
 
+static void *pauses(void *unused) { return VALUE(sleep(3600)); }
+
+static void *sends_its_id(void *channel) {
+    OK(squall_send(channel, (void *)pthread_self(), SQUALL_FOREVER));
+    return VALUE(squall_sleep(HOUR));
+}
+
+static void only_threads_are_cancelled_by_others(void) {
+    squall_channel *ids = new_channel(1);
+    squall_fiber *fiber = spawn(sends_its_id, ids);
+    EQUAL(pthread_cancel(receive(ids)), ENOTSUP);
+    OK(squall_cancel(fiber));
+    EQUAL(join(fiber), ECANCELED);
+
+    pthread_t thread;
+    void *result;
+    OK(pthread_create(&thread, NULL, pauses, NULL));
+    OK(pthread_cancel(thread));
+    OK(pthread_join(thread, &result));
+    EQUAL(result, PTHREAD_CANCELED);
+}
+
 static void report_and_exit(void *channel) {
     OK(squall_send(channel, NULL, SQUALL_FOREVER));
     pthread_exit(NULL);
@@ -106,5 +128,6 @@ int main(void) {
     OK(pthread_key_create(&key, step));
     RUN(fibers_exit);
     RUN(threads_still_exit);
+    RUN(only_threads_are_cancelled_by_others);
     RUN(exit_ends_one_callback);
 }
