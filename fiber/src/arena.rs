@@ -12,18 +12,30 @@ use core::ptr::{self, NonNull};
 const MAPPING_BYTES: usize = 16 << 20;
 
 /// The unused part of the last mapping.
-static FRESH: Lock<Range<usize>> = Lock::new(0..0);
+pub(crate) struct Arena(Lock<Range<usize>>);
 
-/// Allocates zeroed memory: less than [`MAPPING_BYTES`], aligned to at most a page.
-pub(crate) fn take(bytes: usize, alignment: usize) -> Option<NonNull<u8>> {
-    let mut fresh = FRESH.lock();
-    let mut start = fresh.start.next_multiple_of(alignment);
-    if start + bytes > fresh.end {
-        start = sys::map(MAPPING_BYTES)?.as_ptr().expose_provenance();
-        fresh.end = start + MAPPING_BYTES;
+impl Arena {
+    pub(crate) const fn new() -> Self {
+        Self(Lock::new(0..0))
     }
-    fresh.start = start + bytes;
-    NonNull::new(ptr::with_exposed_provenance_mut(start))
+
+    /// Allocates zeroed memory: less than [`MAPPING_BYTES`], aligned to at most a page.
+    pub(crate) fn take(&self, bytes: usize, alignment: usize) -> Option<NonNull<u8>> {
+        let mut fresh = self.0.lock();
+        let mut start = fresh.start.next_multiple_of(alignment);
+        if start + bytes > fresh.end {
+            start = sys::map(MAPPING_BYTES)?.as_ptr().expose_provenance();
+            fresh.end = start + MAPPING_BYTES;
+        }
+        fresh.start = start + bytes;
+        NonNull::new(ptr::with_exposed_provenance_mut(start))
+    }
+}
+
+/// Allocates from the general arena.
+pub(crate) fn take(bytes: usize, alignment: usize) -> Option<NonNull<u8>> {
+    static GENERAL: Arena = Arena::new();
+    GENERAL.take(bytes, alignment)
 }
 
 #[cfg(test)]

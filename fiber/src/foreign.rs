@@ -10,7 +10,7 @@ use crate::lock::{Lock, NoHandlers};
 use crate::name::Name;
 use crate::reference::FiberRef;
 use crate::scheduler::{Scheduler, take_ids};
-use crate::stack::StackCache;
+use crate::stack_pool::StackCache;
 use crate::task::Task;
 use crate::tls::{self, TlsCache};
 use crate::{arch, dedicated, heap, signal_stack, sys, watchdog};

@@ -84,6 +84,7 @@ mod scope;
 mod signal;
 mod signal_stack;
 mod stack;
+mod stack_pool;
 mod state;
 pub mod sync;
 pub mod sys;
@@ -131,7 +132,8 @@ pub use scheduler::{
     Scheduler, SchedulerConfig, WorkGuard, abandon, set_default_scheduler, with_driver,
 };
 pub use scope::{Scope, ScopedJoinHandle, scope};
-pub use stack::{GuardMethod, STACK_BYTES_DEFAULT, guard_method, stack_high_water_bytes};
+pub use stack::{GuardMethod, STACK_BYTES_DEFAULT, guard_method};
+pub use stack_pool::stack_high_water_bytes;
 pub use tls::{forget_pthread_key, note_pthread_key, support as private_tls_support};
 pub use token::CancellationToken;
 #[doc(hidden)]

@@ -222,7 +222,7 @@ pub fn metrics() -> Metrics {
         blocking: blocking::metrics(),
         stacks_mapped,
         stack_bytes_mapped,
-        stack_high_water_bytes: stack::stack_high_water_bytes(),
+        stack_high_water_bytes: crate::stack_high_water_bytes(),
         watchdog_incidents: watchdog::incidents(),
         hook_bypasses: HOOK_BYPASSES.load(Ordering::Relaxed),
     }

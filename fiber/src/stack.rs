@@ -1,4 +1,4 @@
-//! Allocates, guards and reuses fiber stacks.
+//! Maps and guards fiber stacks. `stack_pool.rs` reuses them.
 //!
 //! One mapping (a slab) holds many stacks. With a mapping and a guard per stack, `vm.max_map_count`
 //! (65,530) would allow about 32,000 fibers.
@@ -8,10 +8,8 @@
 //!          ^ low addresses                      base ^
 //! ```
 //!
-//! Reuse is last-in, first-out, because a page fault costs microseconds on a virtual machine. Slabs
-//! are never unmapped. Sampling returns the pages of unusually deep stacks to the kernel.
+//! Slabs are never unmapped.
 
-use crate::lock::Lock;
 use crate::{heap, sys};
 use core::sync::atomic::{AtomicUsize, Ordering};
 use std::io;
@@ -65,6 +63,11 @@ pub(crate) struct FiberStack {
 }
 
 impl FiberStack {
+    /// Includes the guard.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(crate) fn guard_range(&self) -> core::ops::Range<usize> {
         self.bottom..self.bottom + page_bytes()
     }
@@ -77,30 +80,30 @@ impl FiberStack {
     }
 
     /// Returns how deep the stack has been touched; `None` if `mincore` fails.
-    fn resident_depth_bytes(&self) -> Option<usize> {
-        // Caps the result at 16 MiB with 4 KiB pages.
-        let mut pages = [0u8; 4096];
-        let usable = (self.bytes - page_bytes()).min(pages.len() * page_bytes());
-        let low = self.bottom + self.bytes - usable;
-        // SAFETY: the range is mapped, and there is a byte for each of its pages.
-        let result = unsafe { libc::mincore(low as *mut _, usable, pages.as_mut_ptr()) };
-        let untouched =
-            pages[..usable / page_bytes()].iter().take_while(|page| **page & 1 == 0).count();
-        (result == 0).then(|| usable - untouched * page_bytes())
+    pub(crate) fn resident_depth_bytes(&self) -> Option<usize> {
+        let mut pages = [0u8; 2048];
+        let (end, step) = (self.bottom + self.bytes, pages.len() * page_bytes());
+        for low in (self.guard_range().end..end).step_by(step) {
+            let bytes = step.min(end - low);
+            // SAFETY: the range is mapped, and there is a byte for each of its pages.
+            if unsafe { libc::mincore(low as *mut _, bytes, pages.as_mut_ptr()) } != 0 {
+                return None;
+            }
+            if let Some(page) = pages[..bytes / page_bytes()].iter().position(|it| it & 1 != 0) {
+                return Some(end - low - page * page_bytes());
+            }
+        }
+        Some(0)
     }
 
     /// Frees the pages deeper than `keep_bytes`.
-    fn trim(&self, keep_bytes: usize) {
-        let low = self.bottom + page_bytes();
-        let high =
-            (self.bottom + self.bytes).saturating_sub(keep_bytes.next_multiple_of(page_bytes()));
-        if high > low {
-            // SAFETY: the pages hold no live frames.
-            unsafe { libc::madvise(low as *mut _, high - low, libc::MADV_DONTNEED) };
-        }
+    pub(crate) fn trim(&self, keep_bytes: usize) {
+        let keep_bytes = keep_bytes.next_multiple_of(page_bytes()).min(self.bytes);
+        // SAFETY: the pages hold no live frames.
+        unsafe { discard(self.guard_range().end..self.bottom + self.bytes - keep_bytes) };
     }
 
-    fn check_canary(&self) {
+    pub(crate) fn check_canary(&self) {
         if self.guard == GuardMethod::Canary {
             // SAFETY: the stack is mapped and, being released, not in use.
             let word = unsafe { core::ptr::read_volatile(self.bottom as *const usize) };
@@ -109,119 +112,40 @@ impl FiberStack {
     }
 }
 
-/// Global pools by size class. Class `n` holds stacks of `STACK_BYTES_MIN << n` bytes.
-static POOLS: [Lock<heap::Vec<FiberStack>>; CLASSES] = [const { Lock::new(heap::vec()) }; CLASSES];
-const CLASSES: usize = (STACK_BYTES_MAX / STACK_BYTES_MIN).trailing_zeros() as usize + 1;
+/// Frees all pages of unused stacks. Neighbours share a system call, which keeps their guards.
+pub(crate) fn free_pages(stacks: &mut [FiberStack]) {
+    stacks.sort_unstable_by_key(|stack| stack.bottom);
+    let are_neighbours = |lower: &FiberStack, upper: &FiberStack| {
+        lower.bottom + lower.bytes == upper.bottom && upper.guard != GuardMethod::Canary
+    };
+    for run in stacks.chunk_by(are_neighbours) {
+        let highest = &run[run.len() - 1];
+        // SAFETY: a running fiber owns its stack, so these hold no live frames.
+        unsafe { discard(run[0].guard_range().end..highest.bottom + highest.bytes) };
+    }
+}
 
-fn class_of(bytes: usize) -> usize {
+/// Frees pages of a private mapping. They read as zeroes afterwards.
+///
+/// # Safety
+/// Nothing needs their contents.
+pub(crate) unsafe fn discard(pages: core::ops::Range<usize>) {
+    if !pages.is_empty() {
+        // SAFETY: by the contract.
+        unsafe { libc::madvise(pages.start as *mut _, pages.len(), libc::MADV_DONTNEED) };
+    }
+}
+
+/// The number of size classes, which are the powers of two.
+pub(crate) const CLASSES: usize = (STACK_BYTES_MAX / STACK_BYTES_MIN).trailing_zeros() as usize + 1;
+
+pub(crate) fn class_of(bytes: usize) -> usize {
     let bytes = bytes.clamp(STACK_BYTES_MIN, STACK_BYTES_MAX).next_power_of_two();
     (bytes / STACK_BYTES_MIN).trailing_zeros() as usize
 }
 
-/// One worker's free stacks. It needs no lock, except to exchange batches with [`POOLS`].
-pub(crate) struct StackCache {
-    classes: [heap::Vec<FiberStack>; CLASSES],
-    uses: u32,
-    /// Moving average of the sampled depths.
-    usual_depth_bytes: usize,
-}
-
-/// Stacks that move between a worker and the shared pool at a time.
-const BATCH: usize = 64;
-/// Address space that a worker caches per class: 2,048 default stacks.
-const CACHE_BYTES_MAX: usize = 512 << 20;
-/// A sample is a system call of about 1 µs.
-const USES_BETWEEN_SAMPLES: u32 = 256;
-/// Large stacks are few, and each may hold much memory.
-const ALWAYS_SAMPLED_BYTES: usize = 1 << 20;
-/// Trimming leaves at least this much resident.
-const KEPT_BYTES_MIN: usize = 32 * 1024;
-
-static DEPTH_BYTES_MAX: AtomicUsize = AtomicUsize::new(0);
-
-/// Returns the deepest stack use seen so far. Stacks are sampled when their fibers end: all of 1
-/// MiB or more, and one in 256 of the others.
-pub fn stack_high_water_bytes() -> usize {
-    DEPTH_BYTES_MAX.load(Ordering::Relaxed)
-}
-
-impl StackCache {
-    pub(crate) const fn new() -> Self {
-        Self {
-            classes: [const { heap::vec() }; CLASSES],
-            uses: 0,
-            usual_depth_bytes: KEPT_BYTES_MIN / 2,
-        }
-    }
-
-    /// Takes a stack of at least `bytes`.
-    #[inline]
-    pub(crate) fn acquire(&mut self, bytes: usize) -> io::Result<FiberStack> {
-        let class = class_of(bytes);
-        match self.classes[class].pop() {
-            Some(stack) => Ok(stack),
-            None => self.refill(class),
-        }
-    }
-
-    #[cold]
-    fn refill(&mut self, class: usize) -> io::Result<FiberStack> {
-        let free = &mut self.classes[class];
-        {
-            let mut pool = POOLS[class].lock();
-            let keep = pool.len().saturating_sub(BATCH);
-            free.extend(pool.drain(keep..));
-        }
-        if free.is_empty() {
-            map_slab(class, free)?;
-        }
-        Ok(free.pop().expect("a slab holds at least one stack"))
-    }
-
-    /// Takes a stack back for reuse. Nothing may run on it any more.
-    #[inline]
-    pub(crate) fn release(&mut self, stack: FiberStack) {
-        self.note_use(&stack);
-        let class = class_of(stack.bytes);
-        let free = &mut self.classes[class];
-        free.push(stack);
-        if free.len() > (CACHE_BYTES_MAX >> class) / STACK_BYTES_MIN + 1 {
-            let keep = free.len() - free.len().min(BATCH);
-            POOLS[class].lock().extend(free.drain(keep..));
-        }
-    }
-
-    /// Checks the canary and sometimes the depth after a fiber has ended.
-    #[inline]
-    pub(crate) fn note_use(&mut self, stack: &FiberStack) {
-        stack.check_canary();
-        self.uses = self.uses.wrapping_add(1);
-        if stack.bytes >= ALWAYS_SAMPLED_BYTES || self.uses.is_multiple_of(USES_BETWEEN_SAMPLES) {
-            self.sample(stack);
-        }
-    }
-
-    /// Measures the depth, and trims a stack that is deeper than usual.
-    #[cold]
-    fn sample(&mut self, stack: &FiberStack) {
-        let Some(depth_bytes) = stack.resident_depth_bytes() else { return };
-        DEPTH_BYTES_MAX.fetch_max(depth_bytes, Ordering::Relaxed);
-        let keep_bytes = (2 * self.usual_depth_bytes).max(KEPT_BYTES_MIN);
-        self.usual_depth_bytes = (7 * self.usual_depth_bytes + depth_bytes) / 8;
-        if depth_bytes > keep_bytes {
-            stack.trim(keep_bytes);
-        }
-    }
-}
-
-impl Drop for StackCache {
-    fn drop(&mut self) {
-        for (class, free) in self.classes.iter_mut().enumerate() {
-            if !free.is_empty() {
-                POOLS[class].lock().append(free);
-            }
-        }
-    }
+pub(crate) fn class_bytes(class: usize) -> usize {
+    STACK_BYTES_MIN << class
 }
 
 /// Stacks that were ever mapped, and their bytes.
@@ -234,8 +158,8 @@ pub(crate) fn mapped() -> (usize, usize) {
 }
 
 /// Maps a slab and adds its stacks to `free`.
-fn map_slab(class: usize, free: &mut heap::Vec<FiberStack>) -> io::Result<()> {
-    let stack_bytes = STACK_BYTES_MIN << class;
+pub(crate) fn map_slab(class: usize, free: &mut heap::Vec<FiberStack>) -> io::Result<()> {
+    let stack_bytes = class_bytes(class);
     let slab_bytes = SLAB_BYTES.max(stack_bytes);
     // The kernel aligns a multiple of 2 MiB. The top of a thread's 8 MiB stack and the guard above
     // it would then each need a page table.
@@ -311,7 +235,7 @@ fn map(bytes: usize) -> io::Result<usize> {
     Ok(address as usize)
 }
 
-fn page_bytes() -> usize {
+pub(crate) fn page_bytes() -> usize {
     static PAGE: OnceLock<usize> = OnceLock::new();
     // SAFETY: sysconf only reads.
     *PAGE.get_or_init(|| unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize)
@@ -326,44 +250,8 @@ mod tests {
         for (asked, got) in
             [(0, 16 << 10), (16 << 10, 16 << 10), (16385, 32 << 10), (256 << 10, 256 << 10)]
         {
-            assert_eq!(STACK_BYTES_MIN << class_of(asked), got);
+            assert_eq!(class_bytes(class_of(asked)), got);
         }
         assert_eq!(class_of(usize::MAX), CLASSES - 1);
-    }
-
-    #[test]
-    fn a_released_stack_is_reused_first() {
-        // A size that no other test uses, so that the pool is this test's own.
-        let mut cache = StackCache::new();
-        let first = cache.acquire(8 << 20).unwrap();
-        let bottom = first.bottom;
-        assert!(first.top() - (8 << 20) <= first.guard_range().start);
-        cache.release(first);
-        let again = cache.acquire(8 << 20).unwrap();
-        assert_eq!(again.bottom, bottom);
-        cache.release(again);
-        drop(cache);
-        // A worker that has ended leaves its stacks to the others.
-        let inherited = StackCache::new().acquire(8 << 20).unwrap();
-        assert!(
-            (bottom..bottom + (16 << 20)).contains(&inherited.bottom) || inherited.bottom < bottom
-        );
-    }
-
-    #[test]
-    fn deep_stack_is_trimmed() {
-        let mut cache = StackCache::new();
-        let stack = cache.acquire(4 << 20).unwrap();
-        let (bottom, top) = (stack.bottom, stack.bottom + stack.bytes);
-        for page in (bottom + page_bytes()..top).step_by(page_bytes()) {
-            // SAFETY: the stack's own memory, on which nothing runs.
-            unsafe { core::ptr::write_volatile(page as *mut u8, 1) };
-        }
-        assert_eq!(stack.resident_depth_bytes(), Some((4 << 20) - page_bytes()));
-        cache.release(stack);
-        let again = cache.acquire(4 << 20).unwrap();
-        assert_eq!(again.bottom, bottom);
-        assert_eq!(again.resident_depth_bytes(), Some(KEPT_BYTES_MIN));
-        assert!(stack_high_water_bytes() >= (4 << 20) - page_bytes());
     }
 }

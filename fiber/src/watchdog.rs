@@ -4,6 +4,7 @@
 //! - It reports a deadlock of the whole process.
 //! - It wakes other workers to steal the fibers queued behind it.
 //! - It adds threads to a lane of the blocking pool in which no call returns.
+//! - It returns the memory of unused stacks and thread-locals to the kernel.
 //! - It prints dumps and overflow backtraces, and wakes fibers, for signal handlers. These cannot
 //!   lock or allocate.
 //!
@@ -14,7 +15,7 @@ use crate::backtrace::Backtrace;
 use crate::probe::{self, SampleResult};
 use crate::scheduler::Shared;
 use crate::worker::Worker;
-use crate::{blocking, deadlock, dump, foreign, metrics, overflow, profile, sys};
+use crate::{blocking, deadlock, dump, foreign, metrics, overflow, profile, stack_pool, sys, tls};
 use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Once, Weak};
 use std::thread;
@@ -138,7 +139,7 @@ fn run() {
         watches.retain_mut(|watch| watch.check(elapsed));
         let monitor_tick = foreign::MONITOR.get().map(|monitor| monitor());
         if blocking::has_backlog() || watches.iter().any(SchedulerWatch::is_awake) {
-            sys::futex_wait(&WAKEUPS, wakeups, monitor_tick.or(Some(TICK)));
+            sleep(wakeups, monitor_tick.or(Some(TICK)));
             continue;
         }
         let timeout = match monitor_tick {
@@ -149,11 +150,18 @@ fn run() {
         ASLEEP.store(true, Ordering::SeqCst);
         // A worker that woke before the store has missed it.
         if !watches.iter().any(SchedulerWatch::is_awake) && !blocking::has_backlog() {
-            sys::futex_wait(&WAKEUPS, wakeups, timeout);
+            sleep(wakeups, timeout);
         }
         ASLEEP.store(false, Ordering::SeqCst);
         last = Instant::now();
     }
+}
+
+/// Sleeps until a wake-up, the timeout, or more memory is due for release.
+fn sleep(wakeups: u32, timeout: Option<Duration>) {
+    let timeout =
+        [timeout, stack_pool::release_unused(), tls::release_unused()].into_iter().flatten().min();
+    sys::futex_wait(&WAKEUPS, wakeups, timeout);
 }
 
 fn adopt_new_schedulers(watches: &mut Vec<SchedulerWatch>) {

@@ -24,14 +24,16 @@ mod keys;
 mod lifecycle;
 mod malloc_cache;
 mod owner;
+mod pool;
 mod thread_list;
 
 pub(crate) use lifecycle::{finish_thread, start_thread};
 pub(crate) use malloc_cache::MallocCache;
 pub(crate) use owner::{original_thread_pointer, register_robust_list, with_id_of};
+pub(crate) use pool::release_unused;
 
-use crate::lock::Lock;
-use crate::{arch, arena, heap};
+use crate::arena::Arena;
+use crate::{arch, heap};
 use core::num::NonZeroUsize;
 use core::ops::Range;
 use core::sync::atomic::{AtomicI32, Ordering, fence};
@@ -104,10 +106,11 @@ pub(crate) struct TlsBlock {
 /// The prefetcher in `fiber.rs` reads it as one word.
 const _: () = assert!(size_of::<Option<TlsBlock>>() == size_of::<usize>());
 
-static POOL: Lock<heap::Vec<TlsBlock>> = Lock::new(heap::vec());
+/// Holds only blocks, so that `pool.rs` finds whole pages to free.
+static ARENA: Arena = Arena::new();
 /// Blocks that move between a worker and the pool at a time.
 const BATCH: usize = 64;
-const CACHE_BLOCKS_MAX: usize = 2048;
+const CACHE_BLOCKS_MAX: usize = 256;
 /// Thread ids that a worker takes at a time.
 const THREAD_IDS: i32 = 256;
 
@@ -130,9 +133,7 @@ impl TlsCache {
     pub(crate) fn acquire(&mut self) -> Option<TlsBlock> {
         let mechanism = mechanism().ok()?;
         if self.blocks.is_empty() {
-            let mut pool = POOL.lock();
-            let keep = pool.len().saturating_sub(BATCH);
-            self.blocks.extend(pool.drain(keep..));
+            pool::take(&mut self.blocks, mechanism);
         }
         let block = self
             .blocks
@@ -166,14 +167,14 @@ impl TlsCache {
         self.blocks.push(block);
         if self.blocks.len() > self.blocks_max {
             let keep = self.blocks.len() - BATCH;
-            POOL.lock().extend(self.blocks.drain(keep..));
+            pool::put(self.blocks.drain(keep..));
         }
     }
 }
 
 impl Drop for TlsCache {
     fn drop(&mut self) {
-        POOL.lock().append(&mut self.blocks);
+        pool::put(self.blocks.drain(..));
     }
 }
 
@@ -190,7 +191,7 @@ fn take_thread_ids() -> Range<i32> {
 
 impl TlsBlock {
     fn allocate(glibc: &Glibc, template: Option<&Self>) -> Option<Self> {
-        let memory = arena::take(glibc.block.len(), glibc.alignment)?.as_ptr();
+        let memory = ARENA.take(glibc.block.len(), glibc.alignment)?.as_ptr();
         // SAFETY: zeroed memory of the size and alignment that the linker asks for, never freed.
         unsafe {
             let thread_pointer = (glibc.allocate)(memory.offset(-glibc.block.start).cast());

@@ -53,7 +53,7 @@ impl ThreadList {
         })
     }
 
-    /// Lists a block permanently: after the listed link `after`, or first.
+    /// Lists a block: after the listed link `after`, or first.
     ///
     /// # Safety
     /// `link` is the list field of an initialised block that is not listed and is never freed.
@@ -69,6 +69,16 @@ impl ThreadList {
         }
     }
 
+    /// # Safety
+    /// `link` is listed.
+    pub(super) unsafe fn remove(&self, link: *mut Link) {
+        // SAFETY: as in `insert`.
+        unsafe {
+            let _guard = (*self.lists).lock.lock();
+            unlink(link);
+        }
+    }
+
     /// Removes a thread's stack from glibc's cache, if it is there.
     ///
     /// # Safety
@@ -79,8 +89,7 @@ impl ThreadList {
             let head = &raw mut (*self.lists).cache;
             let ring = core::iter::successors(Some((*head).next), |at| Some((**at).next));
             if ring.take_while(|at| *at != head).any(|at| at == link) {
-                (*(*link).next).previous = (*link).previous;
-                (*(*link).previous).next = (*link).next;
+                unlink(link);
             }
         }
     }
@@ -91,6 +100,16 @@ impl ThreadList {
             .iter()
             .flatten()
             .any(|owner| unsafe { owner.read_volatile() } == thread_id)
+    }
+}
+
+/// # Safety
+/// `link` is in a ring that no other thread uses meanwhile.
+unsafe fn unlink(link: *mut Link) {
+    // SAFETY: by the contract.
+    unsafe {
+        (*(*link).next).previous = (*link).previous;
+        (*(*link).previous).next = (*link).next;
     }
 }
 

@@ -46,7 +46,7 @@ use crate::queue::{QueuePosition, StealQueue};
 use crate::reference::FreeFiber;
 use crate::scheduler::Shared;
 use crate::signal_stack::AlternateStack;
-use crate::stack::StackCache;
+use crate::stack_pool::StackCache;
 use crate::timer::Timers;
 use crate::tls::TlsCache;
 use crate::{arch, context, probe, sys, watchdog};

@@ -1,9 +1,10 @@
 //! Memory use of many fibers.
 
 use squall_fiber::{Builder, Scheduler, SchedulerConfig, Tls};
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 fn resident_bytes() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").expect("/proc is mounted");
@@ -76,4 +77,40 @@ fn fibers_that_come_and_go_leave_nothing_behind() {
         // that.
         assert!(growth < 4 << 20, "{growth} bytes more after 50,000 fibers");
     });
+}
+
+/// Runs `count` fibers at once that each touch `DEPTH` bytes of stack. Returns after the resident
+/// set has shrunk to at most 40 MiB above its size before.
+fn stacks_return_to_the_kernel<const DEPTH: usize>(count: usize, stack_bytes: usize) {
+    let scheduler = Scheduler::new(SchedulerConfig { threads: 2, ..Default::default() }).unwrap();
+    let limit = resident_bytes() + (40 << 20);
+    let all_started = Arc::new(squall_fiber::sync::Barrier::new(count));
+    let start = |_| {
+        let all_started = Arc::clone(&all_started);
+        scheduler.spawn(Builder::new().stack_bytes(stack_bytes), move || {
+            thread_local!(static FRESH: Cell<bool> = const { Cell::new(true) });
+            assert!(FRESH.replace(false));
+            std::hint::black_box(&mut [1u8; DEPTH]);
+            all_started.wait().unwrap();
+        })
+    };
+    (0..count).map(start).collect::<Vec<_>>().into_iter().for_each(|fiber| fiber.join().unwrap());
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while resident_bytes() > limit {
+        assert!(Instant::now() < deadline, "{} bytes above the limit", resident_bytes() - limit);
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn deep_stacks_of_ended_fibers_are_freed() {
+    crate::isolated(|| {
+        stacks_return_to_the_kernel::<{ 2 << 20 }>(50, 8 << 20);
+        stacks_return_to_the_kernel::<{ 200 << 10 }>(500, 256 << 10);
+    });
+}
+
+#[test]
+fn memory_of_many_shallow_fibers_is_freed_and_used_again() {
+    crate::isolated(|| (0..2).for_each(|_| stacks_return_to_the_kernel::<64>(12_000, 256 << 10)));
 }

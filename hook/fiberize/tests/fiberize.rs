@@ -44,6 +44,11 @@ fn check_scenarios(topic: &str, flags: &[&str]) {
 }
 
 #[test]
+fn stacks_of_ended_threads_are_freed() {
+    check_scenarios("memory", &[]);
+}
+
+#[test]
 fn thread_functions_match_glibc() {
     check_scenarios("threads", &[]);
 }
