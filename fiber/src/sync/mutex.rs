@@ -2,8 +2,9 @@
 
 use super::error::WaitError;
 use super::poison::{Poison, PoisonGuard};
-use super::shim::{AtomicU32, Ordering, SpinLock, constructor};
+use super::shim::{AtomicU32, Ordering, SpinLock, back_off, constructor};
 use super::wait::{End, Queue, Reason, WaitLimit, wait, wake};
+use crate::context::with_worker;
 use crate::fiber::WaitKind;
 use crate::interrupt::Interrupt;
 use core::cell::UnsafeCell;
@@ -20,8 +21,10 @@ const QUEUED: u32 = 2;
 /// while a waiter wakes up; the limit prevents starvation.
 pub(super) const PASSED_OVER_MAX: u32 = if cfg!(loom) { 1 } else { 4 };
 
-/// Spins before a thread queues: about 1 µs. A fiber frees its worker instead.
-const SPINS: u32 = if cfg!(loom) { 0 } else { 100 };
+/// Attempts before a waiter queues: about 4 µs.
+const ATTEMPTS: u32 = 6;
+/// Waiters that queue immediately after one has spun in vain.
+const SKIPPED_SPINS: u32 = 16;
 
 #[derive(Default)]
 struct QueueEntry {
@@ -34,13 +37,19 @@ struct QueueEntry {
 /// that fails, the new holder finds `QUEUED` when it unlocks.
 pub(super) struct RawMutex {
     state: AtomicU32,
+    /// A hint: races only change who spins.
+    spins_to_skip: AtomicU32,
     queue: SpinLock<Queue<QueueEntry>>,
 }
 
 impl RawMutex {
     constructor! {
         fn new() -> Self {
-            Self { state: AtomicU32::new(0), queue: SpinLock::new(Queue::new()) }
+            Self {
+                state: AtomicU32::new(0),
+                spins_to_skip: AtomicU32::new(0),
+                queue: SpinLock::new(Queue::new()),
+            }
         }
     }
 
@@ -67,7 +76,7 @@ impl RawMutex {
 
     #[cold]
     fn lock_contended(&self, limit: WaitLimit) -> Result<(), WaitError> {
-        if !crate::in_fiber() && self.spin() {
+        if self.spin() {
             return Ok(());
         }
         let mut end = End::Back;
@@ -94,16 +103,27 @@ impl RawMutex {
         }
     }
 
+    /// Tries to take the lock from a holder that runs, which is cheaper than a wait and a wake-up.
     fn spin(&self) -> bool {
-        (0..SPINS).any(|_| {
-            core::hint::spin_loop();
-            // Do not overtake queued waiters.
-            self.state.load(Ordering::Relaxed) == 0
-                && self
-                    .state
-                    .compare_exchange(0, LOCKED, Ordering::Acquire, Ordering::Relaxed)
-                    .is_ok()
-        })
+        let is_alone = with_worker(|here| here.is_some_and(|(own, _)| own.sleepers.awake() <= 1));
+        // Do not overtake queued waiters.
+        if cfg!(loom) || is_alone || self.state.load(Ordering::Relaxed) & QUEUED != 0 {
+            return false;
+        }
+        if let Some(left) = self.spins_to_skip.load(Ordering::Relaxed).checked_sub(1) {
+            self.spins_to_skip.store(left, Ordering::Relaxed);
+            return false;
+        }
+        for _ in 0..ATTEMPTS {
+            back_off();
+            if self.state.compare_exchange(0, LOCKED, Ordering::Acquire, Ordering::Relaxed).is_ok()
+            {
+                return true;
+            }
+        }
+        // The holder is suspended, or keeps the lock for long.
+        self.spins_to_skip.store(SKIPPED_SPINS, Ordering::Relaxed);
+        false
     }
 
     /// Returns true if it took the lock. The caller holds the queue's lock.

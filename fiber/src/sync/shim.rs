@@ -20,6 +20,12 @@ macro_rules! constructor {
 }
 pub(super) use constructor;
 
+/// Pauses between two attempts at a lock: about 0.6 µs. Each attempt takes the lock's cache line
+/// from its holder, which meanwhile completes many short critical sections at full speed.
+pub(super) fn back_off() {
+    (0..32).for_each(|_| core::hint::spin_loop());
+}
+
 #[cfg(not(loom))]
 mod real {
     pub(in crate::sync) use crate::sync::spin_lock::{SpinGuard, SpinLock};

@@ -38,6 +38,11 @@ impl Sleepers {
         self.sleeping.load(Ordering::Relaxed) != 0
     }
 
+    /// A hint, like [`Sleepers::any`].
+    pub(crate) fn awake(&self) -> usize {
+        self.states.len().saturating_sub(self.sleeping.load(Ordering::Relaxed))
+    }
+
     pub(crate) fn is_sleeping(&self, worker: usize) -> bool {
         self.states[worker].load(Ordering::SeqCst) == SLEEPING
     }
