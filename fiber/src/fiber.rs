@@ -176,6 +176,8 @@ pub(crate) struct Inner {
     pub(crate) tls: Tls,
     /// It stays on its home worker. Set by the fiber, read with exclusive access.
     pub(crate) pinned: Cell<bool>,
+    /// See `worker/join.rs`. Used with exclusive access.
+    pub(crate) is_promoted: Cell<bool>,
     pub(crate) wait_kind: AtomicU8,
     pub(crate) home: AtomicUsize,
     scheduler: NonNull<Shared>,
@@ -243,6 +245,7 @@ impl Inner {
             stack_bytes: new.stack_bytes,
             tls: new.tls,
             pinned: Cell::new(new.pinned),
+            is_promoted: Cell::new(false),
             references: AtomicU32::new(2),
             scheduler: NonNull::from(scheduler),
             extension: new.extension,

@@ -234,7 +234,7 @@ impl<T> JoinHandle<T> {
     /// Suspends the calling fiber; outside a fiber, blocks the thread.
     pub fn join(self) -> thread::Result<T> {
         let inner = &self.fiber.0;
-        inner.completion.wait(WaitKind::Join, inner.id);
+        inner.join();
         // SAFETY: the fiber has ended, and `join` takes the only handle.
         unsafe { self.take_result() }.expect("a fiber that has ended has left its result")
     }

@@ -4,15 +4,18 @@
 //! pushes at the tail without a read-modify-write. One compare-exchange on the head takes one item
 //! (the owner) or up to half of them (a thief).
 //!
-//! Head and tail only grow, so a successful compare-exchange proves that the head has not moved.
+//! The head only grows, so a successful compare-exchange proves that it has not moved.
 //! The owner reuses a slot only after the head has passed it, so the thief has read valid items. A
 //! full ring is copied to one of twice the size, at the same indices. Old rings live as long as the
 //! queue, because thieves may still read them. Release and acquire on the tail publish an item.
+//!
+//! The owner may also remove a recent item, which lowers the tail. A flag excludes thieves
+//! meanwhile. A thief or owner that finds the flag set gives up instead of waiting.
 
 #[cfg(not(loom))]
-use core::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
 #[cfg(loom)]
-use loom::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
+use loom::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
 
 use crate::heap;
 use core::cell::UnsafeCell;
@@ -21,6 +24,8 @@ use core::cell::UnsafeCell;
 const SLOTS_FIRST: usize = if cfg!(loom) { 2 } else { 256 };
 /// Items per steal: enough to keep a thief busy, and quick to copy.
 const STEAL_MAX: usize = 64;
+/// How many of the newest items [`StealQueue::remove_recent`] searches.
+const RECENT_MAX: usize = 16;
 
 struct Ring<T> {
     slots: heap::Vec<AtomicPtr<T>>,
@@ -37,7 +42,7 @@ impl<T> Ring<T> {
     }
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct QueuePosition(usize);
 
 /// A queue of non-owning pointers with one owner and any number of thieves.
@@ -46,6 +51,8 @@ pub(crate) struct StealQueue<T> {
     tail: AtomicUsize,
     ring: AtomicPtr<Ring<T>>,
     has_thieves: bool,
+    /// Set during a steal or a removal.
+    is_reserved: AtomicBool,
     /// All rings, the current one last. Boxed, because thieves hold their addresses.
     rings: UnsafeCell<heap::Vec<heap::Box<Ring<T>>>>,
 }
@@ -65,12 +72,17 @@ impl<T> StealQueue<T> {
             tail: AtomicUsize::new(0),
             ring,
             has_thieves,
+            is_reserved: AtomicBool::new(false),
             rings: UnsafeCell::new(heap::collect([first])),
         }
     }
 
     pub(crate) fn tail_position(&self) -> QueuePosition {
         QueuePosition(self.tail.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn head_position(&self) -> QueuePosition {
+        QueuePosition(self.head.load(Ordering::Relaxed))
     }
 
     /// Whether all items before a position have been taken.
@@ -157,11 +169,57 @@ impl<T> StealQueue<T> {
         })
     }
 
+    /// Runs `f` unless a steal or a removal is in progress.
+    fn reserved(&self, f: impl FnOnce() -> Option<*mut T>) -> Option<*mut T> {
+        if self.is_reserved.swap(true, Ordering::Acquire) {
+            return None;
+        }
+        let item = f();
+        self.is_reserved.store(false, Ordering::Release);
+        item
+    }
+
+    /// Takes the newest wanted item among the recent ones. Leaves the head, which is next anyway.
+    ///
+    /// # Safety
+    /// As [`StealQueue::push`].
+    pub(crate) unsafe fn remove_recent(
+        &self,
+        is_wanted: impl Fn(*mut T) -> bool,
+    ) -> Option<*mut T> {
+        let (tail, ring) = (self.tail.load(Ordering::Relaxed), self.ring(Ordering::Relaxed));
+        let slot = |age: usize| ring.at(tail.wrapping_sub(age));
+        let age = (1..self.len().min(RECENT_MAX + 1))
+            .find(|age| is_wanted(slot(*age).load(Ordering::Relaxed)))?;
+        self.reserved(|| {
+            // A thief may have taken it since the search.
+            if self.len() < age {
+                return None;
+            }
+            let item = slot(age).load(Ordering::Relaxed);
+            for newer in (1..age).rev() {
+                slot(newer + 1).store(slot(newer).load(Ordering::Relaxed), Ordering::Relaxed);
+            }
+            self.tail.store(tail.wrapping_sub(1), Ordering::Release);
+            Some(item)
+        })
+    }
+
     /// Takes up to half of the items: returns the oldest and puts the others into `own`.
     ///
     /// # Safety
     /// The caller owns `own`, which is another queue.
     pub(crate) unsafe fn steal_into(&self, own: &Self) -> Option<*mut T> {
+        if self.len() == 0 {
+            return None;
+        }
+        // SAFETY: by the contract.
+        self.reserved(|| unsafe { self.take_half(own) })
+    }
+
+    /// # Safety
+    /// As [`StealQueue::steal_into`], with the queue reserved.
+    unsafe fn take_half(&self, own: &Self) -> Option<*mut T> {
         let mut taken = [core::ptr::null_mut(); STEAL_MAX];
         loop {
             let head = self.head.load(Ordering::Acquire);
@@ -191,7 +249,6 @@ impl<T> StealQueue<T> {
 #[cfg(all(test, not(loom)))]
 mod tests {
     use super::*;
-    use core::sync::atomic::AtomicBool;
     use std::sync::Mutex;
 
     fn pointer(number: usize) -> *mut u8 {
@@ -237,6 +294,19 @@ mod tests {
     }
 
     #[test]
+    fn removal_keeps_the_order_of_the_other_items() {
+        let queue = StealQueue::new(true);
+        // SAFETY: one thread.
+        unsafe {
+            (1..=20).for_each(|number| queue.push(pointer(number)));
+            assert_eq!(queue.remove_recent(|item| item == pointer(4)), None);
+            assert_eq!(queue.remove_recent(|item| item == pointer(5)), Some(pointer(5)));
+            assert_eq!(queue.remove_recent(|_| true), Some(pointer(20)));
+            assert!(core::iter::from_fn(|| queue.pop()).eq((1..5).chain(6..20).map(pointer)));
+        }
+    }
+
+    #[test]
     fn every_item_is_taken_once_by_owner_and_thieves() {
         const ITEMS: usize = if cfg!(miri) { 500 } else { 200_000 };
         let queue = StealQueue::new(true);
@@ -267,6 +337,11 @@ mod tests {
             for number in 1..=ITEMS {
                 // SAFETY: this thread is the owner.
                 unsafe { queue.push(pointer(number)) };
+                if number % 5 == 0 {
+                    // SAFETY: as above.
+                    let removed = unsafe { queue.remove_recent(|item| item.addr() == number - 1) };
+                    mine.extend(removed.map(|item| item.addr()));
+                }
                 if number % 3 == 0 {
                     // SAFETY: as above.
                     mine.extend(unsafe { queue.pop() }.map(|item| item.addr()));
@@ -298,8 +373,8 @@ mod loom_tests {
         into.extend(core::iter::from_fn(|| unsafe { queue.pop() }).map(|item| item.addr()));
     }
 
-    /// Three items through a ring of two: the owner pushes, grows the ring, and pops while a thief
-    /// steals.
+    /// Four items through a ring of two: the owner pushes, grows the ring, pops and removes while
+    /// a thief steals.
     #[test]
     fn loom_owner_and_thief_share_without_loss_or_repeat() {
         let mut model = loom::model::Builder::new();
@@ -326,6 +401,7 @@ mod loom_tests {
                 taken.extend(queue.pop().map(|item| item.addr()));
                 queue.push(pointer(3));
                 queue.push(pointer(4));
+                taken.extend(queue.remove_recent(|item| item.addr() == 3).map(|item| item.addr()));
             }
             take_all(&queue, &mut taken);
             taken.extend(thief.join().unwrap());

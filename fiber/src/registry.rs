@@ -26,7 +26,8 @@ pub(crate) type Slot = NonNull<AtomicPtr<Inner>>;
 #[derive(Debug)]
 pub(crate) struct Closed;
 
-/// One worker's part: written by the worker alone.
+/// One worker's part: written by the worker alone, and so on a cache line of its own.
+#[repr(align(128))]
 pub(crate) struct Entries {
     entered: AtomicU64,
     retired: AtomicU64,

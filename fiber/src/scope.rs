@@ -201,7 +201,7 @@ impl<T> ScopedJoinHandle<'_, T> {
     /// # Blocking
     /// Suspends the calling fiber; outside a fiber, blocks the thread.
     pub fn join(self) -> thread::Result<T> {
-        self.fiber.0.completion.wait(WaitKind::Join, self.fiber.0.id);
+        self.fiber.0.join();
         let result = self.result.lock().take().expect("a fiber that has ended has left its result");
         if result.is_err() {
             self.data.panicked.fetch_sub(1, Ordering::Relaxed);

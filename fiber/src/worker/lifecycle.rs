@@ -122,7 +122,13 @@ impl Worker {
             });
         }
         self.stats.absorb(&fiber.hooks);
+        let tail = fiber.is_promoted.get().then(|| self.queue.tail_position());
         // SAFETY: on the worker's thread, whose loop keeps the scheduler. The fiber has ended.
-        unsafe { (*core::ptr::from_ref(fiber.scheduler())).retire(self.index, fiber) };
+        unsafe {
+            (*core::ptr::from_ref(fiber.scheduler())).retire(self.index, fiber);
+            if let Some(tail) = tail {
+                self.after_join(tail);
+            }
+        }
     }
 }

@@ -10,6 +10,7 @@
 //! | which worker gets a new or woken fiber | `spawn` and `make_runnable` in `../scheduler.rs` |
 //! | the switch | `chain.rs` (order), `switch.rs` (steps), `../coroutine.rs` (stack) |
 //! | how a fiber starts, parks and ends | `lifecycle.rs` |
+//! | the order around a join | `join.rs` |
 //! | when a long turn ends | `budget.rs` |
 //! | spinning, sleeping and waking | `idle.rs`, `sleep.rs` |
 //!
@@ -30,6 +31,7 @@
 mod budget;
 mod chain;
 mod idle;
+mod join;
 mod lifecycle;
 mod queues;
 mod sleep;
@@ -55,6 +57,7 @@ use core::cell::UnsafeCell;
 use core::ops::Range;
 use core::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
 use idle::Spin;
+use join::Promotions;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use switch::SwitchState;
@@ -72,11 +75,14 @@ struct Owned {
     free_fibers: heap::Vec<FreeFiber>,
 }
 
+/// Aligned, so that two workers share no cache line.
+#[repr(align(128))]
 pub(crate) struct Worker {
     pub(crate) index: usize,
     owned: UnsafeCell<Owned>,
     switch: SwitchState,
     budget: Budget,
+    promotions: Promotions,
     /// Ready fibers that any worker may run.
     queue: StealQueue<Inner>,
     /// Locked, because the thread that ends a wait cancels its timer.
@@ -100,7 +106,7 @@ pub(crate) struct Worker {
     thread_id: AtomicI32,
 }
 
-// SAFETY: only the worker's thread uses `owned`, `switch`, `budget` and `driver`.
+// SAFETY: only the worker's thread uses `owned`, `switch`, `budget`, `promotions` and `driver`.
 unsafe impl Sync for Worker {}
 // SAFETY: no field is bound to the thread that built the worker.
 unsafe impl Send for Worker {}
@@ -118,6 +124,7 @@ impl Worker {
             }),
             switch: SwitchState::default(),
             budget: Budget::new(),
+            promotions: Promotions::new(),
             queue: StealQueue::new(has_others),
             timers: Lock::new(Timers::new()),
             unparker: driver.unparker(),

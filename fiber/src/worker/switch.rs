@@ -208,6 +208,10 @@ impl Worker {
     /// Called by the ended fiber from its root. The caller continues as the returned fiber.
     #[inline(never)]
     pub(crate) unsafe fn reuse_stack(ended: &Inner) -> Option<&Inner> {
+        if ended.is_promoted.get() {
+            // Its joiner is next.
+            return None;
+        }
         // SAFETY: by the contract.
         let worker = unsafe { Self::of_running(ended) };
         let next = worker.next_if(|next, memory| {

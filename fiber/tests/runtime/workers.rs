@@ -411,3 +411,48 @@ fn old_names_still_work() {
     assert_eq!(guard.spawn(Builder::new(), || 7).join().unwrap(), 7);
     assert_eq!(squall_fiber::observer_signal(), squall_fiber::sampling_signal());
 }
+
+#[test]
+fn tree_of_spawns_runs_depth_first() {
+    fn tree(depth: u32, waiting: &'static AtomicUsize) -> usize {
+        let most = waiting.fetch_add(1, Ordering::Relaxed);
+        let halves = (0..2).filter(|_| depth > 0);
+        let children: Vec<_> =
+            halves.map(|_| squall_fiber::spawn(move || tree(depth - 1, waiting))).collect();
+        let most = children.into_iter().map(|child| child.join().unwrap()).fold(most, usize::max);
+        waiting.fetch_sub(1, Ordering::Relaxed);
+        most
+    }
+    static WAITING: AtomicUsize = AtomicUsize::new(0);
+    let scheduler = Scheduler::new(SchedulerConfig { threads: 2, ..Default::default() }).unwrap();
+    let most = scheduler.spawn(Builder::new(), || tree(14, &WAITING)).join().unwrap();
+    // Breadth first, all 16,383 inner nodes wait at once.
+    assert!(most < 8192, "{most} fibers had a stack at once");
+}
+
+#[test]
+fn joins_in_a_loop_do_not_starve_other_fibers() {
+    let scheduler = Scheduler::new(SchedulerConfig { threads: 2, ..Default::default() }).unwrap();
+    let has_run = Arc::new(AtomicBool::new(false));
+    let (started, has_started) = std::sync::mpsc::channel();
+    let thief = scheduler.spawn(Builder::new().worker(1), {
+        let has_run = Arc::clone(&has_run);
+        move || {
+            started.send(()).unwrap();
+            // Keeps the other worker from stealing.
+            while !has_run.load(Ordering::Relaxed) {
+                std::hint::spin_loop();
+            }
+        }
+    });
+    has_started.recv().unwrap();
+    let joiner = scheduler.spawn(Builder::new(), move || {
+        let flag = Arc::clone(&has_run);
+        squall_fiber::spawn(move || flag.store(true, Ordering::Relaxed));
+        while !has_run.load(Ordering::Relaxed) {
+            squall_fiber::spawn(|| ()).join().unwrap();
+        }
+    });
+    joiner.join().unwrap();
+    thief.join().unwrap();
+}
