@@ -27,7 +27,7 @@
 //! includes the slot's generation. `audit.rs` finds the closes that did not call [`forget`].
 
 use crate::reactor::{Reactor, ReactorDriver};
-use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, AtomicU32, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use squall_fiber::lock::Lock;
 use squall_fiber::{Builder, WaitKind, Wake, Waker, WorkGuard, heap, with_current};
 use std::io;
@@ -196,7 +196,8 @@ pub struct Slot {
     note: AtomicU8,
     is_shared: AtomicBool,
     settings: AtomicU32,
-    unconditional_since: [AtomicU32; 2],
+    /// An epoch in the upper half, and the timeout as of that epoch in the lower.
+    timeouts: [AtomicU64; 2],
     state: Lock<State>,
 }
 
@@ -256,7 +257,7 @@ fn allocate_chunk(chunk: &AtomicPtr<Slot>, first_fd: usize) -> *mut Slot {
         note: AtomicU8::new(0),
         is_shared: AtomicBool::new(false),
         settings: AtomicU32::new(1),
-        unconditional_since: [AtomicU32::new(0), AtomicU32::new(0)],
+        timeouts: [AtomicU64::new(0), AtomicU64::new(0)],
         state: Lock::new(State::default()),
     }));
     match chunk.compare_exchange(
@@ -338,12 +339,28 @@ impl Slot {
     /// Returns the epoch of the last [`Slot::set_unconditional_since`]; 0 after [`forget`].
     #[inline]
     pub fn unconditional_since(&self, direction: Direction) -> u32 {
-        self.unconditional_since[direction as usize].load(Ordering::Relaxed)
+        let timeout = self.timeouts[direction as usize].load(Ordering::Relaxed);
+        if timeout as u32 == 0 { (timeout >> 32) as u32 } else { 0 }
     }
 
     /// Records that the direction blocks without a timeout, as of the hooks' settings `epoch`.
     pub fn set_unconditional_since(&self, direction: Direction, epoch: u32) {
-        self.unconditional_since[direction as usize].store(epoch, Ordering::Relaxed);
+        self.set_timeout_ms(direction, epoch, 0);
+    }
+
+    /// Returns the timeout that was recorded for `epoch`. 0 means that the direction has none.
+    #[doc(hidden)]
+    #[inline]
+    pub fn timeout_ms(&self, direction: Direction, epoch: u32) -> Option<u32> {
+        let timeout = self.timeouts[direction as usize].load(Ordering::Relaxed);
+        ((timeout >> 32) as u32 == epoch).then_some(timeout as u32)
+    }
+
+    /// Records that the direction blocks for so long, as of the hooks' settings `epoch`.
+    #[doc(hidden)]
+    pub fn set_timeout_ms(&self, direction: Direction, epoch: u32, timeout_ms: u32) {
+        let timeout = (u64::from(epoch) << 32) | u64::from(timeout_ms);
+        self.timeouts[direction as usize].store(timeout, Ordering::Relaxed);
     }
 
     /// Waits for an edge after `seen_edges`, the deadline, a close or an interrupt.
@@ -530,7 +547,7 @@ impl Slot {
         self.drained_at.store(0, Ordering::Relaxed);
         self.has_end.store(false, Ordering::Relaxed);
         self.is_shared.store(false, Ordering::Relaxed);
-        self.unconditional_since.iter().for_each(|since| since.store(0, Ordering::Relaxed));
+        self.timeouts.iter().for_each(|timeout| timeout.store(0, Ordering::Relaxed));
     }
 
     /// Adds a callback for each of the directions, or none at all.

@@ -1,6 +1,6 @@
 //! The retry loop of all calls. After EAGAIN it waits as O_NONBLOCK and the timeouts specify.
 //!
-//! The usual setting, blocking without a timeout, is cached per descriptor until the process
+//! That a descriptor blocks, and for how long, is cached per descriptor until the process
 //! changes it. Duplicates share settings, and the table does not link them. So a change through a
 //! shared descriptor invalidates every cache, which costs two system calls per descriptor.
 
@@ -98,15 +98,17 @@ impl Waiting {
     fn read_deadline(&self, slot: &Slot) -> Result<Option<Instant>> {
         // Read the epoch first, so that a concurrent change invalidates the cache.
         let epoch = epoch(slot);
-        if slot.unconditional_since(self.direction) == epoch {
-            return Ok(None);
+        match slot.timeout_ms(self.direction, epoch) {
+            Some(0) => return Ok(None),
+            Some(ms) => return Ok(Some(Instant::now() + Duration::from_millis(ms.into()))),
+            None => {}
         }
         if is_nonblocking(self.fd)? {
             return Err(Errno::AGAIN);
         }
         let timeout = timeout(self.fd, self.direction);
-        if timeout.is_none() {
-            slot.set_unconditional_since(self.direction, epoch);
+        if let Some(ms) = whole_ms(timeout.unwrap_or_default()) {
+            slot.set_timeout_ms(self.direction, epoch, ms);
         }
         Ok(timeout.map(|timeout| Instant::now() + timeout))
     }
@@ -244,6 +246,33 @@ pub(crate) fn settings_changed(fd: RawFd) {
             SETTINGS_EPOCH.fetch_add(1, Ordering::Release);
         }
     }
+}
+
+/// Calls `set`, which sets the direction's timeout and returns it if it has succeeded. Updates the
+/// cache instead of invalidating it, because many programs set a timeout before each call.
+pub(crate) fn change_timeout(
+    fd: RawFd,
+    changed: Direction,
+    set: impl FnOnce() -> Option<Duration>,
+) {
+    let known = descriptor::known_slot(fd).map(|slot| (slot, epoch(slot)));
+    let new = set().and_then(whole_ms);
+    settings_changed(fd);
+    // Of two changes that overlap, the one that is counted later invalidates the cache.
+    let Some((slot, before)) = known else { return };
+    for direction in [Direction::Read, Direction::Write] {
+        if let Some(old) = slot.timeout_ms(direction, before)
+            && let Some(ms) = if direction == changed { new } else { Some(old) }
+            && epoch(slot) == before.wrapping_add(1)
+        {
+            slot.set_timeout_ms(direction, before.wrapping_add(1), ms);
+        }
+    }
+}
+
+/// Rounds up, as the kernel does to its ticks.
+fn whole_ms(timeout: Duration) -> Option<u32> {
+    timeout.as_micros().div_ceil(1000).try_into().ok()
 }
 
 pub(crate) fn is_nonblocking(fd: RawFd) -> Result<bool> {

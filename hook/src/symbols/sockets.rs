@@ -6,12 +6,13 @@ use crate::os::{AddressMut, Buffer, BufferMut, in_fiber_or};
 use crate::real;
 use crate::real_os::accept::accept_in_thread;
 use crate::real_os::kind::{self, distrust_short_counts};
-use crate::real_os::wait::settings_changed;
+use crate::real_os::wait::change_timeout;
 use crate::real_os::{forget, forget_both, linger, note_shared};
 use crate::world::in_world_or;
 use core::ffi::{c_int, c_uint, c_void};
 use libc::{msghdr, size_t, sockaddr, socklen_t, ssize_t};
-use std::time::Instant;
+use squall_iomanager::descriptor::Direction;
+use std::time::{Duration, Instant};
 
 /// The kernel's limit for one call.
 const MESSAGES_MAX: c_uint = libc::UIO_MAXIOV as c_uint;
@@ -351,9 +352,14 @@ pub(super) unsafe extern "C" fn setsockopt(
         },
         || {
             // SAFETY: the caller's own arguments.
-            let result = unsafe { real::setsockopt(fd, level, option, value, length) };
+            let set = || unsafe { real::setsockopt(fd, level, option, value, length) };
+            if level == libc::SOL_SOCKET && matches!(option, libc::SO_RCVTIMEO | libc::SO_SNDTIMEO)
+            {
+                // SAFETY: the kernel accepts only a timeval for these options.
+                return unsafe { set_timeout(fd, option, value.cast(), set) };
+            }
+            let result = set();
             match (level, option) {
-                (libc::SOL_SOCKET, libc::SO_RCVTIMEO | libc::SO_SNDTIMEO) => settings_changed(fd),
                 (libc::SOL_SOCKET, libc::SO_LINGER) => linger::note(),
                 // A low-water mark suppresses edges. A ULP such as kernel TLS returns records.
                 (libc::SOL_SOCKET, libc::SO_RCVLOWAT) | (libc::IPPROTO_TCP, libc::TCP_ULP) => {
@@ -365,4 +371,23 @@ pub(super) unsafe extern "C" fn setsockopt(
             result
         },
     )
+}
+
+/// # Safety
+/// `time` is readable if `set` succeeds.
+unsafe fn set_timeout(
+    fd: c_int,
+    option: c_int,
+    time: *const libc::timeval,
+    set: impl FnOnce() -> c_int,
+) -> c_int {
+    let direction = if option == libc::SO_RCVTIMEO { Direction::Read } else { Direction::Write };
+    let mut result = -1;
+    change_timeout(fd, direction, || {
+        result = set();
+        // SAFETY: by the contract.
+        let time = (result == 0).then(|| unsafe { time.read_unaligned() })?;
+        Some(Duration::new(time.tv_sec.try_into().ok()?, time.tv_usec as u32 * 1000))
+    });
+    result
 }

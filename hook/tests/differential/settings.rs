@@ -22,6 +22,26 @@ fn a_read_timeout_ends_with_eagain() {
 }
 
 #[test]
+fn each_read_has_the_timeout_that_was_set_last() {
+    differ(true, |notes| {
+        let (client, mut server) = tcp_pair();
+        let client = Arc::new(client);
+        for timeout in [None, Some(pause() / 10), Some(pause() * 500), Some(pause() / 10), None] {
+            server.set_read_timeout(timeout).unwrap();
+            server.set_write_timeout(Some(pause() / 20)).unwrap();
+            let client = Arc::clone(&client);
+            let sends = timeout.is_none_or(|timeout| timeout > pause());
+            let sender = companion(move || {
+                thread::sleep(pause());
+                (&*client).write_all(if sends { b"x" } else { b"" }).unwrap();
+            });
+            kind(notes, "read", server.read(&mut [0; 8]));
+            sender();
+        }
+    });
+}
+
+#[test]
 fn a_write_timeout_returns_the_partial_count_and_then_eagain() {
     differ(true, |notes| {
         let (mut client, _server) = tcp_pair();
