@@ -137,7 +137,9 @@ fn only_unknown_names_use_the_pool() {
     let _turn = alone();
     let look_up = |name: &str| (name, 80).to_socket_addrs().is_ok();
     // Too long for a query, so no server is asked.
-    assert_eq!(pool_calls(move || assert!(!look_up(&"x".repeat(300)))), 1);
+    let fail = move || pool_calls(move || assert!(!look_up(&"x".repeat(300))));
+    // The first lookup reads files, which may be uncached.
+    assert_eq!([fail(), fail()][1], 1);
     assert!(
         Builder::new().stack_bytes(32 << 10).spawn(move || look_up("localhost")).join().unwrap()
     );

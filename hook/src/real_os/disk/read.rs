@@ -1,8 +1,8 @@
 //! Reads from regular files.
 //!
 //! A read tries the page cache with `RWF_NOWAIT`, so cached data costs one system call, as on a
-//! thread. The blocking pool reads the rest. That splits a read, which others who move the same file
-//! position would notice: see [`position`].
+//! thread. The blocking pool reads the rest. That splits a read, which others who move the same
+//! file position would notice: see [`position`].
 
 use super::{CURRENT_POSITION, position};
 use crate::errno::{Errno, Result};
