@@ -258,11 +258,12 @@ impl Backtrace {
         }
         let is = |line: &Option<Frame>, test: fn(&Frame) -> bool| line.as_ref().is_some_and(test);
         let is_ours = |line| is(line, |frame| frame.is_of_runtime() || frame.is_of_hooks());
-        let is_foreign = |line| is(line, |frame| !frame.is_of_runtime() && !frame.is_of_std());
+        let is_foreign = |line| !is_ours(line) && is(line, |frame| !frame.is_of_std());
         // Of the frames that suspend the fiber, keep the one that the program called.
         let end = lines.iter().rposition(is_foreign).map_or(lines.len(), |last| last + 1);
-        let start =
-            lines[..end].iter().position(|line| !is_ours(line)).unwrap_or(0).saturating_sub(1);
+        let is_inside = lines.first().is_some_and(is_ours);
+        let caller = lines[..end].iter().position(is_foreign).filter(|_| is_inside).unwrap_or(0);
+        let start = lines[..caller].iter().rposition(is_ours).unwrap_or(0);
         lines.drain(start..end).collect()
     }
 
@@ -316,7 +317,9 @@ impl Frame {
     }
 
     fn is_of_hooks(&self) -> bool {
-        self.is_of_crate("hook") || self.is_of_crate("iomanager")
+        let is_of_c = |name: &str| name.starts_with("squall_c::") || name == "fiberize_run_routine";
+        ["hook", "hook/c", "iomanager"].into_iter().any(|name| self.is_of_crate(name))
+            || self.function.as_deref().is_some_and(is_of_c)
     }
 
     fn is_of_std(&self) -> bool {

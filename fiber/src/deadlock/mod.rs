@@ -169,11 +169,16 @@ impl StuckFiber {
 }
 
 fn report(threads: &Threads) {
+    let mut dump = dump::dump();
+    // Both would be the times of a poll.
+    for fiber in dump.fibers.iter_mut().filter(|fiber| fiber.deadline_in.is_some()) {
+        (fiber.deadline_in, fiber.waiting_for) = (None, None);
+    }
     crate::warning!(
         "deadlock: every fiber and thread waits, and no timer, descriptor or signal can wake one. \
          Look for locks that are taken in different orders, and for a channel that stays open\n\
          {threads}{}",
-        dump::dump().to_string().trim_end()
+        dump.to_string().trim_end()
     );
 }
 

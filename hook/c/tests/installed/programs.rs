@@ -72,6 +72,7 @@ fn mistakes_get_messages() {
             scope.spawn(move || {
                 let output = prefix.run(&format!("SQUALL_WATCHDOG_MS=60000 ./a.out {case}"));
                 assert!(words.iter().all(|word| output.contains(word)), "{case}: {output}");
+                assert!(!output.contains("call_outermost"), "{case}: {output}");
                 assert_eq!(output.is_empty(), words.is_empty(), "{case}: {output}");
             });
         }
