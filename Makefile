@@ -168,7 +168,7 @@ bench: bench-runtime bench-store
 
 # The target folder is named because bin/runtime_bench looks for the peers' programs there.
 PEERS = cargo build --release --manifest-path perf/peers/Cargo.toml --target-dir perf/peers/target
-bench-runtime: bin/runtime_bench
+bench-runtime: bin/runtime_bench bin/fiberize
 	$(PEERS)
 	$(PEERS) -p bench_open_coroutine || echo "SKIPPED: open-coroutine does not build here"
 	if command -v go >/dev/null; then cd perf/peers/go && go build -o ../target/release/bench_go .; \

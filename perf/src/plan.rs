@@ -1,6 +1,6 @@
 //! The runtime benchmarks: experiments, contenders and Squall's targets.
 
-use squall_bench_harness::Test;
+use squall_bench_harness::{Load, Test};
 
 /// One variant of a runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,8 @@ const MAY: Contender = contender("may", "bench_may", "may");
 const OPEN_COROUTINE: Contender =
     contender("open-coroutine", "bench_open_coroutine", "open-coroutine");
 const GO: Contender = contender("Go", "bench_go", "go");
-const THREADS: Contender = contender("std threads", "bench_threads", "threads");
+pub const FIBERIZE: Contender = contender("fiberize", "fiberize", "");
+pub const THREADS: Contender = contender("std threads", "bench_threads", "threads");
 const EPOLL: Contender = contender("raw epoll", "bench_epoll", "epoll");
 
 /// One row of an experiment.
@@ -235,6 +236,26 @@ pub const OPEN_COROUTINE_CONNECTIONS_MAX: usize = 64;
 
 pub const ECHO_CONNECTIONS: [usize; 4] = [1, 64, 1_000, 8_000];
 
+/// The runtimes that use all cores.
+pub const ALL_CORES: [Contender; 4] = [PRIVATE, TOKIO_MULTI, MAY, GO];
+
+/// Their loads besides echo, with the operations of a full run.
+pub const ALL_CORES_LOADS: [(Load, u64); 4] = [
+    (Load::SpawnTree, 200_000),
+    (Load::ContendedMutex, 1_280_000),
+    (Load::ContendedStdMutex, 6_400_000),
+    (Load::ManyToMany, 960_000),
+];
+
+/// Limits may's tree: with two mappings for each stack it exceeds `vm.max_map_count`.
+pub fn supported_count(contender: Contender, load: Load, count: u64) -> u64 {
+    if (contender, load) == (MAY, Load::SpawnTree) { count.min(10_000) } else { count }
+}
+
+/// Target: the time of fibers over that of threads, for the same code.
+pub const OVER_THREADS_MAX: f64 = 1.1;
+/// Target: the same for a wait that another process ends.
+pub const BETWEEN_PROCESSES_MAX: f64 = 2.0;
 /// Target: the overhead of a hooked call in a fiber over the raw system call.
 pub const HOOK_IN_FIBER_NS_MAX: f64 = 40.0;
 /// Target: the overhead of a hooked call outside a fiber over libc's function.

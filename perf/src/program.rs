@@ -1,4 +1,4 @@
-//! Finds the benchmark programs and runs them, pinned to a processor and with a time limit.
+//! Finds the benchmark programs and runs them, on one or all processors and with a time limit.
 
 use crate::load::echo::Echo;
 use crate::load::store::StoreFigures;
@@ -8,12 +8,14 @@ use crate::record::repository;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Subcommand;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use squall_bench_harness::{EXIT_UNSUPPORTED, HookFigure, Measured, Test};
+use squall_bench_harness::{EXIT_UNSUPPORTED, HookFigure, Load, Measured, Test};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::RecvTimeoutError;
+use std::thread;
 use std::time::{Duration, Instant};
 
 #[derive(Debug)]
@@ -31,7 +33,7 @@ impl Programs {
         Self { folders, cpu, limit }
     }
 
-    /// Returns the executable of a program: this one for its own subcommands.
+    /// Returns the executable of a name or an absolute path: this one for its own subcommands.
     pub fn find(&self, name: &str) -> Option<PathBuf> {
         if crate::Program::has_subcommand(name) {
             return std::env::current_exe().ok();
@@ -84,8 +86,33 @@ impl Programs {
     /// Runs a test once.
     pub fn run(&self, contender: Contender, test: Test, count: u64) -> Result<Option<Measured>> {
         let lines =
-            self.output(contender.program, &arguments(test, contender.variant, count), true)?;
+            self.output(contender.program, &arguments(test, contender.variant, count, 1), true)?;
         lines.map(|lines| parse(&lines)).transpose()
+    }
+
+    /// Runs a load once, with a worker for each processor.
+    pub fn run_load(
+        &self,
+        contender: Contender,
+        load: Load,
+        count: u64,
+    ) -> Result<Option<Measured>> {
+        let arguments = arguments(load, contender.variant, count, cores());
+        self.output(contender.program, &arguments, false)?.map(|lines| parse(&lines)).transpose()
+    }
+
+    /// Runs a load of a C program once, on all processors.
+    pub fn run_c(
+        &self,
+        path: &Path,
+        load: &str,
+        count: u64,
+        is_fiberized: bool,
+    ) -> Result<Measured> {
+        let launcher = is_fiberized.then_some("fiberize".to_owned());
+        let words = [path.display().to_string(), load.into(), count.to_string()];
+        let words: Vec<_> = launcher.into_iter().chain(words).collect();
+        parse(&self.output(&words[0], &words[1..], false)?.context("unsupported")?)
     }
 
     /// Counts the user-mode instructions per operation with valgrind. Subtracts two runs of
@@ -97,7 +124,7 @@ impl Programs {
             let output = Command::new("valgrind")
                 .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
                 .arg(&path)
-                .args(arguments(test, variant, count))
+                .args(arguments(test, variant, count, 1))
                 .env("LD_LIBRARY_PATH", path.with_file_name("deps"))
                 // callgrind aborts when the watchdog sends its signal to a worker.
                 .env("SQUALL_WATCHDOG_MS", "0")
@@ -122,14 +149,45 @@ impl Programs {
         connections: usize,
         seconds: f64,
     ) -> Result<Option<Echo>> {
-        let mut server =
-            self.start(server.program, &arguments(Test::Echo, server.variant, 0), true)?;
+        let Some((server, address)) = self.start_echo(server, 1, true)? else { return Ok(None) };
+        self.load_echo((server.child.id(), address), connections, seconds, true).map(Some)
+    }
+
+    /// Returns the requests per second of an echo server with a worker and a client for each
+    /// processor.
+    pub fn echo_on_all_cores(
+        &self,
+        server: Contender,
+        connections: usize,
+        seconds: f64,
+    ) -> Result<Option<f64>> {
+        let Some((server, address)) = self.start_echo(server, cores(), false)? else {
+            return Ok(None);
+        };
+        let target = (server.child.id(), address);
+        let client = || self.load_echo(target, connections.div_ceil(cores()), seconds, false);
+        thread::scope(|scope| {
+            let clients: Vec<_> = (0..cores()).map(|_| scope.spawn(client)).collect();
+            let echoes = clients.into_iter().map(|client| client.join().expect("it only waits"));
+            echoes.map(|echo| Ok(echo?.requests_per_s)).sum::<Result<f64>>().map(Some)
+        })
+    }
+
+    /// Returns the server and its address; `None` if its runtime has no sockets.
+    fn start_echo(
+        &self,
+        server: Contender,
+        workers: usize,
+        pinned: bool,
+    ) -> Result<Option<(Running, SocketAddr)>> {
+        let arguments = arguments(Test::Echo, server.variant, 0, workers);
+        let mut server = self.start(server.program, &arguments, pinned)?;
         let deadline = Instant::now() + self.limit;
-        let address: SocketAddr = loop {
+        loop {
             match server.stdout.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                 Ok(line) => {
                     if let Ok(address) = line.trim().parse() {
-                        break address;
+                        return Ok(Some((server, address)));
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => bail!("the server did not print its address"),
@@ -138,15 +196,23 @@ impl Programs {
                     _ => bail!("the server has ended: {}", server.error_output()),
                 },
             }
-        };
+        }
+    }
+
+    fn load_echo(
+        &self,
+        (server, address): (u32, SocketAddr),
+        connections: usize,
+        seconds: f64,
+        pinned: bool,
+    ) -> Result<Echo> {
         let load = [
             address.to_string(),
-            format!("--server={}", server.child.id()),
+            format!("--server={server}"),
             format!("--connections={connections}"),
             format!("--seconds={seconds}"),
         ];
-        let lines = self.output("bench_load", &load, true)?.context("unsupported")?;
-        Ok(Some(parse(&lines)?))
+        parse(&self.output("bench_load", &load, pinned)?.context("unsupported")?)
     }
 
     /// Runs `bench_store_load`, unpinned.
@@ -168,14 +234,23 @@ fn parse<T: DeserializeOwned>(lines: &[String]) -> Result<T> {
     serde_json::from_str(line).with_context(|| format!("the program printed {line:?}"))
 }
 
-fn arguments(test: Test, variant: &str, count: u64) -> Vec<String> {
+/// Returns the name of a test or load on the command line.
+pub fn name(test: impl Serialize) -> String {
     let name = serde_json::to_value(test).expect("a name");
+    name.as_str().expect("an enum without fields is a string").to_owned()
+}
+
+fn arguments(test: impl Serialize, variant: &str, count: u64, workers: usize) -> Vec<String> {
     vec![
-        name.as_str().expect("an enum without fields is a string").to_owned(),
+        name(test),
         format!("--variant={variant}"),
         format!("--count={count}"),
-        "--workers=1".into(),
+        format!("--workers={workers}"),
     ]
+}
+
+fn cores() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Returns the last allowed processor, because the first one handles most interrupts.
@@ -197,7 +272,7 @@ mod tests {
 
     #[test]
     fn arguments_are_those_that_the_programs_take() {
-        let words = arguments(Test::StdPingPong, "private", 10);
+        let words = arguments(Test::StdPingPong, "private", 10, 1);
         assert_eq!(words, ["std-ping-pong", "--variant=private", "--count=10", "--workers=1"]);
     }
 

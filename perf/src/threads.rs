@@ -1,6 +1,8 @@
 //! The benchmark program of plain operating-system threads.
 
-use squall_bench_harness::{self as harness, BATCH, Measured, Measuring, Runtime, Test, measure};
+use squall_bench_harness::{
+    self as harness, BATCH, Load, Measured, Measuring, Runtime, Test, measure,
+};
 use std::net::TcpListener;
 use std::sync::mpsc;
 use std::thread;
@@ -63,6 +65,13 @@ impl Runtime for Threads {
                 threads.into_iter().for_each(|thread| thread.join().expect("it only sleeps"));
             }),
             _ => return None,
+        })
+    }
+
+    fn run_load(&self, load: Load, count: u64, _workers: usize) -> Option<Measured> {
+        harness::everyday::run(load, count, |work| {
+            let thread = thread::spawn(work);
+            Box::new(|| thread.join().expect("a benchmark does not panic"))
         })
     }
 

@@ -48,6 +48,21 @@ fn runner_starts_echo_servers_and_the_load_generator() {
     assert!(!row.contains(" - "), "{text}");
 }
 
+#[test]
+fn runner_measures_loads_on_all_cores() {
+    let rows = ["spawn-tree", "many-to-many", "parallel-echo", "datagrams"];
+    let output = Command::new(SQUALL_BENCH)
+        .args(["runtime_bench", "--quick", "--runtimes=private", "--only", &rows.join(",")])
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{output:?}");
+    for name in rows {
+        let row = text.lines().find(|line| line.starts_with(&format!("| {name} ")));
+        assert!(row.is_some_and(|row| !row.contains(" - ")), "{name}: {text}");
+    }
+}
+
 struct Session {
     folder: PathBuf,
     status: Option<i32>,

@@ -6,6 +6,12 @@
 
 #![forbid(unsafe_code)]
 
+pub mod everyday;
+mod load;
+
+pub use load::{CHANNEL_CAPACITY, CONTENDERS, Load, PRODUCERS};
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, ValueEnum};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
@@ -158,9 +164,29 @@ pub trait Runtime {
     /// Runs `test`. Returns `None` if the runtime does not support it.
     fn run(&self, test: Test, count: u64, workers: usize) -> Option<Measured>;
 
+    /// Runs `load` on all workers. Returns `None` if the runtime does not support it.
+    fn run_load(&self, _load: Load, _count: u64, _workers: usize) -> Option<Measured> {
+        None
+    }
+
     /// Echoes on every connection until the process is killed. Messages have [`MESSAGE_BYTES`], but
     /// may arrive in parts. Returns false if the runtime has no sockets.
     fn echo(&self, listener: TcpListener, workers: usize) -> bool;
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Job {
+    Test(Test),
+    Load(Load),
+}
+
+fn job_parser() -> impl TypedValueParser<Value = Job> {
+    let tests = Test::value_variants().iter().filter_map(Test::to_possible_value);
+    let loads = Load::value_variants().iter().filter_map(Load::to_possible_value);
+    PossibleValuesParser::new(tests.chain(loads)).try_map(|name| {
+        let test = Test::from_str(&name, false).map(Job::Test);
+        test.or_else(|_| Load::from_str(&name, false).map(Job::Load))
+    })
 }
 
 /// Runs one test of a runtime and prints its figures as a line of JSON.
@@ -168,7 +194,8 @@ pub trait Runtime {
 #[command(version)]
 pub struct Arguments {
     /// What to run.
-    test: Test,
+    #[arg(value_parser = job_parser())]
+    test: Job,
     /// The variant of the runtime; by default the first.
     #[arg(long)]
     variant: Option<String>,
@@ -208,26 +235,31 @@ pub fn run_with(arguments: Arguments, variants: &[(&str, &dyn Runtime)]) -> Exit
         eprintln!("error: no such variant; there are: {}", names.join(", "));
         return ExitCode::from(2);
     };
-    if arguments.test == Test::Echo {
-        raise_descriptor_limit();
-        let echo = TcpListener::bind("127.0.0.1:0").and_then(|listener| {
-            println!("{}", listener.local_addr()?);
-            Ok(runtime.echo(listener, arguments.workers))
-        });
-        return match echo {
-            Ok(true) => ExitCode::SUCCESS,
-            Ok(false) => EXIT_UNSUPPORTED.into(),
-            Err(error) => {
-                eprintln!("error: listening on 127.0.0.1: {error}");
-                ExitCode::FAILURE
-            }
-        };
-    }
-    let Some(measured) = runtime.run(arguments.test, arguments.count, arguments.workers) else {
-        return EXIT_UNSUPPORTED.into();
+    let Arguments { test, count, workers, .. } = arguments;
+    let measured = match test {
+        Job::Test(Test::Echo) => return echo(*runtime, workers),
+        Job::Test(test) => runtime.run(test, count, workers),
+        Job::Load(load) => runtime.run_load(load, count, workers),
     };
+    let Some(measured) = measured else { return EXIT_UNSUPPORTED.into() };
     println!("{}", serde_json::to_string(&measured).expect("numbers can be written"));
     ExitCode::SUCCESS
+}
+
+fn echo(runtime: &dyn Runtime, workers: usize) -> ExitCode {
+    raise_descriptor_limit();
+    let echo = TcpListener::bind("127.0.0.1:0").and_then(|listener| {
+        println!("{}", listener.local_addr()?);
+        Ok(runtime.echo(listener, workers))
+    });
+    match echo {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => EXIT_UNSUPPORTED.into(),
+        Err(error) => {
+            eprintln!("error: listening on 127.0.0.1: {error}");
+            ExitCode::FAILURE
+        }
+    }
 }
 
 /// Echoes with blocking calls until the client disconnects or a call fails.

@@ -225,6 +225,8 @@ func main() {
 		"yield": yields, "yield-now": yields, "spawn-join": spawnJoin, "ping-pong": pingPong,
 		"mutex": mutex,
 		"hand-over": handOver, "parked": parked, "sleep": sleep,
+		"spawn-tree": spawnTree, "contended-mutex": contendedMutex,
+		"contended-std-mutex": contendedMutex, "many-to-many": manyToMany,
 	}
 	if os.Args[1] == "echo" {
 		echo()

@@ -1,8 +1,12 @@
 //! The benchmark program of may, as a user would write it.
 
+mod cores;
+
 use may::coroutine;
 use may::sync::{Condvar, Mutex, mpsc};
-use squall_bench_harness::{BATCH, BUFFER_BYTES, Measured, Measuring, Runtime, Test, measure, run};
+use squall_bench_harness::{
+    BATCH, BUFFER_BYTES, Load, Measured, Measuring, Runtime, Test, measure, run,
+};
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::os::fd::{FromRawFd, IntoRawFd};
@@ -110,6 +114,11 @@ impl Runtime for May {
     fn run(&self, test_: Test, count: u64, workers: usize) -> Option<Measured> {
         may::config().set_workers(workers);
         spawn(move || test(test_, count)).join().expect("a benchmark does not panic")
+    }
+
+    fn run_load(&self, load: Load, count: u64, workers: usize) -> Option<Measured> {
+        may::config().set_workers(workers);
+        spawn(move || cores::run(load, count)).join().expect("a benchmark does not panic")
     }
 
     fn echo(&self, listener: TcpListener, workers: usize) -> bool {

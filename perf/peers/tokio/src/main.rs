@@ -2,7 +2,11 @@
 
 #![forbid(unsafe_code)]
 
-use squall_bench_harness::{BATCH, BUFFER_BYTES, Measured, Measuring, Runtime, Test, measure, run};
+mod cores;
+
+use squall_bench_harness::{
+    BATCH, BUFFER_BYTES, Load, Measured, Measuring, Runtime, Test, measure, run,
+};
 use std::future::Future;
 use std::net::TcpListener;
 use std::pin::Pin;
@@ -188,6 +192,12 @@ fn multi_thread(workers: usize) -> tokio::runtime::Runtime {
 impl Runtime for MultiThread {
     fn run(&self, test: Test, count: u64, workers: usize) -> Option<Measured> {
         run_in(&multi_thread(workers), test, count)
+    }
+
+    fn run_load(&self, load: Load, count: u64, workers: usize) -> Option<Measured> {
+        let runtime = multi_thread(workers);
+        let task = runtime.spawn(cores::run(load, count));
+        runtime.block_on(task).expect("a benchmark does not panic")
     }
 
     fn echo(&self, listener: TcpListener, workers: usize) -> bool {

@@ -2,10 +2,13 @@
 
 #![forbid(unsafe_code)]
 
+mod cores;
 mod parts;
 
 use squall::{Builder, IoManager, JoinHandle, Tls};
-use squall_bench_harness::{self as harness, BATCH, Measured, Measuring, Runtime, Test, measure};
+use squall_bench_harness::{
+    self as harness, BATCH, Load, Measured, Measuring, Runtime, Test, measure,
+};
 use std::net::TcpListener;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -117,6 +120,11 @@ impl Runtime for Squall {
     fn run(&self, test_: Test, count: u64, workers: usize) -> Option<Measured> {
         let tls = self.0;
         in_fiber(tls, workers, move || test(test_, count, tls))
+    }
+
+    fn run_load(&self, load: Load, count: u64, workers: usize) -> Option<Measured> {
+        let tls = self.0;
+        in_fiber(tls, workers, move || cores::run(load, count, tls))
     }
 
     fn echo(&self, listener: TcpListener, workers: usize) -> bool {

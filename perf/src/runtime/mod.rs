@@ -1,5 +1,7 @@
 //! Benchmarks the runtime against its peers. `make bench` runs it.
 
+mod cores;
+
 use crate::figures::{Rounds, Summary, alternate};
 use crate::load::echo::Echo;
 use crate::machine::locked_version;
@@ -16,7 +18,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Measures Squall against other runtimes: one process per test, in turn, on one processor.
+/// Measures Squall against other runtimes: one process per test, in turn.
 ///
 /// A peer that is not built is reported as skipped. Ratios are medians of per-round ratios.
 #[derive(Parser)]
@@ -28,8 +30,9 @@ pub struct Arguments {
     /// Smoke test: one round with a tenth of the work, in under a minute.
     #[arg(long)]
     quick: bool,
-    /// Only these experiments: yield, spawn, channel, hand-over, mutex, memory, sleep, million,
-    /// hooks, echo, echo-64 and so on.
+    /// Only these experiments. On one core: yield, spawn, channel, hand-over, mutex, memory, sleep,
+    /// million, hooks, echo, echo-64 and so on. On all cores: cores, everyday, waits, or one of
+    /// their rows.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Only runtimes whose name contains one of these, ignoring case. Baselines always run.
@@ -38,7 +41,7 @@ pub struct Arguments {
     /// Seconds that an echo server is under load in a round.
     #[arg(long, default_value_t = 1.5)]
     echo_seconds: f64,
-    /// The processor to measure on; by default the last one.
+    /// The processor for the experiments on one core; by default the last one.
     #[arg(long)]
     cpu: Option<usize>,
     /// Another build of bench_squall to compare with.
@@ -94,8 +97,16 @@ impl Session {
         if self.arguments.quick { 1 } else { self.arguments.rounds.min(most) }
     }
 
+    fn scaled(&self, count: u64) -> u64 {
+        if self.arguments.quick { count / 10 } else { count }
+    }
+
     fn count(&self, entry: &Entry) -> u64 {
-        if self.arguments.quick { (entry.count / 10).max(BATCH) } else { entry.count }
+        self.scaled(entry.count).max(BATCH)
+    }
+
+    fn echo_seconds(&self) -> f64 {
+        if self.arguments.quick { 0.3 } else { self.arguments.echo_seconds }
     }
 
     fn experiment(&self, experiment: &Experiment) -> Value {
@@ -211,7 +222,7 @@ impl Session {
             .collect();
         let labels = contenders.iter().map(|contender| contender.label.into());
         let rounds = self.rounds(u16::MAX);
-        let seconds = if self.arguments.quick { 0.3 } else { self.arguments.echo_seconds };
+        let seconds = self.echo_seconds();
         // No warm-up round: each round starts a new server, which the client warms up.
         let results = alternate(&format!("echo, {connections}"), labels, 1..=rounds, |index| {
             self.programs.echo(contenders[index], connections, seconds)
@@ -376,7 +387,7 @@ fn programs_of_the_plan() -> BTreeSet<&'static str> {
 
 /// Returns the failures of Squall's own programs. A missed target is not a failure.
 fn failures(experiments: &[Value]) -> Vec<String> {
-    let own = [plan::PRIVATE.program, "bench_hooks"];
+    let own = [plan::PRIVATE.program, plan::FIBERIZE.program, "bench_hooks"];
     let entries = experiments.iter().flat_map(|experiment| {
         let whole = experiment.get("failure").map(|_| experiment);
         experiment["entries"].as_array().into_iter().flatten().chain(whole)
@@ -425,6 +436,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
             experiments.push(session.echo(connections));
         }
     }
+    experiments.extend(session.on_all_cores());
     if let Some(folder) = &session.arguments.out {
         let lock =
             fs::read_to_string(repository().join("perf/peers/Cargo.lock")).unwrap_or_default();
