@@ -47,7 +47,7 @@ pub fn run_main<T: Send>(f: impl FnOnce() -> T + Send) -> T {
         .unwrap_or_else(|panic| resume_unwind(panic))
 }
 
-/// As [`main`](run_main()), for the body of a `#[test]`. The test harness captures the output of
+/// As [`main`](crate::main()), for the body of a `#[test]`. The test harness captures the output of
 /// the fiber and of all that it spawns.
 ///
 /// ```
@@ -64,7 +64,7 @@ pub fn run_main<T: Send>(f: impl FnOnce() -> T + Send) -> T {
 /// With the panic of `f`, so `#[should_panic]` works.
 ///
 /// # Blocking
-/// As [`main`](run_main()).
+/// As [`main`](crate::main()).
 pub fn run_test<T: Send>(f: impl FnOnce() -> T + Send) -> T {
     if in_fiber() {
         return f();

@@ -129,6 +129,9 @@ impl CancellationToken {
     /// # Blocking
     /// Never. It does not wait for the interrupted code to end.
     pub fn cancel(&self) {
+        if self.is_cancelled() {
+            return;
+        }
         let (mut tokens, mut fibers) = (heap::collect([Arc::clone(&self.0)]), heap::vec());
         let mut marked = 0;
         while let Some(token) = tokens.get(marked) {

@@ -26,6 +26,9 @@ impl Signal {
     pub(crate) fn notify(&self) {
         let mut state = self.state.lock();
         state.version += 1;
+        if state.queue.is_empty() {
+            return;
+        }
         let version = state.version;
         wake_all(&self.state, state, |state| state.queue.grant_if(|seen| *seen < version, |_| ()));
     }
