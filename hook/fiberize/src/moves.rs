@@ -103,7 +103,7 @@ impl Thread {
     /// Completes the calling fiber's move to its carrier. Returns whether it has been cancelled.
     fn sit_down(&self) -> bool {
         self.name_kernel_thread();
-        sys::Glibc::get().inspect(|glibc| glibc.mark_alive());
+        sys::Glibc::get().inspect(|glibc| glibc.mark_alive(self.stack.end));
         let mut seat = self.seat.lock();
         seat.has_arrived = true;
         seat.is_cancelled

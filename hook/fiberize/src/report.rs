@@ -27,6 +27,7 @@ macro_rules! reasons {
 reasons! {
     KEPT: Requested = "--keep-threads names its file",
         OwnStack = "it has a stack of the program's, or one above 1 GiB",
+        Guard = "its stack needs a guard of more than one page",
         Scheduling = "its attributes set affinity or scheduling",
         Inherits = "it inherits kernel state that the workers lack",
         Constructor = "a library's constructor creates it",
@@ -35,6 +36,7 @@ reasons! {
         Go = "Go schedules its own threads",
         Forked = "the process was forked from one with fibers",
         Unsupported = "private thread-locals do not work here (see squall-doctor)",
+        NoResources = "there is no memory or pthread key for the workers",
         NoWorkers = "there are no threads or descriptors for the workers";
     PINNED: Signals = "it receives or waits for signals",
         SavesMask = "it saves its signal mask with sigsetjmp or getcontext",
@@ -44,6 +46,7 @@ reasons! {
         CpuClock = "its CPU time is measured";
     BORROWED: Computes = "it computes for 10 ms without a wait",
         Blocks = "it blocks in a call without a hook",
+        SignalsProcess = "it accepts a signal that is sent to its process",
         Starts = "it starts a process or a plain thread";
 }
 

@@ -109,7 +109,25 @@ pub(crate) fn get_or_start() -> Result<&'static Runtime, Reason> {
     if !IS_CONSTRUCTED.load(Ordering::Acquire) || foreign::holds_loader_lock() {
         return Err(Reason::Constructor);
     }
+    if RUNTIME.get().is_none() && !has_resources() {
+        return Err(Reason::NoResources);
+    }
     RUNTIME.get_or_init(start).as_ref().map_err(|reason| *reason)
+}
+
+/// Checks for what the start would abort without. std needs a key for its threads.
+fn has_resources() -> bool {
+    const BYTES: usize = 64 << 20;
+    let (access, kind) = (libc::PROT_NONE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+    let mut key = 0;
+    // SAFETY: frees only what it has taken.
+    unsafe {
+        let address = kernel!(SYS_mmap, 0, BYTES, access, kind, -1, 0);
+        address > 0
+            && kernel!(SYS_munmap, address, BYTES) == 0
+            && libc::pthread_key_create(&mut key, None) == 0
+            && libc::pthread_key_delete(key) == 0
+    }
 }
 
 fn start() -> Result<Runtime, Reason> {

@@ -52,6 +52,11 @@ pub(crate) fn thread_id() -> c_int {
     unsafe { kernel!(SYS_gettid) as c_int }
 }
 
+pub(crate) fn page_bytes() -> usize {
+    // SAFETY: only reads a constant.
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as usize }
+}
+
 pub(crate) fn pthread_self() -> libc::pthread_t {
     // SAFETY: only reads the thread pointer.
     unsafe { libc::pthread_self() }
@@ -156,6 +161,11 @@ pub(crate) struct Glibc {
     pub(crate) threads: &'static AtomicU32,
     pthread_bytes: usize,
     cancel_state_offset: usize,
+    thread_id_offset: usize,
+    /// The scheduling policy and priority.
+    scheduling_offsets: [usize; 2],
+    /// 0 until [`Glibc::detach_caller`] has found it.
+    stack_offset: AtomicUsize,
     /// 0 until [`Glibc::detach_caller`] has found it, and before glibc 2.43.
     join_state_offset: AtomicUsize,
     find_object: FindObject,
@@ -166,11 +176,17 @@ impl Glibc {
         static GLIBC: OnceLock<Option<Glibc>> = OnceLock::new();
         // SAFETY: each symbol has this type. A field's description is bits, count and offset.
         let find = || unsafe {
-            let field = symbol(c"_thread_db_pthread_cancelhandling")?.cast::<[u32; 3]>();
+            let field = |name| Some((*symbol(name)?.cast::<[u32; 3]>())[2] as usize);
             Some(Self {
                 threads: AtomicU32::from_ptr(symbol(c"__nptl_nthreads")?.cast()),
                 pthread_bytes: *symbol(c"_thread_db_sizeof_pthread")?.cast::<u32>() as usize,
-                cancel_state_offset: (*field)[2] as usize,
+                cancel_state_offset: field(c"_thread_db_pthread_cancelhandling")?,
+                thread_id_offset: field(c"_thread_db_pthread_tid")?,
+                scheduling_offsets: [
+                    field(c"_thread_db_pthread_schedpolicy")?,
+                    field(c"_thread_db_pthread_schedparam_sched_priority")?,
+                ],
+                stack_offset: 0.into(),
                 join_state_offset: 0.into(),
                 find_object: mem::transmute::<*mut c_void, FindObject>(symbol(c"_dl_find_object")?),
             })
@@ -181,10 +197,57 @@ impl Glibc {
     /// Gives the calling fiber's control block the cancellation state of a new thread.
     pub(crate) fn reset_cancel_state(&self) {
         self.own_field(self.cancel_state_offset).store(0, Ordering::SeqCst);
+        self.set_stack_end(0);
     }
 
-    /// Detaches the calling plain thread, and notes which field of its control block that changes.
+    /// Whether the control block is that of a fiber, which may have ended.
+    ///
+    /// # Safety
+    /// `id` points to a mapped control block.
+    pub(crate) unsafe fn is_fiber(&self, id: libc::pthread_t) -> bool {
+        // SAFETY: by the contract.
+        let field = unsafe { AtomicU32::from_ptr((id as usize + self.thread_id_offset) as *mut _) };
+        crate::thread_id::is_of_fiber(field.load(Ordering::Relaxed) as c_int)
+    }
+
+    /// Calls `create` so that the new thread does not inherit the invalid priority that hides a
+    /// fiber from libthread_db. With PTHREAD_EXPLICIT_SCHED the kernel would refuse it.
+    pub(crate) fn with_default_scheduling<R>(&self, create: impl FnOnce() -> R) -> R {
+        if !squall_fiber::in_fiber() {
+            return create();
+        }
+        let fields = self.scheduling_offsets.map(|offset| self.own_field(offset));
+        let [policy, priority] = fields.map(|field| field.swap(0, Ordering::Relaxed));
+        let result = create();
+        fields[0].store(policy, Ordering::Relaxed);
+        fields[1].store(priority, Ordering::Relaxed);
+        result
+    }
+
+    /// Finds the address and size of the calling plain thread's stack in its control block, which
+    /// lies in that memory.
+    fn find_stack_offset(&self) -> Option<usize> {
+        let (block, frame) = (pthread_self() as usize, &raw const self as usize);
+        (0..self.pthread_bytes - size_of::<[usize; 2]>()).step_by(size_of::<usize>()).find(|at| {
+            // SAFETY: both words lie in the caller's control block.
+            let [start, bytes] = unsafe { *((block + at) as *const [usize; 2]) };
+            let is_mapping = start != 0 && (start | bytes).is_multiple_of(page_bytes());
+            is_mapping && start < frame && bytes < start && start + bytes > block
+        })
+    }
+
+    /// glibc orders frames by their distance from the stack's end when it unwinds a thread. Without
+    /// that, it skips the cleanups after a handler whose signal stack lies at a higher address.
+    fn set_stack_end(&self, end: usize) {
+        if let offset @ 1.. = self.stack_offset.load(Ordering::Relaxed) {
+            // SAFETY: the caller's own control block. The size after the address stays 0.
+            unsafe { *((pthread_self() as usize + offset) as *mut usize) = end };
+        }
+    }
+
+    /// Detaches the calling plain thread, and finds the fields that glibc does not describe.
     pub(crate) fn detach_caller(&self) {
+        self.stack_offset.store(self.find_stack_offset().unwrap_or(0), Ordering::Relaxed);
         let read = |offset: &usize| self.own_field(*offset).load(Ordering::Relaxed);
         let offsets = (0..self.pthread_bytes).step_by(size_of::<u32>());
         let candidates = squall_fiber::heap::collect(offsets.filter(|at| read(at) == JOINABLE));
@@ -195,8 +258,9 @@ impl Glibc {
         }
     }
 
-    /// Without this, glibc 2.43 takes the calling fiber for ended and does not cancel it.
-    pub(crate) fn mark_alive(&self) {
+    /// Lets glibc cancel the calling fiber, which version 2.43 would take for ended.
+    pub(crate) fn mark_alive(&self, stack_end: usize) {
+        self.set_stack_end(stack_end);
         if let offset @ 1.. = self.join_state_offset.load(Ordering::Relaxed) {
             self.own_field(offset).store(JOINABLE, Ordering::SeqCst);
         }

@@ -23,11 +23,17 @@ use std::sync::Arc;
 /// Padded with NUL.
 pub(crate) type Name = [u8; NAME_BYTES];
 
+/// Small stacks grow to this size, for the frames of the hooks.
+const STACK_BYTES_MIN: usize = 256 << 10;
 const PTHREAD_CANCELED: usize = usize::MAX;
 
 pub(crate) struct Thread {
     pub(crate) fiber: Fiber,
+    /// The part of the stack that the program has requested, in whole pages: a JVM puts its own
+    /// guard pages there.
     pub(crate) stack: Range<usize>,
+    /// As requested. The stack always has one guard page.
+    pub(crate) guard_bytes: usize,
     pub(crate) routine: usize,
     argument: usize,
     pub(crate) result: AtomicUsize,
@@ -66,6 +72,7 @@ pub(crate) struct NewThread {
     pub(crate) routine: usize,
     pub(crate) argument: usize,
     pub(crate) stack_bytes: usize,
+    pub(crate) guard_bytes: usize,
     pub(crate) is_detached: bool,
     pub(crate) mask: Signals,
 }
@@ -82,10 +89,14 @@ impl Thread {
         if limits::are_reached(threads.into(), runtime.cgroup_threads_max) {
             return None;
         }
-        foreign::spawn(&runtime.scheduler, new.stack_bytes, run, |fiber, id, stack| {
+        let stack_bytes = new.stack_bytes.max(STACK_BYTES_MIN);
+        foreign::spawn(&runtime.scheduler, stack_bytes, run, |fiber, id, stack| {
+            let [end, bytes] =
+                [stack.end, new.stack_bytes].map(|at| at.next_multiple_of(sys::page_bytes()));
             let thread = Arc::new(Self {
                 fiber,
-                stack,
+                stack: stack.start.max(end - bytes)..end,
+                guard_bytes: new.guard_bytes,
                 routine: new.routine,
                 argument: new.argument,
                 result: PTHREAD_CANCELED.into(),

@@ -90,6 +90,11 @@ fn descriptor_waits_match_glibc() {
 }
 
 #[test]
+fn corner_cases_match_glibc() {
+    check_scenarios("conformance", &["-fexceptions", "-lm"]);
+}
+
+#[test]
 fn blocked_workers_are_freed() {
     check_scenarios("blocking", &[]);
 }

@@ -207,11 +207,16 @@ fn attributes(call: Call) -> Word {
     let (result, stack) = (call.pointer(1), &thread.stack);
     // SAFETY: the caller passes space for attributes.
     unsafe {
-        // Whole pages, as a thread has: a JVM puts its own guard pages there.
-        let bytes = stack.len().next_multiple_of(libc::sysconf(libc::_SC_PAGESIZE) as usize);
         libc::pthread_attr_init(result);
+        let (mut cpus, bytes) = (core::mem::zeroed(), size_of::<libc::cpu_set_t>());
+        let ask =
+            |of: Carrier| sys::kernel!(SYS_sched_getaffinity, of.thread_id, bytes, &raw mut cpus);
+        if !is_forked_child() && query(thread, ask) > 0 {
+            libc::pthread_attr_setaffinity_np(result, bytes, &cpus);
+        }
+        libc::pthread_attr_setguardsize(result, thread.guard_bytes);
         libc::pthread_attr_setdetachstate(result, thread.is_released.load(Ordering::SeqCst).into());
-        libc::pthread_attr_setstack(result, stack.start as *mut _, bytes).into()
+        libc::pthread_attr_setstack(result, stack.start as *mut _, stack.len()).into()
     }
 }
 

@@ -42,8 +42,6 @@ export! {
 
 /// The runtime's largest stack.
 const STACK_BYTES_MAX: usize = 1 << 30;
-/// Small stacks grow to this size, for the frames of the hooks.
-const STACK_BYTES_MIN: usize = 256 << 10;
 
 unsafe extern "C" {
     fn pthread_attr_getdetachstate(attributes: *const pthread_attr_t, state: *mut c_int) -> c_int;
@@ -73,7 +71,10 @@ fn create(call: Call) -> Word {
         Err(reason) => {
             report::note(routine, &thread::name_of_caller(), reason);
             identity::note_plain_thread(reason);
-            processes::start(call)
+            Glibc::get().map_or_else(
+                || processes::start(call),
+                |glibc| glibc.with_default_scheduling(|| processes::start(call)),
+            )
         }
     }
 }
@@ -111,6 +112,11 @@ fn describe(call: Call, inherited_mask: Signals) -> Result<NewThread, Reason> {
         if has_stack || bytes > STACK_BYTES_MAX {
             return Err(Reason::OwnStack);
         }
+        let mut guard_bytes = 0;
+        libc::pthread_attr_getguardsize(attributes, &mut guard_bytes);
+        if guard_bytes > sys::page_bytes() {
+            return Err(Reason::Guard);
+        }
         let (mut cpus, mut mask) = (mem::zeroed(), mem::zeroed());
         libc::pthread_attr_getinheritsched(attributes, &mut inherits);
         libc::pthread_attr_getaffinity_np(attributes, size_of::<libc::cpu_set_t>(), &mut cpus);
@@ -121,7 +127,8 @@ fn describe(call: Call, inherited_mask: Signals) -> Result<NewThread, Reason> {
         Ok(NewThread {
             routine: call.words[2] as usize,
             argument: call.words[3] as usize,
-            stack_bytes: bytes.max(STACK_BYTES_MIN),
+            stack_bytes: bytes,
+            guard_bytes,
             is_detached: state == libc::PTHREAD_CREATE_DETACHED,
             mask: match pthread_attr_getsigmask_np(attributes, &mut mask) {
                 0 => signals::blockable(*(&raw const mask).cast()),
@@ -163,7 +170,7 @@ fn create_for_runtime(call: Call) -> Word {
 
 /// `deadline` is null or the address of a time on `clock`.
 fn join(call: Call, clock: c_int, deadline: Word) -> Word {
-    let Some(thread) = call.fiber() else { return call.libc() };
+    let Some(thread) = call.fiber() else { return unless_released(call) };
     if thread.is_released.load(Ordering::SeqCst) {
         return libc::EINVAL.into();
     }
@@ -190,8 +197,17 @@ fn join(call: Call, clock: c_int, deadline: Word) -> Word {
     detach(call)
 }
 
+/// A program may join or detach a thread twice by mistake, and glibc then mostly returns an error.
+/// With the id of a fiber that is gone it would wait forever.
+fn unless_released(call: Call) -> Word {
+    let id = call.words[0] as pthread_t;
+    // SAFETY: glibc would read the same control block, and those of fibers stay mapped.
+    let is_of_fiber = id != 0 && Glibc::get().is_some_and(|glibc| unsafe { glibc.is_fiber(id) });
+    if is_of_fiber { libc::ESRCH.into() } else { call.libc() }
+}
+
 fn try_join(call: Call) -> Word {
-    let Some(thread) = call.fiber() else { return call.libc() };
+    let Some(thread) = call.fiber() else { return unless_released(call) };
     let mut ended = 0;
     // SAFETY: the semaphore lasts until the release.
     unsafe { libc::sem_getvalue(thread.end.get(), &mut ended) };
@@ -209,7 +225,7 @@ fn join_c11(call: Call) -> Word {
 }
 
 fn detach(call: Call) -> Word {
-    let Some(thread) = call.fiber().map(Thread::share) else { return call.libc() };
+    let Some(thread) = call.fiber().map(Thread::share) else { return unless_released(call) };
     if place::undisturbed(|| thread.release()) { 0 } else { libc::EINVAL.into() }
 }
 

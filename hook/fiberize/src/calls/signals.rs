@@ -25,6 +25,8 @@ export! {
     pause sigsuspend __sigsuspend sigpause __xpg_sigpause sigwait sigwaitinfo sigtimedwait
     sighold sigrelse sigblock sigsetmask => pinned;
     raise gsignal => |call| to_caller(call, call.int(0));
+    kill sigqueue => |call| to_process(call, call.int(0));
+    killpg => |call| to_process(call, 0);
     sigpending => |call| {
         moves::follow_pin();
         call.libc()
@@ -77,6 +79,11 @@ pub(super) fn change_mask(call: Call) -> Option<c_int> {
             *result = old;
         }
     }
+    // A pending signal of the process must arrive before the call that unblocks it returns.
+    let unblocked = old & !mask.load(Ordering::Relaxed);
+    if unblocked != 0 && (sys::pending() & unblocked) != 0 {
+        moves::borrow(Reason::SignalsProcess, Spare::take);
+    }
     Some(0)
 }
 
@@ -94,6 +101,19 @@ fn to_caller(call: Call, signal: c_int) -> Word {
     let result = place::in_runtime(|| call.libc());
     sys::mask(libc::SIG_SETMASK, mask);
     result
+}
+
+/// If no other thread accepts a signal to the caller's process, it arrives before the call returns.
+fn to_process(call: Call, process: c_int) -> Word {
+    let may_be_own = || process <= 0 || process as u32 == std::process::id();
+    if let signal @ 1..=64 = call.int(1)
+        && fiber_on_worker().is_some()
+        && (mask_of_caller() & bit(signal)) == 0
+        && may_be_own()
+    {
+        moves::borrow(Reason::SignalsProcess, Spare::take);
+    }
+    call.libc()
 }
 
 fn with_mask(call: Call, index: usize) -> Word {
