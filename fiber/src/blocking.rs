@@ -79,7 +79,7 @@ struct Call<F, R> {
     result: Option<thread::Result<R>>,
 }
 
-/// Runs `f` on the blocking pool. Outside a fiber, calls it directly.
+/// Runs `f` on the blocking pool. Outside a fiber and in a simulation, calls it directly.
 ///
 /// The closure runs on a plain thread: hooks pass through, thread-locals are that thread's.
 ///
@@ -145,6 +145,9 @@ impl Lane {
 
     /// Counts a call, and starts a thread for it if needed. False if the lane has no thread.
     pub(crate) fn admit(self) -> bool {
+        if crate::driver::is_simulated() {
+            return false;
+        }
         let mut pool = self.pool();
         pool.calls += 1;
         pool.pending += 1;

@@ -53,6 +53,7 @@ pub(crate) struct DedicatedThread(mpsc::Sender<FiberRef>);
 
 impl DedicatedThread {
     pub(crate) fn start() -> io::Result<Self> {
+        crate::driver::require_real_threads()?;
         let (sender, receiver) = mpsc::channel();
         thread::Builder::new()
             .name("squall-fiber".into())

@@ -3,6 +3,7 @@
 use crate::sys;
 use core::any::Any;
 use core::sync::atomic::{AtomicU32, Ordering};
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -91,6 +92,17 @@ impl Unpark for Word {
         self.0.store(NOTIFIED, Ordering::Release);
         sys::futex_wake(&self.0, 1);
     }
+}
+
+/// Whether the caller is a fiber of a simulation. A thread that it started would be a fiber too.
+pub(crate) fn is_simulated() -> bool {
+    crate::with_driver(|driver| driver.picks()) == Some(true)
+}
+
+/// Fails in a simulation, where the runtime cannot start threads of its own.
+pub(crate) fn require_real_threads() -> io::Result<()> {
+    const MESSAGE: &str = "a simulated program has no real threads: use `spawn`";
+    if is_simulated() { Err(io::Error::new(io::ErrorKind::Unsupported, MESSAGE)) } else { Ok(()) }
 }
 
 impl crate::Current<'_> {

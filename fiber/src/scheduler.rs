@@ -358,6 +358,7 @@ impl Scheduler {
         if context::is_forked_child() {
             return Err(io::Error::new(io::ErrorKind::Unsupported, NO_FIBERS_IN_CHILD));
         }
+        crate::driver::require_real_threads()?;
         static ANNOUNCE: Once = Once::new();
         ANNOUNCE.call_once(|| {
             crate::unwind::prepare();

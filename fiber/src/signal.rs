@@ -32,7 +32,7 @@ pub(crate) unsafe fn set_handler(signal: c_int, handler: *const (), flags: c_int
             crate::sys::raw_syscall(libc::SYS_rt_sigaction, [signal.into(), new, old, 8, 0, 0])
         };
         exchange(0, &raw mut words as i64);
-        (words[0], words[3]) = (handler as u64, u64::MAX);
+        (words[0], words[3]) = (handler as u64, crate::sys::blockable(u64::MAX));
         exchange(&raw const words as i64, 0) == 0
     }
 }

@@ -5,7 +5,7 @@
 use crate::arch;
 use core::ffi::{CStr, c_void};
 use core::ptr::NonNull;
-use core::sync::atomic::AtomicU32;
+use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Makes a system call. Returns `-errno` on failure and leaves `errno` unchanged.
@@ -75,9 +75,22 @@ pub(crate) fn symbol(name: &CStr) -> Option<*mut c_void> {
     (!address.is_null()).then_some(address)
 }
 
+static UNBLOCKED: AtomicU64 = AtomicU64::new(0);
+
+/// Keeps the runtime from blocking a signal. In a simulation, atomic instructions raise one.
+#[doc(hidden)]
+pub fn never_block(signal: libc::c_int) {
+    UNBLOCKED.fetch_or(1 << (signal - 1), Ordering::Relaxed);
+}
+
+/// Removes the signals of [`never_block`] from a mask.
+pub(crate) fn blockable(mask: u64) -> u64 {
+    mask & !UNBLOCKED.load(Ordering::Relaxed)
+}
+
 /// Replaces the calling thread's signal mask if one is given. Returns the previous mask.
 pub(crate) fn set_signal_mask(mask: Option<u64>) -> u64 {
-    let mut previous = 0u64;
+    let (mask, mut previous) = (mask.map(blockable), 0u64);
     let mask = mask.as_ref().map_or(0, |mask| core::ptr::from_ref(mask) as i64);
     let args = [libc::SIG_SETMASK.into(), mask, &raw mut previous as i64, 8, 0, 0];
     // SAFETY: the kernel's signal set has 8 bytes.

@@ -8,6 +8,7 @@ use crate::errno::{Errno, Result};
 use crate::os::{AddressMut, Buffer, BufferMut, Os, OsExtension};
 use core::ffi::{CStr, c_int, c_void};
 use core::mem::MaybeUninit;
+use core::sync::atomic::AtomicU32;
 use squall_fiber::{Current, with_current};
 use std::ffi::CString;
 use std::net::IpAddr;
@@ -174,6 +175,11 @@ pub trait World: Os {
     fn preempt(&self, _: Current<'_>) {}
     /// Runs in each round of a loop that spins until another fiber has made progress.
     fn spin(&self, _: Current<'_>) {}
+    /// Runs before a futex wait without a timeout. If a real thread may hold the lock, the world
+    /// blocks its own thread for it. Returns whether the word has changed meanwhile.
+    fn outwaits(&self, _word: &AtomicU32, _expected: u32) -> bool {
+        false
+    }
 
     /// `pthread_create`. `main` returns the thread's exit value.
     fn spawn_thread(
@@ -231,6 +237,12 @@ impl dyn World + '_ {
         let path = [self.path_of(current, directory)?.as_bytes(), b"/", name.to_bytes()].concat();
         CString::new(path).map_err(|_| Errno::INVAL)
     }
+}
+
+/// Refuses a call in a simulation, and sets errno. Returns whether it has.
+pub(crate) fn refuses(call: &'static str) -> bool {
+    let errno = in_world_or(|current, world| Some(world.refuse(current, call)), || None);
+    errno.inspect(|errno| crate::real::set_errno(errno.0)).is_some()
 }
 
 /// Implements `pthread_join`, and returns its error number.

@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Lives as long as a handle or an unfinished member, so an unwanted value is dropped at once.
+///
+/// Functions that take the lock are not inlined: a simulation preempts code in a program's frames.
 pub(super) struct Results<T> {
     state: Lock<State<T>>,
     changed: Signal,
@@ -34,12 +36,14 @@ impl<T> Results<T> {
         Arc::new(Self { state: Lock::new(state), changed: Signal::new() })
     }
 
+    #[inline(never)]
     pub(super) fn promise(self: &Arc<Self>) -> Promise<T> {
         self.state.lock().unfinished += 1;
         Promise { results: Arc::clone(self), value: None }
     }
 
     /// Returns `None` if the caller has to wait.
+    #[inline(never)]
     fn try_next(&self) -> Option<Next<T>> {
         let mut state = self.state.lock();
         let Some(value) = state.finished.pop_front() else {
@@ -69,6 +73,7 @@ impl<T> Promise<T> {
 }
 
 impl<T> Drop for Promise<T> {
+    #[inline(never)]
     fn drop(&mut self) {
         let mut state = self.results.state.lock();
         state.unfinished -= 1;
@@ -122,6 +127,7 @@ impl<T> Member<'_, T> {
     }
 
     /// Whether the member has ended, so that [`Member::join`] would not wait.
+    #[inline(never)]
     pub fn is_finished(&self) -> bool {
         self.results.state.lock().unfinished == 0
     }

@@ -66,9 +66,9 @@ pub(crate) unsafe fn futex(
             Some((current, world)) => Err(world.refuse(current, "a shared or multiple futex wait")),
             None => on_thread(unchanged),
         },
-        Request::Wake { address, count, bits } => wake(caller, address, count, bits),
+        Request::Wake { address, count, bits } => wake(address, count, bits),
         Request::WakeAndChange { address, counts, word, change } => {
-            wake_and_change(caller, address, counts, word, change)
+            wake_and_change(address, counts, word, change)
         }
         Request::Requeue { from, to, counts, expected } => requeue(from, to, counts, expected),
         Request::Other => unchanged(),
@@ -97,6 +97,9 @@ fn wait(
     let Some((current, os)) = caller else {
         return wait_in_thread(word, libc::FUTEX_PRIVATE_FLAG, expected, time_until(deadline));
     };
+    if deadline.is_none() && os.world().is_some_and(|world| world.outwaits(word, expected)) {
+        return Err(Errno::AGAIN);
+    }
     let deadline = deadline.map(|deadline| os.deadline(current, deadline));
     let is_over = || word.load(Ordering::SeqCst) != expected;
     let result = match wait_unless(current, word.as_ptr() as usize, bits, is_over, |_| deadline) {
@@ -121,9 +124,9 @@ fn on_thread(call: impl Fn() -> Result<usize> + Send) -> Result<usize> {
 }
 
 /// Wakes up to `count` waiters of a private futex, which is at least 1.
-fn wake(caller: Caller<'_>, address: usize, count: usize, bits: u32) -> Result<usize> {
+fn wake(address: usize, count: usize, bits: u32) -> Result<usize> {
     let woken = wake_fibers(address, count, bits);
-    if woken == count || caller.is_some_and(|(_, os)| os.world().is_some()) {
+    if woken == count {
         return Ok(woken);
     }
     // SAFETY: the address is only a key.
@@ -133,16 +136,15 @@ fn wake(caller: Caller<'_>, address: usize, count: usize, bits: u32) -> Result<u
 
 /// `FUTEX_WAKE_OP`. The kernel would not return the old value, which decides about the fibers too.
 fn wake_and_change(
-    caller: Caller<'_>,
     address: usize,
     counts: [usize; 2],
     word: &AtomicU32,
     change: Change,
 ) -> Result<usize> {
     let wakes_both = change.apply(word)?;
-    let mut woken = wake(caller, address, counts[0], ANY_BIT)?;
+    let mut woken = wake(address, counts[0], ANY_BIT)?;
     if wakes_both {
-        woken += wake(caller, word.as_ptr() as usize, counts[1], ANY_BIT)?;
+        woken += wake(word.as_ptr() as usize, counts[1], ANY_BIT)?;
     }
     Ok(woken)
 }

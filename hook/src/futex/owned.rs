@@ -58,7 +58,7 @@ pub(super) fn serve(
 ) -> Result<usize> {
     let has_fibers = cfg!(fiberize) || in_fiber() || has_scheduler();
     match request.action {
-        Action::Unlock => request.unlock(caller, unchanged),
+        Action::Unlock => request.unlock(unchanged),
         _ if !has_fibers => unchanged(),
         Action::Lock(deadline) => request.lock(caller, deadline, unchanged),
         Action::TryLock => match request.lock(caller, Some(Instant::now()), unchanged) {
@@ -82,7 +82,7 @@ pub(super) fn serve(
         Action::Notify { condition, count, .. } => {
             let (address, count) = (condition.as_ptr() as usize, count.min(c_int::MAX as usize));
             let woken = if request.is_private && !is_forked_child() {
-                wake(caller, address, count, ANY_BIT)
+                wake(address, count, ANY_BIT)
             } else {
                 let flag = if request.is_private { libc::FUTEX_PRIVATE_FLAG } else { 0 };
                 let arguments =
@@ -151,7 +151,7 @@ impl Owned<'_> {
         }
     }
 
-    fn unlock(&self, caller: Caller<'_>, unchanged: impl Fn() -> Result<usize>) -> Result<usize> {
+    fn unlock(&self, unchanged: impl Fn() -> Result<usize>) -> Result<usize> {
         match unchanged() {
             Err(Errno(libc::EPERM)) if self.is_held_by_caller() => {
                 self.word.store(0, Ordering::SeqCst);
@@ -165,7 +165,7 @@ impl Owned<'_> {
             // SAFETY: the address is only a key.
             unsafe { super::in_kernel(address, libc::FUTEX_WAKE, [all, 0, 0, 0]) }?;
         } else {
-            wake(caller, address, all, ANY_BIT)?;
+            wake(address, all, ANY_BIT)?;
         }
         Ok(0)
     }

@@ -9,7 +9,7 @@ use super::disk::opened;
 use crate::errno::{Errno, return_int};
 use crate::real;
 use crate::real_os::{self, forget, note_shared};
-use crate::world::in_world_or;
+use crate::world::{in_world_or, refuses};
 use core::ffi::{c_char, c_int, c_long, c_uint, c_void};
 use libc::{FILE, mode_t, mqd_t, sigset_t};
 
@@ -33,11 +33,11 @@ wrappers!(
     }
 
     fn timerfd_create(clock: c_int, flags: c_int) -> c_int {
-        opened(real::timerfd_create(clock, flags))
+        if refuses("timerfd_create") { -1 } else { opened(real::timerfd_create(clock, flags)) }
     }
 
     fn signalfd(fd: c_int, signals: *const sigset_t, flags: c_int) -> c_int {
-        let result = real::signalfd(fd, signals, flags);
+        let result = if refuses("signalfd") { -1 } else { real::signalfd(fd, signals, flags) };
         if fd == -1 { opened(result) } else { result }
     }
 
@@ -46,7 +46,7 @@ wrappers!(
     }
 
     fn inotify_init1(flags: c_int) -> c_int {
-        opened(real::inotify_init1(flags))
+        if refuses("inotify_init") { -1 } else { opened(real::inotify_init1(flags)) }
     }
 
     /// Variadic in C. The optional arguments are passed in the same registers as fixed ones.

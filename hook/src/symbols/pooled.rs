@@ -5,6 +5,7 @@ use crate::real;
 use crate::real_os::names;
 use crate::real_os::pool::{offload, on_pool};
 use crate::real_os::wait::refuse_if_interrupted;
+use crate::world::refuses;
 use core::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use libc::{FILE, hostent, off_t, pid_t, size_t, sockaddr, socklen_t, ssize_t};
 use squall_fiber::{Current, Lane};
@@ -63,8 +64,12 @@ pooled! {
 fiber_hooks!(
     /// Ignores interrupts, because it cannot return an error.
     fn sync() {
-        // SAFETY: no arguments.
-        |_, _| Lane::Disk.run(|| unsafe { real::sync() })
+        |_, _| {
+            if !refuses("sync") {
+                // SAFETY: no arguments.
+                Lane::Disk.run(|| unsafe { real::sync() });
+            }
+        }
     }
 
     fn gethostbyname_r(
@@ -206,6 +211,9 @@ macro_rules! lookups {
         $(
             #[cfg_attr(not(fiberize), unsafe(no_mangle))]
             pub(super) unsafe extern "C" fn $name($($argument: $type),*) -> *mut hostent {
+                if refuses(stringify!($name)) {
+                    return core::ptr::null_mut();
+                }
                 // SAFETY: the caller's own arguments, valid while it waits.
                 let call = || unsafe { real::$name($($argument),*) };
                 let outcome = squall_fiber::with_current(|current| {
@@ -232,6 +240,9 @@ pub(super) unsafe extern "C" fn popen(command: *const c_char, mode: *const c_cha
     let call = || unsafe { real::popen(command, mode) };
     if !squall_fiber::in_fiber() {
         return call();
+    }
+    if refuses("popen") {
+        return core::ptr::null_mut();
     }
     // SAFETY: any thread may open the stream.
     let (stream, errno) = unsafe { offload(Lane::Spawn, || (call(), real::errno())) };

@@ -134,7 +134,10 @@ wrappers!(
 
     fn pthread_barrier_wait(barrier: *mut pthread_barrier_t) -> c_int {
         let wait = || real::pthread_barrier_wait(barrier);
-        thread::wait(&wait).unwrap_or_else(|| offload(Lane::Other, wait))
+        crate::in_world_or(
+            |current, world| world.refuse(current, "pthread_barrier_wait").0,
+            || thread::wait(&wait).unwrap_or_else(|| offload(Lane::Other, wait)),
+        )
     }
 
     /// glibc's C11 types are the pthread types, but its C11 functions bypass the pthread hooks.
