@@ -1,36 +1,53 @@
 //! The driver of a simulation's only worker: when idle, it jumps to the next event.
 
 use crate::kernel::Kernel;
+use crate::stall::{self, Cause, Stall};
 use core::any::Any;
 use squall_fiber::{Driver, Unpark};
 use std::sync::Arc;
+use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
+#[derive(Clone)]
 pub(crate) struct SimDriver {
     pub(crate) kernel: Arc<Kernel>,
+    pub(crate) time_limit: Duration,
+    pub(crate) stops_at_failure: bool,
+    /// Receives the report if the driver ends the run.
+    pub(crate) stalls: Sender<Stall>,
+}
+
+impl SimDriver {
+    /// Advances time by at most `timeout`, and runs the events that are due.
+    fn step(&self, timeout: Option<Duration>) -> Result<(), Cause> {
+        let mut state = self.kernel.lock();
+        if self.stops_at_failure && !state.failures.is_empty() && !state.is_ending {
+            return Err(Cause::Failure);
+        }
+        let timer = timeout.map(|timeout| Duration::from_nanos(state.now).saturating_add(timeout));
+        // A timer beyond the 584 years of the clock never fires.
+        let timer = timer.and_then(|timer| u64::try_from(timer.as_nanos()).ok());
+        let next = timer.into_iter().chain(state.next_event_at()).min().ok_or(Cause::Deadlock)?;
+        if Duration::from_nanos(next) > self.time_limit && !state.is_ending {
+            return Err(Cause::TimeLimit(self.time_limit));
+        }
+        if next > state.now {
+            state.advance(next);
+        }
+        state.run_due_events();
+        Ok(())
+    }
 }
 
 impl Driver for SimDriver {
-    /// Advances time to the next timer or network event instead of sleeping.
-    ///
-    /// # Panics
-    /// If every fiber waits and no event is scheduled.
+    /// Advances time to the next timer or network event instead of sleeping. If there is none, or
+    /// it is past the limit, starts a fiber that ends the run.
     fn poll(&mut self, timeout: Option<Duration>) {
-        let mut state = self.kernel.lock();
-        if timeout != Some(Duration::ZERO) {
-            let timer = timeout.map(|timeout| state.now + timeout.as_nanos() as u64);
-            let Some(next) = timer.into_iter().chain(state.next_event_at()).min() else {
-                let (seed, now) = (state.seed, Duration::from_nanos(state.now));
-                drop(state);
-                panic!(
-                    "seed {seed}: every fiber waits, and nothing more will happen after {now:?}"
-                );
-            };
-            if next > state.now {
-                state.advance(next);
-            }
-        }
-        state.run_due_events();
+        let Err(cause) = self.step(timeout) else { return };
+        let was_ending = core::mem::replace(&mut self.kernel.lock().is_ending, true);
+        assert!(!was_ending, "a fiber of no simulated program waits for ever");
+        let (kernel, stalls) = (Arc::clone(&self.kernel), self.stalls.clone());
+        squall_fiber::spawn(move || stalls.send(stall::stop(&kernel, cause)).is_ok());
     }
 
     fn unparker(&self) -> Arc<dyn Unpark> {

@@ -1,6 +1,9 @@
 //! A simulated operating system under the hooks. It runs real blocking programs on several hosts,
 //! with disks and a network, in one deterministic process.
 //!
+//! A test calls [`check`], which runs its scenario with many seeds and reports how to replay the
+//! first that fails. `docs/simulation.md` in the repository is the guide.
+//!
 //! A [`Simulation`] runs a scenario in a [`World`]. The scenario adds [`Host`]s and starts
 //! unmodified programs on them. The world handles every call that waits, reads a clock, draws a
 //! random number or names a file. Time jumps when all fibers wait. The seed determines scheduling
@@ -9,10 +12,12 @@
 //! The scenario injects faults: kills during a call, power loss, one-way and two-way partitions,
 //! disk errors and clock skew.
 //!
-//! `kernel/` holds the world's state, and `os.rs` the system calls on it.
+//! `kernel/` holds the world's state, and `os.rs` the system calls on it. `check/` runs seeds in
+//! processes, and `stall.rs` reports a run that does not end.
 
 #![forbid(unsafe_code)]
 
+mod check;
 mod driver;
 mod kernel;
 pub mod linearizability;
@@ -20,8 +25,10 @@ mod os;
 mod random;
 mod renamed;
 mod simulation;
+mod stall;
 mod trace;
 
+pub use check::{Check, Failure, check};
 pub use kernel::disk::DiskFaults;
 pub use kernel::{Conditions, Counted, Exit};
 pub use random::Random;

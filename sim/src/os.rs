@@ -3,20 +3,24 @@
 //! Every call first passes `gate`, and may yield to other fibers. It then retries on the world's
 //! state, waiting between attempts, and records its result in the trace.
 
+mod switches;
 mod world;
 
 use crate::kernel::address::Address;
+use crate::kernel::disk::Inode;
 use crate::kernel::net::ConnectionId;
 use crate::kernel::{
-    Attempt, FIRST_FD, Host, HostId, Kernel, Kind, OpenFile, ProcessId, ProcessState, Queue, State,
-    Stop,
+    Attempt, Device, FIRST_FD, Host, HostId, Kernel, Kind, OpenFile, ProcessId, ProcessState,
+    Queue, State, Stop,
 };
 use crate::trace::{Call, Event, digest};
 use core::ffi::{c_int, c_ulong};
 use core::mem::MaybeUninit;
-use squall_fiber::lock::Guard;
 use squall_fiber::{Current, WaitKind, Wake};
-use squall_hook::{AddressMut, Buffer, BufferMut, Errno, Os, PollEntry, RealOs, Result, World};
+use squall_hook::{
+    AddressMut, Buffer, BufferMut, Errno, FileName, Os, PollEntry, RealOs, Result, World,
+};
+use squall_hook_world::StateGuard;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -40,17 +44,20 @@ enum FdKind {
     Datagrams,
     Counter,
     File,
+    Device(Device),
 }
 
 pub(crate) struct ProcessOs {
     pub(crate) kernel: Arc<Kernel>,
     pub(crate) id: ProcessId,
     pub(crate) host: HostId,
+    /// Whether the world has [`Switches`](crate::kernel::switches::Switches).
+    pub(crate) has_switches: bool,
 }
 
 impl ProcessOs {
     /// Locks the state. Blocks while the process is paused, and forever once it has ended.
-    fn gate(&self, current: Current<'_>) -> Guard<'_, State> {
+    fn gate(&self, current: Current<'_>) -> StateGuard<'_, State> {
         loop {
             let mut state = self.kernel.lock();
             let wait = match state.processes[self.id].state {
@@ -69,9 +76,14 @@ impl ProcessOs {
     }
 
     /// Begins a call. The fiber may yield here, and the process may be killed.
-    fn enter(&self, current: Current<'_>, call: Call) -> Guard<'_, State> {
+    fn enter(&self, current: Current<'_>, call: Call) -> StateGuard<'_, State> {
         let mut state = self.gate(current);
-        let yields = state.begin_call();
+        if self.has_switches && state.is_last_call(self.id, call) {
+            drop(state);
+            self.kernel.settle(Some(self.host));
+            state = self.gate(current);
+        }
+        let yields = state.begin_call(call);
         let ends = state.count_down(self.id, call);
         if !yields && !ends {
             return state;
@@ -101,10 +113,10 @@ impl ProcessOs {
     fn wait<'a, T>(
         &'a self,
         current: Current<'_>,
-        mut state: Guard<'a, State>,
+        mut state: StateGuard<'a, State>,
         mode: WaitMode,
         mut attempt: impl FnMut(&mut State) -> Attempt<T>,
-    ) -> (Guard<'a, State>, Result<T>) {
+    ) -> (StateGuard<'a, State>, Result<T>) {
         let WaitMode { kind, fd, timeout, on_timeout } = mode;
         let mut deadline = None;
         loop {
@@ -139,10 +151,10 @@ impl ProcessOs {
     fn wait_any<'a, T>(
         &'a self,
         current: Current<'_>,
-        mut state: Guard<'a, State>,
+        mut state: StateGuard<'a, State>,
         timeout: Option<Duration>,
         mut query: impl FnMut(&mut State) -> Result<core::result::Result<T, Vec<Queue>>>,
-    ) -> (Guard<'a, State>, Result<Option<T>>) {
+    ) -> (StateGuard<'a, State>, Result<Option<T>>) {
         let mut deadline = None;
         loop {
             let queues = match query(&mut state) {
@@ -193,13 +205,53 @@ impl ProcessOs {
         &mut state.hosts[self.host]
     }
 
+    /// Makes a path absolute.
+    fn locate(&self, state: &mut State, path: &[u8]) -> Vec<u8> {
+        let path = match (path, &state.processes[self.id].working_directory[..]) {
+            ([] | [b'/', ..], _) => path.to_vec(),
+            (_, b"/") => [b"/", path].concat(),
+            (_, directory) => [directory, b"/", path].concat(),
+        };
+        let temporary = &self.kernel.temporary_directory;
+        let temporary = temporary.strip_suffix(b"/").unwrap_or(temporary);
+        if matches!(path.strip_prefix(temporary), Some([b'/', _, ..])) {
+            // If this fails, the call fails too.
+            _ = self.host_of(state).disk.provide_directory(temporary);
+        }
+        path
+    }
+
+    /// Returns the inode of a file or directory. Other descriptors have none.
+    fn inode(&self, state: &mut State, file: FileName<'_>) -> Result<Option<Inode>> {
+        match file {
+            FileName::Descriptor(fd) => Ok(state.object(self.id, fd)?.kind.inode()),
+            FileName::Path(path) => {
+                let path = self.locate(state, path.to_bytes());
+                self.host_of(state).disk.find(&path).map(Some)
+            }
+        }
+    }
+
+    /// Decodes a socket address.
+    fn address(&self, state: &mut State, bytes: &[u8]) -> Result<Address> {
+        match Address::decode(bytes) {
+            Err(Errno::INVAL) if bytes.starts_with(&Address::unbound(true).encode()) => {
+                Err(state.refuse(self.id, "a Unix socket with an abstract name"))
+            }
+            Ok(Address::Unix(path)) if state.processes[self.id].working_directory != b"/" => {
+                Ok(Address::Unix(self.locate(state, &path)))
+            }
+            result => result,
+        }
+    }
+
     /// Sleeps in true time, unaffected by the host's clock drift.
     fn pass<'a>(
         &'a self,
         current: Current<'_>,
-        state: Guard<'a, State>,
+        state: StateGuard<'a, State>,
         time: Duration,
-    ) -> Guard<'a, State> {
+    ) -> StateGuard<'a, State> {
         let until = state.now + time.as_nanos() as u64;
         drop(state);
         current.begin_wait(WaitKind::Sleep, 0).block(Some(self.kernel.instant(until)));
@@ -324,10 +376,14 @@ impl ProcessOs {
     }
 
     fn kind(&self, fd: RawFd) -> FdKind {
+        if fd < FIRST_FD {
+            return FdKind::Stream;
+        }
         match self.kernel.lock().object(self.id, fd).map(|object| &object.kind) {
             Ok(Kind::Datagrams(_)) => FdKind::Datagrams,
             Ok(Kind::Counter(_)) => FdKind::Counter,
             Ok(Kind::File(_) | Kind::Directory(_)) => FdKind::File,
+            Ok(Kind::Device(device)) => FdKind::Device(*device),
             _ => FdKind::Stream,
         }
     }
@@ -417,7 +473,7 @@ impl ProcessOs {
         to: Option<&[u8]>,
     ) -> Result<usize> {
         let mut state = self.enter(current, Call::Send);
-        let to = to.map(Address::decode).transpose()?;
+        let to = to.map(|to| self.address(&mut state, to)).transpose()?;
         let bytes =
             buffers.iter().flat_map(|buffer| buffer.as_slice()).copied().collect::<Vec<u8>>();
         let timeout = state.object(self.id, fd)?.send_timeout;
@@ -556,7 +612,7 @@ impl Os for ProcessOs {
 
     fn connect(&self, current: Current<'_>, fd: RawFd, address: &[u8]) -> Result<()> {
         let mut state = self.enter(current, Call::Connect);
-        let address = Address::decode(address)?;
+        let address = self.address(&mut state, address)?;
         let mut begun = false;
         let timeout = state.object(self.id, fd)?.send_timeout;
         let on_timeout = if timeout.is_some() { Errno::INPROGRESS } else { Errno::TIMEDOUT };
@@ -694,6 +750,13 @@ impl Os for ProcessOs {
             FdKind::Datagrams => return self.receive_datagram(current, fd, buffers, 0, None),
             FdKind::Counter => return self.read_counter(current, fd, buffers),
             FdKind::Stream => return self.receive_into(current, fd, buffers, 0),
+            FdKind::Device(Device::Null) => return Ok(0),
+            FdKind::Device(Device::Random) => {
+                for buffer in buffers.iter_mut() {
+                    self.fill_random(current, buffer.as_mut_slice());
+                }
+                return Ok(buffers.iter().map(BufferMut::len).sum());
+            }
             FdKind::File => {}
         }
         let read = |state: &mut State| self.read_file(state, fd, buffers, None);
@@ -703,12 +766,13 @@ impl Os for ProcessOs {
     fn write(&self, current: Current<'_>, fd: RawFd, buffers: &[Buffer]) -> Result<usize> {
         if fd < FIRST_FD {
             // Standard output and error reach the real terminal.
-            return RealOs.write(current, fd, buffers);
+            return squall_hook_world::real::write(fd, buffers);
         }
         match self.kind(fd) {
             FdKind::Datagrams => return self.send_datagram(current, fd, buffers, 0, None),
             FdKind::Counter => return self.write_counter(current, fd, buffers),
             FdKind::Stream => return self.send_from(current, fd, buffers, 0),
+            FdKind::Device(_) => return Ok(buffers.iter().map(Buffer::len).sum()),
             FdKind::File => {}
         }
         let write = |state: &mut State| self.write_file(state, fd, buffers, None);
@@ -806,7 +870,7 @@ impl Os for ProcessOs {
                 libc::F_DUPFD | libc::F_DUPFD_CLOEXEC => {
                     Ok(state.assign(self.id, id, argument as RawFd))
                 }
-                _ => Err(Errno::INVAL),
+                _ => Err(state.refuse(self.id, &format!("fcntl with command {command}"))),
             }
         };
         // Only debug builds of std make this call. It must not affect scheduling or the digest.

@@ -2,20 +2,23 @@
 
 use crate::driver::SimDriver;
 use crate::kernel::disk::DiskFaults;
+use crate::kernel::switches::Switches;
 use crate::kernel::{
     Conditions, Countdown, Counted, Exit, HostId, Kernel, ProcessId, ProcessState, Queue, State,
 };
 use crate::os::ProcessOs;
 use crate::random::Random;
-use crate::trace::Line;
+use crate::stall;
+use crate::trace::{Line, end_of};
 use core::any::Any;
 use core::panic::AssertUnwindSafe;
 use squall_fiber::{Builder, Scheduler, SchedulerConfig, WaitKind, abandon, with_current};
 use squall_hook::{OsExtension, in_world_or};
+use squall_hook_world::run_program;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::panic::{catch_unwind, resume_unwind};
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Once, mpsc};
 use std::time::Duration;
 
 /// One run of a scenario in a world made from a seed.
@@ -50,6 +53,9 @@ pub struct Simulation {
     seed: u64,
     conditions: Conditions,
     detailed: bool,
+    time_limit: Duration,
+    /// For [`Check`](crate::Check): fibers switch between calls, and a failure ends the run.
+    is_check: bool,
 }
 
 /// The result of a simulation.
@@ -57,7 +63,8 @@ pub struct Simulation {
 pub struct Outcome<R> {
     /// The seed that reproduces this run.
     pub seed: u64,
-    /// The scenario's return value or panic message.
+    /// The scenario's return value. Else its panic message, or the report of a deadlock or of the
+    /// time limit.
     pub result: Result<R, String>,
     /// Panics and unsupported calls of programs.
     pub failures: Vec<String>,
@@ -79,20 +86,12 @@ impl<R> Outcome<R> {
     /// # Panics
     /// If the scenario or a program failed. The message has the seed and the end of the timeline.
     pub fn expect(self) -> R {
-        const SHOWN_LINES: usize = 60;
         match self.result {
             Ok(result) if self.failures.is_empty() => result,
             result => {
                 let message =
                     result.err().into_iter().chain(self.failures).collect::<Vec<_>>().join("\n");
-                let skipped = self.timeline.len().saturating_sub(SHOWN_LINES);
-                let lines: Vec<String> =
-                    self.timeline[skipped..].iter().map(Line::to_string).collect();
-                panic!(
-                    "seed {}: {message}\nthe end of the timeline:\n{}",
-                    self.seed,
-                    lines.join("\n")
-                );
+                panic!("seed {}: {message}\n{}", self.seed, end_of(&self.timeline));
             }
         }
     }
@@ -101,7 +100,13 @@ impl<R> Outcome<R> {
 impl Simulation {
     /// Creates a simulation with default [`Conditions`].
     pub fn new(seed: u64) -> Self {
-        Self { seed, conditions: Conditions::default(), detailed: false }
+        Self {
+            seed,
+            conditions: Conditions::default(),
+            detailed: false,
+            time_limit: Duration::MAX,
+            is_check: false,
+        }
     }
 
     /// Sets the latencies and the preemption rate.
@@ -116,11 +121,19 @@ impl Simulation {
         self
     }
 
+    /// Fails the run when this much simulated time has passed. The default is no limit.
+    pub fn time_limit(mut self, limit: Duration) -> Self {
+        self.time_limit = limit;
+        self
+    }
+
+    pub(crate) fn for_check(self, seed: u64) -> Self {
+        Self { seed, is_check: true, ..self }
+    }
+
     /// Runs the scenario on the calling thread, as a program on the host `outside`. All other
-    /// programs stop when it returns.
-    ///
-    /// # Panics
-    /// If all fibers deadlock. That ends the process.
+    /// programs stop when it returns. A deadlock ends the run, and [`Outcome::result`] lists the
+    /// fibers.
     ///
     /// # Blocking
     /// Until the scenario has returned. Its sleeps take no time.
@@ -129,48 +142,47 @@ impl Simulation {
         F: FnOnce(&World) -> R + Send + 'static,
         R: Send + 'static,
     {
-        let Simulation { seed, conditions, detailed } = self;
+        let Simulation { seed, conditions, detailed, time_limit, is_check } = self;
         install_panic_hook();
         let kernel = Arc::new(Kernel::new(seed, conditions, detailed));
-        let driver_kernel = Arc::clone(&kernel);
+        kernel.lock().switches = is_check.then(|| Switches::new(seed));
+        let (stalls, stall) = mpsc::channel();
+        let driver = SimDriver {
+            kernel: Arc::clone(&kernel),
+            time_limit,
+            stops_at_failure: is_check,
+            stalls,
+        };
         let scheduler = Scheduler::new(SchedulerConfig {
             name: "simulation".into(),
             threads: 1,
             use_caller: true,
-            driver: Box::new(move |_| {
-                Ok(Box::new(SimDriver { kernel: Arc::clone(&driver_kernel) }))
-            }),
+            driver: Box::new(move |_| Ok(Box::new(driver.clone()))),
             extension: None,
         })
         .unwrap_or_else(|error| panic!("a scheduler without threads cannot be made: {error}"));
         let world = World { kernel: Arc::clone(&kernel) };
-        let root = scheduler.spawn(Builder::new().name("simulation"), move || {
+        let root = Builder::new().name("simulation").extension(&stall::ROOT);
+        let root = scheduler.spawn(root, move || {
             let outside = world.add_host("outside");
             let (_, extension) = outside.prepare();
             let inner = world.clone();
             let fiber = Builder::new()
                 .name("scenario")
                 .extension(extension)
-                .spawn(move || scenario(&inner));
+                .spawn(move || run_program(|| scenario(&inner)));
             let result = fiber.join();
-            // No program may continue, not even to close its descriptors.
-            let extensions: Vec<_> = world
-                .kernel
-                .lock()
-                .processes
-                .iter()
-                .filter_map(|process| process.extension)
-                .collect();
-            for extension in extensions {
-                abandon(extension);
-            }
+            stall::end_programs(&world.kernel);
             result
         });
         scheduler.stop();
-        let result = root
-            .join()
-            .unwrap_or_else(|payload| resume_unwind(payload))
-            .map_err(|payload| message(&*payload));
+        let result = match stall.try_recv() {
+            Ok(stall) => Err(stall.to_string()),
+            Err(_) => root
+                .join()
+                .unwrap_or_else(|payload| resume_unwind(payload))
+                .map_err(|payload| message(&*payload)),
+        };
         let mut state = kernel.lock();
         let outcome = Outcome {
             seed,
@@ -244,6 +256,8 @@ impl core::fmt::Debug for World {
 }
 
 impl World {
+    /// Never inlined into a program's function, where a fiber could switch under the lock.
+    #[inline(never)]
     fn state<R>(&self, f: impl FnOnce(&mut State) -> R) -> R {
         f(&mut self.kernel.lock())
     }
@@ -362,15 +376,16 @@ impl Host {
     /// Creates a process without fibers.
     fn prepare(&self) -> (ProcessId, &'static OsExtension) {
         let kernel = &self.world.kernel;
-        let id = kernel.lock().add_process(self.id);
-        let os: &'static ProcessOs =
-            Box::leak(Box::new(ProcessOs { kernel: Arc::clone(kernel), id, host: self.id }));
+        let (id, has_switches) =
+            self.world.state(|state| (state.add_process(self.id), state.switches.is_some()));
+        let os = ProcessOs { kernel: Arc::clone(kernel), id, host: self.id, has_switches };
+        let os: &'static ProcessOs = Box::leak(Box::new(os));
         let extension: &'static OsExtension = Box::leak(Box::new(OsExtension(os)));
         kernel.lock().processes[id].extension = Some(extension);
         (id, extension)
     }
 
-    /// Starts a program. All fibers that it spawns, directly or not, end with it.
+    /// Starts a program. All threads and fibers that it spawns, directly or not, end with it.
     ///
     /// # Panics
     /// If the host has no power.
@@ -378,26 +393,33 @@ impl Host {
     /// # Blocking
     /// Never.
     pub fn start(&self, name: &str, program: impl FnOnce() + Send + 'static) -> Process {
+        self.start_boxed(name, Box::new(program))
+    }
+
+    fn start_boxed(&self, name: &str, program: Box<dyn FnOnce() + Send>) -> Process {
         assert!(self.is_up(), "{} has no power", self.name());
         let (id, extension) = self.prepare();
         self.world.state(|state| state.note(Some(self.id), format!("{name} starts")));
         let main = Builder::new().name(name).extension(extension).spawn(move || {
-            catch_unwind(AssertUnwindSafe(program)).err().map(|payload| message(&*payload))
+            let result = catch_unwind(AssertUnwindSafe(|| run_program(program)));
+            result.err().map(|payload| message(&*payload))
         });
         // The process ends when its main function does.
         let (world, name, host) = (self.world.clone(), name.to_owned(), self.id);
-        squall_fiber::spawn(move || {
+        let reaper = squall_fiber::spawn(move || {
             let exit = match main.join() {
                 Ok(None) => Exit::Returned,
                 Ok(Some(message)) => Exit::Panicked(message),
                 Err(payload) => Exit::Panicked(message(&*payload)),
             };
+            world.kernel.settle(Some(host));
             world.state(|state| {
                 state.note(Some(host), format!("{name} ends: {exit:?}"));
                 state.end_process(id, exit);
             });
             abandon(extension);
         });
+        self.world.state(|state| state.processes[id].reaper = Some(reaper.fiber().id()));
         Process { world: self.world.clone(), id, extension }
     }
 
@@ -407,6 +429,7 @@ impl Host {
     /// # Panics
     /// If called from a program on this host.
     pub fn power_off(&self) {
+        self.world.kernel.settle(Some(self.id));
         let extensions: Vec<_> = self.world.state(|state| {
             state.lose_power(self.id);
             let of_host = state.processes.iter().filter(|process| process.host == self.id);
@@ -540,9 +563,10 @@ impl Process {
 
     /// Kills the process like `kill -9`: its connections close, and its unsynced writes stay.
     pub fn kill(&self) {
+        let host = self.world.state(|state| state.processes[self.id].host);
+        self.world.kernel.settle(Some(host));
         self.world.state(|state| {
             if state.processes[self.id].exit.is_none() {
-                let host = state.processes[self.id].host;
                 state.note(Some(host), "the program is killed".into());
                 state.count_fault("kill");
                 state.end_process(self.id, Exit::Killed);

@@ -53,6 +53,10 @@ pub(crate) enum Call {
     Sync,
     Write,
     WriteAt,
+    // New calls follow here, so that earlier digests stay.
+    ChangeDirectory,
+    SetMode,
+    Thread,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -88,6 +92,13 @@ impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:>12.6} {:<10} {}", self.at.as_secs_f64(), self.host, self.text)
     }
+}
+
+/// Formats the last lines of a timeline for the report of a failure.
+pub(crate) fn end_of(timeline: &[Line]) -> String {
+    const SHOWN_LINES: usize = 60;
+    let shown = &timeline[timeline.len().saturating_sub(SHOWN_LINES)..];
+    shown.iter().fold("the end of the timeline:".into(), |text, line| format!("{text}\n{line}"))
 }
 
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use libc::{clockid_t, pid_t, size_t, ssize_t, timespec, timeval};
 use squall_hook::{Errno, in_world_or};
 use std::time::Duration;
 
-list! { clock_gettime gettimeofday time getrandom getpid }
+list! { clock_gettime gettimeofday time getrandom getentropy getpid }
 
 fn to_timespec(time: Duration) -> timespec {
     timespec { tv_sec: time.as_secs() as i64, tv_nsec: i64::from(time.subsec_nanos()) }
@@ -74,6 +74,14 @@ world_hooks!(
                 world.fill_random(current, buffer);
             }
             length as ssize_t
+        }
+    }
+
+    fn getentropy(buffer: *mut c_void, length: size_t) -> c_int {
+        |_, _| {
+            // SAFETY: the caller's own arguments.
+            unsafe { getrandom(buffer, length, 0) };
+            0
         }
     }
 

@@ -1,6 +1,6 @@
 //! Creating, removing and listing directories.
 
-use crate::files::path;
+use crate::files::{below, path};
 use crate::{return_zero, set_errno};
 use core::ffi::{c_char, c_int};
 use libc::{DIR, dirent64, mode_t};
@@ -8,14 +8,19 @@ use squall_fiber::Current;
 use squall_hook::{DirectoryEntry, Errno, Result, World};
 use std::os::fd::RawFd;
 
-list! { mkdir rmdir opendir readdir readdir64 closedir dirfd }
+list! { mkdir mkdirat rmdir opendir fdopendir readdir readdir64 closedir dirfd }
 
 world_hooks!(
     fn mkdir(name: *const c_char, mode: mode_t) -> c_int {
+        // SAFETY: the caller's own arguments.
+        |_, _| unsafe { mkdirat(libc::AT_FDCWD, name, mode) }
+    }
+
+    fn mkdirat(base: c_int, name: *const c_char, mode: mode_t) -> c_int {
         |current, world| {
             // SAFETY: the caller passes a C string.
-            let name = unsafe { path(name) };
-            return_zero(name.and_then(|name| world.create_directory(current, name, mode)))
+            let name = unsafe { below(current, world, base, name) };
+            return_zero(name.and_then(|name| world.create_directory(current, &name, mode)))
         }
     }
 
@@ -28,14 +33,18 @@ world_hooks!(
     }
 
     fn opendir(name: *const c_char) -> *mut DIR {
-        // SAFETY: the caller passes a C string.
-        |current, world| match open_stream(current, world, unsafe { path(name) }) {
-            Ok(stream) => Box::into_raw(stream).cast(),
-            Err(errno) => {
-                set_errno(errno);
-                core::ptr::null_mut()
-            }
+        |current, world| {
+            let flags = libc::O_RDONLY | libc::O_DIRECTORY | libc::O_CLOEXEC;
+            // SAFETY: the caller passes a C string.
+            let fd = unsafe { path(name) }.and_then(|name| world.open(current, name, flags, 0));
+            return_stream(fd.and_then(|fd| {
+                Stream::new(current, world, fd).inspect_err(|_| _ = world.close(current, fd))
+            }))
         }
+    }
+
+    fn fdopendir(fd: c_int) -> *mut DIR {
+        |current, world| return_stream(Stream::new(current, world, fd))
     }
 
     fn readdir64(stream: *mut DIR) -> *mut dirent64 {
@@ -88,24 +97,17 @@ struct Stream {
     dirent: dirent64,
 }
 
-fn open_stream(
-    current: Current<'_>,
-    world: &dyn World,
-    name: Result<&core::ffi::CStr>,
-) -> Result<Box<Stream>> {
-    let flags = libc::O_RDONLY | libc::O_DIRECTORY | libc::O_CLOEXEC;
-    let fd = world.open(current, name?, flags, 0)?;
-    match world.entries(current, fd) {
-        Ok(entries) => {
-            // SAFETY: a dirent64 of zeroes is valid.
-            let dirent = unsafe { core::mem::zeroed() };
-            Ok(Box::new(Stream { fd, entries: entries.into_iter(), dirent }))
-        }
-        Err(errno) => {
-            let _ = world.close(current, fd);
-            Err(errno)
-        }
+impl Stream {
+    fn new(current: Current<'_>, world: &dyn World, fd: RawFd) -> Result<Self> {
+        let entries = world.entries(current, fd)?.into_iter();
+        // SAFETY: a dirent64 of zeroes is valid.
+        Ok(Self { fd, entries, dirent: unsafe { core::mem::zeroed() } })
     }
+}
+
+fn return_stream(stream: Result<Stream>) -> *mut DIR {
+    let stream = stream.inspect_err(|errno| set_errno(*errno));
+    stream.map_or(core::ptr::null_mut(), |stream| Box::into_raw(Box::new(stream)).cast())
 }
 
 aliases! {

@@ -1,13 +1,15 @@
-//! File status, positions, lengths and names. Opening, reading and writing are in `squall-hook`.
+//! File status, positions and lengths. Opening, reading and writing are in `squall-hook`.
 
 use crate::{return_value, return_zero};
 use core::ffi::{CStr, c_char, c_int, c_uint};
 use libc::off_t;
 use squall_fiber::Current;
 use squall_hook::{Errno, FileName, FileStatus, Result, World};
+use std::ffi::CString;
 
 list! {
-    fstat fstat64 stat stat64 lstat lstat64 statx lseek lseek64 ftruncate ftruncate64 rename unlink
+    fstat fstat64 stat stat64 lstat lstat64 fstatat fstatat64 statx lseek lseek64 ftruncate
+    ftruncate64 truncate truncate64 posix_fadvise posix_fadvise64
 }
 
 /// # Safety
@@ -18,6 +20,35 @@ pub(crate) unsafe fn path<'a>(path: *const c_char) -> Result<&'a CStr> {
     }
     // SAFETY: by the contract.
     Ok(unsafe { CStr::from_ptr(path) })
+}
+
+/// Combines the two arguments that name a file in `openat` and its relatives.
+///
+/// # Safety
+/// `name` is null or a C string.
+pub(crate) unsafe fn below(
+    current: Current<'_>,
+    world: &dyn World,
+    base: c_int,
+    name: *const c_char,
+) -> Result<CString> {
+    // SAFETY: by the contract.
+    world.path_below(current, base, unsafe { path(name) }?)
+}
+
+/// # Safety
+/// `name` is null or a C string.
+unsafe fn status_below(
+    current: Current<'_>,
+    world: &dyn World,
+    base: c_int,
+    name: *const c_char,
+    flags: c_int,
+) -> Result<FileStatus> {
+    // SAFETY: by the contract.
+    let name = unsafe { below(current, world, base, name) }?;
+    let is_base = name.is_empty() && (flags & libc::AT_EMPTY_PATH) != 0;
+    world.status(current, if is_base { FileName::Descriptor(base) } else { FileName::Path(&name) })
 }
 
 fn to_stat(status: FileStatus) -> libc::stat {
@@ -36,13 +67,7 @@ fn to_stat(status: FileStatus) -> libc::stat {
 
 /// # Safety
 /// `result` is null or has space for a stat.
-unsafe fn stat_in_world(
-    current: Current<'_>,
-    world: &dyn World,
-    file: Result<FileName<'_>>,
-    result: *mut libc::stat,
-) -> c_int {
-    let status = file.and_then(|file| world.status(current, file));
+unsafe fn return_stat(status: Result<FileStatus>, result: *mut libc::stat) -> c_int {
     return_zero(status.and_then(|status| {
         if result.is_null() {
             return Err(Errno(libc::EFAULT));
@@ -57,22 +82,25 @@ world_hooks!(
     fn fstat(fd: c_int, result: *mut libc::stat) -> c_int {
         // SAFETY: the caller passes space for a stat.
         |current, world| unsafe {
-            stat_in_world(current, world, Ok(FileName::Descriptor(fd)), result)
+            return_stat(world.status(current, FileName::Descriptor(fd)), result)
         }
     }
 
     fn stat(name: *const c_char, result: *mut libc::stat) -> c_int {
         // SAFETY: the caller passes a C string and space for a stat.
-        |current, world| unsafe {
-            stat_in_world(current, world, path(name).map(FileName::Path), result)
-        }
+        |_, _| unsafe { fstatat(libc::AT_FDCWD, name, result, 0) }
     }
 
     /// As `stat`: a world has no symbolic links.
     fn lstat(name: *const c_char, result: *mut libc::stat) -> c_int {
         // SAFETY: as in `stat`.
+        |_, _| unsafe { fstatat(libc::AT_FDCWD, name, result, 0) }
+    }
+
+    fn fstatat(base: c_int, name: *const c_char, result: *mut libc::stat, flags: c_int) -> c_int {
+        // SAFETY: as in `stat`.
         |current, world| unsafe {
-            stat_in_world(current, world, path(name).map(FileName::Path), result)
+            return_stat(status_below(current, world, base, name, flags), result)
         }
     }
 
@@ -85,16 +113,8 @@ world_hooks!(
     ) -> c_int {
         |current, world| {
             // SAFETY: the caller passes a C string, or null.
-            let file = unsafe { path(name) }.and_then(|name| {
-                if name.is_empty() && (flags & libc::AT_EMPTY_PATH) != 0 {
-                    Ok(FileName::Descriptor(directory))
-                } else if directory == libc::AT_FDCWD || name.to_bytes().starts_with(b"/") {
-                    Ok(FileName::Path(name))
-                } else {
-                    Err(world.refuse(current, "statx below a directory"))
-                }
-            });
-            return_zero(file.and_then(|file| world.status(current, file)).and_then(|status| {
+            let status = unsafe { status_below(current, world, directory, name, flags) };
+            return_zero(status.and_then(|status| {
                 if result.is_null() {
                     return Err(Errno(libc::EFAULT));
                 }
@@ -127,20 +147,20 @@ world_hooks!(
         }
     }
 
-    fn rename(from: *const c_char, to: *const c_char) -> c_int {
+    fn truncate(name: *const c_char, length: off_t) -> c_int {
         |current, world| {
-            // SAFETY: the caller passes C strings.
-            let names = unsafe { path(from).and_then(|from| Ok((from, path(to)?))) };
-            return_zero(names.and_then(|(from, to)| world.rename(current, from, to)))
+            // SAFETY: the caller passes a C string.
+            return_zero(unsafe { path(name) }.and_then(|name| {
+                let length = u64::try_from(length).map_err(|_| Errno::INVAL)?;
+                let fd = world.open(current, name, libc::O_WRONLY, 0)?;
+                world.set_length(current, fd, length).and(world.close(current, fd))
+            }))
         }
     }
 
-    fn unlink(name: *const c_char) -> c_int {
-        |current, world| {
-            // SAFETY: the caller passes a C string.
-            let name = unsafe { path(name) };
-            return_zero(name.and_then(|name| world.remove_file(current, name)))
-        }
+    /// A world ignores advice.
+    fn posix_fadvise(fd: c_int, offset: off_t, length: off_t, advice: c_int) -> c_int {
+        |_, _| 0
     }
 );
 
@@ -148,6 +168,11 @@ aliases! {
     fstat64 = fstat(fd: c_int, result: *mut libc::stat) -> c_int;
     stat64 = stat(name: *const c_char, result: *mut libc::stat) -> c_int;
     lstat64 = lstat(name: *const c_char, result: *mut libc::stat) -> c_int;
+    fstatat64 = fstatat(base: c_int, name: *const c_char, result: *mut libc::stat, flags: c_int)
+        -> c_int;
+    truncate64 = truncate(name: *const c_char, length: off_t) -> c_int;
+    posix_fadvise64 = posix_fadvise(fd: c_int, offset: off_t, length: off_t, advice: c_int)
+        -> c_int;
     lseek64 = lseek(fd: c_int, offset: off_t, whence: c_int) -> off_t;
     ftruncate64 = ftruncate(fd: c_int, length: off_t) -> c_int;
 }

@@ -2,7 +2,7 @@
 //! simulations link this crate, so other programs do not pay for them.
 //!
 //! A call goes to the fiber's [`World`](squall_hook::World) if it has one, else to libc. A world
-//! refuses and records the creation of threads and processes, which would break determinism.
+//! starts threads as fibers. It refuses and records the calls that would reach the real machine.
 //!
 //! [`SharedHeap`] is an allocator for such programs.
 
@@ -14,10 +14,19 @@ mod directories;
 mod epoll;
 mod files;
 mod heap;
+mod paths;
+#[doc(hidden)]
+pub mod real;
 mod refused;
 mod sockets;
+mod state_lock;
+mod threads;
+#[doc(hidden)]
+pub mod traps;
 
 pub use heap::SharedHeap;
+#[doc(hidden)]
+pub use state_lock::{StateGuard, StateLock};
 
 use core::cell::Cell;
 use core::ffi::c_int;
@@ -51,8 +60,24 @@ pub fn interposed_symbols() -> impl Iterator<Item = (&'static str, usize)> {
         .chain(directories::symbols())
         .chain(epoll::symbols())
         .chain(files::symbols())
+        .chain(paths::symbols())
         .chain(refused::symbols())
         .chain(sockets::symbols())
+        .chain(threads::symbols())
+}
+
+/// Calls the main function of a simulated program or thread. This frame marks the calls above it as
+/// the program's, even if the compiler has inlined all of that into std's functions.
+#[doc(hidden)]
+#[inline(never)]
+pub fn run_program<R>(main: impl FnOnce() -> R) -> R {
+    // A tail call would remove the frame.
+    core::hint::black_box(main())
+}
+
+fn errno() -> Errno {
+    // SAFETY: the address is valid for the calling thread or fiber.
+    Errno(unsafe { *libc::__errno_location() })
 }
 
 fn set_errno(errno: Errno) {

@@ -103,6 +103,8 @@ pub(crate) enum Loss {
 #[derive(Debug)]
 pub(crate) struct Disk {
     nodes: Vec<Node>,
+    /// Permissions. They are durable at once, and restrict nothing.
+    modes: BTreeMap<Inode, u32>,
     used_bytes: u64,
     pub(crate) faults: DiskFaults,
     /// Countdown to the next read that may be misdirected.
@@ -116,6 +118,7 @@ impl Disk {
     pub(crate) fn new() -> Self {
         Self {
             nodes: vec![Node::Directory(Directory::default())],
+            modes: BTreeMap::new(),
             used_bytes: 0,
             faults: DiskFaults::default(),
             right_reads: 0,
@@ -173,6 +176,19 @@ impl Disk {
         self.file(inode).map_or(0, |file| file.modified)
     }
 
+    /// Returns the type and permissions, as `st_mode`.
+    pub(crate) fn mode(&self, inode: Inode) -> u32 {
+        let (kind, usual) = match self.nodes[inode] {
+            Node::File(_) => (libc::S_IFREG, 0o644),
+            Node::Directory(_) => (libc::S_IFDIR, 0o755),
+        };
+        kind | self.modes.get(&inode).unwrap_or(&usual)
+    }
+
+    pub(crate) fn set_mode(&mut self, inode: Inode, mode: u32) {
+        self.modes.insert(inode, mode & !libc::S_IFMT);
+    }
+
     // Names.
 
     /// Splits a path into normalized components.
@@ -196,6 +212,34 @@ impl Disk {
 
     pub(crate) fn find(&self, path: &[u8]) -> Result<Inode> {
         self.walk(&Self::parts(path)?)
+    }
+
+    /// Returns the absolute path of a directory, unless it was removed.
+    pub(crate) fn path_of(&self, directory: Inode) -> Result<Vec<u8>> {
+        self.directory(directory)?;
+        let mut todo = vec![(ROOT, Vec::new())];
+        while let Some((inode, path)) = todo.pop() {
+            if inode == directory {
+                return Ok(if inode == ROOT { b"/".to_vec() } else { path });
+            }
+            let below = self.names(inode)?.filter(|(_, inode)| self.is_directory(*inode));
+            todo.extend(below.map(|(name, inode)| (inode, [&path, &b"/"[..], name].concat())));
+        }
+        Err(Errno(libc::ENOENT))
+    }
+
+    /// Adds the missing directories of a path as if the disk had always had them.
+    pub(crate) fn provide_directory(&mut self, path: &[u8]) -> Result<Inode> {
+        Self::parts(path)?.into_iter().try_fold(ROOT, |parent, name| {
+            self.lookup(parent, name).or_else(|_| {
+                let inode = self.nodes.len();
+                let parent = self.directory_mut(parent)?;
+                parent.names.insert(name.to_vec(), inode);
+                parent.durable.insert(name.to_vec(), inode);
+                self.nodes.push(Node::Directory(Directory::default()));
+                Ok(inode)
+            })
+        })
     }
 
     fn walk(&self, parts: &[&[u8]]) -> Result<Inode> {
@@ -262,6 +306,10 @@ impl Disk {
         let (from_parent, from_name) = self.parent(from)?;
         let (to_parent, to_name) = self.parent(to)?;
         let inode = self.lookup(from_parent, from_name)?;
+        let (from_parts, to_parts) = (Self::parts(from)?, Self::parts(to)?);
+        if to_parts.len() > from_parts.len() && to_parts.starts_with(&from_parts) {
+            return Err(Errno::INVAL);
+        }
         if let Some(replaced) = self.directory(to_parent)?.names.get(to_name).copied() {
             match (self.is_directory(inode), self.is_directory(replaced)) {
                 _ if replaced == inode => return Ok(()),

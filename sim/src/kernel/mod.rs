@@ -9,6 +9,7 @@ pub(crate) mod datagrams;
 pub(crate) mod disk;
 pub(crate) mod epoll;
 pub(crate) mod net;
+pub(crate) mod switches;
 
 use crate::random::Random;
 use crate::trace::{Call, Event, Trace};
@@ -18,13 +19,14 @@ use disk::{Disk, Inode, Loss};
 use epoll::{Counter, Epoll};
 use net::{Connection, ConnectionId, Link, Listener, Segment};
 use slab::Slab;
-use squall_fiber::lock::{Guard, Lock};
-use squall_fiber::{Wake, Waker};
+use squall_fiber::{JoinHandle, Wake, Waker};
 use squall_hook::{Errno, OsExtension, Result};
+use squall_hook_world::{StateGuard, StateLock};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
+use switches::{Delays, Switches};
 
 /// Far above all real descriptors, so that the two ranges never overlap.
 pub(crate) const FIRST_FD: RawFd = 1 << 30;
@@ -117,6 +119,23 @@ pub(crate) enum Kind {
     Directory(Inode),
     Epoll(Epoll),
     Counter(Counter),
+    Device(Device),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Device {
+    Null,
+    Random,
+}
+
+impl Device {
+    pub(crate) fn at(path: &[u8]) -> Option<Self> {
+        match path {
+            b"/dev/null" => Some(Self::Null),
+            b"/dev/random" | b"/dev/urandom" => Some(Self::Random),
+            _ => None,
+        }
+    }
 }
 
 impl Kind {
@@ -230,6 +249,19 @@ pub(crate) struct Process {
     waiters: Waiters,
     pub(crate) countdown: Option<Countdown>,
     pub(crate) random: Random,
+    pub(crate) working_directory: Vec<u8>,
+    /// The names that its threads have given themselves, by fiber id.
+    pub(crate) thread_names: BTreeMap<u64, String>,
+    /// The id of the fiber that waits for its main function. No report shows that fiber.
+    pub(crate) reaper: Option<u64>,
+    delays: Delays,
+}
+
+/// A thread that has not been joined or detached.
+pub(crate) struct Thread {
+    pub(crate) fiber: JoinHandle<usize>,
+    /// Its address is the `pthread_t`. To a function of glibc, zeroes are a thread that has ended.
+    pub(crate) control_block: Box<[u64; 512]>,
 }
 
 /// The calls that [`Process::kill_after`](crate::Process::kill_after) counts.
@@ -320,13 +352,22 @@ pub(crate) struct State {
     /// Panics and unsupported calls of programs.
     pub(crate) failures: Vec<String>,
     pub(crate) faults: BTreeMap<&'static str, u64>,
+    pub(crate) threads: BTreeMap<libc::pthread_t, Thread>,
+    /// `None` if fibers switch only at calls.
+    pub(crate) switches: Option<Switches>,
+    /// The run is ending, so the driver must not stop it.
+    pub(crate) is_ending: bool,
+    /// The call that began last.
+    call: Call,
 }
 
 /// The state that the processes, the driver and the scenario share.
 pub(crate) struct Kernel {
-    state: Lock<State>,
+    state: StateLock<State>,
     /// The `Instant` of true time 0.
     origin: Instant,
+    /// `std::env::temp_dir`. A disk has it as soon as a program uses a name in it.
+    pub(crate) temporary_directory: Vec<u8>,
 }
 
 impl Kernel {
@@ -354,11 +395,19 @@ impl Kernel {
             next_pair: 0,
             failures: Vec::new(),
             faults: BTreeMap::new(),
+            threads: BTreeMap::new(),
+            switches: None,
+            is_ending: false,
+            call: Call::Open,
         };
-        Self { state: Lock::new(state), origin: squall_hook_world::instant_at(UPTIME) }
+        Self {
+            state: StateLock::new(state),
+            origin: squall_hook_world::instant_at(UPTIME),
+            temporary_directory: std::env::temp_dir().into_os_string().into_encoded_bytes(),
+        }
     }
 
-    pub(crate) fn lock(&self) -> Guard<'_, State> {
+    pub(crate) fn lock(&self) -> StateGuard<'_, State> {
         self.state.lock()
     }
 
@@ -405,21 +454,34 @@ impl State {
     pub(crate) fn advance(&mut self, to: u64) {
         let nanos = to.saturating_sub(self.now);
         self.now += nanos;
+        if self.switches.is_some() {
+            self.end_start_ups();
+        }
         self.record_world(Event::Sleep { nanos });
     }
 
     /// Draws the next fiber to run.
     pub(crate) fn pick(&mut self, runnable: usize) -> usize {
+        if self.switches.is_some() {
+            self.now += switches::TURN_COST;
+        }
         let index = self.random.schedule.index(runnable);
         self.record_world(Event::Pick { runnable, index });
         index
     }
 
     /// Charges the cost of a call. Returns whether the fiber should yield.
-    pub(crate) fn begin_call(&mut self) -> bool {
+    pub(crate) fn begin_call(&mut self, call: Call) -> bool {
+        self.call = call;
         self.now += CALL_COST;
         let preemption = self.conditions.preemption;
         preemption > 0.0 && self.random.schedule.chance(preemption)
+    }
+
+    /// Whether this call would kill the process.
+    pub(crate) fn is_last_call(&self, process: ProcessId, call: Call) -> bool {
+        let countdown = self.processes[process].countdown;
+        countdown.is_some_and(|countdown| countdown.left == 0 && countdown.of.has(call))
     }
 
     /// Advances the process's countdown. Returns true if that killed the process.
@@ -535,6 +597,13 @@ impl State {
         *self.faults.entry(fault).or_default() += 1;
     }
 
+    /// Fails the run because of an unsupported call, and returns the call's error.
+    pub(crate) fn refuse(&mut self, process: ProcessId, call: &str) -> Errno {
+        let host = &self.hosts[self.processes[process].host].name;
+        self.failures.push(format!("a program on {host} made an unsupported call: {call}"));
+        Errno(libc::ENOSYS)
+    }
+
     // Hosts.
 
     pub(crate) fn add_host(&mut self, name: &str) -> HostId {
@@ -580,8 +649,17 @@ impl State {
             waiters: Waiters::default(),
             countdown: None,
             random: Random::new(self.seed, &format!("process {id}")),
+            working_directory: b"/".to_vec(),
+            thread_names: BTreeMap::new(),
+            reaper: None,
+            delays: Delays::StartingUp,
         });
         id
+    }
+
+    /// Lists the extensions that identify the fibers of all processes.
+    pub(crate) fn extensions(&self) -> Vec<&'static OsExtension> {
+        self.processes.iter().filter_map(|process| process.extension).collect()
     }
 
     pub(crate) fn set_state(&mut self, process: ProcessId, state: ProcessState) {
@@ -660,7 +738,11 @@ impl State {
     }
 
     #[inline]
-    pub(crate) fn object_id(&self, process: ProcessId, fd: RawFd) -> Result<ObjectId> {
+    pub(crate) fn object_id(&mut self, process: ProcessId, fd: RawFd) -> Result<ObjectId> {
+        if (0..FIRST_FD).contains(&fd) {
+            let call = format!("{:?} on descriptor {fd}, which is the real machine's", self.call);
+            return Err(self.refuse(process, &call));
+        }
         let place = usize::try_from(fd.wrapping_sub(FIRST_FD)).map_err(|_| Errno::BADF)?;
         self.processes[process].fds.get(place).copied().flatten().ok_or(Errno::BADF)
     }
@@ -684,7 +766,7 @@ impl State {
         }
         let Object { kind, options, .. } = self.objects.remove(id);
         match kind {
-            Kind::Socket { .. } | Kind::Directory(_) => {}
+            Kind::Socket { .. } | Kind::Device(_) => {}
             Kind::Epoll(mut epoll) => epoll.waiters.wake(),
             Kind::Counter(mut counter) => counter.waiters.wake(),
             Kind::Datagrams(mut socket) => {
@@ -702,7 +784,9 @@ impl State {
                 let abortive = options.get(&(libc::SOL_SOCKET, libc::SO_LINGER)) == Some(&0);
                 self.close_end(id, side, abortive);
             }
-            Kind::File(OpenFile { inode, .. }) => self.unlock_everywhere(id, inode),
+            Kind::File(OpenFile { inode, .. }) | Kind::Directory(inode) => {
+                self.unlock_everywhere(id, inode)
+            }
         }
     }
 
@@ -712,7 +796,9 @@ impl State {
     pub(crate) fn readiness(&mut self, process: ProcessId, fd: RawFd) -> (i16, Option<Queue>) {
         let Ok(id) = self.object_id(process, fd) else { return (libc::POLLNVAL, None) };
         match &self.objects[id].kind {
-            Kind::File(_) | Kind::Directory(_) => (libc::POLLIN | libc::POLLOUT, None),
+            Kind::File(_) | Kind::Directory(_) | Kind::Device(_) => {
+                (libc::POLLIN | libc::POLLOUT, None)
+            }
             Kind::Epoll(_) => (0, Some(Queue::Object(id))),
             Kind::Counter(counter) => {
                 let readable = if counter.value > 0 { libc::POLLIN } else { 0 };
@@ -905,8 +991,8 @@ impl State {
     ) -> Attempt<()> {
         let host = self.processes[process].host;
         let id = self.object_id(process, fd)?;
-        let Kind::File(OpenFile { inode, .. }) = self.objects[id].kind else {
-            return Err(Errno::BADF.into());
+        let Some(inode) = self.objects[id].kind.inode() else {
+            return Err(self.refuse(process, "flock of a socket or device").into());
         };
         let exclusive = match operation & !libc::LOCK_NB {
             libc::LOCK_UN => {
@@ -953,6 +1039,8 @@ impl State {
         self.objects.clear();
         self.connections.clear();
         self.listeners.clear();
+        self.threads.clear();
+        self.switches = None;
     }
 }
 

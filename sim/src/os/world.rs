@@ -1,22 +1,35 @@
 //! The calls that are hooked only in a simulation: clocks, randomness, name resolution, and the
 //! management of files and sockets. `os.rs` has the calls that move data and wait.
 
-use super::{ProcessOs, WaitMode, content_of, decode_timeval, fill};
+use super::{FdKind, ProcessOs, WaitMode, content_of, decode_timeval, fill};
 use crate::kernel::address::Address;
 use crate::kernel::datagrams::Datagrams;
 use crate::kernel::epoll::{Counter, Epoll};
-use crate::kernel::{Kind, OpenFile, ProcessState, State};
+use crate::kernel::{Device, Kind, OpenFile, ProcessState, State, Thread};
 use crate::trace::{Call, digest};
 use core::ffi::{CStr, c_int};
 use core::mem::MaybeUninit;
-use squall_fiber::{Current, WaitKind};
+use core::sync::atomic::AtomicU32;
+use squall_fiber::{Builder, Current, WaitKind};
 use squall_hook::{
     AddressMut, Buffer, BufferMut, DirectoryEntry, Errno, FileName, FileStatus, Result, World,
 };
+use squall_hook_world::{real, traps};
 use std::ffi::CString;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::RawFd;
 use std::time::Duration;
+
+/// The permissions that a new file or directory does not get.
+const UMASK: u32 = 0o022;
+
+/// Summarises the argument of a call for the trace.
+fn about(file: FileName<'_>) -> u64 {
+    match file {
+        FileName::Path(path) => digest(path.to_bytes()),
+        FileName::Descriptor(fd) => fd as u64,
+    }
+}
 
 impl World for ProcessOs {
     /// Never yields: callers may hold a raw lock.
@@ -100,7 +113,10 @@ impl World for ProcessOs {
     }
 
     fn bind(&self, current: Current<'_>, fd: RawFd, address: &[u8]) -> Result<()> {
-        let bind = |state: &mut State| state.bind(self.id, fd, Address::decode(address)?);
+        let bind = |state: &mut State| {
+            let address = self.address(state, address)?;
+            state.bind(self.id, fd, address)
+        };
         self.call(current, Call::Bind, fd as u64, bind, |()| 0)
     }
 
@@ -257,6 +273,9 @@ impl World for ProcessOs {
                 (libc::SOL_SOCKET, libc::SO_SNDTIMEO) => {
                     object.send_timeout = decode_timeval(value)?
                 }
+                (libc::IPPROTO_IP, libc::IP_ADD_MEMBERSHIP) => {
+                    return Err(state.refuse(self.id, "setsockopt with IP_ADD_MEMBERSHIP"));
+                }
                 (libc::SOL_SOCKET, libc::SO_LINGER) => {
                     // `struct linger` has two ints: `l_onoff` and `l_linger`.
                     let is_on = value.get(..4).is_some_and(|bytes| bytes != [0; 4]);
@@ -292,9 +311,17 @@ impl World for ProcessOs {
         self.call(current, Call::Control, request, control, |()| 0)
     }
 
-    fn open(&self, current: Current<'_>, path: &CStr, flags: c_int, _: u32) -> Result<RawFd> {
+    fn open(&self, current: Current<'_>, path: &CStr, flags: c_int, mode: u32) -> Result<RawFd> {
         let path = path.to_bytes();
         let open = |state: &mut State| {
+            let path = &self.locate(state, path);
+            if let Some(device) = Device::at(path) {
+                return Ok(state.install(self.id, Kind::Device(device), false));
+            }
+            if (flags & libc::O_TMPFILE) == libc::O_TMPFILE {
+                // As on file systems without it. Callers then create a name and remove it.
+                return Err(Errno(libc::EOPNOTSUPP));
+            }
             let now = state.now;
             let disk = &mut state.hosts[self.host].disk;
             let writable = (flags & libc::O_ACCMODE) != libc::O_RDONLY;
@@ -304,7 +331,9 @@ impl World for ProcessOs {
                 }
                 Ok(inode) => inode,
                 Err(Errno(libc::ENOENT)) if (flags & libc::O_CREAT) != 0 => {
-                    disk.create_file(path, now)?
+                    let inode = disk.create_file(path, now)?;
+                    disk.set_mode(inode, mode & !UMASK);
+                    inode
                 }
                 Err(errno) => return Err(errno),
             };
@@ -326,38 +355,31 @@ impl World for ProcessOs {
     }
 
     fn status(&self, current: Current<'_>, file: FileName<'_>) -> Result<FileStatus> {
-        let about = match file {
-            FileName::Path(path) => digest(path.to_bytes()),
-            FileName::Descriptor(fd) => fd as u64,
+        let without_inode = |mode| FileStatus { inode: 0, mode, size: 0, modified: Duration::ZERO };
+        let is_device = match file {
+            FileName::Path(path) => Device::at(path.to_bytes()).is_some(),
+            FileName::Descriptor(0..=libc::STDERR_FILENO) => true,
+            FileName::Descriptor(fd) => matches!(self.kind(fd), FdKind::Device(_)),
         };
         let query = |state: &mut State| {
-            let inode = match file {
-                FileName::Path(path) => state.hosts[self.host].disk.find(path.to_bytes())?,
-                FileName::Descriptor(fd) => match state.object(self.id, fd)?.kind.inode() {
-                    Some(inode) => inode,
-                    None => {
-                        let (mode, modified) = (libc::S_IFSOCK | 0o777, Duration::ZERO);
-                        return Ok(FileStatus { inode: 0, mode, size: 0, modified });
-                    }
-                },
+            if is_device {
+                return Ok(without_inode(libc::S_IFCHR | 0o666));
+            }
+            let Some(inode) = self.inode(state, file)? else {
+                return Ok(without_inode(libc::S_IFSOCK | 0o777));
             };
             let wall = state.wall_clock(self.host);
             let now = state.now;
             let disk = &state.hosts[self.host].disk;
-            let mode = if disk.is_directory(inode) {
-                libc::S_IFDIR | 0o755
-            } else {
-                libc::S_IFREG | 0o644
-            };
             let modified = wall.saturating_sub(Duration::from_nanos(now - disk.modified(inode)));
             Ok(FileStatus {
                 inode: inode as u64 + 1,
-                mode,
+                mode: disk.mode(inode),
                 size: disk.length(inode) as u64,
                 modified,
             })
         };
-        self.call(current, Call::Status, about, query, |status| status.size)
+        self.call(current, Call::Status, about(file), query, |status| status.size)
     }
 
     fn read_at(
@@ -424,25 +446,38 @@ impl World for ProcessOs {
 
     fn rename(&self, current: Current<'_>, from: &CStr, to: &CStr) -> Result<()> {
         let (from, to) = (from.to_bytes(), to.to_bytes());
-        let rename = |state: &mut State| self.host_of(state).disk.rename(from, to);
+        let rename = |state: &mut State| {
+            let (from, to) = (self.locate(state, from), self.locate(state, to));
+            self.host_of(state).disk.rename(&from, &to)
+        };
         self.call(current, Call::Rename, digest(from) ^ digest(to).rotate_left(1), rename, |()| 0)
     }
 
     fn remove_file(&self, current: Current<'_>, path: &CStr) -> Result<()> {
         let path = path.to_bytes();
-        let remove = |state: &mut State| self.host_of(state).disk.remove(path, false);
+        let remove = |state: &mut State| {
+            let path = self.locate(state, path);
+            self.host_of(state).disk.remove(&path, false)
+        };
         self.call(current, Call::Remove, digest(path), remove, |()| 0)
     }
 
     fn remove_directory(&self, current: Current<'_>, path: &CStr) -> Result<()> {
         let path = path.to_bytes();
-        let remove = |state: &mut State| self.host_of(state).disk.remove(path, true);
+        let remove = |state: &mut State| {
+            let path = self.locate(state, path);
+            self.host_of(state).disk.remove(&path, true)
+        };
         self.call(current, Call::Remove, digest(path), remove, |()| 0)
     }
 
-    fn create_directory(&self, current: Current<'_>, path: &CStr, _: u32) -> Result<()> {
+    fn create_directory(&self, current: Current<'_>, path: &CStr, mode: u32) -> Result<()> {
         let path = path.to_bytes();
-        let create = |state: &mut State| self.host_of(state).disk.create_directory(path).map(drop);
+        let create = |state: &mut State| {
+            let path = self.locate(state, path);
+            let disk = &mut self.host_of(state).disk;
+            disk.create_directory(&path).map(|inode| disk.set_mode(inode, mode & !UMASK))
+        };
         self.call(current, Call::MakeDirectory, digest(path), create, |()| 0)
     }
 
@@ -479,10 +514,104 @@ impl World for ProcessOs {
     }
 
     fn refuse(&self, current: Current<'_>, call: &'static str) -> Errno {
+        if call == "copy_file_range" {
+            // As between two file systems. Every caller then reads and writes.
+            return Errno(libc::EXDEV);
+        }
         let mut state = self.gate(current);
         self.trace(&mut state, Call::Refused, digest(call.as_bytes()), Ok(0));
-        let host = state.hosts[self.host].name.clone();
-        state.failures.push(format!("a program on {host} made an unsupported call: {call}"));
-        Errno(libc::ENOSYS)
+        state.refuse(self.id, call)
+    }
+
+    fn preempt(&self, current: Current<'_>) {
+        if self.has_switches && current.is_preemptible() && !traps::is_walking() {
+            self.draw_switch(current);
+        }
+    }
+
+    fn spin(&self, current: Current<'_>) {
+        if self.has_switches {
+            self.count_spin(current);
+        }
+    }
+
+    /// A check has a process of its own, and so no other threads.
+    fn outwaits(&self, word: &AtomicU32, expected: u32) -> bool {
+        !self.has_switches && real::outwait_static_mutex(word, expected)
+    }
+
+    fn spawn_thread(
+        &self,
+        current: Current<'_>,
+        stack_bytes: usize,
+        main: Box<dyn FnOnce() -> usize + Send>,
+    ) -> Result<libc::pthread_t> {
+        self.call(current, Call::Thread, 0, |_| Ok(()), |()| 0)?;
+        // The fiber inherits the extension, so it belongs to this process.
+        let fiber = Builder::new().stack_bytes(stack_bytes).spawn(main);
+        let thread = Thread { fiber, control_block: Box::new([0; 512]) };
+        let id = thread.control_block.as_ptr() as libc::pthread_t;
+        self.kernel.lock().threads.insert(id, thread);
+        Ok(id)
+    }
+
+    fn join_thread(&self, current: Current<'_>, id: libc::pthread_t) -> Result<usize> {
+        let Some(thread) = self.kernel.lock().threads.remove(&id) else {
+            return Err(self.refuse(current, "pthread_join of a thread outside the simulation"));
+        };
+        let value = thread.fiber.join().unwrap_or_default();
+        drop(self.gate(current));
+        Ok(value)
+    }
+
+    fn detach_thread(&self, _: Current<'_>, id: libc::pthread_t) -> bool {
+        let thread = self.kernel.lock().threads.remove(&id);
+        thread.is_some()
+    }
+
+    fn name_thread(&self, current: Current<'_>, name: &[u8]) {
+        let name = String::from_utf8_lossy(name).into_owned();
+        self.kernel.lock().processes[self.id].thread_names.insert(current.id(), name);
+    }
+
+    fn path_of(&self, _: Current<'_>, fd: RawFd) -> Result<CString> {
+        let mut state = self.kernel.lock();
+        let path = if fd == libc::AT_FDCWD {
+            state.processes[self.id].working_directory.clone()
+        } else {
+            let inode = self.inode(&mut state, FileName::Descriptor(fd))?;
+            state.hosts[self.host].disk.path_of(inode.ok_or(Errno(libc::ENOTDIR))?)?
+        };
+        CString::new(path).map_err(|_| Errno::INVAL)
+    }
+
+    fn change_directory(&self, current: Current<'_>, path: &CStr) -> Result<()> {
+        let change = |state: &mut State| {
+            let path = self.locate(state, path.to_bytes());
+            let disk = &state.hosts[self.host].disk;
+            state.processes[self.id].working_directory = disk.path_of(disk.find(&path)?)?;
+            Ok(())
+        };
+        self.call(current, Call::ChangeDirectory, digest(path.to_bytes()), change, |()| 0)
+    }
+
+    fn set_mode(&self, current: Current<'_>, file: FileName<'_>, mode: u32) -> Result<()> {
+        let set = |state: &mut State| {
+            if let Some(inode) = self.inode(state, file)? {
+                self.host_of(state).disk.set_mode(inode, mode);
+            }
+            Ok(())
+        };
+        self.call(current, Call::SetMode, about(file), set, |()| mode.into())
+    }
+
+    fn rename_to_new(&self, current: Current<'_>, from: &CStr, to: &CStr) -> Result<()> {
+        let (from, to) = (from.to_bytes(), to.to_bytes());
+        let rename = |state: &mut State| {
+            let (from, to) = (self.locate(state, from), self.locate(state, to));
+            let disk = &mut self.host_of(state).disk;
+            if disk.find(&to).is_ok() { Err(Errno(libc::EEXIST)) } else { disk.rename(&from, &to) }
+        };
+        self.call(current, Call::Rename, digest(from) ^ digest(to).rotate_left(1), rename, |()| 0)
     }
 }

@@ -1,8 +1,13 @@
 //! Tests of the simulated operating system, in one program to save link time.
 
+mod checks;
 mod event_loops;
+mod files;
 mod groups;
 mod linearizability;
 mod old_names;
 mod page_cache;
+mod races;
+mod stalls;
 mod system_calls;
+mod threads;

@@ -481,13 +481,13 @@ fn clocks_can_be_wrong() {
 #[test]
 fn unsupported_calls_and_panics_fail_the_run() {
     let outcome = Simulation::new(1).run(|world| {
-        let program = world.add_host("node").start("threads", || {
-            assert!(std::thread::Builder::new().spawn(|| ()).is_err());
+        let program = world.add_host("node").start("links", || {
+            assert!(std::os::unix::fs::symlink("/a", "/b").is_err());
         });
         program.wait()
     });
     assert_eq!(outcome.result, Ok(Exit::Returned));
-    assert!(outcome.failures[0].contains("pthread_create"), "{:?}", outcome.failures);
+    assert!(outcome.failures[0].contains("symlink"), "{:?}", outcome.failures);
 
     let outcome = Simulation::new(1)
         .run(|world| world.add_host("node").start("bad", || panic!("on purpose")).wait());
