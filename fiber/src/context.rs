@@ -2,9 +2,8 @@
 //!
 //! With private TLS, `CURRENT` lies in the fiber's block and is written once. With shared TLS it
 //! lies in the worker's block and is written before each switch. It is null outside a fiber.
-//!
-//! A forked child has no workers, so its only thread continues as a plain thread.
 
+pub(crate) use crate::child::{install_fork_handler, is_forked_child};
 use crate::fiber::{Current, Inner};
 use crate::reference::FiberRef;
 use crate::scheduler::Shared;
@@ -12,38 +11,12 @@ use crate::worker::Worker;
 use core::cell::Cell;
 use core::mem::ManuallyDrop;
 use core::ptr;
-use core::sync::atomic::{AtomicBool, Ordering};
 
 thread_local! {
     static CURRENT: Cell<*const Inner> = const { Cell::new(ptr::null()) };
     /// Set on worker threads; in a private-TLS fiber it is never set.
     static WORKER: Cell<(*const Shared, *const Worker)> =
         const { Cell::new((ptr::null(), ptr::null())) };
-}
-
-static IS_FORKED_CHILD: AtomicBool = AtomicBool::new(false);
-
-/// Whether the process was forked from one with a scheduler, whose epoll instances it must not use.
-#[inline]
-pub fn is_forked_child() -> bool {
-    IS_FORKED_CHILD.load(Ordering::Relaxed)
-}
-
-/// # Safety
-/// The caller is the only thread of a forked child.
-pub(crate) unsafe extern "C" fn in_child() {
-    IS_FORKED_CHILD.store(true, Ordering::Relaxed);
-    if let Some(carrier) = with_current(|current| current.map(|current| current.carrier())) {
-        // SAFETY: this is the child's only thread.
-        unsafe { crate::tls::keep_carrier(carrier) };
-    }
-    set_current(ptr::null());
-    set_worker(ptr::null(), ptr::null());
-}
-
-pub(crate) fn install_fork_handler() {
-    // SAFETY: the handler takes no lock. Without memory the call fails and forks go undetected.
-    unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
 }
 
 /// Calls `f` with the running fiber, if any. Costs one thread-local read.

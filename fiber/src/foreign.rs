@@ -201,7 +201,7 @@ pub unsafe fn finish_thread() {
 /// The caller is the only thread of a forked child.
 pub unsafe fn after_fork() {
     // SAFETY: by the contract.
-    unsafe { crate::context::in_child() };
+    unsafe { crate::child::after_fork() };
 }
 
 /// Whether the caller runs inside `dlopen`, `dlclose` or `dl_iterate_phdr`.

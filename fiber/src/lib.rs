@@ -46,6 +46,8 @@ mod arena;
 mod asymmetric_fence;
 mod backtrace;
 mod blocking;
+#[doc(hidden)]
+pub mod child;
 mod completion;
 mod context;
 mod coroutine;
@@ -102,7 +104,8 @@ mod worker;
 pub use advice::Advice;
 pub use backtrace::{Backtrace, Frame};
 pub use blocking::{Lane, run_blocking};
-pub use context::{in_fiber, is_forked_child, with_current};
+pub use child::is_forked_child;
+pub use context::{in_fiber, with_current};
 pub use dedicated::DedicateError;
 pub use driver::{Driver, Unpark};
 pub use dump::{Dump, FiberInfo, FiberState, dump, dump_on_signal, fibers};

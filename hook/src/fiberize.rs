@@ -47,6 +47,13 @@ pub unsafe fn writer_needs_kernel_id(rwlock: *mut libc::pthread_rwlock_t) -> boo
     unsafe { RwLock::new(rwlock, Mode::Write) }.scope() == Scope::Owned
 }
 
+pub use crate::symbols::clones::CloneFlags;
+
+/// Whether the system call ties an object to the calling thread.
+pub fn binds_caller(number: c_long, mut arguments: [c_long; 6]) -> bool {
+    per_thread::binds_caller(number, &mut arguments)
+}
+
 /// Whether the system call changes state that the kernel keeps for the calling thread.
 pub fn changes_caller(number: c_long, mut arguments: [c_long; 6]) -> bool {
     per_thread::changes_caller(number, &mut arguments)

@@ -1,9 +1,11 @@
-//! Which system calls change the calling thread alone, and what a fiber does before them: it moves
-//! to a thread of its own, or the call fails with EPERM and a message. For `symbols/`.
+//! Which system calls change the calling thread alone or tie an object to it, and what a fiber does
+//! before them: it moves to a thread of its own, or the call fails with EPERM and a message. For
+//! `symbols/`.
 
 use crate::errno::{Errno, Result};
 use core::ffi::{c_int, c_long};
-use squall_fiber::{Current, with_current};
+use squall_fiber::{Current, DedicateError, with_current};
+use squall_iomanager::ring;
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,9 +14,33 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// # Errors
 /// `EPERM` if it cannot have one. Standard error gets the reason, once in a process.
 pub(crate) fn isolate(current: Current<'_>, call: &'static str) -> Result<()> {
+    leave_worker(current, call, Current::isolate)
+}
+
+/// As [`isolate`], for state that new threads do not inherit.
+pub(crate) fn dedicate(current: Current<'_>, call: &'static str) -> Result<()> {
+    leave_worker(current, call, Current::dedicate_thread)
+}
+
+/// Keeps the fiber on one thread from now on. A fiber that cannot have its own keeps its worker.
+///
+/// # Errors
+/// As for [`isolate`], if the system refuses a thread.
+pub(crate) fn bind(current: Current<'_>, call: &'static str) -> Result<()> {
+    leave_worker(current, call, |current| match current.dedicate_thread() {
+        Err(DedicateError::BoundToWorker | DedicateError::InSignalHandler) => Ok(()),
+        result => result,
+    })
+}
+
+fn leave_worker<'a>(
+    current: Current<'a>,
+    call: &'static str,
+    leave: fn(Current<'a>) -> core::result::Result<(), DedicateError>,
+) -> Result<()> {
     static HAS_REFUSED: AtomicBool = AtomicBool::new(false);
     crate::in_world_or(|current, world| Err(world.refuse(current, call)), || Ok(()))?;
-    current.isolate().map_err(|reason| {
+    leave(current).map_err(|reason| {
         if !HAS_REFUSED.swap(true, Ordering::Relaxed) {
             let _ = writeln!(
                 std::io::stderr(),
@@ -37,8 +63,41 @@ pub(crate) fn prepare(
         Some(current) if changes_caller(number, &mut arguments) => {
             isolate(current, call).map(|()| arguments)
         }
+        Some(current) if binds_caller(number, &mut arguments) && !ring::is_calling_kernel() => {
+            bind(current, call).map(|()| arguments)
+        }
         _ => Ok(arguments),
     })
+}
+
+/// Whether the system call uses something of the calling thread that new threads do not inherit.
+pub(crate) fn binds_caller(number: c_long, arguments: &mut [c_long; 6]) -> bool {
+    const PERF_FLAG_PID_CGROUP: c_long = 4;
+    match number {
+        // A ring may accept only one thread, and a request ends with the thread that submitted it.
+        libc::SYS_io_uring_setup
+        | libc::SYS_io_uring_enter
+        | libc::SYS_io_uring_register
+        | libc::SYS_set_robust_list
+        | libc::SYS_set_tid_address
+        | libc::SYS_rseq => true,
+        libc::SYS_perf_event_open => {
+            (arguments[4] & PERF_FLAG_PID_CGROUP) == 0 && names_caller(&mut arguments[1])
+        }
+        _ => names_keyring(number, arguments, libc::KEY_SPEC_THREAD_KEYRING),
+    }
+}
+
+fn names_keyring(number: c_long, arguments: &[c_long; 6], keyring: c_int) -> bool {
+    let places: &[usize] = match (number, arguments[0] as u32) {
+        (libc::SYS_add_key, _) => &[4],
+        (libc::SYS_request_key, _) => &[3],
+        (libc::SYS_keyctl, libc::KEYCTL_LINK | libc::KEYCTL_GET_PERSISTENT) => &[1, 2],
+        (libc::SYS_keyctl, libc::KEYCTL_SEARCH) => &[1, 4],
+        (libc::SYS_keyctl, _) => &[1],
+        _ => &[],
+    };
+    places.iter().any(|place| arguments[*place] as c_int == keyring)
 }
 
 pub(crate) fn changes_caller(number: c_long, arguments: &mut [c_long; 6]) -> bool {
@@ -63,7 +122,13 @@ pub(crate) fn changes_caller(number: c_long, arguments: &mut [c_long; 6]) -> boo
         libc::SYS_seccomp => {
             matches!(first as u32, libc::SECCOMP_SET_MODE_STRICT | libc::SECCOMP_SET_MODE_FILTER)
         }
-        libc::SYS_keyctl => first as u32 == libc::KEYCTL_JOIN_SESSION_KEYRING,
+        libc::SYS_keyctl if KEYRING_SETTERS.contains(&(first as u32)) => true,
+        // The first use creates it for the caller and its later threads.
+        _ if names_keyring(number, arguments, libc::KEY_SPEC_PROCESS_KEYRING) => true,
+        #[cfg(target_arch = "x86_64")]
+        libc::SYS_iopl | libc::SYS_ioperm => true,
+        #[cfg(target_arch = "x86_64")]
+        libc::SYS_arch_prctl => matches!(first, ARCH_SET_GS | ARCH_SET_CPUID),
         libc::SYS_prctl if first == libc::PR_CAP_AMBIENT => second != libc::PR_CAP_AMBIENT_IS_SET,
         libc::SYS_prctl => THREAD_OPTIONS.contains(&first),
         libc::SYS_sched_setaffinity
@@ -86,6 +151,16 @@ fn names_caller(thread_id: &mut c_long) -> bool {
     }
     *thread_id as c_int == 0
 }
+
+const KEYRING_SETTERS: [u32; 3] = [
+    libc::KEYCTL_JOIN_SESSION_KEYRING,
+    libc::KEYCTL_SET_REQKEY_KEYRING,
+    libc::KEYCTL_ASSUME_AUTHORITY,
+];
+#[cfg(target_arch = "x86_64")]
+const ARCH_SET_GS: c_int = 0x1001;
+#[cfg(target_arch = "x86_64")]
+const ARCH_SET_CPUID: c_int = 0x1012;
 
 /// The options of `prctl` that set an attribute of one thread.
 const THREAD_OPTIONS: [c_int; 16] = [

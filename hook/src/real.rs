@@ -21,6 +21,7 @@ pub(crate) fn next_symbol(name: &CStr) -> *mut c_void {
 macro_rules! real_functions {
     ($(fn $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
         $(
+            #[allow(non_snake_case, reason = "libc's own names")]
             mod $name {
                 use super::*;
 
@@ -58,7 +59,7 @@ macro_rules! real_functions {
             /// # Safety
             /// As for the libc function.
             #[inline(always)]
-            #[allow(clippy::too_many_arguments, reason = "libc's own signatures")]
+            #[allow(clippy::too_many_arguments, non_snake_case, reason = "libc's own signatures")]
             pub(crate) unsafe fn $name($($argument: $type),*) $(-> $result)? {
                 let function = $name::FUNCTION.load(Ordering::Relaxed);
                 #[cfg(not(fiberize))]
@@ -254,6 +255,10 @@ real_functions! {
     fn sysv_signal(signal: c_int, handler: usize) -> usize;
     fn sigset(signal: c_int, handler: usize) -> usize;
     fn sigaltstack(new: *const libc::stack_t, old: *mut libc::stack_t) -> c_int;
+    fn clone(routine: crate::symbols::clones::Routine, stack: *mut c_void, flags: c_int,
+        argument: *mut c_void, parent_id: *mut pid_t, tls: *mut c_void,
+        child_id: *mut pid_t) -> c_int;
+    fn _Fork() -> pid_t;
     fn nice(increment: c_int) -> c_int;
     fn pthread_detach(thread: pthread_t) -> c_int;
     fn pthread_getattr_np(thread: pthread_t, attributes: *mut libc::pthread_attr_t) -> c_int;

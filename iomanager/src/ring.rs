@@ -148,6 +148,15 @@ pub unsafe fn write(
     Some(unsafe { (&raw const (*address).result).read_volatile() })
 }
 
+/// Whether the caller's system call is for the worker's own ring, and not for one of the program.
+#[doc(hidden)]
+pub fn is_calling_kernel() -> bool {
+    squall_fiber::with_driver(|driver| {
+        let driver = driver.as_any().downcast_ref::<ReactorDriver>();
+        driver.is_some_and(|driver| driver.ring().try_borrow_mut().is_err())
+    }) == Some(true)
+}
+
 fn with_ring<R>(f: impl FnOnce(&ReactorDriver, &mut Ring) -> R) -> Option<R> {
     ReactorDriver::with_current(|driver| f(driver, &mut driver.ring().borrow_mut()))
 }

@@ -43,6 +43,7 @@ reasons! {
         Cancelled = "it is cancelled",
         OwnsLock = "it takes a lock whose owner the kernel or other processes must know",
         KernelState = "it uses state that the kernel keeps for each thread",
+        KernelObject = "it uses a ring, counter or other object of one kernel thread",
         CpuClock = "its CPU time is measured";
     BORROWED: Computes = "it computes for 10 ms without a wait",
         Blocks = "it blocks in a call without a hook",

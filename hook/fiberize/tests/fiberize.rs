@@ -106,6 +106,16 @@ fn stacks_of_the_program_are_untouched() {
 }
 
 #[test]
+fn cloned_children_are_plain_processes() {
+    check_scenarios("clones", &[]);
+}
+
+#[test]
+fn kernel_threads_keep_their_objects_and_end_with_the_fibers() {
+    check_scenarios("kernel_threads", &[]);
+}
+
+#[test]
 fn report_gives_reasons_and_counts() {
     let (_folder, program) = compile("threads", &[]);
     for (option, scenario, expected) in [

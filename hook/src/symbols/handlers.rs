@@ -42,12 +42,14 @@ fn install(
 ) -> sighandler_t {
     let Some(entry) = HANDLERS.get(signal as usize) else { return set(handler) };
     let dispatch = dispatch as Handler as sighandler_t;
-    let (previous, old) =
-        if [libc::SIG_DFL, libc::SIG_IGN, SIG_HOLD, libc::SIG_ERR, dispatch].contains(&handler) {
-            (entry.load(Ordering::Acquire), set(handler))
-        } else {
-            (entry.swap(handler, Ordering::AcqRel), set(dispatch))
-        };
+    let is_function =
+        ![libc::SIG_DFL, libc::SIG_IGN, SIG_HOLD, libc::SIG_ERR, dispatch].contains(&handler);
+    // A cloned child has no fibers, and may share the table with its parent.
+    let (previous, old) = if !is_function || squall_fiber::child::is_cloned_child() {
+        (entry.load(Ordering::Acquire), set(handler))
+    } else {
+        (entry.swap(handler, Ordering::AcqRel), set(dispatch))
+    };
     if old == dispatch { previous } else { old }
 }
 

@@ -4,6 +4,7 @@
 //! fiber, and a change first gives the fiber a thread of its own (`per_thread.rs`). The stack and
 //! the name are the fiber's.
 
+use super::clones::{self, CloneFlags};
 use crate::errno::{Errno, return_int};
 use crate::{per_thread, real};
 use core::cell::Cell;
@@ -101,6 +102,9 @@ pub(super) unsafe fn system_call(
     let has_name = second != 0 && squall_fiber::in_fiber();
     // SAFETY: by the contract.
     unsafe {
+        if let Some(flags) = CloneFlags::of(number, arguments) {
+            return clones::system_call(number, arguments, flags);
+        }
         match (number, first as c_int) {
             (libc::SYS_prctl, libc::PR_SET_NAME) if has_name => set_name(second as _).into(),
             (libc::SYS_prctl, libc::PR_GET_NAME) if has_name => get_name(second as _).into(),

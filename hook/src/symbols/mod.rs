@@ -8,6 +8,7 @@
 mod macros;
 
 mod aliases;
+pub(crate) mod clones;
 mod descriptors;
 mod disk;
 pub(crate) mod exit;
@@ -38,6 +39,7 @@ pub(crate) fn hooked() -> impl Iterator<Item = Symbol> {
         aliases: __close __connect __dup2 __fcntl __nanosleep __poll __poll_chk __ppoll_chk __read
             __read_chk __recv_chk __recvfrom_chk __sched_yield __select __send __sigsuspend __wait
             __waitpid __write;
+        clones: _Fork __clone clone vfork;
         descriptors: close close_range closefrom dup dup2 dup3 fclose fcntl fcntl64 freopen
             freopen64 ioctl pipe pipe2;
         disk: __open __open64 __open64_2 __open_2 __openat64_2 __openat_2 __pread64 __pread64_chk

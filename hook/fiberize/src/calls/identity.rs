@@ -3,7 +3,7 @@
 //! A query about a fiber goes to its carrier, or else to a thread with the workers' state. A change
 //! pins the fiber first.
 
-use super::{Call, Word, descriptors, error_of, fail, signals};
+use super::{Call, Word, bound, descriptors, error_of, fail, processes, signals};
 use crate::carrier::{Carrier, Spare};
 use crate::place::{self, Place};
 use crate::report::Reason;
@@ -12,6 +12,7 @@ use crate::{monitor, moves, runtime, sys};
 use core::ffi::{c_char, c_int};
 use core::sync::atomic::{AtomicBool, Ordering};
 use squall_fiber::is_forked_child;
+use squall_fiberize_hooks::fiberize::{CloneFlags, binds_caller, changes_caller};
 
 export! {
     syscall => |call| system_call(call, call.words[0], 1);
@@ -26,7 +27,8 @@ export! {
         => |call| system_call(call, libc::SYS_sched_getparam, 0);
     sched_setaffinity sched_setparam sched_setscheduler
         => |call| system_call(call, libc::SYS_sched_setparam, 0);
-    unshare setns capset ptrace => change_caller;
+    unshare setns capset pkey_alloc pkey_set => change_caller;
+    ptrace => bound::bind_caller;
     nice => |call| if call.int(0) == 0 { call.libc() } else { change_caller(call) };
 
     pthread_getaffinity_np pthread_getschedparam => |call| match live_fiber(call) {
@@ -107,7 +109,11 @@ fn measure(call: Call, own_clock: c_int) -> Word {
 }
 
 /// Calls `f` with the kernel's id for a thread. With a reason, a fiber is pinned first.
-fn with_kernel_id(id: c_int, reason: Option<Reason>, f: impl FnOnce(c_int) -> Word) -> Word {
+pub(super) fn with_kernel_id(
+    id: c_int,
+    reason: Option<Reason>,
+    f: impl FnOnce(c_int) -> Word,
+) -> Word {
     let thread = Thread::with_thread_id(id);
     if matches!(reason, Some(Reason::KernelState)) && (thread.is_some() || sys::is_own_thread(id)) {
         note_change(thread.as_deref());
@@ -146,6 +152,11 @@ fn system_call(call: Call, number: Word, first: usize) -> Word {
     }
     let own = Thread::current().filter(|_| !is_forked_child());
     let inner = Call { words: sys::padded(&call.words[first..]), ..call };
+    let arguments = sys::padded(&inner.words);
+    // SAFETY: the arguments are valid for the call.
+    if let Some(flags) = unsafe { CloneFlags::of(number, arguments) } {
+        return processes::start_clone(call, flags);
+    }
     let by_id = |index: usize, reason| {
         with_kernel_id(inner.int(index), reason, |id| call.with(first + index, id).libc())
     };
@@ -169,9 +180,15 @@ fn system_call(call: Call, number: Word, first: usize) -> Word {
         }
         (libc::SYS_tkill, _) => by_id(0, signal(1)),
         (libc::SYS_tgkill | libc::SYS_rt_tgsigqueueinfo, _) => by_id(1, signal(2)),
-        _ if squall_fiberize_hooks::fiberize::changes_caller(number, sys::padded(&inner.words)) => {
-            change_caller(call)
+        (libc::SYS_fcntl, _) if matches!(inner.int(1), bound::F_SETOWN_EX | bound::F_GETOWN_EX) => {
+            bound::owner(call, first + 1)
         }
+        (libc::SYS_perf_event_open, _) if Thread::with_thread_id(inner.int(1)).is_some() => {
+            by_id(1, Some(Reason::KernelObject))
+        }
+        (libc::SYS_rt_sigtimedwait | libc::SYS_rt_sigsuspend, _) => signals::pinned(call),
+        (libc::SYS_ptrace, _) => bound::bind_caller(call),
+        _ if changes_caller(number, arguments) => change_caller(call),
         (
             libc::SYS_sched_setaffinity | libc::SYS_sched_setparam | libc::SYS_sched_setscheduler,
             _,
@@ -184,6 +201,7 @@ fn system_call(call: Call, number: Word, first: usize) -> Word {
         | (libc::SYS_sched_getattr, _) => by_id(0, None),
         (libc::SYS_setpriority | libc::SYS_ioprio_set, _) => by_id(1, Some(Reason::KernelState)),
         (libc::SYS_getpriority | libc::SYS_ioprio_get, _) => by_id(1, None),
+        _ if binds_caller(number, arguments) => bound::bind_caller(call),
         _ => unhooked(call),
     }
 }

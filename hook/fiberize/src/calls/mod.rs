@@ -17,7 +17,8 @@ macro_rules! export {
             // SAFETY: the program calls the function as libc specifies it.
             let call = unsafe { Call::new(&$name::SYMBOL, [a, b, c, d, e, f, g, h]) };
             let handler: fn(Call) -> Word = $handler;
-            if super::processes::is_vfork_child() { call.libc() } else { handler(call) }
+            // Such a child has no fibers, and the hooks' tables describe its parent.
+            if squall_fiber::child::is_cloned_child() { call.libc() } else { handler(call) }
         }
     )+)*};
 }
@@ -34,7 +35,7 @@ macro_rules! export_frameless {
             extern "C" fn prepare(_: Word, second: Word) -> usize {
                 let (prepare, symbol): (fn(Word), _) = ($prepare, &$name::SYMBOL);
                 prepare(second);
-                symbol.address(&symbol.libc)
+                symbol.address(&symbol.hook)
             }
             prepare_and_jump!(prepare)
         }
@@ -62,6 +63,7 @@ macro_rules! symbol {
     };
 }
 
+mod bound;
 mod descriptors;
 mod futex;
 mod identity;

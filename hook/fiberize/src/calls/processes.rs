@@ -6,62 +6,41 @@ use super::{Call, Word};
 use crate::carrier::Spare;
 use crate::report::Reason;
 use crate::{moves, place, sys};
-use core::cell::Cell;
 use squall_fiber::foreign;
+use squall_fiberize_hooks::fiberize::CloneFlags;
 
 export! {
     fork __fork forkpty daemon posix_spawn posix_spawnp system popen wordexp
     execv execve execveat execvp execvpe fexecve => start;
+    clone __clone => |call| start_clone(call, CloneFlags(call.int(2)));
+    _Fork => |call| start_clone(call, CloneFlags(libc::SIGCHLD));
     setuid setgid seteuid setegid setreuid setregid setresuid setresgid setgroups initgroups
         => change_user;
 }
 
 export_frameless! {
-    execl execle execlp => |_| leave_worker();
-    vfork => |_| prepare_vfork();
-}
-
-#[derive(Clone, Copy)]
-struct Vfork {
-    parent: u32,
-    has_child_run: bool,
-}
-
-thread_local! {
-    static VFORK: Cell<Option<Vfork>> = const { Cell::new(None) };
-}
-
-/// Whether the caller shares its parent's memory but not its descriptors and handlers. It must
-/// bypass the hooks: its `close` would end the waits of the parent's fibers.
-#[inline(always)]
-pub(super) fn is_vfork_child() -> bool {
-    #[cold]
-    fn check(vfork: Vfork) -> bool {
-        let is_child = std::process::id() != vfork.parent;
-        // A signal handler of the parent may come here before the `vfork` itself.
-        if is_child || vfork.has_child_run {
-            VFORK.set(is_child.then_some(Vfork { has_child_run: true, ..vfork }));
-        }
-        is_child
-    }
-    VFORK.get().is_some_and(check)
+    execl execle execlp vfork => |_| leave_worker();
 }
 
 fn leave_worker() {
-    if !is_vfork_child() {
+    if !squall_fiber::child::is_cloned_child() {
         moves::borrow(Reason::Starts, Spare::take);
     }
 }
 
-fn prepare_vfork() {
-    leave_worker();
-    VFORK.set(Some(Vfork { parent: std::process::id(), has_child_run: false }));
-}
-
 pub(super) fn start(call: Call) -> Word {
-    VFORK.set(None);
     leave_worker();
     place::staying(|| call.libc())
+}
+
+/// Starts a child for which no fork handlers run. The hook marks it.
+pub(super) fn start_clone(call: Call, flags: CloneFlags) -> Word {
+    if !flags.runs_beside_caller() {
+        leave_worker();
+    } else if !moves::pin_caller(Reason::KernelObject) {
+        return super::fail(libc::EAGAIN);
+    }
+    place::staying(|| call.hook())
 }
 
 /// glibc signals every thread but the caller, which it knows by the thread pointer.

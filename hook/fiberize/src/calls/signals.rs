@@ -87,7 +87,7 @@ pub(super) fn change_mask(call: Call) -> Option<c_int> {
     Some(0)
 }
 
-fn pinned(call: Call) -> Word {
+pub(super) fn pinned(call: Call) -> Word {
     moves::pin_caller(Reason::Signals);
     call.libc()
 }

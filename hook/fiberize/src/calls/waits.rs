@@ -3,7 +3,7 @@
 //!
 //! `pthread_once` is not exported: its routine is the program's code, which must stay movable.
 
-use super::{Call, Word, error_of, fail, to_c11};
+use super::{Call, Word, bound, error_of, fail, to_c11};
 use crate::moves::{self, Handled};
 use crate::place::{self, Place};
 use crate::report::Reason;
@@ -30,6 +30,7 @@ export! {
         _ => call.libc(),
     };
     fcntl fcntl64 __fcntl => |call| match call.int(1) {
+        bound::F_SETOWN_EX | bound::F_GETOWN_EX => bound::owner(call, 1),
         libc::F_SETLKW => lock_file(call, libc::F_SETLK),
         libc::F_OFD_SETLKW => lock_file(call, libc::F_OFD_SETLK),
         _ => restartable(call),
