@@ -204,9 +204,8 @@ impl Lane {
             if let Some(job) = pool.jobs.pop_front() {
                 return Some(job);
             }
-            if pool.threads > pool.pending
-                && idle_time.is_some_and(|time| idle_since.elapsed() >= time)
-            {
+            let has_idled = idle_time.is_some_and(|time| idle_since.elapsed() >= time);
+            if pool.threads > pool.pending && (has_idled || crate::rest::is_on()) {
                 pool.threads -= 1;
                 return None;
             }
@@ -220,6 +219,14 @@ impl Pool {
     /// Calls without a thread.
     fn backlog(&self) -> usize {
         self.pending.saturating_sub(self.threads)
+    }
+}
+
+/// Makes the idle threads notice a rest.
+pub(crate) fn wake_all() {
+    for wakeups in &WAKEUPS {
+        wakeups.fetch_add(1, Ordering::Release);
+        sys::futex_wake(wakeups, u32::MAX >> 1);
     }
 }
 

@@ -50,6 +50,11 @@ fn process_id() -> i64 {
     unsafe { sys::raw_syscall(libc::SYS_getpid, [0; 6]) }
 }
 
+/// Whether a scheduler has started, in this process or before a fork.
+pub(crate) fn has_scheduler() -> bool {
+    HAS_SCHEDULER.load(Ordering::Relaxed)
+}
+
 /// Called before the first scheduler starts.
 pub(crate) fn install_fork_handler() {
     HAS_SCHEDULER.store(true, Ordering::Relaxed);
@@ -125,7 +130,7 @@ impl Cloning {
     pub unsafe fn end_in_child(self) {
         // SAFETY: the child has a copy of the mark, and is no fiber.
         unsafe { Self(ptr::null()).end() };
-        if HAS_SCHEDULER.load(Ordering::Relaxed) {
+        if has_scheduler() {
             STATE.fetch_or(CLONED, Ordering::Relaxed);
             context::set_worker(ptr::null(), ptr::null());
         }

@@ -28,6 +28,10 @@ pub trait Driver: Send + Any {
     /// Releases resources after the worker's last `poll`.
     fn close(&mut self);
 
+    /// Releases what belongs to the worker's thread, which is about to end. Unless
+    /// [`Driver::close`] follows, another thread continues with this driver.
+    fn leave_thread(&mut self) {}
+
     /// Reads the clock of the worker's timers. A simulation has its own.
     fn now(&self) -> Instant {
         Instant::now()

@@ -215,15 +215,8 @@ pub fn holds_loader_lock() -> bool {
 /// `f` does not unwind, and has captured no thread-local.
 #[inline(never)]
 pub unsafe fn as_kernel_thread(f: &mut dyn FnMut()) {
+    let Some(original) = tls::original_thread_pointer() else { return f() };
     let own = arch::thread_pointer();
-    // On its own thread the fiber may have replaced the list by which `tls` finds the pointer.
-    let of_carrier = crate::with_current(|current| {
-        let current = current.filter(|current| current.inner().dedicated.is_active.get())?;
-        // SAFETY: only reads the thread pointer.
-        let distance = current.carrier().wrapping_sub(unsafe { libc::pthread_self() });
-        Some(own.wrapping_add(distance as usize))
-    });
-    let Some(original) = of_carrier.or_else(tls::original_thread_pointer) else { return f() };
     // SAFETY: both blocks belong to this thread, and this function uses no thread-local.
     unsafe {
         arch::set_thread_pointer(original);

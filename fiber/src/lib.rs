@@ -80,6 +80,8 @@ mod reference;
 mod region;
 mod registry;
 mod renamed;
+#[doc(hidden)]
+pub mod rest;
 mod retries;
 mod scheduler;
 mod scope;

@@ -11,7 +11,7 @@ use crate::fiber::{Current, Inner, Suspend};
 use crate::lock::Lock;
 use crate::reference::FiberRef;
 use crate::signal_stack::AlternateStack;
-use crate::{foreign, heap, tls};
+use crate::{foreign, heap, rest, tls};
 use core::cell::Cell;
 use std::sync::mpsc;
 use std::{io, thread};
@@ -53,22 +53,28 @@ impl Loan {
 
 fn serve(mut fiber: FiberRef) {
     let _signal_stack = AlternateStack::install();
-    let (sender, receiver) = mpsc::channel();
     loop {
         match dedicated::run(&fiber) {
             Afterwards::AwaitsFiber => continue,
             Afterwards::IsSpare => drop(fiber),
             Afterwards::Ends => return,
         }
-        let spare = sender.clone();
+        let (spare, receiver) = mpsc::channel();
         let mut spares = SPARES.lock();
-        if spares.len() >= SPARES_MAX {
+        if spares.len() >= SPARES_MAX || rest::is_on() {
             return;
         }
         spares.push(spare);
         drop(spares);
-        fiber = receiver.recv().expect("this thread has a sender");
+        let Ok(next) = receiver.recv() else { return };
+        fiber = next;
     }
+}
+
+/// Ends the spare threads, at the start of a rest.
+pub(crate) fn dismiss_spares() {
+    let spares = core::mem::replace(&mut *SPARES.lock(), heap::vec());
+    drop(spares);
 }
 
 fn borrow(current: Current<'_>) -> Result<(), DedicateError> {

@@ -169,6 +169,12 @@ impl Registry {
         outside.is_closed
     }
 
+    /// Whether there is neither a fiber nor a guard.
+    pub(crate) fn is_idle(&self) -> bool {
+        let outside = self.outside.lock();
+        outside.guards == 0 && self.count(&outside) == 0
+    }
+
     /// Counts the live fibers. A result of 0 was exact at some moment of the call.
     fn count(&self, outside: &Outside) -> u64 {
         let sum = |counter: fn(&Entries) -> &AtomicU64| {

@@ -13,7 +13,7 @@ use crate::reference::FiberRef;
 use crate::registry::Registry;
 use crate::task::Task;
 use crate::worker::{Sleepers, Worker};
-use crate::{context, overflow, tls, watchdog};
+use crate::{context, overflow, rest, tls, watchdog};
 use core::any::Any;
 use core::ops::Range;
 use core::ptr;
@@ -63,6 +63,12 @@ pub(crate) struct Shared {
     pub(crate) registry: Registry,
     stopping: AtomicBool,
     stopped: Completion,
+    /// Prefix of the threads' names.
+    name: String,
+    /// Worker 0 gets no thread.
+    use_caller: bool,
+    /// Empty during a rest.
+    threads: Lock<Vec<thread::JoinHandle<()>>>,
 }
 
 /// The kernel's default limit for all threads. More would only exhaust the memory first.
@@ -160,8 +166,38 @@ impl Shared {
         self.injected_len.load(Ordering::SeqCst) != 0
     }
 
+    /// Whether a worker without a ready fiber ends its thread.
     pub(crate) fn is_finished(&self) -> bool {
+        self.has_stopped() || rest::is_on()
+    }
+
+    pub(crate) fn has_stopped(&self) -> bool {
         self.stopping.load(Ordering::SeqCst) && self.registry.close_if_empty()
+    }
+
+    /// Starts the workers' threads unless they run. One thread calls it at a time.
+    pub(crate) fn start_workers(self: &Arc<Self>) -> io::Result<()> {
+        if self.stopping.load(Ordering::SeqCst) || !self.threads.lock().is_empty() {
+            return Ok(());
+        }
+        let mut threads = Vec::new();
+        let result = (usize::from(self.use_caller)..self.workers.len()).try_for_each(|index| {
+            let shared = Arc::clone(self);
+            let builder = thread::Builder::new().name(format!("{}-{index}", self.name));
+            builder.spawn(move || shared.workers[index].run(&shared)).map(|new| threads.push(new))
+        });
+        *self.threads.lock() = threads;
+        result
+    }
+
+    /// Waits for the workers' threads. Call it when [`Shared::is_finished`] can become true.
+    pub(crate) fn join_workers(&self) {
+        self.unpark_all();
+        let threads = core::mem::take(&mut *self.threads.lock());
+        for thread in threads {
+            // A worker's loop runs user code only inside fibers, which catch panics.
+            thread.join().expect("a worker's loop does not panic");
+        }
     }
 
     /// Unregisters an ended fiber and wakes its joiners.
@@ -203,6 +239,13 @@ impl Shared {
             unsafe { task.discard() };
             panic!("{NO_FIBERS_IN_CHILD}");
         }
+        if here.is_none()
+            && let Err(error) = rest::end()
+        {
+            // SAFETY: it will not run.
+            unsafe { task.discard() };
+            panic!("the workers cannot start again after unshare or setns: {error}");
+        }
         let thread = (here.is_none() && dedicated::is_inherited()).then(|| {
             DedicatedThread::start().unwrap_or_else(|error| {
                 // SAFETY: it will not run.
@@ -226,6 +269,10 @@ impl Shared {
             unsafe { task.discard() };
             panic!("a fiber cannot be started in a scheduler that has stopped");
         };
+        // A rest may have begun before the fiber was counted. Too late to fail, it retries.
+        while here.is_none() && rest::end().is_err() {
+            thread::yield_now();
+        }
         let fiber = FiberRef::new_pair(memory, || {
             Inner::new(
                 self,
@@ -335,8 +382,6 @@ pub fn abandon(extension: &'static (dyn Any + Send + Sync)) -> usize {
 /// ```
 pub struct Scheduler {
     pub(crate) shared: Arc<Shared>,
-    use_caller: bool,
-    threads: Lock<Vec<thread::JoinHandle<()>>>,
 }
 
 impl_debug!(Scheduler, |this| workers: this.shared.workers.len());
@@ -384,24 +429,22 @@ impl Scheduler {
             registry: Registry::new(config.threads),
             stopping: AtomicBool::new(false),
             stopped: Completion::new(),
+            name: config.name,
+            use_caller: config.use_caller,
+            threads: Lock::new(Vec::new()),
         });
+        // Keeps a rest from beginning. The end of an earlier one starts these workers too.
+        let _guard = shared.registry.add_guard().map(|()| WorkGuard(Arc::clone(&shared)));
         metrics::register(&shared);
-        watchdog::start();
-        let first = usize::from(config.use_caller);
-        let threads = (first..config.threads)
-            .map(|index| {
-                let shared = Arc::clone(&shared);
-                thread::Builder::new()
-                    .name(format!("{}-{index}", config.name))
-                    .spawn(move || shared.workers[index].run(&shared))
-            })
-            .collect::<io::Result<Vec<_>>>()
-            .inspect_err(|_| {
-                // Stop the workers that did start.
-                shared.stopping.store(true, Ordering::SeqCst);
-                shared.unpark_all();
-            })?;
-        Ok(Self { shared, use_caller: config.use_caller, threads: Lock::new(threads) })
+        let started = rest::end().and_then(|()| {
+            watchdog::start();
+            shared.start_workers()
+        });
+        if started.is_err() {
+            // Stops the workers that did start, when the guard is dropped.
+            shared.stopping.store(true, Ordering::SeqCst);
+        }
+        started.map(|()| Self { shared })
     }
 
     /// Starts a fiber in this scheduler, from any thread.
@@ -424,7 +467,9 @@ impl Scheduler {
     /// Keeps the scheduler running for later spawns, as a live fiber does. `None` if it has
     /// stopped.
     pub fn work_guard(&self) -> Option<WorkGuard> {
-        self.shared.registry.add_guard().is_ok().then(|| WorkGuard(Arc::clone(&self.shared)))
+        self.shared.registry.add_guard().ok()?;
+        let guard = WorkGuard(Arc::clone(&self.shared));
+        rest::end().is_ok().then_some(guard)
     }
 
     /// Counts the workers.
@@ -448,20 +493,20 @@ impl Scheduler {
         if context::is_forked_child() {
             return; // The child has no workers.
         }
-        if self.shared.stopping.swap(true, Ordering::SeqCst) {
+        // Ends a rest, because only a worker closes its driver.
+        let guard = self.work_guard();
+        let was_stopping = self.shared.stopping.swap(true, Ordering::SeqCst);
+        drop(guard);
+        if was_stopping {
             self.shared.stopped.wait(WaitKind::Join, 0);
             return;
         }
         self.shared.unpark_all();
-        if self.use_caller {
+        if self.shared.use_caller {
             // A worker needs a thread, and the caller may be a fiber of another scheduler.
             crate::run_blocking(|| self.shared.workers[0].run(&self.shared));
         }
-        let threads = core::mem::take(&mut *self.threads.lock());
-        for thread in threads {
-            // A worker's loop runs user code only inside fibers, which catch panics.
-            thread.join().expect("a worker's loop does not panic");
-        }
+        self.shared.join_workers();
         self.shared.stopped.set();
     }
 

@@ -127,7 +127,7 @@ pub(crate) fn release_unused() -> Option<Duration> {
     loop {
         let (mut pool, now) = (POOL.lock(), Instant::now());
         let (due, class) = pool.next_release()?;
-        if due > now || now - start > RELEASE_TIME_MAX {
+        if (due > now && !crate::rest::is_on()) || now - start > RELEASE_TIME_MAX {
             return Some(due.saturating_duration_since(now));
         }
         let stacks = pool.remove_warm(class, 0)?;

@@ -12,10 +12,13 @@
 //! sleep for it.
 
 use crate::backtrace::Backtrace;
+use crate::lock::Lock;
 use crate::probe::{self, SampleResult};
 use crate::scheduler::Shared;
 use crate::worker::Worker;
-use crate::{blocking, deadlock, dump, foreign, metrics, overflow, profile, stack_pool, sys, tls};
+use crate::{
+    blocking, deadlock, dump, foreign, metrics, overflow, profile, rest, stack_pool, sys, tls,
+};
 use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Once, Weak};
 use std::thread;
@@ -25,6 +28,7 @@ const TICK: Duration = Duration::from_millis(10);
 const THRESHOLD_MS_DEFAULT: u64 = 100;
 const THRESHOLD_VARIABLE: &str = "SQUALL_WATCHDOG_MS";
 
+static THREAD: Lock<Option<thread::JoinHandle<()>>> = Lock::new(None);
 /// The futex on which the watchdog sleeps.
 static WAKEUPS: AtomicU32 = AtomicU32::new(0);
 /// The watchdog sleeps until a worker wakes.
@@ -70,12 +74,31 @@ pub(crate) fn start() {
         dump::install_from_env();
         profile::start_from_env();
         probe::signal();
-        match thread::Builder::new().name("squall-observer".into()).spawn(run) {
-            Ok(watchdog) => crate::name::measure(watchdog.thread()),
-            Err(error) => crate::warning!("no thread for the watchdog: {error}"),
+        if let Err(error) = start_thread() {
+            crate::warning!("no thread for the watchdog: {error}");
         }
     });
     wake_watchdog();
+}
+
+/// Starts a thread that runs until the next rest.
+pub(crate) fn start_thread() -> std::io::Result<()> {
+    let epoch = rest::epoch();
+    let watchdog =
+        thread::Builder::new().name("squall-observer".into()).spawn(move || run(epoch))?;
+    crate::name::measure(watchdog.thread());
+    *THREAD.lock() = Some(watchdog);
+    Ok(())
+}
+
+/// Waits for the thread at the start of a rest, unless that is the caller.
+pub(crate) fn join() {
+    wake_watchdog();
+    let watchdog = THREAD.lock().take();
+    if let Some(watchdog) = watchdog.filter(|it| it.thread().id() != thread::current().id()) {
+        // Its panic has been printed.
+        let _ = watchdog.join();
+    }
 }
 
 #[inline(always)]
@@ -116,7 +139,7 @@ fn run_errand() {
     unsafe { core::mem::transmute::<*mut (), Option<fn()>>(errand) }.inspect(|errand| errand());
 }
 
-fn run() {
+fn run(epoch: u32) {
     // Signals to the process are for the program's own threads.
     // glibc's `setuid` waits until every thread has handled signal 33.
     sys::set_signal_mask(Some(!(1 << (33 - 1))));
@@ -126,6 +149,9 @@ fn run() {
     loop {
         let wakeups = WAKEUPS.load(Ordering::SeqCst);
         run_errand();
+        if rest::epoch() != epoch {
+            return;
+        }
         overflow::name_functions();
         if DUMP_WANTED.swap(false, Ordering::SeqCst) {
             dump::write_to_stderr();

@@ -47,6 +47,7 @@ pub unsafe fn writer_needs_kernel_id(rwlock: *mut libc::pthread_rwlock_t) -> boo
     unsafe { RwLock::new(rwlock, Mode::Write) }.scope() == Scope::Owned
 }
 
+pub use crate::per_thread::call_alone;
 pub use crate::symbols::clones::CloneFlags;
 
 /// Whether the system call ties an object to the calling thread.

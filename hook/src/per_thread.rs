@@ -3,6 +3,7 @@
 //! `symbols/`.
 
 use crate::errno::{Errno, Result};
+use crate::real;
 use core::ffi::{c_int, c_long};
 use squall_fiber::{Current, DedicateError, with_current};
 use squall_iomanager::ring;
@@ -30,6 +31,16 @@ pub(crate) fn bind(current: Current<'_>, call: &'static str) -> Result<()> {
     leave_worker(current, call, |current| match current.dedicate_thread() {
         Err(DedicateError::BoundToWorker | DedicateError::InSignalHandler) => Ok(()),
         result => result,
+    })
+}
+
+/// Binds the calling fiber if `thread_id` is that of its thread. Returns the id to use.
+pub(crate) fn follow_caller(call: &'static str, thread_id: c_int) -> Result<c_int> {
+    // SAFETY: takes no arguments.
+    let own = || unsafe { libc::gettid() };
+    with_current(|current| match current.filter(|_| thread_id == own()) {
+        Some(current) => bind(current, call).map(|()| own()),
+        None => Ok(thread_id),
     })
 }
 
@@ -68,6 +79,20 @@ pub(crate) fn prepare(
         }
         _ => Ok(arguments),
     })
+}
+
+/// Calls `unshare` or `setns`. If other threads may be why it fails, `rest` ends the runtime's.
+#[allow(unreachable_pub, reason = "the build for fiberize exports it")]
+pub fn call_alone(rest: fn() -> bool, call: &mut dyn FnMut() -> c_long) -> c_long {
+    let (mut result, mut errno) = (0, real::errno());
+    let before = errno;
+    squall_fiber::rest::retry_alone(rest, &mut || {
+        result = call();
+        errno = if result as c_int == -1 { real::errno() } else { before };
+        result as c_int == -1 && matches!(errno, libc::EINVAL | libc::EUSERS)
+    });
+    real::set_errno(errno);
+    result
 }
 
 /// Whether the system call uses something of the calling thread that new threads do not inherit.

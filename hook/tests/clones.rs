@@ -52,9 +52,9 @@ fn with_function(flags: c_int, ends: *mut c_void) -> libc::pid_t {
 #[test]
 fn child_of_the_system_call_leaves_the_parent_alone() {
     for tls in [Tls::Private, Tls::Shared] {
-        // SAFETY: as `fork`.
         check(tls, |ends| {
-            match unsafe { libc::syscall(libc::SYS_clone, libc::SIGCHLD, 0, 0, 0, 0) } {
+            // SAFETY: as `fork`.
+            match unsafe { libc::syscall(libc::SYS_clone, libc::SIGCHLD, 0i64, 0i64, 0i64, 0i64) } {
                 0 => child(ends),
                 pid => pid as libc::pid_t,
             }

@@ -281,3 +281,18 @@ fn forked_child_keeps_the_stack_of_its_worker() {
         manager.spawn(fork).join().unwrap();
     });
 }
+
+#[test]
+fn samples_leave_the_fibers_signal_stack_alone() {
+    let fiber = spawn(|| {
+        let memory = vec![0u8; 64 << 10].leak();
+        let small = memory[58 << 10..].as_mut_ptr().cast();
+        let stack = libc::stack_t { ss_sp: small, ss_flags: 0, ss_size: 6 << 10 };
+        // SAFETY: the stack is never freed.
+        assert_eq!(unsafe { libc::sigaltstack(&stack, null_mut()) }, 0);
+        let dumper = thread::spawn(squall_fiber::dump);
+        while !dumper.is_finished() {}
+        std::hint::black_box(memory).iter().all(|byte| *byte == 0)
+    });
+    assert!(fiber.join().unwrap());
+}

@@ -85,7 +85,7 @@ pub(crate) fn release_unused() -> Option<Duration> {
     let count = count.min(surplus);
     pool.unused = Some((count, since));
     let due = since + stack_pool::SURPLUS_IDLE_MAX;
-    if count == 0 || due > now {
+    if count == 0 || (due > now && !crate::rest::is_on()) {
         return (count > 0).then(|| due - now);
     }
     // Neighbours share pages, so they go together.

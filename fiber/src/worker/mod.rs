@@ -164,7 +164,7 @@ impl Worker {
         }
     }
 
-    /// Runs fibers on the calling thread until the scheduler stops and the last fiber has ended.
+    /// Runs fibers on the calling thread until none is left and the scheduler stops or rests.
     pub(crate) fn run(&self, shared: &Arc<Shared>) {
         // Without their worker, its fibers and their joiners would wait forever.
         let _guard = AbortOnUnwind("a worker panicked");
@@ -214,7 +214,11 @@ impl Worker {
         }
         // SAFETY: on the worker's thread, and no fiber runs any more.
         unsafe {
-            (*self.driver.get()).close();
+            let driver = &mut *self.driver.get();
+            driver.leave_thread();
+            if shared.has_stopped() {
+                driver.close();
+            }
             self.owned(|owned| {
                 owned.stacks = StackCache::new();
                 owned.blocks = TlsCache::new();

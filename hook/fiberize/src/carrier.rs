@@ -9,7 +9,7 @@ use core::ffi::{c_int, c_void};
 use core::ptr;
 use core::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use squall_fiber::lock::Lock;
-use squall_fiber::{foreign, heap};
+use squall_fiber::{foreign, heap, rest};
 use std::sync::Arc;
 
 const SPARES_MAX: usize = 16;
@@ -33,8 +33,15 @@ impl Carrier {
     }
 }
 
+enum Order {
+    Carry(Arc<Thread>),
+    /// Keeps its id in use until no fiber is left.
+    EndAtRest,
+    End,
+}
+
 struct Mailbox {
-    thread: Lock<Option<Arc<Thread>>>,
+    order: Lock<Option<Order>>,
     changes: AtomicU32,
 }
 
@@ -54,7 +61,7 @@ impl Spare {
         loop {
             let changes = CHANGES.load(Ordering::SeqCst);
             let spare = Self::try_take();
-            if spare.is_some() || FAILURES.load(Ordering::SeqCst) != failures {
+            if spare.is_some() || FAILURES.load(Ordering::SeqCst) != failures || rest::is_on() {
                 return spare;
             }
             sys::futex_wait(&CHANGES, changes);
@@ -66,18 +73,28 @@ impl Spare {
         sys::futex_notify(&CHANGES);
     }
 
-    /// Leaves the carrier waiting for good, and returns its id.
+    /// Leaves the carrier waiting until the next rest, and returns its id.
     pub(crate) fn retire(self) -> c_int {
-        self.0.thread_id
+        self.send(Order::EndAtRest).thread_id
     }
 
     /// The carrier runs the fiber as soon as that leaves the workers.
     pub(crate) fn assign(self, thread: Arc<Thread>) -> Carrier {
-        let mut place = self.1.thread.lock();
-        *place = Some(thread);
+        self.send(Order::Carry(thread))
+    }
+
+    fn send(self, order: Order) -> Carrier {
+        let mut place = self.1.order.lock();
+        *place = Some(order);
         sys::futex_notify(&self.1.changes);
         self.0
     }
+}
+
+/// Ends the spare carriers, at the start of a rest.
+pub(crate) fn dismiss_spares() {
+    core::iter::from_fn(Spare::try_take).for_each(|spare| _ = spare.send(Order::End));
+    sys::futex_notify(&CHANGES);
 }
 
 /// Starts a carrier if none is spare. Returns whether one is.
@@ -108,7 +125,7 @@ extern "C" fn serve(_: *mut c_void) -> *mut c_void {
     sys::mask(libc::SIG_SETMASK, sys::BLOCKABLE);
     sys::Glibc::get().inspect(|glibc| glibc.detach_caller());
     let own = Carrier::of_this_thread();
-    let mailbox = Mailbox { thread: Lock::new(None), changes: AtomicU32::new(0) };
+    let mailbox = Mailbox { order: Lock::new(None), changes: AtomicU32::new(0) };
     IS_STARTING.store(false, Ordering::SeqCst);
     loop {
         // SAFETY: the name is a C string. This frame lasts until the spare has been assigned.
@@ -116,13 +133,20 @@ extern "C" fn serve(_: *mut c_void) -> *mut c_void {
             sys::kernel!(SYS_prctl, libc::PR_SET_NAME, c"squall-spare".as_ptr());
             Spare(own, &*ptr::from_ref(&mailbox)).put_back();
         }
-        let thread = loop {
+        if rest::is_on() {
+            dismiss_spares();
+        }
+        let order = loop {
             let changes = mailbox.changes.load(Ordering::SeqCst);
-            if let Some(thread) = mailbox.thread.lock().take() {
-                break thread;
+            if let Some(order) = mailbox.order.lock().take() {
+                break order;
             }
             sys::futex_wait(&mailbox.changes, changes);
         };
+        if matches!(order, Order::EndAtRest) {
+            rest::await_begin();
+        }
+        let Order::Carry(thread) = order else { return ptr::null_mut() };
         // SAFETY: `moves.rs` assigns one carrier at a time.
         unsafe { foreign::carry(&thread.fiber) };
         // The next fiber must not find this one's kernel state, signals or children.

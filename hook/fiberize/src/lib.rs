@@ -17,6 +17,7 @@
 //! | `memory.rs` | keeps the runtime away from the program's malloc |
 //! | `limits.rs` | counts fibers against `ulimit -u` and `pids.max` |
 //! | `runtime.rs`, `report.rs` | settings, start and fork; `--report` |
+//! | `rest.rs` | ends all of these threads while the program has no fiber |
 //! | `sys.rs`, `arch.rs` | what the kernel, glibc and the processor provide |
 
 #[macro_use]
@@ -29,6 +30,7 @@ mod monitor;
 mod moves;
 mod place;
 mod report;
+mod rest;
 mod runtime;
 mod sys;
 mod thread;

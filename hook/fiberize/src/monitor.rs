@@ -7,15 +7,17 @@
 
 use crate::carrier::{self, Carrier, Spare};
 use crate::report::Reason;
+use crate::rest::IdleTimer;
 use crate::sys::{self, Action, SIGSETXID, Signals};
 use crate::thread::Thread;
 use crate::{arch, moves, place, runtime};
 use core::cell::{Cell, RefCell};
 use core::ffi::c_int;
-use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use libc::{siginfo_t, ucontext_t};
 use squall_fiber::foreign::{self, Turn};
-use std::sync::OnceLock;
+use squall_fiber::lock::Lock;
+use squall_fiber::rest;
 use std::time::{Duration, Instant};
 
 /// CPU time after which a turn counts as computing.
@@ -33,7 +35,10 @@ const COMPUTES: c_int = -101;
 type Handler = unsafe extern "C-unwind" fn(c_int, *mut siginfo_t, *mut ucontext_t);
 
 static GLIBC_HANDLER: AtomicUsize = AtomicUsize::new(0);
-static KERNEL_THREAD: OnceLock<Carrier> = OnceLock::new();
+/// Valid in its epoch of rests.
+static KERNEL_THREAD: Lock<Option<(u32, Carrier)>> = Lock::new(None);
+/// Changes with it.
+static STARTS: AtomicU32 = AtomicU32::new(0);
 static HAS_MOVED: AtomicBool = AtomicBool::new(false);
 
 #[derive(Default)]
@@ -44,6 +49,7 @@ struct Monitor {
     /// The signals that were pending for the process at the last check.
     pending: Signals,
     last_signal_check: Option<Instant>,
+    idle: IdleTimer,
 }
 
 struct Watch {
@@ -64,9 +70,18 @@ pub(crate) fn interruptions() -> u32 {
     INTERRUPTIONS.get()
 }
 
-/// Returns the monitor's thread, which has the same affinity and priority as the workers.
+/// Returns the monitor's thread, which has the same affinity and priority as the workers. During a
+/// rest it is the caller, from which the next workers may inherit.
 pub(crate) fn kernel_thread() -> Carrier {
-    *KERNEL_THREAD.wait()
+    loop {
+        let starts = STARTS.load(Ordering::SeqCst);
+        match *KERNEL_THREAD.lock() {
+            Some((epoch, monitor)) if epoch == rest::epoch() => return monitor,
+            _ if rest::is_on() => return Carrier::of_this_thread(),
+            _ => {}
+        }
+        sys::futex_wait(&STARTS, starts);
+    }
 }
 
 /// Shares glibc's signal, whose handler exists from the first thread on.
@@ -84,7 +99,10 @@ pub(crate) fn install_handler() {
 pub(crate) fn tick() -> Duration {
     let has_spare = carrier::replenish();
     MONITOR.with_borrow_mut(|monitor| {
-        KERNEL_THREAD.get_or_init(Carrier::of_this_thread);
+        if monitor.last_tick.is_none() {
+            *KERNEL_THREAD.lock() = Some((rest::epoch(), Carrier::of_this_thread()));
+            sys::futex_notify(&STARTS);
+        }
         if HAS_MOVED.swap(false, Ordering::Relaxed) {
             monitor.tick = TICK_MIN;
         }
@@ -96,6 +114,7 @@ pub(crate) fn tick() -> Duration {
         }
         if is_due(&mut monitor.last_signal_check, SIGNAL_DELAY) {
             monitor.check_signals();
+            monitor.idle.check();
         }
         monitor.tick
     })

@@ -146,16 +146,22 @@ fn start() -> Result<Runtime, Reason> {
     squall_fiber::set_watchdog(Duration::ZERO);
     squall_fiberize_hooks::fiberize::expect_fibers();
     monitor::install_handler();
-    let mask = sys::mask(libc::SIG_SETMASK, sys::BLOCKABLE & !SYNCHRONOUS);
     let count = config.threads * DESCRIPTORS_PER_WORKER;
     let (scheduler, descriptors) =
-        with_high_descriptors(count, || squall_iomanager::scheduler(config));
-    sys::mask(libc::SIG_SETMASK, mask);
+        with_worker_mask(|| with_high_descriptors(count, || squall_iomanager::scheduler(config)));
     let scheduler = scheduler.map_err(|_| Reason::NoWorkers)?;
     calls::catch_broken_pipes();
     // The monitor needs the linker's lock to start, and a fiber that blocks a worker may hold it.
     monitor::kernel_thread();
     Ok(Runtime { scheduler, descriptors, cgroup_threads_max: limits::cgroup_threads_max() })
+}
+
+/// Calls `start` with the signal mask that the workers must inherit.
+pub(crate) fn with_worker_mask<T>(start: impl FnOnce() -> T) -> T {
+    let mask = sys::mask(libc::SIG_SETMASK, sys::BLOCKABLE & !SYNCHRONOUS);
+    let result = start();
+    sys::mask(libc::SIG_SETMASK, mask);
+    result
 }
 
 /// Makes the `count` descriptors that `open` creates the last below 1,024, and lists them. Programs

@@ -1,7 +1,7 @@
 //! What `gettid` returns in a fiber. For `thread.rs`.
 //!
 //! Programs store that number in shared memory and in file names, so no other process may have it.
-//! Its low bits are therefore the kernel's id of a thread that lives as long as this process, the
+//! Its low bits are therefore the kernel's id of a thread that lives as long as the fibers, the
 //! *anchor*. Its high bits, which are 0 in the kernel's ids, select one of 255 fibers.
 //!
 //! The first anchor is the process's id. Each later one is a carrier that never gets a fiber. A
@@ -13,14 +13,16 @@ use core::ffi::c_int;
 use core::sync::atomic::{AtomicI32, Ordering};
 use squall_fiber::heap::Queue;
 use squall_fiber::lock::Lock;
+use squall_fiber::rest;
 
 /// The kernel's ids are below `PID_MAX_LIMIT`.
 const KERNEL_BITS: u32 = 22;
 /// The ids end below the two flags of a futex that names its owner.
 const IDS_PER_ANCHOR: c_int = (libc::FUTEX_TID_MASK >> KERNEL_BITS) as c_int;
 
-/// The ids that no fiber has, longest unused first. `None` before the first anchor.
-static FREE: Lock<Option<Queue<c_int>>> = Lock::new(None);
+/// The ids that no fiber has, longest unused first, and their epoch: anchors end at a rest. `None`
+/// before the first anchor.
+static FREE: Lock<Option<(Queue<c_int>, u32)>> = Lock::new(None);
 
 pub(crate) fn is_of_fiber(id: c_int) -> bool {
     id >= 1 << KERNEL_BITS
@@ -45,6 +47,11 @@ impl ThreadId {
         }
     }
 
+    /// Returns the id if the fiber has taken one.
+    pub(crate) fn taken(&self) -> Option<c_int> {
+        Some(self.0.load(Ordering::Relaxed)).filter(|id| *id != 0)
+    }
+
     pub(crate) fn is(&self, id: c_int) -> bool {
         self.0.load(Ordering::Relaxed) == id
     }
@@ -52,7 +59,7 @@ impl ThreadId {
     /// Called by the fiber after the program's last code.
     pub(crate) fn release(&self) {
         if let id @ 1.. = self.0.load(Ordering::Relaxed) {
-            FREE.lock().get_or_insert_default().push_back(id);
+            FREE.lock().get_or_insert_default().0.push_back(id);
         }
     }
 }
@@ -64,14 +71,15 @@ fn take() -> c_int {
     let first = || {
         let mut free = Queue::new();
         add(&mut free, std::process::id() as c_int);
-        free
+        (free, rest::epoch())
     };
+    FREE.lock().take_if(|(_, epoch)| *epoch != rest::epoch());
     loop {
-        if let Some(id) = FREE.lock().get_or_insert_with(first).pop_front() {
+        if let Some(id) = FREE.lock().get_or_insert_with(first).0.pop_front() {
             return id;
         }
         let Some(spare) = Spare::take() else { return take_local() };
-        add(FREE.lock().get_or_insert_default(), spare.retire());
+        add(&mut FREE.lock().get_or_insert_default().0, spare.retire());
     }
 }
 

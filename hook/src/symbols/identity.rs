@@ -10,7 +10,7 @@ use crate::{per_thread, real};
 use core::cell::Cell;
 use core::ffi::{c_char, c_int, c_long, c_uint, c_ulong, c_void};
 use libc::{clockid_t, cpu_set_t, pid_t, pthread_attr_t, pthread_t, sched_param};
-use squall_fiber::{Current, with_current};
+use squall_fiber::{Current, rest, with_current};
 
 pub(super) fn is_caller(thread: pthread_t) -> bool {
     // SAFETY: only reads the thread pointer.
@@ -110,6 +110,10 @@ pub(super) unsafe fn system_call(
             (libc::SYS_prctl, libc::PR_GET_NAME) if has_name => get_name(second as _).into(),
             (libc::SYS_sigaltstack, _) => {
                 super::handlers::sigaltstack(first as _, second as _).into()
+            }
+            (libc::SYS_unshare | libc::SYS_setns, _) if !squall_fiber::in_fiber() => {
+                let rest = || rest::begin(rest::has_no_fibers);
+                per_thread::call_alone(rest, &mut || real::syscall(number, arguments))
             }
             _ => match per_thread::prepare(name, number, arguments) {
                 Ok(arguments) => real::syscall(number, arguments),

@@ -40,7 +40,7 @@ pub(super) fn owner(call: Call, index: usize) -> Word {
             let thread = (!squall_fiber::is_forked_child()).then(|| Thread::find(runs_there));
             if let Some(thread) = thread.flatten() {
                 // SAFETY: the kernel has just written there.
-                unsafe { (*owner)[1] = thread.thread_id() };
+                unsafe { (*owner)[1] = thread.id.taken().unwrap_or(id) };
                 place::in_runtime(|| drop(thread));
             }
             0

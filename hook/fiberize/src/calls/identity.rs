@@ -12,7 +12,7 @@ use crate::{monitor, moves, runtime, sys};
 use core::ffi::{c_char, c_int};
 use core::sync::atomic::{AtomicBool, Ordering};
 use squall_fiber::is_forked_child;
-use squall_fiberize_hooks::fiberize::{CloneFlags, binds_caller, changes_caller};
+use squall_fiberize_hooks::fiberize::{CloneFlags, binds_caller, call_alone, changes_caller};
 
 export! {
     syscall => |call| system_call(call, call.words[0], 1);
@@ -27,7 +27,8 @@ export! {
         => |call| system_call(call, libc::SYS_sched_getparam, 0);
     sched_setaffinity sched_setparam sched_setscheduler
         => |call| system_call(call, libc::SYS_sched_setparam, 0);
-    unshare setns capset pkey_alloc pkey_set => change_caller;
+    unshare setns => change_namespaces;
+    capset pkey_alloc pkey_set => change_caller;
     ptrace => bound::bind_caller;
     nice => |call| if call.int(0) == 0 { call.libc() } else { change_caller(call) };
 
@@ -71,7 +72,8 @@ pub(super) fn note_plain_thread(reason: Reason) {
 
 /// Records a change of a fiber or a plain thread. The workers inherit those of a sole thread.
 fn note_change(fiber: Option<&Thread>) {
-    if runtime::get().is_some() || HAS_PLAIN_THREADS.load(Ordering::SeqCst) {
+    let has_workers = runtime::get().is_some() && !squall_fiber::rest::is_on();
+    if has_workers || HAS_PLAIN_THREADS.load(Ordering::SeqCst) {
         fiber.map_or(&THREADS_DIFFER, |thread| &thread.differs).store(true, Ordering::SeqCst);
     }
 }
@@ -84,6 +86,16 @@ fn live_fiber<'a>(call: Call) -> Option<&'a Thread> {
 fn change_caller(call: Call) -> Word {
     note_change(Thread::current());
     if moves::pin_caller(Reason::KernelState) { call.libc() } else { fail(libc::EAGAIN) }
+}
+
+/// Some namespaces need a process with one thread.
+fn change_namespaces(call: Call) -> Word {
+    if Thread::current().is_some() {
+        return change_caller(call);
+    }
+    let result = call_alone(crate::rest::begin, &mut || call.libc());
+    note_change(None);
+    result
 }
 
 fn query(thread: &Thread, f: impl FnOnce(Carrier) -> Word) -> Word {
@@ -187,6 +199,7 @@ fn system_call(call: Call, number: Word, first: usize) -> Word {
             by_id(1, Some(Reason::KernelObject))
         }
         (libc::SYS_rt_sigtimedwait | libc::SYS_rt_sigsuspend, _) => signals::pinned(call),
+        (libc::SYS_unshare | libc::SYS_setns, _) => change_namespaces(call),
         (libc::SYS_ptrace, _) => bound::bind_caller(call),
         _ if changes_caller(number, arguments) => change_caller(call),
         (

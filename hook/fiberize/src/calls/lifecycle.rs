@@ -62,7 +62,8 @@ fn create(call: Call) -> Word {
         let new = describe(call, mask)?;
         // SAFETY: the caller passes space for the id.
         let publish = |id| unsafe { call.pointer::<pthread_t>(0).write(id) };
-        Ok(Thread::spawn(runtime::get_or_start()?, &new, publish))
+        let runtime = runtime::get_or_start()?;
+        crate::rest::with_workers(|| Thread::spawn(runtime, &new, publish))
     });
     sys::set_errno(errno);
     match spawned {

@@ -45,6 +45,7 @@ macro_rules! export_frameless {
 /// Defines `$name::SYMBOL`. It resolves at load time, because `dlsym` is not async-signal-safe.
 macro_rules! symbol {
     ($name:ident) => {
+        #[allow(non_snake_case, reason = "libc's own names")]
         pub(super) mod $name {
             use crate::calls::Symbol;
 
