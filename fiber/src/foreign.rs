@@ -175,7 +175,8 @@ pub unsafe fn leave_workers_in_handler(current: Current<'_>, signal_stack: Stack
 /// The kernel has passed the context to the caller, which is that fiber.
 pub unsafe fn forget_left_handler(current: Current<'_>, context: *const libc::ucontext_t) {
     // SAFETY: by the contract.
-    current.is_handler_above(Some(unsafe { arch::interrupted_registers(context.cast()) }.sp));
+    let (at, stack) = unsafe { (arch::interrupted_registers(context.cast()), (*context).uc_stack) };
+    current.forget_left_handler(at.sp, stack.ss_sp as usize..stack.ss_sp as usize + stack.ss_size);
 }
 
 /// Continues on a worker.

@@ -121,10 +121,20 @@ impl Current<'_> {
         !self.inner().thread_state.handler.get().is_null() && self.is_handler_above(None)
     }
 
+    /// Removes the mark of a handler that the code at `sp` has left, also for a stack of its own.
+    pub(crate) fn forget_left_handler(self, sp: usize, signal_stack: Range<usize>) {
+        let state = &self.inner().thread_state;
+        let ran_there = state.signal_stack.is_installed()
+            || signal_stack.contains(&(state.handler.get() as usize));
+        if (ran_there && !signal_stack.contains(&sp)) || !self.is_handler_above(Some(sp)) {
+            state.handler.set(ptr::null());
+        }
+    }
+
     /// A handler that leaves by `siglongjmp` does not remove its mark. `sp` is the stack pointer
     /// of interrupted code, or `None` for the caller's.
     #[cold]
-    pub(crate) fn is_handler_above(self, sp: Option<usize>) -> bool {
+    fn is_handler_above(self, sp: Option<usize>) -> bool {
         let (handler, stack) = (&self.inner().thread_state.handler, self.stack());
         let sp = sp.unwrap_or(arch::own_registers().sp);
         let is_above = (sp..stack.end).contains(&(handler.get() as usize));

@@ -80,7 +80,7 @@ SCENARIO(descriptor_signals_its_owner) {
 
 ROUTINE(use_all_threads) {
     wander();
-    OK(close(open("/proc/self/exe", O_RDONLY)));
+    OK(close(open("/bin/sh", O_RDONLY)));
     sync_file_range(ends[0], 0, 0, 0);
     return (void *)(long)(argument && is_fiber() != is_fiberized);
 }
