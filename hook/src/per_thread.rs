@@ -74,6 +74,10 @@ pub(crate) fn prepare(
         Some(current) if changes_caller(number, &mut arguments) => {
             isolate(current, call).map(|()| arguments)
         }
+        Some(current) if number == libc::SYS_ptrace => {
+            crate::real_os::child::note_tracer(current);
+            Ok(arguments)
+        }
         Some(current) if binds_caller(number, &mut arguments) && !ring::is_calling_kernel() => {
             bind(current, call).map(|()| arguments)
         }

@@ -192,6 +192,10 @@ impl Driver for ReactorDriver {
     fn close(&mut self) {
         self.reactor.alive.store(false, Ordering::Release);
         descriptor::leave_reactor(&self.reactor);
-        (*self.audit.get_mut(), self.acceptor) = (Audit::new(), OnceCell::new());
+        *self.audit.get_mut() = Audit::new();
+    }
+
+    fn leave_thread(&mut self) {
+        self.acceptor = OnceCell::new();
     }
 }

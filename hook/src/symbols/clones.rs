@@ -66,7 +66,11 @@ fn leave_worker(name: &'static str, flags: CloneFlags) -> Result<()> {
     with_current(|current| match current.filter(|_| !cfg!(fiberize)) {
         Some(current) if flags.runs_beside_caller() => per_thread::dedicate(current, name),
         Some(current) if flags.has(CLONE_VFORK) => per_thread::bind(current, name),
-        _ => Ok(()),
+        // The thread that makes a child is its tracer after PTRACE_TRACEME.
+        current => {
+            current.inspect(|current| current.stay_on_worker());
+            Ok(())
+        }
     })
 }
 
