@@ -14,7 +14,7 @@ use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long the threads that nobody joins may take to end.
+/// How long the threads that are not joined may take to end.
 const EXIT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Has the start of the current rest. Only threads that are not workers take it.

@@ -1,5 +1,5 @@
 //! What differs between processors: the thread pointer, the system-call instruction, the
-//! floating-point state, and the registers that a backtrace starts from. No policy, no fiber switch.
+//! floating-point state, the registers that a backtrace starts from, and a call on another stack.
 //!
 //! Every target file supplies the same items.
 

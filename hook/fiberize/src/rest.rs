@@ -8,7 +8,7 @@ use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use squall_fiber::rest;
 use std::time::{Duration, Instant};
 
-/// The time without a fiber after which the threads end unasked. A restart takes under 1 % of it.
+/// The time without a fiber after which the threads end by themselves. Restarts are then rare.
 const IDLE_TIME: Duration = Duration::from_millis(250);
 
 /// The threads inside [`with_workers`].
