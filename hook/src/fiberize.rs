@@ -4,6 +4,7 @@
 //! ends waits for locks and futexes, with `ECANCELED`, so that fiberize can move the fiber.
 
 pub use crate::pthread_sync::NEEDS_THREAD;
+pub use crate::pthread_sync::condition::moves::resume_condition_wait;
 
 use crate::pthread_sync::mutex::Mutex;
 use crate::pthread_sync::rwlock::{Mode, RwLock};

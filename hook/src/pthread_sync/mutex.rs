@@ -82,12 +82,22 @@ impl Mutex {
         result
     }
 
-    /// Unlocks for a condition wait, which has chosen the thread and the id.
+    /// Unlocks for a condition wait, which has chosen the thread and the id. As in glibc, the
+    /// waiter counts as a user until [`Mutex::end_wait`], so that the mutex cannot be destroyed.
     pub(super) fn unlock_for_wait(self) -> c_int {
+        self.words().users.fetch_add(1, Ordering::Relaxed);
         // SAFETY: by the contract of `new`.
         let result = unsafe { real::pthread_mutex_unlock(self.0) };
-        table::released(self.0 as usize, Next::One);
+        match result {
+            0 => table::released(self.0 as usize, Next::One),
+            _ => self.end_wait(),
+        }
         result
+    }
+
+    /// Call it with the mutex held again: glibc changes the count without atomics.
+    pub(super) fn end_wait(self) {
+        self.words().users.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Returns the first result other than EBUSY of a few attempts.

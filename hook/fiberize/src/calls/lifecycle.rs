@@ -301,8 +301,8 @@ fn cancel(call: Call) -> Word {
         seat.is_cancelled = true;
         if seat.has_arrived {
             cancel_on(call, carrier.thread_id);
-            end_condition_wait();
         }
+        end_condition_wait();
     });
     if pinned == Err(libc::EAGAIN) { libc::EAGAIN.into() } else { 0 }
 }

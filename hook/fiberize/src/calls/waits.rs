@@ -205,10 +205,16 @@ fn condition(call: Call) -> Word {
     super::lifecycle::test_cancel();
     let mut result = or_on_carrier(call, attempt(call));
     if result as c_int == libc::ECANCELED {
-        // The fiber cannot get the mutex on its worker.
-        result = lock(call.to(&pthread_mutex_lock::SYMBOL).with(0, call.words[1]));
+        moves::follow_pin();
+        moves::borrow(Reason::Blocks, crate::carrier::Spare::take);
+        // SAFETY: the caller's mutex lasts as long as its call.
+        result = unsafe { hooks::resume_condition_wait() }.into();
     }
-    super::lifecycle::test_cancel();
+    if result as c_int == libc::EINTR {
+        super::lifecycle::test_cancel();
+        return 0;
+    }
+    moves::follow_pin();
     result
 }
 

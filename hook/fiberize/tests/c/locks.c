@@ -162,6 +162,30 @@ SCENARIO(cancelled_waiter_owns_its_mutexes) {
     }
 }
 
+static void note(int signal) { sem_post(&ready); }
+
+ROUTINE(wait_once) {
+    OK(pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, NULL));
+    OK(pthread_mutex_lock(&mutex) || sem_post(&ready) || pthread_cond_wait(&condition, &mutex));
+    OK(pthread_mutex_unlock(&mutex));
+    return (void *)(long)count;
+}
+
+SCENARIO(condition_wait_outlasts_a_handler_and_disabled_cancellation) {
+    signal(SIGUSR1, note);
+    REPEAT(2) {
+        pthread_t thread = start(wait_once, 0);
+        OK(sem_wait(&ready) || pthread_mutex_lock(&mutex) || pthread_mutex_unlock(&mutex));
+        OK(i ? pthread_cancel(thread) : pthread_kill(thread, SIGUSR1) || sem_wait(&ready));
+        settle();
+        assert(pthread_mutex_destroy(&mutex) == EBUSY);
+        count++;
+        OK(pthread_cond_signal(&condition));
+        assert(join(thread) == i + 1);
+    }
+    OK(pthread_mutex_destroy(&mutex));
+}
+
 SCENARIO(user_changes_while_a_robust_mutex_is_held) {
     share(PTHREAD_MUTEX_ERRORCHECK, PTHREAD_MUTEX_ROBUST, 0);
     pthread_t thread = start(hold_both, 0);

@@ -7,6 +7,9 @@
 //!
 //! Other processes cannot reach the queues, so all wait in glibc for a process-shared variable.
 
+#[cfg(fiberize)]
+pub(crate) mod moves;
+
 use super::layout::{COND_MONOTONIC, COND_SHARED, has};
 use super::mutex::Mutex;
 use super::table::{self, POLL_INTERVAL_SHARED};
@@ -139,8 +142,11 @@ impl Condition {
         })
     }
 
-    /// Waits as a fiber, as a thread in the fibers' queue, or else with `in_glibc`. Only under
-    /// fiberize it returns [`NEEDS_THREAD`], and the caller then still holds the mutex.
+    /// Waits as a fiber, as a thread in the fibers' queue, or else with `in_glibc`.
+    ///
+    /// Under fiberize there are three more results. With [`NEEDS_THREAD`] the caller repeats the
+    /// call on a carrier, with ECANCELED it resumes the wait there, and with EINTR it acts on
+    /// `pthread_cancel`.
     pub(crate) fn wait(
         self,
         mutex: Mutex,
@@ -148,11 +154,15 @@ impl Condition {
         in_glibc: &dyn Fn() -> c_int,
     ) -> c_int {
         let is_shared = self.is_shared();
+        let begin = |serve: &dyn Fn(Wait) -> c_int| match limit.deadline() {
+            Ok(deadline) => serve(Wait { condition: self, mutex, deadline }),
+            Err(error) => error,
+        };
         let as_thread = || {
             if is_shared || !table::fibers_wait() || is_forked_child() {
                 return in_glibc();
             }
-            self.wait_in_thread(mutex, limit)
+            begin(&Wait::in_thread)
         };
         let elsewhere = match mutex.scope() {
             Scope::Owned => thread::as_owner(&as_thread),
@@ -160,88 +170,120 @@ impl Condition {
             _ if cfg!(fiberize) => takes_fiber_path().then_some(NEEDS_THREAD),
             _ => thread::wait(&as_thread),
         };
-        let on_worker = || in_fiber(|current, _| self.wait_on_worker(current, mutex, limit));
+        let on_worker = || in_fiber(|current, _| begin(&|wait| wait.on_worker(current)));
         match elsewhere.or_else(|| takes_fiber_path().then(on_worker)?) {
             None => as_thread(),
             Some(result) => result,
         }
     }
+}
 
-    fn wait_on_worker(self, current: Current<'_>, mutex: Mutex, limit: AbsTimeout) -> c_int {
-        let deadline = match limit.deadline() {
-            Ok(deadline) => deadline,
-            Err(error) => return error,
-        };
+/// One call of `pthread_cond_wait`.
+#[derive(Clone, Copy)]
+struct Wait {
+    condition: Condition,
+    mutex: Mutex,
+    deadline: Option<Instant>,
+}
+
+impl Wait {
+    fn on_worker(self, current: Current<'_>) -> c_int {
         table::expect_fibers();
-        let is_shared = self.is_shared();
-        let wait = current.begin_wait(WaitKind::Futex, self.0 as u64);
+        let (bucket, is_shared) = (self.condition.bucket(), self.condition.is_shared());
+        let wait = current.begin_wait(WaitKind::Futex, self.condition.0 as u64);
         let waker = wait.waker();
         if !is_shared {
-            self.enqueue(Sleeper::Fiber(waker.clone()));
+            self.condition.enqueue(Sleeper::Fiber(waker.clone()));
         }
-        let leave = || {
-            self.bucket()
-                .remove(|sleeper| matches!(sleeper, Sleeper::Fiber(other) if other.is_same(&waker)))
-        };
-        let error = mutex.unlock_for_wait();
-        if error != 0 {
+        let is_own = |other: &Sleeper| matches!(other, Sleeper::Fiber(own) if own.is_same(&waker));
+        if let error @ 1.. = self.mutex.unlock_for_wait() {
             wait.abandon();
-            leave();
+            bucket.remove(is_own);
             return error;
         }
         // The fiber has got no thread, so it uses spurious wake-ups, which POSIX allows.
         let next_poll = is_shared.then(|| Instant::now() + POLL_INTERVAL_SHARED);
-        let until = deadline.into_iter().chain(next_poll).min();
+        let until = self.deadline.into_iter().chain(next_poll).min();
         let wake = futex::block(wait, until);
-        if wake == Wake::TimedOut || futex::is_interrupt(wake) {
-            leave();
+        #[cfg(fiberize)]
+        if futex::is_interrupt(wake) && self.become_thread(is_own) {
+            return moves::suspend(self, None);
         }
-        match relock(current, mutex) {
-            0 if wake == Wake::TimedOut && until == deadline => libc::ETIMEDOUT,
-            result => result,
+        if wake == Wake::TimedOut {
+            bucket.remove(is_own);
         }
+        let is_late = wake == Wake::TimedOut && until == self.deadline;
+        let result = if is_late { libc::ETIMEDOUT } else { 0 };
+        let may_leave = crate::in_world_or(|_, _| false, || true);
+        let relocked = match self.mutex.on_worker(current, AbsTimeout::NONE, may_leave) {
+            #[cfg(fiberize)]
+            NEEDS_THREAD | libc::ECANCELED => return moves::suspend(self, Some(result)),
+            #[cfg(not(fiberize))]
+            NEEDS_THREAD => super::acquire_elsewhere(self.mutex, AbsTimeout::NONE),
+            relocked => relocked,
+        };
+        self.end(relocked, result)
     }
 
-    fn wait_in_thread(self, mutex: Mutex, limit: AbsTimeout) -> c_int {
-        let deadline = match limit.deadline() {
-            Ok(deadline) => deadline,
-            Err(error) => return error,
-        };
+    fn in_thread(self) -> c_int {
         #[cfg(not(fiberize))]
         let word = &AtomicU32::new(0);
         #[cfg(fiberize)]
-        // SAFETY: a thread-local of the caller.
-        let word = unsafe { &*crate::fiberize::condition_word() };
-        self.enqueue(Sleeper::Thread(word));
-        let error = mutex.unlock_for_wait();
-        let mut is_late = false;
-        while error == 0 && !is_late && word.load(Ordering::Acquire) == 0 {
-            let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-            is_late = left == Some(Duration::ZERO);
-            if !is_late {
-                futex::sleep_thread(word, 0, left);
-            }
-        }
-        let is_own = |other: &Sleeper| matches!(other, Sleeper::Thread(at) if ptr::eq(*at, word));
-        let is_signalled =
-            (word.load(Ordering::Acquire) & SIGNALLED) != 0 || !self.bucket().remove(is_own);
-        word.swap(0, Ordering::AcqRel);
-        if error != 0 {
+        let word = moves::own_word();
+        self.condition.enqueue(Sleeper::Thread(word));
+        if let error @ 1.. = self.mutex.unlock_for_wait() {
+            self.leave(word);
             return error;
         }
-        match mutex.in_glibc(AbsTimeout::NONE) {
-            0 if is_late && !is_signalled => libc::ETIMEDOUT,
-            result => result,
-        }
+        self.end_in_thread(self.sleep(word))
+    }
+
+    /// Returns 0 after a signal, ETIMEDOUT, or EINTR for `pthread_cancel`.
+    fn sleep(self, word: &AtomicU32) -> c_int {
+        let reason = loop {
+            let left = self.deadline.map(|end| end.saturating_duration_since(Instant::now()));
+            match word.load(Ordering::Acquire) {
+                0 if left == Some(Duration::ZERO) => break libc::ETIMEDOUT,
+                0 => futex::sleep_thread(word, 0, left),
+                SIGNALLED.. => break 0,
+                _ if is_cancel_enabled() => break libc::EINTR,
+                _ => _ = word.fetch_and(SIGNALLED, Ordering::Relaxed),
+            }
+        };
+        // A waiter that has consumed a signal must act on it.
+        if self.leave(word) { reason } else { 0 }
+    }
+
+    /// Removes a thread's entry and resets its word. Returns false if a signaller came first.
+    fn leave(self, word: &AtomicU32) -> bool {
+        let is_own = |other: &Sleeper| matches!(other, Sleeper::Thread(at) if ptr::eq(*at, word));
+        let was_queued =
+            word.load(Ordering::Acquire) < SIGNALLED && self.condition.bucket().remove(is_own);
+        word.swap(0, Ordering::AcqRel);
+        was_queued
+    }
+
+    fn end_in_thread(self, result: c_int) -> c_int {
+        self.end(self.mutex.in_glibc(AbsTimeout::NONE), result)
+    }
+
+    fn end(self, relocked: c_int, result: c_int) -> c_int {
+        self.mutex.end_wait();
+        if relocked == 0 { result } else { relocked }
     }
 }
 
-/// Under fiberize it returns ECANCELED if the fiber must leave its worker and lock the mutex again.
-fn relock(current: Current<'_>, mutex: Mutex) -> c_int {
-    let may_leave = crate::in_world_or(|_, _| false, || true);
-    match mutex.on_worker(current, AbsTimeout::NONE, may_leave) {
-        NEEDS_THREAD if cfg!(fiberize) => libc::ECANCELED,
-        NEEDS_THREAD => super::acquire_elsewhere(mutex, AbsTimeout::NONE),
-        result => result,
+fn is_cancel_enabled() -> bool {
+    unsafe extern "C" {
+        fn pthread_setcancelstate(state: c_int, old: *mut c_int) -> c_int;
     }
+    const ENABLE: c_int = 0;
+    const DISABLE: c_int = 1;
+    let mut state = ENABLE;
+    // SAFETY: restores the state that it has read.
+    unsafe {
+        pthread_setcancelstate(DISABLE, &mut state);
+        pthread_setcancelstate(state, &mut 0);
+    }
+    state == ENABLE
 }
