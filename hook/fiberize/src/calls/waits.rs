@@ -56,7 +56,7 @@ export! {
     cnd_wait => |call| to_c11(condition(call.to(&pthread_cond_wait::SYMBOL)));
     cnd_timedwait => |call| to_c11(condition(call.to(&pthread_cond_timedwait::SYMBOL)));
     pthread_mutex_unlock pthread_rwlock_unlock pthread_cond_signal pthread_cond_broadcast sem_post
-    mtx_unlock cnd_signal cnd_broadcast => Call::hook;
+    mtx_unlock cnd_signal cnd_broadcast => release;
 
     clock_nanosleep => |call| sleep_on_clock(call).into();
     nanosleep __nanosleep => |call| sleep_for(call.pointer(0), call.pointer(1));
@@ -198,6 +198,13 @@ fn lock(call: Call) -> Word {
     let result = attempt(call);
     moves::follow_pin();
     or_on_carrier(call, if result as c_int == libc::ECANCELED { call.hook() } else { result })
+}
+
+/// As in every wait, the check forgets a handler that has left by `longjmp`. The monitor cannot
+/// tell that later, if the fiber then computes on a stack of the program's.
+fn release(call: Call) -> Word {
+    place::is_in_handler();
+    call.hook()
 }
 
 fn condition(call: Call) -> Word {
