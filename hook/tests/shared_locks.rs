@@ -36,7 +36,9 @@ unsafe impl Send for Page {}
 macro_rules! call {
     ($function:ident($page:ident.$field:ident $(, $other:ident)?)) => {
         // SAFETY: see `Page`.
-        unsafe { libc::$function(&raw mut (*$page.get()).$field $(, &raw mut (*$page.get()).$other)?) }
+        unsafe {
+            libc::$function(&raw mut (*$page.get()).$field $(, &raw mut (*$page.get()).$other)?)
+        }
     };
 }
 

@@ -15,7 +15,7 @@ use squall_fiber::Current;
 use std::time::{Duration, Instant};
 
 /// How long a fiber loses races before it takes a thread.
-const PATIENCE: Duration = Duration::from_millis(10);
+const STARVATION_TIME: Duration = Duration::from_millis(10);
 
 /// glibc's lock, from version 2.25. Static initialisers fix the place of `kind`.
 #[repr(C)]
@@ -146,8 +146,10 @@ impl Request for RwLock {
             return NEEDS_THREAD;
         }
         let start = may_leave.then(Instant::now);
-        let starves =
-            || !self.has_peer_in_glibc() && start.is_some_and(|start| start.elapsed() >= PATIENCE);
+        let starves = || {
+            !self.has_peer_in_glibc()
+                && start.is_some_and(|start| start.elapsed() >= STARVATION_TIME)
+        };
         let attempt = || match self.attempt() {
             libc::EBUSY if starves() => NEEDS_THREAD,
             result => result,

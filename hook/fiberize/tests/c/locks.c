@@ -33,7 +33,7 @@ static void share(int type, int robustness, int protocol) {
     OK(sem_init(&shared->held, 1, 0) || sem_init(&shared->done, 1, 0));
 }
 
-/* The caller has no threads, so each child starts its own workers and counts its fibers anew. */
+/* The caller has no threads, so each child starts its own workers and counts its fibers from 1. */
 static pid_t in_child(void *(*routine)(void *), long argument) {
     pid_t child = fork();
     if (child == 0) _exit(join(start(routine, argument)));
@@ -278,7 +278,9 @@ ROUTINE(read_once) {
 }
 
 static void await_writer(void) {
-    while (pthread_rwlock_tryrdlock(&rwlock) == 0) OK(pthread_rwlock_unlock(&rwlock) || usleep(100));
+    while (pthread_rwlock_tryrdlock(&rwlock) == 0) {
+        OK(pthread_rwlock_unlock(&rwlock) || usleep(100));
+    }
 }
 
 SCENARIO(readers_queue_behind_a_preferred_writer) {
