@@ -230,6 +230,11 @@ pub(crate) fn wake_all() {
     }
 }
 
+/// Whether a thread that waits at this futex is one of the pool's, without a call.
+pub(crate) fn is_idle_futex(address: usize) -> bool {
+    WAKEUPS.iter().any(|word| word.as_ptr() as usize == address)
+}
+
 /// Whether the watchdog must stay awake for the pool.
 pub(crate) fn has_backlog() -> bool {
     LANES.iter().any(|lane| lane.pool().backlog() != 0)

@@ -3,7 +3,7 @@
 //! The answer is yes whenever a file is missing or has another format.
 
 use crate::scheduler::Shared;
-use crate::{dump, probe, sys};
+use crate::{blocking, dump, probe, sys};
 use core::ffi::c_int;
 use core::fmt;
 use std::fs;
@@ -40,7 +40,7 @@ impl Threads {
                 continue;
             }
             let call = SystemCall::parse(&call)?;
-            if is_worker(id) {
+            if is_worker(id) || call.futex().is_some_and(blocking::is_idle_futex) {
                 continue;
             }
             threads.push(StuckThread {

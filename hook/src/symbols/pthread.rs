@@ -1,4 +1,4 @@
-//! pthread and C11 synchronisation. Signal masks and `pthread_cancel` are not hooked.
+//! pthread and C11 synchronisation. Signal masks are not hooked.
 
 use super::identity::is_caller;
 use super::time;
