@@ -120,6 +120,7 @@ impl Lane {
     /// Suspends the fiber until `f` has returned. Blocks the thread if the lane cannot get one.
     pub fn run<F: FnOnce() -> R + Send, R: Send>(self, f: F) -> R {
         with_current(|current| {
+            current.map(crate::loan::give_back);
             // Before the wait begins: a new thread allocates, and the allocator may wait too.
             let Some(current) = current.filter(|current| current.can_free_worker() && self.admit())
             else {
