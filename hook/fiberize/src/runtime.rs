@@ -118,7 +118,7 @@ pub(crate) fn get_or_start() -> Result<&'static Runtime, Reason> {
 /// Checks for what the start would abort without. std needs a key for its threads.
 fn has_resources() -> bool {
     const BYTES: usize = 64 << 20;
-    let (access, kind) = (libc::PROT_NONE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+    let (access, kind) = (libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
     let mut key = 0;
     // SAFETY: frees only what it has taken.
     unsafe {
