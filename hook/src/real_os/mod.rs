@@ -15,6 +15,7 @@ pub(crate) mod disk;
 mod file;
 pub(crate) mod kind;
 pub(crate) mod linger;
+pub(crate) mod locks;
 pub(crate) mod names;
 pub(crate) mod nonblock;
 mod poll;
@@ -206,13 +207,14 @@ impl Os for RealOs {
         command: c_int,
         argument: c_ulong,
     ) -> Result<c_int> {
-        match command {
-            libc::F_SETLKW => disk::lock(current, || control::control(fd, libc::F_SETLK, argument)),
-            libc::F_OFD_SETLKW => {
-                disk::lock(current, || control::control(fd, libc::F_OFD_SETLK, argument))
-            }
-            _ => control::control(fd, command, argument),
-        }
+        let call = |command| control::control(fd, command, argument);
+        let trying = match command {
+            libc::F_SETLKW => libc::F_SETLK,
+            libc::F_OFD_SETLKW => libc::F_OFD_SETLK,
+            _ => return call(command),
+        };
+        // SAFETY: one system call. The argument is the caller's, which waits.
+        unsafe { locks::acquire(current, [trying, command], &call) }
     }
 
     fn close(&self, _: Current<'_>, fd: RawFd) -> Result<()> {

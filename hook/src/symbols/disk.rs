@@ -5,7 +5,7 @@ use crate::errno::{Errno, check, check_int, return_int, return_size};
 use crate::os::{BufferMut, Os, in_fiber_or};
 use crate::real;
 use crate::real_os::pool::on_pool;
-use crate::real_os::{disk, forget, splice};
+use crate::real_os::{disk, forget, locks, splice};
 use crate::world::in_world_or;
 use core::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use core::slice;
@@ -251,7 +251,8 @@ fiber_hooks!(
             return_int(if (operation & libc::LOCK_NB) != 0 {
                 attempt(operation)
             } else {
-                disk::lock(current, || attempt(operation | libc::LOCK_NB))
+                // SAFETY: one system call.
+                unsafe { locks::acquire(current, [operation | libc::LOCK_NB, operation], &attempt) }
             })
         }
     }
@@ -264,7 +265,8 @@ fiber_hooks!(
             // SAFETY: no memory is involved.
             let attempt = |command| check_int(unsafe { real::lockf(fd, command, length) });
             return_int(if command == libc::F_LOCK {
-                disk::lock(current, || attempt(libc::F_TLOCK))
+                // SAFETY: one system call.
+                unsafe { locks::acquire(current, [libc::F_TLOCK, command], &attempt) }
             } else {
                 attempt(command)
             })

@@ -5,7 +5,6 @@
 //!   O_DIRECT and an offset use the worker's io_uring.
 //! - `open` and other metadata calls run on the worker: with cached inodes that is faster than
 //!   waking a pool thread. For FIFOs, see [`mod@open`].
-//! - File locks: see [`lock`].
 
 mod open;
 pub(crate) mod position;
@@ -16,7 +15,7 @@ pub(crate) use read::read;
 
 use super::kind::{self, Kind};
 use super::pool::on_pool;
-use super::wait::{Backoff, refuse_if_interrupted};
+use super::wait::refuse_if_interrupted;
 use crate::errno::{Errno, Result};
 use crate::kernel;
 use core::ffi::c_int;
@@ -24,7 +23,6 @@ use libc::{iovec, off_t};
 use squall_fiber::{Current, Lane};
 use squall_iomanager::ring;
 use std::os::fd::RawFd;
-use std::time::Duration;
 
 /// The offset that selects and advances the file position.
 pub(crate) const CURRENT_POSITION: off_t = -1;
@@ -77,18 +75,3 @@ pub(crate) unsafe fn write(
 
 /// The ring's result for a write that needs a thread.
 const NOT_DONE: i32 = -libc::EAGAIN;
-
-/// Retries a file lock with backoff.
-///
-/// Many waiters on the blocking pool would leave no thread for the lock's holder. The cost is that
-/// the kernel sees no waiters and so detects no deadlock.
-pub(crate) fn lock<T>(current: Current<'_>, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    current.spend_budget();
-    let mut backoff = Backoff::up_to(Duration::from_millis(50));
-    loop {
-        match attempt() {
-            Err(Errno(libc::EAGAIN | libc::EACCES)) => backoff.sleep(current, None)?,
-            result => return result,
-        }
-    }
-}
