@@ -1,7 +1,8 @@
 //! The process-wide descriptor table: registration, readiness and waiters of each descriptor.
 //!
 //! A descriptor is registered once, edge-triggered and for both directions, with the reactor of the
-//! worker on which a fiber first waits for it. Later waits make no system call.
+//! worker on which a fiber first waits for it. Later waits make no system call, unless many events
+//! without a waiter have ended the registration.
 //!
 //! No event is lost. Each direction counts its edges. A caller reads the counter, tries its call,
 //! and on EAGAIN waits until the counter differs. An edge in between has already changed it, and
@@ -27,9 +28,10 @@
 //! includes the slot's generation. `audit.rs` finds the closes that did not call [`forget`].
 
 use crate::reactor::{Reactor, ReactorDriver};
+use crate::waiters::{Callback, Waiter, Waiters};
 use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use squall_fiber::lock::Lock;
-use squall_fiber::{Builder, WaitKind, Wake, Waker, WorkGuard, heap, with_current};
+use squall_fiber::{WaitKind, Wake, Waker, heap, with_current};
 use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
@@ -55,99 +57,6 @@ impl Direction {
     }
 }
 
-/// Runs once when a direction becomes ready.
-pub(crate) struct Callback {
-    pub(crate) function: Arc<dyn Fn() + Send + Sync>,
-    pub(crate) scheduler: WorkGuard,
-    /// The reactor to register with. It lives at least until the callback has run.
-    pub(crate) reactor: Arc<Reactor>,
-}
-
-impl Callback {
-    /// Runs the function in a new fiber if the descriptor is ready.
-    pub(crate) fn fire(self, reason: Wake) {
-        if reason == Wake::Ready {
-            self.scheduler.spawn(Builder::new(), move || (self.function)());
-        }
-    }
-}
-
-enum Waiter {
-    Fiber(Waker),
-    Callback(Callback),
-}
-
-impl Waiter {
-    fn fire(self, reason: Wake) {
-        match self {
-            Waiter::Fiber(waker) => {
-                waker.wake(reason);
-            }
-            Waiter::Callback(callback) => callback.fire(reason),
-        }
-    }
-}
-
-/// The usual case, one waiting fiber, needs no allocation.
-#[derive(Default)]
-struct Waiters {
-    first: Option<Waker>,
-    /// Boxed, so that a slot stays small.
-    more: Option<heap::Box<heap::Vec<Waiter>>>,
-}
-
-impl Waiters {
-    fn push(&mut self, waiter: Waiter) {
-        match waiter {
-            Waiter::Fiber(waker) if self.first.is_none() => self.first = Some(waker),
-            waiter => self.more.get_or_insert_with(|| heap::boxed(heap::vec())).push(waiter),
-        }
-    }
-
-    fn take(&mut self) -> Waiters {
-        core::mem::take(self)
-    }
-
-    fn is_empty(&self) -> bool {
-        self.first.is_none() && self.more.as_ref().is_none_or(|more| more.is_empty())
-    }
-
-    fn fire(self, reason: Wake) {
-        if let Some(waker) = self.first {
-            waker.wake(reason);
-        }
-        for waiter in self.more.into_iter().flat_map(heap::Box::into_inner) {
-            waiter.fire(reason);
-        }
-    }
-
-    fn remove_fiber(&mut self, is_it: impl Fn(&Waker) -> bool) {
-        if self.first.as_ref().is_some_and(&is_it) {
-            // The next waiter takes this place. An edge wakes all, so the order hardly matters.
-            self.first = None;
-        } else if let Some(more) = &mut self.more {
-            more.retain(|waiter| !matches!(waiter, Waiter::Fiber(waker) if is_it(waker)));
-        }
-    }
-
-    /// There is at most one.
-    fn take_callback(&mut self) -> Option<Callback> {
-        let more = self.more.as_mut()?;
-        let at = more.iter().position(|waiter| matches!(waiter, Waiter::Callback(_)))?;
-        match more.remove(at) {
-            Waiter::Callback(callback) => Some(callback),
-            Waiter::Fiber(_) => unreachable!("the position of a callback was looked for"),
-        }
-    }
-
-    fn has_callback(&self) -> bool {
-        self.more
-            .iter()
-            .flat_map(|more| more.iter())
-            .any(|waiter| matches!(waiter, Waiter::Callback(_)))
-    }
-}
-
 #[derive(Default)]
 struct State {
     /// `Some` while there are waiters. May be a closed reactor until `leave_reactor` has run.
@@ -157,11 +66,17 @@ struct State {
     queue: Option<heap::Box<heap::Queue<Waker>>>,
     /// The audit of a worker lists the slot.
     is_audited: bool,
+    /// Edges that found no waiter, since the last wait.
+    idle_edges: u8,
 }
 
 impl State {
     fn queue_len(&self) -> usize {
         self.queue.as_ref().map_or(0, |queue| queue.len())
+    }
+
+    fn has_waiters(&self) -> bool {
+        !self.waiters.iter().all(Waiters::is_empty) || self.queue_len() > 0
     }
 
     /// Takes the waiters of a direction, including the queue.
@@ -208,6 +123,9 @@ impl core::fmt::Debug for Slot {
         f.debug_struct("Slot").field("fd", &self.fd).finish_non_exhaustive()
     }
 }
+
+/// Edges without a waiter that cost about as much as registering the descriptor again.
+const IDLE_EDGES_MAX: u8 = 8;
 
 const CHUNK: usize = 1024;
 const CHUNKS: usize = 1024;
@@ -499,6 +417,7 @@ impl Slot {
             return Ok(false);
         }
         add(&mut state);
+        state.idle_edges = 0;
         if !state.is_audited {
             state.is_audited = self.join_audit();
         }
@@ -524,7 +443,7 @@ impl Slot {
     /// Returns whether the slot stays in the audit.
     pub(crate) fn audit(&self, seen_edges: &mut [u32; 2]) -> bool {
         let mut state = self.state.lock();
-        let has_waiters = state.queue_len() > 0 || !state.waiters.iter().all(Waiters::is_empty);
+        let has_waiters = state.has_waiters();
         let is_busy = core::mem::replace(seen_edges, self.all_edges()) != *seen_edges;
         state.is_audited = has_waiters && is_busy;
         let Some(reactor) = state.registered_with.as_ref().filter(|_| has_waiters && !is_busy)
@@ -636,6 +555,9 @@ impl Slot {
             if is_end {
                 self.has_end.store(true, Ordering::Relaxed);
             }
+            if !state.has_waiters() {
+                self.on_idle_edge(&mut state);
+            }
             for direction in Direction::BOTH {
                 if directions[direction as usize] {
                     self.count_edge(direction);
@@ -648,6 +570,18 @@ impl Slot {
         }
         if directions[Direction::Read as usize] && self.has_queue() {
             self.pass_turn();
+        }
+    }
+
+    /// Ends the registration of a descriptor that is busy without waits. Each of a server's threads
+    /// may have an epoll instance for the same listener, and a connection is an event for all.
+    #[cold]
+    fn on_idle_edge(&self, state: &mut State) {
+        state.idle_edges = state.idle_edges.saturating_add(1);
+        if state.idle_edges > IDLE_EDGES_MAX
+            && let Some(reactor) = state.registered_with.take()
+        {
+            reactor.deregister(self.fd);
         }
     }
 

@@ -12,5 +12,6 @@ pub mod descriptor;
 mod manager;
 mod reactor;
 pub mod ring;
+mod waiters;
 
 pub use manager::{Event, IoManager, scheduler};

@@ -1,7 +1,8 @@
 //! `IoManager`: a scheduler with a reactor on every worker, and events by callback.
 
-use crate::descriptor::{self, Callback, Direction};
+use crate::descriptor::{self, Direction};
 use crate::reactor::{Reactor, ReactorDriver};
+use crate::waiters::Callback;
 use core::any::Any;
 use core::fmt;
 use core::ops::BitOr;

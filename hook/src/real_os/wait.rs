@@ -25,6 +25,13 @@ pub(crate) fn retry<T>(
     let mut waiting = Waiting::new(fd, slot, direction);
     loop {
         let seen_edges = slot.edges(direction);
+        let is_empty = || slot.has_queue() && slot.is_drained(seen_edges);
+        // After a wake-up it must try: another reader may have passed its turn without an edge.
+        let is_first_read = direction == Direction::Read && waiting.deadline.is_none();
+        if is_first_read && is_empty() && waiting.may_wait(slot) {
+            waiting.wait_in_turn(slot, seen_edges)?;
+            continue;
+        }
         match attempt() {
             Err(Errno::AGAIN) if direction == Direction::Read => {
                 waiting.wait_in_turn(slot, seen_edges)?;
@@ -44,8 +51,9 @@ pub(crate) fn retry<T>(
 /// Wakes the next reader if something is left for it: one edge may stand for many messages.
 #[inline]
 pub(crate) fn end_turn(fd: RawFd, slot: &Slot) {
-    if slot.has_queue() && is_ready(fd, Direction::Read) {
-        slot.pass_turn();
+    if slot.has_queue() {
+        let seen_edges = slot.edges(Direction::Read);
+        if is_ready(fd, Direction::Read) { slot.pass_turn() } else { slot.note_drained(seen_edges) }
     }
 }
 

@@ -4,7 +4,7 @@ use squall_fiber::{WaitKind, Wake};
 use squall_hook as _;
 use squall_iomanager::IoManager;
 use squall_iomanager::descriptor::{self, Direction};
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::UdpSocket;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
@@ -59,5 +59,27 @@ fn burst_of_datagrams_reaches_every_reader() {
         readers.into_iter().for_each(|reader| _ = reader.join().unwrap());
     }
     assert_eq!(received.load(Ordering::Relaxed), 20 * READERS);
+    manager.stop();
+}
+
+#[test]
+fn reader_is_woken_after_many_events_without_a_waiter() {
+    let manager = IoManager::new(1, false).unwrap();
+    let fiber = manager.spawn(|| {
+        let (mut reader, mut writer) = std::io::pipe().unwrap();
+        let pause = || squall_fiber::sleep(std::time::Duration::from_micros(200));
+        for _ in 0..3 {
+            squall_fiber::scope(|scope| {
+                scope.spawn(|| reader.read_exact(&mut [0]).unwrap());
+                pause();
+                for _ in 0..21 {
+                    writer.write_all(b"x").unwrap();
+                    pause();
+                }
+            });
+            reader.read_exact(&mut [0; 20]).unwrap();
+        }
+    });
+    fiber.join().unwrap();
     manager.stop();
 }
