@@ -114,7 +114,7 @@ pub(crate) fn replenish() -> bool {
 }
 
 /// Whether the calling kernel thread is the parent of a process. It is then the tracer after
-/// PTRACE_TRACEME, the only caller for which __WNOTHREAD finds it, and the one whose end it notices.
+/// PTRACE_TRACEME, and the parent for __WNOTHREAD and PR_SET_PDEATHSIG.
 pub(crate) fn has_children() -> bool {
     let options = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT | libc::__WALL | libc::__WNOTHREAD;
     // SAFETY: no memory is involved, and the call changes nothing.

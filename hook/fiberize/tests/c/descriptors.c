@@ -142,7 +142,7 @@ static pid_t start_traced(void) {
     pid_t child = fork();
     if (child == 0) {
         settle();
-        if (ptrace(PTRACE_TRACEME, 0, 0, 0) == 0) raise(SIGSTOP);
+        OK(ptrace(PTRACE_TRACEME, 0, 0, 0) || raise(SIGSTOP));
         _exit(5);
     }
     return child;
@@ -152,11 +152,8 @@ ROUTINE(trace) {
     pid_t child = start_traced();
     REPEAT(3) usleep(1000);
     int status = status_of(child);
-    /* An emulator may lack ptrace. */
-    if (WIFSTOPPED(status)) {
-        OK(ptrace(PTRACE_CONT, child, 0, 0));
-        assert(waitpid(-1, &status, __WNOTHREAD) == child);
-    }
+    OK(!WIFSTOPPED(status) || ptrace(PTRACE_CONT, child, 0, 0));
+    assert(waitpid(-1, &status, __WNOTHREAD) == child);
     return (void *)(long)WEXITSTATUS(status);
 }
 
@@ -169,8 +166,10 @@ SCENARIO(parent_thread_is_the_tracer) {
 ROUTINE(await_child) { return (void *)(long)status_of((long)argument); }
 
 SCENARIO(any_thread_sees_the_stop_of_a_traced_child) {
+    /* Starts the workers, so that the wait begins before the stop. */
+    join(start(echo, 0));
     pid_t child = start_traced();
     int status = join(start(await_child, child));
-    assert(WIFSTOPPED(status) || WEXITSTATUS(status) == 5);
+    assert(WIFSTOPPED(status));
     kill(child, SIGKILL);
 }
