@@ -17,7 +17,7 @@ static READABLE: [AtomicU64; PAGES / 64] = [const { AtomicU64::new(0) }; PAGES /
 ///
 /// # Safety
 /// Readable memory at the address is a `T` for `'a`. A `T` is aligned to at least 4 bytes.
-#[inline]
+#[inline(always)]
 pub(super) unsafe fn readable<'a, T>(address: usize) -> Option<&'a T> {
     let page = address / PAGE_BYTES_MIN % PAGES;
     let (bits, bit) = (&READABLE[page / 64], 1 << (page % 64));
@@ -25,15 +25,20 @@ pub(super) unsafe fn readable<'a, T>(address: usize) -> Option<&'a T> {
         return None;
     }
     if (bits.load(Ordering::Relaxed) & bit) == 0 {
-        // SAFETY: the kernel compares the word, and wakes and moves no waiter.
-        let compared = unsafe { in_kernel(address, libc::FUTEX_CMP_REQUEUE, [0, 0, address, 0]) };
-        if compared == Err(Errno(libc::EFAULT)) {
+        if is_fault(address) {
             return None;
         }
         bits.fetch_or(bit, Ordering::Relaxed);
     }
     // SAFETY: by the contract.
     Some(unsafe { &*(address as *const T) })
+}
+
+#[cold]
+fn is_fault(address: usize) -> bool {
+    // SAFETY: the kernel compares the word, and wakes and moves no waiter.
+    let compared = unsafe { in_kernel(address, libc::FUTEX_CMP_REQUEUE, [0, 0, address, 0]) };
+    compared == Err(Errno(libc::EFAULT))
 }
 
 /// Returns the futex word if the address is aligned and writable. Always makes a system call.

@@ -1,4 +1,4 @@
-//! Decodes `futex` and its successors, such as `futex_wake`. Changes nothing and wakes nobody.
+//! Decodes `futex` and its successors, such as `futex_wake`. Changes no word and no queue.
 //!
 //! Invalid arguments decode to [`Request::Other`], so that the kernel chooses the error.
 
@@ -70,7 +70,16 @@ impl Request<'_> {
     /// The arguments are those of the system call, and stay valid while the result is used.
     #[inline]
     pub(super) unsafe fn parse(number: c_long, arguments: [c_long; 6]) -> Self {
+        const WAIT: c_int = libc::FUTEX_WAIT_BITSET | libc::FUTEX_PRIVATE_FLAG;
         let arguments = arguments.map(|argument| argument as usize);
+        let [address, operation, value, time, _, bits] = arguments;
+        // std's locks wait this way, so it comes before the general decoding.
+        if (number, operation as c_int, time, bits as u32) == (libc::SYS_futex, WAIT, 0, ANY_BIT)
+            // SAFETY: by the contract.
+            && let Some(word) = unsafe { readable(address) }
+        {
+            return Self::Wait { word, expected: value as u32, deadline: None, bits: ANY_BIT };
+        }
         // SAFETY: by the contract.
         let request = unsafe {
             match number {

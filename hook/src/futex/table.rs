@@ -37,7 +37,7 @@ unsafe impl Send for Waiter {}
 /// Has its own cache line, because every waker takes the line exclusively.
 #[repr(align(64))]
 struct Bucket {
-    /// Fibers that are in the queue or about to enter it. Whoever removes an entry decrements it.
+    /// Fibers that are in the queue or about to enter it. Each removal decrements it.
     announced: AtomicUsize,
     is_marked: AtomicBool,
     queue: Lock<Queue<Waiter>>,

@@ -12,6 +12,8 @@ use libc::{addrinfo, id_t, idtype_t, pid_t, rusage, siginfo_t};
 use squall_fiber::Current;
 use std::ffi::CString;
 
+const WAKE_PRIVATE: c_int = libc::FUTEX_WAKE | libc::FUTEX_PRIVATE_FLAG;
+
 /// Variadic in C. The arguments are passed in the same registers as fixed ones.
 #[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn syscall(
@@ -35,6 +37,14 @@ pub(super) unsafe extern "C" fn syscall(
 /// As for the system call.
 #[inline(never)]
 unsafe fn hooked_syscall(number: c_long, arguments: [c_long; 6]) -> c_long {
+    // Each hand-over of a lock makes this call, which needs neither the caller's `Os` nor decoding.
+    let [address, operation, count, ..] = arguments;
+    if (number, operation as c_int, count as c_int) == (libc::SYS_futex, WAKE_PRIVATE, 1)
+        && !squall_fiber::is_forked_child()
+        && futex::wake_fibers(address as usize, 1, futex::ANY_BIT) == 1
+    {
+        return 1;
+    }
     if !futex::is_futex_call(number) {
         return in_world_or(
             // SAFETY: by the contract.
