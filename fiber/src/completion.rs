@@ -61,6 +61,7 @@ impl Completion {
         }
     }
 
+    #[inline]
     pub(crate) fn is_done(&self) -> bool {
         (self.state.load(Ordering::Acquire) & DONE) != 0
     }

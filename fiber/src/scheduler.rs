@@ -578,11 +578,16 @@ pub fn with_driver<R>(f: impl FnOnce(&dyn Driver) -> R) -> Option<R> {
 }
 
 /// Spawns in the caller's scheduler, or in the default one.
+#[inline]
 pub(crate) fn spawn_here(builder: Builder, task: Task) -> FiberRef {
-    context::with_scheduler(|shared| match shared {
-        Some(shared) => shared.spawn(builder, task),
-        None => default_scheduler().shared.spawn(builder, task),
-    })
+    // SAFETY: the caller's fiber or worker keeps its scheduler, and the default one is static.
+    unsafe { &*scheduler_here() }.spawn(builder, task)
+}
+
+/// Apart from the spawn, because a closure around that would copy its arguments twice.
+fn scheduler_here() -> *const Shared {
+    let own = context::with_scheduler(|shared| shared.map(ptr::from_ref));
+    own.unwrap_or_else(|| Arc::as_ptr(&default_scheduler().shared))
 }
 
 type Factory = fn() -> io::Result<Scheduler>;
