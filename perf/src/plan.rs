@@ -178,7 +178,7 @@ pub fn experiments() -> Vec<Experiment> {
             baseline: None,
             rounds_max: 5,
             entries: vec![
-                entry(PRIVATE, Parked, 100_000).at_most(10.0 * 1024.0),
+                entry(PRIVATE, Parked, 100_000).at_most(7000.0),
                 entry(SHARED, Parked, 100_000).at_most(5.0 * 1024.0),
                 entry(TOKIO, Parked, 100_000),
                 entry(TOKIO_MULTI, Parked, 100_000),
