@@ -4,18 +4,18 @@
 //! primitive's cost. So nothing wakes a waiter: if the holder is preempted, it sleeps and retries.
 //! Critical sections must be short, and neither suspend nor call user code.
 
-use super::shim::back_off;
 use crate::lock::count_held;
 use crate::sys;
 use core::cell::UnsafeCell;
+use core::hint;
 use core::ops::{Deref, DerefMut};
 use core::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 const FREE: u32 = 0;
 const HELD: u32 = 1;
-/// Attempts before the waiter sleeps: about 10 µs, so that a busy lock rarely refuses them all.
-const ATTEMPTS: u32 = 16;
+/// Spins before the waiter sleeps: about 1 µs, longer than a running thread holds the lock.
+const SPINS: u32 = 100;
 /// About the time of a switch to another thread and back.
 const NAP: Duration = Duration::from_micros(50);
 
@@ -46,9 +46,11 @@ impl<T> SpinLock<T> {
     #[cold]
     fn lock_contended(&self) {
         loop {
-            for _ in 0..ATTEMPTS {
-                back_off();
-                if self.state.swap(HELD, Ordering::Acquire) == FREE {
+            for _ in 0..SPINS {
+                hint::spin_loop();
+                if self.state.load(Ordering::Relaxed) == FREE
+                    && self.state.swap(HELD, Ordering::Acquire) == FREE
+                {
                     return;
                 }
             }
@@ -105,7 +107,7 @@ mod tests {
                             // As if preempted: the others sleep.
                             std::thread::sleep(Duration::from_micros(100));
                         }
-                        *guard = core::hint::black_box(seen) + 1;
+                        *guard = hint::black_box(seen) + 1;
                     }
                 });
             }
