@@ -4,8 +4,8 @@
 //! at once. Depth first needs a stack for each level, which stays in the CPU's caches, and thieves
 //! take the largest subtrees.
 //!
-//! Once in each [`STREAK_MAX`] a fiber stays in the queue, so that the others run. A single worker keeps
-//! the order of spawns, which its programs can observe.
+//! Once in each [`STREAK_MAX`] a fiber stays in the queue, so that the others run. A single worker
+//! keeps the order of spawns, which its programs can observe.
 
 use super::Worker;
 use crate::context::with_current;
