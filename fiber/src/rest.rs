@@ -73,7 +73,8 @@ fn dismiss_all() {
     blocking::wake_all();
     loan::dismiss_spares();
     // The watchdog would do it later.
-    while stack_pool::release_unused().or_else(tls::release_unused).is_some() {}
+    stack_pool::release_all();
+    tls::release_all();
 }
 
 /// Ends a rest, if there is one. The new threads inherit from the caller.

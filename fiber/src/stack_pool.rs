@@ -136,6 +136,14 @@ pub(crate) fn release_unused() -> Option<Duration> {
     }
 }
 
+/// Frees the pages of all pooled stacks now.
+pub(crate) fn release_all() {
+    for class in 0..CLASSES {
+        let oldest = || POOL.lock().remove_warm(class, 0);
+        core::iter::from_fn(oldest).for_each(|stacks| pool_cold(class, stacks));
+    }
+}
+
 /// One worker's free stacks. It needs no lock, except to exchange batches with the pool.
 pub(crate) struct StackCache {
     classes: [heap::Vec<FiberStack>; CLASSES],

@@ -30,7 +30,7 @@ mod thread_list;
 pub(crate) use lifecycle::{finish_thread, start_thread};
 pub(crate) use malloc_cache::MallocCache;
 pub(crate) use owner::{original_thread_pointer, register_robust_list, with_id_of};
-pub(crate) use pool::release_unused;
+pub(crate) use pool::{release_all, release_unused};
 
 use crate::arena::Arena;
 use crate::{arch, heap};

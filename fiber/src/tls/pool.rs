@@ -94,11 +94,33 @@ pub(crate) fn release_unused() -> Option<Duration> {
     let blocks = heap::collect(pool.warm.drain(left..count));
     pool.unused = Some((left, since));
     drop(pool);
-    let glibc = &mechanism().ok()?.glibc;
+    compress(blocks);
+    Some(Duration::ZERO)
+}
+
+/// Frees the pages of all pooled blocks now.
+pub(crate) fn release_all() {
+    // A forked child's list of threads has none of them.
+    if crate::context::is_forked_child() {
+        return;
+    }
+    let mut pool = POOL.lock();
+    let mut blocks = core::mem::replace(&mut pool.warm, heap::vec());
+    pool.unused = None;
+    drop(pool);
+    // Without a block, the mechanism may not be set up, and that would start a thread.
+    if !blocks.is_empty() {
+        blocks.sort_unstable_by_key(TlsBlock::thread_pointer);
+        compress(blocks);
+    }
+}
+
+/// Makes blocks cold. They are sorted by address.
+fn compress(blocks: heap::Vec<TlsBlock>) {
+    let Ok(Mechanism { glibc, .. }) = mechanism() else { return };
     let cold = heap::collect(blocks.into_iter().map(|block| Compressed::new(block, glibc)));
     free_pages(&cold, glibc);
     POOL.lock().cold.extend(cold);
-    Some(Duration::ZERO)
 }
 
 /// Frees the pages that hold nothing but these blocks, which are sorted by address.
