@@ -60,7 +60,8 @@ impl Session {
     }
 
     fn under_fiberize(&self) -> Option<Value> {
-        let loads: [(_, _, fn(Measured) -> f64); 2] = [
+        type Cost = fn(Measured) -> f64;
+        let loads: [(_, _, Cost); 2] = [
             ("between-processes", plan::BETWEEN_PROCESSES_MAX, wall_ns),
             ("many-acceptors", plan::OVER_THREADS_MAX, |measured| {
                 measured.cpu_ns as f64 / measured.operations as f64
