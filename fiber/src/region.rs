@@ -149,6 +149,11 @@ impl Region {
         with_current(|current| current?.inner().regions.token()).map(|_| Self::open(None))
     }
 
+    pub(crate) fn is_innermost(&self) -> bool {
+        let is_own = |token: Option<&CancellationToken>| token.is_some_and(|it| it.is(&self.token));
+        self.binding.as_ref().is_none_or(|binding| binding.fiber.0.regions.with_token(is_own))
+    }
+
     /// Returns what the fibers that start in this region inherit.
     pub(crate) fn inheritance(&self) -> Inheritance {
         Inheritance { token: self.token.clone(), deadline: crate::deadline() }

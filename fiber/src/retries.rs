@@ -16,8 +16,7 @@ use std::time::{Duration, Instant};
 const RETRIES_FREE: u32 = 1000;
 const SPIN_MS_FREE: u64 = 200;
 const PAUSE: Duration = Duration::from_millis(10);
-/// Other waits than sleeps have reported an error, and the loop may be finite work that ignores it.
-/// So they pause only once in this many retries.
+/// The loop may be finite work that ignores the interruption, so it pauses once in this many.
 const RETRIES_PER_PAUSE: u32 = 256;
 
 /// The interrupted waits of one fiber that have the same cause. Belongs to the fiber.
@@ -69,27 +68,30 @@ pub(crate) fn give_way(current: Current<'_>, wake: Wake, timeout: Option<Instant
     }
     if !retries.is_spinning.replace(true) {
         // On a thread, because the names of the functions take time and stack.
-        run_blocking(|| report(fiber, wake));
+        if let Some(text) = run_blocking(|| report(fiber, wake)) {
+            // In another fiber, because this one may hold the logger's lock.
+            drop(crate::spawn(move || crate::warning!("{text}")));
+        }
     }
-    if !is_sleep && retries.count.get() % RETRIES_PER_PAUSE != 0 {
+    if retries.count.get() % RETRIES_PER_PAUSE != 0 {
         return current.yield_now();
     }
     let end = Instant::now() + PAUSE;
     current.begin_wait(WaitKind::Sleep, 0).block(Some(timeout.map_or(end, |own| own.min(end))));
 }
 
-/// Warns once for each place. The fiber waits for this call.
-fn report(fiber: &Inner, wake: Wake) {
+/// Returns a warning once for each place. The fiber waits for this call.
+fn report(fiber: &Inner, wake: Wake) -> Option<String> {
     static PLACES: Mutex<Vec<Backtrace>> = Mutex::new(Vec::new());
     let place = backtrace_when_suspended(fiber);
     if let Some(place) = &place {
         let mut places = PLACES.lock().unwrap_or_else(PoisonError::into_inner);
         if places.contains(place) {
-            return;
+            return None;
         }
         places.push(place.clone());
     }
-    crate::warning!(
+    Some(format!(
         "fiber {}{} spins: {}, so each sleep or wait returns at once, and its loop retries. End \
          the loop when {}, or wait inside a shield. Until then the runtime slows it down\n{}",
         fiber.id,
@@ -97,7 +99,7 @@ fn report(fiber: &Inner, wake: Wake) {
         if wake == Wake::Expired { "its deadline has passed" } else { "it is cancelled" },
         crate::advice::get().is_interrupted,
         place.map_or_else(String::new, |place| place.to_string()).trim_end()
-    );
+    ))
 }
 
 /// Returns `None` for a fiber with a dedicated thread, which makes the call itself.

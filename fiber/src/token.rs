@@ -154,7 +154,12 @@ impl CancellationToken {
         }
     }
 
-    /// Whether this token or an ancestor has been cancelled.
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// Whether this token or an ancestor has been cancelled. A descendant follows before the
+    /// ancestor's first `cancel` returns.
     pub fn is_cancelled(&self) -> bool {
         self.0.is_cancelled.load(Ordering::Acquire)
     }

@@ -118,6 +118,12 @@ impl ProcessOs {
         mut attempt: impl FnMut(&mut State) -> Attempt<T>,
     ) -> (StateGuard<'a, State>, Result<T>) {
         let WaitMode { kind, fd, timeout, on_timeout } = mode;
+        // As on a real machine, an interrupted group gets no more input.
+        if let (WaitKind::Readable, Some(interrupt)) = (kind, current.region_interruption()) {
+            drop(state);
+            current.yield_now();
+            return (self.gate(current), Err(Errno::of_interrupt(interrupt)));
+        }
         let mut deadline = None;
         loop {
             let queue = match attempt(&mut state) {

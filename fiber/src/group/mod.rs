@@ -206,6 +206,11 @@ impl<E> OpenGroup<E> {
         Group::new(Arc::clone(&self.shared))
     }
 
+    /// Whether the owner has closed the groups that it opened after this one.
+    pub fn is_innermost(&self) -> bool {
+        self.region.is_innermost()
+    }
+
     /// Waits for all members. Returns the first panic, or else the first error.
     pub fn close(self) -> std::thread::Result<Result<(), E>> {
         let panic = self.shared.roster.wait_for_all();
@@ -235,14 +240,23 @@ impl<E: Send> Shared<E> {
     ) -> Job {
         let (group, promise) = (Arc::clone(self), results.promise());
         // A broken promise drops last: its waiter must not fail the group before the cause does.
-        let job: Box<dyn FnOnce() + Send + '_> = Box::new(move || match group.roster.catch(f) {
-            Some(Ok(value)) => promise.keep(value),
-            Some(Err(error)) if group.roster.stop() => *group.first_error.lock() = Some(error),
-            Some(Err(_)) | None => {}
-        });
+        let job: Box<dyn FnOnce() + Send + '_> =
+            Box::new(move || match group.roster.catch(|| run_member(f)) {
+                Some(Ok(value)) => promise.keep(value),
+                Some(Err(error)) if group.roster.stop() => *group.first_error.lock() = Some(error),
+                Some(Err(_)) | None => {}
+            });
         // SAFETY: only the lifetime changes. The roster drops each job before the group ends.
         unsafe { core::mem::transmute(job) }
     }
+}
+
+/// The simulation knows this frame, and preempts what runs above it. Without it a member's code
+/// could be inlined into the runtime's.
+#[inline(never)]
+fn run_member<R>(f: impl FnOnce() -> R) -> R {
+    // A tail call would remove the frame.
+    core::hint::black_box(f())
 }
 
 /// Spawns fibers that end before [`group`] returns. They and the body fail with errors of type `E`.

@@ -19,12 +19,12 @@
 
 use super::awaiting::Awaiting;
 use super::error::WaitError;
+use super::shim::SpinLock;
 use super::signal::Signal;
 use super::wait::{Reason, WaitLimit};
 use crate::fiber::WaitKind;
 use crate::heap;
 use crate::interrupt::Interrupt;
-use crate::lock::Lock;
 use std::sync::Arc;
 
 /// Creates a channel that keeps the last `capacity` values, until newer ones replace them.
@@ -35,14 +35,14 @@ use std::sync::Arc;
 pub fn channel<T: Clone>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     assert!(capacity > 0, "a broadcast channel needs a capacity above 0");
     let state = State { values: heap::Queue::new(), first: 0, senders: 1, receivers: 0 };
-    let channel = Channel { state: Lock::new(state), capacity, changed: Signal::new() };
+    let channel = Channel { state: SpinLock::new(state), capacity, changed: Signal::new() };
     let sender = Sender(Arc::new(channel));
     let receiver = sender.subscribe();
     (sender, receiver)
 }
 
 struct Channel<T> {
-    state: Lock<State<T>>,
+    state: SpinLock<State<T>>,
     capacity: usize,
     changed: Signal,
 }

@@ -13,22 +13,22 @@
 
 use super::awaiting::Awaiting;
 use super::error::{RecvError, WaitError};
+use super::shim::SpinLock;
 use super::signal::Signal;
 use super::wait::{Reason, WaitLimit};
 use crate::fiber::WaitKind;
-use crate::lock::Lock;
 use std::sync::Arc;
 
 /// Creates a channel. The receiver counts `initial` as seen.
 pub fn channel<T>(initial: T) -> (Sender<T>, Receiver<T>) {
     let state = State { value: Arc::new(initial), version: 0, senders: 1 };
-    let sender = Sender(Arc::new(Channel { state: Lock::new(state), changed: Signal::new() }));
+    let sender = Sender(Arc::new(Channel { state: SpinLock::new(state), changed: Signal::new() }));
     let receiver = sender.subscribe();
     (sender, receiver)
 }
 
 struct Channel<T> {
-    state: Lock<State<T>>,
+    state: SpinLock<State<T>>,
     changed: Signal,
 }
 

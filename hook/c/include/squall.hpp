@@ -180,6 +180,7 @@ template <class F> void shield(F function) { squall_shield(detail::call_in_scope
 // Fibers that end as one, each with a result of type T; see squall_group_open(3). The first
 // exception cancels the other members and the owner's waits, and `close` throws it. Without `close`
 // the destructor cancels the members and waits. Declare a group after the variables that they use.
+// A later group of the same fiber lies inside this one, and must be closed first.
 template <class T = void> class Group : detail::Immovable {
 public:
     explicit Group(size_t limit = 0, Duration timeout = forever) {
@@ -190,7 +191,7 @@ public:
     }
     ~Group() {
         cancel();
-        if (handle_ && squall_group_close(handle_) == EPERM) std::terminate(); // not the owner
+        if (handle_ && squall_group_close(handle_) == EPERM) std::terminate(); // see the manual
     }
 
     // Returns false if the group is cancelled, so that the function does not run.

@@ -139,7 +139,16 @@ unsafe extern "C" fn squall_group_close(handle: *mut Group) -> c_int {
         if group.owner != squall_current_id() {
             return Err(Errno(libc::EPERM));
         }
-        let outcome = group.open.take().ok_or(Errno::INVAL)?.close();
+        let open = group.open.take().ok_or(Errno::INVAL)?;
+        if !open.is_innermost() {
+            squall_fiber::warning!(
+                "squall_group_close fails: the fiber has opened another group after this one. \
+                 Close that first"
+            );
+            group.open.set(Some(open));
+            return Err(Errno(libc::EPERM));
+        }
+        let outcome = open.close();
         // SAFETY: it is a box. Its members, which may use it, have ended.
         drop(unsafe { Box::from_raw(handle) });
         outcome.expect("`call_outermost` does not unwind")

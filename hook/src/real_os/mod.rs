@@ -45,14 +45,14 @@ pub struct RealOs;
 
 /// Refuses input in an interrupted group, also if the call would not wait.
 #[inline(always)]
-fn admit_input(current: Current<'_>) -> Result<()> {
-    current.region_interruption().map_or(Ok(()), |interrupt| Err(refuse(current, interrupt)))
+fn admit_input(current: Current<'_>, fd: RawFd) -> Result<()> {
+    current.region_interruption().map_or(Ok(()), |interrupt| Err(refuse(current, fd, interrupt)))
 }
 
 /// Fails as a wait does, which ends at once: it yields, so a retry loop starves no other fiber.
 #[cold]
-fn refuse(current: Current<'_>, interrupt: Interrupt) -> crate::Errno {
-    current.begin_wait(WaitKind::Poll, 1).block_interruptible(None);
+fn refuse(current: Current<'_>, fd: RawFd, interrupt: Interrupt) -> crate::Errno {
+    current.begin_wait(WaitKind::Readable, fd as u64).block_interruptible(None);
     crate::Errno::of_interrupt(interrupt)
 }
 
@@ -78,7 +78,7 @@ impl Os for RealOs {
         flags: i32,
     ) -> Result<RawFd> {
         current.spend_budget();
-        admit_input(current)?;
+        admit_input(current, fd)?;
         accept::accept(current, fd, peer, flags)
     }
 
@@ -93,7 +93,7 @@ impl Os for RealOs {
         from: Option<AddressMut>,
     ) -> Result<usize> {
         current.spend_budget();
-        admit_input(current)?;
+        admit_input(current, fd)?;
         socket::receive(fd, buffer, flags, from)
     }
 
@@ -118,7 +118,7 @@ impl Os for RealOs {
         flags: i32,
     ) -> Result<usize> {
         current.spend_budget();
-        admit_input(current)?;
+        admit_input(current, fd)?;
         socket::receive_message(fd, message, flags)
     }
 
@@ -131,7 +131,7 @@ impl Os for RealOs {
         timeout: Option<Duration>,
     ) -> Result<usize> {
         current.spend_budget();
-        admit_input(current)?;
+        admit_input(current, fd)?;
         socket::receive_messages(fd, messages, flags, timeout)
     }
 
@@ -152,7 +152,7 @@ impl Os for RealOs {
         if let Some(interrupt) = current.region_interruption()
             && kind::pollable(fd).is_some()
         {
-            return Err(refuse(current, interrupt));
+            return Err(refuse(current, fd, interrupt));
         }
         file::read(current, fd, buffers)
     }
@@ -196,7 +196,7 @@ impl Os for RealOs {
         count: usize,
     ) -> Result<usize> {
         current.spend_budget();
-        admit_input(current)?;
+        admit_input(current, input)?;
         file::send_file(current, out, input, offset, count)
     }
 

@@ -52,7 +52,7 @@ pub(crate) fn transfer(
 ) -> Result<usize> {
     let transfer = |flags| check(call(flags));
     current.spend_budget();
-    super::admit_input(current)?;
+    input.or(output).map_or(Ok(()), |fd| super::admit_input(current, fd))?;
     let mut ends = [
         input.and_then(|fd| End::new(fd, Direction::Read)),
         output.and_then(|fd| End::new(fd, Direction::Write)),

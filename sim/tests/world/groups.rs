@@ -65,3 +65,19 @@ fn group_stops_at_the_simulated_time_and_the_run_repeats() {
     assert_eq!(first, again);
     assert_eq!(first.0, 10 * 3 + 10 * 10);
 }
+
+#[test]
+fn cancelled_group_refuses_input_that_is_ready() {
+    let outcome = Simulation::new(1).run(|_| {
+        let (mut sender, mut receiver) = std::os::unix::net::UnixStream::pair().unwrap();
+        sender.write_all(b"ready").unwrap();
+        std::thread::sleep(MINUTE);
+        let read = group(|group| {
+            group.cancel();
+            receiver.read(&mut [0; 8])
+        });
+        assert_eq!(read.unwrap_err().raw_os_error(), Some(libc::ECANCELED));
+        assert_eq!(receiver.read(&mut [0; 8]).unwrap(), 5);
+    });
+    outcome.result.unwrap();
+}

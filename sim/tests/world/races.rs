@@ -39,6 +39,24 @@ fn lost_update_is_found_with_std() {
 }
 
 #[test]
+fn lost_update_is_found_in_a_group() {
+    assert_found(|_| {
+        let counter = Mutex::new(0);
+        let increment = || {
+            let seen = *counter.lock().unwrap();
+            *counter.lock().unwrap() = seen + 1;
+            std::io::Result::Ok(())
+        };
+        let ended = squall_fiber::group(|group| {
+            (0..2).for_each(|_| drop(group.spawn(increment)));
+            Ok(())
+        });
+        ended.unwrap();
+        assert_eq!(*counter.lock().unwrap(), 2, "the race happened");
+    });
+}
+
+#[test]
 fn lost_update_is_found_with_parking_lot() {
     assert_update_is_lost(|| parking_lot::Mutex::new(0), |m| *m.lock(), |m, n| *m.lock() = n);
 }

@@ -138,6 +138,16 @@ static void misuse_is_refused(void) {
     EQUAL(squall_group_close(NULL), EINVAL);
 }
 
+static void *closes_in_wrong_order(void *unused) {
+    squall_group *outer = open_group((squall_group_options){0});
+    squall_group *inner = open_group((squall_group_options){0});
+    EQUAL(squall_group_close(outer), EPERM);
+    EQUAL(squall_group_close(inner), 0);
+    EQUAL(squall_group_close(outer), 0);
+    EQUAL(squall_interrupted(), 0);
+    return NULL;
+}
+
 static void *run_all(void *unused) {
     RUN(first_error_cancels_all_descendants);
     RUN(cancelled_group_has_no_error_and_starts_nothing);
@@ -152,4 +162,5 @@ static void *run_all(void *unused) {
 int main(void) {
     run_all(NULL);
     join(spawn(run_all, NULL));
+    join(spawn(closes_in_wrong_order, NULL));
 }

@@ -92,7 +92,9 @@ fn owner_of(symbol: &str) -> Owner {
     match path {
         _ if symbol.contains("GlobalAlloc") => Owner::Runtime,
         // The frames that call a program's closure, which may be inlined there.
-        ["squall_hook_world", "run_program", _] | ["squall_fiber", "task", "run"] => Owner::Program,
+        ["squall_hook_world", "run_program", _]
+        | ["squall_fiber", "task", "run"]
+        | ["squall_fiber", "group", "run_member"] => Owner::Program,
         // Generic code that is correct between threads, and uses nothing of its worker.
         ["squall_fiber", "sync" | "scope" | "interrupt" | "handle" | "future", _] => Owner::Library,
         ["squall_fiber", "group", part] if !matches!(part, "results" | "roster") => Owner::Library,
