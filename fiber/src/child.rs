@@ -8,7 +8,7 @@ use crate::fiber::Inner;
 use crate::sys;
 use core::cell::Cell;
 use core::ptr;
-use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use core::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
 const FORKED: usize = 1;
 const CLONED: usize = 2;
@@ -18,7 +18,8 @@ const CLONING: usize = 4;
 /// 0 in an ordinary process, so that a check is one load. A thread needs to see only its own
 /// changes and those from before its start, so accesses are relaxed.
 static STATE: AtomicUsize = AtomicUsize::new(0);
-static HAS_SCHEDULER: AtomicBool = AtomicBool::new(false);
+/// The process in which the first scheduler has started, or 0.
+static SCHEDULER_PROCESS: AtomicI64 = AtomicI64::new(0);
 
 thread_local! {
     /// The thread's unfinished [`Cloning`]s, and the process that began the first.
@@ -52,12 +53,18 @@ fn process_id() -> i64 {
 
 /// Whether a scheduler has started, in this process or before a fork.
 pub(crate) fn has_scheduler() -> bool {
-    HAS_SCHEDULER.load(Ordering::Relaxed)
+    SCHEDULER_PROCESS.load(Ordering::Relaxed) != 0
+}
+
+/// Whether the workers are another process's. Unlike [`is_forked_child`] it makes a system call,
+/// and holds in the fork handlers that run before [`after_fork`].
+pub(crate) fn has_lost_workers() -> bool {
+    has_scheduler() && SCHEDULER_PROCESS.load(Ordering::Relaxed) != process_id()
 }
 
 /// Called before the first scheduler starts.
 pub(crate) fn install_fork_handler() {
-    HAS_SCHEDULER.store(true, Ordering::Relaxed);
+    SCHEDULER_PROCESS.store(process_id(), Ordering::Relaxed);
     // SAFETY: the handler takes no lock. Without memory the call fails and forks go undetected.
     unsafe { libc::pthread_atfork(None, None, Some(after_fork)) };
 }

@@ -27,6 +27,9 @@ pub enum DedicateError {
     /// It cannot suspend.
     #[error("it runs a signal handler")]
     InSignalHandler,
+    /// It runs a `pthread_atfork` handler in the child.
+    #[error("it runs in a forked child")]
+    InForkedChild,
     /// The system refuses another thread.
     #[error("no thread can be started: {0}")]
     NoThread(#[from] io::Error),

@@ -11,7 +11,7 @@ use crate::fiber::{Current, Inner, Suspend};
 use crate::lock::Lock;
 use crate::reference::FiberRef;
 use crate::signal_stack::AlternateStack;
-use crate::{foreign, heap, rest, tls};
+use crate::{child, foreign, heap, rest, tls};
 use core::cell::Cell;
 use std::sync::mpsc;
 use std::{io, thread};
@@ -88,6 +88,10 @@ fn borrow(current: Current<'_>) -> Result<(), DedicateError> {
         // fiberize has found no carrier.
         return Err(io::Error::from_raw_os_error(libc::EAGAIN).into());
     }
+    if child::has_lost_workers() {
+        // After a suspension the child would run its parent's fibers.
+        return Err(DedicateError::InForkedChild);
+    }
     let loan = &current.inner().dedicated.loan;
     if !loan.is_open.get() {
         let (fiber, spare) = (current.handle().0, SPARES.lock().pop());
@@ -112,7 +116,8 @@ fn borrow(current: Current<'_>) -> Result<(), DedicateError> {
 /// the fiber may be bound to its worker.
 ///
 /// # Errors
-/// The fiber has shared thread-locals or runs a signal handler, or the system refuses a thread.
+/// The fiber has shared thread-locals or runs a signal handler, the process is a forked child, or
+/// the system refuses a thread.
 ///
 /// # Blocking
 /// Suspends the fiber if it is on a worker.

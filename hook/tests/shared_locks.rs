@@ -9,6 +9,7 @@ use std::mem::zeroed;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicPtr, Ordering};
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
@@ -263,4 +264,37 @@ fn readers_queue_behind_a_preferred_writer() {
         assert_eq!(reader.join().unwrap(), 1);
         writer.join().unwrap();
     }
+}
+
+#[test]
+fn early_fork_handler_unlocks_without_suspending_the_child() {
+    const NAME: &str = "early_fork_handler_unlocks_without_suspending_the_child";
+    static MUTEX: AtomicPtr<pthread_mutex_t> = AtomicPtr::new(std::ptr::null_mut());
+    extern "C" fn in_child() {
+        // SAFETY: the mutex is in the page. The alarm ends a child that has suspended.
+        unsafe {
+            libc::alarm(20);
+            libc::pthread_mutex_unlock(MUTEX.load(Ordering::Relaxed));
+        }
+    }
+    if std::env::var_os(PAGE_VARIABLE).is_some() {
+        // SAFETY: this process forks once, below. It has no scheduler yet.
+        unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
+    }
+    let (_, file) = Page::new(libc::PTHREAD_MUTEX_RECURSIVE, 0, 0);
+    let mut program = in_other_program(NAME, &file, |page| {
+        ok!(pthread_mutex_lock(page.mutex));
+        let mut status = -1;
+        // SAFETY: see `Page`. The child only ends.
+        unsafe {
+            MUTEX.store(&raw mut (*page.get()).mutex, Ordering::Relaxed);
+            match libc::fork() {
+                0 => libc::_exit(0),
+                child => libc::waitpid(child, &mut status, 0),
+            };
+        }
+        assert_eq!(status, 0);
+        ok!(pthread_mutex_unlock(page.mutex));
+    });
+    assert!(program.wait().unwrap().success());
 }
