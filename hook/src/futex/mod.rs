@@ -42,6 +42,12 @@ pub(crate) fn is_for_kernel(address: usize, operation: c_int) -> bool {
     }
 }
 
+/// Whether the operation only wakes waiters.
+pub(crate) fn is_wake(operation: c_int) -> bool {
+    let command = operation & !(libc::FUTEX_PRIVATE_FLAG | libc::FUTEX_CLOCK_REALTIME);
+    matches!(command, libc::FUTEX_WAKE | libc::FUTEX_WAKE_BITSET)
+}
+
 /// Makes a system call for which [`is_futex_call`] holds.
 ///
 /// # Safety

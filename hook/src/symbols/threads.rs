@@ -45,6 +45,12 @@ unsafe fn hooked_syscall(number: c_long, arguments: [c_long; 6]) -> c_long {
     {
         return 1;
     }
+    // Whether a wake-up gets here depends on the hashes of addresses. So it must not ask for the
+    // caller's `Os`: a simulation would draw a random number, and the seed would not replay.
+    if number == libc::SYS_futex && futex::is_wake(operation as c_int) {
+        // SAFETY: by the contract.
+        return return_long(unsafe { futex::futex(None, number, arguments) });
+    }
     if !futex::is_futex_call(number) {
         return in_world_or(
             // SAFETY: by the contract.
