@@ -30,8 +30,8 @@ pub enum Lane {
     Disk,
     /// Name lookups.
     Names,
-    /// Starts of child processes. These threads never end: the kernel would send their children the
-    /// parent-death signal.
+    /// Starts of child processes. These threads end only in a rest, when the process has no child:
+    /// the kernel would send their children the parent-death signal.
     Spawn,
     /// Everything else, such as waits for other threads and processes.
     Other,

@@ -42,9 +42,17 @@ pub fn await_begin() {
     }
 }
 
-/// Whether no scheduler has a fiber or a work guard.
-pub fn has_no_fibers() -> bool {
-    metrics::schedulers().iter().all(|shared| shared.registry.is_idle())
+/// Whether no scheduler has a fiber or a work guard, and the process has no child. A child gets its
+/// parent-death signal when the thread that has started it ends.
+pub fn needs_no_threads() -> bool {
+    metrics::schedulers().iter().all(|shared| shared.registry.is_idle()) && !has_children()
+}
+
+fn has_children() -> bool {
+    let options = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT | libc::__WALL;
+    let arguments = [libc::P_ALL.into(), 0, 0, options.into(), 0, 0];
+    // SAFETY: the kernel accepts null for both results. The call reaps nothing.
+    unsafe { sys::raw_syscall(libc::SYS_waitid, arguments) != (-libc::ECHILD).into() }
 }
 
 /// Begins a rest if `is_idle`, unless another thread begins or ends one. Returns whether one is on.

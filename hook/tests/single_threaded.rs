@@ -4,6 +4,7 @@
 use squall_iomanager::IoManager;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::process::{Command, Stdio};
 
 fn unshare_memory() -> Result<(), ErrorKind> {
     // SAFETY: changes nothing, and fails if another thread uses the memory.
@@ -37,6 +38,12 @@ fn main() {
     assert_eq!(unshare_memory(), Err(ErrorKind::InvalidInput));
     parked.fiber().unpark();
     parked.join().unwrap();
+    assert_eq!(unshare_memory(), Ok(()));
+    // The end of the thread that has started a child would send it the parent-death signal.
+    let start = || Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+    let mut child = squall_hook::spawn(start).join().unwrap();
+    assert_eq!(unshare_memory(), Err(ErrorKind::InvalidInput));
+    assert!(child.wait().unwrap().success());
     assert_eq!(unshare_memory(), Ok(()));
     manager.stop();
     assert_eq!(unshare_memory(), Ok(()));

@@ -112,7 +112,7 @@ pub(super) unsafe fn system_call(
                 super::handlers::sigaltstack(first as _, second as _).into()
             }
             (libc::SYS_unshare | libc::SYS_setns, _) if !squall_fiber::in_fiber() => {
-                let rest = || rest::begin(rest::has_no_fibers);
+                let rest = || rest::begin(rest::needs_no_threads);
                 per_thread::call_alone(rest, &mut || real::syscall(number, arguments))
             }
             _ => match per_thread::prepare(name, number, arguments) {
