@@ -13,18 +13,22 @@ use std::time::{Duration, Instant};
 const PERIOD: Duration = Duration::from_millis(200);
 /// Polls of a busy worker between two clock reads.
 const POLLS_PER_CHECK: u8 = 32;
+/// Each slot may cost a system call, during which the worker's fibers wait.
+const SLOTS_PER_POLL_MAX: usize = 256;
 
 #[derive(Debug)]
 pub(crate) struct Audit {
     /// Each slot, with its edge counts when it was last seen. It is in no other audit.
     slots: heap::Vec<(&'static Slot, [u32; 2])>,
+    /// The current pass has yet to audit this many slots, at the start of the list.
+    unaudited: usize,
     due: Option<Instant>,
     polls: u8,
 }
 
 impl Audit {
     pub(crate) fn new() -> Self {
-        Self { slots: heap::vec(), due: None, polls: 0 }
+        Self { slots: heap::vec(), unaudited: 0, due: None, polls: 0 }
     }
 
     pub(crate) fn add(&mut self, slot: &'static Slot) {
@@ -44,18 +48,44 @@ impl Audit {
 
     /// Returns how long the worker may sleep: not at all after a run, which may wake fibers.
     fn run_if_due(&mut self) -> Duration {
-        let now = Instant::now();
-        let left = self.due.get_or_insert(now + PERIOD).saturating_duration_since(now);
-        if left.is_zero() {
-            self.due = None;
-            self.slots.retain_mut(|(slot, seen_edges)| slot.audit(seen_edges));
+        if self.unaudited == 0 {
+            let now = Instant::now();
+            let left = self.due.get_or_insert(now + PERIOD).saturating_duration_since(now);
+            if !left.is_zero() {
+                return left;
+            }
+            (self.due, self.unaudited) = (None, self.slots.len());
         }
-        left
+        for index in (0..self.unaudited).rev().take(SLOTS_PER_POLL_MAX) {
+            let (slot, seen_edges) = &mut self.slots[index];
+            if !slot.audit(seen_edges) {
+                self.slots.swap_remove(index);
+            }
+            self.unaudited = index;
+        }
+        Duration::ZERO
     }
 }
 
 impl Drop for Audit {
     fn drop(&mut self) {
         self.slots.iter().for_each(|(slot, _)| slot.leave_audit());
+    }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_pass_continues_in_the_next_polls() {
+        let (mut audit, slot) = (Audit::new(), crate::descriptor::slot(1000).unwrap());
+        (0..2 * SLOTS_PER_POLL_MAX + 1).for_each(|_| audit.add(slot));
+        audit.due = Some(Instant::now());
+        for left in [SLOTS_PER_POLL_MAX + 1, 1, 0] {
+            assert_eq!(audit.before_poll(None), Some(Duration::ZERO));
+            assert_eq!(audit.slots.len(), left);
+        }
+        assert_eq!(audit.before_poll(None), None);
     }
 }
