@@ -14,6 +14,8 @@ use libc::mode_t;
 use squall_fiber::Current;
 use std::os::fd::RawFd;
 
+/// With both flags a call opens only a regular file that it has created.
+const CREATE_NEW: c_int = libc::O_CREAT | libc::O_EXCL;
 const OPENAT2_REGULAR: u64 = 1 << 32;
 /// `EFTYPE`.
 const NOT_REGULAR: Errno = Errno(134);
@@ -43,17 +45,22 @@ pub(crate) fn open(
 ) -> Result<RawFd> {
     current.spend_budget();
     let names_any_file = (flags & (libc::O_PATH | libc::O_DIRECTORY)) == 0;
-    if names_any_file && has_flag() {
+    let is_new = names_any_file && (flags & CREATE_NEW) == CREATE_NEW;
+    // O_DIRECT can fail with EINVAL after the file's creation, so the call must not be repeated.
+    if names_any_file && !is_new && (flags & libc::O_DIRECT) == 0 && has_flag() {
         match open_regular(directory, path, flags, mode) {
             Ok(fd) => return Ok(opened(fd, flags, true)),
-            // `openat` ignores unknown flags, and a later seccomp filter may allow only that.
-            Err(NOT_REGULAR | Errno(libc::EINVAL | libc::ENOSYS | libc::EPERM)) => {}
+            // `openat` ignores unknown flags.
+            Err(NOT_REGULAR | Errno(libc::EINVAL)) => {}
+            // A later seccomp filter may allow only `openat`. The next call finds that out.
+            Err(Errno(libc::ENOSYS | libc::EPERM)) => HAS_FLAG.store(UNTRIED, Ordering::Relaxed),
             Err(errno) => return Err(errno),
         }
     }
     // SAFETY: the path is a C string.
     let open = || check_int(unsafe { real::openat(directory, path.as_ptr(), flags, mode) });
     let may_wait = names_any_file
+        && !is_new
         && (flags & libc::O_NONBLOCK) == 0
         && (flags & libc::O_ACCMODE) != libc::O_RDWR;
     let format = may_wait.then(|| format_of(directory, path)).flatten();
@@ -62,7 +69,7 @@ pub(crate) fn open(
         Some(libc::S_IFIFO) => unsafe { interruptibly(current, open)? },
         _ => open()?,
     };
-    Ok(opened(fd, flags, format == Some(libc::S_IFREG)))
+    Ok(opened(fd, flags, is_new || format == Some(libc::S_IFREG)))
 }
 
 fn opened(fd: RawFd, flags: c_int, is_regular: bool) -> RawFd {
@@ -75,9 +82,13 @@ fn opened(fd: RawFd, flags: c_int, is_regular: bool) -> RawFd {
 
 fn has_flag() -> bool {
     if HAS_FLAG.load(Ordering::Relaxed) == UNTRIED {
-        // Other kernels reject the flag or the call.
-        let is_known = open_regular(libc::AT_FDCWD, c"/", libc::O_RDONLY, 0) == Err(NOT_REGULAR);
-        HAS_FLAG.store(if is_known { YES } else { NO }, Ordering::Relaxed);
+        // Other kernels reject the flag or the call. The oldest ones ignore the upper 32 flags.
+        let probe = open_regular(libc::AT_FDCWD, c"/", libc::O_RDONLY | libc::O_CLOEXEC, 0);
+        if let Ok(fd) = probe {
+            // SAFETY: the probe's own descriptor.
+            let _ = unsafe { kernel::call(libc::SYS_close, [fd.into(), 0, 0, 0, 0, 0]) };
+        }
+        HAS_FLAG.store(if probe == Err(NOT_REGULAR) { YES } else { NO }, Ordering::Relaxed);
     }
     HAS_FLAG.load(Ordering::Relaxed) == YES
 }
