@@ -49,6 +49,7 @@ pub unsafe fn writer_needs_kernel_id(rwlock: *mut libc::pthread_rwlock_t) -> boo
 }
 
 pub use crate::per_thread::call_alone;
+pub use crate::real_os::disk::position::note_child;
 pub use crate::symbols::clones::CloneFlags;
 
 /// Whether the system call ties an object to the calling thread.

@@ -26,9 +26,27 @@ extern "C" fn child(ends: *mut c_void) -> c_int {
 
 fn check(tls: Tls, make: fn(*mut c_void) -> libc::pid_t) {
     let manager = IoManager::new(1, false).unwrap();
+    check_on([&manager, &manager], tls, make);
+}
+
+/// The call blocks its worker, so another one echoes. The fiber's later waits must suspend it.
+fn check_vfork(make: fn(*mut c_void) -> libc::pid_t) {
+    let managers = [(); 2].map(|()| IoManager::new(1, false).unwrap());
+    check_on(managers.each_ref(), Tls::Private, move |ends| {
+        let pid = make(ends);
+        assert!(squall_fiber::with_current(|current| current.unwrap().can_free_worker()));
+        pid
+    });
+}
+
+fn check_on(
+    [manager, echoing]: [&IoManager; 2],
+    tls: Tls,
+    make: impl FnOnce(*mut c_void) -> libc::pid_t + Send + 'static,
+) {
     let (mut near, far) = UnixStream::pair().unwrap();
     let mut ends = [near.as_raw_fd(), far.as_raw_fd()];
-    let echo = manager.spawn(move || std::io::copy(&mut &far, &mut &far).unwrap());
+    let echo = echoing.spawn(move || std::io::copy(&mut &far, &mut &far).unwrap());
     let parent = manager.spawn_with(Builder::new().tls(tls), move || {
         let mut talk = || near.write_all(b"?").and_then(|()| near.read_exact(&mut [0])).unwrap();
         talk();
@@ -70,7 +88,7 @@ fn child_of_the_function_leaves_the_parent_alone() {
 
 #[test]
 fn child_in_shared_memory_leaves_the_parent_alone() {
-    check(Tls::Private, |ends| with_function(libc::CLONE_VM | libc::CLONE_VFORK, ends));
+    check_vfork(|ends| with_function(libc::CLONE_VM | libc::CLONE_VFORK, ends));
     check(Tls::Private, |ends| with_function(libc::CLONE_VM, ends));
 }
 
@@ -87,7 +105,7 @@ fn child_of_vfork_leaves_the_parent_alone() {
             pid => pid,
         }
     }
-    check(Tls::Private, with_vfork);
+    check_vfork(with_vfork);
 }
 
 #[test]

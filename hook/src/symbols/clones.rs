@@ -1,10 +1,11 @@
 //! Calls that make a child process or a thread without libc's fork handlers.
 //!
 //! Each runs inside a [`Cloning`], so the child is a plain thread whose calls pass the hooks by. A
-//! fiber whose thread would wait for the child, or share its thread-locals with it, first gets a
-//! thread of its own. fiberize has moved its fibers before it calls this file.
+//! fiber that would run beside the child with the same thread-locals first gets a thread of its
+//! own. fiberize has moved its fibers before it calls this file.
 
 use crate::errno::{Result, return_long};
+use crate::real_os::disk::position;
 use crate::{per_thread, real};
 use core::ffi::{c_int, c_long, c_void};
 use libc::{CLONE_THREAD, CLONE_VFORK, CLONE_VM, SIGCHLD, pid_t};
@@ -62,11 +63,12 @@ unsafe fn read([address, bytes, ..]: [c_long; 6]) -> Option<CloneArguments> {
     })
 }
 
-fn leave_worker(name: &'static str, flags: CloneFlags) -> Result<()> {
+fn prepare(name: &'static str, flags: CloneFlags) -> Result<()> {
+    position::note_child();
     with_current(|current| match current.filter(|_| !cfg!(fiberize)) {
         Some(current) if flags.runs_beside_caller() => per_thread::dedicate(current, name),
-        Some(current) if flags.has(CLONE_VFORK) => per_thread::bind(current, name),
-        // The thread that makes a child is its tracer after PTRACE_TRACEME.
+        // The thread that makes a child is its tracer after PTRACE_TRACEME, and its end sends the
+        // parent-death signal. So even `vfork`, which blocks that thread, does not borrow one.
         current => {
             current.inspect(|current| current.stay_on_worker());
             Ok(())
@@ -80,7 +82,7 @@ fn make_child(
     flags: CloneFlags,
     make: impl FnOnce(Cloning) -> c_long,
 ) -> c_long {
-    if let Err(errno) = leave_worker(name, flags) {
+    if let Err(errno) = prepare(name, flags) {
         return return_long(Err(errno));
     }
     let cloning = Cloning::begin();
@@ -215,8 +217,8 @@ pub(super) unsafe extern "C" fn vfork() -> pid_t {
 }
 
 extern "C" fn before_vfork() -> Cloning {
-    // A fiber that cannot move blocks its worker until the child executes a program.
-    let _ = leave_worker("vfork", CloneFlags(CLONE_VM | CLONE_VFORK));
+    // It cannot fail with these flags.
+    let _ = prepare("vfork", CloneFlags(CLONE_VM | CLONE_VFORK));
     Cloning::begin()
 }
 

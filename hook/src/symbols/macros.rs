@@ -31,10 +31,18 @@ macro_rules! hot_hooks {
     })*) => {$(
         #[cfg_attr(not(fiberize), unsafe(no_mangle))]
         pub(super) unsafe extern "C" fn $name($($argument: $type),*) -> $result {
+            /// For a fiber that cannot free its worker.
+            #[cold]
+            #[inline(never)]
+            unsafe extern "C" fn as_thread($($argument: $type),*) -> $result {
+                $($thread;)?
+                // SAFETY: the caller's own arguments.
+                unsafe { crate::real::$name($($argument),*) }
+            }
             #[inline(never)]
             unsafe extern "C" fn in_fiber($($argument: $type),*) -> $result {
                 // SAFETY: the caller's own arguments.
-                let bypass = || unsafe { crate::real::$name($($argument),*) };
+                let bypass = || unsafe { as_thread($($argument),*) };
                 crate::os::in_fiber(|$current, $os| $fiber).unwrap_or_else(bypass)
             }
             if crate::os::takes_fiber_path() {

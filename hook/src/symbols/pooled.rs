@@ -2,6 +2,7 @@
 
 use crate::errno::{Errno, Result, check, check_int, return_int, return_size};
 use crate::real;
+use crate::real_os::disk::position::note_child;
 use crate::real_os::names;
 use crate::real_os::pool::{offload, on_pool};
 use crate::real_os::wait::refuse_if_interrupted;
@@ -11,21 +12,28 @@ use libc::{FILE, hostent, off_t, pid_t, size_t, sockaddr, socklen_t, ssize_t};
 use squall_fiber::{Current, Lane};
 
 /// Defines hooks that run on a lane of the pool. `$check` converts libc's return value to a
-/// `Result`, and `$convert` converts it back.
+/// `Result`, and `$convert` converts it back. `before` runs first, also on a thread.
 macro_rules! pooled {
     (($check:expr, $convert:expr) $(
-        $name:ident = Lane::$lane:ident($($argument:ident: $type:ty),*) -> $result:ty;
-    )*) => {$(fiber_hooks!(
-        fn $name($($argument: $type),*) -> $result {
-            |current, os| $convert(match os.world() {
-                Some(world) => Err(world.refuse(current, stringify!($name))),
-                // SAFETY: the caller's own arguments, valid while it waits.
-                None => unsafe {
-                    on_pool(current, Lane::$lane, || $check(real::$name($($argument),*)))
-                },
-            })
+        $name:ident = Lane::$lane:ident($($argument:ident: $type:ty),*) -> $result:ty
+            $(, before $before:path)?;
+    )*) => {$(
+        #[cfg_attr(not(fiberize), unsafe(no_mangle))]
+        pub(super) unsafe extern "C" fn $name($($argument: $type),*) -> $result {
+            $($before();)?
+            crate::os::in_fiber_or!(
+                |current, os| $convert(match os.world() {
+                    Some(world) => Err(world.refuse(current, stringify!($name))),
+                    // SAFETY: the caller's own arguments, valid while it waits.
+                    None => unsafe {
+                        on_pool(current, Lane::$lane, || $check(real::$name($($argument),*)))
+                    },
+                }),
+                // SAFETY: the caller's own arguments.
+                || unsafe { real::$name($($argument),*) }
+            )
         }
-    );)*};
+    )*};
 }
 
 fn return_error_number(result: Result<c_int>) -> c_int {
@@ -44,7 +52,7 @@ pooled! {
     sync_file_range = Lane::Disk(fd: c_int, offset: off_t, length: off_t, flags: c_uint) -> c_int;
     fallocate = Lane::Disk(fd: c_int, mode: c_int, offset: off_t, length: off_t) -> c_int;
     msync = Lane::Disk(address: *mut c_void, length: size_t, flags: c_int) -> c_int;
-    system = Lane::Other(command: *const c_char) -> c_int;
+    system = Lane::Other(command: *const c_char) -> c_int, before note_child;
 }
 
 pooled! {
@@ -52,10 +60,10 @@ pooled! {
     posix_fallocate = Lane::Disk(fd: c_int, offset: off_t, length: off_t) -> c_int;
     posix_spawn = Lane::Spawn(pid: *mut pid_t, path: *const c_char, actions: *const c_void,
         attributes: *const c_void, arguments: *const *mut c_char,
-        environment: *const *mut c_char) -> c_int;
+        environment: *const *mut c_char) -> c_int, before note_child;
     posix_spawnp = Lane::Spawn(pid: *mut pid_t, file: *const c_char, actions: *const c_void,
         attributes: *const c_void, arguments: *const *mut c_char,
-        environment: *const *mut c_char) -> c_int;
+        environment: *const *mut c_char) -> c_int, before note_child;
     gethostbyaddr_r = Lane::Names(address: *const c_void, address_length: socklen_t, family: c_int,
         host: *mut hostent, buffer: *mut c_char, length: size_t, result: *mut *mut hostent,
         error: *mut c_int) -> c_int;
@@ -236,6 +244,7 @@ lookups! {
 /// Uses the pool, because it waits until the shell has started.
 #[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn popen(command: *const c_char, mode: *const c_char) -> *mut FILE {
+    note_child();
     // SAFETY: the caller's own arguments, valid while it waits.
     let call = || unsafe { real::popen(command, mode) };
     if !squall_fiber::in_fiber() {

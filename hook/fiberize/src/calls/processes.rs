@@ -7,7 +7,7 @@ use crate::carrier::Spare;
 use crate::report::Reason;
 use crate::{moves, place, sys};
 use squall_fiber::foreign;
-use squall_fiberize_hooks::fiberize::CloneFlags;
+use squall_fiberize_hooks::fiberize::{CloneFlags, note_child};
 
 export! {
     fork __fork forkpty daemon posix_spawn posix_spawnp system popen wordexp
@@ -24,6 +24,7 @@ export_frameless! {
 
 fn leave_worker() {
     if !squall_fiber::child::is_cloned_child() {
+        note_child();
         moves::borrow(Reason::Starts, Spare::take);
     }
 }

@@ -73,14 +73,17 @@ pub(crate) fn judge_origin(fd: RawFd) {
     }
 }
 
+/// Call before the start of a child process, which inherits the positions. Async-signal-safe.
+#[allow(unreachable_pub, reason = "the build for fiberize exports it")]
+pub extern "C" fn note_child() {
+    HAS_FORKED.store(true, Ordering::Relaxed);
+    descriptor::known(0, u32::MAX)
+        .filter_map(descriptor::known_slot)
+        .filter(|slot| matches!(kind::of(slot), None | Some(Kind::File)))
+        .for_each(Slot::set_shared);
+}
+
 pub(super) fn watch_forks() {
-    unsafe extern "C" fn before_fork() {
-        HAS_FORKED.store(true, Ordering::Relaxed);
-        descriptor::known(0, u32::MAX)
-            .filter_map(descriptor::known_slot)
-            .filter(|slot| matches!(kind::of(slot), None | Some(Kind::File)))
-            .for_each(Slot::set_shared);
-    }
     // SAFETY: the handler only stores. Fails only without memory; forks are then not noticed.
-    unsafe { libc::pthread_atfork(Some(before_fork), None, None) };
+    unsafe { libc::pthread_atfork(Some(note_child), None, None) };
 }
