@@ -106,7 +106,8 @@ mod tests {
             let mut in_macro = false;
             for line in text.lines().filter(|line| !line.is_empty()) {
                 let Some(entry) = line.strip_prefix("    ") else {
-                    in_macro = line.ends_with("!(") || line.ends_with("! {");
+                    in_macro =
+                        line.ends_with("!(") || line.ends_with("! {") && !line.contains("->");
                     continue;
                 };
                 if in_macro
