@@ -207,10 +207,8 @@ fn robust_mutexes_report_an_ended_owner() {
             [0; 3]
         );
     }
-    on_one_worker(
-        Tls::Private,
-        [|| assert_eq!(lock_all(), [0; 3]), || assert_eq!(lock_all(), [libc::EOWNERDEAD; 3])],
-    );
+    on_one_worker(Tls::Private, [|| assert_eq!(lock_all(), [0; 3])]);
+    on_one_worker(Tls::Private, [|| assert_eq!(lock_all(), [libc::EOWNERDEAD; 3])]);
 }
 
 fn keep_capabilities() -> i32 {
