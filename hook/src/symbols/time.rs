@@ -31,25 +31,28 @@ pub(super) unsafe fn timeout(time: *const timespec) -> Result<Option<Duration>> 
     unsafe { duration(time) }.map(Some).ok_or(Errno::INVAL)
 }
 
-/// Sleeps, and returns the remaining time if the fiber was interrupted.
+/// Sleeps, and returns the deadline, which an interrupted fiber has not reached.
 ///
 /// The hooks do not return `EINTR` then: callers such as std would retry in a busy loop.
+#[inline]
 fn sleep_in_fiber(
     current: squall_fiber::Current<'_>,
     os: &dyn crate::Os,
     duration: Duration,
-) -> Duration {
+) -> Option<Instant> {
     // SAFETY: the hooks that sleep have nothing to drop.
     unsafe { cancellation_point() };
     let deadline = Instant::now().checked_add(duration);
     os.sleep_until(current, deadline);
-    deadline.map_or(duration, |deadline| deadline.saturating_duration_since(Instant::now()))
+    deadline
 }
 
 fiber_hooks!(
     fn sleep(seconds: c_uint) -> c_uint {
         |current, os| {
-            let left = sleep_in_fiber(current, os, Duration::from_secs(seconds as u64));
+            let duration = Duration::from_secs(seconds as u64);
+            let left = sleep_in_fiber(current, os, duration)
+                .map_or(duration, |deadline| deadline.saturating_duration_since(Instant::now()));
             // Round up: 0 means that the sleep is complete.
             left.as_secs() as c_uint + c_uint::from(left.subsec_nanos() > 0)
         }
