@@ -112,14 +112,22 @@ impl Drop for FiberRef {
             fence(Ordering::Acquire);
         }
         // SAFETY: this was the last reference.
-        unsafe {
-            self.0.drop_in_place();
-            let memory = FreeFiber(self.0);
-            context::with_worker(|worker| match worker {
-                // SAFETY: the caller is on that worker's thread.
-                Some((_, worker)) => worker.cache_free_fiber(memory),
-                None => drop(memory),
-            });
-        }
+        unsafe { free(self.0) };
     }
+}
+
+/// Not inlined, so that the drop of any other reference is.
+///
+/// # Safety
+/// No reference to the fiber is left.
+#[inline(never)]
+unsafe fn free(fiber: NonNull<Inner>) {
+    // SAFETY: by the contract.
+    unsafe { fiber.drop_in_place() };
+    let memory = FreeFiber(fiber);
+    context::with_worker(|worker| match worker {
+        // SAFETY: the caller is on that worker's thread.
+        Some((_, worker)) => unsafe { worker.cache_free_fiber(memory) },
+        None => drop(memory),
+    });
 }
