@@ -68,7 +68,7 @@ impl Current<'_> {
     /// May suspend the fiber.
     #[inline(always)]
     pub fn spend_budget(self) {
-        if !self.can_free_worker() {
+        if self.inner().dedicated.is_active.get() {
             return;
         }
         // SAFETY: `Current` exists only inside the fiber that it names.
@@ -81,6 +81,9 @@ impl Current<'_> {
 
     #[cold]
     fn check_budget(self) {
+        if !self.may_suspend() {
+            return;
+        }
         // SAFETY: as above.
         let worker = || unsafe { Worker::of_running(self.inner()) };
         // A driver that picks is a simulation, which must not depend on real time.

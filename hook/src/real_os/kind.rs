@@ -94,8 +94,9 @@ pub(super) fn flags_changed(fd: RawFd) {
     }
 }
 
+/// Returns the kind and slot of any open descriptor but a directory.
 #[inline(always)]
-fn look_up(fd: RawFd) -> Option<(Kind, &'static Slot)> {
+pub(super) fn look_up(fd: RawFd) -> Option<(Kind, &'static Slot)> {
     let slot = descriptor::slot(fd)?;
     let kind = match of(slot) {
         Some(kind) => kind,

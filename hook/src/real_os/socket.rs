@@ -19,7 +19,7 @@ const VECTORS_MAX: usize = 1024;
 /// The fast path: no flags and no sender address.
 #[inline(always)]
 fn receive_fast(fd: RawFd, start: *mut c_void, size: usize) -> Option<Result<usize>> {
-    let (kind, slot) = kind::pollable(fd)?;
+    let (kind, slot) = kind::look_up(fd)?;
     // SAFETY: the kernel validates the caller's buffer.
     let attempt = move || unsafe { kernel::recv(fd, start, size, libc::MSG_DONTWAIT) };
     match kind {

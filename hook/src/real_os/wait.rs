@@ -15,7 +15,8 @@ use std::io;
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
-#[inline]
+// Always inlined: the processor mispredicts returns soon after a system call.
+#[inline(always)]
 pub(crate) fn retry<T>(
     fd: RawFd,
     slot: &Slot,
@@ -59,7 +60,7 @@ pub(crate) fn end_turn(fd: RawFd, slot: &Slot) {
 
 /// [`retry`] for a nonempty read whose short counts are conclusive. Skips the attempt if the
 /// previous read drained the socket.
-#[inline]
+#[inline(always)]
 pub(crate) fn retry_stream(
     fd: RawFd,
     slot: &Slot,

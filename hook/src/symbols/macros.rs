@@ -42,8 +42,8 @@ macro_rules! hot_hooks {
             #[inline(never)]
             unsafe extern "C" fn in_fiber($($argument: $type),*) -> $result {
                 // SAFETY: the caller's own arguments.
-                let bypass = || unsafe { as_thread($($argument),*) };
-                crate::os::in_fiber(|$current, $os| $fiber).unwrap_or_else(bypass)
+                let bypass = move || unsafe { as_thread($($argument),*) };
+                crate::os::in_fiber(move |$current, $os| $fiber).unwrap_or_else(bypass)
             }
             if crate::os::takes_fiber_path() {
                 // SAFETY: the caller's own arguments.
