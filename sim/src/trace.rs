@@ -97,6 +97,9 @@ impl fmt::Display for Line {
 /// Formats the last lines of a timeline for the report of a failure.
 pub(crate) fn end_of(timeline: &[Line]) -> String {
     const SHOWN_LINES: usize = 60;
+    if timeline.is_empty() {
+        return "the timeline is empty".into();
+    }
     let shown = &timeline[timeline.len().saturating_sub(SHOWN_LINES)..];
     shown.iter().fold("the end of the timeline:".into(), |text, line| format!("{text}\n{line}"))
 }

@@ -131,7 +131,7 @@ fn forget_target(fd: c_int, target: c_int) {
 #[cfg_attr(not(fiberize), unsafe(no_mangle))]
 pub(super) unsafe extern "C" fn pipe2(pair: *mut c_int, flags: c_int) -> c_int {
     in_world_or(
-        |current, world| return_int(Err(world.refuse(current, "pipe"))),
+        |current, world| return_int(Err(world.refuse(current, "pipe (Command calls it too)"))),
         || {
             // SAFETY: the caller's own arguments.
             let result = unsafe { real::pipe2(pair, flags) };

@@ -95,7 +95,8 @@ fn report(outcome: Outcome<()>, is_replay: bool) -> (u8, String) {
 fn report_overrun(limit: Duration) -> String {
     let mut report = format!(
         "the run has taken more than {limit:?} of real time, which `real_time_limit` sets. \
-         Does a loop wait without a call or `std::hint::spin_loop`?"
+         Does a loop wait without a call or `std::hint::spin_loop`? If a fast timer hides a \
+         deadlock, a short `time_limit` lists the fibers"
     );
     for fiber in squall_fiber::dump().fibers {
         if let (FiberState::Running, Some(backtrace)) = (fiber.state, &fiber.backtrace) {
