@@ -205,8 +205,10 @@ def fastcgi(prefix: list[str]) -> Results:
 
     program, results = compiled("fastcgi", "-lfcgi"), {}
     for number in range(RUNS):
-        with serving([*prefix, program, address]), ThreadPoolExecutor(8) as pool:
+        with serving([*prefix, program, address]) as server, ThreadPoolExecutor(8) as pool:
             results[f"run {number}"] = verdict(all(pool.map(get, range(32))))
+            # libfcgi catches SIGTERM.
+            server.kill()
     return results
 
 

@@ -1,7 +1,7 @@
 //! Ends system calls that block and have no non-blocking form, such as `accept` or `msgrcv`.
 //!
 //! Only a signal ends such a call, so this file sends the one of `probe.rs`. That has SA_RESTART:
-//! the kernel moves the thread back to the call's instruction. [`on_signal`] then skips the
+//! the kernel moves the thread back to the call's instruction. `on_signal` then skips the
 //! instruction, and the call fails with EINTR. A signal that arrives too early has no effect, so
 //! every sender repeats it. Only the hooks call this file, and the interface is not stable.
 
