@@ -85,7 +85,7 @@ fuzz:
 
 # Real programs on threads and under fiberize.
 fiberize: all
-	compat/fiberize/fetch && compat/fiberize/compare.py
+	compat/fiberize/fetch && compat/fiberize/compare.py && compat/fiberize/conformance.py
 
 # Real crates against real servers, in fibers. A server that is not installed is a SKIPPED line.
 compat:

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from enum import Enum
+from fnmatch import fnmatch
 from pathlib import Path
 from typing import NamedTuple
 
@@ -130,7 +131,7 @@ def judge(test: Test, variables: list[str]) -> tuple[Outcome, str]:
 def compare(chosen: list[Test], is_in_thread: bool, jobs: int) -> bool:
     """Returns whether the README lists every test that differs."""
     variables, label = (["IN_THREAD=1"], "main in a thread") if is_in_thread else ([], "as written")
-    readme = (HERE / "README.md").read_text()
+    known = re.findall(r"`((?:tst-|\w+/)[\w*-]+)`", (HERE / "README.md").read_text())
     counts: dict[str, Counter[Outcome]] = {"glibc": Counter(), "posix": Counter()}
     is_expected = True
     with ThreadPoolExecutor(jobs) as pool:
@@ -141,7 +142,7 @@ def compare(chosen: list[Test], is_in_thread: bool, jobs: int) -> bool:
             suite, name = test.name.split("/", 1)
             counts[suite][outcome] += 1
             if outcome == Outcome.DIFFERS:
-                is_known = f"`{name}`" in readme
+                is_known = any(fnmatch(name, pattern) for pattern in known)
                 is_expected &= is_known
                 ending = " | ".join(output.strip().splitlines()[-4:])[-300:]
                 print(f"{'known' if is_known else 'NEW'}: {test.name}, {label}: {ending}")

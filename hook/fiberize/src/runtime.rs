@@ -105,12 +105,12 @@ pub(crate) fn get_or_start() -> Result<&'static Runtime, Reason> {
         return Err(Reason::Forked);
     }
     Glibc::get().ok_or(Reason::Unsupported)?;
+    if RUNTIME.get().is_none() && !has_resources() {
+        return Err(Reason::NoResources);
+    }
     // A new worker needs the linker's lock, and the constructor may wait for its thread.
     if !IS_CONSTRUCTED.load(Ordering::Acquire) || foreign::holds_loader_lock() {
         return Err(Reason::Constructor);
-    }
-    if RUNTIME.get().is_none() && !has_resources() {
-        return Err(Reason::NoResources);
     }
     RUNTIME.get_or_init(start).as_ref().map_err(|reason| *reason)
 }

@@ -36,7 +36,12 @@ export! {
     pselect => |call| with_mask(call, 5);
     pthread_kill pthread_sigqueue => send;
     sigaction => set_action;
-    signal bsd_signal sysv_signal __sysv_signal sigset => set_handler;
+    signal bsd_signal sysv_signal __sysv_signal => set_handler;
+    // glibc also reads and changes the kernel thread's mask in it.
+    sigset => |call| {
+        moves::pin_caller(Reason::Signals);
+        set_handler(call)
+    };
     sigaltstack => Call::hook;
 }
 

@@ -59,6 +59,14 @@ SCENARIO(signal_to_own_process_arrives_at_once) {
     REPEAT(2) assert(join(start(signal_process, i)) == i + 1);
 }
 
+#pragma GCC diagnostic ignored "-Wdeprecated-declarations"
+ROUTINE(set_and_hold) {
+    assert(sigset(SIGUSR1, count_signal) == SIG_DFL && sigset(SIGUSR1, SIG_HOLD) == count_signal);
+    return (void *)(long)is_blocked(SIGUSR1);
+}
+
+SCENARIO(sigset_uses_the_threads_mask) { assert(join(start(set_and_hold, 0))); }
+
 SCENARIO(thread_starts_without_free_keys) {
     pthread_key_t key;
     while (pthread_key_create(&key, NULL) == 0) {}
