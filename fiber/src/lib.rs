@@ -143,6 +143,6 @@ pub use tls::{forget_pthread_key, note_pthread_key, support as private_tls_suppo
 pub use token::CancellationToken;
 #[doc(hidden)]
 pub use warning::WarningSite;
-#[doc(hidden)]
-pub use watchdog::run_soon;
 pub use watchdog::set_watchdog;
+#[doc(hidden)]
+pub use watchdog::{await_watchdog, run_soon};

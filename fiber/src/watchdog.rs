@@ -81,11 +81,25 @@ pub(crate) fn start() {
     wake_watchdog();
 }
 
+static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
+
+/// Starts the thread, and waits until std has set it up. That takes a lock which simulated threads
+/// need too, and a simulation would take the wait for a deadlock.
+#[doc(hidden)]
+pub fn await_watchdog() {
+    start();
+    while !HAS_BEGUN.load(Ordering::Acquire) && THREAD.lock().is_some() {
+        crate::sys::yield_thread();
+    }
+}
+
 /// Starts a thread that runs until the next rest.
 pub(crate) fn start_thread() -> std::io::Result<()> {
     let epoch = rest::epoch();
-    let watchdog =
-        thread::Builder::new().name("squall-observer".into()).spawn(move || run(epoch))?;
+    let watchdog = thread::Builder::new().name("squall-observer".into()).spawn(move || {
+        HAS_BEGUN.store(true, Ordering::Release);
+        run(epoch)
+    })?;
     crate::name::measure(watchdog.thread());
     *THREAD.lock() = Some(watchdog);
     Ok(())

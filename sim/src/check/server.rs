@@ -66,6 +66,7 @@ fn run(check: &Check, seed: u64, is_replay: bool, scenario: Scenario) -> (u8, St
     }
     // Its reports depend on real time.
     squall_fiber::set_watchdog(Duration::ZERO);
+    squall_fiber::await_watchdog();
     let (sender, outcome) = mpsc::channel();
     // A new thread allocates from a new arena, so its addresses do not depend on earlier requests.
     thread::spawn(move || sender.send(simulation.run(scenario)).is_ok());
