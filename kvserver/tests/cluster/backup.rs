@@ -159,8 +159,11 @@ fn log_is_compacted_on_request() {
     for node in nodes {
         let figure = |name: &str| node[name].as_u64().unwrap();
         assert!(figure("snapshot_index") > 100, "{done}");
-        assert!(figure("log_bytes") < figure("log_bytes_before"), "{done}");
+        assert!(figure("log_bytes") < 50 << 20, "{done}");
     }
+    // A node may report a log that was already compacted.
+    let shrank = |node: &Value| node["log_bytes"].as_u64() < node["log_bytes_before"].as_u64();
+    assert!(nodes.iter().any(shrank), "{done}");
     for id in cluster.ids() {
         assert!(cluster.number(id, "snapshot_index").unwrap() > 100);
     }
