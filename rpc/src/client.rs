@@ -6,12 +6,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message;
-use squall_hook::spawn_named;
 
 use crate::config::{ClientConfig, TIMEOUT_CEILING};
 use crate::endpoint::Endpoint;
@@ -22,8 +21,10 @@ use crate::method::Method;
 use crate::metrics::{RpcMetrics, add, count};
 use crate::proto;
 use crate::proto::rpc::goaway::Code;
+use crate::runtime::spawn_named;
 use crate::stream::TimedStream;
-use crate::write_half::{Outgoing, WriteHalf, wait_until};
+use crate::sync::{Mutex, wait_until};
+use crate::write_half::{Outgoing, WriteHalf};
 
 /// The client of one peer. Dropping it closes it without waiting.
 #[derive(Debug)]
@@ -115,7 +116,7 @@ impl Client {
     /// Sets the endpoints that new connections try in turn. An empty list has no effect.
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         if !endpoints.is_empty() {
-            *self.shared.endpoints() = endpoints.into();
+            *self.shared.endpoints.lock() = endpoints.into();
         }
     }
 
@@ -223,7 +224,7 @@ impl Client {
     pub fn close(&self) {
         self.shared.close();
         for slot in &self.shared.slots {
-            let mut state = slot.lock();
+            let mut state = slot.state.lock();
             while !state.running.is_empty() {
                 state = wait_until(&slot.changed, state, None).0;
             }
@@ -243,12 +244,8 @@ const WANTED_INTERVAL: Duration = Duration::from_millis(50);
 const NOTIFICATION_SLOT: usize = 0;
 
 impl Shared {
-    fn endpoints(&self) -> MutexGuard<'_, VecDeque<Endpoint>> {
-        self.endpoints.lock().expect("nothing panics while it holds the endpoints")
-    }
-
     fn endpoint(&self) -> Endpoint {
-        self.endpoints()[0].clone()
+        self.endpoints.lock()[0].clone()
     }
 
     /// Connects to the first address of an endpoint that accepts.
@@ -276,7 +273,7 @@ impl Shared {
 
     fn close(&self) {
         for slot in &self.slots {
-            let mut state = slot.lock();
+            let mut state = slot.state.lock();
             state.phase = Phase::Closed;
             let running = state.running.clone();
             drop(state);
@@ -297,7 +294,7 @@ impl Shared {
         wait_deadline: Option<Instant>,
     ) -> Result<Arc<Connection>, RpcError> {
         let slot = &self.slots[index];
-        let mut state = slot.lock();
+        let mut state = slot.state.lock();
         loop {
             match state.phase {
                 Phase::Closed => return Err(RpcError::Closed),
@@ -326,7 +323,8 @@ impl Shared {
         }
         let connection = Arc::new(Connection::new(self.config.queue_bytes_max));
         let task = {
-            let (shared, connection) = (self.clone(), connection.clone());
+            let shared = self.clone();
+            let connection = connection.clone();
             move || shared.run(index, &connection)
         };
         spawn_named("rpc-client", task);
@@ -341,7 +339,7 @@ impl Shared {
         let endpoint = self.endpoint();
         let end = self.run_connection(connection, &endpoint);
         if !connection.was_opened() {
-            let mut endpoints = self.endpoints();
+            let mut endpoints = self.endpoints.lock();
             if endpoints[0] == endpoint {
                 endpoints.rotate_left(1);
             }
@@ -350,7 +348,7 @@ impl Shared {
         self.config.metrics.count_closed(reason);
 
         let slot = &self.slots[index];
-        let mut state = slot.lock();
+        let mut state = slot.state.lock();
         // Free the slot first, so that a caller's immediate retry cannot find this connection.
         if matches!(&state.phase, Phase::Live(live) if Arc::ptr_eq(live, connection)) {
             if connection.was_opened() && began.elapsed() >= self.config.backoff_max {
@@ -368,7 +366,7 @@ impl Shared {
         self.log_end(&endpoint, reason, &end.detail, failures);
         connection.end(reason);
 
-        slot.lock().running.retain(|running| !Arc::ptr_eq(running, connection));
+        slot.state.lock().running.retain(|running| !Arc::ptr_eq(running, connection));
         slot.changed.notify_all();
     }
 
@@ -385,14 +383,15 @@ impl Shared {
             _ => log::Level::Debug,
         };
         // Escape the peer's text, so that it cannot forge log lines.
-        let (colon, detail) = (if detail.is_empty() { "" } else { ": " }, detail.escape_debug());
+        let escaped = detail.escape_debug();
+        let colon = if detail.is_empty() { "" } else { ": " };
         let node = self.config.expected_node_id.map(|id| format!("node {id} at "));
         let node = node.unwrap_or_default();
         let reason: &dyn std::fmt::Display = match &reason {
             CloseReason::Io(kind) => kind,
             reason => reason,
         };
-        log::log!(level, "rpc: no connection to {node}{endpoint}: {reason}{colon}{detail}");
+        log::log!(level, "rpc: no connection to {node}{endpoint}: {reason}{colon}{escaped}");
     }
 
     /// The pause after the `failures`-th failure in a row.
@@ -415,7 +414,8 @@ impl Shared {
         count(&self.config.metrics.connections_opened);
         connection.opened.store(true, Ordering::Relaxed);
         let writer = {
-            let (connection, metrics) = (connection.clone(), self.config.metrics.clone());
+            let connection = connection.clone();
+            let metrics = self.config.metrics.clone();
             let stream = reader.source_mut().clone();
             move || connection.write_half.run_writer(&stream, heartbeat_interval, &metrics)
         };
@@ -517,12 +517,6 @@ impl Shared {
     }
 }
 
-impl Slot {
-    fn lock(&self) -> MutexGuard<'_, SlotState> {
-        self.state.lock().expect("nothing panics while it holds a slot")
-    }
-}
-
 /// How a connection or an attempt ended.
 struct End {
     reason: CloseReason,
@@ -574,11 +568,11 @@ impl Connection {
     }
 
     fn is_going_away(&self) -> bool {
-        self.lock().going_away
+        self.calls.lock().going_away
     }
 
     fn go_away(&self) {
-        let mut calls = self.lock();
+        let mut calls = self.calls.lock();
         calls.going_away = true;
         self.close_if_left(&calls);
     }
@@ -590,7 +584,7 @@ impl Connection {
     }
 
     fn leave(&self, stream: u32) -> Option<Arc<Waiter>> {
-        let mut calls = self.lock();
+        let mut calls = self.calls.lock();
         let waiter = calls.waiting.remove(&stream);
         self.close_if_left(&calls);
         waiter
@@ -638,7 +632,7 @@ impl Connection {
 
     /// Enters a call into the table; returns its stream id.
     fn begin(&self, waiter: &Arc<Waiter>) -> Result<u32, CloseReason> {
-        let mut calls = self.lock();
+        let mut calls = self.calls.lock();
         if let Some(reason) = calls.ended {
             return Err(reason);
         }
@@ -663,17 +657,13 @@ impl Connection {
     /// Closes the connection and fails every call that waits.
     fn end(&self, reason: CloseReason) {
         let reason = self.write_half.close(reason);
-        let mut calls = self.lock();
+        let mut calls = self.calls.lock();
         calls.ended = Some(reason);
         let waiting = std::mem::take(&mut calls.waiting);
         drop(calls);
         for waiter in waiting.into_values() {
             waiter.wake(Outcome::Ended(reason));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Calls> {
-        self.calls.lock().expect("nothing panics while it holds the calls")
     }
 }
 
@@ -691,13 +681,13 @@ struct Waiter {
 
 impl Waiter {
     fn wake(&self, outcome: Outcome) {
-        *self.lock() = Some(outcome);
+        *self.outcome.lock() = Some(outcome);
         self.ready.notify_one();
     }
 
     /// Returns `None` if the deadline passes first.
     fn wait(&self, deadline: Instant) -> Option<Outcome> {
-        let mut outcome = self.lock();
+        let mut outcome = self.outcome.lock();
         loop {
             if outcome.is_some() {
                 return outcome.take();
@@ -708,9 +698,5 @@ impl Waiter {
                 return outcome.take();
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Outcome>> {
-        self.outcome.lock().expect("nothing panics while it holds an outcome")
     }
 }

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use squall_hook::Rounded;
-
 use crate::error::RpcError;
 use crate::metrics::RpcMetrics;
+use crate::runtime::Rounded;
 use crate::tls::Tls;
 
 /// The longest body by default: 64 MiB.
@@ -138,7 +137,8 @@ impl ClientConfig {
         check_timeout("backoff_min", self.backoff_min)?;
         check_timeout("backoff_max", self.backoff_max)?;
         if self.backoff_min > self.backoff_max {
-            let (min, max) = (Rounded(self.backoff_min), Rounded(self.backoff_max));
+            let min = Rounded(self.backoff_min);
+            let max = Rounded(self.backoff_max);
             let problem = format!("{min} is more than backoff_max, {max}");
             return Err(RpcError::BadConfig { setting: "backoff_min", problem });
         }

@@ -5,10 +5,9 @@
 use std::io;
 use std::time::Duration;
 
-use squall_hook::Rounded;
-
 use crate::frame::Kind;
 use crate::proto::rpc::{goaway, status};
+use crate::runtime::Rounded;
 use crate::write_half::OUTGOING_BYTES;
 
 /// Why a connection ended. The first reason wins; later ones are consequences of it.
@@ -251,6 +250,19 @@ impl RpcError {
                 !matches!(status.code, StatusCode::Failed | StatusCode::Unknown)
             }
         }
+    }
+
+    /// Returns whether the peer runs, but does not accept this side's cluster id, password or
+    /// certificate.
+    #[doc(hidden)]
+    pub fn is_auth_failure(&self) -> bool {
+        let (RpcError::Unavailable { cause, .. }
+        | RpcError::NotSent(cause)
+        | RpcError::OutcomeUnknown(cause)) = self
+        else {
+            return false;
+        };
+        matches!(cause, CloseReason::Refused(goaway::Code::WrongCluster) | CloseReason::Tls)
     }
 
     pub(crate) fn disconnected(reason: CloseReason, sent: bool) -> RpcError {

@@ -318,10 +318,12 @@ impl<R: Read> FrameReader<R> {
     /// Reads into the free part of the buffer. Returns 0 at the end of the stream.
     fn fill(&mut self) -> Result<usize, CloseReason> {
         if self.start == self.end {
-            (self.start, self.end) = (0, 0);
+            self.start = 0;
+            self.end = 0;
         } else if self.start > 0 {
             self.buffer.copy_within(self.start..self.end, 0);
-            (self.start, self.end) = (0, self.end - self.start);
+            self.end -= self.start;
+            self.start = 0;
         }
         let n = read_some(&mut self.source, &mut self.buffer[self.end..])?;
         self.end += n;

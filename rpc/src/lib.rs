@@ -2,7 +2,10 @@
 //!
 //! A [`Server`] passes requests to a [`Handler`]. A [`Client`] represents one peer:
 //! [`Client::call`] waits for a response, [`Client::notify`] does not. Calls share a connection and
-//! complete in any order. Both ends are blocking code, and every task is a fiber.
+//! complete in any order. Both ends are blocking code.
+//!
+//! With the default feature `fibers`, every task is a fiber, and the program links Squall's libc
+//! hooks. Without it, every task is a thread: two per connection, and one per request in a server.
 //!
 //! - `frame`: framing and checksums.
 //! - `handshake`: admission.
@@ -51,8 +54,12 @@ mod handshake;
 mod method;
 mod metrics;
 pub mod proto;
+#[doc(hidden)]
+pub mod runtime;
 mod server;
 mod stream;
+#[doc(hidden)]
+pub mod sync;
 pub mod tls;
 mod write_half;
 

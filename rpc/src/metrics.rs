@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
 
 use crate::error::CloseReason;
+use crate::sync::Mutex;
 
 pub(crate) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
@@ -50,20 +50,16 @@ pub struct RpcMetrics {
 impl RpcMetrics {
     /// Counts the connections and attempts that ended with this variant of `reason`.
     pub fn closed(&self, reason: CloseReason) -> u64 {
-        self.lock_closed().get(reason.name()).copied().unwrap_or(0)
+        self.closed.lock().get(reason.name()).copied().unwrap_or(0)
     }
 
     /// Lists these counts by the reason's name.
     pub fn closed_by_reason(&self) -> Vec<(&'static str, u64)> {
-        self.lock_closed().iter().map(|(name, n)| (*name, *n)).collect()
+        self.closed.lock().iter().map(|(name, n)| (*name, *n)).collect()
     }
 
     pub(crate) fn count_closed(&self, reason: CloseReason) {
-        *self.lock_closed().entry(reason.name()).or_default() += 1;
-    }
-
-    fn lock_closed(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
-        self.closed.lock().expect("nothing panics while it holds the counters")
+        *self.closed.lock().entry(reason.name()).or_default() += 1;
     }
 
     /// Lists the counters by name.

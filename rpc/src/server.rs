@@ -7,12 +7,11 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message;
-use squall_hook::spawn_named;
 
 use crate::config::ServerConfig;
 use crate::error::{CloseReason, RpcError, Status, StatusCode};
@@ -22,8 +21,10 @@ use crate::method::Method;
 use crate::metrics::{RpcMetrics, add, count};
 use crate::proto::rpc::Goaway;
 use crate::proto::rpc::goaway::Code;
+use crate::runtime::spawn_named;
 use crate::stream::TimedStream;
-use crate::write_half::{Outgoing, WriteHalf, wait_until};
+use crate::sync::{Mutex, wait_until};
+use crate::write_half::{Outgoing, WriteHalf};
 
 /// Connections beyond `connections_max` that get a goaway. More are dropped.
 const REFUSALS_MAX: usize = 64;
@@ -136,7 +137,7 @@ impl Server {
 
     /// Counts the open connections.
     pub fn connections(&self) -> usize {
-        self.shared.lock().connections.len()
+        self.shared.state.lock().connections.len()
     }
 
     /// Stops accepting, sends a goaway to every peer and refuses new requests. Peers close after
@@ -169,13 +170,9 @@ impl Drop for Server {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while it holds the server's state")
-    }
-
     /// Prevents new connections and returns the open ones.
     fn stop(&self) -> Vec<Arc<Connection>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.stopping = true;
         let connections = state.connections.values().cloned().collect();
         drop(state);
@@ -186,11 +183,11 @@ impl Shared {
     /// # Blocking
     /// Until the accept task has ended.
     fn stop_accepting(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         while state.accepting {
             drop(state);
             self.wake_accept();
-            state = self.lock();
+            state = self.state.lock();
             if state.accepting {
                 state = wait_until(&self.changed, state, Some(Instant::now() + WAKE_TIMEOUT)).0;
             }
@@ -200,7 +197,7 @@ impl Shared {
     /// # Blocking
     /// Until every connection has ended or the deadline passes.
     fn wait_ended(&self, deadline: Option<Instant>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let mut expired = false;
         while !state.connections.is_empty() && !expired {
             (state, expired) = wait_until(&self.changed, state, deadline);
@@ -221,7 +218,7 @@ impl Shared {
     fn accept(self: &Arc<Self>, listener: TcpListener) {
         loop {
             let accepted = listener.accept();
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             if state.stopping {
                 break;
             }
@@ -235,7 +232,7 @@ impl Shared {
         }
         // Release the port first: a caller may bind it again once `accepting` is false.
         drop(listener);
-        self.lock().accepting = false;
+        self.state.lock().accepting = false;
         self.changed.notify_all();
     }
 
@@ -265,7 +262,8 @@ impl Shared {
         connection.write_half.attach(stream.clone());
         let id = state.connections_ever;
         let task = {
-            let (shared, connection) = (self.clone(), connection.clone());
+            let shared = self.clone();
+            let connection = connection.clone();
             let over_limit = present >= config.connections_max;
             move || shared.run(id, &connection, stream, over_limit)
         };
@@ -292,7 +290,7 @@ impl Shared {
         };
         log::log!(level, "rpc: connection from {} ended: {reason}", connection.addr);
         drop(connection.in_flight.wait_for(|count| count.requests == 0));
-        self.lock().connections.remove(&id);
+        self.state.lock().connections.remove(&id);
         self.changed.notify_all();
     }
 
@@ -314,7 +312,8 @@ impl Shared {
             };
         count(&self.config.metrics.connections_opened);
         let writer = {
-            let (connection, metrics) = (connection.clone(), self.config.metrics.clone());
+            let connection = connection.clone();
+            let metrics = self.config.metrics.clone();
             move || connection.write_half.run_writer(&stream, heartbeat_interval, &metrics)
         };
         let writer = spawn_named("rpc-server-writer", writer);
@@ -531,17 +530,13 @@ impl InFlight {
         &self,
         acceptable: impl Fn(&InFlightCount) -> bool,
     ) -> MutexGuard<'_, InFlightCount> {
-        let mut count = self.lock();
+        let mut count = self.count.lock();
         while !acceptable(&count) {
             count.waiting += 1;
             count = wait_until(&self.changed, count, None).0;
             count.waiting -= 1;
         }
         count
-    }
-
-    fn lock(&self) -> MutexGuard<'_, InFlightCount> {
-        self.count.lock().expect("nothing panics while it holds the count")
     }
 }
 
@@ -570,7 +565,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut count = self.connection.in_flight.lock();
+        let mut count = self.connection.in_flight.count.lock();
         count.requests -= 1;
         count.bytes -= self.bytes;
         if count.waiting > 0 {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{IpAddr, Shutdown, TcpStream};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use rustls::pki_types::pem::{self, PemObject};
@@ -18,6 +18,7 @@ use rustls::{
 };
 
 pub use crate::expiry::Expiry;
+use crate::sync::Mutex;
 
 const INPUT_BYTES: usize = 16 * 1024;
 
@@ -240,7 +241,7 @@ impl Stream {
 
     /// Returns whether written bytes are still buffered. [`Write::flush`] retries them.
     pub fn has_unsent(&self) -> bool {
-        self.session.get().is_some_and(|session| !lock(&session.output).bytes.is_empty())
+        self.session.get().is_some_and(|session| !session.output.lock().bytes.is_empty())
     }
 
     /// Shuts down the sending direction.
@@ -249,9 +250,9 @@ impl Stream {
     /// Those of the socket: most likely the peer has left.
     pub fn end(&self) -> io::Result<()> {
         if let Some(session) = self.session.get() {
-            let mut output = lock(&session.output);
+            let mut output = session.output.lock();
             {
-                let mut connection = lock(&session.connection);
+                let mut connection = session.connection.lock();
                 connection.send_close_notify();
                 connection.write_tls(&mut output.bytes)?;
             }
@@ -261,10 +262,6 @@ impl Stream {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 pub(crate) fn is_timeout(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
 }
@@ -272,10 +269,10 @@ pub(crate) fn is_timeout(error: &io::Error) -> bool {
 impl Read for &Stream {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let Some(session) = self.session.get() else { return (&self.socket).read(into) };
-        let mut input = lock(&session.input);
+        let mut input = session.input.lock();
         loop {
             {
-                let mut connection = lock(&session.connection);
+                let mut connection = session.connection.lock();
                 match connection.reader().read(into) {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                     // No close_notify. Our protocols carry lengths, so they detect truncation.
@@ -295,7 +292,8 @@ impl Read for &Stream {
             }
             let Input { bytes, start, end, has_ended } = &mut *input;
             *end = (&self.socket).read(bytes)?;
-            (*start, *has_ended) = (0, *end == 0);
+            *start = 0;
+            *has_ended = *end == 0;
         }
     }
 }
@@ -308,10 +306,10 @@ impl Write for &Stream {
     /// Encrypted bytes count as written even while buffered: see [`Stream::has_unsent`].
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         let Some(session) = self.session.get() else { return (&self.socket).write_vectored(parts) };
-        let mut output = lock(&session.output);
+        let mut output = session.output.lock();
         output.send(&self.socket)?;
         let taken = {
-            let mut connection = lock(&session.connection);
+            let mut connection = session.connection.lock();
             let taken = connection.writer().write_vectored(parts)?;
             while connection.wants_write() {
                 connection.write_tls(&mut output.bytes)?;
@@ -325,7 +323,7 @@ impl Write for &Stream {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.session.get().map_or(Ok(()), |session| lock(&session.output).send(&self.socket))
+        self.session.get().map_or(Ok(()), |session| session.output.lock().send(&self.socket))
     }
 }
 

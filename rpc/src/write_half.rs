@@ -3,7 +3,7 @@
 //! Owns the order of frames, back-pressure, heartbeats and the connection's close reason.
 
 use std::collections::VecDeque;
-use std::sync::{Condvar, Mutex, MutexGuard, OnceLock};
+use std::sync::{Condvar, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use crate::error::{CloseReason, RpcError};
 use crate::frame::{HEADER_BYTES, Header, Kind};
 use crate::metrics::{RpcMetrics, add};
 use crate::stream::{TimedStream, write_all};
+use crate::sync::{Mutex, wait_until};
 
 /// Up to this length, copying a body is cheaper than another slice in a vectored write.
 const COPIED_BODY_BYTES_MAX: usize = 8 << 10;
@@ -110,7 +111,7 @@ impl WriteHalf {
     }
 
     pub(crate) fn attach(&self, stream: TimedStream) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         // Closed while the connection was being made: `close` found no stream to end.
         if queue.closed {
             stream.shutdown();
@@ -121,7 +122,7 @@ impl WriteHalf {
     /// Ends the connection. Keeps and returns the first reason.
     pub(crate) fn close(&self, reason: CloseReason) -> CloseReason {
         let reason = *self.reason.get_or_init(|| reason);
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.closed = true;
         if let Some(stream) = &queue.stream {
             stream.shutdown();
@@ -138,7 +139,7 @@ impl WriteHalf {
 
     /// Queues a frame without waiting.
     pub(crate) fn push(&self, frame: Outgoing) -> Result<Ticket, PushError> {
-        let queue = self.lock();
+        let queue = self.queue.lock();
         if !self.has_space(&queue, &frame) && !queue.closed {
             return Err(PushError::Full { queued: queue.bytes, limit: self.bytes_max });
         }
@@ -154,7 +155,7 @@ impl WriteHalf {
         frame: Outgoing,
         deadline: Option<Instant>,
     ) -> Result<Ticket, PushError> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         while !self.has_space(&queue, &frame) && !queue.closed {
             queue.pushers_wait += 1;
             let (guard, expired) = wait_until(&self.not_full, queue, deadline);
@@ -194,7 +195,7 @@ impl WriteHalf {
 
     /// Returns whether the frame may have been sent. Final once the connection is closed.
     pub(crate) fn was_taken(&self, ticket: Ticket) -> bool {
-        ticket.0 < self.lock().taken
+        ticket.0 < self.queue.lock().taken
     }
 
     /// The writer task: writes queued frames and heartbeats. A failed write closes the connection.
@@ -219,7 +220,7 @@ impl WriteHalf {
     /// Swaps the queue, or a heartbeat if it stays empty, into `frames`. Returns false if closed.
     fn take(&self, frames: &mut VecDeque<Outgoing>, heartbeat_interval: Duration) -> bool {
         let heartbeat_at = Instant::now() + heartbeat_interval;
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         while queue.frames.is_empty() && !queue.closed {
             queue.writer_waits = true;
             let (guard, expired) = wait_until(&self.not_empty, queue, Some(heartbeat_at));
@@ -279,33 +280,12 @@ impl WriteHalf {
     }
 
     fn written(&self, bytes: usize) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.bytes -= bytes;
         if queue.pushers_wait > 0 {
             self.not_full.notify_all();
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().expect("nothing panics while it holds the queue")
-    }
-}
-
-/// Waits for a notification; true when `deadline` has passed instead.
-pub(crate) fn wait_until<'a, T>(
-    condvar: &Condvar,
-    guard: MutexGuard<'a, T>,
-    deadline: Option<Instant>,
-) -> (MutexGuard<'a, T>, bool) {
-    const INVARIANT: &str = "nothing panics while it holds a lock of this crate";
-    let Some(deadline) = deadline else { return (condvar.wait(guard).expect(INVARIANT), false) };
-    let left = deadline.saturating_duration_since(Instant::now());
-    if left.is_zero() {
-        return (guard, true);
-    }
-    let (guard, wait) = condvar.wait_timeout(guard, left).expect(INVARIANT);
-    // Confirm with the clock: callers conclude that an expired frame will never be sent.
-    (guard, wait.timed_out() && Instant::now() >= deadline)
 }
 
 impl From<PushError> for RpcError {

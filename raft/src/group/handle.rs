@@ -104,6 +104,7 @@ pub(super) struct Shared {
     observer: Option<(NodeId, Arc<dyn Observer>)>,
     /// Aborts long work.
     pub stopping: AtomicBool,
+    /// std's lock: a wait in parking_lot's is not deterministic.
     published: Mutex<Published>,
     changed: Condvar,
 }

@@ -48,6 +48,7 @@ struct Transfer {
 /// Holds at most one transfer.
 pub(super) struct Incoming {
     id: NodeId,
+    /// Held across disk I/O, so it is std's: a contended parking_lot lock is not deterministic.
     state: Mutex<State>,
 }
 
