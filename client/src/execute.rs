@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use squall_api::SessionError;
+use squall_api::cost::{LONG_COST, is_large_message, size_cost};
+use squall_fiber::offload_if;
 use squall_raft::core::types::NodeId;
-use squall_raft::offload_if;
 use squall_resp::Frame;
 use squall_rpc::proto::kv::execute_error::Kind;
 use squall_rpc::proto::kv::{Command, ExecuteError, ExecuteRequest, ExecuteResponse};
@@ -15,12 +17,6 @@ use squall_rpc::{Client, Method, RpcError, StatusCode, proto};
 
 use crate::Reply;
 use crate::latency::StageTimes;
-
-/// Work from this cost on is too long for a fiber. The unit is about a microsecond.
-pub const LONG_COST: usize = 8192;
-
-/// Copying or comparing this many bytes costs 1.
-const BYTES_PER_UNIT: usize = 256;
 
 pub fn needs_upgrade(level: u32) -> String {
     format!(
@@ -107,29 +103,6 @@ pub enum ExecuteFailure {
     /// The node is stopping.
     #[error("the node is stopping")]
     Stopped,
-}
-
-/// A request that was not executed because of its number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages explain the fields")]
-pub enum SessionError {
-    /// A later request of the session has run, so the client no longer waits for this one.
-    #[error("request {seq} of the session is stale: request {last_seq} was executed")]
-    Stale { seq: u64, last_seq: u64 },
-    /// The session was evicted or never existed. An earlier attempt may have run.
-    #[error("the session of request {seq} is not known; it has expired")]
-    Expired { seq: u64 },
-}
-
-/// Returns the cost of parsing, copying or encoding arguments. The unit is about a microsecond.
-#[inline]
-pub fn size_cost(args: &[Bytes]) -> usize {
-    args.iter().map(|argument| 1 + argument.len() / BYTES_PER_UNIT).sum()
-}
-
-/// Whether it may take long to decode a message of this size. An argument can be two bytes.
-pub fn is_large_message(bytes: usize) -> bool {
-    bytes >= 16 * LONG_COST
 }
 
 /// Sends a client's request to a node that should be the leader, and waits for the replies.

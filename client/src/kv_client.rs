@@ -11,10 +11,10 @@ use squall_raft::planted::{PlantedBug, planted};
 use squall_rpc::proto::kv::{MembersRequest, MembersResponse};
 use squall_rpc::{Client, ClientConfig, LocalIdentity, Method, RpcError, proto};
 
-use crate::Reply;
 use crate::config::{ClusterConfig, MemberAddress, NodeConfig};
-use crate::execute::{ExecuteFailure, Request, SessionError, call};
+use crate::execute::{ExecuteFailure, Request, call};
 use crate::refusal::is_refusal;
+use crate::{Reply, SessionError};
 
 /// The pause before all nodes are tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -49,7 +49,7 @@ pub enum KvClientError {
     #[error("no random numbers: {0}")]
     Random(String),
     /// The reply has the wrong type for the operation.
-    #[error("the cluster answered {}", crate::reply::reply_text(.0))]
+    #[error("the cluster answered {}", crate::reply_text::reply_text(.0))]
     UnexpectedReply(Reply),
 }
 

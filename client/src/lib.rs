@@ -15,7 +15,6 @@ mod cache;
 pub mod config;
 #[doc(hidden)]
 pub mod execute;
-pub mod features;
 #[doc(hidden)]
 pub mod health;
 pub mod http;
@@ -24,25 +23,23 @@ pub mod kv_client;
 #[cfg(feature = "kvctl")]
 pub mod kvctl;
 pub mod latency;
-pub mod limits;
 pub mod load_generator;
 mod refusal;
-mod reply;
+mod reply_text;
 mod resp_client;
 #[cfg(feature = "kvctl")]
 #[doc(hidden)]
 pub mod signals;
-#[doc(hidden)]
-pub mod siphash;
 
 pub use admin_client::{AdminClient, AdminError};
 pub use cache::{CacheError, CacheOptions, CacheStats, CachingClient};
 pub use config::ClusterConfig;
-pub use execute::{ExecuteFailure, SessionError};
+pub use execute::ExecuteFailure;
 pub use id_supply::IdSupply;
 pub use kv_client::{KvClient, KvClientError};
-pub use reply::Reply;
 pub use resp_client::RespClient;
+pub use squall_api::{SessionError, features, limits, prefix_end};
+pub use squall_resp::Reply;
 
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
@@ -61,12 +58,4 @@ pub fn explain(error: &(dyn std::error::Error + 'static)) -> String {
         next = cause.source();
     }
     text
-}
-
-/// Returns the exclusive upper bound of the keys with `prefix`; `None` if there is none.
-pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
-    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    Some(end)
 }

@@ -96,6 +96,19 @@ where
     Lane::Other.run(f)
 }
 
+/// Runs a computation: by [`run_blocking`] if `is_long`, else in place.
+///
+/// Nothing preempts a fiber that computes, so a long computation delays every fiber of its worker.
+///
+/// # Panics
+/// With the panic of `work`.
+///
+/// # Blocking
+/// If `is_long`, suspends the fiber until `work` returns.
+pub fn offload_if<R: Send>(is_long: bool, work: impl FnOnce() -> R + Send) -> R {
+    if is_long { run_blocking(work) } else { work() }
+}
+
 /// # Safety
 /// `data` is a `Call<F, R>` whose fiber waits.
 unsafe fn run_call<F: FnOnce() -> R, R>(data: *mut ()) {

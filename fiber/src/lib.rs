@@ -105,7 +105,7 @@ mod worker;
 #[doc(hidden)]
 pub use advice::Advice;
 pub use backtrace::{Backtrace, Frame};
-pub use blocking::{Lane, run_blocking};
+pub use blocking::{Lane, offload_if, run_blocking};
 pub use child::is_forked_child;
 pub use context::{in_fiber, with_current};
 pub use dedicated::DedicateError;

@@ -17,6 +17,9 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use squall_kvserver_core::session::SessionLimits;
+use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, SnapshotSummary};
+use squall_kvserver_core::store;
 use squall_raft::core::types::{Index, NodeId, SnapshotMeta, Term};
 use squall_raft::snapshot::{SnapshotError, SnapshotOptions, SnapshotReader, SnapshotStore};
 use squall_raft::wal::Identity;
@@ -24,9 +27,6 @@ use squall_raft::wal::Identity;
 use crate::admin_client::{AdminClient, AdminError, BackupProgress};
 use crate::config::ClusterConfig;
 use crate::node::data_dir;
-use crate::session::SessionLimits;
-use crate::state_machine::{KvStateMachine, MachineOptions, SnapshotSummary};
-use crate::store;
 
 /// How far a restore advances the revision: 127 days at 100,000 changes per second. After thousands
 /// of restores a revision is still exact as a double.

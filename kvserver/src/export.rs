@@ -3,14 +3,14 @@
 use std::io::{self, Write};
 use std::path::Path;
 
+use squall_kvserver_core::session::SessionLimits;
+use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions};
+use squall_kvserver_core::store::Store;
 use squall_raft::snapshot::SnapshotReader;
 use squall_rdb::{Format, Payload, Writer};
 use squall_resp::Frame;
 
 use crate::backup::{self, BackupError};
-use crate::session::SessionLimits;
-use crate::state_machine::{KvStateMachine, MachineOptions};
-use crate::store::Store;
 
 /// Writes the keys and functions of a backup, which it loads into memory. The format is that of
 /// Redis 7.0, or `newer` if a hash field expires. Returns the format and the number of keys.

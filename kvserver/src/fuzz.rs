@@ -11,19 +11,24 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fastrand::Rng;
+use squall_api::limits::Limits;
+use squall_kvserver_core::command;
+use squall_kvserver_core::session::SessionLimits;
+use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, Proposal};
 use squall_raft::core::types::{Entry, EntryKind, HardState, SnapshotMeta};
 use squall_raft::core::{Body, Config, Membership, Message, Raft};
 use squall_raft::snapshot::{SnapshotOptions, SnapshotStore};
 use squall_raft::wal::{Identity, Wal, WalOptions};
+use squall_resp::{Reply, split_inline};
 use squall_rpc::frame::{FrameReader, Header, Kind};
-use squall_rpc::proto::{self, kv::ExecuteRequest, raft::MessageBatch};
+use squall_rpc::proto::kv::ExecuteRequest;
+use squall_rpc::proto::raft::MessageBatch;
+use squall_rpc::proto::{self};
 
 use crate::config::{ClusterConfig, MemberAddress};
+use crate::frontend::{Request, RequestParser};
 use crate::node::{http, wire};
-use crate::resp::{Limits, Reply, Request, RequestParser, split_inline};
-use crate::session::SessionLimits;
-use crate::state_machine::{KvStateMachine, MachineOptions, Proposal};
-use crate::{backup, command, features};
+use crate::{backup, features};
 
 const OPTIONS: MachineOptions = MachineOptions { hash_key: 1, sessions: SessionLimits::DEFAULT };
 const IDENTITY: Identity = Identity { cluster_id: [1; 16], node_id: 1 };

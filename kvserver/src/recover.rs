@@ -13,6 +13,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use squall_kvserver_core::command::{Batch, Call};
+use squall_kvserver_core::session::SessionLimits;
+use squall_kvserver_core::state_machine::{Entry, KvStateMachine, MachineOptions, ProposalError};
 use squall_raft::RaftError;
 use squall_raft::core::types::{self, EntryKind, Index, NodeId, SnapshotMeta};
 use squall_raft::group::{Replay, StoppedMember};
@@ -20,12 +23,9 @@ use squall_raft::snapshot::{SnapshotOptions, SnapshotReader, SnapshotStore};
 use squall_raft::wal::{Identity, WalError};
 
 use crate::backup::{self, BackupError};
-use crate::command::{Batch, Call};
 use crate::config::{ClusterConfig, data_dir};
 use crate::features::LEVEL;
 use crate::node::repair;
-use crate::session::SessionLimits;
-use crate::state_machine::{Entry, KvStateMachine, MachineOptions, ProposalError};
 
 /// The backup that a recovery leaves in the new data directory, for the nodes on other hosts.
 pub const BACKUP_NAME: &str = "recovered.snap";

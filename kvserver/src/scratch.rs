@@ -4,16 +4,16 @@
 use std::io::{self, Write};
 
 use bytes::Bytes;
+use squall_api::limits::Limits;
 use squall_client::kvctl::ScratchStore;
+use squall_kvserver_core::command::prelude::{Writer, database_index};
+use squall_kvserver_core::command::{Call, Context, flag};
+use squall_kvserver_core::store::Store;
 use squall_rdb::Format;
 use squall_resp::Frame;
 use squall_script::{Engine, STACK_BYTES_MIN};
 
-use crate::command::prelude::{Writer, database_index};
-use crate::command::{Call, Context, flag};
 use crate::features;
-use crate::resp::Limits;
-use crate::store::Store;
 
 /// Returns an empty store that follows the rules of a feature level from 5 on. Its time stays at
 /// `now_ms`, a Unix time.

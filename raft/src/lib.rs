@@ -9,11 +9,10 @@
 
 mod error;
 pub mod group;
-mod offload;
 mod renamed;
 pub mod snapshot;
 pub mod wal;
 
 pub use error::RaftError;
-pub use offload::offload_if;
+pub use squall_fiber::offload_if;
 pub use squall_raft_core::{self as core, planted};

@@ -17,8 +17,12 @@ mod decode;
 mod encode;
 mod frame;
 pub mod glob;
+mod inline;
 mod number;
+mod reply;
 
 pub use decode::{DEPTH_MAX, DecodeError};
 pub use frame::{Aggregate, Bulks, Frame, Protocol};
+pub use inline::split_inline;
 pub use number::{format_digits, format_double, parse_double, parse_integer};
+pub use reply::Reply;

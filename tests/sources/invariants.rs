@@ -306,11 +306,11 @@ const SHARING: [&str; 12] = [
 /// Invariant 5: one state, one owner. No second task can reach the applier's state.
 #[test]
 fn the_replicated_state_has_one_owner() {
-    let mut scanned = sources("kvserver/src/store");
-    for folder in ["kvserver/src/state_machine", "kvserver/src/command"] {
+    let mut scanned = sources("kvserver/core/src/store");
+    for folder in ["kvserver/core/src/state_machine", "kvserver/core/src/command"] {
         scanned.extend(sources(folder));
     }
-    let sessions = root().join("kvserver/src/session.rs");
+    let sessions = root().join("kvserver/core/src/session.rs");
     scanned.push((sessions.clone(), code(&read(&sessions))));
     // Neither holds replicated state: a counter with one user, and a test's observer.
     let exceptions = ["store/counter.rs", "replica_tests/scripts.rs"];

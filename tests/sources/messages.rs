@@ -7,7 +7,8 @@ use std::path::Path;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// The sources of the runtime, the server and their tools.
-const FOLDERS: [&str; 15] = [
+const FOLDERS: [&str; 17] = [
+    "api/src",
     "client/src",
     "doctor/src",
     "fiber/src",
@@ -16,6 +17,7 @@ const FOLDERS: [&str; 15] = [
     "hook/src",
     "hook/world/src",
     "iomanager/src",
+    "kvserver/core/src",
     "kvserver/src",
     "raft/core/src",
     "raft/src",

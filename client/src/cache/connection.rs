@@ -121,7 +121,7 @@ impl State {
 
     fn take_reply(&mut self, reply: Reply, lease: Duration) -> io::Result<()> {
         let Some(mut pending) = self.pending.pop_front() else {
-            let reply = crate::reply::reply_text(&reply);
+            let reply = crate::reply_text::reply_text(&reply);
             return Err(io::Error::other(format!("a reply without a request: {reply}")));
         };
         pending.replies.push(reply);

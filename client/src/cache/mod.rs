@@ -82,7 +82,7 @@ pub enum CacheError {
     #[error("the outcome is not known: {0}")]
     Uncertain(String),
     /// The reply has the wrong type for the operation.
-    #[error("the node replied {}", crate::reply::reply_text(.0))]
+    #[error("the node replied {}", crate::reply_text::reply_text(.0))]
     UnexpectedReply(Reply),
 }
 

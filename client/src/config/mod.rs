@@ -18,12 +18,6 @@ use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use squall_raft::core::Membership;
-use squall_rpc::Endpoint;
-use squall_rpc::tls::Tls;
-
-use crate::siphash::siphash_1_3;
-
 #[doc(hidden)]
 pub use address::MemberAddress;
 use address::{UNRESOLVED, is_host_name};
@@ -31,6 +25,10 @@ pub use password::Password;
 use raw::{Malformed, RawSetting};
 pub use settings::Settings;
 use settings::{ALIASES, NUMBERS, Number, TLS_KEYS};
+use siphasher::sip::SipHasher13;
+use squall_raft::core::Membership;
+use squall_rpc::Endpoint;
+use squall_rpc::tls::Tls;
 
 /// The maximum cluster size. Every write goes to all nodes, so more would only be slower.
 pub const NODES_MAX: usize = 31;
@@ -523,7 +521,7 @@ fn derived_cluster_id(config: &ClusterConfig) -> u128 {
     let addresses: Vec<String> =
         config.nodes.iter().map(|node| config.address(node).rpc_endpoint().to_string()).collect();
     let text = addresses.join(",");
-    let half = |key| u128::from(siphash_1_3(key, 0, text.as_bytes()));
+    let half = |key| u128::from(SipHasher13::new_with_keys(key, 0).hash(text.as_bytes()));
     half(0) << 64 | half(1)
 }
 

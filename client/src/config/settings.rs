@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use siphasher::sip::SipHasher13;
 use squall_rpc::tls::Tls;
 
 use super::Password;
 use crate::features::{LEVEL, LEVEL_FIRST};
 use crate::limits::{Limits, SessionLimits};
-use crate::siphash::siphash_1_3;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -163,7 +163,9 @@ impl Settings {
     pub fn handshake_id(&self) -> [u8; 16] {
         let Some(password) = &self.password else { return self.cluster_id.to_be_bytes() };
         let (high, low) = ((self.cluster_id >> 64) as u64, self.cluster_id as u64);
-        let half = |number| u128::from(siphash_1_3(high, low ^ number, password.expose()));
+        let half = |number| {
+            u128::from(SipHasher13::new_with_keys(high, low ^ number).hash(password.expose()))
+        };
         (half(0) << 64 | half(1)).to_be_bytes()
     }
 

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use serde_json::{Value, json};
 
 use crate::Reply;
-pub(crate) use crate::reply::{quoted, reply_text};
+pub(crate) use crate::reply_text::{quoted, reply_text};
 
 /// Prints a line like `println!`, but exits quietly if a reader such as `head` closes the pipe.
 macro_rules! say {

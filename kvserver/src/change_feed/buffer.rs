@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use crate::store::{ChangeLog, Noted};
+use squall_kvserver_core::store::{ChangeLog, Noted};
 
 /// A chunk is full at this size, or at an eighth of the buffer's limit.
 const CHUNK_BYTES_MAX: usize = 64 * 1024;
@@ -81,13 +81,13 @@ impl ChangeBuffer {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
-    use bytes::Bytes;
     use std::sync::Arc;
 
+    use bytes::Bytes;
+    use proptest::prelude::*;
+    use squall_kvserver_core::store::{Change, ChangeKind};
+
     use super::*;
-    use crate::store::{Change, ChangeKind};
 
     fn kinds() -> impl Strategy<Value = ChangeKind> {
         let key = || prop::collection::vec(any::<u8>(), 0..200).prop_map(Arc::<[u8]>::from);

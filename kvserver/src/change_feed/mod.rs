@@ -13,9 +13,10 @@ use std::sync::Mutex;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use squall_kvserver_core::store::{Change, Noted};
+
 use self::buffer::ChangeBuffer;
 use crate::lock;
-use crate::store::{Change, Noted};
 
 /// A page ends once it exceeds this size.
 const PAGE_BYTES: usize = 1024 * 1024;
@@ -214,8 +215,9 @@ fn wake_all(state: &mut State) {
 mod tests {
     use std::sync::Arc;
 
+    use squall_kvserver_core::store::ChangeKind;
+
     use super::*;
-    use crate::store::ChangeKind;
 
     fn removed(revision: u64, key: &str) -> Change {
         Change { revision, kind: ChangeKind::Removed { key: key.as_bytes().into() } }

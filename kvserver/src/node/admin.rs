@@ -25,11 +25,10 @@ use super::members::peer_role_name;
 use super::metrics::to_text_format;
 use super::monitor::Monitor;
 use super::repair::Repair;
-use super::role_name;
-use super::{clock, console};
+use super::{clock, console, role_name};
 use crate::config::{ClusterConfig, NodeConfig, Password};
+use crate::frontend::{FrontEnd, protected_mode_refusal};
 use crate::latency::{Histogram, Latencies};
-use crate::resp::{FrontEnd, protected_mode_refusal};
 
 /// The time that a client has to send its request, and again to read the response.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use squall_client::execute::{ExecuteFailure, Executed, Request};
+use squall_kvserver_core::command::{Batch, Call, PENDING, Waiting};
 use squall_raft::group::ProposeError;
 use squall_resp::Frame;
 
@@ -16,10 +17,9 @@ use super::broadcast::Broadcast;
 use super::executor::Executor;
 use super::role_name;
 use crate::change_feed::{ChangeFeed, Compacted, Filter, Page};
-use crate::command::{Batch, Call, PENDING, Waiting};
 use crate::config::{NodeConfig, Settings};
+use crate::frontend::{BackendError, ClientSession, Cluster, IsWanted, ServerInfo, StoreFigures};
 use crate::lock;
-use crate::resp::{BackendError, ClientSession, Cluster, IsWanted, ServerInfo, StoreFigures};
 use crate::trace_parent::TraceParent;
 
 pub(super) struct NodeBackend {

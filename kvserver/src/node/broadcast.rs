@@ -37,7 +37,7 @@ fn call(client: &Client, body: Bytes) -> Result<Bytes, RpcError> {
 
 pub(super) fn encode(frame: &Frame) -> Bytes {
     let mut body = Vec::new();
-    squall_raft::offload_if(frame.encoded_bytes_min() >= 1 << 20, || {
+    squall_fiber::offload_if(frame.encoded_bytes_min() >= 1 << 20, || {
         frame.encode_lossless(&mut body)
     });
     body.into()

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use squall_hook::spawn_named;
+use squall_kvserver_core::state_machine::MachineView;
 use squall_raft::core::types::Index;
 
-use crate::state_machine::MachineView;
 use crate::{features, lock};
 
 /// The number of the leader's own checks. `kvctl check` draws smaller ones.
@@ -133,9 +133,10 @@ impl Write for Sum {
 
 #[cfg(test)]
 mod tests {
+    use squall_kvserver_core::session::SessionLimits;
+    use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, Proposal};
+
     use super::*;
-    use crate::session::SessionLimits;
-    use crate::state_machine::{KvStateMachine, MachineOptions, Proposal};
 
     #[test]
     fn different_states_have_different_sums_and_equal_ones_the_same() {

@@ -13,13 +13,13 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use squall_client::execute::Request;
 use squall_client::health::Inquiry;
+use squall_kvserver_core::command::Batch;
 use squall_raft::core::Membership;
 use squall_raft::core::types::{Index, NodeId};
 
 use super::admin::Admin;
 use super::check::{Check, PERIODIC};
 use super::executor::Executor;
-use crate::command::Batch;
 use crate::{features, lock};
 
 /// The bounds of the pause between two rounds of the task.

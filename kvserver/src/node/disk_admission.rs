@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use squall_client::execute::ExecuteFailure;
+use squall_kvserver_core::command::{Batch, Shortage, Waiting};
 use squall_raft::core::Membership;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::DiskSpace;
 
-use crate::command::{Batch, Shortage, Waiting};
 use crate::lock;
 
 /// A peer that is silent for this long no longer counts as having free space.

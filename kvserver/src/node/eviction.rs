@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_client::execute::{ExecuteFailure, Request};
+use squall_kvserver_core::command::{Batch, Call, Random};
+use squall_kvserver_core::store::Rank;
 use squall_resp::Frame::{self, Array, Bulk, Integer};
 use squall_resp::array;
 
 use super::broadcast::Broadcast;
 use super::executor::Executor;
-use crate::command::{Batch, Call, Random};
-use crate::store::Rank;
 
 const CANDIDATES_PER_VICTIM: usize = 5;
 const VICTIMS_MAX: u64 = 512;
@@ -91,7 +91,7 @@ impl Executor {
                 Rank::Ttl => (0, candidate.expiry_ms),
                 Rank::Random => (0, 0),
             };
-            (warmth, random.next())
+            (warmth, random.next_u64())
         });
         candidates.truncate(candidates.len().div_ceil(CANDIDATES_PER_VICTIM));
         let mut args = Vec::new();

@@ -8,12 +8,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use squall_api::limits::Limits;
 use squall_client::execute::{
     ExecuteFailure, Executed, Request, by_names, needs_upgrade, send, session_to_wire,
 };
+use squall_fiber::offload_if;
+use squall_kvserver_core::command::{Batch, LONG_COST, Shortage, Waiting, flag};
+use squall_kvserver_core::state_machine::{ApplyError, Proposal};
 use squall_raft::core::types::{Index, NodeId};
 use squall_raft::group::{GroupHandle, ProposeError, ReadError, Timeline};
-use squall_raft::offload_if;
 use squall_raft::planted::{PlantedBug, planted};
 use squall_resp::Frame;
 use squall_rpc::proto::kv::BatchRequest;
@@ -30,11 +33,9 @@ use super::otlp::Exporter;
 use super::state_machine::{Gauges, Output, Query, ReplicatedMachine};
 use super::traces::Traces;
 use super::transport::Peers;
-use crate::command::{Batch, LONG_COST, Shortage, Waiting, flag};
 use crate::features;
+use crate::frontend::{Hub, IsWanted, StoreFigures};
 use crate::latency::{Latencies, Stage, StageTimes, StageTimestamps};
-use crate::resp::{Hub, IsWanted, Limits, StoreFigures};
-use crate::state_machine::{ApplyError, Proposal};
 
 /// The timeout of a forwarded request; long enough for a write of 64 MiB on a slow disk.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

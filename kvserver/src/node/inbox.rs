@@ -10,13 +10,13 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use squall_fiber::offload_if;
+use squall_kvserver_core::command::is_large_message;
 use squall_raft::core::types::NodeId;
-use squall_raft::offload_if;
 use squall_resp::Frame;
 
-use crate::command::is_large_message;
+use crate::frontend::Hub;
 use crate::lock;
-use crate::resp::Hub;
 
 /// The one-way messages may be lost. Well below the sender's timeout.
 const WAIT_MAX: Duration = Duration::from_millis(500);

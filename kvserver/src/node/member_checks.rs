@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use squall_kvserver_core::state_machine::Proposal;
 use squall_raft::core::types::NodeId;
 use squall_raft::core::{ChangeError, MemberChange, Membership, Role, Status};
 use squall_raft::group::MemberError;
@@ -11,7 +12,6 @@ use squall_raft::planted::{PlantedBug, planted};
 
 use super::executor::Executor;
 use crate::config::{MemberAddress, NodeConfig};
-use crate::state_machine::Proposal;
 
 /// The time that voters have to acknowledge a new entry.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -206,10 +206,10 @@ pub(super) fn to_text_format(open_metrics: &str) -> String {
 
 type Labels = Vec<(&'static str, String)>;
 
-fn register_users(registry: &mut Registry, hub: &crate::resp::Hub) {
+fn register_users(registry: &mut Registry, hub: &crate::frontend::Hub) {
     let (connections, refusals): (Family<Labels, Gauge>, Family<Labels, Counter>) =
         Default::default();
-    for usage in crate::paced(hub.usage()) {
+    for usage in squall_kvserver_core::host::paced(hub.usage()) {
         // The encoder does not escape values. A name has no line break.
         let name = String::from_utf8_lossy(&usage.name).replace('\\', r"\\").replace('"', "\\\"");
         connections.get_or_create(&vec![("user", name.clone())]).set(usage.connections as i64);

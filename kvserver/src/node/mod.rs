@@ -48,25 +48,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use squall_client::limits::APPEND_BYTES_MAX;
-use squall_hook::spawn_named;
-use squall_raft::RaftError;
-use squall_raft::core::types::NodeId;
-use squall_raft::core::{Membership, Role};
-use squall_raft::group::{
-    DiskSpace, Group, GroupConfig, GroupHandle, Observer, ReadMode, Storage, Timeline,
-};
-use squall_raft::snapshot::SnapshotError;
-use squall_raft::wal::{Identity, WalError, WalOptions};
-use squall_rpc::{ClientConfig, LocalIdentity, RpcError, RpcMetrics, Server, ServerConfig};
-
-pub use squall_client::config::data_dir;
-pub use squall_client::execute::{ExecuteFailure, Executed, Request};
-
-use crate::change_feed::ChangeFeed;
-use crate::config::{ClusterConfig, ConfigError, NodeConfig};
-use crate::resp::{FrontEnd, FrontEndOptions, Hub, NodeLimits, RedisServer};
-use crate::state_machine::MachineOptions;
 use admin::{Admin, AdminServer};
 use backend::NodeBackend;
 use backup::Backups;
@@ -77,9 +58,27 @@ use feature_levels::FeatureLevels;
 use follower_reads::FollowerReads;
 use repair::Repair;
 use service::Service;
+use squall_api::limits::APPEND_BYTES_MAX;
+pub use squall_client::config::data_dir;
+pub use squall_client::execute::{ExecuteFailure, Executed, Request};
+use squall_hook::spawn_named;
+use squall_kvserver_core::state_machine::MachineOptions;
+use squall_raft::RaftError;
+use squall_raft::core::types::NodeId;
+use squall_raft::core::{Membership, Role};
+use squall_raft::group::{
+    DiskSpace, Group, GroupConfig, GroupHandle, Observer, ReadMode, Storage, Timeline,
+};
+use squall_raft::snapshot::SnapshotError;
+use squall_raft::wal::{Identity, WalError, WalOptions};
+use squall_rpc::{ClientConfig, LocalIdentity, RpcError, RpcMetrics, Server, ServerConfig};
 use state_machine::{Gauges, ReplicatedMachine};
 use traces::Traces;
 use transport::Peers;
+
+use crate::change_feed::ChangeFeed;
+use crate::config::{ClusterConfig, ConfigError, NodeConfig};
+use crate::frontend::{FrontEnd, FrontEndOptions, Hub, NodeLimits, RedisServer};
 
 /// Election timeouts between two heartbeats of a quiesced leader.
 const QUIESCE_TIMEOUTS: u64 = 4;

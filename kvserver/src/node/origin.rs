@@ -17,6 +17,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use squall_kvserver_core::state_machine::SnapshotSummary;
 use squall_raft::core::types::{HardState, Index, NodeId, SnapshotMeta};
 use squall_raft::group::{GroupHandle, Storage};
 use squall_raft::planted::{PlantedBug, planted};
@@ -25,7 +26,6 @@ use super::marker;
 use super::state_machine::ReplicatedMachine;
 use crate::backup::REVISIONS_SKIPPED;
 use crate::lock;
-use crate::state_machine::SnapshotSummary;
 
 const MARKER_PREFIX: &str = "origin-";
 /// The bits that tell two backups with the same index apart.

@@ -12,11 +12,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::{Value, json};
 use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_client::health::Inquiry;
+use squall_kvserver_core::command::Batch;
 use squall_resp::Frame;
 
 use super::admin::Admin;
 use super::collector::{Collector, ExportError};
-use crate::command::Batch;
 use crate::config::Settings;
 use crate::latency::Stage;
 use crate::lock;

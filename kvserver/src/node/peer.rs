@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use squall_fiber::offload_if;
 use squall_hook::spawn_named;
 use squall_raft::core::types::{Index, NodeId, Term};
 use squall_raft::core::{Body, Message};
 use squall_raft::group::Sent;
-use squall_raft::offload_if;
 use squall_rpc::proto::raft::MessageBatch;
 use squall_rpc::{Client, ClientConfig, Endpoint, LocalIdentity, Method, RpcError, proto};
 

@@ -11,11 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use squall_client::execute::Request;
 use squall_hook::spawn_named;
+use squall_kvserver_core::command::{Batch, Owner, Waiting};
 use squall_raft::core::types::Term;
 use squall_rpc::Method;
 
 use super::executor::Executor;
-use crate::command::{Batch, Owner, Waiting};
 
 /// How long a node holds the open call.
 const HOLD: Duration = Duration::from_millis(500);

@@ -6,11 +6,11 @@
 //! every release execute it alike: it fails, and changes nothing.
 
 use squall_client::execute::{ExecuteFailure, Executed, Request};
+use squall_kvserver_core::command::{Batch, Call, Shortage};
 use squall_resp::Frame;
 
 use super::executor::Executor;
-use crate::command::{Batch, Call, Shortage};
-use crate::resp::BackendError;
+use crate::frontend::BackendError;
 
 /// A command of connections, which no client can put into the log.
 const PLACEHOLDER: &str = "asking";

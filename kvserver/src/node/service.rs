@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use squall_api::limits::Limits;
 use squall_client::execute::{ExecuteFailure, Executed, Request, response_to_wire};
+use squall_fiber::offload_if;
+use squall_kvserver_core::command::{self, Batch, Call, Kind, flag};
 use squall_raft::group::{IncomingError, SnapshotHeader};
-use squall_raft::offload_if;
 use squall_resp::Frame;
 use squall_rpc::proto::kv::{BatchRequest, ExecuteRequest};
 use squall_rpc::proto::raft::message::Body;
@@ -20,9 +22,8 @@ use super::executor::Executor;
 use super::inbox::{Carrier, Inbox};
 use super::origin::Origin;
 use super::{broadcast, follower_reads, members, presence, wire};
-use crate::command::{self, Batch, Call, Kind, flag};
 use crate::features;
-use crate::resp::{BackendError, Completed, Limits};
+use crate::frontend::{BackendError, Completed};
 use crate::trace_parent::TraceParent;
 
 pub(super) struct Service {

@@ -1,27 +1,27 @@
 //! Adapts the state machine to Raft, and publishes its gauges to other tasks.
 
 use std::collections::BTreeSet;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use squall_fiber::offload_if;
+use squall_kvserver_core::command::{self, Batch, LONG_COST, Owner, Random, flag};
+use squall_kvserver_core::state_machine::{
+    ApplyError, Entry, KvStateMachine, MachineOptions, MachineStats,
+};
+use squall_kvserver_core::store::Setting;
 use squall_raft::core::types::{Index, Term};
 use squall_raft::group::{SnapshotView, StateMachine};
-use squall_raft::offload_if;
 use squall_resp::Frame;
 
 use super::check::Checks;
 use super::traces::Traces;
 use crate::change_feed::ChangeFeed;
-use crate::command::{self, Batch, LONG_COST, Owner, Random, flag};
+use crate::frontend::{Hub, StoreFigures};
 use crate::lock;
-use crate::resp::{Hub, StoreFigures};
-use crate::state_machine::{
-    ApplyError, Entry, KvStateMachine, MachineOptions, MachineStats, MachineView,
-};
-use crate::store::Setting;
 
 /// The interval of log lines while a snapshot loads.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -227,7 +227,7 @@ impl ReplicatedMachine {
         // Lua needs this fiber's stack.
         self.run((commands.cost() + SCRIPT_COST).min(LONG_COST - 1), |this| {
             let (context, seed) =
-                (command::Context { now_ms, value_bytes_max }, this.random.next());
+                (command::Context { now_ms, value_bytes_max }, this.random.next_u64());
             let ran = this.machine.query_scripts(context, &commands, seed, Some(&*this.hub));
             if !ran.needs_log {
                 this.hub.track_entry(this.machine.store(), commands.caller.as_deref(), true);
@@ -290,7 +290,8 @@ impl StateMachine for ReplicatedMachine {
         self.hub.applied(index, messages, wakeups);
         self.hub.track_entry(self.machine.store(), caller.as_deref(), is_sole_writer);
         self.hub.follow(self.machine.store());
-        let removed_keys = self.machine.feed(&self.change_feed);
+        let removed_keys =
+            self.machine.feed(|changes| self.change_feed.record_noted(changes.iter()));
         self.check_level()?;
         if self.machine.level() > level {
             log::info!(
@@ -369,11 +370,5 @@ impl Read for ProgressLog<'_> {
             log::info!("loading a snapshot: {} MiB so far", self.bytes >> 20);
         }
         Ok(count)
-    }
-}
-
-impl SnapshotView for MachineView {
-    fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
-        self.write_snapshot(out)
     }
 }

@@ -3,12 +3,13 @@
 
 use std::time::{Duration, Instant};
 
+use squall_kvserver_core::state_machine::Proposal;
+
 use super::clock;
 use super::executor::Executor;
 use super::leader_wait::LeaderWait;
 use super::presence::Presence;
 use crate::features;
-use crate::state_machine::Proposal;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Ticks in one round while expired keys wait. Each removes 64.

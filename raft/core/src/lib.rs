@@ -78,6 +78,8 @@ mod raft;
 mod ready;
 mod renamed;
 mod rules;
+#[cfg(feature = "std")]
+mod snapshot_view;
 pub mod types;
 
 pub use config::{Config, ConfigError};
@@ -90,3 +92,5 @@ pub use raft::{
 };
 pub use ready::{ReadState, Ready, Role, SoftState};
 pub use renamed::*;
+#[cfg(feature = "std")]
+pub use snapshot_view::SnapshotView;

@@ -162,7 +162,7 @@ impl<M: StateMachine> Applier<M> {
     fn restore(&mut self, snapshot: SnapshotMeta) -> Result<(), RaftError> {
         let mut content = self.snapshots.open_reader(snapshot)?;
         let index = snapshot.index;
-        crate::offload_if(true, || self.machine.restore(&mut content))
+        squall_fiber::offload_if(true, || self.machine.restore(&mut content))
             .map_err(|source| RaftError::Restore { index, source })?;
         if !planted(PlantedBug::SnapshotOfOldMembers) {
             self.members = content.members().clone();

@@ -275,7 +275,7 @@ impl<M: StateMachine> LogWriter<M> {
             write.entries.iter().map(|entry| entry.data.len()).sum::<usize>() >= OFFLOAD_BYTES_MIN;
         let append = || self.log.append(write.hard_state.as_ref(), &write.entries);
         if self.shared.lacks_snapshot.load(Ordering::Relaxed)
-            || !fits(crate::offload_if(is_large, append))?
+            || !fits(squall_fiber::offload_if(is_large, append))?
         {
             return Ok(false);
         }

@@ -1,13 +1,15 @@
 //! The traits that a group's user implements: state machine, transport, log and observer.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::incoming::SnapshotHeader;
+pub use squall_raft_core::SnapshotView;
+
 use crate::core::types::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 use crate::core::{Membership, Message, SoftState};
 use crate::wal::{Identity, Wal, WalError};
@@ -17,7 +19,7 @@ use crate::wal::{Identity, Wal, WalError};
 /// The state must depend only on the commands, not on clocks, randomness or hash order.
 ///
 /// A call that can compute for more than a few milliseconds must do so in
-/// [`offload_if`](crate::offload_if). The group does that for [`restore`](Self::restore).
+/// [`offload_if`](squall_fiber::offload_if). The group does that for [`restore`](Self::restore).
 #[allow(unused_variables, reason = "the defaults ignore their arguments")]
 pub trait StateMachine: Send + 'static {
     /// A read request.
@@ -56,12 +58,6 @@ pub trait StateMachine: Send + 'static {
     /// # Errors
     /// The content is unreadable or invalid. The state must be unchanged.
     fn restore(&mut self, content: &mut dyn Read) -> io::Result<()>;
-}
-
-/// The state at one index.
-pub trait SnapshotView: Send {
-    /// Writes the whole state. Must pass on the errors of `out`.
-    fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()>;
 }
 
 /// The result of [`Transport::send`].

@@ -64,12 +64,12 @@ impl Disk for OsDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        crate::offload_if(true, || fs::rename(from, to))
+        squall_fiber::offload_if(true, || fs::rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         // Freeing the blocks of a large file takes a tenth of a second and more.
-        crate::offload_if(true, || fs::remove_file(path))
+        squall_fiber::offload_if(true, || fs::remove_file(path))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {

@@ -16,7 +16,7 @@ use squall_rpc::tls::Stream;
 
 use super::admin::Admin;
 use super::http::{self, Response};
-use crate::resp::{Right, Visit};
+use crate::frontend::{Right, Visit};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// What the key browser sends. Other commands could block, or change the connection.

@@ -10,9 +10,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use squall_client::health::{Service, Span, Totals};
+use squall_kvserver_core::host::paced;
 
-use crate::paced;
-use crate::resp::Outcomes;
+use crate::frontend::Outcomes;
 
 /// A minute: longer than the timeout of a forwarded request.
 const OPEN_TICKS_MAX: usize = 240;

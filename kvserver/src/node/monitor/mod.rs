@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use journal::Journal;
+use reminder::Reminder;
 use squall_client::health::certificates::Certificate;
 use squall_client::health::{HISTORY_MS, Sample, Window, Workload};
 use squall_raft::core::types::NodeId;
@@ -18,8 +20,6 @@ use super::admin::Admin;
 use super::executor::Executor;
 use crate::latency::{Counted, Stage};
 use crate::lock;
-use journal::Journal;
-use reminder::Reminder;
 
 const TICK: Duration = Duration::from_millis(250);
 /// Samples end at multiples of this, so those of different nodes can be added.
@@ -51,7 +51,7 @@ pub(super) fn now_ms(Executor { clock, gauges, .. }: &Executor) -> u64 {
 }
 
 pub(super) fn resident_bytes() -> u64 {
-    crate::resp::local::memory::resident_bytes()[0]
+    crate::frontend::local::memory::resident_bytes()[0]
 }
 
 impl Reading {

@@ -1,0 +1,21 @@
+//! What the clients and the nodes of a Squall cluster must agree on.
+//!
+//! Programs get these items from `squall-client` or `squall-kvserver`.
+
+#![forbid(unsafe_code)]
+
+#[doc(hidden)]
+pub mod cost;
+pub mod features;
+pub mod limits;
+mod session;
+
+pub use session::SessionError;
+
+/// Returns the exclusive upper bound of the keys with `prefix`; `None` if there is none.
+pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    Some(end)
+}

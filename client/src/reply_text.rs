@@ -1,0 +1,33 @@
+//! Replies as text for people.
+
+use squall_resp::Reply;
+
+pub(crate) fn quoted(bytes: &[u8]) -> String {
+    format!("\"{}\"", bytes.escape_ascii())
+}
+
+/// Formats a reply as `redis-cli` does.
+pub(crate) fn reply_text(reply: &Reply) -> String {
+    match reply {
+        Reply::Status(text) => text.to_string(),
+        Reply::Error(text) => format!("(error) {text}"),
+        Reply::Integer(number) => format!("(integer) {number}"),
+        Reply::Bulk(bytes) => quoted(bytes),
+        Reply::Nil => "(nil)".into(),
+        Reply::Array(items) if items.is_empty() => "(empty array)".into(),
+        Reply::Array(items) => numbered(items.iter().map(reply_text)),
+        Reply::Map(pairs) => numbered(
+            pairs
+                .iter()
+                .map(|(key, value)| format!("{} => {}", reply_text(key), reply_text(value))),
+        ),
+    }
+}
+
+fn numbered(items: impl Iterator<Item = String>) -> String {
+    let line = |(index, item): (usize, String)| {
+        let label = format!("{}) ", index + 1);
+        format!("{label}{}", item.replace('\n', &format!("\n{}", " ".repeat(label.len()))))
+    };
+    items.enumerate().map(line).collect::<Vec<_>>().join("\n")
+}

@@ -1,0 +1,144 @@
+//! The records of one slot, shared with views. Owned by a database.
+//!
+//! A bucket is a sorted vector. One hash tag can put a million keys into a slot, so a long vector
+//! is divided by the next bits of the position: no write copies or moves more than a piece.
+
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use super::Record;
+use super::hash::HASH_BITS;
+
+const RECORDS_MAX: usize = 1024;
+const PIECE_BITS: u32 = 4;
+
+#[derive(Clone, Debug, Default)]
+pub(super) enum Bucket {
+    /// Costs a view no reference count. Most buckets of a small store are empty.
+    #[default]
+    Empty,
+    /// Invariant: sorted by position, then key; no key twice.
+    Whole(Arc<Vec<Record>>),
+    Divided(Arc<[Bucket; 1 << PIECE_BITS]>),
+}
+
+/// Returns the piece of a bucket whose positions differ in the lowest `bits`.
+fn piece_of(position: u64, bits: u32) -> usize {
+    (position >> (bits - PIECE_BITS)) as usize % (1 << PIECE_BITS)
+}
+
+/// Estimates the index of a position: positions are evenly distributed.
+fn guess(records: &[Record], position: u64, bits: u32) -> usize {
+    ((position % (1 << bits) * records.len() as u64) >> bits) as usize
+}
+
+/// Returns the index of the first record at or after `position`. A walk from the estimate reads
+/// adjacent cache lines, where a binary search waits for each of its own.
+pub(super) fn lower_bound(records: &[Record], guess: usize, position: u64) -> usize {
+    let (before, after) = records.split_at(guess);
+    before.len() + after.iter().take_while(|record| record.position() < position).count()
+        - before.iter().rev().take_while(|record| record.position() >= position).count()
+}
+
+/// Returns the index of a key, or the index where it belongs.
+fn search(records: &[Record], guess: usize, position: u64, key: &[u8]) -> Result<usize, usize> {
+    let mut index = lower_bound(records, guess, position);
+    while let Some(record) = records.get(index).filter(|record| record.position() == position) {
+        match record.key().cmp(key) {
+            core::cmp::Ordering::Less => index += 1,
+            core::cmp::Ordering::Equal => return Ok(index),
+            core::cmp::Ordering::Greater => break,
+        }
+    }
+    Err(index)
+}
+
+impl Bucket {
+    /// Makes a bucket of sorted records whose positions differ in the lowest `bits`.
+    pub fn new(mut records: Vec<Record>, bits: u32) -> Self {
+        if records.len() < RECORDS_MAX || bits < PIECE_BITS {
+            records.shrink_to_fit();
+            return Bucket::Whole(Arc::new(records));
+        }
+        let mut records = records.into_iter().peekable();
+        Bucket::Divided(Arc::new(core::array::from_fn(|piece| {
+            let own = core::iter::from_fn(|| {
+                records.next_if(|next| piece_of(next.position(), bits) == piece)
+            });
+            Bucket::new(own.collect(), bits - PIECE_BITS)
+        })))
+    }
+
+    /// Returns the records around a position, and an estimate of its index.
+    pub fn around(&self, position: u64) -> (&[Record], usize) {
+        let (mut bucket, mut bits) = (self, HASH_BITS);
+        loop {
+            match bucket {
+                Bucket::Empty => return (&[], 0),
+                Bucket::Whole(records) => return (records, guess(records, position, bits)),
+                Bucket::Divided(pieces) => {
+                    (bucket, bits) = (&pieces[piece_of(position, bits)], bits - PIECE_BITS)
+                }
+            }
+        }
+    }
+
+    pub fn get(&self, position: u64, key: &[u8]) -> Option<&Record> {
+        let (records, guess) = self.around(position);
+        search(records, guess, position, key).ok().map(|index| &records[index])
+    }
+
+    /// Returns the records around a key for a change, and where the key is or belongs.
+    pub fn entry(
+        &mut self,
+        position: u64,
+        key: &[u8],
+        bits: u32,
+    ) -> (&mut Vec<Record>, Result<usize, usize>) {
+        match self {
+            Bucket::Empty => *self = Bucket::Whole(Arc::default()),
+            Bucket::Whole(records) if records.len() >= RECORDS_MAX && bits >= PIECE_BITS => {
+                *self = Bucket::new(core::mem::take(Arc::make_mut(records)), bits);
+            }
+            _ => {}
+        }
+        match self {
+            Bucket::Whole(records) => {
+                let found = search(records, guess(records, position, bits), position, key);
+                (Arc::make_mut(records), found)
+            }
+            Bucket::Divided(pieces) => Arc::make_mut(pieces)[piece_of(position, bits)].entry(
+                position,
+                key,
+                bits - PIECE_BITS,
+            ),
+            Bucket::Empty => unreachable!("it was replaced above"),
+        }
+    }
+
+    /// Returns the records from `start` on, which is a position of this bucket or 0.
+    pub fn records_from(&self, start: u64, bits: u32) -> Box<dyn Iterator<Item = &Record> + '_> {
+        match self {
+            Bucket::Empty => Box::new(core::iter::empty()),
+            Bucket::Whole(records) => Box::new(
+                records[records.partition_point(|record| record.position() < start)..].iter(),
+            ),
+            Bucket::Divided(pieces) => {
+                Box::new(records_from(&pieces[piece_of(start, bits)..], start, bits - PIECE_BITS))
+            }
+        }
+    }
+}
+
+/// Returns the records of adjacent buckets from `start` on, a position of the first one or 0.
+pub(super) fn records_from(
+    buckets: &[Bucket],
+    start: u64,
+    bits: u32,
+) -> impl Iterator<Item = &Record> {
+    let used = buckets.iter().enumerate().filter(|(_, bucket)| !matches!(bucket, Bucket::Empty));
+    used.flat_map(move |(index, bucket)| {
+        bucket.records_from(if index == 0 { start } else { 0 }, bits)
+    })
+}

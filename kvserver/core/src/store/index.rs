@@ -1,0 +1,162 @@
+//! The keys in the order of their bytes, for ranges. Owned by the store.
+//!
+//! Keys are packed into leaves, each key after its length: a pointer and an allocation for each
+//! would take three times the memory of a short key.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::ops::Bound::{self, Excluded, Included, Unbounded};
+use core::ops::RangeBounds;
+
+use crate::codec;
+
+/// A larger leaf is split, unless it has one key.
+const LEAF_BYTES_MAX: usize = 1536;
+/// A leaf grows by this much, not by doubling.
+const GROWTH_BYTES: usize = 128;
+
+/// Leaves by a lower bound of their keys. Invariant: no leaf is empty.
+#[derive(Debug, Default)]
+pub(super) struct KeyIndex(BTreeMap<Box<[u8]>, Vec<u8>>);
+
+/// Returns the keys of a leaf with their offsets.
+fn keys_of(leaf: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+    let mut rest = leaf;
+    core::iter::from_fn(move || Some((leaf.len() - rest.len(), codec::take_slice(&mut rest)?)))
+}
+
+/// Returns where `key` is, or belongs.
+fn offset_of(leaf: &[u8], key: &[u8]) -> usize {
+    // The first words decide most comparisons without a call.
+    let head = |key: &[u8]| key.first_chunk().map(|head| u128::from_be_bytes(*head));
+    let own = head(key);
+    let is_at_least = |other: &[u8]| match (head(other), own) {
+        (Some(other), Some(own)) if other != own => other > own,
+        _ => other >= key,
+    };
+    keys_of(leaf).find(|(_, other)| is_at_least(other)).map_or(leaf.len(), |(at, _)| at)
+}
+
+impl KeyIndex {
+    /// Builds an index of distinct keys in ascending order.
+    pub fn from_sorted<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Self {
+        let (mut keys, mut leaf) = (keys.peekable(), Vec::new());
+        let leaves = core::iter::from_fn(|| {
+            let first = *keys.peek()?;
+            leaf.clear();
+            while let Some(key) = keys.next_if(|_| leaf.len() < LEAF_BYTES_MAX / 2) {
+                codec::put_bytes(&mut leaf, key);
+            }
+            Some((first.into(), leaf.clone()))
+        });
+        Self(leaves.collect())
+    }
+
+    /// Adds a key that is not in the index.
+    pub fn insert(&mut self, key: &[u8]) {
+        let leaf = match self.0.range_mut::<[u8], _>((Unbounded, Included(key))).next_back() {
+            Some((_, leaf)) => leaf,
+            None => self.0.entry(Box::default()).or_default(),
+        };
+        let (at, end) = (offset_of(leaf, key), leaf.len());
+        if leaf.capacity() < end + key.len() + codec::VARINT_BYTES_MAX {
+            leaf.reserve_exact(key.len() + GROWTH_BYTES);
+        }
+        codec::put_bytes(leaf, key);
+        leaf[at..].rotate_left(end - at);
+        if leaf.len() > LEAF_BYTES_MAX
+            && let Some((middle, first)) =
+                keys_of(leaf).skip(1).min_by_key(|(at, _)| at.abs_diff(leaf.len() / 2))
+        {
+            let (first, upper) = (first.into(), leaf[middle..].to_vec());
+            leaf.truncate(middle);
+            leaf.shrink_to_fit();
+            self.0.insert(first, upper);
+        }
+    }
+
+    /// Removes a key that is in the index.
+    pub fn remove(&mut self, key: &[u8]) {
+        let Some((bound, leaf)) =
+            self.0.range_mut::<[u8], _>((Unbounded, Included(key))).next_back()
+        else {
+            return;
+        };
+        let at = offset_of(leaf, key);
+        let end = keys_of(&leaf[at..]).nth(1).map_or(leaf.len(), |(next, _)| at + next);
+        leaf.drain(at..end);
+        if leaf.is_empty() {
+            let bound = bound.clone();
+            self.0.remove(&bound);
+        } else if leaf.capacity() > 2 * leaf.len() + GROWTH_BYTES {
+            leaf.shrink_to_fit();
+        }
+    }
+
+    /// Returns the keys within bounds that do not contradict each other.
+    pub fn range<'a>(
+        &'a self,
+        from: Bound<&'a [u8]>,
+        to: Bound<&'a [u8]>,
+    ) -> impl DoubleEndedIterator<Item = &'a [u8]> {
+        let first = match from {
+            Included(from) | Excluded(from) => {
+                self.0.range::<[u8], _>((Unbounded, Included(from))).next_back()
+            }
+            Unbounded => None,
+        };
+        let leaves =
+            self.0.range::<[u8], _>((first.map_or(Unbounded, |(bound, _)| Included(&**bound)), to));
+        let keys =
+            leaves.flat_map(|(_, leaf)| keys_of(leaf).map(|(_, key)| key).collect::<Vec<_>>());
+        keys.filter(move |key| RangeBounds::<[u8]>::contains(&(from, to), *key))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Frees up to `count` leaves of an index that is no longer used.
+    pub fn free_leaves(&mut self, count: usize) {
+        (0..count).map_while(|_| self.0.pop_first()).for_each(drop);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn agrees_with_a_set() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut key = || {
+            let number = random.usize(..600);
+            number.to_string().repeat([0, 1, 8, 60, 900][number % 5]).into_bytes()
+        };
+        let (mut index, mut model) = (KeyIndex::default(), BTreeSet::<Vec<u8>>::new());
+        for round in 0..5000 {
+            let changed = key();
+            if model.remove(&changed) {
+                index.remove(&changed);
+            } else {
+                index.insert(&changed);
+                model.insert(changed);
+            }
+            if round % 1500 == 1499 {
+                index = KeyIndex::from_sorted(model.iter().map(Vec::as_slice));
+            }
+            let mut ends = [key(), key()];
+            ends.sort();
+            let (from, to) = (&ends[0][..], &ends[1][..]);
+            let (from, to) = [
+                (Excluded(from), Included(to)),
+                (Included(from), Excluded(to)),
+                (Unbounded, Unbounded),
+            ][round % 3];
+            assert!(index.range(from, to).rev().eq(model.range::<[u8], _>((from, to)).rev()));
+        }
+    }
+}

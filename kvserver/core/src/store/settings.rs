@@ -1,0 +1,163 @@
+//! The settings that decide what commands do. They are replicated state: `CONFIG SET` changes them
+//! on all nodes at one entry of the log, and snapshots keep them.
+
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use super::{SnapshotError, events};
+use crate::codec;
+use crate::host::io::Read;
+
+macro_rules! settings {
+    ($($(#[$doc:meta])* $setting:ident = $default:expr, $name:literal;)*) => {
+        /// Snapshots store the values in this order: add new settings at the end.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Setting { $($(#[$doc])* $setting),* }
+
+        impl Setting {
+            pub const ALL: &[(Setting, &str)] = &[$((Setting::$setting, $name)),*];
+        }
+
+        impl Default for Settings {
+            fn default() -> Self {
+                Self([$($default),*])
+            }
+        }
+    };
+}
+
+// A log is replayed with the defaults, so they never change.
+settings! {
+    KeyspaceEvents = 0, "notify-keyspace-events";
+    /// A limit in addition to `memory_bytes_max` of the configuration file; 0 for none.
+    MemoryBytesMax = 0, "maxmemory";
+    ScriptStepsMax = squall_script::Limits::DEFAULT.steps_max, "script-steps-max";
+    ScriptMemoryBytesMax = squall_script::Limits::DEFAULT.memory_bytes_max, "script-memory-max";
+    /// The unit of approximate trimming.
+    StreamNodeEntries = 100, "stream-node-max-entries";
+    SparseBytesMax = 3000, "hll-sparse-max-bytes";
+    /// This and the following decide what `OBJECT ENCODING` replies.
+    HashEntries = 512, "hash-max-listpack-entries";
+    HashValueBytes = 64, "hash-max-listpack-value";
+    SortedSetEntries = 128, "zset-max-listpack-entries";
+    SortedSetValueBytes = 64, "zset-max-listpack-value";
+    IntegerSetEntries = 512, "set-max-intset-entries";
+    /// An index of `POLICIES`. From feature level 5 on.
+    EvictionPolicy = 0, "maxmemory-policy";
+}
+
+/// Which keys are evicted first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Rank {
+    Lru,
+    Lfu,
+    Random,
+    Ttl,
+}
+
+#[derive(Clone, Copy)]
+pub struct Eviction {
+    pub rank: Rank,
+    /// Only keys with an expiry are evicted.
+    pub is_volatile: bool,
+}
+
+const POLICIES: [(&str, Option<Rank>); 8] = [
+    ("noeviction", None),
+    ("allkeys-lru", Some(Rank::Lru)),
+    ("allkeys-lfu", Some(Rank::Lfu)),
+    ("allkeys-random", Some(Rank::Random)),
+    ("volatile-lru", Some(Rank::Lru)),
+    ("volatile-lfu", Some(Rank::Lfu)),
+    ("volatile-random", Some(Rank::Random)),
+    ("volatile-ttl", Some(Rank::Ttl)),
+];
+
+impl Setting {
+    /// Finds a setting by a name in lower case. Redis 6 said `ziplist` for `listpack`.
+    pub fn named(name: &str) -> Option<Setting> {
+        let name = name.replace("ziplist", "listpack");
+        Self::ALL.iter().find(|(_, known)| *known == name).map(|(setting, _)| *setting)
+    }
+
+    pub fn parse(self, text: &[u8]) -> Result<u64, &'static str> {
+        match self {
+            Setting::KeyspaceEvents => events::parse_classes(text)
+                .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
+            Setting::EvictionPolicy => {
+                let is_named = |(name, _): &(&str, _)| text.eq_ignore_ascii_case(name.as_bytes());
+                POLICIES.iter().position(is_named).map(|index| index as u64).ok_or(
+                    "argument(s) must be one of the following: volatile-lru, volatile-lfu, \
+                     volatile-random, volatile-ttl, allkeys-lru, allkeys-lfu, allkeys-random, \
+                     noeviction",
+                )
+            }
+            _ => parse_amount(text).ok_or("argument must be a memory value"),
+        }
+    }
+}
+
+/// Parses a number with an optional unit, such as `100mb`.
+pub fn parse_amount(text: &[u8]) -> Option<u64> {
+    let text = core::str::from_utf8(text).ok()?.to_ascii_lowercase();
+    let digits = text.trim_end_matches(char::is_alphabetic);
+    let unit = match &text[digits.len()..] {
+        "" | "b" => 1,
+        "k" => 1000,
+        "kb" => 1 << 10,
+        "m" => 1_000_000,
+        "mb" => 1 << 20,
+        "g" => 1_000_000_000,
+        "gb" => 1 << 30,
+        _ => return None,
+    };
+    digits.parse::<u64>().ok()?.checked_mul(unit)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Settings([u64; Setting::ALL.len()]);
+
+impl Settings {
+    pub fn get(&self, setting: Setting) -> u64 {
+        self.0[setting as usize]
+    }
+
+    pub fn set(&mut self, setting: Setting, value: u64) {
+        self.0[setting as usize] = value;
+    }
+
+    fn policy(&self) -> (&'static str, Option<Rank>) {
+        POLICIES[self.get(Setting::EvictionPolicy) as usize % POLICIES.len()]
+    }
+
+    pub fn eviction(&self) -> Option<Eviction> {
+        let (name, rank) = self.policy();
+        Some(Eviction { rank: rank?, is_volatile: name.starts_with("volatile") })
+    }
+
+    pub fn format(&self, setting: Setting) -> String {
+        match setting {
+            Setting::KeyspaceEvents => events::format_classes(self.get(setting)),
+            Setting::EvictionPolicy => self.policy().0.into(),
+            _ => self.get(setting).to_string(),
+        }
+    }
+
+    /// Appends their number, then the values, as varints.
+    pub(super) fn encode(&self, has_users: bool, out: &mut Vec<u8>) {
+        let values = if has_users { &self.0 } else { &self.0[..Setting::EvictionPolicy as usize] };
+        codec::put_varint(out, values.len() as u64);
+        values.iter().for_each(|value| codec::put_varint(out, *value));
+    }
+
+    pub(super) fn read(input: &mut impl Read) -> Result<Self, SnapshotError> {
+        let mut settings = Self::default();
+        let count = codec::read_varint(input)? as usize;
+        for value in
+            settings.0.get_mut(..count).ok_or(SnapshotError::Damaged("an unknown setting"))?
+        {
+            *value = codec::read_varint(input)?;
+        }
+        Ok(settings)
+    }
+}

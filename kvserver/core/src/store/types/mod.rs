@@ -1,0 +1,150 @@
+//! The values that are not strings: one file for each type, all made of [`Tree`].
+//!
+//! A collection has one encoding. Snapshots use it, and so does the record of a small collection.
+
+mod hash;
+mod list;
+mod set;
+mod sorted_set;
+pub mod stream;
+mod table;
+
+use alloc::vec::Vec;
+
+pub(crate) use hash::Hash;
+pub(crate) use list::End;
+pub use list::List;
+pub use set::Set;
+pub(crate) use sorted_set::SortedSet;
+pub use stream::Stream;
+use table::Table;
+
+use super::tree::Tree;
+use crate::codec::Sink;
+
+/// The operations that the store needs of every collection.
+pub(crate) trait Contents: Sized {
+    /// Makes an empty one. `seed` keys the hash that orders members.
+    fn new(seed: u64) -> Self;
+    fn len(&self) -> usize;
+    /// Returns the size of the content, the same on every replica.
+    fn bytes(&self) -> usize;
+    /// Returns a number that every change raises.
+    fn edits(&self) -> u64;
+    fn encode(&self, out: &mut Sink<'_>);
+    fn decode(input: &mut &[u8], seed: u64) -> Option<Self>;
+}
+
+/// A variant of [`Collection`].
+pub(crate) trait Typed: Contents + Clone + Into<Collection> + 'static {
+    const TYPE: Type;
+    fn of(collection: &Collection) -> Option<&Self>;
+    fn of_mut(collection: &mut Collection) -> Option<&mut Self>;
+}
+
+macro_rules! types {
+    ($($type:ident = $number:literal, $name:literal, $class:literal;)*) => {
+        /// The type of a value. Snapshots store the numbers.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Type { String = 0, $($type = $number),* }
+
+        impl Type {
+            /// Returns the reply of `TYPE`.
+            pub fn name(self) -> &'static str {
+                match self { Type::String => "string", $(Type::$type => $name),* }
+            }
+
+            /// Returns the letter of its events in `notify-keyspace-events`.
+            pub fn event_class(self) -> u8 {
+                match self { Type::String => b'$', $(Type::$type => $class),* }
+            }
+        }
+
+        #[derive(Clone, Debug)]
+        pub(crate) enum Collection { $($type($type)),* }
+
+        impl Collection {
+            pub fn value_type(&self) -> Type {
+                match self { $(Self::$type(_) => Type::$type),* }
+            }
+
+            pub fn len(&self) -> usize {
+                match self { $(Self::$type(typed) => typed.len()),* }
+            }
+
+            pub fn bytes(&self) -> usize {
+                match self { $(Self::$type(typed) => typed.bytes()),* }
+            }
+
+            pub fn encode(&self, out: &mut Sink<'_>) {
+                match self { $(Self::$type(typed) => typed.encode(out)),* }
+            }
+
+            pub fn decode(type_number: u8, mut input: &[u8], seed: u64) -> Option<Self> {
+                let collection: Self = match type_number {
+                    $($number => <$type as Contents>::decode(&mut input, seed)?.into(),)*
+                    _ => return None,
+                };
+                (input.is_empty() && !collection.is_void()).then_some(collection)
+            }
+        }
+
+        $(
+            impl From<$type> for Collection {
+                fn from(typed: $type) -> Self { Self::$type(typed) }
+            }
+
+            impl Typed for $type {
+                const TYPE: Type = Type::$type;
+
+                fn of(collection: &Collection) -> Option<&Self> {
+                    if let Collection::$type(typed) = collection { Some(typed) } else { None }
+                }
+
+                fn of_mut(collection: &mut Collection) -> Option<&mut Self> {
+                    if let Collection::$type(typed) = collection { Some(typed) } else { None }
+                }
+            }
+        )*
+    };
+}
+
+types! {
+    List = 1, "list", b'l';
+    Set = 2, "set", b's';
+    SortedSet = 3, "zset", b'z';
+    Hash = 4, "hash", b'h';
+    Stream = 5, "stream", b't';
+}
+
+/// Each access to a collection within its record copies it.
+const PACKED_BYTES_MAX: usize = 512;
+
+impl Collection {
+    /// Whether its key ceases to exist. An empty stream stays.
+    pub fn is_void(&self) -> bool {
+        self.len() == 0 && self.value_type() != Type::Stream
+    }
+
+    /// Whether it shares the allocation of its record.
+    pub fn is_small(&self) -> bool {
+        self.value_type() != Type::Stream
+            && self.bytes() <= PACKED_BYTES_MAX
+            && self.next_expiry_ms().is_none()
+    }
+
+    /// Returns when its first field expires.
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        Hash::of(self)?.next_expiry_ms()
+    }
+}
+
+/// Splits a big-endian number off an entry. In that form numbers sort as their bytes do.
+fn split_u64(entry: &[u8]) -> (u64, &[u8]) {
+    entry.split_first_chunk().map_or((0, &[]), |(number, rest)| (u64::from_be_bytes(*number), rest))
+}
+
+/// The reverse of [`split_u64`].
+fn join_u64(number: u64, rest: &[u8]) -> Vec<u8> {
+    [&number.to_be_bytes(), rest].concat()
+}

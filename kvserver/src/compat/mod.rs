@@ -1,0 +1,58 @@
+//! Released names that the server itself does not use. Only `lib.rs` imports this module.
+
+mod renamed;
+
+#[doc(hidden)]
+pub use renamed::*;
+
+/// The Redis protocol: requests in, replies out, and the loop that serves one connection.
+///
+/// [`RequestParser`](resp::RequestParser) decodes requests and [`Reply`](resp::Reply) encodes
+/// results. [`FrontEnd`](resp::FrontEnd) serves connections, and passes the commands of the store
+/// to a [`Backend`](resp::Backend).
+pub mod resp {
+    pub use squall_api::limits::Limits;
+    pub use squall_client::RespClient;
+    pub use squall_kvserver_core::command::Refusal;
+    pub use squall_resp::{DecodeError, Protocol, Reply, split_inline};
+
+    pub use crate::frontend::{
+        Backend, BackendError, ClientSession, Clients, FrontEnd, FrontEndOptions, OutputBuffer,
+        ProtocolError, RedisServer, Request, RequestParser, ServerInfo, protected_mode_refusal,
+    };
+
+    /// The released name of [`OutputBuffer`].
+    #[deprecated = "use `OutputBuffer`"]
+    pub type BacklogWriter = OutputBuffer;
+}
+
+/// The commands: their table, parsing and execution. Error texts are those of Redis 7.0.
+pub mod command {
+    pub use squall_kvserver_core::command::{
+        ConnectionCommand, Context, Kind, Range, Read, Spec, Write, execute, find, may_grow, query,
+        refusal_reply, table, transaction, validate,
+    };
+}
+
+/// The keys and values, in buckets that snapshots share.
+pub mod store {
+    pub use squall_api::prefix_end;
+    pub use squall_kvserver_core::store::{
+        Change, ChangeKind, Record, ScanPage, SnapshotError, Store, StoreView,
+    };
+}
+
+/// Applies log entries to the store and the sessions.
+pub mod state_machine {
+    pub use squall_kvserver_core::state_machine::{
+        ApplyError, KvStateMachine, MachineOptions, MachineStats, MachineView, Proposal,
+        ProposalError, SnapshotSummary,
+    };
+}
+
+/// Deduplicates retried requests.
+pub mod session {
+    pub use squall_api::SessionError;
+    pub use squall_api::limits::SessionLimits;
+    pub use squall_kvserver_core::session::{Admission, Sessions};
+}
