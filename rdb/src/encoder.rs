@@ -6,7 +6,7 @@ use std::mem::take;
 use crate::code::*;
 use crate::packed::Listpack;
 use crate::stream::halves;
-use crate::{CRC, Element, Format, Kind, StreamId};
+use crate::{Element, Format, Kind, StreamId};
 
 /// Redis's default limits for a node of a stream.
 const NODE_ENTRIES_MAX: i64 = 100;
@@ -122,8 +122,7 @@ impl Encoder {
         let format = self.earliest_expiry_ms().map_or(Format::Redis70, |_| Format::Redis74);
         let mut out = vec![0];
         out[0] = self.move_to(&mut out, format);
-        out.extend(format.version().to_le_bytes());
-        out.extend(CRC.checksum(&out).to_le_bytes());
+        format.finish_payload(&mut out);
         out
     }
 

@@ -18,6 +18,13 @@ pub enum Format {
 }
 
 impl Format {
+    /// Appends the version and the checksum that end a payload. For `squall-script`.
+    #[doc(hidden)]
+    pub fn finish_payload(self, body: &mut Vec<u8>) {
+        body.extend(self.version().to_le_bytes());
+        body.extend(CRC.checksum(body).to_le_bytes());
+    }
+
     /// Returns the RDB version.
     pub fn version(self) -> u16 {
         match self {
