@@ -1,18 +1,38 @@
 //! Reads and writes the bytecode of Lua 5.1, as the compiler in this process dumps it.
+//!
+//! The format is that of Lua's `ldump.c`, in native byte order. `compiler.rs` is the only caller.
+
+use std::ops::Range;
 
 use bytes::{Buf, BufMut};
 
+use crate::instruction::Instruction;
+
 const HEADER_BYTES: usize = 12;
+/// A function's first and last line, counts of upvalues and parameters, and whether it is variadic.
+const SIGNATURE_BYTES: usize = 4 + 4 + 1 + 1 + 1;
+
+// The types of constants, as in `lua.h`.
+const NIL: u8 = 0;
+const BOOLEAN: u8 = 1;
+const NUMBER: u8 = 3;
+const STRING: u8 = 4;
 
 /// The parts of a compiled function that an insertion of instructions changes.
 pub(crate) struct Prototype<'a> {
     pub registers: u8,
-    pub code: Vec<u32>,
+    pub code: Vec<Instruction>,
     /// The source line of each instruction.
     pub lines: Vec<u32>,
     pub constants: Vec<Constant<'a>>,
-    /// The name of each local variable, and the range of instructions in which it exists.
-    pub locals: Vec<(&'a [u8], [u32; 2])>,
+    pub locals: Vec<Local<'a>>,
+}
+
+/// A local variable, as error messages name it.
+pub(crate) struct Local<'a> {
+    name: &'a [u8],
+    /// The positions of the instructions in which it exists.
+    pub scope: Range<u32>,
 }
 
 #[derive(Clone, Copy)]
@@ -26,7 +46,7 @@ pub(crate) enum Constant<'a> {
 
 type Change<'a> = &'a dyn Fn(&mut Prototype) -> Option<()>;
 
-/// Applies `change` to each function of a chunk.
+/// Applies `change` to each function of a chunk. Returns `None` as soon as `change` does.
 pub(crate) fn rewrite(mut chunk: &[u8], change: Change) -> Option<Vec<u8>> {
     let mut out = chunk.split_off(..HEADER_BYTES)?.to_vec();
     rewrite_function(&mut chunk, change, &mut out)?;
@@ -35,57 +55,71 @@ pub(crate) fn rewrite(mut chunk: &[u8], change: Change) -> Option<Vec<u8>> {
 
 /// The compiler bounds the recursion at 200 levels.
 fn rewrite_function(input: &mut &[u8], change: Change, out: &mut Vec<u8>) -> Option<()> {
-    put_string(out, string(input)?);
-    // First and last line, counts of upvalues and parameters, and whether it is variadic.
-    out.extend_from_slice(input.split_off(..11)?);
+    let chunk_name = take_string(input)?;
+    let signature = input.split_off(..SIGNATURE_BYTES)?;
     let registers = input.try_get_u8().ok()?;
-    let (code, constants) = (list(input, word)?, list(input, constant)?);
+    let code = take_list(input, |input| take_word(input).map(Instruction))?;
+    let constants = take_list(input, take_constant)?;
+    let child_count = take_word(input)?;
     let mut children = Vec::new();
-    let child_count = list(input, |input| rewrite_function(input, change, &mut children))?.len();
-    let lines = list(input, word)?;
-    let locals = list(input, |input| Some((string(input)?, [word(input)?, word(input)?])))?;
-    let upvalues = list(input, string)?;
+    for _ in 0..child_count {
+        rewrite_function(input, change, &mut children)?;
+    }
+    let lines = take_list(input, take_word)?;
+    let locals = take_list(input, take_local)?;
+    let upvalue_names = take_list(input, take_string)?;
 
     let mut function = Prototype { registers, code, lines, constants, locals };
     change(&mut function)?;
 
+    put_string(out, chunk_name);
+    out.extend_from_slice(signature);
     out.push(function.registers);
-    put_list(out, function.code, Vec::put_u32_ne);
+    put_list(out, function.code, |out, instruction| out.put_u32_ne(instruction.0));
     put_list(out, function.constants, put_constant);
-    out.put_u32_ne(child_count as u32);
+    out.put_u32_ne(child_count);
     out.append(&mut children);
     put_list(out, function.lines, Vec::put_u32_ne);
-    put_list(out, function.locals, |out, (name, range)| {
-        put_string(out, name);
-        range.into_iter().for_each(|position| out.put_u32_ne(position));
-    });
-    put_list(out, upvalues, put_string);
+    put_list(out, function.locals, put_local);
+    put_list(out, upvalue_names, put_string);
     Some(())
 }
 
-fn word(input: &mut &[u8]) -> Option<u32> {
+fn take_word(input: &mut &[u8]) -> Option<u32> {
     input.try_get_u32_ne().ok()
 }
 
-fn string<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+fn take_string<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = input.try_get_uint_ne(size_of::<usize>()).ok()? as usize;
     input.split_off(..length)
 }
 
-fn constant<'a>(input: &mut &'a [u8]) -> Option<Constant<'a>> {
+fn take_constant<'a>(input: &mut &'a [u8]) -> Option<Constant<'a>> {
     match input.try_get_u8().ok()? {
-        0 => Some(Constant::Nil),
-        1 => input.try_get_u8().ok().map(Constant::Boolean),
-        3 => input.try_get_f64_ne().ok().map(Constant::Number),
-        _ => string(input).map(Constant::String),
+        NIL => Some(Constant::Nil),
+        BOOLEAN => input.try_get_u8().ok().map(Constant::Boolean),
+        NUMBER => input.try_get_f64_ne().ok().map(Constant::Number),
+        STRING => take_string(input).map(Constant::String),
+        _ => None,
     }
 }
 
-fn list<'a, T>(
+fn take_local<'a>(input: &mut &'a [u8]) -> Option<Local<'a>> {
+    let name = take_string(input)?;
+    let start = take_word(input)?;
+    let end = take_word(input)?;
+    Some(Local { name, scope: start..end })
+}
+
+fn take_list<'a, T>(
     input: &mut &'a [u8],
-    mut item: impl FnMut(&mut &'a [u8]) -> Option<T>,
+    take_item: impl Fn(&mut &'a [u8]) -> Option<T>,
 ) -> Option<Vec<T>> {
-    (0..word(input)?).map(|_| item(input)).collect()
+    let mut items = Vec::new();
+    for _ in 0..take_word(input)? {
+        items.push(take_item(input)?);
+    }
+    Some(items)
 }
 
 fn put_string(out: &mut Vec<u8>, string: &[u8]) {
@@ -95,17 +129,28 @@ fn put_string(out: &mut Vec<u8>, string: &[u8]) {
 
 fn put_constant(out: &mut Vec<u8>, constant: Constant) {
     match constant {
-        Constant::Nil => out.push(0),
-        Constant::Boolean(truth) => out.extend([1, truth]),
-        Constant::Number(number) => out.extend([3].into_iter().chain(number.to_ne_bytes())),
+        Constant::Nil => out.push(NIL),
+        Constant::Boolean(truth) => out.extend([BOOLEAN, truth]),
+        Constant::Number(number) => {
+            out.push(NUMBER);
+            out.put_f64_ne(number);
+        }
         Constant::String(string) => {
-            out.push(4);
+            out.push(STRING);
             put_string(out, string);
         }
     }
 }
 
-fn put_list<T>(out: &mut Vec<u8>, items: Vec<T>, put: impl Fn(&mut Vec<u8>, T)) {
+fn put_local(out: &mut Vec<u8>, local: Local) {
+    put_string(out, local.name);
+    out.put_u32_ne(local.scope.start);
+    out.put_u32_ne(local.scope.end);
+}
+
+fn put_list<T>(out: &mut Vec<u8>, items: Vec<T>, put_item: impl Fn(&mut Vec<u8>, T)) {
     out.put_u32_ne(items.len() as u32);
-    items.into_iter().for_each(|item| put(out, item));
+    for item in items {
+        put_item(out, item);
+    }
 }

@@ -1,4 +1,7 @@
 //! Converts between Lua values and the commands and replies of the Redis protocol.
+//!
+//! The rules are those of Redis's `script_lua.c`. A table with a single field such as `ok`, `err`
+//! or `map` stands for a type that Lua lacks.
 
 use bytes::Bytes;
 use mlua::{IntoLua, Result, Table, Value};
@@ -10,6 +13,10 @@ use crate::{Outcome, one_line};
 const REPLY_DEPTH_MAX: usize = 48;
 /// What a value in a reply counts as. `size_of` could differ between builds.
 const FRAME_BYTES: usize = 64;
+/// For the seven fields that can give a table in a reply its type.
+const TABLE_STEPS: usize = 7 * VALUE_STEPS;
+/// A verbatim string starts with a format of this length, such as `txt`, and a colon.
+const FORMAT_BYTES: usize = 3;
 
 /// Returns the arguments of `redis.call`, or the error reply.
 pub(crate) fn to_command(
@@ -22,7 +29,8 @@ pub(crate) fn to_command(
             "ERR Please specify at least one argument for this redis lib call",
         )));
     }
-    let (mut arguments, mut held) = (Vec::with_capacity(count), 0);
+    let mut arguments = Vec::with_capacity(count);
+    let mut total_bytes = 0;
     for index in 1..=count {
         let value: Value = values.raw_get(index)?;
         let argument = match (&value, as_number(&value)) {
@@ -34,8 +42,8 @@ pub(crate) fn to_command(
                 )));
             }
         };
-        context.grow(held, argument.len())?;
-        held += argument.len();
+        context.charge_bytes(total_bytes, argument.len())?;
+        total_bytes += argument.len();
         arguments.push(argument);
     }
     Ok(Ok(arguments))
@@ -46,137 +54,179 @@ pub(crate) fn tagged(context: Context, tag: &str, value: impl IntoLua) -> Result
     context.lua.create_table_from([(tag, value)]).map(Value::Table)
 }
 
+/// Converts the reply to `redis.call`. In RESP2 a script sees only the types of that protocol.
 pub(crate) fn to_lua(context: Context, frame: Frame, protocol: Protocol) -> Result<Value> {
     let is_resp2 = protocol == Protocol::Resp2;
-    let array = |count, items: &mut dyn Iterator<Item = Frame>| {
-        let table = context.lua.create_table_with_capacity(count, 0)?;
-        for (index, item) in (1..).zip(items) {
-            context.charge(VALUE_STEPS)?;
-            table.raw_seti(index, to_lua(context, item, protocol)?)?;
-        }
-        Ok(Value::Table(table))
-    };
-    let map = |tag, pairs: &mut dyn Iterator<Item = (Frame, Frame)>| {
-        let table = context.lua.create_table()?;
-        for (key, value) in pairs {
-            let key = to_lua(context, key, protocol)?;
-            if key.is_table() {
-                // No data type has such keys, and their order would depend on addresses.
-                continue;
-            }
-            table.raw_set(key, to_lua(context, value, protocol)?)?;
-        }
-        tagged(context, tag, table)
-    };
     match frame {
         Frame::Bulks(..) => to_lua(context, frame.expand(), protocol),
         Frame::Status(text) => tagged(context, "ok", &*text),
         Frame::Error(text) => tagged(context, "err", &*text),
         Frame::Integer(integer) => Ok(Value::Number(integer as f64)),
         Frame::Bulk(bytes) => context.string(bytes),
-        Frame::Nil | Frame::NilArray => {
-            Ok(if is_resp2 { Value::Boolean(false) } else { Value::Nil })
-        }
-        Frame::Set(items) if !is_resp2 => {
-            map("set", &mut items.into_iter().map(|item| (item, Frame::Boolean(true))))
+        Frame::Nil | Frame::NilArray if is_resp2 => Ok(Value::Boolean(false)),
+        Frame::Nil | Frame::NilArray => Ok(Value::Nil),
+        Frame::Set(members) if !is_resp2 => {
+            let pairs = members.into_iter().map(|member| (member, Frame::Boolean(true)));
+            tagged(context, "set", map_to_lua(context, pairs, protocol)?)
         }
         Frame::Array(items) | Frame::Set(items) | Frame::Push(items) => {
-            array(items.len(), &mut items.into_iter())
+            array_to_lua(context, items.len(), items, protocol)
         }
         Frame::Map(pairs) if is_resp2 => {
-            array(2 * pairs.len(), &mut pairs.into_iter().flat_map(<[Frame; 2]>::from))
+            let count = 2 * pairs.len();
+            let items = pairs.into_iter().flat_map(|(key, value)| [key, value]);
+            array_to_lua(context, count, items, protocol)
         }
-        Frame::Map(pairs) => map("map", &mut pairs.into_iter()),
+        Frame::Map(pairs) => tagged(context, "map", map_to_lua(context, pairs, protocol)?),
         Frame::Double(number) if is_resp2 => context.string(format_double(number)),
         Frame::Double(number) => tagged(context, "double", canonical(number)),
-        Frame::Boolean(truth) => {
-            Ok(if is_resp2 { Value::Integer(truth.into()) } else { Value::Boolean(truth) })
-        }
+        Frame::Boolean(truth) if is_resp2 => Ok(Value::Integer(truth.into())),
+        Frame::Boolean(truth) => Ok(Value::Boolean(truth)),
         Frame::BigNumber(digits) if is_resp2 => context.string(digits),
         Frame::BigNumber(digits) => tagged(context, "big_number", digits),
         Frame::Verbatim(bytes) => {
-            let text = context.string(bytes.get(4..).unwrap_or_default())?;
+            let text = context.string(bytes.get(FORMAT_BYTES + 1..).unwrap_or_default())?;
             if is_resp2 {
                 return Ok(text);
             }
-            let fields =
-                [("string", text), ("format", context.string(bytes.get(..3).unwrap_or_default())?)];
-            tagged(context, "verbatim_string", context.lua.create_table_from(fields)?)
+            let format = context.string(bytes.get(..FORMAT_BYTES).unwrap_or_default())?;
+            let fields = context.lua.create_table_from([("string", text), ("format", format)])?;
+            tagged(context, "verbatim_string", fields)
         }
     }
+}
+
+fn array_to_lua(
+    context: Context,
+    count: usize,
+    items: impl IntoIterator<Item = Frame>,
+    protocol: Protocol,
+) -> Result<Value> {
+    let table = context.lua.create_table_with_capacity(count, 0)?;
+    for (index, item) in (1..).zip(items) {
+        context.charge(VALUE_STEPS)?;
+        table.raw_seti(index, to_lua(context, item, protocol)?)?;
+    }
+    Ok(Value::Table(table))
+}
+
+fn map_to_lua(
+    context: Context,
+    pairs: impl IntoIterator<Item = (Frame, Frame)>,
+    protocol: Protocol,
+) -> Result<Table> {
+    let table = context.lua.create_table()?;
+    for (key, value) in pairs {
+        let key = to_lua(context, key, protocol)?;
+        if key.is_table() {
+            // No data type has such keys, and their order would depend on addresses.
+            continue;
+        }
+        table.raw_set(key, to_lua(context, value, protocol)?)?;
+    }
+    Ok(table)
 }
 
 /// Converts a script's result. Metamethods do not run.
 pub(crate) fn to_reply(context: Context, value: &Value) -> Result<Frame> {
     let protocol = context.state().protocol;
-    Reply { context, protocol, bytes: 0 }.value(value, 0)
+    ReplyBuilder { context, protocol, bytes: 0 }.value(value, 0)
 }
 
-struct Reply<'a> {
+struct ReplyBuilder<'a> {
     context: Context<'a>,
     protocol: Protocol,
+    /// The size of the reply so far, which the memory limit bounds.
     bytes: usize,
 }
 
-impl Reply<'_> {
-    fn grow(&mut self, bytes: usize) -> Result<()> {
-        self.context.grow(self.bytes, bytes).map(|()| self.bytes += bytes)
+impl ReplyBuilder<'_> {
+    fn charge_bytes(&mut self, bytes: usize) -> Result<()> {
+        self.context.charge_bytes(self.bytes, bytes)?;
+        self.bytes += bytes;
+        Ok(())
     }
 
-    fn copy(&mut self, value: &Value) -> Result<Option<Vec<u8>>> {
+    /// Returns `None` for a value of another type.
+    fn copy_string(&mut self, value: &Value) -> Result<Option<Vec<u8>>> {
         let Some(bytes) = value.as_string().map(|string| string.as_bytes()) else {
             return Ok(None);
         };
-        self.grow(bytes.len()).map(|()| Some(bytes.to_vec()))
+        self.charge_bytes(bytes.len())?;
+        Ok(Some(bytes.to_vec()))
     }
 
     fn value(&mut self, value: &Value, depth: usize) -> Result<Frame> {
-        self.grow(FRAME_BYTES)?;
+        self.charge_bytes(FRAME_BYTES)?;
         Ok(match value {
-            Value::String(_) => self.copy(value)?.into(),
+            Value::String(_) => self.copy_string(value)?.into(),
             Value::Boolean(truth) if self.protocol == Protocol::Resp3 => Frame::Boolean(*truth),
             Value::Boolean(true) => Frame::Integer(1),
             Value::Table(_) if depth == REPLY_DEPTH_MAX => {
                 Frame::error("ERR reached lua stack limit")
             }
             Value::Table(table) => self.table(table, depth + 1)?,
+            // Everything but a number becomes nil.
             other => as_number(other).map(to_signed).into(),
         })
     }
 
     fn table(&mut self, table: &Table, depth: usize) -> Result<Frame> {
-        let context = self.context;
-        context.charge(7 * VALUE_STEPS)?;
-        if let Some(text) = self.copy(&table.raw_get("err")?)? {
+        self.context.charge(TABLE_STEPS)?;
+        if let Some(text) = self.copy_string(&table.raw_get("err")?)? {
             return Ok(Frame::Error(one_line(&text).into()));
         }
-        if let Some(text) = self.copy(&table.raw_get("ok")?)? {
+        if let Some(text) = self.copy_string(&table.raw_get("ok")?)? {
             return Ok(Frame::Status(one_line(&text).into()));
         }
         if let Some(number) = as_number(&table.raw_get("double")?) {
             return Ok(Frame::Double(number));
         }
-        if let Some(digits) = self.copy(&table.raw_get("big_number")?)? {
+        if let Some(digits) = self.copy_string(&table.raw_get("big_number")?)? {
             return Ok(Frame::BigNumber(one_line(&digits)));
         }
         if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
-            && let Some(mut format) = self.copy(&verbatim.raw_get("format")?)?
-            && let Some(text) = self.copy(&verbatim.raw_get("string")?)?
+            && let Some(mut format) = self.copy_string(&verbatim.raw_get("format")?)?
+            && let Some(text) = self.copy_string(&verbatim.raw_get("string")?)?
         {
-            format.resize(3, b' ');
+            format.resize(FORMAT_BYTES, b' ');
             return Ok(Frame::Verbatim([format, text].join(&b':').into()));
         }
         if let Value::Table(map) = table.raw_get("map")? {
-            let mut convert =
-                |(key, value)| Ok((self.value(&key, depth)?, self.value(&value, depth)?));
-            let pairs = context.pairs(&map)?.map(|pair| convert(pair?));
-            return pairs.collect::<Result<_>>().map(Frame::Map);
+            return self.map(&map, depth);
         }
         if let Value::Table(set) = table.raw_get("set")? {
-            let members = context.pairs(&set)?.map(|pair| self.value(&pair?.0, depth));
-            return members.collect::<Result<_>>().map(Frame::Set);
+            return self.set(&set, depth);
         }
-        let items = table.sequence_values().map(|item| self.value(&item?, depth));
-        items.collect::<Result<_>>().map(Frame::Array)
+        self.array(table, depth)
+    }
+
+    fn map(&mut self, table: &Table, depth: usize) -> Result<Frame> {
+        let context = self.context;
+        let mut pairs = Vec::new();
+        for pair in context.pairs(table)? {
+            let (key, value) = pair?;
+            pairs.push((self.value(&key, depth)?, self.value(&value, depth)?));
+        }
+        Ok(Frame::Map(pairs))
+    }
+
+    fn set(&mut self, table: &Table, depth: usize) -> Result<Frame> {
+        let context = self.context;
+        let mut members = Vec::new();
+        for pair in context.pairs(table)? {
+            let (member, _value) = pair?;
+            members.push(self.value(&member, depth)?);
+        }
+        Ok(Frame::Set(members))
+    }
+
+    /// The array ends at the first nil.
+    fn array(&mut self, table: &Table, depth: usize) -> Result<Frame> {
+        let mut items = Vec::new();
+        for item in table.sequence_values() {
+            items.push(self.value(&item?, depth)?);
+        }
+        Ok(Frame::Array(items))
     }
 }

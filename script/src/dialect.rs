@@ -3,6 +3,11 @@
 //! Logs are replayed, so a released dialect never changes. `tests/scripts/rules.rs` pins where each
 //! one stops a script. Even an unused Lua string or function moves that point, because it changes
 //! when the heap grows.
+//!
+//! In Rust, a dialect includes the amount and order of charges, the order of allocations in the Lua
+//! heap, and how long a handle keeps a Lua value alive. In `lua/` it includes every name and line
+//! number, because both become strings in that heap. Comment lines that start with `---` do not
+//! count, so they can be added freely.
 
 use crate::Host;
 
@@ -23,9 +28,16 @@ impl Dialect {
         if host.has_safeguards() { Dialect::PlainKeys } else { Dialect::First }
     }
 
-    /// Returns a file of `lua/`. The first dialect lacks the lines that end in `-- safeguards`.
-    pub fn source(self, text: &str) -> String {
-        let applies = |line: &&str| self != Dialect::First || !line.ends_with("-- safeguards\n");
-        text.split_inclusive('\n').filter(applies).collect()
+    /// Returns the text to compile for a file of `lua/`. It lacks the lines that start with `---`,
+    /// and in the first dialect those that end in `-- safeguards`.
+    pub fn source(self, file: &str) -> String {
+        file.split_inclusive('\n').filter(|line| self.includes(line)).collect()
+    }
+
+    fn includes(self, line: &str) -> bool {
+        if line.ends_with("-- safeguards\n") {
+            return self != Dialect::First;
+        }
+        !line.trim_ascii_start().starts_with("---")
     }
 }

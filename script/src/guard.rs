@@ -1,4 +1,4 @@
-//! Compiles a user's code, and guards the instructions whose cost or result no library can control.
+//! Guards the instructions of a user's code whose cost or result no library can control.
 //!
 //! | instruction | problem | guard |
 //! |---|---|---|
@@ -9,47 +9,20 @@
 //! | `t[k]` | `t` may have a surrogate instead of `k` | only for object keys: looks for it |
 //! | tail call | drops the line that errors of `return redis.call()` name | makes a plain call |
 //!
-//! The guard functions are in `lua/`. They are globals whose names are not identifiers.
+//! The guard functions are in `lua/`. They are globals whose names are not identifiers. Each
+//! inserted instruction costs a step, so the output is part of the [`Dialect`].
 
-use mlua::chunk::ChunkMode;
-use mlua::{Error, Function, Result};
-
-use crate::bytecode::{self, Constant, Prototype};
+use crate::bytecode::{Constant, Prototype};
 use crate::dialect::Dialect;
-use crate::native::{Context, NAN};
-use crate::numerals;
+use crate::instruction::opcode::*;
+use crate::instruction::{ALL_VALUES, BX_MAX, Instruction, constant_index};
+use crate::native::NAN;
 
-/// Bounds the compiler's memory, and keeps the lexer's 32-bit counters from overflowing.
-const SOURCE_BYTES_MAX: usize = 16 << 20;
-
-const MOVE: u32 = 0;
-const LOADK: u32 = 1;
-const GETGLOBAL: u32 = 5;
-const GETTABLE: u32 = 6;
-const SETTABLE: u32 = 9;
-const ADD: u32 = 12;
-const MOD: u32 = 16;
-const POW: u32 = 17;
-const CONCAT: u32 = 21;
-const JMP: u32 = 22;
-const EQ: u32 = 23;
-const LT: u32 = 24;
-const LE: u32 = 25;
-const TEST: u32 = 26;
-const CALL: u32 = 28;
-const TAILCALL: u32 = 29;
-const FORLOOP: u32 = 31;
-const FORPREP: u32 = 32;
-const SETLIST: u32 = 34;
-const VARARG: u32 = 37;
-
-/// An operand from this value on names a constant instead of a register.
-const FIRST_CONSTANT: u32 = 256;
-const WIDE_MAX: u32 = (1 << 18) - 1;
-const JUMP_BIAS: u32 = WIDE_MAX / 2;
+/// Lua's `MAXSTACK`.
 const REGISTERS_MAX: u8 = 250;
 
-/// An index into [`ADDED`].
+/// A constant that guards use: NaN, or the name of a guard function. It indexes [`ADDED`].
+#[derive(Clone, Copy)]
 enum Added {
     Nan,
     Compare,
@@ -58,10 +31,12 @@ enum Added {
     Key,
     Modulo,
     Power,
+    // The rest exists only in `Dialect::ObjectKeys`.
     Get,
     Set,
 }
 
+/// Follows the original constants of every function.
 const ADDED: [Constant; 9] = [
     Constant::Number(NAN),
     Constant::String(b"#compare\0"),
@@ -74,192 +49,189 @@ const ADDED: [Constant; 9] = [
     Constant::String(b"#set\0"),
 ];
 
-/// Returns the function, or the message of a syntax error.
-pub(crate) fn compile(
-    Context { lua, shared }: Context,
-    text: &[u8],
-    name: &str,
-) -> Result<std::result::Result<Function, String>> {
-    let too_large = || Error::SyntaxError {
-        message: "script is too large or too complex".into(),
-        incomplete_input: false,
-    };
-    let compile = || {
-        if text.len() > SOURCE_BYTES_MAX {
-            return Err(too_large());
-        }
-        let parse =
-            |text: &[u8]| lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function();
-        let plain = parse(text)?;
-        let hidden =
-            if shared.dialect == Dialect::First { None } else { numerals::hide(lua, text)? };
-        let plain = hidden.as_deref().map_or(Ok(plain), parse)?;
-        let guarded = bytecode::rewrite(&plain.dump(false), &|function| {
-            if hidden.is_some() {
-                function.constants.iter_mut().for_each(numerals::reveal);
-            }
-            guard_function(function, shared.dialect)
-        });
-        lua.load(guarded.ok_or_else(too_large)?)
-            .set_name(name)
-            .set_mode(ChunkMode::Binary)
-            .set_environment(shared.environment.clone())
-            .into_function()
-    };
-    match compile() {
-        Err(Error::SyntaxError { message, .. }) => Ok(Err(message)),
-        result => result.map(Ok),
-    }
+/// A jump whose offset is still that of the original code.
+struct Jump {
+    new_position: u32,
+    old_target: u32,
 }
 
-fn guard_function(function: &mut Prototype, dialect: Dialect) -> Option<()> {
-    let has_object_keys = dialect == Dialect::ObjectKeys;
+/// Returns `None` if the function then exceeds one of Lua's limits.
+pub(crate) fn insert_guards(function: &mut Prototype, dialect: Dialect) -> Option<()> {
+    rewrite_code(function, dialect)?;
+
+    // A call needs a register for the guard and one for each argument. Only `#set` has three.
+    if dialect == Dialect::ObjectKeys {
+        function.registers += 4;
+        function.constants.extend(ADDED);
+    } else {
+        function.registers += 3;
+        function.constants.extend(&ADDED[..Added::Get as usize]);
+    }
+    let fits = function.registers <= REGISTERS_MAX && function.constants.len() <= BX_MAX as usize;
+    fits.then_some(())
+}
+
+/// Inserts the instructions, and corrects everything that refers to a position in the code.
+fn rewrite_code(function: &mut Prototype, dialect: Dialect) -> Option<()> {
     let mut writer = Writer {
-        has_object_keys,
         code: Vec::new(),
+        has_object_keys: dialect == Dialect::ObjectKeys,
         spare: function.registers.into(),
         constants: &function.constants,
     };
-    let (mut new_positions, mut lines, mut jumps) = (Vec::new(), Vec::new(), Vec::new());
-    let mut is_data = false;
-    for (position, (&word, &line)) in (0..).zip(function.code.iter().zip(&function.lines)) {
-        new_positions.push(writer.code.len() as u32);
-        if std::mem::take(&mut is_data) {
+    // By old position. The last item is for the end of the code.
+    let mut new_positions = Vec::new();
+    let mut lines = Vec::new();
+    let mut jumps = Vec::new();
+    let mut is_extra_word = false;
+    for (old_position, (&word, &line)) in (0..).zip(function.code.iter().zip(&function.lines)) {
+        let new_position = writer.code.len() as u32;
+        new_positions.push(new_position);
+        if is_extra_word {
             writer.code.push(word);
+            is_extra_word = false;
         } else {
-            match fields(word) {
-                [JMP | FORLOOP | FORPREP, ..] => {
-                    jumps.push((writer.code.len(), position + 1 + (word >> 14) - JUMP_BIAS))
-                }
-                [SETLIST, _, _, 0] => is_data = true,
-                _ => {}
+            if let Some(old_target) = word.jump_target(old_position) {
+                jumps.push(Jump { new_position, old_target });
             }
-            writer.guard(word);
+            writer.emit_guarded(word);
+            is_extra_word = word.has_extra_word();
         }
         lines.resize(writer.code.len(), line);
     }
-    let mut code = writer.code;
-    new_positions.push(code.len() as u32);
-    for (position, target) in jumps {
-        let offset =
-            (new_positions.get(target as usize)? + JUMP_BIAS).checked_sub(position as u32 + 1);
-        let [operation, a, ..] = fields(code[position]);
-        code[position] = wide(operation, a, offset.filter(|&offset| offset <= WIDE_MAX)?);
+    new_positions.push(writer.code.len() as u32);
+    function.code = writer.code;
+    function.lines = lines;
+
+    let moved = |old_position: u32| new_positions.get(old_position as usize).copied();
+    for Jump { new_position, old_target } in jumps {
+        let jump = &mut function.code[new_position as usize];
+        *jump = jump.with_jump_target(new_position, moved(old_target)?)?;
     }
-    for position in function.locals.iter_mut().flat_map(|(_, range)| range) {
-        *position = *new_positions.get(*position as usize)?;
+    for local in &mut function.locals {
+        local.scope = moved(local.scope.start)?..moved(local.scope.end)?;
     }
-    (function.code, function.lines) = (code, lines);
-    let (registers, added) =
-        if has_object_keys { (4, ADDED.len()) } else { (3, Added::Get as usize) };
-    function.registers += registers;
-    function.constants.extend(&ADDED[..added]);
-    (function.registers <= REGISTERS_MAX && function.constants.len() <= WIDE_MAX as usize)
-        .then_some(())
+    Some(())
 }
 
 struct Writer<'a> {
-    code: Vec<u32>,
+    code: Vec<Instruction>,
     has_object_keys: bool,
     /// The first of the registers that the original code does not use.
     spare: u32,
+    /// The original constants.
     constants: &'a [Constant<'a>],
 }
 
 impl Writer<'_> {
-    fn guard(&mut self, word: u32) {
+    /// Emits `original` with its guard, if it needs one.
+    fn emit_guarded(&mut self, original: Instruction) {
+        let a = original.a();
+        let b = original.b();
+        let c = original.c();
         let spare = self.spare;
-        match fields(word) {
-            [operation @ ADD..=POW, a, b, c] => {
-                if operation >= MOD {
-                    // The original runs only if the guard declines: for metamethods and errors.
-                    self.call(if operation == MOD { Added::Modulo } else { Added::Power }, &[b, c]);
-                    self.code.extend([
-                        narrow(TEST, spare, 0, 0),
-                        skip(2),
-                        narrow(MOVE, a, spare, 0),
-                        skip(1),
-                    ]);
-                }
-                self.code.extend([
-                    word,
-                    narrow(EQ, 1, a, a),
-                    skip(1),
-                    self.load(LOADK, a, Added::Nan),
-                ]);
-                return;
+        match original.opcode() {
+            ADD | SUB | MUL | DIV => {
+                self.code.push(original);
+                self.replace_nan(a);
             }
-            [CONCAT, a, ..] => {
-                self.code.push(word);
-                return self.call(Added::Concat, &[a]);
+            opcode @ (MOD | POW) => {
+                // The original runs only if the guard declines: for metamethods and errors.
+                self.call(if opcode == MOD { Added::Modulo } else { Added::Power }, &[b, c]);
+                self.move_or_run(a, spare, original);
+                self.replace_nan(a);
             }
-            [TAILCALL, a, b, _] => return self.code.push(narrow(CALL, a, b, 0)),
-            [LT | LE, _, b, c] if !self.is_number(b) && !self.is_number(c) => {
-                self.call(Added::Compare, &[b.max(c)])
+            CONCAT => {
+                self.code.push(original);
+                self.call(Added::Concat, &[a]);
             }
-            [GETTABLE, a, b, c @ ..FIRST_CONSTANT] if self.has_object_keys => {
-                self.call_for(2, Added::Get, &[b, c]);
-                self.code.extend([
-                    narrow(TEST, spare, 0, 0),
-                    skip(2),
-                    narrow(MOVE, a, spare + 1, 0),
-                    skip(1),
-                ]);
+            // The compiler follows a tail call with a return of all values.
+            TAILCALL => self.code.push(Instruction::abc(CALL, a, b, ALL_VALUES)),
+            LT | LE if !self.is_number(b) && !self.is_number(c) => {
+                // Either length bounds the work. The larger operand is the constant, if one is.
+                self.call(Added::Compare, &[b.max(c)]);
+                self.code.push(original);
             }
-            [SETTABLE, a, b @ ..FIRST_CONSTANT, c] if self.has_object_keys => {
+            // A key that is a constant is never an object.
+            GETTABLE if is_register(c) && self.has_object_keys => {
+                self.call_with_results(Added::Get, &[b, c], 2);
+                self.move_or_run(a, spare + 1, original);
+            }
+            SETTABLE if is_register(b) && self.has_object_keys => {
                 self.call(Added::Set, &[a, b, c]);
-                self.code.extend([narrow(TEST, spare, 0, 1), skip(1)]);
+                self.skip_if_true(spare, 1);
+                self.code.push(original);
             }
-            [SETTABLE, a, b @ ..FIRST_CONSTANT, _] => self.call(Added::Key, &[a, b]),
-            [VARARG, _, 0, _] => self.code.extend([
-                self.load(GETGLOBAL, spare, Added::Values),
-                narrow(VARARG, spare + 1, 0, 0),
-                narrow(CALL, spare, 0, 1),
-            ]),
-            _ => {}
+            SETTABLE if is_register(b) => {
+                self.call(Added::Key, &[a, b]);
+                self.code.push(original);
+            }
+            VARARG if b == ALL_VALUES => {
+                self.call_with_varargs(Added::Values);
+                self.code.push(original);
+            }
+            _ => self.code.push(original),
         }
-        self.code.push(word);
     }
 
-    /// Leaves the guard's result in the first spare register.
+    /// Emits `if register ~= register then register = NAN end`.
+    fn replace_nan(&mut self, register: u32) {
+        self.code.push(Instruction::abc(EQ, 1, register, register));
+        self.code.push(Instruction::skip(1));
+        self.code.push(Instruction::abx(LOADK, register, self.index_of(Added::Nan)));
+    }
+
+    /// Emits `if spare then target = source else original end`.
+    fn move_or_run(&mut self, target: u32, source: u32, original: Instruction) {
+        self.skip_if_false(self.spare, 2);
+        self.code.push(Instruction::abc(MOVE, target, source, 0));
+        self.code.push(Instruction::skip(1));
+        self.code.push(original);
+    }
+
+    fn skip_if_false(&mut self, register: u32, count: u32) {
+        self.code.extend([Instruction::abc(TEST, register, 0, 0), Instruction::skip(count)]);
+    }
+
+    fn skip_if_true(&mut self, register: u32, count: u32) {
+        self.code.extend([Instruction::abc(TEST, register, 0, 1), Instruction::skip(count)]);
+    }
+
+    /// Emits `spare = guard(operands)`.
     fn call(&mut self, guard: Added, operands: &[u32]) {
-        self.call_for(1, guard, operands);
+        self.call_with_results(guard, operands, 1);
     }
 
-    fn call_for(&mut self, results: u32, guard: Added, operands: &[u32]) {
-        self.code.push(self.load(GETGLOBAL, self.spare, guard));
+    /// Emits a call that leaves its results in the first spare registers.
+    fn call_with_results(&mut self, guard: Added, operands: &[u32], results: u32) {
+        self.code.push(Instruction::abx(GETGLOBAL, self.spare, self.index_of(guard)));
         for (register, &operand) in (self.spare + 1..).zip(operands) {
-            self.code.push(match operand.checked_sub(FIRST_CONSTANT) {
-                Some(constant) => wide(LOADK, register, constant),
-                None => narrow(MOVE, register, operand, 0),
+            self.code.push(match constant_index(operand) {
+                Some(index) => Instruction::abx(LOADK, register, index),
+                None => Instruction::abc(MOVE, register, operand, 0),
             });
         }
-        self.code.push(narrow(CALL, self.spare, operands.len() as u32 + 1, results + 1));
+        self.code.push(Instruction::abc(CALL, self.spare, operands.len() as u32 + 1, results + 1));
     }
 
-    fn load(&self, operation: u32, register: u32, constant: Added) -> u32 {
-        wide(operation, register, self.constants.len() as u32 + constant as u32)
+    /// Emits `guard(...)`, without results.
+    fn call_with_varargs(&mut self, guard: Added) {
+        self.code.push(Instruction::abx(GETGLOBAL, self.spare, self.index_of(guard)));
+        self.code.push(Instruction::abc(VARARG, self.spare + 1, ALL_VALUES, 0));
+        self.code.push(Instruction::abc(CALL, self.spare, ALL_VALUES, 1));
     }
 
+    fn index_of(&self, constant: Added) -> u32 {
+        self.constants.len() as u32 + constant as u32
+    }
+
+    /// Whether the operand is a constant number.
     fn is_number(&self, operand: u32) -> bool {
-        let constant =
-            operand.checked_sub(FIRST_CONSTANT).and_then(|at| self.constants.get(at as usize));
+        let constant = constant_index(operand).and_then(|index| self.constants.get(index as usize));
         matches!(constant, Some(Constant::Number(_)))
     }
 }
 
-fn skip(instructions: u32) -> u32 {
-    wide(JMP, 0, JUMP_BIAS + instructions)
-}
-
-fn fields(word: u32) -> [u32; 4] {
-    [word & 63, word >> 6 & 255, word >> 23, word >> 14 & 511]
-}
-
-const fn narrow(operation: u32, a: u32, b: u32, c: u32) -> u32 {
-    wide(operation, a, b << 9 | c)
-}
-
-const fn wide(operation: u32, a: u32, bx: u32) -> u32 {
-    operation | a << 6 | bx << 14
+fn is_register(operand: u32) -> bool {
+    constant_index(operand).is_none()
 }

@@ -1,4 +1,6 @@
 //! One Lua state with its compiled chunks, and one attempt at a run in it.
+//!
+//! `runner.rs` owns the interpreters. The Lua side of a run is in `lua/run.lua`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,15 +13,18 @@ use mlua::{
 use squall_resp::{Frame, error};
 
 use crate::catalog::{FunctionInfo, Sha, Source};
+use crate::compiler::{self, Compiled};
 use crate::dialect::Dialect;
 use crate::library::{self, Random};
-use crate::meter::{self, HOOK_STEPS, Meter, Stop};
+use crate::meter::{self, HOOK_STEPS, Meter, Metered, Mode, Stop};
 use crate::native::{Context, Raised, RunState, Shared, VALUE_STEPS};
 use crate::shebang::{self, FlagSet};
-use crate::{Host, Outcome, Run, convert, guard, one_line};
+use crate::{Host, Outcome, Run, convert, one_line};
 
 /// Garbage below this size is not worth a collection between runs.
 const GARBAGE_BYTES_MIN: usize = 256 << 10;
+/// For `redis.call` itself. Its arguments, its reply and the command cost extra.
+const HOST_CALL_STEPS: usize = 4 * VALUE_STEPS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
@@ -27,33 +32,45 @@ pub(crate) enum Kind {
     Library,
 }
 
+/// Whether a run may call commands that write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    ReadOnly,
+    ReadWrite,
+}
+
+/// The call of a script, or of a function in a library.
 pub(crate) struct Invocation<'a> {
     pub kind: Kind,
     /// The script's digest or the function's name.
     pub name: &'a [u8],
     pub keys: &'a [Bytes],
     pub arguments: &'a [Bytes],
-    pub read_only: bool,
+    pub access: Access,
 }
 
 #[derive(Debug)]
 pub(crate) struct Interpreter {
     /// In the registry, because mlua has only about 8,000 slots for handles.
     chunks: BTreeMap<(Kind, Sha), RegistryKey>,
+    /// `internal.run` of `lua/run.lua`.
     run: Function,
+    /// `internal.register` of `lua/run.lua`.
     register: Function,
     shared: Arc<Shared>,
     /// The heap size that limits do not count.
-    baseline: usize,
+    baseline_bytes: usize,
     /// The heap size after the latest collection between runs.
-    live: usize,
-    is_warm: bool,
+    live_bytes: usize,
+    mode: Mode,
+    /// Last, so that the handles above are dropped before it.
     lua: Lua,
 }
 
 impl Interpreter {
     pub fn new(dialect: Dialect) -> Result<Self> {
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
+        // The meter decides when to collect.
         lua.gc_stop();
         let shared = Arc::new(Shared {
             dialect,
@@ -62,19 +79,20 @@ impl Interpreter {
             unordered: lua.create_table()?,
         });
         let internal = library::install(Context { lua: &lua, shared: &shared })?;
-        let hooked = shared.clone();
-        lua.set_global_hook(
-            HookTriggers::new().every_nth_instruction(HOOK_STEPS),
-            move |lua, _| {
-                Context { lua, shared: &hooked }
-                    .tick(HOOK_STEPS as usize)
-                    .map(|()| VmState::Continue)
-            },
-        )?;
-        let (run, register) = (internal.raw_get("run")?, internal.raw_get("register")?);
-        let live = meter::collect(&lua)?;
-        let chunks = BTreeMap::new();
-        Ok(Self { chunks, run, register, shared, baseline: live, live, is_warm: true, lua })
+        count_instructions(&lua, shared.clone())?;
+        let run = internal.raw_get("run")?;
+        let register = internal.raw_get("register")?;
+        let live_bytes = meter::collect(&lua)?;
+        Ok(Self {
+            chunks: BTreeMap::new(),
+            run,
+            register,
+            shared,
+            baseline_bytes: live_bytes,
+            live_bytes,
+            mode: Mode::Warm,
+            lua,
+        })
     }
 
     pub fn dialect(&self) -> Dialect {
@@ -90,47 +108,51 @@ impl Interpreter {
         if let Some(key) = self.chunks.get(&(kind, source.sha)) {
             return self.lua.registry_value(key).map(Ok);
         }
-        let (name, what) = match kind {
-            Kind::Script => ("@user_script", "script (new function)"),
-            Kind::Library => ("@user_function", "function"),
+        let chunk_name = match kind {
+            Kind::Script => "@user_script",
+            Kind::Library => "@user_function",
         };
-        let compiled = guard::compile(self.context(), shebang::body(&source.text), name)?;
-        if let Ok(chunk) = &compiled {
-            self.chunks.insert((kind, source.sha), self.lua.create_registry_value(chunk)?);
+        match compiler::compile(self.context(), shebang::body(&source.text), chunk_name)? {
+            Compiled::Function(chunk) => {
+                self.chunks.insert((kind, source.sha), self.lua.create_registry_value(&chunk)?);
+                Ok(Ok(chunk))
+            }
+            Compiled::SyntaxError(message) => Ok(Err(syntax_error_reply(kind, &message))),
         }
-        Ok(compiled.map_err(|message| {
-            error!("ERR Error compiling {what}: {}", one_line(message.as_bytes()))
-        }))
     }
 
     /// Gives a new interpreter the real memory limit, for its only run.
     pub fn dedicate(&mut self) -> Result<()> {
-        self.is_warm = false;
-        meter::collect(&self.lua).map(|live| self.baseline = live)
+        self.mode = Mode::Fresh;
+        self.baseline_bytes = meter::collect(&self.lua)?;
+        Ok(())
     }
 
-    /// Collects garbage if that is due. Returns false if the cached chunks exceed `bytes_max`.
-    pub fn tidy(&mut self, bytes_max: usize) -> bool {
-        if self.lua.used_memory() > 2 * self.live + GARBAGE_BYTES_MIN {
-            self.live = meter::collect(&self.lua).unwrap_or(usize::MAX);
+    /// Collects garbage between runs, once the heap has doubled.
+    pub fn collect_if_due(&mut self) {
+        if self.lua.used_memory() > 2 * self.live_bytes + GARBAGE_BYTES_MIN {
+            // After a failure the cache counts as full, so the interpreter is discarded.
+            self.live_bytes = meter::collect(&self.lua).unwrap_or(usize::MAX);
         }
-        self.live <= self.baseline + bytes_max
+    }
+
+    /// Returns the size of the cached chunks at the latest collection.
+    pub fn cache_bytes(&self) -> usize {
+        self.live_bytes.saturating_sub(self.baseline_bytes)
     }
 
     /// Runs `work` under the limits. After a stop, the interpreter must not run again.
-    pub fn metered<T>(
-        &self,
-        run: Run,
-        work: impl FnOnce() -> Result<T>,
-    ) -> std::result::Result<T, Stop> {
-        let result =
-            Meter::start(&self.lua, run.limits, self.baseline, self.is_warm).and_then(|meter| {
-                *self.shared.state.lock() =
-                    RunState { meter, random: Random::new(run.seed), ..Default::default() };
-                let value = work()?;
-                self.shared.state.lock().meter.finish(&self.lua).map(|()| value)
-            });
-        result.map_err(|error| self.shared.state.lock().meter.record(Stop::of(&error)))
+    pub fn metered<T>(&self, run: Run, work: impl FnOnce() -> Result<T>) -> Metered<T> {
+        let context = self.context();
+        let measure = || {
+            let meter = Meter::start(&self.lua, run.limits, self.baseline_bytes, self.mode)?;
+            let random = Random::new(run.seed);
+            *context.state() = RunState { meter, random, ..RunState::default() };
+            let value = work()?;
+            context.state().meter.finish(&self.lua)?;
+            Ok(value)
+        };
+        measure().map_err(|error| context.state().meter.record(Stop::of(&error)))
     }
 
     /// Uses a new coroutine, whose hook counter and stack sizes do not depend on earlier runs.
@@ -138,6 +160,7 @@ impl Interpreter {
         self.lua.create_thread(entry.clone())?.resume(arguments)
     }
 
+    /// Runs a script or function. An error that it raises is a reply; `Err` stops the run.
     pub fn invoke(
         &self,
         chunk: &Function,
@@ -145,62 +168,93 @@ impl Interpreter {
         invocation: &Invocation,
     ) -> Result<Frame> {
         let context = self.context();
-        let list =
-            |strings: &[Bytes]| self.lua.create_sequence_from(strings.iter().map(LuaString::wrap));
-        let (keys, arguments) = (list(invocation.keys)?, list(invocation.arguments)?);
-        let function = (invocation.kind == Kind::Library).then(|| LuaString::wrap(invocation.name));
+        let keys = self.create_list(invocation.keys)?;
+        let arguments = self.create_list(invocation.arguments)?;
+        let function_name = match invocation.kind {
+            Kind::Script => None,
+            Kind::Library => Some(LuaString::wrap(invocation.name)),
+        };
         let (value, failure, place): (Value, Option<BString>, Option<BString>) =
             self.lua.scope(|scope| {
-                let call = scope.create_function_mut(|_, request| {
-                    call_host(context, host, invocation.read_only, request)
+                let call_host = scope.create_function_mut(|_, request| {
+                    call_host(context, host, invocation.access, request)
                 })?;
-                self.enter(&self.run, (chunk, call, keys, arguments, function))
+                self.enter(&self.run, (chunk, call_host, keys, arguments, function_name))
             })?;
-        match (failure.map(|text| one_line(&text)), place) {
-            (Some(text), Some(place)) => {
-                Ok(error!("{text} script: {}, on {}.", one_line(invocation.name), one_line(&place)))
-            }
-            (Some(text), None) => Ok(Frame::Error(text.into())),
-            (None, _) => convert::to_reply(context, &value).or_else(|error| {
-                match error.downcast_ref::<Raised>() {
-                    Some(raised) => Ok(error!("ERR {raised}")),
-                    None => Err(error),
-                }
-            }),
+
+        if let Some(failure) = failure {
+            let text = one_line(&failure);
+            let Some(place) = place else { return Ok(Frame::Error(text.into())) };
+            let name = one_line(invocation.name);
+            return Ok(error!("{text} script: {name}, on {}.", one_line(&place)));
         }
+        convert::to_reply(context, &value).or_else(|error| match error.downcast_ref::<Raised>() {
+            Some(raised) => Ok(error!("ERR {raised}")),
+            None => Err(error),
+        })
+    }
+
+    fn create_list(&self, strings: &[Bytes]) -> Result<Table> {
+        self.lua.create_sequence_from(strings.iter().map(LuaString::wrap))
     }
 
     /// Runs the top level of a library, and returns its functions or the error reply.
     pub fn register(&self, chunk: &Function) -> Result<Outcome<Vec<FunctionInfo>>> {
-        let (functions, failure): (Table, Option<BString>) = self.enter(&self.register, chunk)?;
+        let (entries, failure): (Table, Option<BString>) = self.enter(&self.register, chunk)?;
         if let Some(text) = failure {
             return Ok(Err(error!("ERR Error registering functions: {}", one_line(&text))));
         }
-        let describe = |entry: Table| {
-            let name: Vec<u8> = entry.raw_get::<BString>("function_name")?.into();
-            let description = entry.raw_get::<Option<BString>>("description")?.map(Vec::from);
-            self.context().charge(name.len() + description.as_ref().map_or(0, Vec::len))?;
-            Ok(FunctionInfo { name, description, flags: FlagSet(entry.raw_get("flags")?) })
-        };
-        functions.sequence_values().map(|entry| describe(entry?)).collect::<Result<_>>().map(Ok)
+        let mut functions = Vec::new();
+        for entry in entries.sequence_values() {
+            functions.push(self.function_info(entry?)?);
+        }
+        Ok(Ok(functions))
+    }
+
+    /// Reads an entry that `lua/register.lua` has made.
+    fn function_info(&self, entry: Table) -> Result<FunctionInfo> {
+        let name: Vec<u8> = entry.raw_get::<BString>("function_name")?.into();
+        let description = entry.raw_get::<Option<BString>>("description")?.map(Vec::from);
+        self.context().charge(name.len() + description.as_ref().map_or(0, Vec::len))?;
+        Ok(FunctionInfo { name, description, flags: FlagSet(entry.raw_get("flags")?) })
     }
 }
 
-/// Runs a command, or only checks its name. Returns the reply and whether it is an error.
+/// Installs the hook that charges for instructions, in all coroutines.
+fn count_instructions(lua: &Lua, shared: Arc<Shared>) -> Result<()> {
+    let triggers = HookTriggers::new().every_nth_instruction(HOOK_STEPS);
+    lua.set_global_hook(triggers, move |lua, _| {
+        Context { lua, shared: &shared }.safepoint(HOOK_STEPS as usize)?;
+        Ok(VmState::Continue)
+    })
+}
+
+fn syntax_error_reply(kind: Kind, message: &str) -> Frame {
+    let subject = match kind {
+        Kind::Script => "script (new function)",
+        Kind::Library => "function",
+    };
+    error!("ERR Error compiling {subject}: {}", one_line(message.as_bytes()))
+}
+
+/// The function `host` of `lua/run.lua`. Runs the command in the first `count` of `values`, or only
+/// checks the user's permission for it. Returns the reply and whether it is an error.
 fn call_host(
     context: Context,
     host: &mut dyn Host,
-    read_only: bool,
-    (values, count, only_check): (Table, usize, bool),
+    access: Access,
+    (values, count, is_acl_check): (Table, usize, bool),
 ) -> Result<(Value, bool)> {
-    context.tick(4 * VALUE_STEPS)?;
+    context.safepoint(HOST_CALL_STEPS)?;
     let protocol = context.state().protocol;
     let reply = match convert::to_command(context, &values, count)? {
-        Ok(command) if !only_check => host.call(command, protocol, read_only),
-        Ok(command) if host.is_command(&command[0]) => {
-            return Ok((Value::Boolean(host.permits(command)), false));
+        Ok(command) if is_acl_check => {
+            if host.is_command(&command[0]) {
+                return Ok((Value::Boolean(host.permits(command)), false));
+            }
+            Frame::error("ERR Invalid command passed to redis.acl_check_cmd()")
         }
-        Ok(_) => Frame::error("ERR Invalid command passed to redis.acl_check_cmd()"),
+        Ok(command) => host.call(command, protocol, access == Access::ReadOnly),
         Err(reply) => reply,
     };
     context.charge(host.take_steps() as usize)?;

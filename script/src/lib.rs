@@ -25,23 +25,37 @@
 //! assert_eq!(reply, Frame::status("PONG"));
 //! ```
 
+// A run descends through these modules:
+//
+// engine       the commands; `catalog` has the state that they change
+// runner       the choice of an interpreter, and repeats
+// interpreter  one Lua state; `compiler` and `guard` prepare the user's code for it
+// library/     what that code can call, with `lua/`; `native` is their base
+// meter        steps and memory
+//
+// Read `dialect.rs` before changing any of them.
+
 #![forbid(unsafe_code)]
 
 mod bytecode;
 mod catalog;
 mod codec;
+mod compiler;
 mod convert;
 mod dialect;
 mod dump;
 mod engine;
 mod guard;
+mod instruction;
 mod interpreter;
 mod library;
 mod meter;
 mod native;
 mod numerals;
 mod query;
+mod runner;
 mod shebang;
+mod snapshot;
 
 use bytes::Bytes;
 use squall_resp::{Frame, Protocol};
@@ -133,7 +147,7 @@ pub struct Run {
 type Outcome<T = Frame> = Result<T, Frame>;
 
 /// Whether `argument` is the keyword `word`, in any case.
-fn is(argument: &[u8], word: &str) -> bool {
+fn is_keyword(argument: &[u8], word: &str) -> bool {
     argument.eq_ignore_ascii_case(word.as_bytes())
 }
 

@@ -19,16 +19,34 @@ const YIELD_STEPS: u64 = 100_000;
 /// A run continues this far beyond its limit, and fails afterwards. Otherwise the steps that report
 /// a full warm heap could look like the end of the steps, which is final.
 const OVERDRAFT_STEPS: u64 = 20_000;
+/// Keeps sums of sizes from overflowing, whatever the setting.
+const MEMORY_BYTES_MAX: u64 = 1 << 40;
+const WARM_BYTES_MAX: u64 = 32 << 20;
 
+/// Returns how far the heap of a warm interpreter may grow above its baseline.
 pub(crate) fn warm_bytes_max(limits: Limits) -> usize {
-    (limits.memory_bytes_max / 8).min(32 << 20) as usize
+    (limits.memory_bytes_max / 8).min(WARM_BYTES_MAX) as usize
 }
+
+/// The kind of interpreter that a run has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// It serves many runs, so its heap differs between replicas.
+    Warm,
+    /// It serves only this run.
+    #[default]
+    Fresh,
+}
+
+/// The result of work under a [`Meter`].
+pub(crate) type Metered<T> = std::result::Result<T, Stop>;
 
 /// Why a run ended early. Scripts cannot catch it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
     Steps,
     Memory,
+    /// Also stands for any other failure of mlua.
     Stack,
     /// The run needs [`Dialect::ObjectKeys`](crate::dialect::Dialect::ObjectKeys).
     ObjectKey,
@@ -56,37 +74,55 @@ impl Stop {
 
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
+    /// The first reason to stop. Once it is set, every charge fails.
     stop: Option<Stop>,
-    /// The limit for the heap above its baseline, and for each buffer outside the heap.
-    pub bytes_max: usize,
+    mode: Mode,
     steps: u64,
     steps_max: u64,
+    /// The value of `steps` at which the run next yields its worker.
     next_yield: u64,
-    is_warm: bool,
-    baseline: usize,
-    /// Above this heap size a warm run stops and a fresh one collects.
-    threshold: usize,
+    /// The limit for the heap above its baseline, and for each buffer outside the heap.
+    pub bytes_max: usize,
+    /// The heap size that does not count.
+    baseline_bytes: usize,
+    /// This far above the baseline, a warm run stops and a fresh one collects. It never decreases.
+    threshold_bytes: usize,
 }
 
 impl Meter {
-    pub fn start(lua: &Lua, limits: Limits, baseline: usize, is_warm: bool) -> Result<Self> {
-        let bytes_max = limits.memory_bytes_max.min(1 << 40) as usize;
-        let warm = warm_bytes_max(limits);
-        // Lua reports a stack that cannot double as an ordinary error. With the factor 4, a warm
-        // run is above its threshold by then.
-        let (threshold, hard_limit) =
-            if is_warm { (warm, 4 * warm) } else { (2 * warm, bytes_max) };
-        lua.set_memory_limit(baseline + hard_limit)?;
-        let steps_max = limits.steps_max;
-        let meter = Self { next_yield: YIELD_STEPS, ..Self::default() };
-        Ok(Self { bytes_max, steps_max, is_warm, baseline, threshold, ..meter })
+    /// Sets the allocator's limit, which [`Meter::finish`] lifts.
+    pub fn start(lua: &Lua, limits: Limits, baseline_bytes: usize, mode: Mode) -> Result<Self> {
+        let bytes_max = limits.memory_bytes_max.min(MEMORY_BYTES_MAX) as usize;
+        let warm_bytes_max = warm_bytes_max(limits);
+        let threshold_bytes = match mode {
+            Mode::Warm => warm_bytes_max,
+            Mode::Fresh => 2 * warm_bytes_max,
+        };
+        let allocator_bytes_max = match mode {
+            // Lua reports a stack that cannot double as an ordinary error. With the factor 4, a
+            // warm run is above its threshold by then.
+            Mode::Warm => 4 * warm_bytes_max,
+            Mode::Fresh => bytes_max,
+        };
+        lua.set_memory_limit(baseline_bytes + allocator_bytes_max)?;
+        Ok(Self {
+            stop: None,
+            mode,
+            steps: 0,
+            steps_max: limits.steps_max,
+            next_yield: YIELD_STEPS,
+            bytes_max,
+            baseline_bytes,
+            threshold_bytes,
+        })
     }
 
-    /// Returns the first reason to stop.
+    /// Records a reason to stop, and returns the first one.
     pub fn record(&mut self, stop: Stop) -> Stop {
-        let is_out_of_steps =
-            !self.is_warm && stop != Stop::ObjectKey && self.steps > self.steps_max;
-        *self.stop.get_or_insert(if is_out_of_steps { Stop::Steps } else { stop })
+        // A final stop within the overdraft counts as the end of the steps, which came first.
+        let is_final = self.mode == Mode::Fresh && stop != Stop::ObjectKey;
+        let reason = if is_final && self.steps > self.steps_max { Stop::Steps } else { stop };
+        *self.stop.get_or_insert(reason)
     }
 
     /// Records the reason, and returns an error that unwinds the script.
@@ -95,6 +131,7 @@ impl Meter {
         Error::runtime("stopped")
     }
 
+    /// Counts `steps`, and yields when that is due. Fails if the run must stop, for any reason.
     pub fn charge(&mut self, steps: u64) -> Result<()> {
         self.steps = self.steps.saturating_add(steps);
         if self.steps > self.steps_max.saturating_add(OVERDRAFT_STEPS) || self.stop.is_some() {
@@ -110,23 +147,27 @@ impl Meter {
     /// Checks the limits a last time, and lifts the one on memory.
     pub fn finish(&mut self, lua: &Lua) -> Result<()> {
         self.check_heap(lua)?;
+        // Fails exactly if the run has used any of its overdraft.
         self.charge(OVERDRAFT_STEPS)?;
-        lua.set_memory_limit(0).map(drop)
+        lua.set_memory_limit(0)?;
+        Ok(())
     }
 
+    /// Above the threshold, stops a warm run and collects in a fresh one.
     pub fn check_heap(&mut self, lua: &Lua) -> Result<()> {
-        let used = lua.used_memory().saturating_sub(self.baseline);
-        if used <= self.threshold {
+        let used_bytes = lua.used_memory().saturating_sub(self.baseline_bytes);
+        if used_bytes <= self.threshold_bytes {
             return Ok(());
         }
-        if self.is_warm {
+        if self.mode == Mode::Warm {
             return Err(self.stop(Stop::Memory));
         }
-        self.charge((used / STEP_BYTES) as u64)?;
-        let live = collect(lua)
-            .map_err(|error| self.stop(Stop::of(&error)))?
-            .saturating_sub(self.baseline);
-        self.threshold = self.threshold.max((2 * live).min(live.midpoint(self.bytes_max)));
+        self.charge((used_bytes / STEP_BYTES) as u64)?;
+        let heap_bytes = collect(lua).map_err(|error| self.stop(Stop::of(&error)))?;
+        let live_bytes = heap_bytes.saturating_sub(self.baseline_bytes);
+        // The next collection is due when the heap has doubled, or is halfway to the limit.
+        let due_bytes = (2 * live_bytes).min(live_bytes.midpoint(self.bytes_max));
+        self.threshold_bytes = self.threshold_bytes.max(due_bytes);
         Ok(())
     }
 }
@@ -136,5 +177,6 @@ pub(crate) fn collect(lua: &Lua) -> Result<usize> {
     let result = lua.gc_collect();
     // A full collection restarts the automatic ones.
     lua.gc_stop();
-    result.map(|()| lua.used_memory())
+    result?;
+    Ok(lua.used_memory())
 }

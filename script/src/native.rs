@@ -16,6 +16,8 @@ use crate::meter::{Meter, STEP_BYTES, Stop};
 
 /// The cost of a call into Rust, or of moving one value between Lua and Rust.
 pub(crate) const VALUE_STEPS: usize = 30;
+/// The additional cost of a call for each of its arguments.
+const ARGUMENT_STEPS: usize = 4;
 /// mlua builds a traceback for each error.
 const ERROR_STEPS: usize = 5000;
 /// The NaN that x86 produces, which prints as `-nan`.
@@ -31,9 +33,11 @@ pub(crate) struct RunState {
     pub protocol: Protocol,
 }
 
+/// What an interpreter shares with its functions in Rust.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub dialect: Dialect,
+    /// Never contended: the lock only makes the interpreter `Sync`.
     pub state: Mutex<RunState>,
     /// The environment of all of the users' code.
     pub environment: Table,
@@ -52,31 +56,37 @@ pub(crate) enum Raised {
     Reply(&'static str),
 }
 
-pub(crate) fn fail<T>(message: impl Display) -> Result<T> {
+/// Fails with [`Raised::Message`].
+pub(crate) fn raise<T>(message: impl Display) -> Result<T> {
     Err(Error::external(Raised::Message(message.to_string())))
 }
 
-pub(crate) fn refuse<T>(reply: &'static str) -> Result<T> {
+/// Fails with [`Raised::Reply`].
+pub(crate) fn raise_reply<T>(reply: &'static str) -> Result<T> {
     Err(Error::external(Raised::Reply(reply)))
 }
 
+/// Lua 5.1 has only one type of number, but mlua presents whole ones as integers.
 pub(crate) fn as_number(value: &Value) -> Option<f64> {
     value.as_number().or(value.as_integer().map(|integer| integer as f64))
 }
 
+/// Replaces every NaN by [`NAN`]: scripts can see its sign and its bits.
 pub(crate) fn canonical(number: f64) -> f64 {
     if number.is_nan() { NAN } else { number }
 }
 
-/// Truncates as x86 does.
+/// Truncates as x86 does: NaN and numbers out of range become `i64::MIN`.
 pub(crate) fn to_signed(number: f64) -> i64 {
     if number < i64::MAX as f64 { number as i64 } else { i64::MIN }
 }
 
+/// Truncates, and gives a negative number its two's complement.
 pub(crate) fn to_unsigned(number: f64) -> u64 {
     if number < 0.0 { number as i64 as u64 } else { number as u64 }
 }
 
+/// Returns what Lua's `type` returns.
 pub(crate) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) => "number",
@@ -85,6 +95,7 @@ pub(crate) fn type_name(value: &Value) -> &'static str {
     }
 }
 
+/// Access to the interpreter and to the current run.
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub lua: &'a Lua,
@@ -92,6 +103,7 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Locks the state. The other methods lock it too, so drop the guard before calling them.
     pub fn state(&self) -> parking_lot::MutexGuard<'_, RunState> {
         self.shared.state.lock()
     }
@@ -101,14 +113,14 @@ impl Context<'_> {
     }
 
     /// Charges steps at a point where the collector may run.
-    pub fn tick(&self, steps: usize) -> Result<()> {
+    pub fn safepoint(&self, steps: usize) -> Result<()> {
         let meter = &mut self.state().meter;
         meter.check_heap(self.lua)?;
         meter.charge(steps as u64)
     }
 
     /// Charges for `added` bytes in a buffer outside the Lua heap that holds `held` bytes.
-    pub fn grow(&self, held: usize, added: usize) -> Result<()> {
+    pub fn charge_bytes(&self, held: usize, added: usize) -> Result<()> {
         let meter = &mut self.state().meter;
         if held.saturating_add(added) > meter.bytes_max {
             return Err(meter.stop(Stop::Memory));
@@ -116,12 +128,16 @@ impl Context<'_> {
         meter.charge((VALUE_STEPS + added / STEP_BYTES) as u64)
     }
 
+    /// Appends to a buffer outside the Lua heap, and charges for it.
     pub fn append(&self, out: &mut Vec<u8>, bytes: &[u8]) -> Result<()> {
-        self.grow(out.len(), bytes.len()).map(|()| out.extend_from_slice(bytes))
+        self.charge_bytes(out.len(), bytes.len())?;
+        out.extend_from_slice(bytes);
+        Ok(())
     }
 
+    /// Creates a Lua string, and charges for it.
     pub fn string(&self, bytes: impl AsRef<[u8]>) -> Result<Value> {
-        self.grow(0, bytes.as_ref().len())?;
+        self.charge_bytes(0, bytes.as_ref().len())?;
         self.lua.create_string(bytes).map(Value::String)
     }
 
@@ -130,15 +146,19 @@ impl Context<'_> {
         Ok(self.lua.coerce_string(value.clone())?.map(|string| string.as_bytes()))
     }
 
-    /// Iterates over a table whose order is equal on all replicas.
+    /// Iterates over a table, and charges for each pair. Refuses a table whose order could differ
+    /// between replicas.
     pub fn pairs(&self, table: &Table) -> Result<impl Iterator<Item = Result<(Value, Value)>>> {
         if self.shared.unordered.raw_get(table)? {
-            return fail("Cannot serialise table: table key must be a number or string");
+            return raise("Cannot serialise table: table key must be a number or string");
         }
-        Ok(table.pairs().map(|pair| self.charge(2 * VALUE_STEPS).and(pair)))
+        Ok(table.pairs().map(|pair| {
+            self.charge(2 * VALUE_STEPS)?;
+            pair
+        }))
     }
 
-    /// Adds a function to `table`.
+    /// Adds a function to `table`. Each call is a safepoint, and pays for its arguments and errors.
     pub fn define<R: IntoLuaMulti>(
         &self,
         table: &Table,
@@ -148,8 +168,12 @@ impl Context<'_> {
         let shared = self.shared.clone();
         let function = self.lua.create_function(move |lua, arguments: MultiValue| {
             let call = Call { context: Context { lua, shared: &shared }, name, arguments };
-            call.tick(VALUE_STEPS + 4 * call.count())?;
-            body(&call).or_else(|error| call.charge(ERROR_STEPS).and(Err(error)))
+            call.safepoint(VALUE_STEPS + ARGUMENT_STEPS * call.count())?;
+            let result = body(&call);
+            if result.is_err() {
+                call.charge(ERROR_STEPS)?;
+            }
+            result
         })?;
         table.raw_set(name, function)
     }
@@ -157,7 +181,7 @@ impl Context<'_> {
 
 /// A call from Lua. Positions of arguments start at 1, as in Lua's messages.
 pub(crate) struct Call<'a> {
-    context: Context<'a>,
+    pub context: Context<'a>,
     name: &'static str,
     arguments: MultiValue,
 }
@@ -175,27 +199,34 @@ impl Call<'_> {
         self.arguments.len()
     }
 
+    /// Returns nil for a missing argument.
     pub fn value(&self, position: usize) -> &Value {
         self.arguments.get(position - 1).unwrap_or(&Value::Nil)
     }
 
+    /// Corresponds to `luaL_argcheck`.
     pub fn require(&self, condition: bool, position: usize, problem: impl Display) -> Result<()> {
-        if condition { Ok(()) } else { self.bad(position, problem) }
+        if condition { Ok(()) } else { self.bad_argument(position, problem) }
     }
 
-    pub fn bad<T>(&self, position: usize, problem: impl Display) -> Result<T> {
-        fail(format_args!("bad argument #{position} to '{}' ({problem})", self.name))
+    /// Corresponds to `luaL_argerror`.
+    pub fn bad_argument<T>(&self, position: usize, problem: impl Display) -> Result<T> {
+        raise(format_args!("bad argument #{position} to '{}' ({problem})", self.name))
     }
 
-    fn expected<T>(&self, position: usize, kind: &str) -> Result<T> {
+    fn wrong_type<T>(&self, position: usize, kind: &str) -> Result<T> {
         let found = self.arguments.get(position - 1).map_or("no value", type_name);
-        self.bad(position, format_args!("{kind} expected, got {found}"))
+        self.bad_argument(position, format_args!("{kind} expected, got {found}"))
     }
 
     pub fn bytes(&self, position: usize) -> Result<BorrowedBytes> {
-        self.coerce(self.value(position))?.map_or_else(|| self.expected(position, "string"), Ok)
+        match self.coerce(self.value(position))? {
+            Some(bytes) => Ok(bytes),
+            None => self.wrong_type(position, "string"),
+        }
     }
 
+    /// Returns a number, or the one that a string spells. Parsing costs a step for each byte.
     pub fn try_number(&self, position: usize) -> Result<Option<f64>> {
         let value = self.value(position);
         let Value::String(text) = value else { return Ok(as_number(value)) };
@@ -204,9 +235,13 @@ impl Call<'_> {
     }
 
     pub fn number(&self, position: usize) -> Result<f64> {
-        self.try_number(position)?.map_or_else(|| self.expected(position, "number"), Ok)
+        match self.try_number(position)? {
+            Some(number) => Ok(number),
+            None => self.wrong_type(position, "number"),
+        }
     }
 
+    /// Truncates, and saturates at the bounds of `i64`.
     pub fn integer(&self, position: usize) -> Result<i64> {
         self.number(position).map(|number| number as i64)
     }

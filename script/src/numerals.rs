@@ -1,7 +1,7 @@
 //! Keeps Lua's compiler from computing `^` and `%` of literals, which it does in C.
 //!
 //! The compiler folds only numerals. [`hide`] turns them into marked strings, which fit wherever a
-//! numeral does, and [`reveal`] turns the compiled constants back. `guard.rs` calls both.
+//! numeral does, and [`reveal`] turns the compiled constants back. `compiler.rs` calls both.
 
 use std::ops::Range;
 
@@ -18,7 +18,8 @@ pub(crate) fn hide(lua: &Lua, text: &[u8]) -> Result<Option<Vec<u8>>> {
     if !may_fold(text) {
         return Ok(None);
     }
-    let (mut hidden, mut copied) = (Vec::new(), 0);
+    let mut hidden = Vec::new();
+    let mut copied = 0;
     for (_, place) in tokens(text).filter(|(token, _)| *token == Token::Numeral) {
         let numeral = Value::String(lua.create_string(&text[place.clone()])?);
         let Some(number) = lua.coerce_number(numeral)? else { continue };
@@ -40,17 +41,28 @@ pub(crate) fn reveal(constant: &mut Constant) {
     }
 }
 
+/// Whether a `^` or `%` stands between tokens that can end and start a literal expression.
 fn may_fold(text: &[u8]) -> bool {
     use Token::{Numeral, Other};
-    let mut last = [Other(0); 3];
-    tokens(text).any(|(token, _)| {
-        last = [last[1], last[2], token];
-        matches!(last, [Numeral | Other(b')'), Other(b'^' | b'%'), Numeral | Other(b'(' | b'-')])
-    })
+    let mut left = None;
+    let mut operator = None;
+    for (right, _) in tokens(text) {
+        if matches!(left, Some(Numeral | Other(b')')))
+            && matches!(operator, Some(Other(b'^' | b'%')))
+            && matches!(right, Numeral | Other(b'(' | b'-'))
+        {
+            return true;
+        }
+        left = operator;
+        operator = Some(right);
+    }
+    false
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Token {
+    /// White space or a comment, which [`tokens`] omits.
+    Blank,
     Numeral,
     /// With its first byte.
     Other(u8),
@@ -61,57 +73,68 @@ fn tokens(text: &[u8]) -> impl Iterator<Item = (Token, Range<usize>)> {
     let mut end = 0;
     std::iter::from_fn(move || {
         loop {
-            let (start, rest) = (end, text.get(end..)?);
-            let other = Some(Token::Other(*rest.first()?));
-            let (token, length) = match rest {
-                [b' ' | b'\t'..=b'\r', ..] => (None, 1),
-                [b'-', b'-', comment @ ..] => {
-                    let line = || span(comment, |byte| !matches!(byte, b'\n' | b'\r'));
-                    (None, 2 + long_string(comment).unwrap_or_else(line))
-                }
-                [b'.', b'.', b'.', ..] => (other, 3),
-                [b'.', b'.', ..] => (other, 2),
-                [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => {
-                    (Some(Token::Numeral), numeral(rest))
-                }
-                [b'"' | b'\'', ..] => (other, quoted_string(rest)),
-                _ => (other, long_string(rest).unwrap_or_else(|| word(rest).max(1))),
-            };
+            let start = end;
+            let (token, length) = first_token(text.get(start..)?)?;
             end += length;
-            if let Some(token) = token {
+            if token != Token::Blank {
                 return Some((token, start..end));
             }
         }
     })
 }
 
-// The following functions return the length of what `text` starts with.
+/// Returns the token that `text` starts with, and its length.
+fn first_token(text: &[u8]) -> Option<(Token, usize)> {
+    let other = Token::Other(*text.first()?);
+    Some(match text {
+        [b' ' | b'\t'..=b'\r', ..] => (Token::Blank, 1),
+        [b'-', b'-', comment @ ..] => (Token::Blank, 2 + comment_length(comment)),
+        [b'.', b'.', b'.', ..] => (other, 3),
+        [b'.', b'.', ..] => (other, 2),
+        [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => (Token::Numeral, numeral_length(text)),
+        [b'"' | b'\'', ..] => (other, quoted_string_length(text)),
+        _ => (other, long_string_length(text).unwrap_or_else(|| word_length(text).max(1))),
+    })
+}
 
+/// Counts the leading bytes that satisfy `belongs`.
 fn span(text: &[u8], belongs: impl Fn(u8) -> bool) -> usize {
     text.iter().take_while(|byte| belongs(**byte)).count()
 }
 
-fn word(text: &[u8]) -> usize {
+fn comment_length(text: &[u8]) -> usize {
+    long_string_length(text).unwrap_or_else(|| span(text, |byte| !matches!(byte, b'\n' | b'\r')))
+}
+
+fn word_length(text: &[u8]) -> usize {
     span(text, |byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
-fn numeral(text: &[u8]) -> usize {
-    let digits = span(text, |byte| byte.is_ascii_digit() || byte == b'.');
-    let sign = if matches!(text[digits..], [b'e' | b'E', b'+' | b'-', ..]) { 2 } else { 0 };
-    digits + sign + word(&text[digits + sign..])
+/// Like Lua, it takes all letters and digits that follow: those of an exponent, or of `0xff`.
+fn numeral_length(text: &[u8]) -> usize {
+    let mut length = span(text, |byte| byte.is_ascii_digit() || byte == b'.');
+    if let [b'e' | b'E', b'+' | b'-', ..] = text[length..] {
+        length += 2;
+    }
+    length + word_length(&text[length..])
 }
 
-fn quoted_string(text: &[u8]) -> usize {
+fn quoted_string_length(text: &[u8]) -> usize {
+    let quote = text[0];
     let mut at = 1;
-    while let Some(byte) = text.get(at).filter(|byte| **byte != text[0]) {
-        at += if *byte == b'\\' { 2 } else { 1 };
+    while let Some(&byte) = text.get(at)
+        && byte != quote
+    {
+        at += if byte == b'\\' { 2 } else { 1 };
     }
     at + 1
 }
 
-fn long_string(text: &[u8]) -> Option<usize> {
+/// Measures a string such as `[[a]]` or `[==[a]==]`, with its brackets.
+fn long_string_length(text: &[u8]) -> Option<usize> {
     let rest = text.strip_prefix(b"[")?;
     let (equals, rest) = rest.split_at(span(rest, |byte| byte == b'='));
-    let (body, close) = (rest.strip_prefix(b"[")?, [b"]", equals, b"]"].concat());
-    memmem::find(body, &close).map(|length| length + 2 * close.len())
+    let body = rest.strip_prefix(b"[")?;
+    let close = [b"]", equals, b"]"].concat();
+    Some(memmem::find(body, &close)? + 2 * close.len())
 }

@@ -1,6 +1,6 @@
 //! The library `bit`: operations on 32-bit integers.
 
-use mlua::{Result, Table};
+use mlua::{Result, Table, Value};
 
 use crate::native::{Call, Context, canonical};
 
@@ -10,13 +10,18 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     };
     let shift = |name, operation: fn(i32, u32) -> i32| {
         context.define(table, name, move |call| {
-            Ok(operation(bits(call, 1)?, bits(call, 2)? as u32 & 31))
+            let value = bits(call, 1)?;
+            let count = bits(call, 2)? as u32 % i32::BITS;
+            Ok(operation(value, count))
         })
     };
     let fold = |name, operation: fn(i32, i32) -> i32| {
         context.define(table, name, move |call| {
-            (2..=call.count())
-                .try_fold(bits(call, 1)?, |result, at| Ok(operation(result, bits(call, at)?)))
+            let mut result = bits(call, 1)?;
+            for position in 2..=call.count() {
+                result = operation(result, bits(call, position)?);
+            }
+            Ok(result)
         })
     };
     unary("tobit", |x| x)?;
@@ -30,14 +35,22 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     fold("band", |x, y| x & y)?;
     fold("bor", |x, y| x | y)?;
     fold("bxor", |x, y| x ^ y)?;
-    context.define(table, "tohex", |call| {
-        let (value, width) = (bits(call, 1)?, if call.count() < 2 { 8 } else { bits(call, 2)? });
-        let digits = if width < 0 { format!("{value:08X}") } else { format!("{value:08x}") };
-        call.string(&digits[8 - width.unsigned_abs().min(8) as usize..])
-    })
+    context.define(table, "tohex", to_hex)
 }
 
-/// Adding 2^52 + 2^51 rounds the number and moves it to the low bits of the mantissa.
+/// `bit.tohex(value [, width])`. A negative width selects upper case.
+fn to_hex(call: &Call) -> Result<Value> {
+    const DIGITS_MAX: usize = 8;
+    let value = bits(call, 1)?;
+    let width = if call.count() < 2 { DIGITS_MAX as i32 } else { bits(call, 2)? };
+    let digits = if width < 0 { format!("{value:08X}") } else { format!("{value:08x}") };
+    let count = (width.unsigned_abs() as usize).min(DIGITS_MAX);
+    call.string(&digits[DIGITS_MAX - count..])
+}
+
+/// Returns the lowest 32 bits of an argument, as LuaBitOp computes them.
 fn bits(call: &Call, position: usize) -> Result<i32> {
-    Ok(canonical(call.number(position)? + (3u64 << 51) as f64).to_bits() as i32)
+    // Adding it rounds a number and moves it to the low bits of the mantissa.
+    const BIAS: f64 = ((1u64 << 52) + (1 << 51)) as f64;
+    Ok(canonical(call.number(position)? + BIAS).to_bits() as i32)
 }

@@ -1,14 +1,24 @@
 //! The functions that only the files in `lua/` can call.
 
-use mlua::{LightUserData, Lua, Result, Table, Value};
+use mlua::{Error, LightUserData, Lua, Result, Table, Value};
 
 use super::BUILTIN;
+use crate::compiler::{self, Compiled};
 use crate::convert::tagged;
 use crate::dialect::Dialect;
 use crate::meter::{HOOK_STEPS, STEP_BYTES, Stop};
-use crate::native::{Call, Context, Raised, refuse};
+use crate::native::{Call, Context, Raised, raise_reply};
+use crate::one_line;
 use crate::shebang::{self, FlagSet};
-use crate::{guard, one_line};
+
+/// The cost of `loadstring`: for the call, and for each byte of source.
+const COMPILE_STEPS: usize = 1000;
+const COMPILE_BYTE_STEPS: usize = 20;
+const CHUNK_NAME_BYTES_MAX: usize = 256;
+/// For the walk of the stack.
+const EXPLAIN_STEPS: usize = 500;
+/// The innermost frames, in which an error's line is sought.
+const FRAMES_MAX: usize = 15;
 
 pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     table.raw_set("environment", &context.shared.environment)?;
@@ -16,108 +26,169 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     table.raw_set("HOOK_STEPS", HOOK_STEPS)?;
     table.raw_set("STEP_BYTES", STEP_BYTES)?;
     context.define(table, "charge", |call| call.charge(call.number(1)? as usize))?;
-    context.define(table, "loadstring", load)?;
-    context.define(table, "raw_metatable", |call| {
-        Ok(call.value(1).as_table().and_then(Table::metatable))
-    })?;
-    // Like every function it fails once the run is stopped. Lua reports a lack of memory by text.
-    context.define(table, "pass_on_stop", |call| match call.value(1) {
+    context.define(table, "loadstring", load_string)?;
+    context.define(table, "raw_metatable", raw_metatable)?;
+    context.define(table, "pass_on_stop", pass_on_stop)?;
+    context.define(table, "add_flag", add_flag)?;
+    context.define(table, "check_name", check_name)?;
+    match context.shared.dialect {
+        Dialect::First => {}
+        Dialect::PlainKeys => context.define(table, "stop_at_object_key", stop_at_object_key)?,
+        Dialect::ObjectKeys => context.define(table, "surrogate", surrogate)?,
+    }
+    define_explain(context, table)
+}
+
+/// `loadstring(text [, name])` returns the function, or nil and a message.
+fn load_string(call: &Call) -> Result<(Value, Option<String>)> {
+    let text = call.bytes(1)?;
+    call.charge(COMPILE_STEPS + COMPILE_BYTE_STEPS * text.len())?;
+    // Without a name, the text is its own.
+    let name = call.bytes(if call.value(2).is_nil() { 1 } else { 2 })?;
+    let name = one_line(&name[..name.len().min(CHUNK_NAME_BYTES_MAX)]).replace('\0', " ");
+    Ok(match compiler::compile(call.context, &text, &name)? {
+        Compiled::Function(function) => (Value::Function(function), None),
+        Compiled::SyntaxError(message) => (Value::Nil, Some(message)),
+    })
+}
+
+/// `raw_metatable(value)` returns a table's metatable, even if `__metatable` hides it.
+fn raw_metatable(call: &Call) -> Result<Option<Table>> {
+    Ok(call.value(1).as_table().and_then(Table::metatable))
+}
+
+/// `pass_on_stop(error)` follows every catch. Like every function it fails once the run is stopped.
+fn pass_on_stop(call: &Call) -> Result<()> {
+    match call.value(1) {
+        // Lua code can recognize a lack of memory only by this text.
         Value::String(text) if *text == "not enough memory" => {
             Err(call.state().meter.stop(Stop::Memory))
         }
         _ => Ok(()),
-    })?;
-    context.define(table, "add_flag", |call| {
-        let name =
-            call.coerce(call.value(2))?.map(|name| name.to_ascii_lowercase()).unwrap_or_default();
-        FlagSet(call.integer(1)? as u8)
-            .with(&name)
-            .map_or_else(|| refuse("ERR unknown flag given"), |set| Ok(set.0))
-    })?;
-    context.define(table, "check_name", |call| {
-        if shebang::is_valid_name(&call.bytes(1)?) { Ok(()) } else { refuse(shebang::INVALID_NAME) }
-    })?;
-    match context.shared.dialect {
-        Dialect::First => {}
-        Dialect::PlainKeys => context.define(table, "stop_at_object_key", |call| {
-            Err::<(), _>(call.state().meter.stop(Stop::ObjectKey))
-        })?,
-        Dialect::ObjectKeys => context.define(table, "surrogate", |call| {
-            Ok(LightUserData(std::ptr::without_provenance_mut(call.integer(1)? as usize)))
-        })?,
     }
-    let shared = context.shared.clone();
-    // It runs in error handlers, so it reports a stop instead of raising it.
-    let explain = context.lua.create_function(move |lua, error| {
-        let context = Context { lua, shared: &shared };
-        Ok(explain(context, error).map(|(error, place)| (error, place, false)).unwrap_or_else(
-            |error| {
-                context.state().meter.record(Stop::of(&error));
-                (Value::Nil, None, true)
-            },
-        ))
-    })?;
-    table.raw_set("explain", explain)
 }
 
-fn load(call: &Call) -> Result<(Value, Option<String>)> {
-    let text = call.bytes(1)?;
-    call.charge(1000 + 20 * text.len())?;
-    let name = call.bytes(if call.value(2).is_nil() { 1 } else { 2 })?;
-    let name = one_line(&name[..name.len().min(256)]).replace('\0', " ");
-    Ok(match guard::compile(**call, &text, &name)? {
-        Ok(function) => (Value::Function(function), None),
-        Err(message) => (Value::Nil, Some(message)),
-    })
+/// `add_flag(bits, name)` returns the bits of a [`FlagSet`] with one more flag.
+fn add_flag(call: &Call) -> Result<u8> {
+    let name = call.coerce(call.value(2))?.map(|name| name.to_ascii_lowercase());
+    let flags = FlagSet(call.integer(1)? as u8);
+    match name.and_then(|name| flags.with(&name)) {
+        Some(FlagSet(bits)) => Ok(bits),
+        None => raise_reply("ERR unknown flag given"),
+    }
+}
+
+/// `check_name(name)` fails unless a function may have this name.
+fn check_name(call: &Call) -> Result<()> {
+    if shebang::is_valid_name(&call.bytes(1)?) {
+        Ok(())
+    } else {
+        raise_reply(shebang::INVALID_NAME)
+    }
+}
+
+fn stop_at_object_key(call: &Call) -> Result<()> {
+    Err(call.state().meter.stop(Stop::ObjectKey))
+}
+
+/// `surrogate(number)` returns a key that hashes by that number.
+fn surrogate(call: &Call) -> Result<LightUserData> {
+    Ok(LightUserData(std::ptr::without_provenance_mut(call.integer(1)? as usize)))
+}
+
+/// `explain(error)` returns the results of [`explain`], and whether the run is stopped. It runs in
+/// error handlers, so it reports a stop instead of raising it.
+fn define_explain(context: Context, table: &Table) -> Result<()> {
+    let shared = context.shared.clone();
+    let function = context.lua.create_function(move |lua, error| {
+        let context = Context { lua, shared: &shared };
+        match explain(context, error) {
+            Ok((error, place)) => Ok((error, place, false)),
+            Err(failure) => {
+                context.state().meter.record(Stop::of(&failure));
+                Ok((Value::Nil, None, true))
+            }
+        }
+    })?;
+    table.raw_set("explain", function)
 }
 
 /// Returns an error as Redis would have raised it, and the place that a reply names.
 fn explain(context: Context, error: Value) -> Result<(Value, Option<String>)> {
-    context.charge(500)?;
-    let (prefix, place) = user_position(context.lua).unzip();
-    let positioned =
-        |text: &[u8]| context.string([prefix.unwrap_or_default().as_bytes(), text].concat());
-    let error = match &error {
+    context.charge(EXPLAIN_STEPS)?;
+    let line = user_line(context.lua);
+    let prefix = line.as_ref().map_or("", |line| &line.prefix);
+    let with_prefix = |text: &[u8]| context.string([prefix.as_bytes(), text].concat());
+    let explained = match &error {
         Value::Error(cause) => match raised(cause) {
-            Some(Raised::Message(text)) => positioned(text.as_bytes())?,
+            Some(Raised::Message(text)) => with_prefix(text.as_bytes())?,
             Some(Raised::Reply(text)) => tagged(context, "err", *text)?,
             None => return Err(*cause.clone()),
         },
-        Value::String(text) => {
-            without_builtin_position(&text.as_bytes()).map_or(Ok(error), positioned)?
-        }
+        Value::String(text) => match strip_builtin_position(&text.as_bytes()) {
+            Some(message) => with_prefix(message)?,
+            None => error,
+        },
         _ => error,
     };
-    Ok((error, place))
+    Ok((explained, line.map(|line| line.place)))
 }
 
-fn raised(error: &mlua::Error) -> Option<&Raised> {
+fn raised(error: &Error) -> Option<&Raised> {
     match error {
-        mlua::Error::CallbackError { cause, .. } => raised(cause),
+        Error::CallbackError { cause, .. } => raised(cause),
         other => other.downcast_ref(),
     }
 }
 
-fn without_builtin_position(text: &[u8]) -> Option<&[u8]> {
+/// Returns the rest of a message that starts like `[builtin]:12: `.
+fn strip_builtin_position(text: &[u8]) -> Option<&[u8]> {
+    const LINE_BYTES_MAX: usize = ":12345: ".len();
+    // Messages omit the `=` of a chunk name.
     let rest = text.strip_prefix(&BUILTIN.as_bytes()[1..])?;
-    rest.iter().take(8).position(|&byte| byte == b' ').map(|space| &rest[space + 1..])
+    let space = rest.iter().take(LINE_BYTES_MAX).position(|&byte| byte == b' ')?;
+    Some(&rest[space + 1..])
 }
 
-/// Finds the user's innermost line within the protected call: as a prefix and as a place.
-fn user_position(lua: &Lua) -> Option<(String, String)> {
-    let frames = (1..16).map_while(|level| {
-        lua.inspect_stack(level, |frame| {
-            let source = frame.source();
-            if source.what == "C" && frame.names().name.as_deref() == Some("xpcall") {
-                return None;
-            }
-            Some(match (source.short_src, source.source, frame.current_line()) {
-                (Some(short), Some(name), Some(line)) if name != BUILTIN => {
-                    Some((format!("{short}:{line}: "), format!("{name}:{line}")))
-                }
-                _ => None,
+/// A line of the user's code, in the two forms that Redis prints.
+struct UserLine {
+    /// Starts a message, like `user_script:1: `.
+    prefix: String,
+    /// Ends an error reply, like `@user_script:1`.
+    place: String,
+}
+
+enum StackFrame {
+    User(UserLine),
+    /// The protected call that catches the error.
+    Catch,
+    Other,
+}
+
+/// Finds the user's innermost line within the protected call.
+fn user_line(lua: &Lua) -> Option<UserLine> {
+    for level in 1..=FRAMES_MAX {
+        match lua.inspect_stack(level, classify)? {
+            StackFrame::User(line) => return Some(line),
+            StackFrame::Catch => return None,
+            StackFrame::Other => {}
+        }
+    }
+    None
+}
+
+fn classify(frame: &mlua::debug::Debug) -> StackFrame {
+    let source = frame.source();
+    if source.what == "C" && frame.names().name.as_deref() == Some("xpcall") {
+        return StackFrame::Catch;
+    }
+    match (source.short_src, source.source, frame.current_line()) {
+        (Some(short_name), Some(name), Some(line)) if name != BUILTIN => {
+            StackFrame::User(UserLine {
+                prefix: format!("{short_name}:{line}: "),
+                place: format!("{name}:{line}"),
             })
-        })?
-    });
-    frames.flatten().next()
+        }
+        _ => StackFrame::Other,
+    }
 }

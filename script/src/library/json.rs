@@ -9,24 +9,36 @@ use crate::native::{Call, Context};
 use crate::one_line;
 
 const INT_MAX: i64 = i32::MAX as i64;
+const PRECISION_MAX: i64 = 14;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Switch {
     Off,
     On,
+    /// Only for `encode_invalid_numbers`.
     Null,
 }
 
+const OFF_ON: &[Switch] = &[Switch::Off, Switch::On];
+const OFF_ON_NULL: &[Switch] = &[Switch::Off, Switch::On, Switch::Null];
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct JsonSettings {
+    /// Whether an excessively sparse array becomes an object instead of an error.
     pub(super) sparse_convert: Switch,
+    /// An array is excessively sparse if its length is above this many times its elements, and
+    /// above `sparse_safe`. With 0, none is.
     pub(super) sparse_ratio: i64,
     pub(super) sparse_safe: i64,
-    pub(super) encode_depth: i64,
-    pub(super) decode_depth: i64,
+    pub(super) encode_depth_max: i64,
+    pub(super) decode_depth_max: i64,
+    /// Significant digits.
     pub(super) precision: i64,
+    /// For NaN and the infinities.
     pub(super) encode_invalid: Switch,
+    /// For what `strtod` reads beyond JSON, such as `nan` and `0x10`.
     pub(super) decode_invalid: Switch,
+    /// Has no effect, but scripts can read it.
     keep_buffer: Switch,
 }
 
@@ -36,9 +48,9 @@ impl Default for JsonSettings {
             sparse_convert: Switch::Off,
             sparse_ratio: 2,
             sparse_safe: 10,
-            encode_depth: NESTING_MAX,
-            decode_depth: NESTING_MAX,
-            precision: 14,
+            encode_depth_max: NESTING_MAX,
+            decode_depth_max: NESTING_MAX,
+            precision: PRECISION_MAX,
             encode_invalid: Switch::Off,
             decode_invalid: Switch::On,
             keep_buffer: Switch::On,
@@ -57,24 +69,25 @@ pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     let number = |name, max, field: Field<i64>| {
         context.define(table, name, move |call| set_number(call, 1, 1..=max, field))
     };
-    let switch = |name, has_null, field: Field<Switch>| {
-        context.define(table, name, move |call| set_switch(call, has_null, field))
+    let switch = |name, choices, field: Field<Switch>| {
+        context.define(table, name, move |call| set_switch(call, choices, field))
     };
-    number("encode_max_depth", INT_MAX, |json| &mut json.encode_depth)?;
-    number("decode_max_depth", INT_MAX, |json| &mut json.decode_depth)?;
-    number("encode_number_precision", 14, |json| &mut json.precision)?;
-    switch("encode_keep_buffer", false, |json| &mut json.keep_buffer)?;
-    switch("encode_invalid_numbers", true, |json| &mut json.encode_invalid)?;
-    switch("decode_invalid_numbers", false, |json| &mut json.decode_invalid)?;
+    number("encode_max_depth", INT_MAX, |json| &mut json.encode_depth_max)?;
+    number("decode_max_depth", INT_MAX, |json| &mut json.decode_depth_max)?;
+    number("encode_number_precision", PRECISION_MAX, |json| &mut json.precision)?;
+    switch("encode_keep_buffer", OFF_ON, |json| &mut json.keep_buffer)?;
+    switch("encode_invalid_numbers", OFF_ON_NULL, |json| &mut json.encode_invalid)?;
+    switch("decode_invalid_numbers", OFF_ON, |json| &mut json.decode_invalid)?;
     context.define(table, "encode_sparse_array", |call| {
         Ok((
-            set_switch(call, false, |json| &mut json.sparse_convert)?,
+            set_switch(call, OFF_ON, |json| &mut json.sparse_convert)?,
             set_number(call, 2, 0..=INT_MAX, |json| &mut json.sparse_ratio)?,
             set_number(call, 3, 0..=INT_MAX, |json| &mut json.sparse_safe)?,
         ))
     })
 }
 
+/// Changes a setting unless the argument is nil, and returns the setting.
 fn set_number(
     call: &Call,
     position: usize,
@@ -83,6 +96,7 @@ fn set_number(
 ) -> Result<i64> {
     let current = *field(&mut call.state().json);
     let value = call.integer_or(position, current)?;
+    // As in Redis, the message always names the first argument.
     call.require(
         range.contains(&value),
         1,
@@ -92,7 +106,8 @@ fn set_number(
     Ok(value)
 }
 
-fn set_switch(call: &Call, has_null: bool, field: Field<Switch>) -> Result<Value> {
+/// Changes a setting unless the first argument is nil, and returns the setting.
+fn set_switch(call: &Call, choices: &[Switch], field: Field<Switch>) -> Result<Value> {
     let value = match call.value(1) {
         Value::Nil => *field(&mut call.state().json),
         Value::Boolean(false) => Switch::Off,
@@ -100,8 +115,10 @@ fn set_switch(call: &Call, has_null: bool, field: Field<Switch>) -> Result<Value
         _ => match &*call.bytes(1)? {
             b"off" => Switch::Off,
             b"on" => Switch::On,
-            b"null" if has_null => Switch::Null,
-            other => return call.bad(1, format_args!("invalid option '{}'", one_line(other))),
+            b"null" if choices.contains(&Switch::Null) => Switch::Null,
+            other => {
+                return call.bad_argument(1, format_args!("invalid option '{}'", one_line(other)));
+            }
         },
     };
     *field(&mut call.state().json) = value;

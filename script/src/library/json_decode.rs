@@ -1,21 +1,28 @@
 //! `cjson.decode`. It accepts what Redis accepts beyond JSON, and has the same error texts.
 
-use mlua::{Result, Value};
+use mlua::{Result, Table, Value};
 
 use super::NESTING_MAX;
 use super::json::{JsonSettings, Switch};
-use crate::native::{Call, Context, VALUE_STEPS, fail};
+use crate::native::{Call, Context, VALUE_STEPS, raise};
 
 pub(super) fn decode(call: &Call) -> Result<Value> {
     call.require(call.count() == 1, 1, "expected 1 argument")?;
     let text = call.bytes(1)?;
     call.charge(text.len() / 2)?;
+    // In those encodings, one of the first two bytes of JSON is 0.
     if let [0, _, ..] | [_, 0, ..] = &*text {
-        return fail("JSON parser does not support UTF-16 or UTF-32");
+        return raise("JSON parser does not support UTF-16 or UTF-32");
     }
-    let mut parser =
-        Parser { context: **call, settings: call.state().json, text: &text, at: 0, token_at: 0 };
-    let value = parser.token().and_then(|token| parser.value(token, 0))?;
+    let mut parser = Parser {
+        context: call.context,
+        settings: call.state().json,
+        text: &text,
+        at: 0,
+        token_at: 0,
+    };
+    let first = parser.token()?;
+    let value = parser.value(first, 0)?;
     match parser.token()? {
         Token::End => Ok(value),
         other => parser.expected("the end", &other),
@@ -24,8 +31,11 @@ pub(super) fn decode(call: &Call) -> Result<Value> {
 
 enum Token {
     Scalar(Value),
+    /// One of `{}[]:,`.
     Mark(u8),
+    /// The end of the text, or a NUL.
     End,
+    /// With the problem.
     Invalid(&'static str),
 }
 
@@ -33,40 +43,65 @@ struct Parser<'a> {
     context: Context<'a>,
     settings: JsonSettings,
     text: &'a [u8],
+    /// The offset of the next byte, or of the problem after an invalid token.
     at: usize,
+    /// The offset of the latest token.
     token_at: usize,
 }
 
 impl Parser<'_> {
+    /// Reads the value that starts with `token`.
     fn value(&mut self, token: Token, depth: i64) -> Result<Value> {
-        let (close, after_item) = match token {
-            Token::Scalar(value) => return Ok(value),
-            Token::Mark(b'[') => (b']', "comma or array end"),
-            Token::Mark(b'{') => (b'}', "comma or object end"),
-            other => return self.expected("value", &other),
-        };
-        if depth >= self.settings.decode_depth.min(NESTING_MAX) {
-            return fail(format_args!(
-                "Found too many nested data structures ({}) at character {}",
-                depth + 1,
+        match token {
+            Token::Scalar(value) => Ok(value),
+            Token::Mark(b'[') => self.array(depth + 1).map(Value::Table),
+            Token::Mark(b'{') => self.object(depth + 1).map(Value::Table),
+            other => self.expected("value", &other),
+        }
+    }
+
+    fn array(&mut self, depth: i64) -> Result<Table> {
+        let table = self.new_table(depth)?;
+        for index in 1.. {
+            let token = self.token()?;
+            if index == 1 && matches!(token, Token::Mark(b']')) {
+                break;
+            }
+            table.raw_set(Value::Integer(index), self.value(token, depth)?)?;
+            match self.token()? {
+                Token::Mark(b',') => {}
+                Token::Mark(b']') => break,
+                other => return self.expected("comma or array end", &other),
+            }
+        }
+        Ok(table)
+    }
+
+    fn object(&mut self, depth: i64) -> Result<Table> {
+        let table = self.new_table(depth)?;
+        let mut token = self.token()?;
+        if matches!(token, Token::Mark(b'}')) {
+            return Ok(table);
+        }
+        loop {
+            let (key, first) = self.key(token)?;
+            table.raw_set(key, self.value(first, depth)?)?;
+            match self.token()? {
+                Token::Mark(b',') => token = self.token()?,
+                Token::Mark(b'}') => return Ok(table),
+                other => return self.expected("comma or object end", &other),
+            }
+        }
+    }
+
+    fn new_table(&self, depth: i64) -> Result<Table> {
+        if depth > self.settings.decode_depth_max.min(NESTING_MAX) {
+            return raise(format_args!(
+                "Found too many nested data structures ({depth}) at character {}",
                 self.at
             ));
         }
-        let table = self.context.lua.create_table()?;
-        for index in 1.. {
-            let (key, token) = match self.token()? {
-                Token::Mark(mark) if mark == close && index == 1 => break,
-                token if close == b']' => (Value::Integer(index), token),
-                token => self.key(token)?,
-            };
-            table.raw_set(key, self.value(token, depth + 1)?)?;
-            match self.token()? {
-                Token::Mark(b',') => {}
-                Token::Mark(mark) if mark == close => break,
-                other => return self.expected(after_item, &other),
-            }
-        }
-        Ok(Value::Table(table))
+        self.context.lua.create_table()
     }
 
     /// Returns the key and the first token of its value.
@@ -96,7 +131,7 @@ impl Parser<'_> {
             Token::Invalid(problem) => problem,
         };
         let at = if matches!(token, Token::Invalid(_)) { self.at } else { self.token_at };
-        fail(format_args!("Expected {wanted} but found {found} at character {}", at + 1))
+        raise(format_args!("Expected {wanted} but found {found} at character {}", at + 1))
     }
 
     fn token(&mut self) -> Result<Token> {
@@ -111,7 +146,7 @@ impl Parser<'_> {
             _ if rest.starts_with(b"true") => (4, Token::Scalar(Value::Boolean(true))),
             _ if rest.starts_with(b"false") => (5, Token::Scalar(Value::Boolean(false))),
             _ if rest.starts_with(b"null") => (4, Token::Scalar(Value::NULL)),
-            first => match number(rest, self.settings.decode_invalid == Switch::On) {
+            first => match number(rest, self.settings.decode_invalid) {
                 Some((length, number)) => (length, Token::Scalar(Value::Number(number))),
                 None if matches!(first, b'+' | b'-' | b'0'..=b'9') => {
                     (0, Token::Invalid("invalid number"))
@@ -123,24 +158,20 @@ impl Parser<'_> {
         Ok(token)
     }
 
+    /// Reads a string from its opening quote.
     fn string(&mut self) -> Result<Token> {
         let mut out = Vec::new();
         self.at += 1;
         loop {
             let rest = &self.text[self.at..];
-            let (plain, rest) =
-                rest.split_at(memchr::memchr3(b'"', b'\\', 0, rest).unwrap_or(rest.len()));
+            let plain_length = memchr::memchr3(b'"', b'\\', 0, rest).unwrap_or(rest.len());
+            let (plain, rest) = rest.split_at(plain_length);
             self.context.append(&mut out, plain)?;
-            self.at += plain.len();
+            self.at += plain_length;
             let escaped = match rest {
                 [b'"', ..] => break,
                 [b'\\', b'u', ..] => unicode_escape(rest).ok_or("invalid unicode escape code"),
-                [b'\\', code @ ..] => {
-                    let index = code.first().and_then(|&code| memchr::memchr(code, b"\"\\/btnfr"));
-                    index
-                        .map(|index| (2, b"\"\\/\x08\t\n\x0c\r"[index].into()))
-                        .ok_or("invalid escape code")
-                }
+                [b'\\', ..] => short_escape(rest).ok_or("invalid escape code"),
                 _ => Err("unexpected end of string"),
             };
             match escaped {
@@ -156,51 +187,83 @@ impl Parser<'_> {
     }
 }
 
+/// Counts the leading bytes that satisfy `accept`.
 fn span(text: &[u8], accept: fn(&u8) -> bool) -> usize {
     text.iter().take_while(|byte| accept(byte)).count()
 }
 
 fn hexadecimal(digits: &[u8]) -> Option<f64> {
-    digits
-        .iter()
-        .try_fold(0.0, |sum, &digit| Some(sum * 16.0 + f64::from(char::from(digit).to_digit(16)?)))
+    let mut sum = 0.0;
+    for &digit in digits {
+        sum = sum * 16.0 + f64::from(char::from(digit).to_digit(16)?);
+    }
+    Some(sum)
 }
 
+// The following functions read from the start of `text`. They return a length and a value.
+
+/// Reads a backslash and one letter.
+fn short_escape(text: &[u8]) -> Option<(usize, char)> {
+    let letter = match text.get(1)? {
+        literal @ (b'"' | b'\\' | b'/') => char::from(*literal),
+        b'b' => '\x08',
+        b't' => '\t',
+        b'n' => '\n',
+        b'f' => '\x0c',
+        b'r' => '\r',
+        _ => return None,
+    };
+    Some((2, letter))
+}
+
+/// Reads one `\uXXXX`, or two that form a surrogate pair.
 fn unicode_escape(text: &[u8]) -> Option<(usize, char)> {
-    let units = text
-        .chunks_exact(6)
-        .map_while(|escape| Some(hexadecimal(escape.strip_prefix(b"\\u")?)? as u16));
-    char::decode_utf16(units).next()?.ok().map(|letter| (6 * letter.len_utf16(), letter))
+    const ESCAPE_BYTES: usize = r"\uXXXX".len();
+    let code_unit = |escape: &[u8]| Some(hexadecimal(escape.strip_prefix(br"\u")?)? as u16);
+    let code_units = text.chunks_exact(ESCAPE_BYTES).map_while(code_unit);
+    let letter = char::decode_utf16(code_units).next()?.ok()?;
+    Some((ESCAPE_BYTES * letter.len_utf16(), letter))
 }
 
-/// Reads a number from the start of `text`, and returns its length too.
-fn number(text: &[u8], is_lenient: bool) -> Option<(usize, f64)> {
-    let (sign, rest) = match text {
+/// With `decode_invalid`, it also reads `+1`, `01`, `0x1`, `inf`, `infinity` and `nan`.
+fn number(text: &[u8], decode_invalid: Switch) -> Option<(usize, f64)> {
+    let is_lenient = decode_invalid == Switch::On;
+    let (sign, unsigned) = match text {
         [b'-', rest @ ..] => (-1.0, rest),
         [b'+', rest @ ..] if is_lenient => (1.0, rest),
         [b'.', ..] => return None,
         _ => (1.0, text),
     };
-    let parse =
-        |length| Some((length, str::from_utf8(rest.get(..length)?).ok()?.parse::<f64>().ok()?));
-    let (length, magnitude) = match rest {
+    let (length, magnitude) = match unsigned {
         [b'0', b'x' | b'X' | b'0'..=b'9', ..] | [b'A'..=b'z', ..] if !is_lenient => return None,
         [b'0', b'x' | b'X', digits @ ..] if digits.first().is_some_and(u8::is_ascii_hexdigit) => {
             let count = span(digits, u8::is_ascii_hexdigit);
-            (2 + count, hexadecimal(&digits[..count])?)
+            ("0x".len() + count, hexadecimal(&digits[..count])?)
         }
-        [b'A'..=b'z', ..] => parse("infinity".len()).or(parse("nan".len()))?,
-        _ => {
-            let digits_end = |from| from + span(&rest[from..], u8::is_ascii_digit);
-            let end = digits_end(0);
-            let end = if rest.get(end) == Some(&b'.') { digits_end(end + 1) } else { end };
-            parse(match rest[end..] {
-                [b'e' | b'E', b'0'..=b'9', ..] | [b'e' | b'E', b'+' | b'-', b'0'..=b'9', ..] => {
-                    digits_end(end + 2)
-                }
-                _ => end,
-            })?
-        }
+        // `inf` is as long as `nan`.
+        [b'A'..=b'z', ..] => float(unsigned, "infinity".len()).or(float(unsigned, "nan".len()))?,
+        _ => float(unsigned, decimal_length(unsigned))?,
     };
-    Some((text.len() - rest.len() + length, magnitude.copysign(sign)))
+    let sign_length = text.len() - unsigned.len();
+    Some((sign_length + length, magnitude.copysign(sign)))
+}
+
+/// Reads exactly `length` bytes.
+fn float(text: &[u8], length: usize) -> Option<(usize, f64)> {
+    let digits = str::from_utf8(text.get(..length)?).ok()?;
+    Some((length, digits.parse().ok()?))
+}
+
+/// Measures digits, a fraction and an exponent, each of which may be missing.
+fn decimal_length(text: &[u8]) -> usize {
+    let skip_digits = |from: usize| from + span(&text[from..], u8::is_ascii_digit);
+    let mut end = skip_digits(0);
+    if text.get(end) == Some(&b'.') {
+        end = skip_digits(end + 1);
+    }
+    match text[end..] {
+        [b'e' | b'E', b'0'..=b'9', ..] => skip_digits(end + 1),
+        [b'e' | b'E', b'+' | b'-', b'0'..=b'9', ..] => skip_digits(end + 2),
+        _ => end,
+    }
 }

@@ -5,11 +5,15 @@ use squall_resp::format_digits;
 
 use super::NESTING_MAX;
 use super::json::{JsonSettings, Switch};
-use crate::native::{Call, Context, as_number, fail, type_name};
+use crate::native::{Call, Context, as_number, raise, type_name};
+
+/// A string is charged in pieces of this size, so that a long one can be stopped.
+const PIECE_BYTES: usize = 4096;
 
 pub(super) fn encode(call: &Call) -> Result<Value> {
     call.require(call.count() == 1, 1, "expected 1 argument")?;
-    let mut encoder = Encoder { context: **call, settings: call.state().json, out: Vec::new() };
+    let mut encoder =
+        Encoder { context: call.context, settings: call.state().json, out: Vec::new() };
     encoder.value(call.value(1), 0)?;
     call.string(encoder.out)
 }
@@ -17,6 +21,7 @@ pub(super) fn encode(call: &Call) -> Result<Value> {
 struct Encoder<'a> {
     context: Context<'a>,
     settings: JsonSettings,
+    /// [`Encoder::put`] charges for what it adds. Punctuation that is pushed directly is free.
     out: Vec<u8>,
 }
 
@@ -32,23 +37,23 @@ impl Encoder<'_> {
             Value::Integer(integer) => self.number(*integer as f64),
             Value::Number(number) => self.number(*number),
             Value::String(string) => self.string(&string.as_bytes()),
-            Value::Table(_) if depth >= self.settings.encode_depth.min(NESTING_MAX) => {
-                fail(format_args!("Cannot serialise, excessive nesting ({})", depth + 1))
+            Value::Table(_) if depth >= self.settings.encode_depth_max.min(NESTING_MAX) => {
+                raise(format_args!("Cannot serialise, excessive nesting ({})", depth + 1))
             }
             Value::Table(table) => match self.array_length(table)? {
-                0 => self.object(table, depth + 1),
-                length => self.array(table, length, depth + 1),
+                None => self.object(table, depth + 1),
+                Some(length) => self.array(table, length, depth + 1),
             },
-            other => cannot(type_name(other), "type not supported"),
+            other => cannot_serialise(type_name(other), "type not supported"),
         }
     }
 
     fn number(&mut self, number: f64) -> Result<()> {
+        if number.is_finite() {
+            return self.put(&format_digits(number, self.settings.precision as i32));
+        }
         match self.settings.encode_invalid {
-            _ if number.is_finite() => {
-                self.put(&format_digits(number, self.settings.precision as i32))
-            }
-            Switch::Off => cannot("number", "must not be NaN or Inf"),
+            Switch::Off => cannot_serialise("number", "must not be NaN or Inf"),
             Switch::On => self.put(&number.to_string().to_ascii_lowercase()),
             Switch::Null => self.put("null"),
         }
@@ -56,13 +61,17 @@ impl Encoder<'_> {
 
     fn string(&mut self, string: &[u8]) -> Result<()> {
         self.out.push(b'"');
-        for piece in string.chunks(4096) {
-            self.context.grow(self.out.len(), piece.len())?;
+        for piece in string.chunks(PIECE_BYTES) {
+            self.context.charge_bytes(self.out.len(), piece.len())?;
             for &byte in piece {
                 match byte {
                     b'"' | b'\\' | b'/' => self.out.extend([b'\\', byte]),
-                    8..=10 | 12 | 13 => self.out.extend([b'\\', b"btn fr"[usize::from(byte - 8)]]),
-                    ..32 | 127 => self.put(&format!("\\u{byte:04x}"))?,
+                    b'\x08' => self.out.extend(b"\\b"),
+                    b'\t' => self.out.extend(b"\\t"),
+                    b'\n' => self.out.extend(b"\\n"),
+                    b'\x0c' => self.out.extend(b"\\f"),
+                    b'\r' => self.out.extend(b"\\r"),
+                    _ if byte.is_ascii_control() => self.put(&format!("\\u{byte:04x}"))?,
                     _ => self.out.push(byte),
                 }
             }
@@ -70,24 +79,22 @@ impl Encoder<'_> {
         self.put("\"")
     }
 
-    /// Returns 0 for a table that becomes an object.
-    fn array_length(&self, table: &Table) -> Result<i64> {
-        let (mut length, mut count) = (0, 0);
+    /// Returns the highest index, or `None` for a table that becomes an object, like an empty one.
+    fn array_length(&self, table: &Table) -> Result<Option<i64>> {
+        let mut length = 0;
+        let mut count = 0;
         for pair in self.context.pairs(table)? {
-            match as_number(&pair?.0) {
-                Some(index) if index >= 1.0 && index.fract() == 0.0 && index <= i32::MAX.into() => {
-                    length = length.max(index as i64)
-                }
-                _ => return Ok(0),
-            }
+            let (key, _) = pair?;
+            let Some(index) = array_index(&key) else { return Ok(None) };
+            length = length.max(index);
             count += 1;
         }
         let JsonSettings { sparse_convert, sparse_ratio, sparse_safe, .. } = self.settings;
-        match sparse_convert {
-            _ if sparse_ratio == 0 || length <= sparse_safe.max(count * sparse_ratio) => Ok(length),
-            Switch::Off => cannot("table", "excessively sparse array"),
-            _ => Ok(0),
+        let is_sparse = sparse_ratio > 0 && length > sparse_safe && length > count * sparse_ratio;
+        if is_sparse && sparse_convert == Switch::Off {
+            return cannot_serialise("table", "excessively sparse array");
         }
+        Ok(if is_sparse || count == 0 { None } else { Some(length) })
     }
 
     fn array(&mut self, table: &Table, length: i64, depth: i64) -> Result<()> {
@@ -114,18 +121,26 @@ impl Encoder<'_> {
     fn key(&mut self, key: &Value) -> Result<()> {
         match (key, as_number(key)) {
             (Value::String(string), _) => {
-                self.string(&string.as_bytes()).map(|()| self.out.push(b':'))
+                self.string(&string.as_bytes())?;
+                self.out.push(b':');
+                Ok(())
             }
             (_, Some(number)) => {
                 self.out.push(b'"');
                 self.number(number)?;
                 self.put("\":")
             }
-            _ => cannot(type_name(key), "table key must be a number or string"),
+            _ => cannot_serialise(type_name(key), "table key must be a number or string"),
         }
     }
 }
 
-fn cannot<T>(kind: &str, reason: &str) -> Result<T> {
-    fail(format_args!("Cannot serialise {kind}: {reason}"))
+fn array_index(key: &Value) -> Option<i64> {
+    let number = as_number(key)?;
+    let is_index = number.fract() == 0.0 && (1.0..=f64::from(i32::MAX)).contains(&number);
+    is_index.then_some(number as i64)
+}
+
+fn cannot_serialise<T>(kind: &str, reason: &str) -> Result<T> {
+    raise(format_args!("Cannot serialise {kind}: {reason}"))
 }

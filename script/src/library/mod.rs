@@ -29,31 +29,69 @@ const RESULTS_MAX: usize = 8000;
 
 /// Returns the table that the files in `lua/` share, with their entry points.
 pub(crate) fn install(context: Context) -> Result<Table> {
-    let (lua, globals) = (context.lua, context.lua.globals());
-    let library =
-        |name| lua.create_table().and_then(|table| globals.raw_set(name, &table).map(|()| table));
-    bit::install(context, &library("bit")?)?;
-    json::install(context, &library("cjson")?)?;
-    msgpack::install(context, &library("cmsgpack")?)?;
-    redis::install(context, &library("redis")?)?;
-    structs::install(context, &library("struct")?)?;
+    let lua = context.lua;
+    let globals = lua.globals();
+    let new_library = |name| -> Result<Table> {
+        let table = lua.create_table()?;
+        globals.raw_set(name, &table)?;
+        Ok(table)
+    };
+    bit::install(context, &new_library("bit")?)?;
+    json::install(context, &new_library("cjson")?)?;
+    msgpack::install(context, &new_library("cmsgpack")?)?;
+    redis::install(context, &new_library("redis")?)?;
+    structs::install(context, &new_library("struct")?)?;
     math::install(context, &globals.raw_get("math")?)?;
+
     let internal = lua.create_table()?;
     internal::install(context, &internal)?;
     string::install(context, &internal)?;
-    let keys = match context.shared.dialect {
-        Dialect::First => None,
-        Dialect::PlainKeys => Some(include_str!("../lua/plain_keys.lua")),
-        Dialect::ObjectKeys => Some(include_str!("../lua/object_keys.lua")),
-    };
-    let rest = [
+    for source in lua_sources(context.shared.dialect) {
+        lua.load(source).set_name(BUILTIN).call::<()>(&internal)?;
+    }
+    Ok(internal)
+}
+
+/// Returns the code of `lua/`. Each file uses what the earlier ones have added to `internal`.
+fn lua_sources(dialect: Dialect) -> Vec<String> {
+    let mut files = vec![include_str!("../lua/sandbox.lua")];
+    match dialect {
+        Dialect::First => {}
+        Dialect::PlainKeys => files.push(include_str!("../lua/plain_keys.lua")),
+        Dialect::ObjectKeys => files.push(include_str!("../lua/object_keys.lua")),
+    }
+    files.extend([
         include_str!("../lua/errors.lua"),
         include_str!("../lua/standard.lua"),
         include_str!("../lua/register.lua"),
         include_str!("../lua/run.lua"),
-    ];
-    for text in [include_str!("../lua/sandbox.lua")].into_iter().chain(keys).chain(rest) {
-        lua.load(context.shared.dialect.source(text)).set_name(BUILTIN).call::<()>(&internal)?;
+    ]);
+    files.into_iter().map(|file| dialect.source(file)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Bytecode has the names and line numbers, but no comments. `dialect.rs` says why they count.
+    #[test]
+    fn lua_code_of_released_dialects_does_not_change() {
+        let lua = mlua::Lua::new();
+        let digest = |dialect| {
+            let mut digest = sha1_smol::Sha1::new();
+            for source in lua_sources(dialect) {
+                let chunk = lua.load(source).set_name(BUILTIN).into_function().unwrap();
+                digest.update(&chunk.dump(false));
+            }
+            digest.digest().to_string()
+        };
+        assert_eq!(
+            [Dialect::First, Dialect::PlainKeys, Dialect::ObjectKeys].map(digest),
+            [
+                "398e039648d1a1f0aadd8fc28bef6e7e6c304bb2",
+                "0528834d094a8abf223b618eb6894f436c596894",
+                "7e1173d7e138086f4e2b406e559d0b81c51af4a6"
+            ]
+        );
     }
-    Ok(internal)
 }

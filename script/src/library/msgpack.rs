@@ -1,10 +1,10 @@
-//! The library `cmsgpack`.
+//! The library `cmsgpack`: MessagePack, with the choices and error texts of Redis.
 
 use mlua::{ExternalResult, MultiValue, Result, Table, Value};
 use rmp::{Marker, encode};
 
 use super::{NESTING_MAX, RESULTS_MAX};
-use crate::native::{Call, Context, VALUE_STEPS, as_number, canonical, fail};
+use crate::native::{Call, Context, VALUE_STEPS, as_number, canonical, raise};
 
 /// Deeper tables become nil, as in Redis.
 const PACK_DEPTH_MAX: usize = 16;
@@ -12,80 +12,120 @@ const PACK_DEPTH_MAX: usize = 16;
 pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     table.raw_set("_NAME", "cmsgpack")?;
     table.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
-    context.define(table, "pack", |call| {
-        call.require(call.count() > 0, 0, "MessagePack pack needs input.")?;
-        let mut out = Vec::new();
-        (1..=call.count())
-            .try_for_each(|position| pack(call, call.value(position), 0, &mut out))?;
-        call.string(out)
+    context.define(table, "pack", pack)?;
+    context.define(table, "unpack", |call| unpack(call, Portion::ALL))?;
+    context.define(table, "unpack_one", |call| {
+        unpack(call, Portion { limit: 1, offset: call.integer_or(2, 0)? })
     })?;
-    context.define(table, "unpack", |call| unpack(call, 0, 0))?;
-    context.define(table, "unpack_one", |call| unpack(call, 1, call.integer_or(2, 0)?))?;
     context.define(table, "unpack_limit", |call| {
-        unpack(call, call.integer(2)?, call.integer_or(3, 0)?)
+        unpack(call, Portion { limit: call.integer(2)?, offset: call.integer_or(3, 0)? })
     })
 }
 
-fn pack(context: &Context, value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<()> {
-    context.grow(out.len(), 1)?;
-    match (value, as_number(value)) {
-        (_, Some(number)) if number < i64::MAX as f64 && number as i64 as f64 == number => {
-            encode::write_sint(out, number as i64).map(drop).into_lua_err()
-        }
-        (_, Some(number)) if f64::from(number as f32) == number => {
-            encode::write_f32(out, number as f32).into_lua_err()
-        }
-        (_, Some(number)) => encode::write_f64(out, canonical(number)).into_lua_err(),
-        (Value::Boolean(truth), _) => encode::write_bool(out, *truth).into_lua_err(),
-        (Value::String(string), _) => {
+/// `cmsgpack.pack(value...)`.
+fn pack(call: &Call) -> Result<Value> {
+    call.require(call.count() > 0, 0, "MessagePack pack needs input.")?;
+    let mut out = Vec::new();
+    for position in 1..=call.count() {
+        pack_value(call, call.value(position), 0, &mut out)?;
+    }
+    call.string(out)
+}
+
+fn pack_value(context: &Context, value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<()> {
+    context.charge_bytes(out.len(), 1)?;
+    if let Some(number) = as_number(value) {
+        return pack_number(number, out);
+    }
+    match value {
+        Value::Boolean(truth) => encode::write_bool(out, *truth).into_lua_err(),
+        Value::String(string) => {
             let bytes = string.as_bytes();
             encode::write_str_len(out, bytes.len() as u32).into_lua_err()?;
             context.append(out, &bytes)
         }
-        (Value::Table(table), _) if depth < PACK_DEPTH_MAX => {
-            pack_table(context, table, depth + 1, out)
-        }
+        Value::Table(table) if depth < PACK_DEPTH_MAX => pack_table(context, table, depth + 1, out),
         _ => encode::write_nil(out).into_lua_err(),
     }
 }
 
-fn pack_table(context: &Context, table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<()> {
-    let (mut count, mut index_max) = (0, 0f64);
-    for pair in context.pairs(table)? {
-        let index = as_number(&pair?.0).filter(|index| *index >= 1.0 && index.fract() == 0.0);
-        (count, index_max) = (count + 1, index_max.max(index.unwrap_or(f64::INFINITY)));
+/// Uses the first of integer, float and double that is exact.
+fn pack_number(number: f64, out: &mut Vec<u8>) -> Result<()> {
+    let integer = number as i64;
+    let float = number as f32;
+    // The conversion saturates, so 2^63 would compare as exact.
+    if integer != i64::MAX && integer as f64 == number {
+        encode::write_sint(out, integer).into_lua_err()?;
+        Ok(())
+    } else if f64::from(float) == number {
+        encode::write_f32(out, float).into_lua_err()
+    } else {
+        encode::write_f64(out, canonical(number)).into_lua_err()
     }
-    if index_max == f64::from(count) {
-        encode::write_array_len(out, count).into_lua_err()?;
-        return table.sequence_values().try_for_each(|item| pack(context, &item?, depth, out));
-    }
-    encode::write_map_len(out, count).into_lua_err()?;
-    context.pairs(table)?.try_for_each(|pair| {
-        let (key, value) = pair?;
-        pack(context, &key, depth, out)?;
-        pack(context, &value, depth, out)
-    })
 }
 
-/// Unless `limit` and `offset` are both 0, the first result is the next offset, or -1 at the end.
-fn unpack(call: &Call, limit: i64, offset: i64) -> Result<MultiValue> {
+/// A table is an array if its keys are exactly 1 to n, also for n = 0.
+fn pack_table(context: &Context, table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<()> {
+    let mut count = 0;
+    let mut index_max = 0f64;
+    let mut has_other_keys = false;
+    for pair in context.pairs(table)? {
+        let (key, _) = pair?;
+        match as_number(&key) {
+            Some(index) if index >= 1.0 && index.fract() == 0.0 => index_max = index_max.max(index),
+            _ => has_other_keys = true,
+        }
+        count += 1;
+    }
+    if !has_other_keys && index_max == f64::from(count) {
+        encode::write_array_len(out, count).into_lua_err()?;
+        for item in table.sequence_values() {
+            pack_value(context, &item?, depth, out)?;
+        }
+    } else {
+        encode::write_map_len(out, count).into_lua_err()?;
+        for pair in context.pairs(table)? {
+            let (key, value) = pair?;
+            pack_value(context, &key, depth, out)?;
+            pack_value(context, &value, depth, out)?;
+        }
+    }
+    Ok(())
+}
+
+/// Up to `limit` values from the byte at `offset`, as the script gave them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Portion {
+    limit: i64,
+    offset: i64,
+}
+
+impl Portion {
+    /// As in Redis, `unpack_limit` with these arguments also reads everything.
+    const ALL: Portion = Portion { limit: 0, offset: 0 };
+}
+
+/// Unless it reads [`Portion::ALL`], the first result is the next offset, or -1 at the end.
+fn unpack(call: &Call, portion: Portion) -> Result<MultiValue> {
+    let Portion { limit, offset } = portion;
     let text = call.bytes(1)?;
     if limit < 0 || offset < 0 {
-        return fail(format_args!(
+        return raise(format_args!(
             "Invalid request to unpack with offset of {offset} and limit of {limit}."
         ));
     }
     let Some(rest) = text.get(offset as usize..) else {
-        return fail(format_args!(
+        return raise(format_args!(
             "Start offset {offset} greater than input length {}.",
             text.len()
         ));
     };
-    let reads_all = limit == 0 && offset == 0;
-    let (mut reader, mut values) = (Reader { context: **call, rest }, MultiValue::new());
+    let reads_all = portion == Portion::ALL;
+    let mut reader = Reader { context: call.context, rest };
+    let mut values = MultiValue::new();
     while !reader.rest.is_empty() && (reads_all || values.len() < limit as usize) {
         if values.len() == RESULTS_MAX {
-            return fail(
+            return raise(
                 "stack overflow (too many return values at once; use unpack_one or unpack_limit \
                  instead.)",
             );
@@ -105,6 +145,7 @@ struct Reader<'a> {
     rest: &'a [u8],
 }
 
+/// A complete scalar, or a header with the number of bytes, elements or pairs that follow.
 enum Item {
     Scalar(Value),
     String(u64),
@@ -114,9 +155,13 @@ enum Item {
 
 impl<'a> Reader<'a> {
     fn take(&mut self, length: u64) -> Result<&'a [u8]> {
-        self.rest.split_off(..length as usize).map_or_else(|| fail("Missing bytes in input."), Ok)
+        match self.rest.split_off(..length as usize) {
+            Some(bytes) => Ok(bytes),
+            None => raise("Missing bytes in input."),
+        }
     }
 
+    /// Reads a big-endian integer of `length` bytes.
     fn unsigned(&mut self, length: u64) -> Result<u64> {
         Ok(self.take(length)?.iter().fold(0, |sum, &byte| sum << 8 | u64::from(byte)))
     }
@@ -150,34 +195,46 @@ impl<'a> Reader<'a> {
             Marker::FixMap(count) => Item::Map(count.into()),
             Marker::Map16 => Item::Map(self.unsigned(2)?),
             Marker::Map32 => Item::Map(self.unsigned(4)?),
-            _ => return fail("Bad data format in input."),
+            _ => return raise("Bad data format in input."),
         })
     }
 
     fn value(&mut self, depth: i64) -> Result<Value> {
-        let (count, has_keys) = match self.item()? {
-            Item::Scalar(value) => return Ok(value),
+        match self.item()? {
+            Item::Scalar(value) => Ok(value),
             Item::String(length) => {
-                return self.take(length).and_then(|bytes| self.context.string(bytes));
+                let bytes = self.take(length)?;
+                self.context.string(bytes)
             }
-            _ if depth == NESTING_MAX => {
-                return fail("stack overflow (too many nested data structures)");
+            Item::Array(_) | Item::Map(_) if depth == NESTING_MAX => {
+                raise("stack overflow (too many nested data structures)")
             }
-            Item::Array(count) => (count, false),
-            Item::Map(count) => (count, true),
-        };
+            Item::Array(count) => self.array(count, depth + 1).map(Value::Table),
+            Item::Map(count) => self.map(count, depth + 1).map(Value::Table),
+        }
+    }
+
+    fn array(&mut self, count: u64, depth: i64) -> Result<Table> {
         let table = self.context.lua.create_table()?;
         for index in 1..=count {
-            let key = if has_keys { self.value(depth + 1)? } else { Value::Number(index as f64) };
-            let value = self.value(depth + 1)?;
+            table.raw_set(Value::Number(index as f64), self.value(depth)?)?;
+        }
+        Ok(table)
+    }
+
+    fn map(&mut self, count: u64, depth: i64) -> Result<Table> {
+        let table = self.context.lua.create_table()?;
+        for _ in 0..count {
+            let key = self.value(depth)?;
+            let value = self.value(depth)?;
             match key {
-                Value::Nil => return fail("table index is nil"),
-                Value::Number(number) if number.is_nan() => return fail("table index is NaN"),
+                Value::Nil => return raise("table index is nil"),
+                Value::Number(number) if number.is_nan() => return raise("table index is NaN"),
                 // The order of the result would depend on addresses.
-                Value::Table(_) => return fail("table index is a table"),
+                Value::Table(_) => return raise("table index is a table"),
                 key => table.raw_set(key, value)?,
             }
         }
-        Ok(Value::Table(table))
+        Ok(table)
     }
 }

@@ -4,64 +4,103 @@ use std::ops::Range;
 
 use mlua::{MultiValue, Result, Table, Value};
 
-use super::pattern::{Capture, Matcher};
+use super::pattern::{Capture, Caret, Matcher};
 use crate::meter::STEP_BYTES;
-use crate::native::{Call, Context, fail, to_unsigned};
+use crate::native::{Call, Context, raise, to_unsigned};
+
+/// A pattern without these bytes matches only itself.
+const SPECIALS: &[u8] = b"^$*+?.([%-";
 
 pub(super) fn install(context: Context, table: &Table) -> Result<()> {
     context.define(table, "find", find)?;
     context.define(table, "gsub", substitute)?;
-    context.define(table, "match", |call| {
-        let (text, pattern) = (call.bytes(1)?, call.bytes(2)?);
-        let mut matcher = Matcher::new(**call, &text, &pattern, true);
-        matcher
-            .search(start(call, &text)?)?
-            .map_or_else(no_match, |found| captures(&matcher, &found, 1).collect())
-    })?;
-    // Takes an offset and whether `^` anchors. Returns the bounds, then what `match` returns.
-    context.define(table, "scan", |call| {
-        let (text, pattern) = (call.bytes(1)?, call.bytes(2)?);
-        let mut matcher = Matcher::new(**call, &text, &pattern, !call.value(4).is_nil());
-        let found = matcher.search(call.integer(3)? as usize)?;
-        found.map_or_else(no_match, |found| {
-            bounds(&found).chain(captures(&matcher, &found, 1)).collect()
-        })
-    })?;
-    context.define(table, "rep", |call| {
-        let (text, count) = (call.bytes(1)?, call.number(2)? as usize);
-        call.grow(0, text.len().saturating_mul(count))?;
-        call.string(text.repeat(count))
-    })?;
-    context.define(table, "format_unsigned", |call| {
-        let number = to_unsigned(call.number(1)?);
-        Ok(match &*call.bytes(2)? {
-            b"o" => format!("{number:o}"),
-            b"x" => format!("{number:x}"),
-            b"X" => format!("{number:X}"),
-            _ => number.to_string(),
-        })
-    })
+    context.define(table, "match", first_match)?;
+    context.define(table, "scan", scan)?;
+    context.define(table, "rep", repeat)?;
+    context.define(table, "format_unsigned", format_unsigned)
 }
 
-fn no_match() -> Result<MultiValue> {
-    Ok(vec![Value::Nil].into())
+/// `string.find(text, pattern [, start [, is_plain]])`.
+fn find(call: &Call) -> Result<MultiValue> {
+    let text = call.bytes(1)?;
+    let pattern = call.bytes(2)?;
+    let from = start_offset(call, &text)?;
+    let is_plain = !matches!(call.value(4), Value::Nil | Value::Boolean(false));
+    if is_plain || !has_specials(&pattern) {
+        let distance = memchr::memmem::find(&text[from..], &pattern);
+        let searched_bytes = distance.unwrap_or(text.len() - from);
+        call.charge(pattern.len() + searched_bytes / STEP_BYTES)?;
+        let Some(distance) = distance else { return Ok(no_match()) };
+        let start = from + distance;
+        return Ok(bounds(&(start..start + pattern.len())));
+    }
+    let mut matcher = Matcher::new(call.context, &text, &pattern, Caret::Anchor);
+    let Some(found) = matcher.search(from)? else { return Ok(no_match()) };
+    let mut results = bounds(&found);
+    if !matcher.captures.is_empty() {
+        push_captures(&matcher, &found, &mut results)?;
+    }
+    Ok(results)
 }
 
-fn start(call: &Call, text: &[u8]) -> Result<usize> {
-    let (position, length) = (call.integer_or(3, 1)?, text.len() as i64);
-    Ok(if position < 0 { position + length } else { position - 1 }.clamp(0, length) as usize)
+/// As in C, the search ends at a NUL.
+fn has_specials(pattern: &[u8]) -> bool {
+    pattern.iter().take_while(|&&byte| byte != 0).any(|byte| SPECIALS.contains(byte))
 }
 
-fn bounds(found: &Range<usize>) -> impl Iterator<Item = Result<Value>> + use<> {
-    [found.start + 1, found.end].into_iter().map(|position| Ok(Value::Number(position as f64)))
+/// `string.match(text, pattern [, start])`.
+fn first_match(call: &Call) -> Result<MultiValue> {
+    let text = call.bytes(1)?;
+    let pattern = call.bytes(2)?;
+    let from = start_offset(call, &text)?;
+    let mut matcher = Matcher::new(call.context, &text, &pattern, Caret::Anchor);
+    let Some(found) = matcher.search(from)? else { return Ok(no_match()) };
+    let mut results = MultiValue::new();
+    push_captures(&matcher, &found, &mut results)?;
+    Ok(results)
 }
 
-fn captures(
-    matcher: &Matcher,
-    found: &Range<usize>,
-    count_min: usize,
-) -> impl Iterator<Item = Result<Value>> {
-    (0..matcher.captures.len().max(count_min)).map(|index| capture(matcher, found, index))
+/// `scan(text, pattern, offset [, may_anchor])` returns the bounds, then what `match` returns. It
+/// is one round of `gmatch`, or of `gsub` with a callback.
+fn scan(call: &Call) -> Result<MultiValue> {
+    let text = call.bytes(1)?;
+    let pattern = call.bytes(2)?;
+    let from = call.integer(3)? as usize;
+    let caret = if call.value(4).is_nil() { Caret::Literal } else { Caret::Anchor };
+    let mut matcher = Matcher::new(call.context, &text, &pattern, caret);
+    let Some(found) = matcher.search(from)? else { return Ok(no_match()) };
+    let mut results = bounds(&found);
+    push_captures(&matcher, &found, &mut results)?;
+    Ok(results)
+}
+
+fn no_match() -> MultiValue {
+    vec![Value::Nil].into()
+}
+
+/// Converts the third argument, a position that counts from 1 or backwards from -1.
+fn start_offset(call: &Call, text: &[u8]) -> Result<usize> {
+    let position = call.integer_or(3, 1)?;
+    let length = text.len() as i64;
+    let offset = if position < 0 { length + position } else { position - 1 };
+    Ok(offset.clamp(0, length) as usize)
+}
+
+/// Returns Lua's positions of the first and the last byte.
+fn bounds(found: &Range<usize>) -> MultiValue {
+    // With room for two captures.
+    let mut results = MultiValue::with_capacity(4);
+    results.push_back(Value::Number((found.start + 1) as f64));
+    results.push_back(Value::Number(found.end as f64));
+    results
+}
+
+/// Appends all captures, or the whole match if the pattern has none.
+fn push_captures(matcher: &Matcher, found: &Range<usize>, results: &mut MultiValue) -> Result<()> {
+    for index in 0..matcher.captures.len().max(1) {
+        results.push_back(capture(matcher, found, index)?);
+    }
+    Ok(())
 }
 
 /// Without captures, the whole match counts as the first one.
@@ -69,60 +108,84 @@ fn capture(matcher: &Matcher, found: &Range<usize>, index: usize) -> Result<Valu
     match matcher.captures.get(index) {
         Some(Capture::Text(range)) => matcher.context.string(&matcher.text[range.clone()]),
         Some(Capture::Position(at)) => Ok(Value::Number(*at as f64 + 1.0)),
-        Some(Capture::Open(_)) => fail("unfinished capture"),
+        Some(Capture::Open(_)) => raise("unfinished capture"),
         None if index == 0 => matcher.context.string(&matcher.text[found.clone()]),
-        None => fail("invalid capture index"),
+        None => raise("invalid capture index"),
     }
 }
 
-fn find(call: &Call) -> Result<MultiValue> {
-    let (text, pattern) = (call.bytes(1)?, call.bytes(2)?);
-    let from = start(call, &text)?;
-    let is_plain = !matches!(call.value(4), Value::Nil | Value::Boolean(false))
-        || !pattern.iter().take_while(|&&byte| byte != 0).any(|byte| b"^$*+?.([%-".contains(byte));
-    if is_plain {
-        let offset = memchr::memmem::find(&text[from..], &pattern);
-        call.charge(pattern.len() + offset.unwrap_or(text.len() - from) / STEP_BYTES)?;
-        return offset
-            .map_or_else(no_match, |at| bounds(&(from + at..from + at + pattern.len())).collect());
-    }
-    let mut matcher = Matcher::new(**call, &text, &pattern, true);
-    matcher.search(from)?.map_or_else(no_match, |found| {
-        bounds(&found).chain(captures(&matcher, &found, 0)).collect()
-    })
-}
-
-/// `string.gsub` with a string as the replacement.
+/// `string.gsub(text, pattern, template [, count_max])`, with a string as the replacement.
 fn substitute(call: &Call) -> Result<(Value, i64)> {
-    let (text, pattern, count_max) =
-        (call.bytes(1)?, call.bytes(2)?, call.integer_or(4, i64::MAX)?);
+    let text = call.bytes(1)?;
+    let pattern = call.bytes(2)?;
+    let mut count_max = call.integer_or(4, i64::MAX)?;
     let Some(template) = call.coerce(call.value(3))? else {
-        return call.bad(3, "string/function/table expected");
+        return call.bad_argument(3, "string/function/table expected");
     };
-    call.grow(0, pattern.len())?;
-    let mut matcher = Matcher::new(**call, &text, &pattern, true);
-    let count_max = if matcher.is_anchored { count_max.min(1) } else { count_max };
-    let (mut out, mut count, mut copied, mut from) = (Vec::new(), 0, 0, 0);
+    call.charge_bytes(0, pattern.len())?;
+    let mut matcher = Matcher::new(call.context, &text, &pattern, Caret::Anchor);
+    if matcher.is_anchored {
+        count_max = count_max.min(1);
+    }
+
+    let mut out = Vec::new();
+    let mut count = 0;
+    // `out` covers the text up to `copied`. After an empty match, the search starts a byte later.
+    let mut copied = 0;
+    let mut from = 0;
     while count < count_max
         && let Some(found) = matcher.search(from)?
     {
         out.extend_from_slice(&text[copied..found.start]);
-        let mut rest = &template[..];
-        while let Some(escape) = memchr::memchr(b'%', rest) {
-            call.append(&mut out, &rest[..escape])?;
-            match rest.get(escape + 1).copied().unwrap_or(0) {
-                b'0' => call.append(&mut out, &text[found.clone()])?,
-                digit @ b'1'..=b'9' => {
-                    let value = capture(&matcher, &found, usize::from(digit - b'1'))?;
-                    call.append(&mut out, call.coerce(&value)?.as_deref().unwrap_or_default())?;
-                }
-                literal => out.push(literal),
-            }
-            rest = rest.get(escape + 2..).unwrap_or_default();
-        }
-        call.append(&mut out, rest)?;
-        (count, copied, from) = (count + 1, found.end, found.end.max(found.start + 1));
+        expand(&template, &matcher, &found, &mut out)?;
+        count += 1;
+        copied = found.end;
+        from = if found.is_empty() { found.end + 1 } else { found.end };
     }
     call.append(&mut out, &text[copied..])?;
     Ok((call.string(out)?, count))
+}
+
+/// Appends `template`, with the match for `%0` and its captures for `%1` to `%9`.
+fn expand(
+    mut template: &[u8],
+    matcher: &Matcher,
+    found: &Range<usize>,
+    out: &mut Vec<u8>,
+) -> Result<()> {
+    let context = matcher.context;
+    while let Some(escape) = memchr::memchr(b'%', template) {
+        context.append(out, &template[..escape])?;
+        // After a final `%`, Lua 5.1 copies the NUL that ends the string.
+        match template.get(escape + 1).copied().unwrap_or(0) {
+            b'0' => context.append(out, &matcher.text[found.clone()])?,
+            digit @ b'1'..=b'9' => {
+                let value = capture(matcher, found, usize::from(digit - b'1'))?;
+                context.append(out, context.coerce(&value)?.as_deref().unwrap_or_default())?;
+            }
+            literal => out.push(literal),
+        }
+        template = template.get(escape + 2..).unwrap_or_default();
+    }
+    context.append(out, template)
+}
+
+/// `string.rep(text, count)`.
+fn repeat(call: &Call) -> Result<Value> {
+    let text = call.bytes(1)?;
+    let count = call.number(2)? as usize;
+    // The limit applies before the buffer exists.
+    call.charge_bytes(0, text.len().saturating_mul(count))?;
+    call.string(text.repeat(count))
+}
+
+/// `format_unsigned(number, letter)` does `%o`, `%x`, `%X` and `%u` for a number out of range.
+fn format_unsigned(call: &Call) -> Result<String> {
+    let number = to_unsigned(call.number(1)?);
+    Ok(match &*call.bytes(2)? {
+        b"o" => format!("{number:o}"),
+        b"x" => format!("{number:x}"),
+        b"X" => format!("{number:X}"),
+        _ => number.to_string(),
+    })
 }

@@ -1,4 +1,5 @@
 -- Everything that raises or catches errors. Nothing here can catch the stop of a run.
+--- Names and line numbers are part of the dialect (dialect.rs). New comment lines start with `---`.
 
 local internal = ...
 local base, charge, charge_string = internal.base, internal.charge, internal.charge_string
@@ -6,6 +7,7 @@ local explain, pass_on_stop = internal.explain, internal.pass_on_stop
 local create, resume = coroutine.create, coroutine.resume
 local select, type, unpack, xpcall = select, type, unpack, xpcall
 
+--- Passes on the results of a protected call, unless the error was a stop.
 local function caught(succeeded, ...)
   if not succeeded then pass_on_stop((...)) end
   return succeeded, ...
@@ -18,6 +20,7 @@ local function to_text(problem)
   return (type(text) == "string" or type(text) == "number") and text or problem
 end
 
+--- `xpcall` of Lua 5.1 passes no arguments, so a closure does.
 function base.pcall(body, ...)
   local count = select("#", ...)
   if count == 0 then return caught(xpcall(body, to_text)) end
@@ -35,6 +38,7 @@ end
 
 function base.error(problem, level)
   level = internal.int(level) or 1
+  --- One level more skips this function.
   if type(level) == "number" and level >= 1 then level = math.min(level, 1e6) + 1 end
   error(charge_string(problem), level)
 end
@@ -47,8 +51,10 @@ function base.assert(...)
 end
 
 -- The run itself is the coroutine `root`, which scripts must not see.
+--- `place` is the line of the user's code that raised the error of the run, if any.
 local place, root
 
+--- The handler of the whole run. Only a handler still sees the stack of an error.
 local function locate(problem)
   problem, place = explain(problem)
   return problem
@@ -82,6 +88,7 @@ function library.create(body)
   return create(body)
 end
 
+--- Passes on the results of `resume`, with an error in the form that scripts expect.
 local function resumed(succeeded, ...)
   if succeeded then return true, ... end
   return caught(false, (explain((...))))
@@ -89,6 +96,7 @@ end
 
 function library.resume(...) return resumed(resume(...)) end
 
+--- Turns the results of `resume` into those of a function from `coroutine.wrap`.
 local function unwrap(succeeded, ...)
   if succeeded then return ... end
   error((...))

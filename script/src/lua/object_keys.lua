@@ -3,6 +3,7 @@
 -- Lua hashes such objects by address, which would decide the order of a table, when it grows, and
 -- so when the collector runs. A surrogate is a light userdata with a serial number as its address.
 -- Scripts never see one. The interpreter serves a single run, so nothing here is reset.
+--- Names and line numbers are part of the dialect (dialect.rs). New comment lines start with `---`.
 
 local internal = ...
 local base, contents, environment = internal.base, internal.contents, internal.environment
@@ -13,6 +14,7 @@ local IS_OBJECT = { table = true, ["function"] = true, thread = true }
 local CHAIN_MAX = 100
 
 -- Without deletions, the size of `surrogates` does not depend on addresses.
+--- `surrogates` maps an object to its surrogate, and `objects` maps it back.
 local surrogates, objects, count = {}, {}, 0
 
 local function surrogate(object)
@@ -29,6 +31,7 @@ local function metamethod(t, name)
   if metatable then return rawget(metatable, name) end
 end
 
+--- Also marks `t`, so that `cjson`, `cmsgpack` and replies refuse it and never see a surrogate.
 local function store(t, object, value)
   rawset(t, surrogate(object), value)
   internal.unordered[t] = true
@@ -43,6 +46,7 @@ function base.rawset(t, key, value)
   return t
 end
 
+--- `next`, with each surrogate replaced by its object.
 local function next_entry(t, previous)
   local key, value = next(contents[t] or t, surrogates[previous] or previous)
   if key == nil then return nil end

@@ -1,8 +1,10 @@
 -- Checks the arguments of redis.register_function.
+--- Names and line numbers are part of the dialect (dialect.rs). New comment lines start with `---`.
 
 local internal = ...
 local lower, pairs = internal.base.string.lower, internal.base.pairs
 
+--- A `%s` in `problem` stands for the name of the function.
 local function check(condition, problem)
   if not condition then
     error({ err = "ERR " .. string.format(problem, "redis.register_function") })
@@ -11,6 +13,8 @@ end
 
 local function is_text(value) return type(value) == "string" or type(value) == "number" end
 
+--- Returns the entry for `register_function{function_name = ..., callback = ..., ...}`.
+--- `function_info` in interpreter.rs reads its fields.
 local function named(arguments)
   check(type(arguments) == "table", "calling %s with a single argument is only applicable to "
     .. "Lua table (representing named arguments).")
@@ -35,6 +39,7 @@ local function named(arguments)
   return entry
 end
 
+--- Returns the entry for `register_function(name, callback)`.
 local function positional(name, callback)
   check(is_text(name), "first argument to %s must be a string")
   check(type(callback) == "function", "second argument to %s must be a function")

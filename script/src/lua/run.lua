@@ -1,10 +1,13 @@
 -- The globals that scripts see, and the entry points `run` and `register`.
+--- Names and line numbers are part of the dialect (dialect.rs). New comment lines start with `---`.
 
 local internal = ...
 local base, freeze, protect = internal.base, internal.freeze, internal.protect
 local select = select
 
 -- Set only during a run.
+--- `host` is `call_host` of interpreter.rs. `registered` has the functions during FUNCTION LOAD.
+--- FCALL runs the top level again, and keeps only the callback that has `wanted_name`.
 local host, registered, wanted_name, wanted_callback
 
 function redis.call(...)
@@ -25,6 +28,7 @@ function redis.replicate_commands() return true end
 function redis.breakpoint() return false end
 function redis.debug() end
 
+--- Copies the fields of `source` to `target`, and returns `target`.
 local function with(target, source)
   for key, value in pairs(source) do target[key] = value end
   return target
@@ -41,17 +45,20 @@ local valkey = { VALKEY_VERSION = "7.2.4", VALKEY_VERSION_NUM = 0x070204 } -- sa
 valkey.SERVER_NAME, base.server = "squall", base.redis -- safeguards
 with(redis, valkey) -- safeguards
 
+--- The metatable for globals: reading one that does not exist is an error.
 local STRICT = {
   __index = function(_, name)
     error("Script attempted to access nonexistent global variable '" .. base.tostring(name) .. "'")
   end,
 }
 
+--- Completes `content` as a table of globals.
 local function globals(content)
   content._G = freeze(content, freeze(STRICT))
   return setmetatable(with(content, base), STRICT)
 end
 
+--- The table `redis` as the top level of a library sees it. It cannot call commands.
 local loading_redis = {}
 for name, value in pairs(redis) do
   if name == "log" or string.find(name, "^LOG_") or string.find(name, "^REDIS_") then
@@ -71,9 +78,11 @@ local for_loading = setmetatable({ redis = freeze(setmetatable(loading_redis, ST
 with(loading_redis, valkey) -- safeguards
 for_loading.server = for_loading.redis -- safeguards
 
+--- The user's code has one fixed environment. `scope.__index` selects the globals that it shows.
 local scope = { __index = for_scripts, __newindex = internal.refuse_write }
 setmetatable(internal.environment, scope)
 
+--- Forgets everything about the run, and passes on its results.
 local function finish(...)
   host, registered, wanted_name, wanted_callback = nil, nil, nil, nil
   for_scripts.KEYS, for_scripts.ARGV = false, false
@@ -82,6 +91,7 @@ local function finish(...)
 end
 
 -- Runs a script, or the function `name` of a library.
+--- Returns what `protect` returns.
 function internal.run(chunk, call_host, keys, arguments, name)
   host = call_host
   if not name then

@@ -2,6 +2,7 @@
 --
 -- The globals of these files are Lua's originals. Scripts see only what is in `internal.base`.
 -- A replacement calls the original by its usual name, because error messages quote that name.
+--- Names and line numbers are part of the dialect (dialect.rs). New comment lines start with `---`.
 
 local internal = ...
 local charge, environment, unordered = internal.charge, internal.environment, internal.unordered
@@ -13,6 +14,7 @@ internal.base = base
 
 local HAS_ADDRESS = { table = true, ["function"] = true, thread = true }
 
+--- Raises the error of `luaL_checktype` for argument `position` of the function `name`.
 local function expect(kind, value, position, name)
   if type(value) ~= kind then
     local text = "bad argument #%d to '%s' (%s expected, got %s)"
@@ -21,6 +23,7 @@ local function expect(kind, value, position, name)
 end
 internal.expect = expect
 
+--- Returns `value`, after a charge for reading it if it is a long string.
 local function charge_string(value)
   if type(value) == "string" and #value > 128 then charge(#value / STEP_BYTES) end
   return value
@@ -28,6 +31,7 @@ end
 internal.charge_string = charge_string
 
 -- Printing a number and interning a string cost far more than their instructions.
+--- A call of `charge` has a cost of its own, so small amounts add up here first.
 local debt = 0
 
 local function charge_new_string(value)
@@ -54,6 +58,7 @@ local contents = {}
 
 local function refuse_write() error("Attempt to modify a readonly table") end
 
+--- Returns the proxy. For it, `getmetatable` returns `visible_metatable` or false.
 local function freeze(content, visible_metatable)
   local proxy = setmetatable({}, {
     __index = content, __newindex = refuse_write, __metatable = visible_metatable or false,
@@ -68,6 +73,7 @@ internal.freeze, internal.contents, internal.refuse_write = freeze, contents, re
 -- Neither `ids` nor `unordered` is weak: their sizes would then depend on addresses.
 local ids, id_count = nil, 0
 
+--- Called at the end of each run, so that the next one starts from the same state.
 function internal.reset_sandbox()
   debt = 0
   if not ids then return end
@@ -75,6 +81,7 @@ function internal.reset_sandbox()
   for t in next, unordered do unordered[t] = nil end
 end
 
+--- Numbers values from 1, in the order of their first use in this run.
 local function id(value)
   ids = ids or {}
   if not ids[value] then
@@ -84,6 +91,7 @@ local function id(value)
   return ids[value]
 end
 
+--- Finds a metamethod as the virtual machine does: also if `__metatable` hides the metatable.
 local function metamethod(value, name)
   local metatable = getmetatable(value) ~= nil and internal.raw_metatable(value)
   if metatable then return rawget(metatable, name) end
@@ -108,6 +116,7 @@ end
 local function note_key(t, key)
   if not HAS_ADDRESS[type(key)] then return end
   id(key)
+  --- Lua's limit for a chain of `__newindex`.
   for _ = 1, 100 do
     if type(t) ~= "table" or contents[t] then return end
     unordered[t] = unordered[t] or true
@@ -115,12 +124,14 @@ local function note_key(t, key)
   end
 end
 
+--- Stands for nil, which cannot be a key, as the predecessor of the first key.
 local FIRST = {}
 
 -- Maps each key to the next one: numbers, strings, then the others in the order of first use.
 -- The count of instructions must not depend on the order in which `next` finds the keys.
 local function sort_keys(t)
   local numbers, strings, others, by_id, steps = {}, {}, {}, {}, 0
+  --- These can be keys, too, but `note_key` gives them no number.
   id(false) id(true) id(cjson.null)
   for key in next, t do
     steps = steps + 100
@@ -144,6 +155,8 @@ local function sort_keys(t)
   return following
 end
 
+--- `next`, in an order that does not depend on addresses. `unordered[t]` is true until the first
+--- traversal, and then the result of `sort_keys`. The loop skips keys that were deleted since.
 local function stable_next(t, key)
   if not unordered[t] then return next(contents[t] or t, key) end
   if key == nil or unordered[t] == true then unordered[t] = sort_keys(t) end
@@ -171,6 +184,7 @@ end
 
 -- Guards ----------------------------------------------------------------------------------------
 
+--- Converts a value as arithmetic does. Returns nil if that is not possible.
 local function operand(value) return tonumber(charge_string(value)) end
 
 environment["#key"] = note_key
@@ -182,6 +196,8 @@ environment["#values"] = function(...)
   if count > 32 then charge(count) end
 end
 
+--- This guard and the next return nil if an operand is not a number. The original instruction then
+--- calls a metamethod or raises the error.
 environment["#modulo"] = function(a, b)
   if type(a) ~= "number" or type(b) ~= "number" then a, b = operand(a), operand(b) end
   return a and b and a - floor(a / b) * b

@@ -1,4 +1,5 @@
 -- Lua's standard library, with a charge for the work that C does and with integers in range.
+--- Names and line numbers are part of the dialect (dialect.rs). New comment lines start with `---`.
 
 local internal = ...
 local base, charge, charge_string = internal.base, internal.charge, internal.charge_string
@@ -10,12 +11,14 @@ local concat, insert, remove, sort = table.concat, table.insert, table.remove, t
 -- The instructions around a call pay for this many elements.
 local FREE = 32
 
+--- Charges a step for each element from `first` to `last`. The original reports a wrong type.
 local function charge_range(first, last)
   if type(first) == "number" and type(last) == "number" and last - first > FREE then
     charge(last - first)
   end
 end
 
+--- Returns a string argument as `luaL_checkstring` does.
 local function text(value, position, name)
   if type(value) == "number" then return tostring(value) end
   expect("string", value, position, name)
@@ -24,6 +27,7 @@ end
 
 -- Base ------------------------------------------------------------------------------------------
 
+--- The size of the heap differs between replicas, and only the meter may start a collection.
 function base.gcinfo() return 0 end
 function base.collectgarbage(option) return option == "step" or 0 end
 function base.select(index, ...) return select(int(index), ...) end
@@ -82,6 +86,7 @@ function tables.concat(t, separator, first, last)
     for index = math.modf(first), math.modf(last) do
       local element = rawget(t, index)
       if element == nil then break end
+      --- A number counts as 256 bytes, because printing it is slow.
       bytes = bytes + gap + (type(element) == "string" and #element or 256)
     end
     charge_range(0, bytes / 2)
@@ -157,6 +162,7 @@ function strings.dump(body)
   return "\27Lua"
 end
 
+--- Returns its arguments, after a charge for their number.
 local function charge_values(...)
   charge_range(0, select("#", ...))
   return ...
@@ -173,6 +179,7 @@ function strings.char(...)
   return char(unpack(codes, 1, count))
 end
 
+--- The conversions that take an integer. For all others the entry is nil.
 local IS_SIGNED = { c = true, d = true, i = true, o = false, u = false, x = false, X = false }
 
 -- C leaves the conversion of numbers out of range undefined. This gives the results of x86.
@@ -180,6 +187,8 @@ function strings.format(template, ...)
   local count, values, index = select("#", ...), { ... }, 0
   template = text(template, 1, "format")
   charge(2 * #template + 50 * count)
+  --- Visits each conversion, and replaces its value if that is out of range. The callback returns
+  --- nothing, which keeps the conversion, unless the value has become a string.
   template = string.gsub(template, "%%([-+ #%d.]*)(.?)", function(options, letter)
     if letter == "%" then return end
     index = index + 1
@@ -201,6 +210,7 @@ end
 function strings.gmatch(s, pattern)
   s, pattern = text(s, 1, "gmatch"), text(pattern, 2, "gmatch")
   local from = 0
+  --- Takes the results of `scan`. After an empty match, the next search starts a byte later.
   local function advance(first, last, ...)
     if first then from = last < first and first or last end
     return ...
@@ -209,6 +219,7 @@ function strings.gmatch(s, pattern)
 end
 strings.gfind = strings.gmatch
 
+--- Rust never calls Lua code, so the forms with a function or a table are here.
 function strings.gsub(s, pattern, replacement, count_max)
   local kind = type(replacement)
   if kind ~= "function" and kind ~= "table" then
@@ -217,7 +228,9 @@ function strings.gsub(s, pattern, replacement, count_max)
   s, pattern, count_max = text(s, 1, "gsub"), text(pattern, 2, "gsub"), int(count_max) or math.huge
   expect("number", count_max, 4, "gsub")
   if sub(pattern, 1, 1) == "^" then count_max = math.min(count_max, 1) end
+  --- `pieces` covers `s` up to the position `copied`. The next search starts at the offset `from`.
   local pieces, count, copied, from = {}, 0, 0, 0
+  --- Takes the results of `scan`, and returns whether it has found a match.
   local function replace(first, last, ...)
     if not first then return false end
     local value
