@@ -17,7 +17,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use squall_kvserver_core::session::SessionLimits;
+use squall_api::limits::SessionLimits;
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, SnapshotSummary};
 use squall_kvserver_core::store;
 use squall_raft::core::types::{Index, NodeId, SnapshotMeta, Term};

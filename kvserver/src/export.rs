@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::path::Path;
 
-use squall_kvserver_core::session::SessionLimits;
+use squall_api::limits::SessionLimits;
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions};
 use squall_kvserver_core::store::Store;
 use squall_raft::snapshot::SnapshotReader;
@@ -58,7 +58,7 @@ pub(crate) fn write_store(
     let needs_newer = records().any(|(_, record)| record.field_expiry_ms().is_some());
     let format = if needs_newer { newer } else { Format::Redis70 };
     let (mut writer, mut keys) = (Writer::new(out, format)?, 0);
-    if let Frame::Bulk(bytes) = store.scripts.query(&["FUNCTION".into(), "DUMP".into()]) {
+    if let Frame::Bulk(bytes) = store.scripts().query(&["FUNCTION".into(), "DUMP".into()]) {
         let sources = Payload::new(&bytes, u64::MAX).and_then(|payload| payload.functions());
         for source in sources.map_err(io::Error::other)? {
             writer.write_function(&source)?;

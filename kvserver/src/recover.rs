@@ -13,8 +13,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use squall_api::limits::SessionLimits;
 use squall_kvserver_core::command::{Batch, Call};
-use squall_kvserver_core::session::SessionLimits;
 use squall_kvserver_core::state_machine::{Entry, KvStateMachine, MachineOptions, ProposalError};
 use squall_raft::RaftError;
 use squall_raft::core::types::{self, EntryKind, Index, NodeId, SnapshotMeta};

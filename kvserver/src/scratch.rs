@@ -13,17 +13,10 @@ use squall_rdb::Format;
 use squall_resp::Frame;
 use squall_script::{Engine, STACK_BYTES_MIN};
 
-use crate::features;
-
 /// Returns an empty store that follows the rules of a feature level from 5 on. Its time stays at
 /// `now_ms`, a Unix time.
 pub fn scratch_store(level: u32, limits: Limits, now_ms: u64) -> Box<dyn ScratchStore> {
-    let mut store = Store::packed(0, true);
-    store.level = level;
-    store.enable_users();
-    if level >= features::SAFEGUARDS {
-        store.enable_safeguards();
-    }
+    let store = Store::at_level(0, level);
     Box::new(Scratch { store, engine: Engine::default(), limits, now_ms })
 }
 
@@ -57,8 +50,7 @@ impl Scratch {
 impl ScratchStore for Scratch {
     fn execute(&mut self, database: u64, command: &[Bytes]) -> Result<(), String> {
         let reply = self.run(database, command).unwrap_or_else(|error| error);
-        self.store.take_changes();
-        self.store.messages.clear();
+        self.store.discard_output();
         self.store.free_cleared();
         if let Frame::Error(text) = reply { Err(text.to_string()) } else { Ok(()) }
     }
@@ -70,7 +62,7 @@ impl ScratchStore for Scratch {
     fn export(&mut self, out: &mut dyn Write) -> io::Result<()> {
         const STEP_KEYS: usize = 4096;
         while self.store.release_expiries(STEP_KEYS, self.now_ms).is_some() {
-            self.store.take_changes();
+            self.store.discard_output();
         }
         crate::export::write_store(&self.store, self.now_ms, Format::Redis74, out).map(drop)
     }

@@ -310,8 +310,6 @@ fn the_replicated_state_has_one_owner() {
     for folder in ["kvserver/core/src/state_machine", "kvserver/core/src/command"] {
         scanned.extend(sources(folder));
     }
-    let sessions = root().join("kvserver/core/src/session.rs");
-    scanned.push((sessions.clone(), code(&read(&sessions))));
     // Neither holds replicated state: a counter with one user, and a test's observer.
     let exceptions = ["store/counter.rs", "replica_tests/scripts.rs"];
     scanned.retain(|(path, _)| !exceptions.iter().any(|file| path.ends_with(file)));

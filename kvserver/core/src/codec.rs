@@ -25,6 +25,18 @@ pub fn optional(number: Option<u64>) -> u64 {
     number.map_or(0, |number| number.saturating_add(1))
 }
 
+/// Appends an optional number as a varint of its stored form.
+#[inline]
+pub(crate) fn put_optional(out: &mut impl BufMut, number: Option<u64>) {
+    put_varint(out, optional(number));
+}
+
+/// Takes an optional number off the front. The outer `None` is malformed input.
+#[inline]
+pub(crate) fn take_optional(input: &mut impl Buf) -> Option<Option<u64>> {
+    take_varint(input).map(|stored| stored.checked_sub(1))
+}
+
 /// Receives an encoding piece by piece.
 pub(crate) type Sink<'a> = dyn FnMut(&[u8]) + 'a;
 

@@ -19,10 +19,11 @@
 #[cfg_attr(not(test), macro_use)]
 extern crate alloc;
 
-pub mod acl;
 mod codec;
 pub mod command;
+mod compat;
 pub mod host;
-pub mod session;
 pub mod state_machine;
 pub mod store;
+
+pub use compat::Admission;

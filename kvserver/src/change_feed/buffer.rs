@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use squall_kvserver_core::store::{ChangeLog, Noted};
+use squall_kvserver_core::store::{ChangeLog, ChangeRef};
 
 /// A chunk is full at this size, or at an eighth of the buffer's limit.
 const CHUNK_BYTES_MAX: usize = 64 * 1024;
@@ -49,7 +49,7 @@ impl ChangeBuffer {
     }
 
     /// Appends the next change, and evicts the oldest chunks beyond the limit.
-    pub fn push(&mut self, change: Noted) {
+    pub fn push(&mut self, change: ChangeRef) {
         let chunk_bytes = CHUNK_BYTES_MAX.min(self.bytes_max / 8);
         if self.chunks.back().is_none_or(|chunk| chunk.bytes >= chunk_bytes) {
             // The change that crosses the limit usually fits into the extra capacity.
@@ -69,7 +69,7 @@ impl ChangeBuffer {
     }
 
     /// Returns the changes after `seen`, which is at least [`Self::first_after`].
-    pub fn after(&self, seen: u64) -> impl Iterator<Item = (u64, Noted<'_>)> {
+    pub fn after(&self, seen: u64) -> impl Iterator<Item = (u64, ChangeRef<'_>)> {
         let first = self.chunks.partition_point(|chunk| chunk.after <= seen).saturating_sub(1);
         let entries = self
             .chunks

@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use squall_kvserver_core::store::{Change, Noted};
+use squall_kvserver_core::store::{Change, ChangeRef};
 
 use self::buffer::ChangeBuffer;
 use crate::lock;
@@ -128,7 +128,7 @@ impl ChangeFeed {
         self.record_noted(Vec::from_iter(changes).iter().map(|change| (&change.kind).into()));
     }
 
-    pub(crate) fn record_noted<'a>(&self, changes: impl Iterator<Item = Noted<'a>>) {
+    pub(crate) fn record_noted<'a>(&self, changes: impl Iterator<Item = ChangeRef<'a>>) {
         let mut state = lock(&self.state);
         for change in changes {
             let matches = |watcher: &mut Watcher| watcher.filter.matches(change.key());

@@ -54,5 +54,6 @@ pub mod state_machine {
 pub mod session {
     pub use squall_api::SessionError;
     pub use squall_api::limits::SessionLimits;
-    pub use squall_kvserver_core::session::{Admission, Sessions};
+    pub use squall_kvserver_core::Admission;
+    pub use squall_kvserver_core::state_machine::sessions::Sessions;
 }

@@ -12,9 +12,11 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use squall_kvserver_core::acl::{DEFAULT_USER, Limit, PasswordHash, User, Users, hash_password};
 use squall_kvserver_core::command::prelude::*;
 use squall_kvserver_core::command::{Call, flag};
+use squall_kvserver_core::store::users::{
+    DEFAULT_USER, Limit, PasswordHash, User, Users, hash_password,
+};
 
 use super::clients::Client;
 use super::local::acl::DenialLog;
@@ -181,8 +183,8 @@ impl Connection<'_> {
         let user = users.get(name).filter(|user| user.accepts(password.as_ref()));
         let user = user.ok_or(if password.is_some() { WRONG_PASSWORD } else { NO_AUTH })?;
         let meter = meters.entry(user.name.clone()).or_default();
-        let is_full =
-            (1..Arc::strong_count(meter) as u64).contains(&user.limit(Limit::Connections));
+        let is_full = (1..Arc::strong_count(meter) as u64)
+            .contains(&user.limit(Limit::Connections).unwrap_or(0));
         let is_counted = self.meter.as_ref().is_some_and(|own| Arc::ptr_eq(own, meter));
         ensure!(is_counted || !is_full, meter.refuse(user, Limit::Connections));
         (self.user, self.users_version) = (user.clone(), users.version);
@@ -234,7 +236,10 @@ impl Connection<'_> {
         let newer =
             self.while_connected(|cluster, _, is_wanted| cluster.users_after(known, is_wanted))?;
         if let Some(encoded) = &newer {
-            hub.offer_users(&Users::decode(encoded).ok_or(Frame::error("ERR unreadable users"))?);
+            hub.offer_users(
+                &squall_kvserver_core::command::acl::decode_users(encoded)
+                    .ok_or(Frame::error("ERR unreadable users"))?,
+            );
         }
         let (access, users) = (&hub.access, lock(&hub.access.users));
         let until_ms = access.to_ms(started) + CONFIRMATION_MS;
@@ -278,7 +283,7 @@ impl Connection<'_> {
         }
         self.permit(call, if self.transaction.is_queueing() { "multi" } else { "toplevel" })?;
         // Without its MULTI or DISCARD, a pipeline would mean something else.
-        if self.user.limit(Limit::Requests) | self.user.limit(Limit::Bytes) != 0
+        if (self.user.limit(Limit::Requests).is_some() || self.user.limit(Limit::Bytes).is_some())
             && !matches!(
                 call.spec.name,
                 "multi" | "exec" | "discard" | "watch" | "unwatch" | "select" | "client|caching"
@@ -296,7 +301,12 @@ impl Connection<'_> {
     #[inline]
     pub(super) fn permit(&self, call: &Call, context: &'static str) -> Parsed<()> {
         self.user.permit(call).map_err(|denial| {
-            self.front.hub.log_denial(&self.client, &self.user.name, denial.subject(), context);
+            self.front.hub.log_denial(
+                &self.client,
+                &self.user.name,
+                (denial.reason(), denial.object()),
+                context,
+            );
             denial.reply()
         })
     }

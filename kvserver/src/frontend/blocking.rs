@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use squall_kvserver_core::command::prelude::*;
 use squall_kvserver_core::command::{Batch, Call, PENDING, Waiting, detach_receipt};
-use squall_kvserver_core::session::NOT_KEPT;
+use squall_kvserver_core::state_machine::sessions::NOT_KEPT;
 use squall_raft::planted::{PlantedBug, planted};
 
 use super::local::client::Replies;

@@ -71,7 +71,9 @@ pub(super) struct ClientState {
 
 impl ClientState {
     pub fn user(&self) -> &[u8] {
-        self.login.as_ref().map_or(squall_kvserver_core::acl::DEFAULT_USER, |login| &login.user)
+        self.login
+            .as_ref()
+            .map_or(squall_kvserver_core::store::users::DEFAULT_USER, |login| &login.user)
     }
 }
 

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use squall_kvserver_core::acl::{Limit, User};
 use squall_kvserver_core::command::prelude::*;
 use squall_kvserver_core::command::{self, Batch, Call, Caller, Local, PENDING, Spec, flag};
+use squall_kvserver_core::store::users::{Limit, User};
 
 use super::access::NO_AUTH;
 use super::clients::Client;
@@ -356,7 +356,8 @@ impl<'a> Connection<'a> {
     }
 
     pub(super) fn batch(&self, calls: Vec<Call>) -> Batch {
-        let is_checked = (self.user.limit(Limit::Memory) > 0 && !calls.iter().all(Call::is_query))
+        let is_checked = (self.user.limit(Limit::Memory).is_some()
+            && !calls.iter().all(Call::is_query))
             || (!self.user.is_unrestricted()
                 && calls.iter().flat_map(Call::all).any(|call| call.spec.has(flag::LUA)));
         let caller = (is_checked || self.caching.is_on()).then(|| {
@@ -494,7 +495,8 @@ impl<'a> Connection<'a> {
     }
 
     fn write(&mut self, frame: Frame) {
-        if let Some(meter) = self.meter.as_ref().filter(|_| self.user.limit(Limit::Bytes) > 0) {
+        if let Some(meter) = self.meter.as_ref().filter(|_| self.user.limit(Limit::Bytes).is_some())
+        {
             meter.charge_reply(frame.encoded_bytes_min());
         }
         if self.meter.is_none() {

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use squall_kvserver_core::acl::{Denial, Limit, Users};
+use squall_kvserver_core::command::acl::Denial;
 use squall_kvserver_core::command::prelude::*;
 use squall_kvserver_core::command::{Call, Caller, Owner, ScriptObserver, Spec, Topic};
 use squall_kvserver_core::state_machine::Wakeup;
+use squall_kvserver_core::store::users::Limit;
 use squall_kvserver_core::store::{Message, Store};
 
 use super::Clients;
@@ -127,7 +128,7 @@ impl Hub {
     /// Follows the replicated users and settings.
     #[inline]
     pub fn follow(&self, store: &Store) {
-        self.offer_users(&store.users);
+        self.offer_users(store.users());
         self.key_use.adapt(store);
     }
 
@@ -169,7 +170,9 @@ impl Hub {
             (b"use", [Bulk(key)]) => {
                 return Some(Frame::array(<[_; 2]>::from(self.key_use.of(key))));
             }
-            (b"users", [Bulk(users)]) => self.offer_users(&Users::decode(users)?),
+            (b"users", [Bulk(users)]) => {
+                self.offer_users(&squall_kvserver_core::command::acl::decode_users(users)?)
+            }
             (b"applied", []) => return Some(self.applied_index.load(Relaxed).into()),
             (b"monitors", []) => return Some(subscribers().monitors.len().into()),
             (b"monitor", [Integer(duration_ms)]) => self.extend(&self.monitored, *duration_ms),
@@ -193,7 +196,9 @@ impl ScriptObserver for Hub {
             return;
         };
         match denial {
-            Some(denial) => self.log_denial(&client, &caller.user, denial.subject(), "lua"),
+            Some(denial) => {
+                self.log_denial(&client, &caller.user, (denial.reason(), denial.object()), "lua")
+            }
             None => self.access.count_refusal(&caller.user, Limit::Memory.name()),
         }
     }

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use squall_kvserver_core::command::{Call, KeySpec, Random, Search, flag};
-use squall_kvserver_core::store::{Rank, Store};
+use squall_kvserver_core::store::{EvictionOrder, Store};
 
 const CELLS_MIN: usize = 4096;
 const GROWTH: usize = 4;
@@ -55,9 +55,9 @@ impl KeyUse {
     /// Grows the table with a store that evicts by use. Only the applier calls this.
     #[inline]
     pub fn adapt(&self, store: &Store) {
-        let rank = store.settings.eviction().map(|policy| policy.rank);
-        self.counts.store(rank == Some(Rank::Lfu), Relaxed);
-        let decides_eviction = matches!(rank, Some(Rank::Lru | Rank::Lfu));
+        let rank = store.settings().eviction().map(|policy| policy.order);
+        self.counts.store(rank == Some(EvictionOrder::Lfu), Relaxed);
+        let decides_eviction = matches!(rank, Some(EvictionOrder::Lru | EvictionOrder::Lfu));
         self.decides_eviction.store(decides_eviction, Relaxed);
         if decides_eviction
             && let (old, next) = (self.table(), self.current.load(Relaxed) + 1)

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Instant;
 
-use squall_kvserver_core::acl::{Limit, User};
 use squall_kvserver_core::command::prelude::*;
+use squall_kvserver_core::store::users::{Limit, User};
 
 use crate::lock;
 
@@ -41,7 +41,7 @@ impl Meter {
     /// Counts a refusal and returns its reply.
     pub fn refuse(&self, user: &User, limit: Limit) -> Frame {
         self.count_refusal(limit.name());
-        let (name, value) = (limit.name(), user.limit(limit));
+        let (name, value) = (limit.name(), user.limit(limit).unwrap_or(0));
         error!("LIMIT user '{}' is at its limit {name}={value} on this node", text(&user.name))
     }
 
@@ -49,7 +49,10 @@ impl Meter {
     pub fn take(&self, user: &User, amounts: [usize; 2]) -> Parsed<()> {
         let (mut buckets, now) = (lock(&self.buckets), Instant::now());
         for (bucket, limit) in buckets.iter_mut().zip([Limit::Requests, Limit::Bytes]) {
-            ensure!(bucket.has_space(user.limit(limit), now), self.refuse(user, limit));
+            ensure!(
+                bucket.has_space(user.limit(limit).unwrap_or(0), now),
+                self.refuse(user, limit)
+            );
         }
         buckets.iter_mut().zip(amounts).for_each(|(bucket, amount)| bucket.level += amount as f64);
         Ok(())

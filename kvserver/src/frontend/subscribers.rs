@@ -80,13 +80,17 @@ impl Subscribers {
     }
 
     /// Lists the clients with a subscription that their user does not allow.
-    pub fn forbidden(&self, users: &squall_kvserver_core::acl::Users) -> Vec<Arc<Client>> {
+    pub fn forbidden(&self, users: &squall_kvserver_core::store::users::Users) -> Vec<Arc<Client>> {
         let mut clients = Vec::new();
         for (topic, names) in Topic::ALL.into_iter().zip(&self.topics) {
             for (name, audience) in paced(names) {
                 for (client, _) in audience.values() {
                     let user = users.resolve(client.state().user());
-                    if !user.may_subscribe(name, topic == Topic::Pattern) {
+                    let is_allowed = match topic {
+                        Topic::Pattern => user.may_psubscribe(name),
+                        _ => user.may_subscribe(name),
+                    };
+                    if !is_allowed {
                         clients.push(Arc::clone(client));
                     }
                 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use squall_api::limits::Limits;
+use squall_api::limits::SessionLimits;
 use squall_kvserver_core::command;
-use squall_kvserver_core::session::SessionLimits;
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, Proposal};
 use squall_resp::Reply;
 

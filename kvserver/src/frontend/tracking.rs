@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use squall_hook::spawn_named;
-use squall_kvserver_core::acl::Users;
 use squall_kvserver_core::command::prelude::*;
 use squall_kvserver_core::command::{Batch, Call, Caller};
 use squall_kvserver_core::store::Store;
+use squall_kvserver_core::store::users::Users;
 
 use super::clients::Client;
 use super::{ClientSession, Cluster, Hub};
@@ -189,11 +189,12 @@ impl Hub {
 
     fn replay(&self, store: &Store, caller: Option<u64>, is_sole_writer: bool) {
         let (mut table, mut changed) = (self.tracking.lock(), BTreeMap::new());
-        let mut reads = paced(&store.reads).filter_map(|read| Some((read, caller?))).peekable();
+        let mut reads =
+            paced(store.tracked_reads()).filter_map(|read| Some((read, caller?))).peekable();
         let mut is_flushed = false;
-        for (at, change) in paced(store.changes.iter()).enumerate() {
-            while let Some(((_, key), id)) = reads.next_if(|((before, _), _)| *before <= at) {
-                table.remember(key, id);
+        for (at, change) in paced(store.changes().iter()).enumerate() {
+            while let Some((read, id)) = reads.next_if(|(read, _)| read.changes_before <= at) {
+                table.remember(&read.key, id);
             }
             let Some(key) = change.key().map(Bytes::copy_from_slice) else {
                 table.forget_keys();
@@ -207,11 +208,11 @@ impl Hub {
                 *only = only.and(writer);
             }
         }
-        reads.for_each(|((_, key), id)| table.remember(key, id));
+        reads.for_each(|(read, id)| table.remember(&read.key, id));
         if is_flushed {
             table.invalidate_all();
         } else if !changed.is_empty() {
-            table.broadcast(&changed, &store.users);
+            table.broadcast(&changed, store.users());
         }
     }
 

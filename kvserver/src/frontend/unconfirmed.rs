@@ -7,9 +7,9 @@
 
 use std::time::Instant;
 
-use squall_kvserver_core::acl::{DEFAULT_USER, Users};
 use squall_kvserver_core::command::prelude::*;
 use squall_kvserver_core::command::{Call, flag};
+use squall_kvserver_core::store::users::{DEFAULT_USER, Users};
 
 use super::{Connection, Hub};
 

@@ -133,7 +133,7 @@ impl Write for Sum {
 
 #[cfg(test)]
 mod tests {
-    use squall_kvserver_core::session::SessionLimits;
+    use squall_api::limits::SessionLimits;
     use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, Proposal};
 
     use super::*;

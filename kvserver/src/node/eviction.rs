@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use squall_client::execute::{ExecuteFailure, Request};
 use squall_kvserver_core::command::{Batch, Call, Random};
-use squall_kvserver_core::store::Rank;
+use squall_kvserver_core::store::EvictionOrder;
 use squall_resp::Frame::{self, Array, Bulk, Integer};
 use squall_resp::array;
 
@@ -59,7 +59,7 @@ impl Executor {
         let (started, broadcast) = (Instant::now(), crate::lock(&self.evictor.0));
         while let excess @ 1.. = self.excess_bytes() {
             let wanted_bytes = excess + self.gauges.store_bytes() / HEADROOM_DIVISOR;
-            if !self.evict_once(wanted_bytes, policy.rank, &broadcast)? {
+            if !self.evict_once(wanted_bytes, policy.order, &broadcast)? {
                 return Ok(false);
             }
             if started.elapsed() >= DURATION_MAX {
@@ -72,7 +72,7 @@ impl Executor {
     fn evict_once(
         &self,
         mut wanted_bytes: u64,
-        rank: Rank,
+        rank: EvictionOrder,
         broadcast: &Broadcast,
     ) -> Result<bool, ExecuteFailure> {
         let stats = self.gauges.stats();
@@ -80,16 +80,16 @@ impl Executor {
         let count = victims.clamp(16, VICTIMS_MAX) as usize * CANDIDATES_PER_VICTIM;
         let sample = self.run_internal(Call::internal("sample", [count.to_string().into()]))?;
         let mut candidates: Vec<_> = sample.iter().flat_map(items).filter_map(candidate).collect();
-        if matches!(rank, Rank::Lru | Rank::Lfu) {
+        if matches!(rank, EvictionOrder::Lru | EvictionOrder::Lfu) {
             self.collect_use(&mut candidates, broadcast);
         }
         let mut random = Random(stats.log_time_ms ^ stats.store_bytes);
         candidates.sort_by_cached_key(|candidate| {
             let warmth = match rank {
-                Rank::Lru => (0, !candidate.idle_ms),
-                Rank::Lfu => (candidate.frequency, !candidate.idle_ms),
-                Rank::Ttl => (0, candidate.expiry_ms),
-                Rank::Random => (0, 0),
+                EvictionOrder::Lru => (0, !candidate.idle_ms),
+                EvictionOrder::Lfu => (candidate.frequency, !candidate.idle_ms),
+                EvictionOrder::Ttl => (0, candidate.expiry_ms),
+                EvictionOrder::Random => (0, 0),
             };
             (warmth, random.next_u64())
         });

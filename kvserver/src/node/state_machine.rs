@@ -152,7 +152,8 @@ impl Gauges {
         if presence.1 != term || presence.0 != *owners {
             *presence = (owners.clone(), term);
         }
-        self.memory_bytes_max.store(store.settings.get(Setting::MemoryBytesMax), Ordering::Relaxed);
+        self.memory_bytes_max
+            .store(store.settings().get(Setting::MemoryBytesMax), Ordering::Relaxed);
         let stats = machine.stored_stats();
         self.skew_ms.store(machine.skew_ms(), Ordering::Relaxed);
         self.keys.store(stats.keys, Ordering::Relaxed);
@@ -216,7 +217,7 @@ impl ReplicatedMachine {
             std::thread::yield_now();
         }
         let result = offload_if(cost >= LONG_COST, || commands(self));
-        if let panics @ 1.. = self.machine.store().panics.take() {
+        if let panics @ 1.. = self.machine.store().take_panics() {
             self.gauges.panics.fetch_add(panics, Ordering::Relaxed);
         }
         result

@@ -113,7 +113,7 @@ pub fn bitcount(args: &[Bytes]) -> Parsed<impl Query> {
         };
         let unit = if start < 0 && stop < start { 8 } else { unit(args.get(4))? };
         let [before, bytes, after] = align(substring(start, stop, string.len() * 8 / unit), unit);
-        db.store.visits.add_bytes(bytes.len());
+        db.store.work.add_bytes(bytes.len());
         let whole: usize = offload_if(bytes.len() >= LONG_BYTES, || {
             string[bytes].iter().map(|byte| byte.count_ones() as usize).sum()
         });
@@ -141,7 +141,7 @@ pub fn bitpos(args: &[Bytes]) -> Parsed<impl Query> {
         let first = bytes.start;
         let byte =
             offload_if(bytes.len() >= LONG_BYTES, || bytes.find(|at| string[*at] != skipped));
-        db.store.visits.add_bytes(byte.unwrap_or(bytes.end) - first);
+        db.store.work.add_bytes(byte.unwrap_or(bytes.end) - first);
         let mut candidates =
             before.chain(byte.map_or(after, |at| at * 8..at * 8 + 8)).chain(padding);
         Ok(candidates.find(|at| bit(string, *at) == wanted).map_or(Frame::Integer(-1), Frame::from))
@@ -172,7 +172,7 @@ pub fn bitop(args: &[Bytes]) -> Parsed<impl Update> {
         let sources: Vec<&[u8]> =
             args[3..].iter().map(|key| db.read().bytes(key)).collect::<Result<_, _>>()?;
         let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
-        db.store.visits.add_bytes(length * sources.len());
+        db.store.work.add_bytes(length * sources.len());
         let result = offload_if(length * sources.len() >= LONG_BYTES, || {
             let mut result = vec![initial; length];
             sources.iter().for_each(|source| combine(&mut result, source));

@@ -8,8 +8,8 @@ use super::collection::{REPEATED_BYTES_MAX, TOO_LARGE};
 use super::context::Blocking;
 use super::prelude::*;
 use super::{Call, flag};
-use crate::acl::Limit;
 use crate::store::Store;
+use crate::store::users::Limit;
 
 /// Beyond this size of replies and writes, the rest of a pipeline runs as another request.
 pub(crate) const PIPELINE_BYTES_MAX: usize = 4 << 20;
@@ -69,7 +69,7 @@ impl Budget {
             let own = RESERVE_BYTES + STORED_PER_ARGUMENT_BYTE * argument_bytes() as u64;
             limit.max(store.counted_bytes()).saturating_add(limit).saturating_add(own)
         };
-        store.has_safeguards.then(|| Self {
+        store.has_safeguards().then(|| Self {
             reply_bytes: 0,
             written_bytes: 0,
             logged_bytes: store.changes.bytes(),
@@ -163,7 +163,7 @@ impl Writer<'_> {
     /// Refuses `added_bytes` beyond twice the limit of the caller's user.
     pub fn check_quota(&self, added_bytes: usize) -> Parsed<()> {
         let Some((limit, name)) = self.quota() else { return Ok(()) };
-        let bytes = self.store.bytes_of(name) + added_bytes as u64;
+        let bytes = self.store.user_bytes(name) + added_bytes as u64;
         ensure!(
             bytes <= limit.saturating_mul(2),
             self.refused_for_quota(error!(
@@ -185,6 +185,6 @@ impl Writer<'_> {
     /// Returns the caller's limit on memory and its user's name.
     fn quota(&self) -> Option<(u64, &[u8])> {
         let (_, user) = self.budget.as_ref().and(self.caller)?;
-        Some((user.limit(Limit::Memory), &*user.name)).filter(|(limit, _)| *limit > 0)
+        Some((user.limit(Limit::Memory)?, &user.name))
     }
 }

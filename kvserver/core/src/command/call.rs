@@ -174,7 +174,7 @@ impl Call {
             db.note_reads(self.keys());
         }
         match self.spec.action.update {
-            _ if self.spec.level > db.store.level => unknown_command(&self.args),
+            _ if self.spec.level > db.store.level() => unknown_command(&self.args),
             _ if self.is_transaction() => transaction::run(db, self).unwrap_or_else(|error| error),
             Some(update) => {
                 // Lua needs the stack of the applier, and pauses by itself.
@@ -190,7 +190,7 @@ impl Call {
     fn reply(&self, outcome: Option<Outcome>, store: &Store) -> Frame {
         match outcome {
             Some(Ok(reply) | Err(reply)) => reply,
-            None => store.panics.reply(self.spec.name),
+            None => panics::reply(store, self.spec.name),
         }
     }
 }

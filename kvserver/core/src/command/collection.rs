@@ -96,7 +96,7 @@ pub fn scan<T: Typed>(args: &[Bytes], page: fn(&T, &Scan) -> (u64, Frame)) -> Pa
             return Ok(array!["0", Frame::EMPTY]);
         };
         let scan = Scan::parse(&args[2..], Some(T::TYPE))?;
-        db.store.visits.add(scan.count.min(collection.len()));
+        db.store.work.add_elements(scan.count.min(collection.len()));
         let (cursor, items) = page(&collection, &scan);
         Ok(array![cursor.to_string(), items])
     })

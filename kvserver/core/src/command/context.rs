@@ -10,8 +10,9 @@ use squall_script::Engine;
 use super::Caller;
 use super::budget::Budget;
 use super::prelude::*;
-use crate::acl::{Denial, Limit, User};
+use crate::command::acl::Denial;
 use crate::store::types::Typed;
+use crate::store::users::{Limit, User};
 use crate::store::{Database, Store, WrongType};
 
 impl From<WrongType> for Frame {
@@ -79,7 +80,7 @@ impl<'a> Reader<'a> {
     /// Whether a command would produce too much by repeating what is stored. The bounds that use
     /// this came with [`SAFEGUARDS`](squall_api::features::SAFEGUARDS).
     pub fn is_excessive(&self, bytes: usize) -> bool {
-        bytes > super::collection::REPEATED_BYTES_MAX && self.store.has_safeguards
+        bytes > super::collection::REPEATED_BYTES_MAX && self.store.has_safeguards()
     }
 
     pub fn setting(&self, setting: Setting) -> usize {
@@ -178,14 +179,17 @@ impl<'a> Writer<'a> {
 
     /// Records reads for `CLIENT TRACKING`.
     pub fn note_reads<'k>(&mut self, keys: impl Iterator<Item = &'k Bytes>) {
-        let changes = self.store.changes.len();
-        self.store.reads.extend(keys.map(|key| (changes, key.clone())));
+        let changes_before = self.store.changes.len();
+        self.store
+            .tracked_reads
+            .extend(keys.map(|key| crate::store::TrackedRead { changes_before, key: key.clone() }));
     }
 
     /// Returns the error for growth if the caller's user has over `factor` times its memory limit.
     pub fn quota_refusal(&self, factor: u64) -> Option<Frame> {
         let (_, user) = self.caller?;
-        let (bytes, limit) = (self.store.bytes_of(&user.name), user.limit(Limit::Memory));
+        let (bytes, limit) =
+            (self.store.user_bytes(&user.name), user.limit(Limit::Memory).unwrap_or(0));
         let name = text(&user.name);
         (bytes > limit.saturating_mul(factor))
             .then(|| error!("OOM user '{name}' has {bytes} bytes, beyond its limit memory={limit}"))

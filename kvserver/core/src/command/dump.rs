@@ -146,7 +146,7 @@ impl Destination<'_, '_> {
         let mut value: T = self.db.read().empty();
         loader.load(payload, &mut value)?;
         let value: Collection = value.into();
-        if self.has_expired() || value.is_void() {
+        if self.has_expired() || value.removes_key() {
             self.db.delete(self.key);
         } else {
             self.db.store.set_restored(self.key, &value, self.expiry_ms);

@@ -2,7 +2,7 @@
 //! between the two steps (`node/eviction.rs`). Clients cannot send these commands.
 
 use super::prelude::*;
-use crate::store::{Database, Rank};
+use crate::store::{Database, EvictionOrder};
 
 /// Neighbours in the store's order are unrelated, so a sample consists of short runs.
 const RUN_KEYS: usize = 8;
@@ -15,18 +15,18 @@ pub fn sample(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |mut db: Reader| {
         let Some(policy) = db.store.settings.eviction() else { return Ok(Frame::EMPTY) };
         let eligible = |database: &Database| {
-            if policy.is_volatile { database.counts().1 } else { database.counts().0 }
+            if policy.is_volatile { database.expiring_len() } else { database.stored_len() }
         };
         let total: usize = db.store.used_databases().iter().map(eligible).sum();
         let mut candidates = Vec::new();
         for (index, database) in db.store.used_databases().iter().enumerate() {
-            let share = match policy.rank {
-                Rank::Ttl => wanted,
+            let share = match policy.order {
+                EvictionOrder::Ttl => wanted,
                 _ => (wanted * eligible(database)).div_ceil(total.max(1)),
             };
             let (share, mut found) =
                 (share.min(eligible(database)), alloc::collections::BTreeMap::new());
-            for _ in (0..share.div_ceil(RUN_KEYS)).filter(|_| policy.rank != Rank::Ttl) {
+            for _ in (0..share.div_ceil(RUN_KEYS)).filter(|_| policy.order != EvictionOrder::Ttl) {
                 let run = database.random_run(db.random.next_u64()).take(RUN_KEYS * SKIPPED_MAX);
                 let run =
                     run.filter(|record| !policy.is_volatile || record.expires_at_ms().is_some());

@@ -3,6 +3,7 @@
 use super::geohash::{LATITUDE_MAX, Point, Shape};
 use super::prelude::*;
 use super::sorted_set::{self, Add};
+use crate::store::types::Direction;
 use crate::store::types::SortedSet;
 
 fn point(args: &[Bytes]) -> Parsed<Point> {
@@ -195,12 +196,12 @@ impl<'a> Search<'a> {
         let Some(((centre, _), (shape, unit))) = self.centre.zip(self.shape) else {
             return Vec::new();
         };
-        let rank = |score: u64| set.count_below_score(score as f64, false);
+        let rank = |score: u64| set.count_below_score(score as f64);
         let count = self.count.unwrap_or(usize::MAX);
         let candidates = shape
             .cover(centre)
             .into_iter()
-            .flat_map(|cell| set.range(rank(cell.start)..rank(cell.end), false));
+            .flat_map(|cell| set.range(rank(cell.start)..rank(cell.end), Direction::Forward));
         let mut visited = 0;
         let found = candidates.filter_map(|(member, score)| {
             visited += 1;
@@ -208,7 +209,7 @@ impl<'a> Search<'a> {
         });
         let mut found: Vec<Found> =
             found.take(if self.takes_any { count } else { usize::MAX }).collect();
-        db.store.visits.add(visited);
+        db.store.work.add_elements(visited);
         if self.is_descending.is_some() || (self.count.is_some() && !self.takes_any) {
             let sign = if self.is_descending == Some(true) { -1.0 } else { 1.0 };
             offload_if(found.len() >= LONG_COST, || {

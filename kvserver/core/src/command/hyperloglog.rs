@@ -170,7 +170,7 @@ pub fn pfadd(args: &[Bytes]) -> Parsed<impl Update> {
         {
             return Ok(false.into());
         }
-        db.store.visits.add_bytes(stored.map_or(0, |(_, registers)| registers.len()));
+        db.store.work.add_bytes(stored.map_or(0, |(_, registers)| registers.len()));
         let mut sketch = Sketch::union(db.read(), &args[1..2])?;
         let is_changed =
             located.filter(|register| sketch.raise(*register)).count() > 0 || stored.is_none();

@@ -24,14 +24,14 @@ pub fn type_of(args: &[Bytes]) -> Parsed<impl Query> {
 /// Returns how many expired records a search may have to skip.
 pub fn skipped_max(db: Reader) -> usize {
     if db.database.next_expiry_ms().is_some_and(|at_ms| at_ms <= db.now_ms) {
-        db.database.counts().1
+        db.database.expiring_len()
     } else {
         0
     }
 }
 
 fn page(db: Reader, scan: &Scan) -> (u64, Frame) {
-    let records = db.database.counts().0;
+    let records = db.database.stored_len();
     // Matching can take the product of the lengths of pattern and key.
     let record_cost = 1 + db.database.bytes() as usize / records.max(1) / 256;
     let pattern_bytes = scan.pattern.map_or(0, <[u8]>::len);
@@ -47,7 +47,7 @@ fn page(db: Reader, scan: &Scan) -> (u64, Frame) {
 pub fn scan(args: &[Bytes]) -> Parsed<impl Query> {
     let scan = Scan::parse(&args[1..], None)?;
     Ok(move |db: Reader| {
-        db.store.visits.add(scan.count.min(db.database.counts().0));
+        db.store.work.add_elements(scan.count.min(db.database.stored_len()));
         let (cursor, keys) = page(db, &scan);
         Ok(array![cursor.to_string(), keys])
     })

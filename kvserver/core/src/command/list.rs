@@ -8,6 +8,7 @@ use super::collection::{self, Queue, edit};
 use super::context::Blocking;
 use super::prelude::*;
 use super::put_back::Place;
+use crate::store::types::Direction;
 use crate::store::types::{End, List};
 
 pub(super) const PUSH_EVENTS: [&str; 2] = ["lpush", "rpush"];
@@ -18,7 +19,7 @@ impl Queue for List {
 
     fn pop(&mut self, end: End, count: usize) -> Vec<Frame> {
         let ranks = end.ranks(count, self.len());
-        let popped = self.range(ranks.clone(), end == End::Right).map(Frame::bulk).collect();
+        let popped = self.range(ranks.clone(), end.inwards()).map(Frame::bulk).collect();
         self.remove(ranks);
         popped
     }
@@ -77,7 +78,7 @@ pub fn lrange(args: &[Bytes]) -> Parsed<impl Query> {
     let (start, stop) = (integer(&args[2])?, integer(&args[3])?);
     Ok(move |db: Reader| {
         let list = db.get::<List>(&args[1])?;
-        Ok(Frame::bulks(list.range(ranks(start, stop, list.len()), false)))
+        Ok(Frame::bulks(list.range(ranks(start, stop, list.len()), Direction::Forward)))
     })
 }
 
@@ -133,7 +134,7 @@ fn search(
     Ok(move |db: &mut Writer| {
         let visited = Cell::new(0);
         let reply = db.edit(key, event, |list| change(list, &visited));
-        db.store.visits.add(visited.get());
+        db.store.work.add_elements(visited.get());
         reply?
     })
 }
@@ -146,7 +147,8 @@ pub(super) fn positions(
     inspected: usize,
     visited: &Cell<usize>,
 ) -> impl Iterator<Item = usize> {
-    let elements = list.range(0..list.len(), is_reverse).take(inspected).enumerate();
+    let elements =
+        list.range(0..list.len(), Direction::reverse_if(is_reverse)).take(inspected).enumerate();
     let elements = elements.inspect(move |(index, _)| visited.set(index + 1));
     let found = elements.filter(move |(_, other)| *other == element);
     found.map(move |(index, _)| if is_reverse { list.len() - 1 - index } else { index })
@@ -193,7 +195,7 @@ pub fn lpos(args: &[Bytes]) -> Parsed<impl Query> {
             None => found.next().into(),
             Some(count) => Frame::array(found.take(or_all(count))),
         };
-        db.store.visits.add(visited.get());
+        db.store.work.add_elements(visited.get());
         Ok(reply)
     })
 }

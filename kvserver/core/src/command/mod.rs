@@ -8,6 +8,7 @@
 //! A command that can take long lets consensus continue. The iterators of collections and
 //! `paced` yield; other long work runs in `offload_if`.
 
+pub mod acl;
 mod batch;
 mod bitmap;
 pub mod budget;
@@ -58,7 +59,6 @@ pub(crate) use context::Blocking;
 pub use context::{Random, ScriptObserver, Wait};
 pub use local::{Local, Topic};
 pub use object::example;
-pub(crate) use panics::Panics;
 use prelude::{Bytes, Frame, Protocol, Reader, Writer, error};
 pub(crate) use put_back::attach_receipt;
 pub use put_back::detach_receipt;

@@ -1,7 +1,7 @@
 //! The commands that describe how values are stored: `OBJECT`, `MEMORY USAGE` and `DEBUG`.
 
 use super::prelude::*;
-use crate::store::Rank;
+use crate::store::EvictionOrder;
 use crate::store::hash::siphash_1_3;
 use crate::store::types::{Hash, Set, SortedSet};
 
@@ -50,8 +50,8 @@ pub fn encoding(args: &[Bytes]) -> Parsed<impl Query> {
 pub fn refcount(args: &[Bytes]) -> Parsed<impl Query> {
     Ok(move |db: Reader| {
         let number = db.bytes(&args[2]).ok().and_then(parse_integer);
-        let rank = db.store.settings.eviction().map(|policy| policy.rank);
-        let is_shared = !matches!(rank, Some(Rank::Lru | Rank::Lfu))
+        let rank = db.store.settings.eviction().map(|policy| policy.order);
+        let is_shared = !matches!(rank, Some(EvictionOrder::Lru | EvictionOrder::Lfu))
             && number.is_some_and(|number| (0..SHARED_INTEGERS).contains(&number));
         Ok(db.record(&args[2]).map(|_| if is_shared { i64::from(i32::MAX) } else { 1 }).into())
     })
@@ -120,7 +120,8 @@ pub fn digest(_: &[Bytes]) -> Parsed<impl Query> {
 
 pub fn reload(_: &[Bytes]) -> Parsed<impl Update> {
     Ok(|db: &mut Writer| {
-        offload_if(true, || db.store.reload()).map_err(|error| error!("ERR {error}"))?;
+        offload_if(true, || db.store.reload(super::acl::find_commands))
+            .map_err(|error| error!("ERR {error}"))?;
         Ok(Frame::OK)
     })
 }

@@ -8,29 +8,17 @@ use core::panic::AssertUnwindSafe;
 
 use super::prelude::*;
 use crate::host::catch_unwind;
-use crate::store::Counter;
+use crate::store::Store;
 
-/// Counts the panics on this node. Not part of the state.
-#[derive(Debug, Default)]
-pub struct Panics(Counter);
-
-impl Panics {
-    /// Returns how many there were since the last call.
-    #[inline]
-    pub fn take(&self) -> u64 {
-        self.0.take() as u64
-    }
-
-    /// Reports a panic of [`catch`], and returns the reply. The panic hook has logged the cause.
-    #[cold]
-    pub(super) fn reply(&self, command: &str) -> Frame {
-        self.0.add(1);
-        log::error!(
-            "command '{command}' panicked and got an error reply; the node continues. Please \
-             report this bug with the lines above, and run `kvctl check`"
-        );
-        error!("ERR internal error in '{command}': the command may have been executed in part")
-    }
+/// Reports a panic of [`catch`], and returns the reply. The panic hook has logged the cause.
+#[cold]
+pub(super) fn reply(store: &Store, command: &str) -> Frame {
+    store.panics.add(1);
+    log::error!(
+        "command '{command}' panicked and got an error reply; the node continues. Please report \
+         this bug with the lines above, and run `kvctl check`"
+    );
+    error!("ERR internal error in '{command}': the command may have been executed in part")
 }
 
 /// Returns `None` if `command` panics.
@@ -67,7 +55,7 @@ mod tests {
         let proposal = Proposal::raise(LEVEL, 1).map(|_| batch);
         let entry = Entry { proposal, is_full: false, memory_bytes_max: 0 };
 
-        let failure = Panics::default().reply("faulty");
+        let failure = reply(&Store::at_level(1, LEVEL), "faulty");
         assert_eq!(
             machine.apply_entry(&entry, (1, 1), None).unwrap(),
             [failure.clone(), Frame::Integer(1), array![failure.clone(), 2_i64]]
@@ -75,6 +63,6 @@ mod tests {
         let calls = vec![read, Call::of("get", &["count".into()])];
         let reads = Batch { calls, ..Batch::default() };
         assert_eq!(machine.query_batch(1, &reads, &mut Random(0)), [failure, "2".into()]);
-        assert_eq!(machine.store().panics.take(), 3);
+        assert_eq!(machine.store().take_panics(), 3);
     }
 }

@@ -18,8 +18,9 @@ pub use super::LONG_COST;
 pub(crate) use super::context::Reader;
 pub use super::context::Writer;
 pub use crate::host::{offload_if, paced};
+pub(crate) use crate::store::Event;
 pub(crate) use crate::store::types::{Contents, Type};
-pub use crate::store::{Event, Record, Setting};
+pub use crate::store::{Record, Setting};
 
 /// A value, or the error reply.
 pub type Parsed<T> = Result<T, Frame>;

@@ -16,6 +16,7 @@ use super::prelude::*;
 use super::stream::{Read, id};
 use super::{Call, Spec};
 use crate::store::Fingerprint;
+use crate::store::types::Direction;
 use crate::store::types::stream::{Group, Id, Pending};
 use crate::store::types::{End, List, SortedSet, Stream};
 
@@ -59,7 +60,7 @@ fn collect_strings(frame: &Frame, strings: &mut Vec<Bytes>) {
 }
 
 fn issues_receipts(db: &Writer) -> bool {
-    db.store.has_safeguards && !matches!(db.blocking, Blocking::Never)
+    db.store.has_safeguards() && !matches!(db.blocking, Blocking::Never)
 }
 
 fn fingerprint(database: usize, key: &[u8], element: &[u8]) -> Fingerprint {
@@ -90,14 +91,14 @@ impl Place {
 
     /// An element that has come back keeps its rank if its next client leaves, too.
     fn first_taken(db: &mut Writer, key: &[u8], end: End) -> Option<u64> {
-        db.store.returns.forget_old(db.now_ms);
-        if db.store.returns.is_empty() {
+        db.store.put_backs.forget_old(db.now_ms);
+        if db.store.put_backs.is_empty() {
             return None;
         }
         let list = db.read().find::<List>(key).ok()??;
         let element = list.get(end.ranks(1, list.len()).start)?;
         let element = fingerprint(db.store.selected_index(), key, element);
-        db.store.returns.forget(element)
+        db.store.put_backs.forget(element)
     }
 
     pub fn receipt_of_pop(self, of: Type) -> Call {
@@ -145,8 +146,8 @@ impl Place {
         let fingerprint = |element: &[u8]| fingerprint(database, key, element);
         self.restore(db, |db| {
             let list = db.read().get::<List>(key)?;
-            let inwards = list.range(0..list.len(), *end == End::Right).map(fingerprint);
-            let ahead = db.store.returns.count_ahead(*taken, inwards);
+            let inwards = list.range(0..list.len(), end.inwards()).map(fingerprint);
+            let ahead = db.store.put_backs.count_ahead(*taken, inwards);
             db.edit(key, PUSH_EVENTS[*end as usize], |list: &mut List| {
                 for (depth, element) in paced((ahead..).zip(elements)) {
                     let rank = if *end == End::Left { depth } else { list.len() - depth };
@@ -154,7 +155,7 @@ impl Place {
                 }
             })?;
             for element in paced(elements) {
-                db.store.returns.remember(fingerprint(element), *taken, db.now_ms);
+                db.store.put_backs.remember(fingerprint(element), *taken, db.now_ms);
             }
             Ok(())
         })
@@ -259,7 +260,8 @@ fn move_back(stream: &mut Stream, name: &[u8]) {
         if !group.pending(last_id).is_some_and(is_undelivered) {
             return;
         }
-        let previous = stream.range(Id::MIN..=last_id, true).find(|entry| entry.id < last_id);
+        let previous =
+            stream.range(Id::MIN..=last_id, Direction::Reverse).find(|entry| entry.id < last_id);
         let previous = previous.map_or(Id::MIN, |entry| entry.id);
         let group = stream.group_mut(name);
         group.acknowledge(last_id);

@@ -6,7 +6,7 @@ use squall_script::{Engine, Flags, Host, Limits, Run};
 use super::context::Random;
 use super::prelude::*;
 use super::{Call, Spec, flag, panics, size_cost};
-use crate::store::visits::ELEMENT_BYTES;
+use crate::store::ELEMENT_BYTES;
 
 /// The steps that a script is charged for a call, and for each element that the call may visit.
 /// They decide where replicas stop a script, so they change only with a feature level.
@@ -29,7 +29,7 @@ struct StoreHost<'a, 'b> {
 impl StoreHost<'_, '_> {
     /// Replicas of an earlier release do not know the commands of a later feature level.
     fn knows(&self, spec: &Spec) -> bool {
-        spec.level <= self.db.store.level
+        spec.level <= self.db.store.level()
     }
 
     fn out_of_memory(&self) -> Frame {
@@ -90,13 +90,13 @@ impl StoreHost<'_, '_> {
         };
         let sizes = || call.keys().filter_map(|key| db.record(key)).map(size);
         match call.spec.name {
-            "keys" => db.database.counts().0,
+            "keys" => db.database.stored_len(),
             "flushall" | "flushdb" => 4096,
             "restore" => 8 * call.args[3].len(),
             "debug|sleep" => 1 << 18,
             "lcs" => sizes().fold(16, |product, size| product.saturating_mul(size + 1)),
             "dump" | "pfcount" | "pfmerge" => sizes().sum(),
-            _ if call.spec.has(flag::LINEAR) && !db.store.has_safeguards => sizes().sum(),
+            _ if call.spec.has(flag::LINEAR) && !db.store.has_safeguards() => sizes().sum(),
             _ => 0,
         }
     }
@@ -117,15 +117,15 @@ impl Host for StoreHost<'_, '_> {
         self.has_written |= call.spec.has(flag::WRITE);
         self.db.protocol = protocol;
         let bytes = self.db.store.bytes();
-        self.db.store.visits.take();
+        self.db.store.work.take();
         let reply = call.run(self.db);
         if self.db.refusal().is_some() {
             // Unlike an error, the end of the steps cannot be caught.
             self.steps = usize::MAX;
             return reply;
         }
-        if self.db.store.has_safeguards {
-            self.steps += ELEMENT_STEPS * self.db.store.visits.take();
+        if self.db.store.has_safeguards() {
+            self.steps += ELEMENT_STEPS * self.db.store.work.take();
         }
         // So the limit on steps also bounds what the store and its undo log grow by.
         let writes = call.spec.has(flag::WRITE | flag::MAY_REPLICATE);
@@ -160,7 +160,7 @@ impl Host for StoreHost<'_, '_> {
     }
 
     fn has_safeguards(&self) -> bool {
-        self.db.store.has_safeguards
+        self.db.store.has_safeguards()
     }
 
     fn roll_back(&mut self) {
@@ -186,7 +186,7 @@ pub fn execute(args: &[Bytes]) -> Parsed<impl Update> {
             run.seed = crate::host::planted_wall_clock().as_micros() as u64;
         }
         let mut scripts = core::mem::take(&mut db.store.scripts);
-        let reads = db.store.reads.len();
+        let reads = db.store.tracked_reads.len();
         db.store.begin();
         let mut host = StoreHost {
             random: db.random,
@@ -200,11 +200,11 @@ pub fn execute(args: &[Bytes]) -> Parsed<impl Update> {
         let reply = reply.unwrap_or_else(|| {
             *engine = Engine::default();
             host.roll_back();
-            host.db.store.panics.reply(&name(args))
+            panics::reply(host.db.store, &name(args))
         });
         db.is_postponed = is_trial && engine.ran_out_of_steps();
         db.store.commit();
-        if db.store.reads.len() > reads {
+        if db.store.tracked_reads.len() > reads {
             // Redis 7.0 tracks the declared keys of a script that reads.
             db.note_reads(args.iter().skip(3).take(count(&args[2]).unwrap_or(0)));
         }

@@ -107,7 +107,7 @@ fn combined(db: Reader, keys: &[Bytes], operation: Operation, limit: usize) -> P
         let mut result = db.empty::<Set>();
         let members = sources.iter().flat_map(|set| set.members()).filter(passes).take(limit);
         members.for_each(|member| _ = result.add(member));
-        db.store.visits.add(visited);
+        db.store.work.add_elements(visited);
         result
     }))
 }

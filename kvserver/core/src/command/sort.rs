@@ -74,7 +74,7 @@ impl<'a> Sort<'a> {
             }
             _ => db.get::<List>(self.key)?.iter().map(Bytes::copy_from_slice).collect(),
         };
-        db.store.visits.add(elements.len());
+        db.store.work.add_elements(elements.len());
         offload_if(elements.len() * self.gets.len() >= LONG_COST, || self.sorted(db, elements))
     }
 

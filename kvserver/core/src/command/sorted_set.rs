@@ -9,6 +9,7 @@ use super::collection::{self, Queue, Scan, edit, read};
 use super::list::or_all;
 use super::prelude::*;
 use super::set::Operation;
+use crate::store::types::Direction;
 use crate::store::types::{End, Set, SortedSet};
 
 fn reply<'a>(
@@ -123,7 +124,9 @@ pub fn zrank(args: &[Bytes], is_reverse: bool) -> Parsed<impl Query> {
 
 pub fn zrandmember(args: &[Bytes]) -> Parsed<impl Query> {
     collection::random(args, Some("WITHSCORES"), |set: &SortedSet, rank| {
-        set.range(rank..rank + 1, false).next().map(|(member, score)| (member, score.into()))
+        set.range(rank..rank + 1, Direction::Forward)
+            .next()
+            .map(|(member, score)| (member, score.into()))
     })
 }
 
@@ -142,7 +145,7 @@ impl Queue for SortedSet {
 
     fn pop(&mut self, end: End, count: usize) -> Vec<Frame> {
         let ranks = end.ranks(count, self.len());
-        let members = self.range(ranks.clone(), end == End::Right);
+        let members = self.range(ranks.clone(), end.inwards());
         let popped = members.map(|(member, score)| array![member, score]).collect();
         self.remove_range(ranks);
         popped
@@ -204,8 +207,12 @@ impl<'a> Bound<'a> {
         match self {
             Bound::Rank(stop) if is_end => ranks(0, stop, set.len()).end,
             Bound::Rank(start) => ranks(start, -1, set.len()).start,
-            Bound::Score(score, is_within) => set.count_below_score(score, is_within == is_end),
-            Bound::Member(member, is_within) => set.count_below_member(member, is_within == is_end),
+            Bound::Score(score, is_within) if is_within == is_end => set.count_up_to_score(score),
+            Bound::Score(score, _) => set.count_below_score(score),
+            Bound::Member(member, is_within) if is_within == is_end => {
+                set.count_up_to_member(member)
+            }
+            Bound::Member(member, _) => set.count_below_member(member),
             Bound::Lowest => 0,
             Bound::Highest => set.len(),
         }
@@ -272,7 +279,11 @@ pub fn zrange(args: &[Bytes], fixed: Option<(By, bool)>) -> Parsed<impl Query> {
     let selection = Selection::parse(&args[2..], fixed, true)?;
     Ok(move |db: Reader| {
         let set = db.get::<SortedSet>(&args[1])?;
-        Ok(reply(db, set.range(selection.ranks(&set), selection.is_reverse), selection.with_scores))
+        Ok(reply(
+            db,
+            set.range(selection.ranks(&set), Direction::reverse_if(selection.is_reverse)),
+            selection.with_scores,
+        ))
     })
 }
 
@@ -280,8 +291,8 @@ pub fn zrangestore(args: &[Bytes]) -> Parsed<impl Update> {
     let selection = Selection::parse(&args[3..], None, false)?;
     Ok(move |db: &mut Writer| {
         let set = db.read().get::<SortedSet>(&args[2])?;
-        let result = collect(db.read(), set.range(selection.ranks(&set), false));
-        db.store.visits.add(result.len());
+        let result = collect(db.read(), set.range(selection.ranks(&set), Direction::Forward));
+        db.store.work.add_elements(result.len());
         db.replace(&args[1], "zrangestore", result)
     })
 }
@@ -408,7 +419,7 @@ fn combined(
             result.set(member, old, old.map_or(score, |old| aggregate(old, score)));
         }
     });
-    db.store.visits.add(visited);
+    db.store.work.add_elements(visited);
     Ok((result, with_scores))
 }
 

@@ -1,6 +1,7 @@
 //! One row of the command table, and the lookup of rows by name and by number.
 
 use super::Local;
+use super::acl::Needs;
 use super::prelude::*;
 use super::table::{COMMANDS, INTERNAL};
 
@@ -43,7 +44,7 @@ flags! {
     /// Leaves the idle time of its keys alone.
     NO_TOUCH = 18;
     /// May visit every element of its keys, however short its reply is. Below feature level 6 a
-    /// script is charged for all of them; from then on, for the store's `visits`.
+    /// script is charged for all of them; from then on, for the store's `work`.
     LINEAR = 19;
     /// A read that a follower forwards, so that its own lag does not delay it.
     AT_LEADER = 20;
@@ -117,6 +118,8 @@ type Writing = fn(&mut Writer, &[Bytes]) -> Outcome;
 /// How a command runs. A connection prefers `local`, and an entry of the log prefers `update`.
 #[derive(Clone, Copy)]
 pub struct Action {
+    /// The permissions that a call needs.
+    pub(crate) acl: Needs,
     pub check: Check,
     pub(crate) query: Option<Reading>,
     pub update: Option<Writing>,
@@ -124,7 +127,8 @@ pub struct Action {
 }
 
 impl Action {
-    pub const NONE: Action = Action { check: |_| Ok(()), query: None, update: None, local: None };
+    pub const NONE: Action =
+        Action { acl: Needs::Keys, check: |_| Ok(()), query: None, update: None, local: None };
 
     pub fn is_of_store(&self) -> bool {
         self.query.is_some() || self.update.is_some()

@@ -7,6 +7,7 @@ use super::collection::TOO_LARGE;
 use super::context::Blocking;
 use super::list::or_all;
 use super::prelude::*;
+use crate::store::types::Direction;
 use crate::store::types::Stream;
 use crate::store::types::stream::{Entry, Id};
 
@@ -212,7 +213,7 @@ pub fn xrange(args: &[Bytes], is_reverse: bool) -> Parsed<impl Query> {
         Ok(if count == 0 {
             Frame::NilArray
         } else {
-            Frame::array(stream.range(ids, is_reverse).take(count))
+            Frame::array(stream.range(ids, Direction::reverse_if(is_reverse)).take(count))
         })
     })
 }

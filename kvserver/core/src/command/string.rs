@@ -188,7 +188,7 @@ pub fn mset(args: &[Bytes], if_absent: bool) -> Parsed<impl Update> {
         if if_absent && pairs.iter().any(|[key, _]| db.read().record(key).is_some()) {
             return Ok(false.into());
         }
-        db.store.fetch(pairs.iter().skip(1).take(64).map(|[key, _]| &**key));
+        db.store.prefetch(pairs.iter().skip(1).take(64).map(|[key, _]| &**key));
         pairs.iter().for_each(|[key, value]| db.store.set(key, value, None));
         Ok(if if_absent { true.into() } else { Frame::OK })
     })

@@ -57,6 +57,9 @@ const fn streams(start: usize, access: &'static str) -> KeySpec {
 
 macro_rules! action {
     () => { Action::NONE };
+    (acl($needs:ident) $($rest:tt)*) => {
+        Action { acl: super::acl::Needs::$needs, ..action!($($rest)*) }
+    };
     (read $call:tt $($rest:tt)*) => { action!(query $call $($rest)*) };
     (write $call:tt $($rest:tt)*) => { action!(update $call $($rest)*) };
     (local($($variant:tt)*)) => {
@@ -139,7 +142,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     72 @4 "bitcount" -2 "bitmap" [READONLY LINEAR] [one(1, GET)] read(bitmap::bitcount)
         => "key [start end [BYTE|BIT]]" "Counts the bits that are 1.";
     73 @4 "bitfield" -2 "bitmap" [WRITE DENYOOM] [one(1, "RW update access")]
-        write(bitmap::bitfield)
+        acl(WriteIfChange) write(bitmap::bitfield)
         => "key [GET type offset|SET type offset value|INCRBY type offset step|OVERFLOW mode ...]"
         "Reads and changes integers within a string.";
     74 @4 "bitfield_ro" -2 "bitmap" [READONLY FAST] [one(1, GET)] read(bitmap::bitfield_ro)
@@ -177,7 +180,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
     3 @1 "cas" -4 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(version::cas)
         => "key old new [EX seconds|PX ms|EXAT time|PXAT time-ms|KEEPTTL]"
         "Sets a string if it has this value.";
-    85 @4 "changes" -2 "generic" [READONLY NO_MULTI] [] local(Changes)
+    85 @4 "changes" -2 "generic" [READONLY NO_MULTI] []
+        acl(ChangeFilter) local(Changes)
         => "revision [KEY key|PREFIX prefix] [COUNT count] [BLOCK ms]"
         "Reads or awaits the changes after a revision.";
     4 @1 "check" 2 "server" [ADMIN NOSCRIPT] [] write(server::check)
@@ -626,17 +630,19 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "" "Checks the encodings and the estimator.";
     247 @4 "ping" -1 "connection" [FAST SUBSCRIBED] [] read(server::ping) local(Ping)
         => "[message]" "Tests the connection.";
-    33 @1 "prefix" -2 "generic" [READONLY ALL_KEYS] [] read(range::prefix)
+    33 @1 "prefix" -2 "generic" [READONLY ALL_KEYS] []
+        acl(Prefix) read(range::prefix)
         => "prefix [FROM bound] [LIMIT count] [KEYSONLY] [WITHVERSIONS]"
         "Reads the keys with a prefix.";
     34 @1 "psetex" 4 "string" [WRITE DENYOOM] [one(1, PUT)] write(string::setex, PX)
         => "key ms value" "Sets a string that expires.";
     248 @4 "psubscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] []
-        local(Subscribe(Pattern))
+        acl(ChannelPatterns) local(Subscribe(Pattern))
         => "pattern ..." "Subscribes to patterns.";
     35 @1 "pttl" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, GET)] read(expiry::ttl, PX)
         => "key" "Reads the milliseconds that a key has left.";
-    249 @4 "publish" 3 "pubsub" [PUBSUB FAST MAY_REPLICATE] [] write(server::publish, false)
+    249 @4 "publish" 3 "pubsub" [PUBSUB FAST MAY_REPLICATE] []
+        acl(Channel) write(server::publish, false)
         => "channel message" "Sends a message to the subscribers on all nodes.";
     250 @4 "pubsub" -2 "pubsub" [] [] => "" "Describes the subscriptions on all nodes." {
         251 @4 "pubsub|channels" -2 "pubsub" [PUBSUB] [] local(PubsubChannels(Channel))
@@ -656,7 +662,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
     258 @4 "quit" -1 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY IMMEDIATE SUBSCRIBED] []
         local(Quit) => "" "Ends the connection.";
     36 @1 "randomkey" 1 "generic" [READONLY ALL_KEYS] [] read(key::randomkey) => "" "Picks a key.";
-    37 @1 "range" -3 "generic" [READONLY ALL_KEYS] [] read(range::range)
+    37 @1 "range" -3 "generic" [READONLY ALL_KEYS] []
+        acl(Range) read(range::range)
         => "from to [REV] [LIMIT count] [KEYSONLY] [WITHVERSIONS]"
         "Reads keys in the order of their bytes.";
     259 @4 "readonly" 1 "cluster" [FAST] [] local(NoCluster)
@@ -714,7 +721,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         write(set::store, Diff) => "destination key ..." "Stores a difference.";
     282 @4 "select" 2 "connection" [FAST] [] write(key::select) local(Select)
         => "index" "Chooses one of 16 databases.";
-    40 @1 "set" -3 "string" [WRITE DENYOOM] [one(1, SWAP)] write(string::set)
+    40 @1 "set" -3 "string" [WRITE DENYOOM] [one(1, SWAP)]
+        acl(ReadIfGet) write(string::set)
         => "key value [NX|XX|IFEQ old] [GET] [EX seconds|PX ms|EXAT time|PXAT time-ms|KEEPTTL]"
         "Sets a string.";
     283 @4 "setbit" 4 "bitmap" [WRITE DENYOOM] [one(1, SWAP)] write(bitmap::setbit)
@@ -752,17 +760,17 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "source destination member" "Moves a member between sets.";
     299 @4 "sort" -2 "generic" [WRITE DENYOOM LINEAR DANGEROUS]
         [one(1, GET), after(2, "STORE", PUT)]
-        write(sort::sort)
+        acl(SortPatterns) write(sort::sort)
         => "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE \
             destination]" "Sorts a collection, and may store the result.";
     300 @4 "sort_ro" -2 "generic" [READONLY ALL_KEYS LINEAR DANGEROUS] [one(1, GET)]
-        read(sort::sort_ro)
+        acl(SortPatterns) read(sort::sort_ro)
         => "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]"
         "Sorts a collection.";
     301 @4 "spop" -2 "set" [WRITE FAST] [one(1, POP)] write(set::spop)
         => "key [count]" "Takes random members.";
     302 @4 "spublish" 3 "pubsub" [PUBSUB FAST MAY_REPLICATE] [one(1, "not_key")]
-        write(server::publish, true)
+        acl(Channel) write(server::publish, true)
         => "shardchannel message" "Sends a message on a shard channel.";
     303 @4 "srandmember" -2 "set" [READONLY] [one(1, GET)] read(set::srandmember)
         => "key [count]" "Picks members.";
@@ -771,10 +779,11 @@ pub(super) static COMMANDS: &[Spec] = table! {
     305 @4 "sscan" -3 "set" [READONLY] [one(1, GET)] read(set::sscan)
         => "key cursor [MATCH pattern] [COUNT count]" "Lists members page by page.";
     306 @4 "ssubscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] [many(1, -1, 1, "not_key")]
-        local(Subscribe(Shard)) => "shardchannel ..." "Subscribes to shard channels.";
+        acl(Channels) local(Subscribe(Shard)) => "shardchannel ..." "Subscribes to shard channels.";
     43 @1 "strlen" 2 "string" [READONLY FAST] [one(1, PEEK)] read(string::strlen)
         => "key" "Counts the bytes of a string.";
-    307 @4 "subscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] [] local(Subscribe(Channel))
+    307 @4 "subscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] []
+        acl(Channels) local(Subscribe(Channel))
         => "channel ..." "Subscribes to channels.";
     308 @4 "substr" 4 "string" [READONLY] [one(1, GET)] read(string::getrange)
         => "key start end" "Reads a part of a string.";
@@ -789,7 +798,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
     313 @4 "time" 1 "server" [FAST] [] read(server::time) => "" "Reads the cluster's time.";
     314 @4 "touch" -2 "generic" [READONLY FAST] [many(1, -1, 1, PEEK)] read(key::exists)
         => "key ..." "Counts the keys that exist, and resets their idle time.";
-    44 @1 "transaction" -3 "transactions" [NOSCRIPT WRITE NO_MULTI] [] write(transaction::guards)
+    44 @1 "transaction" -3 "transactions" [NOSCRIPT WRITE NO_MULTI] []
+        acl(Guards) write(transaction::guards)
         => "guards [key version ...] [count argument ...]"
         "Runs commands if keys have their versions.";
     45 @1 "ttl" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, GET)] read(expiry::ttl, EX)

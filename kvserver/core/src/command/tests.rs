@@ -10,7 +10,7 @@ struct Client {
 
 impl Client {
     fn new() -> Self {
-        Self { store: Store::packed(1, true), now_ms: 1_000_000 }
+        Self { store: Store::at_level(1, squall_api::features::TYPES), now_ms: 1_000_000 }
     }
 
     fn words(line: &str) -> Vec<Bytes> {

@@ -1,12 +1,12 @@
 //! The replicated part of `ACL`. The connection's part is `resp/local/acl.rs`.
 
 use super::prelude::*;
-use crate::acl::DEFAULT_USER;
+use crate::store::users::DEFAULT_USER;
 
 /// The connection has hashed the passwords.
 pub fn set(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
-        db.store.users.set(&args[2], &args[3..])?;
+        super::acl::set_user(&mut db.store.users, &args[2], &args[3..])?;
         db.store.update_accounts();
         Ok(Frame::OK)
     })
@@ -32,5 +32,5 @@ pub fn newer(args: &[Bytes]) -> Parsed<impl Query> {
 }
 
 pub fn memory(args: &[Bytes]) -> Parsed<impl Query> {
-    Ok(move |db: Reader| Ok(db.store.bytes_of(&args[2]).into()))
+    Ok(move |db: Reader| Ok(db.store.user_bytes(&args[2]).into()))
 }

@@ -17,8 +17,8 @@ fn sizes(machine: &KvStateMachine) -> [u64; 2] {
     let mut bytes = Vec::new();
     machine.view().write_snapshot(&mut bytes).unwrap();
     let restored = KvStateMachine::read_snapshot(OPTIONS, &mut &bytes[..]).unwrap();
-    let [own, other] =
-        [machine, &restored].map(|machine| [machine.store.bytes(), machine.store.bytes_of(b"app")]);
+    let [own, other] = [machine, &restored]
+        .map(|machine| [machine.store.bytes(), machine.store.user_bytes(b"app")]);
     assert_eq!(own, other);
     own
 }

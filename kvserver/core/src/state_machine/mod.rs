@@ -13,6 +13,7 @@ mod proposal;
 #[cfg(test)]
 mod replica_tests;
 mod script_reads;
+pub mod sessions;
 mod snapshot;
 mod waiters;
 
@@ -20,7 +21,9 @@ use core::num::NonZeroU64;
 
 pub use proposal::{Entry, Proposal, ProposalError};
 pub use snapshot::{MachineView, SnapshotSummary};
+use squall_api::SessionError;
 use squall_api::features::{self, LEVEL_FIRST};
+use squall_api::limits::SessionLimits;
 use squall_raft_core::planted::{PlantedBug, planted};
 use squall_resp::Reply;
 use squall_script::Engine;
@@ -34,9 +37,7 @@ use crate::command::{
     attach_receipt, flag,
 };
 use crate::host::io::Read;
-use crate::session::{
-    NOT_KEPT, PROGRESS_NOT_KEPT, SessionError, SessionLimits, Sessions, is_always_kept,
-};
+use crate::state_machine::sessions::{NOT_KEPT, PROGRESS_NOT_KEPT, Sessions, is_always_kept};
 use crate::store::{Change, Mark, Message, SnapshotError, Store};
 
 /// A command sets fewer expiries than it has arguments, so the purge keeps pace with any load.
@@ -103,7 +104,7 @@ impl KvStateMachine {
     pub fn new(options: MachineOptions) -> Self {
         Self {
             options,
-            store: Store::packed(options.hash_key, false),
+            store: Store::at_level(options.hash_key, LEVEL_FIRST),
             waiters: Waiters::default(),
             engine: Engine::default(),
             sessions: Sessions::new(options.sessions),
@@ -149,12 +150,12 @@ impl KvStateMachine {
         let (database, _) = entries.peek().and_then(|first| Entry::peek(first)).unwrap_or_default();
         self.store
             .database(database.into())
-            .fetch(entries.flat_map(|entry| Proposal::keys(entry)).take(FETCHED_KEYS_MAX));
+            .prefetch(entries.flat_map(|entry| Proposal::keys(entry)).take(FETCHED_KEYS_MAX));
     }
 
     /// Prefetches the records of the next few reads.
     pub fn expect_queries<'a>(&self, commands: impl Iterator<Item = &'a Vec<Bytes>>) {
-        self.store.fetch(
+        self.store.prefetch(
             commands.filter_map(|arguments| Some(&**arguments.get(1)?)).take(FETCHED_KEYS_MAX),
         );
     }
@@ -178,7 +179,7 @@ impl KvStateMachine {
     pub fn feed(&mut self, record: impl FnOnce(&crate::store::ChangeLog) + Send) -> [u64; 2] {
         let changes = &mut self.store.changes;
         offload_if(changes.len() >= LONG_COST, || record(changes));
-        changes.truncate(Mark::default());
+        changes.clear();
         [&mut self.store.expired_keys, &mut self.store.evicted_keys].map(core::mem::take)
     }
 
@@ -196,7 +197,7 @@ impl KvStateMachine {
         let database = self.store.database(batches.peek().map_or(0, |first| first.database.into()));
         let keys =
             batches.flat_map(|batch| &batch.calls).filter_map(|call| Some(&**call.args.get(1)?));
-        database.fetch(keys.take(FETCHED_KEYS_MAX));
+        database.prefetch(keys.take(FETCHED_KEYS_MAX));
     }
 
     /// Whether reads at `now_ms` would show an expiry that log time has not reached. A write with
@@ -229,23 +230,11 @@ impl KvStateMachine {
         self.log_time_ms = self.log_time_ms.max(now_ms);
         // A later leader may have proposed a lower level.
         self.level = self.level.max(proposal.level.unwrap_or(LEVEL_FIRST));
-        if self.level >= features::REMOVED_VERSIONS {
-            self.store.track_removals();
-        }
         if self.level >= features::RETAINED_SESSIONS {
             self.sessions.retain_recent();
         }
-        if self.level >= features::TYPES && !self.store.has_types() {
-            offload_if(self.store.stored_len() >= LONG_COST, || self.store.enable_types());
-        }
-        if self.level >= features::USERS && !self.store.has_users {
-            self.store.enable_users();
-        }
-        if self.level >= features::SAFEGUARDS && !self.store.has_safeguards {
-            self.store.enable_safeguards();
-        }
-        self.store.level = self.level;
-        self.store.reads.clear();
+        self.store.raise_level(self.level);
+        self.store.tracked_reads.clear();
         if let Some(skew_ms) = entry.skew_ms().filter(|_| self.level >= features::CLOCK_SKEW) {
             self.store.set_skew_ms(skew_ms);
             return Ok(vec![Frame::OK]);
@@ -374,7 +363,7 @@ impl Execution<'_> {
             return Ok(vec![PENDING]);
         }
         if let Some((client_id, seq)) = proposal.session
-            && let Some(mut replies) = self.sessions.kept(client_id, seq, now_ms)?
+            && let Some(mut replies) = self.sessions.cached_replies(client_id, seq, now_ms)?
         {
             if replies.is_empty() {
                 let may_be_partial = batch.script_steps > 0;
@@ -386,7 +375,7 @@ impl Execution<'_> {
         let replies: Vec<Frame> =
             batch.calls.iter().map(|call| self.run_call(call, proposal)).collect();
         if let Some((client_id, seq)) = proposal.session {
-            self.sessions.keep(client_id, seq, now_ms, &replies);
+            self.sessions.cache_replies(client_id, seq, now_ms, &replies);
         }
         Ok(replies)
     }

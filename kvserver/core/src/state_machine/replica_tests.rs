@@ -323,7 +323,7 @@ fn fuzzed_commands_leave_equal_replicas_and_a_stopped_script_leaves_nothing() {
                 .unwrap()
                 .store;
                 store.scripts = Default::default();
-                store.view().write_records(&mut bytes).unwrap();
+                store.view().write(&mut bytes).unwrap();
                 bytes
             };
             let before = records(&replicas);

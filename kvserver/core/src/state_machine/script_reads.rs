@@ -27,7 +27,7 @@ impl KvStateMachine {
     ) -> ScriptReplies {
         let log_time_ms = self.log_time_ms;
         let context = Context { now_ms: context.now_ms.max(log_time_ms), ..context };
-        self.store.reads.clear();
+        self.store.tracked_reads.clear();
         self.store.select(batch.database.into());
         let Batch { protocol, script_steps, .. } = *batch;
         let caller = batch.caller.as_deref();

@@ -6,7 +6,7 @@
 //! level      varint; not in version 2
 //! log time   varint, milliseconds since the Unix epoch
 //! records    see store/snapshot.rs
-//! sessions   see session.rs
+//! sessions   see sessions.rs
 //! waiters    from version 5 on: varint length, then see waiters.rs
 //! checksum   CRC-32C of all of the above, u32, little-endian
 //! ```
@@ -16,13 +16,14 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use squall_api::features::{LEVEL_FIRST, REMOVED_VERSIONS, SAFEGUARDS, TYPES, USERS};
+use squall_api::features::{LEVEL_FIRST, TYPES};
 use squall_raft_core::planted::{PlantedBug, planted};
 
 use super::{KvStateMachine, MachineOptions, Waiters};
 use crate::codec;
+use crate::command::acl;
 use crate::host::io::{self, BufRead, BufWriter, Read, Write};
-use crate::session::{Sessions, SessionsView};
+use crate::state_machine::sessions::{Sessions, SessionsView};
 use crate::store::{SnapshotError, Store, StoreView};
 
 const MAGIC: [u8; 8] = *b"SQUALLKV";
@@ -58,7 +59,7 @@ impl MachineView {
         }
         codec::put_varint(&mut header, self.log_time_ms);
         buffered.write_all(&header)?;
-        self.store.write_records(&mut buffered)?;
+        self.store.write(&mut buffered)?;
         self.sessions.write(&mut buffered)?;
         if self.level >= TYPES {
             buffered.write_all(&codec::Varint::new(self.waiters.len() as u64))?;
@@ -99,13 +100,7 @@ impl KvStateMachine {
         let buffer = vec![0; BUFFER_BYTES];
         let mut input = ChecksumReader { input, buffer, start: 0, end: 0, summed: 0, checksum: 0 };
         let (level, log_time_ms) = read_header(&mut input)?;
-        let mut store = Store::read_records(options.hash_key, level >= TYPES, &mut input)?;
-        store.level = level;
-        store.has_users = level >= USERS;
-        store.has_safeguards = level >= SAFEGUARDS;
-        if level >= REMOVED_VERSIONS {
-            store.read_trailer(&mut input)?;
-        }
+        let store = Store::read(options.hash_key, level, acl::find_commands, &mut input)?;
         let mut sessions = Sessions::read(options.sessions, &mut input)?;
         if planted(PlantedBug::SessionsLostInSnapshot) {
             sessions = Sessions::new(options.sessions);

@@ -15,8 +15,8 @@ use squall_raft_core::planted::{PlantedBug, planted};
 use crate::codec::{put_bytes, put_varint, take_slice, take_varint};
 use crate::command::prelude::*;
 use crate::command::{Batch, Blocking, Call, Owner, Wait, Waiting, attach_receipt};
-use crate::session::Sessions;
-use crate::store::{Mark, Noted};
+use crate::state_machine::sessions::Sessions;
+use crate::store::{ChangeRef, Mark};
 
 /// A suspended waiter times out after this long, in log time.
 const SUSPENDED_MS_MAX: u64 = 10 * 60 * 1000;
@@ -134,7 +134,12 @@ impl Waiters {
     pub fn finish(&mut self, ticket: u64, reply: Frame, sessions: &mut Sessions, now_ms: u64) {
         let waiter = self.remove(ticket);
         let kept = if planted(PlantedBug::WaiterReplyNotKept) { &Frame::NilArray } else { &reply };
-        sessions.keep(waiter.session.0, waiter.session.1, now_ms, core::slice::from_ref(kept));
+        sessions.cache_replies(
+            waiter.session.0,
+            waiter.session.1,
+            now_ms,
+            core::slice::from_ref(kept),
+        );
         self.wakeups.push(waiter.wakeup(Some(reply)));
     }
 
@@ -178,7 +183,7 @@ impl Waiters {
         }
     }
 
-    fn note<'a>(&mut self, changes: impl Iterator<Item = Noted<'a>>) {
+    fn note<'a>(&mut self, changes: impl Iterator<Item = ChangeRef<'a>>) {
         let mut noted = BTreeSet::new();
         for (database, key) in paced(changes).map(|change| (change.database, change.key())) {
             let first = ((database, Bytes::copy_from_slice(key.unwrap_or_default()), 0), 0);

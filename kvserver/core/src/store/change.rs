@@ -45,7 +45,7 @@ pub enum ChangeKind {
 impl Change {
     /// Returns the changed key, or `None` if all keys changed.
     pub fn key(&self) -> Option<&[u8]> {
-        super::Noted::from(&self.kind).key()
+        super::ChangeRef::from(&self.kind).key()
     }
 
     /// Estimates its size in memory.

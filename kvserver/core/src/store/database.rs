@@ -1,9 +1,9 @@
 //! The records of one database, with their indexes. Commands read it; only the store changes it.
 
 use alloc::borrow::Cow;
-use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::hint::black_box;
 use core::ops::Bound;
 use core::panic::AssertUnwindSafe;
 
@@ -11,40 +11,66 @@ use bytes::Bytes;
 use squall_resp::glob;
 
 use super::bucket::{self, Bucket};
-use super::hash::{HASH_BITS, Order, SLOTS, slot_of};
+use super::deadlines::Deadlines;
+use super::hash::{HASH_BITS, Order, SLOTS, position_in_slot, slot_of};
+use super::index::KeyIndex;
 use super::quota::Account;
+use super::removed::RemovedVersions;
 use super::types::{Collection, Hash, Typed};
-use super::{KeyIndex, Record, RemovedVersions, ScanPage, WrongType};
+use super::view::DatabaseView;
+use super::{Record, WrongType};
 use crate::host::{catch_unwind, resume_unwind};
 
 /// The approximate number of records that one step frees of a cleared database.
 const FREED_RECORDS_MAX: usize = 1024;
+/// Fewer records stay in the caches without a prefetch.
+const PREFETCHED_RECORDS_MIN: usize = 2048;
 
-/// Keys by a time.
-type Deadlines = BTreeSet<(u64, Arc<[u8]>)>;
+/// A log time before that of any entry. It makes the expired records in memory visible.
+pub(super) const BEFORE_EXPIRIES_MS: u64 = 0;
+
+/// One page of a scan.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScanPage {
+    /// The start of the next page; 0 when the scan is complete.
+    pub cursor: u64,
+    /// May be empty before the scan is complete.
+    pub keys: Vec<Bytes>,
+}
+
+/// A key with something to purge.
+pub(super) enum Due {
+    Key(Arc<[u8]>),
+    /// Some fields of this hash.
+    Fields(Arc<[u8]>),
+}
 
 #[derive(Debug)]
 pub struct Database {
     pub(super) order: Order,
-    /// One for each slot, or none before the first record.
-    pub(super) buckets: Vec<Bucket>,
-    pub(super) len: usize,
-    /// Invariant: the sum of [`Database::bytes_of`].
-    pub(super) bytes: u64,
-    /// From [`SAFEGUARDS`](squall_api::features::SAFEGUARDS) on.
+    /// One for each slot, or none before the first record. Invariant: a record's position is that
+    /// which `order` gives its key, and it lies in the bucket of that position.
+    buckets: Vec<Bucket>,
+    /// Invariant: the number of records in `buckets`.
+    len: usize,
+    /// Invariant: the sum of [`Database::bytes_of`] over all records.
+    bytes: u64,
+    /// Whether the names of groups and consumers count as memory: from
+    /// [`SAFEGUARDS`](squall_api::features::SAFEGUARDS) on.
     pub(super) counts_names: bool,
     /// Invariant: exactly the records with an expiry.
     pub(super) expiries: Deadlines,
     /// Invariant: exactly the hashes with a field that expires, by the first such field.
     pub(super) field_expiries: Deadlines,
     /// Invariant: the keys of all records.
-    pub(super) keys: KeyIndex,
+    keys: KeyIndex,
+    /// One for each user with a limit on memory.
     pub(super) accounts: Vec<Account>,
-    /// `None` before the cluster's feature level has them.
+    /// `None` below [`REMOVED_VERSIONS`](squall_api::features::REMOVED_VERSIONS).
     pub(super) removed: Option<RemovedVersions>,
 }
 
-/// The fields of a record that the indexes use.
+/// What the totals and the indexes hold for one record. The default is that of an absent one.
 #[derive(Clone, Copy, Default)]
 struct Indexed {
     bytes: u64,
@@ -54,90 +80,94 @@ struct Indexed {
 
 impl Indexed {
     fn of(record: &Record, counts_names: bool) -> Self {
+        let name_bytes = if counts_names { record.name_bytes() } else { 0 };
         Self {
-            bytes: record.bytes() + if counts_names { record.name_bytes() } else { 0 },
+            bytes: record.bytes() + name_bytes,
             expiry_ms: record.expires_at_ms(),
             field_expiry_ms: record.field_expiry_ms(),
         }
     }
 }
 
-pub(super) fn due(deadlines: &Deadlines, now_ms: u64) -> impl Iterator<Item = &Arc<[u8]>> {
-    deadlines.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms).map(|(_, key)| key)
-}
-
+/// Reads.
 impl Database {
-    pub(super) fn new(order: Order, removed: Option<RemovedVersions>) -> Self {
-        let (buckets, expiries, field_expiries, keys, accounts) = Default::default();
-        Self {
-            order,
-            buckets,
-            len: 0,
-            bytes: 0,
-            counts_names: false,
-            expiries,
-            field_expiries,
-            keys,
-            accounts,
-            removed,
-        }
-    }
-
     /// Counts the visible records, in time proportional to those that wait to be purged.
-    pub fn len(&self, now_ms: u64) -> usize {
-        let is_emptied = |record: &Record| {
+    pub(crate) fn len(&self, now_ms: u64) -> usize {
+        // A hash that has itself expired counts among the expired keys.
+        let has_only_expired_fields = |record: &Record| {
             !record.is_live(now_ms) && record.expires_at_ms().is_none_or(|at_ms| at_ms > now_ms)
         };
-        let emptied = due(&self.field_expiries, now_ms)
-            .filter(|key| self.stored(key).is_some_and(is_emptied));
-        self.len - due(&self.expiries, now_ms).count() - emptied.count()
+        let hashes = self.field_expiries.due(now_ms).filter_map(|key| self.stored(key));
+        let emptied_hashes = hashes.filter(|hash| has_only_expired_fields(hash)).count();
+        self.len - self.expiries.due(now_ms).count() - emptied_hashes
     }
 
-    /// Counts the records in memory, and those of them with an expiry.
-    pub fn counts(&self) -> (usize, usize) {
-        (self.len, self.expiries.len())
+    /// Counts the records in memory, expired ones included.
+    #[inline]
+    pub fn stored_len(&self) -> usize {
+        self.len
     }
 
-    pub fn bytes(&self) -> u64 {
+    /// Counts the records in memory that have an expiry.
+    #[inline]
+    pub fn expiring_len(&self) -> usize {
+        self.expiries.len()
+    }
+
+    #[inline]
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Returns the memory accounted to a record.
-    pub fn bytes_of(&self, record: &Record) -> u64 {
+    pub(crate) fn bytes_of(&self, record: &Record) -> u64 {
         Indexed::of(record, self.counts_names).bytes
     }
 
-    /// Starts to count the names of groups and consumers. Takes one pass over all records.
-    pub(super) fn count_names(&mut self) {
-        if core::mem::replace(&mut self.counts_names, true) {
-            return;
-        }
-        let streams = self.records_from(0).filter(|record| record.name_bytes() > 0);
-        for record in Vec::from_iter(streams.cloned()) {
-            self.reindex(record.key(), Indexed::of(&record, false), Indexed::of(&record, true));
+    /// Returns when the first key or field in memory expires.
+    pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
+        match (self.expiries.first_ms(), self.field_expiries.first_ms()) {
+            (Some(key_ms), Some(field_ms)) => Some(key_ms.min(field_ms)),
+            (key_ms, field_ms) => key_ms.or(field_ms),
         }
     }
 
-    /// Returns when the first key or field in memory expires.
-    pub fn next_expiry_ms(&self) -> Option<u64> {
-        let firsts = self.expiries.first().into_iter().chain(self.field_expiries.first());
-        firsts.map(|(at_ms, _)| *at_ms).min()
+    /// Returns what to purge next at `now_ms`. Expired keys precede expired fields.
+    #[inline]
+    pub(super) fn next_due(&self, now_ms: u64) -> Option<Due> {
+        if self.next_expiry_ms()? > now_ms {
+            return None;
+        }
+        match self.expiries.due(now_ms).next() {
+            Some(key) => Some(Due::Key(key.clone())),
+            None => self.field_expiries.due(now_ms).next().cloned().map(Due::Fields),
+        }
     }
 
     /// Whether a key or a field may expire after `from_ms` and no later than `to_ms`.
-    pub fn has_expiry_between(&self, from_ms: u64, to_ms: u64) -> bool {
-        let next = || self.expiries.range((from_ms.saturating_add(1), Arc::default())..).next();
-        from_ms < to_ms
-            && self.next_expiry_ms().is_some_and(|first_ms| first_ms <= to_ms)
-            && (next().is_some_and(|(at_ms, _)| *at_ms <= to_ms)
-                || due(&self.field_expiries, to_ms).next().is_some())
+    pub(crate) fn has_expiry_between(&self, from_ms: u64, to_ms: u64) -> bool {
+        if from_ms >= to_ms || self.next_expiry_ms().is_none_or(|first_ms| first_ms > to_ms) {
+            return false;
+        }
+        // The index has only the first field of a hash, so any due hash may have a later one.
+        self.expiries.first_from(from_ms + 1).is_some_and(|(at_ms, _)| *at_ms <= to_ms)
+            || self.field_expiries.due(to_ms).next().is_some()
+    }
+
+    /// Whether `key` is a hash with fields that await a purge.
+    #[inline]
+    pub(super) fn has_expired_fields(&self, key: &[u8], now_ms: u64) -> bool {
+        !self.field_expiries.is_empty()
+            && self.stored(key).is_some_and(|record| record.has_expired_fields(now_ms))
     }
 
     /// Whether an absent key may have existed after `revision`. False unless removals are tracked.
-    pub fn may_have_existed_after(&self, key: &[u8], revision: u64) -> bool {
+    pub(crate) fn may_have_existed_after(&self, key: &[u8], revision: u64) -> bool {
         let Some(removed) = &self.removed else { return false };
-        let expired = self.stored(key).map_or(0, Record::version);
-        removed.highest(self.order.removal_group(self.order.position(key))).max(expired) > revision
+        let position = self.order.position(key);
+        let expired = self.stored_at(position, key);
+        removed.highest(self.order.removal_group(position)) > revision
+            || expired.is_some_and(|record| record.version() > revision)
     }
 
     /// Returns the record of `key`, also if it has expired.
@@ -149,6 +179,7 @@ impl Database {
         self.buckets.get(slot_of(position))?.get(position, key)
     }
 
+    /// Returns the record of `key` if it is visible at `now_ms`.
     pub fn get(&self, key: &[u8], now_ms: u64) -> Option<&Record> {
         self.stored(key).filter(|record| record.is_live(now_ms))
     }
@@ -160,32 +191,32 @@ impl Database {
         now_ms: u64,
     ) -> Result<Option<Cow<'_, T>>, WrongType> {
         let Some(record) = self.get(key, now_ms) else { return Ok(None) };
-        if record.field_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms) {
-            let mut hash = record.collection::<Hash>(self.order.seed)?.into_owned();
-            hash.purge(now_ms);
-            return Ok(Some(Cow::Owned(T::of(&Collection::Hash(hash)).ok_or(WrongType)?.clone())));
+        if !record.has_expired_fields(now_ms) {
+            return record.collection(self.order.seed).map(Some);
         }
-        record.collection(self.order.seed).map(Some)
+        // A read may not change the store, so it purges a copy.
+        let mut hash = record.collection::<Hash>(self.order.seed)?.into_owned();
+        hash.purge(now_ms);
+        let purged = T::of(&Collection::Hash(hash)).ok_or(WrongType)?.clone();
+        Ok(Some(Cow::Owned(purged)))
     }
 
     /// Prefetches several records, so that their cache misses overlap.
-    pub fn fetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        /// Fewer records stay in the caches by themselves.
-        const RECORDS_MIN: usize = 2048;
-        if self.len < RECORDS_MIN {
+    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        if self.len < PREFETCHED_RECORDS_MIN {
             return;
         }
+        // Each pass loads one link of the chain for all keys: the bucket, the record's place in
+        // it, and the record's bytes.
         let positions: Vec<u64> = keys.map(|key| self.order.position(key)).collect();
-        let places: Vec<_> = positions
-            .iter()
-            .map(|position| self.buckets[slot_of(*position)].around(*position))
-            .collect();
+        let place = |position: &u64| self.buckets[slot_of(*position)].around(*position);
+        let places: Vec<_> = positions.iter().map(place).collect();
         for (records, guess) in &places {
-            core::hint::black_box(records.get(*guess).map(Record::position));
+            black_box(records.get(*guess).map(Record::position));
         }
         for ((records, guess), position) in places.into_iter().zip(positions) {
             let record = records.get(bucket::lower_bound(records, guess, position));
-            core::hint::black_box(record.and_then(|record| record.encoded().last().copied()));
+            black_box(record.and_then(|record| record.encoded().last().copied()));
         }
     }
 
@@ -195,14 +226,28 @@ impl Database {
         bucket::records_from(buckets, start, HASH_BITS)
     }
 
-    pub fn scan(&self, cursor: u64, count: usize, pattern: Option<&[u8]>, now_ms: u64) -> ScanPage {
-        let (mut keys, mut last_position) = (Vec::new(), None);
-        for (seen, record) in self.records_from(cursor).enumerate() {
+    /// Returns the records from position `start` on, and then all from the beginning.
+    fn records_wrapping_from(&self, start: u64) -> impl Iterator<Item = &Record> {
+        self.records_from(start).chain(self.records_from(0))
+    }
+
+    /// Inspects about `count` keys from `cursor` (0 at first), and returns those matching the glob.
+    pub(crate) fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        pattern: Option<&[u8]>,
+        now_ms: u64,
+    ) -> ScanPage {
+        let mut keys = Vec::new();
+        let mut last_position = None;
+        for (inspected, record) in self.records_from(cursor).enumerate() {
+            let position = record.position();
             // Keys of one position stay on one page: a cursor cannot point between them.
-            if last_position.replace(record.position()) != Some(record.position()) && seen >= count
-            {
-                return ScanPage { cursor: record.position(), keys };
+            if inspected >= count && last_position != Some(position) {
+                return ScanPage { cursor: position, keys };
             }
+            last_position = Some(position);
             if record.is_live(now_ms)
                 && pattern.is_none_or(|pattern| glob::matches(pattern, record.key()))
             {
@@ -212,56 +257,75 @@ impl Database {
         ScanPage { cursor: 0, keys }
     }
 
-    pub fn range<'a>(
+    /// Returns the visible records within the bounds, in the byte order of their keys.
+    pub(crate) fn range<'a>(
         &'a self,
         from: Bound<&'a [u8]>,
         to: Bound<&'a [u8]>,
         now_ms: u64,
     ) -> impl DoubleEndedIterator<Item = &'a Record> {
-        use Bound::{Excluded, Included};
-        // The index would panic at bounds that contradict each other.
-        let is_empty = match (from, to) {
-            (Included(from), Included(to)) => from > to,
-            (Included(from) | Excluded(from), Included(to) | Excluded(to)) => from >= to,
-            _ => false,
-        };
-        let keys = (!is_empty).then(|| self.keys.range(from, to));
-        keys.into_iter().flatten().filter_map(move |key| self.get(key, now_ms))
+        self.keys.range(from, to).filter_map(move |key| self.get(key, now_ms))
     }
 
-    pub fn random_key(&self, seed: u64, now_ms: u64) -> Option<&[u8]> {
-        let is_live = |record: &&Record| record.is_live(now_ms);
-        let next = |start| self.records_from(start).chain(self.records_from(0)).find(is_live);
+    /// Picks a visible key, determined by `seed` and the records.
+    pub(crate) fn random_key(&self, seed: u64, now_ms: u64) -> Option<&[u8]> {
+        let next_live =
+            |start| self.records_wrapping_from(start).find(|record| record.is_live(now_ms));
         let start = self.order.hash(&seed.to_le_bytes());
-        let mut record = next(start)?;
+        let mut record = next_live(start)?;
         if self.order.is_by_slot {
             // Else a slot after empty ones would always yield its first key.
-            record =
-                next(record.position() >> HASH_BITS << HASH_BITS | (start % (1 << HASH_BITS)))?;
+            record = next_live(position_in_slot(slot_of(record.position()), start))?;
         }
         Some(record.key())
     }
 
     /// Returns all records in memory, starting at a random one.
-    pub fn random_run(&self, seed: u64) -> impl Iterator<Item = &Record> {
-        let start = self.random_key(seed, 0).map_or(0, |key| self.order.position(key));
-        self.records_from(start).chain(self.records_from(0)).take(self.len)
+    pub(crate) fn random_run(&self, seed: u64) -> impl Iterator<Item = &Record> {
+        let first = self.random_key(seed, BEFORE_EXPIRIES_MS);
+        let start = first.map_or(0, |key| self.order.position(key));
+        self.records_wrapping_from(start).take(self.len)
     }
 
     /// Returns the records with an expiry, the earliest first.
-    pub fn by_expiry(&self) -> impl Iterator<Item = &Record> {
-        self.expiries.iter().filter_map(|(_, key)| self.stored(key))
+    pub(crate) fn by_expiry(&self) -> impl Iterator<Item = &Record> {
+        self.expiries.keys().filter_map(|key| self.stored(key))
     }
 
-    /// Puts a record in place, and returns the one that it replaces.
+    pub(super) fn view(&self) -> DatabaseView {
+        DatabaseView { len: self.len, buckets: self.buckets.clone() }
+    }
+}
+
+/// Changes. Each keeps the totals and the indexes in step with the records.
+impl Database {
+    pub(super) fn new(order: Order) -> Self {
+        Self {
+            order,
+            buckets: Vec::new(),
+            len: 0,
+            bytes: 0,
+            counts_names: false,
+            expiries: Deadlines::default(),
+            field_expiries: Deadlines::default(),
+            keys: KeyIndex::default(),
+            accounts: Vec::new(),
+            removed: None,
+        }
+    }
+
+    /// Puts the record of `key` in place, and returns the one that it replaces.
     pub(super) fn put(&mut self, key: &[u8], record: Record) -> Option<Record> {
+        debug_assert_eq!(key, record.key());
         if self.buckets.is_empty() {
             self.buckets.resize(SLOTS, Bucket::Empty);
         }
-        let (position, new) = (record.position(), Indexed::of(&record, self.counts_names));
-        let replaced = match self.buckets[slot_of(position)].entry(position, key, HASH_BITS) {
-            (records, Ok(index)) => Some(core::mem::replace(&mut records[index], record)),
-            (records, Err(index)) => {
+        let position = record.position();
+        let new = Indexed::of(&record, self.counts_names);
+        let (records, found) = self.buckets[slot_of(position)].entry(position, key, HASH_BITS);
+        let replaced = match found {
+            Ok(index) => Some(core::mem::replace(&mut records[index], record)),
+            Err(index) => {
                 if records.len() == records.capacity() {
                     // All buckets fill alike, so doubling would waste up to half of their memory.
                     records.reserve_exact(records.len() / 8 + 2);
@@ -284,8 +348,8 @@ impl Database {
         key: &[u8],
         change: impl FnOnce(&mut Record) -> R,
     ) -> Option<R> {
-        let (records, found) =
-            self.buckets.get_mut(slot_of(position))?.entry(position, key, HASH_BITS);
+        let bucket = self.buckets.get_mut(slot_of(position))?;
+        let (records, found) = bucket.entry(position, key, HASH_BITS);
         let record = &mut records[found.ok()?];
         let old = Indexed::of(record, self.counts_names);
         // The node survives a command's panic, so the totals must match what it has left.
@@ -295,12 +359,13 @@ impl Database {
         Some(result.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 
+    /// Removes the record of `key`, and returns it.
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Record> {
         let position = self.stored(key)?.position();
-        let (records, found) = self.buckets[slot_of(position)].entry(position, key, HASH_BITS);
+        let bucket = &mut self.buckets[slot_of(position)];
+        let (records, found) = bucket.entry(position, key, HASH_BITS);
         let record = records.remove(found.ok()?);
         // Its small allocations lie between values, and each would keep a page from the system.
-        let bucket = &mut self.buckets[slot_of(position)];
         if matches!(bucket, Bucket::Whole(records) if records.is_empty()) {
             *bucket = Bucket::Empty;
         }
@@ -310,29 +375,60 @@ impl Database {
         Some(record)
     }
 
+    /// Empties the database, whose versions are at most `revision`. Returns what it was.
+    pub(super) fn take_all(&mut self, revision: u64) -> Database {
+        let emptied = |account: &Account| Account { bytes: 0, ..account.clone() };
+        let empty = Database {
+            counts_names: self.counts_names,
+            accounts: self.accounts.iter().map(emptied).collect(),
+            removed: self.removed.as_ref().map(|_| RemovedVersions::new(revision)),
+            ..Database::new(self.order)
+        };
+        core::mem::replace(self, empty)
+    }
+
     fn reindex(&mut self, key: &[u8], old: Indexed, new: Indexed) {
         self.bytes = self.bytes + new.bytes - old.bytes;
         for account in self.accounts.iter_mut().filter(|account| account.covers(key)) {
             account.bytes = account.bytes + new.bytes - old.bytes;
+            debug_assert!(account.bytes <= self.bytes);
         }
-        let change = |deadlines: &mut Deadlines, old: Option<u64>, new: Option<u64>| {
-            if old != new {
-                old.map(|at_ms| deadlines.remove(&(at_ms, key.into())));
-                deadlines.extend(new.map(|at_ms| (at_ms, key.into())));
+        self.expiries.reschedule(key, old.expiry_ms, new.expiry_ms);
+        self.field_expiries.reschedule(key, old.field_expiry_ms, new.field_expiry_ms);
+
+        debug_assert_eq!(self.len == 0, self.bytes == 0);
+        debug_assert_eq!(self.len == 0, self.keys.is_empty());
+        debug_assert!(self.expiries.len() <= self.len && self.field_expiries.len() <= self.len);
+    }
+
+    /// Fills an empty database. `records` are in the store's order, and `keys` has their keys.
+    pub(super) fn fill(&mut self, records: Vec<Record>, keys: KeyIndex) {
+        debug_assert!(self.len == 0 && self.accounts.is_empty());
+        self.len = records.len();
+        let mut expiries = Vec::new();
+        for record in &records {
+            let indexed = Indexed::of(record, self.counts_names);
+            self.bytes += indexed.bytes;
+            if let Some(at_ms) = indexed.expiry_ms {
+                expiries.push((at_ms, Arc::from(record.key())));
             }
-        };
-        change(&mut self.expiries, old.expiry_ms, new.expiry_ms);
-        change(&mut self.field_expiries, old.field_expiry_ms, new.field_expiry_ms);
+            self.field_expiries.reschedule(record.key(), None, indexed.field_expiry_ms);
+        }
+        self.fill_buckets(records);
+        // Bulk construction takes a fraction of the time of a million insertions.
+        self.expiries = expiries.into_iter().collect();
+        self.keys = keys;
     }
 
     /// Replaces the buckets by those of sorted records.
-    pub(super) fn fill_buckets(&mut self, records: Vec<Record>) {
-        self.buckets = vec![Bucket::Empty; if records.is_empty() { 0 } else { SLOTS }];
+    fn fill_buckets(&mut self, records: Vec<Record>) {
+        self.buckets = if records.is_empty() { Vec::new() } else { vec![Bucket::Empty; SLOTS] };
         let mut records = records.into_iter().peekable();
-        while let Some(slot) = records.peek().map(|first| slot_of(first.position())) {
-            let own =
-                core::iter::from_fn(|| records.next_if(|next| slot_of(next.position()) == slot));
-            self.buckets[slot] = Bucket::new(own.collect(), HASH_BITS);
+        while let Some(first) = records.peek() {
+            let slot = slot_of(first.position());
+            let is_in_slot = |record: &Record| slot_of(record.position()) == slot;
+            let own = core::iter::from_fn(|| records.next_if(is_in_slot)).collect();
+            self.buckets[slot] = Bucket::new(own, HASH_BITS);
         }
     }
 
@@ -345,21 +441,55 @@ impl Database {
         self.fill_buckets(records);
     }
 
-    /// Frees a part of a database that is no longer used. Returns whether nothing is left.
+    /// Starts to count the names of groups and consumers. Takes one pass over all records.
+    pub(super) fn count_names(&mut self) {
+        debug_assert!(!self.counts_names);
+        self.counts_names = true;
+        let streams = self.records_from(0).filter(|record| record.name_bytes() > 0);
+        for stream in Vec::from_iter(streams.cloned()) {
+            let with_names = Indexed::of(&stream, self.counts_names);
+            let without_names = Indexed { bytes: stream.bytes(), ..with_names };
+            self.reindex(stream.key(), without_names, with_names);
+        }
+    }
+
+    /// Frees a part of a database that is no longer used, and whose invariants end here. Returns
+    /// whether nothing is left.
     pub(super) fn free_some(&mut self) -> bool {
-        let mut freed = 0;
-        while freed < FREED_RECORDS_MAX
+        let mut freed_records = 0;
+        while freed_records < FREED_RECORDS_MAX
             && let Some(bucket) = self.buckets.pop()
         {
             match bucket {
                 Bucket::Empty => {}
-                Bucket::Whole(records) => freed += records.len(),
+                Bucket::Whole(records) => freed_records += records.len(),
                 Bucket::Divided(pieces) => self.buckets.extend_from_slice(&*pieces),
             }
         }
-        let pop = |_| self.expiries.pop_first().or_else(|| self.field_expiries.pop_first());
-        let deadlines = (0..FREED_RECORDS_MAX).map_while(pop).count();
+        let mut freed_deadlines = self.expiries.free_some(FREED_RECORDS_MAX);
+        freed_deadlines += self.field_expiries.free_some(FREED_RECORDS_MAX - freed_deadlines);
         self.keys.free_leaves(FREED_RECORDS_MAX);
-        self.buckets.is_empty() && deadlines < FREED_RECORDS_MAX && self.keys.is_empty()
+        self.buckets.is_empty() && freed_deadlines < FREED_RECORDS_MAX && self.keys.is_empty()
+    }
+}
+
+#[cfg(test)]
+impl Database {
+    /// Checks everything that can be recomputed from the records.
+    pub(super) fn assert_invariants(&self) {
+        let records: Vec<&Record> = self.records_from(0).collect();
+        assert!(records.is_sorted_by(|a, b| a.order(b).is_lt()));
+        assert!(records.iter().all(|record| self.stored(record.key()).is_some()));
+        assert_eq!(self.len, records.len());
+        assert_eq!(self.bytes, records.iter().map(|record| self.bytes_of(record)).sum::<u64>());
+        let deadlines = |time_of: fn(&Record) -> Option<u64>| {
+            let deadline = |record: &&Record| Some((time_of(record)?, Arc::from(record.key())));
+            Deadlines::from_iter(records.iter().filter_map(deadline))
+        };
+        assert_eq!(self.expiries, deadlines(Record::expires_at_ms));
+        assert_eq!(self.field_expiries, deadlines(Record::field_expiry_ms));
+        let keys: alloc::collections::BTreeSet<_> =
+            records.iter().map(|record| record.key()).collect();
+        assert!(self.keys.range(Bound::Unbounded, Bound::Unbounded).eq(keys));
     }
 }

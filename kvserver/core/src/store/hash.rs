@@ -6,6 +6,8 @@
 
 use siphasher::sip::SipHasher13;
 
+use super::removed::RemovalGroup;
+
 /// The keyed hash of positions and members. Stored states depend on its results.
 #[inline]
 pub(crate) fn siphash_1_3(key0: u64, key1: u64, bytes: &[u8]) -> u64 {
@@ -36,11 +38,12 @@ pub(super) struct Order {
 }
 
 impl Order {
-    pub fn new(hash_key: u128, is_by_slot: bool) -> Self {
+    /// Returns the order of the first feature level.
+    pub fn new(hash_key: u128) -> Self {
         Self {
             hash_key,
             seed: siphash_1_3((hash_key >> 64) as u64, hash_key as u64, b"members"),
-            is_by_slot,
+            is_by_slot: false,
         }
     }
 
@@ -49,17 +52,14 @@ impl Order {
     }
 
     /// Returns the group in which removals are tracked. By slot, all keys of a tag would share one.
-    pub fn removal_group(&self, position: u64) -> usize {
-        if self.is_by_slot { position as usize % SLOTS } else { slot_of(position) }
+    pub fn removal_group(&self, position: u64) -> RemovalGroup {
+        let group = if self.is_by_slot { position as usize % SLOTS } else { slot_of(position) };
+        group as RemovalGroup
     }
 
     pub fn position(&self, key: &[u8]) -> u64 {
         let hash = self.hash(key);
-        if self.is_by_slot {
-            (key_slot(key) as u64) << HASH_BITS | (hash % (1 << HASH_BITS))
-        } else {
-            hash
-        }
+        if self.is_by_slot { position_in_slot(key_slot(key), hash) } else { hash }
     }
 }
 
@@ -70,6 +70,10 @@ pub fn key_slot(key: &[u8]) -> usize {
         Some(&rest[..memchr::memchr(b'}', rest).filter(|close| *close > 0)?])
     });
     usize::from(CRC16.checksum(tag.unwrap_or(key))) % SLOTS
+}
+
+pub(super) fn position_in_slot(slot: usize, hash: u64) -> u64 {
+    (slot as u64) << HASH_BITS | (hash % (1 << HASH_BITS))
 }
 
 pub(super) fn slot_of(position: u64) -> usize {

@@ -17,55 +17,78 @@ use crate::host::io::BufRead;
 /// 2024-01-01 in Unix time. The 41 bits last until 2093.
 const EPOCH_MS: u64 = 1_704_067_200_000;
 const TIME_END_MS: u64 = 1 << 41;
+const GENERATION_BITS: u32 = 8;
+const GENERATIONS: usize = 1 << GENERATION_BITS;
 const SEQUENCE_BITS: u32 = 14;
+/// The most numbers that one call issues.
 pub(crate) const ID_RANGE_MAX: u64 = 1 << SEQUENCE_BITS;
+
+/// The lowest number that may be issued, without its generation. Ordered as the numbers are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct NextId {
+    /// Since [`EPOCH_MS`]. From [`TIME_END_MS`] on, no number is left.
+    time_ms: u64,
+    /// Invariant: at most [`ID_RANGE_MAX`].
+    sequence: u64,
+}
+
+impl NextId {
+    fn first_at(time_ms: u64) -> Self {
+        Self { time_ms, sequence: 0 }
+    }
+}
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ids {
-    /// The time and the sequence of the lowest number that may be issued.
-    pub(super) next: (u64, u64),
-    /// Those of the ancestors, then this cluster's.
+    pub(super) next: NextId,
+    /// Those of the ancestors, then this cluster's. Empty below the feature level that has ids.
     generations: Vec<u8>,
 }
 
 impl Ids {
     /// Takes the XOR of the bytes of the cluster's id, or the next unused value.
     pub fn start_generation(&mut self, cluster_id: u128) {
-        self.generations.drain(..self.generations.len().saturating_sub(u8::MAX.into()));
+        // Forgets the oldest ancestors, so that one value is unused.
+        let forgotten = self.generations.len().saturating_sub(GENERATIONS - 1);
+        self.generations.drain(..forgotten);
         let mut generation = cluster_id.to_be_bytes().iter().fold(0, |all, byte| all ^ byte);
         while self.generations.contains(&generation) {
             generation = generation.wrapping_add(1);
         }
         self.generations.push(generation);
-        self.next = (self.next.0 + 1, 0);
+        self.next = NextId::first_at(self.next.time_ms + 1);
     }
 
     /// Issues `count` consecutive numbers and returns the first; `None` if none is left.
     pub fn take(&mut self, count: u64, unix_ms: u64) -> Option<u64> {
         // A clock beyond the range must not use up all numbers.
         let now_ms = unix_ms.checked_sub(EPOCH_MS).filter(|ms| *ms < TIME_END_MS).unwrap_or(0);
-        if planted(PlantedBug::IdsFollowClock) && now_ms < self.next.0 {
-            self.next = (now_ms, 0);
+        if planted(PlantedBug::IdsFollowClock) && now_ms < self.next.time_ms {
+            self.next = NextId::first_at(now_ms);
         }
-        let (mut time_ms, mut sequence) = self.next.max((now_ms, 0));
-        if sequence + count > ID_RANGE_MAX {
-            (time_ms, sequence) = (time_ms + 1, 0);
+        let mut first = self.next.max(NextId::first_at(now_ms));
+        if first.sequence + count > ID_RANGE_MAX {
+            first = NextId::first_at(first.time_ms + 1);
         }
-        let generation = *self.generations.last().filter(|_| time_ms < TIME_END_MS)?;
-        self.next = (time_ms, sequence + count);
-        Some((time_ms << u8::BITS | u64::from(generation)) << SEQUENCE_BITS | sequence)
+        if first.time_ms >= TIME_END_MS {
+            return None;
+        }
+        let generation = u64::from(*self.generations.last()?);
+        self.next = NextId { sequence: first.sequence + count, ..first };
+        Some((first.time_ms << GENERATION_BITS | generation) << SEQUENCE_BITS | first.sequence)
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        codec::put_varint(out, self.next.0);
-        codec::put_varint(out, self.next.1);
+        codec::put_varint(out, self.next.time_ms);
+        codec::put_varint(out, self.next.sequence);
         codec::put_bytes(out, &self.generations);
     }
 
     pub(super) fn read(input: &mut impl BufRead) -> Result<Self, super::SnapshotError> {
         let time_ms = codec::read_varint(input)?.min(TIME_END_MS);
-        let next = (time_ms, codec::read_varint(input)?.min(ID_RANGE_MAX));
-        Ok(Self { next, generations: codec::read_bytes(input, 1 << u8::BITS)? })
+        let sequence = codec::read_varint(input)?.min(ID_RANGE_MAX);
+        let generations = codec::read_bytes(input, GENERATIONS as u64)?;
+        Ok(Self { next: NextId { time_ms, sequence }, generations })
     }
 }
 
@@ -77,7 +100,8 @@ mod tests {
 
     #[test]
     fn ranges_grow_whatever_the_clock_does() {
-        let (mut ids, mut end) = (Ids::default(), 0);
+        let mut ids = Ids::default();
+        let mut end = 0;
         ids.start_generation(u128::MAX);
         for now_ms in [NOW_MS, NOW_MS, NOW_MS - 500, 0, u64::MAX, NOW_MS + 1] {
             for count in [1, ID_RANGE_MAX, 9000, 9000] {
@@ -91,7 +115,8 @@ mod tests {
 
     #[test]
     fn restored_cluster_repeats_no_number_though_its_clock_repeats() {
-        let (mut ids, mut issued) = (Ids::default(), std::collections::BTreeSet::new());
+        let mut ids = Ids::default();
+        let mut issued = std::collections::BTreeSet::new();
         for _ in 0..256 {
             ids.start_generation(7 << 120);
             let backup = ids.clone();

@@ -4,7 +4,7 @@
 //! would take three times the memory of a short key.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::btree_map::{self, BTreeMap};
 use alloc::vec::Vec;
 use core::ops::Bound::{self, Excluded, Included, Unbounded};
 use core::ops::RangeBounds;
@@ -38,6 +38,11 @@ fn offset_of(leaf: &[u8], key: &[u8]) -> usize {
     keys_of(leaf).find(|(_, other)| is_at_least(other)).map_or(leaf.len(), |(at, _)| at)
 }
 
+/// Returns the bounds whose last leaf has `key`, or is its place.
+fn up_to(key: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
+    (Unbounded, Included(key))
+}
+
 impl KeyIndex {
     /// Builds an index of distinct keys in ascending order.
     pub fn from_sorted<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Self {
@@ -55,7 +60,7 @@ impl KeyIndex {
 
     /// Adds a key that is not in the index.
     pub fn insert(&mut self, key: &[u8]) {
-        let leaf = match self.0.range_mut::<[u8], _>((Unbounded, Included(key))).next_back() {
+        let leaf = match self.0.range_mut::<[u8], _>(up_to(key)).next_back() {
             Some((_, leaf)) => leaf,
             None => self.0.entry(Box::default()).or_default(),
         };
@@ -78,9 +83,7 @@ impl KeyIndex {
 
     /// Removes a key that is in the index.
     pub fn remove(&mut self, key: &[u8]) {
-        let Some((bound, leaf)) =
-            self.0.range_mut::<[u8], _>((Unbounded, Included(key))).next_back()
-        else {
+        let Some((bound, leaf)) = self.0.range_mut::<[u8], _>(up_to(key)).next_back() else {
             return;
         };
         let at = offset_of(leaf, key);
@@ -94,23 +97,40 @@ impl KeyIndex {
         }
     }
 
-    /// Returns the keys within bounds that do not contradict each other.
+    /// Returns the keys within the bounds.
     pub fn range<'a>(
         &'a self,
         from: Bound<&'a [u8]>,
         to: Bound<&'a [u8]>,
     ) -> impl DoubleEndedIterator<Item = &'a [u8]> {
-        let first = match from {
-            Included(from) | Excluded(from) => {
-                self.0.range::<[u8], _>((Unbounded, Included(from))).next_back()
-            }
+        // A leaf can be read only forwards, so its keys are collected.
+        let keys = self
+            .leaves_in(from, to)
+            .flat_map(|(_, leaf)| keys_of(leaf).map(|(_, key)| key).collect::<Vec<_>>());
+        keys.filter(move |key| RangeBounds::<[u8]>::contains(&(from, to), *key))
+    }
+
+    /// Returns the leaves that may have keys within the bounds.
+    fn leaves_in(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+    ) -> btree_map::Range<'_, Box<[u8]>, Vec<u8>> {
+        // The map would panic at bounds that contradict each other.
+        let is_empty = match (from, to) {
+            (Included(from), Included(to)) => from > to,
+            (Included(from) | Excluded(from), Included(to) | Excluded(to)) => from >= to,
+            _ => false,
+        };
+        if is_empty {
+            return btree_map::Range::default();
+        }
+        let first_leaf = match from {
+            Included(from) | Excluded(from) => self.0.range::<[u8], _>(up_to(from)).next_back(),
             Unbounded => None,
         };
-        let leaves =
-            self.0.range::<[u8], _>((first.map_or(Unbounded, |(bound, _)| Included(&**bound)), to));
-        let keys =
-            leaves.flat_map(|(_, leaf)| keys_of(leaf).map(|(_, key)| key).collect::<Vec<_>>());
-        keys.filter(move |key| RangeBounds::<[u8]>::contains(&(from, to), *key))
+        let start = first_leaf.map_or(Unbounded, |(bound, _)| Included(&**bound));
+        self.0.range::<[u8], _>((start, to))
     }
 
     pub fn is_empty(&self) -> bool {

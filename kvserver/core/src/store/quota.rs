@@ -5,18 +5,20 @@
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use squall_api::cost::LONG_COST;
 use squall_resp::glob;
 
-use super::{Record, Store};
-use crate::acl::Limit;
-use crate::command::LONG_COST;
+use super::users::Limit;
+use super::{Database, Store};
 use crate::host::offload_if;
 
 /// One user's share of one database.
 #[derive(Clone, Debug)]
 pub(super) struct Account {
     pub user: Bytes,
+    /// The globs of the keys that the user may write.
     pub patterns: Vec<Bytes>,
+    /// Invariant: the sum of [`Database::bytes_of`] over the records that the account covers.
     pub bytes: u64,
 }
 
@@ -24,43 +26,33 @@ impl Account {
     pub fn covers(&self, key: &[u8]) -> bool {
         self.patterns.iter().any(|pattern| pattern == "*" || glob::matches(pattern, key))
     }
+
+    /// Computes `bytes` in one pass over all keys.
+    fn count_bytes(&self, database: &Database) -> u64 {
+        offload_if(database.stored_len() >= LONG_COST, || {
+            let covered = database.records_from(0).filter(|record| self.covers(record.key()));
+            covered.map(|record| database.bytes_of(record)).sum()
+        })
+    }
 }
 
 impl Store {
-    /// Returns 0 for a user without a limit.
-    pub(crate) fn bytes_of(&self, user: &[u8]) -> u64 {
+    /// Returns the memory that counts against a user's limit; 0 for a user without one.
+    pub(crate) fn user_bytes(&self, user: &[u8]) -> u64 {
         let accounts = self.used_databases().iter().flat_map(|database| &database.accounts);
         accounts.filter(|account| account.user == user).map(|account| account.bytes).sum()
-    }
-
-    /// Returns the memory that the limits on the whole store count.
-    #[inline]
-    pub fn counted_bytes(&self) -> u64 {
-        self.bytes() + self.scripts.retained_bytes()
-    }
-
-    /// Starts to count the names of groups and consumers. Takes one pass over all keys.
-    pub(crate) fn count_names(&mut self) {
-        for database in self.databases.iter_mut() {
-            offload_if(database.len >= LONG_COST, || database.count_names());
-        }
     }
 
     /// Adapts the accounts to the users. New patterns take one pass over all keys.
     pub(crate) fn update_accounts(&mut self) {
         for database in self.databases.iter_mut() {
-            let old = core::mem::take(&mut database.accounts);
-            for user in self.users.iter().filter(|user| user.limit(Limit::Memory) > 0) {
+            let old_accounts = core::mem::take(&mut database.accounts);
+            for user in self.users.iter().filter(|user| user.limit(Limit::Memory).is_some()) {
                 let patterns = user.writable_patterns();
-                let known = old.iter().find(|old| old.patterns == patterns).map(|old| old.bytes);
-                let account = Account { user: user.name.clone(), patterns, bytes: 0 };
-                let count = || {
-                    let own = |record: &&Record| account.covers(record.key());
-                    let records = database.records_from(0).filter(own);
-                    records.map(|record| database.bytes_of(record)).sum()
-                };
-                let bytes = known.unwrap_or_else(|| offload_if(database.len >= LONG_COST, count));
-                database.accounts.push(Account { bytes, ..account });
+                let mut account = Account { user: user.name.clone(), patterns, bytes: 0 };
+                let same = old_accounts.iter().find(|old| old.patterns == account.patterns);
+                account.bytes = same.map_or_else(|| account.count_bytes(database), |old| old.bytes);
+                database.accounts.push(account);
             }
         }
     }

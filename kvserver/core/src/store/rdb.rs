@@ -2,16 +2,14 @@
 //! imports and exports. The store has log time, and elements have Unix time.
 
 use alloc::borrow::ToOwned;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use squall_api::limits::HELD_EXPIRIES_MS;
 use squall_rdb::{Element, Encoder, Kind, Payload};
 
 use super::record::Value;
 use super::types::stream::{Counters, Id, Pending};
-use super::types::{Collection, Hash, List, Set, SortedSet, Stream, Type, Typed};
+use super::types::{Collection, Direction, Hash, List, Set, SortedSet, Stream, Type, Typed};
 use super::{Event, Record, Store, WrongType};
 
 pub(crate) const RESTORED: Event = Event::generic("restore");
@@ -139,6 +137,7 @@ impl Load for Stream {
 
 impl Store {
     /// Encodes a value without the fields that have expired.
+    #[doc(hidden)]
     pub fn dump(&self, record: &Record, now_ms: u64) -> Result<Encoder, WrongType> {
         fn encode<'a>(kind: Kind, elements: impl Iterator<Item = Element<'a>>) -> Encoder {
             let mut out = Encoder::new(kind);
@@ -177,7 +176,7 @@ impl Store {
 
     fn dump_stream(&self, stream: &Stream) -> Encoder {
         let mut out = Encoder::new(Kind::Stream);
-        for entry in stream.range(Id::MIN..=Id::MAX, false) {
+        for entry in stream.range(Id::MIN..=Id::MAX, Direction::Forward) {
             out.push(Element::Entry { id: entry.id.0, fields: &Vec::from_iter(entry.fields()) });
         }
         let Counters { last_id: Id(last_id), max_deleted_id, entries_added } = stream.counters();
@@ -197,48 +196,8 @@ impl Store {
         out
     }
 
-    /// Sets `key` to a collection that is not void.
+    /// Sets `key` to a collection that does not remove its key.
     pub(crate) fn set_restored(&mut self, key: &[u8], value: &Collection, expiry_ms: Option<u64>) {
         self.set_value(key, Value::Collection(value), expiry_ms, RESTORED);
-    }
-
-    /// Returns the held expiry to release next: the true time, or `None` for the fields of a hash,
-    /// then database and key. Hashes come first, because the index has only their earliest field.
-    fn next_held(&self) -> Option<(Option<u64>, usize, Arc<[u8]>)> {
-        let held = (HELD_EXPIRIES_MS.start, Arc::default())..(HELD_EXPIRIES_MS.end, Arc::default());
-        let firsts = self.used_databases().iter().enumerate().filter_map(|(index, database)| {
-            if let Some((_, key)) = database.field_expiries.range(held.clone()).next() {
-                return Some((None, index, key.clone()));
-            }
-            let (at_ms, key) = database.expiries.range(held.clone()).next()?;
-            Some((Some(at_ms - HELD_EXPIRIES_MS.start), index, key.clone()))
-        });
-        firsts.min()
-    }
-
-    /// Gives up to `keys_max` keys the expiries that a live import has held back, earliest first.
-    /// Returns the time before which no other held expiry is due, if one is left.
-    pub fn release_expiries(&mut self, keys_max: usize, now_ms: u64) -> Option<u64> {
-        let selected = self.selected_index();
-        for _ in 0..keys_max {
-            let Some((expiry_ms, index, key)) = self.next_held() else { break };
-            self.select(index);
-            if expiry_ms.is_some() {
-                self.set_expiry(&key, expiry_ms);
-            } else {
-                // Only hashes have field expiries.
-                let _ = self.edit(&key, "hexpire", now_ms, release_fields);
-            }
-        }
-        self.select(selected);
-        self.next_held().map(|(expiry_ms, ..)| expiry_ms.unwrap_or(0))
-    }
-}
-
-fn release_fields(hash: &mut Hash) {
-    for (name, value) in hash.clone().iter() {
-        if let Some(at_ms) = hash.expiry_ms(name).filter(|at_ms| HELD_EXPIRIES_MS.contains(at_ms)) {
-            hash.set(name, value, Some(at_ms - HELD_EXPIRIES_MS.start));
-        }
     }
 }

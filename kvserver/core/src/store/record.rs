@@ -7,17 +7,30 @@
 
 use alloc::borrow::Cow;
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 use core::fmt;
 
 use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
 use super::WrongType;
+use super::hash::POSITION_BITS;
 use super::types::{Collection, Contents, Hash, Stream, Type, Typed};
 use crate::codec::{self, Sink};
 
 /// A longer value has an allocation of its own, which replies share and `APPEND` grows in place.
 pub(super) const PACKED_BYTES_MAX: usize = 256;
+
+// The parts of `Record::bytes`. Limits on memory depend on them, so they change only with a feature
+// level.
+/// Reference count and length, or an `Arc`'s two counts.
+const HEADER_BYTES: usize = 16;
+/// A record's place in its bucket, with the unused space there.
+const PLACE_BYTES: usize = 18;
+/// The fixed part of a large collection.
+const LARGE_BYTES: usize = 256;
+/// An entry in the tree of expiries, with the unused space there.
+const EXPIRY_BYTES: usize = 46;
 
 /// A key with its value.
 #[derive(Clone)]
@@ -26,26 +39,33 @@ pub struct Record(Layout);
 /// Each variant has the position, so that it shares a word with the tag.
 #[derive(Clone)]
 enum Layout {
-    Packed([u8; 6], Type, ThinArc<(), u8>),
-    Shared([u8; 6], ThinArc<Bytes, u8>),
-    Large([u8; 6], Arc<Large>),
+    /// The slice has the key, the expiry, the version and the value.
+    Packed(Position, Type, ThinArc<(), u8>),
+    /// The header is a string, and the slice has the key, the expiry and the version.
+    Shared(Position, ThinArc<Bytes, u8>),
+    Large(Position, Arc<Large>),
 }
+
+/// Little-endian.
+type Position = [u8; POSITION_BITS as usize / 8];
 
 #[derive(Clone)]
 struct Large {
     /// The key, the expiry and the version.
     encoded: Vec<u8>,
+    /// Invariant: not [`Collection::is_small`].
     collection: Collection,
 }
 
 /// The value of a new record.
 pub(super) enum Value<'a> {
+    /// A short string, or the encoding of a small collection.
     Packed(Type, &'a [u8]),
     Shared(Bytes),
     Collection(&'a Collection),
 }
 
-impl<'a> Value<'a> {
+impl Value<'_> {
     pub fn shared(&self) -> Option<&Bytes> {
         if let Value::Shared(value) = self { Some(value) } else { None }
     }
@@ -57,19 +77,62 @@ impl<'a> Value<'a> {
             _ => None,
         }
     }
+}
 
-    pub fn copy(value: &'a [u8], packs: bool) -> Self {
-        if packs && value.len() <= PACKED_BYTES_MAX {
-            Value::Packed(Type::String, value)
+/// Where a store keeps its strings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StringLayout {
+    /// Up to [`PACKED_BYTES_MAX`] in the allocation of the record.
+    PackedIfShort,
+    /// Each in a `Bytes` of its own. No node uses this; see `compat/store.rs`.
+    Shared,
+}
+
+impl StringLayout {
+    /// Returns a value that does not keep the memory around `string` alive.
+    pub(super) fn copy(self, string: &[u8]) -> Value<'_> {
+        if self == Self::PackedIfShort && string.len() <= PACKED_BYTES_MAX {
+            Value::Packed(Type::String, string)
         } else {
-            Value::Shared(Bytes::copy_from_slice(value))
+            Value::Shared(Bytes::copy_from_slice(string))
         }
     }
 }
 
-/// What glibc's allocator takes for a block of this size.
+/// What a command has done to a collection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Edit {
+    Unchanged,
+    Changed,
+    /// Its key ceases to exist.
+    Emptied,
+}
+
+impl Edit {
+    /// Runs `change`, and returns its result with its effect.
+    pub fn observe<T: Typed, R>(collection: &mut T, change: impl FnOnce(&mut T) -> R) -> (R, Edit) {
+        let edits_before = collection.edits();
+        let result = change(collection);
+        let edit = if collection.edits() == edits_before {
+            Edit::Unchanged
+        } else if collection.len() == 0 && !T::TYPE.may_be_empty() {
+            Edit::Emptied
+        } else {
+            Edit::Changed
+        };
+        (result, edit)
+    }
+}
+
+/// Returns what glibc's allocator takes for a block: 8 bytes more, in steps of 16, at least 32.
 fn allocated(bytes: usize) -> usize {
     (bytes + 8).next_multiple_of(16).max(32)
+}
+
+fn pack_position(position: u64) -> Position {
+    debug_assert!(position < 1 << POSITION_BITS);
+    let [low @ .., _, _] = position.to_le_bytes();
+    low
 }
 
 impl Record {
@@ -82,10 +145,10 @@ impl Record {
         version: u64,
         scratch: &mut Vec<u8>,
     ) -> Self {
-        let [position @ .., _, _] = position.to_le_bytes();
+        let position = pack_position(position);
         scratch.clear();
         codec::put_bytes(scratch, key);
-        codec::put_varint(scratch, codec::optional(expires_at_ms));
+        codec::put_optional(scratch, expires_at_ms);
         codec::put_varint(scratch, version);
         Self(match value {
             Value::Packed(value_type, value) => {
@@ -100,11 +163,56 @@ impl Record {
                 let packed = ThinArc::from_header_and_slice((), scratch);
                 Layout::Packed(position, collection.value_type(), packed)
             }
-            Value::Collection(collection) => Layout::Large(
-                position,
-                Arc::new(Large { encoded: scratch.clone(), collection: collection.clone() }),
-            ),
+            Value::Collection(collection) => {
+                let large = Large { encoded: scratch.clone(), collection: collection.clone() };
+                Layout::Large(position, Arc::new(large))
+            }
         })
+    }
+
+    /// Returns the key.
+    pub fn key(&self) -> &[u8] {
+        codec::take_slice(&mut self.encoded()).expect("`new` wrote a key")
+    }
+
+    /// Returns the expiry in log time; see [`Store::to_unix_ms`](super::Store::to_unix_ms).
+    pub fn expires_at_ms(&self) -> Option<u64> {
+        codec::take_optional(&mut self.after_key()).expect("`new` wrote an expiry")
+    }
+
+    /// Returns the revision of the last change to it, at least 1.
+    pub fn version(&self) -> u64 {
+        codec::take_varint(&mut self.after_expiry()).expect("`new` wrote a version")
+    }
+
+    /// Returns the key, the expiry, the version, and the value if it is packed.
+    pub(super) fn encoded(&self) -> &[u8] {
+        match &self.0 {
+            Layout::Packed(_, _, record) => &record.slice,
+            Layout::Shared(_, record) => &record.slice,
+            Layout::Large(_, large) => &large.encoded,
+        }
+    }
+
+    #[inline]
+    fn after_key(&self) -> &[u8] {
+        let mut rest = self.encoded();
+        codec::take_slice(&mut rest);
+        rest
+    }
+
+    #[inline]
+    fn after_expiry(&self) -> &[u8] {
+        let mut rest = self.after_key();
+        codec::take_varint(&mut rest);
+        rest
+    }
+
+    #[inline]
+    fn after_version(&self) -> &[u8] {
+        let mut rest = self.after_expiry();
+        codec::take_varint(&mut rest);
+        rest
     }
 
     pub(super) fn position(&self) -> u64 {
@@ -119,11 +227,12 @@ impl Record {
     pub(super) fn at(mut self, position: u64) -> Self {
         let (Layout::Packed(own, ..) | Layout::Shared(own, _) | Layout::Large(own, _)) =
             &mut self.0;
-        own.copy_from_slice(&position.to_le_bytes()[..6]);
+        *own = pack_position(position);
         self
     }
 
-    pub(super) fn order(&self, other: &Self) -> core::cmp::Ordering {
+    /// Compares in the store's order: by position, then by key.
+    pub(super) fn order(&self, other: &Self) -> Ordering {
         self.position().cmp(&other.position()).then_with(|| self.key().cmp(other.key()))
     }
 
@@ -135,6 +244,27 @@ impl Record {
         }
     }
 
+    /// Returns the string if it has an allocation of its own.
+    pub(crate) fn shared(&self) -> Option<&Bytes> {
+        if let Layout::Shared(_, record) = &self.0 { Some(&record.header.header) } else { None }
+    }
+
+    /// Returns the collection if it has an allocation of its own.
+    pub(crate) fn large(&self) -> Option<&Collection> {
+        if let Layout::Large(_, large) = &self.0 { Some(&large.collection) } else { None }
+    }
+
+    /// Returns a string, or the encoding of a small collection. Empty for a large one.
+    pub(crate) fn value_slice(&self) -> &[u8] {
+        if let Some(value) = self.shared() { value } else { self.after_version() }
+    }
+
+    /// Returns a string for a reply: a copy of a short one, a share of a long one.
+    pub(crate) fn to_value(&self) -> Bytes {
+        self.shared().cloned().unwrap_or_else(|| Bytes::copy_from_slice(self.value_slice()))
+    }
+
+    /// Returns the value for another record.
     pub(super) fn stored_value(&self) -> Value<'_> {
         match &self.0 {
             Layout::Packed(_, value_type, _) => Value::Packed(*value_type, self.value_slice()),
@@ -143,10 +273,15 @@ impl Record {
         }
     }
 
-    pub(crate) fn large(&self) -> Option<&Collection> {
-        if let Layout::Large(_, large) = &self.0 { Some(&large.collection) } else { None }
+    /// Writes a string, or the encoding of a collection.
+    pub(crate) fn encode_value(&self, out: &mut Sink<'_>) {
+        match self.large() {
+            Some(large) => large.encode(out),
+            None => out(self.value_slice()),
+        }
     }
 
+    /// Borrows a large collection, or unpacks a small one.
     pub(super) fn collection<T: Typed>(&self, seed: u64) -> Result<Cow<'_, T>, WrongType> {
         let typed = match self.large() {
             Some(large) => T::of(large).map(Cow::Borrowed),
@@ -158,95 +293,42 @@ impl Record {
         typed.ok_or(WrongType)
     }
 
-    /// Runs `change` on a large collection of type `T`. If it reports a change, the record gets
-    /// `version`, and the result comes with [`Collection::is_void`].
+    /// Runs `change` on a large collection of type `T`; `None` for any other value. If it changes
+    /// anything, the record gets `version`.
     pub(super) fn edit_large<T: Typed, R>(
         &mut self,
         version: u64,
         scratch: &mut Vec<u8>,
-        change: impl FnOnce(&mut T) -> (R, bool),
-    ) -> Option<(R, Option<bool>)> {
-        let version_at = self.encoded().len() - self.number(1).1.len();
+        change: impl FnOnce(&mut T) -> R,
+    ) -> Option<(R, Edit)> {
+        let version_offset = self.encoded().len() - self.after_expiry().len();
         let Layout::Large(_, large) = &mut self.0 else { return None };
         let Large { encoded, collection } = Arc::make_mut(large);
-        let (result, is_changed) = change(T::of_mut(collection)?);
-        let is_void = is_changed.then(|| collection.is_void());
-        if is_changed {
-            encoded.truncate(version_at);
+        let (result, edit) = Edit::observe(T::of_mut(collection)?, change);
+        if edit != Edit::Unchanged {
+            encoded.truncate(version_offset);
             codec::put_varint(encoded, version);
             if collection.is_small() {
-                let (value, expiry_ms) = (self.stored_value(), self.expires_at_ms());
+                let value = self.stored_value();
+                let expiry_ms = self.expires_at_ms();
                 *self = Self::new(self.position(), self.key(), value, expiry_ms, version, scratch);
             }
         }
-        Some((result, is_void))
-    }
-
-    /// Writes a string, or the encoding of a collection.
-    pub(crate) fn encode_value(&self, out: &mut Sink<'_>) {
-        match self.large() {
-            Some(large) => large.encode(out),
-            None => out(self.value_slice()),
-        }
+        Some((result, edit))
     }
 
     /// Returns when the first field of a hash expires.
+    #[doc(hidden)]
     pub fn field_expiry_ms(&self) -> Option<u64> {
+        // A hash with such a field is never packed.
         self.large()?.next_expiry_ms()
     }
 
-    pub(super) fn encoded(&self) -> &[u8] {
-        match &self.0 {
-            Layout::Packed(_, _, record) => &record.slice,
-            Layout::Large(_, large) => &large.encoded,
-            Layout::Shared(_, record) => &record.slice,
-        }
+    pub(super) fn has_expired_fields(&self, now_ms: u64) -> bool {
+        self.field_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms)
     }
 
-    /// Returns the `count`-th number after the key, and what follows it.
-    #[inline]
-    fn number(&self, count: usize) -> (u64, &[u8]) {
-        let mut rest = self.encoded();
-        codec::take_slice(&mut rest);
-        let number = (0..count).fold(None, |_, _| codec::take_varint(&mut rest));
-        (number.expect("`new` wrote two numbers"), rest)
-    }
-
-    /// Returns the key.
-    pub fn key(&self) -> &[u8] {
-        codec::take_slice(&mut self.encoded()).expect("`new` wrote a key")
-    }
-
-    /// Returns the string in a store from [`Store::new`](super::Store::new); empty for other types.
-    // The crate itself uses `value_slice` and `to_value`: its store packs values.
-    pub fn value(&self) -> &Bytes {
-        static NO_STRING: Bytes = Bytes::new();
-        self.shared().unwrap_or(&NO_STRING)
-    }
-
-    pub(super) fn shared(&self) -> Option<&Bytes> {
-        if let Layout::Shared(_, record) = &self.0 { Some(&record.header.header) } else { None }
-    }
-
-    pub(crate) fn value_slice(&self) -> &[u8] {
-        if let Some(value) = self.shared() { value } else { self.number(2).1 }
-    }
-
-    /// Returns the value for a reply: a copy of a short one, a share of a long one.
-    pub(crate) fn to_value(&self) -> Bytes {
-        self.shared().cloned().unwrap_or_else(|| Bytes::copy_from_slice(self.value_slice()))
-    }
-
-    /// Returns the expiry in log time; see [`Store::to_unix_ms`](super::Store::to_unix_ms).
-    pub fn expires_at_ms(&self) -> Option<u64> {
-        self.number(1).0.checked_sub(1)
-    }
-
-    /// Returns the revision of the last change to it, at least 1.
-    pub fn version(&self) -> u64 {
-        self.number(2).0
-    }
-
+    /// Whether commands see it: neither the key nor all of its fields have expired.
     pub(super) fn is_live(&self, now_ms: u64) -> bool {
         let has_live_field = |hash: &Hash| hash.expired_len(now_ms) < hash.len();
         self.expires_at_ms().is_none_or(|expires_at_ms| now_ms < expires_at_ms)
@@ -255,22 +337,21 @@ impl Record {
 
     /// Estimates the memory that the record takes in the store, the same on every replica.
     pub(crate) fn bytes(&self) -> u64 {
-        // Reference count and length, or an `Arc`'s two counts.
-        const HEADER_BYTES: usize = 16;
-        // With the unused space of the bucket, and of the tree of expiries.
-        const PLACE_BYTES: usize = 18;
-        const LARGE_BYTES: usize = 256;
-        const EXPIRY_BYTES: usize = 46;
-        let (key, encoded) = (self.key().len(), HEADER_BYTES + self.encoded().len());
-        let own = self.shared().map_or(allocated(encoded), |value| {
-            allocated(encoded + size_of::<Bytes>()) + allocated(value.len())
-        });
-        let index = key + 1 + key.min(PACKED_BYTES_MAX) / 4;
-        let expiry =
-            self.expires_at_ms().map_or(0, |_| EXPIRY_BYTES + allocated(HEADER_BYTES + key));
-        // With the unused space of leaves, and the inner nodes.
-        let large = self.large().map_or(0, |large| LARGE_BYTES + large.bytes() * 5 / 4);
-        (PLACE_BYTES + own + large + index + expiry) as u64
+        let key_bytes = self.key().len();
+        let encoded_bytes = HEADER_BYTES + self.encoded().len();
+        let allocations = match self.shared() {
+            Some(value) => allocated(encoded_bytes + size_of::<Bytes>()) + allocated(value.len()),
+            None => allocated(encoded_bytes),
+        };
+        // The key, its length, and a quarter for the unused space of leaves.
+        let key_index = key_bytes + 1 + key_bytes.min(PACKED_BYTES_MAX) / 4;
+        let expiry_index = match self.expires_at_ms() {
+            Some(_) => EXPIRY_BYTES + allocated(HEADER_BYTES + key_bytes),
+            None => 0,
+        };
+        // A quarter more for the unused space of leaves, and for the inner nodes.
+        let collection = self.large().map_or(0, |large| LARGE_BYTES + large.bytes() * 5 / 4);
+        (PLACE_BYTES + allocations + collection + key_index + expiry_index) as u64
     }
 
     /// Returns the size of the names of a stream's groups and consumers, which `bytes` omits.
@@ -278,6 +359,7 @@ impl Record {
         self.large().and_then(Stream::of).map_or(0, Stream::name_bytes) as u64
     }
 
+    /// Returns what is compared and shown: all but the position and the layout.
     fn fields(&self) -> (&[u8], Type, Vec<u8>, Option<u64>, u64) {
         let mut value = Vec::new();
         self.encode_value(&mut |bytes| value.extend_from_slice(bytes));

@@ -1,4 +1,4 @@
-//! The highest version that a removed key had, for each group of keys. Owned by the store.
+//! The highest version that a removed key had, for each group of keys. Owned by a database.
 //!
 //! A key that was absent at revision R and is absent again has existed in between only if a record
 //! with a version above R was removed. Keys share groups: false positives occur, false negatives do
@@ -12,33 +12,42 @@ use super::hash::SLOTS;
 use crate::codec;
 use crate::host::io::Read;
 
+/// The number of a group of keys, below [`SLOTS`].
+pub(super) type RemovalGroup = u16;
+
 #[derive(Clone, Debug)]
 pub(super) struct RemovedVersions {
-    /// Holds for every group without an entry.
+    /// The highest version of every group without an entry.
     floor: u64,
-    /// When `SWAPDB` brought the records here, whose versions are older; 0 if it has not.
-    pub arrival: u64,
-    by_group: BTreeMap<u16, u64>,
+    /// A removal counts as at least this version: the revision at which `SWAPDB` brought the
+    /// records here, whose own versions are older. It starts at 0, which is below every version.
+    pub swap_revision: u64,
+    /// Invariant: no version is below `floor`.
+    by_group: BTreeMap<RemovalGroup, u64>,
 }
 
 impl RemovedVersions {
     /// Starts with the assumption that any version up to `floor` was removed.
     pub fn new(floor: u64) -> Self {
-        Self { floor, arrival: 0, by_group: BTreeMap::new() }
+        Self { floor, swap_revision: 0, by_group: BTreeMap::new() }
     }
 
-    /// Returns what [`RemovedVersions::reset`] needs to take this back.
-    pub fn note(&mut self, group: usize, version: u64) -> Option<u64> {
-        self.by_group.insert(group as u16, version.max(self.arrival).max(self.highest(group)))
+    /// Records a removal. Returns the group's previous entry, for [`RemovedVersions::reset`].
+    pub fn insert(&mut self, group: RemovalGroup, version: u64) -> Option<u64> {
+        let highest = version.max(self.swap_revision).max(self.highest(group));
+        self.by_group.insert(group, highest)
     }
 
-    pub fn reset(&mut self, group: usize, highest: Option<u64>) {
-        self.by_group.remove(&(group as u16));
-        self.by_group.extend(highest.map(|version| (group as u16, version)));
+    /// Undoes [`RemovedVersions::insert`].
+    pub fn reset(&mut self, group: RemovalGroup, previous: Option<u64>) {
+        match previous {
+            Some(version) => self.by_group.insert(group, version),
+            None => self.by_group.remove(&group),
+        };
     }
 
-    pub fn highest(&self, group: usize) -> u64 {
-        self.by_group.get(&(group as u16)).copied().unwrap_or(self.floor)
+    pub fn highest(&self, group: RemovalGroup) -> u64 {
+        self.by_group.get(&group).copied().unwrap_or(self.floor)
     }
 
     /// Appends the floor, the number of groups, and each group with its version, as varints.
@@ -58,7 +67,7 @@ impl RemovedVersions {
             if group >= SLOTS as u64 {
                 return Err(SnapshotError::Damaged("a group out of range"));
             }
-            removed.note(group as usize, codec::read_varint(input)?);
+            removed.insert(group as RemovalGroup, codec::read_varint(input)?);
         }
         Ok(removed)
     }

@@ -3,15 +3,15 @@
 //! The caller splits the stream into chunks of whole records. Threads decode the chunks and sort
 //! their keys. The merged result does not depend on timing.
 
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem;
 
 use super::hash::Order;
+use super::index::KeyIndex;
 use super::record::Value;
 use super::snapshot::{BYTES_MAX, SnapshotError, TYPE_BITS};
 use super::types::Collection;
-use super::{Database, KeyIndex, Record};
+use super::{Database, Record, StringLayout};
 use crate::codec;
 use crate::host::io::{self, BufRead};
 use crate::host::mpsc::{self, Receiver};
@@ -194,7 +194,7 @@ fn take_record(bytes: &mut &[u8], format: Format, scratch: &mut Vec<u8>) -> Opti
     let (key, value) = (codec::take_slice(bytes)?, codec::take_slice(bytes)?);
     let collection;
     let value = if type_number == 0 {
-        Value::copy(value, true)
+        StringLayout::PackedIfShort.copy(value)
     } else {
         collection = Collection::decode(type_number, value, format.order.seed)?;
         Value::Collection(&collection)
@@ -214,19 +214,8 @@ fn assemble(database: &mut Database, decoded: Vec<Decoded>) -> Result<(), Snapsh
     if records.windows(2).any(|pair| pair[0].order(&pair[1]).is_eq()) {
         return Err(SnapshotError::Damaged("a key occurs twice"));
     }
-    database.len = records.len();
-    let mut expiries = Vec::new();
-    for record in &records {
-        database.bytes += record.bytes();
-        let deadline = |at_ms| (at_ms, Arc::from(record.key()));
-        expiries.extend(record.expires_at_ms().map(deadline));
-        database.field_expiries.extend(record.field_expiry_ms().map(deadline));
-    }
-    database.fill_buckets(records);
-    // Bulk construction takes a fraction of the time of a million insertions.
-    database.expiries = expiries.into_iter().collect();
     keys.sort_by(by_key);
-    database.keys = KeyIndex::from_sorted(keys.iter().map(|(_, record)| record.key()));
+    database.fill(records, KeyIndex::from_sorted(keys.iter().map(|(_, record)| record.key())));
     Ok(())
 }
 
@@ -234,12 +223,14 @@ fn assemble(database: &mut Database, decoded: Vec<Decoded>) -> Result<(), Snapsh
 mod tests {
     use std::ops::Bound;
 
+    use squall_api::features::LEVEL_FIRST;
+
     use super::*;
     use crate::store::Store;
 
     /// Returns a store and its encoding. Some records are larger than a chunk.
     fn filled(keys: u32) -> (Store, Vec<u8>) {
-        let mut store = Store::packed(7, false);
+        let mut store = Store::at_level(7, LEVEL_FIRST);
         for key in 0..keys {
             let value =
                 vec![key as u8; if key % 500 == 0 { CHUNK_BYTES + 10 } else { key as usize % 700 }];
@@ -247,14 +238,14 @@ mod tests {
             store.set(format!("key:{key}").as_bytes(), &value, expires_at_ms);
         }
         let mut bytes = Vec::new();
-        store.view().write_records(&mut bytes).unwrap();
+        store.view().write(&mut bytes).unwrap();
         (store, bytes)
     }
 
     fn load(bytes: &[u8], hash_key: u128, parallel: bool) -> Result<Store, SnapshotError> {
         // A small buffer, so that records often go beyond it.
         let mut input = std::io::BufReader::with_capacity(1000, bytes);
-        let mut store = Store::packed(hash_key, false);
+        let mut store = Store::at_level(hash_key, LEVEL_FIRST);
         store.revision = codec::read_varint(&mut input)?;
         let count = codec::read_varint(&mut input)?;
         let format = Format { order: store.databases[0].order, revision: store.revision };

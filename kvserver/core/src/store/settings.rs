@@ -4,6 +4,8 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use squall_api::features::USERS;
+
 use super::{SnapshotError, events};
 use crate::codec;
 use crate::host::io::Read;
@@ -48,7 +50,7 @@ settings! {
 
 /// Which keys are evicted first.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Rank {
+pub enum EvictionOrder {
     Lru,
     Lfu,
     Random,
@@ -57,20 +59,20 @@ pub enum Rank {
 
 #[derive(Clone, Copy)]
 pub struct Eviction {
-    pub rank: Rank,
+    pub order: EvictionOrder,
     /// Only keys with an expiry are evicted.
     pub is_volatile: bool,
 }
 
-const POLICIES: [(&str, Option<Rank>); 8] = [
+const POLICIES: [(&str, Option<EvictionOrder>); 8] = [
     ("noeviction", None),
-    ("allkeys-lru", Some(Rank::Lru)),
-    ("allkeys-lfu", Some(Rank::Lfu)),
-    ("allkeys-random", Some(Rank::Random)),
-    ("volatile-lru", Some(Rank::Lru)),
-    ("volatile-lfu", Some(Rank::Lfu)),
-    ("volatile-random", Some(Rank::Random)),
-    ("volatile-ttl", Some(Rank::Ttl)),
+    ("allkeys-lru", Some(EvictionOrder::Lru)),
+    ("allkeys-lfu", Some(EvictionOrder::Lfu)),
+    ("allkeys-random", Some(EvictionOrder::Random)),
+    ("volatile-lru", Some(EvictionOrder::Lru)),
+    ("volatile-lfu", Some(EvictionOrder::Lfu)),
+    ("volatile-random", Some(EvictionOrder::Random)),
+    ("volatile-ttl", Some(EvictionOrder::Ttl)),
 ];
 
 impl Setting {
@@ -126,13 +128,13 @@ impl Settings {
         self.0[setting as usize] = value;
     }
 
-    fn policy(&self) -> (&'static str, Option<Rank>) {
+    fn policy(&self) -> (&'static str, Option<EvictionOrder>) {
         POLICIES[self.get(Setting::EvictionPolicy) as usize % POLICIES.len()]
     }
 
     pub fn eviction(&self) -> Option<Eviction> {
-        let (name, rank) = self.policy();
-        Some(Eviction { rank: rank?, is_volatile: name.starts_with("volatile") })
+        let (name, order) = self.policy();
+        Some(Eviction { order: order?, is_volatile: name.starts_with("volatile") })
     }
 
     pub fn format(&self, setting: Setting) -> String {
@@ -144,8 +146,9 @@ impl Settings {
     }
 
     /// Appends their number, then the values, as varints.
-    pub(super) fn encode(&self, has_users: bool, out: &mut Vec<u8>) {
-        let values = if has_users { &self.0 } else { &self.0[..Setting::EvictionPolicy as usize] };
+    pub(super) fn encode(&self, level: u32, out: &mut Vec<u8>) {
+        let count = if level >= USERS { self.0.len() } else { Setting::EvictionPolicy as usize };
+        let values = &self.0[..count];
         codec::put_varint(out, values.len() as u64);
         values.iter().for_each(|value| codec::put_varint(out, *value));
     }

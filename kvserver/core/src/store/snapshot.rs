@@ -8,7 +8,7 @@
 //! ```
 //!
 //! in the store's order. The reader accepts any order, so a snapshot can seed a cluster with
-//! another hash key. [`crate::state_machine`] adds the version, the sessions and the checksum.
+//! another hash key. The state machine adds the version, the sessions and the checksum.
 //!
 //! From format 4 on a trailer follows the records: the skew of log time (i64, little-endian) and
 //! the versions of removed keys (`removed.rs`).
@@ -18,21 +18,24 @@
 //! is its encoding (`types/`). The trailer has the removed versions of each database with the
 //! revision of its last swap, then the settings, and the scripts after their length.
 //!
-//! Format 6 adds, after the settings, the users (`acl/`) after their length, and `ids.rs`.
-//! Format 7 adds `returns.rs` after these.
+//! Format 6 adds, after the settings, the users (`users/`) after their length, and `ids.rs`.
+//! Format 7 adds `put_backs.rs` after these.
 
 use alloc::vec::Vec;
 
+use squall_api::features::{REMOVED_VERSIONS, TYPES};
 use squall_script::Catalog;
 
 use super::hash::HASH_BITS;
 use super::ids::Ids;
-use super::returns::Returns;
-use super::{Record, RemovedVersions, Settings, Store, StoreView, restore};
-use crate::acl::Users;
-use crate::codec;
+use super::put_backs::PutBacks;
+use super::removed::RemovedVersions;
+use super::users::{FindCommands, Users};
+use super::{DATABASES, Record, Settings, Store, StoreView, restore};
+use crate::codec::{self, Varint};
 use crate::host::io::{self, BufRead, Write};
 
+/// The lowest bits of a stored version, which hold the record's type.
 pub(super) const TYPE_BITS: u32 = 3;
 /// The longest key: the protocol's limit for a bulk string.
 pub(super) const BYTES_MAX: u64 = 512 * 1024 * 1024;
@@ -54,45 +57,54 @@ pub enum SnapshotError {
 }
 
 impl StoreView {
-    pub(crate) fn write_records(self, out: &mut impl Write) -> io::Result<()> {
-        let (mut header, has_types) = (Vec::with_capacity(64), self.scripts.is_some());
-        codec::put_varint(&mut header, self.revision);
-        codec::put_varint(&mut header, self.len() as u64);
-        out.write_all(&header)?;
-        for (len, buckets) in self.databases {
+    pub(crate) fn write(self, out: &mut impl Write) -> io::Result<()> {
+        let has_types = self.level >= TYPES;
+        let mut buffer = Vec::with_capacity(64);
+        codec::put_varint(&mut buffer, self.revision);
+        codec::put_varint(&mut buffer, self.len() as u64);
+        out.write_all(&buffer)?;
+        for database in self.databases {
             if has_types {
-                out.write_all(&codec::Varint::new(len as u64))?;
+                out.write_all(&Varint::new(database.len as u64))?;
             }
             // Each is dropped when it is written: freeing all at the end would take a while.
-            for bucket in buckets {
-                bucket
-                    .records_from(0, HASH_BITS)
-                    .try_for_each(|record| write_record(record, has_types, &mut header, out))?;
+            for bucket in database.buckets {
+                for record in bucket.records_from(0, HASH_BITS) {
+                    write_record(record, has_types, &mut buffer, out)?;
+                }
             }
         }
         out.write_all(&self.trailer)?;
-        let Some(scripts) = self.scripts else { return Ok(()) };
-        header.clear();
-        scripts.encode(&mut header);
-        out.write_all(&codec::Varint::new(header.len() as u64))?;
-        out.write_all(&header)
+        if has_types {
+            buffer.clear();
+            self.scripts.encode(&mut buffer);
+            out.write_all(&Varint::new(buffer.len() as u64))?;
+            out.write_all(&buffer)?;
+        }
+        Ok(())
     }
 }
 
+/// `header` saves an allocation; its content does not matter.
 fn write_record(
     record: &Record,
     has_types: bool,
     header: &mut Vec<u8>,
     out: &mut impl Write,
 ) -> io::Result<()> {
-    let (version, mut length) = (record.version(), 0);
+    let mut version = record.version();
+    if has_types {
+        version = version << TYPE_BITS | record.value_type() as u64;
+    }
+    // A collection is encoded twice, first for its length, so that it needs no buffer.
+    let mut value_bytes = 0;
+    record.encode_value(&mut |bytes| value_bytes += bytes.len());
+
     header.clear();
-    let tagged = version << TYPE_BITS | record.value_type() as u64;
-    codec::put_varint(header, if has_types { tagged } else { version });
-    codec::put_varint(header, codec::optional(record.expires_at_ms()));
+    codec::put_varint(header, version);
+    codec::put_optional(header, record.expires_at_ms());
     codec::put_bytes(header, record.key());
-    record.encode_value(&mut |bytes| length += bytes.len());
-    codec::put_varint(header, length as u64);
+    codec::put_varint(header, value_bytes as u64);
     let mut result = out.write_all(header);
     record.encode_value(&mut |bytes| {
         if result.is_ok() {
@@ -103,95 +115,116 @@ fn write_record(
 }
 
 impl Store {
+    /// Returns how many databases a snapshot has.
+    pub(super) fn snapshot_databases(&self) -> usize {
+        if self.has_types() { DATABASES } else { 1 }
+    }
+
     /// Encodes the trailer up to the scripts; empty before the feature level that has it.
     pub(super) fn encode_trailer(&self) -> Vec<u8> {
         let mut trailer = self.skew_ms.to_le_bytes().to_vec();
-        for database in &self.databases[..self.stored_databases()] {
-            let Some(removed) = &database.removed else { return Vec::new() };
+        for database in &self.databases[..self.snapshot_databases()] {
+            let Some(removed) = &database.removed else {
+                debug_assert!(self.level < REMOVED_VERSIONS);
+                return Vec::new();
+            };
             removed.encode(&mut trailer);
             if self.has_types() {
-                codec::put_varint(&mut trailer, removed.arrival);
+                codec::put_varint(&mut trailer, removed.swap_revision);
             }
         }
         if self.has_types() {
-            self.settings.encode(self.has_users, &mut trailer);
+            self.settings.encode(self.level, &mut trailer);
         }
-        if self.has_users {
+        if self.has_users() {
             codec::put_bytes(&mut trailer, &self.users.encode());
             self.ids.encode(&mut trailer);
         }
-        if self.has_safeguards {
-            self.returns.encode(&mut trailer);
+        if self.has_safeguards() {
+            self.put_backs.encode(&mut trailer);
         }
         trailer
     }
 
-    pub(crate) fn read_trailer(&mut self, input: &mut impl BufRead) -> Result<(), SnapshotError> {
-        if self.has_safeguards {
-            self.count_names();
-        }
-        self.skew_ms = i64::from_le_bytes(codec::read_array(input)?);
-        for index in 0..self.stored_databases() {
-            let mut removed = RemovedVersions::read(input)?;
-            if self.has_types() {
-                removed.arrival = codec::read_varint(input)?;
-            }
-            self.databases[index].removed = Some(removed);
-        }
-        if self.has_types() {
-            self.settings = Settings::read(input)?;
-            if self.has_users {
-                let users = Users::decode(&codec::read_bytes(input, u64::MAX)?);
-                self.users =
-                    users.ok_or(SnapshotError::Damaged("the users cannot be understood"))?;
-                self.ids = Ids::read(input)?;
-                self.update_accounts();
-            }
-            if self.has_safeguards {
-                self.returns = Returns::read(input)?;
-            }
-            let scripts = Catalog::decode(&codec::read_bytes(input, u64::MAX)?);
-            self.scripts =
-                scripts.ok_or(SnapshotError::Damaged("the scripts cannot be understood"))?;
-        }
-        Ok(())
-    }
-
-    /// Writes the store to memory and reads it back, which must change nothing.
-    pub(crate) fn reload(&mut self) -> Result<(), SnapshotError> {
-        let mut bytes = Vec::new();
-        self.view().write_records(&mut bytes)?;
-        let input = &mut &bytes[..];
-        let mut copy =
-            Self::read_records(self.databases[0].order.hash_key, self.has_types(), input)?;
-        (copy.has_users, copy.has_safeguards) = (self.has_users, self.has_safeguards);
-        copy.read_trailer(input)?;
-        if self.packs {
-            (self.databases, self.settings, self.scripts) =
-                (copy.databases, copy.settings, copy.scripts);
-        }
-        Ok(())
-    }
-
-    /// Reads records into a new store.
-    pub(crate) fn read_records(
+    /// Reads what [`StoreView::write`] has written at a feature level.
+    pub(crate) fn read(
         hash_key: u128,
-        has_types: bool,
+        level: u32,
+        find_commands: FindCommands,
         input: &mut impl BufRead,
     ) -> Result<Self, SnapshotError> {
-        let mut store = Self::packed(hash_key, has_types);
-        store.revision = codec::read_varint(input)?;
-        let total = codec::read_varint(input)?;
-        for index in 0..store.stored_databases() {
-            let count = if has_types { codec::read_varint(input)? } else { total };
-            restore::read(&mut store.databases[index], store.revision, count, input)?;
-            store.used = if count > 0 { index + 1 } else { store.used };
+        // No later level changes the encoding of records.
+        let mut store = Self::at_level(hash_key, level.min(TYPES));
+        store.read_records(input)?;
+        store.raise_level(level);
+        if level >= REMOVED_VERSIONS {
+            store.read_trailer(find_commands, input)?;
         }
-        if store.stored_len() as u64 != total || store.revision.leading_zeros() <= TYPE_BITS {
+        Ok(store)
+    }
+
+    fn read_records(&mut self, input: &mut impl BufRead) -> Result<(), SnapshotError> {
+        self.revision = codec::read_varint(input)?;
+        let total = codec::read_varint(input)?;
+        for index in 0..self.snapshot_databases() {
+            let count = if self.has_types() { codec::read_varint(input)? } else { total };
+            restore::read(&mut self.databases[index], self.revision, count, input)?;
+            if count > 0 {
+                self.used = index + 1;
+            }
+        }
+        // The next snapshot needs room for a type beside each version.
+        let revision_fits = self.revision.leading_zeros() > TYPE_BITS;
+        if self.stored_len() as u64 != total || !revision_fits {
             return Err(SnapshotError::Damaged(
                 "the number of records or the revision is out of range",
             ));
         }
-        Ok(store)
+        Ok(())
+    }
+
+    fn read_trailer(
+        &mut self,
+        find_commands: FindCommands,
+        input: &mut impl BufRead,
+    ) -> Result<(), SnapshotError> {
+        self.skew_ms = i64::from_le_bytes(codec::read_array(input)?);
+        for index in 0..self.snapshot_databases() {
+            let mut removed = RemovedVersions::read(input)?;
+            if self.has_types() {
+                removed.swap_revision = codec::read_varint(input)?;
+            }
+            self.databases[index].removed = Some(removed);
+        }
+        if !self.has_types() {
+            return Ok(());
+        }
+        self.settings = Settings::read(input)?;
+        if self.has_users() {
+            self.users = Users::decode(&codec::read_bytes(input, u64::MAX)?, find_commands)
+                .ok_or(SnapshotError::Damaged("the users cannot be understood"))?;
+            self.ids = Ids::read(input)?;
+            self.update_accounts();
+        }
+        if self.has_safeguards() {
+            self.put_backs = PutBacks::read(input)?;
+        }
+        self.scripts = Catalog::decode(&codec::read_bytes(input, u64::MAX)?)
+            .ok_or(SnapshotError::Damaged("the scripts cannot be understood"))?;
+        Ok(())
+    }
+
+    /// Writes the store to memory and reads it back, which must change nothing.
+    pub(crate) fn reload(&mut self, find_commands: FindCommands) -> Result<(), SnapshotError> {
+        let mut bytes = Vec::new();
+        self.view().write(&mut bytes)?;
+        let copy = Self::read(self.hash_key(), self.level, find_commands, &mut &bytes[..])?;
+        // The copy has packed strings, which a store of the other layout cannot take.
+        if self.string_layout == copy.string_layout {
+            self.databases = copy.databases;
+            self.settings = copy.settings;
+            self.scripts = copy.scripts;
+        }
+        Ok(())
     }
 }

@@ -10,7 +10,7 @@ use core::ops::Range;
 
 use triomphe::Arc;
 
-use super::types::Contents;
+use super::types::{Contents, Direction};
 use crate::codec::{self, Sink, Varint};
 
 /// A leaf with several entries is split beyond either limit: it is searched linearly.
@@ -397,13 +397,13 @@ impl Tree {
     }
 
     pub fn iter(&self) -> Iter<'_> {
-        self.range(0..self.len(), false)
+        self.range(0..self.len(), Direction::Forward)
     }
 
-    /// Returns the entries that exist within `ranks`, from the last one if `is_reverse`.
-    pub fn range(&self, ranks: Range<usize>, is_reverse: bool) -> Iter<'_> {
+    /// Returns the entries that exist within `ranks`.
+    pub fn range(&self, ranks: Range<usize>, direction: Direction) -> Iter<'_> {
         let ranks = ranks.start..ranks.end.min(self.len());
-        Iter { tree: self, ranks, is_reverse, ahead: &[], behind: Vec::new(), visited_bytes: 0 }
+        Iter { tree: self, ranks, direction, ahead: &[], behind: Vec::new(), visited_bytes: 0 }
     }
 
     pub fn decode(input: &mut &[u8]) -> Option<Self> {
@@ -434,7 +434,7 @@ impl Tree {
 pub(crate) struct Iter<'a> {
     tree: &'a Tree,
     ranks: Range<usize>,
-    is_reverse: bool,
+    direction: Direction,
     /// The rest of the current leaf, in either direction.
     ahead: &'a [u8],
     behind: Vec<&'a [u8]>,
@@ -449,7 +449,7 @@ impl<'a> Iter<'a> {
         }
         let (leaf, rank) = self.tree.root.as_ref()?.leaf_at(rank);
         self.visited_bytes += leaf.len();
-        if self.is_reverse && !self.ranks.is_empty() {
+        if self.direction == Direction::Reverse && !self.ranks.is_empty() {
             self.behind.extend(entries(leaf).take(rank));
         }
         self.ahead = &leaf[offset(leaf, rank)..];
@@ -462,7 +462,7 @@ impl<'a> Iterator for Iter<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
-        let (rank, entry) = if self.is_reverse {
+        let (rank, entry) = if self.direction == Direction::Reverse {
             (self.ranks.next_back()?, self.behind.pop())
         } else {
             (self.ranks.next()?, codec::take_slice(&mut self.ahead))
@@ -535,7 +535,7 @@ mod tests {
             }
             assert!(tree.iter().eq(&model) && old_tree.iter().eq(&old_model));
             let ranks = model.len() / 3..model.len() / 2;
-            assert!(tree.range(ranks.clone(), true).eq(model[ranks].iter().rev()));
+            assert!(tree.range(ranks.clone(), Direction::Reverse).eq(model[ranks].iter().rev()));
         }
         assert!(depth >= 2);
     }

@@ -4,51 +4,73 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::{Database, Mark, Record, RemovedVersions, Store};
+use super::ids::NextId;
+use super::removed::{RemovalGroup, RemovedVersions};
+use super::write::Patch;
+use super::{Database, Mark, Record, Store};
+use crate::host::paced;
 
-/// The state that one change overwrote.
+/// What takes back one change of a database.
 #[derive(Debug)]
 pub(super) enum Undo {
-    Creation(Arc<[u8]>),
-    Record(Record),
-    /// Keeping the record would copy a whole bitmap for one bit.
-    Patch {
+    /// Removes a key that did not exist.
+    RemoveKey(Arc<[u8]>),
+    /// Puts back a record that was replaced, changed or removed.
+    RestoreRecord(Record),
+    /// Writes back a part of a string. Keeping the record would copy a whole bitmap for one bit.
+    RestoreBytes {
         key: Arc<[u8]>,
         offset: usize,
         bytes: Vec<u8>,
         length: usize,
         version: u64,
     },
-    Removal {
-        group: usize,
-        highest: Option<u64>,
+    /// Resets one group of the removed versions.
+    RestoreRemovalGroup {
+        group: RemovalGroup,
+        previous: Option<u64>,
     },
-    Removals(Option<RemovedVersions>),
-    Clear(Box<Database>),
-    Swap(usize, usize),
+    RestoreRemovedVersions(Option<RemovedVersions>),
+    /// Puts back a database that was cleared.
+    RestoreDatabase(Box<Database>),
+    SwapDatabases(usize, usize),
 }
 
 #[derive(Debug)]
-pub(super) struct UndoLog {
-    /// With the database of each, oldest first.
-    steps: Vec<(usize, Undo)>,
+struct Step {
+    database: usize,
+    undo: Undo,
+}
+
+/// The part of the store's state at [`Store::begin`] that needs no steps.
+#[derive(Debug)]
+struct Savepoint {
     revision: u64,
     selected: usize,
     changes: Mark,
     messages_len: usize,
-    reads_len: usize,
-    next_id: (u64, u64),
+    tracked_reads_len: usize,
+    next_id: NextId,
+}
+
+#[derive(Debug)]
+pub(super) struct UndoLog {
+    /// Invariant: the store's revision and output have only grown since.
+    start: Savepoint,
+    /// Oldest first. Invariant: taken in reverse, they restore every record whose version is above
+    /// the revision of `start`, and every record that was removed since.
+    steps: Vec<Step>,
 }
 
 impl UndoLog {
-    pub fn push(&mut self, database: usize, step: Undo) {
-        self.steps.push((database, step));
+    pub fn push(&mut self, database: usize, undo: Undo) {
+        self.steps.push(Step { database, undo });
     }
 
     /// Saves a record before a change in place, unless an earlier step restores its key.
     pub fn save_once(&mut self, database: usize, record: &Record) {
-        if record.version() <= self.revision {
-            self.push(database, Undo::Record(record.clone()));
+        if record.version() <= self.start.revision {
+            self.push(database, Undo::RestoreRecord(record.clone()));
         }
     }
 }
@@ -56,23 +78,24 @@ impl UndoLog {
 impl Store {
     /// Starts an undo log.
     pub(crate) fn begin(&mut self) {
-        self.undo = Some(UndoLog {
-            steps: Vec::new(),
+        debug_assert!(self.undo.is_none(), "scripts do not nest");
+        let start = Savepoint {
             revision: self.revision,
             selected: self.selected,
             changes: self.changes.end(),
             messages_len: self.messages.len(),
-            reads_len: self.reads.len(),
+            tracked_reads_len: self.tracked_reads.len(),
             next_id: self.ids.next,
-        });
+        };
+        self.undo = Some(UndoLog { start, steps: Vec::new() });
     }
 
     /// Keeps the changes since [`Store::begin`], and selects the database of that moment.
     pub(crate) fn commit(&mut self) {
-        let Some(log) = self.undo.take() else { return };
-        self.selected = log.selected;
-        for (_, step) in crate::host::paced(log.steps) {
-            if let Undo::Clear(database) = step {
+        let Some(UndoLog { start, steps }) = self.undo.take() else { return };
+        self.selected = start.selected;
+        for step in paced(steps) {
+            if let Undo::RestoreDatabase(database) = step.undo {
                 self.free_later(*database);
             }
         }
@@ -80,29 +103,46 @@ impl Store {
 
     /// Returns to the state of [`Store::begin`], and begins again.
     pub(crate) fn roll_back(&mut self) {
-        let Some(log) = self.undo.take() else { return };
-        for (index, step) in crate::host::paced(log.steps.into_iter().rev()) {
-            self.selected = index;
-            let database = &mut self.databases[index];
-            match step {
-                Undo::Creation(key) => drop(database.take(&key)),
-                Undo::Record(record) => drop(database.put(record.key(), record.clone())),
-                Undo::Patch { key, offset, bytes, length, version } => {
-                    self.write_at(&key, offset, &bytes, length, version)
-                }
-                Undo::Removal { group, highest } => {
-                    database.removed.iter_mut().for_each(|removed| removed.reset(group, highest))
-                }
-                Undo::Removals(removed) => database.removed = removed,
-                Undo::Clear(old) => *database = *old,
-                Undo::Swap(first, second) => self.databases.swap(first, second),
-            }
+        let Some(UndoLog { start, steps }) = self.undo.take() else { return };
+        debug_assert!(start.revision <= self.revision);
+        debug_assert!(start.messages_len <= self.messages.len());
+        for step in paced(steps.into_iter().rev()) {
+            self.selected = step.database;
+            self.undo_step(step.undo);
         }
-        (self.revision, self.selected) = (log.revision, log.selected);
-        self.changes.truncate(log.changes);
-        self.messages.truncate(log.messages_len);
-        self.reads.truncate(log.reads_len);
-        self.ids.next = log.next_id;
+        self.revision = start.revision;
+        self.selected = start.selected;
+        self.changes.truncate(start.changes);
+        self.messages.truncate(start.messages_len);
+        self.tracked_reads.truncate(start.tracked_reads_len);
+        self.ids.next = start.next_id;
+        self.debug_assert_invariants();
         self.begin();
+    }
+
+    fn undo_step(&mut self, undo: Undo) {
+        let database = &mut self.databases[self.selected];
+        match undo {
+            Undo::RemoveKey(key) => drop(database.take(&key)),
+            Undo::RestoreRecord(record) => drop(database.put(record.key(), record.clone())),
+            Undo::RestoreBytes { key, offset, bytes, length, version } => {
+                self.patch_record(&key, Patch { offset, bytes: &bytes, length }, version);
+            }
+            Undo::RestoreRemovalGroup { group, previous } => {
+                if let Some(removed) = &mut database.removed {
+                    removed.reset(group, previous);
+                }
+            }
+            Undo::RestoreRemovedVersions(removed) => database.removed = removed,
+            Undo::RestoreDatabase(old) => *database = *old,
+            Undo::SwapDatabases(first, second) => self.databases.swap(first, second),
+        }
+    }
+
+    /// Adds a step for the selected database, if a script runs.
+    pub(super) fn save_undo(&mut self, undo: impl FnOnce() -> Undo) {
+        if let Some(log) = &mut self.undo {
+            log.push(self.selected, undo());
+        }
     }
 }

@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use squall_kvserver_core::acl::{DEFAULT_USER, Limit, Users, hash_password, join_selectors};
+use squall_kvserver_core::command::acl::{self, describe_user, join_selectors};
+use squall_kvserver_core::store::users::{DEFAULT_USER, Limit, Users, hash_password};
 
 use super::config::Tunable;
 use super::prelude::*;
@@ -106,7 +107,7 @@ pub fn set_user(connection: &mut Connection, name: &[u8], words: &[Bytes]) -> Ou
         rules.splice(..0, access.password.iter().map(|hash| signed(b"#", hash)));
     }
     // A malformed rule may contain a password, and must not enter the log.
-    access.users().set(name, &rules)?;
+    acl::set_user(&mut access.users(), name, &rules)?;
     rules.insert(0, Bytes::copy_from_slice(name));
     change(connection, Call::of("acl|setuser", &rules))
 }
@@ -121,7 +122,7 @@ fn current(connection: &mut Connection) -> Users {
 }
 
 pub fn getuser(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    Ok(current(connection).get(&args[2]).map(|user| user.describe()).into())
+    Ok(current(connection).get(&args[2]).map(|user| describe_user(user)).into())
 }
 
 pub fn list(connection: &mut Connection, _: &[Bytes]) -> Outcome {
@@ -150,13 +151,13 @@ pub fn dryrun(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let Err(denial) = user.permit(&Call::new(spec, args[3..].to_vec())?) else {
         return Ok(Frame::OK);
     };
-    let (kind, name) = denial.subject();
+    let (kind, name) = (denial.reason(), denial.object());
     let verb = if kind == "command" { "run" } else { "access" };
     Ok(format!("This user has no permissions to {verb} the '{name}' {kind}").into())
 }
 
 pub fn usage(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let is_counted = current(connection).resolve(&args[2]).limit(Limit::Memory) > 0;
+    let is_counted = current(connection).resolve(&args[2]).limit(Limit::Memory).is_some();
     let memory =
         is_counted.then(|| connection.ask(Call::of("acl|usage", &args[2..]))).transpose()?;
     let usage = connection.front.hub.usage().into_iter().find(|usage| usage.name == args[2]);

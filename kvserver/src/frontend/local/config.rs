@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64};
 
-use squall_kvserver_core::acl::DEFAULT_USER;
 use squall_kvserver_core::store::parse_amount;
+use squall_kvserver_core::store::users::DEFAULT_USER;
 
 use super::prelude::*;
 use crate::frontend::{FrontEndOptions, NodeLimits};

@@ -68,14 +68,14 @@ impl StoreFigures {
         self.keys
             .iter_mut()
             .zip(store.used_databases())
-            .for_each(|(keys, database)| *keys = database.counts());
+            .for_each(|(keys, database)| *keys = (database.stored_len(), database.expiring_len()));
         (self.bytes, self.revision, self.has_cleared) =
             (store.bytes(), store.revision(), store.has_cleared());
-        (self.settings, self.scripts) = (store.settings, store.scripts.stats());
+        (self.settings, self.scripts) = (*store.settings(), store.scripts().stats());
         self.peak_bytes = self.peak_bytes.max(self.used_bytes());
         self.expired_keys += expired_keys;
         self.evicted_keys += evicted_keys;
-        self.has_users = store.has_users;
+        self.has_users = store.has_users();
     }
 }
 

@@ -1,6 +1,6 @@
 //! `MEMORY`, and the commands that show the use of keys.
 
-use squall_kvserver_core::store::Rank;
+use squall_kvserver_core::store::EvictionOrder;
 
 use super::prelude::*;
 use super::pubsub::numbers;
@@ -15,7 +15,7 @@ pub fn freq(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     ensure!(connection.ask(Call::of("exists", &args[2..]))? == true.into(), Frame::Nil);
     let policy = connection.front.cluster.figures().settings.eviction();
     ensure!(
-        policy.is_some_and(|policy| policy.rank == Rank::Lfu),
+        policy.is_some_and(|policy| policy.order == EvictionOrder::Lfu),
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked."
     );
     Ok(numbers(&connection.front.everywhere([array!["frequency", &args[2]]])[0]).max().into())

@@ -1,6 +1,6 @@
 //! The commands that set up a connection: authentication, protocol and database.
 
-use squall_kvserver_core::acl::hash_password;
+use squall_kvserver_core::store::users::hash_password;
 
 use super::prelude::*;
 use super::{client, info, multi, pubsub};

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::acl::Denial;
+use crate::command::acl::Denial;
 use crate::command::{Caller, WRITES};
 
 /// `N` stands for a small number. Most depend on the layout of tables or on the collector.

@@ -5,7 +5,7 @@
 
 use core::ops::Range;
 
-use super::{Contents, Sink, Table, Tree, join_u64, split_u64};
+use super::{Contents, Direction, Sink, Table, Tree, join_u64, split_u64};
 use crate::codec::{self, Varint};
 
 #[derive(Clone, Debug)]
@@ -83,7 +83,7 @@ impl Hash {
     pub fn purge(&mut self, now_ms: u64) {
         let expired = 0..self.expired_len(now_ms);
         self.expiries
-            .range(expired.clone(), false)
+            .range(expired.clone(), Direction::Forward)
             .for_each(|entry| _ = self.fields.remove(split_u64(entry).1));
         self.expiries.remove(expired);
     }

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::{Contents, Tree};
+use super::{Contents, Direction, Tree};
 
 pub type List = Tree;
 
@@ -15,6 +15,14 @@ pub(crate) enum End {
 }
 
 impl End {
+    /// Returns the direction that leads from this end to the other.
+    pub fn inwards(self) -> Direction {
+        match self {
+            End::Left => Direction::Forward,
+            End::Right => Direction::Reverse,
+        }
+    }
+
     /// Returns the ranks of up to `count` of `len` elements at this end.
     pub fn ranks(self, count: usize, len: usize) -> Range<usize> {
         match self {

@@ -22,6 +22,19 @@ use table::Table;
 use super::tree::Tree;
 use crate::codec::Sink;
 
+/// The order in which the elements of a range are returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Forward,
+    Reverse,
+}
+
+impl Direction {
+    pub fn reverse_if(is_reverse: bool) -> Self {
+        if is_reverse { Self::Reverse } else { Self::Forward }
+    }
+}
+
 /// The operations that the store needs of every collection.
 pub(crate) trait Contents: Sized {
     /// Makes an empty one. `seed` keys the hash that orders members.
@@ -85,7 +98,7 @@ macro_rules! types {
                     $($number => <$type as Contents>::decode(&mut input, seed)?.into(),)*
                     _ => return None,
                 };
-                (input.is_empty() && !collection.is_void()).then_some(collection)
+                (input.is_empty() && !collection.removes_key()).then_some(collection)
             }
         }
 
@@ -117,13 +130,20 @@ types! {
     Stream = 5, "stream", b't';
 }
 
+impl Type {
+    /// Whether the key of a collection outlives its last element.
+    pub(super) fn may_be_empty(self) -> bool {
+        self == Type::Stream
+    }
+}
+
 /// Each access to a collection within its record copies it.
 const PACKED_BYTES_MAX: usize = 512;
 
 impl Collection {
-    /// Whether its key ceases to exist. An empty stream stays.
-    pub fn is_void(&self) -> bool {
-        self.len() == 0 && self.value_type() != Type::Stream
+    /// Whether its key ceases to exist.
+    pub fn removes_key(&self) -> bool {
+        self.len() == 0 && !self.value_type().may_be_empty()
     }
 
     /// Whether it shares the allocation of its record.

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use super::table::SMALL_LEN_MAX;
-use super::{Contents, Sink, Table, Tree, join_u64, split_u64};
+use super::{Contents, Direction, Sink, Table, Tree, join_u64, split_u64};
 
 #[derive(Clone, Debug)]
 pub(crate) struct SortedSet {
@@ -67,29 +67,43 @@ impl SortedSet {
 
     pub fn remove_range(&mut self, ranks: Range<usize>) {
         self.by_score
-            .range(ranks.clone(), false)
+            .range(ranks.clone(), Direction::Forward)
             .for_each(|entry| _ = self.index.remove(split(entry).0));
         self.by_score.remove(ranks);
     }
 
-    /// Counts the members with a lower score, and those with this one if `is_inclusive`.
-    pub fn count_below_score(&self, score: f64, is_inclusive: bool) -> usize {
-        self.by_score.seek(&(ordinal(score) + u64::from(is_inclusive)).to_be_bytes()).0
+    pub fn count_below_score(&self, score: f64) -> usize {
+        self.by_score.seek(&ordinal(score).to_be_bytes()).0
     }
 
-    /// The same by member, for a set whose scores are all equal.
-    pub fn count_below_member(&self, member: &[u8], is_inclusive: bool) -> usize {
-        let (mut low, mut high) = (0, self.len());
-        while low < high {
-            let middle = low.midpoint(high);
-            let other = split(self.by_score.get(middle).unwrap_or_default()).0;
-            if other < member || (is_inclusive && other == member) {
-                low = middle + 1
+    /// Counts the members with this score or a lower one.
+    pub fn count_up_to_score(&self, score: f64) -> usize {
+        self.by_score.seek(&(ordinal(score) + 1).to_be_bytes()).0
+    }
+
+    /// Counts the lower members of a set whose scores are all equal.
+    pub fn count_below_member(&self, member: &[u8]) -> usize {
+        self.partition_point(|other| other < member)
+    }
+
+    /// As [`SortedSet::count_below_member`], with the member itself.
+    pub fn count_up_to_member(&self, member: &[u8]) -> usize {
+        self.partition_point(|other| other <= member)
+    }
+
+    /// Returns the rank of the first member that is not `is_before`, by a binary search.
+    fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
+        let mut ranks = 0..self.len();
+        while !ranks.is_empty() {
+            let middle = ranks.start.midpoint(ranks.end);
+            let (member, _) = split(self.by_score.get(middle).unwrap_or_default());
+            if is_before(member) {
+                ranks.start = middle + 1;
             } else {
-                high = middle
+                ranks.end = middle;
             }
         }
-        low
+        ranks.start
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], f64)> {
@@ -99,9 +113,9 @@ impl SortedSet {
     pub fn range(
         &self,
         ranks: Range<usize>,
-        is_reverse: bool,
+        direction: Direction,
     ) -> impl Iterator<Item = (&[u8], f64)> {
-        self.by_score.range(ranks, is_reverse).map(split)
+        self.by_score.range(ranks, direction).map(split)
     }
 
     /// See [`Table::scan`].

@@ -8,7 +8,7 @@ use core::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 
-use super::{Contents, Sink, Tree, split_u64};
+use super::{Contents, Direction, Sink, Tree, split_u64};
 use crate::codec::{self, Varint};
 
 /// The memory accounted to a group or a consumer, without its name.
@@ -150,13 +150,13 @@ impl Stream {
     pub fn range(
         &self,
         ids: RangeInclusive<Id>,
-        is_reverse: bool,
+        direction: Direction,
     ) -> impl Iterator<Item = Entry<'_>> {
-        self.entries.range(ranks(&self.entries, ids), is_reverse).map(Entry::new)
+        self.entries.range(ranks(&self.entries, ids), direction).map(Entry::new)
     }
 
     pub fn after(&self, id: Id) -> impl Iterator<Item = Entry<'_>> {
-        id.next().into_iter().flat_map(|next| self.range(next..=Id::MAX, false))
+        id.next().into_iter().flat_map(|next| self.range(next..=Id::MAX, Direction::Forward))
     }
 
     pub fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &Group)> {
@@ -307,7 +307,7 @@ impl Group {
     ) -> impl Iterator<Item = Pending<'a>> + use<'a> {
         let tree =
             consumer.map_or(Some(&self.pending), |name| Some(&self.consumers.get(name)?.pending));
-        let entries = tree.map(|tree| tree.range(ranks(tree, ids), false));
+        let entries = tree.map(|tree| tree.range(ranks(tree, ids), Direction::Forward));
         entries.into_iter().flatten().filter_map(|entry| self.pending(Id::of(entry)))
     }
 

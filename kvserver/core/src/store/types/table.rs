@@ -7,7 +7,7 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::{Contents, Sink, Tree, split_u64};
+use super::{Contents, Direction, Sink, Tree, split_u64};
 use crate::codec::{self, Varint};
 use crate::store::hash::siphash_1_3;
 
@@ -92,7 +92,7 @@ impl Table {
     }
 
     pub(super) fn pairs_in(&self, ranks: Range<usize>) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.entries.range(ranks, false).map(|entry| self.split(entry))
+        self.entries.range(ranks, Direction::Forward).map(|entry| self.split(entry))
     }
 
     /// Returns the next cursor, or 0 at the end, and the ranks of about `count` members.

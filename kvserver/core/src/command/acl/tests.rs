@@ -3,7 +3,9 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::command::prelude::*;
 use crate::command::{Call, Spec, flag};
+use crate::store::users::Users;
 
 fn words(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| word.to_owned().into()).collect()
@@ -11,7 +13,7 @@ fn words(line: &str) -> Vec<Bytes> {
 
 fn permits(rules: &str, command: &str) -> bool {
     let mut users = Users::default();
-    users.set(b"app", &words(rules)).unwrap();
+    set_user(&mut users, b"app", &words(rules)).unwrap();
     users.resolve(b"app").permit(&Call::find(words(command)).unwrap()).is_ok()
 }
 
@@ -63,10 +65,24 @@ proptest! {
     )), 0..12)) {
         let (mut applied, mut loaded) = (Users::default(), Users::default());
         for rule in rules.chunks(1) {
-            prop_assert_eq!(applied.set(b"app", rule), loaded.set(b"app", rule));
-            loaded = Users::decode(&loaded.encode()).unwrap();
+            prop_assert_eq!(
+                set_user(&mut applied, b"app", rule),
+                set_user(&mut loaded, b"app", rule)
+            );
+            loaded = decode_users(&loaded.encode()).unwrap();
             prop_assert_eq!(applied.resolve(b"app").rules(), loaded.resolve(b"app").rules());
-            prop_assert!(applied.by_name == loaded.by_name);
+            prop_assert!(applied.iter().eq(loaded.iter()));
         }
     }
+}
+
+#[test]
+fn encoded_users_with_an_invalid_rule_are_refused() {
+    let mut users = Users::default();
+    set_user(&mut users, b"app", &words("+get")).unwrap();
+    let mut encoded = users.encode();
+    assert!(decode_users(&encoded).is_some());
+    let rule = encoded.windows(4).position(|word| word == b"+get").unwrap();
+    encoded[rule..rule + 4].copy_from_slice(b"+xyz");
+    assert!(decode_users(&encoded).is_none());
 }

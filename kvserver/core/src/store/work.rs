@@ -5,23 +5,23 @@ use super::Counter;
 /// This many bytes of a string count as one element.
 pub(crate) const ELEMENT_BYTES: usize = 16;
 
-/// The elements that commands have visited. Not part of the state.
+/// The elements that commands have examined. Not part of the state.
 ///
 /// Scripts are charged for them, so a command's count must be equal on all replicas, and changes
 /// only with a feature level.
 #[derive(Debug, Default)]
-pub(crate) struct Visits(Counter);
+pub(crate) struct WorkCounter(Counter);
 
-impl Visits {
-    pub fn add(&self, elements: usize) {
+impl WorkCounter {
+    pub fn add_elements(&self, elements: usize) {
         self.0.add(elements);
     }
 
     pub fn add_bytes(&self, bytes: usize) {
-        self.add(bytes / ELEMENT_BYTES);
+        self.add_elements(bytes / ELEMENT_BYTES);
     }
 
-    /// Returns the count since the last time.
+    /// Returns the elements since the last call.
     pub fn take(&self) -> usize {
         self.0.take()
     }

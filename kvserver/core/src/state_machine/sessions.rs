@@ -23,10 +23,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
-pub use squall_api::SessionError;
-pub use squall_api::limits::SessionLimits;
+use squall_api::SessionError;
+use squall_api::limits::SessionLimits;
 use squall_raft_core::planted::{PlantedBug, planted};
-use squall_resp::{Frame, Reply};
+use squall_resp::Frame;
 
 use crate::codec;
 use crate::host::io::{self, Read, Write};
@@ -64,15 +64,6 @@ pub(crate) fn is_always_kept(reply: &Frame) -> bool {
 
 /// The limit for the encoded replies of one request in a snapshot.
 const REPLIES_BYTES_MAX: u64 = 16 << 30;
-
-/// The table's decision on a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Admission {
-    /// Execute it, then [`Sessions::record`] its replies.
-    Execute,
-    /// It was executed before; these were the replies.
-    Repeat(Vec<Reply>),
-}
 
 #[derive(Clone, Debug)]
 struct Session {
@@ -120,22 +111,12 @@ impl Sessions {
         self.by_client.is_empty()
     }
 
-    /// Decides about request `seq` of a client at log time `now_ms`.
+    /// Returns the replies of request `seq` of a client if it has run, or `None` if it must run
+    /// now. The replies are empty if the table has dropped them.
     ///
     /// # Errors
-    /// [`SessionError`]; the request must not be executed.
-    pub fn admit(
-        &mut self,
-        client_id: u128,
-        seq: u64,
-        now_ms: u64,
-    ) -> Result<Admission, SessionError> {
-        let kept = self.kept(client_id, seq, now_ms)?;
-        Ok(kept.map_or(Admission::Execute, |kept| Admission::Repeat(Reply::all(kept))))
-    }
-
-    /// As [`Sessions::admit`]: returns the replies of a request that must not run again.
-    pub(crate) fn kept(
+    /// [`SessionError`]; the request must not run.
+    pub(crate) fn cached_replies(
         &mut self,
         client_id: u128,
         seq: u64,
@@ -158,12 +139,13 @@ impl Sessions {
     }
 
     /// Caches the replies of an executed request, and evicts the oldest sessions beyond the limits.
-    pub fn record(&mut self, client_id: u128, seq: u64, now_ms: u64, replies: &[Reply]) {
-        let replies = Vec::from_iter(replies.iter().cloned().map(Frame::from));
-        self.keep(client_id, seq, now_ms, &replies);
-    }
-
-    pub(crate) fn keep(&mut self, client_id: u128, seq: u64, now_ms: u64, replies: &[Frame]) {
+    pub(crate) fn cache_replies(
+        &mut self,
+        client_id: u128,
+        seq: u64,
+        now_ms: u64,
+        replies: &[Frame],
+    ) {
         let mut left = KEPT_BYTES_MAX;
         let keep = |reply: &Frame| match left.checked_sub(reply_bytes(reply)) {
             Some(rest) => {
@@ -358,7 +340,10 @@ fn reply_bytes(reply: &Frame) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use squall_resp::Reply;
+
     use super::*;
+    use crate::Admission;
 
     const LIMITS: SessionLimits =
         SessionLimits { sessions_max: 3, idle_ms_max: 100, reply_bytes_max: 1000 };

@@ -1,0 +1,16 @@
+//! Permissions: the part of Redis's ACL that needs the command table.
+//!
+//! The records of users are in [`crate::store::users`]. A connection checks its commands against
+//! the node's copy of them. Every replica checks the commands of scripts.
+
+mod check;
+mod denial;
+mod needs;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+pub use denial::Denial;
+pub(crate) use needs::Needs;
+pub(crate) use rules::find_commands;
+pub use rules::{decode_users, describe_user, join_selectors, set_user};

@@ -1,0 +1,104 @@
+//! Rules as clients send and see them, and the lookup of the commands that a rule names.
+
+use alloc::vec::Vec;
+
+use crate::command::prelude::*;
+use crate::command::{NUMBERS, Spec};
+use crate::store::users::{
+    COMMAND_NUMBERS, Commands, RuleError, Selector, Sign, User, UserError, Users,
+};
+
+const _: () = assert!(NUMBERS <= COMMAND_NUMBERS, "a selector needs a place for every command");
+
+/// Applies all rules to a user, or none. Creates the user if needed.
+///
+/// # Errors
+/// The reply of `ACL SETUSER`.
+pub fn set_user(users: &mut Users, name: &[u8], rules: &[Bytes]) -> Parsed<()> {
+    users.set(name, rules, find_commands).map_err(|error| match error {
+        UserError::InvalidRule { rule, cause } => {
+            error!("ERR Error in ACL SETUSER modifier '{}': {cause}", text(&rule))
+        }
+        error => error!("ERR {error}"),
+    })
+}
+
+/// Decodes users from another node; `None` if they are damaged or have an invalid rule.
+pub fn decode_users(encoded: &[u8]) -> Option<Users> {
+    Users::decode(encoded, find_commands)
+}
+
+/// Joins the words of each `( … )` into one rule.
+///
+/// # Errors
+/// The reply to a parenthesis that is not closed.
+pub fn join_selectors(mut words: &[Bytes]) -> Parsed<Vec<Bytes>> {
+    let mut rules = Vec::new();
+    while let Some(first) = words.first() {
+        let last = if first.starts_with(b"(") {
+            words.iter().position(|word| word.ends_with(b")")).ok_or_else(|| {
+                error!("ERR Unmatched parenthesis in acl selector starting at '{}'.", text(first))
+            })?
+        } else {
+            0
+        };
+        let (rule, rest) = words.split_at(last + 1);
+        rules.push(rule.join(&b' ').into());
+        words = rest;
+    }
+    Ok(rules)
+}
+
+/// The store's [`FindCommands`](crate::store::users::FindCommands).
+pub(crate) fn find_commands(sign: Sign, name: &str) -> Result<Commands, RuleError> {
+    let numbers: Vec<u16> = if let Some(category) = name.strip_prefix('@') {
+        let is_in_category = |spec: &&Spec| spec.categories().any(|own| own == category);
+        Spec::all().filter(is_in_category).map(|spec| spec.number).collect()
+    } else if let Some(spec) = Spec::with_full_name(name.as_bytes()) {
+        spec.family().map(|spec| spec.number).collect()
+    } else {
+        Vec::new()
+    };
+    if !numbers.is_empty() {
+        return Ok(Commands::Numbered(numbers));
+    }
+    match name.rsplit_once('|') {
+        Some((command, argument)) if sign == Sign::Allow => with_first_argument(command, argument),
+        _ => Err(RuleError::UnknownCommand),
+    }
+}
+
+fn with_first_argument(command: &str, argument: &str) -> Result<Commands, RuleError> {
+    let spec = Spec::with_full_name(command.as_bytes()).ok_or(RuleError::UnknownCommand)?;
+    if command.contains('|') {
+        return Err(RuleError::ArgumentOfSubcommand);
+    }
+    // In Redis, DEBUG has arguments and no subcommands, so rules may name any.
+    ensure!(spec.subcommands.is_empty() || command == "debug", RuleError::UnknownCommand);
+    ensure!(!argument.is_empty(), RuleError::Syntax);
+    Ok(Commands::WithFirstArgument { number: spec.number, argument: argument.into() })
+}
+
+/// Returns the reply of `ACL GETUSER`.
+pub fn describe_user(user: &User) -> Frame {
+    let mut fields = vec![
+        ("flags", Frame::Set(user.flags().into_iter().map(Frame::from).collect())),
+        ("passwords", Frame::bulks(user.password_hashes())),
+    ];
+    fields.extend(selector_fields(user.root_selector()));
+    let selectors = user.added_selectors().iter().map(selector_fields).map(Frame::fields);
+    fields.push(("selectors", Frame::array(selectors)));
+    let limits = user.limit_rules();
+    if !limits.is_empty() {
+        fields.push(("limits", limits.join(" ").into()));
+    }
+    Frame::fields(fields)
+}
+
+fn selector_fields(selector: &Selector) -> [(&'static str, Frame); 3] {
+    [
+        ("commands", selector.commands().rules().join(" ").into()),
+        ("keys", Frame::bulk(selector.key_rules().join(&b' '))),
+        ("channels", Frame::bulk(selector.channel_rules().join(&b' '))),
+    ]
+}
