@@ -9,6 +9,8 @@ pub mod cost;
 pub mod features;
 pub mod limits;
 mod session;
+#[doc(hidden)]
+pub mod status;
 
 pub use session::SessionError;
 

@@ -1,29 +1,22 @@
-//! The RPC that executes commands on the leader: its types, and both sides of its encoding.
-//! Used by `KvClient` and by nodes that forward requests.
+//! The RPC that executes commands on the leader: its types, and the calling side's encoding.
+//!
+//! `KvClient` uses it, and so do nodes that forward requests. The server has the other side.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use squall_api::SessionError;
-use squall_api::cost::{LONG_COST, is_large_message, size_cost};
-use squall_fiber::offload_if;
-use squall_raft::core::types::NodeId;
+use squall_api::cost::is_large_message;
 use squall_resp::Frame;
 use squall_rpc::proto::kv::execute_error::Kind;
 use squall_rpc::proto::kv::{Command, ExecuteError, ExecuteRequest, ExecuteResponse};
-use squall_rpc::{Client, Method, RpcError, StatusCode, proto};
+use squall_rpc::{Method, RpcError, StatusCode, proto};
 
 use crate::Reply;
 use crate::latency::StageTimes;
-
-pub fn needs_upgrade(level: u32) -> String {
-    format!(
-        "this request needs feature level {level}: start every member with a release that has it, \
-         and set no lower feature_level_max"
-    )
-}
+use crate::runtime::offload_if;
 
 /// A batch of commands to be executed together.
 #[derive(Clone, Debug)]
@@ -77,7 +70,7 @@ pub enum ExecuteFailure {
     #[error("not the leader")]
     NotLeader {
         /// The leader, if the responding node knows one.
-        leader: Option<NodeId>,
+        leader: Option<u64>,
     },
     /// The node or its leader cannot be reached.
     #[error("{0}")]
@@ -105,54 +98,50 @@ pub enum ExecuteFailure {
     Stopped,
 }
 
-/// Sends a client's request to a node that should be the leader, and waits for the replies.
-pub(crate) fn call(
-    client: &Client,
-    request: &Request,
-    timeout: Duration,
-) -> Result<Vec<Reply>, ExecuteFailure> {
-    let is_large = request.commands.iter().map(|args| size_cost(args)).sum::<usize>() >= LONG_COST;
-    let message = offload_if(is_large, || by_names(request, request.commands.to_vec(), false));
-    Ok(Reply::all(send(client, message, request.trace, timeout, &|| true)?.replies))
+/// Returns the refusal of a request that the cluster's feature level does not allow.
+pub fn needs_upgrade(level: u32) -> String {
+    format!(
+        "this request needs feature level {level}: start every member with a release that has it, \
+         and set no lower feature_level_max"
+    )
 }
 
+/// Returns the client id and the sequence number; an empty id without a session.
 pub fn session_to_wire(session: Option<(u128, u64)>) -> (Bytes, u64) {
-    session
-        .map(|(client_id, seq)| (Bytes::copy_from_slice(&client_id.to_be_bytes()), seq))
-        .unwrap_or_default()
+    match session {
+        Some((client_id, seq)) => (Bytes::copy_from_slice(&client_id.to_be_bytes()), seq),
+        None => (Bytes::new(), 0),
+    }
+}
+
+/// The sender of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    Client,
+    /// A node that forwards its client's request.
+    Follower,
 }
 
 /// Encodes a request in the form that every release understands.
 pub fn by_names<C>(
     request: &Request<C>,
     commands: Vec<Vec<Bytes>>,
-    forwarded: bool,
+    origin: Origin,
 ) -> (Method, Bytes) {
-    let ((client_id, seq), read_only) = (session_to_wire(request.session), request.read_only);
-    let commands = commands.into_iter().map(|args| Command { args }).collect();
-    (
-        Method::KV_EXECUTE,
-        proto::encode(&ExecuteRequest {
-            client_id,
-            seq,
-            commands,
-            read_only,
-            forwarded,
-            deadline_ms: 0,
-        }),
-    )
+    let (client_id, seq) = session_to_wire(request.session);
+    let message = ExecuteRequest {
+        client_id,
+        seq,
+        commands: commands.into_iter().map(|args| Command { args }).collect(),
+        read_only: request.read_only,
+        forwarded: origin == Origin::Follower,
+        deadline_ms: 0,
+    };
+    (Method::KV_EXECUTE, proto::encode(&message))
 }
 
-pub fn send(
-    client: &Client,
-    (method, body): (Method, Bytes),
-    trace: Option<NonZeroU64>,
-    timeout: Duration,
-    is_wanted: &dyn Fn() -> bool,
-) -> Result<Executed<Frame>, ExecuteFailure> {
-    let response = client
-        .call_while(method, body, timeout, trace.map_or(0, NonZeroU64::get), is_wanted)
-        .map_err(from_rpc_error)?;
+/// Returns the replies of a response, or the failure that it reports.
+pub fn decode_response(response: Bytes) -> Result<Executed<Frame>, ExecuteFailure> {
     offload_if(is_large_message(response.len()), || response_from_wire(response))
 }
 
@@ -170,6 +159,7 @@ fn response_from_wire(response: Bytes) -> Result<Executed<Frame>, ExecuteFailure
     })
 }
 
+/// Classifies a failed call by whether the request may have been executed.
 pub fn from_rpc_error(error: RpcError) -> ExecuteFailure {
     match error {
         RpcError::BodyTooLong { .. } => ExecuteFailure::Refused(error.to_string()),
@@ -180,50 +170,6 @@ pub fn from_rpc_error(error: RpcError) -> ExecuteFailure {
         error if error.definitely_not_executed() => ExecuteFailure::Unreachable(error.to_string()),
         error => ExecuteFailure::Indefinite(error.to_string()),
     }
-}
-
-pub fn response_to_wire(
-    result: Result<Executed<Frame>, ExecuteFailure>,
-    method: Method,
-) -> ExecuteResponse {
-    match result {
-        Ok(Executed { replies, times }) => {
-            let encode = |reply: Frame| {
-                // Clients of every release know the types of `Reply`.
-                let reply =
-                    if method == Method::KV_EXECUTE { Reply::from(reply).into() } else { reply };
-                let mut out = Vec::with_capacity(reply.encoded_bytes_min() + 24);
-                reply.encode_lossless(&mut out);
-                Bytes::from(out)
-            };
-            ExecuteResponse {
-                replies: replies.into_iter().map(encode).collect(),
-                error: None,
-                stage_us: times.map_or_else(Vec::new, StageTimes::to_wire),
-            }
-        }
-        Err(failure) => {
-            ExecuteResponse { error: Some(failure_to_wire(&failure)), ..ExecuteResponse::default() }
-        }
-    }
-}
-
-pub fn failure_to_wire(failure: &ExecuteFailure) -> ExecuteError {
-    let (kind, leader_id) = match failure {
-        ExecuteFailure::NotLeader { leader: Some(leader) } => (Kind::NotLeader, *leader),
-        ExecuteFailure::NotLeader { leader: None }
-        | ExecuteFailure::Unreachable(_)
-        | ExecuteFailure::Stopped => (Kind::NoLeader, 0),
-        ExecuteFailure::Indefinite(_) => (Kind::Indefinite, 0),
-        ExecuteFailure::Overloaded(_) => (Kind::Overloaded, 0),
-        ExecuteFailure::OutOfMemory(_) => (Kind::OutOfMemory, 0),
-        ExecuteFailure::DiskFull(_) => (Kind::DiskFull, 0),
-        ExecuteFailure::Session(SessionError::Expired { .. }) => (Kind::SessionExpired, 0),
-        ExecuteFailure::Session(SessionError::Stale { .. }) | ExecuteFailure::Refused(_) => {
-            (Kind::BadRequest, 0)
-        }
-    };
-    ExecuteError { kind: kind.into(), message: failure.to_string(), leader_id }
 }
 
 pub fn failure_from_wire(error: ExecuteError) -> ExecuteFailure {

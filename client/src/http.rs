@@ -5,12 +5,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use squall_rpc::tls::Stream;
+use squall_rpc::tls::{Stream, Tls};
 
-use crate::config::Settings;
+use crate::config::{Password, Settings};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_BYTES_MAX: u64 = 256 << 20;
+const HEADERS_MAX: usize = 64;
 
 /// Why an HTTP request failed.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +46,15 @@ pub fn get_json(
     if address.ip().is_unspecified() {
         return Err(StatusError::Unresolved);
     }
-    let body = exchange(Some(settings), address, &format!("GET {path}"), "", TIMEOUT)?;
+    let request = Request {
+        address,
+        line: &format!("GET {path}"),
+        body: "",
+        tls: settings.tls.as_ref(),
+        password: settings.password.as_ref(),
+        timeout: TIMEOUT,
+    };
+    let body = request.send()?;
     serde_json::from_str(&body).map_err(|_| StatusError::Malformed("JSON"))
 }
 
@@ -65,45 +74,94 @@ pub fn request(
     body: &str,
     timeout: Duration,
 ) -> io::Result<String> {
-    exchange(None, address, line, body, timeout).map_err(|error| match error {
+    let request = Request { address, line, body, tls: None, password: None, timeout };
+    request.send().map_err(|error| match error {
         StatusError::Connect(_, source) | StatusError::Io(_, source) => source,
         error => io::Error::other(error),
     })
 }
 
-fn exchange(
-    settings: Option<&Settings>,
+struct Request<'a> {
     address: SocketAddr,
-    line: &str,
-    body: &str,
+    /// The method and the path.
+    line: &'a str,
+    /// JSON, or empty.
+    body: &'a str,
+    tls: Option<&'a Tls>,
+    password: Option<&'a Password>,
+    /// For the TLS handshake, and for each read and write.
     timeout: Duration,
-) -> Result<String, StatusError> {
-    let failed = |error| StatusError::Io(address, error);
-    let socket = TcpStream::connect_timeout(&address, TIMEOUT)
-        .map_err(|error| StatusError::Connect(address, error))?;
-    socket.set_write_timeout(Some(timeout)).map_err(failed)?;
-    let mut stream = Stream::new(socket);
-    if let Some(tls) = settings.and_then(|settings| settings.tls.as_ref()) {
-        stream
-            .connect(tls, address.ip(), Instant::now() + timeout)
-            .map_err(|error| StatusError::Tls(address, error))?;
+}
+
+impl Request<'_> {
+    /// Returns the body of the response.
+    fn send(&self) -> Result<String, StatusError> {
+        let failed = |error| StatusError::Io(self.address, error);
+        let mut stream = self.connect()?;
+        stream.write_all(&self.encode()).map_err(failed)?;
+        let mut response = String::new();
+        stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).map_err(failed)?;
+        parse_response(&response)
     }
-    stream.socket().set_read_timeout(Some(timeout)).map_err(failed)?;
-    // With HTTP/1.0 the response is not chunked, and ends with the connection.
-    let mut request = format!("{line} HTTP/1.0\r\nHost: {address}\r\n").into_bytes();
-    if let Some(password) = settings.and_then(|settings| settings.password.as_ref()) {
-        request.extend([b"Authorization: Bearer ", password.expose(), b"\r\n"].concat());
+
+    fn connect(&self) -> Result<Stream, StatusError> {
+        let Request { address, timeout, .. } = *self;
+        let failed = |error| StatusError::Io(address, error);
+        let socket = TcpStream::connect_timeout(&address, TIMEOUT)
+            .map_err(|error| StatusError::Connect(address, error))?;
+        socket.set_write_timeout(Some(timeout)).map_err(failed)?;
+        let stream = Stream::new(socket);
+        if let Some(tls) = self.tls {
+            stream
+                .connect(tls, address.ip(), Instant::now() + timeout)
+                .map_err(|error| StatusError::Tls(address, error))?;
+        }
+        stream.socket().set_read_timeout(Some(timeout)).map_err(failed)?;
+        Ok(stream)
     }
-    if !body.is_empty() {
-        request.extend(b"Content-Type: application/json\r\n");
+
+    fn encode(&self) -> Vec<u8> {
+        let Request { address, line, body, .. } = self;
+        // With HTTP/1.0 the response is not chunked, and ends with the connection.
+        let mut out = format!("{line} HTTP/1.0\r\nHost: {address}\r\n").into_bytes();
+        if let Some(password) = self.password {
+            out.extend([b"Authorization: Bearer ", password.expose(), b"\r\n"].concat());
+        }
+        if !body.is_empty() {
+            out.extend(b"Content-Type: application/json\r\n");
+        }
+        out.extend(format!("Content-Length: {}\r\n\r\n{body}", body.len()).bytes());
+        out
     }
-    request.extend(format!("Content-Length: {}\r\n\r\n{body}", body.len()).bytes());
-    stream.write_all(&request).map_err(failed)?;
-    let mut response = String::new();
-    stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).map_err(failed)?;
-    let (head, body) = response.split_once("\r\n\r\n").ok_or(StatusError::Malformed("HTTP"))?;
-    match head.split(' ').nth(1) {
-        Some("200") => Ok(body.to_owned()),
+}
+
+/// Returns the body of a response with status 200.
+fn parse_response(response: &str) -> Result<String, StatusError> {
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut head = httparse::Response::new(&mut headers);
+    let Ok(httparse::Status::Complete(head_bytes)) = head.parse(response.as_bytes()) else {
+        return Err(StatusError::Malformed("HTTP"));
+    };
+    // The head ends with a line break, so the body begins with a whole character.
+    let body = &response[head_bytes..];
+    match head.code {
+        Some(200) => Ok(body.to_owned()),
         _ => Err(StatusError::Refused(body.trim().to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_status_200_gives_the_body() {
+        let body = parse_response("HTTP/1.1 200 OK\r\nA: b\r\n\r\n{}\r\n\r\n").unwrap();
+        assert_eq!(body, "{}\r\n\r\n");
+        let refused = parse_response("HTTP/1.1 401 Unauthorized\r\n\r\nwrong password\n");
+        assert!(matches!(refused, Err(StatusError::Refused(text)) if text == "wrong password"));
+        for other in ["", "HTTP/1.1 200 OK\r\n", "-ERR unknown command\r\n"] {
+            assert!(matches!(parse_response(other), Err(StatusError::Malformed(_))), "{other}");
+        }
     }
 }

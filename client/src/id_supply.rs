@@ -1,12 +1,12 @@
 //! Hands out unique numbers from a range that one `NEXTID` has reserved.
 
 use std::ops::Range;
-use std::sync::Mutex;
 use std::time::Duration;
 
-use squall_hook::uptime;
+use squall_rpc::sync::Mutex;
 
-use crate::{KvClient, KvClientError, lock};
+use crate::runtime::uptime;
+use crate::{KvClient, KvClientError};
 
 const RANGE_MIN: u64 = 16;
 /// A range has this many times the numbers that were used of the one before. Always taking the
@@ -31,13 +31,16 @@ const GROWTH: u64 = 4;
 pub struct IdSupply {
     client: KvClient,
     age_max: Duration,
+    /// Locked during the request for a range, so that waiting callers share it.
     reserved: Mutex<Reserved>,
 }
 
 #[derive(Default)]
 struct Reserved {
     unused: Range<u64>,
+    /// Where the range began; at most `unused.start`.
     first: u64,
+    /// The uptime just before its request.
     requested_at: Duration,
 }
 
@@ -62,7 +65,7 @@ impl IdSupply {
     pub fn next_id(&self) -> Result<u64, KvClientError> {
         // Read before the lock, so that callers which waited for a slow request can use its range.
         let now = uptime();
-        let mut reserved = lock(&self.reserved);
+        let mut reserved = self.reserved.lock();
         if reserved.unused.is_empty() || now >= reserved.requested_at.saturating_add(self.age_max) {
             let used = reserved.unused.start - reserved.first;
             let count = (used * GROWTH).clamp(RANGE_MIN, KvClient::ID_RANGE_MAX);

@@ -3,6 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::Moments;
+
 /// The stages of a write, in order. Metrics, the slow log and traces all use this list.
 ///
 /// [`Stage::Wal`] and [`Stage::Quorum`] begin together, and a write waits only for the latter.
@@ -79,10 +83,6 @@ pub struct StageTimestamps {
     pub woken: Instant,
 }
 
-#[doc(hidden)]
-#[deprecated = "renamed to `StageTimestamps`"]
-pub type Moments = StageTimestamps;
-
 /// The duration of each stage of one write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StageTimes([Duration; Stage::ALL.len()]);
@@ -115,7 +115,8 @@ impl From<StageTimestamps> for StageTimes {
 
 impl StageTimes {
     /// Encodes the durations as microseconds.
-    pub(crate) fn to_wire(self) -> Vec<u32> {
+    #[doc(hidden)]
+    pub fn to_wire(self) -> Vec<u32> {
         self.0.iter().map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)).collect()
     }
 

@@ -7,26 +7,41 @@
 //! - [`RespClient`] and [`http`] connect to one node's Redis port and admin port.
 //!
 //! All calls block, on a fiber or on a thread. This crate must not depend on the server.
+//!
+//! # Features
+//!
+//! | feature | default | adds |
+//! |---|---|---|
+//! | `fibers` | yes | Background tasks run as fibers. Links the libc hooks, for Linux with glibc. |
+//! | `load-generator` | yes | The module `load_generator`. |
+//! | `storage` | yes | `ClusterConfig::adopt_stored_id`. Links Raft and the libc hooks. |
+//! | `kvctl` | no | The code of the program `kvctl`. |
+//!
+//! With `default-features = false` all clients work the same, and their background tasks are
+//! threads. The program then has neither Squall's runtime nor Raft, and can be built for musl.
 
 #![forbid(unsafe_code)]
 
 pub mod admin_client;
 mod cache;
+mod compat;
 pub mod config;
+mod connector;
 #[doc(hidden)]
 pub mod execute;
-#[doc(hidden)]
-pub mod health;
 pub mod http;
 mod id_supply;
 pub mod kv_client;
 #[cfg(feature = "kvctl")]
 pub mod kvctl;
 pub mod latency;
+#[cfg(feature = "load-generator")]
 pub mod load_generator;
+#[cfg(feature = "kvctl")]
 mod refusal;
 mod reply_text;
 mod resp_client;
+mod runtime;
 #[cfg(feature = "kvctl")]
 #[doc(hidden)]
 pub mod signals;
@@ -38,12 +53,10 @@ pub use execute::ExecuteFailure;
 pub use id_supply::IdSupply;
 pub use kv_client::{KvClient, KvClientError};
 pub use resp_client::RespClient;
+#[doc(hidden)]
+pub use squall_api::status;
 pub use squall_api::{SessionError, features, limits, prefix_end};
 pub use squall_resp::Reply;
-
-fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}
 
 /// Formats an error with those of its causes that its message does not already contain.
 pub fn explain(error: &(dyn std::error::Error + 'static)) -> String {

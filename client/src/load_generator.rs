@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use squall_rpc::tls::Tls;
 
+use crate::runtime::spawn_named;
 use crate::{Reply, RespClient};
 
 /// Longer latencies are clamped to this.
@@ -201,7 +202,7 @@ pub(crate) fn run_with_prefix(
     let (sender, measured) = mpsc::channel();
     for number in 0..clients {
         let (run, sender) = (Arc::clone(&run), sender.clone());
-        squall_hook::spawn_named(format!("load-{number}"), move || {
+        spawn_named(format!("load-{number}"), move || {
             let _ = sender.send(Client::new(&run, number, clients).work());
         });
     }

@@ -1,6 +1,7 @@
 //! Recognizes a node that runs, but does not accept the client's configuration.
 //!
-//! The clients' public errors carry their cause only as text.
+//! Only `kvctl` needs this: the released variants of `AdminError` and `KvClientError` carry their
+//! cause as text. Code that has the `RpcError` calls its `is_auth_failure`.
 
 use squall_rpc::CloseReason;
 use squall_rpc::proto::rpc::goaway::Code;

@@ -1,17 +1,16 @@
 //! A Redis client for tools and benchmarks: one connection, no retries.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use squall_resp::stream::{ReadError, StreamReader};
 use squall_rpc::tls::{Stream, Tls};
 
 use super::Reply;
 
 /// The limit on one whole reply; above the largest possible value.
-const REPLY_BYTES_MAX: usize = 1 << 30;
-const DEPTH_MAX: usize = 16;
+const REPLY_BYTES_MAX: u64 = 1 << 30;
 
 /// A connection to a Redis server. For exactly-once writes use [`KvClient`](crate::KvClient).
 ///
@@ -24,6 +23,7 @@ const DEPTH_MAX: usize = 16;
 #[derive(Debug)]
 pub struct RespClient {
     stream: BufReader<Stream>,
+    /// The commands that were pushed and not yet flushed.
     out: Vec<u8>,
 }
 
@@ -99,55 +99,12 @@ pub(crate) fn encode_command(command: &[&[u8]], out: &mut Vec<u8>) {
 
 /// Reads one reply. A push becomes an array.
 pub(crate) fn receive_reply(input: &mut impl BufRead) -> io::Result<Reply> {
-    let mut budget = REPLY_BYTES_MAX;
-    read_reply(input, &mut budget, 0)
-}
-
-fn read_reply(input: &mut impl BufRead, budget: &mut usize, depth: usize) -> io::Result<Reply> {
-    let malformed =
-        |what: &str| io::Error::new(io::ErrorKind::InvalidData, format!("malformed reply: {what}"));
-    let mut line = Vec::new();
-    input.by_ref().take(*budget as u64).read_until(b'\n', &mut line)?;
-    if line.is_empty() {
-        return Err(io::ErrorKind::UnexpectedEof.into());
+    match StreamReader::new(input).read_reply(REPLY_BYTES_MAX) {
+        Ok(frame) => Ok(frame.into()),
+        Err(ReadError::Ended) => Err(io::ErrorKind::UnexpectedEof.into()),
+        Err(ReadError::Malformed(error)) => Err(io::Error::new(io::ErrorKind::InvalidData, error)),
+        Err(ReadError::Io(error)) => Err(error),
     }
-    let [kind, text @ .., b'\r', b'\n'] = &line[..] else {
-        return Err(malformed("a line without an end"));
-    };
-    *budget = budget.checked_sub(line.len()).ok_or_else(|| malformed("too long"))?;
-    let text = String::from_utf8_lossy(text).into_owned();
-    let number = || text.parse::<i64>().map_err(|_| malformed("a number that is none"));
-    Ok(match kind {
-        b'+' => Reply::Status(text.into()),
-        b'-' => Reply::Error(text.into()),
-        b':' => Reply::Integer(number()?),
-        b'_' => Reply::Nil,
-        b'$' | b'*' if number()? < 0 => Reply::Nil,
-        b'$' => {
-            let length = usize::try_from(number()?).map_err(|_| malformed("a length"))?;
-            *budget = budget.checked_sub(length).ok_or_else(|| malformed("too long"))?;
-            let mut bytes = Vec::new();
-            if input.by_ref().take(length as u64).read_to_end(&mut bytes)? != length {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            input.read_exact(&mut [0; 2])?;
-            // Without spare capacity, which a cache would keep and not count.
-            Reply::Bulk(Bytes::from(bytes.into_boxed_slice()))
-        }
-        b'%' if depth < DEPTH_MAX => {
-            let mut next = || read_reply(input, budget, depth + 1);
-            Reply::Map((0..number()?).map(|_| Ok((next()?, next()?))).collect::<io::Result<_>>()?)
-        }
-        b'*' | b'>' if depth < DEPTH_MAX => {
-            let count = number()?;
-            Reply::Array(
-                (0..count)
-                    .map(|_| read_reply(input, budget, depth + 1))
-                    .collect::<io::Result<_>>()?,
-            )
-        }
-        _ => return Err(malformed("an unknown type")),
-    })
 }
 
 #[cfg(test)]
@@ -155,7 +112,7 @@ mod tests {
     use super::*;
 
     fn read(bytes: &[u8]) -> io::Result<Reply> {
-        read_reply(&mut &bytes[..], &mut 100, 0)
+        receive_reply(&mut &bytes[..])
     }
 
     #[test]
@@ -183,6 +140,7 @@ mod tests {
         {
             assert!(read(bad).is_err(), "{}", String::from_utf8_lossy(bad));
         }
-        assert!(read(&b"*1\r\n".repeat(20)).is_err(), "nested too deeply");
+        let nested = "*1\r\n".repeat(100) + ":1\r\n";
+        assert_eq!(read(nested.as_bytes()).unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use squall_api::limits::SessionLimits;
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, SnapshotSummary};
 use squall_kvserver_core::store;
+use squall_raft::core::Membership;
 use squall_raft::core::types::{Index, NodeId, SnapshotMeta, Term};
 use squall_raft::snapshot::{SnapshotError, SnapshotOptions, SnapshotReader, SnapshotStore};
 use squall_raft::wal::Identity;
@@ -189,7 +190,7 @@ pub fn restore(
     let mut machine = KvStateMachine::read_snapshot(options, &mut reader)
         .map_err(|source| BackupError::Content { file: file.to_owned(), source })?;
     machine.skip_revisions(REVISIONS_SKIPPED);
-    let members = config.initial_members();
+    let members = Membership::bootstrap(config.initial_members());
     let write = || {
         for (node_id, dir) in &dirs {
             let identity = Identity { cluster_id: cluster_id.to_be_bytes(), node_id: *node_id };

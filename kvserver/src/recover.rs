@@ -17,6 +17,7 @@ use squall_api::limits::SessionLimits;
 use squall_kvserver_core::command::{Batch, Call};
 use squall_kvserver_core::state_machine::{Entry, KvStateMachine, MachineOptions, ProposalError};
 use squall_raft::RaftError;
+use squall_raft::core::Membership;
 use squall_raft::core::types::{self, EntryKind, Index, NodeId, SnapshotMeta};
 use squall_raft::group::{Replay, StoppedMember};
 use squall_raft::snapshot::{SnapshotOptions, SnapshotReader, SnapshotStore};
@@ -297,7 +298,8 @@ impl Recovered {
     /// Consumes the state, so that it is not in memory twice during the restore.
     fn write_backup(self, config: &ClusterConfig, dir: &Path) -> Result<PathBuf, BackupError> {
         let snapshots = SnapshotStore::open(dir, self.identity, SnapshotOptions::default())?;
-        let mut out = snapshots.create(self.last, &config.initial_members())?;
+        let mut out =
+            snapshots.create(self.last, &Membership::bootstrap(config.initial_members()))?;
         let written = self.machine.view().write_snapshot(&mut out);
         written.map_err(at("write a snapshot in", dir.to_owned()))?;
         Ok(out.finish()?)

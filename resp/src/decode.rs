@@ -1,4 +1,4 @@
-//! Reads frames. The input is not trusted.
+//! The grammar of replies, and their decoding from memory. The input is not trusted.
 
 use bytes::{Buf, Bytes};
 
@@ -10,9 +10,10 @@ pub const DEPTH_MAX: usize = 64;
 /// The bytes are not a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed reply: {0}")]
-pub struct DecodeError(&'static str);
+pub struct DecodeError(pub(crate) &'static str);
 
-const MALFORMED_NUMBER: DecodeError = DecodeError("a malformed number");
+pub(crate) const MALFORMED_NUMBER: DecodeError = DecodeError("a malformed number");
+pub(crate) const UNTERMINATED_STRING: DecodeError = DecodeError("a bulk string without an end");
 
 impl Frame {
     /// Takes one frame of either protocol off the front of `input`. Strings share its memory.
@@ -20,65 +21,111 @@ impl Frame {
     /// # Errors
     /// If the input does not begin with a whole frame. Its position is then unspecified.
     pub fn decode(input: &mut Bytes) -> Result<Frame, DecodeError> {
-        decode(input, 0)
+        frame(input, 0)
     }
 }
 
-fn decode(input: &mut Bytes, depth: usize) -> Result<Frame, DecodeError> {
+/// Where frames come from: memory or a stream.
+pub(crate) trait Input {
+    type Error: From<DecodeError>;
+
+    fn line(&mut self) -> Result<Line, Self::Error>;
+
+    /// Takes a string and the line end after it.
+    fn string(&mut self, length: usize) -> Result<Bytes, Self::Error>;
+}
+
+/// The first line of a frame.
+pub(crate) enum Line {
+    /// The line is the whole frame.
+    Scalar(Frame),
+    /// `count` bytes, items or pairs follow.
+    Header { kind: u8, count: usize },
+}
+
+impl Line {
+    /// Parses a line from its first byte and the text between that and its end.
+    #[inline]
+    pub fn parse(kind: u8, text: &str) -> Result<Line, DecodeError> {
+        Ok(Line::Scalar(match (kind, text) {
+            (b'+', "OK") => Frame::OK,
+            (b'+', _) => Frame::Status(text.to_owned().into()),
+            (b'-', _) => Frame::Error(text.to_owned().into()),
+            (b':', _) => Frame::Integer(text.parse().map_err(|_| MALFORMED_NUMBER)?),
+            (b',', _) => Frame::Double(text.parse().map_err(|_| MALFORMED_NUMBER)?),
+            (b'(', _) => Frame::BigNumber(text.to_owned()),
+            (b'#', "t" | "f") => Frame::Boolean(text == "t"),
+            (b'_', "") | (b'$', "-1") => Frame::Nil,
+            (b'*', "-1") => Frame::NilArray,
+            _ => {
+                let count = text.parse().map_err(|_| MALFORMED_NUMBER)?;
+                return Ok(Line::Header { kind, count });
+            }
+        }))
+    }
+}
+
+/// Takes a frame that is inside `depth` aggregates.
+pub(crate) fn frame<I: Input>(input: &mut I, depth: usize) -> Result<Frame, I::Error> {
     if depth > DEPTH_MAX {
-        return Err(DecodeError("nested too deeply"));
+        return Err(DecodeError("nested too deeply").into());
     }
-    let end =
-        input.windows(2).position(|pair| pair == b"\r\n").ok_or(DecodeError("no end of line"))?;
-    let (&kind, text) = input[..end].split_first().ok_or(DecodeError("an empty line"))?;
-    let text = std::str::from_utf8(text).map_err(|_| DecodeError("text that is not UTF-8"))?;
-    if let Some(frame) = scalar(kind, text)? {
-        input.advance(end + 2);
-        return Ok(frame);
-    }
-    let count: usize = text.parse().map_err(|_| MALFORMED_NUMBER)?;
-    input.advance(end + 2);
-    if count > input.len() {
-        return Err(DecodeError("a count beyond the input"));
-    }
-    if let b'$' | b'=' = kind {
-        let bytes = input.split_to(count);
-        if !input.starts_with(b"\r\n") {
-            return Err(DecodeError("a bulk string without an end"));
-        }
-        input.advance(2);
-        return Ok(if kind == b'$' { Frame::Bulk(bytes) } else { Frame::Verbatim(bytes) });
-    }
-    let mut next = || decode(input, depth + 1);
-    let sequence = match kind {
-        b'*' => Frame::Array,
-        b'~' => Frame::Set,
-        b'>' => Frame::Push,
-        b'%' => {
-            return (0..count)
-                .map(|_| Ok((next()?, next()?)))
-                .collect::<Result<_, _>>()
-                .map(Frame::Map);
-        }
-        _ => return Err(DecodeError("an unknown type")),
+    let (kind, count) = match input.line()? {
+        Line::Scalar(frame) => return Ok(frame),
+        Line::Header { kind, count } => (kind, count),
     };
-    (0..count).map(|_| next()).collect::<Result<_, _>>().map(sequence)
+    match kind {
+        b'$' => input.string(count).map(Frame::Bulk),
+        b'=' => input.string(count).map(Frame::Verbatim),
+        b'*' => items(input, count, depth + 1).map(Frame::Array),
+        b'~' => items(input, count, depth + 1).map(Frame::Set),
+        b'>' => items(input, count, depth + 1).map(Frame::Push),
+        b'%' => pairs(input, count, depth + 1).map(Frame::Map),
+        _ => Err(DecodeError("an unknown type").into()),
+    }
 }
 
-/// Decodes a frame that is one line.
-fn scalar(kind: u8, text: &str) -> Result<Option<Frame>, DecodeError> {
-    Ok(Some(match (kind, text) {
-        (b'+', "OK") => Frame::OK,
-        (b'+', _) => Frame::Status(text.to_owned().into()),
-        (b'-', _) => Frame::Error(text.to_owned().into()),
-        (b':', _) => Frame::Integer(text.parse().map_err(|_| MALFORMED_NUMBER)?),
-        (b',', _) => Frame::Double(text.parse().map_err(|_| MALFORMED_NUMBER)?),
-        (b'(', _) => Frame::BigNumber(text.to_owned()),
-        (b'#', "t" | "f") => Frame::Boolean(text == "t"),
-        (b'_', "") | (b'$', "-1") => Frame::Nil,
-        (b'*', "-1") => Frame::NilArray,
-        _ => return Ok(None),
-    }))
+fn items<I: Input>(input: &mut I, count: usize, depth: usize) -> Result<Vec<Frame>, I::Error> {
+    (0..count).map(|_| frame(input, depth)).collect()
+}
+
+fn pairs<I: Input>(
+    input: &mut I,
+    count: usize,
+    depth: usize,
+) -> Result<Vec<(Frame, Frame)>, I::Error> {
+    (0..count).map(|_| Ok((frame(input, depth)?, frame(input, depth)?))).collect()
+}
+
+impl Input for Bytes {
+    type Error = DecodeError;
+
+    #[inline]
+    fn line(&mut self) -> Result<Line, DecodeError> {
+        let end = self.windows(2).position(|pair| pair == b"\r\n");
+        let end = end.ok_or(DecodeError("no end of line"))?;
+        let (&kind, text) = self[..end].split_first().ok_or(DecodeError("an empty line"))?;
+        let text = std::str::from_utf8(text).map_err(|_| DecodeError("text that is not UTF-8"))?;
+        let line = Line::parse(kind, text)?;
+        self.advance(end + 2);
+        match line {
+            Line::Header { count, .. } if count > self.len() => {
+                Err(DecodeError("a count beyond the input"))
+            }
+            line => Ok(line),
+        }
+    }
+
+    /// `line` has checked that `length` bytes are present.
+    #[inline]
+    fn string(&mut self, length: usize) -> Result<Bytes, DecodeError> {
+        let string = self.split_to(length);
+        if !self.starts_with(b"\r\n") {
+            return Err(UNTERMINATED_STRING);
+        }
+        self.advance(2);
+        Ok(string)
+    }
 }
 
 #[cfg(test)]

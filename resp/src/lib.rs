@@ -1,6 +1,6 @@
 //! Values of the Redis protocol, shared by the server and its script engine.
 //!
-//! Nothing here blocks, except as far as a writer passed in does.
+//! Nothing here blocks, except as far as a reader or writer passed in does.
 //!
 //! ```
 //! use squall_resp::{Frame, Protocol};
@@ -20,6 +20,8 @@ pub mod glob;
 mod inline;
 mod number;
 mod reply;
+#[doc(hidden)]
+pub mod stream;
 
 pub use decode::{DEPTH_MAX, DecodeError};
 pub use frame::{Aggregate, Bulks, Frame, Protocol};

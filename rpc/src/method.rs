@@ -32,7 +32,7 @@ impl Method {
     /// Between nodes: the 8 bytes that identify a run of the receiver, and 1 if the response is to
     /// be delayed → 1 if this is that run.
     pub const KV_PRESENCE: Method = Method(23);
-    /// An inquiry about the node → its report, as JSON; see `client/src/health/mod.rs`.
+    /// `squall_health::InspectRequest` → the node's report, both as JSON.
     pub const KV_INSPECT: Method = Method(24);
     /// As [`Method::KV_MEMBERS`], without the check that a majority of the new voters responds.
     pub const KV_MEMBERS_FORCED: Method = Method(28);

@@ -7,11 +7,12 @@ use std::path::Path;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// The sources of the runtime, the server and their tools.
-const FOLDERS: [&str; 17] = [
+const FOLDERS: [&str; 18] = [
     "api/src",
     "client/src",
     "doctor/src",
     "fiber/src",
+    "health/src",
     "hook/c/src",
     "hook/fiberize/src",
     "hook/src",

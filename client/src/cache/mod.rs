@@ -1,9 +1,10 @@
 //! A client that keeps values in its own memory: the first level of a two-level cache.
 //!
-//! This file has the public interface and the retries. `connection.rs` receives invalidations and
-//! renews the lease; `table.rs` holds the values.
+//! This file has the public interface and the retries. `connection.rs` does the I/O, `state.rs`
+//! applies replies and invalidations, and `table.rs` holds the values.
 
 mod connection;
+mod state;
 mod table;
 
 use std::sync::Arc;
@@ -11,8 +12,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use self::connection::{BARRIER, Purpose, Shared};
+use self::connection::{BARRIER, Command, Shared};
+use self::state::Effect;
+use self::table::Lookup;
 use crate::config::Password;
+use crate::runtime::uptime;
 use crate::{ClusterConfig, Reply};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -113,21 +117,24 @@ pub enum CacheError {
 /// println!("{} hits", cache.stats().hits);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub struct CachingClient(Arc<Shared>);
+pub struct CachingClient {
+    shared: Arc<Shared>,
+}
 
 impl CachingClient {
     /// Creates a client, which connects on first use.
     pub fn new(config: &ClusterConfig, options: CacheOptions) -> Self {
-        Self(Arc::new(Shared::new(config.clone(), options)))
+        Self { shared: Arc::new(Shared::new(config.clone(), options)) }
     }
 
     /// Returns the value of a key, if it exists. The absence of a key is cached too.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, CacheError> {
-        let (key, now) = (key.as_ref(), squall_hook::uptime());
-        if let Some(value) = self.0.state().table.get(key, now) {
+        let key = key.as_ref();
+        let now = uptime();
+        if let Lookup::Hit(value) = self.shared.lock().state.table.get(key, now) {
             return Ok(value);
         }
-        match self.call(&[&[b"GET", key], &[b"PTTL", key]], &Purpose::Fill(key.into()))? {
+        match self.call(&[&[b"GET", key], &[b"PTTL", key]], &Effect::Fill(key.into()))? {
             Reply::Bulk(value) => Ok(Some(value)),
             Reply::Nil => Ok(None),
             reply => Err(CacheError::UnexpectedReply(reply)),
@@ -157,31 +164,33 @@ impl CachingClient {
 
     /// Makes later reads see every write that was acknowledged, to any client, before this call.
     pub fn sync(&self) -> Result<(), CacheError> {
-        self.call(BARRIER, &Purpose::Renew).map(drop)
+        self.call(BARRIER, &Effect::Renew).map(drop)
     }
 
     /// Returns the counters, without a request.
     pub fn stats(&self) -> CacheStats {
-        self.0.state().table.stats()
+        self.shared.lock().state.table.stats()
     }
 
     /// Returns the id of the connected node, without a request.
     pub fn node(&self) -> Option<u64> {
-        self.0.connection().map(|connection| connection.node)
+        self.shared.connection().map(|connection| connection.node)
     }
 
-    fn write(&self, command: &[&[u8]]) -> Result<Reply, CacheError> {
-        self.call(&[command], &Purpose::Write(command[1].into()))
+    /// Sends a command whose first argument is the key that it writes.
+    fn write(&self, command: Command) -> Result<Reply, CacheError> {
+        self.call(&[command], &Effect::Write(command[1].into()))
     }
 
     /// Returns the reply to the first command.
-    fn call(&self, commands: &[&[&[u8]]], purpose: &Purpose) -> Result<Reply, CacheError> {
+    fn call(&self, commands: &[Command], effect: &Effect) -> Result<Reply, CacheError> {
         let started = Instant::now();
         loop {
-            let connection = self.0.connect(started);
-            match connection.and_then(|connection| self.0.call(&connection, commands, purpose)) {
+            let connection = self.shared.connect(started);
+            match connection.and_then(|connection| self.shared.call(&connection, commands, effect))
+            {
                 Err(CacheError::Unavailable(_))
-                    if started.elapsed() + RETRY_PAUSE < self.0.options.timeout =>
+                    if started.elapsed() + RETRY_PAUSE < self.shared.options.timeout =>
                 {
                     std::thread::sleep(RETRY_PAUSE);
                 }
@@ -193,8 +202,8 @@ impl CachingClient {
 
 impl Drop for CachingClient {
     fn drop(&mut self) {
-        if let Some(connection) = self.0.connection() {
-            self.0.close(&connection, "the client was dropped");
+        if let Some(connection) = self.shared.connection() {
+            self.shared.close(&connection, "the client was dropped");
         }
     }
 }

@@ -1,20 +1,28 @@
 //! The cached values, their lease and the counters. Does no I/O and reads no clock: all times are
-//! values of `squall_hook::uptime`, which advances while the machine is suspended.
+//! values of `runtime::uptime`, which advances while the machine is suspended.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use lru::LruCache;
-use squall_raft::planted::{PlantedBug, planted};
 
 use super::CacheStats;
+use crate::runtime::{PlantedBug, planted};
 
 /// An estimate for the list node, the hash table's slot and the allocator's headers.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
+#[derive(Debug, PartialEq)]
+pub(super) enum Lookup {
+    /// `None` for a key that is known to be absent.
+    Hit(Option<Bytes>),
+    Miss,
+}
+
 struct Entry {
     value: Option<Bytes>,
     expires_at: Duration,
+    /// What it adds to `CacheStats::bytes`.
     bytes: usize,
 }
 
@@ -23,28 +31,39 @@ pub(super) struct Table {
     pub lease_end: Duration,
     entries: LruCache<Box<[u8]>, Entry>,
     bytes_max: usize,
+    /// Its `bytes` are those of all entries, and at most `bytes_max`. Its `entries` are not kept.
     stats: CacheStats,
 }
 
 impl Table {
     pub fn new(bytes_max: usize) -> Self {
-        let (lease_end, stats) = Default::default();
-        Self { lease_end, entries: LruCache::unbounded(), bytes_max, stats }
+        Self {
+            lease_end: Duration::ZERO,
+            entries: LruCache::unbounded(),
+            bytes_max,
+            stats: CacheStats::default(),
+        }
     }
 
     pub fn stats(&self) -> CacheStats {
         CacheStats { entries: self.entries.len(), ..self.stats }
     }
 
-    /// Returns `None` for a miss, and `Some(None)` for a key that is known to be absent.
-    pub fn get(&mut self, key: &[u8], now: Duration) -> Option<Option<Bytes>> {
+    pub fn get(&mut self, key: &[u8], now: Duration) -> Lookup {
         let has_lease = now < self.lease_end || planted(PlantedBug::CacheIgnoresLease);
-        let entry = self.entries.get(key).filter(|entry| has_lease && now < entry.expires_at);
-        self.stats.hits += u64::from(entry.is_some());
-        self.stats.misses += u64::from(entry.is_none());
-        entry.map(|entry| entry.value.clone())
+        match self.entries.get(key) {
+            Some(entry) if has_lease && now < entry.expires_at => {
+                self.stats.hits += 1;
+                Lookup::Hit(entry.value.clone())
+            }
+            _ => {
+                self.stats.misses += 1;
+                Lookup::Miss
+            }
+        }
     }
 
+    /// Evicts entries to make space. An entry that is too large only removes the key's old one.
     pub fn insert(&mut self, key: Box<[u8]>, value: Option<Bytes>, expires_at: Duration) {
         self.remove(&key);
         let bytes = key.len() + value.as_ref().map_or(0, Bytes::len) + ENTRY_OVERHEAD_BYTES;
@@ -57,20 +76,27 @@ impl Table {
         }
         self.stats.bytes += bytes;
         self.entries.put(key, Entry { value, expires_at, bytes });
+        debug_assert!(self.stats.bytes <= self.bytes_max);
     }
 
+    /// Returns whether the key had an entry.
     fn remove(&mut self, key: &[u8]) -> bool {
-        self.entries.pop(key).map(|entry| self.stats.bytes -= entry.bytes).is_some()
+        let Some(entry) = self.entries.pop(key) else { return false };
+        self.stats.bytes -= entry.bytes;
+        true
     }
 
-    /// Drops one key, or all for `None`.
-    pub fn invalidate(&mut self, key: Option<&[u8]>) {
-        if let Some(key) = key {
-            self.stats.invalidations += u64::from(self.remove(key));
-        } else {
-            self.stats.invalidations += self.entries.len() as u64;
-            (self.entries, self.stats.bytes) = (LruCache::unbounded(), 0);
+    pub fn invalidate(&mut self, key: &[u8]) {
+        if self.remove(key) {
+            self.stats.invalidations += 1;
         }
+    }
+
+    pub fn invalidate_all(&mut self) {
+        self.stats.invalidations += self.entries.len() as u64;
+        self.stats.bytes = 0;
+        // Unlike `clear`, this also frees the hash table.
+        self.entries = LruCache::unbounded();
     }
 }
 
@@ -87,10 +113,10 @@ mod tests {
             table.insert([key].into(), Some(vec![0; bytes].into()), Duration::MAX);
             table.get(b"a", SECOND);
         }
-        let kept = b"abcd".map(|key| table.get(&[key], SECOND).is_some());
+        let kept = b"abcd".map(|key| table.get(&[key], SECOND) != Lookup::Miss);
         assert_eq!(kept, [true, false, true, false]);
         assert_eq!((table.stats.bytes, table.stats.evictions), (260, 1));
-        table.invalidate(None);
+        table.invalidate_all();
         assert_eq!((table.stats.bytes, table.stats.invalidations), (0, 2));
     }
 
@@ -98,8 +124,9 @@ mod tests {
     fn hit_needs_the_lease_and_an_unexpired_entry() {
         let mut table = Table { lease_end: SECOND, ..Table::new(300) };
         table.insert([0].into(), None, 2 * SECOND);
-        assert_eq!(table.get(&[0], SECOND), None);
+        assert_eq!(table.get(&[0], SECOND), Lookup::Miss);
         table.lease_end = 3 * SECOND;
-        assert_eq!([1, 2].map(|now| table.get(&[0], now * SECOND)), [Some(None), None]);
+        assert_eq!(table.get(&[0], SECOND), Lookup::Hit(None));
+        assert_eq!(table.get(&[0], 2 * SECOND), Lookup::Miss);
     }
 }

@@ -4,13 +4,17 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use bytes::Bytes;
 use squall_rpc::Endpoint;
-use squall_rpc::proto::kv::NodeAddress;
+use squall_rpc::proto::kv::{Member, NodeAddress};
 
 use super::NodeConfig;
 
 /// The `ip` of a node whose name is not resolved.
 pub(super) const UNRESOLVED: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+/// The limits of DNS. A name may end with a dot.
+const NAME_BYTES_MAX: usize = 254;
+const LABEL_BYTES_MAX: usize = 63;
 
+/// A node's addresses, and its host name if it has one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct MemberAddress {
@@ -29,7 +33,8 @@ impl MemberAddress {
 
     /// Names the node for an operator. The file counts from 0, which invites a wrong id.
     pub fn describe(&self) -> String {
-        let (id, index) = (self.node.id, self.node.id.saturating_sub(1));
+        let id = self.node.id;
+        let index = id.saturating_sub(1);
         format!("node {id} at {} (lines node{index}… in the file)", self.rpc_endpoint())
     }
 
@@ -59,6 +64,11 @@ impl MemberAddress {
         }
     }
 
+    /// Returns `None` if the member's address is missing or malformed.
+    pub(crate) fn of_member(member: &Member) -> Option<Self> {
+        Self::from_wire(member.node_id, member.address.as_ref()?)
+    }
+
     pub fn from_wire(id: u64, address: &NodeAddress) -> Option<Self> {
         let port = |port: u32| u16::try_from(port).ok().filter(|port| *port != 0);
         let node = NodeConfig {
@@ -75,11 +85,12 @@ impl MemberAddress {
 /// Whether `text` has the form of a host name. A numeric last label is a mistyped address.
 pub(super) fn is_host_name(text: &str) -> bool {
     let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
+        (1..=LABEL_BYTES_MAX).contains(&label.len())
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
-    let mut labels = text.strip_suffix('.').unwrap_or(text).rsplit('.');
-    text.len() <= 254
+    let is_number = |label: &str| label.bytes().all(|byte| byte.is_ascii_digit());
+    let mut labels = text.strip_suffix('.').unwrap_or(text).split('.');
+    text.len() <= NAME_BYTES_MAX
         && labels.clone().all(is_label)
-        && labels.next().is_some_and(|last| !last.bytes().all(|byte| byte.is_ascii_digit()))
+        && !labels.next_back().is_some_and(is_number)
 }

@@ -1,51 +1,105 @@
-//! Parses both forms of the file into one list of settings, which `mod.rs` validates.
+//! Parses both forms of the file into one list of settings. Knows their syntax, but not their keys.
+
+use std::path::Path;
 
 use toml::de::{DeTable, DeValue};
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct RawSetting {
-    pub(super) line: usize,
-    /// The key as the user wrote it, or would write it.
-    pub(super) key: String,
-    /// The node it belongs to, from 0; `None` for a setting of the cluster.
-    pub(super) node: Option<usize>,
-    /// The name without the node.
-    pub(super) name: String,
-    pub(super) value: String,
-    /// Why the value may not be the intended one.
-    pub(super) warning: Option<&'static str>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Malformed {
-    pub(super) line: Option<usize>,
-    pub(super) key: Option<String>,
-    pub(super) problem: String,
-}
-
 pub(super) const FILE_BYTES_MAX: usize = 1 << 20;
 
-pub(super) fn decode(bytes: &[u8]) -> Result<&str, Malformed> {
-    let fault = |line, problem: &str| Malformed { line, key: None, problem: problem.into() };
-    if bytes.len() > FILE_BYTES_MAX {
-        return Err(fault(
-            None,
-            "the file is larger than 1 MiB; name the cluster's configuration file",
-        ));
+/// The form of a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    /// `node0ip=127.0.0.1`
+    Lines,
+    /// TOML with `[[node]]` tables.
+    Toml,
+}
+
+impl Format {
+    pub fn of(path: &Path) -> Format {
+        match path.extension() {
+            Some(extension) if extension.eq_ignore_ascii_case("toml") => Format::Toml,
+            _ => Format::Lines,
+        }
     }
+
+    /// Returns the settings in the order of their lines.
+    pub fn parse(self, bytes: &[u8]) -> Result<Vec<RawSetting>, Malformed> {
+        let text = decode(bytes)?;
+        match self {
+            Format::Lines => parse_lines(text),
+            Format::Toml => parse_toml(text),
+        }
+    }
+
+    /// Spells the key of a node's setting, such as `redis_port`, for a message.
+    pub fn node_key(self, index: usize, name: &str) -> String {
+        match self {
+            Format::Lines => format!("node{index}{}", name.replace('_', "")),
+            Format::Toml => format!("node[{index}].{name}"),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct RawSetting {
+    /// From 1.
+    pub line: usize,
+    /// The key as the user wrote it, or would write it.
+    pub key: String,
+    /// The node it belongs to, from 0; `None` for a setting of the cluster.
+    pub node: Option<usize>,
+    /// The name without the node.
+    pub name: String,
+    pub value: String,
+    /// Why the value may not be the intended one.
+    pub warning: Option<&'static str>,
+}
+
+impl RawSetting {
+    pub fn malformed(&self, problem: impl Into<String>) -> Malformed {
+        Malformed::key(self.line, &self.key, problem)
+    }
+}
+
+/// A `ConfigError::Invalid` without its path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Malformed {
+    pub line: Option<usize>,
+    pub key: Option<String>,
+    /// Includes the remedy.
+    pub problem: String,
+}
+
+impl Malformed {
+    pub fn file(problem: impl Into<String>) -> Self {
+        Self { line: None, key: None, problem: problem.into() }
+    }
+
+    fn line(line: usize, problem: impl Into<String>) -> Self {
+        Self { line: Some(line), ..Self::file(problem) }
+    }
+
+    fn key(line: usize, key: &str, problem: impl Into<String>) -> Self {
+        Self { key: Some(key.to_owned()), ..Self::line(line, problem) }
+    }
+}
+
+fn decode(bytes: &[u8]) -> Result<&str, Malformed> {
+    if bytes.len() > FILE_BYTES_MAX {
+        let problem = "the file is larger than 1 MiB; name the cluster's configuration file";
+        return Err(Malformed::file(problem));
+    }
+    // A byte order mark, or half of an ASCII character.
     if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..]) {
-        return Err(fault(
-            Some(1),
-            "the file is in UTF-16; save it as UTF-8 (iconv -f UTF-16 -t UTF-8)",
-        ));
+        let problem = "the file is in UTF-16; save it as UTF-8 (iconv -f UTF-16 -t UTF-8)";
+        return Err(Malformed::line(1, problem));
     }
     std::str::from_utf8(bytes).map_err(|error| {
         let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-        fault(
-            Some(line),
-            "the line is not UTF-8, perhaps Latin-1; save the file as UTF-8 (iconv -f LATIN1 -t \
-             UTF-8)",
-        )
+        let problem = "the line is not UTF-8, perhaps Latin-1; save the file as UTF-8 (iconv -f \
+            LATIN1 -t UTF-8)";
+        Malformed::line(line, problem)
     })
 }
 
@@ -82,7 +136,7 @@ fn parse_value(key: &str, text: &str) -> Result<(String, Option<&'static str>), 
 
 /// Parses `key=value` lines. A quoted value is a TOML string. Outside quotes, a `#` at the start of
 /// a line or after a space begins a comment.
-pub(super) fn parse_lines(text: &str) -> Result<Vec<RawSetting>, Malformed> {
+fn parse_lines(text: &str) -> Result<Vec<RawSetting>, Malformed> {
     let mut settings = Vec::new();
     for (line, content) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
         let content = content.trim();
@@ -96,14 +150,11 @@ pub(super) fn parse_lines(text: &str) -> Result<Vec<RawSetting>, Malformed> {
                 ""
             };
             let problem = format!("expected `key=value`, found `{content}`{remedy}");
-            return Err(Malformed { line: Some(line), key: None, problem });
+            return Err(Malformed::line(line, problem));
         };
         let key = key.trim();
-        let (value, warning) = parse_value(key, value).map_err(|problem| Malformed {
-            line: Some(line),
-            key: Some(key.to_owned()),
-            problem: problem.into(),
-        })?;
+        let (value, warning) =
+            parse_value(key, value).map_err(|problem| Malformed::key(line, key, problem))?;
         let (node, name) = split_node_key(key);
         settings.push(RawSetting {
             line,
@@ -128,7 +179,7 @@ fn split_node_key(key: &str) -> (Option<usize>, &str) {
 }
 
 /// Parses TOML: top-level keys for the cluster, and a `[[node]]` table for each node.
-pub(super) fn parse_toml(text: &str) -> Result<Vec<RawSetting>, Malformed> {
+fn parse_toml(text: &str) -> Result<Vec<RawSetting>, Malformed> {
     let line_ends: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
     let line_of = |offset: usize| 1 + line_ends.partition_point(|end| *end < offset);
     let document = DeTable::parse(text).map_err(|error| {
@@ -147,11 +198,7 @@ pub(super) fn parse_toml(text: &str) -> Result<Vec<RawSetting>, Malformed> {
             settings.push(toml_setting(line, None, key, value.get_ref())?);
             continue;
         }
-        let not_nodes = || Malformed {
-            line: Some(line),
-            key: Some(key.to_owned()),
-            problem: "expected [[node]] tables".into(),
-        };
+        let not_nodes = || Malformed::key(line, key, "expected [[node]] tables");
         let DeValue::Array(nodes) = value.get_ref() else { return Err(not_nodes()) };
         for (node, table) in nodes.iter().enumerate() {
             let DeValue::Table(table) = table.get_ref() else { return Err(not_nodes()) };
@@ -171,13 +218,13 @@ fn toml_setting(
     name: &str,
     value: &DeValue<'_>,
 ) -> Result<RawSetting, Malformed> {
-    let key = node.map_or_else(|| name.to_owned(), |node| format!("node[{node}].{name}"));
+    let key = node.map_or_else(|| name.to_owned(), |node| Format::Toml.node_key(node, name));
     let value = match value {
         DeValue::String(text) => text.to_string(),
         DeValue::Integer(number) => number.to_string(),
         _ => {
-            let problem = "expected a string or an integer".into();
-            return Err(Malformed { line: Some(line), key: Some(key), problem });
+            let problem = "expected a string or an integer";
+            return Err(Malformed::key(line, &key, problem));
         }
     };
     Ok(RawSetting { line, key, node, name: name.to_owned(), value, warning: None })

@@ -1,4 +1,7 @@
-//! The cluster-wide settings: keys, defaults and ranges. `mod.rs` parses them.
+//! The cluster-wide settings, with the one table of their defaults and ranges.
+//!
+//! A row of the table defines a field of [`Settings`], its key and its paragraph in a generated
+//! file. A test in `keys.rs` compares the table with `docs/configuration.md`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,23 +17,6 @@ use crate::limits::{Limits, SessionLimits};
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
-
-const TEXT_KEYS: [&str; 6] =
-    ["cluster_id", "password", "listen", "admin_hosts", "read_mode", "otlp_endpoint"];
-pub(super) const TLS_KEYS: [&str; 3] = ["tls_certificate", "tls_key", "tls_ca_certificate"];
-
-/// Old keys that files may still use, each with its current name.
-pub(super) const ALIASES: [(&str, &str); 4] = [
-    ("heartbeat_ms", "heartbeat_interval_ms"),
-    ("no_leader_wait_ms", "leader_wait_timeout_ms"),
-    ("tls_authority", "tls_ca_certificate"),
-    ("reads", "read_mode"),
-];
-
-/// Returns the current names of all cluster-wide keys.
-pub(super) fn keys() -> Vec<&'static str> {
-    TEXT_KEYS.into_iter().chain(TLS_KEYS).chain(NUMBERS.iter().map(|number| number.name)).collect()
-}
 
 /// A numeric setting.
 pub(super) struct Number {
@@ -73,9 +59,11 @@ macro_rules! settings {
         }
 
         impl Settings {
-            pub(super) fn with_id(cluster_id: u128) -> Self {
+            /// Returns the settings of a file that sets nothing, with the cluster id 0.
+            #[doc(hidden)]
+            pub fn defaults() -> Self {
                 Self {
-                    cluster_id,
+                    cluster_id: 0,
                     cluster_id_is_derived: false,
                     password: None,
                     tls: None,
@@ -114,9 +102,9 @@ settings! {
     /// The log size at which a node takes a snapshot and compacts the log.
     "snapshot_log_bytes" => snapshot_log_bytes = 256 * MIB, MIB..=1024 * GIB;
     /// The longest key.
-    "key_bytes_max" => key_bytes_max = MIB, 1..=512 * MIB;
+    "key_bytes_max" => key_bytes_max = Limits::DEFAULT.key_bytes_max, 1..=512 * MIB;
     /// The longest value.
-    "value_bytes_max" => value_bytes_max = 128 * MIB, 1..=512 * MIB;
+    "value_bytes_max" => value_bytes_max = Limits::DEFAULT.value_bytes_max, 1..=512 * MIB;
     /// The limit on a node's Redis connections; further ones get an error.
     "connections_max" => connections_max = 10_000, 1..=1_000_000;
     /// Seconds after which an idle Redis client is disconnected; 0 for never.
@@ -154,7 +142,7 @@ impl Settings {
         Limits {
             key_bytes_max: self.key_bytes_max,
             value_bytes_max: self.value_bytes_max,
-            request_bytes_max: self.key_bytes_max + self.value_bytes_max + (1 << 20),
+            request_bytes_max: self.key_bytes_max + self.value_bytes_max + MIB,
         }
     }
 
@@ -162,7 +150,8 @@ impl Settings {
     #[doc(hidden)]
     pub fn handshake_id(&self) -> [u8; 16] {
         let Some(password) = &self.password else { return self.cluster_id.to_be_bytes() };
-        let (high, low) = ((self.cluster_id >> 64) as u64, self.cluster_id as u64);
+        let high = (self.cluster_id >> 64) as u64;
+        let low = self.cluster_id as u64;
         let half = |number| {
             u128::from(SipHasher13::new_with_keys(high, low ^ number).hash(password.expose()))
         };
@@ -172,28 +161,5 @@ impl Settings {
     /// Returns the first 8 digits of the cluster id, which are safe to show.
     pub fn cluster_id_short(&self) -> String {
         format!("{:08x}", self.cluster_id >> 96)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn configuration_page_matches_the_code() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
-        let page = std::fs::read_to_string(path).unwrap();
-        let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
-        let (mut documented, mut keys) = (rows.map(|(key, _)| key).collect::<Vec<_>>(), keys());
-        documented.sort_unstable();
-        keys.sort_unstable();
-        assert_eq!(documented, keys);
-        for Number { name, default, range, .. } in NUMBERS {
-            let row = format!("| `{name}` | {default} | {} to {} |", range.start(), range.end());
-            assert!(page.contains(&row), "the page lacks {row}");
-        }
-        for (old, _) in ALIASES {
-            assert!(page.contains(&format!("`{old}`")), "the page lacks the alias {old}");
-        }
     }
 }

@@ -5,7 +5,10 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use super::{ALIASES, ClusterConfig, ConfigError, NUMBERS, NodeConfig, Number, is_toml};
+use super::keys::ALIASES;
+use super::raw::Format;
+use super::settings::{NUMBERS, Number};
+use super::{ClusterConfig, ConfigError, NodeConfig};
 
 /// The start of a file, as TOML. Only keys that every release knows may be active in the file.
 const HEAD: &str = r#"# A Squall cluster. All nodes read the same file; restart them after a change.
@@ -48,56 +51,71 @@ impl ClusterConfig {
         getrandom::fill(&mut random)
             .map_err(|error| failed(io::Error::other(error.to_string())))?;
         let config = Self::default_cluster(nodes, u128::from_le_bytes(random))?;
-        write_new(path, &config.render(is_toml(path)), config.settings.cluster_id as u64)
-            .map_err(failed)?;
+        let text = config.render(Format::of(path));
+        write_new(path, &text, config.settings.cluster_id as u64).map_err(failed)?;
         Ok(config)
     }
 
-    fn render(&self, is_toml: bool) -> String {
-        let (equals, quote) = if is_toml { (" = ", "\"") } else { ("=", "") };
-        let id = format!("{:032x}", self.settings.cluster_id);
-        let id = [&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-");
-        let mut text = HEAD.replace("{id}", &id).replace(" = ", equals).replace('"', quote);
+    fn render(&self, format: Format) -> String {
+        let (equals, quote) = match format {
+            Format::Toml => (" = ", "\""),
+            Format::Lines => ("=", ""),
+        };
+        let head = HEAD.replace("{id}", &as_uuid(self.settings.cluster_id));
+        let mut text = head.replace(" = ", equals).replace('"', quote);
         for Number { name, default, meaning, .. } in NUMBERS {
             text += &format!("#{}\n# {name}{equals}{default}\n\n", meaning.join("\n#"));
         }
         text += "# Earlier releases know only these old keys; use them while any node runs one:\n";
-        text.extend(ALIASES.map(|(old, new)| format!("#   {old} for {new}\n")));
+        for (old, new) in ALIASES {
+            text += &format!("#   {old} for {new}\n");
+        }
         text += "\n# The nodes: an address, and the ports for peers, Redis clients and metrics.\n";
         for (index, node) in self.nodes.iter().enumerate() {
-            let NodeConfig { ip, rpc_port, redis_port, admin_port, .. } = node;
-            if is_toml {
-                text += &format!("[[node]]\nip = \"{ip}\"\nport = {rpc_port}\n");
-                text += &format!("redis_port = {redis_port}\nadmin_port = {admin_port}\n\n");
-            } else {
-                let node = format!("node{index}");
-                text += &format!("{node}ip={ip}\n{node}port={rpc_port}\n");
-                text += &format!("{node}redisport={redis_port}\n{node}adminport={admin_port}\n");
-            }
+            text += &render_node(index, node, format);
         }
         text
     }
 }
 
-/// Creates a file atomically, and fails if it exists.
+fn as_uuid(id: u128) -> String {
+    let digits = format!("{id:032x}");
+    [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
+}
+
+fn render_node(index: usize, node: &NodeConfig, format: Format) -> String {
+    let NodeConfig { ip, rpc_port, redis_port, admin_port, .. } = node;
+    match format {
+        Format::Toml => format!(
+            "[[node]]\nip = \"{ip}\"\nport = {rpc_port}\n\
+             redis_port = {redis_port}\nadmin_port = {admin_port}\n\n"
+        ),
+        Format::Lines => format!(
+            "node{index}ip={ip}\nnode{index}port={rpc_port}\n\
+             node{index}redisport={redis_port}\nnode{index}adminport={admin_port}\n"
+        ),
+    }
+}
+
+/// Creates a file atomically, and fails if it exists. `unique` names the temporary file.
 fn write_new(path: &Path, text: &str, unique: u64) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(format!(".{unique:016x}.tmp"));
     let temporary = Path::new(&temporary);
-    let result = (|| {
-        // The file is where a password goes.
-        let mut file =
-            OpenOptions::new().write(true).create_new(true).mode(0o600).open(temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        // Unlike a rename, a link cannot replace a file that another process just wrote.
-        fs::hard_link(temporary, path)
-    })();
+    // Unlike a rename, a link cannot replace a file that another process just wrote.
+    let linked = write_private(temporary, text).and_then(|()| fs::hard_link(temporary, path));
     let _ = fs::remove_file(temporary);
-    result?;
+    linked?;
     let directory =
         path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs::File::open(directory)?.sync_all()
+}
+
+/// Writes and syncs a file that only its owner may read, because a password may be added to it.
+fn write_private(path: &Path, text: &str) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
 }
 
 #[cfg(test)]
@@ -108,7 +126,7 @@ mod tests {
     fn generated_file_parses_in_both_forms() {
         let config = ClusterConfig::default_cluster(3, 0x1234).unwrap();
         for name in ["test.conf", "test.toml"] {
-            let text = config.render(is_toml(Path::new(name)));
+            let text = config.render(Format::of(Path::new(name)));
             let read = ClusterConfig::parse(Path::new(name), &text).unwrap();
             assert_eq!(read.nodes, config.nodes, "{text}");
             assert_eq!(read.settings.cluster_id, 0x1234);
@@ -119,7 +137,7 @@ mod tests {
     fn each_setting_that_is_commented_out_can_be_commented_in() {
         let config = ClusterConfig::default_cluster(1, 1).unwrap();
         for name in ["test.conf", "test.toml"] {
-            let text = config.render(is_toml(Path::new(name)));
+            let text = config.render(Format::of(Path::new(name)));
             let commented_in = |line: &str| match line.strip_prefix("# ") {
                 Some(setting)
                     if setting.split(['=', ' ']).next().is_some_and(|key| {

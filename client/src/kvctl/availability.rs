@@ -6,17 +6,19 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context;
 use serde_json::json;
+use squall_health::{Availability, InspectRequest, Span, Totals};
 
 use super::Cluster;
 use super::output::say;
-use crate::health::{Availability, Inquiry, Span, Totals};
 
 const OUTAGES_SHOWN: usize = 10;
 
 pub fn run(cluster: &Cluster, period: Duration) -> anyhow::Result<ExitCode> {
     let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
     let mut records = Vec::new();
-    for (id, spans) in cluster.admin().inspect::<Vec<Span>>(&Inquiry::Availability(period_ms)) {
+    for (id, spans) in
+        cluster.admin().inspect::<Vec<Span>>(&InspectRequest::Availability(period_ms))
+    {
         match spans {
             Ok(spans) => records.push((id, spans)),
             Err(error) => eprintln!("kvctl: the figures lack node {id}: {error}"),

@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::process::ExitCode;
 
 use serde_json::json;
+use squall_health::{
+    HISTORY_MS, InspectRequest, Language, Severity, Window, examine, examine_own_certificates,
+};
 
 use super::Cluster;
 use super::availability::utc;
 use super::output::say;
-use crate::health::{
-    HISTORY_MS, Inquiry, Language, Severity, Window, examine, examine_own_certificates,
-};
 
 #[derive(clap::Args)]
 #[command(after_help = "Exit codes: 0 no findings; 1 warnings; 2 critical findings, or failed.")]
@@ -28,9 +28,9 @@ impl Doctor {
             "nodes keep 1h of history, not {since}"
         );
         let window = Window { length_ms: since.as_millis() as u64, ..Window::default() };
-        let reports = cluster.admin().inspect(&Inquiry::Report(window));
+        let reports = cluster.admin().inspect(&InspectRequest::Report(window));
         let mut findings = examine(&reports, Language::English);
-        findings.extend(examine_own_certificates(&cluster.config.settings, &reports));
+        findings.extend(examine_own_certificates(cluster.config.settings.tls.as_ref(), &reports));
         findings.sort_by_key(|finding| (Reverse(finding.severity), finding.kind));
         if cluster.json {
             say!("{:#}", json!({ "findings": findings }));

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use squall_client::health::{Kind, SlowRequests, Workload};
+use squall_health::{Kind, SlowRequests, Workload};
 use squall_kvserver_core::command::{Call, Random, flag};
 use squall_resp::Frame;
 

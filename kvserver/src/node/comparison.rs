@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use squall_client::execute::Request;
-use squall_client::health::Inquiry;
+use squall_health::InspectRequest;
 use squall_kvserver_core::command::Batch;
 use squall_raft::core::Membership;
 use squall_raft::core::types::{Index, NodeId};
@@ -122,7 +122,7 @@ impl Collection {
     /// Requests the missing checksums. Returns whether all have arrived.
     fn request(&mut self, admin: &Admin, members: &Membership) -> bool {
         let missing = members.ids().filter(|id| !self.sums.contains_key(id)).collect();
-        let inquiry = Inquiry::Page("/checks".into());
+        let inquiry = InspectRequest::Page("/checks".into());
         for (id, page) in admin.inspect_nodes::<String>(missing, &inquiry, REQUEST_TIMEOUT) {
             let checks = page.ok().and_then(|page| serde_json::from_str::<Vec<Value>>(&page).ok());
             let check = checks.into_iter().flatten().find(|check| check["index"] == self.index);

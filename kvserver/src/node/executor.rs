@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use squall_api::limits::Limits;
 use squall_client::execute::{
-    ExecuteFailure, Executed, Request, by_names, needs_upgrade, send, session_to_wire,
+    ExecuteFailure, Executed, Origin, Request, by_names, needs_upgrade, session_to_wire,
 };
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, LONG_COST, Shortage, Waiting, flag};
@@ -26,6 +26,7 @@ use super::catch_up::ForwardedWrites;
 use super::clock::Clock;
 use super::disk_admission::DiskAdmission;
 use super::eviction::Evictor;
+use super::execute_rpc::send;
 use super::feature_levels::FeatureLevels;
 use super::follower_reads::{FollowerReads, ReadPoint};
 use super::oneshot;
@@ -416,7 +417,7 @@ impl Executor {
         let (batch, read_only) = (&*request.commands, request.read_only);
         let message = offload_if(batch.cost() >= LONG_COST, || {
             if self.gauges.level() < features::TYPES && batch.level() < features::TYPES {
-                return by_names(request, batch.flatten(), true);
+                return by_names(request, batch.flatten(), Origin::Follower);
             }
             let ((client_id, seq), mut encoded) =
                 (session_to_wire(request.session), Vec::with_capacity(32 + batch.bytes()));

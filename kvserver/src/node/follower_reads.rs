@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
-use squall_client::execute::{ExecuteFailure, failure_from_wire, failure_to_wire, from_rpc_error};
+use squall_client::execute::{ExecuteFailure, failure_from_wire, from_rpc_error};
 use squall_hook::spawn_named;
 use squall_raft::core::types::Index;
 use squall_raft::group::GroupHandle;
@@ -15,6 +15,7 @@ use squall_raft::planted::{PlantedBug, planted};
 use squall_rpc::proto::kv::{ReadIndexRequest, ReadIndexResponse};
 use squall_rpc::{Method, RpcError, StatusCode, proto};
 
+use super::execute_rpc::failure_to_wire;
 use super::executor::{Executor, REQUEST_TIMEOUT, from_read_error, leads};
 use super::oneshot;
 use super::state_machine::{Query, ReplicatedMachine};

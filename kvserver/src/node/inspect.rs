@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde_json::to_vec;
-use squall_client::health::certificates::Certificate;
-use squall_client::health::{Inquiry, Record, Report};
+use squall_health::certificates::Certificate;
+use squall_health::{InspectError, InspectRequest, Record, Report};
 use squall_raft::core::types::NodeId;
 
 use super::admin::Admin;
@@ -17,15 +17,15 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Admin {
     /// Returns this node's response, as JSON.
-    pub(super) fn inspect(&self, inquiry: &Inquiry) -> Result<Vec<u8>, String> {
+    pub(super) fn inspect(&self, inquiry: &InspectRequest) -> Result<Vec<u8>, String> {
         let (executor, now_ms) = (&self.executor, now_ms(&self.executor));
         let json = match inquiry {
-            Inquiry::Report(window) => {
+            InspectRequest::Report(window) => {
                 let (workload, samples) = self.monitor.report(executor, window);
                 let end_ms = window.end_ms.unwrap_or(now_ms);
                 let start_ms = end_ms.saturating_sub(window.length_ms);
                 let spans = lock(&self.monitor.journal).spans(start_ms);
-                let certificates = Certificate::both(&self.config.settings);
+                let certificates = Certificate::both(self.config.settings.tls.as_ref());
                 to_vec(&Report {
                     status: self.status(),
                     now_ms,
@@ -38,14 +38,14 @@ impl Admin {
                     certificates: certificates.map(Vec::from).unwrap_or_default(),
                 })
             }
-            Inquiry::Availability(period_ms) => {
+            InspectRequest::Availability(period_ms) => {
                 to_vec(&lock(&self.monitor.journal).spans(now_ms.saturating_sub(*period_ms)))
             }
-            Inquiry::Page(path) => match self.page(path, false) {
+            InspectRequest::Page(path) => match self.page(path, false) {
                 page if page.status == "200 OK" => to_vec(&page.body),
                 page => return Err(page.body),
             },
-            Inquiry::Traces(ids) => {
+            InspectRequest::Traces(ids) => {
                 to_vec(&Vec::from_iter(ids.iter().map(|id| executor.traces.to_json(*id))))
             }
         };
@@ -55,8 +55,8 @@ impl Admin {
     /// Returns the response of this node and of every member.
     pub(super) fn inspect_all<R: DeserializeOwned + Send + 'static>(
         &self,
-        inquiry: &Inquiry,
-    ) -> BTreeMap<NodeId, Result<R, String>> {
+        inquiry: &InspectRequest,
+    ) -> BTreeMap<NodeId, Result<R, InspectError>> {
         let ids = self.executor.disk_admission.members().ids().chain([self.node.id]).collect();
         self.inspect_nodes(ids, inquiry, TIMEOUT)
     }
@@ -64,14 +64,12 @@ impl Admin {
     pub(super) fn inspect_nodes<R: DeserializeOwned + Send + 'static>(
         &self,
         ids: Vec<NodeId>,
-        inquiry: &Inquiry,
+        inquiry: &InspectRequest,
         timeout: Duration,
-    ) -> BTreeMap<NodeId, Result<R, String>> {
+    ) -> BTreeMap<NodeId, Result<R, InspectError>> {
         let (own, peers) = (self.node.id, &self.executor.peers);
         // First, so that the timeout of another node does not make the rest seem to lag.
-        let here = ids.contains(&own).then(|| {
-            serde_json::from_slice(&self.inspect(inquiry)?).map_err(|error| error.to_string())
-        });
+        let here = ids.contains(&own).then(|| Ok(serde_json::from_slice(&self.inspect(inquiry)?)?));
         let others = ids.into_iter().filter(|id| *id != own).map(|id| (id, peers.get(id)));
         let mut responses = inquiry.send_to_all(others, timeout);
         responses.extend(here.map(|response| (own, response)));

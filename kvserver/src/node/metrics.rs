@@ -11,8 +11,8 @@ use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
-use squall_client::health::certificates::Certificate;
 use squall_fiber::WorkerMetrics;
+use squall_health::certificates::Certificate;
 
 use super::admin::Admin;
 use super::executor::Executor;
@@ -54,7 +54,7 @@ impl Admin {
             "1 if the start discarded a wrong state",
             self.repair.has_discarded.into(),
         );
-        let [own, authority] = Certificate::both(&self.config.settings)
+        let [own, authority] = Certificate::both(self.config.settings.tls.as_ref())
             .map_or([0; 2], |both| both.map(|certificate| certificate.expires_at_ms / 1000));
         gauge("certificate_expiry_seconds", "Unix time at which the certificate expires", own);
         gauge("ca_certificate_expiry_seconds", "The same for the CA's certificate", authority);

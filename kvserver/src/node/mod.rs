@@ -15,6 +15,7 @@ mod comparison;
 mod console;
 mod disk_admission;
 mod eviction;
+mod execute_rpc;
 mod executor;
 mod feature_levels;
 mod follower_reads;
@@ -490,7 +491,11 @@ fn group_config(
     let drift_percent = settings.clock_drift_percent as u32;
     let defaults = GroupConfig::new(raft);
     GroupConfig {
-        initial_members: if join { Membership::default() } else { config.initial_members() },
+        initial_members: if join {
+            Membership::default()
+        } else {
+            Membership::bootstrap(config.initial_members())
+        },
         scrub_interval: Duration::from_millis(settings.scrub_interval_ms),
         tick: Duration::from_millis(tick_ms),
         reads: if settings.lease_reads {

@@ -11,7 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 use squall_client::execute::{ExecuteFailure, Executed, Request};
-use squall_client::health::Inquiry;
+use squall_health::InspectRequest;
 use squall_kvserver_core::command::Batch;
 use squall_resp::Frame;
 
@@ -119,7 +119,7 @@ impl Exporter {
             }
             std::thread::sleep(SETTLING);
             let mut resources = vec![resource(admin, admin.node.id, &requests)];
-            for (node, traces) in admin.inspect_all::<Vec<Value>>(&Inquiry::Traces(ids)) {
+            for (node, traces) in admin.inspect_all::<Vec<Value>>(&InspectRequest::Traces(ids)) {
                 let spans = traces.iter().flatten().zip(&requests).flat_map(stages);
                 resources.push(resource(admin, node, &Vec::from_iter(spans)));
                 std::thread::yield_now();

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use squall_api::limits::Limits;
-use squall_client::execute::{ExecuteFailure, Executed, Request, response_to_wire};
+use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::{self, Batch, Call, Kind, flag};
 use squall_raft::group::{IncomingError, SnapshotHeader};
@@ -18,6 +18,7 @@ use squall_rpc::{CallContext, Handler, Method, PeerIdentity, Status, StatusCode,
 
 use super::admin::Admin;
 use super::backup::{self, Backups};
+use super::execute_rpc::response_to_wire;
 use super::executor::Executor;
 use super::inbox::{Carrier, Inbox};
 use super::origin::Origin;

@@ -60,7 +60,8 @@ pub fn restore(cluster: &Arc<Cluster>, target: Target) {
         let backups = SnapshotStore::open("/backup".as_ref(), identity, Default::default())?;
         // The cluster's first leader usually has this term, so the logs seem to match.
         let meta = SnapshotMeta { index: 5, term: 2 };
-        let file = write(&backups, meta, &config.initial_members(), &machine)?;
+        let file =
+            write(&backups, meta, &Membership::bootstrap(config.initial_members()), &machine)?;
         backup::restore(&file, config, &[id], "/data".as_ref())?;
         Ok(())
     });

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use squall_health::InspectRequest;
 
 use super::Cluster;
 use super::target::TIMEOUT_MIN;
 use crate::AdminClient;
-use crate::health::Inquiry;
 
 /// Short, because a node that hangs delays a switch-over by this much.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,7 +22,7 @@ fn read(admin: &mut AdminClient, name: &str) -> Result<BTreeMap<u64, u64>> {
     };
     let started = Instant::now();
     loop {
-        let pages = admin.inspect::<String>(&Inquiry::Page("/metrics".into()));
+        let pages = admin.inspect::<String>(&InspectRequest::Page("/metrics".into()));
         let pages = || pages.iter().filter_map(|(id, page)| Some((*id, page.as_ref().ok()?)));
         if pages().any(|(_, page)| value(page, "squall_raft_is_leader") == Some(1)) {
             let values: Option<_> =

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use squall_client::health::{Inquiry, Language, Reports, Window, Workload, examine};
 use squall_client::{AdminClient, AdminError};
+use squall_health::{InspectRequest, Language, Reports, Window, Workload, examine};
 use squall_resp::Frame;
 use squall_rpc::tls::Stream;
 
@@ -116,7 +116,7 @@ pub(super) fn serve(
         }
         Action::Report { window, language } => {
             let is_in_doubt = visit.is_user_in_doubt();
-            let mut nodes: Reports = admin.inspect_all(&Inquiry::Report(*window));
+            let mut nodes: Reports = admin.inspect_all(&InspectRequest::Report(*window));
             if is_in_doubt {
                 nodes.values_mut().flatten().for_each(|report| hide_keys(&mut report.workload));
             }
@@ -125,7 +125,8 @@ pub(super) fn serve(
             json!({ "nodes": nodes, "workload": workload, "findings": examine(&nodes, *language) })
         }
         Action::Page { node, path } => {
-            let pages = admin.inspect_nodes(vec![*node], &Inquiry::Page(path.clone()), 2 * TIMEOUT);
+            let pages =
+                admin.inspect_nodes(vec![*node], &InspectRequest::Page(path.clone()), 2 * TIMEOUT);
             pages.into_values().next().transpose().map_err(failed)?.unwrap_or_default()
         }
         Action::Add { node, address, redis_port, admin_port } => done(

@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use squall_client::health::{Service, Span, Totals};
+use squall_health::{Service, Span, Totals};
 use squall_kvserver_core::host::paced;
 
 use crate::frontend::Outcomes;

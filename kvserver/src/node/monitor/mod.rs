@@ -12,8 +12,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use journal::Journal;
 use reminder::Reminder;
-use squall_client::health::certificates::Certificate;
-use squall_client::health::{HISTORY_MS, Sample, Window, Workload};
+use squall_health::certificates::Certificate;
+use squall_health::{HISTORY_MS, Sample, Window, Workload};
 use squall_raft::core::types::NodeId;
 
 use super::admin::Admin;
@@ -77,8 +77,8 @@ impl Monitor {
         let executor = &admin.executor;
         let (mut last, mut ticked) = (Reading::take(executor), Instant::now());
         let mut last_leader: Option<NodeId> = None;
-        let mut reminders =
-            Certificate::both(&admin.config.settings).map(|both| both.map(Reminder::new));
+        let mut reminders = Certificate::both(admin.config.settings.tls.as_ref())
+            .map(|both| both.map(Reminder::new));
         while let Some(status) = executor.group.status() {
             reminders.iter_mut().flatten().for_each(|reminder| reminder.check(admin.node.id));
             let (now_ms, leader) = (now_ms(executor), status.raft.leader);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use squall_client::health::certificates::{Certificate, days, wall_ms};
+use squall_health::certificates::{Certificate, days, wall_ms};
 use squall_raft::core::types::NodeId;
 
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);

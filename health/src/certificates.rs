@@ -3,8 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
-
-use crate::config::Settings;
+use squall_rpc::tls::Tls;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// `monitoring/alerts.yml` has the same period.
@@ -20,11 +19,14 @@ pub struct Certificate {
 
 impl Certificate {
     /// Returns the local certificate and that of the CA; `None` without TLS.
-    pub fn both(settings: &Settings) -> Option<[Certificate; 2]> {
-        let expiry = settings.tls.as_ref()?.expiry()?;
-        let both =
-            [("tls_certificate", expiry.certificate), ("tls_ca_certificate", expiry.authority)];
-        Some(both.map(|(key, at)| Certificate { key: key.into(), expires_at_ms: unix_ms(at) }))
+    pub fn both(tls: Option<&Tls>) -> Option<[Certificate; 2]> {
+        let expiry = tls?.expiry()?;
+        let certificate =
+            |key: &str, at| Certificate { key: key.into(), expires_at_ms: unix_ms(at) };
+        Some([
+            certificate("tls_certificate", expiry.certificate),
+            certificate("tls_ca_certificate", expiry.authority),
+        ])
     }
 
     /// Returns the time that is left if it is short, and zero after the expiry.
@@ -41,7 +43,8 @@ pub fn wall_ms() -> u64 {
 
 /// Formats the time that is left in days, rounded down to a tenth.
 pub fn days(left: Duration) -> String {
-    format!("{:.1}", (10 * left.as_millis() as u64 / DAY_MS) as f64 / 10.0)
+    let tenths = 10 * left.as_millis() as u64 / DAY_MS;
+    format!("{}.{}", tenths / 10, tenths % 10)
 }
 
 fn unix_ms(at: SystemTime) -> u64 {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::Kind;
+use crate::Kind;
 
 /// Estimated numbers of commands by name.
 pub type Tally = BTreeMap<String, u64>;
@@ -39,10 +39,9 @@ impl Workload {
     pub fn merge(&mut self, other: &Workload) {
         self.commands += other.commands;
         self.leader_changes += other.leader_changes;
-        let theirs = [&other.by_client, &other.by_command, &other.by_key];
-        for (own, theirs) in self.tallies().into_iter().zip(theirs) {
-            theirs.iter().for_each(|(name, count)| *own.entry(name.clone()).or_default() += count);
-        }
+        add_tally(&mut self.by_client, &other.by_client);
+        add_tally(&mut self.by_command, &other.by_command);
+        add_tally(&mut self.by_key, &other.by_key);
         for slow in &other.slow {
             match self.slow_of(slow.cause, &slow.command) {
                 Some(own) if own.took_us >= slow.took_us => own.count += slow.count,
@@ -58,17 +57,26 @@ impl Workload {
 
     /// Keeps the `count` largest entries of each list.
     pub fn keep_largest(&mut self, count: usize) {
-        for tally in self.tallies().into_iter().filter(|tally| tally.len() > count) {
-            let mut entries = Vec::from_iter(std::mem::take(tally));
-            entries.sort_by_key(|(_, commands)| Reverse(*commands));
-            tally.extend(entries.into_iter().take(count));
+        for tally in [&mut self.by_client, &mut self.by_command, &mut self.by_key] {
+            truncate_tally(tally, count);
         }
         // One culprit must not be displaced by the many requests that waited for it.
         self.slow.sort_by_key(|slow| (slow.cause == Kind::Busy, Reverse(slow.took_us)));
         self.slow.truncate(count);
     }
+}
 
-    fn tallies(&mut self) -> [&mut Tally; 3] {
-        [&mut self.by_client, &mut self.by_command, &mut self.by_key]
+fn add_tally(sum: &mut Tally, other: &Tally) {
+    for (name, commands) in other {
+        *sum.entry(name.clone()).or_default() += commands;
+    }
+}
+
+/// Keeps the `count` names with the most commands.
+fn truncate_tally(tally: &mut Tally, count: usize) {
+    if tally.len() > count {
+        let mut entries = Vec::from_iter(std::mem::take(tally));
+        entries.sort_by_key(|(_, commands)| Reverse(*commands));
+        tally.extend(entries.into_iter().take(count));
     }
 }

@@ -31,10 +31,12 @@ impl Span {
     /// Returns the part from `start_ms` on, with its share of the counts.
     pub fn since(self, start_ms: u64) -> Option<Span> {
         let part = Span { start_ms: start_ms.max(self.start_ms), ..self };
+        if part.length_ms() == 0 {
+            return None;
+        }
         let share = part.length_ms() as f64 / self.length_ms() as f64;
-        let [commands, unanswered] =
-            [self.commands, self.unanswered].map(|count| (count as f64 * share).round() as u64);
-        (part.length_ms() > 0).then_some(Span { commands, unanswered, ..part })
+        let scale = |count: u64| (count as f64 * share).round() as u64;
+        Some(Span { commands: scale(self.commands), unanswered: scale(self.unanswered), ..part })
     }
 }
 
@@ -58,13 +60,16 @@ pub struct Totals {
 impl Totals {
     pub fn plus(mut self, span: &Span) -> Self {
         self.running_ms += span.length_ms();
-        self.unavailable_ms += if span.service == Service::Serving { 0 } else { span.length_ms() };
+        if span.service != Service::Serving {
+            self.unavailable_ms += span.length_ms();
+        }
         self.commands += span.commands;
         self.unanswered += span.unanswered;
         self
     }
 }
 
+/// The cluster's availability in a period.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Availability {
     /// The part of the period that the records cover.
@@ -80,27 +85,39 @@ pub struct Availability {
 impl Availability {
     /// Evaluates the spans of all nodes from `start_ms` to `end_ms`, or from the first span on.
     pub fn of(spans: &[Span], start_ms: u64, end_ms: u64) -> Self {
-        let edges =
-            |span: &Span| [(span.start_ms, span.service, 1), (span.end_ms, span.service, -1)];
-        let mut edges: Vec<_> = spans.iter().flat_map(edges).collect();
-        edges.sort_by_key(|(at_ms, ..)| *at_ms);
+        let mut edges: Vec<_> = spans.iter().flat_map(Edge::both_of).collect();
+        edges.sort_by_key(|edge| edge.at_ms);
         let mut result = Self { recorded_ms: 0, unavailable_ms: 0, down_ms: 0, outages_ms: vec![] };
-        let mut nodes = [0_i64; 3];
-        for ((from_ms, service, change), (to_ms, ..)) in edges.iter().zip(edges.iter().skip(1)) {
-            nodes[*service as usize] += change;
-            let (from_ms, to_ms) = (start_ms.max(*from_ms), end_ms.min(*to_ms));
-            let (length_ms, [serving, _, failing]) = (to_ms.saturating_sub(from_ms), nodes);
-            result.recorded_ms += length_ms;
-            result.down_ms += if serving == 0 { length_ms } else { 0 };
-            if length_ms > 0 && (serving == 0 || failing > 0) {
-                result.unavailable_ms += length_ms;
-                match result.outages_ms.last_mut() {
-                    Some([_, end_ms]) if *end_ms == from_ms => *end_ms = to_ms,
-                    _ => result.outages_ms.push([from_ms, to_ms]),
-                }
+        let mut nodes = NodeCounts::default();
+        // Between two edges, no node changes its service.
+        for (edge, next) in edges.iter().zip(edges.iter().skip(1)) {
+            match edge.service {
+                Service::Serving => nodes.serving += edge.change,
+                Service::Failing => nodes.failing += edge.change,
+                Service::Leaderless => {}
             }
+            result.add_period(start_ms.max(edge.at_ms), end_ms.min(next.at_ms), &nodes);
         }
         result
+    }
+
+    /// Adds a period that follows those before it. It may be empty.
+    fn add_period(&mut self, start_ms: u64, end_ms: u64, nodes: &NodeCounts) {
+        if start_ms >= end_ms {
+            return;
+        }
+        let length_ms = end_ms - start_ms;
+        self.recorded_ms += length_ms;
+        if nodes.serving == 0 {
+            self.down_ms += length_ms;
+        }
+        if nodes.serving == 0 || nodes.failing > 0 {
+            self.unavailable_ms += length_ms;
+            match self.outages_ms.last_mut() {
+                Some([_, outage_end_ms]) if *outage_end_ms == start_ms => *outage_end_ms = end_ms,
+                _ => self.outages_ms.push([start_ms, end_ms]),
+            }
+        }
     }
 
     /// Evaluates the period that all records cover; `None` without a record.
@@ -115,6 +132,27 @@ impl Availability {
     pub fn share(&self) -> f64 {
         1.0 - self.unavailable_ms as f64 / self.recorded_ms.max(1) as f64
     }
+}
+
+/// The start or the end of a span.
+struct Edge {
+    at_ms: u64,
+    service: Service,
+    /// What it adds to the number of nodes with that service.
+    change: i64,
+}
+
+impl Edge {
+    fn both_of(&Span { start_ms, end_ms, service, .. }: &Span) -> [Edge; 2] {
+        [Edge { at_ms: start_ms, service, change: 1 }, Edge { at_ms: end_ms, service, change: -1 }]
+    }
+}
+
+/// How many nodes have each service at one time.
+#[derive(Default)]
+struct NodeCounts {
+    serving: i64,
+    failing: i64,
 }
 
 #[cfg(test)]

@@ -1,0 +1,205 @@
+//! The cluster-wide keys of the file, and how each is parsed into [`Settings`].
+//!
+//! The numeric keys are the rows of `settings.rs`; this file has the others and the aliases.
+
+use std::net::{IpAddr, SocketAddr};
+
+use super::Password;
+use super::address::is_host_name;
+use super::raw::{Malformed, RawSetting};
+use super::settings::{NUMBERS, Number, Settings};
+
+/// The defaults of OTLP over HTTP.
+const OTLP_PORT: u16 = 4318;
+const OTLP_PATH: &str = "v1/traces";
+const CLUSTER_ID_DIGITS: usize = 32;
+
+/// Stores a value in the settings, or returns the problem with its remedy.
+type Setter = fn(&mut Settings, &str) -> Result<(), String>;
+
+const TEXT_KEYS: [(&str, Setter); 6] = [
+    ("cluster_id", set_cluster_id),
+    ("password", set_password),
+    ("listen", set_listen),
+    ("admin_hosts", set_admin_hosts),
+    ("read_mode", set_read_mode),
+    ("otlp_endpoint", set_otlp_endpoint),
+];
+
+/// These name files, which can only be loaded together.
+pub(super) const TLS_KEYS: [&str; 3] = ["tls_certificate", "tls_key", "tls_ca_certificate"];
+
+/// Old keys that files may still use, each with its current name.
+pub(super) const ALIASES: [(&str, &str); 4] = [
+    ("heartbeat_ms", "heartbeat_interval_ms"),
+    ("no_leader_wait_ms", "leader_wait_timeout_ms"),
+    ("tls_authority", "tls_ca_certificate"),
+    ("reads", "read_mode"),
+];
+
+/// A cluster-wide key.
+pub(super) enum Key {
+    Text(Setter),
+    TlsFile,
+    Number(&'static Number),
+}
+
+impl Key {
+    /// Finds a key by its current name.
+    pub fn find(name: &str) -> Option<Key> {
+        if let Some((_, setter)) = TEXT_KEYS.iter().find(|(key, _)| *key == name) {
+            return Some(Key::Text(*setter));
+        }
+        if TLS_KEYS.contains(&name) {
+            return Some(Key::TlsFile);
+        }
+        NUMBERS.iter().find(|number| number.name == name).map(Key::Number)
+    }
+
+    /// Checks the value and stores it. The TLS files are left to the caller.
+    pub fn apply(&self, setting: &RawSetting, settings: &mut Settings) -> Result<(), Malformed> {
+        let result = match self {
+            Key::Text(setter) => setter(settings, &setting.value),
+            Key::TlsFile => Ok(()),
+            Key::Number(number) => set_number(settings, number, &setting.value),
+        };
+        result.map_err(|problem| setting.malformed(problem))
+    }
+}
+
+/// Returns the current names of all cluster-wide keys.
+pub(super) fn names() -> Vec<&'static str> {
+    let text = TEXT_KEYS.iter().map(|(name, _)| *name);
+    let numbers = NUMBERS.iter().map(|number| number.name);
+    text.chain(TLS_KEYS).chain(numbers).collect()
+}
+
+/// Resolves an alias.
+pub(super) fn current_name(name: &str) -> &str {
+    ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, current)| current)
+}
+
+pub(super) fn parse_ip(value: &str) -> Result<IpAddr, String> {
+    value.parse().map_err(|_| format!("`{value}` is not an IP address such as 127.0.0.1 or ::1"))
+}
+
+fn set_number(settings: &mut Settings, number: &Number, value: &str) -> Result<(), String> {
+    let Number { range, default, field, .. } = number;
+    match value.parse() {
+        Ok(parsed) if range.contains(&parsed) => {
+            *field(settings) = parsed;
+            Ok(())
+        }
+        _ => Err(format!(
+            "`{value}` is not a number from {} to {} (the default is {default})",
+            range.start(),
+            range.end()
+        )),
+    }
+}
+
+fn set_cluster_id(settings: &mut Settings, value: &str) -> Result<(), String> {
+    let digits = value.replace('-', "");
+    // `from_str_radix` alone would accept a sign, and fewer digits.
+    let is_complete =
+        digits.len() == CLUSTER_ID_DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    match u128::from_str_radix(&digits, 16) {
+        Ok(id) if is_complete => {
+            settings.cluster_id = id;
+            Ok(())
+        }
+        _ => Err(format!("`{value}` is not an id of {CLUSTER_ID_DIGITS} hexadecimal digits")),
+    }
+}
+
+fn set_password(settings: &mut Settings, value: &str) -> Result<(), String> {
+    let password = Password::new(value).ok_or_else(|| {
+        format!("a password has 1 to {} bytes; remove the line to have none", Password::BYTES_MAX)
+    })?;
+    settings.password = Some(password);
+    Ok(())
+}
+
+fn set_listen(settings: &mut Settings, value: &str) -> Result<(), String> {
+    settings.listen = Some(parse_ip(value)?);
+    Ok(())
+}
+
+fn set_admin_hosts(settings: &mut Settings, value: &str) -> Result<(), String> {
+    for name in value.split(',').map(str::trim) {
+        if !is_host_name(name) {
+            return Err(format!("`{name}` is not a host name; separate names by commas"));
+        }
+        settings.admin_hosts.push(name.to_owned());
+    }
+    Ok(())
+}
+
+fn set_read_mode(settings: &mut Settings, value: &str) -> Result<(), String> {
+    settings.lease_reads = match value {
+        "quorum" => false,
+        "lease" => true,
+        _ => return Err(format!("`{value}` is neither `quorum` nor `lease`")),
+    };
+    Ok(())
+}
+
+fn set_otlp_endpoint(settings: &mut Settings, value: &str) -> Result<(), String> {
+    let endpoint = parse_collector_url(value)
+        .ok_or("write http://HOST:PORT; for https, forward through a local collector")?;
+    settings.otlp_endpoint = Some(endpoint);
+    Ok(())
+}
+
+/// Returns the `HOST:PORT` and the path of a collector's URL.
+fn parse_collector_url(url: &str) -> Option<(String, String)> {
+    let rest = url.strip_prefix("http://")?.trim_end_matches('/');
+    let (authority, path) = rest.split_once('/').unwrap_or((rest, OTLP_PATH));
+    let (host, port) = match authority.rsplit_once(':') {
+        // The colons of `[::1]` introduce no port.
+        Some((host, port)) if !authority.ends_with(']') => (host, port.parse().ok()?),
+        _ => (authority, OTLP_PORT),
+    };
+    let address = format!("{host}:{port}");
+    let has_host = is_host_name(host) || address.parse::<SocketAddr>().is_ok();
+    let has_path = path.bytes().all(|byte| byte.is_ascii_graphic());
+    (has_host && has_path).then(|| (address, format!("/{path}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configuration_page_matches_the_code() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
+        let page = std::fs::read_to_string(path).unwrap();
+        let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
+        let mut documented: Vec<_> = rows.map(|(key, _)| key).collect();
+        documented.sort_unstable();
+        let mut keys = names();
+        keys.sort_unstable();
+        assert_eq!(documented, keys);
+        for Number { name, default, range, .. } in NUMBERS {
+            let row = format!("| `{name}` | {default} | {} to {} |", range.start(), range.end());
+            assert!(page.contains(&row), "the page lacks {row}");
+        }
+        for (old, _) in ALIASES {
+            assert!(page.contains(&format!("`{old}`")), "the page lacks the alias {old}");
+        }
+    }
+
+    #[test]
+    fn collector_url_has_the_defaults_of_otlp() {
+        for (url, address, path) in [
+            ("http://collector", "collector:4318", "/v1/traces"),
+            ("http://[::1]/", "[::1]:4318", "/v1/traces"),
+            ("http://[::1]:1/a/b", "[::1]:1", "/a/b"),
+        ] {
+            assert_eq!(parse_collector_url(url), Some((address.into(), path.into())));
+        }
+        for url in ["https://collector", "http://collector:x", "http://", "http://a/b c"] {
+            assert_eq!(parse_collector_url(url), None, "{url}");
+        }
+    }
+}

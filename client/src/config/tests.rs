@@ -1,0 +1,208 @@
+//! Whole files, and the errors that they give.
+
+use super::settings::NUMBERS;
+use super::*;
+use crate::limits::Limits;
+
+const TWO_NODES: &str = "node0ip=127.0.0.1\nnode0port=29016\nnode1ip=127.0.0.1\nnode1port=29017\n";
+
+fn lines(text: &str) -> Result<ClusterConfig, ConfigError> {
+    ClusterConfig::parse(Path::new("test.conf"), text)
+}
+
+fn toml(text: &str) -> Result<ClusterConfig, ConfigError> {
+    ClusterConfig::parse(Path::new("test.toml"), text)
+}
+
+#[test]
+fn the_form_of_lines_with_its_default_ports() {
+    let config = lines(TWO_NODES).unwrap();
+    let node = |id, rpc_port| NodeConfig {
+        id,
+        ip: "127.0.0.1".parse().unwrap(),
+        rpc_port,
+        redis_port: rpc_port + 1000,
+        admin_port: rpc_port + 2000,
+    };
+    assert_eq!(config.nodes, [node(1, 29016), node(2, 29017)]);
+    assert_eq!(config.settings.election_timeout_ms, 500);
+    assert!(config.settings.password.is_none());
+    assert_eq!(config.bind_ip(&config.nodes[0]), config.nodes[0].ip);
+    assert_eq!(config.node(2).unwrap().redis_address(), "127.0.0.1:30017".parse().unwrap());
+    assert_eq!(
+        config.node(0).unwrap_err().to_string(),
+        "there is no node 0; the configuration has nodes 1 to 2"
+    );
+}
+
+#[test]
+fn both_forms_are_equivalent() {
+    let settings = "password=secret\nlisten=0.0.0.0\nelection_timeout_ms=900\n\
+        value_bytes_max=1000\ncluster_id=01234567-89ab-cdef-0123-456789abcdef\n";
+    let a = lines(&format!("{settings}{TWO_NODES}node1redisport=1\nnode1adminport=2\n")).unwrap();
+    let b = toml(
+        "password = \"secret\"\nlisten = \"0.0.0.0\"\nelection_timeout_ms = 900\n\
+         value_bytes_max = 1000\ncluster_id = \"0123456789ABCDEF0123456789abcdef\"\n[[node]]\n\
+         ip = \"127.0.0.1\"\nport = 29016\n[[node]]\nip = \"127.0.0.1\"\nport = 29017\n\
+         redis_port = 1\nadmin_port = 2\n",
+    )
+    .unwrap();
+    assert_eq!(a.nodes, b.nodes);
+    for config in [a, b] {
+        assert!(config.settings.password.as_ref().unwrap().matches(b"secret"));
+        assert_eq!(config.settings.cluster_id, 0x0123_4567_89ab_cdef_0123_4567_89ab_cdef);
+        assert_eq!(config.settings.cluster_id_short(), "01234567");
+        assert_eq!(config.bind_ip(&config.nodes[1]), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+        assert_eq!((config.nodes[1].redis_port, config.nodes[1].admin_port), (1, 2));
+        assert_eq!(config.settings.limits().value_bytes_max, 1000);
+    }
+}
+
+#[test]
+fn old_keys_are_aliases() {
+    let parse = |text: &str| lines(&format!("{text}\n{TWO_NODES}"));
+    for text in [
+        "heartbeat_ms=7\nno_leader_wait_ms=8\nreads=lease",
+        "heartbeat_interval_ms=7\nleader_wait_timeout_ms=8\nread_mode=lease",
+    ] {
+        let set = parse(text).unwrap().settings;
+        assert_eq!((set.heartbeat_ms, set.no_leader_wait_ms, set.lease_reads), (7, 8, true));
+    }
+    let error = parse("tls_authority=a\ntls_ca_certificate=b").unwrap_err().to_string();
+    assert!(error.contains("set twice, first on line 1"), "{error}");
+}
+
+#[test]
+fn without_an_id_the_addresses_make_one() {
+    let id = |text: &str| lines(text).unwrap().settings.cluster_id;
+    assert_eq!(id(TWO_NODES), id(&format!("heartbeat_ms=50\n{TWO_NODES}")));
+    assert_ne!(id(TWO_NODES), id(&TWO_NODES.replace("29017", "29018")));
+}
+
+#[test]
+fn errors_name_the_file_the_line_the_key_and_the_remedy() {
+    for (extra, expected) in [
+        ("foo=1", "test.conf:5: foo: unknown; the keys are node0ip, node0port"),
+        ("reads=stale", "test.conf:5: reads: `stale` is neither `quorum` nor `lease`"),
+        ("node0foo=1", "test.conf:5: node0foo: unknown; the keys are"),
+        ("nonsense", "test.conf:5: expected `key=value`, found `nonsense`"),
+        ("node0ip=127.0.0.2", "test.conf:5: node0ip: set twice, first on line 1; remove one"),
+        ("node2ip=10.0.0.256", "test.conf:5: node2ip: `10.0.0.256` is not an IP address"),
+        (
+            "node2ip=0.0.0.0",
+            "test.conf:5: node2ip: an address at which the others reach the node is needed",
+        ),
+        (
+            "node2ip=127.0.0.1",
+            "test.conf: node2port: missing; every node from 0 up needs an ip and a port",
+        ),
+        ("node2port=1", "test.conf: node2ip: missing"),
+        ("node3port=1", "test.conf: node2ip: missing"),
+        ("node31port=1", "test.conf:5: node31port: a cluster has at most 31 nodes"),
+        ("node0redisport=0", "test.conf:5: node0redisport: `0` is not a port from 1 to 65535"),
+        (
+            "node0redisport=65536",
+            "test.conf:5: node0redisport: `65536` is not a port from 1 to 65535",
+        ),
+        ("node0redisport=-1", "test.conf:5: node0redisport: `-1` is not a port"),
+        (
+            "node0redisport=29017",
+            "test.conf:4: node1port: node1port is 29017, and so is node0redisport at \
+             127.0.0.1; give each its own port",
+        ),
+        (
+            "node0adminport=30016",
+            "test.conf:5: node0adminport: node0adminport is 30016, and so is node0redisport",
+        ),
+        (
+            "election_timeout_ms=10",
+            "test.conf:5: election_timeout_ms: `10` is not a number from 50 to 60000",
+        ),
+        ("election_timeout_ms=1s", "test.conf:5: election_timeout_ms: `1s` is not a number"),
+        (
+            "election_timeout_ms=200",
+            "test.conf:5: election_timeout_ms: heartbeat_interval_ms is 100, but may be at \
+             most",
+        ),
+        (
+            "heartbeat_ms=400",
+            "test.conf:5: heartbeat_ms: heartbeat_interval_ms is 400, but may be at most a \
+             third",
+        ),
+        (
+            "value_bytes_max=99999999999999999999",
+            "test.conf:5: value_bytes_max: `99999999999999999999` is not",
+        ),
+        ("password=", "test.conf:5: password: a password has 1 to 16384 bytes"),
+        ("cluster_id=xyz", "test.conf:5: cluster_id: `xyz` is not an id of 32 hexadecimal digits"),
+        (
+            "tls_key=node.key",
+            "test.conf:5: tls_key: encryption needs all three of tls_certificate, tls_key, \
+             tls_ca_certificate",
+        ),
+        (
+            "tls_certificate=/none.pem\ntls_key=/none.key\ntls_authority=/ca.pem",
+            "test.conf:5: tls_certificate: /none.pem: no certificate in PEM form can be read",
+        ),
+        ("listen=everywhere", "test.conf:5: listen: `everywhere` is not an IP address"),
+    ] {
+        let error = lines(&format!("{TWO_NODES}{extra}\n")).unwrap_err().to_string();
+        assert!(error.starts_with(expected), "{extra}: {error}");
+    }
+}
+
+#[test]
+fn errors_in_toml_and_in_whole_files() {
+    for (text, expected) in [
+        ("", "test.toml: no nodes; add a [[node]] with ip and port"),
+        ("foo = 1\n", "test.toml:1: foo: unknown; the keys are [[node]], cluster_id"),
+        (
+            "[[node]]\nip = \"::1\"\nredisport = 1\n",
+            "test.toml:3: node[0].redisport: unknown; a node has ip, port",
+        ),
+        ("[[node]]\nip = \"::1\"\n", "test.toml: node[0].port: missing"),
+        ("heartbeat_ms = 1.5\n", "test.toml:1: heartbeat_ms: expected a string or an integer"),
+        ("a = 1\nb = \n", "test.toml:2: "),
+    ] {
+        let error = toml(text).unwrap_err().to_string();
+        assert!(error.starts_with(expected), "{error}");
+    }
+    assert!(
+        lines("# nothing\n")
+            .unwrap_err()
+            .to_string()
+            .starts_with("test.conf: no nodes; add node0ip=")
+    );
+    let high = "node0ip=127.0.0.1\nnode0port=65000\n";
+    assert_eq!(
+        lines(high).unwrap_err().to_string(),
+        "test.conf:2: node0port: 66000, the default redis_port for it, is above 65535; set \
+         node0redisport"
+    );
+    let error = ClusterConfig::load(Path::new("/nonexistent/test.conf")).unwrap_err().to_string();
+    assert!(
+        error.starts_with("/nonexistent/test.conf: cannot read the configuration: "),
+        "{error}"
+    );
+}
+
+#[test]
+fn the_default_cluster() {
+    let config = ClusterConfig::default_cluster(3, 7).unwrap();
+    let ports: Vec<_> =
+        config.nodes.iter().map(|node| (node.rpc_port, node.redis_port, node.admin_port)).collect();
+    assert_eq!(ports, [(7001, 7379, 7479), (7002, 7380, 7480), (7003, 7381, 7481)]);
+    for nodes in [0, NODES_MAX + 1] {
+        assert!(ClusterConfig::default_cluster(nodes, 7).is_err());
+    }
+}
+
+#[test]
+fn the_defaults_are_within_their_bounds_and_the_limits_agree() {
+    assert!(NUMBERS.iter().all(|number| number.range.contains(&number.default)));
+    let limits = Settings::defaults().limits();
+    assert_eq!(
+        (limits.key_bytes_max, limits.value_bytes_max),
+        (Limits::DEFAULT.key_bytes_max, Limits::DEFAULT.value_bytes_max)
+    );
+}

@@ -1,0 +1,26 @@
+//! What nodes report about their health, and the conclusions from it.
+//!
+//! Nodes fill in these types. `kvctl doctor`, `kvctl status --since` and the console read them.
+//! Times named `*_ms` are the cluster's time, in milliseconds since the Unix epoch.
+//!
+//! The crate is internal to Squall: its items may change in any release. Their JSON must not,
+//! because nodes of different releases exchange it.
+
+#![doc(hidden)]
+#![forbid(unsafe_code)]
+
+mod advice;
+mod availability;
+pub mod certificates;
+mod finding;
+mod inspect;
+mod replicas;
+mod report;
+mod workload;
+
+pub use advice::{examine, examine_own_certificates};
+pub use availability::{Availability, Record, Service, Span, Totals};
+pub use finding::{Finding, Kind, Language, Severity};
+pub use inspect::{InspectError, InspectRequest};
+pub use report::{HISTORY_MS, Report, Reports, Sample, Window};
+pub use workload::{SlowRequests, Tally, Workload};
