@@ -13,7 +13,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use squall_api::limits::Limits;
 use squall_api::limits::SessionLimits;
-use squall_kvserver_core::command;
+use squall_kvserver_core::command::Call;
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, Proposal};
 use squall_raft::core::types::{Entry, EntryKind, HardState, SnapshotMeta};
 use squall_raft::core::{Body, Config, Membership, Message, Raft};
@@ -143,7 +143,10 @@ fn redis_protocol() {
         let requests = parse(usize::MAX);
         assert_eq!(requests, parse(3), "the pieces must not matter");
         let valid = requests.into_iter().filter_map(|request| match request {
-            Request::Command(arguments) if command::validate(&arguments, &limits).is_ok() => {
+            Request::Command(arguments)
+                if Call::find(arguments.clone())
+                    .is_ok_and(|call| call.check_limits(&limits).and(call.check()).is_ok()) =>
+            {
                 Some(arguments)
             }
             _ => None,
@@ -161,7 +164,7 @@ fn redis_protocol() {
 fn log_entries() {
     let next = entry();
     let batch = Proposal::decode(&next).unwrap().commands.into();
-    let by_numbers = Proposal::tick(10).map(|_| &batch).encode_batch(false);
+    let by_numbers = Proposal::tick(10).map(|_| &batch).encode_batch(Default::default());
     fuzz(1000, &[&next, &by_numbers, &Proposal::set_skew(5, 10).encode()], |input| {
         let (mut machine, input) = (KvStateMachine::new(OPTIONS), Bytes::copy_from_slice(input));
         machine.apply(&Proposal::raise(features::LEVEL, 1).encode()).unwrap();

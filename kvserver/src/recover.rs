@@ -15,7 +15,9 @@ use std::path::{Path, PathBuf};
 
 use squall_api::limits::SessionLimits;
 use squall_kvserver_core::command::{Batch, Call};
-use squall_kvserver_core::state_machine::{Entry, KvStateMachine, MachineOptions, ProposalError};
+use squall_kvserver_core::state_machine::{
+    Entry, KvStateMachine, LogPosition, MachineOptions, ProposalError,
+};
 use squall_raft::RaftError;
 use squall_raft::core::Membership;
 use squall_raft::core::types::{self, EntryKind, Index, NodeId, SnapshotMeta};
@@ -257,9 +259,10 @@ impl Survivor {
 
 impl Recovered {
     fn apply(&mut self, entry: &Entry) -> Result<(), RecoverError> {
+        let position = LogPosition { index: self.last.index, term: self.last.term };
         // An error means that every replica has skipped the entry.
-        let _ = self.machine.apply_entry(entry, (self.last.index, self.last.term), None);
-        drop(self.machine.take_news());
+        let _ = self.machine.apply_entry(entry, position, None);
+        drop(self.machine.take_notifications());
         self.machine.take_changes().for_each(drop);
         self.check_level()
     }

@@ -27,3 +27,4 @@ pub mod state_machine;
 pub mod store;
 
 pub use compat::Admission;
+pub use compat::command::*;

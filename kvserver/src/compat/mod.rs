@@ -29,8 +29,10 @@ pub mod resp {
 /// The commands: their table, parsing and execution. Error texts are those of Redis 7.0.
 pub mod command {
     pub use squall_kvserver_core::command::{
-        ConnectionCommand, Context, Kind, Range, Read, Spec, Write, execute, find, may_grow, query,
-        refusal_reply, table, transaction, validate,
+        Context, Range, Spec, refusal_reply, table, transaction,
+    };
+    pub use squall_kvserver_core::{
+        ConnectionCommand, Kind, Read, Write, execute, find, may_grow, query, validate,
     };
 }
 

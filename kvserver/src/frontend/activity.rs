@@ -128,8 +128,8 @@ impl Completed<'_> {
             let (is_string, bytes) = (matches!(reply, Frame::Bulk(_)), reply.encoded_bytes_min());
             let has_large_argument = call.args.iter().any(|argument| argument.len() >= LARGE_BYTES);
             let computed = self.times.is_none() || dominates(Stage::Apply);
-            let kind = match call.spec.name {
-                "keys" => Kind::Keys,
+            let kind = match () {
+                _ if call.spec.has(flag::KEY_PATTERN) => Kind::Keys,
                 _ if has_large_argument || (is_string && bytes >= LARGE_BYTES) => Kind::LargeValue,
                 _ if call.spec.has(flag::LUA) && computed => Kind::Script,
                 _ if !is_string && bytes >= LARGE_COLLECTION_BYTES => Kind::LargeCollection,
@@ -151,7 +151,7 @@ impl Completed<'_> {
 }
 
 fn first_key(call: &Call) -> Option<String> {
-    let pattern = call.args.get(1).filter(|_| call.spec.name == "keys");
+    let pattern = call.args.get(1).filter(|_| call.spec.has(flag::KEY_PATTERN));
     pattern.or_else(|| call.all().flat_map(Call::keys).next()).map(|key| shown(key))
 }
 

@@ -1,11 +1,12 @@
 //! The interface between the front end and the node.
 
+use squall_kvserver_core::state_machine::BatchOutcome;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use squall_kvserver_core::command::{Batch, Call};
+use squall_kvserver_core::command::{Batch, Call, Local};
 use squall_resp::{Frame, Reply};
 
 use super::{ServerInfo, StoreFigures};
@@ -104,7 +105,7 @@ pub(crate) trait Cluster: Send + Sync {
         batch: Arc<Batch>,
         read_only: bool,
         is_wanted: IsWanted,
-    ) -> Result<Vec<Frame>, BackendError>;
+    ) -> Result<BatchOutcome, BackendError>;
 
     fn changes(
         &self,
@@ -127,7 +128,7 @@ pub(crate) trait Cluster: Send + Sync {
         read_only: bool,
         is_wanted: IsWanted,
         _parent: &TraceParent,
-    ) -> Result<Vec<Frame>, BackendError> {
+    ) -> Result<BatchOutcome, BackendError> {
         self.execute(session, batch, read_only, is_wanted)
     }
 
@@ -136,7 +137,7 @@ pub(crate) trait Cluster: Send + Sync {
         &self,
         _session: (u128, u64),
         _batch: Arc<Batch>,
-    ) -> Result<Option<Frame>, BackendError> {
+    ) -> Result<Option<BatchOutcome>, BackendError> {
         Ok(None)
     }
 
@@ -193,13 +194,13 @@ impl Cluster for Arc<dyn Backend> {
         batch: Arc<Batch>,
         read_only: bool,
         _: IsWanted,
-    ) -> Result<Vec<Frame>, BackendError> {
-        let selects = |call: &Call| call.spec.name == "select";
-        if batch.database != 0 || batch.calls.iter().flat_map(Call::all).any(selects) {
+    ) -> Result<BatchOutcome, BackendError> {
+        let selects = |call: &Call| call.spec.is(Local::Select);
+        if batch.database != 0 || batch.all_calls().any(selects) {
             return Err(BackendError::Refused("DB index is out of range".into()));
         }
         let replies = Backend::execute(&**self, session, batch.flatten(), read_only)?;
-        Ok(replies.into_iter().map(Frame::from).collect())
+        Ok(BatchOutcome::complete(replies.into_iter().map(Frame::from).collect()))
     }
 
     fn changes(

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use squall_kvserver_core::command::prelude::*;
-use squall_kvserver_core::command::{Batch, Call, PENDING, Waiting, detach_receipt};
-use squall_kvserver_core::state_machine::sessions::NOT_KEPT;
+use squall_kvserver_core::command::{Batch, Call, Waiting, detach_receipt};
+use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use squall_raft::planted::{PlantedBug, planted};
 
 use super::local::client::Replies;
@@ -30,14 +30,13 @@ impl Connection<'_> {
         let waiting = Waiting::Allowed { owner: hub.owner, token };
         let batch = Arc::new(Batch { waiting, ..self.batch(vec![call]) });
         let (reply, has_waited) = match self.submit(Arc::clone(&batch), false) {
-            Ok(mut replies) if replies != [PENDING] => {
-                (replies.pop().unwrap_or(Frame::NilArray), false)
+            Ok(outcome) if outcome.stop == Some(Stop::Blocked) => {
+                (self.wait_for_reply(&batch, REPEAT_INTERVAL), true)
             }
-            Ok(_) => (self.wait_for_reply(&batch, REPEAT_INTERVAL), true),
+            Ok(outcome) => (self.final_reply(outcome), false),
             Err(BackendError::Uncertain(_)) => (self.wait_for_reply(&batch, RETRY_PAUSE), true),
             Err(error) => (error.into(), false),
         };
-        let reply = if reply == NOT_KEPT { self.wait_for_long_reply() } else { reply };
         hub.forget_wakeup(token);
         self.client
             .mailbox
@@ -51,6 +50,14 @@ impl Connection<'_> {
         }
     }
 
+    /// Returns the reply of a blocking command that does not wait.
+    fn final_reply(&self, mut outcome: BatchOutcome) -> Frame {
+        if outcome.stop == Some(Stop::ReplyNotKept) {
+            return self.wait_for_long_reply();
+        }
+        outcome.replies.pop().unwrap_or(Frame::NilArray)
+    }
+
     /// The session does not keep a very long reply, but this node applies its entry, too.
     #[cold]
     fn wait_for_long_reply(&self) -> Frame {
@@ -60,7 +67,7 @@ impl Connection<'_> {
                  too long to keep, and this node lags behind the leader",
                 self.session.peer
             );
-            NOT_KEPT
+            Stop::NOT_KEPT_REPLY
         })
     }
 
@@ -103,9 +110,9 @@ impl Connection<'_> {
             } else {
                 let result =
                     cluster.execute(&mut self.session, Arc::clone(&batch), false, &|| true);
-                result.map(|mut replies| replies.pop())
+                result.map(Some)
             };
-            match result {
+            match result.map(|outcome| outcome?.replies.pop()) {
                 Ok(Some(Frame::Error(text))) => break text.into_owned(),
                 Ok(Some(_)) => return,
                 Ok(None) => break "the cluster has forgotten the request".to_owned(),
@@ -128,8 +135,7 @@ impl Connection<'_> {
 
     /// Returns only when the cluster has decided: giving up earlier could lose an element.
     fn wait_for_reply(&mut self, batch: &Arc<Batch>, mut repeat_after: Duration) -> Frame {
-        let timeout =
-            Some(batch.calls[0].timeout_ms()).filter(|ms| *ms > 0).map(Duration::from_millis);
+        let timeout = batch.calls[0].timeout_ms().map(Duration::from_millis);
         let deadline = timeout.and_then(|timeout| self.session.received.checked_add(timeout));
         let (session, cluster) = ((self.session.client_id, self.session.seq), &self.front.cluster);
         let reply = loop {
@@ -153,9 +159,16 @@ impl Connection<'_> {
                 Arc::clone(batch)
             };
             match cluster.repeat(session, request) {
-                Ok(Some(reply)) if reply == PENDING => repeat_after = REPEAT_INTERVAL,
-                Ok(Some(Frame::NilArray)) => break unblocked.unwrap_or(Frame::NilArray),
-                Ok(Some(reply)) => break reply,
+                Ok(Some(outcome)) if outcome.stop == Some(Stop::Blocked) => {
+                    repeat_after = REPEAT_INTERVAL;
+                }
+                Ok(Some(outcome)) if outcome.replies == [Frame::NilArray] => {
+                    break unblocked.unwrap_or(Frame::NilArray);
+                }
+                Ok(Some(outcome)) => {
+                    cluster.release(&mut self.session);
+                    return self.final_reply(outcome);
+                }
                 Err(error) if self.may_retry(&error) => {
                     repeat_after = RETRY_PAUSE;
                     std::thread::sleep(RETRY_PAUSE);

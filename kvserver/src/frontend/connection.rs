@@ -4,6 +4,7 @@
 //! the cluster as one batch, and writes the replies in order, once per burst. Memory is bounded:
 //! the parser limits a request, the batch is limited here, and replies go out as they are made.
 
+use squall_kvserver_core::state_machine::BatchOutcome;
 use std::cell::Cell;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use squall_kvserver_core::command::prelude::*;
-use squall_kvserver_core::command::{self, Batch, Call, Caller, Local, PENDING, Spec, flag};
+use squall_kvserver_core::command::{self, Batch, Call, Caller, Local, Spec, flag};
 use squall_kvserver_core::store::users::{Limit, User};
 
 use super::access::NO_AUTH;
@@ -75,7 +76,7 @@ pub(crate) struct Connection<'a> {
     /// Checked calls that are not submitted yet. All publish, or none does.
     calls: Vec<Call>,
     calls_bytes: usize,
-    last_command: &'static str,
+    last_command: Option<&'static Spec>,
     last_read_bytes: usize,
     failure: Option<io::Error>,
 }
@@ -124,7 +125,7 @@ impl<'a> Connection<'a> {
             is_half_closed: false,
             calls: Vec::new(),
             calls_bytes: 0,
-            last_command: "NULL",
+            last_command: None,
             last_read_bytes: 0,
             failure: None,
         });
@@ -173,7 +174,7 @@ impl<'a> Connection<'a> {
                 self.take(args);
                 if self.caching.is_opted
                     && !self.transaction.is_queueing()
-                    && !self.last_command.starts_with("client")
+                    && !self.last_command.is_some_and(|spec| spec.has(flag::KEEPS_CACHING))
                 {
                     self.run_batch();
                     self.caching.is_opted = false;
@@ -208,7 +209,7 @@ impl<'a> Connection<'a> {
             }
             Err(error) => return self.refuse(None, error),
         };
-        self.last_command = spec.name;
+        self.last_command = Some(spec);
         let call = match self.admit(spec, args) {
             Ok(call) => call,
             Err(error) => return self.refuse(Some(spec), error),
@@ -222,7 +223,7 @@ impl<'a> Connection<'a> {
         if !client::wait_while_paused(self, &call) {
             return;
         }
-        if spec.name != "exec" {
+        if !spec.is(Local::Exec) {
             self.observe(&call);
         }
         let checked = if spec.action.local.is_none() { call.check() } else { Ok(()) };
@@ -337,18 +338,18 @@ impl<'a> Connection<'a> {
         }
         let has_scripts = calls.iter().any(|call| call.spec.has(flag::LUA));
         let may_postpone = has_scripts || calls.len() > 1;
-        let script_steps = if may_postpone { scripts::FIRST_STEPS } else { 0 };
-        let batch = Arc::new(Batch { script_steps, ..self.batch(calls) });
-        let mut replies = if batch.calls[0].spec.has(flag::PUBSUB) {
+        let trial_steps = has_scripts.then_some(Batch::FIRST_TRIAL_STEPS);
+        let batch = Arc::new(Batch { may_postpone, trial_steps, ..self.batch(calls) });
+        let mut outcome = if batch.calls[0].spec.has(flag::PUBSUB) {
             self.wait_for_logged_messages(&batch.calls);
-            pubsub::publish(self.front, &batch.calls)
+            BatchOutcome::complete(pubsub::publish(self.front, &batch.calls))
         } else {
             self.execute(&batch)
         };
         if has_scripts {
-            scripts::finish_postponed(self, &batch, &mut replies);
+            scripts::finish_postponed(self, &batch, &mut outcome);
         }
-        while replies.pop_if(|reply| *reply == PENDING).is_some() {}
+        let replies = outcome.replies;
         let (done, postponed) = batch.calls.split_at(replies.len());
         stats::record(self, done, &replies);
         replies.into_iter().for_each(|reply| self.send(reply));
@@ -362,7 +363,7 @@ impl<'a> Connection<'a> {
                 && calls.iter().flat_map(Call::all).any(|call| call.spec.has(flag::LUA)));
         let caller = (is_checked || self.caching.is_on()).then(|| {
             Arc::new(Caller {
-                run: self.front.hub.owner.1,
+                run: self.front.hub.owner.run,
                 client: self.client.id,
                 tracks_reads: self.caching.tracks_reads(),
                 user: self.user.name.clone(),
@@ -378,27 +379,31 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Returns as many replies as there are calls.
-    pub(super) fn execute(&mut self, batch: &Arc<Batch>) -> Vec<Frame> {
+    /// Returns a reply for each call that is not postponed.
+    pub(super) fn execute(&mut self, batch: &Arc<Batch>) -> BatchOutcome {
         match self.attempt(batch) {
-            Ok(replies) => replies.unwrap_or_else(|error| vec![error; batch.calls.len()]),
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(error)) => BatchOutcome::complete(vec![error; batch.calls.len()]),
             Err(error) => self.execute_rest(batch, error),
         }
     }
 
     /// Executes all calls, or none.
     pub(super) fn try_execute(&mut self, batch: &Arc<Batch>) -> Parsed<Vec<Frame>> {
-        self.attempt(batch)?
+        debug_assert!(!batch.may_postpone);
+        let outcome = self.attempt(batch)??;
+        ensure!(outcome.stop.is_none(), REPLIES_MISSING);
+        Ok(outcome.replies)
     }
 
     /// The inner error replaces the replies of a batch that has run.
     #[inline]
-    fn attempt(&mut self, batch: &Arc<Batch>) -> Result<Parsed<Vec<Frame>>, BackendError> {
+    fn attempt(&mut self, batch: &Arc<Batch>) -> Result<Parsed<BatchOutcome>, BackendError> {
         let read =
             if batch.has(flag::LUA) { script_reads::try_as_read(self, batch)? } else { None };
         let read_only = read.is_some() || batch.calls.iter().all(Call::is_query);
-        let replies = match read {
-            Some(replies) => replies,
+        let outcome = match read {
+            Some(outcome) => outcome,
             None => self.submit(batch.clone(), read_only)?,
         };
         if !read_only {
@@ -408,7 +413,7 @@ impl<'a> Connection<'a> {
             return Ok(Err(NO_AUTH));
         }
         // Else every later request would get another one's reply.
-        Ok(if replies.len() == batch.calls.len() { Ok(replies) } else { Err(REPLIES_MISSING) })
+        Ok(if outcome.fits(batch) { Ok(outcome) } else { Err(REPLIES_MISSING) })
     }
 
     #[inline]
@@ -416,7 +421,7 @@ impl<'a> Connection<'a> {
         &mut self,
         batch: Arc<Batch>,
         read_only: bool,
-    ) -> Result<Vec<Frame>, BackendError> {
+    ) -> Result<BatchOutcome, BackendError> {
         if self.has_left {
             return Err(BackendError::NoLeader);
         }
@@ -534,7 +539,8 @@ impl<'a> Connection<'a> {
             (self.protocol, self.database, self.transaction.queued());
         state.subscriptions = self.subscriptions.counts();
         state.is_monitor = self.subscriptions.is_monitor;
-        (state.command, state.read_bytes) = (self.last_command, self.last_read_bytes);
+        state.command = self.last_command.map_or("NULL", Spec::name);
+        state.read_bytes = self.last_read_bytes;
         state.ignores_pushes = self.protocol == Protocol::Resp3 && !self.receives_pushes();
         state.active_at = Some(self.session.received);
         state.buffer_bytes = self.parser.buffered().1;

@@ -74,7 +74,7 @@ pub struct FrontEnd {
 impl FrontEnd {
     /// Creates a front end for `backend`.
     pub fn new(backend: Arc<dyn Backend>, options: FrontEndOptions) -> Self {
-        let hub = Arc::new(Hub::new((0, 0), options.password.as_ref()));
+        let hub = Arc::new(Hub::new(Default::default(), options.password.as_ref()));
         Self::of_cluster(Arc::new(backend), hub, options, NodeLimits::default())
     }
 

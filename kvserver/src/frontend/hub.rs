@@ -10,7 +10,7 @@ use std::time::Instant;
 use squall_kvserver_core::command::acl::Denial;
 use squall_kvserver_core::command::prelude::*;
 use squall_kvserver_core::command::{Call, Caller, Owner, ScriptObserver, Spec, Topic};
-use squall_kvserver_core::state_machine::Wakeup;
+use squall_kvserver_core::state_machine::{Wakeup, WakeupCause};
 use squall_kvserver_core::store::users::Limit;
 use squall_kvserver_core::store::{Message, Store};
 
@@ -56,7 +56,7 @@ impl Hub {
         Self {
             owner,
             is_stopping: false.into(),
-            clients: Clients::of_node(owner.0),
+            clients: Clients::of_node(owner.node_id),
             subscribers: Mutex::default(),
             stats: Stats::default(),
             pauses: Default::default(),
@@ -116,10 +116,14 @@ impl Hub {
             let topic = if is_sharded { Topic::Shard } else { Topic::Channel };
             lock(&self.subscribers).publish(topic, &channel, Some(&payload), index);
         }
-        for Wakeup { token, reply, .. } in
+        for Wakeup { token, cause, .. } in
             wakeups.into_iter().filter(|wakeup| wakeup.owner == self.owner)
         {
             if let Some(client) = lock(&self.blocked).get(&token) {
+                let reply = match cause {
+                    WakeupCause::Reply(reply) => Some(reply),
+                    WakeupCause::Suspended => None,
+                };
                 client.mailbox.post(|mail| (mail.must_repeat, mail.reply) = (true, reply));
             }
         }
@@ -191,15 +195,15 @@ impl Hub {
 }
 
 impl ScriptObserver for Hub {
-    fn denied(&self, caller: &Caller, denial: Option<&Denial>) {
-        let Some(client) = self.local_id(caller).and_then(|id| self.clients.get(id)) else {
-            return;
-        };
-        match denial {
-            Some(denial) => {
-                self.log_denial(&client, &caller.user, (denial.reason(), denial.object()), "lua")
-            }
-            None => self.access.count_refusal(&caller.user, Limit::Memory.name()),
+    fn denied(&self, caller: &Caller, denial: &Denial) {
+        if let Some(client) = self.local_id(caller).and_then(|id| self.clients.get(id)) {
+            self.log_denial(&client, &caller.user, (denial.reason(), denial.object()), "lua");
+        }
+    }
+
+    fn exceeded_quota(&self, caller: &Caller) {
+        if self.local_id(caller).and_then(|id| self.clients.get(id)).is_some() {
+            self.access.count_refusal(&caller.user, Limit::Memory.name());
         }
     }
 

@@ -16,6 +16,7 @@ mod hub;
 mod key_use;
 pub(crate) mod local;
 mod meter;
+mod observer;
 mod output;
 mod output_buffer;
 mod own_writes;

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use squall_kvserver_core::command::prelude::*;
-use squall_kvserver_core::command::{Batch, Call, flag};
+use squall_kvserver_core::command::{Batch, Call, Local, flag};
 
 use super::Connection;
 use super::local::pubsub;
@@ -15,20 +15,11 @@ use super::local::pubsub;
 const LAG_MAX: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Whether a command of the connection shows or uses what the applier has produced: the figures of
-/// the store, the change feed, blocked clients, or the statistics and denials of scripts.
-fn depends_on_applier(call: &Call) -> bool {
-    matches!(call.spec.word, "info" | "memory" | "role" | "changes" | "latency" | "monitor")
-        || matches!(call.spec.word, "save" | "bgsave" | "bgrewriteaof")
-        || matches!(call.spec.name, "acl|log" | "acl|usage" | "config|resetstat")
-        || matches!(call.spec.name, "client|list" | "client|unblock" | "client|tracking")
-}
-
 impl Connection<'_> {
     /// Precedes a command of the connection.
     pub(super) fn wait_for_own_writes(&self, call: &Call) {
         // A client that waits for a PONG expects all earlier pushes before it.
-        if depends_on_applier(call) || (call.spec.name == "ping" && self.receives_pushes()) {
+        if call.spec.has(flag::CATCH_UP) || (call.spec.is(Local::Ping) && self.receives_pushes()) {
             self.front.cluster.catch_up();
         }
     }

@@ -3,10 +3,11 @@
 //! A refused batch has not run, so its parts are ordinary requests. That works with a leader of any
 //! release, and lets reads bypass the log.
 
+use squall_kvserver_core::state_machine::BatchOutcome;
 use std::sync::Arc;
 
 use squall_kvserver_core::command::prelude::*;
-use squall_kvserver_core::command::{Batch, Call, PENDING, Shortage};
+use squall_kvserver_core::command::{Batch, Call, Shortage};
 
 use super::{BackendError, Connection};
 
@@ -14,7 +15,7 @@ impl Connection<'_> {
     /// Returns the replies of a batch that has failed with `error`.
     #[cold]
     #[inline(never)] // Its frame would deepen the stack of every connection.
-    pub(super) fn execute_rest(&mut self, batch: &Batch, error: BackendError) -> Vec<Frame> {
+    pub(super) fn execute_rest(&mut self, batch: &Batch, error: BackendError) -> BatchOutcome {
         let shortage = match error {
             BackendError::OutOfMemory(_) => Some(Shortage::Memory),
             BackendError::DiskFull(_) => Some(Shortage::Disk),
@@ -22,7 +23,7 @@ impl Connection<'_> {
         };
         let (error, count) = (Frame::from(error), batch.calls.len());
         let Some(shortage) = shortage.filter(|shortage| shortage.divides(&batch.calls)) else {
-            return vec![error; count];
+            return BatchOutcome::complete(vec![error; count]);
         };
         // As in Redis, a write after a deletion finds the memory that the deletion has freed.
         let parts = batch
@@ -30,26 +31,33 @@ impl Connection<'_> {
             .chunk_by(|call, next| !shortage.may_end_with(call) || shortage.may_end_with(next));
         let mut replies = Vec::with_capacity(count);
         for part in parts {
-            let mut done = if part.len() < count {
-                self.execute_part(batch, part.to_vec())
+            let stop = if part.len() < count {
+                let mut done = self.execute_part(batch, part.to_vec());
+                replies.append(&mut done.replies);
+                done.stop
             } else {
                 let admitted = part.iter().filter(|call| !shortage.refuses(call));
-                let mut done = self.execute_part(batch, admitted.cloned().collect()).into_iter();
-                let reply = |call| if shortage.refuses(call) { None } else { done.next() };
-                part.iter().map(reply).map(|reply| reply.unwrap_or(error.clone())).collect()
+                let done = self.execute_part(batch, admitted.cloned().collect());
+                let mut admitted_replies = done.replies.into_iter();
+                replies.extend(part.iter().map_while(|call| {
+                    if shortage.refuses(call) {
+                        Some(error.clone())
+                    } else {
+                        admitted_replies.next()
+                    }
+                }));
+                done.stop
             };
             // Everything after a postponed call is postponed, too.
-            if let Some(at) = done.iter().position(|reply| *reply == PENDING) {
-                replies.extend(done.drain(..at));
-                replies.resize(count, PENDING);
-                break;
+            if let Some(stop) = stop {
+                return BatchOutcome::stopped(replies, stop);
             }
-            replies.append(&mut done);
         }
-        replies
+        BatchOutcome::complete(replies)
     }
 
-    fn execute_part(&mut self, whole: &Batch, calls: Vec<Call>) -> Vec<Frame> {
-        self.execute(&Arc::new(Batch { script_steps: whole.script_steps, ..self.batch(calls) }))
+    fn execute_part(&mut self, whole: &Batch, calls: Vec<Call>) -> BatchOutcome {
+        let Batch { may_postpone, trial_steps, .. } = *whole;
+        self.execute(&Arc::new(Batch { may_postpone, trial_steps, ..self.batch(calls) }))
     }
 }

@@ -165,7 +165,7 @@ impl Tracking {
 impl Hub {
     /// Returns the id of a caller that is connected to this run of this node.
     pub(super) fn local_id(&self, caller: &Caller) -> Option<u64> {
-        (caller.run == self.owner.1).then_some(caller.client)
+        (caller.run == self.owner.run).then_some(caller.client)
     }
 
     /// Remembers the keys of reads that run outside the log.

@@ -8,7 +8,7 @@
 use std::time::Instant;
 
 use squall_kvserver_core::command::prelude::*;
-use squall_kvserver_core::command::{Call, flag};
+use squall_kvserver_core::command::{Call, Local, flag};
 use squall_kvserver_core::store::users::{DEFAULT_USER, Users};
 
 use super::{Connection, Hub};
@@ -16,12 +16,6 @@ use super::{Connection, Hub};
 /// Client libraries retry after this code.
 const LOADING: Frame =
     Frame::error("LOADING this node needs a leader to load the current users; try again");
-
-/// Whether the reply has keys, values, messages or password hashes of others.
-fn reveals_data(call: &Call) -> bool {
-    matches!(call.spec.word, "subscribe" | "psubscribe" | "ssubscribe" | "pubsub" | "monitor")
-        || (matches!(call.spec.word, "acl" | "slowlog") && call.spec.has(flag::ADMIN))
-}
 
 /// Whether `user` has its access from `ACL SETUSER`, and not from the configuration file.
 fn is_revocable(users: &Users, user: &[u8]) -> bool {
@@ -62,7 +56,7 @@ impl Connection<'_> {
     /// Precedes a command of the connection.
     pub(super) fn confirm_local(&mut self, call: &Call) -> Parsed<()> {
         let is_in_doubt = || self.front.hub.is_in_doubt(&self.user.name, self.session.received);
-        if call.spec.name == "changes" || (reveals_data(call) && is_in_doubt()) {
+        if call.spec.is(Local::Changes) || (call.spec.has(flag::REVEALS) && is_in_doubt()) {
             self.confirm_access(std::slice::from_ref(call))?;
         }
         Ok(())

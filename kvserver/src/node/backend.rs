@@ -4,12 +4,13 @@
 //! The replicated table then grows with concurrent writes, not with clients, and an idle client has
 //! nothing that the cluster could forget.
 
+use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use squall_client::execute::{ExecuteFailure, Executed, Request};
-use squall_kvserver_core::command::{Batch, Call, PENDING, Waiting};
+use squall_client::execute::{ExecuteFailure, Request};
+use squall_kvserver_core::command::{Batch, Call, Internal};
 use squall_raft::group::ProposeError;
 use squall_resp::Frame;
 
@@ -64,14 +65,13 @@ impl NodeBackend {
         session: &mut ClientSession,
         request: &mut Request<Batch>,
         is_wanted: IsWanted,
-    ) -> Result<Executed<Frame>, ExecuteFailure> {
-        let executed = if request.read_only {
-            self.executor.execute_while(request, is_wanted)
-        } else {
-            self.write(session, request, is_wanted)
-        }?;
+    ) -> Result<BatchOutcome, ExecuteFailure> {
+        if !request.read_only {
+            return self.write(session, request, is_wanted);
+        }
+        let executed = self.executor.execute_while(request, is_wanted)?;
         session.times = executed.times;
-        Ok(executed)
+        Ok(BatchOutcome::decode_read(executed.replies, &request.commands))
     }
 
     /// Writes within a session, so that a retry after a failover cannot run twice.
@@ -81,7 +81,7 @@ impl NodeBackend {
         session: &mut ClientSession,
         request: &mut Request<Batch>,
         is_wanted: IsWanted,
-    ) -> Result<Executed<Frame>, ExecuteFailure> {
+    ) -> Result<BatchOutcome, ExecuteFailure> {
         if session.client_id == 0 {
             (session.client_id, session.seq) = lock(&self.sessions).pop().unwrap_or_default();
         }
@@ -95,11 +95,13 @@ impl NodeBackend {
             request.session = Some((session.client_id, session.seq));
             match self.executor.execute_while(request, is_wanted) {
                 Ok(executed) => {
+                    session.times = executed.times;
+                    let outcome = BatchOutcome::decode(executed.replies, &request.commands);
                     // A waiter keeps its session until it has its reply.
-                    if request.commands.waiting == Waiting::Never || executed.replies != [PENDING] {
+                    if outcome.stop != Some(Stop::Blocked) {
                         self.release(session);
                     }
-                    return Ok(executed);
+                    return Ok(outcome);
                 }
                 // The session was idle for too long, and the request was not executed.
                 Err(ExecuteFailure::Session(_)) if !is_new => session.client_id = 0,
@@ -182,7 +184,7 @@ impl Cluster for NodeBackend {
         commands: Arc<Batch>,
         read_only: bool,
         is_wanted: IsWanted,
-    ) -> Result<Vec<Frame>, BackendError> {
+    ) -> Result<BatchOutcome, BackendError> {
         if self.executor.exporter.as_ref().is_some_and(|exporter| exporter.samples()) {
             return self.execute_traced(
                 session,
@@ -194,7 +196,7 @@ impl Cluster for NodeBackend {
         }
         let mut request =
             Request { session: None, commands, read_only, received: session.received, trace: None };
-        Ok(self.run(session, &mut request, is_wanted)?.replies)
+        Ok(self.run(session, &mut request, is_wanted)?)
     }
 
     #[cold]
@@ -206,24 +208,26 @@ impl Cluster for NodeBackend {
         read_only: bool,
         is_wanted: IsWanted,
         parent: &TraceParent,
-    ) -> Result<Vec<Frame>, BackendError> {
+    ) -> Result<BatchOutcome, BackendError> {
         let (exporter, received) = (self.executor.exporter.as_ref(), session.received);
         let trace = exporter.and_then(|exporter| exporter.admit());
         let mut request = Request { session: None, commands, read_only, received, trace };
         let result = self.run(session, &mut request, is_wanted);
         if let Some(exporter) = exporter {
-            exporter.record(&request, parent, received.elapsed(), &result);
+            let replies = result.as_ref().map(|outcome| &outcome.replies[..]);
+            exporter.record(&request, parent, received.elapsed(), replies);
         }
-        Ok(result?.replies)
+        Ok(result?)
     }
 
     fn repeat(
         &self,
         session: (u128, u64),
         batch: Arc<Batch>,
-    ) -> Result<Option<Frame>, BackendError> {
-        match self.executor.execute(&Request::of(Some(session), batch)) {
-            Ok(mut executed) => Ok(executed.replies.pop()),
+    ) -> Result<Option<BatchOutcome>, BackendError> {
+        let request = Request::of(Some(session), batch);
+        match self.executor.execute(&request) {
+            Ok(executed) => Ok(Some(BatchOutcome::decode(executed.replies, &request.commands))),
             Err(ExecuteFailure::Session(_) | ExecuteFailure::Refused(_)) => Ok(None),
             Err(_) if self.executor.group.status().is_none() => Err(BackendError::Stopping),
             Err(failure) => Err(failure.into()),
@@ -291,7 +295,7 @@ impl Cluster for NodeBackend {
         version: u64,
         is_wanted: IsWanted,
     ) -> Result<Option<bytes::Bytes>, BackendError> {
-        let calls = vec![Call::internal("users", [version.to_string().into()])];
+        let calls = vec![Call::internal(Internal::Users, [version.to_string().into()])];
         let request = Request::of(None, Batch { calls, ..Batch::default() });
         match self
             .executor

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_client::execute::{ExecuteFailure, Request};
-use squall_kvserver_core::command::{Batch, Call, Random};
+use squall_kvserver_core::command::{Batch, Call, Internal, Random};
 use squall_kvserver_core::store::EvictionOrder;
 use squall_resp::Frame::{self, Array, Bulk, Integer};
 use squall_resp::array;
@@ -78,7 +78,8 @@ impl Executor {
         let stats = self.gauges.stats();
         let victims = wanted_bytes / (stats.store_bytes / stats.keys.max(1)).max(1);
         let count = victims.clamp(16, VICTIMS_MAX) as usize * CANDIDATES_PER_VICTIM;
-        let sample = self.run_internal(Call::internal("sample", [count.to_string().into()]))?;
+        let sample =
+            self.run_internal(Call::internal(Internal::Sample, [count.to_string().into()]))?;
         let mut candidates: Vec<_> = sample.iter().flat_map(items).filter_map(candidate).collect();
         if matches!(rank, EvictionOrder::Lru | EvictionOrder::Lfu) {
             self.collect_use(&mut candidates, broadcast);
@@ -105,7 +106,7 @@ impl Executor {
         if args.is_empty() {
             return Ok(false);
         }
-        self.run_internal(Call::internal("evict", args)).map(|_| true)
+        self.run_internal(Call::internal(Internal::Evict, args)).map(|_| true)
     }
 
     /// A key is as warm as on the node that uses it most.

@@ -4,6 +4,7 @@
 //! once. So attempts with an unknown outcome are retried, which hides a failover from clients.
 
 use std::borrow::Cow;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ use squall_client::execute::{
 };
 use squall_fiber::offload_if;
 use squall_kvserver_core::command::{Batch, LONG_COST, Shortage, Waiting, flag};
-use squall_kvserver_core::state_machine::{ApplyError, Proposal};
+use squall_kvserver_core::state_machine::{ApplyError, BatchOutcome, LeaderMemory, Proposal};
 use squall_raft::core::types::{Index, NodeId};
 use squall_raft::group::{GroupHandle, ProposeError, ReadError, Timeline};
 use squall_raft::planted::{PlantedBug, planted};
@@ -235,8 +236,13 @@ impl Executor {
         };
         Ok(offload_if(batch.cost() >= LONG_COST, || {
             match proposal.level.unwrap_or(self.gauges.level()) {
-                features::SAFEGUARDS.. => proposal.encode_limited(is_full, self.memory_bytes_max),
-                features::TYPES.. => proposal.encode_batch(is_full),
+                features::SAFEGUARDS.. => {
+                    let bytes_max = NonZeroU64::new(self.memory_bytes_max);
+                    proposal.encode_batch(LeaderMemory { is_full, bytes_max })
+                }
+                features::TYPES.. => {
+                    proposal.encode_batch(LeaderMemory { is_full, bytes_max: None })
+                }
                 _ => proposal.map(Batch::flatten).encode(),
             }
         }))
@@ -270,7 +276,7 @@ impl Executor {
             Output { needs_tick: true, .. } => self.read_after_tick(request, now_ms)?,
             output => output,
         };
-        let replies = from_result(result)?;
+        let replies = from_result(result)?.encode(&request.commands);
         if let Some(trace) = request.trace {
             let now = Instant::now();
             let steps =
@@ -339,7 +345,7 @@ impl Executor {
         if output.needs_tick {
             return self.forward(leader, request);
         }
-        Ok(Executed { replies: from_result(output.result)?, times: None })
+        Ok(Executed { replies: from_result(output.result)?.encode(&request.commands), times: None })
     }
 
     /// Executes a request wherever the leader is, and retries attempts that are safe to repeat.
@@ -454,7 +460,7 @@ pub(super) fn leads(group: &GroupHandle<ReplicatedMachine>, leader: NodeId) -> i
     }
 }
 
-fn from_result(result: Result<Vec<Frame>, ApplyError>) -> Result<Vec<Frame>, ExecuteFailure> {
+fn from_result(result: Result<BatchOutcome, ApplyError>) -> Result<BatchOutcome, ExecuteFailure> {
     result.map_err(|error| match error {
         ApplyError::Session(error) => ExecuteFailure::Session(error),
         error => ExecuteFailure::Refused(error.to_string()),

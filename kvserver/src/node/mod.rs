@@ -63,6 +63,7 @@ use squall_api::limits::APPEND_BYTES_MAX;
 pub use squall_client::config::data_dir;
 pub use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_hook::spawn_named;
+use squall_kvserver_core::command::Owner;
 use squall_kvserver_core::state_machine::MachineOptions;
 use squall_raft::RaftError;
 use squall_raft::core::types::NodeId;
@@ -285,7 +286,10 @@ impl Node {
         let traces = Arc::new(Traces::new(id, timeline.clone()));
         let start =
             getrandom::u64().map_err(|error| system(io::Error::other(error.to_string())))?;
-        let hub = Arc::new(Hub::new((id, start), config.settings.password.as_ref()));
+        let hub = Arc::new(Hub::new(
+            Owner { node_id: id, run: start },
+            config.settings.password.as_ref(),
+        ));
         let machine = ReplicatedMachine::new(
             options,
             feature_level,
@@ -293,6 +297,7 @@ impl Node {
             change_feed.clone(),
             traces.clone(),
             hub.clone(),
+            start,
         );
         let mut group_config = GroupConfig {
             observer,

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-use squall_client::execute::{ExecuteFailure, Executed, Request};
+use squall_client::execute::{ExecuteFailure, Request};
 use squall_health::InspectRequest;
 use squall_kvserver_core::command::Batch;
 use squall_resp::Frame;
@@ -80,7 +80,7 @@ impl Exporter {
         request: &Request<Batch>,
         parent: &TraceParent,
         took: Duration,
-        result: &Result<Executed<Frame>, ExecuteFailure>,
+        replies: Result<&[Frame], &ExecuteFailure>,
     ) {
         let calls = &request.commands.calls;
         let (Some(id), Some(first)) = (request.trace, calls.first()) else { return };
@@ -101,7 +101,7 @@ impl Exporter {
             attribute("db.namespace", request.commands.database),
             { "key": "squall.commands", "value": { "intValue": calls.len() } },
         ]);
-        if !result.as_ref().is_ok_and(|executed| !executed.replies.iter().any(Frame::is_error)) {
+        if !replies.is_ok_and(|replies| !replies.iter().any(Frame::is_error)) {
             span["status"] = json!({ "code": STATUS_ERROR });
         }
         lock(&self.queue).push((id, span));

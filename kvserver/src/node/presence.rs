@@ -4,6 +4,7 @@
 //! The leader keeps one call open to each such node. When a process dies, its connections close,
 //! so the call fails immediately and no further element goes to its clients.
 
+use squall_kvserver_core::state_machine;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub(super) struct Presence(BTreeMap<Owner, Weak<()>>);
 impl Presence {
     /// Checks all owners once per term, then starts a monitor for each.
     pub fn check(&mut self, executor: &Executor, term: Term) {
-        let (owners, checked_term) = executor.gauges.presence();
+        let state_machine::Presence { owners, checked_term, .. } = executor.gauges.presence();
         if checked_term != term && !owners.is_empty() {
             return report(
                 executor,
@@ -43,7 +44,7 @@ impl Presence {
                 let (executor, alive) = (executor.clone(), Arc::new(()));
                 let watcher = Arc::downgrade(&alive);
                 // After a failure the next round starts another.
-                spawn_named(format!("presence-{}", owner.0), move || {
+                spawn_named(format!("presence-{}", owner.node_id), move || {
                     while leads(&executor, term) && responds(&executor, owner, true) {}
                     report(&executor, term, vec![owner]);
                     drop(alive);
@@ -60,12 +61,14 @@ fn leads(executor: &Executor, term: Term) -> bool {
 }
 
 fn responds(executor: &Executor, owner: Owner, holds: bool) -> bool {
-    let (request, timeout) =
-        ([&owner.1.to_le_bytes()[..], &[holds.into()]].concat(), TIMEOUT + HOLD * u32::from(holds));
+    let (request, timeout) = (
+        [&owner.run.to_le_bytes()[..], &[holds.into()]].concat(),
+        TIMEOUT + HOLD * u32::from(holds),
+    );
     let response = || {
         executor
             .peers
-            .get(owner.0)?
+            .get(owner.node_id)?
             .call_while(Method::KV_PRESENCE, request.into(), timeout, 0, &|| true)
             .ok()
     };
@@ -74,7 +77,7 @@ fn responds(executor: &Executor, owner: Owner, holds: bool) -> bool {
 
 /// The other side of [`responds`].
 pub(super) fn respond(executor: &Executor, request: &[u8]) -> Bytes {
-    let holds = request.strip_prefix(&executor.hub.owner.1.to_le_bytes());
+    let holds = request.strip_prefix(&executor.hub.owner.run.to_le_bytes());
     if holds == Some(&[1]) {
         std::thread::sleep(HOLD);
     }

@@ -6,15 +6,12 @@
 //! every release execute it alike: it fails, and changes nothing.
 
 use squall_client::execute::{ExecuteFailure, Executed, Request};
-use squall_kvserver_core::command::{Batch, Call, Shortage};
+use squall_kvserver_core::command::{Batch, Shortage, flag};
 use squall_resp::Frame;
 
 use super::executor::Executor;
 use crate::frontend::BackendError;
 
-/// A command of connections, which no client can put into the log.
-const PLACEHOLDER: &str = "asking";
-const PLACEHOLDER_REPLY: &str = "ERR 'asking' is not a command of the store";
 /// For a retry that is admitted after an attempt with placeholders has run.
 const EARLIER_REFUSAL: Frame =
     Frame::error("TRYAGAIN the command was not executed: memory or disks were full");
@@ -34,7 +31,7 @@ impl Executor {
             result = self.execute_here(&Request { commands: commands.into(), ..request.clone() });
         }
         for reply in result.iter_mut().flat_map(|executed| &mut executed.replies) {
-            if matches!(reply, Frame::Error(text) if *text == PLACEHOLDER_REPLY) {
+            if Shortage::is_placeholder_reply(reply) {
                 *reply = error.clone();
             }
         }
@@ -48,9 +45,9 @@ impl Executor {
             ExecuteFailure::DiskFull(_) => Shortage::Disk,
             _ => return None,
         };
-        let placeholder = Call::of(PLACEHOLDER, &[]);
+        let placeholder = Shortage::placeholder();
         // The later steps of an import would publish a key that lacks a part.
-        let is_import = batch.calls.iter().any(|call| call.spec.word == "import");
+        let is_import = batch.has(flag::IMPORT);
         if is_import || !shortage.divides(&batch.calls) || placeholder.level() > self.gauges.level()
         {
             return None;

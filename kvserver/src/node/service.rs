@@ -8,7 +8,7 @@ use bytes::Bytes;
 use squall_api::limits::Limits;
 use squall_client::execute::{ExecuteFailure, Executed, Request};
 use squall_fiber::offload_if;
-use squall_kvserver_core::command::{self, Batch, Call, Kind, flag};
+use squall_kvserver_core::command::{self, Batch, Call, flag};
 use squall_raft::group::{IncomingError, SnapshotHeader};
 use squall_resp::Frame;
 use squall_rpc::proto::kv::{BatchRequest, ExecuteRequest};
@@ -232,7 +232,7 @@ impl Service {
                 request,
                 &TraceParent { trace_id: id.get().into(), span_id: 0 },
                 took,
-                result,
+                result.as_ref().map(|executed| &executed.replies[..]),
             );
         }
     }
@@ -251,11 +251,15 @@ impl Service {
             if let Frame::Error(text) = reply { text } else { "invalid command".into() }
         })?;
         self.executor.hub.key_use.note(&call, received);
-        match call.spec.kind() {
-            _ if call.spec.word == "import" && call.spec.has(flag::WRITE) && !read_only => Ok(call),
-            Kind::Write if read_only => Err(format!("'{}' writes", call.spec.name)),
-            Kind::Read | Kind::Write if !call.spec.has(flag::LOOPBACK) => Ok(call),
-            _ => Err(format!("'{}' concerns a connection only", call.spec.word)),
+        let spec = call.spec;
+        // Connections refuse the steps of an import, which only this port serves.
+        let is_import_step = spec.has(flag::IMPORT) && spec.has(flag::WRITE) && !read_only;
+        if spec.runs_in_store() && read_only && !call.is_query() {
+            Err(format!("'{}' writes", spec.name))
+        } else if is_import_step || (spec.runs_in_store() && !spec.has(flag::LOOPBACK)) {
+            Ok(call)
+        } else {
+            Err(format!("'{}' concerns a connection only", spec.word))
         }
     }
 

@@ -1,6 +1,5 @@
 //! Adapts the state machine to Raft, and publishes its gauges to other tasks.
 
-use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -8,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_fiber::offload_if;
-use squall_kvserver_core::command::{self, Batch, LONG_COST, Owner, Random, flag};
+use squall_kvserver_core::command::{self, Batch, LONG_COST, Random, flag};
 use squall_kvserver_core::state_machine::{
-    ApplyError, Entry, KvStateMachine, MachineOptions, MachineStats,
+    ApplyError, BatchOutcome, Entry, KvStateMachine, LogPosition, MachineOptions, MachineStats,
+    Observer, Presence, RemovalCounts, Stop,
 };
 use squall_kvserver_core::store::Setting;
 use squall_raft::core::types::{Index, Term};
 use squall_raft::group::{SnapshotView, StateMachine};
-use squall_resp::Frame;
 
 use super::check::Checks;
 use super::traces::Traces;
@@ -48,7 +47,7 @@ pub(super) struct Output {
     pub index: Index,
     /// The read was not executed: log time must first reach the reader's time.
     pub needs_tick: bool,
-    pub result: Result<Vec<Frame>, ApplyError>,
+    pub result: Result<BatchOutcome, ApplyError>,
 }
 
 /// Figures that the applier publishes after each entry.
@@ -78,7 +77,7 @@ pub(super) struct Gauges {
 #[derive(Debug, Default)]
 struct Details {
     figures: StoreFigures,
-    presence: (BTreeSet<Owner>, Term),
+    presence: Presence,
 }
 
 impl Gauges {
@@ -87,7 +86,7 @@ impl Gauges {
     }
 
     /// Returns the nodes with blocked clients, and the term in which they were last checked.
-    pub fn presence(&self) -> (BTreeSet<Owner>, Term) {
+    pub fn presence(&self) -> Presence {
         lock(&self.details).presence.clone()
     }
 
@@ -145,12 +144,12 @@ impl Gauges {
         self.tick_due_ms.load(Ordering::Relaxed) <= now_ms
     }
 
-    fn publish(&self, machine: &KvStateMachine, removed_keys: [u64; 2]) {
-        let (store, (owners, term)) = (machine.store(), machine.waiters().presence());
+    fn publish(&self, machine: &KvStateMachine, removed_keys: RemovalCounts) {
+        let store = machine.store();
         let Details { figures, presence } = &mut *lock(&self.details);
         figures.update(store, removed_keys);
-        if presence.1 != term || presence.0 != *owners {
-            *presence = (owners.clone(), term);
+        if presence != machine.presence() {
+            presence.clone_from(machine.presence());
         }
         self.memory_bytes_max
             .store(store.settings().get(Setting::MemoryBytesMax), Ordering::Relaxed);
@@ -171,8 +170,9 @@ impl Gauges {
     }
 }
 
-/// Implements Raft's [`StateMachine`] for a [`KvStateMachine`].
-pub(super) struct ReplicatedMachine {
+/// Implements Raft's [`StateMachine`] for a [`KvStateMachine`]. The observer is a type parameter,
+/// so that its calls are direct.
+pub(super) struct ReplicatedMachine<O = Hub> {
     machine: KvStateMachine,
     gauges: Arc<Gauges>,
     change_feed: Arc<ChangeFeed>,
@@ -181,22 +181,23 @@ pub(super) struct ReplicatedMachine {
     traces: Arc<Traces>,
     /// The cost of the commands since other fibers last ran.
     spent: usize,
-    hub: Arc<Hub>,
+    observer: Arc<O>,
     /// For reads, which need not agree with other nodes.
     random: Random,
 }
 
-impl ReplicatedMachine {
+impl<O: Observer> ReplicatedMachine<O> {
     pub fn new(
         options: MachineOptions,
         level_max: u32,
         gauges: Arc<Gauges>,
         change_feed: Arc<ChangeFeed>,
         traces: Arc<Traces>,
-        hub: Arc<Hub>,
+        observer: Arc<O>,
+        seed: u64,
     ) -> Self {
         let machine = KvStateMachine::new(options);
-        gauges.publish(&machine, [0; 2]);
+        gauges.publish(&machine, RemovalCounts::default());
         Self {
             machine,
             gauges,
@@ -204,8 +205,8 @@ impl ReplicatedMachine {
             level_max,
             traces,
             spent: 0,
-            random: Random(hub.owner.1),
-            hub,
+            random: Random(seed),
+            observer,
         }
     }
 
@@ -229,15 +230,15 @@ impl ReplicatedMachine {
         self.run((commands.cost() + SCRIPT_COST).min(LONG_COST - 1), |this| {
             let (context, seed) =
                 (command::Context { now_ms, value_bytes_max }, this.random.next_u64());
-            let ran = this.machine.query_scripts(context, &commands, seed, Some(&*this.hub));
-            if !ran.needs_log {
-                this.hub.track_entry(this.machine.store(), commands.caller.as_deref(), true);
+            let ran = this.machine.query_scripts(context, &commands, seed, Some(&*this.observer));
+            if !matches!(ran.outcome.stop, Some(Stop::NeedsLog(_))) {
+                this.observer.scripts_read(commands.caller.as_deref(), this.machine.store());
             }
             if !commands.is_untouching {
-                this.hub.key_use.note_executed(&commands.calls, this.machine.store());
+                this.observer.keys_used(&commands.calls, this.machine.store());
             }
             let needs_tick = is_strict && ran.shows_unlogged_expiry;
-            Output { index: 0, needs_tick, result: Ok(ran.replies) }
+            Output { index: 0, needs_tick, result: Ok(ran.outcome) }
         })
     }
 
@@ -255,7 +256,7 @@ impl ReplicatedMachine {
     }
 }
 
-impl StateMachine for ReplicatedMachine {
+impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
     type Query = Query;
     type Output = Output;
 
@@ -264,11 +265,12 @@ impl StateMachine for ReplicatedMachine {
     }
 
     fn expect<'a>(&mut self, commands: impl Iterator<Item = &'a Bytes>) {
-        self.machine.expect(commands.filter(|entry| !command::is_large_message(entry.len())));
+        self.machine
+            .prefetch_entries(commands.filter(|entry| !command::is_large_message(entry.len())));
     }
 
     fn expect_queries<'a>(&mut self, queries: impl Iterator<Item = &'a Query>) {
-        self.machine.expect_batches(queries.map(|query| &*query.commands));
+        self.machine.prefetch_reads(queries.map(|query| &*query.commands));
     }
 
     fn apply(&mut self, index: Index, term: Term, command: &Bytes) -> io::Result<Output> {
@@ -281,18 +283,19 @@ impl StateMachine for ReplicatedMachine {
         }
         let caller = entry.proposal.commands.caller.clone();
         let result = self.run(cost, move |this| {
-            let result = this.machine.apply_entry(&entry, (index, term), Some(&*this.hub));
-            this.hub.key_use.note_executed(&entry.proposal.commands.calls, this.machine.store());
+            let result = this.machine.apply_entry(
+                &entry,
+                LogPosition { index, term },
+                Some(&*this.observer),
+            );
+            this.observer.keys_used(&entry.proposal.commands.calls, this.machine.store());
             result
         });
 
-        let (messages, wakeups) = self.machine.take_news();
-        let is_sole_writer = wakeups.is_empty();
-        self.hub.applied(index, messages, wakeups);
-        self.hub.track_entry(self.machine.store(), caller.as_deref(), is_sole_writer);
-        self.hub.follow(self.machine.store());
-        let removed_keys =
-            self.machine.feed(|changes| self.change_feed.record_noted(changes.iter()));
+        let notifications = self.machine.take_notifications();
+        self.observer.entry_applied(index, caller.as_deref(), notifications, self.machine.store());
+        self.machine.flush_changes(|changes| self.change_feed.record_noted(changes.iter()));
+        let removed_keys = self.machine.take_removal_counts();
         self.check_level()?;
         if self.machine.level() > level {
             log::info!(
@@ -317,17 +320,17 @@ impl StateMachine for ReplicatedMachine {
         let Query { is_strict, now_ms, commands, .. } = query;
         self.run(1 + commands.cost(), |this| {
             // Also for a read that the leader then serves, from a state that is no older.
-            this.hub.track_queries(&commands);
+            this.observer.reads_starting(&commands);
             let needs_tick = is_strict && this.machine.shows_unlogged_expiry(now_ms, &commands);
-            let replies = if needs_tick {
-                Vec::new()
+            let outcome = if needs_tick {
+                BatchOutcome::default()
             } else {
                 this.machine.query_batch(now_ms, &commands, &mut this.random)
             };
             if !commands.is_untouching {
-                this.hub.key_use.note_executed(&commands.calls, this.machine.store());
+                this.observer.keys_used(&commands.calls, this.machine.store());
             }
-            Output { index: 0, needs_tick, result: Ok(replies) }
+            Output { index: 0, needs_tick, result: Ok(outcome) }
         })
     }
 
@@ -346,9 +349,8 @@ impl StateMachine for ReplicatedMachine {
             squall_hook::Rounded(took)
         );
         self.check_level()?;
-        self.gauges.publish(&self.machine, [0; 2]);
-        self.hub.restored();
-        self.hub.follow(self.machine.store());
+        self.gauges.publish(&self.machine, RemovalCounts::default());
+        self.observer.state_restored(self.machine.store());
         self.change_feed.restart(self.machine.revision());
         Ok(())
     }

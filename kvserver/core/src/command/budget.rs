@@ -1,11 +1,15 @@
-//! Bounds the memory that one log entry takes, from feature level 6 on.
+//! Bounds the memory that one log entry takes, from feature level 6 on, and that of one user.
 //!
 //! The leader admits an entry as a whole, and a short one can ask for any amount. Every node would
 //! run out of memory, and again when it replays the entry. So all replicas count what an entry has
 //! taken, and refuse the same commands. The numbers here change only with a feature level.
+//!
+//! A user's limit on memory is its *quota*. Beyond it, commands that may grow the store fail. Work
+//! that has begun, or that drains a queue, may go on up to twice the quota.
+
+use core::num::NonZeroU64;
 
 use super::collection::{REPEATED_BYTES_MAX, TOO_LARGE};
-use super::context::Blocking;
 use super::prelude::*;
 use super::{Call, flag};
 use crate::store::Store;
@@ -17,6 +21,8 @@ pub(crate) const PIPELINE_BYTES_MAX: usize = 4 << 20;
 const STORED_PER_ARGUMENT_BYTE: u64 = 4;
 /// Under any limit on memory, this much is available to finish work.
 const RESERVE_BYTES: u64 = 1 << 20;
+/// Work that has begun may reach this multiple of a limit.
+const OVERDRAFT_FACTOR: u64 = 2;
 /// The memory accounted to each part of a reply, in addition to its content.
 const FRAME_BYTES: usize = 48;
 /// Replies and names up to this size are never the reason for a refusal.
@@ -32,85 +38,118 @@ const REPLY_DROPPED: Frame =
 
 /// Estimates the memory of a reply, the same on every replica.
 pub fn reply_bytes(reply: &Frame) -> usize {
-    FRAME_BYTES
-        + match reply {
-            Frame::Array(items) | Frame::Set(items) => items.iter().map(reply_bytes).sum(),
-            Frame::Map(pairs) => {
-                pairs.iter().map(|(key, value)| reply_bytes(key) + reply_bytes(value)).sum()
-            }
-            _ => reply.encoded_bytes_min(),
+    let content_bytes = match reply {
+        Frame::Array(items) | Frame::Set(items) => items.iter().map(reply_bytes).sum(),
+        Frame::Map(pairs) => {
+            pairs.iter().map(|(key, value)| reply_bytes(key) + reply_bytes(value)).sum()
         }
+        _ => reply.encoded_bytes_min(),
+    };
+    FRAME_BYTES + content_bytes
 }
 
-/// What an entry has taken so far.
+/// What an entry has taken so far, and what it may take.
 pub(crate) struct Budget {
     reply_bytes: usize,
     /// With published messages. Deletions do not lower it: the change log keeps replaced values.
     written_bytes: u64,
     /// The size of the change log when `written_bytes` was last updated.
     logged_bytes: u64,
-    /// The limit on the store's memory; `u64::MAX` for none.
-    limit_bytes: u64,
-    /// The size of the store from which this entry may add nothing.
-    ceiling_bytes: u64,
+    /// The limit on the store's memory.
+    limit_bytes: Option<u64>,
+    /// The size of the store from which this entry may add nothing. Present with `limit_bytes`.
+    ceiling_bytes: Option<u64>,
 }
 
 impl Budget {
-    /// `memory_bytes_max` is the leader's, or 0. Returns `None` below the feature level.
+    /// Returns the budget of an entry; `None` below the feature level. Only a limit on memory needs
+    /// `argument_bytes`.
     pub fn new(
         store: &Store,
-        memory_bytes_max: u64,
+        leader_bytes_max: Option<NonZeroU64>,
         argument_bytes: impl FnOnce() -> usize,
     ) -> Option<Self> {
-        let limits = [memory_bytes_max, store.settings.get(Setting::MemoryBytesMax)];
-        let limit = limits.into_iter().filter(|limit| *limit > 0).min();
-        // An evicting store can be far beyond a limit that was just lowered.
-        let ceiling = |limit: u64| {
+        if !store.has_safeguards() {
+            return None;
+        }
+        let maxmemory = NonZeroU64::new(store.settings.get(Setting::MemoryBytesMax));
+        let limit_bytes = [leader_bytes_max, maxmemory].into_iter().flatten().min().map(u64::from);
+        let ceiling_bytes = limit_bytes.map(|limit| {
+            // An evicting store can be far beyond a limit that was just lowered.
+            let start = limit.max(store.counted_bytes());
             let own = RESERVE_BYTES + STORED_PER_ARGUMENT_BYTE * argument_bytes() as u64;
-            limit.max(store.counted_bytes()).saturating_add(limit).saturating_add(own)
-        };
-        store.has_safeguards().then(|| Self {
+            start.saturating_add(limit).saturating_add(own)
+        });
+        Some(Self {
             reply_bytes: 0,
             written_bytes: 0,
             logged_bytes: store.changes.bytes(),
-            limit_bytes: limit.unwrap_or(u64::MAX),
-            ceiling_bytes: limit.map_or(u64::MAX, ceiling),
+            limit_bytes,
+            ceiling_bytes,
         })
     }
 
-    fn written_bytes(&self, store: &Store) -> u64 {
-        self.written_bytes + (store.changes.bytes() - self.logged_bytes)
+    /// Returns the budget of scripts that run as a read, and so store nothing.
+    pub fn for_reads(store: &Store) -> Option<Self> {
+        Self::new(store, None, || 0)
     }
+
+    /// Returns the size of the changes that `written_bytes` lacks: those of the current command.
+    fn uncounted_bytes(&self, store: &Store) -> u64 {
+        store.changes.bytes() - self.logged_bytes
+    }
+
+    fn is_beyond_ceiling(&self, store: &Store) -> bool {
+        self.ceiling_bytes.is_some_and(|ceiling| store.counted_bytes() > ceiling)
+    }
+
+    /// Counts what a command has written and published since `before`.
+    #[inline]
+    fn count_writes(&mut self, store: &Store, before: Usage) {
+        let logged = self.uncounted_bytes(store);
+        let grown = store.counted_bytes().saturating_sub(before.stored_bytes);
+        let published: usize = store.messages[before.messages..]
+            .iter()
+            .map(|message| message.channel.len() + message.payload.len())
+            .sum();
+        self.logged_bytes += logged;
+        self.written_bytes += logged.max(grown) + published as u64;
+    }
+}
+
+/// The store's use of memory before a command.
+struct Usage {
+    stored_bytes: u64,
+    messages: usize,
+}
+
+/// The limit on the memory of the client's user.
+struct Quota<'a> {
+    user: &'a [u8],
+    limit_bytes: u64,
 }
 
 impl Writer<'_> {
     /// Runs a command of the entry or of a transaction, and counts what it takes.
     ///
     /// A write runs whatever the replies before it took, so reads cannot tear a transaction.
-    pub fn run_counted(&mut self, call: &Call) -> Frame {
-        let Some(budget) = self.budget.as_ref().filter(|_| !call.is_transaction()) else {
-            return call.run(self);
+    pub(crate) fn run_counted(&mut self, call: &Call) -> Frame {
+        let has_replied_enough = match &self.budget {
+            Some(budget) if !call.is_transaction() => budget.reply_bytes > REPEATED_BYTES_MAX,
+            // A transaction counts each of its commands.
+            _ => return call.run(self),
         };
-        let has_replied_enough = budget.reply_bytes > REPEATED_BYTES_MAX;
         if has_replied_enough && call.is_query() {
             return REPLIES_TOO_LARGE;
         }
-        // A script may grow the store, and publish.
-        let grows = call.spec.has(flag::DENYOOM) && matches!(self.blocking, Blocking::Never);
-        if (grows || call.spec.has(flag::LUA))
-            && let Err(error) = self.check_written(grows)
-        {
+        if let Err(error) = self.admit_writes(call) {
             return error;
         }
-        let (stored_bytes, messages) = (self.store.counted_bytes(), self.store.messages.len());
+        let before =
+            Usage { stored_bytes: self.store.counted_bytes(), messages: self.store.messages.len() };
         let reply = call.run(self);
-        let Self { store, budget: Some(budget), .. } = self else { return reply };
-        let logged = store.changes.bytes() - budget.logged_bytes;
-        let published = store.messages[messages..].iter();
-        let published = published.map(|message| message.channel.len() + message.payload.len());
-        budget.logged_bytes += logged;
-        budget.written_bytes += logged.max(store.counted_bytes().saturating_sub(stored_bytes));
-        budget.written_bytes += published.sum::<usize>() as u64;
+        let Some(budget) = &mut self.budget else { return reply };
+        budget.count_writes(self.store, before);
         let bytes = reply_bytes(&reply);
         if has_replied_enough && bytes > SHORT_BYTES_MAX {
             return REPLY_DROPPED;
@@ -119,72 +158,129 @@ impl Writer<'_> {
         reply
     }
 
-    /// Refuses to continue if the entry has written too much. A script may call this: it changes
-    /// nothing, so a rollback need not restore anything.
-    pub fn check_written(&self, grows: bool) -> Parsed<()> {
+    #[inline]
+    fn admit_writes(&self, call: &Call) -> Parsed<()> {
+        // A blocking move needs no memory.
+        if call.spec.has(flag::DENYOOM) && !self.may_wait() {
+            self.check_growth()
+        } else if call.spec.has(flag::LUA) {
+            // A script may publish. Its commands are checked for growth one by one.
+            self.check_written()
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Refuses to continue if the entry has written too much.
+    fn check_written(&self) -> Parsed<()> {
         let Some(budget) = &self.budget else { return Ok(()) };
-        let bytes_max = self.value_bytes_max.saturating_mul(STORED_PER_ARGUMENT_BYTE);
-        ensure!(
-            budget.written_bytes(self.store) <= bytes_max.max(REPEATED_BYTES_MAX as u64),
-            WRITES_TOO_LARGE
-        );
-        ensure!(!grows || self.store.counted_bytes() <= budget.ceiling_bytes, OUT_OF_MEMORY);
+        let largest_value = self.value_bytes_max.saturating_mul(STORED_PER_ARGUMENT_BYTE);
+        let bytes_max = largest_value.max(REPEATED_BYTES_MAX as u64);
+        let bytes = budget.written_bytes + budget.uncounted_bytes(self.store);
+        ensure!(bytes <= bytes_max, WRITES_TOO_LARGE);
+        Ok(())
+    }
+
+    /// Refuses a command that may grow the store, if the entry has written or stored too much. A
+    /// script may call this: it changes nothing, so a rollback need not restore anything.
+    pub(crate) fn check_growth(&self) -> Parsed<()> {
+        self.check_written()?;
+        let is_full = self.budget.as_ref().is_some_and(|it| it.is_beyond_ceiling(self.store));
+        ensure!(!is_full, OUT_OF_MEMORY);
         Ok(())
     }
 
     /// Whether the rest of a pipeline should pass the leader's admission again.
-    pub fn has_filled_pipeline(&self) -> bool {
+    pub(crate) fn has_filled_pipeline(&self) -> bool {
         self.budget.as_ref().is_some_and(|budget| {
             budget.reply_bytes as u64 + budget.written_bytes > PIPELINE_BYTES_MAX as u64
-                || self.store.counted_bytes() > budget.ceiling_bytes
+                || budget.is_beyond_ceiling(self.store)
         })
     }
 
     /// Refuses `added_bytes` beyond twice a limit on memory. For the commands that must work at the
     /// limit itself, because they let clients drain a queue.
-    pub fn check_reserve(&self, added_bytes: usize) -> Parsed<()> {
-        let Some(budget) = self.budget.as_ref().filter(|_| added_bytes > 0) else { return Ok(()) };
-        ensure!(added_bytes <= REPEATED_BYTES_MAX, TOO_LARGE);
-        let bytes_max = budget.limit_bytes.saturating_mul(2).saturating_add(RESERVE_BYTES);
-        ensure!(self.store.counted_bytes() + added_bytes as u64 <= bytes_max, OUT_OF_MEMORY);
-        match self.blocking {
-            // The entry is that of another client.
-            Blocking::Woken(_) => Ok(()),
-            _ => self.check_quota(added_bytes),
+    pub(crate) fn check_reserve(&self, added_bytes: usize) -> Parsed<()> {
+        let Some(budget) = &self.budget else { return Ok(()) };
+        if added_bytes == 0 {
+            return Ok(());
         }
+        ensure!(added_bytes <= REPEATED_BYTES_MAX, TOO_LARGE);
+        if let Some(limit) = budget.limit_bytes {
+            let bytes_max = limit.saturating_mul(OVERDRAFT_FACTOR).saturating_add(RESERVE_BYTES);
+            ensure!(self.store.counted_bytes() + added_bytes as u64 <= bytes_max, OUT_OF_MEMORY);
+        }
+        // A woken command runs in the entry of another client, whose quota does not concern it.
+        if self.is_woken() { Ok(()) } else { self.check_quota(added_bytes) }
     }
 
     /// As [`Writer::check_reserve`], for a command that moves data to `key`.
-    pub fn check_new_key(&self, key: &[u8]) -> Parsed<()> {
-        let is_added = key.len() > SHORT_BYTES_MAX && self.read().record(key).is_none();
-        self.check_reserve(if is_added { key.len() } else { 0 })
+    pub(crate) fn check_new_key(&self, key: &[u8]) -> Parsed<()> {
+        if key.len() > SHORT_BYTES_MAX && self.read().record(key).is_none() {
+            self.check_reserve(key.len())?;
+        }
+        Ok(())
     }
 
-    /// Refuses `added_bytes` beyond twice the limit of the caller's user.
-    pub fn check_quota(&self, added_bytes: usize) -> Parsed<()> {
-        let Some((limit, name)) = self.quota() else { return Ok(()) };
-        let bytes = self.store.user_bytes(name) + added_bytes as u64;
-        ensure!(
-            bytes <= limit.saturating_mul(2),
-            self.refused_for_quota(error!(
-                "OOM user '{}' would have {bytes} bytes, beyond twice its limit memory={limit}",
-                text(name)
-            ))
-        );
-        Ok(())
+    /// Refuses `added_bytes` beyond twice the quota.
+    pub(crate) fn check_quota(&self, added_bytes: usize) -> Parsed<()> {
+        let Some(Quota { user, limit_bytes }) = self.budgeted_quota() else { return Ok(()) };
+        let bytes = self.store.user_bytes(user) + added_bytes as u64;
+        if bytes <= limit_bytes.saturating_mul(OVERDRAFT_FACTOR) {
+            return Ok(());
+        }
+        Err(self.refused_for_quota(error!(
+            "OOM user '{}' would have {bytes} bytes, beyond twice its limit memory={limit_bytes}",
+            text(user)
+        )))
+    }
+
+    /// Returns the error for a command that may grow the store, if the user is beyond its quota.
+    pub(crate) fn quota_refusal(&self) -> Option<Frame> {
+        self.refusal_beyond(1)
+    }
+
+    /// As [`Writer::quota_refusal`], for a script that has begun to write.
+    pub(crate) fn overdraft_refusal(&self) -> Option<Frame> {
+        self.refusal_beyond(OVERDRAFT_FACTOR)
+    }
+
+    fn refusal_beyond(&self, quotas: u64) -> Option<Frame> {
+        let Quota { user, limit_bytes } = self.quota()?;
+        let bytes = self.store.user_bytes(user);
+        if bytes <= limit_bytes.saturating_mul(quotas) {
+            return None;
+        }
+        let user = text(user);
+        Some(error!("OOM user '{user}' has {bytes} bytes, beyond its limit memory={limit_bytes}"))
+    }
+
+    /// Reports that a command has failed with this error for the quota, and returns the error.
+    pub(crate) fn refused_for_quota(&self, error: Frame) -> Frame {
+        if let Some(observer) = self.observer
+            && let Some(client) = self.client
+        {
+            observer.exceeded_quota(client.caller);
+        }
+        error
     }
 
     /// Returns the size to which this entry may raise the loaded scripts and functions, if it is
     /// limited. They belong to no user, so each user's limit applies to all of them.
-    pub fn loaded_bytes_max(&self) -> Option<u64> {
-        self.budget.as_ref()?;
-        let limit = if self.is_full { 0 } else { self.quota()?.0 };
-        Some(limit.max(RESERVE_BYTES))
+    pub(crate) fn loaded_bytes_max(&self) -> Option<u64> {
+        if self.is_full && self.budget.is_some() {
+            return Some(RESERVE_BYTES);
+        }
+        Some(self.budgeted_quota()?.limit_bytes.max(RESERVE_BYTES))
     }
 
-    /// Returns the caller's limit on memory and its user's name.
-    fn quota(&self) -> Option<(u64, &[u8])> {
-        let (_, user) = self.budget.as_ref().and(self.caller)?;
-        Some((user.limit(Limit::Memory)?, &user.name))
+    fn quota(&self) -> Option<Quota<'_>> {
+        let user = self.client?.user;
+        Some(Quota { user: &user.name, limit_bytes: user.limit(Limit::Memory)? })
+    }
+
+    /// Returns the quota for the checks that came with the budget's feature level.
+    fn budgeted_quota(&self) -> Option<Quota<'_>> {
+        self.budget.as_ref().and_then(|_| self.quota())
     }
 }

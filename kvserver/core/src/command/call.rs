@@ -1,27 +1,29 @@
 //! A command after the lookup, as it travels from the receiving node through the log.
 
-use squall_api::cost::size_cost;
 use squall_api::features::{LEVEL_FIRST, TYPES, USERS};
 use squall_api::limits::Limits;
 
+use super::lookup::unknown_command;
 use super::prelude::*;
-use super::spec::{Action, Search, Spec, flag, unknown_command};
-use super::table::INTERNAL;
-use super::{collection, key_too_long, panics, stream, transaction, value_too_long};
+use super::refusal::{key_too_long, value_too_long};
+use super::spec::Action;
+use super::{Flags, Group, Internal, Local, Search, Spec, flag, size_cost};
+use super::{collection, panics, stream, transaction, unlogged};
 use crate::store::Store;
 
 /// The extra cost of a command without `FAST`, in units of `size_cost`. A longer one yields.
 const SLOW_COST: usize = 4;
 
-/// What an entry of format 1 holds when its name, arity or nesting is wrong.
+/// The row of a call whose name, arity or nesting is wrong; an entry of format 1 can have one.
+/// Running it repeats the lookup, for its error.
 static INVALID: Spec = Spec {
     number: 0,
     level: LEVEL_FIRST,
     name: "",
     word: "",
     arity: 0,
-    group: "",
-    flags: 0,
+    group: Group::Server,
+    flags: Flags::NONE,
     keys: &[],
     action: Action {
         query: Some(|_, args| Call::find(args.to_vec()).and(Err(SYNTAX_ERROR))),
@@ -32,21 +34,28 @@ static INVALID: Spec = Spec {
     subcommands: &[],
 };
 
-/// Invariant: the number of arguments fits the command.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Call {
     pub spec: &'static Spec,
-    /// The name first. Those of a transaction end after its guards.
+    /// The name first. Invariant: their number fits the arity, so a command may index them. Those
+    /// of a transaction end after its guards.
     pub args: Vec<Bytes>,
-    /// The commands of a transaction.
+    /// Invariant: only a transaction has inner calls, and none of them is a transaction.
     pub inner: Vec<Call>,
 }
 
 impl Call {
+    /// A transaction has its name and the number of its guards.
+    pub(super) const TRANSACTION_ARGS_MIN: usize = 2;
+
+    /// Looks up the command of a request, and checks its arity.
     pub fn find(args: Vec<Bytes>) -> Parsed<Self> {
         Self::new(Spec::of(&args)?, args)
     }
 
+    /// As [`Call::find`], after the lookup.
+    #[inline]
     pub fn new(spec: &'static Spec, args: Vec<Bytes>) -> Parsed<Self> {
         let call = Self { spec: spec.check_arity(args.len())?, args, inner: Vec::new() };
         if call.is_transaction() {
@@ -61,38 +70,52 @@ impl Call {
         Self::find(args.clone()).unwrap_or(Self { spec: &INVALID, args, inner: Vec::new() })
     }
 
-    /// Builds a call that the node itself sends.
+    /// Builds a call that the node itself sends. `name` is as in the table, such as `config|set`.
     pub fn of(name: &'static str, rest: &[Bytes]) -> Self {
         Self::unchecked(name.split('|').map(Bytes::from).chain(rest.iter().cloned()).collect())
     }
 
-    /// Makes a call of [`INTERNAL`].
-    pub fn internal(name: &'static str, rest: impl IntoIterator<Item = Bytes>) -> Self {
-        let spec = INTERNAL.iter().find(|spec| spec.name == name).expect("the table has it");
-        Self { spec, args: [name.into()].into_iter().chain(rest).collect(), inner: Vec::new() }
+    /// Builds a call that no client can send. Its arguments must be complete before it runs.
+    pub fn internal(command: Internal, rest: impl IntoIterator<Item = Bytes>) -> Self {
+        let spec = command.spec();
+        let args = core::iter::once(spec.name.into()).chain(rest).collect();
+        Self { spec, args, inner: Vec::new() }
     }
 
+    #[inline]
     pub fn is_transaction(&self) -> bool {
-        self.spec.name == "transaction"
+        self.spec.has(flag::TRANSACTION)
     }
 
     /// Returns this call and those within it.
+    #[inline]
     pub fn all(&self) -> impl Iterator<Item = &Call> {
         core::iter::once(self).chain(&self.inner)
     }
 
-    /// Returns the arguments as a client would send them.
-    pub fn flatten(&self) -> Vec<Bytes> {
-        let inner = self.inner.iter().flat_map(|call| {
-            core::iter::once(call.args.len().to_string().into()).chain(call.args.clone())
-        });
-        self.args.iter().cloned().chain(inner).collect()
+    /// Whether this call or one within it has any of these flags.
+    #[inline]
+    pub fn has(&self, flags: Flags) -> bool {
+        self.all().any(|call| call.spec.has(flags))
     }
 
+    /// Returns the arguments as a client would send them.
+    pub fn flatten(&self) -> Vec<Bytes> {
+        let mut args = self.args.clone();
+        for inner in &self.inner {
+            args.push(inner.args.len().to_string().into());
+            args.extend_from_slice(&inner.args);
+        }
+        args
+    }
+
+    /// Returns the keys among its own arguments.
+    #[inline]
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.spec.keys.iter().flat_map(|keys| keys.positions(&self.args)).map(|at| &self.args[at])
     }
 
+    /// Refuses a key or another argument that is too long.
     pub fn check_limits(&self, limits: &Limits) -> Parsed<()> {
         let longest = self.args.iter().map(Bytes::len).max().unwrap_or(0) as u64;
         if longest > limits.key_bytes_max
@@ -112,47 +135,55 @@ impl Call {
         })
     }
 
+    /// Whether it may wait for a key. A read of streams does so only with the option `BLOCK`.
+    #[inline]
     pub fn may_block(&self) -> bool {
         self.spec.has(flag::BLOCKING)
-            && (self.spec.group != "stream" || stream::Read::names_timeout(&self.args))
+            && (self.spec.group != Group::Stream || stream::Read::names_timeout(&self.args))
     }
 
-    /// Returns the timeout of a call that may block; 0 for none.
-    pub fn timeout_ms(&self) -> u64 {
+    /// Returns the timeout of a call that may block; `None` if it waits forever.
+    pub fn timeout_ms(&self) -> Option<u64> {
         let timeout_ms = match self.spec.keys.first().map(|keys| keys.search) {
-            Some(Search::Streams) => {
-                stream::Read::parse(&self.args).map(|read| read.timeout_ms.unwrap_or(0))
-            }
-            Some(Search::Counted) => collection::timeout(&self.args[1]),
-            _ => collection::timeout(&self.args[self.args.len() - 1]),
+            Some(Search::Streams) => stream::Read::parse(&self.args).ok()?.timeout_ms?,
+            Some(Search::Counted) => collection::timeout(&self.args[1]).ok()?,
+            _ => collection::timeout(self.args.last()?).ok()?,
         };
-        timeout_ms.unwrap_or(0)
+        (timeout_ms > 0).then_some(timeout_ms)
     }
 
-    /// Whether it can run outside the log.
+    /// Whether it can run on a [`Reader`], outside the log.
+    #[inline]
     pub fn is_query(&self) -> bool {
         self.spec.action.query.is_some()
     }
 
     /// Returns the lowest feature level at which an entry may have this call.
     pub fn level(&self) -> u32 {
-        let names_policy = || self.args.iter().any(|name| name == "maxmemory-policy");
-        let of_arguments = match self.spec.name {
-            "config|set" if names_policy() => USERS,
-            "transaction" if transaction::names_database(self) => TYPES,
-            _ => LEVEL_FIRST,
-        };
-        self.all().map(|call| call.spec.level).fold(of_arguments, u32::max)
+        self.all().map(|call| call.spec.level).fold(self.level_of_options(), u32::max)
+    }
+
+    /// Returns the level of the options that are newer than their command.
+    fn level_of_options(&self) -> u32 {
+        if self.spec.is(Local::ConfigSet) && self.args.iter().any(|arg| arg == "maxmemory-policy") {
+            USERS
+        } else if self.is_transaction() && transaction::names_database(self) {
+            TYPES
+        } else {
+            LEVEL_FIRST
+        }
     }
 
     /// Estimates the time that it takes without a pause; see [`size_cost`].
     pub fn cost(&self) -> usize {
-        size_cost(&self.args)
-            + if self.spec.has(flag::FAST) { 0 } else { SLOW_COST }
-            + self.inner.iter().map(Call::cost).sum::<usize>()
+        let slow_cost = if self.spec.has(flag::FAST) { 0 } else { SLOW_COST };
+        let inner_cost: usize = self.inner.iter().map(Call::cost).sum();
+        size_cost(&self.args) + slow_cost + inner_cost
     }
 
+    /// Executes a command that only reads. Any other gets an error reply.
     pub(crate) fn query(&self, db: Reader) -> Frame {
+        self.assert_invariants();
         match self.spec.action {
             Action { query: Some(query), .. } => {
                 self.reply(panics::catch(|| query(db, &self.args)), db.store)
@@ -164,33 +195,47 @@ impl Call {
 
     /// Executes it within an entry of the log, or within a read that has scripts.
     pub fn run(&self, db: &mut Writer) -> Frame {
+        self.assert_invariants();
         if db.unlogged.is_some()
-            && let Err(refusal) = super::unlogged::admit(db, self)
+            && let Err(refusal) = unlogged::admit(db, self)
         {
             return refusal;
         }
+        // Each call gets other random numbers, also after one that only reads.
         db.random.next_u64();
         if db.tracks_reads && self.spec.has(flag::READONLY) && !self.spec.has(flag::LUA) {
-            db.note_reads(self.keys());
+            db.track_reads(self.keys());
         }
-        match self.spec.action.update {
-            _ if self.spec.level > db.store.level() => unknown_command(&self.args),
-            _ if self.is_transaction() => transaction::run(db, self).unwrap_or_else(|error| error),
-            Some(update) => {
-                // Lua needs the stack of the applier, and pauses by itself.
-                let is_long = size_cost(&self.args) >= LONG_COST && !self.spec.has(flag::LUA);
-                let outcome = offload_if(is_long, || panics::catch(|| update(db, &self.args)));
-                self.reply(outcome, db.store)
-            }
-            None => self.query(db.read()),
+        // A member of an earlier release would not know the command.
+        if self.spec.level > db.store.level() {
+            return unknown_command(&self.args);
+        }
+        if self.is_transaction() {
+            return transaction::run(db, self).unwrap_or_else(|error| error);
+        }
+        let Some(update) = self.spec.action.update else { return self.query(db.read()) };
+        // Lua needs the stack of the applier, and pauses by itself.
+        let is_long = size_cost(&self.args) >= LONG_COST && !self.spec.has(flag::LUA);
+        let outcome = offload_if(is_long, || panics::catch(|| update(db, &self.args)));
+        self.reply(outcome, db.store)
+    }
+
+    #[inline]
+    fn reply(&self, outcome: Result<Outcome, panics::Panicked>, store: &Store) -> Frame {
+        match outcome {
+            Ok(Ok(reply) | Err(reply)) => reply,
+            Err(panics::Panicked) => panics::reply(store, self.spec.name),
         }
     }
 
     #[inline]
-    fn reply(&self, outcome: Option<Outcome>, store: &Store) -> Frame {
-        match outcome {
-            Some(Ok(reply) | Err(reply)) => reply,
-            None => panics::reply(store, self.spec.name),
+    fn assert_invariants(&self) {
+        if self.is_transaction() {
+            debug_assert!(self.args.len() >= Self::TRANSACTION_ARGS_MIN);
+            debug_assert!(!self.inner.iter().any(Call::is_transaction));
+        } else {
+            debug_assert!(self.spec.accepts(self.args.len()) || core::ptr::eq(self.spec, &INVALID));
+            debug_assert!(self.inner.is_empty());
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use alloc::collections::BTreeMap;
 
-use super::context::Random;
+use super::Random;
 use super::prelude::*;
 use super::put_back::Place;
 use crate::store::types::{End, Typed};

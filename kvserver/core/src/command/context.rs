@@ -3,17 +3,18 @@
 
 use alloc::borrow::Cow;
 
-use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use squall_script::Engine;
 
-use super::Caller;
 use super::budget::Budget;
 use super::prelude::*;
-use crate::command::acl::Denial;
+use super::refusal::value_too_long;
+use super::{Batch, Blocking, Call, Caller, REPEATED_BYTES_MAX, Random, ScriptObserver, Unlogged};
 use crate::store::types::Typed;
-use crate::store::users::{Limit, User};
-use crate::store::{Database, Store, WrongType};
+use crate::store::users::User;
+use crate::store::{Database, Store, TrackedRead, WrongType};
+
+/// Redis's limit on a string. Beyond it, a command has Redis's error.
+const REDIS_STRING_BYTES_MAX: u64 = 512 << 20;
 
 impl From<WrongType> for Frame {
     fn from(_: WrongType) -> Frame {
@@ -21,23 +22,16 @@ impl From<WrongType> for Frame {
     }
 }
 
-/// The state of a [`SplitMix64`], which is not `Copy`. Logs are replayed: keep the sequence.
-#[derive(Clone, Copy, Debug)]
-pub struct Random(pub u64);
-
-impl Random {
-    pub fn next_u64(&mut self) -> u64 {
-        let number = SplitMix64::seed_from_u64(self.0).next_u64();
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        number
-    }
-
-    pub fn below(&mut self, end: usize) -> usize {
-        ((u128::from(self.next_u64()) * end as u128) >> 64) as usize
-    }
+/// The inputs of a command that the leader stamps into the log entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Context {
+    /// The time, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// The length that a string may grow to.
+    pub value_bytes_max: u64,
 }
 
-/// One database at one moment.
+/// One database at one moment. Keys that have expired at that moment are absent.
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
     pub store: &'a Store,
@@ -48,10 +42,12 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    /// Returns the record of a key of any type.
     pub fn record(&self, key: &[u8]) -> Option<&'a Record> {
         self.database.get(key, self.now_ms)
     }
 
+    /// Returns the record of a string.
     pub fn string(&self, key: &[u8]) -> Result<Option<&'a Record>, WrongType> {
         match self.record(key) {
             Some(record) if record.value_type() != Type::String => Err(WrongType),
@@ -64,6 +60,7 @@ impl<'a> Reader<'a> {
         Ok(self.string(key)?.map_or(&[], Record::value_slice))
     }
 
+    /// Returns a collection.
     pub fn find<T: Typed>(&self, key: &[u8]) -> Result<Option<Cow<'a, T>>, WrongType> {
         self.database.collection(key, self.now_ms)
     }
@@ -73,6 +70,7 @@ impl<'a> Reader<'a> {
         Ok(self.find(key)?.unwrap_or_else(|| Cow::Owned(self.empty())))
     }
 
+    /// Creates a collection that has the same order on every replica.
     pub fn empty<T: Typed>(&self) -> T {
         T::new(self.store.seed())
     }
@@ -80,7 +78,7 @@ impl<'a> Reader<'a> {
     /// Whether a command would produce too much by repeating what is stored. The bounds that use
     /// this came with [`SAFEGUARDS`](squall_api::features::SAFEGUARDS).
     pub fn is_excessive(&self, bytes: usize) -> bool {
-        bytes > super::collection::REPEATED_BYTES_MAX && self.store.has_safeguards()
+        bytes > REPEATED_BYTES_MAX && self.store.has_safeguards()
     }
 
     pub fn setting(&self, setting: Setting) -> usize {
@@ -88,119 +86,107 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What a blocking command does when it finds nothing.
-#[derive(Debug)]
-pub(crate) enum Blocking {
-    /// It replies as after a timeout: in a transaction or a script.
-    Never,
-    Allowed,
-    /// It has waited, and this key has changed.
-    Woken(Bytes),
-    /// Set by the command. Its reply does not count.
-    Waits(Wait),
+/// The client of a batch, with the current rules of its user.
+#[derive(Clone, Copy)]
+pub(crate) struct Client<'a> {
+    pub caller: &'a Caller,
+    pub user: &'a User,
 }
 
-#[derive(Clone, Debug)]
-pub struct Wait {
-    pub keys: Vec<Bytes>,
-    pub(crate) value_type: Type,
-    /// 0 for none.
-    pub timeout_ms: u64,
-    /// The command to repeat, with `$` resolved.
-    pub args: Vec<Bytes>,
-}
-
-/// The store while an entry is applied.
+/// The store while a batch runs in the log, or as a read with scripts.
 pub struct Writer<'a> {
-    pub store: &'a mut Store,
-    /// `None` within a script.
-    pub engine: Option<&'a mut Engine>,
-    pub now_ms: u64,
-    pub value_bytes_max: u64,
-    pub protocol: Protocol,
-    pub random: Random,
-    /// The leader found the store beyond its memory limit.
-    pub is_full: bool,
-    /// `None` outside the log, and below [`SAFEGUARDS`](squall_api::features::SAFEGUARDS).
-    pub(crate) budget: Option<Budget>,
-    /// See [`Batch::script_steps`](super::Batch::script_steps).
-    pub script_steps: u64,
-    /// The rest of the batch does not run; see `script_steps`.
-    pub is_postponed: bool,
+    // What commands use.
+    pub(crate) store: &'a mut Store,
+    pub(crate) now_ms: u64,
+    pub(crate) value_bytes_max: u64,
+    pub(crate) protocol: Protocol,
+    pub(crate) random: Random,
+
+    // Blocking commands; see `blocking.rs`.
+    /// Invariant: `Never` between calls.
     pub(crate) blocking: Blocking,
-    /// Set by a blocking command that has taken something; see `put_back.rs`.
-    pub receipt: Option<super::Call>,
+    /// Set by a command that has taken something; see `receipt.rs`. Invariant: `None` between
+    /// calls.
+    pub(crate) receipt: Option<Call>,
+
+    // Limits; see `budget.rs`.
+    /// The leader found the store beyond its memory limit.
+    pub(crate) is_full: bool,
+    /// `None` below [`SAFEGUARDS`](squall_api::features::SAFEGUARDS).
+    pub(crate) budget: Option<Budget>,
     /// `None`: the commands of scripts need no check, and memory has no limit by user.
-    pub caller: Option<(&'a Caller, &'a User)>,
-    pub tracks_reads: bool,
-    pub observer: Option<&'a dyn ScriptObserver>,
+    pub(crate) client: Option<Client<'a>>,
+    /// `CLIENT TRACKING` applies to the batch.
+    pub(crate) tracks_reads: bool,
+
+    // Scripts; see `script.rs`.
+    /// `None` while a script runs on it.
+    pub(crate) engine: Option<&'a mut Engine>,
+    pub(crate) observer: Option<&'a dyn ScriptObserver>,
+    /// See [`Batch::trial_steps`]. `None` within a transaction.
+    pub(crate) trial_steps: Option<u64>,
+    /// No further call of the batch runs; see [`Batch::may_postpone`].
+    pub(crate) is_postponed: bool,
     /// `Some` outside the log, where nothing may change.
-    pub(crate) unlogged: Option<super::Unlogged>,
+    pub(crate) unlogged: Option<Unlogged>,
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(
-        store: &'a mut Store,
-        engine: &'a mut Engine,
-        context: &super::Context,
-        index: u64,
-    ) -> Self {
-        let random = Random(Random(store.seed() ^ index).next_u64() ^ store.revision());
+    /// Creates a writer without a client and without limits on memory. Its random numbers depend on
+    /// the store and on `seed`, which in the log is the entry's index.
+    pub fn new(store: &'a mut Store, engine: &'a mut Engine, context: &Context, seed: u64) -> Self {
+        let random = Random(Random(store.seed() ^ seed).next_u64() ^ store.revision());
         Self {
             store,
-            engine: Some(engine),
             now_ms: context.now_ms,
             value_bytes_max: context.value_bytes_max,
             protocol: Protocol::Resp2,
             random,
-            is_full: false,
-            budget: None,
-            script_steps: 0,
-            is_postponed: false,
             blocking: Blocking::Never,
             receipt: None,
-            observer: None,
-            unlogged: None,
-            caller: None,
+            is_full: false,
+            budget: None,
+            client: None,
             tracks_reads: false,
+            engine: Some(engine),
+            observer: None,
+            trial_steps: None,
+            is_postponed: false,
+            unlogged: None,
         }
     }
 
+    /// Selects the database of `batch`, and adopts its settings. `user` is that of its caller.
+    #[inline]
+    pub(crate) fn begin_batch(
+        &mut self,
+        batch: &'a Batch,
+        user: Option<&'a User>,
+        observer: Option<&'a dyn ScriptObserver>,
+    ) {
+        batch.assert_invariants();
+        debug_assert_eq!(batch.caller.is_some(), user.is_some());
+        let caller = batch.caller.as_deref();
+        self.store.select(batch.database.into());
+        self.protocol = batch.protocol;
+        self.client = caller.zip(user).map(|(caller, user)| Client { caller, user });
+        self.tracks_reads = caller.is_some_and(|caller| caller.tracks_reads);
+        self.observer = observer;
+        self.trial_steps = batch.trial_steps;
+    }
+
+    /// Returns a reader of the selected database. It does not advance the writer's random numbers.
     pub(crate) fn read(&self) -> Reader<'_> {
         let Self { now_ms, protocol, mut random, .. } = *self;
-        let random = Random(random.next_u64());
+        let random = random.split();
         Reader { store: self.store, database: self.store.selected(), now_ms, protocol, random }
     }
 
-    /// Returns why a batch cannot continue outside the log.
-    pub fn refusal(&self) -> Option<&Frame> {
-        self.unlogged.as_ref()?.refusal.as_ref()
-    }
-
     /// Records reads for `CLIENT TRACKING`.
-    pub fn note_reads<'k>(&mut self, keys: impl Iterator<Item = &'k Bytes>) {
+    pub(crate) fn track_reads<'k>(&mut self, keys: impl Iterator<Item = &'k Bytes>) {
         let changes_before = self.store.changes.len();
-        self.store
-            .tracked_reads
-            .extend(keys.map(|key| crate::store::TrackedRead { changes_before, key: key.clone() }));
-    }
-
-    /// Returns the error for growth if the caller's user has over `factor` times its memory limit.
-    pub fn quota_refusal(&self, factor: u64) -> Option<Frame> {
-        let (_, user) = self.caller?;
-        let (bytes, limit) =
-            (self.store.user_bytes(&user.name), user.limit(Limit::Memory).unwrap_or(0));
-        let name = text(&user.name);
-        (bytes > limit.saturating_mul(factor))
-            .then(|| error!("OOM user '{name}' has {bytes} bytes, beyond its limit memory={limit}"))
-    }
-
-    /// Reports a refusal of [`Writer::quota_refusal`], and returns it.
-    pub fn refused_for_quota(&self, error: Frame) -> Frame {
-        self.observer
-            .zip(self.caller)
-            .inspect(|(observer, caller)| observer.denied(caller.0, None));
-        error
+        let reads = keys.map(|key| TrackedRead { changes_before, key: key.clone() });
+        self.store.tracked_reads.extend(reads);
     }
 
     /// See [`Store::edit`].
@@ -226,54 +212,25 @@ impl<'a> Writer<'a> {
     }
 
     /// Sets a string and keeps its expiry.
-    pub fn overwrite(&mut self, key: &[u8], event: &'static str, value: &[u8]) {
+    pub(crate) fn overwrite(&mut self, key: &[u8], event: &'static str, value: &[u8]) {
         let expiry_ms = self.read().record(key).and_then(Record::expires_at_ms);
         self.store.set_string(key, value, expiry_ms, Event::string(event));
     }
 
-    /// Returns whether the key existed.
-    pub fn delete(&mut self, key: &[u8]) -> bool {
+    /// Deletes a key, and returns whether it existed.
+    pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
         self.store.delete(key, self.now_ms, Event::DEL)
     }
 
     /// Refuses a string that would become too long.
-    pub fn check_length(&self, bytes: usize) -> Result<(), Frame> {
-        match bytes as u64 {
-            bytes if bytes <= self.value_bytes_max => Ok(()),
-            bytes if bytes > 512 << 20 && self.store.has_types() => {
-                Err(Frame::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)"))
-            }
-            bytes => Err(super::value_too_long(bytes, self.value_bytes_max)),
+    pub(crate) fn check_length(&self, bytes: usize) -> Parsed<()> {
+        let bytes = bytes as u64;
+        if bytes <= self.value_bytes_max {
+            Ok(())
+        } else if bytes > REDIS_STRING_BYTES_MAX && self.store.has_types() {
+            Err(Frame::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)"))
+        } else {
+            Err(value_too_long(bytes, self.value_bytes_max))
         }
     }
-
-    /// Whether a blocking command tries this key: a woken one tries only the key that changed.
-    pub fn tries(&self, key: &[u8]) -> bool {
-        !matches!(&self.blocking, Blocking::Woken(changed) if changed != key)
-    }
-
-    /// Makes the client wait for one of `keys`, if it has a timeout and may wait.
-    pub(crate) fn wait(
-        &mut self,
-        args: &[Bytes],
-        keys: &[Bytes],
-        value_type: Type,
-        timeout_ms: Option<u64>,
-    ) {
-        if let Some(timeout_ms) = timeout_ms.filter(|_| !matches!(self.blocking, Blocking::Never)) {
-            // A slice would keep a whole message between nodes in memory.
-            let copy =
-                |all: &[Bytes]| all.iter().map(|bytes| Bytes::copy_from_slice(bytes)).collect();
-            let wait = Wait { keys: copy(keys), value_type, timeout_ms, args: copy(args) };
-            self.blocking = Blocking::Waits(wait);
-        }
-    }
-}
-
-/// Sees the commands that scripts run. It must not influence the state.
-pub trait ScriptObserver: Sync {
-    fn ran(&self, store: &Store, call: &super::Call, reply: &Frame);
-    /// `None` is the limit on memory, which also refuses commands outside scripts.
-    fn denied(&self, caller: &Caller, denial: Option<&Denial>);
-    fn refused(&self, spec: Option<&super::Spec>, error: &Frame);
 }

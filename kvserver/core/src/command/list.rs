@@ -4,8 +4,8 @@ use core::cell::Cell;
 
 use squall_raft_core::planted::{PlantedBug, planted};
 
+use super::Blocking;
 use super::collection::{self, Queue, edit};
-use super::context::Blocking;
 use super::prelude::*;
 use super::put_back::Place;
 use crate::store::types::Direction;

@@ -1,9 +1,20 @@
 //! The commands: their table, parsing and execution.
 //!
-//! The node that receives a request looks it up in `table.rs` and parses it (`call.rs`). Commands
-//! about the connection run in the server's front end. Those of the store have one file for each type, in
-//! the shape that `prelude.rs` describes. They are deterministic: the store and the log entry
-//! decide the reply and the new state. Error texts are those of Redis 7.0.
+//! The node that receives a request looks it up in `table.rs`, and parses it into a [`Call`].
+//! Commands about the connection run in the server's front end ([`Local`]). The others travel to
+//! the store in a [`Batch`]. They have one file for each type, in the shape that `prelude.rs`
+//! describes. They are deterministic: the store and the log entry decide the reply and the new
+//! state. Error texts are those of Redis 7.0.
+//!
+//! | files | job |
+//! |---|---|
+//! | `table.rs`, `spec.rs`, `lookup.rs` | The rows; their type; finding one. |
+//! | `flags.rs`, `group.rs`, `key_spec.rs`, `local.rs` | The columns of a row. |
+//! | `call.rs`, `batch/` | A parsed request; the requests of one entry or read. |
+//! | `context.rs`, `random.rs`, `blocking.rs` | What a command runs on. |
+//! | `transaction.rs`, `script*.rs`, `unlogged.rs` | Commands that run other commands. |
+//! | `receipt.rs`, `put_back.rs` | Undoes a blocking command whose client has left. |
+//! | `acl/`, `budget.rs`, `shortage.rs`, `refusal.rs`, `panics.rs` | Limits and failures. |
 //!
 //! A command that can take long lets consensus continue. The iterators of collections and
 //! `paced` yield; other long work runs in `offload_if`.
@@ -11,6 +22,7 @@
 pub mod acl;
 mod batch;
 mod bitmap;
+mod blocking;
 pub mod budget;
 mod call;
 mod collection;
@@ -18,23 +30,29 @@ mod context;
 mod dump;
 mod eviction;
 mod expiry;
+mod flags;
 mod geo;
 mod geohash;
+mod group;
 mod hash;
 mod hyperloglog;
 mod key;
+mod key_spec;
 mod list;
 mod local;
 mod long_double;
+mod lookup;
 pub mod migrate;
 mod object;
 mod panics;
 pub mod prelude;
 mod put_back;
+mod random;
 mod range;
+mod receipt;
 mod refusal;
-mod released;
 mod script;
+mod script_host;
 mod server;
 mod set;
 mod shortage;
@@ -52,99 +70,34 @@ mod unlogged;
 mod users;
 mod version;
 
-pub use batch::{Batch, Caller, Owner, PENDING, Waiting};
+pub use batch::{Batch, Caller, Owner, Waiting};
+pub(crate) use blocking::{Blocking, Wait};
 pub use call::Call;
 pub use collection::REPEATED_BYTES_MAX;
-pub(crate) use context::Blocking;
-pub use context::{Random, ScriptObserver, Wait};
+pub use context::Context;
+pub use flags::{Flags, flag};
+pub use group::Group;
+pub use key_spec::{KeySpec, Search};
 pub use local::{Local, Topic};
+pub use lookup::NUMBERS;
 pub use object::example;
-use prelude::{Bytes, Frame, Protocol, Reader, Writer, error};
-pub(crate) use put_back::attach_receipt;
-pub use put_back::detach_receipt;
+pub use random::Random;
 pub use range::Range;
+pub(crate) use receipt::attach_receipt;
+pub use receipt::detach_receipt;
 pub use refusal::{Refusal, refusal_reply};
-pub use released::{ConnectionCommand, Kind, Read, Write};
+pub use script::is_step_limit_error;
+use script_host::ScriptCost;
+pub use script_host::ScriptObserver;
 pub use shortage::Shortage;
-pub use spec::{KeySpec, NUMBERS, Search, Spec, flag};
+pub use spec::{Action, Spec};
 pub use squall_api::cost::{LONG_COST, is_large_message, size_cost};
-use squall_api::limits::Limits;
-use squall_resp::Reply;
+pub use table::Internal;
 pub use transaction::{Guard, guarded, transaction};
+pub use unlogged::NeedsLog;
 pub(crate) use unlogged::Unlogged;
-pub use unlogged::{LOADS, WRITES};
-
-use crate::store::Store;
-
-/// The inputs of a command that the leader stamps into the log entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Context {
-    /// The time, in milliseconds since the Unix epoch.
-    pub now_ms: u64,
-    /// The length that a string may grow to.
-    pub value_bytes_max: u64,
-}
 
 /// Returns all commands, sorted by name.
 pub fn table() -> &'static [Spec] {
     table::COMMANDS
-}
-
-/// Looks up the command of a request, ignoring case.
-///
-/// # Errors
-/// The reply for an unknown command or a wrong number of arguments.
-pub fn find(arguments: &[Bytes]) -> Result<&'static Spec, Reply> {
-    let spec = Spec::of(arguments)?.check_arity(arguments.len())?;
-    let parent = Spec::named(&arguments[0]).filter(|parent| parent.kind() == spec.kind());
-    Ok(parent.unwrap_or(spec))
-}
-
-/// Looks up a command, and runs all checks that need no store. Call it before proposing.
-///
-/// # Errors
-/// The error reply for the client.
-pub fn validate(arguments: &[Bytes], limits: &Limits) -> Result<&'static Spec, Reply> {
-    let call = Call::find(arguments.to_vec())?;
-    call.check_limits(limits)?;
-    call.check()?;
-    find(arguments)
-}
-
-/// Whether a command may make the store larger. Only such commands are refused when it is full.
-pub fn may_grow(arguments: &[Bytes]) -> bool {
-    Batch::from(vec![arguments.to_vec()]).has(flag::DENYOOM)
-}
-
-/// Executes a command of the store. Any other command gets an error reply.
-pub fn execute(store: &mut Store, context: &Context, arguments: &[Bytes]) -> Reply {
-    let mut engine = squall_script::Engine::default();
-    let mut db = Writer::new(store, &mut engine, context, 0);
-    let reply = of_the_store(arguments).map_or_else(Reply::from, |call| call.run(&mut db).into());
-    store.messages.clear();
-    reply
-}
-
-/// Executes a command that only reads. Any other command gets an error reply.
-pub fn query(store: &Store, context: &Context, arguments: &[Bytes]) -> Reply {
-    let (now_ms, protocol) = (context.now_ms, Protocol::Resp2);
-    let db = Reader { store, database: store.selected(), now_ms, protocol, random: Random(now_ms) };
-    of_the_store(arguments).map_or_else(Reply::from, |call| call.query(db).into())
-}
-
-fn of_the_store(arguments: &[Bytes]) -> Result<Call, Frame> {
-    match Call::find(arguments.to_vec())? {
-        call if call.spec.action.local.is_some() => {
-            Err(error!("ERR '{}' is not a command of the store", call.spec.word))
-        }
-        call => Ok(call),
-    }
-}
-
-fn key_too_long(bytes: u64, limits: &Limits) -> Frame {
-    error!("ERR key is {bytes} bytes, the limit is {} (key_bytes_max)", limits.key_bytes_max)
-}
-
-fn value_too_long(bytes: u64, value_bytes_max: u64) -> Frame {
-    error!("ERR value is {bytes} bytes, the limit is {value_bytes_max} (value_bytes_max)")
 }

@@ -1,10 +1,10 @@
-//! Requests that the parser skips for their size, and their replies.
+//! The errors for requests and arguments that are too long.
 
 use squall_api::limits::Limits;
 use squall_resp::Reply;
 
+use super::Spec;
 use super::prelude::*;
-use super::{Spec, key_too_long, value_too_long};
 
 /// Why a request was skipped.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,15 +19,27 @@ pub struct Refusal {
 
 /// Returns the reply to a request that the parser skipped for its size.
 pub fn refusal_reply(refusal: &Refusal, limits: &Limits) -> Reply {
-    let (bytes, limit) = (refusal.bytes, limits.request_bytes_max);
-    let (first, last, step) = Spec::named(&refusal.name).map(Spec::key_range).unwrap_or_default();
-    let is_key =
-        |at: i64| step > 0 && at >= first && (last < 0 || at <= last) && (at - first) % step == 0;
+    let bytes = refusal.bytes;
     Reply::from(match refusal.argument {
-        None => error!(
-            "ERR request is at least {bytes} bytes, the limit is {limit} (request_bytes_max)"
-        ),
-        Some(at) if is_key(at as i64) => key_too_long(bytes, limits),
+        Some(at) if is_key(&refusal.name, at as i64) => key_too_long(bytes, limits),
         Some(_) => value_too_long(bytes, limits.value_bytes_max),
+        None => error!(
+            "ERR request is at least {bytes} bytes, the limit is {} (request_bytes_max)",
+            limits.request_bytes_max
+        ),
     })
+}
+
+/// Whether argument `at` of a command is a key, as far as that is known without the arguments.
+fn is_key(command: &[u8], at: i64) -> bool {
+    let (first, last, step) = Spec::named(command).map(Spec::key_range).unwrap_or_default();
+    step > 0 && at >= first && (last < 0 || at <= last) && (at - first) % step == 0
+}
+
+pub(super) fn key_too_long(bytes: u64, limits: &Limits) -> Frame {
+    error!("ERR key is {bytes} bytes, the limit is {} (key_bytes_max)", limits.key_bytes_max)
+}
+
+pub(super) fn value_too_long(bytes: u64, value_bytes_max: u64) -> Frame {
+    error!("ERR value is {bytes} bytes, the limit is {value_bytes_max} (value_bytes_max)")
 }

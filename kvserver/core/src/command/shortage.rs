@@ -1,11 +1,19 @@
 //! Which calls of a batch fail when memory or disks are full, and which still run.
 //!
-//! The leader admits an entry as a whole. After a refusal, the connection (`resp/refusals.rs`) or
-//! the leader (`node/refusals.rs`) proposes the batch again without the calls that fail.
+//! The leader admits an entry as a whole. After a refusal, the connection proposes the batch again
+//! without the calls that fail. For other callers the leader does that, with a *placeholder* in the
+//! position of each such call.
 
-use super::{Call, flag};
+use super::prelude::*;
+use super::{Call, Flags, flag};
+
+/// A command of connections, which no client can put into the log. Replicas of every release
+/// execute it alike: it changes nothing, and has this reply.
+const PLACEHOLDER: &str = "asking";
+const PLACEHOLDER_REPLY: Frame = Frame::error("ERR 'asking' is not a command of the store");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Shortage {
     Memory,
     Disk,
@@ -13,25 +21,36 @@ pub enum Shortage {
 
 impl Shortage {
     /// Returns the flags of the commands that fail. A script checks the memory limit by itself.
-    pub const fn refused_flags(self) -> u32 {
+    pub const fn refused_flags(self) -> Flags {
         match self {
             Shortage::Memory => flag::DENYOOM,
-            Shortage::Disk => flag::DENYOOM | flag::LUA,
+            Shortage::Disk => flag::DENYOOM.union(flag::LUA),
         }
     }
 
     /// Whether `call` fails. A transaction fails as a whole.
     pub fn refuses(self, call: &Call) -> bool {
-        call.all().any(|call| call.spec.has(self.refused_flags()))
+        call.has(self.refused_flags())
     }
 
     /// Whether it explains the refusal of `calls`, and leaves some of them to run.
     pub fn divides(self, calls: &[Call]) -> bool {
-        (1..calls.len()).contains(&calls.iter().filter(|call| self.refuses(call)).count())
+        let is_refused = |call| self.refuses(call);
+        calls.iter().any(is_refused) && !calls.iter().all(is_refused)
     }
 
     /// Whether `call` runs and may end the shortage at once. Disks need a snapshot first.
     pub fn may_end_with(self, call: &Call) -> bool {
         self == Shortage::Memory && !call.is_query() && !self.refuses(call)
+    }
+
+    /// Returns the call that takes the position of a refused one in an entry.
+    pub fn placeholder() -> Call {
+        Call::of(PLACEHOLDER, &[])
+    }
+
+    /// Whether a placeholder has produced `reply`, perhaps in an earlier attempt of the request.
+    pub fn is_placeholder_reply(reply: &Frame) -> bool {
+        *reply == PLACEHOLDER_REPLY
     }
 }

@@ -2,9 +2,9 @@
 
 use core::ops::RangeInclusive;
 
+use super::Blocking;
 use super::budget::reply_bytes;
 use super::collection::TOO_LARGE;
-use super::context::Blocking;
 use super::list::or_all;
 use super::prelude::*;
 use crate::store::types::Direction;

@@ -2,8 +2,8 @@
 
 use squall_raft_core::planted::{PlantedBug, planted};
 
+use super::Blocking;
 use super::collection::TOO_LARGE;
-use super::context::Blocking;
 use super::list::or_all;
 use super::prelude::*;
 use super::put_back;

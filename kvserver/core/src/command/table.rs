@@ -1,14 +1,38 @@
-//! The command table. Routing, limits, `COMMAND`, `HELP` and `docs/commands.md` derive from it.
+//! The command table. Routing, limits, ACL categories, `COMMAND`, `HELP` and `docs/commands.md`
+//! derive from it. CONTRIBUTING.md lists the steps to add a command. This is a row:
 //!
 //! ```text
-//! number @level "name" arity "group" [flags] [keys] actions => "syntax" "summary" { children };
+//! 43 @1 "strlen" 2 "string" [READONLY FAST] [one(1, PEEK)] read(string::strlen)
+//!     => "key" "Counts the bytes of a string.";
 //! ```
 //!
-//! The log stores the number, from the command's [feature level](squall_api::features) on. Neither ever
-//! changes; CONTRIBUTING.md says how to add a command.
+//! | column | meaning |
+//! |---|---|
+//! | `43` | The number in the log. A new command takes the highest one in this file plus 1. |
+//! | `@1` | The [feature level](squall_api::features) that added it. |
+//! | `"strlen"` | The name, in lower case. Rows are sorted by it. |
+//! | `2` | The number of arguments, with the name. `-2` means at least 2. |
+//! | `"string"` | The group; see `group.rs`. |
+//! | `[READONLY FAST]` | The flags; see `flags.rs`. |
+//! | `[one(1, PEEK)]` | Where the keys are, and the access to them; see the functions below. |
+//! | `read(..)` | One or more actions; see the next table. |
+//! | `"key"` | The syntax: `[optional]`, `<group>`, `...` to repeat, a bar between alternatives. |
+//! | `"Counts .."` | The summary, as one sentence. |
 //!
-//! `read` and `write` name a function of this folder and its constant arguments. `local` names a
-//! variant of [`Local`], which the front end executes. Rows are sorted by name.
+//! A released number or level never changes. A command that uses keys has `READONLY` or `WRITE`,
+//! and also `DENYOOM` if it may add data. Subcommands are rows named `"parent|child"`, in braces
+//! after their parent's summary.
+//!
+//! | action | meaning |
+//! |---|---|
+//! | `read(f, c)` | `f(args, c)` returns a `Query`, which runs outside the log if it can. |
+//! | `write(f, c)` | `f(args, c)` returns an `Update`, which runs in the log. |
+//! | `local(Name)` | The connection runs [`Local`]`::Name`; scripts use `read` or `write`. |
+//! | `acl(Kind)` | It needs more than access to its keys; see `Needs` in `acl/needs.rs`. |
+//! | `cost(Kind)` | Scripts are charged by [`ScriptCost`]`::Kind` for work that nothing counts. |
+//!
+//! `f` is in the file for its type, in the shape that `prelude.rs` describes. The optional
+//! constants `c` let several rows share one function.
 
 use super::expiry::{EX, EXAT, PX, PXAT};
 use super::geo::Form;
@@ -16,7 +40,8 @@ use super::local::Local;
 use super::local::Topic::{Channel, Pattern, Shard};
 use super::set::Operation::{Diff, Inter, Union};
 use super::sorted_set::By::{Lex, Rank, Score};
-use super::spec::{Action, KeySpec, Search, Spec, first_word, flag};
+use super::spec::{Action, first_word};
+use super::{Flags, Group, KeySpec, ScriptCost, Search, Spec, flag};
 use super::{
     bitmap, collection, dump, eviction, expiry, geo, hash, hyperloglog, key, list, object,
     put_back, range, script, server, set, sort, sorted_set, stream, stream_group, string,
@@ -35,26 +60,32 @@ const POP: &str = "RW access delete";
 const SWAP: &str = "RW access update";
 const PUT: &str = "OW update";
 
+/// The key at argument `start`. The name is argument 0.
 const fn one(start: usize, access: &'static str) -> KeySpec {
     many(start, start as i64, 1, access)
 }
 
+/// Every `step`th argument from `start` to `last`, which is -1 for the last argument.
 const fn many(start: usize, last: i64, step: usize, access: &'static str) -> KeySpec {
     KeySpec { start, search: Search::Range { last, step }, access }
 }
 
+/// The number of keys at `start`, and then the keys.
 const fn counted(start: usize, access: &'static str) -> KeySpec {
     KeySpec { start, search: Search::Counted, access }
 }
 
+/// The key after `keyword`, which is at `start` or later.
 const fn after(start: usize, keyword: &'static str, access: &'static str) -> KeySpec {
     KeySpec { start, search: Search::After(keyword), access }
 }
 
+/// The keys between `STREAMS` and the ids.
 const fn streams(start: usize, access: &'static str) -> KeySpec {
     KeySpec { start, search: Search::Streams, access }
 }
 
+/// Builds the [`Action`] of a row. `local` must be last.
 macro_rules! action {
     () => { Action::NONE };
     (acl($needs:ident) $($rest:tt)*) => {
@@ -62,6 +93,9 @@ macro_rules! action {
     };
     (read $call:tt $($rest:tt)*) => { action!(query $call $($rest)*) };
     (write $call:tt $($rest:tt)*) => { action!(update $call $($rest)*) };
+    (cost($($variant:tt)*) $($rest:tt)*) => {
+        Action { script_cost: ScriptCost::$($variant)*, ..action!($($rest)*) }
+    };
     (local($($variant:tt)*)) => {
         Action { local: Some(Local::$($variant)*), ..Action::NONE }
     };
@@ -74,8 +108,9 @@ macro_rules! action {
     };
 }
 
+/// Builds rows. `$inherited` are the flags that they get from their parent.
 macro_rules! table {
-    ($(
+    (inherit $inherited:expr; $(
         $number:literal @$level:literal $name:literal $arity:literal $group:literal
         [$($flag:ident)*] $keys:tt
         $($kind:ident $call:tt)* => $syntax:literal $summary:literal $({ $($subcommands:tt)* })?;
@@ -86,44 +121,48 @@ macro_rules! table {
             name: $name,
             word: first_word($name),
             arity: $arity,
-            group: $group,
-            flags: 0 $(| flag::$flag)*,
+            group: Group::named($group),
+            flags: $inherited $(.union(flag::$flag))*,
             keys: &$keys,
             action: action!($($kind $call)*),
             syntax: $syntax,
             summary: $summary,
-            subcommands: table! { $($($subcommands)*)? },
+            subcommands: table! {
+                inherit Flags::NONE $(.union(flag::$flag))*.inherited(); $($($subcommands)*)?
+            },
         }),*]
     };
+    ($($rows:tt)*) => { table! { inherit Flags::NONE; $($rows)* } };
 }
 
 pub(super) static COMMANDS: &[Spec] = table! {
     64 @4 "acl" -2 "server" [] [] => "" "Manages users." {
         65 @4 "acl|cat" -2 "server" [NOSCRIPT] [] local(AclCat)
             => "[categoryname]" "Lists the categories, or the commands of one.";
-        376 @5 "acl|deluser" -3 "server" [ADMIN NOSCRIPT] [] write(users::delete)
+        376 @5 "acl|deluser" -3 "server" [ADMIN NOSCRIPT REVEALS] [] write(users::delete)
             local(AclDeluser)
             => "username ..." "Deletes users and ends their connections.";
-        377 @5 "acl|dryrun" -4 "server" [ADMIN NOSCRIPT] [] local(AclDryrun)
+        377 @5 "acl|dryrun" -4 "server" [ADMIN NOSCRIPT REVEALS] [] local(AclDryrun)
             => "username command [arg ...]" "Tests whether a user may run a command.";
         378 @5 "acl|genpass" -2 "server" [NOSCRIPT] [] local(AclGenpass)
             => "[bits]" "Generates a password.";
-        379 @5 "acl|getuser" 3 "server" [ADMIN NOSCRIPT] [] local(AclGetuser)
+        379 @5 "acl|getuser" 3 "server" [ADMIN NOSCRIPT REVEALS] [] local(AclGetuser)
             => "username" "Describes a user.";
         66 @4 "acl|help" 2 "server" [] [] local(Help) => "" "Lists the subcommands.";
-        380 @5 "acl|list" 2 "server" [ADMIN NOSCRIPT] [] local(AclList)
+        380 @5 "acl|list" 2 "server" [ADMIN NOSCRIPT REVEALS] [] local(AclList)
             => "" "Lists the users with their rules.";
-        381 @5 "acl|load" 2 "server" [ADMIN NOSCRIPT] [] local(AclNoFile)
+        381 @5 "acl|load" 2 "server" [ADMIN NOSCRIPT REVEALS] [] local(AclNoFile)
             => "" "Fails: the cluster stores its users.";
-        382 @5 "acl|log" -2 "server" [ADMIN NOSCRIPT] [] local(AclLog)
+        382 @5 "acl|log" -2 "server" [ADMIN NOSCRIPT CATCH_UP REVEALS] [] local(AclLog)
             => "[count|RESET]" "Lists this node's latest denials.";
-        383 @5 "acl|save" 2 "server" [ADMIN NOSCRIPT] [] local(AclNoFile)
+        383 @5 "acl|save" 2 "server" [ADMIN NOSCRIPT REVEALS] [] local(AclNoFile)
             => "" "Fails: the cluster stores its users.";
-        384 @5 "acl|setuser" -3 "server" [ADMIN NOSCRIPT] [] write(users::set) local(AclSetuser)
-            => "username [rule ...]" "Creates or changes a user on all nodes.";
-        385 @5 "acl|usage" 3 "server" [ADMIN NOSCRIPT] [] read(users::memory) local(AclUsage)
+        384 @5 "acl|setuser" -3 "server" [ADMIN NOSCRIPT REVEALS] [] write(users::set)
+            local(AclSetuser) => "username [rule ...]" "Creates or changes a user on all nodes.";
+        385 @5 "acl|usage" 3 "server" [ADMIN NOSCRIPT CATCH_UP REVEALS] [] read(users::memory)
+            local(AclUsage)
             => "username" "Shows a user's memory, and its connections and refusals on this node.";
-        386 @5 "acl|users" 2 "server" [ADMIN NOSCRIPT] [] local(AclUsers)
+        386 @5 "acl|users" 2 "server" [ADMIN NOSCRIPT REVEALS] [] local(AclUsers)
             => "" "Lists the users.";
         67 @4 "acl|whoami" 2 "server" [NOSCRIPT] [] local(AclWhoami)
             => "" "Names the user of the connection.";
@@ -134,10 +173,10 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "" "Fails as on a Redis without cluster mode.";
     69 @4 "auth" -2 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY] [] local(Auth)
         => "[username] password" "Authenticates.";
-    70 @4 "bgrewriteaof" 1 "server" [ADMIN NOSCRIPT] []
+    70 @4 "bgrewriteaof" 1 "server" [ADMIN NOSCRIPT CATCH_UP] []
         local(Bgrewriteaof)
         => "" "Starts a snapshot on this node.";
-    71 @4 "bgsave" -1 "server" [ADMIN NOSCRIPT] [] local(Bgsave)
+    71 @4 "bgsave" -1 "server" [ADMIN NOSCRIPT CATCH_UP] [] local(Bgsave)
         => "[SCHEDULE]" "Starts a snapshot on this node.";
     72 @4 "bitcount" -2 "bitmap" [READONLY LINEAR] [one(1, GET)] read(bitmap::bitcount)
         => "key [start end [BYTE|BIT]]" "Counts the bits that are 1.";
@@ -180,13 +219,14 @@ pub(super) static COMMANDS: &[Spec] = table! {
     3 @1 "cas" -4 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(version::cas)
         => "key old new [EX seconds|PX ms|EXAT time|PXAT time-ms|KEEPTTL]"
         "Sets a string if it has this value.";
-    85 @4 "changes" -2 "generic" [READONLY NO_MULTI] []
+    85 @4 "changes" -2 "generic" [READONLY NO_MULTI CATCH_UP] []
         acl(ChangeFilter) local(Changes)
         => "revision [KEY key|PREFIX prefix] [COUNT count] [BLOCK ms]"
         "Reads or awaits the changes after a revision.";
     4 @1 "check" 2 "server" [ADMIN NOSCRIPT] [] write(server::check)
         => "number" "Makes every node sum up its state.";
-    86 @4 "client" -2 "connection" [] [] => "" "Manages the connections of this node." {
+    86 @4 "client" -2 "connection" [KEEPS_CACHING] []
+        => "" "Manages the connections of this node." {
         387 @5 "client|caching" 3 "connection" [NOSCRIPT] [] local(ClientCaching)
             => "<YES|NO>" "Chooses whether the next command's reads are tracked.";
         87 @4 "client|getname" 2 "connection" [NOSCRIPT] [] local(ClientGetname)
@@ -202,7 +242,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         91 @4 "client|kill" -3 "connection" [ADMIN NOSCRIPT] [] local(ClientKill)
             => "[address] [ID id] [TYPE type] [USER name] [ADDR address] [LADDR address] [SKIPME \
                 yes-no]" "Ends connections.";
-        92 @4 "client|list" -2 "connection" [ADMIN NOSCRIPT] [] local(ClientList)
+        92 @4 "client|list" -2 "connection" [ADMIN NOSCRIPT CATCH_UP] [] local(ClientList)
             => "[TYPE <NORMAL|MASTER|REPLICA|PUBSUB>] [ID client-id ...]" "Describes connections.";
         93 @4 "client|no-evict" 3 "connection" [ADMIN NOSCRIPT] [] local(ClientNoEvict)
             => "<ON|OFF>" "Has no effect: memory pressure ends no connection.";
@@ -217,12 +257,12 @@ pub(super) static COMMANDS: &[Spec] = table! {
             "Names the client library, or the trace of the next request.";
         98 @4 "client|setname" 3 "connection" [NOSCRIPT] [] local(ClientSetname)
             => "connection-name" "Names the connection.";
-        389 @5 "client|tracking" -3 "connection" [NOSCRIPT] [] local(ClientTracking)
+        389 @5 "client|tracking" -3 "connection" [NOSCRIPT CATCH_UP] [] local(ClientTracking)
             => "<ON|OFF> [REDIRECT client-id] [PREFIX prefix ...] [BCAST|OPTIN|OPTOUT] [NOLOOP]"
             "Requests invalidations for a cache in the client.";
         390 @5 "client|trackinginfo" 2 "connection" [NOSCRIPT] [] local(ClientTrackinginfo)
             => "" "Describes the connection's tracking.";
-        99 @4 "client|unblock" -3 "connection" [ADMIN NOSCRIPT] [] local(ClientUnblock)
+        99 @4 "client|unblock" -3 "connection" [ADMIN NOSCRIPT CATCH_UP] [] local(ClientUnblock)
             => "client-id [TIMEOUT|ERROR]" "Ends the wait of a blocked connection.";
         100 @4 "client|unpause" 2 "connection" [ADMIN NOSCRIPT] [] local(ClientUnpause)
             => "" "Ends a pause.";
@@ -262,7 +302,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         118 @4 "config|get" -3 "server" [ADMIN NOSCRIPT] [] local(ConfigGet)
             => "parameter ..." "Reads the settings that match.";
         119 @4 "config|help" 2 "server" [] [] local(Help) => "" "Lists the subcommands.";
-        120 @4 "config|resetstat" 2 "server" [ADMIN NOSCRIPT] [] local(ConfigResetstat)
+        120 @4 "config|resetstat" 2 "server" [ADMIN NOSCRIPT CATCH_UP] [] local(ConfigResetstat)
             => "" "Resets the counters of INFO.";
         121 @4 "config|rewrite" 2 "server" [ADMIN NOSCRIPT] [] local(ConfigRewrite)
             => "" "Fails: a node never writes its configuration file.";
@@ -307,8 +347,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
             => "flag" "Has no effect.";
         137 @4 "debug|set-disable-deny-scripts" 3 "server" [ADMIN LOOPBACK] [] read(object::ignore)
             => "flag" "Has no effect.";
-        138 @4 "debug|sleep" 3 "server" [ADMIN LOOPBACK] [] read(object::sleep) local(DebugSleep)
-            => "seconds" "Delays this connection.";
+        138 @4 "debug|sleep" 3 "server" [ADMIN LOOPBACK] [] read(object::sleep) cost(Fixed(1 << 18))
+            local(DebugSleep) => "seconds" "Delays this connection.";
     };
     6 @1 "decr" 2 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::increment, -1)
         => "key" "Subtracts 1 from an integer.";
@@ -320,14 +360,15 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key old" "Deletes a string if it has this value.";
     139 @4 "discard" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY IMMEDIATE] [] local(Discard)
         => "" "Drops the queued commands.";
-    420 @5 "dump" 2 "generic" [READONLY LINEAR] [one(1, GET)] read(dump::dump)
+    420 @5 "dump" 2 "generic" [READONLY LINEAR] [one(1, GET)] read(dump::dump) cost(Sum)
         => "key" "Serializes a value in the RDB format.";
     140 @4 "echo" 2 "connection" [FAST] [] read(server::ping) local(Echo)
         => "message" "Replies with its argument.";
-    141 @4 "eval" -3 "scripting" [NOSCRIPT LUA MAY_REPLICATE] [counted(2, SWAP)]
+    141 @4 "eval" -3 "scripting" [NOSCRIPT LUA MAY_REPLICATE SCRIPT_TEXT] [counted(2, SWAP)]
         write(script::execute)
         => "script numkeys [key ...] [arg ...]" "Runs a Lua script.";
-    142 @4 "eval_ro" -3 "scripting" [READONLY NOSCRIPT LUA] [counted(2, GET)] write(script::execute)
+    142 @4 "eval_ro" -3 "scripting" [READONLY NOSCRIPT LUA SCRIPT_TEXT] [counted(2, GET)]
+        write(script::execute)
         => "script numkeys [key ...] [arg ...]" "Runs a script that only reads.";
     143 @4 "evalsha" -3 "scripting" [NOSCRIPT LUA MAY_REPLICATE] [counted(2, SWAP)]
         write(script::execute) => "sha1 numkeys [key ...] [arg ...]" "Runs a loaded script.";
@@ -353,14 +394,14 @@ pub(super) static COMMANDS: &[Spec] = table! {
     17 @1 "exset" -3 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::exset)
         => "key value [NX|XX] [VER version] [WITHVERSION] [EX seconds|PX ms|EXAT time|PXAT \
             time-ms|KEEPTTL]" "Sets a string, with versions.";
-    146 @4 "fcall" -3 "scripting" [NOSCRIPT LUA MAY_REPLICATE] [counted(2, SWAP)]
+    146 @4 "fcall" -3 "scripting" [NOSCRIPT LUA MAY_REPLICATE CALLS_FUNCTION] [counted(2, SWAP)]
         write(script::execute) => "function numkeys [key ...] [arg ...]" "Runs a function.";
-    147 @4 "fcall_ro" -3 "scripting" [READONLY NOSCRIPT LUA] [counted(2, GET)]
+    147 @4 "fcall_ro" -3 "scripting" [READONLY NOSCRIPT LUA CALLS_FUNCTION] [counted(2, GET)]
         write(script::execute)
         => "function numkeys [key ...] [arg ...]" "Runs a function that only reads.";
-    18 @1 "flushall" -1 "server" [WRITE DANGEROUS] [] write(key::flush, true)
+    18 @1 "flushall" -1 "server" [WRITE DANGEROUS] [] write(key::flush, true) cost(Fixed(4096))
         => "[ASYNC|SYNC]" "Empties all databases.";
-    19 @1 "flushdb" -1 "server" [WRITE DANGEROUS] [] write(key::flush, false)
+    19 @1 "flushdb" -1 "server" [WRITE DANGEROUS] [] write(key::flush, false) cost(Fixed(4096))
         => "[ASYNC|SYNC]" "Empties the database.";
     148 @4 "function" -2 "scripting" [] [] => "" "Manages libraries of functions." {
         149 @4 "function|delete" 3 "scripting" [WRITE NOSCRIPT] [] write(script::execute)
@@ -483,7 +524,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     195 @4 "httl" -5 "hash" [READONLY FAST] [one(1, GET)] read(hash::httl, EX)
         => "key FIELDS count field ..." "Reads the seconds that fields have left.";
     196 @4 "hvals" 2 "hash" [READONLY] [one(1, GET)] read(hash::hvals) => "key" "Lists the values.";
-    423 @5 "import" -2 "server" [] [] => "" "Serves `kvctl import`, at the RPC port only." {
+    423 @5 "import" -2 "server" [IMPORT] [] => "" "Serves `kvctl import`, at the RPC port only." {
         424 @5 "import|extend" 4 "server" [WRITE DENYOOM ADMIN NOSCRIPT] [one(2, ADD)]
             write(dump::extend) local(RefuseImport)
             => "key serialized-value" "For `kvctl import`: adds a piece to a collection.";
@@ -501,13 +542,13 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key increment" "Adds to an integer.";
     197 @4 "incrbyfloat" 3 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::incrbyfloat)
         => "key increment" "Adds to a decimal number.";
-    198 @4 "info" -1 "server" [DANGEROUS] [] read(server::info) local(Info)
+    198 @4 "info" -1 "server" [DANGEROUS CATCH_UP] [] read(server::info) local(Info)
         => "[section ...]" "Describes the node.";
-    25 @1 "keys" 2 "generic" [READONLY ALL_KEYS DANGEROUS] [] read(key::keys)
-        => "pattern" "Lists the keys that match.";
+    25 @1 "keys" 2 "generic" [READONLY ALL_KEYS DANGEROUS KEY_PATTERN] [] read(key::keys)
+        cost(AllKeys) => "pattern" "Lists the keys that match.";
     199 @4 "lastsave" 1 "server" [FAST DANGEROUS] [] local(Lastsave)
         => "" "Gives the present time: every write is durable.";
-    200 @4 "latency" -2 "server" [] [] => "" "Describes slow requests on this node." {
+    200 @4 "latency" -2 "server" [CATCH_UP] [] => "" "Describes slow requests on this node." {
         201 @4 "latency|doctor" 2 "server" [ADMIN NOSCRIPT] [] local(LatencyDoctor)
             => "" "Sums up the spikes.";
         202 @4 "latency|graph" 3 "server" [ADMIN NOSCRIPT] [] local(LatencyGraph)
@@ -522,7 +563,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         207 @4 "latency|reset" -2 "server" [ADMIN NOSCRIPT] [] local(LatencyReset)
             => "[event ...]" "Forgets spikes.";
     };
-    208 @4 "lcs" -3 "string" [READONLY] [many(1, 2, 1, GET)] read(string::lcs)
+    208 @4 "lcs" -3 "string" [READONLY] [many(1, 2, 1, GET)] read(string::lcs) cost(Product(16))
         => "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]"
         "Finds the longest common subsequence of two strings.";
     209 @4 "lindex" 3 "list" [READONLY] [one(1, GET)] read(list::lindex)
@@ -554,7 +595,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key index element" "Replaces one element.";
     222 @4 "ltrim" 4 "list" [WRITE] [one(1, DEL)] write(list::ltrim)
         => "key start stop" "Keeps only a part of a list.";
-    223 @4 "memory" -2 "server" [] [] => "" "Describes the use of memory." {
+    223 @4 "memory" -2 "server" [CATCH_UP] [] => "" "Describes the use of memory." {
         224 @4 "memory|doctor" 2 "server" [] [] local(MemoryDoctor)
             => "" "Compares the data with resident memory.";
         225 @4 "memory|help" 2 "server" [] [] local(Help) => "" "Lists the subcommands.";
@@ -580,7 +621,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         232 @4 "module|list" 2 "server" [ADMIN NOSCRIPT] [] local(ModuleList)
             => "" "Lists nothing: a node loads no modules.";
     };
-    233 @4 "monitor" 1 "server" [ADMIN NOSCRIPT NO_MULTI] [] local(Monitor)
+    233 @4 "monitor" 1 "server" [ADMIN NOSCRIPT NO_MULTI CATCH_UP REVEALS] [] local(Monitor)
         => "" "Streams the commands of all nodes.";
     234 @4 "move" 3 "generic" [WRITE FAST] [one(1, SWAP)] write(key::move_to)
         => "key db" "Moves a key to another database.";
@@ -619,12 +660,13 @@ pub(super) static COMMANDS: &[Spec] = table! {
         write(hyperloglog::pfadd)
         => "key [element ...]" "Adds elements to a sketch.";
     243 @4 "pfcount" -2 "hyperloglog" [READONLY LINEAR MAY_REPLICATE] [many(1, -1, 1, "RW access")]
-        read(hyperloglog::pfcount) => "key ..." "Estimates the number of distinct elements.";
+        read(hyperloglog::pfcount) cost(Sum)
+        => "key ..." "Estimates the number of distinct elements.";
     244 @4 "pfdebug" 3 "hyperloglog" [WRITE DENYOOM ADMIN NOSCRIPT] [one(2, "RW access")]
         write(hyperloglog::pfdebug)
         => "<GETREG|ENCODING|TODENSE> key" "Inspects or converts a sketch.";
     245 @4 "pfmerge" -2 "hyperloglog" [WRITE DENYOOM LINEAR]
-        [one(1, "RW access insert"), many(2, -1, 1, GET)] write(hyperloglog::pfmerge)
+        [one(1, "RW access insert"), many(2, -1, 1, GET)] write(hyperloglog::pfmerge) cost(Sum)
         => "destkey sourcekey ..." "Stores the union of sketches.";
     246 @4 "pfselftest" 1 "hyperloglog" [ADMIN NOSCRIPT] [] read(hyperloglog::pfselftest)
         => "" "Checks the encodings and the estimator.";
@@ -636,7 +678,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         "Reads the keys with a prefix.";
     34 @1 "psetex" 4 "string" [WRITE DENYOOM] [one(1, PUT)] write(string::setex, PX)
         => "key ms value" "Sets a string that expires.";
-    248 @4 "psubscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] []
+    248 @4 "psubscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED REVEALS] []
         acl(ChannelPatterns) local(Subscribe(Pattern))
         => "pattern ..." "Subscribes to patterns.";
     35 @1 "pttl" 2 "generic" [READONLY FAST NO_TOUCH] [one(1, GET)] read(expiry::ttl, PX)
@@ -644,7 +686,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     249 @4 "publish" 3 "pubsub" [PUBSUB FAST MAY_REPLICATE] []
         acl(Channel) write(server::publish, false)
         => "channel message" "Sends a message to the subscribers on all nodes.";
-    250 @4 "pubsub" -2 "pubsub" [] [] => "" "Describes the subscriptions on all nodes." {
+    250 @4 "pubsub" -2 "pubsub" [REVEALS] [] => "" "Describes the subscriptions on all nodes." {
         251 @4 "pubsub|channels" -2 "pubsub" [PUBSUB] [] local(PubsubChannels(Channel))
             => "[pattern]" "Lists the channels with subscribers.";
         252 @4 "pubsub|help" 2 "pubsub" [] [] local(Help) => "" "Lists the subcommands.";
@@ -679,11 +721,12 @@ pub(super) static COMMANDS: &[Spec] = table! {
     264 @4 "reset" 1 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY IMMEDIATE SUBSCRIBED] []
         local(Reset) => "" "Returns the connection to its first state.";
     421 @5 "restore" -4 "generic" [WRITE DENYOOM DANGEROUS] [one(1, PUT)] write(dump::restore)
+        cost(PerByte { argument: 3, factor: 8 })
         => "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"
         "Creates a key from a reply of `DUMP`.";
     38 @1 "revision" 1 "server" [READONLY FAST] [] read(version::revision)
         => "" "Reads the number of the last change.";
-    265 @4 "role" 1 "server" [NOSCRIPT FAST DANGEROUS] [] local(Role)
+    265 @4 "role" 1 "server" [NOSCRIPT FAST DANGEROUS CATCH_UP] [] local(Role)
         => "" "Replies as a primary does: every node takes writes.";
     266 @4 "rpop" -2 "list" [WRITE FAST] [one(1, POP)] write(list::pop, Right)
         => "key [count]" "Takes elements from the tail.";
@@ -695,7 +738,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key element ..." "Adds at the tail of a list that exists.";
     270 @4 "sadd" -3 "set" [WRITE DENYOOM FAST] [one(1, ADD)] write(set::sadd)
         => "key member ..." "Adds members.";
-    271 @4 "save" 1 "server" [ADMIN NOSCRIPT NO_MULTI] [] local(Save)
+    271 @4 "save" 1 "server" [ADMIN NOSCRIPT NO_MULTI CATCH_UP] [] local(Save)
         => "" "Writes a snapshot on this node.";
     39 @1 "scan" -2 "generic" [READONLY ALL_KEYS] [] read(key::scan)
         => "cursor [MATCH pattern] [COUNT count] [TYPE type]" "Lists keys page by page.";
@@ -721,7 +764,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         write(set::store, Diff) => "destination key ..." "Stores a difference.";
     282 @4 "select" 2 "connection" [FAST] [] write(key::select) local(Select)
         => "index" "Chooses one of 16 databases.";
-    40 @1 "set" -3 "string" [WRITE DENYOOM] [one(1, SWAP)]
+    40 @1 "set" -3 "string" [WRITE DENYOOM GET_OPTION] [one(1, SWAP)]
         acl(ReadIfGet) write(string::set)
         => "key value [NX|XX|IFEQ old] [GET] [EX seconds|PX ms|EXAT time|PXAT time-ms|KEEPTTL]"
         "Sets a string.";
@@ -746,11 +789,12 @@ pub(super) static COMMANDS: &[Spec] = table! {
     290 @4 "slaveof" 3 "server" [ADMIN NOSCRIPT] [] local(Replicaof)
         => "host port" "Accepts only NO ONE.";
     291 @4 "slowlog" -2 "server" [] [] => "" "Lists slow requests on this node." {
-        292 @4 "slowlog|get" -2 "server" [ADMIN] [] local(SlowlogGet)
+        292 @4 "slowlog|get" -2 "server" [ADMIN REVEALS] [] local(SlowlogGet)
             => "[count]" "Gives the latest ones, with the stages of a write.";
         293 @4 "slowlog|help" 2 "server" [] [] local(Help) => "" "Lists the subcommands.";
-        294 @4 "slowlog|len" 2 "server" [ADMIN] [] local(SlowlogLen) => "" "Counts them.";
-        295 @4 "slowlog|reset" 2 "server" [ADMIN] [] local(SlowlogReset) => "" "Forgets them.";
+        294 @4 "slowlog|len" 2 "server" [ADMIN REVEALS] [] local(SlowlogLen) => "" "Counts them.";
+        295 @4 "slowlog|reset" 2 "server" [ADMIN REVEALS] [] local(SlowlogReset)
+            => "" "Forgets them.";
     };
     296 @4 "smembers" 2 "set" [READONLY] [one(1, GET)] read(set::smembers)
         => "key" "Lists the members.";
@@ -769,7 +813,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         "Sorts a collection.";
     301 @4 "spop" -2 "set" [WRITE FAST] [one(1, POP)] write(set::spop)
         => "key [count]" "Takes random members.";
-    302 @4 "spublish" 3 "pubsub" [PUBSUB FAST MAY_REPLICATE] [one(1, "not_key")]
+    302 @4 "spublish" 3 "pubsub" [PUBSUB FAST MAY_REPLICATE SHARDED] [one(1, "not_key")]
         acl(Channel) write(server::publish, true)
         => "shardchannel message" "Sends a message on a shard channel.";
     303 @4 "srandmember" -2 "set" [READONLY] [one(1, GET)] read(set::srandmember)
@@ -778,11 +822,11 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key member ..." "Removes members.";
     305 @4 "sscan" -3 "set" [READONLY] [one(1, GET)] read(set::sscan)
         => "key cursor [MATCH pattern] [COUNT count]" "Lists members page by page.";
-    306 @4 "ssubscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] [many(1, -1, 1, "not_key")]
+    306 @4 "ssubscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED REVEALS] [many(1, -1, 1, "not_key")]
         acl(Channels) local(Subscribe(Shard)) => "shardchannel ..." "Subscribes to shard channels.";
     43 @1 "strlen" 2 "string" [READONLY FAST] [one(1, PEEK)] read(string::strlen)
         => "key" "Counts the bytes of a string.";
-    307 @4 "subscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED] []
+    307 @4 "subscribe" -2 "pubsub" [PUBSUB NOSCRIPT SUBSCRIBED REVEALS] []
         acl(Channels) local(Subscribe(Channel))
         => "channel ..." "Subscribes to channels.";
     308 @4 "substr" 4 "string" [READONLY] [one(1, GET)] read(string::getrange)
@@ -798,7 +842,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     313 @4 "time" 1 "server" [FAST] [] read(server::time) => "" "Reads the cluster's time.";
     314 @4 "touch" -2 "generic" [READONLY FAST] [many(1, -1, 1, PEEK)] read(key::exists)
         => "key ..." "Counts the keys that exist, and resets their idle time.";
-    44 @1 "transaction" -3 "transactions" [NOSCRIPT WRITE NO_MULTI] []
+    44 @1 "transaction" -3 "transactions" [NOSCRIPT WRITE NO_MULTI TRANSACTION] []
         acl(Guards) write(transaction::guards)
         => "guards [key version ...] [count argument ...]"
         "Runs commands if keys have their versions.";
@@ -965,7 +1009,26 @@ pub(super) static COMMANDS: &[Spec] = table! {
         "Stores a union.";
 };
 
-/// Commands of the nodes themselves. A client's lookup does not find them.
+/// A command of the nodes themselves. A client's lookup does not find it.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Internal {
+    Evict,
+    Sample,
+    Users,
+    Unmove,
+    Unpop,
+    Unread,
+    Unzpop,
+}
+
+impl Internal {
+    pub(super) fn spec(self) -> &'static Spec {
+        &INTERNAL[self as usize]
+    }
+}
+
+/// In the order of [`Internal`].
 pub(super) static INTERNAL: &[Spec] = table! {
     392 @5 "evict" -1 "server" [] [] write(eviction::evict) => "" "";
     393 @5 "sample" 2 "server" [] [] read(eviction::sample) => "" "";

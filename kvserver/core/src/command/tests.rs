@@ -1,6 +1,12 @@
 //! The effects, replies and error texts of commands.
 
+use squall_api::limits::Limits;
+use squall_resp::Reply;
+
+use super::prelude::*;
 use super::*;
+use crate::store::Store;
+use crate::{Kind, execute, find, may_grow, query, validate};
 
 /// A store with a manual clock. In a command line, spaces separate words and `''` is empty.
 struct Client {
@@ -611,7 +617,7 @@ fn a_transaction_is_executed_whole_or_not_at_all() {
 
 #[test]
 fn commands_that_may_grow_the_store() {
-    let may_grow = |line: &str| super::may_grow(&Client::words(line));
+    let may_grow = |line: &str| may_grow(&Client::words(line));
     for line in [
         "set a 1",
         "append a b",
@@ -697,7 +703,7 @@ fn the_manual_lists_the_table() {
     const HEADING: &str = "\n## All commands\n";
     let mut list = String::new();
     for group in std::collections::BTreeSet::from_iter(Spec::all().map(|spec| spec.group)) {
-        list += &format!("\n| {group} | |\n|---|---|\n");
+        list += &format!("\n| {} | |\n|---|---|\n", group.name());
         let is_listed = |spec: &&Spec| {
             spec.group == group && spec.subcommands.is_empty() && !spec.name.ends_with("|help")
         };

@@ -8,14 +8,57 @@
 //! runs and the reply is nil. Each command follows its number of arguments, name included. The
 //! reply is the array of their replies.
 //!
-//! Two reserved prefixes make a guard a marker for those after it. `ABSENT_SINCE` names the
-//! revision from which absent keys must not have existed; to a node below feature level 3 it is
-//! the guard of an absent key, which holds. `IN_DATABASE` names the database of the keys.
+//! A key with a reserved prefix is a [`Marker`] for the guards after it.
 
 use squall_raft_core::planted::{PlantedBug, planted};
 
 use super::prelude::*;
 use super::{Call, Spec, flag};
+use crate::store::{DATABASES, Database};
+
+/// The version of a key that does not exist.
+const ABSENT: u64 = 0;
+
+/// A watched key.
+pub struct Guard {
+    pub database: u8,
+    pub key: Bytes,
+    pub version: u64,
+    /// The store's revision when the key had that version.
+    pub revision: u64,
+}
+
+/// Qualifies the guards that follow it. It is encoded as the guard of an absent key, which holds on
+/// a node that does not know it: a reserved prefix, and the number as 8 bytes, little-endian.
+#[derive(Clone, Copy)]
+enum Marker {
+    /// Absent keys must not have existed after this revision. From feature level 3 on.
+    AbsentSince(u64),
+    /// The keys are in this database. From feature level 4 on.
+    InDatabase(u64),
+}
+
+impl Marker {
+    const ABSENT_SINCE: &[u8] = b"\0squall\0absent-since\0";
+    const IN_DATABASE: &[u8] = b"\0squall\0in-database\0";
+
+    fn encode(self) -> (Bytes, u64) {
+        let (prefix, number) = match self {
+            Marker::AbsentSince(revision) => (Self::ABSENT_SINCE, revision),
+            Marker::InDatabase(index) => (Self::IN_DATABASE, index),
+        };
+        ([prefix, &number.to_le_bytes()].concat().into(), ABSENT)
+    }
+
+    fn decode(key: &[u8]) -> Option<Self> {
+        let (prefix, number) = key.split_last_chunk()?;
+        match prefix {
+            Self::ABSENT_SINCE => Some(Marker::AbsentSince(u64::from_le_bytes(*number))),
+            Self::IN_DATABASE => Some(Marker::InDatabase(u64::from_le_bytes(*number))),
+            _ => None,
+        }
+    }
+}
 
 /// Builds a `TRANSACTION` that runs `commands` if each key in `guards` has its version.
 pub fn transaction(guards: &[(Bytes, u64)], commands: Vec<Vec<Bytes>>) -> Vec<Bytes> {
@@ -31,33 +74,22 @@ pub fn transaction(guards: &[(Bytes, u64)], commands: Vec<Vec<Bytes>>) -> Vec<By
     arguments
 }
 
-const ABSENT_SINCE: &[u8] = b"\0squall\0absent-since\0";
-
-const IN_DATABASE: &[u8] = b"\0squall\0in-database\0";
-
-/// A watched key.
-pub struct Guard {
-    pub database: u8,
-    pub key: Bytes,
-    pub version: u64,
-    /// Of the store, when the key had that version.
-    pub revision: u64,
-}
-
-/// Makes the transaction of an `EXEC` that begins in `database`.
+/// Builds the transaction of an `EXEC` that begins in `database`.
 pub fn guarded(
     mut database: u8,
     guards: impl Iterator<Item = Guard>,
     inner: Vec<Call>,
 ) -> Parsed<Call> {
-    let marker = |prefix: &[u8], number: u64| ([prefix, &number.to_le_bytes()].concat().into(), 0);
-    let (mut pairs, mut since) = (Vec::new(), None);
+    let mut pairs = Vec::new();
+    let mut absent_since = None;
     for guard in guards {
-        if core::mem::replace(&mut database, guard.database) != guard.database {
-            pairs.push(marker(IN_DATABASE, database.into()));
+        if guard.database != database {
+            database = guard.database;
+            pairs.push(Marker::InDatabase(database.into()).encode());
         }
-        if guard.version == 0 && since.replace(guard.revision) != Some(guard.revision) {
-            pairs.push(marker(ABSENT_SINCE, guard.revision));
+        if guard.version == ABSENT && absent_since != Some(guard.revision) {
+            absent_since = Some(guard.revision);
+            pairs.push(Marker::AbsentSince(guard.revision).encode());
         }
         pairs.push((guard.key, guard.version));
     }
@@ -65,79 +97,110 @@ pub fn guarded(
     Ok(Call { spec: Spec::of(&args)?, args, inner })
 }
 
+/// Whether a transaction may have a [`Marker::InDatabase`].
 pub(super) fn names_database(call: &Call) -> bool {
-    call.args.iter().any(|key| key.starts_with(IN_DATABASE))
+    call.args.iter().any(|key| key.starts_with(Marker::IN_DATABASE))
 }
 
 fn number(argument: &[u8]) -> Parsed<usize> {
     integer(argument)?.try_into().map_err(|_| SYNTAX_ERROR)
 }
 
-/// Moves the commands out of the arguments.
+/// Moves the commands of a transaction from its arguments to its inner calls.
 pub(super) fn unflatten(mut call: Call) -> Parsed<Call> {
-    let mut rest = Options(&call.args[2..]);
-    let guards = rest.values(2 * number(&call.args[1])?)?.len();
+    let guards = number(&call.args[1])?;
+    let mut rest = Options(&call.args[Call::TRANSACTION_ARGS_MIN..]);
+    let guard_args = rest.values(2 * guards)?.len();
     while let Ok(count) = rest.value() {
-        let args @ [_, ..] = rest.values(number(count)?)? else { return Err(SYNTAX_ERROR) };
+        let args = rest.values(number(count)?)?;
+        ensure!(!args.is_empty(), SYNTAX_ERROR);
         let spec = Spec::of(args)?;
         let is_allowed = spec.action.local.is_none() && !spec.has(flag::NO_MULTI | flag::LOOPBACK);
         ensure!(is_allowed, "ERR a transaction consists of reads and writes of keys");
         call.inner.push(Call::new(spec, args.to_vec())?);
     }
-    call.args.truncate(2 + guards);
+    call.args.truncate(Call::TRANSACTION_ARGS_MIN + guard_args);
     Ok(call)
 }
 
-/// Checks the guards. The error is the nil reply.
+/// Returns the keys and versions among a transaction's own arguments.
+fn parse_guards(args: &[Bytes]) -> Parsed<Vec<(&Bytes, u64)>> {
+    let (pairs, _) = args[Call::TRANSACTION_ARGS_MIN..].as_chunks();
+    pairs.iter().map(|[key, version]| Ok((key, number(version)? as u64))).collect()
+}
+
+/// The parser in the table's row. [`Call::run`] calls [`run`] instead of the result, which knows
+/// no inner calls.
 pub(super) fn guards(args: &[Bytes]) -> Parsed<impl Update> {
-    let guards =
-        args[2..].as_chunks().0.iter().map(|[key, version]| Ok((key, number(version)? as u64)));
-    let guards: Vec<_> = guards.collect::<Parsed<_>>()?;
-    Ok(move |db: &mut Writer| {
-        let (mut database, mut since) = (db.store.selected(), u64::MAX);
-        for (key, version) in paced(guards) {
-            let marked =
-                |prefix| Some(u64::from_le_bytes(key.strip_prefix(prefix)?.try_into().ok()?));
-            if let Some(index) = marked(IN_DATABASE) {
-                database = db.store.database(index as usize % crate::store::DATABASES);
-                continue;
+    let guards = parse_guards(args)?;
+    Ok(move |db: &mut Writer| Ok(if all_hold(db, &guards) { Frame::EMPTY } else { Frame::Nil }))
+}
+
+fn all_hold(db: &Writer, guards: &[(&Bytes, u64)]) -> bool {
+    let mut database = db.store.selected();
+    // Without a marker, a key only has to be absent now.
+    let mut absent_since = u64::MAX;
+    for &(key, version) in paced(guards) {
+        let holds = match Marker::decode(key) {
+            Some(Marker::InDatabase(index)) => {
+                database = db.store.database(index as usize % DATABASES);
+                true
             }
-            since = marked(ABSENT_SINCE).unwrap_or(since);
-            let has_existed =
-                || marked(ABSENT_SINCE).is_none() && database.may_have_existed_after(key, since);
-            let holds = match database.get(key, db.now_ms) {
+            Some(Marker::AbsentSince(revision)) => {
+                absent_since = revision;
+                // As on a node that takes the marker for a key.
+                database.get(key, db.now_ms).map_or(ABSENT, Record::version) == version
+            }
+            None => match database.get(key, db.now_ms) {
                 Some(record) => record.version() == version,
-                None => version == 0 && (!has_existed() || planted(PlantedBug::DeletionUnwatched)),
-            };
-            ensure!(holds || planted(PlantedBug::GuardsIgnored), Frame::Nil);
+                None => version == ABSENT && !may_have_existed(database, key, absent_since),
+            },
+        };
+        if !holds && !planted(PlantedBug::GuardsIgnored) {
+            return false;
         }
-        Ok(Frame::OK)
-    })
+    }
+    true
+}
+
+fn may_have_existed(database: &Database, key: &[u8], since: u64) -> bool {
+    database.may_have_existed_after(key, since) && !planted(PlantedBug::DeletionUnwatched)
 }
 
 pub(super) fn run(db: &mut Writer, call: &Call) -> Outcome {
-    guards(&call.args)?(db)?;
-    // A refusal halfway would tear the transaction, so its own size counts in advance.
-    let grows = |inner: &Call| inner.spec.has(flag::DENYOOM);
-    if db.caller.is_some() && call.inner.iter().any(grows) {
-        let arguments =
-            call.inner.iter().filter(|inner| grows(inner)).flat_map(|inner| &inner.args);
-        db.check_quota(arguments.map(Bytes::len).sum())?;
+    if !all_hold(db, &parse_guards(&call.args)?) {
+        return Ok(Frame::Nil);
     }
-    // A script in here cannot be postponed.
+    // A refusal halfway would tear the transaction, so its own size counts in advance.
+    if db.client.is_some() && call.inner.iter().any(may_grow) {
+        let growing = call.inner.iter().filter(|inner| may_grow(inner));
+        db.check_quota(growing.flat_map(|inner| &inner.args).map(Bytes::len).sum())?;
+    }
+    // A `SELECT` in here lasts until the end, and a script cannot be postponed.
     let selected = db.store.selected_index();
-    let script_steps = core::mem::take(&mut db.script_steps);
+    let trial_steps = db.trial_steps.take();
     let mut replies = Vec::with_capacity(call.inner.len());
     for inner in paced(&call.inner) {
-        let admitted = if grows(inner) { db.check_quota(0) } else { Ok(()) };
-        replies.push(admitted.map_or_else(|error| error, |()| db.run_counted(inner)));
-        if planted(PlantedBug::TransactionEndsAtError)
-            && replies.last().is_some_and(Frame::is_error)
-        {
+        let reply = run_inner(db, inner).unwrap_or_else(|error| error);
+        let ends = planted(PlantedBug::TransactionEndsAtError) && reply.is_error();
+        replies.push(reply);
+        if ends {
             break;
         }
     }
     db.store.select(selected);
-    db.script_steps = script_steps;
+    db.trial_steps = trial_steps;
     Ok(Frame::Array(replies))
+}
+
+fn run_inner(db: &mut Writer, call: &Call) -> Outcome {
+    // A command can add far more than its arguments, so the earlier ones may have used the quota.
+    if may_grow(call) {
+        db.check_quota(0)?;
+    }
+    Ok(db.run_counted(call))
+}
+
+fn may_grow(call: &Call) -> bool {
+    call.spec.has(flag::DENYOOM)
 }

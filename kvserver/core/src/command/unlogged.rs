@@ -5,58 +5,83 @@
 //! first one that needs the log ends the run, and the connection proposes the whole batch.
 
 use super::prelude::*;
-use super::{Call, flag};
+use super::{Call, Local, flag};
 use crate::store::Database;
 
-/// The reply to a call that has tried to write.
-pub const WRITES: Frame = Frame::error("NEEDSLOG the command writes");
-/// The reply to a script that all nodes must load, or mark as recently used.
-pub const LOADS: Frame = Frame::error("NEEDSLOG the script must be loaded");
+/// Ends a call that needs the log. No client sees it: the batch stops instead.
+const REFUSED: Frame = Frame::error("ERR the command needs the log");
+
+/// Why a call cannot run as a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NeedsLog {
+    /// It has tried to write or to publish.
+    Writes,
+    /// All nodes must load its script, or mark it as recently used.
+    LoadsScript,
+}
 
 /// The state of a batch that runs outside the log.
 #[derive(Debug)]
 pub(crate) struct Unlogged {
     /// At most the time of the run.
-    pub log_time_ms: u64,
-    /// [`WRITES`] or [`LOADS`]. No further call runs.
-    pub refusal: Option<Frame>,
+    log_time_ms: u64,
+    /// The first refusal. After it no call runs.
+    needs_log: Option<NeedsLog>,
     /// A call has seen an expiry that log time has not reached.
     pub shows_expiry: bool,
 }
 
+impl Unlogged {
+    pub fn new(log_time_ms: u64) -> Self {
+        Self { log_time_ms, needs_log: None, shows_expiry: false }
+    }
+}
+
+impl Writer<'_> {
+    /// Returns why a batch cannot continue outside the log.
+    pub(crate) fn needs_log(&self) -> Option<NeedsLog> {
+        self.unlogged.as_ref()?.needs_log
+    }
+}
+
 impl Call {
-    /// Whether it is a form of `EVAL`, `EVALSHA` or `FCALL`.
+    /// Whether it is a form of `EVAL`, `EVALSHA` or `FCALL`. Other commands run Lua to load it.
     pub fn runs_script(&self) -> bool {
         self.spec.has(flag::LUA) && self.spec.has(flag::READONLY | flag::MAY_REPLICATE)
     }
 
     /// Whether it changes nothing, apart from what its script or its inner calls do.
     pub fn may_run_unlogged(&self) -> bool {
-        let is_unguarded = || self.is_transaction() && self.args.len() == 2;
-        self.is_query() || self.runs_script() || self.spec.name == "select" || is_unguarded()
+        if self.is_transaction() {
+            let has_guards = self.args.len() > Self::TRANSACTION_ARGS_MIN;
+            return !has_guards;
+        }
+        self.is_query() || self.runs_script() || self.spec.is(Local::Select)
     }
 
     /// Whether it may find that a key or field has expired between `log_time_ms` and `now_ms`.
     pub(crate) fn shows_expiry(&self, database: &Database, log_time_ms: u64, now_ms: u64) -> bool {
+        let has_passed = |expiry_ms: Option<u64>| expiry_ms.is_some_and(|at_ms| at_ms <= now_ms);
         let expires = |record: &Record| {
-            let mut expiries = record.expires_at_ms().into_iter().chain(record.field_expiry_ms());
-            expiries.any(|at_ms| at_ms <= now_ms)
+            has_passed(record.expires_at_ms()) || has_passed(record.field_expiry_ms())
         };
         self.spec.has(flag::ALL_KEYS)
             || self.keys().filter_map(|key| database.get(key, log_time_ms)).any(expires)
     }
 }
 
-/// Refuses a call that needs the log, if the batch runs outside it.
+/// Refuses a call that needs the log, and all after it, if the batch runs outside the log.
 pub(super) fn admit(db: &mut Writer, call: &Call) -> Parsed<()> {
     let Some(unlogged) = &mut db.unlogged else { return Ok(()) };
-    let (database, log_time_ms) = (db.store.selected(), unlogged.log_time_ms);
     if !call.may_run_unlogged() {
-        unlogged.refusal.get_or_insert(WRITES);
+        unlogged.needs_log.get_or_insert(NeedsLog::Writes);
     } else if call.runs_script() && db.store.scripts.is_changed_by(&call.args[0], &call.args[1]) {
-        unlogged.refusal.get_or_insert(LOADS);
+        unlogged.needs_log.get_or_insert(NeedsLog::LoadsScript);
     }
-    unlogged.shows_expiry |= database.has_expiry_between(log_time_ms, db.now_ms)
-        && call.shows_expiry(database, log_time_ms, db.now_ms);
-    unlogged.refusal.clone().map_or(Ok(()), Err)
+    let database = db.store.selected();
+    unlogged.shows_expiry |= database.has_expiry_between(unlogged.log_time_ms, db.now_ms)
+        && call.shows_expiry(database, unlogged.log_time_ms, db.now_ms);
+    ensure!(unlogged.needs_log.is_none(), REFUSED);
+    Ok(())
 }

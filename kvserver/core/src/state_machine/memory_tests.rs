@@ -2,20 +2,22 @@
 
 use squall_api::features::{SAFEGUARDS, USERS};
 
+use super::tests::{apply, snapshot};
 use super::*;
+use crate::command::prelude::*;
 
 const OPTIONS: MachineOptions = MachineOptions { hash_key: 3, sessions: SessionLimits::DEFAULT };
 
-fn run(machine: &mut KvStateMachine, level: u32, lines: &str) -> Reply {
+fn run(machine: &mut KvStateMachine, level: u32, lines: &str) -> Frame {
     let words = |line: &str| line.split(' ').map(|word| word.to_owned().into()).collect();
     let commands = lines.split(';').map(words).collect();
     let proposal = Proposal { commands, value_bytes_max: 16 << 20, ..Proposal::raise(level, 1) };
-    machine.apply(&proposal.encode()).unwrap().pop().unwrap()
+    apply(machine, &proposal.encode()).unwrap().pop().unwrap()
 }
 
+/// Returns the bytes of the store and of the user `app`, which a snapshot must keep.
 fn sizes(machine: &KvStateMachine) -> [u64; 2] {
-    let mut bytes = Vec::new();
-    machine.view().write_snapshot(&mut bytes).unwrap();
+    let bytes = snapshot(machine);
     let restored = KvStateMachine::read_snapshot(OPTIONS, &mut &bytes[..]).unwrap();
     let [own, other] = [machine, &restored]
         .map(|machine| [machine.store.bytes(), machine.store.user_bytes(b"app")]);
@@ -25,7 +27,8 @@ fn sizes(machine: &KvStateMachine) -> [u64; 2] {
 
 #[test]
 fn names_count_from_their_level_on() {
-    let (machine, name) = (&mut KvStateMachine::new(OPTIONS), "x".repeat(10_000));
+    let machine = &mut KvStateMachine::new(OPTIONS);
+    let name = "x".repeat(10_000);
     let create = format!("XGROUP CREATE s {name} 0 MKSTREAM;XGROUP CREATECONSUMER s {name} {name}");
     run(machine, USERS, &format!("ACL SETUSER app ~s memory=1gb;{create}"));
     let [before, _] = sizes(machine);
@@ -43,12 +46,12 @@ fn names_count_from_their_level_on() {
 #[test]
 fn entries_of_an_earlier_level_have_no_budget() {
     let copies = String::from_iter((0..40).map(|key| format!("COPY large {key};")));
-    for (level, lines) in [USERS, SAFEGUARDS].into_iter().flat_map(|level| {
-        [format!("{copies}SET a 1"), format!("MGET{}", " large".repeat(40))]
-            .map(|lines| (level, lines))
-    }) {
-        let machine = &mut KvStateMachine::new(OPTIONS);
-        run(machine, level, "SETRANGE large 16000000 x");
-        assert_eq!(run(machine, level, &lines).is_error(), level == SAFEGUARDS, "{lines}");
+    let requests = [format!("{copies}SET a 1"), format!("MGET{}", " large".repeat(40))];
+    for level in [USERS, SAFEGUARDS] {
+        for lines in &requests {
+            let machine = &mut KvStateMachine::new(OPTIONS);
+            run(machine, level, "SETRANGE large 16000000 x");
+            assert_eq!(run(machine, level, lines).is_error(), level == SAFEGUARDS, "{lines}");
+        }
     }
 }

@@ -3,10 +3,13 @@
 mod scripts;
 
 use fastrand::Rng;
+use squall_api::features;
 use squall_resp::split_inline;
 
+use super::tests::{apply, snapshot};
 use super::*;
-use crate::command::{Spec, table};
+use crate::command::prelude::*;
+use crate::command::{Batch, Call, Group, Owner, Random, Spec, Waiting, flag, table};
 
 const OPTIONS: MachineOptions = MachineOptions { hash_key: 9, sessions: SessionLimits::DEFAULT };
 
@@ -14,10 +17,9 @@ fn words(line: &str) -> Vec<Bytes> {
     split_inline(line.as_bytes()).unwrap()
 }
 
-fn snapshot(machine: &KvStateMachine) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    machine.view().write_snapshot(&mut bytes).unwrap();
-    bytes
+/// Each client is on a node of its own.
+fn owner_of(client: u64) -> Owner {
+    Owner { node_id: client, run: 0 }
 }
 
 fn show(reply: &Frame) -> String {
@@ -29,8 +31,32 @@ fn show(reply: &Frame) -> String {
         Frame::Array(items) | Frame::Set(items) => {
             format!("[{}]", Vec::from_iter(items.iter().map(show)).join(" "))
         }
-        Frame::Push(_) => "pending".into(),
         other => format!("{other:?}"),
+    }
+}
+
+/// All that an entry produces on one replica.
+#[derive(Debug, PartialEq)]
+struct Effects {
+    /// With the reason for a stop as the last one.
+    replies: Vec<String>,
+    woken: Vec<String>,
+    messages: Vec<crate::store::Message>,
+    changes: Vec<crate::store::Change>,
+}
+
+impl Effects {
+    fn of(machine: &mut KvStateMachine, entry: &Entry, position: LogPosition) -> Self {
+        let outcome = machine.apply_entry(entry, position, None).unwrap();
+        let mut replies = Vec::from_iter(outcome.replies.iter().map(show));
+        replies.extend(outcome.stop.map(|stop| format!("{stop:?}")));
+        let Notifications { messages, wakeups } = machine.take_notifications();
+        let woken = wakeups.iter().map(|Wakeup { token, cause, .. }| match cause {
+            WakeupCause::Reply(reply) => format!("{token}: {}", show(reply)),
+            WakeupCause::Suspended => format!("{token}: repeat"),
+        });
+        let changes = machine.take_changes().collect();
+        Self { replies, woken: woken.collect(), messages, changes }
     }
 }
 
@@ -59,23 +85,14 @@ impl Replicas {
             value_bytes_max: 1 << 16,
             ..Proposal::raise(features::TYPES, self.now_ms)
         };
-        let entry = Entry::decode(&proposal.map(|_| batch).encode_batch(false)).unwrap();
-        let [first, second] = self.machines.each_mut().map(|machine| {
-            let replies = machine.apply_entry(&entry, (self.now_ms, self.term), None).unwrap();
-            let (messages, wakeups) = machine.take_news();
-            let woken = wakeups.iter().map(|wakeup| {
-                format!("{}: {}", wakeup.token, wakeup.reply.as_ref().map_or("repeat".into(), show))
-            });
-            (
-                Vec::from_iter(replies.iter().map(show)),
-                Vec::from_iter(woken),
-                messages,
-                Vec::from_iter(machine.take_changes()),
-            )
-        });
+        let entry =
+            Entry::decode(&proposal.map(|_| batch).encode_batch(LeaderMemory::default())).unwrap();
+        let position = LogPosition { index: self.now_ms, term: self.term };
+        let [first, second] =
+            self.machines.each_mut().map(|machine| Effects::of(machine, &entry, position));
         assert_eq!(first, second, "{batch:?}");
-        self.woken.extend(first.1);
-        first.0.join(", ")
+        self.woken.extend(first.woken);
+        first.replies.join(", ")
     }
 
     fn restore_one(&mut self) {
@@ -96,9 +113,8 @@ impl Replicas {
         self.request(0, Waiting::Never, lines)
     }
 
-    /// Each client is on a node of its own.
     fn block(&mut self, client: u64, line: &str) -> String {
-        self.request(client, Waiting::Allowed { owner: (client, 0), token: client }, line)
+        self.request(client, Waiting::Allowed { owner: owner_of(client), token: client }, line)
     }
 
     fn woken(&mut self) -> String {
@@ -112,9 +128,9 @@ fn waiters_are_served_in_order_after_the_script_and_a_retry_gets_the_same_elemen
     for (client, line) in
         [(3, "BLPOP a 0"), (1, "BLMOVE a b LEFT LEFT 0"), (2, "BRPOP c b 0"), (4, "BLPOP a 0")]
     {
-        assert_eq!(replicas.block(client, line), "pending");
+        assert_eq!(replicas.block(client, line), "Blocked");
     }
-    assert_eq!(replicas.block(3, "BLPOP a 0"), "pending");
+    assert_eq!(replicas.block(3, "BLPOP a 0"), "Blocked");
     assert_eq!(
         replicas.run(
             r#"EVAL "redis.call('rpush','a','x','y') return redis.call('llen','a')" 0; DBSIZE"#
@@ -151,10 +167,12 @@ fn waiters_that_timed_out_or_were_cancelled_take_nothing() {
 #[test]
 fn a_new_leader_serves_only_the_waiters_of_nodes_that_it_has_reached() {
     let mut replicas = Replicas::new();
-    (1..=3).for_each(|client| _ = replicas.block(client, "BLPOP a 0"));
+    for client in 1..=3 {
+        replicas.block(client, "BLPOP a 0");
+    }
     replicas.term += 1;
     assert_eq!(replicas.run("RPUSH a x; LLEN a"), "1, 1");
-    replicas.request(0, Waiting::Absent(vec![(1, 0)]), "");
+    replicas.request(0, Waiting::Absent(vec![owner_of(1)]), "");
     assert_eq!(replicas.woken(), "1: repeat, 2: [a x]");
     replicas.block(1, "BLPOP a 0");
     replicas.run("RPUSH a y");
@@ -172,11 +190,9 @@ fn expired_fields_are_absent_before_they_are_purged_and_the_last_takes_the_key()
     assert_eq!(replicas.run(change), "3, 0, [1 2 -1], [-1], [2 2]");
     let reads = Batch::from(["HKEYS h", "HLEN h", "EXISTS h", "DBSIZE"].map(words).to_vec());
     let read_after = |ms| {
-        show(&Frame::Array(replicas.machines[0].query_batch(
-            replicas.now_ms + ms,
-            &reads,
-            &mut Random(0),
-        )))
+        show(&Frame::Array(
+            replicas.machines[0].query_batch(replicas.now_ms + ms, &reads, &mut Random(0)).replies,
+        ))
     };
     assert_eq!([9, 10, 2000].map(read_after), ["[[a b] 2 1 1]", "[[b] 1 1 1]", "[[] 0 0 0]"]);
     assert!(
@@ -193,8 +209,15 @@ fn a_postponed_script_and_the_calls_after_it_change_nothing() {
     let mut replicas = Replicas::new();
     let calls = ["INCR a", r#"EVAL "for i = 1, 100 do redis.call('incr','a') end" 0"#, "INCR a"];
     assert_eq!(
-        replicas.apply(1, &Batch { script_steps: 5000, ..calls.map(words).to_vec().into() }),
-        "1, pending, pending"
+        replicas.apply(
+            1,
+            &Batch {
+                may_postpone: true,
+                trial_steps: Some(5000),
+                ..calls.map(words).to_vec().into()
+            }
+        ),
+        "1, Postponed"
     );
     assert_eq!(replicas.run("GET a"), "1");
 }
@@ -209,7 +232,7 @@ fn the_upgrade_keeps_every_key_and_orders_one_large_slot() {
     let entry = Proposal { commands, ..Proposal::raise(3, 1) }.encode();
     for machine in &mut replicas.machines {
         assert!(
-            machine.apply(&entry).unwrap()[3000].is_error(),
+            apply(machine, &entry).unwrap()[3000].is_error(),
             "an earlier release knows no lists"
         );
         machine.take_changes().for_each(drop);
@@ -218,7 +241,8 @@ fn the_upgrade_keeps_every_key_and_orders_one_large_slot() {
         replicas.run("LPUSH {tag} 1; DEL {tag}7; VERSION {tag}8; DBSIZE"),
         "1, 1, [9], 3000"
     );
-    let (mut cursor, mut keys) = (0, std::collections::BTreeSet::new());
+    let mut cursor = 0;
+    let mut keys = std::collections::BTreeSet::new();
     for _ in 0..30 {
         let page = replicas.machines[0].store.scan(cursor, 100, None, 0);
         assert!(
@@ -259,12 +283,12 @@ fn random_command(random: &mut Rng, spec: &Spec, edges: &[Bytes]) -> Vec<Bytes> 
                 .iter()
                 .any(|key| word.starts_with(key)) =>
             {
-                let group = if spec.group == "generic" || random.u8(..20) == 0 {
+                let group = if spec.group == Group::Generic || random.u8(..20) == 0 {
                     random.choice(table()).unwrap().group
                 } else {
                     spec.group
                 };
-                args.push(format!("{group}{}", random.u8(..2)).into());
+                args.push(format!("{}{}", group.name(), random.u8(..2)).into());
             }
             "id" if random.bool() => args.push(">".into()),
             "group" | "groupname" | "numkeys" if random.u8(..9) > 0 => args.push("1".into()),
@@ -305,7 +329,7 @@ fn fuzzed_commands_leave_equal_replicas_and_a_stopped_script_leaves_nothing() {
             && args.iter().any(|argument| argument.len() > 9 && argument[0] == b'-');
         let Some(call) = Call::find(args.clone()).ok().filter(|_| !is_huge) else { continue };
         replicas.now_ms += random.u64(..3);
-        if round > 5000 && spec.group != "server" && random.u8(..30) == 0 {
+        if round > 5000 && spec.group != Group::Server && random.u8(..30) == 0 {
             // Below this level, such scripts can diverge.
             replicas.raise(features::LEVEL);
             let script = scripts::random_script(&mut random, args.clone());
@@ -334,9 +358,9 @@ fn fuzzed_commands_leave_equal_replicas_and_a_stopped_script_leaves_nothing() {
             );
             assert!(records(&replicas) == before, "{call:?}");
         }
-        if spec.group != "server" || random.u8(..30) == 0 {
+        if spec.group != Group::Server || random.u8(..30) == 0 {
             let (client, waiting) = if call.may_block() {
-                (round, Waiting::Allowed { owner: (1, 1), token: 1 })
+                (round, Waiting::Allowed { owner: owner_of(1), token: 1 })
             } else {
                 (0, Waiting::Never)
             };
@@ -345,7 +369,7 @@ fn fuzzed_commands_leave_equal_replicas_and_a_stopped_script_leaves_nothing() {
                 .apply(client, &Batch { waiting, protocol, calls: vec![call], ..Batch::default() });
         }
         if round % 5000 == 0 {
-            replicas.request(0, Waiting::Absent(vec![(1, 1)]), "");
+            replicas.request(0, Waiting::Absent(vec![owner_of(1)]), "");
             replicas.now_ms += 4_000_000;
             replicas.woken();
         }

@@ -176,7 +176,7 @@ pub fn unpause(connection: &mut Connection, _: &[Bytes]) -> Outcome {
 pub fn wait_while_paused(connection: &mut Connection, call: &Call) -> bool {
     let hub = &connection.front.hub;
     hub.pauses.iter().all(|pause| hub.left_ms(pause) == 0)
-        || call.spec.name == "client|unpause"
+        || call.spec.is(Local::ClientUnpause)
         || wait_out(connection, call)
 }
 
@@ -184,7 +184,7 @@ pub fn wait_while_paused(connection: &mut Connection, call: &Call) -> bool {
 fn wait_out(connection: &mut Connection, call: &Call) -> bool {
     const WAIT_MS_MAX: u64 = 60_000;
     connection.run_batch();
-    let is_exec = call.spec.name == "exec";
+    let is_exec = call.spec.is(Local::Exec);
     let calls = if is_exec { connection.transaction.calls().to_vec() } else { vec![call.clone()] };
     let writes = calls.iter().any(|call| may_write(connection, call));
     let hub = &connection.front.hub;

@@ -133,7 +133,8 @@ pub fn getkeys(_: &mut Connection, args: &[Bytes], with_flags: bool) -> Outcome 
         spec.check_arity(args.len()).is_ok(),
         "ERR Invalid number of arguments specified for command"
     );
-    let only_overwrites = spec.name == "set" && !args[3..].iter().any(|option| is(option, "GET"));
+    let only_overwrites =
+        spec.has(flag::GET_OPTION) && !args[3..].iter().any(|option| is(option, "GET"));
     let keys = spec.keys.iter().flat_map(|keys| {
         let access = if only_overwrites { "OW update" } else { keys.access };
         keys.positions(args).map(move |at| {
@@ -160,7 +161,7 @@ fn document(spec: &Spec) -> (&str, Frame) {
     let mut fields = vec![
         ("summary", spec.summary.into()),
         ("since", "7.0.0".into()),
-        ("group", spec.group.into()),
+        ("group", spec.group.name().into()),
     ];
     if !spec.syntax.is_empty() {
         let spaced =

@@ -1,5 +1,6 @@
 //! The text of `INFO`.
 
+use squall_kvserver_core::state_machine::RemovalCounts;
 use std::fmt::{Display, Write};
 
 use nix::sys::resource::{UsageWho, getrusage};
@@ -63,7 +64,7 @@ impl StoreFigures {
         self.bytes + Self::OVERHEAD_BYTES + self.scripts.bytes
     }
 
-    pub fn update(&mut self, store: &Store, [expired_keys, evicted_keys]: [u64; 2]) {
+    pub fn update(&mut self, store: &Store, removed: RemovalCounts) {
         self.keys = Default::default();
         self.keys
             .iter_mut()
@@ -73,8 +74,8 @@ impl StoreFigures {
             (store.bytes(), store.revision(), store.has_cleared());
         (self.settings, self.scripts) = (*store.settings(), store.scripts().stats());
         self.peak_bytes = self.peak_bytes.max(self.used_bytes());
-        self.expired_keys += expired_keys;
-        self.evicted_keys += evicted_keys;
+        self.expired_keys += removed.expired_keys;
+        self.evicted_keys += removed.evicted_keys;
         self.has_users = store.has_users();
     }
 }

@@ -25,7 +25,7 @@ mod prelude {
     pub(super) use std::time::{Duration, Instant};
 
     pub(super) use squall_kvserver_core::command::prelude::*;
-    pub(super) use squall_kvserver_core::command::{Call, Spec, flag};
+    pub(super) use squall_kvserver_core::command::{Call, Local, Spec, flag};
 
     pub(super) use crate::frontend::{Connection, FrontEnd, unix_time};
     pub(super) use crate::lock;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use squall_kvserver_core::command::budget::{REPLIES_TOO_LARGE, reply_bytes};
-use squall_kvserver_core::command::{Guard, Local, REPEATED_BYTES_MAX, guarded};
+use squall_kvserver_core::command::{Guard, REPEATED_BYTES_MAX, guarded};
 
 use super::prelude::*;
 use super::{pubsub, stats};
@@ -57,7 +57,7 @@ impl Transaction {
 
     /// Fails the open transaction after a refused command. Returns the reply.
     pub fn note_refusal(&mut self, spec: Option<&Spec>, error: Frame) -> Frame {
-        if spec.is_some_and(|spec| spec.name == "exec") {
+        if spec.is_some_and(|spec| spec.is(Local::Exec)) {
             *self = Self::default();
             return aborted(error);
         }
@@ -160,7 +160,7 @@ pub fn exec(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let (mut steps, mut stored, mut database) = (Vec::new(), Vec::new(), connection.database);
     for call in paced(queue.calls) {
         let selected =
-            if call.spec.name == "select" { database_index(&call.args[1]).ok() } else { None };
+            if call.spec.is(Local::Select) { database_index(&call.args[1]).ok() } else { None };
         let switches = selected
             .is_some_and(|index| std::mem::replace(&mut database, index as u8) != index as u8);
         steps.push(match (call.check(), call.spec.action.local) {

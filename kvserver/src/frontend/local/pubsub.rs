@@ -124,7 +124,7 @@ pub fn numbers(results: &[Frame]) -> impl Iterator<Item = i64> {
 }
 
 pub fn request(call: &Call, sends: bool) -> Frame {
-    let topic = if call.spec.name == "spublish" { Topic::Shard } else { Topic::Channel };
+    let topic = if call.spec.has(flag::SHARDED) { Topic::Shard } else { Topic::Channel };
     array!["publish", topic as i64, call.args[1].clone(), sends.then(|| call.args[2].clone())]
 }
 
@@ -203,12 +203,14 @@ pub fn show(connection: &Connection, call: &Call) {
 
 /// Returns the arguments without passwords.
 pub fn redacted(call: &Call) -> impl Iterator<Item = &[u8]> {
-    let is_secret = |at: usize| match call.spec.name {
-        "auth" => at > 0,
-        "acl|setuser" => at > 1,
-        "migrate" => squall_kvserver_core::command::migrate::is_secret(&call.args, at),
-        "hello" => call.args[at.saturating_sub(2)..at].iter().any(|word| is(word, "AUTH")),
-        "config|set" => {
+    let is_secret = |at: usize| match call.spec.action.local {
+        Some(Local::Auth) => at > 0,
+        Some(Local::AclSetuser) => at > 1,
+        Some(Local::Migrate) => squall_kvserver_core::command::migrate::is_secret(&call.args, at),
+        Some(Local::Hello) => {
+            call.args[at.saturating_sub(2)..at].iter().any(|word| is(word, "AUTH"))
+        }
+        Some(Local::ConfigSet) => {
             at > 0 && ["requirepass", "masterauth"].iter().any(|name| is(&call.args[at - 1], name))
         }
         _ => false,

@@ -3,10 +3,11 @@
 //! Most scripts do not declare whether they write. The node tries a script as a read until it has
 //! written once. A wrong guess costs time only: `command/unlogged.rs` stops the run.
 
+use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use squall_kvserver_core::command::{Batch, LOADS, WRITES};
+use squall_kvserver_core::command::{Batch, NeedsLog};
 
 use super::prelude::*;
 use crate::frontend::BackendError;
@@ -26,7 +27,7 @@ impl ScriptHistory {
         let key = crc32c::crc32c(&script.args[1]);
         let has_written = lock(&self.0).get(&key).copied();
         // The first `EVAL` of a text loads it, which needs the log anyway.
-        if has_written.is_none() && script.spec.name == "eval" {
+        if has_written.is_none() && script.spec.has(flag::SCRIPT_TEXT) {
             self.record(script, false);
             return false;
         }
@@ -47,7 +48,7 @@ impl ScriptHistory {
 pub fn try_as_read(
     connection: &mut Connection,
     batch: &Arc<Batch>,
-) -> Result<Option<Vec<Frame>>, BackendError> {
+) -> Result<Option<BatchOutcome>, BackendError> {
     let (front, calls) = (connection.front, || batch.calls.iter().flat_map(Call::all));
     let history = &front.script_history;
     // Only the leader's entry says that the store is full, which refuses some scripts at once.
@@ -62,11 +63,11 @@ pub fn try_as_read(
         return Ok(None);
     }
     let parent = connection.trace_parent;
-    let replies = connection.submit(batch.clone(), true)?;
-    let refused =
-        batch.calls.iter().zip(&replies).find(|(_, reply)| [WRITES, LOADS].contains(reply));
-    let Some((call, reason)) = refused else { return Ok(Some(replies)) };
-    if *reason == WRITES {
+    let outcome = connection.submit(batch.clone(), true)?;
+    let Some(Stop::NeedsLog(reason)) = outcome.stop else { return Ok(Some(outcome)) };
+    if reason == NeedsLog::Writes
+        && let Some(call) = batch.calls.get(outcome.replies.len())
+    {
         call.all().filter(|call| call.runs_script()).for_each(|call| history.record(call, true));
     }
     connection.trace_parent = parent;

@@ -4,16 +4,16 @@
 //! therefore runs in attempts. One that uses up its steps is undone, and the connection proposes
 //! the script again with more. Other commands run in between, and a kill prevents the next attempt.
 
+use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
-use squall_kvserver_core::command::{Batch, PENDING};
+use squall_kvserver_core::command::{Batch, is_step_limit_error};
 
 use super::config::Tunable;
 use super::prelude::*;
 
-/// About 20 ms.
-pub const FIRST_STEPS: u64 = 1 << 22;
+/// Each trial has this many times the steps of the one before.
 const STEPS_FACTOR: u64 = 8;
 
 const NOT_BUSY: Frame = Frame::error("NOTBUSY No scripts in execution right now.");
@@ -35,7 +35,7 @@ struct Running {
 impl Running {
     /// Returns the command whose `KILL` stops it.
     fn family(&self) -> &'static str {
-        if self.call.spec.name.starts_with("fcall") { "FUNCTION" } else { "SCRIPT" }
+        if self.call.spec.has(flag::CALLS_FUNCTION) { "FUNCTION" } else { "SCRIPT" }
     }
 
     fn busy(&self) -> Frame {
@@ -71,20 +71,27 @@ pub fn check_busy(front: &FrontEnd, spec: &Spec) -> Parsed<()> {
     Ok(())
 }
 
-/// Replaces the replies of a postponed script, and of the calls after it, by their real ones.
-/// Calls that are postponed for another reason stay so.
+/// Adds the replies of a postponed script, and of the calls after it. Calls that are postponed for
+/// another reason stay so.
 #[inline(never)]
-pub fn finish_postponed(connection: &mut Connection, batch: &Batch, replies: &mut Vec<Frame>) {
-    while let Some(at) = replies.iter().position(|reply| *reply == PENDING)
-        && batch.calls[at].spec.has(flag::LUA)
+pub fn finish_postponed(connection: &mut Connection, batch: &Batch, outcome: &mut BatchOutcome) {
+    while outcome.stop == Some(Stop::Postponed)
+        && let [script, rest @ ..] = &batch.calls[outcome.replies.len()..]
+        && script.spec.has(flag::LUA)
     {
-        replies.truncate(at);
-        replies.push(run_long(connection, &batch.calls[at]));
-        if let rest @ [_, ..] = &batch.calls[at + 1..] {
-            let rest = Batch { script_steps: FIRST_STEPS, ..connection.batch(rest.to_vec()) };
-            replies.extend(connection.execute(&Arc::new(rest)));
+        outcome.replies.push(run_long(connection, script));
+        outcome.stop = None;
+        if !rest.is_empty() {
+            let mut of_rest = run_trial(connection, rest.to_vec(), Batch::FIRST_TRIAL_STEPS);
+            outcome.replies.append(&mut of_rest.replies);
+            outcome.stop = of_rest.stop;
         }
     }
+}
+
+fn run_trial(connection: &mut Connection, calls: Vec<Call>, steps: u64) -> BatchOutcome {
+    let batch = Batch { may_postpone: true, trial_steps: Some(steps), ..connection.batch(calls) };
+    connection.execute(&Arc::new(batch))
 }
 
 fn run_long(connection: &mut Connection, call: &Call) -> Frame {
@@ -92,23 +99,23 @@ fn run_long(connection: &mut Connection, call: &Call) -> Frame {
     let (must_stop, was_killed) = Default::default();
     let running = Arc::new(Running { call: call.clone(), started, must_stop, was_killed });
     scripts.change(|all| all.push(Arc::clone(&running)));
-    let (mut reply, mut script_steps) = (PENDING, FIRST_STEPS);
-    while reply == PENDING && !running.must_stop.load(Relaxed) {
-        script_steps = script_steps.saturating_mul(STEPS_FACTOR);
+    let mut reply = None;
+    let mut steps = Batch::FIRST_TRIAL_STEPS;
+    while reply.is_none() && !running.must_stop.load(Relaxed) {
+        steps = steps.saturating_mul(STEPS_FACTOR);
         connection.session.received = Instant::now();
-        let batch = Batch { script_steps, ..connection.batch(vec![call.clone()]) };
-        reply = connection.execute(&Arc::new(batch)).remove(0);
+        reply = run_trial(connection, vec![call.clone()], steps).replies.pop();
     }
     connection.session.received = started;
     scripts.change(|all| all.retain(|other| !Arc::ptr_eq(other, &running)));
-    let hit_limit = matches!(&reply, Frame::Error(text) if text.contains("script-steps-max"));
-    let was_killed = running
-        .was_killed
-        .get_or_init(|| running.must_stop.load(Relaxed) && (reply == PENDING || hit_limit));
-    if *was_killed {
-        error!("ERR Script killed by user with {} KILL. Nothing was written.", running.family())
-    } else {
-        reply
+    let was_undone = reply.as_ref().is_none_or(is_step_limit_error);
+    let was_killed =
+        *running.was_killed.get_or_init(|| running.must_stop.load(Relaxed) && was_undone);
+    match reply {
+        Some(reply) if !was_killed => reply,
+        _ => {
+            error!("ERR Script killed by user with {} KILL. Nothing was written.", running.family())
+        }
     }
 }
 

@@ -40,7 +40,7 @@ fn summary(first: &Call, other_commands: usize, shows_values: bool) -> Frame {
 #[cold]
 pub fn add(connection: &Connection, calls: &[Call], took: Duration) {
     // The commands of a transaction have an entry of their own.
-    let Some(first) = calls.first().filter(|first| first.spec.name != "exec") else { return };
+    let Some(first) = calls.first().filter(|first| !first.spec.is(Local::Exec)) else { return };
     let (front, times, us) =
         (connection.front, connection.session.times, |time: Duration| time.as_micros() as u64);
     let waited = times

@@ -3,6 +3,7 @@
 use super::config::Tunable;
 use super::prelude::*;
 use crate::frontend::tracking::Tracker;
+use squall_kvserver_core::command::Internal;
 
 /// Each entry of the log is compared with all prefixes.
 const PREFIXES_MAX: usize = 1024;
@@ -106,7 +107,7 @@ pub fn tracking(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     check_prefixes(&prefixes)?;
     if !front.cluster.figures().has_users {
         // An empty write of the feature level waits for that level, or explains its lack.
-        connection.ask(Call::internal("evict", []))?;
+        connection.ask(Call::internal(Internal::Evict, []))?;
     }
     client.state().redirect = Some(target.as_ref().map_or(0, |target| target.id));
     let tracker = Tracker { target: target.unwrap_or(client.clone()), client, prefixes, skips_own };
@@ -151,7 +152,7 @@ pub fn caching(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 /// Queued commands of the connection run after the transaction's reads, which is too late for this.
 pub fn prepare_transaction(connection: &mut Connection, calls: &[Call]) {
     connection.caching.is_opted |= connection.caching.mode == Some(Mode::OptIn)
-        && calls.iter().any(|call| call.spec.name == "client|caching");
+        && calls.iter().any(|call| call.spec.is(Local::ClientCaching));
 }
 
 pub fn getredir(connection: &mut Connection, _: &[Bytes]) -> Outcome {

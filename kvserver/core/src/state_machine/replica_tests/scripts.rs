@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
 use crate::command::acl::Denial;
-use crate::command::{Caller, WRITES};
+use crate::command::{Caller, Context, NeedsLog, ScriptObserver};
 
 /// `N` stands for a small number. Most depend on the layout of tables or on the collector.
 const STATEMENTS: [&str; 16] = [
@@ -43,7 +43,9 @@ pub(super) fn random_script(random: &mut Rng, command: Vec<Bytes>) -> Batch {
 impl Replicas {
     pub(super) fn raise(&mut self, level: u32) {
         let entry = Proposal::raise(level, self.now_ms).encode();
-        self.machines.iter_mut().for_each(|machine| drop(machine.apply(&entry).unwrap()));
+        for machine in &mut self.machines {
+            apply(machine, &entry).unwrap();
+        }
     }
 
     fn at_level(level: u32) -> Self {
@@ -53,7 +55,7 @@ impl Replicas {
     }
 
     /// Runs a batch outside the log, on the first replica only.
-    pub(super) fn read(&mut self, later_ms: u64, batch: &Batch) -> script_reads::ScriptReplies {
+    pub(super) fn read(&mut self, later_ms: u64, batch: &Batch) -> ScriptRead {
         let context = Context { now_ms: self.now_ms + later_ms, value_bytes_max: 1 << 16 };
         self.machines[0].query_scripts(context, batch, 7, None)
     }
@@ -61,9 +63,11 @@ impl Replicas {
 
 #[test]
 fn random_scripts_leave_equal_replicas_also_if_one_runs_them_as_reads() {
-    let (mut random, edges) = (Rng::with_seed(1), words(EDGES));
+    let mut random = Rng::with_seed(1);
+    let edges = words(EDGES);
     let specs = Vec::from_iter(Spec::all().filter(|spec| {
-        ["list", "hash", "generic"].contains(&spec.group) && !spec.name.contains("rand")
+        [Group::List, Group::Hash, Group::Generic].contains(&spec.group)
+            && !spec.name.contains("rand")
     }));
     let mut replicas = Replicas::at_level(features::LEVEL);
     for round in 0..60 {
@@ -86,19 +90,22 @@ fn script_as_a_read_stops_at_its_first_write_and_reports_an_early_expiry() {
     let load = r#"SCRIPT LOAD "redis.call('select', 1) return redis.pcall(unpack(ARGV))""#;
     let sha = replicas.run(load);
     replicas.run(&format!("EVALSHA {sha} 0 SET brief 1 PX 10; EVALSHA {sha} 0 SET lasting 2"));
-    let mut read = |later_ms, command: &str| {
-        let ran =
-            replicas.read(later_ms, &vec![words(&format!("EVALSHA {sha} 0 {command}"))].into());
-        (show(&ran.replies[0]), ran.shows_unlogged_expiry)
-    };
-    assert_eq!(read(9, "GET brief"), ("1".into(), false));
-    assert_eq!(read(10, "GET lasting"), ("2".into(), false));
-    assert!(read(10, "GET brief").1 && read(10, "DBSIZE").1);
-    for command in ["DEL lasting", "PUBLISH channel message", "FLUSHALL"] {
-        assert_eq!(read(0, command).0, show(&WRITES));
+    let mut read = |later_ms, line: &str| replicas.read(later_ms, &vec![words(line)].into());
+    let script = |command| format!("EVALSHA {sha} 0 {command}");
+    for (later_ms, command, reply) in [(9, "GET brief", "1"), (10, "GET lasting", "2")] {
+        let ran = read(later_ms, &script(command));
+        assert_eq!(ran.outcome, BatchOutcome::complete(vec![reply.into()]));
+        assert!(!ran.shows_unlogged_expiry);
     }
-    assert!(replicas.read(0, &vec![words("SCRIPT LOAD return")].into()).needs_log);
-    assert!(replicas.read(0, &vec![words("EVAL_RO return 0")].into()).needs_log);
+    for command in ["GET brief", "DBSIZE"] {
+        assert!(read(10, &script(command)).shows_unlogged_expiry);
+    }
+    let needs_log = |reason| BatchOutcome::stopped(Vec::new(), Stop::NeedsLog(reason));
+    for command in ["DEL lasting", "PUBLISH channel message", "FLUSHALL"] {
+        assert_eq!(read(0, &script(command)).outcome, needs_log(NeedsLog::Writes));
+    }
+    assert_eq!(read(0, "SCRIPT LOAD return").outcome, needs_log(NeedsLog::Writes));
+    assert_eq!(read(0, "EVAL_RO return 0").outcome, needs_log(NeedsLog::LoadsScript));
     replicas.restore_one();
 }
 
@@ -111,7 +118,9 @@ impl ScriptObserver for CallCounter {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn denied(&self, _: &Caller, _: Option<&Denial>) {}
+    fn denied(&self, _: &Caller, _: &Denial) {}
+
+    fn exceeded_quota(&self, _: &Caller) {}
 
     fn refused(&self, _: Option<&Spec>, error: &Frame) {
         assert!(!error.is_error(), "{error:?}");
@@ -171,10 +180,11 @@ fn commands_of_scripts_cost_what_their_feature_level_says() {
         let script = format!(r#"EVAL "while true do redis.call(unpack(ARGV)) end" 0 {command}"#);
         let batch = Batch::from(vec![words(&script)]);
         let proposal = Proposal { value_bytes_max: 1 << 16, ..Proposal::tick(0) };
-        let entry = Entry::decode(&proposal.map(|_| &batch).encode_batch(false)).unwrap();
+        let entry =
+            Entry::decode(&proposal.map(|_| &batch).encode_batch(LeaderMemory::default())).unwrap();
         let calls = machines.each_mut().map(|machine| {
             let counter = CallCounter::default();
-            machine.apply_entry(&entry, (1, 1), Some(&counter)).unwrap();
+            machine.apply_entry(&entry, LogPosition { index: 1, term: 1 }, Some(&counter)).unwrap();
             counter.0.into_inner()
         });
         (command, calls)

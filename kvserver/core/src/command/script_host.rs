@@ -1,0 +1,242 @@
+//! The store as the host of a script: admits and runs the commands that the script calls, and
+//! charges it steps for them.
+//!
+//! The charges decide where replicas stop a script, so they change only with a feature level.
+
+use squall_raft_core::planted::{PlantedBug, planted};
+use squall_script::Host;
+
+use super::acl::Denial;
+use super::prelude::*;
+use super::{Call, Caller, Group, Random, Spec, flag, size_cost};
+use crate::store::{ELEMENT_BYTES, Store};
+
+/// The steps for a call, and for each element that the call may visit.
+const CALL_STEPS: usize = 128;
+const ELEMENT_STEPS: usize = 8;
+
+pub(super) const NOT_ALLOWED: Frame =
+    Frame::error("ERR This Redis command is not allowed from script");
+const UNKNOWN_COMMAND: Frame = Frame::error("ERR Unknown Redis command called from script");
+const WRONG_ARITY: Frame =
+    Frame::error("ERR Wrong number of args calling Redis command from script");
+
+/// Sees the commands that scripts run. It must not influence the state.
+pub trait ScriptObserver: Sync {
+    /// Follows a command that has run.
+    fn ran(&self, store: &Store, call: &Call, reply: &Frame);
+    /// Follows a command that was not admitted. `spec` is `None` for an unknown one.
+    fn refused(&self, spec: Option<&Spec>, error: &Frame);
+    /// Precedes [`Self::refused`] if the user lacks a permission.
+    fn denied(&self, caller: &Caller, denial: &Denial);
+    /// The user's limit on memory has refused a command, also one outside a script.
+    fn exceeded_quota(&self, caller: &Caller);
+}
+
+/// How many elements a script is charged for a command, beyond those in its arguments and its
+/// reply, and beyond the work that the store counts.
+#[derive(Clone, Copy)]
+pub(crate) enum ScriptCost {
+    /// None. Below feature level 6, a command with the flag `LINEAR` is charged as `Sum`.
+    Counted,
+    Fixed(usize),
+    /// One for each key of the database.
+    AllKeys,
+    /// `factor` for each byte of this argument.
+    PerByte {
+        argument: usize,
+        factor: usize,
+    },
+    /// The sum of the sizes of its keys.
+    Sum,
+    /// The product of the sizes of its keys, times this factor.
+    Product(usize),
+}
+
+impl ScriptCost {
+    fn elements(self, db: Reader, call: &Call) -> usize {
+        let size = |record: &Record| match record.large() {
+            Some(collection) => collection.len(),
+            None => record.value_slice().len() / ELEMENT_BYTES,
+        };
+        let sizes = call.keys().filter_map(|key| db.record(key)).map(size);
+        match self {
+            Self::Counted if call.spec.has(flag::LINEAR) && !db.store.has_safeguards() => {
+                sizes.sum()
+            }
+            Self::Counted => 0,
+            Self::Fixed(elements) => elements,
+            Self::AllKeys => db.database.stored_len(),
+            Self::PerByte { argument, factor } => factor * call.args[argument].len(),
+            Self::Sum => sizes.sum(),
+            Self::Product(factor) => {
+                sizes.fold(factor, |product, size| product.saturating_mul(size + 1))
+            }
+        }
+    }
+}
+
+/// The store during one run of a script.
+pub(super) struct StoreHost<'a, 'b> {
+    db: &'a mut Writer<'b>,
+    /// The writer's random numbers at the start, for a rollback.
+    first_random: Random,
+    /// The error for growth, if the user was beyond its quota at the start.
+    quota_refusal: Option<Frame>,
+    /// The store or the quota is full, and the script may not begin to make it grow.
+    denies_growth: bool,
+    has_written: bool,
+    /// The charges that the engine has not taken yet.
+    steps: usize,
+}
+
+impl<'a, 'b> StoreHost<'a, 'b> {
+    pub fn new(db: &'a mut Writer<'b>) -> Self {
+        Self {
+            first_random: db.random,
+            quota_refusal: db.quota_refusal(),
+            denies_growth: false,
+            has_written: false,
+            steps: 0,
+            db,
+        }
+    }
+
+    /// Replicas of an earlier release do not know the commands of a later feature level.
+    fn knows(&self, spec: &Spec) -> bool {
+        spec.level <= self.db.store.level()
+    }
+
+    fn out_of_memory(&self) -> Frame {
+        match &self.quota_refusal {
+            Some(error) => self.db.refused_for_quota(error.clone()),
+            None => OUT_OF_MEMORY,
+        }
+    }
+
+    /// The order of the checks decides which error a stored entry replays with.
+    fn admit_call(
+        &self,
+        spec: Option<&'static Spec>,
+        args: Vec<Bytes>,
+        read_only: bool,
+    ) -> Parsed<Call> {
+        let spec = spec.ok_or(UNKNOWN_COMMAND)?;
+        let call = Call::new(spec, args).map_err(|_| WRONG_ARITY)?;
+        ensure!(spec.action.is_of_store() && !spec.has(flag::NOSCRIPT), NOT_ALLOWED);
+        self.check_permissions(&call)?;
+        ensure!(
+            !(read_only && spec.has(flag::WRITE | flag::MAY_REPLICATE)),
+            "ERR Write commands are not allowed from read-only scripts."
+        );
+        if spec.has(flag::DENYOOM) {
+            self.check_growth()?;
+        }
+        if spec.group == Group::Stream && call.may_block() {
+            let name = text(&call.args[0]);
+            return Err(error!("ERR {name} command is not allowed with BLOCK option from scripts"));
+        }
+        for argument in &call.args {
+            self.db.check_length(argument.len())?;
+        }
+        Ok(call)
+    }
+
+    fn check_permissions(&self, call: &Call) -> Parsed<()> {
+        let Some(client) = self.db.client else { return Ok(()) };
+        let Err(denial) = client.user.permit(call) else { return Ok(()) };
+        if let Some(observer) = self.db.observer {
+            observer.denied(client.caller, &denial);
+        }
+        Err(denial.reply_to_script())
+    }
+
+    fn check_growth(&self) -> Parsed<()> {
+        // A script may finish what it has begun, but cannot evade its user's limit that way.
+        ensure!(!self.denies_growth || self.has_written, self.out_of_memory());
+        if let Some(error) = self.db.overdraft_refusal() {
+            return Err(self.db.refused_for_quota(error));
+        }
+        self.db.check_growth()
+    }
+
+    /// Runs an admitted call, and charges for it.
+    fn run_call(&mut self, call: &Call) -> Frame {
+        self.steps += ELEMENT_STEPS * call.spec.action.script_cost.elements(self.db.read(), call);
+        self.has_written |= call.spec.has(flag::WRITE);
+        let bytes_before = self.db.store.bytes();
+        // The work so far is that of other commands.
+        self.db.store.work.take();
+        let reply = call.run(self.db);
+        if self.db.needs_log().is_some() {
+            // Unlike an error, the end of the steps cannot be caught.
+            self.steps = usize::MAX;
+            return reply;
+        }
+        if self.db.store.has_safeguards() {
+            self.steps += ELEMENT_STEPS * self.db.store.work.take();
+        }
+        // A step for each byte, so the limit also bounds what the store and its undo log grow by.
+        let writes = call.spec.has(flag::WRITE | flag::MAY_REPLICATE);
+        let written_bytes: usize = if writes { call.args.iter().map(Bytes::len).sum() } else { 0 };
+        let grown_bytes = self.db.store.bytes().saturating_sub(bytes_before) as usize;
+        self.steps += written_bytes.max(grown_bytes);
+        if let Some(observer) = self.db.observer {
+            observer.ran(self.db.store, call, &reply);
+        }
+        reply
+    }
+}
+
+impl Host for StoreHost<'_, '_> {
+    fn call(&mut self, args: Vec<Bytes>, protocol: Protocol, read_only: bool) -> Frame {
+        self.steps += CALL_STEPS + ELEMENT_STEPS * size_cost(&args);
+        let spec = Spec::of(&args).ok().filter(|spec| self.knows(spec));
+        match self.admit_call(spec, args, read_only) {
+            Ok(call) => {
+                self.db.protocol = protocol;
+                self.run_call(&call)
+            }
+            Err(error) => {
+                if let Some(observer) = self.db.observer {
+                    observer.refused(spec, &error);
+                }
+                error
+            }
+        }
+    }
+
+    fn take_steps(&mut self) -> u64 {
+        core::mem::take(&mut self.steps) as u64
+    }
+
+    fn admit(&mut self, flags: squall_script::Flags) -> Parsed<()> {
+        let is_full = self.db.is_full || self.quota_refusal.is_some();
+        self.denies_growth = is_full && !flags.allow_oom && !flags.no_writes;
+        // As in Redis, a script that declares its flags fails at once, and not at its first write.
+        ensure!(!(self.denies_growth && flags.has_shebang), self.out_of_memory());
+        Ok(())
+    }
+
+    fn is_command(&self, name: &[u8]) -> bool {
+        Spec::named(name).is_some_and(|spec| self.knows(spec))
+    }
+
+    fn permits(&self, args: Vec<Bytes>) -> bool {
+        let Some(client) = self.db.client else { return true };
+        Call::find(args).is_ok_and(|call| client.user.permit(&call).is_ok())
+    }
+
+    fn has_safeguards(&self) -> bool {
+        self.db.store.has_safeguards()
+    }
+
+    fn roll_back(&mut self) {
+        if !planted(PlantedBug::StoppedScriptKeepsWrites) {
+            self.db.store.roll_back();
+        }
+        self.db.random = self.first_random;
+        self.has_written = false;
+        self.steps = 0;
+    }
+}

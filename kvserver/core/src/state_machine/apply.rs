@@ -1,0 +1,239 @@
+//! Applies a committed entry: advances log time and the feature level, purges expired keys, and
+//! runs the entry's batch unless its session has run it before.
+//!
+//! Stored entries must replay as before, so the order of these steps is part of the log's format.
+
+use core::ops::ControlFlow::{self, Break, Continue};
+
+use squall_api::SessionError;
+use squall_api::features::{self, LEVEL_FIRST};
+use squall_raft_core::planted::{PlantedBug, planted};
+use squall_raft_core::types::{Index, Term};
+
+use super::sessions::{NOT_KEPT, PROGRESS_NOT_KEPT, Sessions, is_always_kept};
+use super::waiters::{RequestId, Waiters};
+use super::{BatchOutcome, Entry, KvStateMachine, Proposal, ProposalError, Stop};
+use crate::command::budget::Budget;
+use crate::command::prelude::*;
+use crate::command::{
+    Batch, Blocking, Call, Context, ScriptObserver, Waiting, attach_receipt, flag,
+};
+use crate::host::planted_wall_clock;
+use crate::store::Mark;
+
+/// A command sets fewer expiries than it has arguments, so the purge keeps pace with any load.
+const PURGED_PER_ENTRY: usize = 64;
+const PURGED_PER_ARGUMENT: usize = 1;
+
+/// The reason why every replica skipped a committed entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ApplyError {
+    /// The session table rejected the request.
+    #[error(transparent)]
+    Session(#[from] SessionError),
+    /// The entry is malformed or of an unknown format.
+    #[error(transparent)]
+    Proposal(#[from] ProposalError),
+}
+
+/// Where an entry is in the log.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LogPosition {
+    /// Seeds the entry's random numbers.
+    pub index: Index,
+    /// Decides whether the entry may serve blocked clients.
+    pub term: Term,
+}
+
+impl KvStateMachine {
+    /// Applies the entry at `position` of the log. Its notifications and changes accumulate until
+    /// the caller takes them; see `observer.rs`.
+    ///
+    /// # Errors
+    /// [`ApplyError`]: no command was executed.
+    #[doc(hidden)]
+    pub fn apply_entry(
+        &mut self,
+        entry: &Entry,
+        position: LogPosition,
+        observer: Option<&dyn ScriptObserver>,
+    ) -> Result<BatchOutcome, ApplyError> {
+        debug_assert_eq!(self.store.selected_index(), 0);
+        self.waiters.assert_invariants();
+        let proposal = &entry.proposal;
+        let batch = &proposal.commands;
+        self.trace = proposal.trace;
+        self.advance_time(proposal.now_ms);
+        self.raise_level(proposal.level.unwrap_or(LEVEL_FIRST));
+        self.store.tracked_reads.clear();
+        if let Some(skew_ms) = entry.skew_ms()
+            && self.level >= features::CLOCK_SKEW
+        {
+            self.store.set_skew_ms(skew_ms);
+            return Ok(BatchOutcome::complete(vec![Frame::OK]));
+        }
+
+        let entry_start = self.store.changes.end();
+        self.store.purge_expired(self.log_time_ms, purged_keys_max(batch));
+        self.store.free_cleared();
+
+        let context =
+            Context { now_ms: self.log_time_ms, value_bytes_max: proposal.value_bytes_max };
+        let user = batch.caller.as_ref().map(|caller| self.store.users.resolve(&caller.user));
+        let budget = Budget::new(&self.store, entry.memory.bytes_max, || batch.bytes());
+        let mut db = Writer::new(&mut self.store, &mut self.engine, &context, position.index);
+        db.begin_batch(batch, user.as_deref(), observer);
+        db.budget = budget;
+        db.is_full = entry.memory.is_full;
+        let mut execution = Execution {
+            db,
+            proposal,
+            sessions: &mut self.sessions,
+            waiters: &mut self.waiters,
+            term: position.term,
+        };
+        let outcome = execution.run(entry_start);
+        self.store.select(0);
+        outcome
+    }
+
+    fn advance_time(&mut self, mut now_ms: u64) {
+        if planted(PlantedBug::ExpiryByOwnClock) {
+            now_ms = planted_wall_clock().as_millis() as u64;
+        }
+        self.log_time_ms = self.log_time_ms.max(now_ms);
+    }
+
+    fn raise_level(&mut self, level: u32) {
+        // A later leader may have proposed a lower level.
+        self.level = self.level.max(level);
+        self.store.raise_level(self.level);
+        if self.level >= features::RETAINED_SESSIONS {
+            self.sessions.retain_recent();
+        }
+    }
+}
+
+/// Returns how many expired keys the entry of `batch` may remove.
+fn purged_keys_max(batch: &Batch) -> usize {
+    // Members of earlier releases count the arguments as a client sends them. There, the number
+    // of its arguments precedes each command of a transaction.
+    let arguments: usize = batch.all_calls().map(|call| call.args.len() + call.inner.len()).sum();
+    PURGED_PER_ENTRY + PURGED_PER_ARGUMENT * arguments
+}
+
+/// The state while the batch of one entry runs.
+struct Execution<'a> {
+    db: Writer<'a>,
+    proposal: &'a Proposal<Batch>,
+    sessions: &'a mut Sessions,
+    waiters: &'a mut Waiters,
+    term: Term,
+}
+
+impl Execution<'_> {
+    /// `entry_start` is the end of the store's changes before the purge.
+    fn run(&mut self, entry_start: Mark) -> Result<BatchOutcome, ApplyError> {
+        self.update_waiters();
+        self.serve_waiters(entry_start);
+        let Some(request) = self.proposal.session else { return Ok(self.run_calls()) };
+        // This precedes the session's check: a waiter's session may have been evicted, and the
+        // reply creates it again.
+        if self.waiters.ticket(request).is_some() {
+            return Ok(BatchOutcome::stopped(Vec::new(), Stop::Blocked));
+        }
+        if let Some(outcome) = self.earlier_outcome(request)? {
+            return Ok(outcome);
+        }
+        let mut outcome = self.run_calls();
+        let (client_id, seq) = request;
+        outcome.with_encoded(&self.proposal.commands, |frames| {
+            self.sessions.cache_replies(client_id, seq, self.db.now_ms, frames);
+        });
+        Ok(outcome)
+    }
+
+    /// Ends the waits whose time is up, and does what the batch requests for its waiter.
+    fn update_waiters(&mut self) {
+        let now_ms = self.db.now_ms;
+        self.waiters.expire(self.sessions, now_ms);
+        let ticket = self.proposal.session.and_then(|request| self.waiters.ticket(request));
+        match (&self.proposal.commands.waiting, ticket) {
+            (Waiting::Absent(owners), _) => self.waiters.suspend_absent(owners, now_ms, self.term),
+            (Waiting::Cancel, Some(ticket)) => {
+                self.waiters.finish(ticket, Frame::NilArray, self.sessions, now_ms);
+            }
+            (_, Some(ticket)) => self.waiters.resume(ticket),
+            (_, None) => {}
+        }
+    }
+
+    fn serve_waiters(&mut self, since: Mark) {
+        self.waiters.serve(&mut self.db, since, self.sessions, self.term);
+    }
+
+    /// Returns the outcome of a request that has run before.
+    fn earlier_outcome(&mut self, request: RequestId) -> Result<Option<BatchOutcome>, ApplyError> {
+        let (client_id, seq) = request;
+        let Some(mut frames) = self.sessions.cached_replies(client_id, seq, self.db.now_ms)? else {
+            return Ok(None);
+        };
+        let batch = &self.proposal.commands;
+        if frames.is_empty() {
+            // The table has dropped the replies, and with them how far a pipeline got.
+            let lost = if batch.may_postpone { PROGRESS_NOT_KEPT } else { NOT_KEPT };
+            frames.resize(batch.calls.len(), lost);
+        }
+        Ok(Some(BatchOutcome::decode(frames, batch)))
+    }
+
+    fn run_calls(&mut self) -> BatchOutcome {
+        let calls = &self.proposal.commands.calls;
+        BatchOutcome::collect(calls, |call| self.run_call(call))
+    }
+
+    fn run_call(&mut self, call: &Call) -> ControlFlow<Stop, Frame> {
+        let batch = &self.proposal.commands;
+        if self.db.is_postponed {
+            return Break(Stop::Postponed);
+        }
+        match batch.waiting {
+            // The request itself was lost or is late. The session now keeps it from running.
+            Waiting::Cancel => return Continue(Frame::NilArray),
+            Waiting::Allowed { .. } if batch.calls.len() == 1 && call.may_block() => {
+                self.db.blocking = Blocking::Allowed;
+            }
+            Waiting::Never => {
+                if let Some(error) = self.db.quota_refusal()
+                    && call.has(flag::DENYOOM)
+                {
+                    return Continue(self.db.refused_for_quota(error));
+                }
+            }
+            Waiting::Allowed { .. } | Waiting::Absent(_) => {}
+        }
+
+        let call_start = self.db.store.changes.end();
+        let reply = self.db.run_counted(call);
+        let reply = attach_receipt(reply, self.db.receipt.take());
+        if let Some(wait) = self.db.take_wait()
+            && let Some(request) = self.proposal.session
+        {
+            self.waiters.add(request, batch, wait, self.db.now_ms, self.term);
+            return Break(Stop::Blocked);
+        }
+        // If the leader's response is lost, the client's node has no other copy of the elements.
+        if let Waiting::Allowed { owner, token } = batch.waiting
+            && !is_always_kept(&reply)
+        {
+            self.waiters.send_reply(owner, token, reply.clone());
+        }
+        self.serve_waiters(call_start);
+        // The call was a script that has used up its trial, and was undone.
+        if self.db.is_postponed {
+            return Break(Stop::Postponed);
+        }
+        self.db.is_postponed = batch.may_postpone && self.db.has_filled_pipeline();
+        Continue(reply)
+    }
+}

@@ -1,0 +1,93 @@
+//! Streams that compute the CRC-32C of a snapshot while it is written or read.
+
+use alloc::vec::Vec;
+
+use crate::host::io::{self, BufRead, Read, Write};
+use crate::host::thread;
+
+/// Checksums what it writes. It yields after each write, so put a buffer before it.
+pub(super) struct ChecksumWriter<'a> {
+    out: &'a mut dyn Write,
+    checksum: u32,
+}
+
+impl<'a> ChecksumWriter<'a> {
+    pub fn new(out: &'a mut dyn Write) -> Self {
+        Self { out, checksum: 0 }
+    }
+
+    /// Appends the checksum of all written bytes.
+    pub fn finish(self) -> io::Result<()> {
+        self.out.write_all(&self.checksum.to_le_bytes())
+    }
+}
+
+impl Write for ChecksumWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.out.write(bytes)?;
+        self.checksum = crc32c::crc32c_append(self.checksum, &bytes[..written]);
+        // Otherwise the applier on this worker would stall until a write blocks.
+        thread::yield_now();
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+/// A buffered reader that checksums consumed bytes in bulk, because most reads are tiny.
+///
+/// Invariant: `summed <= start <= end <= buffer.len()`.
+pub(super) struct ChecksumReader<'a> {
+    input: &'a mut dyn Read,
+    buffer: Vec<u8>,
+    /// `buffer[summed..start]` is consumed, but not in the checksum yet.
+    summed: usize,
+    /// `buffer[start..end]` is unread.
+    start: usize,
+    end: usize,
+    checksum: u32,
+}
+
+impl<'a> ChecksumReader<'a> {
+    pub fn with_capacity(capacity: usize, input: &'a mut dyn Read) -> Self {
+        Self { input, buffer: vec![0; capacity], summed: 0, start: 0, end: 0, checksum: 0 }
+    }
+
+    /// Returns the checksum of all consumed bytes.
+    pub fn checksum(&mut self) -> u32 {
+        self.sum_consumed();
+        self.checksum
+    }
+
+    fn sum_consumed(&mut self) {
+        self.checksum = crc32c::crc32c_append(self.checksum, &self.buffer[self.summed..self.start]);
+        self.summed = self.start;
+    }
+}
+
+impl Read for ChecksumReader<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let taken = self.fill_buf()?.read(out)?;
+        self.consume(taken);
+        Ok(taken)
+    }
+}
+
+impl BufRead for ChecksumReader<'_> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        if self.start == self.end {
+            self.sum_consumed();
+            self.end = self.input.read(&mut self.buffer)?;
+            self.start = 0;
+            self.summed = 0;
+        }
+        Ok(&self.buffer[self.start..self.end])
+    }
+
+    fn consume(&mut self, count: usize) {
+        self.start += count;
+        debug_assert!(self.start <= self.end);
+    }
+}

@@ -1,0 +1,178 @@
+//! What a batch returns to its client, and how that is stored and sent.
+//!
+//! The session table and the RPC between nodes carry one frame for each call. A call without a
+//! reply gets a marker, which no command replies. The markers are part of those formats, and only
+//! this file knows them.
+
+use core::ops::ControlFlow;
+
+use super::sessions::NOT_KEPT;
+use crate::command::prelude::*;
+use crate::command::{Batch, Call, NeedsLog, Waiting};
+
+/// Marks a call that is blocked or postponed.
+const PENDING: Frame = Frame::Push(Vec::new());
+/// These mark the call that needs the log. All later ones are [`PENDING`].
+const NEEDS_LOG_TO_WRITE: Frame = Frame::error("NEEDSLOG the command writes");
+const NEEDS_LOG_TO_LOAD: Frame = Frame::error("NEEDSLOG the script must be loaded");
+
+/// The result of a batch.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct BatchOutcome {
+    /// The replies of the first calls; those of all calls unless there is a `stop`.
+    pub replies: Vec<Frame>,
+    /// Why the next call has no reply. The calls after that one have not run.
+    pub stop: Option<Stop>,
+}
+
+/// Why a call of a batch has no reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Stop {
+    /// The only call waits for a key. A [`Wakeup`](super::Wakeup) or a retry brings the reply.
+    Blocked,
+    /// The call has had no effect, and must be sent again; see [`Batch::may_postpone`].
+    Postponed,
+    /// The batch ran as a read, and must be proposed as a whole.
+    NeedsLog(NeedsLog),
+    /// The only call, a blocking one, has run before, and its reply was too long for the session.
+    /// Its node has also received that reply in a [`Wakeup`](super::Wakeup).
+    ReplyNotKept,
+}
+
+impl BatchOutcome {
+    /// Creates the outcome of a batch whose calls have all replied.
+    #[inline]
+    pub fn complete(replies: Vec<Frame>) -> Self {
+        Self { replies, stop: None }
+    }
+
+    #[inline]
+    pub fn stopped(replies: Vec<Frame>, stop: Stop) -> Self {
+        Self { replies, stop: Some(stop) }
+    }
+
+    /// Runs `calls` in order, up to the first one that stops.
+    #[inline]
+    pub(super) fn collect(
+        calls: &[Call],
+        mut run: impl FnMut(&Call) -> ControlFlow<Stop, Frame>,
+    ) -> Self {
+        let mut replies = Vec::with_capacity(calls.len());
+        for call in calls {
+            match run(call) {
+                ControlFlow::Continue(reply) => replies.push(reply),
+                ControlFlow::Break(stop) => return Self::stopped(replies, stop),
+            }
+        }
+        Self::complete(replies)
+    }
+
+    /// Whether the number of replies is possible for `batch`. Another node's may not be.
+    #[inline]
+    pub fn fits(&self, batch: &Batch) -> bool {
+        match self.stop {
+            None => self.replies.len() == batch.calls.len(),
+            Some(_) => self.replies.len() < batch.calls.len(),
+        }
+    }
+
+    /// Returns one frame for each call of `batch`.
+    #[inline]
+    pub fn encode(mut self, batch: &Batch) -> Vec<Frame> {
+        self.append_markers(batch);
+        self.replies
+    }
+
+    /// Lends the frames of [`Self::encode`] to `read`, without a copy of the replies.
+    #[inline]
+    pub(super) fn with_encoded(&mut self, batch: &Batch, read: impl FnOnce(&[Frame])) {
+        let replies = self.replies.len();
+        self.append_markers(batch);
+        read(&self.replies);
+        self.replies.truncate(replies);
+    }
+
+    #[inline]
+    fn append_markers(&mut self, batch: &Batch) {
+        let Some(stop) = self.stop else { return };
+        self.replies.push(match stop {
+            Stop::Blocked | Stop::Postponed => PENDING,
+            Stop::NeedsLog(NeedsLog::Writes) => NEEDS_LOG_TO_WRITE,
+            Stop::NeedsLog(NeedsLog::LoadsScript) => NEEDS_LOG_TO_LOAD,
+            Stop::ReplyNotKept => NOT_KEPT,
+        });
+        self.replies.resize(self.replies.len().max(batch.calls.len()), PENDING);
+    }
+
+    /// Reverses [`Self::encode`] for a batch that ran in the log.
+    pub fn decode(mut frames: Vec<Frame>, batch: &Batch) -> Self {
+        let may_block = batch.waiting != Waiting::Never;
+        if may_block && frames == [NOT_KEPT] {
+            return Self::stopped(Vec::new(), Stop::ReplyNotKept);
+        }
+        let mut stop = None;
+        while frames.pop_if(|frame| *frame == PENDING).is_some() {
+            stop = Some(if may_block { Stop::Blocked } else { Stop::Postponed });
+        }
+        Self { replies: frames, stop }
+    }
+
+    /// Reverses [`Self::encode`] for a batch that ran as a read. A script that imitates the marker
+    /// only makes itself run again in the log, where its reply counts as it is.
+    pub fn decode_read(frames: Vec<Frame>, batch: &Batch) -> Self {
+        let mut outcome = Self::decode(frames, batch);
+        let reason = match outcome.replies.last() {
+            Some(last) if *last == NEEDS_LOG_TO_WRITE => NeedsLog::Writes,
+            Some(last) if *last == NEEDS_LOG_TO_LOAD => NeedsLog::LoadsScript,
+            _ => return outcome,
+        };
+        outcome.replies.pop();
+        Self::stopped(outcome.replies, Stop::NeedsLog(reason))
+    }
+}
+
+impl Stop {
+    /// The error for a client whose reply cannot be recovered after [`Stop::ReplyNotKept`].
+    pub const NOT_KEPT_REPLY: Frame = NOT_KEPT;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn batch(calls: usize, waiting: Waiting) -> Batch {
+        Batch { calls: vec![Call::of("ping", &[]); calls], waiting, ..Batch::default() }
+    }
+
+    #[test]
+    fn stops_have_the_frames_that_earlier_releases_send() {
+        let pending = || Frame::Push(Vec::new());
+        let pipeline = batch(3, Waiting::Never);
+        let blocking = batch(1, Waiting::Cancel);
+        let writes = Frame::error("NEEDSLOG the command writes");
+        let loads = Frame::error("NEEDSLOG the script must be loaded");
+        for (batch, stop, markers) in [
+            (&pipeline, Stop::Postponed, vec![pending(), pending()]),
+            (&pipeline, Stop::NeedsLog(NeedsLog::Writes), vec![writes, pending()]),
+            (&pipeline, Stop::NeedsLog(NeedsLog::LoadsScript), vec![loads, pending()]),
+            (&blocking, Stop::Blocked, vec![pending()]),
+            (&blocking, Stop::ReplyNotKept, vec![NOT_KEPT]),
+        ] {
+            let replies = vec![Frame::OK; batch.calls.len() - markers.len()];
+            let frames = [replies.clone(), markers].concat();
+            let outcome = BatchOutcome::stopped(replies, stop);
+            assert_eq!(outcome.clone().encode(batch), frames);
+            assert_eq!(BatchOutcome::decode_read(frames, batch), outcome);
+        }
+    }
+
+    #[test]
+    fn errors_of_a_logged_pipeline_are_replies() {
+        for error in [NEEDS_LOG_TO_WRITE, NOT_KEPT] {
+            let outcome = BatchOutcome::decode(vec![error.clone()], &batch(1, Waiting::Never));
+            assert_eq!(outcome, BatchOutcome::complete(vec![error]));
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Runs reads, which have no entry in the log and change no replicated state.
+//!
+//! A read runs at the later of the reader's time and log time, so that an expired key stays
+//! expired. At the reader's time it may find a key expired that log time has not reached. A write
+//! with an earlier stamp, or the next leader, could still find that key. The node then advances log
+//! time and repeats the read.
+
+use core::ops::ControlFlow::{self, Break, Continue};
+
+use squall_raft_core::planted::{PlantedBug, planted};
+
+use super::{BatchOutcome, KvStateMachine, Stop};
+use crate::command::REPEATED_BYTES_MAX;
+use crate::command::budget::{Budget, PIPELINE_BYTES_MAX, REPLIES_TOO_LARGE, reply_bytes};
+use crate::command::prelude::*;
+use crate::command::{Batch, Call, Context, Random, ScriptObserver, Unlogged};
+
+/// The result of [`KvStateMachine::query_scripts`].
+#[non_exhaustive]
+pub struct ScriptRead {
+    pub outcome: BatchOutcome,
+    /// As [`KvStateMachine::shows_unlogged_expiry`]. False if the batch needs the log anyway.
+    pub shows_unlogged_expiry: bool,
+}
+
+impl KvStateMachine {
+    /// Whether reads at `now_ms` would show an expiry that log time has not reached.
+    #[doc(hidden)]
+    pub fn shows_unlogged_expiry(&self, now_ms: u64, batch: &Batch) -> bool {
+        let database = self.store.database(batch.database.into());
+        database.has_expiry_between(self.log_time_ms, now_ms)
+            && batch.calls.iter().any(|call| call.shows_expiry(database, self.log_time_ms, now_ms))
+            && !planted(PlantedBug::UnloggedExpiryShown)
+    }
+
+    /// Runs a batch of reads without scripts.
+    #[doc(hidden)]
+    pub fn query_batch(&self, now_ms: u64, batch: &Batch, random: &mut Random) -> BatchOutcome {
+        let store = &self.store;
+        let database = store.database(batch.database.into());
+        let now_ms = now_ms.max(self.log_time_ms);
+        let mut copied_bytes = 0;
+        BatchOutcome::collect(&batch.calls, |call| {
+            if batch.may_postpone && copied_bytes > PIPELINE_BYTES_MAX {
+                return Break(Stop::Postponed);
+            }
+            if copied_bytes > REPEATED_BYTES_MAX {
+                return Continue(REPLIES_TOO_LARGE);
+            }
+            let random = random.split();
+            let db = Reader { store, database, now_ms, protocol: batch.protocol, random };
+            let reply = call.query(db);
+            let shares_stored_string = matches!(&reply, Frame::Bulk(string) if !string.is_unique());
+            if !shares_stored_string {
+                copied_bytes += reply_bytes(&reply);
+            }
+            Continue(reply)
+        })
+    }
+
+    /// Runs a batch of reads with scripts; see `command/unlogged.rs`. The store then has the reads
+    /// to track.
+    #[doc(hidden)]
+    pub fn query_scripts(
+        &mut self,
+        context: Context,
+        batch: &Batch,
+        seed: u64,
+        observer: Option<&dyn ScriptObserver>,
+    ) -> ScriptRead {
+        let context = Context { now_ms: context.now_ms.max(self.log_time_ms), ..context };
+        self.store.tracked_reads.clear();
+        let user = batch.caller.as_ref().map(|caller| self.store.users.resolve(&caller.user));
+        let budget = Budget::for_reads(&self.store);
+        let mut db = Writer::new(&mut self.store, &mut self.engine, &context, seed);
+        db.begin_batch(batch, user.as_deref(), observer);
+        db.budget = budget;
+        db.unlogged = Some(Unlogged::new(self.log_time_ms));
+
+        let outcome =
+            BatchOutcome::collect(&batch.calls, |call| run_unlogged(&mut db, batch, call));
+        let shows_unlogged_expiry = db.needs_log().is_none()
+            && db.unlogged.is_some_and(|unlogged| unlogged.shows_expiry)
+            && !planted(PlantedBug::UnloggedExpiryShown);
+        self.store.select(0);
+        ScriptRead { outcome, shows_unlogged_expiry }
+    }
+}
+
+fn run_unlogged(db: &mut Writer, batch: &Batch, call: &Call) -> ControlFlow<Stop, Frame> {
+    if db.is_postponed {
+        return Break(Stop::Postponed);
+    }
+    let reply = db.run_counted(call);
+    if let Some(reason) = db.needs_log() {
+        return Break(Stop::NeedsLog(reason));
+    }
+    // The call was a script that has used up its trial.
+    if db.is_postponed {
+        return Break(Stop::Postponed);
+    }
+    db.is_postponed = batch.may_postpone && db.has_filled_pipeline();
+    Continue(reply)
+}

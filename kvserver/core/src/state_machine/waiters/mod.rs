@@ -1,0 +1,274 @@
+//! Blocked clients, as part of the replicated state. Owned by the state machine.
+//!
+//! A waiter is a request that is not done. When a key changes, its waiters run their command
+//! again, oldest first (`serve.rs`). The reply goes to the waiter's session, so a retry gets the
+//! same element.
+//!
+//! An element must not go to a client whose node has died. The leader watches the nodes that have
+//! had waiters ([`Presence`]), and suspends the waiters of one that it cannot reach. In a new term
+//! no waiter is served before the leader has checked them all. A suspended waiter keeps its place,
+//! and resumes when its node repeats the request.
+
+mod encoding;
+mod serve;
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use squall_raft_core::planted::{PlantedBug, planted};
+use squall_raft_core::types::Term;
+
+use super::sessions::Sessions;
+use crate::command::prelude::*;
+use crate::command::{Batch, Call, Owner, Wait, Waiting};
+
+/// A suspended waiter times out after this long, in log time.
+const SUSPENDED_MS_MAX: u64 = 10 * 60 * 1000;
+
+/// The client id of a session, and the number of a request in it.
+pub(super) type RequestId = (u128, u64);
+
+/// Identifies a waiter; a later one has a higher ticket. Only the order is replicated: a snapshot
+/// numbers the waiters anew.
+pub(super) type Ticket = u64;
+
+/// A notification for a blocked connection.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Wakeup {
+    pub owner: Owner,
+    /// Identifies the connection at its owner.
+    pub token: u64,
+    pub cause: WakeupCause,
+}
+
+#[derive(Debug, PartialEq)]
+pub enum WakeupCause {
+    /// The wait has ended. The reply may have a receipt; see `command/receipt.rs`.
+    Reply(Frame),
+    /// The waiter is suspended until its node repeats the request.
+    Suspended,
+}
+
+/// The nodes that the leader watches.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Presence {
+    /// Invariant: has the owner of each waiter that is not suspended. An owner stays after its last
+    /// waiter, until the leader finds it absent.
+    pub owners: BTreeSet<Owner>,
+    /// The term in which the leader last checked the owners. Only its entries serve waiters.
+    pub checked_term: Term,
+}
+
+#[derive(Clone, Debug)]
+struct Waiter {
+    request: RequestId,
+    /// Invariant: has one call, which may block.
+    batch: Batch,
+    keys: Vec<Bytes>,
+    /// The [`Type`] that it waits for.
+    type_number: u8,
+    /// In log time, as is `suspended_at_ms`.
+    deadline_ms: Option<u64>,
+    suspended_at_ms: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct DatabaseKey {
+    database: u8,
+    key: Bytes,
+}
+
+/// Names the waiters for one type at one key. The order keeps those of a key and of a database
+/// adjacent.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct QueueId {
+    at: DatabaseKey,
+    type_number: u8,
+}
+
+impl Waiter {
+    fn queues(&self) -> impl Iterator<Item = QueueId> {
+        paced(&self.keys).map(|key| QueueId {
+            at: DatabaseKey { database: self.batch.database, key: key.clone() },
+            type_number: self.type_number,
+        })
+    }
+
+    fn is_suspended(&self) -> bool {
+        self.suspended_at_ms.is_some()
+    }
+
+    /// Returns the log time at which it times out, if ever.
+    fn end_ms(&self) -> Option<u64> {
+        let abandoned_ms = self.suspended_at_ms.and_then(|at| at.checked_add(SUSPENDED_MS_MAX));
+        [self.deadline_ms, abandoned_ms].into_iter().flatten().min()
+    }
+
+    /// Returns the owner, and its token for the connection.
+    fn address(&self) -> (Owner, u64) {
+        match self.batch.waiting {
+            Waiting::Allowed { owner, token } => (owner, token),
+            // Only a snapshot that no node has written has this. No node has the id 0.
+            _ => (Owner::default(), 0),
+        }
+    }
+
+    fn owner(&self) -> Owner {
+        let (owner, _) = self.address();
+        owner
+    }
+
+    fn wakeup(&self, cause: WakeupCause) -> Wakeup {
+        let (owner, token) = self.address();
+        Wakeup { owner, token, cause }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Waiters {
+    all: BTreeMap<Ticket, Waiter>,
+    presence: Presence,
+
+    // Indexes. Invariant: `all` has each of their tickets.
+    by_request: BTreeMap<RequestId, Ticket>,
+    /// Invariant: has each key of each waiter that is not suspended, and no others.
+    by_queue: BTreeSet<(QueueId, Ticket)>,
+    /// Invariant: has each waiter that has an [`end_ms`](Waiter::end_ms), by that time.
+    by_end: BTreeSet<(u64, Ticket)>,
+
+    /// The keys whose waiters are to be tried. Invariant: empty between entries.
+    ready: VecDeque<DatabaseKey>,
+    /// Not replicated: the node takes them after each entry.
+    wakeups: Vec<Wakeup>,
+}
+
+impl Waiters {
+    pub fn presence(&self) -> &Presence {
+        &self.presence
+    }
+
+    #[inline]
+    pub fn take_wakeups(&mut self) -> Vec<Wakeup> {
+        core::mem::take(&mut self.wakeups)
+    }
+
+    /// Passes the reply of a request that has not waited to its node, as if it had.
+    pub fn send_reply(&mut self, owner: Owner, token: u64, reply: Frame) {
+        self.wakeups.push(Wakeup { owner, token, cause: WakeupCause::Reply(reply) });
+    }
+
+    /// Returns the log time of the next timeout.
+    pub fn next_end_ms(&self) -> Option<u64> {
+        self.by_end.first().map(|&(end_ms, _)| end_ms)
+    }
+
+    pub fn ticket(&self, request: RequestId) -> Option<Ticket> {
+        self.by_request.get(&request).copied()
+    }
+
+    /// Adds the only call of `batch` as the latest waiter.
+    pub fn add(&mut self, request: RequestId, batch: &Batch, wait: Wait, now_ms: u64, term: Term) {
+        debug_assert!(matches!(batch.waiting, Waiting::Allowed { .. }));
+        debug_assert!(self.ticket(request).is_none());
+        // The request shows that its owner is there, and the leader has no other to check.
+        if self.presence.owners.is_empty() {
+            self.presence.checked_term = term;
+        }
+        let calls = vec![Call::unchecked(wait.args)];
+        let waiter = Waiter {
+            request,
+            batch: Batch { calls, caller: None, waiting: batch.waiting.clone(), ..*batch },
+            keys: wait.keys,
+            type_number: wait.value_type as u8,
+            // The entry's time was rounded down, and a wait must not end early.
+            deadline_ms: wait.timeout_ms.and_then(|timeout| now_ms.checked_add(timeout.get() + 1)),
+            suspended_at_ms: None,
+        };
+        self.push(waiter);
+    }
+
+    /// Ends a wait with `reply`.
+    pub fn finish(&mut self, ticket: Ticket, reply: Frame, sessions: &mut Sessions, now_ms: u64) {
+        let waiter = self.remove(ticket);
+        let (client_id, seq) = waiter.request;
+        let kept = if planted(PlantedBug::WaiterReplyNotKept) { &Frame::NilArray } else { &reply };
+        sessions.cache_replies(client_id, seq, now_ms, core::slice::from_ref(kept));
+        self.wakeups.push(waiter.wakeup(WakeupCause::Reply(reply)));
+    }
+
+    /// Ends the waits whose time is up.
+    pub fn expire(&mut self, sessions: &mut Sessions, now_ms: u64) {
+        while let Some(&(end_ms, ticket)) = self.by_end.first()
+            && end_ms <= now_ms
+        {
+            self.finish(ticket, Frame::NilArray, sessions, now_ms);
+        }
+    }
+
+    /// Ends a waiter's suspension, if it has one, and marks its keys as ready.
+    pub fn resume(&mut self, ticket: Ticket) {
+        let waiter = Waiter { suspended_at_ms: None, ..self.remove(ticket) };
+        self.ready.extend(waiter.queues().map(|queue| queue.at));
+        self.insert(ticket, waiter);
+    }
+
+    /// Suspends the waiters of `absent`, and lets the entries of `term` serve the others.
+    pub fn suspend_absent(&mut self, absent: &[Owner], now_ms: u64, term: Term) {
+        self.presence.owners.retain(|owner| !absent.contains(owner));
+        self.presence.checked_term = term;
+        let tickets: Vec<Ticket> = self.all.keys().copied().collect();
+        for ticket in paced(tickets) {
+            let waiter = &self.all[&ticket];
+            if !waiter.is_suspended() && absent.contains(&waiter.owner()) {
+                let waiter = Waiter { suspended_at_ms: Some(now_ms), ..self.remove(ticket) };
+                self.wakeups.push(waiter.wakeup(WakeupCause::Suspended));
+                self.insert(ticket, waiter);
+            }
+        }
+        // Any key may have changed since the term began.
+        self.mark_databases_ready(|_| true);
+    }
+
+    fn push(&mut self, waiter: Waiter) {
+        let ticket = self.all.last_key_value().map_or(0, |(last, _)| last + 1);
+        self.insert(ticket, waiter);
+    }
+
+    fn insert(&mut self, ticket: Ticket, waiter: Waiter) {
+        debug_assert_eq!(waiter.batch.calls.len(), 1);
+        if !waiter.is_suspended() {
+            self.by_queue.extend(waiter.queues().map(|queue| (queue, ticket)));
+            self.presence.owners.insert(waiter.owner());
+        }
+        self.by_request.insert(waiter.request, ticket);
+        if let Some(end_ms) = waiter.end_ms() {
+            self.by_end.insert((end_ms, ticket));
+        }
+        let replaced = self.all.insert(ticket, waiter);
+        debug_assert!(replaced.is_none(), "ticket {ticket} is in use");
+    }
+
+    fn remove(&mut self, ticket: Ticket) -> Waiter {
+        let waiter = self.all.remove(&ticket).expect("tickets come from the indexes");
+        for queue in waiter.queues() {
+            self.by_queue.remove(&(queue, ticket));
+        }
+        self.by_request.remove(&waiter.request);
+        if let Some(end_ms) = waiter.end_ms() {
+            let was_indexed = self.by_end.remove(&(end_ms, ticket));
+            debug_assert!(was_indexed, "ticket {ticket} has changed its end");
+        }
+        waiter
+    }
+
+    /// Checks what holds between entries, as far as that takes constant time.
+    #[inline]
+    pub fn assert_invariants(&self) {
+        debug_assert!(self.ready.is_empty());
+        debug_assert!(self.by_request.len() <= self.all.len());
+        debug_assert!(self.by_end.len() <= self.all.len());
+        debug_assert!(self.by_queue.is_empty() || !self.all.is_empty());
+        debug_assert!(self.by_queue.is_empty() || !self.presence.owners.is_empty());
+    }
+}
